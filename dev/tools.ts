@@ -58,6 +58,7 @@ const TOOLS: Readonly<Record<ToolName, Tool>> = {
       'kmod',
       'lz4',
       'ipvsadm',
+      'ipset',
       'tcpdump',
     ],
     isX64Only: true,

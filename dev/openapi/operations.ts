@@ -30,6 +30,7 @@ import type { DataplaneKind } from '../../src/l4lb/dataplane/dataplane.ts'
 import type { DataplaneSwitchResult } from '../../src/l4lb/dataplane/migration.ts'
 import type * as cluster from '../../src/model/cluster-view.ts'
 import type { ConnectReport, ConnectRequest } from '../../src/model/connect-view.ts'
+import type { MigrationCheck, MigrationView } from '../../src/model/migration.ts'
 import type { NetworkDefinitionJson } from '../../src/overlay/config.ts'
 import type { StoreMoveResult } from '../../src/overlay/overlay.ts'
 
@@ -143,6 +144,10 @@ export interface Operations {
     body: Named & { isForced?: boolean }
     answer: { removed: string }
   }
+  /** The phases of this node and its peers in the migration from dcos-net. */
+  '/v1/navstar/migration': { answer: MigrationView }
+  /** The differences between navstar and the dcos-net of this host. */
+  '/v1/navstar/migration/check': { answer: MigrationCheck }
   /** The allocation store that this node uses. */
   '/v1/navstar/store': { answer: StoreView }
   /** Moves the allocation store to a node or to ZooKeeper, or rebuilds it there if it is lost. */

@@ -12,7 +12,12 @@ import { isErrorCode, translateLegacyErrorCode } from '../base/error-codes.ts'
 import { NavstarError } from '../base/errors.ts'
 import { http } from '../base/net.ts'
 import { toSingleLine } from '../base/text.ts'
-import { connectToTrustedListener, UntrustedListenerError } from '../kernel/listeners.ts'
+import {
+  connectToTrustedListener,
+  findListeners,
+  UntrustedListenerError,
+} from '../kernel/listeners.ts'
+import { MIGRATION_PORTS } from '../model/migration.ts'
 import { RENAMED_API_PATHS, translateApiResponseForRelease } from './previous-spelling.ts'
 
 const TIMEOUT_MS = 5_000
@@ -48,6 +53,23 @@ export function identifyNetworkNamespace(): string {
   return `${bootId} ${readlinkSync('/proc/self/ns/net')}`
 }
 
+/** Returns the address on which the API listens while dcos-net holds the standard port. */
+export function toMigrationApiAddress(configured: string): string {
+  return configured.replace(/:62080$/, `:${MIGRATION_PORTS.api}`)
+}
+
+/** Returns the address on which the daemon with this configured address currently listens. */
+export async function locateApi(configured: string): Promise<string> {
+  const moved = toMigrationApiAddress(configured)
+  if (moved === configured || (await findListeners('tcp', MIGRATION_PORTS.api)).length === 0)
+    return configured
+  const access = await fetchApi<DaemonSocketAndTokenResponse>(
+    moved,
+    UNIX_SOCKET_DISCOVERY_API_PATH,
+  ).catch(() => undefined)
+  return access?.namespace === identifyNetworkNamespace() ? moved : configured
+}
+
 /**
  * Connects to a Unix socket, and returns the API token if the socket's daemon is the one that is
  * configured for the TCP `address` in this network namespace. The daemon need not hold that port.
@@ -63,7 +85,9 @@ export async function tryDaemonUnixSocket(
     UNIX_SOCKET_DISCOVERY_API_PATH,
     { socketPath },
   ).catch(() => undefined)
-  const isSame = access?.address === address && access.namespace === identifyNetworkNamespace()
+  const isSame =
+    [address, toMigrationApiAddress(address)].includes(access?.address ?? '') &&
+    access?.namespace === identifyNetworkNamespace()
   return isSame ? access : undefined
 }
 
@@ -96,16 +120,17 @@ export async function findDaemonUnixSocket(
  * Sends a request to the daemon's API. If the daemon is an older version, the field names in its
  * response are translated to the current ones.
  *
- * @param address the API's address, e.g. `127.0.0.1:62080`
+ * @param configured the API's address, e.g. `127.0.0.1:62080`
  * @param path e.g. `/v1/vips`, with a query if any
  * @returns the parsed JSON response, or the plain text for `/metrics`
  * @throws NavstarError `ADMIN_UNREACHABLE`, or the code in the daemon's error response
  */
 export async function fetchApi<Answer>(
-  address: string,
+  configured: string,
   path: string,
   options: RequestOptions = {},
 ): Promise<Answer> {
+  const address = options.socketPath === undefined ? await locateApi(configured) : configured
   const response = await sendRequest(address, path, options).catch((error: unknown) => {
     const [previousPath] = [...RENAMED_API_PATHS].find(([, current]) => current === path) ?? []
     const isNotFound = error instanceof NavstarError && error.code === 'ADMIN_NOT_FOUND'

@@ -13,6 +13,7 @@ import type { ServiceDiscoveryComponent } from '../discovery/discovery.ts'
 import type { DnsComponent } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import type { LoadBalancer, TenantAddressPolicy } from '../l4lb/l4lb.ts'
+import type { RunningMigration } from '../migration/migration.ts'
 import type { RangeConflict } from '../model/cidr.ts'
 import type { NodeProblem } from '../model/cluster-view.ts'
 import type { Ip } from '../model/ip.ts'
@@ -59,6 +60,8 @@ export interface DaemonComponents {
   readonly overlay: Overlay | undefined
   /** The overlay's networks, subnets and VTEPs. Undefined if overlay networks are disabled. */
   readonly topology: OverlayTopology | undefined
+  /** Absent on a host that never had dcos-net. */
+  readonly migration?: RunningMigration | undefined
 }
 
 /** The overlay's networks, subnets and VTEPs, whether navstar or DC/OS' modules allocate them. */
@@ -69,6 +72,8 @@ export interface OverlayTopology {
   readonly vteps: Table<NodeId, Vtep>
   /** Returns all other nodes of the overlay, with their VTEPs and subnets. */
   readonly others: () => Iterable<OverlayNode>
+  /** Undefined while dcos-net programs the tunnels. */
+  readonly tunnel?: Overlay['tunnel'] | undefined
 }
 
 /** A node of the overlay, with its VTEP, its underlay address and its subnets. */

@@ -23,6 +23,7 @@ import { createDnsRoutes, listOwnRecords } from './routes/dns.ts'
 import { createExplainPacketRoutes } from './routes/explain-packet.ts'
 import { createExplainTaskRoutes } from './routes/explain-task.ts'
 import { evaluateNodeHealth } from './routes/health.ts'
+import { createMigrationRoutes } from './routes/migration.ts'
 import { createOverlayNetworkRoutes } from './routes/networks.ts'
 import { createMembershipRoutes } from './routes/nodes.ts'
 import { computeUnappliedKernelChanges } from './routes/plan.ts'
@@ -41,6 +42,7 @@ export function createApiRoutes(components: DaemonComponents, monitor: ClusterMo
     ...createRequestForwardingApiRoutes(monitor, localRoutes),
     ...createClusterRoutes(monitor, config.dns.zone, config.dns.domain),
     ...createClusterTaskRoutes(components, monitor),
+    ...createMigrationRoutes(components),
     ...createConnectRoutes(components, monitor),
     ...createStoreRoutes({ overlay, gossip, findNode: (name) => monitor.findNode(name) }),
     '/v1/navstar/health': async () => evaluateNodeHealth(await describeNodeStatus(components)),
@@ -84,6 +86,6 @@ function createLocalRoutes(components: DaemonComponents): ApiRoutes {
     }),
     ...createExplainPacketRoutes({ overlay, l4lb }),
     ...createDcosNetRoutes({ config, settings, l4lb, dns, zones }),
-    ...createReadinessRoutes({ l4lb, dns, overlay }),
+    ...createReadinessRoutes({ l4lb, dns, overlay, migration: components.migration }),
   }
 }

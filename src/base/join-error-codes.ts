@@ -1,4 +1,5 @@
-/** The errors of `navstar init`, `navstar join` and `navstar cluster tokens list`. See `error-codes.ts`. */
+/** The errors of `navstar init`, `navstar join`, `navstar migrate` and `navstar cluster tokens list`. See `error-codes.ts`. */
+import { MIGRATION_GUIDE } from '../model/migration.ts'
 
 const NEW_TOKEN_HINT =
   'Run `navstar cluster tokens create` on any member to get a new join command.'
@@ -48,5 +49,18 @@ export const JOIN_ERROR_CODES = {
   ROOT_NEEDED: {
     summary: 'The command needs root',
     hint: 'Run as root, for example with sudo.',
+  },
+  MIGRATION_INCOMPLETE: {
+    summary: 'A step of the migration from dcos-net is not complete',
+    hint: 'See navstar migrate status. Remove the cause and repeat the command, or run: navstar migrate undo',
+    effect: 'partial',
+  },
+  MIGRATION_NEEDED: {
+    summary: 'This host has dcos-net',
+    hint: `Nothing was changed. Follow ${MIGRATION_GUIDE}.`,
+  },
+  MIGRATION_REFUSED: {
+    summary: 'This step of the migration from dcos-net would interrupt traffic',
+    hint: 'Nothing was changed. See navstar migrate check and navstar migrate status.',
   },
 } as const

@@ -40,6 +40,7 @@ const SECTIONS: Readonly<Record<string, Loaders>> = {
     init: async () => (await import('./commands/init.ts')).initClusterCommand,
     join: async () => (await import('./commands/join.ts')).joinClusterCommand,
     setup: async () => (await import('./commands/setup.ts')).hostSetupCommand,
+    migrate: async () => (await import('./commands/migrate.ts')).migrateGroup,
     agent: async () => (await import('./commands/agent.ts')).runDaemonCommand,
     cluster: async () => (await import('./commands/cluster.ts')).clusterGroup,
     host: async (isPackaged) => (await import('./commands/host.ts')).createHostGroup(isPackaged),

@@ -27,6 +27,7 @@ import { findRangeConflicts, listOwnRanges, readRangesInUse } from '../daemon/ho
 import { findLockHolder } from '../daemon/state-lock.ts'
 import { planHostResolverChanges } from '../dns/dns.ts'
 import { applyKeyRotationStep, revocationListPathOf } from '../gossip/gossip.ts'
+import { assertNoDcosNet } from '../migration/migration.ts'
 import { findUsedParts, type RangeConflict } from '../model/cidr.ts'
 import { type Ip, isLoopback } from '../model/ip.ts'
 import { type CliFlag, CONFIG_FLAGS, callDaemonApi, type ParsedArgs } from './command.ts'
@@ -69,8 +70,9 @@ export interface Enrollment {
   readonly awaitTunnel?: () => Promise<void>
 }
 
-/** @throws NavstarError `CONFIG_INVALID`, or `USAGE_INVALID` if a flag contradicts the configuration */
+/** @throws NavstarError `MIGRATION_NEEDED`, `CONFIG_INVALID`, or `USAGE_INVALID` if a flag contradicts the configuration */
 export async function readHostState({ values }: ParsedArgs): Promise<HostState> {
+  await assertNoDcosNet('set up a cluster')
   const configPath = resolve(values['config'] ?? DEFAULT_CONFIG_PATH)
   const file = existsSync(configPath) ? await readConfigFile(configPath) : undefined
   const sources = { file, environment: process.env, flags: {} }

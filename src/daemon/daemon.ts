@@ -43,7 +43,9 @@ import {
   selectDataplane,
   startL4lb,
 } from '../l4lb/l4lb.ts'
+import { findMigrationState, Migration } from '../migration/migration.ts'
 import type { Ip } from '../model/ip.ts'
+import { describeMigration, isDcosNetExpected, isPassivePhase } from '../model/migration.ts'
 import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
 import { loadDrainedBackendStore, startMonitor } from '../monitor/monitor.ts'
 import { toClientFailureSources } from './client-failures.ts'
@@ -52,9 +54,10 @@ import { isHeapLarge, releaseStartupGarbage } from './heap-growth.ts'
 import { HostAddressWatcher } from './host-network.ts'
 import { forwardMesosAgentEvents } from './mesos-hints.ts'
 import { daemonMetrics, nodeHealthMetrics, registerProcessStatistics } from './metrics.ts'
+import { applyMigrationPhase, toMigratingNode } from './migration.ts'
 import type { OverlayNetworkingDependencies, OverlaySubsystemHandle } from './overlay.ts'
 import { toPathProbes } from './path-probes.ts'
-import { hasTunnels, PeerStateDetector } from './peer-state.ts'
+import { PeerStateDetector } from './peer-state.ts'
 import { readReservedAddresses, watchAddressesForbiddenForVips } from './reserved-addresses.ts'
 import { lockStateDirectory } from './state-lock.ts'
 import { readTaskHistory } from './task-history.ts'
@@ -90,10 +93,7 @@ export async function startDaemon(
   // Lock the state directory, bind the API, check the address ranges and probe the dataplanes first,
   // so that a daemon that cannot run fails before it changes anything.
   const ctx = await openContext(processContext, configured.gossip.stateDirectory)
-  const api = await bindApiServer(ctx, configured.api)
-  const hostAddresses = await HostAddressWatcher.open(ctx, configured)
-  const config = { ...configured, l4lb: { ...configured.l4lb, rangesInUse: hostAddresses.inUse } }
-  const selection = await chooseDataplane(ctx, config)
+  const { api, hostAddresses, config, selection, migration } = await examineHost(ctx, configured)
 
   // Load the dataplane before starting the overlay, so that a load failure stops the daemon before
   // the overlay has changed the host.
@@ -115,6 +115,7 @@ export async function startDaemon(
     nodeIp,
     tenantPolicy: reserved.policy,
     host,
+    isStandby: isDcosNetExpected(config.l4lb.migration),
   }
   const networking = await startOverlayIfNeeded(ctx, config, overlayInputs)
   const networks = networking.topology?.networks
@@ -137,7 +138,14 @@ export async function startDaemon(
     domain: config.dns.domain,
   }
   const ownRecords = publishDnsRecords(ctx, dnsSources, seniority)
-  publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
+  publishGossipRecords(gossip, {
+    dnsRecords: ownRecords,
+    l4lb,
+    mesos,
+    drains,
+    networking,
+    migration,
+  })
 
   await startHostFirewall(ctx, config, {
     l4lb,
@@ -155,10 +163,29 @@ export async function startDaemon(
   peerState.examineHost(ctx, { gossip, l4lb, dns })
 
   const started = { discovery, gossip, networking, reserved, l4lb, dns, hostAddresses }
-  const components = toDaemonComponents(ctx, config, loadStatus, started)
+  const running = toDaemonComponents(ctx, config, loadStatus, started)
+  const components = {
+    ...running,
+    migration: migration?.start(toMigratingNode(running, configured, migration.hasNftables)),
+  }
   startMonitorAndServeApi(ctx, api, { components, drains })
   ctx.log.info('navstar is running', { admin: api.address, dataplane: selection.choice.kind })
   return components
+}
+
+/** Adapts the configuration to this host, binds the API and selects the dataplane. */
+async function examineHost(ctx: DaemonContext, configured: DaemonConfig) {
+  const state = await findMigrationState(ctx.stateDirectory)
+  if (state?.phase === 'blocked') ctx.log.error(describeMigration(state))
+  const inPhase = applyMigrationPhase(configured, state?.phase)
+  const api = await bindApiServer(ctx, inPhase.api)
+  const hostAddresses = await HostAddressWatcher.open(ctx, inPhase)
+  const config = { ...inPhase, l4lb: { ...inPhase.l4lb, rangesInUse: hostAddresses.inUse } }
+  const selection = await chooseDataplane(ctx, config)
+  const hasNftables = selection.probes.some(({ kind, isUsable }) => kind === 'nftables' && isUsable)
+  const migration =
+    state && (await Migration.open(ctx, state, { vipRanges: config.l4lb.ranges, hasNftables }))
+  return { api, hostAddresses, config, selection, migration }
 }
 
 /**
@@ -233,11 +260,13 @@ async function joinCluster(
   config: DaemonConfig,
   { sharedOptions }: ConfigLoadStatus,
 ) {
-  const hadTunnels = hasTunnels()
+  const peerState = new PeerStateDetector(
+    config.overlay.store?.kind === 'mesos' || isDcosNetExpected(config.l4lb.migration),
+  )
+  const hadTunnels = peerState.countTunnels() > 0
   const taskHistory = Promise.withResolvers<TaskHistory>()
   const discovery = await startDiscovery(ctx, toDiscoveryOptions(config), taskHistory.promise)
   daemonMetrics(ctx.registry, { discovery, clock: ctx.clock })
-  const peerState = new PeerStateDetector()
   const gossip = await startGossip(ctx, config.gossip, {
     nodeIp: discovery.nodeIp,
     whenHostHasNoPeerState: peerState.whenHostHasNoPeerState,
@@ -314,6 +343,7 @@ interface RecordSources {
   readonly l4lb: LoadBalancer
   readonly mesos: LocalMesosAgent
   readonly drains: DrainStore
+  readonly migration: Migration | undefined
   readonly networking: OverlaySubsystemHandle
 }
 
@@ -323,7 +353,7 @@ interface RecordSources {
  */
 function publishGossipRecords(
   gossip: Gossip,
-  { dnsRecords, l4lb, mesos, drains, networking }: RecordSources,
+  { dnsRecords, l4lb, mesos, drains, networking, migration }: RecordSources,
 ): void {
   gossip.probeBackendsFrom((node) => l4lb.registry.publishedBy(node))
   gossip.publish([
@@ -332,6 +362,7 @@ function publishGossipRecords(
     { kinds: [GOSSIP_RECORD_KINDS.facts], records: mesos.records },
     { kinds: [GOSSIP_RECORD_KINDS.summary], records: drains.summary.records },
     ...networking.records,
+    ...(migration ? [{ kinds: [GOSSIP_RECORD_KINDS.migration], records: migration.records }] : []),
   ])
 }
 
@@ -351,6 +382,7 @@ async function startHostFirewall(
     trackingNeeds: Table<'udp', boolean>
   },
 ): Promise<void> {
+  if (isPassivePhase(config.l4lb.migration)) return
   await startFirewall(ctx, {
     nodeIp,
     resolver: listResolverEndpoints(config.dns),

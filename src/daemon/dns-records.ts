@@ -37,8 +37,11 @@ export function toLocalDnsRecordSources({
 export function getMesosMasterAddresses(
   watcher: MasterWatcher,
 ): MesosMasterAddressReport | undefined {
-  const { state, leader, masters, leaderSinceWallMs: sinceMs } = watcher.status().leader
-  if (state === 'searching') return undefined
+  const { state, leader, masters, problem, leaderSinceWallMs } = watcher.status().leader
+  if (state === 'searching' && (problem === undefined || masters.length === 0)) return undefined
+  // DC/OS masters find ZooKeeper as `zk-1.zk`, so that name must resolve before any master runs.
+  // Such a report ranks behind every report of a leader.
+  const sinceMs = state === 'searching' ? 0 : leaderSinceWallMs
   const leaderIp = leader === undefined ? undefined : parseUrlAddress(leader)
   const leaderPort = leaderIp && leader && parseUrlPort(leader)
   const all = [leaderIp, ...masters.map(parseUrlAddress)]

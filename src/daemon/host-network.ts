@@ -32,6 +32,7 @@ import {
 } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
+import { isPassivePhase } from '../model/migration.ts'
 import { type Network, type NetworkName, OVERLAY_LINK_NAME } from '../model/network.ts'
 import { listOwnPorts, listServers, MESOS_MASTER_NAME } from './reserved-addresses.ts'
 
@@ -273,6 +274,7 @@ export class HostAddressWatcher {
       const cause = fatal.map(({ message }) => message).join('; ')
       throw new NavstarError('RANGE_CONFLICT', { attempt: 'start on this host', cause })
     }
+    if (isPassivePhase(config.l4lb.migration)) return watcher
     await reservePorts(kernel.sysctls, listOwnPorts(config)).catch((error) =>
       log.warn('failed to reserve ports against ephemeral use', { cause: errorMessageOf(error) }),
     )

@@ -43,6 +43,8 @@ export interface OverlayNetworkingDependencies {
   readonly masters: MasterWatcher | undefined
   readonly nodeIp: () => Ip | undefined
   readonly host: HostConstraints
+  /** True while dcos-net runs on this host and owns the VXLAN device. */
+  readonly isStandby: boolean
   readonly tenantPolicy: Pick<TenantAddressPolicy, 'portMappingRefusalOf' | 'serverAt' | 'onChange'>
 }
 
@@ -73,6 +75,7 @@ export async function startOverlayNetworking(
 ): Promise<OverlaySubsystemHandle> {
   const { gossip, nodeIp, tenantPolicy, host } = dependencies
   const { store } = config.overlay
+  if (dependencies.isStandby && store?.kind !== 'mesos') return { records: [] }
   if (store === undefined || store.kind === 'mesos')
     for (const error of await removeFastPath(config.l4lb.pinDirectory))
       ctx.log.warn('failed to remove the fast path of an earlier daemon', { error })
@@ -111,7 +114,13 @@ export async function startOverlayNetworking(
   const releaseIfAbandoned = (address: Ip) => dockerNetworks.releaseIfAbandoned(address)
   await startCni(ctx, config.cni, { addresses, blocks, releaseIfAbandoned, isOnBridge })
   const others = () => overlay.peers.peers.snapshot.rows.values()
-  const topology = { networks: overlay.networks.table, blocks, vteps, others }
+  const topology = {
+    networks: overlay.networks.table,
+    blocks,
+    vteps,
+    others,
+    tunnel: overlay.tunnel,
+  }
   return { overlay: { ...overlay, problems }, topology, records }
 }
 
@@ -122,11 +131,11 @@ export async function startOverlayNetworking(
 async function startWithDcosModules(
   ctx: DaemonContext,
   config: DaemonConfig,
-  { gossip, mesos, masters, nodeIp, tenantPolicy, host }: OverlayNetworkingDependencies,
+  { gossip, mesos, masters, nodeIp, tenantPolicy, host, isStandby }: OverlayNetworkingDependencies,
 ): Promise<OverlaySubsystemHandle> {
-  const { own, all } = pollDcosOverlayAllocations(ctx, config.mesos, { mesos, masters })
+  const { own, all } = pollDcosOverlayAllocations(ctx, config.mesos, { mesos, masters, nodeIp })
   if (own === undefined) {
-    const cause = 'overlay-store mesos requires a Mesos agent: set mesos'
+    const cause = 'overlay-store mesos requires a Mesos agent or master: set mesos or masters'
     throw new NavstarError('CONFIG_INVALID', { attempt: 'watch the DC/OS overlay modules', cause })
   }
   const {
@@ -134,6 +143,7 @@ async function startWithDcosModules(
     ownSubnets: blocks,
     vteps,
     peers,
+    tunnel,
     records,
   } = await startDcosOverlay(ctx, config.overlay, {
     gossip,
@@ -143,9 +153,10 @@ async function startWithDcosModules(
     servers: tenantPolicy,
     localAgent: own,
     allAgents: all,
+    isStandby,
   })
   const others = () => peers.snapshot.rows.values()
-  return { topology: { networks, blocks, vteps, others }, records }
+  return { topology: { networks, blocks, vteps, others, tunnel }, records }
 }
 
 /** Returns the address of a DNS listener as a /32 or /128, or an empty list if it is invalid. */

@@ -33,11 +33,6 @@ interface HostComponents {
   readonly dns: DnsComponent
 }
 
-/** True if the kernel has a VXLAN tunnel to another node. */
-export function hasTunnels(): boolean {
-  return countPermanentNeighbours(VTEP_NAME) > 0
-}
-
 /** Compares the entries that an earlier daemon left on this host with the known members. */
 export class PeerStateDetector implements UnknownPeers {
   readonly #noPeerState = Promise.withResolvers<void>()
@@ -45,6 +40,17 @@ export class PeerStateDetector implements UnknownPeers {
   readonly #memberAddresses = new Set<Ip>()
   #host: HostComponents | undefined
   #isForgotten = false
+  readonly #hasDcosTunnels: boolean
+
+  /** @param hasDcosTunnels true on DC/OS, where tunnels also lead to agents that never ran navstar */
+  constructor(hasDcosTunnels = false) {
+    this.#hasDcosTunnels = hasDcosTunnels
+  }
+
+  /** Counts the VXLAN tunnels in the kernel that are evidence of another node. */
+  countTunnels(): number {
+    return this.#hasDcosTunnels ? 0 : countPermanentNeighbours(VTEP_NAME)
+  }
 
   /**
    * Resolves once it is clear that this host has no leftover configuration for other nodes. That is
@@ -82,7 +88,7 @@ export class PeerStateDetector implements UnknownPeers {
       l4lb.inherited.unexplainedRemoteBackends().length === 0 && !dns.hasUnexplainedRecords()
     const isDecided = () => gossip.members.snapshot.rows.size > 1 || hasNoPeerState()
     scope.run(async (signal) => {
-      if (gossip.clusterId === undefined || hasTunnels()) return
+      if (gossip.clusterId === undefined || this.countTunnels() > 0) return
       const isDue = () => gossip.records.snapshot.isComplete || isDecided()
       if (!isDue()) await pollUntil(isDue, { clock, periodMs: POLL_MS, signal })
       if (hasNoPeerState()) this.#noPeerState.resolve()
@@ -123,8 +129,7 @@ export class PeerStateDetector implements UnknownPeers {
     const backends = new Set(
       l4lb.inherited.unexplainedRemoteBackends().map(({ address }) => address),
     )
-    const tunnels =
-      countPermanentNeighbours(VTEP_NAME) - Math.max(0, this.#memberAddresses.size - 1)
+    const tunnels = this.countTunnels() - Math.max(0, this.#memberAddresses.size - 1)
     return [
       ...agents.map((address) => `agent ${address}`),
       ...[...backends]

@@ -4,6 +4,7 @@
  */
 import type { Cidr } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
+import type { MigrationPhase } from '../model/migration.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { VIP_DNS_ZONE } from './zones/records.ts'
 
@@ -38,6 +39,8 @@ export interface DnsOptions {
   readonly serviceDirectory?: string
   /** The file that lists the host's own resolvers. */
   readonly resolvConfPath?: string
+  /** Set on a host that has or had dcos-net, which binds port 53 while it runs. */
+  readonly migration?: MigrationPhase | undefined
 }
 
 /** A DNS server to which the queries for one domain are forwarded. */

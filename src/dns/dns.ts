@@ -60,7 +60,7 @@ import { findNavstarDnsServerProcesses } from './server/process.ts'
 import { type DnsServer, sendHostResolvers, superviseDnsServer } from './server/supervisor.ts'
 import { decodeDnsGossipPayload } from './zones/codec.ts'
 import { openTaskNameSeniority, publishDnsRecords, sourceOfTaskRecord } from './zones/publisher.ts'
-import { decodeDnsRecords, VIP_DNS_ZONE } from './zones/records.ts'
+import { decodeDnsRecords, MESOS_ZONE, VIP_DNS_ZONE } from './zones/records.ts'
 import { type DnsZoneSources, type DnsZones, maintainDnsZones } from './zones/zones.ts'
 
 export type { NameExplanation } from './explain.ts'
@@ -124,15 +124,22 @@ export async function startDns(
   },
 ): Promise<DnsComponent> {
   const running = await readBoundListeners(options, ctx.stateDirectory)
+  const { migration, upstreams = [] } = options
   const listen = await maintainResolverAddresses(ctx, {
-    sharesPort: shouldSharePort(options.listen, running),
+    sharesPort: migration ? options.listen.length > 0 : shouldSharePort(options.listen, running),
+    migration,
     listen: options.listen,
     allowed: options.allowed ?? [],
     nodeIp,
   })
   const zones = maintainDnsZones(
     ctx,
-    { cnames: options.cnames, clusterId, domain: options.domain },
+    {
+      cnames: options.cnames,
+      clusterId,
+      domain: options.domain,
+      hasMesosDns: upstreams.some(({ below }) => below === MESOS_ZONE),
+    },
     { gossip, ownRecords, vips, seniority },
   )
   const server = await superviseDnsServer(

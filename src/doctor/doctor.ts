@@ -27,8 +27,10 @@ import { openNamespace } from '../kernel/namespace.ts'
 import { loadNativeAddon } from '../kernel/native.ts'
 import type { IpsecXfrmApi } from '../kernel/xfrm.ts'
 import { selectDataplane } from '../l4lb/l4lb.ts'
+import { detectDcosNet } from '../migration/migration.ts'
 import type { RangeConflict } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
+import { MIGRATION_GUIDE } from '../model/migration.ts'
 import { findFastPathObstacle, findStoreExposure, type StoreStatus } from '../overlay/overlay.ts'
 import {
   createFailedCheckResult,
@@ -76,6 +78,9 @@ const CHECKS: Readonly<Record<string, Check>> = {
   gossip: (config, running) => checkGossip(config, running?.gossip),
 }
 
+/** These checks would advise other ports. `navstar migrate check` replaces them. */
+const SHARED_WITH_DCOS_NET = ['daemon', 'DNS addresses', 'host resolver', 'gossip']
+
 /**
  * Runs all checks. A check that throws is reported as failed, and the remaining checks still run.
  */
@@ -89,7 +94,14 @@ export async function runDoctorChecks(
   // An unreachable daemon is not an error here, because `checkDaemon` reports it separately.
   const running = await request.catch(() => undefined)
   const diagnoses: DoctorCheckResult[] = []
+  const dcosNet = await detectDcosNet()
+  if (dcosNet !== undefined) {
+    const isRequested = (running?.migration?.phase ?? 'blocked') !== 'blocked'
+    const report = isRequested ? createWarningCheckResult : createFailedCheckResult
+    diagnoses.push(report('dcos-net', dcosNet, `Follow ${MIGRATION_GUIDE}.`))
+  }
   for (const [name, check] of Object.entries(CHECKS)) {
+    if (dcosNet !== undefined && SHARED_WITH_DCOS_NET.includes(name)) continue
     try {
       diagnoses.push(...(await check(config, running, readRangeConflicts)))
     } catch (error) {

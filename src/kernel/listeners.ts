@@ -26,7 +26,7 @@ export interface LocalSocket {
 }
 
 /** The values of the state column. An unconnected UDP socket is in the state TCP_CLOSE. */
-const STATES = { established: '01', close: '07', listen: '0A' } as const
+const STATES = { established: /^01$/, close: /^07$/, listen: /^0A$/, live: /^0[^6]$/ } as const
 
 /** Lists the TCP listeners or the unconnected UDP sockets on a port, in both address families. */
 export async function findListeners(protocol: Protocol, port: number): Promise<LocalSocket[]> {
@@ -36,6 +36,12 @@ export async function findListeners(protocol: Protocol, port: number): Promise<L
 /** Like {@link findListeners}, but for all ports, and optionally in the namespace of another process. */
 export function listListeners(protocol: Protocol, pid?: number): Promise<LocalSocket[]> {
   return readSockets(protocol, protocol === 'tcp' ? 'listen' : 'close', pid)
+}
+
+/** Returns the local addresses of all TCP and UDP sockets, except those in TIME_WAIT. */
+export async function listSocketAddresses(): Promise<ReadonlySet<Ip>> {
+  const sockets = [...(await readSockets('tcp', 'live')), ...(await readSockets('udp', 'live'))]
+  return new Set(sockets.map(({ address }) => address))
 }
 
 /** Lists the client sockets of the established TCP connections to a port. */
@@ -72,10 +78,10 @@ async function readSockets(
     if (!existsSync(path)) continue // The IPv6 tables are missing on a host without IPv6.
     await using file = await open(path)
     for await (const line of file.readLines({ encoding: 'latin1' })) {
-      const [slot, local = '', remote = '', lineState, queues = '', , , uid, , inode] = line
+      const [slot, local = '', remote = '', lineState = '', queues = '', , , uid, , inode] = line
         .trim()
         .split(/\s+/)
-      if (lineState === STATES[state]) {
+      if (STATES[state].test(lineState)) {
         const remotePort = parseProcEndpoint(remote).port
         const queueLength = Number.parseInt(queues.slice(queues.indexOf(':') + 1), 16)
         sockets.push({

@@ -7,7 +7,7 @@
  */
 import { addressBitsOf, type Cidr } from '../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily, writeIp } from '../model/ip.ts'
-import type { NftBaseChainHook, NftExpression, NftRegister } from './nftables.ts'
+import type { NftBaseChainHook, NftExpression, NftRegister, NftSetSpec } from './nftables.ts'
 
 /** The expressions of one rule, in evaluation order. */
 export type NftRule = readonly NftExpression[]
@@ -86,6 +86,7 @@ export const LOOPBACK_IFINDEX_HEX = '01000000'
 /** Bits of `ct status` (IPS_…). **Source:** linux/netfilter/nf_conntrack_common.h */
 export const CT_STATUS = {
   seenReply: 0x2,
+  confirmed: 0x8,
   sourceNat: 0x10,
   destinationNat: 0x20,
   dying: 0x200,
@@ -329,4 +330,27 @@ function netmaskToHex({ base, prefixLength }: Cidr): string {
   const bits = addressBitsOf(familyOf(base))
   const mask = ((1n << BigInt(prefixLength)) - 1n) << BigInt(bits - prefixLength)
   return mask.toString(16).padStart(bits / 4, '0')
+}
+
+/** Loads the address and port of both ends of a packet, in the given order, as a set key. */
+export function loadFlow(
+  family: IpFamily,
+  ends: readonly ('source' | 'destination')[],
+): NftExpression[] {
+  const addressRegisters = NFT_FAMILY_CONSTANTS[family].addressBytes / 4
+  return ends.flatMap((end, position): NftExpression[] => {
+    const first = R0 + position * (addressRegisters + 1)
+    const offset = end === 'source' ? 0 : 2
+    return [
+      buildAddressLoadExpression(family, end, first),
+      { expr: 'payload', base: 'transport', offset, length: 2, dreg: first + addressRegisters },
+    ]
+  })
+}
+
+/** Returns the type of a set whose keys {@link loadFlow} loads. */
+export function buildFlowSetSpec(family: IpFamily): NftSetSpec {
+  const { addressBytes, addressType } = NFT_FAMILY_CONSTANTS[family]
+  const endpoint = [addressType, NFT_DATA_TYPES.port]
+  return { keyLength: 2 * (addressBytes + 4), keyType: concatNftTypes(...endpoint, ...endpoint) }
 }

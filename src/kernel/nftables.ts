@@ -118,7 +118,7 @@ export type NftExpression =
 
 /** The netfilter hook that a base chain is attached to. */
 export interface NftBaseChainHook {
-  readonly type: 'nat' | 'filter'
+  readonly type: 'nat' | 'filter' | 'route'
   readonly hook: 'prerouting' | 'input' | 'forward' | 'output' | 'postrouting'
   readonly priority: number
   readonly policy: 'accept' | 'drop'

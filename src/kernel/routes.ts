@@ -32,7 +32,7 @@ export interface Link {
   readonly isHairpin?: boolean
 }
 
-/** The parameters of a VXLAN device. Changing one requires recreating the device. */
+/** The parameters of a VXLAN device. Changing the VNI or the port requires recreating the device. */
 export interface VxlanParameters {
   /** The VXLAN network identifier. */
   readonly vni: number
@@ -139,10 +139,12 @@ export type LinkOperation =
       readonly index: number
       readonly isUp?: boolean
       readonly mtu?: number
+      /** Setting it deletes the link's neighbour entries, even if the address stays the same. */
       readonly mac?: Mac
       readonly alias?: string
       readonly groupForwardMask?: number
       readonly isHairpin?: boolean
+      readonly vxlan?: VxlanParameters
     }
   | { readonly kind: 'deleteLink'; readonly index: number }
 

@@ -2,6 +2,7 @@
 import type { Table } from '../base/table.ts'
 import type { Cidr, RangeInUse } from '../model/cidr.ts'
 import { parseCidr } from '../model/cidr.ts'
+import type { MigrationPhase } from '../model/migration.ts'
 import type { LocalityZone } from '../model/node.ts'
 import type { DataplaneKind } from './dataplane/dataplane.ts'
 
@@ -53,6 +54,8 @@ export interface L4lbOptions {
   readonly addressDrainMs: number
   /** This node's availability zone, used by VIPs that prefer nearby backends. */
   readonly zone?: LocalityZone
+  /** The phase of the migration, for as long as the host has IPVS services of dcos-net. */
+  readonly migration?: MigrationPhase | undefined
 }
 
 /**

@@ -278,7 +278,7 @@ export interface TrafficHistoryResponse {
 export interface NodeProblem {
   /**
    * The affected subsystem: `dataplane`, `drift`, `backends`, `tasks`, `dns`, `upstream`,
-   * `overlay`, `tunnel`, `mtu`, `udp`, `clock`, `state`, `config`, `records`, `credentials`, `labels`, `vips` or `gossip`.
+   * `overlay`, `tunnel`, `mtu`, `udp`, `clock`, `state`, `config`, `records`, `credentials`, `labels`, `vips`, `migration` or `gossip`.
    */
   readonly part: string
   readonly message: string

@@ -61,6 +61,8 @@ export const GOSSIP_RECORD_KINDS = {
    * Each node with overlay networks has one such record, with an empty key.
    */
   store: 12,
+  /** The node's phase in a migration from dcos-net, as text. The record's key is empty. */
+  migration: 13,
 } as const
 
 /** A key-value record that this node publishes to all other nodes by gossip. */

@@ -23,6 +23,8 @@ export type DaemonContextWithoutPersistence = Omit<DaemonContext, 'state' | 'sta
  * kernel until they have loaded.
  */
 export interface OverlayNetworkAndPeerTables {
+  /** Returns the MTU that DC/OS prescribes for the VXLAN device, if it does. */
+  readonly maxTunnelMtu?: () => number | undefined
   readonly networks: Table<NetworkName, Network>
   /** The subnets leased to this node. */
   readonly ownSubnets: Table<SubnetKey, NodeSubnet>

@@ -355,6 +355,8 @@ interface DcosOverlayDependencies extends NodeDependencies {
    * if this node does not query the master.
    */
   readonly allAgents: Table<Ip, NodeOverlayAllocation> | undefined
+  /** True while dcos-net programs the tunnels. This node then only exchanges VTEPs by gossip. */
+  readonly isStandby?: boolean
 }
 
 /**
@@ -362,6 +364,8 @@ interface DcosOverlayDependencies extends NodeDependencies {
  * the addresses.
  */
 export interface DcosManagedOverlay extends Omit<OverlayNetworkAndPeerTables, 'nodeIp'> {
+  /** Undefined while dcos-net programs the tunnels. */
+  readonly tunnel: VxlanTunnels | undefined
   readonly records: OutgoingOverlayGossipTables
 }
 
@@ -375,7 +379,16 @@ export interface DcosManagedOverlay extends Omit<OverlayNetworkAndPeerTables, 'n
 export async function startDcosOverlay(
   ctx: DaemonContext,
   ranges: VtepAddressRanges,
-  { gossip, nodeIp, host, gossipPort, servers, localAgent, allAgents }: DcosOverlayDependencies,
+  {
+    gossip,
+    nodeIp,
+    host,
+    gossipPort,
+    servers,
+    localAgent,
+    allAgents,
+    isStandby,
+  }: DcosOverlayDependencies,
 ): Promise<DcosManagedOverlay> {
   const networks: OverlayNetworkAndPeerTables['networks'] = new Table()
   const ownSubnets: OverlayNetworkAndPeerTables['ownSubnets'] = new Table()
@@ -414,16 +427,16 @@ export async function startDcosOverlay(
   // modules manage them.
   const noSubnets: OverlayNetworkAndPeerTables['ownSubnets'] = new Table()
   noSubnets.replace(new Map())
-  await startVxlan(
-    ctx,
-    { ranges, probePort: gossipPort },
-    { networks, ownSubnets: noSubnets, vteps, peers, nodeIp, host },
-  )
+  const maxTunnelMtu = () => [...networks.snapshot.rows.values()][0]?.mtu
+  const tables = { networks, ownSubnets: noSubnets, vteps, peers, nodeIp, host, maxTunnelMtu }
+  const options = { ranges, probePort: gossipPort }
+  const tunnel = isStandby ? undefined : await startVxlan(ctx, options, tables)
   return {
     networks,
     ownSubnets,
     vteps,
     peers,
+    tunnel,
     records: [
       { kinds: [GOSSIP_RECORD_KINDS.vtep], records: navstarPeers.records },
       { kinds: [GOSSIP_RECORD_KINDS.agentVtep], records: agents.records },

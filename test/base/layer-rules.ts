@@ -15,6 +15,7 @@ const LAYERS: Readonly<Record<string, number>> = {
   firewall: 3,
   monitor: 3,
   connect: 3,
+  migration: 3,
   config: 4,
   api: 5,
   daemon: 6,

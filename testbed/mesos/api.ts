@@ -6,10 +6,16 @@ import { json } from 'node:stream/consumers'
 /** Handles a call of the given type, e.g. `GET_STATE`. */
 export type CallHandler = (call: string, response: ServerResponse) => void
 
-/** Serves the API on a socket that is already listening. */
-export async function serveApi(socket: Socket, answer: CallHandler): Promise<Server> {
+/** Serves the API on a socket that is already listening. `findDocument` serves all other paths. */
+export async function serveApi(
+  socket: Socket,
+  answer: CallHandler,
+  findDocument?: (path: string) => object | undefined,
+): Promise<Server> {
   const server = createServer((request, response) => {
     const isCall = request.method === 'POST' && request.url === '/api/v1'
+    const document = findDocument?.(request.url ?? '')
+    if (document !== undefined) return send(response, document)
     if (!isCall) return void response.writeHead(404).end()
     json(request).then(
       (call) => answer((call as { readonly type: string }).type, response),

@@ -9,6 +9,7 @@ import type { Server as Socket } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { monotonicMs } from '../load/monotonic.ts'
 import { addressOf, closeApi, encodeRecord, send, serveApi } from './api.ts'
+import { findOverlayDocument } from './overlay-modules.ts'
 import {
   applyStatusUpdate,
   launchedTask,
@@ -98,7 +99,13 @@ export class SimulatedMesos {
       const [socket] = await this.#openSockets(host.options.namespacePath, [
         `127.0.0.1:${AGENT_PORT}`,
       ])
-      host.agent = socket && (await serveApi(socket, (...call) => handleAgentCall(host, ...call)))
+      host.agent =
+        socket &&
+        (await serveApi(
+          socket,
+          (...call) => handleAgentCall(host, ...call),
+          this.#overlayModule(ip),
+        ))
       if (host.options.hasMaster) await this.startMaster(ip)
       return
     }
@@ -114,7 +121,12 @@ export class SimulatedMesos {
     const addresses = [`${ip}:${MASTER_PORT}`]
     const [socket] = await this.#openSockets(host.options.namespacePath, addresses)
     host.master =
-      socket && (await serveApi(socket, (...call) => this.#handleMasterCall(host, ...call)))
+      socket &&
+      (await serveApi(
+        socket,
+        (...call) => this.#handleMasterCall(host, ...call),
+        this.#overlayModule(ip),
+      ))
     this.#elect()
   }
 
@@ -174,6 +186,15 @@ export class SimulatedMesos {
   async kill(taskId: string): Promise<void> {
     await this.report(taskId, { state: 'TASK_KILLED' })
     for (const { tasks, files } of this.#hosts) if (tasks.delete(taskId)) files.remove(taskId)
+  }
+
+  #overlayModule(ip: string): (path: string) => object | undefined {
+    return (path) =>
+      findOverlayDocument(
+        path,
+        ip,
+        this.#hosts.map(({ options }) => options.ip),
+      )
   }
 
   #host(ip: string): Host {

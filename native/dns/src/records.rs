@@ -185,6 +185,12 @@ impl<Upstreams> LocalDnsRecordStore<Upstreams> {
         self.remove_if_empty(name);
     }
 
+    /// Returns true if exactly this domain is an authoritative zone.
+    #[must_use]
+    pub fn has_zone(&self, name: &DomainName) -> bool {
+        matches!(self.suffixes.get(name), Some(DomainResolutionRule::Zone(_)))
+    }
+
     /// Configures a domain as an authoritative zone, an alias or a forwarded domain. `None` removes
     /// that configuration. If an existing zone is updated, its statistics are preserved.
     pub fn set_suffix(

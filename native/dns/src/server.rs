@@ -144,7 +144,12 @@ impl DnsServer {
 
     fn apply_change(self: &Arc<Self>, change: DnsConfigChange) {
         let now = unix_time_seconds();
+        // A zone and a forwarding rule can replace each other. The daemon removes the old one last,
+        // which must leave the new one in place.
+        let is_zone = |name| self.records().has_zone(name);
         match change {
+            DnsConfigChange::Zone(ref name, None) if !is_zone(name) => {}
+            DnsConfigChange::Rule(ref name, None) if is_zone(name) => {}
             DnsConfigChange::Listen(address, true) => self.listeners.open(address, self),
             DnsConfigChange::Listen(address, false) => self.listeners.close(address),
             DnsConfigChange::Records(name, rtype, set) => {

@@ -2,6 +2,7 @@
  * Lists everything that is wrong with a node. `status`, `check`, the readiness routes and the
  * gossiped problems all select from this one list, so they cannot disagree. It performs no I/O.
  */
+import { describeMigration } from '../../model/migration.ts'
 import type { StatusView } from './status-view.ts'
 
 /** One problem of a node. */
@@ -52,6 +53,7 @@ export function listFindings(status: FindingInputs): Finding[] {
     warning('vips', status.vipProblem, { gossipKey: 'vips' }),
     warning('vips', !!vips?.problems && `problems: ${vips.problems}; see navstar services list`),
     warning('vips', loading.includes('tasks') && 'still loading the services', { blocks: 'tasks' }),
+    listMigrationFindings(status),
     listGossipFindings(status),
     // Overlay problems are only warnings, because they do not interrupt existing connectivity.
     ...(overlay?.problems ?? []).map(({ code, message }) => {
@@ -80,6 +82,21 @@ export function selectGossipedProblems(findings: readonly Finding[]): Record<str
   for (const { gossipKey, summary, message } of findings)
     if (gossipKey !== undefined) problems[gossipKey] ??= summary ?? message
   return problems
+}
+
+function listMigrationFindings({ migration }: FindingInputs): Finding[] {
+  if (migration === undefined) return []
+  const { phase, problem, pending } = migration
+  const gossipKey = 'migration'
+  return [
+    critical('migration', phase === 'blocked' && describeMigration(migration), {
+      gossipKey,
+      blocks: 'dataplane',
+    }),
+    warning('migration', problem, { gossipKey }),
+    warning('migration', phase === 'observe' && describeMigration(migration), { gossipKey }),
+    warning('migration', pending),
+  ].flat()
 }
 
 function listGossipFindings({ gossip }: FindingInputs): Finding[] {

@@ -15,7 +15,7 @@ interface ComponentHealth {
    * `dns`, `docker`, `config`, `api`, `agent` (Mesos agent), `leader` (Mesos leader lookup), `stream`
    * (Mesos master's events), `services` (services file), `state` (state directory), `backends`
    * (their reachability), `clients` (failing connections), `ranges`, `clock` (clock skew), `drift` (kernel changes by other programs),
-   * `udp` (closed ports of backends), `mtu` (lost large packets) or `tunnel` (VXLAN connectivity).
+   * `udp` (closed ports of backends), `mtu` (lost large packets), `migration` (from dcos-net) or `tunnel` (VXLAN connectivity).
    */
   readonly name: string
   /**

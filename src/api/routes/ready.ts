@@ -14,7 +14,7 @@ import { describeServingStatus } from './status.ts'
  */
 export type ReadinessByComponent = Readonly<Record<string, boolean>>
 
-type ReadinessInputs = Pick<DaemonComponents, 'l4lb' | 'dns' | 'overlay'>
+type ReadinessInputs = Pick<DaemonComponents, 'l4lb' | 'dns' | 'overlay' | 'migration'>
 
 /**
  * Returns the readiness routes. `/readyz` fails with 503 and `NOT_READY` unless every component is
@@ -37,7 +37,11 @@ export function createReadinessRoutes(components: ReadinessInputs): ApiRoutes {
  * applied do not make a component unready, because a busy cluster always has some in progress.
  */
 function readiness(components: ReadinessInputs): ReadinessByComponent {
-  const findings = listFindings(describeServingStatus(components))
+  const phase = components.migration?.phase
+  const findings = listFindings({
+    ...describeServingStatus(components),
+    migration: phase && { phase },
+  })
   const names = ['tasks', 'dataplane', 'zones', ...(components.overlay ? ['overlay'] : [])]
   return Object.fromEntries(
     names.map((name) => [name, findings.every(({ blocks }) => blocks !== name)]),

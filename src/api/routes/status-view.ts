@@ -2,6 +2,7 @@
 import type { UserFacingError } from '../../base/errors.ts'
 import type { RangeConflict } from '../../model/cidr.ts'
 import type { NodeProblem } from '../../model/cluster-view.ts'
+import type { MigrationStatus } from '../../model/migration.ts'
 import type { MesosDiscoveryStatus, TaskDiscoveryStatusJson } from './discovery.ts'
 import type { DnsStatusView } from './dns.ts'
 import type { OverlayStatusView } from './networks.ts'
@@ -53,6 +54,8 @@ export interface StatusView {
   readonly rangeConflicts?: readonly RangeConflict[]
   /** True if an operator has drained this host. */
   readonly isDrained?: boolean | undefined
+  /** Absent on a host that never had dcos-net. */
+  readonly migration?: MigrationStatus | undefined
   readonly agentIp?: string | undefined
   readonly dns: DnsStatusView
   /** The state directory, and the errors of state files that could not be written. */

@@ -36,7 +36,10 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
     ...(await describeOwnStatus(components)),
     missing: [
       ...(config.overlay.store === undefined ? (['overlay'] as const) : []),
-      ...((await isNavstarHostResolver(config.dns)) ? [] : (['resolver'] as const)),
+      // DC/OS writes resolv.conf itself.
+      ...(components.migration || (await isNavstarHostResolver(config.dns))
+        ? []
+        : (['resolver'] as const)),
     ],
     reported: components.reportedProblems?.()?.filter(({ part }) => ONLY_IN_SUMMARY.includes(part)),
   }
@@ -87,6 +90,7 @@ async function describeOwnStatus(
     apiProblem: components.apiProblems?.()[0],
     ...(rangeConflicts.length > 0 && { rangeConflicts }),
     isDrained: components.isHostDrained?.(),
+    migration: await components.migration?.status(),
     agentIp: mesos.agentIp(),
     dns: await describeDnsStatus(dns),
     state: {
@@ -112,13 +116,13 @@ export function createLocalNodeStatusReader(
   components: DaemonComponents,
   udpProblem: () => string | undefined,
 ): () => Promise<LocalNodeStatus> {
-  const { config, clock, l4lb, overlay } = components
+  const { config, clock, l4lb, topology } = components
   const readVipProblem = createVipProblemReader(components)
   let drift = { count: 0, untilMs: 0 }
   return async () => {
     const { drifts } = l4lb.balancer.status()
     if (drifts > drift.count) drift = { count: drifts, untilMs: clock.nowMs() + DRIFT_REPORT_MS }
-    const [unreachable] = overlay?.tunnel.unreachablePeers() ?? []
+    const [unreachable] = topology?.tunnel?.unreachablePeers() ?? []
     const hasRecentDrift = clock.nowMs() < drift.untilMs
     const findings = listFindings({
       ...(await describeOwnStatus(components)),

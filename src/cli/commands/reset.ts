@@ -15,8 +15,9 @@ import { lockStateDirectory } from '../../daemon/state-lock.ts'
 import { findLeftoverDnsResources, isNavstarHostResolver } from '../../dns/dns.ts'
 import { findNavstarFirewallChains } from '../../firewall/firewall.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
-import type { OwnedKernelObject } from '../../kernel/owned.ts'
+import { findOwnedNftTable, type OwnedKernelObject } from '../../kernel/owned.ts'
 import { findLoadBalancerKernelObjects } from '../../l4lb/l4lb.ts'
+import { FLOW_TABLE_NAME } from '../../migration/migration.ts'
 import { findFastPathPins, findOverlayKernelObjects } from '../../overlay/overlay.ts'
 import {
   type CliCommand,
@@ -119,6 +120,7 @@ export async function forEachNavstarKernelObject(
     findNavstarFirewallChains(host),
     findFastPathPins(config.l4lb.pinDirectory),
     ...(await findLoadBalancerKernelObjects(host, config.l4lb)),
+    findOwnedNftTable(host, FLOW_TABLE_NAME),
     ...findOverlayKernelObjects(host),
     ...findLeftoverDnsResources(host, config.gossip.stateDirectory, systemClock),
   ]

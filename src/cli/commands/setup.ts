@@ -35,6 +35,7 @@ import {
   pointHostResolverAtNavstar,
   restoreHostResolverConfig,
 } from '../../dns/dns.ts'
+import { assertNoDcosNet } from '../../migration/migration.ts'
 import type { NetworkName } from '../../model/network.ts'
 import {
   type CliCommand,
@@ -344,6 +345,7 @@ async function runSetup(args: ParsedArgs): Promise<number> {
     const { config } = await loadBestEffortConfig(args)
     return runSteps([() => undoResolver(config), ...cniUndoSteps(args), () => undoDocker(config)])
   }
+  await assertNoDcosNet('navstar setup')
   const config = await loadConfig(args)
   return previewThenApply(args, (isWriting) =>
     runSteps([

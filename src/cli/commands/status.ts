@@ -13,6 +13,7 @@ import type { UserFacingError } from '../../base/errors.ts'
 import { formatCount } from '../../base/text.ts'
 import { describeUnmonitoredNodes, isClusterHealthy } from '../../model/cluster-health.ts'
 import type { ClusterOverviewResponse } from '../../model/cluster-view.ts'
+import { describeMigration, isPassivePhase } from '../../model/migration.ts'
 import { alignColumns, type CliCommand, callDaemonApi, type ParsedArgs } from '../command.ts'
 import {
   formatBackendCounts,
@@ -186,17 +187,13 @@ export function isNodeHealthy(view: StatusView): boolean {
  * @param node the node's address or id, unless the command runs on that node
  */
 export function formatNodeStatus(view: StatusView, node?: string): string {
-  const { dataplane, l4lb, vips, gossip, dns, state, missing } = view
+  const { gossip, dns, state, missing } = view
+  // The other rows would advise `navstar init`, which is wrong next to dcos-net.
+  if (view.migration?.phase === 'blocked') return alignColumns(migrationRows(view)).join('\n')
   const configError = view.refusedConfig?.message
-  const dataplaneProblem = l4lb.lastError ?? l4lb.problem
-  const kernel = dataplaneProblem?.message ?? (l4lb.isInSync ? 'in sync' : 'updating')
   return alignColumns([
-    [
-      'dataplane',
-      dataplaneProblem === undefined ? 'current' : 'failing',
-      `${dataplane.kind}: ${kernel}`,
-    ],
-    ['vips', vips.problems === 0 ? 'current' : 'degraded', vipsText(vips, node)],
+    ...migrationRows(view),
+    ...(isPassivePhase(view.migration?.phase) ? [] : balancerRows(view, node)),
     gossip.clusterId === undefined
       ? NO_CLUSTER
       : ['gossip', gossipState(gossip), gossipText(gossip)],
@@ -214,6 +211,29 @@ export function formatNodeStatus(view: StatusView, node?: string): string {
     ...state.problems.map(({ message }) => ['state', 'failing', message]),
     ...(state.losses ?? []).map(({ message }) => ['state', 'recovered', message]),
   ]).join('\n')
+}
+
+function balancerRows({ dataplane, l4lb, vips }: StatusView, node: string | undefined): string[][] {
+  const dataplaneProblem = l4lb.lastError ?? l4lb.problem
+  const kernel = dataplaneProblem?.message ?? (l4lb.isInSync ? 'in sync' : 'updating')
+  return [
+    [
+      'dataplane',
+      dataplaneProblem === undefined ? 'current' : 'failing',
+      `${dataplane.kind}: ${kernel}`,
+    ],
+    ['vips', vips.problems === 0 ? 'current' : 'degraded', vipsText(vips, node)],
+  ]
+}
+
+function migrationRows({ migration }: StatusView): string[][] {
+  if (migration === undefined) return []
+  const { phase, isCleanedUp, problem, pending } = migration
+  return [
+    ...(isCleanedUp ? [] : [['migration', phase, describeMigration(migration)]]),
+    ...(problem === undefined ? [] : [['migration', 'failing', problem]]),
+    ...(pending === undefined ? [] : [['migration', 'waiting', pending]]),
+  ]
 }
 
 function monitorRows({ labelProblem, vipProblem, reported = [] }: StatusView): string[][] {

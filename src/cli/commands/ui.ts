@@ -2,7 +2,7 @@
  * `navstar ui` prints the URL of the web UI. If the API token is available to this user, it is
  * added as the URL fragment, which browsers do not send to the server.
  */
-import { findDaemonUnixSocket } from '../../api/client.ts'
+import { findDaemonUnixSocket, locateApi } from '../../api/client.ts'
 import {
   API_CLIENT_FLAGS,
   type CliCommand,
@@ -24,7 +24,7 @@ export const printWebUiUrlCommand: CliCommand = {
 }
 
 async function run(args: ParsedArgs): Promise<number> {
-  const address = await loadApiAddress(args)
+  const address = await locateApi(await loadApiAddress(args))
   const token =
     (await findDaemonUnixSocket(address))?.token ??
     (await loadApiToken(args).catch(() => undefined))

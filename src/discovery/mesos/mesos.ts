@@ -197,7 +197,7 @@ export function watchLeadingMesosMaster(
 
 /**
  * Polls DC/OS' overlay modules for subnet and VTEP allocations. `own` holds this node's allocation,
- * read from the local Mesos agent. `all` holds those of every node, read from the leading master.
+ * read from the local agent or master. `all` holds those of every node, read from the leading master.
  * Each is absent if its source is not configured.
  */
 export function pollDcosOverlayAllocations(
@@ -206,15 +206,23 @@ export function pollDcosOverlayAllocations(
   {
     mesos,
     masters,
-  }: { mesos: Pick<LocalMesosAgent, 'agentUrl'>; masters: MasterWatcher | undefined },
+    nodeIp,
+  }: {
+    mesos: Pick<LocalMesosAgent, 'agentUrl'>
+    masters: MasterWatcher | undefined
+    nodeIp: () => Ip | undefined
+  },
 ): {
   readonly own?: Table<Ip, NodeOverlayAllocation>
   readonly all?: Table<Ip, NodeOverlayAllocation>
 } {
   const leader = () => masters?.status().leader.leader
+  // A master has a VTEP too. It runs the agent's module in its own process.
+  const localMaster = () =>
+    masters?.status().leader.masters.find((url) => new URL(url).hostname === nodeIp())
   return {
-    ...(options.agentUrl !== undefined && {
-      own: pollAgentOverlayModule(ctx, options, mesos.agentUrl),
+    ...((options.agentUrl !== undefined || masters) && {
+      own: pollAgentOverlayModule(ctx, options, () => mesos.agentUrl() ?? localMaster()),
     }),
     ...(masters && { all: pollMasterOverlayModule(ctx, options, leader) }),
   }

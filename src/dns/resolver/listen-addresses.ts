@@ -4,46 +4,16 @@
  * the server listens on one of them, all are added, so that a query to an unused one is refused
  * immediately and does not leave the host.
  *
- * An nftables table exempts their packets from connection tracking. When a client sends an A and an
- * AAAA query from one port at the same time, conntrack can drop one of them, and the client waits
- * five seconds. As a side effect, third-party port mappings do not apply to these packets.
- *
- * The same table drops queries from other machines, unless `dns-allow` lists them. It identifies
- * this host's containers by their link, because the source address of a query can be forged.
- *
- * A socket on port 53 of any address would keep dnsmasq, or a container with `-p 53:53`, from binding
- * the wildcard address. With the default listen addresses, the server therefore binds another port,
- * and the table rewrites the port in both directions. It does so after the host's input filters and
- * before its output filters, so firewalls see only port 53.
+ * This file also maintains the nftables table of `ruleset.ts`.
  */
 
 import type { DaemonContext } from '../../base/context.ts'
 import { KernelOrDnsTableCache, type KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
 import { createReconciler, type ReconcileTarget } from '../../base/reconciler.ts'
-import {
-  buildUplinkElements,
-  type HostLinks,
-  matchContainerLinks,
-  UPLINKS_NFT_SET,
-} from '../../kernel/container-links.ts'
+import { buildUplinkElements, type HostLinks } from '../../kernel/container-links.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../../kernel/namespace.ts'
 import type { NftOperation } from '../../kernel/nftables.ts'
-import {
-  ACCEPT,
-  buildAddressLoadExpression,
-  COUNT_AND_DROP,
-  FIRST_NFT_REGISTER,
-  filterHook,
-  gotoChain,
-  matchAddressRange,
-  matchFamily,
-  matchInterfaceName,
-  matchRareAddressRange,
-  matchTransportProtocol,
-  type NftChain,
-  type NftRule,
-} from '../../kernel/nftables-expr.ts'
 import {
   diffNftTable,
   type NftTableDeclaration,
@@ -61,9 +31,10 @@ import {
   type OwnedKernelObjectIterable,
 } from '../../kernel/owned.ts'
 import type { Route, RouteOperation } from '../../kernel/routes.ts'
-import { addressBitsOf, type Cidr, formatCidr } from '../../model/cidr.ts'
-import { type Endpoint, parseEndpoint } from '../../model/endpoint.ts'
-import { familyOf, type Ip } from '../../model/ip.ts'
+import { addressBitsOf, formatCidr } from '../../model/cidr.ts'
+import { parseEndpoint } from '../../model/endpoint.ts'
+import { familyOf, type Ip, isWildcard } from '../../model/ip.ts'
+import { isDcosNetExpected } from '../../model/migration.ts'
 import type { Port } from '../../model/port.ts'
 import { formatEndpoint, type ServiceAddress } from '../../model/vip.ts'
 import {
@@ -73,6 +44,14 @@ import {
   WELL_KNOWN_DNS_LISTEN_ADDRESSES,
 } from '../config.ts'
 import type { DnsListenerStatus } from '../server/client.ts'
+import {
+  ALL_PROTOCOLS,
+  buildResolverTable,
+  isReachableFromOtherHosts,
+  SUBSTITUTE_PORT,
+  TABLE_NAME,
+  withSubstitutePort,
+} from './ruleset.ts'
 
 /**
  * The `rtm_protocol` value that marks the routes for the DNS addresses. navstar's dataplanes and
@@ -90,126 +69,6 @@ const SCOPE_UNIVERSE = 0
  * **Source:** `include/net/flow.h` (`LOOPBACK_IFINDEX`)
  */
 const LOOPBACK_INDEX = 1
-/**
- * A netfilter hook priority that runs before connection tracking.
- *
- * **Source:** linux/netfilter_ipv4.h (NF_IP_PRI_RAW)
- */
-const PRIORITY_RAW = -300
-
-/**
- * The prefixes that cover navstar's DNS listen addresses, whose packets bypass connection tracking.
- * Every packet on the host passes these rules, so they use a cheap prefix match instead of a set
- * lookup.
- */
-const UNTRACKED_PREFIXES: readonly Cidr[] = [
-  { base: '198.51.100.0' as Ip, prefixLength: 30 },
-  { base: 'fd01:d::c633:6401' as Ip, prefixLength: 128 },
-]
-
-const TABLE_NAME = 'navstar-dns'
-/** Runs after IPVS (about 100), so that a VIP that leads to the resolver is filtered too. */
-const PRIORITY_AFTER_NAT = 200
-
-/** The port that `navstar-dns` binds in place of 53. It is privileged, so no local user can take it. */
-const SUBSTITUTE_PORT = 653
-
-const SOURCE_PORT_OFFSET = 0
-const DESTINATION_PORT_OFFSET = 2
-type PortOffset = typeof SOURCE_PORT_OFFSET | typeof DESTINATION_PORT_OFFSET
-
-function portToHex(port: number): string {
-  return port.toString(16).padStart(4, '0')
-}
-
-function matchPort(port: number, offset: PortOffset = DESTINATION_PORT_OFFSET): NftRule {
-  return [
-    { expr: 'payload', base: 'transport', offset, length: 2, dreg: FIRST_NFT_REGISTER },
-    { expr: 'cmp', op: 'eq', sreg: FIRST_NFT_REGISTER, bytes: portToHex(port) },
-  ]
-}
-
-/** Returns the rules that change a port of TCP and UDP packets. */
-function buildPortRewriteRules(offset: PortOffset, from: number, to: number): NftRule[] {
-  return (['11', '06'] as const).map((protocol) => [
-    ...matchTransportProtocol(protocol),
-    ...matchPort(from, offset),
-    { expr: 'immediate', dreg: FIRST_NFT_REGISTER, bytes: portToHex(to) },
-    { expr: 'setport', offset, sreg: FIRST_NFT_REGISTER },
-  ])
-}
-
-function buildNotrackChains(isRedirected: boolean): NftChain[] {
-  const hooked = (['prerouting', 'output'] as const).map((hook) => ({
-    name: hook,
-    hook: filterHook(hook, PRIORITY_RAW),
-    rules: UNTRACKED_PREFIXES.flatMap((block) =>
-      (['source', 'destination'] as const).map((end): NftRule => {
-        const isResponse = isRedirected && hook === 'output' && end === 'source'
-        const rest = isResponse ? [gotoChain('responses')] : []
-        return [...matchRareAddressRange(end, block), { expr: 'notrack' }, ...rest]
-      }),
-    ),
-  }))
-  const rules = buildPortRewriteRules(SOURCE_PORT_OFFSET, SUBSTITUTE_PORT, DNS_PORT)
-  return isRedirected ? [...hooked, { name: 'responses', rules }] : hooked
-}
-
-/** Returns the chains that drop queries from all clients except local and allowed ones. */
-function buildClientFilterChains(
-  listen: readonly Endpoint[],
-  allowed: readonly Cidr[],
-  isRedirected: boolean,
-): NftChain[] {
-  const accept = isRedirected ? gotoChain('queries') : ACCEPT
-  const rewrite = buildPortRewriteRules(DESTINATION_PORT_OFFSET, DNS_PORT, SUBSTITUTE_PORT)
-  // Every packet to the host passes the base chain, so it compares only the port.
-  const ports = [...new Set(listen.map(({ port }) => port))]
-  const toPorts = ports.map((port) => [...matchPort(port), gotoChain('listeners')])
-  const toListeners = listen.flatMap(({ address, port }) => {
-    const prefixLength = isWildcard(address) ? 0 : addressBitsOf(familyOf(address))
-    return (['06', '11'] as const).map((protocol) => [
-      ...matchRange('destination', { base: address, prefixLength }),
-      ...matchTransportProtocol(protocol),
-      ...matchPort(port),
-      gotoChain('clients'),
-    ])
-  })
-  const clients = [
-    [...matchInterfaceName('iifname', 'lo'), accept],
-    ...matchContainerLinks([accept]),
-    ...allowed.map((range) => [...matchRange('source', range), accept]),
-    COUNT_AND_DROP,
-  ]
-  return [
-    {
-      name: 'input',
-      hook: filterHook('input', PRIORITY_AFTER_NAT),
-      rules: toPorts,
-    },
-    { name: 'listeners', rules: toListeners },
-    { name: 'clients', rules: clients },
-    ...(isRedirected ? [{ name: 'queries', rules: rewrite }] : []),
-  ]
-}
-
-function matchRange(end: 'source' | 'destination', range: Cidr): NftRule {
-  const family = familyOf(range.base)
-  if (range.prefixLength === 0) return matchFamily(family)
-  return [
-    ...matchFamily(family),
-    buildAddressLoadExpression(family, end),
-    ...matchAddressRange(range),
-  ]
-}
-
-function isWildcard(address: Ip): boolean {
-  return address === '0.0.0.0' || address === '::'
-}
-
-function isReachableFromOtherHosts({ address, port }: Endpoint): boolean {
-  return port !== 0 && address !== '::1' && !address.startsWith('127.')
-}
 
 /** A kernel route, together with a string form for comparing desired and actual routes. */
 type RouteEntry = KernelOrDnsTableRow & { readonly route: Route }
@@ -225,6 +84,8 @@ type AddressOperation =
 class AddressSync implements ReconcileTarget<AddressOperation> {
   readonly #kernel: Pick<NetworkNamespaceHandle, 'routes' | 'nftables'>
   readonly #needsRoutes: boolean
+  /** True if navstar takes the queries from a running dcos-net. */
+  readonly #takesQueries: boolean
   readonly #structure: NftTableDeclaration
   readonly #nodeIp: DnsListenAddressOptions['nodeIp']
   #routes: readonly Route[] = []
@@ -242,20 +103,19 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
     isRedirected = false,
   ) {
     const listen = options.listen.flatMap((text) => parseEndpoint(text, DNS_PORT) ?? [])
-    const substitutes = isRedirected ? listen.map(withSubstitutePort) : []
-    const exposed = [...listen, ...substitutes].filter(isReachableFromOtherHosts)
     this.#kernel = kernel
     this.#nodeIp = options.nodeIp
     this.#needsRoutes = listen
       .flatMap(({ address }) => expandWildcardAddress(address))
       .some(isResolverAddress)
-    const chains = [
-      ...(this.#needsRoutes ? buildNotrackChains(isRedirected) : []),
-      ...(exposed.length > 0
-        ? buildClientFilterChains(exposed, options.allowed ?? [], isRedirected)
-        : []),
-    ]
-    this.#structure = { name: TABLE_NAME, sets: { uplinks: UPLINKS_NFT_SET }, chains }
+    this.#takesQueries = options.migration === 'handover'
+    this.#structure = buildResolverTable({
+      listen,
+      allowed: options.allowed ?? [],
+      hasWellKnownAddress: this.#needsRoutes,
+      isRedirected,
+      isNextToDcosNet: isDcosNetExpected(options.migration),
+    })
   }
 
   async observe(): Promise<void> {
@@ -279,6 +139,7 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
     ]
     const uplinks = buildUplinkElements(this.#host, this.#nodeIp?.())
     const elements = this.#structure.chains.length > 0 ? new Map([['uplinks', uplinks]]) : undefined
+    if (this.#takesQueries) elements?.set('taken', ALL_PROTOCOLS)
     const table = this.#table ? diffNftTable(this.#structure, elements, this.#table).operations : []
     // The client filter must exist before the routes make the resolver reachable.
     return [
@@ -373,16 +234,13 @@ function toRouteEntry(route: Route): RouteEntry {
   return { table: 'route', key: `${destination} ${table}`, value: `${type} ${linkIndex}`, route }
 }
 
-export interface DnsListenAddressOptions extends Pick<DnsOptions, 'listen' | 'allowed'> {
+export interface DnsListenAddressOptions
+  extends Pick<DnsOptions, 'listen' | 'allowed' | 'migration'> {
   readonly nodeIp?: () => Ip | undefined
   /** The path of the host's network namespace. Defaults to the namespace of this process. */
   readonly namespace?: string
   /** If true, the server is expected on a substitute port, provided that the kernel has nf_tables. */
   readonly sharesPort?: boolean
-}
-
-function withSubstitutePort({ address }: Endpoint): Endpoint {
-  return { address, port: SUBSTITUTE_PORT }
 }
 
 /**
@@ -406,7 +264,7 @@ export function shouldSharePort(
 /** Returns the address at which clients reach a listener: `198.51.100.1:53` for its substitute port. */
 export function toAdvertisedAddress(bound: string): string {
   const endpoint = parseEndpoint(bound)
-  if (endpoint?.port !== SUBSTITUTE_PORT || !isResolverAddress(endpoint.address)) return bound
+  if (endpoint?.port !== SUBSTITUTE_PORT) return bound
   return formatEndpoint({ address: endpoint.address, port: DNS_PORT })
 }
 
@@ -425,12 +283,15 @@ export async function maintainResolverAddresses(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
   options: DnsListenAddressOptions,
 ): Promise<readonly string[]> {
+  if (options.migration === 'blocked') return []
   const { clock, random, scope } = ctx
   const log = ctx.log.child('dns')
   const kernel = scope.own(await openNamespace(options.namespace, TABLE_NAME))
   // A kernel can have nf_tables without the families or expressions that the redirection needs.
   const isRedirected =
     options.sharesPort === true && (await new AddressSync(kernel, options, true).tryInstallTable())
+  // Without the redirection, the server cannot listen until dcos-net has released port 53.
+  if (!isRedirected && options.sharesPort && isDcosNetExpected(options.migration)) return []
   const target = new AddressSync(kernel, options, isRedirected)
   const loop = createReconciler({ clock, random, log }, target, {
     audit: AUDIT,

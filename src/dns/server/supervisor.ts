@@ -183,6 +183,7 @@ export async function superviseDnsServer(
       return new Map([...unknown, ...[...names].map(([vip, all]) => [vip, countOf(all)] as const)])
     },
   }
+  if (options.migration === 'blocked') return server
   if (options.listen.length === 0 && isWrittenByNavstar(await readTextOrEmpty(RESOLV_CONF_PATH))) {
     const hint = 'run navstar host resolver uninstall'
     log.warn('resolv.conf points to navstar, but DNS has no listen address', { hint })

@@ -51,6 +51,11 @@ export interface DnsZoneOptions {
   readonly clusterId?: string | undefined
   /** The cluster's own domain. Without it, there are no short names. */
   readonly domain?: string | undefined
+  /**
+   * True if the domain `mesos` has an upstream. It is then no zone, so the server answers the names
+   * that it has and forwards the others, such as that of a framework without tasks.
+   */
+  readonly hasMesosDns?: boolean
 }
 
 /** The gossip records and VIPs from which the DNS zones are built. */
@@ -77,7 +82,7 @@ export interface DnsZones {
 /** Builds the DNS zones and keeps them up to date until `ctx.scope` closes. */
 export function maintainDnsZones(
   { clock, log, scope }: Pick<DaemonContext, 'clock' | 'log' | 'scope'>,
-  { cnames, clusterId, domain }: DnsZoneOptions,
+  { cnames, clusterId, domain, hasMesosDns }: DnsZoneOptions,
   { gossip, ownRecords, vips, seniority }: DnsZoneSources,
 ): DnsZones {
   const { self } = gossip
@@ -91,10 +96,10 @@ export function maintainDnsZones(
   let areTasksKnown = false
   const publish = (): void => {
     const areVipsKnown = areTasksKnown && vips.snapshot.isComplete
-    sets.flush(
-      [...aliases, ...buildZoneDefinitions(areTasksKnown, areVipsKnown, domain)],
-      areVipsKnown,
+    const zones = buildZoneDefinitions(areTasksKnown, areVipsKnown, domain).filter(
+      ({ key }) => !hasMesosDns || key !== MESOS_ZONE,
     )
+    sets.flush([...aliases, ...zones], areVipsKnown)
   }
   const applyVips = (names: Iterable<string>): void => {
     const { rows } = vips.snapshot

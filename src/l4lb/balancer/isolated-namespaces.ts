@@ -20,14 +20,17 @@ import { createFileChangeDetector } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
 import { createReconciler } from '../../base/reconciler.ts'
 import type { Table } from '../../base/table.ts'
+import { openNamespace } from '../../kernel/namespace.ts'
+import { isPassivePhase } from '../../model/migration.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import type { L4lbOptions } from '../config.ts'
 import type { Dataplane, DataplaneKind } from '../dataplane/dataplane.ts'
+import { DrainingNftablesDataplane } from '../dataplane/nftables/retire.ts'
 import { openDataplaneInNamespace } from '../dataplane/open.ts'
 import { DataplaneServiceSynchronizer } from './sync.ts'
 
 type NamespaceOptions = Pick<L4lbOptions, 'namespaceDirectory' | 'ranges'> &
-  Partial<Pick<L4lbOptions, 'bpfNamespaces'>>
+  Partial<Pick<L4lbOptions, 'bpfNamespaces' | 'migration'>>
 
 /** The load balancer of the host's network namespace. Its services are copied into containers. */
 interface HostBalancer {
@@ -81,6 +84,8 @@ export class ContainerNamespaceVipBalancer {
   }
 
   async run(signal: AbortSignal): Promise<void> {
+    if (this.#options.migration === 'observe') await this.#retireTables()
+    if (isPassivePhase(this.#options.migration)) return
     const { clock } = this.#ctx
     const hasChanged = createFileChangeDetector(this.#options.namespaceDirectory)
     // Each container has a file in the directory, containing the path of its network namespace.
@@ -99,6 +104,18 @@ export class ContainerNamespaceVipBalancer {
       this.#failed = failed
       // `pollUntil` rejects only when the signal aborts, which also ends the loop.
       await pollUntil(isDue, { clock, periodMs: INTERVAL_MS, signal }).catch(() => undefined)
+    }
+  }
+
+  /** Leaves the containers' new connections to dcos-net, if an earlier daemon has served them. */
+  async #retireTables(): Promise<void> {
+    for (const { path } of await listContainerNetworkNamespaces(this.#options.namespaceDirectory)) {
+      try {
+        const table = new DrainingNftablesDataplane(await openNamespace(path), () => [])
+        await table.retire().finally(() => table.close())
+      } catch (error) {
+        this.#log.warn('failed to retire the table of an isolated namespace', { path, error })
+      }
     }
   }
 

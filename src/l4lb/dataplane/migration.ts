@@ -12,6 +12,7 @@ import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
 import type { Ip } from '../../model/ip.ts'
+import { isPassivePhase } from '../../model/migration.ts'
 import type { Service } from '../../model/vip.ts'
 import type { Balancer } from '../balancer/balancer.ts'
 import type { L4lbOptions } from '../config.ts'
@@ -27,6 +28,7 @@ import {
   probeDataplanes,
 } from './open.ts'
 import type { StartupDataplaneSelection } from './select.ts'
+import { deleteStaleUdpFlows } from './standby.ts'
 import type { SwitchableDataplane } from './switch.ts'
 
 const SERVICES_TIMEOUT_MS = 5000
@@ -73,6 +75,7 @@ export class DataplaneSwitcher {
     const { dataplane, selection, balancer } = dependencies
     const services = () => this.#services()
     const beforeDetaching = () => this.#trackOpenConnections()
+    const isStandby = isPassivePhase(options.migration)
     this.#ctx = ctx
     this.#options = options
     this.#dependencies = dependencies
@@ -81,22 +84,28 @@ export class DataplaneSwitcher {
     this.#retired = new DrainingDataplaneCleaner(
       { clock: ctx.clock, log: this.#log },
       {
-        active: () => dataplane.kind,
-        isReady: () => hasProgrammedAllServices(balancer),
+        active: () => (isStandby ? undefined : dataplane.kind),
+        isReady: async () => isStandby || hasProgrammedAllServices(balancer),
         kinds: selection.probes.filter(({ isUsable }) => isUsable).map(({ kind }) => kind),
-        open: (kind) => openDrainingDataplane(kind, { options, beforeDetaching, services }),
+        open: async (kind) => {
+          const retired = await openDrainingDataplane(kind, { options, beforeDetaching, services })
+          // On standby, no active dataplane ends the UDP flows of the retired table.
+          if (isStandby && this.retired.includes(kind))
+            retired.handOverStaleFlows ??= () => deleteStaleUdpFlows(balancer.services.snapshot)
+          return retired
+        },
         onRetired: (kind) => {
           if (kind === 'ebpf') this.#recordBpfPrograms(false)
         },
       },
     )
-    if (dataplane.kind === 'ebpf') this.#recordBpfPrograms(true)
+    if (dataplane.kind === 'ebpf' && !isStandby) this.#recordBpfPrograms(true)
     dataplane.countAfterSwitch = (backends) =>
       this.retired.length === 0
         ? undefined
         : countConnectionsOfDataplanes([dataplane.kind, ...this.retired], backends, options)
     dataplane.onUdpTermination = () => {
-      if (this.retired.includes('ebpf')) this.#retired.wake()
+      if (this.retired.some((kind) => isStandby || kind === 'ebpf')) this.#retired.wake()
     }
   }
 
@@ -114,8 +123,9 @@ export class DataplaneSwitcher {
    * Removes the kernel state of previously used dataplanes in the background, until `signal`
    * aborts.
    */
-  run(signal: AbortSignal): Promise<void> {
-    return this.#retired.run(signal, (pass) => this.#serial.run(pass))
+  async run(signal: AbortSignal): Promise<void> {
+    if (this.#options.migration === 'blocked') return
+    await this.#retired.run(signal, (pass) => this.#serial.run(pass))
   }
 
   /**
@@ -134,6 +144,13 @@ export class DataplaneSwitcher {
     const { dataplane, selection } = this.#dependencies
     const { state, registry } = this.#ctx
     const options = this.#options
+    if (options.migration !== undefined) {
+      throw new NavstarError('DATAPLANE_SWITCH_FAILED', {
+        attempt: `switch to ${wanted}`,
+        cause: 'this daemon started next to the IPVS services of dcos-net',
+        hint: 'Once navstar migrate status shows that they are removed, run: systemctl reload navstar',
+      })
+    }
     const before = dataplane.kind
     const override = wanted === 'auto' ? undefined : wanted
     const choice = chooseDataplane(await probeDataplanes(options), { configured: wanted })
@@ -273,7 +290,8 @@ async function hasProgrammedAllServices(
 interface RetiredDataplanesDependencies {
   /** The dataplanes that are usable on this host. Only these can have left state in the kernel. */
   readonly kinds: readonly DataplaneKind[]
-  readonly active: () => DataplaneKind
+  /** Returns undefined if dcos-net takes all new connections. */
+  readonly active: () => DataplaneKind | undefined
   /**
    * Returns true once the active dataplane has programmed all services. Until then, a previously
    * used dataplane must keep taking connections, because it may be the only one that works.
@@ -368,7 +386,8 @@ export class DrainingDataplaneCleaner {
   async #cleanUp(): Promise<void> {
     const { kinds, active } = this.#dependencies
     const [clock, log] = [this.#clock, this.#log]
-    const managed = listManagedMechanisms(active())
+    const activeKind = active()
+    const managed = activeKind === undefined ? [] : listManagedMechanisms(activeKind)
     for (const kind of managed) this.#retiredAtMs.delete(kind)
     for (const kind of kinds.filter((each) => !managed.includes(each))) {
       try {

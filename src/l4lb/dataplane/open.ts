@@ -10,6 +10,7 @@ import { openNamespace } from '../../kernel/namespace.ts'
 import { findBpfMount, findCgroupRoot } from '../../kernel/procfs.ts'
 import { isForwardingEnabled } from '../../kernel/sysctls.ts'
 import { type Ip, isIpv4 } from '../../model/ip.ts'
+import { isDcosNetExpected, isPassivePhase } from '../../model/migration.ts'
 import type { Service } from '../../model/vip.ts'
 import type { L4lbOptions } from '../config.ts'
 import { AcceleratedDataplane, type AcceleratedHostApi } from './accelerated.ts'
@@ -43,6 +44,7 @@ import { NftablesDataplane, type NftablesDataplaneOptions } from './nftables/nft
 import { assertNftablesDataplaneSupported } from './nftables/probe.ts'
 import { DrainingNftablesDataplane } from './nftables/retire.ts'
 import { NFT_TABLE_NAME } from './nftables/ruleset.ts'
+import { StandbyDataplane } from './standby.ts'
 
 /** The configuration and collaborators for opening a dataplane. */
 export interface OpenDataplaneOptions {
@@ -69,7 +71,8 @@ export async function openDataplane(
   kind: DataplaneKind,
   { options, nodeIp, log }: OpenDataplaneOptions,
 ): Promise<Dataplane> {
-  const { ranges, rangesInUse } = options
+  if (isPassivePhase(options.migration)) return new StandbyDataplane(kind)
+  const [ranges, { rangesInUse }] = [listClaimedRanges(options), options]
   if (kind !== 'ebpf') {
     const namespace = await openNamespace(undefined, undefined, { hasConntrackThread: true })
     return kind === 'ipvs'
@@ -83,6 +86,14 @@ export async function openDataplane(
     { ranges, rangesInUse, nodeIp },
     { log: log?.child('ebpf') },
   )
+}
+
+/**
+ * Returns the ranges in which a dataplane refuses unknown addresses. While dcos-net runs, it has none,
+ * so that a VIP that only dcos-net knows still reaches IPVS.
+ */
+function listClaimedRanges({ ranges, migration }: L4lbOptions): L4lbOptions['ranges'] {
+  return isDcosNetExpected(migration) ? [] : ranges
 }
 
 /**
@@ -172,7 +183,7 @@ export async function openDataplaneReadOnly(
   kind: DataplaneKind,
   { options, nodeIp }: OpenDataplaneOptions,
 ): Promise<Dataplane> {
-  const settings = { ranges: options.ranges, rangesInUse: options.rangesInUse, nodeIp }
+  const settings = { ranges: listClaimedRanges(options), rangesInUse: options.rangesInUse, nodeIp }
   if (kind === 'nftables') return new NftablesDataplane(await openNamespace(), settings)
   if (kind === 'ipvs') return new IpvsDataplane(await openNamespace(), settings)
   const hooks = await resolveHookOptions(options)

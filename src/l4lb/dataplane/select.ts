@@ -42,8 +42,21 @@ export async function selectDataplane(
   const override = new OperatorSelectedDataplaneFile(stateDirectory)
   const probes = await probeDataplanes(options)
   const switched = await override.read()
-  const choice = chooseDataplane(probes, { configured: options.dataplane, switched })
+  const choice = options.migration
+    ? chooseInFrontOfIpvs(probes)
+    : chooseDataplane(probes, { configured: options.dataplane, switched })
   return { choice, probes, override, attachedPrograms: new AttachedBpfProgramsFile(stateDirectory) }
+}
+
+/**
+ * Chooses the dataplane for a host that has the IPVS services of dcos-net. IPVS rewrites every reply
+ * that matches one of its connections, including recently closed ones. That breaks a connection which
+ * eBPF has sent to the same backend from the same port, whereas conntrack repairs it for nftables.
+ */
+function chooseInFrontOfIpvs(probes: readonly DataplaneHostSupport[]): DataplaneChoice {
+  const choice = chooseDataplane(probes, { configured: 'auto', switched: 'nftables' })
+  const { kind, isUsable, reason } = choice
+  return { kind, isUsable, reason, selectionReason: 'the host has IPVS services of dcos-net' }
 }
 
 /**

@@ -405,6 +405,10 @@ const TEMPLATES: ReadonlyMap<string, CauseTemplate> = new Map([
   ],
   ['records', ['node', 'Gossip records exceed a quota on', STATUS_HINT]],
   ['credentials', ['node', 'Certificates or revocations have a problem on', STATUS_HINT]],
+  [
+    'migration',
+    ['node', 'The migration from dcos-net is incomplete on', 'Run `navstar migrate status` there.'],
+  ],
   ['state', ['node', 'State cannot be written on', 'Check the disk of the state directory.']],
   [
     'config',

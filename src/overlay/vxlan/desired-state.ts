@@ -56,6 +56,7 @@ export interface LocalNodeTunnelConfig {
   readonly underlay: { readonly mtu: number } | undefined
   /** The smallest MTU on the way to the peers. The default is the MTU of `underlay`. */
   readonly pathMtu?: number | undefined
+  readonly maxTunnelMtu?: number | undefined
   readonly rulePriorities?: {
     readonly source: number
     readonly destination: number
@@ -101,7 +102,8 @@ export function buildDesiredLinks(node: LocalNodeTunnelConfig): readonly Desired
   const tunnels = devices.map((device): DesiredLink => {
     const { name, vni, port } = device
     const vxlan = { vni, port, ...(underlay && { local: nodeIp }), isLearning: false }
-    return { name, kind: 'vxlan', mac: vtep.mac, mtu: mtuOf(device), vxlan }
+    const mtu = Math.min(mtuOf(device), node.maxTunnelMtu ?? Number.POSITIVE_INFINITY)
+    return { name, kind: 'vxlan', mac: vtep.mac, mtu, vxlan }
   })
   const bridges = [...networks.values()]
     .filter(({ id }) => leasedNetworks.has(id))

@@ -8,7 +8,7 @@ import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
 import type { KernelEvent } from '../../kernel/operation.ts'
 import type { Link, RoutingRule, VxlanParameters } from '../../kernel/routes.ts'
 import { cidrContains, parseCidr } from '../../model/cidr.ts'
-import type { Ip } from '../../model/ip.ts'
+import { type Ip, isIpv4 } from '../../model/ip.ts'
 import type { DesiredLink } from './desired-state.ts'
 import {
   CONTAINER_TO_NODE_ROUTING_TABLE,
@@ -45,7 +45,7 @@ export type TunnelConfigChange =
   | {
       readonly kind: 'changeLink'
       readonly link: DesiredLink
-      readonly index: number
+      readonly actual: Link
       /**
        * The link attributes that differ from the desired state, with their current values, e.g.
        * `mtu 1500`.
@@ -104,15 +104,15 @@ export function computeLinkChanges(
     const isOther = kind !== link.kind || !isSameDevice(link.vxlan, actual.vxlan)
     if (isOther) return [{ kind: 'makeLink', link, replaces: index }]
     const found = differences(link, actual)
-    return found.length === 0 ? [] : [{ kind: 'changeLink', link, index, found }]
+    return found.length === 0 ? [] : [{ kind: 'changeLink', link, actual, found }]
   })
   const deletions = surplus.map(({ name, index }) => ({ kind: 'deleteLink', name, index }) as const)
   return [...deletions, ...changes]
 }
 
 /**
- * Compares the desired and actual settings of a VXLAN device. If the desired settings have no local
- * address, any local address matches.
+ * Returns true if a VXLAN device can get the desired settings without being recreated. A device
+ * without a local address, such as that of dcos-net, is an IPv4 device and can be given one.
  */
 function isSameDevice(
   desired: VxlanParameters | undefined,
@@ -122,8 +122,9 @@ function isSameDevice(
   return (
     desired.vni === actual.vni &&
     desired.port === actual.port &&
-    desired.isLearning === actual.isLearning &&
-    (desired.local ?? actual.local) === actual.local
+    (desired.local === undefined ||
+      desired.local === actual.local ||
+      (actual.local === undefined && isIpv4(desired.local)))
   )
 }
 
@@ -133,6 +134,8 @@ function differences(link: DesiredLink, actual: ObservedLink): readonly string[]
     actual.mtu === link.mtu ? undefined : `mtu ${actual.mtu}`,
     actual.mac === link.mac ? undefined : `MAC ${actual.mac}`,
     actual.alias === NAVSTAR_INTERFACE_ALIAS ? undefined : 'no navstar alias',
+    actual.vxlan?.isLearning ? 'learning on' : undefined,
+    link.vxlan?.local && !actual.vxlan?.local ? 'no local address' : undefined,
     actual.isIpv6Off ? 'IPv6 off' : undefined,
   ].filter((difference) => difference !== undefined)
 }

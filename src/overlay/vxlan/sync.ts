@@ -395,6 +395,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
       underlay,
       devices,
       pathMtu,
+      maxTunnelMtu: this.#tables.maxTunnelMtu?.(),
       rulePriorities,
       rangesInUse,
       existingRoutes,
@@ -470,10 +471,18 @@ async function applyLinks(
     // Skip a link that has no ifindex because its creation failed. That failure is already
     // recorded.
     if (!('link' in operation) || index === undefined) return []
-    const { mtu, mac } = operation.link
-    return [
-      [operation, { kind: 'setLink', index, mtu, mac, alias: NAVSTAR_INTERFACE_ALIAS, isUp: true }],
-    ]
+    const { mtu, mac, vxlan } = operation.link
+    const actual = operation.kind === 'changeLink' ? operation.actual : undefined
+    const change: RouteOperation = {
+      kind: 'setLink',
+      index,
+      mtu,
+      alias: NAVSTAR_INTERFACE_ALIAS,
+      isUp: true,
+      ...(mac !== actual?.mac && { mac }),
+      ...(actual && vxlan && !isDeepStrictEqual(vxlan, actual.vxlan) && { vxlan }),
+    }
+    return [[operation, change]]
   })
   return [...failures, ...(await run(kernel, changes))]
 }

@@ -139,7 +139,8 @@ describe('a daemon', () => {
     }
     await ask('/v1/navstar/cluster/drains', { target: other.ip, isDrained: true, isForced: true })
     await ask('/v1/navstar/status', `node=${other.ip}`)
-    for (const path of readable) {
+    // The routes of the migration answer only on a host with dcos-net.
+    for (const path of readable.filter((each) => !each.includes('/migration'))) {
       const isOfName = /\{name\}|dns\/query/.test(path)
       await ask(path, isOfName ? 'name=ready.spartan' : queries[path])
     }

@@ -113,15 +113,18 @@ pub enum ChainType {
     Nat,
     /// A filter chain, which processes every packet.
     Filter,
+    /// A filter chain on the output hook, after which a packet with a new address is routed again.
+    Route,
 }
 
 impl ChainType {
-    /// The kernel's name, `nat` or `filter`.
+    /// The kernel's name, such as `nat`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Nat => "nat",
             Self::Filter => "filter",
+            Self::Route => "route",
         }
     }
 }

@@ -249,6 +249,7 @@ fn hook(body: &NftObjectAttributes<'_>, nested: &NftObjectAttributes<'_>) -> Opt
     let r#type = match body.text(7)?.as_str() {
         "nat" => ChainType::Nat,
         "filter" => ChainType::Filter,
+        "route" => ChainType::Route,
         _ => return None,
     };
     Some(BaseChainHook {

@@ -66,7 +66,9 @@ impl RtnetlinkOperation {
             Self::AddLink(link) => (Message::NewLink(link.message()), ADD),
             // Only RTM_NEWLINK changes the options of a link type.
             Self::SetLink(change)
-                if change.group_forward_mask.is_some() || change.is_hairpin.is_some() =>
+                if change.group_forward_mask.is_some()
+                    || change.is_hairpin.is_some()
+                    || change.vxlan.is_some() =>
             {
                 (Message::NewLink(change.message()), 0)
             }

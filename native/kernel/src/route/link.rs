@@ -98,6 +98,8 @@ pub struct LinkChange {
     pub group_forward_mask: Option<u16>,
     /// The new hairpin mode of a bridge port.
     pub is_hairpin: Option<bool>,
+    /// The new source address and learning mode of a VXLAN device. Its VNI and port cannot change.
+    pub vxlan: Option<Vxlan>,
 }
 
 impl Link {
@@ -204,6 +206,13 @@ impl LinkChange {
         attributes.extend(self.group_forward_mask.map(|mask| {
             let data = InfoData::Bridge(vec![InfoBridge::GroupFwdMask(mask)]);
             LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge), LinkInfo::Data(data)])
+        }));
+        attributes.extend(self.vxlan.as_ref().map(|vxlan| {
+            // The kernel rejects a change that names the port, even if the port stays the same.
+            let mut options = vxlan.options();
+            options.retain(|option| !matches!(option, InfoVxlan::Port(_)));
+            let data = LinkInfo::Data(InfoData::Vxlan(options));
+            LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Vxlan), data])
         }));
         attributes.extend(self.is_hairpin.map(|is_on| {
             let data = InfoPortData::BridgePort(vec![InfoBridgePort::HairpinMode(is_on)]);

@@ -18,6 +18,7 @@ import {
   ICMPX_REJECT_CODES,
   jumpToChain,
   LOOPBACK_IFINDEX_HEX,
+  loadFlow,
   lookupInSet,
   matchAnyCtBit,
   matchConntrackBits,
@@ -302,19 +303,6 @@ export function buildInvalidPacketDropRules(ranges: readonly Cidr[]): NftRule[] 
       ]
     }),
   ]
-}
-
-/** Loads the address and port of both ends of a packet, in the given order, as a set key. */
-function loadFlow(family: IpFamily, ends: readonly ('source' | 'destination')[]): NftExpression[] {
-  const addressRegisters = NFT_FAMILY_CONSTANTS[family].addressBytes / 4
-  return ends.flatMap((end, position): NftExpression[] => {
-    const first = R0 + position * (addressRegisters + 1)
-    const offset = end === 'source' ? 0 : 2
-    return [
-      buildAddressLoadExpression(family, end, first),
-      { expr: 'payload', base: 'transport', offset, length: 2, dreg: first + addressRegisters },
-    ]
-  })
 }
 
 function matchBackendSource(family: IpFamily): NftExpression[] {

@@ -26,6 +26,7 @@
 
 import type { NftBaseChainHook, NftSetSpec } from '../../../kernel/nftables.ts'
 import {
+  buildFlowSetSpec,
   concatNftTypes,
   jumpToChain,
   NFT_DATA_TYPES,
@@ -76,7 +77,11 @@ const DNAT_PRIORITY = -110
  * Docker's or the overlay's, because the kernel skips the remaining chains once one has translated.
  */
 const SNAT_PRIORITY = 99
-const FILTER_PRIORITY = 10
+/**
+ * The hook priorities of the chains that reject untranslated packets. They follow IPVS, which has 99
+ * on input, because it may still carry flows of dcos-net or of a retired dataplane.
+ */
+const FILTER_PRIORITIES = { input: 110, forward: 10, output: 10 } as const
 
 /** The byte lengths of nftables set keys and values by IP version. Fields are padded to 4 bytes. */
 export const SET_ELEMENT_BYTE_LENGTHS = {
@@ -144,17 +149,7 @@ export function buildNftSetDefinitions(): NftSetDefinition[] {
       },
       {
         name: `strays${family}`,
-        spec: {
-          keyLength: 2 * endpoint,
-          keyType: concatNftTypes(
-            addressType,
-            NFT_DATA_TYPES.port,
-            addressType,
-            NFT_DATA_TYPES.port,
-          ),
-          isDynamic: true,
-          sizeHint: MAX_STRAYS,
-        },
+        spec: { ...buildFlowSetSpec(family), isDynamic: true, sizeHint: MAX_STRAYS },
       },
       { name: `refused${family}`, spec: { ...backendKey, isDynamic: true, sizeHint: MAX_REFUSED } },
       { name: `failed${family}`, spec: { ...backendKey, isDynamic: true, sizeHint: MAX_REFUSED } },
@@ -251,7 +246,7 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
     { name: 'input', hook: nat('input', SNAT_PRIORITY), rules: count },
     ...(['input', 'forward', 'output'] as const).map((hook) => ({
       name: `reject-${hook}`,
-      hook: { type: 'filter', hook, priority: FILTER_PRIORITY, policy: 'accept' } as const,
+      hook: { type: 'filter', hook, priority: FILTER_PRIORITIES[hook], policy: 'accept' } as const,
       rules: [
         ...(hook === 'forward' ? [] : [buildAcceptTunnelRule()]),
         buildAcceptEstablishedRule(),

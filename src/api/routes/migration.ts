@@ -1,0 +1,25 @@
+/** The routes behind `navstar migrate`. They only read; the command itself changes the phase. */
+import { NavstarError } from '../../base/errors.ts'
+import type { MigrationView } from '../../model/migration.ts'
+import type { DaemonComponents } from '../components.ts'
+import type { ApiRoutes } from '../route.ts'
+
+export function createMigrationRoutes({
+  migration,
+}: Pick<DaemonComponents, 'migration'>): ApiRoutes {
+  const requireMigration = () => {
+    if (migration !== undefined) return migration
+    throw new NavstarError('ADMIN_NOT_FOUND', {
+      attempt: 'read the migration',
+      message: 'There is nothing to migrate: this daemon found no dcos-net when it started',
+      hint: 'If dcos-net was started since, run: systemctl reload navstar',
+    })
+  }
+  return {
+    '/v1/navstar/migration': async (): Promise<MigrationView> => ({
+      ...(await requireMigration().status()),
+      peers: requireMigration().peers(),
+    }),
+    '/v1/navstar/migration/check': () => requireMigration().check(),
+  }
+}

@@ -1,0 +1,111 @@
+/** Gives the components their roles in a migration from dcos-net, and lets the migration read them. */
+
+import { toMigrationApiAddress } from '../api/client.ts'
+import type { DaemonComponents } from '../api/components.ts'
+import type { DaemonConfig } from '../config/config.ts'
+import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
+import { decodeDnsRecords, listHostResolverAddresses } from '../dns/dns.ts'
+import { GOSSIP_PORT } from '../gossip/config.ts'
+import { hasVipLink, type MigratingNode } from '../migration/migration.ts'
+import { parseEndpoint } from '../model/endpoint.ts'
+import { type Ip, parseIp } from '../model/ip.ts'
+import { isPassivePhase, MIGRATION_PORTS, type MigrationPhase } from '../model/migration.ts'
+
+/** Returns the configuration for a phase. The operator's file stays the same throughout. */
+export function applyMigrationPhase(
+  config: DaemonConfig,
+  phase: MigrationPhase | undefined,
+): DaemonConfig {
+  if (phase === undefined) return config
+  const { api, gossip } = config
+  const dns = { ...config.dns, migration: phase, ...(isPassivePhase(phase) && { listen: [] }) }
+  const l4lb = { ...config.l4lb, migration: phase }
+  if (phase === 'finished') return { ...config, dns, ...(hasVipLink() && { l4lb }) }
+  const move = <T extends { readonly port: number }>(endpoint: T): T =>
+    endpoint.port === GOSSIP_PORT ? { ...endpoint, port: MIGRATION_PORTS.gossip } : endpoint
+  // During the handover, a seed may already be on the standard port.
+  const moveSeeds = <T extends { readonly port: number }>(seeds: readonly T[]) => [
+    ...new Set([...seeds.map(move), ...(phase === 'handover' ? seeds : [])]),
+  ]
+  return {
+    ...config,
+    dns,
+    l4lb,
+    api: { ...api, listen: toMigrationApiAddress(api.listen) },
+    gossip: {
+      ...gossip,
+      listen: move(gossip.listen),
+      seeds: moveSeeds(gossip.seeds),
+      ...(gossip.seedNames && { seedNames: moveSeeds(gossip.seedNames) }),
+    },
+  }
+}
+
+/** @param configured the operator's configuration, before {@link applyMigrationPhase} */
+export function toMigratingNode(
+  components: DaemonComponents,
+  configured: DaemonConfig,
+  hasNftables: boolean,
+): MigratingNode {
+  const { gossip, l4lb, zones, topology, discovery, addressPolicy } = components
+  const { dns, overlay } = configured
+  const isForwarded = (domain: string) => !!dns.upstreams?.some(({ below }) => below === domain)
+  return {
+    members: gossip.members,
+    records: gossip.records,
+    hasCluster: gossip.clusterId !== undefined,
+    hasNftables,
+    vtepRanges:
+      overlay.store?.kind === 'mesos' ? [overlay.vtepRange, overlay.vtepRange6] : undefined,
+    nodeIp: discovery.nodeIp,
+    vtepMac: () => topology?.vteps.snapshot.rows.get(gossip.self)?.mac,
+    vips: () => ({
+      backends: l4lb.backends.snapshot.rows.values(),
+      services: l4lb.services.snapshot.rows.values(),
+      refusalOf: (address, port) => addressPolicy.refusalOf(address, port),
+    }),
+    resolve: (name, type) => {
+      const entry = zones.entries.snapshot.rows.get(`record ${name} ${type}`)
+      if (entry === undefined)
+        return name.endsWith('.mesos') && isForwarded('mesos') ? undefined : []
+      return decodeDnsRecords(entry).flatMap(
+        (each) => ('data' in each && parseIp(String(each.data))) || [],
+      )
+    },
+    hasUpstream: async (domain) => {
+      if (domain !== '.') return isForwarded(domain.toLowerCase().replace(/\.$/, ''))
+      const isOutside = (address: Ip) => !WELL_KNOWN_DNS_LISTEN_ADDRESSES.includes(address)
+      return isForwarded('.') || (await listHostResolverAddresses(dns)).some(isOutside)
+    },
+    listensAt: (address) =>
+      dns.listen.some((text) => {
+        const endpoint = parseEndpoint(text, DNS_PORT)
+        return endpoint?.port === DNS_PORT && [address, '0.0.0.0'].includes(endpoint.address)
+      }),
+    allowsOutsideClients: (dns.allowed?.length ?? 0) > 0,
+    findPending: () => findPending(components, hasNftables),
+  }
+}
+
+async function findPending(
+  { config, l4lb, dns, zones, topology }: DaemonComponents,
+  hasNftables: boolean,
+): Promise<string | undefined> {
+  const phase = config.dns.migration
+  if (phase === 'blocked') return undefined
+  if (!l4lb.names.snapshot.isComplete || !zones.entries.snapshot.isComplete)
+    return 'the services and names of the cluster are still loading; see navstar status'
+  const tunnels = topology?.tunnel?.status()
+  const error = [l4lb.balancer.status(), dns.status, tunnels].find(
+    (each) => each?.lastError,
+  )?.lastError
+  if (error !== undefined) return error.message
+  if (tunnels && (!tunnels.isInSync || topology?.vteps.snapshot.rows.size === 0))
+    return 'the tunnels are not programmed yet; they need the overlay module of Mesos'
+  if (config.dns.listen.length === 0 || (!hasNftables && phase !== 'finished')) return undefined
+  const { addresses } = await dns.inspect()
+  const unbound = addresses.find(({ state }) => state === 'failed' || state === 'starting')
+  return unbound || addresses.length === 0
+    ? `navstar-dns is not listening: ${unbound?.error ?? 'it is starting'}`
+    : undefined
+}

@@ -1,0 +1,189 @@
+/**
+ * Collects the reasons why navstar cannot yet replace dcos-net on this node: options that do not match
+ * the cluster, nodes without navstar, and the differences of `comparison.ts`.
+ */
+import { errorMessageOf } from '../base/errors.ts'
+import { probeTcpPort } from '../base/net.ts'
+import { findListeners } from '../kernel/listeners.ts'
+import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
+import { type Cidr, formatCidr, parseCidr } from '../model/cidr.ts'
+import type { Ip } from '../model/ip.ts'
+import type { MigrationCheck, MigrationDifference, MigrationNode } from '../model/migration.ts'
+import { compareNames, compareVips, type OwnVips } from './comparison.ts'
+import {
+  DCOS_NET_PORTS,
+  readDcosNetNodes,
+  readDcosNetRecords,
+  readDcosNetUpstreams,
+  readDcosNetVips,
+} from './dcos-net.ts'
+import { type DcosNetDataplane, VTEP_LINK } from './retire.ts'
+
+/** navstar's side of the check. */
+export interface CheckedNode {
+  readonly hasCluster: boolean
+  readonly hasNftables: boolean
+  /** The VTEP ranges. Undefined unless `overlay-store` is `mesos`. */
+  readonly vtepRanges: readonly Cidr[] | undefined
+  nodeIp(): Ip | undefined
+  /** Returns the MAC address that DC/OS has allocated to this node's VTEP. */
+  vtepMac(): string | undefined
+  vips(): OwnVips
+  resolve: Parameters<typeof compareNames>[1]
+  /** True if navstar forwards the names below a domain. `.` stands for all outside names. */
+  hasUpstream(domain: string): Promise<boolean>
+  /** True if `dns-listen` covers port 53 of this address. */
+  listensAt(address: Ip): boolean
+  /** True if `dns-allow` is set. */
+  readonly allowsOutsideClients: boolean
+}
+
+const CONNTRACK_SYSCTL = 'ipv4/vs/conntrack'
+const DNS_PORT = 53
+const PROBE_TIMEOUT_MS = 2500
+const PARALLEL_PROBES = 512
+
+function toSetupDifferences(
+  messages: Record<string, string | false | undefined>,
+): MigrationDifference[] {
+  return Object.entries(messages).flatMap(([subject, message]) =>
+    message ? [{ kind: 'setup', subject, message }] : [],
+  )
+}
+
+/** Checks the kernel and navstar's options. It does not need dcos-net's API. */
+export async function checkSetup(
+  node: CheckedNode,
+  kernel: NetworkNamespaceHandle,
+): Promise<MigrationDifference[]> {
+  const conntrack = (await kernel.sysctls.read([CONNTRACK_SYSCTL])).get(CONNTRACK_SYSCTL)
+  const upstreams: string[] = []
+  for (const [domain, servers] of Object.entries(await readDcosNetUpstreams())) {
+    if (await node.hasUpstream(domain)) continue
+    const prefix = domain === '.' ? '' : `${domain}=`
+    upstreams.push(servers.map((each) => prefix + each).join(', ') || 'the resolvers of DC/OS')
+  }
+  const bound = (await findListeners('udp', DNS_PORT)).map(({ address }) => address)
+  const unserved = bound.filter(
+    (each) =>
+      (each === node.nodeIp() || /^198\.51\.100\.[123]$/.test(each)) && !node.listensAt(each),
+  )
+  const exposed = bound.find((each) => each === node.nodeIp())
+  return toSetupDifferences({
+    'cluster-id':
+      !node.hasCluster &&
+      'this node is in no cluster: set cluster-id, gossip-key-file and gossip-seed',
+    nf_tables:
+      !node.hasNftables &&
+      'the nftables dataplane does not work, so connections and DNS queries may fail during the migration; see navstar doctor',
+    conntrack:
+      conntrack === '0' && 'open connections would break: run sysctl -w net.ipv4.vs.conntrack=1',
+    'dns-upstream':
+      upstreams.length > 0 &&
+      `outside names would not resolve: add ${upstreams.join(', ')} to dns-upstream`,
+    'dns-listen':
+      unserved.length > 0 && `dcos-net answers at ${unserved.join(', ')}: add that to dns-listen`,
+    'dns-allow':
+      exposed &&
+      !node.allowsOutsideClients &&
+      `dcos-net answers other machines at ${exposed}: list them in dns-allow`,
+    'overlay-store': await findOverlayProblem(node, kernel),
+  })
+}
+
+async function findOverlayProblem(
+  node: CheckedNode,
+  { routes }: NetworkNamespaceHandle,
+): Promise<string | undefined> {
+  const link = (await routes.links()).find(({ name }) => name === VTEP_LINK)
+  if (link === undefined) return undefined
+  if (node.vtepRanges === undefined)
+    return 'this host has a DC/OS overlay: set overlay-store: mesos'
+  if (node.vtepMac() !== link.mac)
+    return `the overlay module of Mesos has not confirmed ${VTEP_LINK}: check mesos, and on a master, masters`
+  const ranges = (await routes.addresses())
+    .filter(({ linkIndex, scope }) => linkIndex === link.index && scope === 0)
+    .flatMap(({ address, prefixLength }) => parseCidr(`${address}/${prefixLength}`) ?? [])
+    .map(formatCidr)
+  const configured = node.vtepRanges.map(formatCidr)
+  return ranges.every((range) => configured.includes(range))
+    ? undefined
+    : `set vtep-range: [${ranges.join(', ')}]`
+}
+
+/** Returns a difference for each member that does not publish its tasks. */
+export function checkPeers(peers: readonly MigrationNode[]): MigrationDifference[] {
+  return peers
+    .filter(({ state }) => state !== 'alive')
+    .map(({ address, state }) => ({
+      kind: 'node',
+      subject: address,
+      message: `this node is ${state}: start its navstar or, if it is gone, run navstar nodes forget ${address}`,
+    }))
+}
+
+/**
+ * Compares navstar with the running dcos-net. A part that cannot be read is itself a difference.
+ *
+ * @param members the addresses of all nodes that have navstar
+ * @param withNames false skips the DNS records, which can take megabytes
+ */
+export async function compareWithDcosNet(
+  node: CheckedNode,
+  dataplane: DcosNetDataplane,
+  {
+    members,
+    withNames,
+  }: { readonly members: ReadonlySet<string | undefined>; readonly withNames: boolean },
+): Promise<MigrationCheck> {
+  const unreadable: MigrationDifference[] = []
+  const skip = (path: string) => (error: unknown) => {
+    const message = `dcos-net does not answer on port ${DCOS_NET_PORTS.api}: ${errorMessageOf(error)}`
+    unreadable.push({ kind: 'setup', subject: path, message, isFaultOfDcosNet: true })
+    return []
+  }
+  const [vips, records, nodes] = await Promise.all([
+    readDcosNetVips().catch(skip('/v1/vips')),
+    withNames ? readDcosNetRecords().catch(skip('/v1/records')) : [],
+    readDcosNetNodes().catch(skip('/v1/nodes')),
+  ])
+  const ofVips = unreadable.some(({ subject }) => subject === '/v1/vips')
+    ? []
+    : compareVips(vips, await dataplane.readServices(), node.vips())
+  const ofNames = compareNames(records, node.resolve)
+  const ofNodes = await checkNodesWithoutNavstar(nodes.filter((each) => !members.has(each)))
+  return {
+    compared: {
+      vips: vips.length,
+      backends: vips.flatMap(({ backend }) => backend).length,
+      names: new Set(records.filter(({ rtype }) => rtype !== 'SRV').map(({ name }) => name)).size,
+    },
+    differences: [...unreadable, ...ofNodes, ...ofVips, ...ofNames],
+  }
+}
+
+/** dcos-net never forgets a node, so only one whose gossip port is open blocks the migration. */
+async function checkNodesWithoutNavstar(addresses: readonly Ip[]): Promise<MigrationDifference[]> {
+  const check = async (address: Ip): Promise<MigrationDifference> => {
+    const outcome = await probeTcpPort({ address, port: DCOS_NET_PORTS.gossip }, PROBE_TIMEOUT_MS)
+    return outcome === 'connected'
+      ? {
+          kind: 'node',
+          subject: address,
+          message:
+            'this node runs dcos-net without navstar: install it there, and run navstar migrate observe',
+        }
+      : {
+          kind: 'node',
+          subject: address,
+          message: `this node has no navstar, and seems to be gone (${outcome})`,
+          isNote: true,
+        }
+  }
+  const differences: MigrationDifference[] = []
+  for (let start = 0; start < addresses.length; start += PARALLEL_PROBES)
+    differences.push(
+      ...(await Promise.all(addresses.slice(start, start + PARALLEL_PROBES).map(check))),
+    )
+  return differences
+}

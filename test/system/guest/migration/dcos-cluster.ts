@@ -1,0 +1,244 @@
+/**
+ * A DC/OS cluster with the stand-in for dcos-net: the master h1 and the agents h2 and h3. Each agent has
+ * a server and a client in overlay containers. dcos-net also remembers a fourth node that is gone.
+ */
+import { type ChildProcess, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { createInterface } from 'node:readline'
+import { execCommand } from '../../../../src/base/exec.ts'
+import { applyKeyRotationStep } from '../../../../src/gossip/gossip.ts'
+import { Cluster } from '../../../../testbed/cluster/cluster.ts'
+import type { ClusterHost } from '../../../../testbed/host/cluster-host.ts'
+import { firstLine, navstarCommand, spawnOnHost } from '../../../../testbed/host/host-process.ts'
+import { addContainer } from '../../../../testbed/network/bridged-namespace.ts'
+import { ipIn } from '../../../../testbed/network/ip-command.ts'
+import { createSandbox } from '../../../../testbed/sandbox/sandbox.ts'
+
+const PYTHON = '/usr/bin/python3'
+const MASTER = '10.99.0.1'
+const GONE_NODE = '10.99.0.9'
+const PORT = 7000
+const NAME = 'web.marathon.l4lb.thisdcos.directory'
+/** The addresses that dcos-net derives from that name. */
+export const NAMED_VIPS = ['11.225.36.193', 'fd01:c::cb8:74fe:906b:dee'] as const
+/** A public address, which needs `vip-allow`. */
+export const LITERAL_VIP = '198.51.100.77'
+
+/** The requests by kind, and a line for each failure, since the load started. */
+export interface LoadReport {
+  readonly counts: Readonly<Record<string, number>>
+  readonly failures: readonly string[]
+}
+
+function containerAddresses({ number }: ClusterHost, index: number): readonly [string, string] {
+  return [`9.0.${number}.${index + 1}`, `fd01:b::${number}:0:0:${index + 1}`]
+}
+
+/** Runs a shell script in a host's network namespace, and returns its output. */
+export function shell({ sandbox }: ClusterHost, script: string): Promise<string> {
+  return execCommand('nsenter', [`--net=${sandbox.namespacePath}`, 'sh', '-ec', script])
+}
+
+export class DcosCluster {
+  readonly cluster: Cluster
+  readonly #directory: string
+  readonly #standIns = new Map<ClusterHost, ChildProcess>()
+
+  private constructor(cluster: Cluster, directory: string) {
+    this.cluster = cluster
+    this.#directory = directory
+  }
+
+  /** Starts everything except navstar and the load. */
+  static async open(): Promise<DcosCluster> {
+    const { sandbox } = await createSandbox('dcos')
+    const cluster = await Cluster.open({ sandbox, hosts: 3, backendsPerHost: 0, dataplane: 'auto' })
+    const dcos = new DcosCluster(cluster, sandbox.stateDirectory)
+    await applyKeyRotationStep(join(sandbox.stateDirectory, 'keys.json'), { kind: 'add' })
+    for (const agent of dcos.agents) await addTasks(agent)
+    await dcos.#writeClusterFile()
+    for (const host of cluster.hosts) {
+      // Closed connections and idle flows leave IPVS sooner than by default, to shorten the test.
+      await shell(host, 'ipvsadm --set 900 5 15; sysctl -qw net.ipv4.vs.conntrack=1')
+      await dcos.startDcosNet(host)
+    }
+    return dcos
+  }
+
+  get agents(): readonly ClusterHost[] {
+    return this.cluster.hosts.slice(1)
+  }
+
+  async startDcosNet(host: ClusterHost): Promise<void> {
+    const program = join(import.meta.dirname, 'dcos_net.py')
+    const child = spawnOnHost(host.sandbox, [
+      PYTHON,
+      program,
+      host.ip,
+      join(this.#directory, 'dcos.json'),
+    ])
+    this.#standIns.set(host, child)
+    await firstLine(child, 'ready')
+  }
+
+  /** Ends the stand-in with the signal of dcos-net's unit. */
+  async stopDcosNet(host: ClusterHost): Promise<void> {
+    const child = this.#standIns.get(host)
+    if (child?.kill('SIGKILL')) await once(child, 'exit')
+  }
+
+  /** Writes the configuration of the guide. An option whose value is undefined is left out. */
+  async configure(
+    host: ClusterHost,
+    changes: Readonly<Record<string, unknown>> = {},
+  ): Promise<void> {
+    const options = {
+      'cluster-id': 'dcos',
+      'gossip-key-file': join(this.#directory, 'keys.json'),
+      'gossip-seed': [MASTER],
+      ip: host.ip,
+      'state-directory': host.statePath,
+      'overlay-store': 'mesos',
+      'dns-upstream': ['10.99.0.254'],
+      'vip-allow': [`${LITERAL_VIP}/32`],
+      // An emulated CPU cannot answer probes at the default rate.
+      'gossip-probe-interval-ms': 2000,
+      ...(host.ip === MASTER && {
+        masters: `http://${MASTER}:5050`,
+        'dns-listen': ['198.51.100.1', '198.51.100.2', '198.51.100.3', 'fd01:d::c633:6401', MASTER],
+        'dns-allow': ['10.99.0.0/24'],
+      }),
+      ...changes,
+    }
+    await writeFile(`${host.statePath}.yaml`, JSON.stringify(options))
+  }
+
+  startNavstar(host: ClusterHost): Promise<void> {
+    return host.startDaemon(
+      '--config',
+      `${host.statePath}.yaml`,
+      ...(host.ip === MASTER ? ['--mesos', 'none'] : []),
+    )
+  }
+
+  /** Runs a command line. Returns both outputs, and a last line such as `exit 0`. */
+  async navstar(host: ClusterHost, line: string): Promise<string> {
+    const output = await shell(
+      host,
+      `${navstarCommand()} ${line} --config ${host.statePath}.yaml 2>&1 && echo exit 0 || echo exit $?`,
+    )
+    console.error(`[${process.uptime().toFixed(0)} s] ${host.name}# navstar ${line}\n${output}`)
+    return output.trim()
+  }
+
+  /** Starts the servers and clients. Returns a function that runs a command of `load.py`. */
+  startLoad(): (command: string) => Promise<LoadReport> {
+    const clients = this.cluster.hosts.flatMap((host) => {
+      const remote = this.agents
+        .filter((agent) => agent !== host)
+        .flatMap((agent) => containerAddresses(agent, 1))
+      const [containers, { namespace }] = [remote.slice(0, 2), host.sandbox]
+      return [
+        { namespace, containers, resolvers: ['198.51.100.1', MASTER], hasIpv6: true },
+        // dcos-net does not masquerade IPv6, so it cannot connect two containers of one bridge.
+        ...(host.ip === MASTER
+          ? []
+          : [
+              {
+                namespace: host.sandbox.container(2),
+                containers,
+                resolvers: ['198.51.100.2', 'fd01:d::c633:6401'],
+                hasIpv6: false,
+              },
+            ]),
+      ]
+    })
+    const servers = this.agents.map(({ sandbox }) => sandbox.container(1))
+    const plan = JSON.stringify({
+      name: NAME,
+      vips: [...NAMED_VIPS, LITERAL_VIP],
+      servers,
+      clients,
+    })
+    const child = spawn(PYTHON, [join(import.meta.dirname, 'load.py'), plan], {
+      stdio: ['pipe', 'pipe', 'inherit'],
+    })
+    const lines = createInterface(child.stdout)[Symbol.asyncIterator]()
+    return async (command) => {
+      child.stdin.write(`${command}\n`)
+      return JSON.parse((await lines.next()).value)
+    }
+  }
+
+  async #writeClusterFile(): Promise<void> {
+    const live = this.agents.flatMap((agent) =>
+      containerAddresses(agent, 1).map((ip) => ({ node: agent.ip, ip, port: PORT })),
+    )
+    const vips = ['tcp', 'udp'].flatMap((protocol) => [
+      {
+        host: NAME,
+        port: 80,
+        protocol,
+        addresses: NAMED_VIPS,
+        backend: [...live, { node: GONE_NODE, ip: '9.0.9.2', port: PORT }],
+      },
+      {
+        host: LITERAL_VIP,
+        port: 80,
+        protocol,
+        addresses: [LITERAL_VIP],
+        backend: live.filter(({ ip }) => !ip.includes(':')),
+      },
+    ])
+    const names = {
+      [NAME]: NAMED_VIPS,
+      'web.marathon.containerip.dcos.thisdcos.directory': live.map(({ ip }) => ip),
+      'web.marathon.mesos.thisdcos.directory': this.agents.map(({ ip }) => ip),
+      'master.dcos.thisdcos.directory': [MASTER],
+      'ready.spartan': ['127.0.0.1'],
+    }
+    const records = Object.entries(names).flatMap(([name, hosts]) =>
+      hosts.map((host) => ({ name, host, rtype: host.includes(':') ? 'AAAA' : 'A' })),
+    )
+    const nodes = [...this.cluster.hosts.map(({ ip }) => ip), GONE_NODE]
+    await writeFile(
+      join(this.#directory, 'dcos.json'),
+      JSON.stringify({ master: MASTER, nodes, vips, records }),
+    )
+  }
+}
+
+/** Does the work of the overlay module and the CNI plugins, and launches the server's task. */
+async function addTasks(agent: ClusterHost): Promise<void> {
+  const { sandbox } = agent
+  const withPrefix = ([ip, ip6]: readonly [string, string]) => [`${ip}/25`, `${ip6}/81`]
+  const gateways = containerAddresses(agent, 0)
+  await ipIn(sandbox.namespace, [
+    'link add name m-dcos address 02:00:00:00:00:01 mtu 1420 up type bridge',
+    ...withPrefix(gateways).map((address) => `address add ${address} dev m-dcos`),
+  ])
+  for (const index of [1, 2]) {
+    const addresses = withPrefix(containerAddresses(agent, index))
+    await addContainer({
+      namespace: sandbox.container(index),
+      bridge: [sandbox.namespace, 'm-dcos'],
+      port: `veth${index}`,
+      addresses,
+      gateways,
+      mtu: 1420,
+    })
+  }
+  const ports = (['tcp', 'udp'] as const).map((protocol) => ({
+    protocol,
+    port: PORT,
+    vips: ['/web:80', `${LITERAL_VIP}:80`],
+  }))
+  await agent.launch({
+    name: 'web',
+    network: 'container',
+    addresses: containerAddresses(agent, 1),
+    ports,
+  })
+}
