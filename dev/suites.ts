@@ -21,7 +21,7 @@ export const SUITES: readonly Suite[] = [
     name: 'guest',
     description: 'IPVS, IPsec and the BPF programs on Debian kernels, in UML and QEMU',
     tools: ['netfilter', 'guest'],
-    fileLimitSeconds: 900,
+    fileLimitSeconds: process.env['WITH_IPVS'] === '1' ? 1800 : 900,
   },
   {
     name: 'conformance',

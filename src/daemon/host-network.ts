@@ -65,8 +65,16 @@ async function readLinksAndRoutesInUse(
 ): Promise<readonly RangeInUse[]> {
   const names = new Map((await kernel.links()).map(({ index, name }) => [index, name]))
   const isForeign = (link: string) => !OVERLAY_LINK_NAME.test(link) && !DCOS_LINKS.includes(link)
-  const routes = (await kernel.routesExcept(NAVSTAR_ROUTE_PROTOCOLS)).flatMap(
-    ({ destination, type, protocol, linkIndex = 0 }): RangeInUse[] => {
+  const all = await kernel.routesExcept(NAVSTAR_ROUTE_PROTOCOLS)
+  // dcos-net gives an IPv6 VIP a second route, on `lo`.
+  const dcosVips = new Set(
+    all
+      .filter(({ linkIndex = 0 }) => DCOS_LINKS.includes(names.get(linkIndex) ?? ''))
+      .map(({ destination }) => destination),
+  )
+  const routes = all
+    .filter(({ destination, type }) => type !== TYPE_LOCAL || !dcosVips.has(destination))
+    .flatMap(({ destination, type, protocol, linkIndex = 0 }): RangeInUse[] => {
       const cidr = parseCidr(destination)
       if (cidr === undefined || !isForeign(names.get(linkIndex) ?? '')) return []
       if (type === TYPE_LOCAL && protocol !== PROTOCOL_KERNEL)
@@ -74,8 +82,7 @@ async function readLinksAndRoutesInUse(
       return type === TYPE_UNICAST
         ? [{ name: 'the destination of a route', cidr, kind: 'route' }]
         : []
-    },
-  )
+    })
   const subnets = (await kernel.addresses()).flatMap(
     ({ address, prefixLength, scope, linkIndex }): RangeInUse[] => {
       const [link = '', cidr] = [names.get(linkIndex), parseCidr(`${address}/${prefixLength}`)]

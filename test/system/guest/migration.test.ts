@@ -1,38 +1,34 @@
 /** Migrates a cluster from a stand-in for dcos-net under load, in a kernel with IPVS and nf_tables. */
-import { describe, expect, it } from 'vitest'
+import { expect, test } from 'vitest'
+import { VERSION } from '../../../src/base/paths.ts'
+import { testDirectory } from '../../context.ts'
 import { requireFeature } from '../../feature.ts'
-import { STEPS } from './migration/steps.ts'
-import { compile, formatFailure, type GuestResult, runScript } from './run.ts'
+import { STEPS } from '../e2e/migration/steps.ts'
+import { makeTree } from '../systemd/package/releases.ts'
+import { compile, formatFailure, runScript } from './run.ts'
 
 /** Must be below the suite's limit for one file. */
-const TIMEOUT_MS = 880_000
-const MAIN = 'test/system/guest/migration/main.ts'
+const TIMEOUT_MS = 1_750_000
+const MAIN = 'test/system/e2e/migration/main.ts'
 
-describe('without a failed request or a broken connection', () => {
-  let running: Promise<GuestResult> | undefined
-
-  it.for(Object.keys(STEPS))('%s', { timeout: TIMEOUT_MS }, async (name, ctx) => {
-    await requireFeature(ctx, 'qemu')
-    running ??= migrate()
-    const result = await running
-    const line = result.stdout.split('\n').find((each) => each.includes(name))
-    expect(line, formatFailure(result)).toBeDefined()
-    const { counts } = JSON.parse(line ?? '')
-    console.log(counts)
-    for (const kind of [
-      'tcp vip',
-      'udp vip',
-      'tcp dns',
-      'udp dns',
-      'open tcp vip',
-      'open udp overlay',
-    ])
-      expect(counts[kind], kind).toBeGreaterThan(10)
-  })
-})
-
-async function migrate(): Promise<GuestResult> {
+test('a cluster leaves IPVS without a failed request or a broken connection', {
+  timeout: TIMEOUT_MS,
+}, async (ctx) => {
+  ctx.skip(process.env['WITH_IPVS'] !== '1', 'needs WITH_IPVS=1, because it takes ten minutes')
+  await requireFeature(ctx, 'qemu')
   const cache = await compile(MAIN, 'testbed/mesos/main.ts')
-  const script = `NODE_COMPILE_CACHE='${cache}' node ${MAIN} run`
-  return runScript('qemu', script, { memoryMib: 3072, timeoutMs: TIMEOUT_MS - 10_000 })
-}
+  // On an emulated CPU, the packaged program starts five times faster than the sources.
+  const tree = await makeTree(testDirectory(), VERSION)
+  const script = `ln -sf ${tree}/bin/navstar navstar && NODE_COMPILE_CACHE='${cache}' node ${MAIN} run`
+  const result = await runScript('qemu', script, {
+    memoryMib: 3072,
+    timeoutMs: TIMEOUT_MS - 10_000,
+  })
+  expect(result.end, formatFailure(result)).toEqual({ kind: 'exited', code: 0 })
+  const steps = result.stdout
+    .trim()
+    .split('\n')
+    .map((line) => JSON.parse(line))
+  expect(steps.map(({ name }) => name)).toEqual(Object.keys(STEPS))
+  console.log('requests:', steps.at(-1).counts)
+})

@@ -2,7 +2,7 @@
  * A DC/OS cluster with the stand-in for dcos-net: the master h1 and the agents h2 and h3. Each agent has
  * a server and a client in overlay containers. dcos-net also remembers a fourth node that is gone.
  */
-import { type ChildProcess, spawn } from 'node:child_process'
+import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -14,7 +14,7 @@ import type { ClusterHost } from '../../../../testbed/host/cluster-host.ts'
 import { firstLine, navstarCommand, spawnOnHost } from '../../../../testbed/host/host-process.ts'
 import { addContainer } from '../../../../testbed/network/bridged-namespace.ts'
 import { ipIn } from '../../../../testbed/network/ip-command.ts'
-import { createSandbox } from '../../../../testbed/sandbox/sandbox.ts'
+import type { Sandbox } from '../../../../testbed/sandbox/layout.ts'
 
 const PYTHON = '/usr/bin/python3'
 const MASTER = '10.99.0.1'
@@ -22,9 +22,9 @@ const GONE_NODE = '10.99.0.9'
 const PORT = 7000
 const NAME = 'web.marathon.l4lb.thisdcos.directory'
 /** The addresses that dcos-net derives from that name. */
-export const NAMED_VIPS = ['11.225.36.193', 'fd01:c::cb8:74fe:906b:dee'] as const
+const NAMED_VIPS = ['11.225.36.193', 'fd01:c::cb8:74fe:906b:dee'] as const
 /** A public address, which needs `vip-allow`. */
-export const LITERAL_VIP = '198.51.100.77'
+export const LITERAL_VIP = '1.2.3.4'
 
 /** The requests by kind, and a line for each failure, since the load started. */
 export interface LoadReport {
@@ -43,25 +43,27 @@ export function shell({ sandbox }: ClusterHost, script: string): Promise<string>
 
 export class DcosCluster {
   readonly cluster: Cluster
+  /** True in a guest kernel. Otherwise the stand-in balances with DNAT. */
+  readonly hasIpvs: boolean
   readonly #directory: string
   readonly #standIns = new Map<ClusterHost, ChildProcess>()
 
-  private constructor(cluster: Cluster, directory: string) {
+  private constructor(cluster: Cluster, directory: string, hasIpvs: boolean) {
+    this.hasIpvs = hasIpvs
     this.cluster = cluster
     this.#directory = directory
   }
 
   /** Starts everything except navstar and the load. */
-  static async open(): Promise<DcosCluster> {
-    const { sandbox } = await createSandbox('dcos')
+  static async open(sandbox: Sandbox, hasIpvs: boolean): Promise<DcosCluster> {
     const cluster = await Cluster.open({ sandbox, hosts: 3, backendsPerHost: 0, dataplane: 'auto' })
-    const dcos = new DcosCluster(cluster, sandbox.stateDirectory)
+    const dcos = new DcosCluster(cluster, sandbox.stateDirectory, hasIpvs)
     await applyKeyRotationStep(join(sandbox.stateDirectory, 'keys.json'), { kind: 'add' })
     for (const agent of dcos.agents) await addTasks(agent)
     await dcos.#writeClusterFile()
     for (const host of cluster.hosts) {
       // Closed connections and idle flows leave IPVS sooner than by default, to shorten the test.
-      await shell(host, 'ipvsadm --set 900 5 15; sysctl -qw net.ipv4.vs.conntrack=1')
+      if (hasIpvs) await shell(host, 'ipvsadm --set 900 5 15; sysctl -qw net.ipv4.vs.conntrack=1')
       await dcos.startDcosNet(host)
     }
     return dcos
@@ -78,6 +80,7 @@ export class DcosCluster {
       program,
       host.ip,
       join(this.#directory, 'dcos.json'),
+      this.hasIpvs ? 'ipvs' : 'nat',
     ])
     this.#standIns.set(host, child)
     await firstLine(child, 'ready')
@@ -104,7 +107,7 @@ export class DcosCluster {
       'dns-upstream': ['10.99.0.254'],
       'vip-allow': [`${LITERAL_VIP}/32`],
       // An emulated CPU cannot answer probes at the default rate.
-      'gossip-probe-interval-ms': 2000,
+      ...(this.hasIpvs && { 'gossip-probe-interval-ms': 2000 }),
       ...(host.ip === MASTER && {
         masters: `http://${MASTER}:5050`,
         'dns-listen': ['198.51.100.1', '198.51.100.2', '198.51.100.3', 'fd01:d::c633:6401', MASTER],
@@ -129,7 +132,8 @@ export class DcosCluster {
       host,
       `${navstarCommand()} ${line} --config ${host.statePath}.yaml 2>&1 && echo exit 0 || echo exit $?`,
     )
-    console.error(`[${process.uptime().toFixed(0)} s] ${host.name}# navstar ${line}\n${output}`)
+    if (this.hasIpvs)
+      console.error(`[${process.uptime().toFixed(0)} s] ${host.name}# navstar ${line}\n${output}`)
     return output.trim()
   }
 
@@ -158,17 +162,22 @@ export class DcosCluster {
     const servers = this.agents.map(({ sandbox }) => sandbox.container(1))
     const plan = JSON.stringify({
       name: NAME,
+      pauseSeconds: this.hasIpvs ? 0.15 : 0.02,
       vips: [...NAMED_VIPS, LITERAL_VIP],
       servers,
       clients,
     })
-    const child = spawn(PYTHON, [join(import.meta.dirname, 'load.py'), plan], {
-      stdio: ['pipe', 'pipe', 'inherit'],
-    })
-    const lines = createInterface(child.stdout)[Symbol.asyncIterator]()
+    const child = spawnOnHost(this.cluster.host('h1').sandbox, [
+      PYTHON,
+      join(import.meta.dirname, 'load.py'),
+      plan,
+    ])
+    const { stdin, stdout } = child
+    if (stdin === null || stdout === null) throw new Error('the load has no pipes')
+    const lines = createInterface(stdout)[Symbol.asyncIterator]()
     return async (command) => {
-      child.stdin.write(`${command}\n`)
-      return JSON.parse((await lines.next()).value)
+      stdin.write(`${command}\n`)
+      return JSON.parse((await lines.next()).value ?? 'the load has ended')
     }
   }
 
@@ -176,13 +185,15 @@ export class DcosCluster {
     const live = this.agents.flatMap((agent) =>
       containerAddresses(agent, 1).map((ip) => ({ node: agent.ip, ip, port: PORT })),
     )
+    // Only IPVS shows that dcos-net does not use such a backend.
+    const gone = this.hasIpvs ? [{ node: GONE_NODE, ip: '9.0.9.2', port: PORT }] : []
     const vips = ['tcp', 'udp'].flatMap((protocol) => [
       {
         host: NAME,
         port: 80,
         protocol,
         addresses: NAMED_VIPS,
-        backend: [...live, { node: GONE_NODE, ip: '9.0.9.2', port: PORT }],
+        backend: [...live, ...gone],
       },
       {
         host: LITERAL_VIP,

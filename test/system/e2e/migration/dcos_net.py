@@ -1,9 +1,11 @@
-"""A stand-in for dcos-net on one host. Usage: dcos_net.py NODE_IP CLUSTER_FILE
+"""A stand-in for dcos-net on one host. Usage: dcos_net.py NODE_IP CLUSTER_FILE ipvs|nat
 
 It creates the kernel objects of dcos-net, holds its ports, answers DNS over UDP and TCP, and serves
 /v1/vips, /v1/records and /v1/nodes. The cluster file replaces lashup and Mesos. Like dcos-net, it
 deletes the IPVS destinations on a node whose dcos-net has stopped, unless a VIP has no others, and it
 compares IPVS only with its own memory. docs/migrate-from-dcos.md lists what it does not cover.
+
+The mode `nat` is for kernels without IPVS, ipset and dummy links. It uses DNAT and bridges instead.
 """
 
 import json
@@ -14,7 +16,8 @@ import sys
 import threading
 import time
 
-NODE, CLUSTER_FILE = sys.argv[1:]
+NODE, CLUSTER_FILE, MODE = sys.argv[1:]
+LINK_KIND = "dummy" if MODE == "ipvs" else "bridge"
 RESOLVERS = ["198.51.100.1", "198.51.100.2", "198.51.100.3", "fd01:d::c633:6401"]
 GOSSIP_PORT = 62501
 RECORD_TYPES = {1: "A", 28: "AAAA"}
@@ -41,8 +44,8 @@ def start_thread(target, *args):
 
 def set_up_kernel():
     own = NODE.split(".")[3]
-    ip = [f"link add {name} up type dummy" for name in ("minuteman", "spartan")]
-    ip += [f"address add {address} dev spartan" for address in RESOLVERS]
+    ip = [f"link add {name} up type {LINK_KIND}" for name in ("minuteman", "spartan")]
+    ip += [f"address add {address} dev spartan nodad" for address in RESOLVERS]
     ip += [
         f"link add vtep1024 address 70:b3:d5:80:00:0{own} mtu 1420 up type vxlan id 1024 dstport 64000 noudpcsum",
         f"address replace 44.128.0.{own}/20 dev vtep1024",
@@ -62,7 +65,7 @@ def set_up_kernel():
         fdb.append(f"fdb replace {mac} dev vtep1024 dst {peer}")
     run_batch(["ip", "-force", "-batch", "-"], ip)
     run_batch(["bridge", "-batch", "-"], fdb)
-    if subprocess.run("ipset create dcos-l4lb hash:ip,port".split()).returncode == 0:
+    if MODE == "ipvs" and subprocess.run("ipset create dcos-l4lb hash:ip,port".split()).returncode == 0:
         skip = '-m set --match-set dcos-l4lb dst,dst -m comment --comment "Skip DC/OS L4LB traffic" -j RETURN'
         masquerade = "-m ipvs --ipvs --vdir ORIGINAL --vmethod MASQ -m comment --comment Minuteman-IPVS-IPTables-masquerade-rule -j MASQUERADE"
         rules = ["*nat", f"-I OUTPUT {skip}", f"-I PREROUTING {skip}", f"-I POSTROUTING {masquerade}", "COMMIT\n"]
@@ -75,7 +78,7 @@ def format_endpoint(address, port):
 
 def program_vips(programmed):
     """Updates IPVS and the routes. `programmed` maps each service to its destinations."""
-    ipvs, routes = [], []
+    ipvs, nat, routes = [], [], []
     for vip in cluster["vips"]:
         for address in vip["addresses"]:
             service = f"--{vip['protocol']}-service {format_endpoint(address, vip['port'])}"
@@ -91,8 +94,35 @@ def program_vips(programmed):
             ipvs += [f"-a {service} -r {each} -m -w 1" for each in wanted - before]
             ipvs += [f"-d {service} -r {each}" for each in before - wanted]
             programmed[service] = wanted
-    run_batch(["ipvsadm", "--restore"], ipvs)
+            nat += build_dnat_rules(address, vip, sorted(wanted))
+    if MODE == "ipvs":
+        run_batch(["ipvsadm", "--restore"], ipvs)
+    elif ipvs:
+        subprocess.run(["nft", "-f", "-"], input=NAT_TABLE % "\n".join(nat), text=True, check=True)
     run_batch(["ip", "-force", "-batch", "-"], routes)
+
+
+NAT_TABLE = """add table inet stand-in
+flush table inet stand-in
+table inet stand-in {
+  chain services {
+    %s
+  }
+  chain prerouting { type nat hook prerouting priority -100; jump services; }
+  chain output { type nat hook output priority -100; jump services; }
+  chain postrouting { type nat hook postrouting priority 100; meta nfproto ipv4 ct mark 1 masquerade; }
+}
+"""
+
+
+def build_dnat_rules(address, vip, backends):
+    """The connection mark 1 shows that the stand-in has translated a connection."""
+    family = "ip6" if ":" in address else "ip"
+    match = f"{family} daddr {address} {vip['protocol']} dport {vip['port']}"
+    return [
+        f"{match} numgen inc mod {len(backends) - index} 0 ct mark set 1 dnat {family} to {backend}"
+        for index, backend in enumerate(backends)
+    ]
 
 
 def watch_peer(peer):

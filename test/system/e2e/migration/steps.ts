@@ -2,7 +2,8 @@
 import assert from 'node:assert/strict'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { ClusterHost } from '../../../../testbed/host/cluster-host.ts'
-import { type DcosCluster, LITERAL_VIP, type LoadReport, shell } from './dcos-cluster.ts'
+import type { Sandbox } from '../../../../testbed/sandbox/layout.ts'
+import { DcosCluster, LITERAL_VIP, type LoadReport, shell } from './dcos-cluster.ts'
 
 export interface Stage {
   readonly dcos: DcosCluster
@@ -14,16 +15,12 @@ export interface Stage {
 
 /** Prints the kernel's network configuration, without counters and timers. */
 const DUMP_KERNEL = `printf 'link\\naddress\\nroute show table all\\nrule\\nneighbour show nud permanent\\n' | ip -batch -
-  nft --stateless list ruleset 2>/dev/null; ipvsadm --save -n; cat /proc/sys/net/ipv4/ip_local_reserved_ports`
+  nft --stateless list ruleset 2>/dev/null; ipvsadm --save -n || true; cat /proc/sys/net/ipv4/ip_local_reserved_ports`
 const POLL_MS = 1000
 const TIMEOUT_MS = 240_000
 
 /** Repeats a script until its output matches. */
-export async function awaitOutput(
-  host: ClusterHost,
-  script: string,
-  pattern: RegExp,
-): Promise<void> {
+async function awaitOutput(host: ClusterHost, script: string, pattern: RegExp): Promise<void> {
   for (const startMs = performance.now(); ; await sleep(POLL_MS)) {
     const output = await shell(host, script).catch(String)
     if (pattern.test(output) || performance.now() - startMs > TIMEOUT_MS)
@@ -43,22 +40,46 @@ async function migrate(
   )
 }
 
-/** Opens a connection to a VIP, and returns true if it went through IPVS. */
-async function isServedByIpvs(host: ClusterHost): Promise<boolean> {
-  const port = nextPort++
-  const entry = `^TCP \\w* ${port.toString(16).toUpperCase()} `
-  const script = `busybox timeout 20 curl -s --noproxy '*' --local-port ${port} http://${LITERAL_VIP}/ || [ $? = 1 ]; grep -c '${entry}' /proc/net/ip_vs_conn || true`
-  return Number(await shell(host, script)) > 0
+let nextSourcePort = 6000
+
+/** Opens a connection to a VIP, and returns true if the stand-in has translated it. */
+async function isVipServedByDcosNet({ dcos }: Stage, host: ClusterHost): Promise<boolean> {
+  const port = nextSourcePort++
+  await shell(
+    host,
+    `curl -sm 20 --noproxy '*' --local-port ${port} http://${LITERAL_VIP}/ || [ $? = 1 ]`,
+  )
+  const find = dcos.hasIpvs
+    ? `grep '^TCP \\w* ${port.toString(16).toUpperCase()} ' /proc/net/ip_vs_conn || true`
+    : `conntrack -L -p tcp --sport ${port} --mark 1`
+  return (await shell(host, find)) !== ''
 }
-let nextPort = 6000
 
 async function isDnsServedByDcosNet(host: ClusterHost): Promise<boolean> {
-  return (
-    await shell(host, 'busybox nslookup -type=a stand-in.spartan 198.51.100.3 || true')
-  ).includes('127.0.0.1')
+  return (await shell(host, 'dig +short stand-in.spartan @198.51.100.3')) !== ''
 }
 
-/** The guest has no systemd, so the test stops the stand-in. The systemd suite covers the units. */
+/** Starts the cluster, and the load once the stand-ins have found each other. */
+export async function openStage(sandbox: Sandbox, hasIpvs: boolean): Promise<Stage> {
+  const dcos = await DcosCluster.open(sandbox, hasIpvs)
+  const { cluster } = dcos
+  for (const host of cluster.hosts) {
+    const script = `${hasIpvs ? 'ipvsadm --save -n' : 'nft list ruleset'} | grep -o '9.0...2:' | sort -u | xargs`
+    await awaitOutput(host, script, /^9.0.2.2: 9.0.3.2:\n/)
+  }
+  const [master, h2, h3] = [cluster.host('h1'), cluster.host('h2'), cluster.host('h3')]
+  return { dcos, load: dcos.startLoad(), master, h2, h3 }
+}
+
+/** Runs a step, and returns the numbers of requests so far. @throws Error if any request has failed */
+export async function runStep(stage: Stage, name: string): Promise<LoadReport['counts']> {
+  await STEPS[name]?.(stage)
+  const { counts, failures } = await stage.load('report')
+  assert.deepEqual(failures, [])
+  return counts
+}
+
+/** These hosts have no systemd, so the test stops the stand-in. The systemd suite covers the units. */
 async function stopAndFinish(stage: Stage, host: ClusterHost): Promise<void> {
   assert.match(
     await stage.dcos.navstar(host, 'migrate finish --yes'),
@@ -85,13 +106,13 @@ export const STEPS: Readonly<Record<string, (stage: Stage) => Promise<void>>> = 
     const refusal = await dcos.navstar(h2, 'migrate serve --yes')
     assert.match(refusal, /BLOCKS +node +10.99.0.3 /)
     assert.match(refusal, /BLOCKS +backend +9.0.3.2:7000 /)
-    assert.match(refusal, /BLOCKS +vip-allow +198.51.100.77:80 .*vip-allow: \[198.51.100.77\/32\]/)
+    assert.match(refusal, /BLOCKS +vip-allow +1.2.3.4:80 .*vip-allow: \[1.2.3.4\/32\]/)
     assert.match(refusal, /BLOCKS +name +web.marathon.mesos /)
     assert.match(refusal, /note +node +10.99.0.9 .*MIGRATION_REFUSED.*exit 1$/s)
     assert.equal(await shell(h2, DUMP_KERNEL), before)
   },
 
-  async 'a node serves new connections, and its open ones stay with IPVS'(stage) {
+  async 'a node serves new connections, and its open ones stay with dcos-net'(stage) {
     const { dcos, load, h2, h3 } = stage
     for (const agent of dcos.agents) await dcos.configure(agent)
     await dcos.startNavstar(h3)
@@ -100,21 +121,22 @@ export const STEPS: Readonly<Record<string, (stage: Stage) => Promise<void>>> = 
     await migrate(stage, h2, 'serve', 'serve')
     await load('reuse_ports')
     await load('open')
-    assert.equal(await isServedByIpvs(h2), false)
+    assert.equal(await isVipServedByDcosNet(stage, h2), false)
     assert.equal(await isDnsServedByDcosNet(h2), true)
     assert.match(
       await dcos.navstar(h2, 'migrate finish --yes'),
       /not serving yet: 10.99.0.*exit 1$/s,
     )
     // The entries of the reset connections must have expired before the node goes back.
-    await awaitOutput(h2, `grep -c '^TCP \\w* 138. .* CLOSE ' /proc/net/ip_vs_conn || true`, /^0/)
+    if (dcos.hasIpvs)
+      await awaitOutput(h2, `grep -c '^TCP \\w* 138. .* CLOSE ' /proc/net/ip_vs_conn || true`, /^0/)
     await load('report')
     await load('close_reused')
   },
 
   async 'a serving node goes back to dcos-net'(stage) {
     await migrate(stage, stage.h2, 'undo', 'observe')
-    assert.equal(await isServedByIpvs(stage.h2), true)
+    assert.equal(await isVipServedByDcosNet(stage, stage.h2), true)
   },
 
   async 'all nodes serve, and take over DNS while dcos-net still runs'(stage) {
@@ -138,7 +160,8 @@ export const STEPS: Readonly<Record<string, (stage: Stage) => Promise<void>>> = 
         new RegExp(`^${index}:.* mtu 1420 .*local ${host.ip} .*nolearning.*alias navstar`, 's'),
       )
       // The connections from h2 to h3 must outlive their IPVS destinations.
-      assert.doesNotMatch(await shell(h2, 'ipvsadm --save -n'), /9\.0\.3\.2/)
+      if (stage.dcos.hasIpvs)
+        assert.doesNotMatch(await shell(h2, 'ipvsadm --save -n'), /9\.0\.3\.2/)
       await load('report')
     }
     const countStandard = (text: string) => text.match(/10\.99\.0\.\d:62501/g)?.length ?? 0
@@ -149,15 +172,27 @@ export const STEPS: Readonly<Record<string, (stage: Stage) => Promise<void>>> = 
     )
   },
 
+  async 'a finished node goes back, but not further while dcos-net is stopped elsewhere'(stage) {
+    const { dcos, h3 } = stage
+    await migrate(stage, h3, 'undo', 'handover')
+    await dcos.startDcosNet(h3)
+    assert.doesNotMatch(await shell(h3, 'ip link show vtep1024'), /alias navstar/)
+    assert.match(
+      await dcos.navstar(h3, 'migrate undo --yes'),
+      /dcos-net is stopped on 10.99.0.*exit 1$/s,
+    )
+    await stopAndFinish(stage, h3)
+  },
+
   async 'the kernel objects of dcos-net are removed once they are idle'({ dcos, load, h2 }) {
-    assert.match(await shell(h2, 'ipvsadm --save -n; ip link'), /-A -t 11\..*minuteman/s)
+    assert.match(await shell(h2, 'ip route show table local'), /local 11\.\S+ dev minuteman/)
     await load('close')
     await load('open')
     for (const host of dcos.cluster.hosts) {
       await awaitOutput(host, 'grep -c minuteman /proc/net/dev || true', /^0/)
       const rest = await shell(
         host,
-        'ipvsadm --save -n; iptables-save; ipset list -name; ip rule; nft list tables; ip route show table local; ip -6 route show table local',
+        `${dcos.hasIpvs ? 'ipvsadm --save -n; ipset list -name;' : ''} iptables-save; ip rule; nft list tables; ip route show table all`,
       )
       assert.doesNotMatch(
         rest,

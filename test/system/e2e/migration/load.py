@@ -19,7 +19,7 @@ import time
 PLAN = json.loads(sys.argv[1])
 PORT, VIP_PORT = 7000, 80
 TIMEOUT_SECONDS = 20
-PAUSE_SECONDS = 0.05
+PAUSE_SECONDS = PLAN["pauseSeconds"]
 TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
 CLONE_NEWNET = 0x40000000
 
