@@ -480,9 +480,12 @@ async function applyLinks(
       alias: NAVSTAR_INTERFACE_ALIAS,
       isUp: true,
       ...(mac !== actual?.mac && { mac }),
-      ...(actual && vxlan && !isDeepStrictEqual(vxlan, actual.vxlan) && { vxlan }),
     }
-    return [[operation, change]]
+    const steps: Step[] = [[operation, change]]
+    // The kernel rejects a request that has both an MTU and VXLAN parameters.
+    if (actual && vxlan && !isDeepStrictEqual(vxlan, actual.vxlan))
+      steps.push([operation, { kind: 'setLink', index, vxlan }])
+    return steps
   })
   return [...failures, ...(await run(kernel, changes))]
 }

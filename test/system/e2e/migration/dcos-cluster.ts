@@ -1,6 +1,6 @@
 /**
- * A DC/OS cluster with the stand-in for dcos-net: the master h1 and the agents h2 and h3. Each agent has
- * a server and a client in overlay containers. dcos-net also remembers a fourth node that is gone.
+ * A DC/OS cluster with the stand-in for dcos-net: the master h1 and the agents h2 and h3. Each host has
+ * a client in an overlay container, and each agent a server. dcos-net also remembers a fourth node that is gone.
  */
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -59,7 +59,8 @@ export class DcosCluster {
     const cluster = await Cluster.open({ sandbox, hosts: 3, backendsPerHost: 0, dataplane: 'auto' })
     const dcos = new DcosCluster(cluster, sandbox.stateDirectory, hasIpvs)
     await applyKeyRotationStep(join(sandbox.stateDirectory, 'keys.json'), { kind: 'add' })
-    for (const agent of dcos.agents) await addTasks(agent)
+    for (const host of cluster.hosts) await addContainers(host)
+    for (const agent of dcos.agents) await launchServerTask(agent)
     await dcos.#writeClusterFile()
     for (const host of cluster.hosts) {
       // Closed connections and idle flows leave IPVS sooner than by default, to shorten the test.
@@ -144,19 +145,12 @@ export class DcosCluster {
         .filter((agent) => agent !== host)
         .flatMap((agent) => containerAddresses(agent, 1))
       const [containers, { namespace }] = [remote.slice(0, 2), host.sandbox]
+      // dcos-net does not masquerade IPv6, so only a container without a local backend reaches such a VIP.
+      const hasIpv6 = host.ip === MASTER
+      const resolvers = ['198.51.100.2', 'fd01:d::c633:6401']
       return [
-        { namespace, containers, resolvers: ['198.51.100.1', MASTER], hasIpv6: true },
-        // dcos-net does not masquerade IPv6, so it cannot connect two containers of one bridge.
-        ...(host.ip === MASTER
-          ? []
-          : [
-              {
-                namespace: host.sandbox.container(2),
-                containers,
-                resolvers: ['198.51.100.2', 'fd01:d::c633:6401'],
-                hasIpv6: false,
-              },
-            ]),
+        { namespace, containers, resolvers: ['198.51.100.1', MASTER], hasIpv6: false },
+        { namespace: host.sandbox.container(2), containers, resolvers, hasIpv6 },
       ]
     })
     const servers = this.agents.map(({ sandbox }) => sandbox.container(1))
@@ -221,17 +215,17 @@ export class DcosCluster {
   }
 }
 
-/** Does the work of the overlay module and the CNI plugins, and launches the server's task. */
-async function addTasks(agent: ClusterHost): Promise<void> {
-  const { sandbox } = agent
+/** Does the work of the overlay module and the CNI plugins. */
+async function addContainers(host: ClusterHost): Promise<void> {
+  const { sandbox } = host
   const withPrefix = ([ip, ip6]: readonly [string, string]) => [`${ip}/25`, `${ip6}/81`]
-  const gateways = containerAddresses(agent, 0)
+  const gateways = containerAddresses(host, 0)
   await ipIn(sandbox.namespace, [
     'link add name m-dcos address 02:00:00:00:00:01 mtu 1420 up type bridge',
     ...withPrefix(gateways).map((address) => `address add ${address} dev m-dcos`),
   ])
   for (const index of [1, 2]) {
-    const addresses = withPrefix(containerAddresses(agent, index))
+    const addresses = withPrefix(containerAddresses(host, index))
     await addContainer({
       namespace: sandbox.container(index),
       bridge: [sandbox.namespace, 'm-dcos'],
@@ -241,6 +235,9 @@ async function addTasks(agent: ClusterHost): Promise<void> {
       mtu: 1420,
     })
   }
+}
+
+async function launchServerTask(agent: ClusterHost): Promise<void> {
   const ports = (['tcp', 'udp'] as const).map((protocol) => ({
     protocol,
     port: PORT,

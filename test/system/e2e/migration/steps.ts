@@ -93,7 +93,7 @@ async function stopAndFinish(stage: Stage, host: ClusterHost): Promise<void> {
 export const STEPS: Readonly<Record<string, (stage: Stage) => Promise<void>>> = {
   async 'navstar changes nothing until it serves, and does not serve while it differs'(stage) {
     const { dcos, load, master, h2 } = stage
-    await load('open')
+    assert.deepEqual((await load('open')).failures, [], 'the control: requests without navstar')
     const before = await shell(h2, DUMP_KERNEL)
     await dcos.configure(master)
     await dcos.configure(h2, { 'vip-allow': undefined })
