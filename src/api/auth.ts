@@ -31,6 +31,17 @@ export interface ApiTokens {
 }
 
 /**
+ * True for a read that dcos-net answered with any Host header. `/v1/config` is not one of them.
+ *
+ * **Source:** DC/OS Admin Router, location `/net/`
+ */
+export function isDcosNetRead({ method, url = '' }: IncomingMessage): boolean {
+  const pattern =
+    /^\/v1\/(nodes|vips|records|version|metrics|(metrics|hosts|services)\/\w[\w.-]*)(\?|$)/
+  return method === 'GET' && pattern.test(url)
+}
+
+/**
  * Rejects cross-site browser requests, writes that are not JSON, and requests without the required
  * token.
  *

@@ -23,6 +23,7 @@ import {
   type ApiListenerKind,
   type ApiTokens,
   authorizeRequest,
+  isDcosNetRead,
   loadOrCreateApiToken,
 } from './auth.ts'
 import {
@@ -133,6 +134,7 @@ export async function bindApiServer(
       access,
       token,
       readToken,
+      isBehindAdminRouter: options.isBehindAdminRouter ?? false,
       log,
     })
   }
@@ -244,6 +246,7 @@ interface ServerState extends ApiTokens {
   readonly routes: ApiRoutes
   readonly events: EventStreamServer
   readonly access: DaemonSocketAndTokenResponse
+  readonly isBehindAdminRouter: boolean
   readonly log: Log
 }
 
@@ -292,7 +295,9 @@ async function handleRequest(
   const { req: request } = response
   response.setHeaders(HEADERS)
   try {
-    authorizeRequest(request, listener, shared)
+    const isProxied =
+      shared.isBehindAdminRouter && listener === 'loopback' && isDcosNetRead(request)
+    if (!isProxied) authorizeRequest(request, listener, shared)
     await dispatch(response, listener, shared)
   } catch (thrown) {
     // The URL's query string is left out of errors and logs, because it may contain a token.

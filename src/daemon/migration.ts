@@ -20,7 +20,13 @@ export function applyMigrationPhase(
   const { api, gossip } = config
   const dns = { ...config.dns, migration: phase, ...(isPassivePhase(phase) && { listen: [] }) }
   const l4lb = { ...config.l4lb, migration: phase }
-  if (phase === 'finished') return { ...config, dns, ...(hasVipLink() && { l4lb }) }
+  if (phase === 'finished')
+    return {
+      ...config,
+      dns,
+      api: { ...api, isBehindAdminRouter: true },
+      ...(hasVipLink() && { l4lb }),
+    }
   const move = <T extends { readonly port: number }>(endpoint: T): T =>
     endpoint.port === GOSSIP_PORT ? { ...endpoint, port: MIGRATION_PORTS.gossip } : endpoint
   // During the handover, a seed may already be on the standard port.

@@ -16,6 +16,8 @@ export interface ApiOptions {
   readonly tlsListen?: string
   readonly certificatePem?: string
   readonly keyPem?: string
+  /** True on a DC/OS host, where Admin Router forwards requests with its client's Host header. */
+  readonly isBehindAdminRouter?: boolean
 }
 
 /** Accepts 16 to 512 characters that are allowed in a bearer token. **Source:** RFC 6750 §2.1 */

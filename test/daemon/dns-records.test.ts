@@ -27,3 +27,9 @@ test.for([
   const followed = { status: () => ({ leader: status }) } as unknown as MasterWatcher
   expect(getMesosMasterAddresses(followed)).toEqual({ kind: 'masters', sinceMs: 7, ...expected })
 })
+
+test('the listed masters have names before any of them responds, which `zk-1.zk` needs', () => {
+  const leader = { state: 'searching', masters: ['http://10.0.0.7:5050'], problem: 'ECONNREFUSED' }
+  const followed = { status: () => ({ leader }) } as unknown as MasterWatcher
+  expect(getMesosMasterAddresses(followed)).toMatchObject({ sinceMs: 0, addresses: ['10.0.0.7'] })
+})

@@ -46,12 +46,18 @@ interface RunningDaemon {
   end(): Promise<void>
 }
 
+type ForwardingRules = readonly { readonly server: string; readonly below: string }[]
+
 export interface RunningNode {
   readonly daemon: RunningDaemon
   /**
    * Starts another supervisor on the same state directory, by default on a free port of 127.0.0.1.
    */
-  start(known: Map<string, KernelOrDnsTableRow>, listen?: readonly string[]): Promise<RunningDaemon>
+  start(
+    known: Map<string, KernelOrDnsTableRow>,
+    listen?: readonly string[],
+    rules?: ForwardingRules,
+  ): Promise<RunningDaemon>
   status(): Promise<DnsServerStatus>
   /** The host's resolv.conf, which does not exist at first. */
   readonly resolvConfPath: string
@@ -74,7 +80,11 @@ export async function startNode(
   const directory = testDirectory()
   const resolvConfPath = join(directory, 'resolv.conf')
   const status = () => sendDnsControlRequest<DnsServerStatus>(join(directory, 'dns'), 'status')
-  const start = async (known: Map<string, KernelOrDnsTableRow>, listen = LISTEN) => {
+  const start = async (
+    known: Map<string, KernelOrDnsTableRow>,
+    listen = LISTEN,
+    rules: ForwardingRules = [],
+  ) => {
     const scope = new Scope((error) => {
       throw error
     })
@@ -86,7 +96,7 @@ export async function startNode(
       listen,
       resolvConfPath,
       ...(domain && { domain }),
-      upstreams: [{ server: upstream, below: '.' }],
+      upstreams: [{ server: upstream, below: '.' }, ...rules],
     }
     const ctx = { ...testContext(systemClock), scope, stateDirectory: directory }
     const dns = await superviseDnsServer(ctx, options, { zoneEntries: table })

@@ -21,6 +21,8 @@ export const DATAPLANE_ORDER: readonly DataplaneKind[] = ['ebpf', 'nftables', 'i
 /** The locations of the backends. Both also act as clients. */
 export const BACKENDS = ['c1', 'host'] as const
 
+export const DCOS_NET_CASE = 'the connections of dcos-net’s IPVS services survive a migration'
+
 const PORT = 8080
 const EMPTY = { 4: '11.6.0.2', 6: 'fd01:c::602' } as const
 /** A VIP with both backends. */
@@ -102,6 +104,7 @@ export function caseName(dataplane: DataplaneKind, { name }: DataplaneCase): str
 /** Returns the names of all cases that the guest reports. */
 export function allNames(): readonly string[] {
   return [
+    DCOS_NET_CASE,
     ...DATAPLANE_ORDER.flatMap((dataplane) =>
       casesOf(dataplane).map((each) => caseName(dataplane, each)),
     ),

@@ -9,10 +9,22 @@ import assert from 'node:assert/strict'
 import type { DataplaneKind } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { DataplaneFixture } from '../conformance/rig.ts'
 import { SwitchingFixture } from '../conformance/switching.ts'
-import { BACKENDS, caseName, casesOf, openFlow, services, switchName } from './dataplanes-cases.ts'
+import {
+  BACKENDS,
+  caseName,
+  casesOf,
+  DCOS_NET_CASE,
+  openFlow,
+  services,
+  switchName,
+} from './dataplanes-cases.ts'
+import { retireDcosNet } from './dcos-net-case.ts'
 
 const [first, ...others] = process.argv.slice(2) as DataplaneKind[]
-if (first !== undefined) await serveInTurn([first, ...others])
+if (first !== undefined) {
+  await serveInTurn([first, ...others])
+  await report(DCOS_NET_CASE, retireDcosNet)
+}
 
 async function serveInTurn(
   dataplanes: readonly [DataplaneKind, ...DataplaneKind[]],
