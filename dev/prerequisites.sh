@@ -19,6 +19,7 @@ nsenter            util-linux      util-linux      util-linux
 curl               curl            curl            curl
 dig                bind9-dnsutils  bind-utils      bind
 openssl            openssl         openssl         openssl
+python3            python3         python3         python
 '
 
 has_program() { PATH=$PATH:/usr/sbin:/sbin command -v "$1" >/dev/null; }

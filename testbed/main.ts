@@ -28,6 +28,10 @@ const demoCommand: CliCommand = {
       help: 'Lose masters, kill, return, add and partition hosts, and end; exit with 1 when a bound is missed by far',
     },
     {
+      name: 'migration',
+      help: 'Move three hosts from a stand-in for dcos-net to navstar under load, and end',
+    },
+    {
       name: 'hosts',
       placeholder: 'N',
       help: `How many hosts, 1 to ${MAX_HOSTS}`,
@@ -65,6 +69,7 @@ async function run({ switches, values }: ParsedArgs): Promise<number> {
   const isFine = await runDemo({
     hosts: hostsOf(values['hosts']),
     isOnce: switches.has('once'),
+    isMigration: switches.has('migration'),
     dataplane: dataplaneOf(values['dataplane']),
     interrupted: awaitStopSignal(),
     print: (line) => console.log(line),

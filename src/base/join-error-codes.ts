@@ -42,17 +42,9 @@ export const JOIN_ERROR_CODES = {
     summary: 'The join token was revoked',
     hint: NEW_TOKEN_HINT,
   },
-  NOT_CONFIRMED: {
-    summary: 'Nothing was changed, because the change was not confirmed',
-    hint: 'To confirm it without being asked, add --yes.',
-  },
-  ROOT_NEEDED: {
-    summary: 'The command needs root',
-    hint: 'Run as root, for example with sudo.',
-  },
   MIGRATION_INCOMPLETE: {
     summary: 'A step of the migration from dcos-net is not complete',
-    hint: 'See navstar migrate status. Remove the cause and repeat the command, or run: navstar migrate undo',
+    hint: 'See navstar migrate status. Remove the cause and repeat the command, or go back with navstar migrate undo.',
     effect: 'partial',
   },
   MIGRATION_NEEDED: {
@@ -62,5 +54,13 @@ export const JOIN_ERROR_CODES = {
   MIGRATION_REFUSED: {
     summary: 'This step of the migration from dcos-net would interrupt traffic',
     hint: 'Nothing was changed. See navstar migrate check and navstar migrate status.',
+  },
+  NOT_CONFIRMED: {
+    summary: 'Nothing was changed, because the change was not confirmed',
+    hint: 'To confirm it without being asked, add --yes.',
+  },
+  ROOT_NEEDED: {
+    summary: 'The command needs root',
+    hint: 'Run as root, for example with sudo.',
   },
 } as const

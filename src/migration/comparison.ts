@@ -116,7 +116,7 @@ function compareVip({ theirs, records, services, ipvs }: VipPair): MigrationDiff
     ),
     ...describe(
       listed.intersection(known).intersection(active).difference(ownActive),
-      'navstar sends it no connections; see navstar services show',
+      `navstar sends it no connections; see navstar services show ${vip.replace(/:\d+$/, '')}`,
     ),
     ...describe(
       missing.difference(active),

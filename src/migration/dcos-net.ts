@@ -59,12 +59,15 @@ async function isRootListening(port: number): Promise<boolean> {
   return (await findListeners('tcp', port)).some(({ uid }) => uid === 0)
 }
 
+/** True if the drop-in of {@link stopDcosNet} exists. Operators also copy it to new nodes. */
+export function isUnitReplaced(): boolean {
+  return existsSync(dropInPathOf(UNIT))
+}
+
 /** A masked unit reads as empty. */
 async function isUnitEnabled(): Promise<boolean> {
   if (!existsSync(`${UNIT_DIRECTORY}/dcos.target.wants/${UNIT}`)) return false
-  return (
-    !existsSync(dropInPathOf(UNIT)) && (await readOptionalFile(`${UNIT_DIRECTORY}/${UNIT}`)) !== ''
-  )
+  return !isUnitReplaced() && (await readOptionalFile(`${UNIT_DIRECTORY}/${UNIT}`)) !== ''
 }
 
 async function request(path: string, timeoutMs: number): Promise<IncomingMessage> {

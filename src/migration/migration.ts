@@ -32,7 +32,7 @@ import {
   localGossipRecordIdOf,
 } from '../model/record.ts'
 import { type CheckedNode, checkPeers, checkSetup, compareWithDcosNet } from './check.ts'
-import { detectDcosNet, hasVipLink, startDcosNet, stopDcosNet } from './dcos-net.ts'
+import { detectDcosNet, hasVipLink, isUnitReplaced, startDcosNet, stopDcosNet } from './dcos-net.ts'
 import { FLOW_TABLE_NAME } from './ipvs-flows.ts'
 import { DcosNetDataplane } from './retire.ts'
 
@@ -64,7 +64,8 @@ export function saveMigrationState(directory: string, state: MigrationState): Pr
  * it before the daemon binds its ports.
  */
 export async function findMigrationState(directory: string): Promise<MigrationState | undefined> {
-  const { phase = 'blocked', ignored = [] } = (await readMigrationState(directory)) ?? {}
+  const saved = await readMigrationState(directory)
+  const { phase = isUnitReplaced() ? 'finished' : 'blocked', ignored = [] } = saved ?? {}
   if (phase === 'blocked') return (await detectDcosNet()) ? { phase, ignored } : undefined
   const hasReturned = phase === 'finished' && (await detectDcosNet()) !== undefined
   return { phase: hasReturned ? 'handover' : phase, ignored }

@@ -31,7 +31,7 @@ function compare({ listed, inIpvs = listed, own, recordFields }: Backends): stri
   const ipvs = { key, destinations } as unknown as ObservedIpvsService
   return summarize(
     compareVips([{ vip: `${NAME}:80`, protocol: 'tcp', backend }], [ipvs], {
-      backends: toService(own).backends.map((each) => record({ ...each, ...recordFields })),
+      backends: toService(own).backends.map(({ address }) => record({ address, ...recordFields })),
       services: own.length === 0 ? [] : [{ ...toService(own), name: 'web.marathon' }],
       refusalOf: () => undefined,
     }),
@@ -93,9 +93,9 @@ describe('the comparison of VIPs', () => {
       services: [{ ...service('tcp/fd02::5/80'), backends: records }],
     }
     expect(compareVips(theirs, [], { ...own, refusalOf: () => undefined })).toEqual([])
-    expect(summarize(compareVips(theirs, [], { ...own, refusalOf: () => 'public' }))).toEqual([
-      'vip-allow FD02::5:80',
-    ])
+    expect(
+      summarize(compareVips(theirs, [], { ...own, services: [], refusalOf: () => 'public' })),
+    ).toEqual(['vip-allow FD02::5:80'])
   })
 })
 

@@ -18,6 +18,7 @@ import { showKill } from './host-failure.ts'
 import { formatInstructions } from './instructions.ts'
 import { showJoin } from './join.ts'
 import { showMasters } from './master-failover.ts'
+import { showMigration } from './migration.ts'
 import { showOverlay } from './overlay.ts'
 import { showPartition } from './partition.ts'
 import { measureReach, reachDirectly, showRoutedClient } from './reachability.ts'
@@ -29,6 +30,8 @@ export interface DemoOptions {
   readonly hosts: number
   /** Run the failure scenarios and exit, instead of leaving the cluster up. */
   readonly isOnce: boolean
+  /** Show the migration from dcos-net instead of the other scenarios. */
+  readonly isMigration: boolean
   readonly dataplane: 'auto' | 'ebpf' | 'nftables' | 'ipvs'
   /** Resolves when the user interrupts the demo. */
   readonly interrupted: Promise<unknown>
@@ -51,6 +54,7 @@ export async function runDemo(options: DemoOptions): Promise<boolean> {
     await killProcesses(owned.sandbox.cgroup) // Makes pending waits for these processes fail.
   })
   try {
+    if (options.isMigration) return await showMigration(owned.sandbox, print)
     return await show(owned, { ...options, signal: stopping.signal })
   } catch (error) {
     if (stopping.signal.aborted) return false

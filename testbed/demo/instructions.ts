@@ -38,6 +38,7 @@ export function formatInstructions(
     `  ./${first} ${process.cwd()}/navstar networks show dcos`,
     ...hosts.slice(0, 1).map(fromIsolated),
     ...commands,
+    'For a migration from DC/OS, run: npm run demo -- --migration',
     'Ctrl-C ends it and removes everything.',
   ].join('\n')
 }

@@ -3,9 +3,9 @@
  * steps with IPVS, which takes ten times as long.
  */
 import { afterAll, describe, expect, it } from 'vitest'
+import { openStage, runStep, STEPS, type Stage } from '../../../testbed/migration/steps.ts'
 import { createSandbox, type OwnedSandbox } from '../../../testbed/sandbox/sandbox.ts'
 import { requireFeature } from '../../feature.ts'
-import { openStage, runStep, STEPS, type Stage } from './migration/steps.ts'
 
 describe('without a failed request or a broken connection', () => {
   let owned: OwnedSandbox | undefined
@@ -18,7 +18,7 @@ describe('without a failed request or a broken connection', () => {
       await requireFeature(ctx, feature)
     expect(Object.keys(STEPS)[passed], 'an earlier step has failed').toBe(name)
     owned ??= await createSandbox(`m${process.pid.toString(36)}`)
-    stage ??= await openStage(owned.sandbox, false)
+    stage ??= await openStage(owned.sandbox, { hasIpvs: false })
     expect((await runStep(stage, name))['open tcp vip']).toBeGreaterThan(10)
     passed++
   })

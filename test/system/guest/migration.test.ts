@@ -1,15 +1,15 @@
 /** Migrates a cluster from a stand-in for dcos-net under load, in a kernel with IPVS and nf_tables. */
 import { expect, test } from 'vitest'
 import { VERSION } from '../../../src/base/paths.ts'
+import { STEPS } from '../../../testbed/migration/steps.ts'
 import { testDirectory } from '../../context.ts'
 import { requireFeature } from '../../feature.ts'
-import { STEPS } from '../e2e/migration/steps.ts'
 import { makeTree } from '../systemd/package/releases.ts'
 import { compile, formatFailure, runScript } from './run.ts'
 
 /** Must be below the suite's limit for one file. */
 const TIMEOUT_MS = 1_750_000
-const MAIN = 'test/system/e2e/migration/main.ts'
+const MAIN = 'testbed/migration/main.ts'
 
 test('a cluster leaves IPVS without a failed request or a broken connection', {
   timeout: TIMEOUT_MS,

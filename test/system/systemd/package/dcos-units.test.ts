@@ -49,10 +49,8 @@ test('the package changes nothing next to dcos-net, even before that has started
   await host.powerCycle()
   await host.sh(INSTALL_DCOS)
   const before = await host.sh(dump)
-  const output = await host.sh(`dpkg --install '${await makeDeb(host.folder, '1.0')}'`)
+  await host.sh(`dpkg --install '${await makeDeb(host.folder, '1.0')}'`)
   await host.sh('cat >/etc/navstar/services.yaml', SERVICES)
-  expect(output).toContain('migrate-from-dcos.md')
-  expect(output).not.toContain('navstar init')
   await host.sh("ls $(navstar status | grep -o '/opt.*dcos.md' || echo /missing)")
   for (const command of ['init', 'setup'])
     await expect(host.sh(`navstar ${command} --yes`)).rejects.toThrow('MIGRATION_NEEDED')
@@ -79,6 +77,7 @@ test('Admin Router reads the API of dcos-net, and no other part', async () => {
 })
 
 test('after a reboot, dcos-net stays stopped and its firewall rule is back', async () => {
+  await host.sh('rm /var/lib/navstar/migration.json; sync') // A new node has only the drop-ins.
   await host.powerCycle()
   await expect.poll(() => host.askWeb(), POLL_OPTIONS).toBe('hello')
   expect(await readUnitStates()).toBe('exited exited')

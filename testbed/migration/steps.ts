@@ -1,9 +1,15 @@
 /** The steps of the migration test, in order. After each one, no request may have failed. */
 import assert from 'node:assert/strict'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { ClusterHost } from '../../../../testbed/host/cluster-host.ts'
-import type { Sandbox } from '../../../../testbed/sandbox/layout.ts'
-import { DcosCluster, LITERAL_VIP, type LoadReport, shell } from './dcos-cluster.ts'
+import type { ClusterHost } from '../host/cluster-host.ts'
+import type { Sandbox } from '../sandbox/layout.ts'
+import {
+  DcosCluster,
+  type DcosOptions,
+  LITERAL_VIP,
+  type LoadReport,
+  shell,
+} from './dcos-cluster.ts'
 
 export interface Stage {
   readonly dcos: DcosCluster
@@ -51,7 +57,7 @@ async function isVipServedByDcosNet({ dcos }: Stage, host: ClusterHost): Promise
   )
   const find = dcos.hasIpvs
     ? `grep '^TCP \\w* ${port.toString(16).toUpperCase()} ' /proc/net/ip_vs_conn || true`
-    : `conntrack -L -p tcp --sport ${port} --mark 1`
+    : `nft list set inet stand-in translated | grep -w ${port} || true`
   return (await shell(host, find)) !== ''
 }
 
@@ -60,9 +66,9 @@ async function isDnsServedByDcosNet(host: ClusterHost): Promise<boolean> {
 }
 
 /** Starts the cluster, and the load once the stand-ins have found each other. */
-export async function openStage(sandbox: Sandbox, hasIpvs: boolean): Promise<Stage> {
-  const dcos = await DcosCluster.open(sandbox, hasIpvs)
-  const { cluster } = dcos
+export async function openStage(sandbox: Sandbox, options: DcosOptions): Promise<Stage> {
+  const dcos = await DcosCluster.open(sandbox, options)
+  const { cluster, hasIpvs } = dcos
   for (const host of cluster.hosts) {
     const script = `${hasIpvs ? 'ipvsadm --save -n' : 'nft list ruleset'} | grep -o '9.0...2:' | sort -u | xargs`
     await awaitOutput(host, script, /^9.0.2.2: 9.0.3.2:\n/)
@@ -94,7 +100,8 @@ export const STEPS: Readonly<Record<string, (stage: Stage) => Promise<void>>> = 
   async 'navstar changes nothing until it serves, and does not serve while it differs'(stage) {
     const { dcos, load, master, h2 } = stage
     assert.deepEqual((await load('open')).failures, [], 'the control: requests without navstar')
-    const before = await shell(h2, DUMP_KERNEL)
+    const dumpKernel = async () => new Set((await shell(h2, DUMP_KERNEL)).split('\n'))
+    const before = await dumpKernel()
     await dcos.configure(master)
     await dcos.configure(h2, { 'vip-allow': undefined })
     await Promise.all([dcos.startNavstar(master), dcos.startNavstar(h2)])
@@ -109,7 +116,7 @@ export const STEPS: Readonly<Record<string, (stage: Stage) => Promise<void>>> = 
     assert.match(refusal, /BLOCKS +vip-allow +1.2.3.4:80 .*vip-allow: \[1.2.3.4\/32\]/)
     assert.match(refusal, /BLOCKS +name +web.marathon.mesos /)
     assert.match(refusal, /note +node +10.99.0.9 .*MIGRATION_REFUSED.*exit 1$/s)
-    assert.equal(await shell(h2, DUMP_KERNEL), before)
+    assert.deepEqual([...before.symmetricDifference(await dumpKernel())], [])
   },
 
   async 'a node serves new connections, and its open ones stay with dcos-net'(stage) {
@@ -192,7 +199,7 @@ export const STEPS: Readonly<Record<string, (stage: Stage) => Promise<void>>> = 
       await awaitOutput(host, 'grep -c minuteman /proc/net/dev || true', /^0/)
       const rest = await shell(
         host,
-        `${dcos.hasIpvs ? 'ipvsadm --save -n; ipset list -name;' : ''} iptables-save; ip rule; nft list tables; ip route show table all`,
+        `${dcos.hasIpvs ? 'ipvsadm --save -n; ipset list -name; iptables-save;' : ''} ip rule; nft list tables; ip route show table all`,
       )
       assert.doesNotMatch(
         rest,

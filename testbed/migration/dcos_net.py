@@ -105,12 +105,14 @@ def program_vips(programmed):
 NAT_TABLE = """add table inet stand-in
 flush table inet stand-in
 table inet stand-in {
+  set translated { type inet_service; flags dynamic; }
   chain services {
     %s
   }
   chain prerouting { type nat hook prerouting priority -100; jump services; }
   chain output { type nat hook output priority -100; jump services; }
   chain postrouting { type nat hook postrouting priority 100; meta nfproto ipv4 ct mark 1 masquerade; }
+  chain record { type filter hook postrouting priority 0; ct mark 1 tcp sport 6000-6099 add @translated { tcp sport }; }
 }
 """
 

@@ -7,14 +7,14 @@ import { once } from 'node:events'
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
-import { execCommand } from '../../../../src/base/exec.ts'
-import { applyKeyRotationStep } from '../../../../src/gossip/gossip.ts'
-import { Cluster } from '../../../../testbed/cluster/cluster.ts'
-import type { ClusterHost } from '../../../../testbed/host/cluster-host.ts'
-import { firstLine, navstarCommand, spawnOnHost } from '../../../../testbed/host/host-process.ts'
-import { addContainer } from '../../../../testbed/network/bridged-namespace.ts'
-import { ipIn } from '../../../../testbed/network/ip-command.ts'
-import type { Sandbox } from '../../../../testbed/sandbox/layout.ts'
+import { execCommand } from '../../src/base/exec.ts'
+import { applyKeyRotationStep } from '../../src/gossip/gossip.ts'
+import { Cluster } from '../cluster/cluster.ts'
+import type { ClusterHost } from '../host/cluster-host.ts'
+import { firstLine, navstarCommand, spawnOnHost } from '../host/host-process.ts'
+import { addContainer } from '../network/bridged-namespace.ts'
+import { ipIn } from '../network/ip-command.ts'
+import type { Sandbox } from '../sandbox/layout.ts'
 
 const PYTHON = '/usr/bin/python3'
 const MASTER = '10.99.0.1'
@@ -41,30 +41,39 @@ export function shell({ sandbox }: ClusterHost, script: string): Promise<string>
   return execCommand('nsenter', [`--net=${sandbox.namespacePath}`, 'sh', '-ec', script])
 }
 
-export class DcosCluster {
-  readonly cluster: Cluster
+export interface DcosOptions {
   /** True in a guest kernel. Otherwise the stand-in balances with DNAT. */
   readonly hasIpvs: boolean
+  /** Receives each navstar command with its output. */
+  readonly print?: (text: string) => void
+}
+
+export class DcosCluster {
+  readonly cluster: Cluster
+  readonly hasIpvs: boolean
+  readonly #print: DcosOptions['print']
   readonly #directory: string
   readonly #standIns = new Map<ClusterHost, ChildProcess>()
 
-  private constructor(cluster: Cluster, directory: string, hasIpvs: boolean) {
+  private constructor(cluster: Cluster, directory: string, { hasIpvs, print }: DcosOptions) {
+    this.#print = print
     this.hasIpvs = hasIpvs
     this.cluster = cluster
     this.#directory = directory
   }
 
   /** Starts everything except navstar and the load. */
-  static async open(sandbox: Sandbox, hasIpvs: boolean): Promise<DcosCluster> {
+  static async open(sandbox: Sandbox, options: DcosOptions): Promise<DcosCluster> {
     const cluster = await Cluster.open({ sandbox, hosts: 3, backendsPerHost: 0, dataplane: 'auto' })
-    const dcos = new DcosCluster(cluster, sandbox.stateDirectory, hasIpvs)
+    const dcos = new DcosCluster(cluster, sandbox.stateDirectory, options)
     await applyKeyRotationStep(join(sandbox.stateDirectory, 'keys.json'), { kind: 'add' })
     for (const host of cluster.hosts) await addContainers(host)
     for (const agent of dcos.agents) await launchServerTask(agent)
     await dcos.#writeClusterFile()
     for (const host of cluster.hosts) {
       // Closed connections and idle flows leave IPVS sooner than by default, to shorten the test.
-      if (hasIpvs) await shell(host, 'ipvsadm --set 900 5 15; sysctl -qw net.ipv4.vs.conntrack=1')
+      if (dcos.hasIpvs)
+        await shell(host, 'ipvsadm --set 900 5 15; sysctl -qw net.ipv4.vs.conntrack=1')
       await dcos.startDcosNet(host)
     }
     return dcos
@@ -133,8 +142,7 @@ export class DcosCluster {
       host,
       `${navstarCommand()} ${line} --config ${host.statePath}.yaml 2>&1 && echo exit 0 || echo exit $?`,
     )
-    if (this.hasIpvs)
-      console.error(`[${process.uptime().toFixed(0)} s] ${host.name}# navstar ${line}\n${output}`)
+    this.#print?.(`${host.name}# navstar ${line}\n${output}`)
     return output.trim()
   }
 
