@@ -12,6 +12,7 @@ import { createSandbox, type OwnedSandbox } from '../../testbed/sandbox/sandbox.
 import { requireFeature } from '../feature.ts'
 
 const NAME = 'web.marathon.l4lb.thisdcos.directory'
+const API_NAME = 'api.marathon.l4lb.thisdcos.directory'
 const POLLING = { timeout: 30_000, interval: 100 } as const
 
 let owned: OwnedSandbox | undefined
@@ -85,8 +86,21 @@ test('a container reaches one on another host by its overlay address and by a ne
   const [client, server] = [cluster.host('h1').overlay, cluster.host('h3').overlay]
   await Promise.all([client.attach('dcos', []), server.attach('dcos', ['/api:80'])])
   const { address } = server.containerIn('dcos')
-  for (const target of [`${address}:${OVERLAY_PORT}`, 'api.marathon.l4lb.thisdcos.directory']) {
+  for (const target of [`${address}:${OVERLAY_PORT}`, API_NAME]) {
     const request = async () => (await client.sendRequests('dcos', 1, [`http://${target}/`])).spread
     await expect.poll(request, POLLING).toEqual({ 'h3-dcos': 1 })
   }
+})
+
+test('by default, the fast path carries a VIP connection between those containers', async (ctx) => {
+  for (const feature of ['ebpf', 'tcx'] as const) await requireFeature(ctx, feature)
+  const client = cluster.host('h1')
+  const countSent = async () => {
+    const metrics = await client.waitFor('/metrics')
+    const rows = metrics.matchAll(/fast_path_packets_total\{path="sent_\w+"\} (\d+)/g)
+    return [...rows].reduce((sum, [, count]) => sum + Number(count), 0)
+  }
+  const before = await countSent()
+  const send = () => client.overlay.sendRequests('dcos', 10, [`http://${API_NAME}/`])
+  await expect.poll(() => send().then(countSent), POLLING).toBeGreaterThan(before + 20)
 })

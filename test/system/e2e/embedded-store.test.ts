@@ -1,6 +1,7 @@
-/** Tests the embedded allocation store with real daemons: its outage, a move and its fence. */
+/** Tests the embedded allocation store with real daemons: its outage, a move, its fence and a restore. */
 import { glob, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
+import { backup, DatabaseSync } from 'node:sqlite'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
 import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import type { StoreView } from '../../../src/api/routes/store.ts'
@@ -12,6 +13,7 @@ import { ConnectionStream } from '../../../testbed/load/connection-stream.ts'
 import { createSandbox, type OwnedSandbox } from '../../../testbed/sandbox/sandbox.ts'
 import { requireFeature } from '../../feature.ts'
 
+const SOON = { timeout: 30_000, interval: 100 }
 const ADD_NETWORK = ['networks', 'add', 'late', '--subnet', '10.201.0.0/16/24']
 const BLOCK_GOSSIP = `table inet cut {
   chain input { type filter hook input priority -10; th dport 62501 drop; }
@@ -80,6 +82,26 @@ describe('three hosts with the store on h1', () => {
     await startDaemon(h2)
     for (const host of [h2, h1, h3]) await untilStoreIsOn(host, h2)
     expect(await h2.navstar('networks')).toContain('late')
+    await expectNoFailure()
+  })
+
+  it('remove a network that another host uses only with --yes, and a restore does not undo that', async (ctx) => {
+    const { h1, h2, h3, expectNoFailure } = await open(ctx)
+    const { holder } = JSON.parse(await h2.waitFor('/v1/navstar/store')) as StoreView
+    const storePath = holder?.file ?? expect.fail('h2 shows no database file')
+    const backupPath = join(h2.statePath, 'claims.bak')
+    using store = new DatabaseSync(storePath, { readOnly: true, timeout: 5000 })
+    await backup(store, backupPath)
+
+    await expect(h1.navstar('networks', 'remove', 'late')).rejects.toThrow('NETWORK_IN_USE')
+    await h1.navstar('networks', 'remove', 'late', '--yes')
+    await expect.poll(() => h3.run(['ip', 'link']), SOON).not.toContain('m-late')
+
+    using saved = new DatabaseSync(backupPath)
+    const query = `SELECT value -> '$.networks.late' AS late FROM claims WHERE path = 'networks'`
+    expect(saved.prepare(query).get()).toEqual({ late: expect.any(String) })
+    await backup(saved, storePath)
+    await expect.poll(() => store.prepare(query).get(), SOON).toEqual({ late: null })
     await expectNoFailure()
   })
 })

@@ -233,6 +233,22 @@ test('the routes, IPsec policies and NAT rules of the host apply to new connecti
   await h2.run(['nft', 'delete table ip operator'])
 })
 
+test('a new firewall rule stops UDP and new TCP connections, but not an open one', async (ctx) => {
+  const { h2, containers, traffic } = await open(ctx)
+  const connect = (name: string, protocol: 'tcp' | 'udp') =>
+    traffic('connect', name, protocol, containers.near, containers.far, { port: 7009 })
+  for (const protocol of ['tcp', 'udp'] as const) {
+    await connect(protocol, protocol)
+    await traffic('exchange', protocol, 3, 100)
+  }
+  const chain = 'chain forward { type filter hook forward priority 0; th dport 7009 reject; }'
+  await h2.run(['nft', `table ip wall { ${chain}; }`])
+  await expect.poll(() => traffic('send', 'udp').catch(String), POLL).toContain('ConnectionRefused')
+  await expect.poll(() => connect('new', 'tcp').catch(String), POLL).toContain('ConnectionRefused')
+  await traffic('exchange', 'tcp', 3, 100)
+  await h2.run(['nft', 'delete table ip wall'])
+})
+
 test('a deleted map entry is restored without waiting for the periodic audit', async (ctx) => {
   const { h1 } = await open(ctx)
   const pin = join(h1.sandbox.pinDirectory, OVERLAY_PIN_SUBDIRECTORY, 'allowed')

@@ -98,7 +98,7 @@ async function openTopology() {
     await far.launch({ name, network: 'container', addresses: [address], ports })
     await expect.poll(() => connect(client.namespace, vip), POLL).toBe(client.address)
   }
-  return { near, far, client, backend, machine, node: near.sandbox.namespace }
+  return { cluster, near, far, client, backend, machine, node: near.sandbox.namespace }
 }
 
 let opening: ReturnType<typeof openTopology> | undefined
@@ -185,6 +185,17 @@ test('the status names local routes in the VIP range and site routes around the 
   await expect.poll(() => connect(node, '11.10.0.9'), POLL).toBe('11.10.0.9')
 })
 
+test('a packet to an unallocated subnet does not follow the default route', async () => {
+  const { near, node, client } = topology
+  await change(
+    near,
+    [`route replace default via ${MACHINE_IP}`],
+    ['route replace default via 10.99.0.254'],
+  )
+  for (const namespace of [node, client.namespace])
+    await expect.poll(() => connect(namespace, '9.255.255.9'), POLL).toContain('No route to host')
+})
+
 test('a routed network inside an overlay range is reachable from the host and its containers', async () => {
   const { near, node, client } = topology
   const route = `9.255.255.8/30 via ${MACHINE_IP}`
@@ -219,4 +230,14 @@ test('the tunnel MTU follows the route to the peer', async () => {
   const route = `${far.ip}/32 dev eth0 mtu 1400`
   await change(near, [`route add ${route}`], [`route delete ${route}`])
   await expect.poll(() => near.run(['cat', '/sys/class/net/m-dcos/mtu']), POLL).toMatch(/^1350/)
+})
+
+test('a new host that uses the VTEP range refuses to start, and stays unchanged', async () => {
+  const host = await topology.cluster.add()
+  await ipIn(host.sandbox.namespace, ['address add 44.128.1.1/24 dev eth0'])
+  const readState = () =>
+    host.run(['sh', '-ec', 'nft -s list ruleset; ip rule; ip -4 route show table all'])
+  const before = await readState()
+  await expect(topology.cluster.startDaemon(host)).rejects.toThrow('RANGE_CONFLICT')
+  expect(await readState()).toBe(before)
 })

@@ -258,6 +258,11 @@ def send_until_error(name):
     near.recv(1)
 
 
+def send(name):
+    """Sends one byte. On a UDP socket, this raises the ICMP error of an earlier datagram."""
+    connections[name][0].send(b'x')
+
+
 def close(name):
     near, far = connections.pop(name)
     far.close()

@@ -7,6 +7,7 @@ import { NftablesDataplane } from '../../../../src/l4lb/dataplane/nftables/nftab
 import { ip, RANGES, reconcileDataplane } from '../../conformance/open-dataplane.ts'
 import { WAIT_TIMEOUT_MS } from '../../conformance/patience.ts'
 import { service, tcp } from '../../conformance/rig.ts'
+import { findArrivingDatagrams } from '../probes.ts'
 import { usePolicyFixture } from './fixture.ts'
 import { addressOf, PORT, type Site } from './network.ts'
 import { mapping } from './tables.ts'
@@ -60,6 +61,21 @@ test.for(FAMILIES)('isolation refuses an IPv%i VIP client behind a bridge', asyn
   await reconcileDataplane(dataplane, [service('tcp', [vip, 80], [backend])])
   expect((await fixture().at('red-h1').visit(tcp(vip, 80))).exchange?.server).toBe('red-h2')
   expect((await fixture().at('open-h1').visit(tcp(vip, 80))).error).toBe('ECONNREFUSED')
+})
+
+test('a container cannot reach the loopback addresses of its host', async () => {
+  const gateway = '9.2.1.1'
+  await runAt(
+    'other-h1',
+    `echo 1 > ipv4/conf/eth0/route_localnet; ip route add 127.0.0.53 via ${gateway} table local`,
+  )
+  const { places } = fixture()
+  const from = places.namespace('other-h1')
+  const arrived = await findArrivingDatagrams(places.namespace('h1'), 7200, {
+    loopback: { from, to: ['127.0.0.53', 7200] },
+    gateway: { from, to: [gateway, 7200] },
+  })
+  expect(arrived).toEqual(['gateway'])
 })
 
 test('a host does not become a router, and keeps accepting router advertisements', async () => {

@@ -241,3 +241,38 @@ test(
   },
   LONG_TEST_MS,
 )
+
+test(
+  'a purged host leaves its cluster, and gets its own resolvers back',
+  async () => {
+    const [peer, host] = [lan.host(1), lan.host(3)]
+    const listTunnels = () => peer.sh('bridge fdb show dev vtep1024')
+    expect(await listTunnels()).toContain('dst 10.99.0.3 ')
+    await host.sh('docker rm -f web3; dpkg --purge navstar')
+    await expect
+      .poll(() => peer.sh('navstar nodes list'), POLL_OPTIONS)
+      .toMatch(/10\.99\.0\.3\b.* left /)
+    await expect.poll(listTunnels, POLL_OPTIONS).not.toContain('dst 10.99.0.3 ')
+    expect(await host.sh('cat /etc/resolv.conf')).toBe('search corp.example\nnameserver 10.99.0.254')
+    expect(await host.sh('docker network ls; ip link; nft list tables; iptables -S')).not.toMatch(
+      /navstar|vtep/i,
+    )
+  },
+  LONG_TEST_MS,
+)
+
+test(
+  'a host joins with the two files of the host that ran init',
+  async () => {
+    const [first, host] = [lan.host(1), lan.host(3)]
+    await host.sh(`dpkg --install '${lan.folder}'/*.deb`)
+    for (const path of ['/etc/navstar/config.yaml', '/etc/navstar/keys.json'])
+      await host.sh(`umask 077; cat >${path}`, await first.sh(`cat ${path}`))
+    // A script does not pause between these commands.
+    await host.sh('systemctl restart navstar; navstar setup --yes')
+    await expect
+      .poll(() => host.sh('docker run --rm --network navstar postgres psql -h db'), POLL_OPTIONS)
+      .toBe(await first.sh('docker exec db hostname'))
+  },
+  LONG_TEST_MS,
+)

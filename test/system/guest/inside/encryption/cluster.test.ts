@@ -43,7 +43,7 @@ test('a VIP reaches a container on another host without plaintext on the wire', 
     '50',
     '-w',
     CAPTURE,
-    'esp',
+    'esp or udp portrange 64000-64001',
   ])
   const dumped = once(dump, 'close')
   for (const host of [one, other]) await host.run(untilDone('test -e /sys/class/net/m-sealed'))
