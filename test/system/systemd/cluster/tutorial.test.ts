@@ -253,7 +253,9 @@ test(
       .poll(() => peer.sh('navstar nodes list'), POLL_OPTIONS)
       .toMatch(/10\.99\.0\.3\b.* left /)
     await expect.poll(listTunnels, POLL_OPTIONS).not.toContain('dst 10.99.0.3 ')
-    expect(await host.sh('cat /etc/resolv.conf')).toBe('search corp.example\nnameserver 10.99.0.254')
+    expect(await host.sh('cat /etc/resolv.conf')).toBe(
+      'search corp.example\nnameserver 10.99.0.254',
+    )
     expect(await host.sh('docker network ls; ip link; nft list tables; iptables -S')).not.toMatch(
       /navstar|vtep/i,
     )
