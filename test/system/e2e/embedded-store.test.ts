@@ -2,7 +2,7 @@
 import { glob, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { backup, DatabaseSync } from 'node:sqlite'
-import { afterAll, describe, expect, it, type TestContext } from 'vitest'
+import { afterAll, describe, expect, it, type TestContext, vi } from 'vitest'
 import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import type { StoreView } from '../../../src/api/routes/store.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
@@ -91,7 +91,8 @@ describe('three hosts with the store on h1', () => {
     const storePath = holder?.file ?? expect.fail('h2 shows no database file')
     const backupPath = join(h2.statePath, 'claims.bak')
     using store = new DatabaseSync(storePath, { readOnly: true, timeout: 5000 })
-    await backup(store, backupPath)
+    // A copy fails while the daemon holds the database's lock.
+    await vi.waitFor(() => backup(store, backupPath), SOON)
 
     await expect(h1.navstar('networks', 'remove', 'late')).rejects.toThrow('NETWORK_IN_USE')
     await h1.navstar('networks', 'remove', 'late', '--yes')
@@ -100,7 +101,7 @@ describe('three hosts with the store on h1', () => {
     using saved = new DatabaseSync(backupPath)
     const query = `SELECT value -> '$.networks.late' AS late FROM claims WHERE path = 'networks'`
     expect(saved.prepare(query).get()).toEqual({ late: expect.any(String) })
-    await backup(saved, storePath)
+    await vi.waitFor(() => backup(saved, storePath), SOON)
     await expect.poll(() => store.prepare(query).get(), SOON).toEqual({ late: null })
     await expectNoFailure()
   })
