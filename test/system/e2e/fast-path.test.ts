@@ -243,8 +243,12 @@ test('a new firewall rule stops UDP and new TCP connections, but not an open one
   }
   const chain = 'chain forward { type filter hook forward priority 0; th dport 7009 reject; }'
   await h2.run(['nft', `table ip wall { ${chain}; }`])
-  await expect.poll(() => traffic('send', 'udp').catch(String), POLL).toContain('ConnectionRefused')
-  await expect.poll(() => connect('new', 'tcp').catch(String), POLL).toContain('ConnectionRefused')
+  await expect
+    .poll(() => traffic('send', 'udp').then(String, String), POLL)
+    .toContain('ConnectionRefused')
+  await expect
+    .poll(() => connect('new', 'tcp').then(String, String), POLL)
+    .toContain('ConnectionRefused')
   await traffic('exchange', 'tcp', 3, 100)
   await h2.run(['nft', 'delete table ip wall'])
 })
