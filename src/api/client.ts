@@ -63,11 +63,17 @@ export async function locateApi(configured: string): Promise<string> {
   const moved = toMigrationApiAddress(configured)
   if (moved === configured || (await findListeners('tcp', MIGRATION_PORTS.api)).length === 0)
     return configured
-  const access = await fetchApi<DaemonSocketAndTokenResponse>(
-    moved,
-    UNIX_SOCKET_DISCOVERY_API_PATH,
-  ).catch(() => undefined)
-  return access?.namespace === identifyNetworkNamespace() ? moved : configured
+  const identify = (address: string) =>
+    sendRequest(address, UNIX_SOCKET_DISCOVERY_API_PATH, {}).then(
+      (access) => access as DaemonSocketAndTokenResponse,
+      () => undefined,
+    )
+  const access = await identify(moved)
+  if (access === undefined) return configured
+  if (access.namespace === identifyNetworkNamespace()) return moved
+  // The port may be a tunnel to another host. But in a system container, the local daemon also sees
+  // another boot id than the CLI.
+  return (await identify(configured)) === undefined ? moved : configured
 }
 
 /**
