@@ -25,6 +25,11 @@ export interface GuestRun {
    */
   readonly outDirectory?: string | undefined
   readonly memoryMib: number
+  /**
+   * QEMU only: the guest's clock advances by a nanosecond per instruction. A slow or busy machine then
+   * prolongs the run, but trips no timeout in the guest.
+   */
+  readonly hasVirtualClock?: boolean | undefined
   readonly timeoutMs: number
   readonly stdout: Writable
   readonly stderr: Writable
@@ -57,6 +62,7 @@ export async function runGuest(
       runDirectory,
       initramfs: join(runDirectory, 'initramfs'),
       memoryMib: run.memoryMib,
+      hasVirtualClock: run.hasVirtualClock ?? false,
     }
     await START[run.kind](assignment, machine, processes)
     return await follow(run, assignment.mark, { guest: processes.at(-1), signal })

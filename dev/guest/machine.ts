@@ -3,4 +3,5 @@ export interface Machine {
   readonly runDirectory: string
   readonly initramfs: string
   readonly memoryMib: number
+  readonly hasVirtualClock: boolean
 }

@@ -13,6 +13,7 @@ uml is User Mode Linux (IPVS, no nf_tables); qemu is Debian's kernel, emulated.
   --out DIRECTORY        seen as /out ($GUEST_OUT) by COMMAND; what it writes there stays
   --timeout-seconds N    default 300
   --memory-mib N         default 1024 (uml), 2048 (qemu)
+  --virtual-clock        qemu: the guest's clock counts instructions, so a slow machine trips no timeout
 
 Exit code: COMMAND's; 124 when time is up, 125 when the guest fails.`
 
@@ -62,6 +63,7 @@ async function parseRun(words: readonly string[]): Promise<GuestRun | undefined>
   const { values } = parseArgs({
     args: words.slice(1, end),
     options: {
+      'virtual-clock': { type: 'boolean' },
       out: { type: 'string' },
       'timeout-seconds': { type: 'string', default: '300' },
       'memory-mib': { type: 'string', default: kind === 'uml' ? '1024' : '2048' },
@@ -74,7 +76,18 @@ async function parseRun(words: readonly string[]): Promise<GuestRun | undefined>
   const memoryMib = wholeNumber('memory-mib', values['memory-mib'])
   const timeoutMs = wholeNumber('timeout-seconds', values['timeout-seconds']) * 1000
   const { stdout, stderr } = process
-  return { kind, command, directory, outDirectory, memoryMib, timeoutMs, stdout, stderr }
+  const hasVirtualClock = values['virtual-clock']
+  return {
+    kind,
+    command,
+    directory,
+    outDirectory,
+    memoryMib,
+    hasVirtualClock,
+    timeoutMs,
+    stdout,
+    stderr,
+  }
 }
 
 function wholeNumber(option: string, text: string): number {

@@ -62,7 +62,10 @@ export function qemuCommand(image: string, shares: readonly Share[], machine: Ma
     ...['-device', `vhost-user-fs-pci,chardev=${tag},tag=${tag}`],
   ])
   return [
-    ...['/usr/bin/qemu-system-x86_64', '-M', 'q35', '-accel', 'tcg,thread=multi,tb-size=512'],
+    ...['/usr/bin/qemu-system-x86_64', '-M', 'q35'],
+    ...(machine.hasVirtualClock
+      ? ['-accel', 'tcg,tb-size=512', '-icount', 'shift=0']
+      : ['-accel', 'tcg,thread=multi,tb-size=512']),
     // Use one CPU: with two, the guest may never finish booting on a busy host.
     ...['-cpu', 'max', '-smp', '1', '-m', `${memoryMib}M`],
     ...['-nodefaults', '-no-user-config', '-nographic', '-no-reboot', '-serial', 'stdio'],

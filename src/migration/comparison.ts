@@ -55,7 +55,11 @@ export function compareVips(
     const literal = parseIp(host)
     const refusal = literal && own.refusalOf(literal, Number(port))
     if (refusal)
-      return { kind: 'vip-allow', subject: vip, message: `navstar refuses this label: ${refusal}` }
+      return {
+        kind: 'vip-allow',
+        subject: vip,
+        message: `navstar refuses this ${protocol} VIP: ${refusal}`,
+      }
     const key = `${literal ?? host}:${port}/${protocol}`
     unmatched.delete(key)
     const served = services.get(key) ?? []

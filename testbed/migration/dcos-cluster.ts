@@ -164,7 +164,7 @@ export class DcosCluster {
     const servers = this.agents.map(({ sandbox }) => sandbox.container(1))
     const plan = JSON.stringify({
       name: NAME,
-      pauseSeconds: this.hasIpvs ? 0.15 : 0.02,
+      pauseSeconds: this.hasIpvs ? 0.1 : 0.02,
       vips: [...NAMED_VIPS, LITERAL_VIP],
       servers,
       clients,

@@ -22,6 +22,7 @@ test('a cluster leaves IPVS without a failed request or a broken connection', {
   const script = `ln -sf ${tree}/bin/navstar navstar && NODE_COMPILE_CACHE='${cache}' node ${MAIN} run`
   const result = await runScript('qemu', script, {
     memoryMib: 3072,
+    hasVirtualClock: true,
     timeoutMs: TIMEOUT_MS - 10_000,
   })
   expect(result.end, formatFailure(result)).toEqual({ kind: 'exited', code: 0 })
