@@ -8,7 +8,7 @@ import { decodeDnsRecords, listHostResolverAddresses } from '../dns/dns.ts'
 import { GOSSIP_PORT } from '../gossip/config.ts'
 import { hasVipLink, type MigratingNode } from '../migration/migration.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
-import { type Ip, parseIp } from '../model/ip.ts'
+import { type Ip, isIpv4, parseIp } from '../model/ip.ts'
 import { isPassivePhase, MIGRATION_PORTS, type MigrationPhase } from '../model/migration.ts'
 
 /** Returns the configuration for a phase. The operator's file stays the same throughout. */
@@ -86,9 +86,12 @@ export function toMigratingNode(
     listensAt: (address) =>
       dns.listen.some((text) => {
         const endpoint = parseEndpoint(text, DNS_PORT)
-        return endpoint?.port === DNS_PORT && [address, '0.0.0.0'].includes(endpoint.address)
+        return (
+          endpoint?.port === DNS_PORT &&
+          [address, isIpv4(address) ? '0.0.0.0' : '::'].includes(endpoint.address)
+        )
       }),
-    allowsOutsideClients: (dns.allowed?.length ?? 0) > 0,
+    dnsClients: dns.allowed ?? [],
     findPending: () => findPending(components, hasNftables),
   }
 }

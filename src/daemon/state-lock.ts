@@ -5,7 +5,7 @@
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdir, open, readdir, readFile, readlink, realpath } from 'node:fs/promises'
+import { mkdir, open, readdir, readFile, readlink, realpath, stat } from 'node:fs/promises'
 import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 
@@ -57,8 +57,16 @@ export async function findLockHolder(directory: string): Promise<string | undefi
       const target = await readlink(`/proc/${pid}/fd/${fd}`).catch(() => undefined)
       if (target !== path) continue
       const details = await readFile(`/proc/${pid}/fdinfo/${fd}`, 'utf8').catch(() => '')
-      if (details.includes('lock:')) return pid
+      // In another mount namespace, the same path can name another directory.
+      if (details.includes('lock:') && (await isSameFile(`/proc/${pid}/fd/${fd}`, path))) return pid
     }
   }
   return undefined
+}
+
+function isSameFile(left: string, right: string): Promise<boolean> {
+  return Promise.all([stat(left), stat(right)]).then(
+    ([first, second]) => first.dev === second.dev && first.ino === second.ino,
+    () => false,
+  )
 }

@@ -4,9 +4,10 @@
  */
 import { errorMessageOf } from '../base/errors.ts'
 import { probeTcpPort } from '../base/net.ts'
+import { formatList } from '../base/text.ts'
 import { findListeners } from '../kernel/listeners.ts'
 import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
-import { type Cidr, formatCidr, parseCidr } from '../model/cidr.ts'
+import { type Cidr, formatCidr, parseCidr, subtractCidrs, toHostPrefix } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
 import type { MigrationCheck, MigrationDifference, MigrationNode } from '../model/migration.ts'
 import { compareNames, compareVips, type OwnVips } from './comparison.ts'
@@ -17,7 +18,7 @@ import {
   readDcosNetUpstreams,
   readDcosNetVips,
 } from './dcos-net.ts'
-import { type DcosNetDataplane, VTEP_LINK } from './retire.ts'
+import { type DcosNetDataplane, NODE_ROUTING_TABLE, VTEP_LINK } from './retire.ts'
 
 /** navstar's side of the check. */
 export interface CheckedNode {
@@ -34,12 +35,13 @@ export interface CheckedNode {
   hasUpstream(domain: string): Promise<boolean>
   /** True if `dns-listen` covers port 53 of this address. */
   listensAt(address: Ip): boolean
-  /** True if `dns-allow` is set. */
-  readonly allowsOutsideClients: boolean
+  /** The ranges of `dns-allow`. */
+  readonly dnsClients: readonly Cidr[]
 }
 
 const CONNTRACK_SYSCTL = 'ipv4/vs/conntrack'
 const DNS_PORT = 53
+const SPARTAN_ADDRESS = /^(198\.51\.100\.[123]|fd01:d::c633:6401)$/
 const PROBE_TIMEOUT_MS = 2500
 const PARALLEL_PROBES = 512
 
@@ -55,6 +57,7 @@ function toSetupDifferences(
 export async function checkSetup(
   node: CheckedNode,
   kernel: NetworkNamespaceHandle,
+  peers: readonly MigrationNode[],
 ): Promise<MigrationDifference[]> {
   const conntrack = (await kernel.sysctls.read([CONNTRACK_SYSCTL])).get(CONNTRACK_SYSCTL)
   const upstreams: string[] = []
@@ -63,12 +66,7 @@ export async function checkSetup(
     const prefix = domain === '.' ? '' : `${domain}=`
     upstreams.push(servers.map((each) => prefix + each).join(', ') || 'the resolvers of DC/OS')
   }
-  const bound = (await findListeners('udp', DNS_PORT)).map(({ address }) => address)
-  const unserved = bound.filter(
-    (each) =>
-      (each === node.nodeIp() || /^198\.51\.100\.[123]$/.test(each)) && !node.listensAt(each),
-  )
-  const exposed = bound.find((each) => each === node.nodeIp())
+  const { addresses, clients } = await findLostDnsTraffic(node, kernel, peers)
   return toSetupDifferences({
     'cluster-id':
       !node.hasCluster &&
@@ -82,13 +80,35 @@ export async function checkSetup(
       upstreams.length > 0 &&
       `outside names would not resolve: add ${upstreams.join(', ')} to dns-upstream`,
     'dns-listen':
-      unserved.length > 0 && `dcos-net answers at ${unserved.join(', ')}: add that to dns-listen`,
+      addresses.length > 0 && `dcos-net answers at ${addresses.join(', ')}: add that to dns-listen`,
     'dns-allow':
-      exposed &&
-      !node.allowsOutsideClients &&
-      `dcos-net answers other machines at ${exposed}: list them in dns-allow`,
+      clients.length > 0 &&
+      `dcos-net answers any client: list ${formatList(clients)} and all other clients in dns-allow`,
     'overlay-store': await findOverlayProblem(node, kernel),
   })
+}
+
+/** Lists the listen addresses and the known clients that dcos-net serves, and navstar would not. */
+async function findLostDnsTraffic(
+  node: CheckedNode,
+  { routes }: NetworkNamespaceHandle,
+  peers: readonly MigrationNode[],
+): Promise<{ addresses: readonly Ip[]; clients: readonly string[] }> {
+  const bound = new Set((await findListeners('udp', DNS_PORT)).map(({ address }) => address))
+  // On a master, dcos-net binds each address of each link. Any other listener is another program.
+  const isOnAllLinks = [...bound].some((address) => address === node.nodeIp())
+  const addresses = (await routes.addresses())
+    .map(({ address }) => address as Ip)
+    .filter((each) => (isOnAllLinks ? !each.startsWith('fe80:') : SPARTAN_ADDRESS.test(each)))
+    .filter((each) => bound.has(each) && !node.listensAt(each))
+  if (!isOnAllLinks) return { addresses, clients: [] }
+  const overlays = (await routes.rules())
+    .filter(({ table }) => table === NODE_ROUTING_TABLE)
+    .flatMap(({ source = '' }) => parseCidr(source) ?? [])
+  const clients = [...overlays, ...peers.map(({ address }) => toHostPrefix(address as Ip))]
+    .filter((range) => subtractCidrs(range, node.dnsClients).length > 0)
+    .map(formatCidr)
+  return { addresses, clients: [...new Set(clients)] }
 }
 
 async function findOverlayProblem(

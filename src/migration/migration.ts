@@ -193,7 +193,11 @@ export class Migration {
     const { compared, differences } = isOutdated
       ? { compared: { vips: 0, backends: 0, names: 0 }, differences: [] }
       : await compareWithDcosNet(node, this.#dataplane, { members, withNames })
-    const all = [...(await checkSetup(node, this.#kernel)), ...checkPeers(peers), ...differences]
+    const all = [
+      ...(await checkSetup(node, this.#kernel, peers)),
+      ...checkPeers(peers),
+      ...differences,
+    ]
     return { compared, differences: ignoreDifferences(all, ignored) }
   }
 

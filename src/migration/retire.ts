@@ -27,7 +27,8 @@ export const VTEP_LINK = 'vtep1024'
 /** `RTPROT_BOOT`, the protocol of all routes of dcos-net. */
 const PROTOCOL_BOOT = 3
 const LOCAL_TABLE = 255
-const NODE_ROUTING_TABLE = 42
+/** Routes the overlay networks' traffic to nodes. Each network has a rule that selects it. */
+export const NODE_ROUTING_TABLE = 42
 /** Matches the iptables rules for the IPVS services, by their comment or ipset. */
 const IPTABLES_RULE = /Minuteman-IPVS-IPTables-masquerade-rule|--match-set dcos-l4lb(-ipv6)? /
 const IPSETS = ['dcos-l4lb', 'dcos-l4lb-ipv6']

@@ -8,6 +8,7 @@ import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { execCommand } from '../../src/base/exec.ts'
+import { WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../../src/dns/config.ts'
 import { applyKeyRotationStep } from '../../src/gossip/gossip.ts'
 import { Cluster } from '../cluster/cluster.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
@@ -120,8 +121,8 @@ export class DcosCluster {
       ...(this.hasIpvs && { 'gossip-probe-interval-ms': 2000 }),
       ...(host.ip === MASTER && {
         masters: `http://${MASTER}:5050`,
-        'dns-listen': ['198.51.100.1', '198.51.100.2', '198.51.100.3', 'fd01:d::c633:6401', MASTER],
-        'dns-allow': ['10.99.0.0/24'],
+        'dns-listen': [...WELL_KNOWN_DNS_LISTEN_ADDRESSES, MASTER, '127.0.0.1'],
+        'dns-allow': ['10.99.0.0/24', '9.0.0.0/8'],
       }),
       ...changes,
     }
@@ -155,9 +156,14 @@ export class DcosCluster {
       const [containers, { namespace }] = [remote.slice(0, 2), host.sandbox]
       // dcos-net does not masquerade IPv6, so only a container without a local backend reaches such a VIP.
       const hasIpv6 = host.ip === MASTER
-      const resolvers = ['198.51.100.2', 'fd01:d::c633:6401']
+      const resolvers = ['198.51.100.2', 'fd01:d::c633:6401', MASTER]
       return [
-        { namespace, containers, resolvers: ['198.51.100.1', MASTER], hasIpv6: false },
+        {
+          namespace,
+          containers,
+          resolvers: ['198.51.100.1', host.ip === MASTER ? '127.0.0.1' : MASTER],
+          hasIpv6: false,
+        },
         { namespace: host.sandbox.container(2), containers, resolvers, hasIpv6 },
       ]
     })

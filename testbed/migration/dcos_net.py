@@ -217,7 +217,7 @@ def read_cluster():
 def main():
     read_cluster()
     set_up_kernel()
-    for address in RESOLVERS + ([NODE] if NODE == cluster["master"] else []):
+    for address in RESOLVERS + ([NODE, "127.0.0.1"] if NODE == cluster["master"] else []):
         listen(address, 53, answer_stream)
         server = socket.socket(family_of(address), socket.SOCK_DGRAM)
         server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -7,6 +7,7 @@ two rounds of requests. After their next round, a JSON line reports the totals.
 
 import collections
 import ctypes
+import itertools
 import json
 import queue
 import selectors
@@ -18,6 +19,9 @@ import time
 
 PLAN = json.loads(sys.argv[1])
 PORT, VIP_PORT = 7000, 80
+# Even without navstar, IPVS breaks a direct connection to a backend's port if it has an entry with the
+# same source port: it translates the replies. Overlay traffic therefore has its own port.
+OVERLAY_PORT = 7001
 TIMEOUT_SECONDS = 20
 PAUSE_SECONDS = PLAN["pauseSeconds"]
 TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
@@ -91,7 +95,7 @@ class Client:
         self.commands = queue.Queue()
         vips = [(address, VIP_PORT) for address in PLAN["vips"] if plan["hasIpv6"] or ":" not in address]
         self.vip = vips[0]
-        self.targets = [("vip", each) for each in vips] + [("overlay", (each, PORT)) for each in plan["containers"]]
+        self.targets = [("vip", each) for each in vips] + [("overlay", (each, OVERLAY_PORT)) for each in plan["containers"]]
         self.resolvers = [(each, 53) for each in plan["resolvers"]]
         self.held = []
 
@@ -167,12 +171,12 @@ class Client:
 
 def main():
     selector = selectors.DefaultSelector()
-    for namespace in PLAN["servers"]:
+    for namespace, port in itertools.product(PLAN["servers"], (PORT, OVERLAY_PORT)):
         enter(namespace)
-        listener = socket.create_server(("::", PORT), family=socket.AF_INET6, dualstack_ipv6=True)
+        listener = socket.create_server(("::", port), family=socket.AF_INET6, dualstack_ipv6=True)
         selector.register(listener, selectors.EVENT_READ, "listener")
         datagrams = socket.socket(socket.AF_INET6, UDP)
-        datagrams.bind(("::", PORT))
+        datagrams.bind(("::", port))
         selector.register(datagrams, selectors.EVENT_READ)
     threading.Thread(target=serve, args=(selector,), daemon=True).start()
     clients = [Client(plan) for plan in PLAN["clients"]]

@@ -102,7 +102,7 @@ export const STEPS: Readonly<Record<string, (stage: Stage) => Promise<void>>> = 
     assert.deepEqual((await load('open')).failures, [], 'the control: requests without navstar')
     const dumpKernel = async () => new Set((await shell(h2, DUMP_KERNEL)).split('\n'))
     const before = await dumpKernel()
-    await dcos.configure(master)
+    await dcos.configure(master, { 'dns-listen': undefined, 'dns-allow': ['10.99.0.0/24'] })
     await dcos.configure(h2, { 'vip-allow': undefined })
     await Promise.all([dcos.startNavstar(master), dcos.startNavstar(h2)])
     assert.match(
@@ -110,7 +110,12 @@ export const STEPS: Readonly<Record<string, (stage: Stage) => Promise<void>>> = 
       /programs nothing; see \S+migrate-from-dcos.md\nexit 1$/,
     )
     await migrate(stage, h2, 'observe', 'observe')
-    const refusal = await dcos.navstar(h2, 'migrate serve --yes')
+    const [refusal, ofMaster] = await Promise.all([
+      dcos.navstar(h2, 'migrate serve --yes'),
+      dcos.navstar(master, 'migrate check'),
+    ])
+    assert.match(ofMaster, /BLOCKS +setup +dns-listen .* 127.0.0.1, 10.99.0.1:/)
+    assert.match(ofMaster, /BLOCKS +setup +dns-allow .* list 9.0.0.0\/8 and all/)
     assert.match(refusal, /BLOCKS +node +10.99.0.3 /)
     assert.match(refusal, /BLOCKS +backend +9.0.3.2:7000 /)
     assert.match(refusal, /BLOCKS +vip-allow +1.2.3.4:80 .*vip-allow: \[1.2.3.4\/32\]/)
@@ -121,7 +126,7 @@ export const STEPS: Readonly<Record<string, (stage: Stage) => Promise<void>>> = 
 
   async 'a node serves new connections, and its open ones stay with dcos-net'(stage) {
     const { dcos, load, h2, h3 } = stage
-    for (const agent of dcos.agents) await dcos.configure(agent)
+    for (const host of dcos.cluster.hosts) await dcos.configure(host)
     await dcos.startNavstar(h3)
     for (const host of dcos.cluster.hosts) await migrate(stage, host, 'observe', 'observe')
     await load('reuse_ports')
