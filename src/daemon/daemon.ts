@@ -28,6 +28,7 @@ import {
   listResolverEndpoints,
   openTaskNameSeniority,
   publishDnsRecords,
+  readDnsMigrationPhase,
   readServedVipNames,
   startDns,
 } from '../dns/dns.ts'
@@ -175,7 +176,7 @@ export async function startDaemon(
 
 /** Adapts the configuration to this host, binds the API and selects the dataplane. */
 async function examineHost(ctx: DaemonContext, configured: DaemonConfig) {
-  const state = await findMigrationState(ctx.stateDirectory)
+  const state = await findMigrationState(ctx.stateDirectory, readDnsMigrationPhase)
   if (state?.phase === 'blocked') ctx.log.error(describeMigration(state))
   const inPhase = applyMigrationPhase(configured, state?.phase)
   const api = await bindApiServer(ctx, inPhase.api)

@@ -55,7 +55,8 @@ export function toMigratingNode(
 ): MigratingNode {
   const { gossip, l4lb, zones, topology, discovery, addressPolicy } = components
   const { dns, overlay } = configured
-  const isForwarded = (domain: string) => !!dns.upstreams?.some(({ below }) => below === domain)
+  const listServers = (domain: string) =>
+    (dns.upstreams ?? []).filter(({ below }) => below === domain).map(({ server }) => server)
   return {
     members: gossip.members,
     records: gossip.records,
@@ -73,15 +74,16 @@ export function toMigratingNode(
     resolve: (name, type) => {
       const entry = zones.entries.snapshot.rows.get(`record ${name} ${type}`)
       if (entry === undefined)
-        return name.endsWith('.mesos') && isForwarded('mesos') ? undefined : []
+        return name.endsWith('.mesos') && listServers('mesos').length > 0 ? undefined : []
       return decodeDnsRecords(entry).flatMap(
         (each) => ('data' in each && parseIp(String(each.data))) || [],
       )
     },
-    hasUpstream: async (domain) => {
-      if (domain !== '.') return isForwarded(domain.toLowerCase().replace(/\.$/, ''))
+    listUpstreams: async (domain) => {
+      if (domain !== '.') return listServers(domain.toLowerCase().replace(/\.$/, ''))
+      if (listServers('.').length > 0) return listServers('.')
       const isOutside = (address: Ip) => !WELL_KNOWN_DNS_LISTEN_ADDRESSES.includes(address)
-      return isForwarded('.') || (await listHostResolverAddresses(dns)).some(isOutside)
+      return (await listHostResolverAddresses(dns)).filter(isOutside)
     },
     listensAt: (address) =>
       dns.listen.some((text) => {

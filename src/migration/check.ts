@@ -31,8 +31,8 @@ export interface CheckedNode {
   vtepMac(): string | undefined
   vips(): OwnVips
   resolve: Parameters<typeof compareNames>[1]
-  /** True if navstar forwards the names below a domain. `.` stands for all outside names. */
-  hasUpstream(domain: string): Promise<boolean>
+  /** Lists the servers to which navstar forwards a domain. `.` stands for all outside names. */
+  listUpstreams(domain: string): Promise<readonly string[]>
   /** True if `dns-listen` covers port 53 of this address. */
   listensAt(address: Ip): boolean
   /** The ranges of `dns-allow`. */
@@ -41,6 +41,7 @@ export interface CheckedNode {
 
 const CONNTRACK_SYSCTL = 'ipv4/vs/conntrack'
 const DNS_PORT = 53
+const MESOS_PORTS = [5050, 5051]
 const SPARTAN_ADDRESS = /^(198\.51\.100\.[123]|fd01:d::c633:6401)$/
 const PROBE_TIMEOUT_MS = 2500
 const PARALLEL_PROBES = 512
@@ -62,9 +63,11 @@ export async function checkSetup(
   const conntrack = (await kernel.sysctls.read([CONNTRACK_SYSCTL])).get(CONNTRACK_SYSCTL)
   const upstreams: string[] = []
   for (const [domain, servers] of Object.entries(await readDcosNetUpstreams())) {
-    if (await node.hasUpstream(domain)) continue
+    const own = (await node.listUpstreams(domain)).map(normalizeServer)
+    const missing = servers.filter((each) => !own.includes(normalizeServer(each)))
+    if (own.length > 0 && missing.length === 0) continue
     const prefix = domain === '.' ? '' : `${domain}=`
-    upstreams.push(servers.map((each) => prefix + each).join(', ') || 'the resolvers of DC/OS')
+    upstreams.push(missing.map((each) => prefix + each).join(', ') || 'the resolvers of DC/OS')
   }
   const { addresses, clients } = await findLostDnsTraffic(node, kernel, peers)
   return toSetupDifferences({
@@ -78,7 +81,7 @@ export async function checkSetup(
       conntrack === '0' && 'open connections would break: run sysctl -w net.ipv4.vs.conntrack=1',
     'dns-upstream':
       upstreams.length > 0 &&
-      `outside names would not resolve: add ${upstreams.join(', ')} to dns-upstream`,
+      `outside names may not resolve: add ${upstreams.join(', ')} to dns-upstream`,
     'dns-listen':
       addresses.length > 0 && `dcos-net answers at ${addresses.join(', ')}: add that to dns-listen`,
     'dns-allow':
@@ -86,6 +89,10 @@ export async function checkSetup(
       `dcos-net answers any client: list ${formatList(clients)} and all other clients in dns-allow`,
     'overlay-store': await findOverlayProblem(node, kernel),
   })
+}
+
+function normalizeServer(text: string): string {
+  return text.replace(/:53$/, '')
 }
 
 /** Lists the listen addresses and the known clients that dcos-net serves, and navstar would not. */
@@ -182,28 +189,47 @@ export async function compareWithDcosNet(
   }
 }
 
-/** dcos-net never forgets a node, so only one whose gossip port is open blocks the migration. */
+/** dcos-net never forgets a node, so only one that still runs dcos-net or Mesos blocks the migration. */
 async function checkNodesWithoutNavstar(addresses: readonly Ip[]): Promise<MigrationDifference[]> {
-  const check = async (address: Ip): Promise<MigrationDifference> => {
-    const outcome = await probeTcpPort({ address, port: DCOS_NET_PORTS.gossip }, PROBE_TIMEOUT_MS)
-    return outcome === 'connected'
+  const gone = await findNodesWithClosedPorts(addresses, [DCOS_NET_PORTS.gossip, ...MESOS_PORTS])
+  return addresses.map((subject) =>
+    gone.has(subject)
       ? {
           kind: 'node',
-          subject: address,
-          message:
-            'this node runs dcos-net without navstar: install it there, and run navstar migrate observe',
+          subject,
+          message: 'this node has no navstar, and seems to be gone',
+          isNote: true,
         }
       : {
           kind: 'node',
-          subject: address,
-          message: `this node has no navstar, and seems to be gone (${outcome})`,
-          isNote: true,
-        }
+          subject,
+          message:
+            'this node runs without navstar: install it there, and run navstar migrate observe',
+        },
+  )
+}
+
+/** Returns a difference for each of these nodes whose dcos-net is down, which its peers' API does not show. */
+export async function checkDcosNetOnPeers(
+  peers: readonly MigrationNode[],
+): Promise<MigrationDifference[]> {
+  const addresses = peers.map(({ address }) => address as Ip)
+  const down = await findNodesWithClosedPorts(addresses, [DCOS_NET_PORTS.gossip])
+  const message = 'dcos-net does not answer there; on that node, run: systemctl restart dcos-net'
+  return [...down].map((subject) => ({ kind: 'node', subject, message, isFaultOfDcosNet: true }))
+}
+
+async function findNodesWithClosedPorts(
+  addresses: readonly Ip[],
+  ports: readonly number[],
+): Promise<ReadonlySet<Ip>> {
+  const closed = new Set(addresses)
+  const queue = addresses.flatMap((address) => ports.map((port) => ({ address, port }))).values()
+  const probe = async () => {
+    for (const target of queue)
+      if ((await probeTcpPort(target, PROBE_TIMEOUT_MS)) === 'connected')
+        closed.delete(target.address)
   }
-  const differences: MigrationDifference[] = []
-  for (let start = 0; start < addresses.length; start += PARALLEL_PROBES)
-    differences.push(
-      ...(await Promise.all(addresses.slice(start, start + PARALLEL_PROBES).map(check))),
-    )
-  return differences
+  await Promise.all(Array.from({ length: PARALLEL_PROBES }, probe))
+  return closed
 }

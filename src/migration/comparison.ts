@@ -115,9 +115,10 @@ function compareVip({ theirs, records, services, ipvs }: VipPair): MigrationDiff
       missing.intersection(active),
       'navstar lacks this backend; run navstar status on its node',
     ),
-    ...describe(ownActive.difference(listed), 'only navstar has this backend').map(
-      (each) => ({ ...each, isFaultOfDcosNet: true }) as const,
-    ),
+    ...describe(
+      ownActive.difference(listed.intersection(active)),
+      'only navstar uses this backend',
+    ).map((each) => ({ ...each, isFaultOfDcosNet: true }) as const),
     ...describe(
       listed.intersection(known).intersection(active).difference(ownActive),
       `navstar sends it no connections; see navstar services show ${vip.replace(/:\d+$/, '')}`,

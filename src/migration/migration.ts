@@ -31,12 +31,25 @@ import {
   type LocalGossipRecordId,
   localGossipRecordIdOf,
 } from '../model/record.ts'
-import { type CheckedNode, checkPeers, checkSetup, compareWithDcosNet } from './check.ts'
+import {
+  type CheckedNode,
+  checkDcosNetOnPeers,
+  checkPeers,
+  checkSetup,
+  compareWithDcosNet,
+} from './check.ts'
 import { detectDcosNet, hasVipLink, isUnitReplaced, startDcosNet, stopDcosNet } from './dcos-net.ts'
 import { FLOW_TABLE_NAME } from './ipvs-flows.ts'
 import { DcosNetDataplane } from './retire.ts'
 
-export { detectDcosNet, FLOW_TABLE_NAME, hasVipLink, startDcosNet, stopDcosNet }
+export {
+  checkDcosNetOnPeers,
+  detectDcosNet,
+  FLOW_TABLE_NAME,
+  hasVipLink,
+  startDcosNet,
+  stopDcosNet,
+}
 
 /** The content of `migration.json` in the state directory. */
 export interface MigrationState {
@@ -62,10 +75,21 @@ export function saveMigrationState(directory: string, state: MigrationState): Pr
 /**
  * Determines the phase in which a daemon starts, or returns undefined on a host without dcos-net. Call
  * it before the daemon binds its ports.
+ *
+ * @param readKernelPhase recovers the phase of a serving node whose state file is lost
  */
-export async function findMigrationState(directory: string): Promise<MigrationState | undefined> {
-  const saved = await readMigrationState(directory)
-  const { phase = isUnitReplaced() ? 'finished' : 'blocked', ignored = [] } = saved ?? {}
+export async function findMigrationState(
+  directory: string,
+  readKernelPhase: () => Promise<MigrationPhase | undefined>,
+): Promise<MigrationState | undefined> {
+  const recover = async (): Promise<MigrationState> => {
+    const phase = isUnitReplaced() ? 'finished' : hasVipLink() && (await readKernelPhase())
+    if (!phase) return { phase: 'blocked', ignored: [] }
+    // If the disk is full, the next start recovers the phase again.
+    await saveMigrationState(directory, { phase, ignored: [] }).catch(() => undefined)
+    return { phase, ignored: [] }
+  }
+  const { phase, ignored } = (await readMigrationState(directory)) ?? (await recover())
   if (phase === 'blocked') return (await detectDcosNet()) ? { phase, ignored } : undefined
   const hasReturned = phase === 'finished' && (await detectDcosNet()) !== undefined
   return { phase: hasReturned ? 'handover' : phase, ignored }

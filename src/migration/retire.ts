@@ -15,7 +15,12 @@ import { listSocketAddresses } from '../kernel/listeners.ts'
 import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
 import { diffNftTable, observeNftTable } from '../kernel/nftables-table.ts'
 import { assertKernelOperationsSucceeded } from '../kernel/operation.ts'
-import { NAVSTAR_ROUTE_PROTOCOLS, type Route, type RouteOperation } from '../kernel/routes.ts'
+import {
+  type Link,
+  NAVSTAR_ROUTE_PROTOCOLS,
+  type Route,
+  type RouteOperation,
+} from '../kernel/routes.ts'
 import { type Cidr, cidrContains } from '../model/cidr.ts'
 import { type Ip, isIpv4 } from '../model/ip.ts'
 import { isPassivePhase, type MigrationPhase } from '../model/migration.ts'
@@ -26,6 +31,7 @@ import { buildFlowElements, buildFlowTable, type IpvsFlow, parseIpvsFlows } from
 export const VTEP_LINK = 'vtep1024'
 /** `RTPROT_BOOT`, the protocol of all routes of dcos-net. */
 const PROTOCOL_BOOT = 3
+const RULE_OF_DCOS_NET = { protocol: PROTOCOL_BOOT, priority: 32_765 } as const
 const LOCAL_TABLE = 255
 /** Routes the overlay networks' traffic to nodes. Each network has a rule that selects it. */
 export const NODE_ROUTING_TABLE = 42
@@ -94,21 +100,37 @@ export class DcosNetDataplane {
     const index = await this.#findLink(VIP_LINK)
     if (open.length > 0 || index === undefined || (await this.#readVipRoutes()).length > 0) return
     await removeIptablesRules()
+    // Without its mark on the device, navstar does not program the tunnels.
+    const vtep = (await this.#findAdoptedVtep())?.index ?? -1
+    const stale = planStaleTunnelRoutes(
+      (await routes.routes(PROTOCOL_BOOT)).filter(({ linkIndex }) => linkIndex === vtep),
+    )
     assertKernelOperationsSucceeded(
       `remove ${VIP_LINK}`,
-      await routes.applyRoutes([{ kind: 'deleteLink', index }]),
+      await routes.applyRoutes([...stale, { kind: 'deleteLink', index }]),
     )
   }
 
-  /** Takes navstar's mark off the VXLAN device, so that `navstar host reset` leaves it to dcos-net. */
+  /**
+   * Takes navstar's mark off the VXLAN device and the rules for table 42, so that `navstar host reset`
+   * leaves them to dcos-net. dcos-net adds a rule only at its start, and only if no such rule exists.
+   */
   async releaseVtep(): Promise<void> {
     const { routes } = this.#kernel
-    const link = (await routes.links()).find(
-      ({ name, alias }) => name === VTEP_LINK && alias === 'navstar',
-    )
+    const link = await this.#findAdoptedVtep()
     if (link === undefined) return
-    const change = { kind: 'setLink', index: link.index, alias: 'dcos-net' } as const
-    assertKernelOperationsSucceeded(`release ${VTEP_LINK}`, await routes.applyRoutes([change]))
+    const rules = (await routes.rules()).filter(({ table }) => table === NODE_ROUTING_TABLE)
+    const theirs = new Set(rules.filter((rule) => !isOwn(rule)).map(({ source }) => source))
+    const changes = rules
+      .filter(({ source }) => !theirs.has(source))
+      .map((rule): RouteOperation => ({ kind: 'addRule', rule: { ...rule, ...RULE_OF_DCOS_NET } }))
+      .concat({ kind: 'setLink', index: link.index, alias: 'dcos-net' })
+    assertKernelOperationsSucceeded(`release ${VTEP_LINK}`, await routes.applyRoutes(changes))
+  }
+
+  async #findAdoptedVtep(): Promise<Link | undefined> {
+    const links = await this.#kernel.routes.links()
+    return links.find(({ name, alias }) => name === VTEP_LINK && alias === 'navstar')
   }
 
   async #findLink(name: string): Promise<number | undefined> {
@@ -141,9 +163,7 @@ export class DcosNetDataplane {
       keyOf: (each: T) => unknown,
     ) => {
       const inTable = all.filter(({ table }) => table === NODE_ROUTING_TABLE)
-      const own = new Set(
-        inTable.filter(({ protocol = 0 }) => NAVSTAR_ROUTE_PROTOCOLS.includes(protocol)).map(keyOf),
-      )
+      const own = new Set(inTable.filter(isOwn).map(keyOf))
       return inTable.filter((each) => (each.protocol ?? 0) <= PROTOCOL_BOOT && own.has(keyOf(each)))
     }
     const routes = findDuplicates(await this.#kernel.routes.routes(), (each) => each.destination)
@@ -153,6 +173,23 @@ export class DcosNetDataplane {
       ...rules.map((rule) => ({ kind: 'deleteRule', rule }) as const),
     ]
   }
+}
+
+function isOwn({ protocol = 0 }: { readonly protocol?: number }): boolean {
+  return NAVSTAR_ROUTE_PROTOCOLS.includes(protocol)
+}
+
+/**
+ * Plans the removal of the routes to nodes that only dcos-net remembers. In table 42, such a route would
+ * take precedence over navstar's route to a new node with the same address.
+ */
+function planStaleTunnelRoutes(routes: readonly Route[]): RouteOperation[] {
+  const vteps = new Set(
+    routes.filter(({ table }) => table === NODE_ROUTING_TABLE).map(({ gateway }) => gateway),
+  )
+  return routes
+    .filter(({ gateway }) => vteps.has(gateway))
+    .map((route) => ({ kind: 'deleteRoute', route }))
 }
 
 function addressOf({ destination }: Route): Ip {

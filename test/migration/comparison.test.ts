@@ -43,6 +43,11 @@ describe('the comparison of VIPs', () => {
 
   it.for<readonly [string, Backends, readonly string[]]>([
     ['accepts equal backends', { listed: [A, B], own: [B, A] }, []],
+    [
+      'blames dcos-net for a backend that it has dropped',
+      { listed: [A, B], inIpvs: [A], own: [A, B] },
+      [`backend ${B} dcos-net`],
+    ],
     ['reports a missing VIP', { listed: [A], own: [] }, [`vip ${NAME}:80`]],
     ['reports a missing backend', { listed: [A, B], own: [A] }, [`backend ${B}`]],
     [

@@ -189,6 +189,7 @@ export const STEPS: Readonly<Record<string, (stage: Stage) => Promise<void>>> = 
     await migrate(stage, h3, 'undo', 'handover')
     await dcos.startDcosNet(h3)
     assert.doesNotMatch(await shell(h3, 'ip link show vtep1024'), /alias navstar/)
+    assert.match(await shell(h3, 'ip rule'), /32765:\sfrom 9.0.0.0\/8 lookup 42/)
     assert.match(
       await dcos.navstar(h3, 'migrate undo --yes'),
       /dcos-net is stopped on 10.99.0.*exit 1$/s,
@@ -208,7 +209,7 @@ export const STEPS: Readonly<Record<string, (stage: Stage) => Promise<void>>> = 
       )
       assert.doesNotMatch(
         rest,
-        /wlc|Minuteman|dcos-l4lb|32765|navstar-migration|local (11\.|fd01:c:)/,
+        /wlc|Minuteman|dcos-l4lb|32765|via 44.128.0.9|navstar-migration|local (11\.|fd01:c:)/,
       )
     }
     await h2.waitFor('/v1/navstar/health', (text) => JSON.parse(text).state === 'ok', TIMEOUT_MS)

@@ -3,11 +3,14 @@
  * preconditions through the daemon, saves the new phase, reloads the daemon, and waits until the phase
  * is in effect. An interrupted step can be repeated.
  */
+import { stat } from 'node:fs/promises'
+import type { StatusView } from '../../api/routes/status-view.ts'
 import { systemClock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { formatCount, formatList } from '../../base/text.ts'
 import { splitCommaList } from '../../config/option.ts'
 import {
+  checkDcosNetOnPeers,
   detectDcosNet,
   ignoreDifferences,
   type MigrationState,
@@ -36,6 +39,7 @@ import {
   CONFIG_FLAGS,
   callDaemonApi,
   loadConfig,
+  loadConfigSources,
   type ParsedArgs,
   printTextOrJson,
   requireRoot,
@@ -156,10 +160,11 @@ async function finish(args: ParsedArgs, view: MigrationView): Promise<void> {
     refuse('finish', `not serving yet: ${formatList(passive)}`, 'Run there: navstar migrate serve')
   // The phase is saved before dcos-net stops, so an interrupted run resumes without a comparison.
   const { stateDirectory } = (await loadConfig(args)).gossip
-  if ((await readMigrationState(stateDirectory))?.phase !== 'finished')
-    await requireCleanCheck(args, 'finish')
+  const isResumed = (await readMigrationState(stateDirectory))?.phase === 'finished'
+  if (!isResumed) await requireCleanCheck(args, 'finish')
   await requireConfirmation(args, 'Take over DNS, and stop dcos-net once all nodes have done so?')
-  if (view.phase === 'serve') await enterPhase(args, 'handover')
+  // In the second round, this shows that the daemon can still reload before dcos-net is stopped.
+  if (!isResumed) await enterPhase(args, 'handover')
   if (listPeersBefore(await readView(args), 'handover').length > 0) return
   await savePhase(args, 'finished')
   await stopDcosNet().catch((cause: unknown) => {
@@ -192,7 +197,8 @@ async function requireWorkingDcosNet(
   args: ParsedArgs,
   peers: MigrationView['peers'],
 ): Promise<void> {
-  const finished = peers.filter(({ phase }) => phase === 'finished').map(({ address }) => address)
+  const running = peers.filter(({ state, phase }) => state !== 'dead' && phase !== undefined)
+  const finished = running.filter(({ phase }) => phase === 'finished').map(({ address }) => address)
   if (finished.length > 0)
     refuse(
       'undo',
@@ -203,7 +209,8 @@ async function requireWorkingDcosNet(
     args,
     ({ isFaultOfDcosNet }) => isFaultOfDcosNet === true,
   )
-  assertClean(args, 'undo', { compared, differences })
+  const ofPeers = ignoreDifferences(await checkDcosNetOnPeers(running), listIgnored(args))
+  assertClean(args, 'undo', { compared, differences: [...ofPeers, ...differences] })
 }
 
 function refuse(attempt: string, cause: string, hint: string): never {
@@ -261,7 +268,18 @@ async function check(
   }
 }
 
+/** A step reloads the daemon, so its check must see the configuration that will then be in use. */
+async function applyEditedConfig(args: ParsedArgs): Promise<void> {
+  const { file } = await loadConfigSources(args)
+  const { lastReloadMs = 0 } = await callDaemonApi<StatusView>(args, 'status', {
+    timeoutMs: API_TIMEOUT_MS,
+  })
+  if (file !== undefined && (await stat(file.path)).ctimeMs >= lastReloadMs)
+    await reloadDaemon(args)
+}
+
 async function requireCleanCheck(args: ParsedArgs, attempt: string): Promise<void> {
+  await applyEditedConfig(args)
   const { pending } = await awaitPhase(args)
   if (pending !== undefined)
     refuse(attempt, pending, 'Nothing was changed. Repeat the command once that is resolved.')

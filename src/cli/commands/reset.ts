@@ -17,7 +17,7 @@ import { findNavstarFirewallChains } from '../../firewall/firewall.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { findOwnedNftTable, type OwnedKernelObject } from '../../kernel/owned.ts'
 import { findLoadBalancerKernelObjects } from '../../l4lb/l4lb.ts'
-import { FLOW_TABLE_NAME } from '../../migration/migration.ts'
+import { detectDcosNet, FLOW_TABLE_NAME } from '../../migration/migration.ts'
 import { findFastPathPins, findOverlayKernelObjects } from '../../overlay/overlay.ts'
 import {
   type CliCommand,
@@ -73,7 +73,8 @@ async function reset(config: DaemonConfig, isWriting: boolean): Promise<number> 
     })
     if (lines.length > 0) console.log(lines.join('\n'))
     else if (failures.length === 0) console.log('Nothing to remove.')
-    if (await isNavstarHostResolver(config.dns))
+    // dcos-net answers at the same addresses.
+    if ((await isNavstarHostResolver(config.dns)) && !(await detectDcosNet()))
       console.error(
         'warning: this host still uses navstar as its resolver. Run: navstar setup --undo',
       )

@@ -19,6 +19,7 @@ import {
   type NftTableDeclaration,
   type ObservedNftTable,
   observeNftTable,
+  readNftSetElements,
 } from '../../kernel/nftables-table.ts'
 import {
   assertKernelOperationsSucceeded,
@@ -47,6 +48,7 @@ import type { DnsListenerStatus } from '../server/client.ts'
 import {
   ALL_PROTOCOLS,
   buildResolverTable,
+  HANDOVER_SETS,
   isReachableFromOtherHosts,
   SUBSTITUTE_PORT,
   TABLE_NAME,
@@ -408,4 +410,16 @@ function isRelevantEvent({ kind, subject }: KernelEvent): boolean {
 
 function mayChangeUplinks({ kind, subject }: KernelEvent): boolean {
   return kind !== 'route' || subject.includes('/0')
+}
+
+/** Reads the phase of a migration from the table. Returns undefined if the table is not set up for one. */
+export async function readDnsMigrationPhase(): Promise<'serve' | 'handover' | undefined> {
+  const kernel = await openNamespace()
+  const table = { name: TABLE_NAME, sets: HANDOVER_SETS }
+  return readNftSetElements(kernel.nftables, table)
+    .then(
+      (sets) => (sets.get('taken')?.size ? 'handover' : 'serve'),
+      () => undefined,
+    )
+    .finally(() => kernel.close())
 }

@@ -125,7 +125,7 @@ export function buildResolverTable(settings: TableSettings): NftTableDeclaration
 }
 
 /** `sessions4` and `sessions6` list the TCP connections of `navstar-dns`. */
-const HANDOVER_SETS: NftTableDeclaration['sets'] = {
+export const HANDOVER_SETS: NftTableDeclaration['sets'] = {
   taken: { keyLength: 1, keyType: NFT_DATA_TYPES.protocol },
   sessions4: { ...buildFlowSetSpec(4), isDynamic: true, sizeHint: 262_144 },
   sessions6: { ...buildFlowSetSpec(6), isDynamic: true, sizeHint: 262_144 },

@@ -61,7 +61,15 @@ async function migrate(rig: DataplaneFixture): Promise<void> {
   await protect('serve')
   await rig.put(
     service('tcp', [VIP, 80], [[ADDRESSES.remote[4], 8081]]),
-    service('udp', [VIP, 80], [[ADDRESSES.remote[4], 8081]]),
+    // navstar would move a UDP flow whose backend it does not know.
+    service(
+      'udp',
+      [VIP, 80],
+      [
+        [ADDRESSES.remote[4], 8081],
+        [ADDRESSES.remote[4], 8080, 0],
+      ],
+    ),
     service('tcp', [VIP6, 80], [[ADDRESSES.remote[6], 8081]]),
   )
   await expectOpenFlows()

@@ -9,7 +9,8 @@ const UNITS = 'dcos-net.service dcos-net-watchdog.service'
 
 /** As in DC/OS, each unit is a link, restarts for ever, and belongs to `dcos.target`. */
 const INSTALL_DCOS = `
-  mkdir -p /opt/mesosphere /etc/systemd/system/dcos.target.wants
+  mkdir -p /opt/mesosphere/etc /etc/systemd/system/dcos.target.wants
+  echo '{"upstream_resolvers": ["10.0.0.1:53"]}' >/opt/mesosphere/etc/dcos-dns.json
   cat >/opt/mesosphere/dcos-net.service <<END
 [Service]
 Restart=always
@@ -59,10 +60,19 @@ test('the package changes nothing next to dcos-net, even before that has started
   await expect.poll(readDcosNetApi, POLL_OPTIONS).toBe('[]')
 })
 
-test('finish stops dcos-net and its watchdog, whose units stay active', async () => {
+test('a step checks the configuration that it is about to apply', async () => {
   await host.sh('navstar cluster keys add --file /etc/navstar/keys.json')
   await host.sh('cat >/etc/navstar/config.yaml', CONFIG)
-  for (const step of ['observe', 'serve', 'finish']) await host.sh(`navstar migrate ${step} --yes`)
+  await host.sh('navstar migrate observe; navstar migrate check')
+  await host.sh('cat >/etc/navstar/config.yaml', CONFIG.replace('10.0.0.1', '10.0.0.2'))
+  expect(await host.sh('! navstar migrate serve --yes')).toContain(
+    'add 10.0.0.1:53 to dns-upstream',
+  )
+  await host.sh('cat >/etc/navstar/config.yaml; navstar migrate serve --yes', CONFIG)
+})
+
+test('finish stops dcos-net and its watchdog, whose units stay active', async () => {
+  await host.sh('navstar migrate finish --yes')
   expect(await readUnitStates()).toBe('exited exited')
   expect(await host.askWeb()).toBe('hello')
   await expect.poll(() => host.sh('ip link'), POLL_OPTIONS).not.toContain('minuteman')
@@ -91,4 +101,15 @@ test('undo starts dcos-net and its watchdog again', async () => {
   await expect.poll(readDcosNetApi, POLL_OPTIONS).toBe('[]')
   expect(await readUnitStates()).toBe('running running')
   expect(await host.askWeb()).toBe('hello')
+})
+
+test('a serving node recovers its phase from the kernel if the state file is damaged', async () => {
+  await host.sh(': >/var/lib/navstar/migration.json; systemctl restart navstar')
+  expect(await host.sh('navstar migrate status || true')).toMatch(/this node +handover/)
+})
+
+test('dcos-net is not stopped while the daemon cannot reload', async () => {
+  await host.sh('systemctl reload navstar; rm /etc/navstar/keys.json')
+  await expect(host.sh('navstar migrate finish --yes')).rejects.toThrow('keys.json')
+  expect(await readUnitStates()).toBe('running running')
 })
