@@ -5,12 +5,16 @@
 //!
 //! **Source:** `net/sysctl_net.c`
 
-use std::io::{Error, ErrorKind};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Error, ErrorKind};
 use std::path::PathBuf;
 
 use thiserror::Error;
 
 use crate::errno::Errno;
+
+/// Enough for the longest possible list of reserved ports.
+const MAX_VALUE_BYTES: usize = 256 * 1024;
 
 /// A failed sysctl read or write.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -40,8 +44,15 @@ pub enum SysctlError {
 /// # Errors
 /// Returns [`SysctlError`].
 pub fn read(name: &str) -> Result<Option<String>, SysctlError> {
-    match std::fs::read_to_string(to_path(name)?) {
-        Ok(text) => Ok(Some(text.trim_end().to_owned())),
+    // The kernel ends a numeric sysctl after the first read, so that read must have room for all of it.
+    let read_once = |file| {
+        let mut reader = BufReader::with_capacity(MAX_VALUE_BYTES, file);
+        Ok(String::from_utf8_lossy(reader.fill_buf()?)
+            .trim_end()
+            .to_owned())
+    };
+    match File::open(to_path(name)?).and_then(read_once) {
+        Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(failure("read", name, &error)),
     }

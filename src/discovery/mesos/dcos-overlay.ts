@@ -8,6 +8,7 @@
  * State)
  */
 import { hash } from 'node:crypto'
+import { isDeepStrictEqual } from 'node:util'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
@@ -112,8 +113,11 @@ function pollModule(
     )
     lastDigest = digest
     const isAllocated = nodes.some(({ vtep }) => vtep !== undefined)
-    if (!isAllocated && !table.snapshot.isComplete) return
-    table.replace(new Map(nodes.map((node) => [node.nodeIp, node])))
+    if (!isAllocated) return
+    const { rows } = table.snapshot
+    table.replace(
+      new Map(nodes.map((node) => [node.nodeIp, keepNetworks(rows.get(node.nodeIp), node)])),
+    )
   }
   scope.run(async (signal) => {
     for (let failures = 0; ; ) {
@@ -135,6 +139,20 @@ function pollModule(
     }
   })
   return table
+}
+
+/**
+ * After a restart, a module reports a network only once it has registered and configured it again, while
+ * the containers keep running. DC/OS never removes a network, so the earlier allocation stays in use.
+ */
+function keepNetworks(
+  before: NodeOverlayAllocation | undefined,
+  now: NodeOverlayAllocation,
+): NodeOverlayAllocation {
+  if (before === undefined || now.blocks.length >= before.blocks.length) return now
+  const isKnown = (block: NodeSubnet) =>
+    before.blocks.some((each) => isDeepStrictEqual(each, block))
+  return now.blocks.every(isKnown) ? before : now
 }
 
 function orInvalid<T>(read: () => T): T {

@@ -90,3 +90,24 @@ test('polls the module of the leading master', async () => {
   expect(asked).toEqual(['GET /overlay-master/state'])
   expect([...nodes.snapshot.rows.keys()].sort()).toEqual(['10.0.0.2', '10.0.0.3'])
 })
+
+test('keeps the allocation while a restarted module configures its networks again', async () => {
+  const [first] = AGENT.overlays
+  const second = {
+    ...first,
+    info: { name: 'blue', subnet: '12.0.0.0/8', prefix: 24 },
+    subnet: '12.0.2.0/24',
+  }
+  const url = await serve()
+  const nodes = pollAgentOverlayModule(createContext(), MESOS_DEFAULTS, () => url)
+  for (const overlays of [
+    [first, second],
+    [],
+    [first, { ...second, state: { status: 'STATUS_CONFIGURING' } }],
+  ]) {
+    answer = () => ({ ...AGENT, overlays })
+    const before = asked.length
+    await until(() => asked.length > before + 1 && nodes.snapshot.isComplete)
+    expect([...nodes.snapshot.rows.values()][0]?.blocks).toHaveLength(2)
+  }
+})
