@@ -15,6 +15,9 @@ export interface Suite {
   readonly fileLimitSeconds?: number
 }
 
+/** The upgrade from the previous release runs only if its package is given. */
+const HAS_PREVIOUS_PACKAGE = Boolean(process.env['PREVIOUS_PACKAGE'])
+
 /** In the order in which they start: the longest first. */
 export const SUITES: readonly Suite[] = [
   {
@@ -38,7 +41,8 @@ export const SUITES: readonly Suite[] = [
   {
     name: 'systemd',
     description: 'packages, upgrades and resolver set-up on a host that boots systemd',
-    tools: ['systemd', 'nfpm'],
+    tools: HAS_PREVIOUS_PACKAGE ? ['systemd', 'nfpm', 'zookeeper'] : ['systemd', 'nfpm'],
+    fileLimitSeconds: HAS_PREVIOUS_PACKAGE ? 1800 : 500,
   },
   {
     name: 'kernel',

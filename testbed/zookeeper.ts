@@ -9,7 +9,6 @@ import { text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { execCommand } from '../src/base/exec.ts'
 import { SupervisedProcess } from './host/supervised-process.ts'
-import type { Sandbox } from './sandbox/layout.ts'
 
 /** The manifest of this jar references all the other jars. */
 const ZOOKEEPER_JAR = '/usr/share/java/zookeeper.jar'
@@ -35,7 +34,7 @@ const START_MS = 100_000
 export class ZooKeeperServer {
   readonly port: number
   readonly #directory: string
-  /** The network namespace of a sandbox's fabric, if the server runs there. */
+  /** The path of the network namespace that connects the test hosts, if the server runs there. */
   readonly #fabric: string | undefined
   #process: SupervisedProcess | undefined
 
@@ -45,8 +44,12 @@ export class ZooKeeperServer {
     this.#directory = directory
   }
 
-  /** Configures a standalone server that all hosts of a sandbox can reach, without starting it. */
-  static async createOnFabric({ stateDirectory, fabric }: Sandbox): Promise<ZooKeeperServer> {
+  /**
+   * Configures a standalone server that all test hosts can reach, without starting it.
+   *
+   * @param fabric the path of the network namespace that has the address 10.99.0.254
+   */
+  static async createOnFabric(stateDirectory: string, fabric: string): Promise<ZooKeeperServer> {
     const home = join(stateDirectory, 'zookeeper')
     const own = [`dataDir=${home}`, 'clientPort=2181', 'preAllocSize=256']
     await mkdir(home)
@@ -93,7 +96,7 @@ export class ZooKeeperServer {
   }
 
   #enterFabric(): readonly string[] {
-    return this.#fabric === undefined ? [] : ['nsenter', `--net=/run/netns/${this.#fabric}`]
+    return this.#fabric === undefined ? [] : ['nsenter', `--net=${this.#fabric}`]
   }
 
   async #mode(): Promise<string> {

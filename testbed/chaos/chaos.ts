@@ -115,7 +115,10 @@ class ChaosRun {
     const { seed, hosts, dataplane, store: home, outageSeconds = 0 } = this.#options
     const tasks = { backendsPerHost: 0, containersPerHost: 1 }
     const cluster = await Cluster.open({ sandbox, hosts, dataplane, ...tasks })
-    const zooKeeper = await ZooKeeperServer.createOnFabric(sandbox)
+    const zooKeeper = await ZooKeeperServer.createOnFabric(
+      sandbox.stateDirectory,
+      `/run/netns/${sandbox.fabric}`,
+    )
     this.zooKeeper = zooKeeper
     zooKeeper.start()
     await zooKeeper.serving()

@@ -28,16 +28,22 @@ export class ChaosClients {
       const command = testbedCommand('chaos/client-main.ts')
       const child = spawnOnHost(sandbox, command, { namespace, stdio: 'ipc' })
       const client = new SupervisedProcess(`a client on ${name}`, child, { cgroup: sandbox.cgroup })
-      this.#settledMs.set(client, 0)
-      child.once('message', () => child.send(this.#plan, () => undefined))
-      child.on('message', ({ requests, failures, settledMs }: ClientReport) => {
-        this.requests += requests
-        this.#failures.push(...failures.map((each) => ({ ...each, host: name })))
-        if (this.#settledMs.has(client)) this.#settledMs.set(client, settledMs)
-        this.#events.emit('change')
-      })
-      void client.exit.then(() => this.#settledMs.delete(client) && this.#events.emit('change'))
+      this.add(name, client)
     }
+  }
+
+  /** Takes over a process that runs `client-main.ts` with a message channel. */
+  add(host: string, client: SupervisedProcess): void {
+    const { child } = client
+    this.#settledMs.set(client, 0)
+    child.once('message', () => child.send(this.#plan, () => undefined))
+    child.on('message', ({ requests, failures, settledMs }: ClientReport) => {
+      this.requests += requests
+      this.#failures.push(...failures.map((each) => ({ ...each, host })))
+      if (this.#settledMs.has(client)) this.#settledMs.set(client, settledMs)
+      this.#events.emit('change')
+    })
+    void client.exit.then(() => this.#settledMs.delete(client) && this.#events.emit('change'))
   }
 
   /** Replaces the targets of all clients. */

@@ -1,5 +1,5 @@
 /** Boots a real systemd in its own namespaces. Its writes are discarded unless it has a disk. */
-import { spawn } from 'node:child_process'
+import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -16,6 +16,8 @@ const BOOT_TIMEOUT_MS = 30_000
 export interface SystemdHost {
   /** Runs a command on the host. */
   readonly run: ExecCommand
+  /** Starts a command on the host. If that runs Node, it has a message channel to this process. */
+  spawn(command: readonly string[]): ChildProcess
   /** The PID of its systemd, in the machine's PID namespace. */
   readonly pid: number
   close(): Promise<void>
@@ -41,6 +43,10 @@ export async function bootSystemd(disk = ''): Promise<SystemdHost> {
   return {
     pid: leader,
     run: (command, args, input) => execCommand('nsenter', [...enter, command, ...args], input),
+    spawn: (command) =>
+      spawn('nsenter', [...enter, 'NODE_CHANNEL_FD=3', ...command], {
+        stdio: ['ignore', 'pipe', 'pipe', 'ipc'],
+      }),
     close: async () => {
       const hasCrashed = supervised.crash !== undefined
       supervised.expectExit()

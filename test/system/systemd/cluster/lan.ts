@@ -43,6 +43,13 @@ const IMPORT_IMAGES = `
   tar -c . | docker import --change 'CMD ["serve", "80"]' --change 'EXPOSE 80' - nginx
   docker tag nginx busybox`
 
+/** Makes a host resolve names through systemd-resolved. */
+export const USE_RESOLVED = `
+  printf '[Resolve]\\nDNS=10.99.0.254\\nDomains=corp.example\\n' >/etc/systemd/resolved.conf
+  systemctl start systemd-resolved
+  ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
+  systemctl restart docker`
+
 /** The result of a script, with standard output and standard error merged. */
 export interface ScriptResult {
   readonly output: string

@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
 import { requireFeature } from '../../../feature.ts'
-import { Lan } from './lan.ts'
+import { Lan, USE_RESOLVED } from './lan.ts'
 
 const POLL_OPTIONS = { timeout: 30_000, interval: 300 } as const
 const LONG_TEST_MS = 240_000
@@ -85,12 +85,7 @@ describe('navstar join', () => {
     'names the reason for each refusal, and leaves the host unchanged',
     async () => {
       const host = lan.host(4)
-      await host.sh(`
-      printf '[Resolve]\\nDNS=10.99.0.254\\nDomains=corp.example\\n' >/etc/systemd/resolved.conf
-      systemctl start systemd-resolved
-      ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
-      systemctl restart docker
-      dpkg --install '${lan.folder}'/*.deb`)
+      await host.sh(`${USE_RESOLVED}; dpkg --install '${lan.folder}'/*.deb`)
       const before = await host.sh(HOST_STATE)
       const [expired, revoked, valid] = [
         await createToken('--ttl 1s'),

@@ -1,0 +1,220 @@
+/**
+ * Three systemd hosts that run a given package under the chaos test's load. Host 3 uses
+ * systemd-resolved. The set-up uses only commands and options that version 0.1.0 has, so the
+ * allocation store is a ZooKeeper on the router.
+ *
+ * Each host has three servers, which answer TCP and UDP with a name such as `cni@2`:
+ *
+ * - `published` is a container on Docker's own bridge, and the only backend of the VIP `db-N`.
+ * - `docker` is a Docker container on the overlay network.
+ * - `cni` is a network namespace that navstar-cni attaches to the overlay network.
+ *
+ * The VIP `web` of the services file has one overlay container of each host as its backends. Clients
+ * run on each host and in both overlay containers. They call every VIP by address and by name, and
+ * every overlay container directly.
+ */
+import { copyFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { expect, vi } from 'vitest'
+import { CHECKOUT } from '../../../../packaging/tree.ts'
+import type { CallTarget, LookupTarget } from '../../../../testbed/chaos/client-protocol.ts'
+import { ChaosClients } from '../../../../testbed/chaos/clients.ts'
+import { quoteCommand, testbedCommand } from '../../../../testbed/host/host-process.ts'
+import { SupervisedProcess } from '../../../../testbed/host/supervised-process.ts'
+import { ZooKeeperServer } from '../../../../testbed/zookeeper.ts'
+import { type Lan, USE_RESOLVED } from './lan.ts'
+
+export const HOSTS: readonly number[] = [1, 2, 3]
+export const POLL_OPTIONS = { timeout: 90_000, interval: 500 } as const
+
+const WEB = 'web.services.l4lb.thisdcos.directory'
+const PORT = 7000
+/** These mounts let the busybox image run Node. */
+const DOCKER_RUN = `docker run --detach -v /lib:/lib:ro -v '${CHECKOUT}:${CHECKOUT}:ro'`
+
+const CREATE_DOCKER_NETWORK = `
+  docker network create --ipam-driver navstar --ipam-opt network=dcos \\
+    --subnet "$(ip -4 route show dev m-dcos proto kernel | cut -d' ' -f1)" \\
+    --opt com.docker.network.bridge.name=m-dcos --opt com.docker.network.driver.mtu=1420 \\
+    --opt com.docker.network.bridge.enable_ip_masquerade=false dcos`
+
+const serve = (name: string) =>
+  quoteCommand(testbedCommand('chaos/server-main.ts', '--port', `${PORT}`, '--name', name))
+const onEachHost = (kind: string) => HOSTS.map((number) => `${kind}@${number}`)
+
+export class LoadedCluster {
+  readonly lan: Lan
+  readonly clients: ChaosClients = new ChaosClients()
+  readonly #clientProcesses: SupervisedProcess[] = []
+  /** The address of each overlay container, by the name of its server. */
+  readonly #addresses = new Map<string, string>()
+  #zooKeeper: ZooKeeperServer | undefined
+
+  constructor(lan: Lan) {
+    this.lan = lan
+  }
+
+  /** Installs the package, forms the cluster, and starts the load once every target answers. */
+  async start(deb: string, dataplane: string): Promise<void> {
+    await this.#form(deb, dataplane)
+    for (const number of HOSTS) {
+      const vip = `/db-${number}:80`
+      await this.lan.host(number).sh(`
+        ${DOCKER_RUN} -p ${PORT}:${PORT} -l VIP_0=${vip} -l VIP_0_PORT=${PORT}/tcp \\
+          -p ${PORT}:${PORT}/udp -l VIP_1=${vip} -l VIP_1_PORT=${PORT}/udp busybox ${serve(`published@${number}`)}`)
+      await this.#startDockerServer(number, 'docker')
+      await this.#startCniServer(number)
+    }
+    await this.#setWebBackends('cni')
+    this.clients.setTargets(await this.#listTargets())
+    for (const number of HOSTS) {
+      const pid = await this.lan.host(number).sh("docker inspect --format '{{.State.Pid}}' docker")
+      this.#startClient(number, 'host', [])
+      this.#startClient(number, 'cni', ['nsenter', '--net=/run/netns/cni'])
+      this.#startClient(number, 'docker', ['nsenter', '--net', '--mount', `--target=${pid}`])
+    }
+  }
+
+  /** Installs a `.deb` of this machine on a host. Returns its version. */
+  async install(number: number, deb: string): Promise<string> {
+    const copy = join(this.lan.folder, 'package.deb')
+    await copyFile(deb, copy)
+    await this.lan.host(number).sh(`dpkg --install '${copy}'`)
+    return this.lan.host(number).sh(`dpkg-deb --field '${copy}' Version`)
+  }
+
+  /** Moves `web` to a new container on each host. The old backends keep their open connections. */
+  async replaceWebBackends(): Promise<void> {
+    for (const number of HOSTS) await this.#startDockerServer(number, 'new')
+    await this.#setWebBackends('new')
+  }
+
+  async close(): Promise<void> {
+    for (const client of this.#clientProcesses) client.expectExit()
+    await this.#zooKeeper?.stop()
+    await this.lan.close()
+  }
+
+  async #form(deb: string, dataplane: string): Promise<void> {
+    const { lan } = this
+    const fabric = `/proc/${lan.router.systemd.pid}/ns/net`
+    this.#zooKeeper = await ZooKeeperServer.createOnFabric(lan.folder, fabric)
+    this.#zooKeeper.start()
+    await this.#zooKeeper.serving()
+    await lan.setNames(['192.0.2.7 wiki.corp.example'])
+    await lan.host(3).sh(USE_RESOLVED)
+    for (const number of HOSTS) {
+      await lan
+        .host(number)
+        .sh(`mkdir /etc/navstar; echo 'plane: ${dataplane}' >/etc/navstar/config.yaml`)
+      await this.install(number, deb)
+    }
+    const keys = await lan
+      .host(1)
+      .sh('navstar keys --file /root/keys --add >/dev/null 2>&1; cat /root/keys')
+    const config = [
+      'cluster-id: blue',
+      'gossip-key-file: /etc/navstar/keys.json',
+      'gossip-seed: [10.99.0.1, 10.99.0.2]',
+      `overlay-store: zk://${this.#zooKeeper.host}/navstar`,
+      'docker-socket: /run/docker/plugins/navstar.sock',
+    ]
+    for (const host of HOSTS.map((number) => lan.host(number))) {
+      await host.sh('umask 077; cat >/etc/navstar/keys.json', keys)
+      await host.sh('cat >>/etc/navstar/config.yaml; systemctl restart navstar', config.join('\n'))
+      await vi.waitFor(() => host.sh(CREATE_DOCKER_NETWORK), POLL_OPTIONS)
+      await host.sh('navstar setup --write')
+    }
+  }
+
+  async #startDockerServer(number: number, kind: string): Promise<void> {
+    const address = await this.lan.host(number).sh(`
+      ${DOCKER_RUN} --network dcos --name ${kind} busybox ${serve(`${kind}@${number}`)} >/dev/null
+      docker inspect --format '{{.NetworkSettings.Networks.dcos.IPAddress}}' ${kind}`)
+    await this.#addOverlayServer(`${kind}@${number}`, address)
+  }
+
+  async #startCniServer(number: number): Promise<void> {
+    const result = await this.lan.host(number).sh(`
+      ip netns add cni
+      echo '{"cniVersion":"1.0.0","name":"dcos","type":"navstar-cni"}' | CNI_COMMAND=ADD CNI_CONTAINERID=cni \\
+        CNI_NETNS=/run/netns/cni CNI_IFNAME=eth0 CNI_PATH=/ /opt/navstar/current/bin/navstar-cni
+      systemd-run --quiet nsenter --net=/run/netns/cni ${serve(`cni@${number}`)}`)
+    await this.#addOverlayServer(`cni@${number}`, JSON.parse(result).ips[0].address.split('/')[0])
+  }
+
+  async #addOverlayServer(name: string, address: string): Promise<void> {
+    this.#addresses.set(name, address)
+    await this.#waitForServers(address, PORT, [name])
+  }
+
+  /** Each host lists only its own container, so the other hosts depend on gossip for it. */
+  async #setWebBackends(kind: string): Promise<void> {
+    for (const number of HOSTS) {
+      const backends = [`${this.#addresses.get(`${kind}@${number}`)}:${PORT}`]
+      const services = ['tcp', 'udp'].map((protocol) => ({
+        name: 'web',
+        port: 80,
+        protocol,
+        backends,
+      }))
+      await this.lan
+        .host(number)
+        .sh('cd /etc/navstar; cat >draft; mv draft services.yaml', JSON.stringify({ services }))
+    }
+    await this.#waitForServers(WEB, 80, onEachHost(kind))
+  }
+
+  /** Waits until the new connections of every host reach all of these servers, and no other. */
+  async #waitForServers(address: string, port: number, servers: readonly string[]): Promise<void> {
+    const script = `for _ in $(seq ${servers.length ** 3}); do
+      echo | timeout 3 busybox nc ${address} ${port} || echo failed; echo; done | sort -u`
+    for (const number of HOSTS) {
+      const options = { ...POLL_OPTIONS, message: `${address} from host ${number}` }
+      await expect.poll(() => this.lan.host(number).sh(script), options).toBe(servers.join('\n'))
+    }
+  }
+
+  async #listTargets() {
+    const vips = new Map([[WEB, [...onEachHost('cni'), ...onEachHost('new')]]])
+    for (const number of HOSTS) {
+      const [name, servers] = [
+        `db-${number}.docker.l4lb.thisdcos.directory`,
+        [`published@${number}`],
+      ]
+      await this.#waitForServers(name, 80, servers)
+      vips.set(name, servers)
+    }
+    const calls = [...this.#addresses].map(
+      ([label, address]): CallTarget => ({ label, address, port: PORT, servers: [label] }),
+    )
+    const lookups: LookupTarget[] = [
+      { label: 'upstream', name: 'wiki.corp.example', address: '192.0.2.7' },
+    ]
+    for (const [name, servers] of vips) {
+      const vip = await this.lan.host(1).sh(`dig +short ${name}`)
+      lookups.push({ label: name, name, address: vip })
+      // A name goes through the C library, and so through the client's own resolv.conf.
+      calls.push(...[vip, name].map((address) => ({ label: name, address, port: 80, servers })))
+    }
+    return { calls, lookups }
+  }
+
+  #startClient(number: number, place: string, enter: readonly string[]): void {
+    // The eBPF dataplane applies only to processes in the host's cgroup.
+    const inCgroup = [
+      'sh',
+      '-ec',
+      'echo 0 >/sys/fs/cgroup/init.scope/cgroup.procs; exec "$@"',
+      'sh',
+    ]
+    const command = [...inCgroup, ...enter, ...testbedCommand('chaos/client-main.ts')]
+    const name = `${place}@${number}`
+    const client = new SupervisedProcess(
+      `client ${name}`,
+      this.lan.host(number).systemd.spawn(command),
+    )
+    this.#clientProcesses.push(client)
+    this.clients.add(name, client)
+  }
+}

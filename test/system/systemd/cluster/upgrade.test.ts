@@ -1,0 +1,101 @@
+/**
+ * Upgrades a cluster of the previous release host by host, under load, and rolls hosts back. No
+ * request may fail and no connection may break.
+ *
+ * `PREVIOUS_PACKAGE` names that release's `.deb`. `NEXT_PACKAGE` may name the result of
+ * `npm run package`; by default the test packs this checkout.
+ */
+import { writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { expect, test, vi } from 'vitest'
+import { CHECKOUT } from '../../../../packaging/tree.ts'
+import { requireFeature } from '../../../feature.ts'
+import { Lan } from './lan.ts'
+import { HOSTS, LoadedCluster, POLL_OPTIONS } from './loaded-cluster.ts'
+
+const { PREVIOUS_PACKAGE, NEXT_PACKAGE } = process.env
+/** About ten seconds of load, in which the late effects of a step show. */
+const REQUESTS_AFTER_STEP = 10_000
+
+/** Prints the distinct versions of the CLI, the running daemon and the running DNS server. */
+const RUNNING_VERSIONS = `
+  pid() { systemctl show --value --property=MainPID "$1"; }
+  { readlink -f /usr/bin/navstar /proc/$(pid navstar-dns)/exe; cat /proc/$(pid navstar)/cmdline; } |
+    grep -aoP '(?<=/versions/)[^/]+' | sort -u`
+
+test.for(['ebpf', 'nftables'] as const)(
+  'no request fails while the previous release is upgraded and rolled back on %s',
+  { timeout: 850_000 },
+  async (dataplane, ctx) => {
+    if (!PREVIOUS_PACKAGE)
+      return ctx.skip("reason: needs PREVIOUS_PACKAGE, the last release's .deb")
+    for (const feature of ['root', dataplane, 'systemd', 'zookeeper'] as const)
+      await requireFeature(ctx, feature)
+    const cluster = new LoadedCluster(await Lan.start(HOSTS.length))
+    ctx.onTestFinished(() => saveJournals(cluster.lan, dataplane).finally(() => cluster.close()))
+    const { lan, clients } = cluster
+
+    async function expectUndisturbed(step: string): Promise<void> {
+      const wanted = clients.requests + REQUESTS_AFTER_STEP
+      await expect.poll(() => clients.requests, POLL_OPTIONS).toBeGreaterThan(wanted)
+      for (const number of HOSTS) {
+        const status = await vi.waitFor(() => lan.host(number).sh('navstar status'), POLL_OPTIONS)
+        expect(status).toContain(dataplane)
+        expect(status).toContain('3 alive')
+      }
+      const failures = await clients.collectFailures()
+      console.log(`${step}: ${failures.length} failures; ${clients.requests} requests so far`)
+      expect
+        .soft(
+          failures.slice(0, 40).map((each) => JSON.stringify(each)),
+          step,
+        )
+        .toEqual([])
+    }
+
+    async function upgrade(number: number): Promise<void> {
+      const next = await cluster.install(
+        number,
+        NEXT_PACKAGE || join(lan.folder, 'navstar_1.0_amd64.deb'),
+      )
+      expect(next).not.toBe(previous)
+      expect(await lan.host(number).sh(RUNNING_VERSIONS)).toBe(next)
+      // A timer would convert the resolver's set-up within a minute.
+      await lan.host(number).sh('systemctl start navstar-resolvconf')
+      await expectUndisturbed(`upgrade of host ${number}`)
+    }
+
+    await cluster.start(PREVIOUS_PACKAGE, dataplane)
+    const previous = await lan.host(1).sh(RUNNING_VERSIONS)
+    await expectUndisturbed(`start of ${previous}`)
+
+    await upgrade(1)
+    await cluster.replaceWebBackends()
+    await expectUndisturbed('change of backends with mixed versions')
+    await upgrade(2)
+    await upgrade(3)
+    await vi.waitFor(() => lan.host(1).sh('navstar status --cluster'), POLL_OPTIONS)
+
+    await lan.host(3).sh('navstar host rollback; navstar setup --write')
+    expect(await lan.host(3).sh(RUNNING_VERSIONS)).toBe(previous)
+    await expectUndisturbed('rollback of host 3')
+    await upgrade(3)
+    await vi.waitFor(() => lan.host(3).sh('navstar status --cluster'), POLL_OPTIONS)
+
+    // The result above means nothing unless every kind of request can fail.
+    await lan.host(2).sh('systemctl stop navstar navstar-dns; navstar host reset --yes')
+    const kinds = new Set<string>()
+    await vi.waitFor(async () => {
+      for (const { kind } of await clients.collectFailures()) kinds.add(kind)
+      expect(kinds).toEqual(new Set(['dns', 'tcp', 'udp', 'open tcp', 'open udp']))
+    }, POLL_OPTIONS)
+  },
+)
+
+/** The journals use the same monotonic clock as the failures. */
+async function saveJournals(lan: Lan, dataplane: string): Promise<void> {
+  for (const number of HOSTS) {
+    const { output } = await lan.host(number).try('journalctl --output=short-monotonic')
+    await writeFile(join(CHECKOUT, `.build/logs/upgrade-${dataplane}-host${number}.log`), output)
+  }
+}
