@@ -19,6 +19,7 @@ export class ChaosClients {
   #plan: ClientPlan = { calls: [], lookups: [], generation: 0 }
   /** For each running client, the time before which all its requests have been reported. */
   readonly #settledMs = new Map<SupervisedProcess, number>()
+  readonly #skippedLabels = new WeakMap<SupervisedProcess, string>()
   readonly #events = new EventEmitter<{ change: [] }>()
 
   /** Starts the clients of a host. They end when the host loses power. */
@@ -32,11 +33,16 @@ export class ChaosClients {
     }
   }
 
-  /** Takes over a process that runs `client-main.ts` with a message channel. */
-  add(host: string, client: SupervisedProcess): void {
+  /**
+   * Takes over a process that runs `client-main.ts` with a message channel.
+   *
+   * @param skippedLabel a service that this client does not call
+   */
+  add(host: string, client: SupervisedProcess, skippedLabel?: string): void {
     const { child } = client
     this.#settledMs.set(client, 0)
-    child.once('message', () => child.send(this.#plan, () => undefined))
+    if (skippedLabel !== undefined) this.#skippedLabels.set(client, skippedLabel)
+    child.once('message', () => this.#sendPlanTo(client))
     child.on('message', ({ requests, failures, settledMs }: ClientReport) => {
       this.requests += requests
       this.#failures.push(...failures.map((each) => ({ ...each, host })))
@@ -67,6 +73,11 @@ export class ChaosClients {
 
   #send(plan: ClientPlan): void {
     this.#plan = plan
-    for (const { child } of this.#settledMs.keys()) child.send(plan, () => undefined)
+    for (const client of this.#settledMs.keys()) this.#sendPlanTo(client)
+  }
+
+  #sendPlanTo(client: SupervisedProcess): void {
+    const calls = this.#plan.calls.filter(({ label }) => label !== this.#skippedLabels.get(client))
+    client.child.send({ ...this.#plan, calls }, () => undefined)
   }
 }

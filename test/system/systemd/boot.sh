@@ -56,5 +56,5 @@ cat <>/run/ready & # never exits, so the process tree is stable when the caller 
 libraries=$root/usr/lib/$(uname -m)-linux-gnu
 exec "$libraries"/ld-linux-*.so.* --library-path "$libraries:$libraries/systemd" "$root/usr/bin/systemd-nspawn" \
   --quiet --directory=$layer/root --register=no --keep-unit --private-network --capability=all --link-journal=no \
-  --settings=no --system-call-filter='bpf add_key keyctl' --bind=/sys/fs/bpf \
+  --settings=no --system-call-filter='bpf add_key keyctl pidfd_getfd' --bind=/sys/fs/bpf \
   --resolv-conf=off --timezone=off --bind-ro="$checkout" --bind=/run/ready:/ready --console=pipe --boot systemd.unit=ready.service

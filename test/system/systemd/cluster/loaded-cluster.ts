@@ -40,6 +40,7 @@ const CREATE_DOCKER_NETWORK = `
 
 const serve = (name: string) =>
   quoteCommand(testbedCommand('chaos/server-main.ts', '--port', `${PORT}`, '--name', name))
+const dbName = (number: number) => `db-${number}.docker.l4lb.thisdcos.directory`
 const onEachHost = (kind: string) => HOSTS.map((number) => `${kind}@${number}`)
 
 export class LoadedCluster {
@@ -178,10 +179,7 @@ export class LoadedCluster {
   async #listTargets() {
     const vips = new Map([[WEB, [...onEachHost('cni'), ...onEachHost('new')]]])
     for (const number of HOSTS) {
-      const [name, servers] = [
-        `db-${number}.docker.l4lb.thisdcos.directory`,
-        [`published@${number}`],
-      ]
+      const [name, servers] = [dbName(number), [`published@${number}`]]
       await this.#waitForServers(name, 80, servers)
       vips.set(name, servers)
     }
@@ -215,6 +213,7 @@ export class LoadedCluster {
       this.lan.host(number).systemd.spawn(command),
     )
     this.#clientProcesses.push(client)
-    this.clients.add(name, client)
+    // In 0.1.0, Docker's isolation blocks VIP traffic between two Docker networks of one host.
+    this.clients.add(name, client, place === 'host' ? undefined : dbName(number))
   }
 }

@@ -9,6 +9,7 @@ import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect, test, vi } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
+import type { HostRequestFailure } from '../../../../testbed/chaos/clients.ts'
 import { requireFeature } from '../../../feature.ts'
 import { Lan } from './lan.ts'
 import { HOSTS, LoadedCluster, POLL_OPTIONS } from './loaded-cluster.ts'
@@ -45,12 +46,7 @@ test.for(['ebpf', 'nftables'] as const)(
       }
       const failures = await clients.collectFailures()
       console.log(`${step}: ${failures.length} failures; ${clients.requests} requests so far`)
-      expect
-        .soft(
-          failures.slice(0, 40).map((each) => JSON.stringify(each)),
-          step,
-        )
-        .toEqual([])
+      expect.soft(describeFailures(failures), step).toEqual([])
     }
 
     async function upgrade(number: number): Promise<void> {
@@ -91,6 +87,18 @@ test.for(['ebpf', 'nftables'] as const)(
     }, POLL_OPTIONS)
   },
 )
+
+/** Returns one line for each group of similar failures. */
+function describeFailures(failures: readonly HostRequestFailure[]): readonly string[] {
+  const groups = Map.groupBy(
+    failures,
+    ({ kind, host, label, cause }) => `${kind} from ${host} to ${label}: ${cause}`,
+  )
+  return [...groups].map(([text, group]) => {
+    const seconds = group.map(({ startedMs }) => (startedMs / 1000).toFixed(3))
+    return `${group.length} × ${text}, from ${seconds[0]} to ${seconds.at(-1)} s`
+  })
+}
 
 /** The journals use the same monotonic clock as the failures. */
 async function saveJournals(lan: Lan, dataplane: string): Promise<void> {
