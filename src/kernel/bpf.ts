@@ -132,7 +132,10 @@ export interface TcBpfProgramApi {
    * if the device no longer exists.
    */
   attach(options: native.TcxAttachOptions): Promise<boolean>
-  /** Lists all qdiscs, e.g. `[7, 'tbf']`. A device without one has the kind `noqueue`. */
+  /**
+   * Lists the qdiscs, e.g. `[7, 'tbf']`, except `clsact` qdiscs without filters. A device without a
+   * qdisc has the kind `noqueue`.
+   */
   qdiscs(): Promise<readonly (readonly [linkIndex: number, kind: string])[]>
   /** Lists navstar's tc programs with their kernel IDs. A deleted device has no programs. */
   read(

@@ -2,7 +2,8 @@
  * Runs the contract suites against the real kernel, to confirm that the fakes model it correctly.
  */
 import { readFile } from 'node:fs/promises'
-import { expect, onTestFinished } from 'vitest'
+import { expect, onTestFinished, test } from 'vitest'
+import { execCommand } from '../../../src/base/exec.ts'
 import { conntrackContract } from '../../contract/conntrack-contract.ts'
 import { nftablesContract } from '../../contract/nftables-contract.ts'
 import { routesContract } from '../../contract/routes-contract.ts'
@@ -21,6 +22,19 @@ nftablesContract(
 )
 
 routesContract('routes of a namespace', async (ctx) => (await freshNamespace(ctx)).routes)
+
+test.for(['ingress', 'egress'])(
+  'lists a clsact qdisc only once it has an %s filter',
+  async (hook, ctx) => {
+    const { linkPrograms, path } = await freshNamespace(ctx)
+    const tc = (command: string) =>
+      execCommand('nsenter', [`--net=${path}`, 'sh', '-c', `tc ${command}`])
+    await tc('qdisc add dev lo clsact')
+    expect(await linkPrograms.qdiscs()).not.toContainEqual([1, 'clsact'])
+    await tc(`filter add dev lo ${hook} bpf bytecode '1,6 0 0 0'`)
+    expect(await linkPrograms.qdiscs()).toContainEqual([1, 'clsact'])
+  },
+)
 
 const OWN = '/proc/sys/net/ipv4/ip_default_ttl'
 

@@ -2,8 +2,8 @@
 //! It also lists the qdiscs, which show whether an interface shapes traffic.
 //!
 //! An interface has a single `clsact` qdisc, which navstar shared with other software. The filters
-//! are recognized by name and priority. A filter's tc handle records whether navstar also created
-//! the qdisc. If so, the qdisc is deleted together with the last filter.
+//! are recognized by name and priority. The qdisc stays when they are removed, because the kernel
+//! drops an interface's outgoing packets while it adds or deletes any qdisc (`qdisc_graft`).
 //!
 //! **Source:** `include/uapi/linux/pkt_cls.h`, `net/sched/cls_bpf.c`
 
@@ -19,7 +19,6 @@ use crate::netlink::{NetlinkError, NetlinkSocket, parse_attributes};
 const PRIORITY: u16 = 117;
 /// `ETH_P_ALL` in network order.
 const ALL_PROTOCOLS: u16 = 0x0003_u16.to_be();
-const HANDLE_OWN_QDISC: u16 = 2;
 const TCA_KIND: u16 = 1;
 
 /// The tc hook of a link.
@@ -85,8 +84,7 @@ pub fn list_filters(
     Ok(found)
 }
 
-/// Removes navstar's filters from a link. Also removes the `clsact` qdisc if we created it and it
-/// has no other filters.
+/// Removes navstar's filters from a link.
 ///
 /// # Errors
 /// Returns [`NetlinkError`]. A missing link or filter is not an error.
@@ -97,21 +95,12 @@ pub fn detach_tc_filters(socket: &mut NetlinkSocket, link_index: u32) -> Result<
         let message = RouteNetlinkMessage::DelTrafficFilter(message);
         ignore_missing(request(socket, &message))?;
     }
-    let is_ours = present.iter().any(|it| it.handle.minor == HANDLE_OWN_QDISC);
-    if !is_ours {
-        return Ok(());
-    }
-    for direction in TC_DIRECTIONS {
-        if !read(socket, link_index, direction)?.is_empty() {
-            return Ok(());
-        }
-    }
-    let message = RouteNetlinkMessage::DelQueueDiscipline(clsact(link_index));
-    ignore_missing(request(socket, &message))
+    Ok(())
 }
 
 /// Lists the interface index and the kind of every qdisc, e.g. `(7, "tbf")`. The options of the
-/// qdiscs are not decoded, because the decoder does not know every kind.
+/// qdiscs are not decoded, because the decoder does not know every kind. A `clsact` qdisc
+/// without filters is omitted, because it does not affect packets.
 ///
 /// # Errors
 /// Returns [`NetlinkError`].
@@ -125,19 +114,30 @@ pub fn list_qdiscs(socket: &mut NetlinkSocket) -> Result<Vec<(u32, String)>, Net
         let kind = String::from_utf8_lossy(kind.payload).replace('\0', "");
         Some((u32::from_ne_bytes([a, b, c, d]), kind))
     });
-    Ok(qdiscs.collect())
+    let mut effective = Vec::new();
+    for (link_index, kind) in qdiscs {
+        if kind != "clsact" || has_filters(socket, link_index)? {
+            effective.push((link_index, kind));
+        }
+    }
+    Ok(effective)
 }
 
-fn clsact(link_index: u32) -> TcMessage {
+fn has_filters(socket: &mut NetlinkSocket, link_index: u32) -> Result<bool, NetlinkError> {
+    for direction in TC_DIRECTIONS {
+        let request = encode(&dump_request(link_index, direction), 0);
+        if !socket.dump(&request)?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn dump_request(link_index: u32, direction: TcDirection) -> RouteNetlinkMessage {
     let mut message = TcMessage::default();
     message.header.index = link_index.cast_signed();
-    message.header.handle = TcHandle {
-        major: u16::MAX,
-        minor: 0,
-    };
-    message.header.parent = TcHandle::CLSACT;
-    message.attributes = vec![TcAttribute::Kind("clsact".to_owned())];
-    message
+    message.header.parent = direction.parent();
+    RouteNetlinkMessage::GetTrafficFilter(message)
 }
 
 fn filter_message(link_index: u32, direction: TcDirection, minor: u16) -> TcMessage {
@@ -169,10 +169,7 @@ fn read(
     link_index: u32,
     direction: TcDirection,
 ) -> Result<Vec<TcMessage>, NetlinkError> {
-    let mut message = TcMessage::default();
-    message.header.index = link_index.cast_signed();
-    message.header.parent = direction.parent();
-    let request = RouteNetlinkMessage::GetTrafficFilter(message);
+    let request = dump_request(link_index, direction);
     dump(socket, "filter", &request, |message| match message {
         RouteNetlinkMessage::NewTrafficFilter(filter) => Some(filter),
         _ => None,

@@ -75,7 +75,7 @@ export class LegacyBpfNat {
   }
 
   /**
-   * Removes the filters, their `clsact` qdiscs and their maps, unless a connection needs them.
+   * Removes the filters and their maps, unless a connection needs them.
    *
    * @returns true if nothing remains
    * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`
