@@ -42,7 +42,7 @@ export const SUITES: readonly Suite[] = [
     name: 'systemd',
     description: 'packages, upgrades and resolver set-up on a host that boots systemd',
     tools: HAS_PREVIOUS_PACKAGE ? ['systemd', 'nfpm', 'zookeeper'] : ['systemd', 'nfpm'],
-    fileLimitSeconds: HAS_PREVIOUS_PACKAGE ? 1800 : 500,
+    fileLimitSeconds: HAS_PREVIOUS_PACKAGE ? 2500 : 500,
   },
   {
     name: 'kernel',

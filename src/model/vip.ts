@@ -73,6 +73,11 @@ export interface Backend {
    * nearby backends.
    */
   readonly near?: 'node' | 'zone'
+  /**
+   * The host port that is mapped to this local container. Open connections may lead there: version
+   * 0.1.0 sent local clients to the published port of a Docker container.
+   */
+  readonly published?: { readonly address: Ip; readonly port: Port }
 }
 
 /** Explains why a backend has weight 0, as a phrase for operator messages. */

@@ -14,6 +14,7 @@ import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import {
+  type Backend,
   formatEndpoint,
   hasBackendAcceptingConnections,
   parseServiceKey,
@@ -194,7 +195,7 @@ export class ConnectionTerminator {
       const service = this.#programmed.get(key) ?? { ...parseServiceKey(key), backends: [] }
       const removed =
         removedByService.get(key)?.map(({ backend }) => ({ ...backend, weight: 0 })) ?? []
-      return { ...service, backends: [...service.backends, ...removed] }
+      return { ...service, backends: [...withPublishedPorts(service.backends), ...removed] }
     })
   }
 
@@ -231,10 +232,18 @@ function drainTimeoutMs(service: Service | undefined): number | undefined {
   return drain === 'reset' ? 0 : drain * 1_000
 }
 
+/** Adds the published ports of local containers, whose connections last as long as the backend's. */
+function withPublishedPorts(backends: readonly Backend[]): readonly Backend[] {
+  const ports = backends.flatMap((each) => (each.published ? [{ ...each, ...each.published }] : []))
+  if (ports.length === 0) return backends
+  const listed = new Set(backends.map(formatEndpoint))
+  return [...backends, ...ports.filter((each) => !listed.has(formatEndpoint(each)))]
+}
+
 type ListedBackend = ServiceKeyAndBackend & { readonly isDraining: boolean }
 
 function listBackends(key: ServiceKey, service: Service | undefined): readonly ListedBackend[] {
-  const backends = service?.backends ?? []
+  const backends = withPublishedPorts(service?.backends ?? [])
   // A backend on a node that is suspected of having failed has weight 0, but does not count as
   // draining. Its open connections may still work, so they must not be terminated.
   return backends.map(({ address, port, weight, drainReason }) => {

@@ -497,12 +497,14 @@ function buildBackends(
   const hasNoActiveBackend = records.every(({ weight }) => weight === 0)
   const backends = records.map((record): Backend => {
     const near = isLocal && proximityOf(record, location)
-    const { address, port } = (record.nodeIp === location.nodeIp && record.local) || record
+    const local = record.nodeIp === location.nodeIp && record.local
+    const { address, port } = local || record
     const { weight, drainReason } = effectiveWeight(record, hasTrustedBackend, hasNoActiveBackend)
     // Omit unset optional fields to save memory, because there can be very many backends.
     const backend = { address, port, weight }
     if (drainReason) Object.assign(backend, { drainReason })
     if (near) Object.assign(backend, { near })
+    if (local) Object.assign(backend, { published: { address: record.address, port: record.port } })
     return backend
   })
   backends.sort((left, right) => compareEndpoints(left, right) || right.weight - left.weight)

@@ -2,10 +2,11 @@ import { beforeEach, expect, test } from 'vitest'
 import { silentLog } from '../../../src/base/log.ts'
 import type { ConntrackEntry } from '../../../src/kernel/conntrack.ts'
 import { ConnectionTerminator } from '../../../src/l4lb/balancer/connection-terminator.ts'
+import { buildServicesFromBackendRecords } from '../../../src/l4lb/balancer/desired-state.ts'
 import type { Service, ServiceKey, VipOptions } from '../../../src/model/vip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { FakeNetwork } from '../dataplane/fake-nftables.ts'
-import { ip } from '../records.ts'
+import { ip, port, record } from '../records.ts'
 import { type Services, service, servicesOf } from '../services.ts'
 
 const BOTH = ['10.0.0.1:8080', '10.0.0.2:8080'] as const
@@ -79,6 +80,23 @@ test('flushes only the UDP flows of a removed backend, within 100 ms', async () 
   await clock.advance(60)
   expect(left()).toEqual(saved)
 })
+
+test.for(['tcp', 'udp'] as const)(
+  'keeps %s flows to the published port of a local container until that backend is removed',
+  async (protocol) => {
+    const local = { address: ip('172.17.0.2'), port: port(80) }
+    const mapped = record({ protocol, local, options: { drain: 'reset' } })
+    const services = buildServicesFromBackendRecords([mapped], () => ip('11.0.0.1'), mapped)
+    const [key = ''] = services.keys()
+    const inherited = flow(key, `${mapped.address}:${mapped.port}`)
+    follow(services)
+    await clock.advance(1_000)
+    expect(left()).toEqual([inherited])
+    serve(key, ['10.0.0.77:8080'], { drain: 'reset' })
+    await clock.advance(100)
+    expect(left()).toEqual([])
+  },
+)
 
 test('flushes the UDP flows of a deleted service', async () => {
   serve(UDP, BOTH)

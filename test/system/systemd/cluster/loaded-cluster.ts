@@ -5,7 +5,8 @@
  *
  * Each host has three servers, which answer TCP and UDP with a name such as `cni@2`:
  *
- * - `published` is a container on Docker's own bridge, and the only backend of the VIP `db-N`.
+ * - `published` is a container on Docker's own bridge, and the only backend of the VIP `db-N`. That
+ *   VIP resets the connections of a removed backend, so a removal by mistake breaks them.
  * - `docker` is a Docker container on the overlay network.
  * - `cni` is a network namespace that navstar-cni attaches to the overlay network.
  *
@@ -61,7 +62,7 @@ export class LoadedCluster {
     for (const number of HOSTS) {
       const vip = `/db-${number}:80`
       await this.lan.host(number).sh(`
-        ${DOCKER_RUN} -p ${PORT}:${PORT} -l VIP_0=${vip} -l VIP_0_PORT=${PORT}/tcp \\
+        ${DOCKER_RUN} -p ${PORT}:${PORT} -l VIP_0=${vip} -l VIP_0_PORT=${PORT}/tcp -l VIP_0_DRAIN=reset \\
           -p ${PORT}:${PORT}/udp -l VIP_1=${vip} -l VIP_1_PORT=${PORT}/udp busybox ${serve(`published@${number}`)}`)
       await this.#startDockerServer(number, 'docker')
       await this.#startCniServer(number)

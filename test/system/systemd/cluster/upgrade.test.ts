@@ -26,7 +26,7 @@ const RUNNING_VERSIONS = `
 
 test.for(['ebpf', 'nftables'] as const)(
   'no request fails while the previous release is upgraded and rolled back on %s',
-  { timeout: 850_000 },
+  { timeout: 1_200_000 },
   async (dataplane, ctx) => {
     if (!PREVIOUS_PACKAGE)
       return ctx.skip("reason: needs PREVIOUS_PACKAGE, the last release's .deb")
@@ -59,6 +59,14 @@ test.for(['ebpf', 'nftables'] as const)(
       // A timer would convert the resolver's set-up within a minute.
       await lan.host(number).sh('systemctl start navstar-resolvconf')
       await expectUndisturbed(`upgrade of host ${number}`)
+      // Whatever the previous release has left on the links must not hinder the fast path.
+      const { overlay } = JSON.parse(await lan.host(number).sh('navstar status --json'))
+      if (overlay.fastPath.state !== 'off')
+        expect(overlay.fastPath).toEqual({
+          state: 'on',
+          containers: expect.any(Number),
+          skippedContainers: 0,
+        })
     }
 
     await cluster.start(PREVIOUS_PACKAGE, dataplane)
