@@ -66,7 +66,8 @@ install_package() {
   case $format in
     deb) dpkg --install "$1" ;;
     rpm) rpm --upgrade --replacepkgs --oldpackage "$1" ;;
-    tar) tar -xf "$1" -C "$work" && "${1%.tar.xz}/install" ;;
+    tar) tar -xf "$1" -C "$work" || fail 'cannot unpack the tarball, which needs tar and xz; nothing was installed'
+      "${1%.tar.xz}/install" ;;
   esac
   # rpm only warns if the new version fails its trial.
   [ "$(/usr/bin/navstar --version)" = "$version" ] || fail "$version was not installed; see the messages above"
