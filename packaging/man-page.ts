@@ -94,6 +94,7 @@ function escaped(text: string): string {
   return text
     .replaceAll('\\', '\\e')
     .replaceAll('-', '\\-')
+    .replaceAll('…', '...') // troff has no such character in the C locale
     .replace(/^[.']/gm, '\\&$&')
     .replace(/\P{ASCII}/gu, (letter) => `\\[u${hexOf(letter)}]`)
 }
