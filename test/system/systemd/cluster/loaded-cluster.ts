@@ -81,7 +81,8 @@ export class LoadedCluster {
   async install(number: number, deb: string): Promise<string> {
     const copy = join(this.lan.folder, 'package.deb')
     await copyFile(deb, copy)
-    await this.lan.host(number).sh(`dpkg --install '${copy}'`)
+    // The scheduler may share CPU time by session, and all clients are in the test's session.
+    await this.lan.host(number).sh(`setsid --wait dpkg --install '${copy}'`)
     return this.lan.host(number).sh(`dpkg-deb --field '${copy}' Version`)
   }
 
