@@ -199,13 +199,15 @@ export function buildActivityRule(): NftRule {
   return [{ expr: 'meta', key: 'l4proto', dreg: R0 }, MARK_ACTIVITY]
 }
 
-/**
- * Builds the rules that count a packet that finds no backend. The daemon polls `begun` only for TCP,
- * so a UDP packet is marked as such too.
- */
+/** The daemon polls `begun` only for TCP, so this rule marks any packet without a backend as TCP. */
+export function buildRejectionActivityRule(): NftRule {
+  return [{ expr: 'immediate', dreg: R0, bytes: '06' }, MARK_ACTIVITY]
+}
+
+/** Builds the rules that count a packet that finds no backend. */
 export function buildRejectionCountingRules(): NftRule[] {
   return [
-    [{ expr: 'immediate', dreg: R0, bytes: '06' }, MARK_ACTIVITY],
+    buildRejectionActivityRule(),
     buildRejectionCountingRule(4),
     buildRejectionCountingRule(6),
   ]
@@ -332,13 +334,16 @@ export function buildUdpClosedPortRedirectRules(): NftRule[] {
   ])
 }
 
-/** Builds the rules that send a UDP datagram to `chain` if it is still addressed to a VIP or range. */
+/** Builds the rules that count a datagram that is still addressed to a VIP or range, and send it to `chain`. */
 export function buildRulesForUntranslatedDatagrams(
   ranges: readonly Cidr[],
   chain: string,
 ): NftRule[] {
   const isUdp = matchTransportProtocol('11')
-  return buildRulesForUntranslatedVips(ranges, chain).map((rule) => [...isUdp, ...rule])
+  return untranslatedMatches(ranges).flatMap(({ family, match }) => [
+    [...isUdp, ...match, ...buildRejectionCountingRule(family)],
+    [...isUdp, ...match, gotoChain(chain)],
+  ])
 }
 
 function untranslatedMatches(

@@ -22,6 +22,10 @@
  * because conntrack forgets a refused connection at once. `begun` is empty while no connections are
  * starting. `callers.ts` describes the sets that count per client.
  * `rejected4` counts the packets that found no backend.
+ *
+ * A chain that the previous release lacks must not use a set that it lacks. After a rollback, that
+ * release deletes unknown sets but keeps unknown chains. If the deletion fails, it recreates the whole
+ * table, and refuses connections until it has added the services again.
  */
 
 import type { NftBaseChainHook, NftSetSpec } from '../../../kernel/nftables.ts'
@@ -50,6 +54,7 @@ import {
   buildMasqueradeRules,
   buildNewConnectionDispatchRule,
   buildRefusedConnectionTrackingRule,
+  buildRejectionActivityRule,
   buildRejectionCountingRules,
   buildRejectRules,
   buildRuleForDyingConnections,
@@ -224,7 +229,7 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
     { name: REJECT_CHAIN, rules: [...buildRejectionCountingRules(), ...buildRejectRules()] },
     {
       name: CLOSED_PORT_CHAIN,
-      rules: [...buildRejectionCountingRules(), ...buildUdpClosedPortRedirectRules()],
+      rules: [buildRejectionActivityRule(), ...buildUdpClosedPortRedirectRules()],
     },
     { name: UNTRANSLATED_CHAIN, rules: buildRulesForUntranslatedVips(ranges, REJECT_CHAIN) },
     { name: INVALID_CHAIN, rules: buildInvalidPacketDropRules(ranges) },

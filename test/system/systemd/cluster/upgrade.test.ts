@@ -83,6 +83,8 @@ test.for(['ebpf', 'nftables'] as const)(
     await lan.host(3).sh('setsid --wait navstar host rollback; navstar setup --write')
     expect(await lan.host(3).sh(RUNNING_VERSIONS)).toBe(previous)
     await expectUndisturbed('rollback of host 3')
+    // A daemon that cannot repair a table recreates it, and the load may miss that short gap.
+    expect(await lan.host(3).sh('journalctl --unit=navstar')).not.toContain('repair the table')
     await upgrade(3)
     await vi.waitFor(() => lan.host(3).sh('navstar status --cluster'), POLL_OPTIONS)
 
