@@ -91,7 +91,6 @@ async function stopAndFinish(stage: Stage, host: ClusterHost): Promise<void> {
     await stage.dcos.navstar(host, 'migrate finish --yes'),
     /MIGRATION_INCOMPLETE.*Stop dcos-net/s,
   )
-  await stage.load('close_dns')
   await stage.dcos.stopDcosNet(host)
   await migrate(stage, host, 'finish', 'finished')
 }
@@ -160,6 +159,13 @@ export const STEPS: Readonly<Record<string, (stage: Stage) => Promise<void>>> = 
       await migrate(stage, host, 'finish', 'handover')
       assert.equal(await isDnsServedByDcosNet(host), false)
     }
+  },
+
+  async 'a node does not go back while dcos-net is down on another'({ dcos, load, master, h2 }) {
+    await load('close_dns')
+    await dcos.stopDcosNet(master)
+    assert.match(await dcos.navstar(h2, 'migrate undo --yes'), /BLOCKS +node +10.99.0.1 .*exit 1$/s)
+    await dcos.startDcosNet(master)
   },
 
   async 'dcos-net stops node by node, and navstar adopts its VXLAN device and ports'(stage) {

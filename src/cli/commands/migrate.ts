@@ -110,6 +110,7 @@ export const migrateGroup: CliGroup = {
       description: [
         'Refused until all nodes serve. Run it on every node, and then on every node again: a dcos-net that',
         'stops is missed by all others, so the first round only makes the nodes independent of it.',
+        'A node that finds all others past the first round stops its dcos-net at once.',
       ].join('\n'),
       flags: [IGNORE_FLAG, ...STEP_FLAGS],
       run: toStep(finish),
