@@ -1,6 +1,6 @@
 /**
  * Migrates a cluster from a stand-in for dcos-net under load. `guest/migration.test.ts` runs the same
- * steps with IPVS, which takes ten times as long.
+ * steps with IPVS, which takes twenty minutes.
  */
 import { afterAll, describe, expect, it } from 'vitest'
 import { openStage, runStep, STEPS, type Stage } from '../../../testbed/migration/steps.ts'
