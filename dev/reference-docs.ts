@@ -67,7 +67,7 @@ flags, write lists as \`a,b\`. The daemon reads its configuration at startup and
 
 | | |
 | --- | --- |
-| \`navstar config check [FILE]\` | lists all problems with line numbers; exits with 1 if there are any |
+| \`navstar config check [FILE]\` | lists invalid options with line numbers, and exits with 1 if there are any; only the daemon tries the key file, programs and servers |
 | \`navstar config list\` | shows this host’s effective configuration and the source of each value |
 | \`navstar config schema > navstar.json\` | for completion and validation in editors: \`# yaml-language-server: $schema=navstar.json\` |
 

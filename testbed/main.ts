@@ -19,8 +19,8 @@ const demoCommand: CliCommand = {
   name: 'demo',
   summary: 'Bring up a cluster in network namespaces and show it at work',
   description: [
-    'Needs root. Touches only its own namespaces, cgroups and pins, and removes them at the end,',
-    'even if it is killed.',
+    'Needs root. Touches only its own namespaces, cgroups and pins, and its files in /run and /etc/netns.',
+    'It removes them at the end, even if it is killed.',
   ].join('\n'),
   flags: [
     {

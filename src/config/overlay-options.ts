@@ -36,7 +36,7 @@ export const OVERLAY_OPTIONS: ConfigSectionOptionDefinitions<OverlayOptions> = {
     name: 'overlay-store',
     placeholder: 'URL|FILE|none',
     redact: redactUrlCredentials,
-    help: 'The allocation store: node://ADDRESS, zk://…/navstar or a file; none: no overlay',
+    help: 'The allocation store: node://ADDRESS, zk://…/navstar, a file, mesos (DC/OS) or none',
     defaultText: 'none',
     parse: parseStore,
   },

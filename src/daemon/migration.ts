@@ -11,6 +11,9 @@ import { parseEndpoint } from '../model/endpoint.ts'
 import { type Ip, isIpv4, parseIp } from '../model/ip.ts'
 import { isPassivePhase, MIGRATION_PORTS, type MigrationPhase } from '../model/migration.ts'
 
+/** Matches a name that navstar itself serves, in a URL or a list. */
+const CLUSTER_NAME = /\.(zk|mesos|thisdcos\.directory)\.?([:,/]|$)/
+
 /** Returns the configuration for a phase. The operator's file stays the same throughout. */
 export function applyMigrationPhase(
   config: DaemonConfig,
@@ -62,6 +65,12 @@ export function toMigratingNode(
     records: gossip.records,
     hasCluster: gossip.clusterId !== undefined,
     hasNftables,
+    circularOptions: components.settings
+      .filter(
+        ({ name, value }) =>
+          ['masters', 'gossip-seed'].includes(name) && CLUSTER_NAME.test(String(value)),
+      )
+      .map(({ name }) => name),
     vtepRanges:
       overlay.store?.kind === 'mesos' ? [overlay.vtepRange, overlay.vtepRange6] : undefined,
     nodeIp: discovery.nodeIp,

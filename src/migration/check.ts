@@ -24,6 +24,8 @@ import { type DcosNetDataplane, NODE_ROUTING_TABLE, VTEP_LINK } from './retire.t
 export interface CheckedNode {
   readonly hasCluster: boolean
   readonly hasNftables: boolean
+  /** The options that locate the cluster by one of its own DNS names. */
+  readonly circularOptions: readonly string[]
   /** The VTEP ranges. Undefined unless `overlay-store` is `mesos`. */
   readonly vtepRanges: readonly Cidr[] | undefined
   nodeIp(): Ip | undefined
@@ -74,6 +76,9 @@ export async function checkSetup(
     'cluster-id':
       !node.hasCluster &&
       'this node is in no cluster: set cluster-id, gossip-key-file and gossip-seed',
+    'own-names':
+      node.circularOptions.length > 0 &&
+      `use addresses in ${formatList(node.circularOptions)}: without dcos-net, these names resolve only after navstar has found the masters`,
     nf_tables:
       !node.hasNftables &&
       'the nftables dataplane does not work, so connections and DNS queries may fail during the migration; see navstar doctor',

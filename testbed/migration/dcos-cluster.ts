@@ -99,6 +99,9 @@ export class DcosCluster {
 
   /** Ends the stand-in with the signal of dcos-net's unit. */
   async stopDcosNet(host: ClusterHost): Promise<void> {
+    this.#print?.(
+      `(killing dcos-net on ${host.name}; with systemd, navstar migrate finish stops it itself)`,
+    )
     const child = this.#standIns.get(host)
     if (child?.kill('SIGKILL')) await once(child, 'exit')
   }
@@ -126,6 +129,10 @@ export class DcosCluster {
       }),
       ...changes,
     }
+    const wrong = Object.keys(changes).join(' and ')
+    this.#print?.(
+      `(configuring ${host.name} ${wrong ? `with an incomplete ${wrong}` : 'as in the guide'})`,
+    )
     await writeFile(`${host.statePath}.yaml`, JSON.stringify(options))
   }
 

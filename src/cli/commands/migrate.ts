@@ -51,7 +51,7 @@ import { READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
 const IGNORE_FLAG: CliFlag = {
   name: 'ignore',
   placeholder: 'WORD,…',
-  help: 'Accept the differences with these kinds or subjects, as check prints them',
+  help: 'Accept the differences with these kinds or subjects: columns 2 and 3 of the check',
 }
 const STEP_FLAGS = [YES_FLAG, ...CONFIG_FLAGS.filter(({ name }) => name === 'config')]
 
@@ -100,7 +100,7 @@ export const migrateGroup: CliGroup = {
     {
       name: 'migrate serve',
       summary: 'Phase 2: take this node’s new connections to VIPs; open ones stay with IPVS',
-      description: 'Refused unless the check is clean.',
+      description: 'Refused unless the check is clean. Stay in this phase for at least 15 minutes.',
       flags: [IGNORE_FLAG, ...STEP_FLAGS],
       run: toStep(serve),
     },
@@ -367,7 +367,9 @@ function describeNextStep(view: MigrationView): string {
     case 'observe':
       return 'once all nodes observe: navstar migrate check, and navstar migrate serve'
     case 'serve':
-      return behind ? `on ${behind}: navstar migrate serve` : 'navstar migrate finish'
+      return behind
+        ? `on ${behind}: navstar migrate serve`
+        : 'after 15 minutes, or better once IPVS has no connections: navstar migrate finish'
     case 'handover':
       return `navstar migrate finish${behind && ` on ${behind}, and then here again`}`
     case 'finished':

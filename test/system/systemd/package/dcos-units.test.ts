@@ -64,9 +64,12 @@ test('a step checks the configuration that it is about to apply', async () => {
   await host.sh('navstar cluster keys add --file /etc/navstar/keys.json')
   await host.sh('cat >/etc/navstar/config.yaml', CONFIG)
   await host.sh('navstar migrate observe; navstar migrate check')
-  await host.sh('cat >/etc/navstar/config.yaml', CONFIG.replace('10.0.0.1', '10.0.0.2'))
-  expect(await host.sh('! navstar migrate serve --yes')).toContain(
-    'add 10.0.0.1:53 to dns-upstream',
+  await host.sh(
+    'cat >/etc/navstar/config.yaml',
+    `${CONFIG.replace('10.0.0.1', '10.0.0.2')}\nmasters: zk://zk-1.zk:2181/mesos`,
+  )
+  expect(await host.sh('! navstar migrate serve --yes')).toMatch(
+    /use addresses in masters.*add 10.0.0.1:53 to dns-upstream/s,
   )
   await host.sh('cat >/etc/navstar/config.yaml; navstar migrate serve --yes', CONFIG)
 })
