@@ -65,7 +65,7 @@ export function toMigratingNode(
     records: gossip.records,
     hasCluster: gossip.clusterId !== undefined,
     hasNftables,
-    circularOptions: components.settings
+    circularOptions: (components.settings ?? [])
       .filter(
         ({ name, value }) =>
           ['masters', 'gossip-seed'].includes(name) && CLUSTER_NAME.test(String(value)),
