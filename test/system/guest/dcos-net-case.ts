@@ -27,6 +27,7 @@ ${DESTINATIONS.map(([vip, backend]) => `-A ${vip} -s wlc\n-a ${vip} -r ${backend
 -A -t 10.66.0.9:80 -s wlc
 END
   echo 1 >/proc/sys/net/ipv4/vs/conntrack
+  iptables -t nat -I POSTROUTING -m ipvs --ipvs --vdir ORIGINAL --vmethod MASQ -j MASQUERADE
   ip -batch - <<END
 link add minuteman up type dummy
 route add local ${VIP} dev minuteman table local
