@@ -18,6 +18,9 @@ export const MIGRATION_PORTS = { gossip: 62502, api: 62081 } as const
 
 export const MIGRATION_GUIDE = '/opt/navstar/current/docs/migrate-from-dcos.md'
 
+export const NOTHING_TO_MIGRATE =
+  'There is nothing to migrate: this daemon found no dcos-net when it started'
+
 export function isPhaseBefore(phase: MigrationPhase, other: MigrationPhase): boolean {
   return MIGRATION_PHASES.indexOf(phase) < MIGRATION_PHASES.indexOf(other)
 }

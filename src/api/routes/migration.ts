@@ -1,6 +1,6 @@
 /** The routes behind `navstar migrate`. They only read; the command itself changes the phase. */
 import { NavstarError } from '../../base/errors.ts'
-import type { MigrationView } from '../../model/migration.ts'
+import { type MigrationView, NOTHING_TO_MIGRATE } from '../../model/migration.ts'
 import type { DaemonComponents } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 
@@ -11,7 +11,7 @@ export function createMigrationRoutes({
     if (migration !== undefined) return migration
     throw new NavstarError('ADMIN_NOT_FOUND', {
       attempt: 'read the migration',
-      message: 'There is nothing to migrate: this daemon found no dcos-net when it started',
+      message: NOTHING_TO_MIGRATE,
       hint: 'If dcos-net was started since, run: systemctl reload navstar',
     })
   }

@@ -29,6 +29,7 @@ import {
   type MigrationDifference,
   type MigrationPhase,
   type MigrationView,
+  NOTHING_TO_MIGRATE,
 } from '../../model/migration.ts'
 import {
   API_CLIENT_FLAGS,
@@ -68,9 +69,10 @@ const statusCommand: CliCommand = {
   flags: READ_ONLY_COMMAND_FLAGS,
   run: (args) =>
     runFetchAndPrintCommand(args, {
-      fetch: () => readView(args),
-      format: formatView,
-      isHealthy: ({ problem, pending }) => (problem ?? pending) === undefined,
+      fetch: async (): Promise<MigrationView | { readonly phase: 'none' }> =>
+        (await readStatus(args)).migration ? readView(args) : { phase: 'none' },
+      format: (view) => (view.phase === 'none' ? `${NOTHING_TO_MIGRATE}.` : formatView(view)),
+      isHealthy: (view) => view.phase === 'none' || (view.problem ?? view.pending) === undefined,
     }),
 }
 
@@ -228,6 +230,10 @@ function readView(args: ParsedArgs): Promise<MigrationView> {
   return callDaemonApi(args, 'migration', { timeoutMs: API_TIMEOUT_MS })
 }
 
+function readStatus(args: ParsedArgs): Promise<StatusView> {
+  return callDaemonApi(args, 'status', { timeoutMs: API_TIMEOUT_MS })
+}
+
 function listIgnored({ values: { ignore } }: ParsedArgs): readonly string[] {
   return ignore === undefined ? [] : splitCommaList(ignore)
 }
@@ -272,9 +278,7 @@ async function check(
 /** A step reloads the daemon, so its check must see the configuration that will then be in use. */
 async function applyEditedConfig(args: ParsedArgs): Promise<void> {
   const { file } = await loadConfigSources(args)
-  const { lastReloadMs = 0 } = await callDaemonApi<StatusView>(args, 'status', {
-    timeoutMs: API_TIMEOUT_MS,
-  })
+  const { lastReloadMs = 0 } = await readStatus(args)
   if (file !== undefined && (await stat(file.path)).ctimeMs >= lastReloadMs)
     await reloadDaemon(args)
 }
