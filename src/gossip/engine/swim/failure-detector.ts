@@ -48,6 +48,12 @@ interface PendingPing {
   readonly isDirect: boolean
 }
 
+interface RttEstimate {
+  readonly smoothedMs: number
+  /** The last three samples, oldest first. */
+  readonly samplesMs: readonly number[]
+}
+
 const RTT_WEIGHT = 1 / 8
 const ROUND_RTTS = 3
 /**
@@ -75,7 +81,7 @@ export class SwimFailureDetector {
   readonly #loss = new PacketLossEstimator()
   readonly #probes = new Map<NodeId, Probe>()
   readonly #open = new Map<number, PendingPing>()
-  readonly #rttMs = new Map<NodeId, number>()
+  readonly #rtts = new Map<NodeId, RttEstimate>()
   #sequence: number
 
   constructor(
@@ -105,13 +111,13 @@ export class SwimFailureDetector {
   }
 
   rttOf(node: NodeId): number | undefined {
-    return this.#rttMs.get(node)
+    return this.#rtts.get(node)?.smoothedMs
   }
 
   /** Cancels the probe of a removed member and discards its round-trip time. */
   drop(node: NodeId): void {
     this.#end(this.#probes.get(node))
-    this.#rttMs.delete(node)
+    this.#rtts.delete(node)
   }
 
   /** Starts checking with pings whether a node is alive, unless such a check is in progress. */
@@ -142,8 +148,7 @@ export class SwimFailureDetector {
     const open = this.#open.get(sequence)
     if (open === undefined || open.node !== from || !open.isDirect) return
     const rttMs = Math.max(0, this.#ctx.step.nowMs - open.sentMs)
-    const known = this.#rttMs.get(from)
-    this.#rttMs.set(from, known === undefined ? rttMs : known + (rttMs - known) * RTT_WEIGHT)
+    this.#rtts.set(from, addRttSample(this.#rtts.get(from), rttMs))
     this.#health.recordRoundTrip(rttMs)
     this.#loss.sample(false)
     this.#succeed(open.probe)
@@ -253,7 +258,7 @@ export class SwimFailureDetector {
 
   #roundMs(node: NodeId): number {
     const { minRoundMs, maxRoundMs } = this.#ctx.settings
-    const rttMs = this.#rttMs.get(node) ?? 0
+    const rttMs = this.rttOf(node) ?? 0
     const roundMs = Math.min(maxRoundMs, Math.max(minRoundMs, ROUND_RTTS * rttMs))
     const { factor, lagMs } = this.#health
     return Math.max(roundMs * factor, ROUND_RTTS * lagMs)
@@ -280,6 +285,17 @@ export class SwimFailureDetector {
   #suspicionFor(node: NodeId): readonly Message[] {
     return this.#ctx.membership.suspicionOf(node)?.suspectMessages.slice(0, 1) ?? []
   }
+}
+
+/**
+ * Updates the moving average with the median of the last three samples. A daemon that was paused
+ * sends one very late ack, which would otherwise lengthen the timeouts that detect its host's failure.
+ */
+function addRttSample(before: RttEstimate | undefined, rttMs: number): RttEstimate {
+  if (before === undefined) return { smoothedMs: rttMs, samplesMs: [rttMs] }
+  const samplesMs = [...before.samplesMs.slice(-2), rttMs]
+  const [, medianMs = rttMs] = samplesMs.toSorted((left, right) => left - right)
+  return { smoothedMs: before.smoothedMs + (medianMs - before.smoothedMs) * RTT_WEIGHT, samplesMs }
 }
 
 function newProbe(node: NodeId): Probe {

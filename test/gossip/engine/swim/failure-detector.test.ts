@@ -118,6 +118,17 @@ describe('a probe', () => {
     expect(fixture.prober.rttOf(fixture.subject)).toBe(9)
   })
 
+  test('ignores the one late ack of a daemon that was paused, but follows a slower path', () => {
+    const fixture = new ProberFixture(0)
+    const estimatesMs = [8, 8, 488, 8, 8, 488, 488].map((rttMs) => {
+      fixture.probe()
+      fixture.answerAfter(rttMs)
+      fixture.harness.sent.splice(0)
+      return fixture.prober.rttOf(fixture.subject)
+    })
+    expect(estimatesMs).toEqual([8, 8, 8, 8, 8, 8, 68])
+  })
+
   test('succeeds on a late ack from any round', () => {
     const fixture = new ProberFixture(0)
     fixture.probe()
