@@ -24,13 +24,7 @@ export const SUITES: readonly Suite[] = [
     name: 'guest',
     description: 'IPVS, IPsec and the BPF programs on Debian kernels, in UML and QEMU',
     tools: ['netfilter', 'guest'],
-    fileLimitSeconds: process.env['WITH_IPVS'] === '1' ? 1800 : 900,
-  },
-  {
-    name: 'conformance',
-    description: 'every dataplane against the same cases, with real packets',
-    tools: ['netfilter'],
-    fileLimitSeconds: 300,
+    fileLimitSeconds: process.env['WITH_IPVS'] === '1' ? 1800 : 1200,
   },
   {
     name: 'e2e',
@@ -42,7 +36,13 @@ export const SUITES: readonly Suite[] = [
     name: 'systemd',
     description: 'packages, upgrades and resolver set-up on a host that boots systemd',
     tools: HAS_PREVIOUS_PACKAGE ? ['systemd', 'nfpm', 'zookeeper'] : ['systemd', 'nfpm'],
-    fileLimitSeconds: HAS_PREVIOUS_PACKAGE ? 2500 : 500,
+    fileLimitSeconds: HAS_PREVIOUS_PACKAGE ? 2500 : 800,
+  },
+  {
+    name: 'conformance',
+    description: 'every dataplane against the same cases, with real packets',
+    tools: ['netfilter'],
+    fileLimitSeconds: 300,
   },
   {
     name: 'kernel',

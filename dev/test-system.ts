@@ -4,7 +4,7 @@
  * guest kernels boot from this machine's files and must not see them change.
  */
 import '../src/cli/node-version.ts'
-import { buildNative, buildUi, CARGO_FLAGS } from './build.ts'
+import { BUNDLED_MAIN, buildBundle, buildNative, buildUi, CARGO_FLAGS } from './build.ts'
 import { forwardTermination, Steps } from './steps.ts'
 import { CLIPPY, type Selection, SUITE_NAMES, SUITES, selectSuites } from './suites.ts'
 import { finishRun, runVitest } from './test-run.ts'
@@ -21,6 +21,7 @@ ${SUITES.map(({ name, description }) => `  ${name.padEnd(13)}${description}`).jo
   ${CLIPPY.padEnd(13)}Rust's linter`
 
 forwardTermination()
+process.env['BUNDLED_MAIN'] ??= BUNDLED_MAIN
 const steps = new Steps(console.log)
 const words = process.argv.slice(2)
 const { selections, unmatched } = selectSuites(words)
@@ -61,6 +62,7 @@ async function build(hasClippy: boolean): Promise<boolean> {
   const isBuilt =
     selections.length === 0 ||
     ((await steps.run('UI build', buildUi)) &&
+      (await steps.run('bundle', buildBundle)) &&
       (await steps.run('native build', async (step) => {
         await buildNative(step, { withTests: true })
       })))
@@ -70,14 +72,20 @@ async function build(hasClippy: boolean): Promise<boolean> {
 }
 
 async function runConcurrently(suites: readonly Selection[]): Promise<void> {
-  const queue = [...suites]
-  const workers = Math.max(1, Math.floor((MAX_WORKERS - 1) / suites.length))
-  const runQueued = async (): Promise<void> => {
-    for (let next = queue.shift(); next !== undefined; next = queue.shift()) {
-      await runSuite(next, Math.max(workers, next.suite.workers ?? 1))
-    }
+  const share = Math.floor((MAX_WORKERS - 1) / suites.length)
+  const running = new Set<Promise<void>>()
+  let freeWorkers = MAX_WORKERS
+  for (const selection of suites) {
+    const workers = Math.max(share, selection.suite.workers ?? 1)
+    while (freeWorkers < workers) await Promise.race(running)
+    freeWorkers -= workers
+    const run = runSuite(selection, workers).finally(() => {
+      freeWorkers += workers
+      running.delete(run)
+    })
+    running.add(run)
   }
-  await Promise.all(Array.from({ length: MAX_WORKERS }, runQueued))
+  await Promise.all(running)
 }
 
 async function runSuite({ suite, files }: Selection, workers: number): Promise<void> {

@@ -61,6 +61,10 @@ describe('the ebpf dataplane on a host that forwards', () => {
       // Unlike `put`, this starts no search for stale flows, which could reconnect a brand-new socket.
       await reconcileDataplane(fixture().dataplane, servicesAt(vip))
       await runAt(fixture(), site, `ip address add ${vip} dev lo`)
+      // An IPv6 address stays tentative, even on lo, until a kernel worker adds its route.
+      await expect
+        .poll(() => runAt(fixture(), site, 'ip route show table all type local'))
+        .toContain(`local ${vip} `)
       await fixture().serveAt(site, { address: listener, port: 80 })
       for (const to of [tcp(vip, 80), udp(vip, 80), udp(vip, 80, false)]) {
         const { exchange } = await fixture().at(site).visit(to)

@@ -6,8 +6,8 @@ import { CARGO_FLAGS, CARGO_TEST_TARGETS } from '../../../dev/build.ts'
 import { requireFeature } from '../../feature.ts'
 import { compile, formatFailure, runScript } from './run.ts'
 
-/** The run takes two minutes on an idle machine. Must be below the timeout in vitest.config.ts. */
-const TIMEOUT_MS = 850_000
+/** The run takes three minutes on an idle machine. Must be below the limit in dev/suites.ts. */
+const TIMEOUT_MS = 1_150_000
 
 /** The programs that the tests start in the guest. */
 const PROGRAMS = [

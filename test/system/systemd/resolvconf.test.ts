@@ -368,7 +368,7 @@ const DNSMASQ = `
 systemctl stop dnsmasq 2>/dev/null || true
 systemd-run --quiet --unit=dnsmasq --property=NetworkNamespacePath=/run/netns/lan --property=Type=forking \
   dnsmasq --conf-file=/dev/null --user=root --no-resolv --no-hosts --address=/#/${LAN_ANSWER} --address=/#/2001:db8::7 \
-  --bind-interfaces --listen-address=$resolver --dhcp-authoritative --dhcp-leasefile=/tmp/leases \
+  --bind-interfaces --listen-address=$resolver --dhcp-authoritative --no-ping --dhcp-leasefile=/tmp/leases \
   --dhcp-range=10.7.0.50,10.7.0.99,1h --dhcp-option=option:dns-server,$resolver \
   --dhcp-option=option:domain-name,corp.example
 `
@@ -428,7 +428,7 @@ const NETWORK_MANAGER = `
 ln -sf ../run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
 systemctl start systemd-resolved NetworkManager
 nmcli connection add type ethernet ifname eth0 con-name lan ipv4.method auto ipv6.method disabled
-${CONNECT}
+${CONNECT} || { journalctl --lines=60 --unit=NetworkManager --unit=dnsmasq >&2; exit 1; }
 `
 
 const FILES = `
