@@ -20,6 +20,8 @@ import type { Scope } from './scope.ts'
 export interface ReconcileTarget<Operation> {
   /** Reads the kernel's actual state and caches it for comparison with the desired state. */
   observe(): Promise<void>
+  /** True if the last `observe` found that objects had vanished, which no desired change explains. */
+  readonly hasLostObjects?: boolean
   /**
    * Returns the operations that turn the actual state into the desired state. It performs no I/O,
    * and is called in every reconcile round.
@@ -341,7 +343,8 @@ export class Reconciler<Operation> {
     if (operations.length > 0 || !this.#isStale) this.#invalidationReason = undefined
     // The kernel also reports this daemon's own writes. If the desired state has changed too, as it
     // does at a first start, the operations are no evidence of another program.
-    const isExplained = this.#hasDesiredChanged && found !== 'audit'
+    const isProven = found === 'audit' || this.#options.target.hasLostObjects === true
+    const isExplained = this.#hasDesiredChanged && !isProven
     this.#hasDesiredChanged = false
     if (found === undefined || operations.length === 0 || isExplained) return
     this.#drifts++

@@ -1,5 +1,5 @@
 import { Registry } from 'prom-client'
-import { afterEach, beforeEach, describe, expect, test } from 'vitest'
+import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { silentLog } from '../../src/base/log.ts'
 import { createSeededRandom } from '../../src/base/random.ts'
 import { Scope } from '../../src/base/scope.ts'
@@ -41,6 +41,7 @@ afterEach(() => scope.close())
 async function start(
   addresses = new VipAllocator(RANGES.map(cidrToVipRange)),
   rules = RULES,
+  dataplane = kernel.dataplane(),
 ): Promise<RunningBalancer> {
   const ctx = {
     clock,
@@ -51,7 +52,7 @@ async function start(
   }
   const l4lb = startBalancer(ctx, L4LB_DEFAULTS, {
     problems: () => [],
-    dataplane: kernel.dataplane(),
+    dataplane,
     records,
     nodeIp: () => nodeIp,
     allocator: addresses,
@@ -115,6 +116,22 @@ describe('VIPs', () => {
     expect([...kernel.contents.vips.entries.keys()]).toEqual([key])
     expect(l4lb.status()).toMatchObject({ isInSync: true, drifts: 1 })
   })
+
+  test.for([0, 1])(
+    'count as drift during a deployment only if one was deleted: %i',
+    async (drifts) => {
+      put(record())
+      const dataplane = kernel.dataplane()
+      const onChange = vi.spyOn(dataplane, 'onChange')
+      const l4lb = await start(undefined, undefined, dataplane)
+      for (const map of drifts > 0 ? Object.values(kernel.contents) : [])
+        for (const key of [...map.entries.keys()]) map.edit(Buffer.from(key, 'hex'))
+      put(record(), record({ address: ip('10.0.0.77') }))
+      onChange.mock.calls[0]?.[0]({ subject: 'table', isOwn: true })
+      await clock.advance(100)
+      expect(l4lb.status()).toMatchObject({ isInSync: true, drifts })
+    },
+  )
 
   test('keep their name while their last backend drains, and lose it with the record', async () => {
     const web = record()

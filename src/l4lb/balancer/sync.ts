@@ -45,6 +45,7 @@ export interface ServiceSynchronizerDependencies {
 
 /** Plans and applies the operations that make one dataplane match the desired services. */
 export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOperation> {
+  hasLostObjects = false
   readonly #dataplane: ServiceSynchronizerDependencies['dataplane']
   readonly #services: ServiceSynchronizerDependencies['services']
   readonly #checkNodeIp: ServiceSynchronizerDependencies['checkNodeIp']
@@ -120,7 +121,10 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
   }
 
   async observe(): Promise<void> {
+    const before = [...this.#dataplane.programmed.keys()]
     this.#defects = await this.#dataplane.observe()
+    const { programmed } = this.#dataplane
+    this.hasLostObjects = before.some((key) => !programmed.has(key) && !this.#failed.has(key))
     this.#dirty = undefined
   }
 
