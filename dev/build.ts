@@ -75,7 +75,10 @@ async function replaceIfChanged(path: string, content: Buffer, mode: number): Pr
   return true
 }
 
-/** Its depth in the checkout and its extension make `src/base/paths.ts` find the checkout's files. */
+/**
+ * The entry point of the bundle for system tests. `src/base/paths.ts` finds the checkout's files only
+ * from two folders below the root, and would take the extension `.js` to mean a release package.
+ */
 export const BUNDLED_MAIN: string = join(import.meta.dirname, '../.build/bundle/main.mjs')
 
 /** Bundles the CLI and the daemon into {@link BUNDLED_MAIN}, which starts twice as fast as the sources. */
