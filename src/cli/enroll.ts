@@ -29,7 +29,7 @@ import { planHostResolverChanges } from '../dns/dns.ts'
 import { applyKeyRotationStep, revocationListPathOf } from '../gossip/gossip.ts'
 import { assertNoDcosNet } from '../migration/migration.ts'
 import { findUsedParts, type RangeConflict } from '../model/cidr.ts'
-import { type Ip, isLoopback } from '../model/ip.ts'
+import { type Ip, isLoopback, parseIp } from '../model/ip.ts'
 import { type CliFlag, CONFIG_FLAGS, callDaemonApi, type ParsedArgs } from './command.ts'
 import { hostSetupCommand } from './commands/setup.ts'
 import { canAsk, requireConfirmation, YES_FLAG } from './confirm.ts'
@@ -60,7 +60,7 @@ export interface HostState {
 
 /** The changes that put a host into a cluster. */
 export interface Enrollment {
-  /** The options to add. An option that the host has already set keeps its value. */
+  /** The options to add. An option that the host has already set keeps its value, except for `ip`. */
   readonly options: OptionTexts
   /** The content of the key file, and the revoked nodes. If absent, a missing key file is generated. */
   readonly credentials?: { readonly keys: string; readonly revoked: readonly string[] }
@@ -77,7 +77,10 @@ export async function readHostState({ values }: ParsedArgs): Promise<HostState> 
   const file = existsSync(configPath) ? await readConfigFile(configPath) : undefined
   const sources = { file, environment: process.env, flags: {} }
   const config = composeConfig(sources)
-  assertFlagsAgree(sources, { ip: values['ip'], 'dns-domain': values['dns-domain'] })
+  // On a member, --ip corrects the address of an earlier run, unless the environment overrides the file.
+  const binding = config.gossip.clusterId === undefined ? sources : { ...sources, file: undefined }
+  assertFlagsAgree(binding, { ip: values['ip'] })
+  assertFlagsAgree(sources, { 'dns-domain': values['dns-domain'] })
   const args = { values: { config: values['config'] }, switches: new Set<string>(), operands: [] }
   const status = await readStatus(file ? args : { ...args, values: {} })
   const clusterId = config.gossip.clusterId ?? status?.gossip.clusterId
@@ -151,7 +154,9 @@ async function planChanges(host: HostState, { options, credentials }: Enrollment
     ...(!['none', 'mesos'].includes(store) && { 'docker-ipam-socket': DOCKER_PLUGIN_SOCKET }),
   }
   const existing = collectRawOptionValues(sources, [])
-  const added = Object.fromEntries(Object.entries(wanted).filter(([name]) => !existing.has(name)))
+  const isNew = ([name, text]: [string, string]) =>
+    !existing.has(name) || (name === 'ip' && parseIp(text) !== host.config.nodeIp)
+  const added = Object.fromEntries(Object.entries(wanted).filter(isNew))
   const config = composeConfig({ ...sources, flags: added })
   if ('ip' in added) assertOwnAddress(config.nodeIp)
   const conflicts = host.clusterId === undefined ? await checkRanges(config) : []
@@ -260,9 +265,11 @@ async function writeFiles({ files, added }: Plan): Promise<() => Promise<void>> 
 /** Reloads or starts the daemon, and waits until it runs in the cluster. Undoes a refused configuration. */
 async function loadConfiguration(
   host: HostState,
-  { gossip }: DaemonConfig,
+  { gossip, nodeIp }: DaemonConfig,
   undo: () => Promise<void>,
 ): Promise<void> {
+  const isLoaded = (status: StatusView) =>
+    status.gossip.clusterId === gossip.clusterId && status.agentIp === (nodeIp ?? status.agentIp)
   const pid = await findLockHolder(gossip.stateDirectory)
   if (pid !== undefined) process.kill(Number(pid), 'SIGHUP')
   else {
@@ -286,7 +293,7 @@ async function loadConfiguration(
       throw new NavstarError('CONFIG_INVALID', { attempt: 'reload', cause: refusal.message, hint })
     }
     if (status === undefined) return 'it does not answer; see journalctl -u navstar'
-    if (status.gossip.clusterId !== gossip.clusterId) return `it does not read ${host.configPath}`
+    if (!isLoaded(status)) return `it does not read ${host.configPath}`
     return status.gossip.listen === undefined ? (status.gossip.reason ?? 'no address') : undefined
   })
 }

@@ -89,7 +89,7 @@ export async function formatOptions(options: OptionTexts, isForDisplay = false):
   return lines.join('')
 }
 
-/** Adds options to the text of a configuration file, which keeps its comments. */
+/** Adds or replaces options in the text of a configuration file, which keeps its comments. */
 export async function addOptionsToFile(text: string, options: OptionTexts): Promise<string> {
   if (Object.keys(options).length === 0) return text
   const { isMap } = await import('yaml')
@@ -98,6 +98,7 @@ export async function addOptionsToFile(text: string, options: OptionTexts): Prom
   const { contents: added } = (await parseYaml(addition, '')).document
   if (!isMap(document.contents) || !isMap(added))
     return `${text.replace(/(?<=.)$/, '\n')}${addition}`
+  for (const name of Object.keys(options)) document.delete(name)
   document.contents.items.push(...added.items)
   return document.toString({ flowCollectionPadding: false, lineWidth: 0 })
 }

@@ -84,8 +84,10 @@ export class PeerStateDetector implements UnknownPeers {
   ): void {
     const { gossip, l4lb, dns } = host
     this.#host = host
+    // A standalone daemon leaves only entries of this host, though perhaps for another of its addresses.
     const hasNoPeerState = () =>
-      l4lb.inherited.unexplainedRemoteBackends().length === 0 && !dns.hasUnexplainedRecords()
+      dns.wasStandalone() ||
+      (l4lb.inherited.unexplainedRemoteBackends().length === 0 && !dns.hasUnexplainedRecords())
     const isDecided = () => gossip.members.snapshot.rows.size > 1 || hasNoPeerState()
     scope.run(async (signal) => {
       if (gossip.clusterId === undefined || this.countTunnels() > 0) return

@@ -1,21 +1,28 @@
 /**
  * Determines the node IP. In order of precedence, it is the configured address, the address of the
- * Mesos agent, or the source address of the default route.
+ * Mesos agent, or the source address of the default route. A cluster node saves the last of these and
+ * keeps it while it has no default route, so that its containers work before the network is up.
  */
+
 import { execFile } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { networkInterfaces } from 'node:os'
+import { join } from 'node:path'
 import { promisify } from 'node:util'
+import * as v from 'valibot'
 import { sleepUntilNextPeriod } from '../base/clock.ts'
-import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
+import { readStateFile, replaceFile } from '../base/files.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import type { NodeIpOptions } from './config.ts'
 import type { LocalMesosAgent } from './mesos/mesos.ts'
+import type { DiscoveryContext } from './source.ts'
 
 const DETECT_TIMEOUT_MS = 10_000
 const POLL_INTERVAL_MS = 1000
+const FILE = 'node-ip.json'
+const fileSchema = v.object({ address: v.string() })
 
 /** Documentation addresses (RFC 5737, RFC 3849), which only a default route matches. */
 const PROBE_DESTINATIONS = { udp4: '203.0.113.1', udp6: '2001:db8::1' } as const
@@ -25,22 +32,27 @@ const PROBE_DESTINATIONS = { udp4: '203.0.113.1', udp6: '2001:db8::1' } as const
  * is detected again every second, and `onPoll` is called after each detection.
  */
 export async function watchNodeIp(
-  { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
+  { clock, scope, state, stateDirectory }: DiscoveryContext,
   { configured, listenAddress, isStandalone, resolverAddresses }: NodeIpOptions,
   { mesos, onPoll }: { readonly mesos: Pick<LocalMesosAgent, 'agentIp' | 'tasks'>; onPoll(): void },
 ): Promise<() => Ip | undefined> {
   if (configured !== undefined) return () => configured
-  // Use the source address of the default route as the node IP. Without a default route, a
-  // standalone host falls back to its first IPv4 address, while a cluster node waits for the route
-  // to appear.
-  const detect = async () =>
-    (await findDefaultSourceAddress(listenAddress)) ??
-    (isStandalone ? findLocalAddress(resolverAddresses) : undefined)
-  let address = await detect()
+  const path = join(stateDirectory, FILE)
+  const file = await readStateFile(path, fileSchema)
+  let address = file.kind === 'valid' ? parseIp(file.value.address) : undefined
+  const detect = async (): Promise<void> => {
+    const found = await findDefaultSourceAddress(listenAddress)
+    if (isStandalone) address = found ?? findLocalAddress(resolverAddresses)
+    else if (found !== undefined && found !== address) {
+      address = found
+      await state?.write(FILE, () => replaceFile(path, JSON.stringify({ address: found })))
+    }
+  }
+  await detect()
   scope.run(async (signal) => {
     for (;;) {
       await sleepUntilNextPeriod(clock, POLL_INTERVAL_MS, signal)
-      if (mesos.agentIp() === undefined) address = (await detect()) ?? address
+      if (mesos.agentIp() === undefined) await detect()
       onPoll()
     }
   })

@@ -125,6 +125,8 @@ export class GossipNode {
    * missing or incomplete, an empty member list does not prove that the node is alone.
    */
   #mayHaveUnknownPeers = false
+  /** Unlike {@link whenJoinSettled}, this stays pending until the node is on the network. */
+  readonly #joinAttempt = Promise.withResolvers<void>()
   #seeds: readonly Endpoint[]
   #running: Running | undefined
 
@@ -246,7 +248,7 @@ export class GossipNode {
    */
   completeWhenAlone(whenHostHasNoPeerState: Promise<void> | undefined): void {
     this.#mayHaveUnknownPeers = this.clusterId !== undefined && whenHostHasNoPeerState !== undefined
-    void this.whenJoinSettled.then(async () => {
+    void this.#joinAttempt.promise.then(async () => {
       // A node whose CA rejects all its former peers may have the wrong CA, so it keeps their state.
       const hasRemovedPeers = this.certificates.removedEndpoints.length > 0
       if (!this.#journal?.wasComplete || hasRemovedPeers) await whenHostHasNoPeerState
@@ -419,7 +421,8 @@ export class GossipNode {
    *
    * @throws NavstarError `NODE_CLONED`
    */
-  checkClone(address: Ip): Promise<boolean> {
+  async checkClone(address: Ip): Promise<boolean> {
+    if (this.#running !== undefined) return true
     return retryDuplicateNodeIdentityCheck(
       this.#ctx,
       { ...this.#options, seeds: this.#seeds },
@@ -462,7 +465,10 @@ export class GossipNode {
     const { members } = this.#identity.state
     const saved = (await this.#journal?.read()) ?? []
     const cached = await members.read()
-    const transport = await this.#openTransport(address)
+    const transport = await this.#openTransport(address).catch((error: unknown) => {
+      this.#tables.markSettled() // The local tasks are served while the network is late.
+      throw error
+    })
     const endpoint = { address, port: transport?.endpoint.port ?? options.listen.port }
     this.#saveAddress(address)
     const engine = createEngine(this.#ctx, options, this.#identity, {
@@ -532,8 +538,10 @@ export class GossipNode {
     else if (effect.kind === 'members') {
       this.#tables.updateMembers(effect.changes)
       for (const [node] of effect.changes) this.#journal?.markChanged(node)
-    } else if (effect.kind === 'settled') this.#tables.markSettled()
-    else if (effect.kind === 'complete') this.#markComplete()
+    } else if (effect.kind === 'settled') {
+      this.#tables.markSettled()
+      this.#joinAttempt.resolve()
+    } else if (effect.kind === 'complete') this.#markComplete()
     else this.#onEvent(effect.event)
   }
 

@@ -8,6 +8,7 @@
  * (xfrm). `fast-path/` puts eBPF in front of them. Stopping the daemon leaves the kernel's state in
  * place, so containers stay connected.
  */
+
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import { Table } from '../base/table.ts'
@@ -20,6 +21,7 @@ import {
   toRemovableKernelObject,
 } from '../kernel/owned.ts'
 import type { Cidr, UnavailableIpRange } from '../model/cidr.ts'
+import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import { type NodeOverlayAllocation, type SubnetKey, subnetKeyOf } from '../model/network.ts'
 import {
@@ -97,6 +99,8 @@ interface NodeDependencies extends Pick<OverlayNetworkAndPeerTables, 'nodeIp' | 
       readonly joinBlocker: string | undefined
       readonly clusterId: string | undefined
       isIsolated(): boolean
+      /** Returns undefined until gossip has bound the node's address. */
+      endpoint(): Endpoint | undefined
     }
   /**
    * The TCP port of the gossip protocol. Health checks of the VXLAN tunnels connect to this port on
@@ -175,6 +179,9 @@ export async function startOverlay(
   const isOwnCatalog = (text: string): boolean => registry.isOwnCatalog(text)
   const store = ctx.scope.own(new ClusterStore(ctx, options.store, { gossip, isOwnCatalog }))
   const isStoreEmbedded = () => store.location.kind === 'node'
+  // A host that is not on the network yet reaches no store, and its addresses can conflict with no peer's.
+  const mayBridgeOutage = () =>
+    isStoreEmbedded() || (gossip.clusterId !== undefined && gossip.endpoint() === undefined)
   if (store.location.kind === 'zookeeper' && store.location.digest === undefined)
     ctx.log.warn('the overlay store is unprotected', { cause: NO_CREDENTIALS })
   const boot = await readHostBootIdAndUptime()
@@ -189,6 +196,7 @@ export async function startOverlay(
   const registry = await OverlayNetworkRegistry.start(ctx, options.networks, {
     store,
     isStoreEmbedded,
+    mayBridgeOutage,
     trust: {
       secrets: gossip.secrets,
       clusterId: gossip.clusterId,
@@ -224,7 +232,7 @@ export async function startOverlay(
   const allocator = new SubnetAllocator(ctx, options, {
     gossip,
     store,
-    isStoreEmbedded,
+    mayBridgeOutage,
     networks,
     usage,
     rangesInUse: constraints?.rangesInUse,

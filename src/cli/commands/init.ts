@@ -17,7 +17,6 @@ import { findHiddenDomain } from '../../dns/dns.ts'
 import { formatSeed } from '../../gossip/gossip.ts'
 import { type Cidr, cidrsOverlap, NON_UNICAST_RANGES, parseCidr } from '../../model/cidr.ts'
 import { type Ip, isIpv4, parseIp } from '../../model/ip.ts'
-import type { Port } from '../../model/port.ts'
 import { addDetectedNodeIp, type CliCommand, type ParsedArgs, requireRoot } from '../command.ts'
 import { ENROLL_FLAGS, enroll, type HostState, readHostState } from '../enroll.ts'
 import { describeJoinCommand, issueToken, parseTokenFlags, TOKEN_FLAGS } from './tokens.ts'
@@ -58,7 +57,7 @@ async function run(args: ParsedArgs): Promise<number> {
   const range = parseRange(args.values['range'])
   requireRoot('navstar init')
   const host = await readHostState(args)
-  const { 'cluster-id': clusterId = host.clusterId } = args.values
+  const { 'cluster-id': clusterId = host.clusterId, ip } = args.values
   if (host.clusterId !== undefined && clusterId !== host.clusterId) {
     const cause = `it is a member of ${host.clusterId}`
     throw new NavstarError('JOIN_ALREADY_MEMBER', { attempt: `create ${clusterId}`, cause })
@@ -67,7 +66,7 @@ async function run(args: ParsedArgs): Promise<number> {
   if (isMember) console.log(`This host is already a member of ${clusterId}, and keeps its options.`)
   const seeds = request.seeds?.map(formatSeed).join()
   const options = isMember
-    ? { 'cluster-id': clusterId ?? '' }
+    ? { 'cluster-id': clusterId ?? '', ...(ip && { ip }) }
     : await chooseOptions(host, args, { range, seeds })
   const exitCode = await enroll(host, { options }, args)
   if (exitCode === undefined) return 0
@@ -100,10 +99,9 @@ async function chooseOptions(
   { range, seeds }: { readonly range: Cidr | undefined; readonly seeds: string | undefined },
 ): Promise<OptionTexts> {
   const address = await findNodeIp(host, values['ip'])
-  const port = host.config.gossip.listen.port as Port
   return {
     'cluster-id': values['cluster-id'] ?? `navstar-${randomBytes(3).toString('hex')}`,
-    'gossip-seed': seeds ?? formatSeed({ host: address, port }),
+    ...(seeds !== undefined && { 'gossip-seed': seeds }),
     ...(values['ip'] !== undefined && { ip: address }),
     'dns-domain': await chooseDomain(host, values['dns-domain']),
     'overlay-store': `node://${isIpv4(address) ? address : `[${address}]`}`,
@@ -148,7 +146,8 @@ async function findNodeIp({ sources, status }: HostState, flag: string | undefin
 /** Returns private ranges, except where the default ranges of DC/OS are expected or already in use. */
 async function chooseRanges({ config, status }: HostState, range?: Cidr): Promise<OptionTexts> {
   const hasMesos =
-    status?.agentIp !== undefined ||
+    status?.mesos.sources.some(({ state }) => state === 'current' || state === 'stale') ||
+    (config.mesos.agentUrl ?? 'auto') !== 'auto' ||
     config.mesos.masters !== undefined ||
     (await findAgentSystemdUnit()) !== undefined
   if (hasMesos && range === undefined) return {}

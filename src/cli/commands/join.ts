@@ -122,7 +122,8 @@ async function findNonDefaultAddress(
   { config, status, clusterId }: HostState,
   { localAddress }: Admission,
 ): Promise<string | undefined> {
-  const isChosen = config.ipDetect ?? config.gossip.listen.address ?? status?.agentIp ?? clusterId
+  const isChosen =
+    config.nodeIp ?? config.ipDetect ?? config.gossip.listen.address ?? status?.agentIp ?? clusterId
   if (isChosen !== undefined) return undefined
   return localAddress === (await findDefaultSourceAddress()) ? undefined : localAddress
 }

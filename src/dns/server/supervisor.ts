@@ -35,6 +35,7 @@ import {
   readTextOrEmpty,
 } from '../resolver/resolv-conf.ts'
 import { findWantedVip, listVipSpellings, toSearchEntry, VIP_ZONES } from '../zones/short-names.ts'
+import { areStandaloneAliases } from '../zones/zones.ts'
 import {
   type DnsListenerStatus,
   type DnsQuestion,
@@ -79,6 +80,8 @@ export interface DnsServer {
    * among the records that this daemon has generated.
    */
   hasUnexplainedRecords(): boolean
+  /** True if the previous daemon that configured `navstar-dns` was in no cluster. */
+  wasStandalone(): boolean
   /**
    * Returns the addresses that `navstar-dns` kept from an earlier daemon for matching names. RRsets
    * that equal this daemon's data are left out.
@@ -157,6 +160,7 @@ export async function superviseDnsServer(
   const server: DnsServer = {
     inspect: readHealth,
     hasUnexplainedRecords: () => sync.hasUnexplainedRecords(),
+    wasStandalone: () => areStandaloneAliases(sync.inheritedAliases),
     inheritedAddressesOf: (namePattern) => sync.inheritedAddressesOf(namePattern),
     get status() {
       return reconciler.status

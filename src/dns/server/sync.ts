@@ -96,6 +96,8 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChang
   /** True once the daemon has read the entire current configuration from `navstar-dns`. */
   #hasRead = false
   #revision = 0
+  /** The aliases that the server had when this daemon started. */
+  readonly inheritedAliases: Set<string> = new Set()
 
   /** @param start starts `navstar-dns`; it is called if no server answers on the control socket */
   constructor(
@@ -299,6 +301,7 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChang
   #compare(served: KernelOrDnsTableRow, matching: StringFingerprintSet): void {
     const key = `${served.table} ${served.key}`
     const entry = this.#desiredEntry(key)
+    if (!this.#hasRead && served.table === 'alias') this.inheritedAliases.add(served.key)
     if (entry === undefined) this.#surplus.set(key, served.value)
     if (entry?.value === served.value) matching.add(key)
     else if (!this.#hasRead && !this.#isComplete()) this.#inherited.add(key, served.value)

@@ -274,6 +274,12 @@ function aliasEntries(clusterId: string | undefined): readonly KernelOrDnsTableR
   return aliases.map(([key, value]) => ({ table: 'alias', key, value }))
 }
 
+/** True if these are exactly the aliases of a node without a cluster id. */
+export function areStandaloneAliases(aliases: ReadonlySet<string>): boolean {
+  const expected = aliasEntries(undefined)
+  return aliases.size === expected.length && expected.every(({ key }) => aliases.has(key))
+}
+
 /** Returns the domains below which navstar answers every name itself, except `localhost`. */
 export function listServedDomains(clusterId: string | undefined): readonly string[] {
   const aliases = aliasEntries(clusterId).map(({ key }) => key)

@@ -11,7 +11,7 @@ import { AsyncWakeupSignal } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
-import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
+import { familyOf, type Ip, isLoopback, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { GossipOptions } from '../config.ts'
 import type { TransportMetricsListener } from '../transport/context.ts'
@@ -48,6 +48,8 @@ export interface NodeIdentity {
    * after a disk was cloned. The check needs a reachable peer.
    */
   isCloneCheckPending: boolean
+  /** The address at which this host needs no further clone check. */
+  checkedAddress: Ip | undefined
   /**
    * A notice for operators about cloned hosts that share a private key, e.g. `host 10.0.0.8 is a
    * clone of this host and now has its own identity`.
@@ -84,6 +86,7 @@ export async function loadIdentity(
       certificateError,
       confirmedCaKeys,
       isCloneCheckPending: false,
+      checkedAddress: address,
     }
   }
   const identity = identityWithKey(state.privateKeyPem)
@@ -92,7 +95,12 @@ export async function loadIdentity(
   const result = await checkForClone(ctx, options, identity, address)
   if (result.kind === 'original') return identity
   if (result.kind === 'unreachable')
-    return { ...identity, isCloneCheckPending: true, note: CLONE_CHECK_PENDING }
+    return {
+      ...identity,
+      isCloneCheckPending: true,
+      checkedAddress: undefined,
+      note: CLONE_CHECK_PENDING,
+    }
   const { node: self, privateKeyPem } = generateNodeKeyPair()
   await state.replaceIdentity(privateKeyPem)
   const original = result.original?.address
@@ -107,8 +115,8 @@ const CLONE_CHECK_PENDING =
   'waiting for a reachable peer to check whether this host is a clone of another node; the gossip port must be open for UDP'
 
 /**
- * Repeats the check that no other host uses this node's private key. This is needed if no peer was
- * reachable for that check at startup. The node does not use its node id until the check passes.
+ * Checks for a clone again before the node first gossips. At startup, no peer may have been
+ * reachable, or the host may not have had its address yet.
  *
  * @returns whether the node may start gossiping
  * @throws NavstarError `NODE_CLONED`
@@ -119,13 +127,18 @@ export async function retryDuplicateNodeIdentityCheck(
   identity: NodeIdentity,
   address: Ip,
 ): Promise<boolean> {
-  if (!identity.isCloneCheckPending) return true
-  const { kind } = await checkForClone(ctx, options, identity, address)
-  const attempt = `join as ${identity.signer.node}`
-  if (kind === 'clone') throw new NavstarError('NODE_CLONED', { attempt })
-  if (kind === 'unreachable') return false
+  const isDue = address !== identity.checkedAddress && hasMoved(identity.state.counters, address)
+  if (isDue) {
+    identity.isCloneCheckPending = true
+    identity.note = CLONE_CHECK_PENDING
+    const { kind } = await checkForClone(ctx, options, identity, address)
+    const attempt = `join as ${identity.signer.node}`
+    if (kind === 'clone') throw new NavstarError('NODE_CLONED', { attempt })
+    if (kind === 'unreachable') return false
+    identity.checkedAddress = address
+  }
+  if (identity.isCloneCheckPending) identity.note = undefined
   identity.isCloneCheckPending = false
-  identity.note = undefined
   return true
 }
 
@@ -142,12 +155,18 @@ async function checkForClone(
   const { seeds, listen } = options
   const known = (await state.members.read()).map(({ endpoint }) => endpoint)
   const own = [address, ...hostAddresses()]
-  const members = [...seeds, ...known].filter((member) => {
-    // All nodes are configured with the same seed addresses, so skip this host's own.
-    return member.port !== listen.port || !own.includes(member.address)
-  })
+  // All nodes are configured with the same seed addresses, so skip this host's own.
+  const isRemote = (each: Endpoint) => each.port !== listen.port || !own.includes(each.address)
+  const last = parseIp(state.counters.address ?? '')
+  const previous =
+    last === undefined || isLoopback(last) ? [] : [{ address: last, port: listen.port }]
+  const peers = [...seeds, ...known].filter(isRemote)
+  // The only node of a cluster has no peer to ask, but an original would answer at the last address.
+  const members = peers.length > 0 ? peers : previous.filter(isRemote)
   if (keys.ring === undefined || members.length === 0) return { kind: 'original' }
-  return queryForOriginal(ctx, options, { node: signer.node, members, keys: keys.ring }, address)
+  const check = { node: signer.node, members, keys: keys.ring }
+  const result = await queryForOriginal(ctx, options, check, address)
+  return result.kind === 'unreachable' && peers.length === 0 ? { kind: 'original' } : result
 }
 
 /**

@@ -59,6 +59,8 @@ export interface NetworkRegistryDependencies {
   readonly store: KeyValueStore
   /** Returns true for the embedded store, during whose outages a node works from its own copy. */
   readonly isStoreEmbedded?: () => boolean
+  /** Returns true if the saved definitions count as current while the store does not answer. */
+  readonly mayBridgeOutage?: () => boolean
   readonly trust: CatalogTrustSources
   /**
    * Returns the address ranges that no overlay network may overlap, such as the VIP range and the
@@ -404,15 +406,15 @@ export class NetworkDefinitionsReplica {
   }
 
   /**
-   * Treats the cached copy as current while the embedded store is down. Without that, a rebooted
+   * Treats the cached copy as current while the store is unreachable. Without that, a rebooted
    * host would get no masquerading and no isolation rules. A copy that lacks a network with
    * containers on this host is outdated, and is not used in this way.
    */
   #useCopyDuringOutage(): void {
     const { document } = this
-    const { isStoreEmbedded, bridgesInUse } = this.#deps
+    const { mayBridgeOutage, bridgesInUse } = this.#deps
     const isWhole = !document.isNew && bridgesInUse.every((name) => document.hasRecordOf(name))
-    if (isWhole && isStoreEmbedded?.()) this.#onChange(document, true)
+    if (isWhole && mayBridgeOutage?.()) this.#onChange(document, true)
   }
 
   /**

@@ -70,8 +70,8 @@ interface AllocatorDependencies {
     readonly members: Table<NodeId, Member>
   }
   readonly store: KeyValueStore
-  /** Returns true for the embedded store, during whose outages a node keeps assigning addresses. */
-  readonly isStoreEmbedded?: () => boolean
+  /** Returns true if the node keeps assigning addresses from its saved subnets without the store. */
+  readonly mayBridgeOutage?: () => boolean
   readonly networks: Table<NetworkName, Network>
   /**
    * The used and free addresses of each subnet, which determine when to lease another subnet or
@@ -353,7 +353,7 @@ export class SubnetAllocator {
   #save(saved: SavedSubnetAndVtepLease | undefined): void {
     this.#isSaved = false
     this.#ctx.state.writeSync('overlay-claims.json', () => {
-      this.#file.write(saved, this.#deps.isStoreEmbedded?.())
+      this.#file.write(saved)
       this.#isSaved = true
     })
   }
@@ -369,7 +369,8 @@ export class SubnetAllocator {
     //   the released allocation from that file.
     const isRelease = request.kind === 'replace' && request.value === RELEASED_ALLOCATION_MARKER
     const isEarly = isRelease && !this.#isSaved
-    if (isEarly || gossip.isCloneCheckPending) return { kind: 'failed', retryMs: DEFERRED_RETRY_MS }
+    if (isEarly) return { kind: 'failed', retryMs: DEFERRED_RETRY_MS }
+    if (gossip.isCloneCheckPending) return this.#unanswered(DEFERRED_RETRY_MS)
     try {
       const claim = await executeKeyValueStoreRequest(request, store)
       this.#failures = 0
@@ -378,9 +379,12 @@ export class SubnetAllocator {
       const error = toNavstarError(thrown, `${request.kind} ${request.path}`)
       this.#metrics.storeFailures.inc()
       this.#log.debug('store request failed', { error })
-      const retryMs = computeBackoffMs(RETRY, this.#failures++, random)
-      return { kind: 'failed', retryMs, isOutage: this.#deps.isStoreEmbedded?.() === true }
+      return this.#unanswered(computeBackoffMs(RETRY, this.#failures++, random))
     }
+  }
+
+  #unanswered(retryMs: number): KeyValueStoreResponse {
+    return { kind: 'failed', retryMs, isOutage: this.#deps.mayBridgeOutage?.() === true }
   }
 
   #now(): MonotonicAndWallTime {
@@ -475,16 +479,13 @@ export class SubnetAllocationStateFile {
   /**
    * Writes the subnet and VTEP allocations to disk synchronously.
    *
-   * @param isDurable true if the file must survive a power loss. Only a node with the embedded
-   * store uses it after a reboot.
    * @throws Error if the write fails, after deleting the outdated file
    */
-  write(saved: SavedSubnetAndVtepLease | undefined, isDurable = false): void {
+  write(saved: SavedSubnetAndVtepLease | undefined): void {
     const shifted = saved && shiftClock(saved, this.#boot.uptimeMs() - this.#clock.nowMs())
     try {
       if (shifted === undefined) rmSync(this.#path, { force: true })
-      else
-        replaceFileSync(this.#path, JSON.stringify({ boot: this.#boot.id, ...shifted }), isDurable)
+      else replaceFileSync(this.#path, JSON.stringify({ boot: this.#boot.id, ...shifted }), true)
     } catch (error) {
       rmSync(this.#path, { force: true })
       throw error

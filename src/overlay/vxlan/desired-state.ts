@@ -92,12 +92,12 @@ const MIN_IPV6_MTU = 1280
 export function buildDesiredLinks(node: LocalNodeTunnelConfig): readonly DesiredLink[] {
   const { networks, ownSubnets, vtep, nodeIp, underlay, devices } = node
   const leasedNetworks = new Set(ownSubnets.map(({ networkId }) => networkId))
-  // Linux removes IPv6 from a link whose MTU is too small, so a narrower path causes fragmentation
-  // instead. Only the node's own link can force a smaller MTU.
-  const mtuOf = (device: VxlanDevice) =>
+  // Linux removes IPv6 from a link whose MTU is too small. A link with IPv6 addresses therefore keeps
+  // the minimum, and the underlay fragments its largest packets (RFC 8200 §5).
+  const mtuOf = (device: VxlanDevice, hasIpv6 = true) =>
     Math.max(
       computeTunnelMtu(node.pathMtu ?? underlay?.mtu, nodeIp, device),
-      Math.min(MIN_IPV6_MTU, computeTunnelMtu(underlay?.mtu, nodeIp, device)),
+      hasIpv6 ? MIN_IPV6_MTU : 0,
     )
   const tunnels = devices.map((device): DesiredLink => {
     const { name, vni, port } = device
@@ -108,7 +108,8 @@ export function buildDesiredLinks(node: LocalNodeTunnelConfig): readonly Desired
   const bridges = [...networks.values()]
     .filter(({ id }) => leasedNetworks.has(id))
     .map((network): DesiredLink => {
-      const maxMtu = mtuOf(selectVxlanDevice(network))
+      const hasIpv6 = network.ranges.some(({ cidr }) => !isIpv4(cidr.base))
+      const maxMtu = mtuOf(selectVxlanDevice(network), hasIpv6)
       const mtu = Math.min(network.mtu ?? maxMtu, maxMtu)
       // Without a fixed MAC, the gateway's MAC would change as ports join and leave the bridge.
       return { name: bridgeNameOf(network.name), kind: 'bridge', mac: vtep.mac, mtu }

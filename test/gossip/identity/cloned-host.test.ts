@@ -84,7 +84,8 @@ describe('a host whose address has changed', () => {
     const alone = await nodes.start('a', { seeds }, THIRD)
     expect(alone.gossip.self).toBe(before.gossip.self)
     expect(alone.gossip.note).toContain('waiting for a reachable peer')
-    await vi.waitFor(() => expect(alone.gossip.records.snapshot.isComplete).toBe(true), SOON)
+    await alone.gossip.whenJoinSettled
+    expect(alone.gossip.records.snapshot.isComplete).toBe(false)
     const late = await nodes.start('c', { listen })
     // The stopped witness is listed too if `a` had saved it before stopping, which depends on timing.
     const statesExceptWitness = () =>

@@ -73,7 +73,7 @@ class Machine {
       repairs: this.repairs,
       gossip: { self: nodeIdOf(this.#index), members: new Table(), isCloneCheckPending: false },
       store: this.store,
-      isStoreEmbedded: () => this.isStoreEmbedded,
+      mayBridgeOutage: () => this.isStoreEmbedded,
       networks: this.networks,
       usage: this.usage,
       rangesInUse: this.rangesInUse,
