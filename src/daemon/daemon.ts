@@ -36,6 +36,7 @@ import { startFirewall } from '../firewall/firewall.ts'
 import { type Gossip, startGossip } from '../gossip/gossip.ts'
 import { OVERLAY_PIN_SUBDIRECTORY } from '../kernel/bpf.ts'
 import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
+import { BRIDGE_PREFIXES } from '../kernel/host-links.ts'
 import {
   type DataplaneKind,
   type L4lbDependencies,
@@ -106,7 +107,8 @@ export async function startDaemon(
   )
   const { discovery, gossip, peerState, recoverLostTasks } = cluster
   const { tasks, mesos, docker, masters, nodeIp } = discovery
-  const reserved = await readReservedAddresses(config)
+  const { links } = hostAddresses
+  const reserved = await readReservedAddresses(config, links.snapshot.rows.values())
   const host = { rangesInUse: hostAddresses.inUse, trackingNeeds: new Table<'udp', boolean>() }
   const overlayInputs = {
     gossip,
@@ -121,7 +123,7 @@ export async function startDaemon(
   const networking = await startOverlayIfNeeded(ctx, config, overlayInputs)
   const networks = networking.topology?.networks
 
-  const inUse = { config, gossip, masters, networks, store: networking.overlay?.store }
+  const inUse = { config, gossip, links, masters, networks, store: networking.overlay?.store }
   watchAddressesForbiddenForVips(ctx, reserved.ranges, inUse)
   hostAddresses.follow(ctx, { nodeIp, networks, reserved: reserved.ranges })
   const drains = await loadDrainedBackendStore(ctx)
@@ -129,7 +131,7 @@ export async function startDaemon(
   const seniority = await openTaskNameSeniority(ctx, gossip, config.dns.domain)
   const readServedNames = () => readServedVipNames(ctx, config.dns)
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
-  const l4lb = await startL4lb(ctx, config.l4lb, l4lbInputs)
+  const l4lb = await startL4lb(ctx, config.l4lb, { ...l4lbInputs, links })
   // Do not wait for I/O between here and `publishGossipRecords`. The load balancer is already
   // running, and its gossip records should be published without delay.
   recoverLostTasks(l4lb)
@@ -152,6 +154,7 @@ export async function startDaemon(
     l4lb,
     networks,
     nodeIp,
+    links,
     trackingNeeds: host.trackingNeeds,
   })
   const dns = await startDnsAfterBalancer(ctx, config, {
@@ -375,17 +378,20 @@ async function startHostFirewall(
     l4lb,
     networks,
     nodeIp,
+    links,
     trackingNeeds,
   }: {
     l4lb: LoadBalancer
     networks: OverlayTopology['networks'] | undefined
     nodeIp: () => Ip | undefined
+    links: HostAddressWatcher['links']
     trackingNeeds: Table<'udp', boolean>
   },
 ): Promise<void> {
   if (isPassivePhase(config.l4lb.migration)) return
   await startFirewall(ctx, {
     nodeIp,
+    links,
     resolver: listResolverEndpoints(config.dns),
     services: l4lb.services,
     backends: l4lb.localBackends,
@@ -393,7 +399,7 @@ async function startHostFirewall(
     trackingNeeds,
     vipRanges: config.l4lb.ranges,
     rangesInUse: config.l4lb.rangesInUse,
-    bridges: config.overlay.store?.kind === 'mesos' ? ['m-', 'd-'] : ['m-'],
+    bridges: config.overlay.store?.kind === 'mesos' ? BRIDGE_PREFIXES.overlay : ['m-'],
   })
 }
 

@@ -15,6 +15,7 @@ import { replaceRowsSkippingUnchanged, Table } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
 import { DNS_ROUTE_PROTOCOL, listHostResolverAddresses } from '../dns/dns.ts'
+import { DCOS_LINKS, type HostLink, mayChangeLinks, readLinks } from '../kernel/host-links.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
 import { NAVSTAR_ROUTE_PROTOCOLS, type RtnetlinkApi } from '../kernel/routes.ts'
 import type { SysctlApi } from '../kernel/sysctls.ts'
@@ -33,7 +34,7 @@ import {
 import { parseEndpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import { isPassivePhase } from '../model/migration.ts'
-import { type Network, type NetworkName, OVERLAY_LINK_NAME } from '../model/network.ts'
+import type { Network, NetworkName } from '../model/network.ts'
 import { listOwnPorts, listServers, MESOS_MASTER_NAME } from './reserved-addresses.ts'
 
 /** One of navstar's ranges, with a name for operators such as `the VIP range`. */
@@ -44,9 +45,6 @@ interface OwnRange {
   readonly kind: 'vip' | 'overlay' | 'vtep' | 'dns'
 }
 
-/** The links of DC/OS on which VIPs and DNS addresses are configured. */
-const DCOS_LINKS = ['minuteman', 'spartan']
-const CONTAINER_BRIDGE = /^(docker\d|br-|cni\d|podman\d|virbr\d|mesos-cni\d|ucr-br\d)/
 const SCOPE_UNIVERSE = 0
 const TYPE_UNICAST = 1
 const TYPE_LOCAL = 2
@@ -61,39 +59,40 @@ const RESOLVER_INTERVAL_MS = 10_000
 /** Lists the subnets of the host's links and the destinations of its routes, except navstar's. */
 async function readLinksAndRoutesInUse(
   kernel: RtnetlinkApi,
+  links: readonly HostLink[],
   nodeIp: Ip | undefined,
 ): Promise<readonly RangeInUse[]> {
-  const names = new Map((await kernel.links()).map(({ index, name }) => [index, name]))
-  const isForeign = (link: string) => !OVERLAY_LINK_NAME.test(link) && !DCOS_LINKS.includes(link)
+  const dcos = links.filter(({ name }) => name === DCOS_LINKS.vips || name === DCOS_LINKS.dns)
+  const own = [...dcos, ...links.filter(({ role }) => role === 'overlay')].map(({ index }) => index)
   const all = await kernel.routesExcept(NAVSTAR_ROUTE_PROTOCOLS)
   // dcos-net gives an IPv6 VIP a second route, on `lo`.
   const dcosVips = new Set(
     all
-      .filter(({ linkIndex = 0 }) => DCOS_LINKS.includes(names.get(linkIndex) ?? ''))
+      .filter(({ linkIndex }) => dcos.some(({ index }) => index === linkIndex))
       .map(({ destination }) => destination),
   )
   const routes = all
     .filter(({ destination, type }) => type !== TYPE_LOCAL || !dcosVips.has(destination))
     .flatMap(({ destination, type, protocol, linkIndex = 0 }): RangeInUse[] => {
       const cidr = parseCidr(destination)
-      if (cidr === undefined || !isForeign(names.get(linkIndex) ?? '')) return []
+      if (cidr === undefined || own.includes(linkIndex)) return []
       if (type === TYPE_LOCAL && protocol !== PROTOCOL_KERNEL)
         return [{ name: 'the destination of a local route', cidr, kind: 'route', isLocal: true }]
       return type === TYPE_UNICAST
         ? [{ name: 'the destination of a route', cidr, kind: 'route' }]
         : []
     })
-  const subnets = (await kernel.addresses()).flatMap(
-    ({ address, prefixLength, scope, linkIndex }): RangeInUse[] => {
-      const [link = '', cidr] = [names.get(linkIndex), parseCidr(`${address}/${prefixLength}`)]
-      if (cidr === undefined || scope !== SCOPE_UNIVERSE || !isForeign(link)) return []
+  const subnets = links.flatMap(({ index, name: link, role, addresses }) =>
+    addresses.flatMap(({ address, prefixLength, scope }): RangeInUse[] => {
+      const cidr = parseCidr(`${address}/${prefixLength}`)
+      if (cidr === undefined || scope !== SCOPE_UNIVERSE || own.includes(index)) return []
       if (prefixLength === toHostPrefix(address).prefixLength)
         return [
           { name: `an address of ${link}`, cidr, kind: address === nodeIp ? 'node' : 'server' },
         ]
-      const kind = CONTAINER_BRIDGE.test(link) ? 'bridge' : 'uplink'
+      const kind = role === 'container' ? 'bridge' : 'uplink'
       return [{ name: `the subnet of ${link}`, cidr, kind }]
-    },
+    }),
   )
   return [...routes, ...subnets]
 }
@@ -206,10 +205,11 @@ export async function readRangesInUse(
 ): Promise<Table<string, RangeInUse>> {
   const kernel = await openNamespace()
   try {
+    const links = await readLinks(kernel.routes, nodeIp)
     const inUse = [
       ...(await readResolvers(config)),
       ...(await readConfiguredServers(config)),
-      ...(await readLinksAndRoutesInUse(kernel.routes, nodeIp)),
+      ...(await readLinksAndRoutesInUse(kernel.routes, links, nodeIp)),
     ]
     const table = new Table<string, RangeInUse>()
     table.replace(indexByPrefix(inUse))
@@ -237,6 +237,8 @@ interface ClusterSources {
 export class HostAddressWatcher {
   /** The addresses in use, by prefix. Only the entries that overlap one of navstar's ranges stay current. */
   readonly inUse: Table<string, RangeInUse> = new Table()
+  /** The links by name, without bridge ports, which change with every container. */
+  readonly links: Table<string, HostLink> = new Table()
   readonly #config: DaemonConfig
   readonly #kernel: NetworkNamespaceHandle
   #sources: ClusterSources | undefined
@@ -301,10 +303,12 @@ export class HostAddressWatcher {
       wakeup.wake()
     }
     this.#sources = sources
-    this.#kernel.watch(({ kind, subject }) => {
+    this.#kernel.watch((event) => {
+      const { kind, subject } = event
       const changed = kind === 'route' || kind === 'address' ? parseCidr(subject) : undefined
       const overlaps = changed && this.#ownRanges().some(({ cidr }) => cidrsOverlap(cidr, changed))
       if (overlaps || kind === 'overflow') readKernel()
+      else if (mayChangeLinks(event)) wakeup.wake()
     })
     if (sources.networks) scope.defer(sources.networks.onChange(readKernel))
     const masters = new Map<string, RangeInUse>()
@@ -354,9 +358,17 @@ export class HostAddressWatcher {
   }
 
   async #update(): Promise<void> {
-    if (this.#isKernelStale) {
+    const [{ routes }, nodeIp] = [this.#kernel, this.#sources?.nodeIp()]
+    const before = this.links.snapshot
+    const links = await readLinks(routes, nodeIp)
+    const listed = links.filter(
+      ({ masterIndex, addresses }) =>
+        !masterIndex || addresses.some(({ scope }) => scope === SCOPE_UNIVERSE),
+    )
+    replaceRowsSkippingUnchanged(this.links, new Map(listed.map((link) => [link.name, link])))
+    if (this.#isKernelStale || before !== this.links.snapshot) {
       this.#isKernelStale = false
-      const reading = readLinksAndRoutesInUse(this.#kernel.routes, this.#sources?.nodeIp())
+      const reading = readLinksAndRoutesInUse(routes, links, nodeIp)
       this.#linksAndRoutes = await reading.catch((error: unknown) => {
         this.#isKernelStale = true
         throw error

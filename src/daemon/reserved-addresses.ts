@@ -8,11 +8,12 @@ import type { OverlayTopology } from '../api/components.ts'
 import { AsyncWakeupSignal, timeToNextPeriodMs } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { ForeignRecordGuard } from '../base/foreign-records.ts'
-import { replaceRowsSkippingUnchanged } from '../base/table.ts'
+import { replaceRowsSkippingUnchanged, type Table } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import type { MasterWatcher } from '../discovery/discovery.ts'
 import { decodeDnsGossipPayload } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
+import type { HostLink } from '../kernel/host-links.ts'
 import {
   addressToUnavailableIpRange,
   indexUnavailableIpRangesByCidr,
@@ -35,6 +36,7 @@ import {
 interface ClusterSources {
   readonly config: DaemonConfig
   readonly gossip: Pick<Gossip, 'members' | 'records'>
+  readonly links: Table<string, HostLink>
   readonly masters: MasterWatcher | undefined
   /** The overlay networks, whose address ranges no VIP may use. Undefined if they are disabled. */
   readonly networks: OverlayTopology['networks'] | undefined
@@ -45,7 +47,7 @@ interface ClusterSources {
 /** The owner of a master's address in the table of reserved addresses. */
 export const MESOS_MASTER_NAME = 'a Mesos master'
 
-/** The interval at which the host's own addresses are read again. */
+/** The interval at which the host's gateways and resolvers are read again. */
 const HOST_REFRESH_INTERVAL_MS = 10_000
 /**
  * The minimum time between updates of the list of addresses that VIPs must not use. It limits the
@@ -63,9 +65,14 @@ const DNS_LOOKUP_INTERVAL_MS = 300_000
  */
 export function readReservedAddresses(
   config: DaemonConfig,
+  links: Iterable<HostLink>,
 ): ReturnType<typeof readAddressesForbiddenForVips> {
   const ownPorts = listOwnPorts(config)
-  return readAddressesForbiddenForVips({ ...config.l4lb, ownPorts }, config.gossip.listen.port)
+  return readAddressesForbiddenForVips(
+    { ...config.l4lb, ownPorts },
+    config.gossip.listen.port,
+    links,
+  )
 }
 
 /** Returns the ports that navstar needs on the host, for gossip, the API and the tunnels. */
@@ -85,7 +92,7 @@ export function watchAddressesForbiddenForVips(
   reserved: RangesForbiddenForVipsTable,
   sources: ClusterSources,
 ): void {
-  const { gossip, networks } = sources
+  const { gossip, networks, links } = sources
   const wakeup = new AsyncWakeupSignal()
   const nodes = new Map<string, Ip>()
   let lookedUp: readonly UnavailableIpRange[] = []
@@ -101,11 +108,12 @@ export function watchAddressesForbiddenForVips(
     }),
   )
   const gossipedMasters = watchGossipedMasters(scope, gossip, () => wakeup.wake())
+  scope.defer(links.onChange(() => wakeup.wake()))
   if (networks) scope.defer(networks.onChange(() => wakeup.wake()))
   scope.run(async (signal) => {
     for (;;) {
       const ranges = [
-        ...(await readHostReservedRanges()),
+        ...(await readHostReservedRanges(links.snapshot.rows.values())),
         ...lookedUp,
         ...gossipedMasters(),
         ...clusterRanges(sources),

@@ -10,12 +10,14 @@ import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import { createReconciler, type Reconciler, type ReconcileTarget } from '../base/reconciler.ts'
 import {
+  BRIDGE_PREFIXES,
   buildUplinkElements,
-  type HostLinks,
-  listContainerLinks,
+  type HostLink,
+  isContainerLink,
   matchContainerLinks,
+  readLinks,
   UPLINKS_NFT_SET,
-} from '../kernel/container-links.ts'
+} from '../kernel/host-links.ts'
 import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
 import type { NftOperation, NftSetSpec } from '../kernel/nftables.ts'
 import {
@@ -73,8 +75,6 @@ type Kernel = Pick<NetworkNamespaceHandle, 'routes' | 'nftables' | 'watch'>
 const R0 = FIRST_NFT_REGISTER
 /** Runs before the dataplane translates VIPs, at -110. */
 const PRIORITY = -120
-/** Docker accepts all outgoing traffic of its bridges itself. */
-const DOCKER_BRIDGE_PREFIXES = ['docker', 'br-']
 const AUDIT = { minIntervalMs: 30_000, maxIntervalMs: 300_000, maxShare: 0.001 } as const
 const MAX_BACKOFF_MS = 30_000
 /** The share of the daemon's time that computing the set may take while backends keep changing. */
@@ -116,7 +116,7 @@ class ConnectionMarkSync implements ReconcileTarget<NftOperation> {
   readonly #inputs: ConnectionMarkInputs
   readonly #vipPrefixes: () => readonly Cidr[]
   #structure: NftTableDeclaration
-  #host: HostLinks = { links: [], addresses: [], defaultRouteLinks: [] }
+  #links: readonly HostLink[] = []
   /** Undefined on a kernel without nf_tables. */
   #table: ObservedNftTable | undefined
   #planned: NftElementsBySet | undefined
@@ -130,8 +130,7 @@ class ConnectionMarkSync implements ReconcileTarget<NftOperation> {
 
   async observe(): Promise<void> {
     const { routes, nftables } = this.#kernel
-    const [links, addresses] = [await routes.links(), await routes.addresses()]
-    this.#host = { links, addresses, defaultRouteLinks: await routes.defaultRouteLinks() }
+    this.#links = await readLinks(routes, this.#inputs.nodeIp())
     this.#structure = declareTable(this.#vipPrefixes())
     const isSupported = this.#table !== undefined || (await hasNftables(nftables))
     this.#table = isSupported ? await observeNftTable(nftables, this.#structure) : undefined
@@ -166,9 +165,9 @@ class ConnectionMarkSync implements ReconcileTarget<NftOperation> {
     roles: ReadonlySet<FilterChain['role']>,
     programmed: NftElementsBySet,
   ): NftElementsBySet | undefined {
-    const { services, backends, bridges, nodeIp } = this.#inputs
-    const uplinks = buildUplinkElements(this.#host, nodeIp())
-    const links = listContainerLinks(this.#host, uplinks)
+    const { services, backends, bridges } = this.#inputs
+    const uplinks = buildUplinkElements(this.#links)
+    const links = this.#links.filter((link) => isContainerLink(link) && !link.masterIndex)
     if (roles.size === 0 || links.length === 0) return undefined
     const isComplete = services.snapshot.isComplete && backends.snapshot.isComplete
     const sets = new Map([['uplinks', new Map(uplinks)]])
@@ -177,11 +176,11 @@ class ConnectionMarkSync implements ReconcileTarget<NftOperation> {
       sets.set(name, new Map(isComplete ? [] : programmed.get(name)))
       sets.set(`host${family}`, new Map())
     }
-    for (const { address } of this.#host.addresses)
+    for (const { address } of this.#links.flatMap(({ addresses }) => addresses))
       sets.get(`host${familyOf(address)}`)?.set(addressToHex(address), '')
     // Listing every backend of the cluster is expensive, and only necessary for containers whose
-    // outgoing traffic no other rule accepts.
-    const accepted = [...bridges, ...DOCKER_BRIDGE_PREFIXES]
+    // outgoing traffic no other rule accepts. Docker accepts that of its own bridges.
+    const accepted = [...bridges, ...BRIDGE_PREFIXES.docker]
     const hasBlockedLink = links.some(({ name }) => !accepted.some((each) => name.startsWith(each)))
     const inputs = { ...this.#inputs, vipRanges: this.#vipPrefixes() }
     for (const endpoint of listEndpoints(inputs, roles.has('forward') && hasBlockedLink))

@@ -18,6 +18,7 @@ import { type ExecCommand, execCommand as runHere } from '../base/exec.ts'
 import type { Log } from '../base/log.ts'
 import { createReconciler, type ReconcileTarget } from '../base/reconciler.ts'
 import type { Table } from '../base/table.ts'
+import type { HostLink } from '../kernel/host-links.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
 import type { NftablesApi } from '../kernel/nftables.ts'
 import { findOwnedNftTable, hasNftables, type OwnedKernelObjectIterable } from '../kernel/owned.ts'
@@ -58,6 +59,7 @@ import {
 interface FirewallDependencies
   extends ServicesAndNetworksForFirewall,
     Pick<ConnectionMarkInputs, 'nodeIp'> {
+  readonly links?: Table<string, HostLink>
   /** The resolver's endpoints, by whether conntrack sees their packets. */
   readonly resolver: Readonly<Record<'tracked' | 'untracked', readonly ServiceAddress[]>>
   /**
@@ -89,7 +91,7 @@ export async function startFirewall(
   const log = ctx.log.child('firewall')
   const kernel = scope.own(await openNamespace(host?.namespace, MARKS_TABLE_NAME))
   const { nftables } = kernel
-  const { backends } = dependencies
+  const { backends, links } = dependencies
   const bridgeBackends = watchBridgeBackends(scope, backends, () => {
     loop.wake()
     refreshHairpinMode()
@@ -99,6 +101,7 @@ export async function startFirewall(
     nftables,
     inputs: () => readInputs(),
     bridgeBackends: () => (backends.snapshot.isComplete ? bridgeBackends() : undefined),
+    links,
     trackingNeeds,
     untracked: resolver.untracked,
     onObserved: () => marks.wake(),
@@ -116,6 +119,7 @@ export async function startFirewall(
       }
     },
   })
+  if (links) scope.defer(links.onChange(() => loop.wake()))
   const readInputs = watchTrafficAllowedThroughFirewall(scope, dependencies, () => loop.wake())
   const marks = startConnectionMarks({ ...ctx, log }, kernel, {
     ...dependencies,
@@ -218,6 +222,7 @@ interface FirewallOperation {
 interface FirewallSyncDependencies {
   readonly nftables: Pick<NftablesApi, 'generation'>
   readonly inputs: () => ForwardedTrafficToAccept
+  readonly links?: FirewallDependencies['links']
   /** Returns the backends on local bridges, or undefined until they are known. */
   readonly bridgeBackends?: () => readonly ServiceAddress[] | undefined
   /** The resolver's endpoints whose packets bypass conntrack. */
@@ -236,6 +241,7 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
   readonly #nftables: Pick<NftablesApi, 'generation'>
   readonly #inputs: () => ForwardedTrafficToAccept
   readonly #bridgeBackends: () => readonly ServiceAddress[] | undefined
+  readonly #links: FirewallDependencies['links']
   readonly #run: ExecCommand
   readonly #log: Log
   readonly #trackingNeeds: Table<'udp', boolean> | undefined
@@ -257,6 +263,7 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
     nftables,
     inputs,
     bridgeBackends = () => [],
+    links,
     untracked = [],
     onObserved,
     run,
@@ -267,6 +274,7 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
     this.#nftables = nftables
     this.#inputs = inputs
     this.#bridgeBackends = bridgeBackends
+    this.#links = links
     this.#localRules = buildLocalAcceptRules(untracked)
     this.#onObserved = onObserved
     this.#run = run
@@ -306,9 +314,10 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
     const inputs = this.#firewalls.some(isAffected) ? this.#inputs() : undefined
     const hasRawTable = this.#firewalls.some((table) => 'isRaw' in table)
     const bridgeBackends = hasRawTable ? this.#bridgeBackends() : undefined
-    const planned = [this.#firewalls, inputs, bridgeBackends]
+    const links = this.#links?.snapshot
+    const planned = [this.#firewalls, inputs, bridgeBackends, links]
     if (this.#settled?.every((each, index) => each === planned[index])) return []
-    const rawRules = bridgeBackends && buildRawAcceptRules(bridgeBackends)
+    const rawRules = bridgeBackends && buildRawAcceptRules(bridgeBackends, links?.rows.values())
     const rules = inputs ? buildAcceptRules(inputs) : []
     const operations = this.#firewalls.flatMap((table) => {
       const forward = planFirewallTableUpdate(table, 'NAVSTAR', needsRules(table) ? rules : [])

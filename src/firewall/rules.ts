@@ -5,6 +5,7 @@
 
 import type { Scope } from '../base/scope.ts'
 import type { Table, TableChange } from '../base/table.ts'
+import { BRIDGE_PREFIXES, type HostLink } from '../kernel/host-links.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import {
   anyPrefixOverlaps,
@@ -110,14 +111,18 @@ export function buildLocalAcceptRules(untracked: readonly ServiceAddress[]): rea
 export const SKIP_RULES: readonly AcceptRule[] = [{ iptables: '-j RETURN', nft: 'return' }]
 
 /** The name prefixes of the bridges from which containers reach the backends on Docker's bridges. */
-const CLIENT_BRIDGE_PREFIXES = ['docker', 'br-', 'podman', 'm-', 'd-']
+const CLIENT_BRIDGE_PREFIXES = Object.values(BRIDGE_PREFIXES).flat()
 
 /**
  * Builds the rules that let local containers reach the backends on other bridges, although Docker 28
  * drops packets to a container's own address. The eBPF socket hooks send to that address directly.
+ * An uplink such as `br-lan` matches a prefix too, and must stay subject to Docker's rule.
  */
-export function buildRawAcceptRules(backends: readonly ServiceAddress[]): readonly AcceptRule[] {
-  return backends.flatMap(({ address, port, protocol }) => {
+export function buildRawAcceptRules(
+  backends: readonly ServiceAddress[],
+  links: Iterable<HostLink> = [],
+): readonly AcceptRule[] {
+  const accepts = backends.flatMap(({ address, port, protocol }) => {
     const family = familyOf(address)
     const nft = `${NFT_FAMILIES[family]} daddr ${address} ${protocol} dport ${port}`
     return CLIENT_BRIDGE_PREFIXES.map((prefix) => ({
@@ -128,6 +133,18 @@ export function buildRawAcceptRules(backends: readonly ServiceAddress[]): readon
       ),
     }))
   })
+  const uplinks = [...links].filter(
+    ({ name, isExternal }) =>
+      isExternal && CLIENT_BRIDGE_PREFIXES.some((prefix) => name.startsWith(prefix)),
+  )
+  const exceptions = [...new Set(accepts.map(({ family }) => family))].flatMap((family) =>
+    uplinks.map(({ name }) => ({
+      family,
+      iptables: `-i ${name} -j RETURN`,
+      nft: `iifname "${name}" return`,
+    })),
+  )
+  return [...exceptions, ...accepts]
 }
 
 /**

@@ -11,6 +11,7 @@
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import type { Table } from '../base/table.ts'
+import type { HostLink } from '../kernel/host-links.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
@@ -50,12 +51,12 @@ import { VipAllocator } from './vips/allocator.ts'
 import { VipAddressReservationFile } from './vips/claims.ts'
 import {
   addressToUnavailableIpRange,
+  createLocalAddressTest,
   type ForbiddenVipRangesAndPolicy,
   indexUnavailableIpRangesByCidr,
   parseAddressForbiddenForVips,
   readAddressesForbiddenForVips,
   readHostReservedRanges,
-  readLocalAddressTest,
 } from './vips/host-addresses.ts'
 import { openVipNameSeniority, VipNameOwners } from './vips/name-owners.ts'
 
@@ -85,6 +86,7 @@ export {
 }
 
 type BackendTable = Table<BackendRecordKey, BackendRecord>
+type LocalAddressTest = ReturnType<typeof createLocalAddressTest>
 
 /** A `Balancer` without `run` and `close`, for callers that do not control its lifetime. */
 export type RunningBalancer = Omit<Balancer, 'run' | 'close'>
@@ -99,12 +101,13 @@ export interface L4lbDependencies {
   /** Returns this node's IP address, or undefined while it is not yet known. */
   readonly nodeIp: () => Ip | undefined
   readonly reserved: ForbiddenVipRangesAndPolicy
+  readonly links: Table<string, HostLink>
   /**
    * Applies operators' requests to drain backends. `apply` returns a live copy of the given backend
    * table in which drained backends have weight 0 and so get no new connections.
    */
   readonly drains: {
-    apply(backends: BackendTable, readTest: typeof readLocalAddressTest): BackendTable
+    apply(backends: BackendTable, readTest: () => LocalAddressTest): BackendTable
   }
   /**
    * The dataplane to use. The daemon selects it before joining the cluster, so that a host without
@@ -166,14 +169,16 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
 export async function startL4lb(
   ctx: DaemonContext,
   options: L4lbOptions,
-  { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }: L4lbDependencies,
+  dependencies: L4lbDependencies,
 ): Promise<LoadBalancer> {
+  const { tasks, gossip, nodeIp, reserved, links, drains, selection, opened } = dependencies
   const { scope, clock } = ctx
   const { policy } = reserved
   const inKernel = await StartupKernelBackendMerger.readKernel(opened)
-  const quarantine = await openVipAddressQuarantine(ctx, readServedNames)
+  const quarantine = await openVipAddressQuarantine(ctx, dependencies.readServedNames)
   const seniority = await openVipNameSeniority(ctx, gossip)
   const taskBackends = watchTaskBackends(ctx, options, { tasks, policy })
+  const readLocalAddressTest = () => createLocalAddressTest(links.snapshot.rows.values())
   const localBackends = drains.apply(taskBackends.records, readLocalAddressTest)
 
   const allocator = new VipAllocator(options.ranges.map(cidrToVipRange))
@@ -194,7 +199,7 @@ export async function startL4lb(
   const inherited = new StartupKernelBackendMerger(
     inKernel.splice(0),
     [...localBackends.snapshot.rows.values()],
-    createLocalBackendTest(gossip, nodeIp),
+    createLocalBackendTest(gossip, nodeIp, readLocalAddressTest()),
   )
   const ping = (node: NodeId) => gossip.report(node)
   const balancer = startBalancer(ctx, options, {
@@ -264,8 +269,8 @@ export async function startL4lb(
 function createLocalBackendTest(
   { self, records, whenJoinSettled }: GossipApiForLoadBalancer,
   nodeIp: () => Ip | undefined,
+  isLocalAddress: LocalAddressTest,
 ): IsLocalBackendPredicate {
-  const isLocalAddress = readLocalAddressTest()
   const published = new Set<string>()
   // The saved records have been loaded by this time, and the node has not replaced them yet.
   void whenJoinSettled?.then(() => {

@@ -14,14 +14,13 @@ import { execCommand } from '../base/exec.ts'
 import { readOptionalFile, replaceFile } from '../base/files.ts'
 import { http } from '../base/net.ts'
 import { createParsedStringSchema, parseJson } from '../base/schema.ts'
+import { DCOS_LINKS } from '../kernel/host-links.ts'
 import { connectToTrustedListener, findListeners } from '../kernel/listeners.ts'
 import { readSentPacketCounts } from '../kernel/procfs.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import type { Protocol } from '../model/port.ts'
 
 export const DCOS_NET_PORTS = { gossip: 62501, api: 62080 } as const
-/** The dummy link with a route for each VIP. It outlives the dcos-net process. */
-export const VIP_LINK = 'minuteman'
 
 const UNIT_DIRECTORY = '/etc/systemd/system'
 const UNIT = 'dcos-net.service'
@@ -47,12 +46,12 @@ export async function detectDcosNet(): Promise<string | undefined> {
   }
   // Its API may be disabled or hung.
   if (hasVipLink() && (await isRootListening(DCOS_NET_PORTS.gossip)))
-    return `the link ${VIP_LINK} exists and port ${DCOS_NET_PORTS.gossip} is in use`
+    return `the link ${DCOS_LINKS.vips} exists and port ${DCOS_NET_PORTS.gossip} is in use`
   return undefined
 }
 
 export function hasVipLink(): boolean {
-  return readSentPacketCounts().has(VIP_LINK)
+  return readSentPacketCounts().has(DCOS_LINKS.vips)
 }
 
 async function isRootListening(port: number): Promise<boolean> {

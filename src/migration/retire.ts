@@ -5,6 +5,7 @@
  */
 import { execCommand } from '../base/exec.ts'
 import { readOptionalFile } from '../base/files.ts'
+import { DCOS_LINKS } from '../kernel/host-links.ts'
 import {
   formatIpvsEndpoint,
   formatIpvsServiceKey,
@@ -24,7 +25,6 @@ import {
 import { type Cidr, cidrContains } from '../model/cidr.ts'
 import { type Ip, isIpv4 } from '../model/ip.ts'
 import { isPassivePhase, type MigrationPhase } from '../model/migration.ts'
-import { VIP_LINK } from './dcos-net.ts'
 import { buildFlowElements, buildFlowTable, type IpvsFlow, parseIpvsFlows } from './ipvs-flows.ts'
 
 /** The VXLAN device, which navstar adopts. */
@@ -97,7 +97,7 @@ export class DcosNetDataplane {
       ...(await this.#planTunnelDuplicates()),
     ]
     assertKernelOperationsSucceeded('remove routes of dcos-net', await routes.applyRoutes(changes))
-    const index = await this.#findLink(VIP_LINK)
+    const index = await this.#findLink(DCOS_LINKS.vips)
     if (open.length > 0 || index === undefined || (await this.#readVipRoutes()).length > 0) return
     await removeIptablesRules()
     // Without its mark on the device, navstar does not program the tunnels.
@@ -106,7 +106,7 @@ export class DcosNetDataplane {
       (await routes.routes(PROTOCOL_BOOT)).filter(({ linkIndex }) => linkIndex === vtep),
     )
     assertKernelOperationsSucceeded(
-      `remove ${VIP_LINK}`,
+      `remove ${DCOS_LINKS.vips}`,
       await routes.applyRoutes([...stale, { kind: 'deleteLink', index }]),
     )
   }
@@ -139,7 +139,7 @@ export class DcosNetDataplane {
 
   /** An IPv6 VIP has two routes: one on `minuteman`, and a local one on `lo`. */
   async #readVipRoutes(): Promise<readonly Route[]> {
-    const index = await this.#findLink(VIP_LINK)
+    const index = await this.#findLink(DCOS_LINKS.vips)
     if (index === undefined) return []
     const all = await this.#kernel.routes.routes(PROTOCOL_BOOT)
     const vips = new Set(all.filter(({ linkIndex }) => linkIndex === index).map(addressOf))

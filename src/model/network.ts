@@ -172,6 +172,9 @@ export interface NodeOverlayAllocation {
 /** The UDP port of the tunnel for unencrypted networks, which is the same as in DC/OS. */
 export const PLAINTEXT_VXLAN_PORT = 64_000
 
+/** The interface alias that marks a link as navstar's. `ip link` shows it. */
+export const NAVSTAR_INTERFACE_ALIAS = 'navstar'
+
 /** Matches the names of overlay bridges and VXLAN devices, both navstar's and those of DC/OS. */
 export const OVERLAY_LINK_NAME: RegExp = /^(m-|d-|vtep\d)/
 

@@ -23,7 +23,12 @@ import {
 import type { Cidr, UnavailableIpRange } from '../model/cidr.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
-import { type NodeOverlayAllocation, type SubnetKey, subnetKeyOf } from '../model/network.ts'
+import {
+  NAVSTAR_INTERFACE_ALIAS,
+  type NodeOverlayAllocation,
+  type SubnetKey,
+  subnetKeyOf,
+} from '../model/network.ts'
 import {
   GOSSIP_RECORD_KINDS,
   type LocalGossipRecord,
@@ -74,11 +79,7 @@ import { ZooKeeperStore } from './store/zookeeper.ts'
 import { SubnetAllocator } from './subnets/allocator.ts'
 import type { SubnetAddressUsage } from './subnets/demand.ts'
 import { TOP_LEVEL_STORE_PATHS } from './subnets/schema.ts'
-import {
-  ENCRYPTED_VXLAN_DEVICE,
-  NAVSTAR_INTERFACE_ALIAS,
-  OVERLAY_ROUTE_PROTOCOL_ID,
-} from './vxlan/devices.ts'
+import { ENCRYPTED_VXLAN_DEVICE, OVERLAY_ROUTE_PROTOCOL_ID } from './vxlan/devices.ts'
 import { startVxlan, type VxlanTunnels } from './vxlan/vxlan.ts'
 
 export type { HostConstraints, OverlayRepairSummary } from './context.ts'

@@ -13,10 +13,10 @@ import type { ContainerInterfaceAddress, PortMapping } from '../model/attachment
 import { addressBitsOf, type Cidr, cidrContains } from '../model/cidr.ts'
 import { familyOf, type Ip, ipFromBigint, ipToBigint, isIpv4, readIp } from '../model/ip.ts'
 import type { Mac } from '../model/mac.ts'
-import { type NetworkName, parseNetworkName } from '../model/network.ts'
+import { NAVSTAR_INTERFACE_ALIAS, type NetworkName, parseNetworkName } from '../model/network.ts'
 import { protocolFromNumber, toPort } from '../model/port.ts'
 import { POLICY_NFT_TABLE_NAME } from './policy/ruleset.ts'
-import { NAVSTAR_INTERFACE_ALIAS, PLAINTEXT_VXLAN_DEVICE } from './vxlan/devices.ts'
+import { PLAINTEXT_VXLAN_DEVICE } from './vxlan/devices.ts'
 
 /** The bridge of an overlay network, as found in the kernel. */
 interface ObservedBridge {

@@ -4,6 +4,7 @@ import { composeConfig } from '../../src/config/config.ts'
 import { watchAddressesForbiddenForVips } from '../../src/daemon/reserved-addresses.ts'
 import { encodeDnsGossipPayload } from '../../src/dns/zones/codec.ts'
 import type { Gossip } from '../../src/gossip/gossip.ts'
+import type { HostLink } from '../../src/kernel/host-links.ts'
 import { readAddressesForbiddenForVips } from '../../src/l4lb/vips/host-addresses.ts'
 import type { Network, NetworkName } from '../../src/model/network.ts'
 import type { Member } from '../../src/model/node.ts'
@@ -14,6 +15,7 @@ import {
 } from '../../src/model/record.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testScope } from '../context.ts'
+import { hostLinks } from '../kernel/links.ts'
 import { ip, nodeId } from '../l4lb/records.ts'
 
 test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken while they are theirs', async () => {
@@ -26,13 +28,15 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
   const { ranges: taken, policy: rules } = await readAddressesForbiddenForVips(
     config.l4lb,
     config.gossip.listen.port,
+    [],
   )
   const members: Gossip['members'] = new Table()
   const records: Gossip['records'] = new Table()
   const networks: Table<NetworkName, Network> = new Table()
   const clock = new VirtualClock()
   const masters = { status: () => ({ leader: { leader: 'http://[fd50::2]:5050' } }) } as never
-  const sources = { config, gossip: { members, records }, masters, networks }
+  const links = new Table<string, HostLink>()
+  const sources = { config, links, gossip: { members, records }, masters, networks }
   watchAddressesForbiddenForVips({ clock, scope: testScope() }, taken, sources)
   const [node, network] = [nodeId(7), 'web' as NetworkName]
   const cidr = { base: ip('10.60.0.0'), prefixLength: 16 }
@@ -82,9 +86,25 @@ test('so are broadcasts, metadata servers and the port of gossip', async () => {
   const { ranges: taken, policy: rules } = await readAddressesForbiddenForVips(
     l4lb,
     gossip.listen.port,
+    hostLinks({ name: 'lo', isLoopback: true, address: '127.0.0.1/8' }),
   )
   expect(taken.snapshot.rows.get('127.255.255.255/32')?.name).toBe('broadcasts in 127.0.0.0/8')
   expect(rules.refusalOf(ip('fd00:ec2::254'))).toContain('metadata')
   expect(rules.refusalOf(ip('10.50.0.9'), 62501)).toBe('nodes gossip on port 62501')
   expect(rules.refusalOf(ip('10.50.0.9'), 80)).toBeUndefined()
+})
+
+test('the role of a link, and not its name, decides who may use its subnet', async () => {
+  const flags = { 'vip-allow': '10.71.0.9/32,10.72.0.9/32' }
+  const { l4lb, gossip } = composeConfig({ environment: {}, flags })
+  const links = hostLinks(
+    { name: 'br-lan', kind: 'bridge', address: '10.71.0.1/24', ports: [{ name: 'eth1' }] },
+    { name: 'shop', kind: 'bridge', address: '10.72.0.1/24' },
+    { name: 'wg0', kind: 'wireguard', address: '10.73.0.1/24' },
+  )
+  const { policy } = await readAddressesForbiddenForVips(l4lb, gossip.listen.port, links)
+  expect(policy.refusalOf(ip('10.71.0.9'))).toBeUndefined()
+  expect(policy.refusalOf(ip('10.72.0.9'))).toBe('it belongs to the containers on shop')
+  const isBackend = (text: string) => !policy.backendRefusalOf(ip(text), ip('10.0.0.1'))
+  expect(['10.71.0.8', '10.72.0.8', '10.73.0.8'].filter(isBackend)).toEqual(['10.72.0.8'])
 })

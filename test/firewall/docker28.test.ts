@@ -1,12 +1,19 @@
 /** Tests navstar's rules next to those of Docker 28, which filters packets to a container's address. */
 import { expect, test } from 'vitest'
 import { silentLog } from '../../src/base/log.ts'
+import { Table } from '../../src/base/table.ts'
 import { HostFirewallReconciler } from '../../src/firewall/firewall.ts'
+import type { HostLink } from '../../src/kernel/host-links.ts'
+import { hostLinks } from '../kernel/links.ts'
 import { ip, port } from '../l4lb/records.ts'
 
 const BACKEND = { address: ip('172.17.0.2'), port: port(80), protocol: 'tcp' } as const
 const DROP = '-A PREROUTING -d 172.17.0.2/32 ! -i docker0 -j DROP'
 const ACCEPT = '-A DOCKER ! -i m-lab -o m-lab -j ACCEPT'
+const LINKS = hostLinks(
+  { name: 'br-lan', kind: 'bridge', ports: [{ name: 'eth0' }] },
+  { name: 'br-shop', kind: 'bridge' },
+)
 
 /** Returns the input of `iptables-restore` for a host with these rules. */
 async function changesFor(raw: readonly string[], docker: readonly string[]): Promise<string> {
@@ -21,10 +28,13 @@ async function changesFor(raw: readonly string[], docker: readonly string[]): Pr
     'COMMIT',
   ]
   let restored = ''
+  const links = new Table<string, HostLink>()
+  links.update(LINKS.map((link) => [link.name, link]))
   const target = new HostFirewallReconciler({
     nftables: { generation: async () => 1 },
     inputs: () => ({ isComplete: true, bridges: ['m-'], vipRanges: [], endpoints: [] }),
     bridgeBackends: () => [BACKEND],
+    links,
     run: async (command, _args, input = '') => {
       restored += input
       if (command === 'nft') return '{"nftables":[]}'
@@ -46,6 +56,11 @@ test('lets local containers reach a backend in spite of the raw table', async ()
   expect(changes).toMatch(/^\*raw\n/)
   expect(changes).toContain('-A NAVSTAR-RAW -d 172.17.0.2 -i br-+ -p tcp --dport 80 -j ACCEPT')
   expect(changes).toMatch(/-I PREROUTING 1 .* -j NAVSTAR-RAW/)
+})
+
+test('leaves packets from an uplink to Docker’s rule, whatever its name', async () => {
+  const rules = (await changesFor([DROP], [])).match(/(?<=-A NAVSTAR-RAW ).*/g)
+  expect(rules?.slice(0, 2)).toEqual(['-i br-lan -j RETURN', expect.stringContaining('ACCEPT')])
 })
 
 test('removes its chain from the raw table after the last container', async () => {

@@ -16,6 +16,7 @@ import { Scope } from '../../base/scope.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../../config/config.ts'
 import { readRangesInUse } from '../../daemon/host-network.ts'
 import { startDiscovery } from '../../discovery/discovery.ts'
+import { readOwnLinks } from '../../kernel/host-links.ts'
 import {
   type DataplaneSwitchResult,
   dryRunFromBackendRecords,
@@ -227,7 +228,8 @@ async function dryRun(
       if (status.state === 'stale') throw status.error
   } while (![mesos, nomad, docker, services].every((source) => source.tasks.snapshot.isComplete))
   const options = { ...config.l4lb, rangesInUse: await readRangesInUse(config, nodeIp()) }
-  const { policy: rules } = await readAddressesForbiddenForVips(options, config.gossip.listen.port)
+  const [{ port }, links] = [config.gossip.listen, await readOwnLinks(nodeIp())]
+  const { policy: rules } = await readAddressesForbiddenForVips(options, port, links)
   const taskBackends = watchTaskBackends(ctx, {}, { tasks, policy: rules })
   const plan = await dryRunFromBackendRecords(kind, {
     options,

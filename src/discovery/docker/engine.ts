@@ -10,11 +10,10 @@
  * paused during its health check. Inspections therefore run side by side, and an event that states
  * the new state takes effect at once.
  */
-import { networkInterfaces } from 'node:os'
 import { AsyncWakeupSignal, timeToNextPeriodMs } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { openNamespace } from '../../kernel/namespace.ts'
+import { listSubnets, readOwnLinks } from '../../kernel/host-links.ts'
 import { hasStrictReversePathFilter } from '../../kernel/procfs.ts'
 import type { LocalContainer } from '../../model/caller.ts'
 import { type Cidr, parseCidr } from '../../model/cidr.ts'
@@ -104,8 +103,6 @@ interface Session {
 /** A comparison waits this long for each inspection, and then lets it continue in the background. */
 const INSPECTION_WAIT_MS = 250
 const COMPARISON_INTERVAL_MS = 10_000
-/** The bridges of container engines, libvirt, LXC and Incus, which have the same addresses on every host. */
-const PRIVATE_BRIDGE = /^(docker|podman|cni|cni-podman|virbr|lxcbr|lxdbr|incusbr)\d/
 
 /** The state of one engine. It outlives connections, so that a stopping container keeps draining. */
 export class EngineMirror {
@@ -388,30 +385,18 @@ function indexNetworks(networks: readonly DockerNetwork[], { isPodman }: EngineF
   return defaultNetwork ? new Map([['podman', defaultNetwork], ...byName]) : byName
 }
 
-/** Returns the subnets of the host's bridges for containers and virtual machines. */
+/**
+ * Returns the subnets of the host's bridges for containers and virtual machines. The engine's list
+ * adds those of bridges that do not exist yet, but a network may also use the bridge to the LAN.
+ */
 async function listHostLocalSubnets(networks: readonly DockerNetwork[]): Promise<readonly Cidr[]> {
-  const bridges = networks.filter((each) => each.Driver === 'bridge' && !isOverlayNetwork(each))
-  const nameOf = ({ Options }: DockerNetwork) => Options?.[BRIDGE_NAME_OPTION] ?? ''
-  const hasCustomName = bridges.map(nameOf).some((name) => name && !PRIVATE_BRIDGE.test(name))
-  const uplinked = hasCustomName ? await listBridgesWithUplink() : []
-  const ofEngine = bridges
-    .filter((each) => !uplinked.includes(nameOf(each)))
-    .flatMap(({ IPAM }) => IPAM?.Config?.map(({ Subnet }) => Subnet) ?? [])
-  const ofHost = Object.entries(networkInterfaces()).flatMap(([link, addresses = []]) =>
-    PRIVATE_BRIDGE.test(link) ? addresses.map(({ cidr }) => cidr) : [],
-  )
-  return [...ofEngine, ...ofHost].flatMap((text) => parseCidr(text ?? '') ?? [])
-}
-
-/** A Docker network with a bridge name of its own may use the bridge of the host's LAN. */
-async function listBridgesWithUplink(): Promise<readonly string[]> {
-  const host = await openNamespace()
-  try {
-    const links = await host.routes.links()
-    const uplinks = links.filter(({ name }) => !name.startsWith('veth'))
-    const masters = new Set(uplinks.map(({ masterIndex }) => masterIndex))
-    return links.filter(({ index }) => masters.has(index)).map(({ name }) => name)
-  } finally {
-    host.close()
-  }
+  const links = await readOwnLinks()
+  const external = links.filter(({ isExternal }) => isExternal).map(({ name }) => name)
+  const ofEngine = networks
+    .filter((each) => each.Driver === 'bridge' && !isOverlayNetwork(each))
+    .filter(({ Options }) => !external.includes(Options?.[BRIDGE_NAME_OPTION] ?? ''))
+    .flatMap(
+      ({ IPAM }) => IPAM?.Config?.flatMap(({ Subnet }) => parseCidr(Subnet ?? '') ?? []) ?? [],
+    )
+  return [...ofEngine, ...links.filter(({ role }) => role === 'container').flatMap(listSubnets)]
 }

@@ -11,7 +11,12 @@ import type { DaemonContext } from '../../base/context.ts'
 import { KernelOrDnsTableCache, type KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
 import { createReconciler, type ReconcileTarget } from '../../base/reconciler.ts'
-import { buildUplinkElements, type HostLinks } from '../../kernel/container-links.ts'
+import {
+  buildUplinkElements,
+  type HostLink,
+  mayChangeLinks,
+  readLinks,
+} from '../../kernel/host-links.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../../kernel/namespace.ts'
 import type { NftOperation } from '../../kernel/nftables.ts'
 import {
@@ -91,7 +96,7 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
   readonly #structure: NftTableDeclaration
   readonly #nodeIp: DnsListenAddressOptions['nodeIp']
   #routes: readonly Route[] = []
-  #host: HostLinks = { links: [], addresses: [], defaultRouteLinks: [] }
+  #links: readonly HostLink[] = []
   /** The nftables table as last read from the kernel. Undefined on a kernel without nf_tables. */
   #table: ObservedNftTable | undefined
   /**
@@ -123,8 +128,7 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
   async observe(): Promise<void> {
     const { routes, nftables } = this.#kernel
     this.#routes = await routes.routes(ROUTE_PROTOCOL)
-    const [links, addresses] = [await routes.links(), await routes.addresses()]
-    this.#host = { links, addresses, defaultRouteLinks: await routes.defaultRouteLinks() }
+    this.#links = await readLinks(routes, this.#nodeIp?.())
     this.#table = await observeNftTable(nftables, this.#structure).catch(() => undefined)
   }
 
@@ -139,7 +143,7 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
       ...stale.map(({ route }) => ({ kind: 'deleteRoute', route }) as const),
       ...puts.map(({ route }) => ({ kind: 'addRoute', route }) as const),
     ]
-    const uplinks = buildUplinkElements(this.#host, this.#nodeIp?.())
+    const uplinks = buildUplinkElements(this.#links)
     const elements = this.#structure.chains.length > 0 ? new Map([['uplinks', uplinks]]) : undefined
     if (this.#takesQueries) elements?.set('taken', ALL_PROTOCOLS)
     const table = this.#table ? diffNftTable(this.#structure, elements, this.#table).operations : []
@@ -205,7 +209,7 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
    * skipped on a host without IPv6, and likewise for IPv4.
    */
   #missing(): readonly Ip[] {
-    const has = this.#host.addresses.map(({ address }) => address)
+    const has = this.#links.flatMap((link) => link.addresses).map(({ address }) => address)
     return WELL_KNOWN_DNS_LISTEN_ADDRESSES.filter(
       (address) =>
         !has.includes(address) &&
@@ -304,7 +308,7 @@ export async function maintainResolverAddresses(
   })
   kernel.watch((event) => {
     if (isRelevantEvent(event)) loop.invalidate(`${event.kind} ${event.subject}`)
-    else if (mayChangeUplinks(event)) loop.refresh()
+    else if (mayChangeLinks(event)) loop.refresh()
   })
   loop.start(scope)
   await loop.waitUntilApplied().catch(() => undefined) // The reconciler has logged the error.
@@ -406,10 +410,6 @@ function isRelevantEvent({ kind, subject }: KernelEvent): boolean {
     return WELL_KNOWN_DNS_LISTEN_ADDRESSES.some((address) => subject.startsWith(`${address}/`))
   }
   return kind !== 'link' || subject === 'lo'
-}
-
-function mayChangeUplinks({ kind, subject }: KernelEvent): boolean {
-  return kind !== 'route' || subject.includes('/0')
 }
 
 /** Reads the phase of a migration from the table. Returns undefined if the table is not set up for one. */

@@ -17,7 +17,7 @@
  * gets a query, and each TCP connection stays with the server that accepted it.
  */
 
-import { matchContainerLinks, UPLINKS_NFT_SET } from '../../kernel/container-links.ts'
+import { matchContainerLinks, UPLINKS_NFT_SET } from '../../kernel/host-links.ts'
 import {
   ACCEPT,
   buildAddressLoadExpression,

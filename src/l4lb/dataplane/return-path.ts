@@ -17,7 +17,7 @@
  * of their own, as with Calico. Whether other nodes route the subnet of any other bridge is unknown.
  */
 import type { Table } from '../../base/table.ts'
-import { LOCAL_PORT_KINDS } from '../../kernel/container-links.ts'
+import { BRIDGE_PREFIXES, type HostLink, listSubnets, readLinks } from '../../kernel/host-links.ts'
 import type { NftExpression, NftSetSpec } from '../../kernel/nftables.ts'
 import {
   ACCEPT,
@@ -34,26 +34,22 @@ import {
 } from '../../kernel/nftables-expr.ts'
 import type { NftElementsBySet, NftSetContents } from '../../kernel/nftables-table.ts'
 import {
-  type Link,
   type LinkAddress,
   NAVSTAR_ROUTE_PROTOCOLS,
   type Route,
   type RtnetlinkApi,
 } from '../../kernel/routes.ts'
 import {
-  addressBitsOf,
   anyPrefixOverlaps,
   type Cidr,
   listUnusedPrefixes,
   type RangeInUse,
 } from '../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../model/ip.ts'
-import { OVERLAY_LINK_NAME } from '../../model/network.ts'
 
 const R0 = FIRST_NFT_REGISTER
 const FAMILIES = [4, 6] as const
 const SCOPE_UNIVERSE = 0
-const OVERLAY_BRIDGE_PREFIXES = ['m-', 'd-']
 
 /** The VIP ranges, and the parts of them that this host uses for other purposes. */
 export interface VipRangesOnHost {
@@ -81,7 +77,7 @@ export function onVipRangeUseChange(
 
 /** The host's network configuration. */
 export interface HostTopology {
-  readonly links: readonly Link[]
+  readonly links: readonly HostLink[]
   readonly addresses: readonly LinkAddress[]
   /** The routes of all tables, except navstar's own. */
   readonly routes: readonly Route[]
@@ -93,7 +89,8 @@ export async function readHostTopology(
   kernel: RtnetlinkApi,
   nodeIp: Ip | undefined,
 ): Promise<HostTopology> {
-  const [links, addresses] = [await kernel.links(), await kernel.addresses()]
+  const links = await readLinks(kernel, nodeIp)
+  const addresses = links.flatMap((link) => link.addresses)
   return { links, addresses, routes: await kernel.routesExcept(NAVSTAR_ROUTE_PROTOCOLS), nodeIp }
 }
 
@@ -104,7 +101,7 @@ const LINK_SET: NftSetSpec = { keyLength: 4, keyType: NFT_DATA_TYPES.interface }
  * while the daemon is down is masqueraded, which works in any topology.
  *
  * - `hairpin` has a pair of equal input and output interfaces for each link, such as (eth0, eth0).
- * - `internal` has the internal links. `routed` has the veths among them.
+ * - `internal` has the internal links. `routed` has the veths without a subnet among them.
  * - `sources4` has the pairs of source address and outgoing link that need no masquerading.
  * - `snat4` maps a link to the node IP, if the host sends from that address instead of the link's.
  */
@@ -140,7 +137,7 @@ export function buildReturnPathRules(vips: readonly VipConnectionMatch[]): NftRu
   const loadInputLink: NftExpression = { expr: 'meta', key: 'iif', dreg: R0 }
   const needsReturnPath: NftRule = [
     // Overlay bridges are matched by name, so that a new one never hides its containers' addresses.
-    ...OVERLAY_BRIDGE_PREFIXES.flatMap((prefix): NftExpression[] => [
+    ...BRIDGE_PREFIXES.overlay.flatMap((prefix): NftExpression[] => [
       { expr: 'meta', key: 'iifname', dreg: R0 },
       { expr: 'cmp', op: 'neq', sreg: R0, bytes: Buffer.from(prefix).toString('hex') },
     ]),
@@ -183,15 +180,15 @@ export function buildReturnPathRules(vips: readonly VipConnectionMatch[]): NftRu
 
 /** Computes the elements of {@link RETURN_PATH_NFT_SETS}. */
 export function buildReturnPathElements(host: HostTopology): NftElementsBySet {
-  const external = listExternalLinks(host)
-  const toKey = ({ index }: Link) => uint32ToHex(index)
-  const externalIndexes = new Set(external.map(({ index }) => index))
-  const internal = host.links.filter(({ index }) => !externalIndexes.has(index))
+  const external = host.links.filter((link) => !isInternal(link))
+  const toKey = ({ index }: HostLink) => uint32ToHex(index)
+  const internal = host.links.filter(isInternal)
+  const routed = internal.filter((link) => link.kind === 'veth' && listSubnets(link).length === 0)
   const others = host.links.filter(({ isLoopback }) => !isLoopback)
   return new Map([
     ['hairpin', toSetElements(others.map((link) => toKey(link) + toKey(link)))],
     ['internal', toSetElements(internal.map(toKey))],
-    ['routed', toSetElements(internal.filter(({ kind }) => kind === 'veth').map(toKey))],
+    ['routed', toSetElements(routed.map(toKey))],
     ...FAMILIES.flatMap((family) => buildSourceElements(family, host, external)),
   ])
 }
@@ -199,7 +196,7 @@ export function buildReturnPathElements(host: HostTopology): NftElementsBySet {
 function buildSourceElements(
   family: IpFamily,
   { addresses, routes, nodeIp }: HostTopology,
-  external: readonly Link[],
+  external: readonly HostLink[],
 ): [string, NftSetContents][] {
   const own = addresses.filter(
     ({ address, scope }) => familyOf(address) === family && scope === SCOPE_UNIVERSE,
@@ -215,8 +212,8 @@ function buildSourceElements(
   const linksFromNodeIp = new Set(
     routes.filter((route) => route.preferredSource === nodeIp).map(({ linkIndex }) => linkIndex),
   )
-  const translated = external.flatMap(({ index, name }) => {
-    if (node === undefined || node.linkIndex === index || OVERLAY_LINK_NAME.test(name)) return []
+  const translated = external.flatMap(({ index, role }) => {
+    if (node === undefined || node.linkIndex === index || role === 'overlay') return []
     const isFromNodeIp = linksFromNodeIp.has(index) || linksFromNodeIp.has(undefined)
     return isFromNodeIp ? [[uint32ToHex(index), addressToHex(node.address)] as const] : []
   })
@@ -226,29 +223,9 @@ function buildSourceElements(
   ]
 }
 
-/**
- * Returns the links that lead to other machines. Bridges and veths are internal, unless they have
- * the node IP, a default route, a port such as a NIC, or (for a veth) a subnet.
- */
-function listExternalLinks({ links, addresses, routes, nodeIp }: HostTopology): readonly Link[] {
-  const uplinks = new Set([
-    ...addresses.filter(({ address }) => address === nodeIp).map(({ linkIndex }) => linkIndex),
-    ...routes.filter(({ destination }) => destination.endsWith('/0')).map((each) => each.linkIndex),
-    ...links
-      .filter(({ kind = '' }) => !LOCAL_PORT_KINDS.includes(kind))
-      .map((each) => each.masterIndex),
-  ])
-  const withSubnet = new Set(
-    addresses
-      .filter(({ scope }) => scope === SCOPE_UNIVERSE)
-      .filter(({ address, prefixLength }) => prefixLength < addressBitsOf(familyOf(address)))
-      .map(({ linkIndex }) => linkIndex),
-  )
-  return links.filter(({ index, name, kind, isLoopback }) => {
-    if (kind === 'bridge') return uplinks.has(index) && !OVERLAY_LINK_NAME.test(name)
-    if (kind === 'veth') return uplinks.has(index) || withSubnet.has(index)
-    return !isLoopback && kind !== 'dummy'
-  })
+/** The containers on an overlay bridge reply through this node, even if the bridge has a NIC. */
+function isInternal({ role, kind, isExternal }: HostLink): boolean {
+  return !isExternal || (role === 'overlay' && kind === 'bridge')
 }
 
 /**
@@ -266,13 +243,13 @@ export function findVipSource(
   // A VTEP has addresses of both IP versions, but leads to backends only if an overlay network has
   // this one. Without a route, clients fail at once and fall back to the other version.
   const hasNetwork = links.some(
-    ({ index, name, kind }) =>
+    ({ index, role, kind }) =>
       kind === 'bridge' &&
-      OVERLAY_LINK_NAME.test(name) &&
+      role === 'overlay' &&
       global.some(({ linkIndex }) => linkIndex === index),
   )
-  const external = listExternalLinks(host).filter(
-    ({ isUp, name }) => isUp && (hasNetwork || !OVERLAY_LINK_NAME.test(name)),
+  const external = links.filter(
+    (link) => link.isUp && !isInternal(link) && (hasNetwork || link.role !== 'overlay'),
   )
   const isExternal = ({ linkIndex }: LinkAddress) =>
     external.some(({ index }) => index === linkIndex)

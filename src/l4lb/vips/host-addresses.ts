@@ -4,10 +4,9 @@
  * that traffic, so task labels are not allowed to use them.
  */
 import { Resolver } from 'node:dns'
-import { existsSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
-import { networkInterfaces } from 'node:os'
 import { Table } from '../../base/table.ts'
+import { DCOS_LINKS, type HostLink, isContainerLink, listSubnets } from '../../kernel/host-links.ts'
 import type { UnavailableIpRange } from '../../model/cidr.ts'
 import {
   addressBitsOf,
@@ -31,15 +30,6 @@ import {
   type TenantPolicyOptions,
 } from './address-policy.ts'
 
-/**
- * The network interface on which Minuteman, DC/OS's own load balancer, configures its VIPs.
- * Addresses of the host's interfaces are normally forbidden as VIPs. This interface is exempt, so
- * that navstar can serve the same VIPs.
- */
-const MINUTEMAN_DEVICE = 'minuteman'
-/** Matches the bridges of Docker, the CNI `bridge` plugin and Podman. */
-const CONTAINER_BRIDGE = /^(docker\d|br-|cni\d|podman\d)/
-
 /** The address ranges that VIP labels must not use, and the policy that enforces them. */
 export interface ForbiddenVipRangesAndPolicy {
   readonly ranges: RangesForbiddenForVipsTable
@@ -54,20 +44,23 @@ export interface ForbiddenVipRangesAndPolicy {
 export async function readAddressesForbiddenForVips(
   options: TenantPolicyOptions,
   gossipPort: number,
+  links: Iterable<HostLink>,
 ): Promise<ForbiddenVipRangesAndPolicy> {
   const ranges: RangesForbiddenForVipsTable = new Table()
-  ranges.replace(indexUnavailableIpRangesByCidr(await readHostReservedRanges()))
+  ranges.replace(indexUnavailableIpRangesByCidr(await readHostReservedRanges(links)))
   const policyOptions = { ...options, gossipPort }
   return { ranges, policy: new TenantAddressPolicy(policyOptions, ranges) }
 }
 
 /** Returns this host's addresses, the subnets of its links, its gateways, resolvers and metadata servers. */
-export async function readHostReservedRanges(): Promise<readonly UnavailableIpRange[]> {
-  const links = Object.entries(networkInterfaces()).filter(([link]) => link !== MINUTEMAN_DEVICE)
+export async function readHostReservedRanges(
+  all: Iterable<HostLink>,
+): Promise<readonly UnavailableIpRange[]> {
+  // navstar serves the same VIPs as dcos-net.
+  const links = [...all].filter(({ name, isUp }) => isUp && name !== DCOS_LINKS.vips)
   const gateways = await readGateways()
-  const addresses = links.flatMap(([link, infos = []]) => infos.map((info) => ({ link, ...info })))
   return [
-    ...addresses.flatMap(({ link, cidr }) => describeLinkSubnet(link, cidr ?? '', gateways)),
+    ...links.flatMap(describeSubnets),
     ...METADATA_SERVERS.flatMap((text) =>
       parseAddressForbiddenForVips('a cloud metadata server', text),
     ),
@@ -75,51 +68,39 @@ export async function readHostReservedRanges(): Promise<readonly UnavailableIpRa
       .getServers()
       .flatMap((text) => parseAddressForbiddenForVips('a resolver', text)),
     ...gateways.map((address) => addressToUnavailableIpRange('a gateway', address)),
-    ...addresses
-      .filter(({ link }) => !CONTAINER_BRIDGE.test(link))
-      .flatMap(({ link, address, cidr }) => [
-        ...findBroadcast(cidr ?? ''),
-        ...parseAddressForbiddenForVips(`${link} of this host`, address),
+    ...links.flatMap(({ name, addresses }) =>
+      addresses.flatMap(({ address, prefixLength }) => [
+        ...findBroadcast(`${address}/${prefixLength}`),
+        addressToUnavailableIpRange(`${name} of this host`, address),
       ]),
+    ),
   ]
 }
 
-/** A link counts as an uplink if it has a gateway or is backed by hardware. */
-function describeLinkSubnet(
-  link: string,
-  subnet: string,
-  gateways: readonly Ip[],
-): readonly UnavailableIpRange[] {
-  const cidr = parseCidr(subnet)
-  if (cidr === undefined) return []
-  if (CONTAINER_BRIDGE.test(link))
-    return [{ name: `the containers on ${link}`, cidr, use: 'containers' }]
-  if (cidr.prefixLength === addressBitsOf(familyOf(cidr.base))) return []
-  const isUplink =
-    gateways.some((gateway) => cidrContains(cidr, gateway)) ||
-    existsSync(`/sys/class/net/${link}/device`)
-  return [{ name: `the subnet of ${link}`, cidr, use: isUplink ? 'uplink' : 'link' }]
+function describeSubnets(link: HostLink): readonly UnavailableIpRange[] {
+  return listSubnets(link).map((cidr) =>
+    link.role === 'container'
+      ? { name: `the containers on ${link.name}`, cidr, use: 'containers' }
+      : { name: `the subnet of ${link.name}`, cidr, use: link.isExternal ? 'uplink' : 'link' },
+  )
 }
-
-/** Matches the bridges of Mesos' CNI isolator and of overlay networks. */
-const MESOS_BRIDGE = /^(mesos-cni\d|ucr-br\d|[md]-)/
 
 /**
  * Returns a test for addresses that belong to this host or to a container on one of its bridges. A
- * bridge that holds the node's IP address is ignored, because its subnet also contains other hosts.
+ * bridge that holds the node's IP address is ignored, because its subnet also contains other nodes.
  */
-export function readLocalAddressTest(): (address: Ip, nodeIp: Ip | undefined) => boolean {
-  const links = Object.entries(networkInterfaces()).map(([link, addresses = []]) => ({
-    own: addresses.map(({ address }) => parseIp(address)),
-    subnets: [CONTAINER_BRIDGE, MESOS_BRIDGE].some((pattern) => pattern.test(link))
-      ? addresses.flatMap(({ cidr }) => parseCidr(cidr ?? '') ?? [])
-      : [],
+export function createLocalAddressTest(
+  all: Iterable<HostLink>,
+): (address: Ip, nodeIp: Ip | undefined) => boolean {
+  const links = [...all].map((link) => ({
+    own: new Set<Ip | undefined>(link.addresses.map(({ address }) => address)),
+    subnets: isContainerLink(link) ? listSubnets(link) : [],
   }))
   return (address, nodeIp) =>
     links.some(
       ({ own, subnets }) =>
-        own.includes(address) ||
-        (!own.includes(nodeIp) && subnets.some((subnet) => cidrContains(subnet, address))),
+        own.has(address) ||
+        (!own.has(nodeIp) && subnets.some((subnet) => cidrContains(subnet, address))),
     )
 }
 

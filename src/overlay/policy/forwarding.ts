@@ -4,9 +4,8 @@
  * The table `inet navstar-forwarding` drops new connections from one external link to another, or
  * into the tunnel, unless destination NAT has translated them. It exists only if navstar found
  * forwarding disabled, and it is also the record of that fact: it outlives the daemon, but not a
- * reboot. Packets from containers and tunnels cost at most one set lookup.
+ * reboot. Only uplinks count as external. Packets from containers and VPNs cost at most one lookup.
  */
-import { buildUplinkElements, type HostLinks } from '../../kernel/container-links.ts'
 import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
 import type { NftExpression } from '../../kernel/nftables.ts'
 import {
@@ -37,8 +36,7 @@ import {
 } from '../../kernel/nftables-table.ts'
 import { assertKernelOperationsSucceeded } from '../../kernel/operation.ts'
 import type { Link } from '../../kernel/routes.ts'
-import type { Ip, IpFamily } from '../../model/ip.ts'
-import { OVERLAY_LINK_NAME } from '../../model/network.ts'
+import type { IpFamily } from '../../model/ip.ts'
 import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices.ts'
 
 /** The name of the nftables table that restricts forwarding between external links. */
@@ -46,9 +44,6 @@ export const FORWARDING_NFT_TABLE_NAME = 'navstar-forwarding'
 
 /** The sysctl that enables forwarding for each IP family. */
 export const FORWARDING_SYSCTLS = { 4: 'ipv4/ip_forward', 6: 'ipv6/conf/all/forwarding' } as const
-
-/** The kinds of links that are built on a NIC. The tunnels of VPNs are deliberately absent. */
-const NIC_KINDS = ['bond', 'team', 'vlan', 'macvlan', 'ipvlan', 'macsec', 'ipoib', 'dsa', 'vrf']
 
 const { interfaceName, family: familyType } = NFT_DATA_TYPES
 const AFTER_NAME = FIRST_NFT_REGISTER + INTERFACE_NAME_BYTES / 4
@@ -102,15 +97,6 @@ const STRUCTURE: NftTableDeclaration = {
       ],
     },
   ],
-}
-
-/** Lists the links that lead to other machines without a tunnel. A bridge stands for its ports. */
-export function listExternalLinks(host: HostLinks, nodeIp: Ip | undefined): readonly Link[] {
-  const uplinks = buildUplinkElements(host, nodeIp)
-  return host.links.filter(({ name, kind, isLoopback }) => {
-    if (isLoopback || OVERLAY_LINK_NAME.test(name)) return false
-    return kind === undefined || NIC_KINDS.includes(kind) || uplinks.has(interfaceNameToHex(name))
-  })
 }
 
 /** Records the IP families for which navstar enabled forwarding, and maintains their table. */

@@ -5,7 +5,7 @@
  */
 import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
-import { buildUplinkElements, type HostLinks } from '../../kernel/container-links.ts'
+import { buildUplinkElements, type HostLink } from '../../kernel/host-links.ts'
 import type { NftSetContents } from '../../kernel/nftables-table.ts'
 import {
   type AttachedContainerInterface,
@@ -78,7 +78,7 @@ export interface NetworkPolicySnapshot {
  */
 export function takeNetworkPolicySnapshot(
   inputs: OverlayFirewallInputTables,
-  host: HostLinks,
+  links: readonly HostLink[],
 ): NetworkPolicySnapshot | undefined {
   const { vtepRanges, reserved, hasFastPath = false } = inputs
   const networks = inputs.networks.snapshot
@@ -86,7 +86,7 @@ export function takeNetworkPolicySnapshot(
   const attachments = inputs.attachments.snapshot
   const peers = inputs.peers.snapshot
   if (!networks.isComplete || !ownSubnets.isComplete || !attachments.isComplete) return undefined
-  const hostAddresses = host.addresses.map(({ address }) => address)
+  const hostAddresses = links.flatMap(({ addresses }) => addresses.map(({ address }) => address))
   const nodeIp = inputs.nodeIp()
   const needsTracking = inputs.host?.trackingNeeds.snapshot.rows.get('udp')
   const rangesInUse = [...(inputs.host?.rangesInUse.snapshot.rows.values() ?? [])]
@@ -106,7 +106,7 @@ export function takeNetworkPolicySnapshot(
     hasAllNodes: peers.isComplete,
     hostAddresses,
     tunnelAddresses: nodeIp && hostAddresses.includes(nodeIp) ? [nodeIp] : hostAddresses,
-    uplinks: buildUplinkElements(host, nodeIp),
+    uplinks: buildUplinkElements(links),
     isTunnelUntracked: needsTracking === undefined ? undefined : !needsTracking,
     rangesInUse,
     reserved,

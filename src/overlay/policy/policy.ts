@@ -6,6 +6,7 @@
 
 import type { NavstarError } from '../../base/errors.ts'
 import { createReconciler, type Reconciler, type ReconcileStatus } from '../../base/reconciler.ts'
+import { mayChangeLinks } from '../../kernel/host-links.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { readNftRejections } from '../../kernel/nftables-rejections.ts'
 import type { RejectedDestination, Service } from '../../model/vip.ts'
@@ -99,14 +100,17 @@ export async function startOverlayPolicyEnforcer(
       }
     },
   })
+  let nodeIp = inputs.nodeIp()
   for (const table of [networks, ownSubnets, peers, attachments] as const) {
     let wasComplete = table.snapshot.isComplete
     const onChange = (): void => {
       // Reread the kernel's state when the overlay networks change or when one of these tables
       // finishes loading. The required sysctls depend on the networks, and are recomputed only
-      // during such a read.
-      if (table === networks || table.snapshot.isComplete !== wasComplete) loop.refresh()
+      // during such a read. So are the links' roles, which depend on the node's IP.
+      const hasLoaded = table.snapshot.isComplete !== wasComplete
+      if (table === networks || hasLoaded || nodeIp !== inputs.nodeIp()) loop.refresh()
       else loop.wake()
+      nodeIp = inputs.nodeIp()
       wasComplete = table.snapshot.isComplete
     }
     scope.defer(table.onChange(onChange))
@@ -116,11 +120,12 @@ export async function startOverlayPolicyEnforcer(
   scope.defer(peers.onChange(({ keys }) => void sync.admitNodes(keys)))
   // Waiting for a round ends the pause between rounds. The reconciler logs a failure.
   onNodeIpChange(ctx, inputs.nodeIp, () => void loop.waitUntilApplied().catch(() => undefined))
-  kernel.watch(({ kind, subject }) => {
+  kernel.watch((event) => {
+    const { kind, subject } = event
     if (kind === 'nftables' || kind === 'chains' || kind === 'overflow') {
       sync.invalidateTable()
       loop.invalidate(`${kind} ${subject}`)
-    } else if (kind !== 'route') loop.refresh()
+    } else if (mayChangeLinks(event)) loop.refresh()
   })
   kernel.watchTables([FORWARDING_NFT_TABLE_NAME], ({ kind, subject }) => {
     sync.invalidateTable()

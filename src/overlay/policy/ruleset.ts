@@ -24,7 +24,7 @@
  * flushed from conntrack, so that the list survives a daemon restart.
  */
 
-import { matchContainerLinks } from '../../kernel/container-links.ts'
+import { matchContainerLinks } from '../../kernel/host-links.ts'
 import type { NftBaseChainHook, NftExpression, NftSetSpec } from '../../kernel/nftables.ts'
 import {
   ACCEPT,

@@ -6,7 +6,7 @@
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
 import type { ReconcileTarget } from '../../base/reconciler.ts'
 import type { ConntrackFilter } from '../../kernel/conntrack.ts'
-import type { HostLinks } from '../../kernel/container-links.ts'
+import { type HostLink, readLinks } from '../../kernel/host-links.ts'
 import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
 import type { NftOperation } from '../../kernel/nftables.ts'
 import { addressToHex, NFT_FAMILY_CONSTANTS } from '../../kernel/nftables-expr.ts'
@@ -27,7 +27,7 @@ import { familyOf, type Ip, type IpFamily, readIp } from '../../model/ip.ts'
 import { bridgeNameOf, type Network } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices.ts'
-import { FORWARDING_SYSCTLS, ForwardingGuard, listExternalLinks } from './forwarding.ts'
+import { FORWARDING_SYSCTLS, ForwardingGuard } from './forwarding.ts'
 import {
   type NetworkPolicySnapshot,
   type OverlayFirewallInputTables,
@@ -79,7 +79,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   readonly #inputs: OverlayFirewallInputTables
   readonly #onSetting: () => void
   readonly #guard: ForwardingGuard
-  #externalLinks: readonly Link[] = []
+  #uplinks: readonly Link[] = []
   #poll: { readonly wanted: string; readonly end: () => void } | undefined
   #programmed: ObservedNftTable = NO_TABLE
   /**
@@ -88,7 +88,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
    */
   #isTableStale = true
   #generation = -1
-  #host: HostLinks | undefined
+  #links: readonly HostLink[] | undefined
   /**
    * The nodes to which the VXLAN devices had tunnels when the nftables table was found missing or
    * outdated, as after an upgrade. Their packets stay accepted until the peers are fully loaded.
@@ -135,12 +135,12 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
       ...snapshots,
       rangesInUse?.snapshot,
       trackingNeeds?.snapshot,
-      this.#host,
+      this.#links,
       this.#inputs.nodeIp(),
     ]
     if (sources.some((source, index) => source !== this.#sources[index])) {
       this.#sources = sources
-      this.#facts = this.#host && takeNetworkPolicySnapshot(this.#inputs, this.#host)
+      this.#facts = this.#links && takeNetworkPolicySnapshot(this.#inputs, this.#links)
     }
     return this.#facts
   }
@@ -160,15 +160,14 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
       await this.#guard.readTable()
       this.#isTableStale = false
     }
-    const links = await routes.links()
+    const links = await readLinks(routes, this.#inputs.nodeIp())
     const needsInheritedNodes =
       !this.#programmed.isIntact && !this.#inputs.peers.snapshot.isComplete
     this.#inheritedNodes = buildNodeElements(
       needsInheritedNodes ? await listTunnelPeers(routes, links) : [],
     )
-    const addresses = await routes.addresses()
-    this.#host = { links, addresses, defaultRouteLinks: await routes.defaultRouteLinks() }
-    this.#externalLinks = listExternalLinks(this.#host, this.#inputs.nodeIp())
+    this.#links = links
+    this.#uplinks = links.filter(({ role }) => role === 'uplink')
     const learned = await routes.routes(PROTOCOL_ROUTER_ADVERTISEMENT)
     this.#advertised = new Set(learned.flatMap(({ linkIndex }) => linkIndex ?? []))
     await this.#readSettings()
@@ -177,7 +176,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   plan(): readonly NetworkPolicyOperation[] {
     const { facts } = this
     if (facts === undefined) return []
-    const change = this.#guard.diff(this.#externalLinks)
+    const change = this.#guard.diff(this.#uplinks)
     // Forwarding is restricted before it is enabled.
     const settings = [
       ...(change.operations.length > 0 ? [{ kind: 'forwarding', change } as const] : []),
@@ -314,9 +313,9 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
     const families = ([4, 6] as const).filter((family) =>
       networks.some((network) => hasFamily(network, family)),
     )
-    for (const family of families) await this.#guard.guardIfDisabled(family, this.#externalLinks)
+    for (const family of families) await this.#guard.guardIfDisabled(family, this.#uplinks)
     const autoconfigured = families.includes(6) ? await this.#listAutoconfiguredLinks() : []
-    const desired = listRequiredSysctls(networks, this.#host?.links ?? [], new Set(autoconfigured))
+    const desired = listRequiredSysctls(networks, this.#links ?? [], new Set(autoconfigured))
     const mismatched = await findMismatchedSysctls(this.#kernel.sysctls, desired)
     // Forwarding that was disabled a moment ago is left for the next round, which restricts it first.
     const unguarded = families.filter((family) => !this.#guard.isGuarding(family))
@@ -331,8 +330,8 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
    * need forwarding. `accept_ra=0` is kept, because a network manager then handles them itself.
    */
   async #listAutoconfiguredLinks(): Promise<number[]> {
-    const external = new Set(this.#guard.isGuarding(6) ? this.#externalLinks : [])
-    const links = (this.#host?.links ?? []).filter(
+    const external = new Set(this.#guard.isGuarding(6) ? this.#uplinks : [])
+    const links = (this.#links ?? []).filter(
       (link) => external.has(link) || this.#advertised.has(link.index),
     )
     const sysctlOf = ({ name }: Link) => `ipv6/conf/${name}/accept_ra`

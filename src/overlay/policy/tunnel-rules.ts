@@ -16,7 +16,7 @@
  * that older versions also manage, so that a rollback removes them before their list of nodes gets
  * out of date.
  */
-import { matchContainerLinks, UPLINKS_NFT_SET } from '../../kernel/container-links.ts'
+import { matchContainerLinks, UPLINKS_NFT_SET } from '../../kernel/host-links.ts'
 import type { NftExpression, NftSetSpec } from '../../kernel/nftables.ts'
 import {
   ACCEPT,

@@ -35,9 +35,6 @@ export function selectVxlanDevice({ isEncrypted }: Pick<Network, 'isEncrypted'>)
   return isEncrypted ? ENCRYPTED_VXLAN_DEVICE : PLAINTEXT_VXLAN_DEVICE
 }
 
-/** The interface alias that marks a link as navstar's. `ip link` shows it. */
-export const NAVSTAR_INTERFACE_ALIAS = 'navstar'
-
 /**
  * The routing protocol number (`proto` in `ip route`) that marks routes and rules as belonging to
  * navstar's overlay. navstar's load balancer uses 117 and 118.

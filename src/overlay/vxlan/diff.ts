@@ -9,6 +9,7 @@ import type { KernelEvent } from '../../kernel/operation.ts'
 import type { Link, RoutingRule, VxlanParameters } from '../../kernel/routes.ts'
 import { cidrContains, parseCidr } from '../../model/cidr.ts'
 import { type Ip, isIpv4 } from '../../model/ip.ts'
+import { NAVSTAR_INTERFACE_ALIAS } from '../../model/network.ts'
 import type { DesiredLink } from './desired-state.ts'
 import {
   CONTAINER_TO_NODE_ROUTING_TABLE,
@@ -17,7 +18,6 @@ import {
   ENCRYPTED_VXLAN_DEVICE,
   ETHERNET_MTU,
   MAIN_ROUTING_TABLE,
-  NAVSTAR_INTERFACE_ALIAS,
   OVERLAY_ROUTE_PROTOCOL_ID,
   PLAINTEXT_VXLAN_DEVICE,
   ROUTING_RULE_PRIORITY,

@@ -11,6 +11,7 @@ import type { KernelEvent } from '../../kernel/operation.ts'
 import type { RouteOperation } from '../../kernel/routes.ts'
 import { type Cidr, findUsedParts } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
+import { NAVSTAR_INTERFACE_ALIAS } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import { type VtepAddressRanges, widenVtepRangeIfDefault } from '../config.ts'
 import type { OverlayNetworkAndPeerTables } from '../context.ts'
@@ -22,12 +23,7 @@ import {
   hasSameUnderlayFamily,
   type LocalNodeTunnelConfig,
 } from './desired-state.ts'
-import {
-  ENCRYPTED_VXLAN_DEVICE,
-  NAVSTAR_INTERFACE_ALIAS,
-  PLAINTEXT_VXLAN_DEVICE,
-  selectVxlanDevice,
-} from './devices.ts'
+import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE, selectVxlanDevice } from './devices.ts'
 import {
   buildDisableIpv6SysctlPath,
   choosePathMtu,

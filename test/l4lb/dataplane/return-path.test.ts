@@ -1,27 +1,21 @@
 import { expect, test } from 'vitest'
 import { addressToHex, uint32ToHex } from '../../../src/kernel/nftables-expr.ts'
-import type { Link } from '../../../src/kernel/routes.ts'
 import { buildReturnPathElements, findVipSource } from '../../../src/l4lb/dataplane/return-path.ts'
+import { hostLinks } from '../../kernel/links.ts'
 import { ip } from '../records.ts'
 
 const NODE_IP = ip('10.98.0.1')
 
-const LINKS: readonly Link[] = [
+const LINKS = hostLinks(
   { name: 'lo', isLoopback: true },
   { name: 'eth0' },
   { name: 'wg0', kind: 'wireguard' },
   { name: 'docker0', kind: 'bridge' },
   { name: 'veth1', kind: 'veth', masterIndex: 4 },
-  { name: 'm-dcos', kind: 'bridge' },
+  { name: 'm-dcos', kind: 'bridge', alias: 'navstar' },
   { name: 'eth1', masterIndex: 6 },
   { name: 'vtep1024', kind: 'vxlan' },
-].map((link, position) => ({
-  isUp: true,
-  isLoopback: false,
-  mtu: 1500,
-  index: position + 1,
-  ...link,
-}))
+)
 
 const ELEMENTS = buildReturnPathElements({
   links: LINKS,

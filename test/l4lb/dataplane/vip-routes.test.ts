@@ -6,6 +6,7 @@ import {
   planVipRouteRepairs,
 } from '../../../src/l4lb/dataplane/nftables/host-setup.ts'
 import { FakeRouteTables } from '../../../testbed/fakes/routes.ts'
+import { hostLinks } from '../../kernel/links.ts'
 import { ip } from '../records.ts'
 import { RANGES } from './fake-ebpf.ts'
 
@@ -18,13 +19,7 @@ const SIX = address(2, 'fd0a::1')
 const LINK_LOCAL = address(2, 'fe80::1', 253)
 const OTHER_LINK = address(3, 'fd0b::1')
 
-const LINKS = ['lo', 'eth0', 'eth1'].map((name, position) => ({
-  name,
-  index: position + 1,
-  isUp: true,
-  isLoopback: name === 'lo',
-  mtu: 1500,
-}))
+const LINKS = hostLinks({ name: 'lo', isLoopback: true }, { name: 'eth0' }, { name: 'eth1' })
 
 function host(addresses: readonly LinkAddress[], nodeIp: string, routes: readonly Route[] = []) {
   return { links: LINKS, addresses, routes, nodeIp: ip(nodeIp) }

@@ -35,7 +35,7 @@ test.for([
       await maintainResolverAddresses({ ...testContext(systemClock), scope }, options)
       await scope.close()
     }
-    await start(['10.99.0.2/32', 'fd99::2/128'])
+    await start(['10.99.0.2/32', 'fd99::2/128', '10.7.0.2/32', 'fd07::2/128'])
     // The bridge appears while the daemon is down.
     const addresses = attachedAt('twin')
     await ipIn(fabric.hostName(1), [
@@ -47,6 +47,17 @@ test.for([
     ])
     const container = await fabric.addContainer(1, 'docker0', addresses)
     if (resolver !== host) await ipIn(fabric.hostName(2), [`route add ${resolver} via ${host}`])
+    // A second private link has neither the node's IP nor the default route.
+    const neighbour = await fabric.addHost(3)
+    const [near, far, length] =
+      index === 0 ? ['10.7.0.1', '10.7.0.2', 24] : ['fd07::1', 'fd07::2', 64]
+    const configure = (address: string) => [
+      'link set dev private up',
+      `address add ${address}/${length} dev private${index === 0 ? '' : ' nodad'}`,
+    ]
+    const link = `link add name private type veth peer name private netns ${fabric.hostName(3)}`
+    await ipIn(fabric.hostName(1), [link, ...configure(near)])
+    await ipIn(fabric.hostName(3), [...configure(far), `route add ${resolver} via ${near}`])
     const to = [resolver, 53] as const
     const probes = {
       machine: { from: machine, to },
@@ -55,10 +66,11 @@ test.for([
         to,
         source: [addresses[index]?.address ?? '', 9],
       },
+      neighbour: { from: neighbour, to },
       container: { from: container.namespace, to },
       host: { from: node, to },
     } as const
-    for (const probe of [probes.machine, probes.container]) {
+    for (const probe of [probes.machine, probes.neighbour, probes.container]) {
       expect(await findArrivingDatagrams(node, 53, { probe })).toEqual(['probe'])
     }
     const connect = `exec 2>&1; timeout 1 bash -c '</dev/tcp/${resolver}/53'; true`
