@@ -36,7 +36,7 @@ import { startFirewall } from '../firewall/firewall.ts'
 import { type Gossip, startGossip } from '../gossip/gossip.ts'
 import { OVERLAY_PIN_SUBDIRECTORY } from '../kernel/bpf.ts'
 import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
-import { BRIDGE_PREFIXES } from '../kernel/host-links.ts'
+import { BRIDGE_PREFIXES, readOwnLinks } from '../kernel/host-links.ts'
 import {
   type DataplaneKind,
   type L4lbDependencies,
@@ -269,7 +269,8 @@ async function joinCluster(
   )
   const hadTunnels = peerState.countTunnels() > 0
   const taskHistory = Promise.withResolvers<TaskHistory>()
-  const discovery = await startDiscovery(ctx, toDiscoveryOptions(config), taskHistory.promise)
+  const options = { ...toDiscoveryOptions(config), readLinks: readOwnLinks }
+  const discovery = await startDiscovery(ctx, options, taskHistory.promise)
   daemonMetrics(ctx.registry, { discovery, clock: ctx.clock })
   const gossip = await startGossip(ctx, config.gossip, {
     nodeIp: discovery.nodeIp,

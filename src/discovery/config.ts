@@ -1,5 +1,6 @@
 /** Options and defaults of service discovery, and the parser for `--masters`. */
 
+import type { HostLink } from '../kernel/host-links.ts'
 import type { Cidr } from '../model/cidr.ts'
 import { formatHostPort, type HostPort, parseHostPort } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
@@ -12,6 +13,8 @@ export interface DiscoveryOptions {
   readonly nomad: NomadOptions
   /** The path of Docker's API socket. Undefined disables Docker discovery. */
   readonly dockerSocketPath: string | undefined
+  /** Reads the host's links. A port that is published on a container link serves only this host. */
+  readonly readLinks?: (nodeIp?: Ip) => Promise<readonly HostLink[]>
   /** The path of the YAML file that defines static services. Undefined disables that file. */
   readonly servicesFile: string | undefined
   /** The frameworks whose named VIPs the tasks of other frameworks and sources may serve. */

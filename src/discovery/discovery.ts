@@ -130,9 +130,11 @@ async function startTaskSources(
     savedTasks: mesosFile.tasks,
     isExpected: () => recovery.isExpected('mesos'),
   })
-  const docker = startDockerDiscovery(ctx, options.dockerSocketPath, dockerFile.tasks, () =>
-    recovery.isExpected('docker'),
-  )
+  let agentIp: Ip | undefined
+  const docker = startDockerDiscovery(ctx, options.dockerSocketPath, dockerFile.tasks, {
+    isExpected: () => recovery.isExpected('docker'),
+    readLinks: async () => options.readLinks?.(agentIp) ?? [],
+  })
   const nomad = new NomadTaskSource(ctx, options.nomad, {
     savedTasks: nomadFile.tasks ?? [],
     isExpected: () => recovery.isExpected('nomad'),
@@ -152,7 +154,6 @@ async function startTaskSources(
   ]
   const tables = [mesos.tasks, nomad.tasks, docker.tasks, services.tasks]
   const merged = new MergedTasks(options.sharedFrameworks)
-  let agentIp: Ip | undefined
   // Only Mesos reports the address of its host. The tasks of the other sources are left out of the
   // merged table until this node's IP is known.
   const findTask = (key: TaskKey): Task | undefined => {

@@ -218,7 +218,7 @@ async function dryRun(
   const { masters: _, ...agentOptions } = config.mesos
   const { tasks, nodeIp, mesos, nomad, docker, services } = await startDiscovery(
     { clock, random, log, scope, stateDirectory, registry: new Registry() },
-    toDiscoveryOptions({ ...config, mesos: agentOptions }),
+    { ...toDiscoveryOptions({ ...config, mesos: agentOptions }), readLinks: readOwnLinks },
   )
   do {
     await clock.sleep(POLL_MS, { signal: scope.signal })

@@ -7,6 +7,7 @@ import { existsSync, realpathSync, statSync } from 'node:fs'
 import { pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
+import type { HostLink } from '../../kernel/host-links.ts'
 import { DOCKER_API_SOCKET, PODMAN_API_SOCKET } from '../config.ts'
 import { TaskSource } from '../source.ts'
 import { type DockerContainer, inspectContainer, isEngineDown, listEngineSockets } from './api.ts'
@@ -79,7 +80,10 @@ export function startDockerDiscovery(
   ctx: DockerContext,
   dockerHost: string | undefined,
   savedTasks: readonly ContainerTask[] = [],
-  isExpected: () => boolean = () => false,
+  {
+    isExpected = () => false,
+    readLinks = async () => [],
+  }: Partial<Pick<FollowerDependencies, 'isExpected' | 'readLinks'>> = {},
 ): ContainerTaskSource {
   const source = new ContainerTaskSource(ctx.clock, ctx.log.child('docker'))
   if (dockerHost === undefined) return source.disable()
@@ -105,7 +109,7 @@ export function startDockerDiscovery(
     else source.succeed(connected.length > 0 ? 'current' : 'absent')
   }
   for (const engine of engines) {
-    const follower = new EngineFollower(ctx, engine, { source, publish, isExpected })
+    const follower = new EngineFollower(ctx, engine, { source, publish, isExpected, readLinks })
     ctx.scope.run((signal) => follower.run(signal))
   }
   return source
@@ -116,6 +120,7 @@ interface FollowerDependencies {
   /** Merges the states of all engines into the source. */
   readonly publish: () => void
   readonly isExpected: () => boolean
+  readonly readLinks: () => Promise<readonly HostLink[]>
 }
 
 /** Keeps an {@link EngineState} up to date, whether the engine runs or not. */
@@ -134,7 +139,7 @@ class EngineFollower {
     this.#ctx = ctx
     this.#state = state
     this.#deps = deps
-    this.#mirror = new EngineMirror(ctx, {
+    this.#mirror = new EngineMirror(ctx, deps.readLinks, {
       onTasks: (inspected, problem, unreadIds) => {
         const saved = state.tasks.filter(({ id }) => unreadIds.some((each) => each.startsWith(id)))
         const tasks = [...inspected, ...saved]

@@ -13,7 +13,7 @@
 import { AsyncWakeupSignal, timeToNextPeriodMs } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { listSubnets, readOwnLinks } from '../../kernel/host-links.ts'
+import { type HostLink, listSubnets } from '../../kernel/host-links.ts'
 import { hasStrictReversePathFilter } from '../../kernel/procfs.ts'
 import type { LocalContainer } from '../../model/caller.ts'
 import { type Cidr, parseCidr } from '../../model/cidr.ts'
@@ -107,6 +107,7 @@ const COMPARISON_INTERVAL_MS = 10_000
 /** The state of one engine. It outlives connections, so that a stopping container keeps draining. */
 export class EngineMirror {
   readonly #ctx: Pick<DaemonContext, 'clock'>
+  readonly #readLinks: () => Promise<readonly HostLink[]>
   readonly #listeners: EngineListeners
   readonly #containers = new Map<string, MirroredContainer>()
   readonly #problems = new Map<string, NavstarError>()
@@ -116,7 +117,12 @@ export class EngineMirror {
   #session: Session | undefined
   #listed: readonly DockerContainerSummary[] = []
 
-  constructor(ctx: Pick<DaemonContext, 'clock'>, listeners: EngineListeners) {
+  constructor(
+    ctx: Pick<DaemonContext, 'clock'>,
+    readLinks: () => Promise<readonly HostLink[]>,
+    listeners: EngineListeners,
+  ) {
+    this.#readLinks = readLinks
     this.#ctx = ctx
     this.#listeners = listeners
   }
@@ -204,7 +210,7 @@ export class EngineMirror {
     const summaries = await listContainers(connection)
     const networks = await listNetworks(connection)
     this.#listed = summaries
-    this.#hostLocalSubnets = await listHostLocalSubnets(networks)
+    this.#hostLocalSubnets = listHostLocalSubnets(networks, await this.#readLinks())
     this.#isReversePathStrict = hasStrictReversePathFilter()
     this.#networks = facts.isRootless ? new Map() : indexNetworks(networks, facts)
     const relevant = selectRelevant(summaries, this.#networks)
@@ -389,8 +395,7 @@ function indexNetworks(networks: readonly DockerNetwork[], { isPodman }: EngineF
  * Returns the subnets of the host's bridges for containers and virtual machines. The engine's list
  * adds those of bridges that do not exist yet, but a network may also use the bridge to the LAN.
  */
-async function listHostLocalSubnets(networks: readonly DockerNetwork[]): Promise<readonly Cidr[]> {
-  const links = await readOwnLinks()
+function listHostLocalSubnets(networks: readonly DockerNetwork[], links: readonly HostLink[]) {
   const external = links.filter(({ isExternal }) => isExternal).map(({ name }) => name)
   const ofEngine = networks
     .filter((each) => each.Driver === 'bridge' && !isOverlayNetwork(each))
