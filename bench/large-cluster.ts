@@ -2,8 +2,10 @@
  * One node of a large cluster, wired like the daemon. Its dataplane and record store are real, and
  * its peers are synthetic.
  */
+
 import { Registry } from 'prom-client'
 import { systemClock as clock } from '../src/base/clock.ts'
+import { withHealth } from '../src/base/health.ts'
 import { silentLog as log } from '../src/base/log.ts'
 import { systemRandom as random } from '../src/base/random.ts'
 import type { Scope } from '../src/base/scope.ts'
@@ -49,7 +51,7 @@ export class LargeCluster {
   }
 
   constructor(dataplane: Dataplane, scope: Scope) {
-    const ctx = { clock, random, log, scope, registry: this.registry }
+    const ctx = withHealth({ clock, random, log, scope, registry: this.registry })
     const ranges = [VIP_RANGE]
     const own: LoadBalancerApiForMonitor['backends'] = new Table()
     own.update([], true)
@@ -70,7 +72,7 @@ export class LargeCluster {
     const observer = new ClusterMonitor(ctx, {
       peers: this.#gossip,
       summary: new NodeStatusPublisher(),
-      facts: async () => ({ problems: {} }),
+      facts: () => ({}),
       l4lb: {
         backends: records,
         services: this.l4lb.services,

@@ -1,8 +1,10 @@
 /** Measures the latency and CPU cost of a single DNS record change in `navstar-dns`. */
+
 import { join } from 'node:path'
 import { Registry } from 'prom-client'
 import { systemClock } from '../src/base/clock.ts'
 import type { KernelOrDnsTableRow } from '../src/base/entry-cache.ts'
+import { withHealth } from '../src/base/health.ts'
 import { silentLog } from '../src/base/log.ts'
 import { systemRandom } from '../src/base/random.ts'
 import { Scope } from '../src/base/scope.ts'
@@ -59,14 +61,14 @@ async function change(stateDirectory: string, count: number): Promise<Changed> {
   const names = new Table<string, KernelOrDnsTableRow>()
   names.replace(new Map(Array.from({ length: count }, (_, index) => rowOf(index, 0))))
   const options = { ...DNS_DEFAULTS, listen: ['127.0.0.1:0'] }
-  const ctx = {
+  const ctx = withHealth({
     clock: systemClock,
     random: systemRandom,
     log: silentLog,
     scope,
     stateDirectory,
     registry: new Registry(),
-  }
+  })
   const dns = await superviseDnsServer(ctx, options, { zoneEntries: names })
   const { pid } = await sendDnsControlRequest<DnsServerStatus>(
     join(stateDirectory, 'dns'),

@@ -2,9 +2,11 @@
  * Runs the daemon's load balancer code in a separate process: fills a dataplane, changes backends
  * and audits. Takes a {@link NodeRequest} and prints a {@link NodeReport}, both as JSON.
  */
+
 import { access } from 'node:fs/promises'
 import { Registry } from 'prom-client'
 import { systemClock } from '../src/base/clock.ts'
+import { withHealth } from '../src/base/health.ts'
 import { silentLog } from '../src/base/log.ts'
 import { createSeededRandom, systemRandom } from '../src/base/random.ts'
 import { Scope } from '../src/base/scope.ts'
@@ -41,13 +43,13 @@ async function measure(): Promise<NodeReport> {
   const records: Records = new Table()
   const dataplane = await openHostDataplane(order.dataplane, order.sandbox)
   const empty = applied.after(1)
-  const ctx = {
+  const ctx = withHealth({
     clock: systemClock,
     random: systemRandom,
     log: silentLog,
     registry: new Registry(),
     scope,
-  }
+  })
   const l4lb = startBalancer(ctx, L4LB_DEFAULTS, {
     dataplane: applied.watch(dataplane),
     allocator: new VipAllocator([cidrToVipRange(VIP_RANGE)]),

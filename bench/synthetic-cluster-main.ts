@@ -4,7 +4,9 @@
  * that uses it as its seed receives what it would receive in a real cluster of that size. The
  * synthetic nodes answer no probes, and this engine suspects none of them.
  */
+
 import { systemClock as clock } from '../src/base/clock.ts'
+import { withHealth } from '../src/base/health.ts'
 import { silentLog as log } from '../src/base/log.ts'
 import { systemRandom as random } from '../src/base/random.ts'
 import { Scope } from '../src/base/scope.ts'
@@ -165,7 +167,7 @@ for (let index = 0; index < nodes; index++) {
   handle({ kind: 'received', from: peer.node, endpoint: at, messages })
 }
 
-const ctx = { clock, random, log, scope: new Scope(console.error) }
+const ctx = withHealth({ clock, random, log, scope: new Scope(console.error) })
 const { ring: keys } = await loadClusterKeys(ctx, keyFile)
 if (keys === undefined) throw new Error('the key file is missing')
 const ignore = () => undefined

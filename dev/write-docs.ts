@@ -3,12 +3,19 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { renderDashboards } from './dashboards/dashboards.ts'
 import { renderOpenApi } from './openapi/document.ts'
-import { collectMetrics, renderConfig, renderErrors, renderMetrics } from './reference-docs.ts'
+import {
+  collectMetrics,
+  renderConfig,
+  renderErrors,
+  renderMetrics,
+  renderProblems,
+} from './reference-docs.ts'
 
 const reference: string = join(import.meta.dirname, '../docs/reference')
 writeFileSync(join(reference, 'openapi.json'), renderOpenApi())
 writeFileSync(join(reference, 'config.md'), renderConfig())
 writeFileSync(join(reference, 'errors.md'), renderErrors())
+writeFileSync(join(reference, 'problems.md'), renderProblems())
 writeFileSync(join(reference, 'metrics.md'), renderMetrics(await collectMetrics()))
 for (const [file, text] of renderDashboards())
   writeFileSync(join(import.meta.dirname, '../monitoring', file), text)

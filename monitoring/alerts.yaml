@@ -179,18 +179,18 @@ groups:
 
       # The offset keeps a series of brief problems on different nodes, as in a rolling restart, from adding up.
       - alert: NavstarNodesUnhealthy
-        expr: count by (job, part) (navstar_daemon_check_state > 0 and navstar_daemon_check_state offset 5m > 0)
+        expr: count by (job, part, code) (navstar_daemon_problems > 0 and navstar_daemon_problems offset 5m > 0)
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Nodes on which navstar check {{ $labels.part }} fails: {{ $value }}"
+          summary: "Nodes on which navstar check {{ $labels.part }} fails with {{ $labels.code }}: {{ $value }}"
           runbook: docs/guides/runbook.md#navstarnodesunhealthy
 
       # Whatever keeps `status`, `check` or `status --cluster` failing on any node raises at least one alert.
       - alert: NavstarUnhealthy
         expr: |
           count by (job) (group by (job, instance) (
-            navstar_cluster_state{state="ok"} == 0 or navstar_daemon_check_state > 0
+            navstar_cluster_state{state="ok"} == 0 or navstar_daemon_problems > 0
           ))
           unless on (job) ALERTS{alertstate="firing", alertname=~"Navstar.+", alertname!="NavstarUnhealthy"}
         for: 20m

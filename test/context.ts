@@ -1,4 +1,5 @@
 /** Contexts, scopes and directories that are cleaned up when the test that created them ends. */
+
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -6,6 +7,7 @@ import { Registry } from 'prom-client'
 import { onTestFinished } from 'vitest'
 import type { Clock } from '../src/base/clock.ts'
 import type { DaemonContext } from '../src/base/context.ts'
+import { HealthRegistry } from '../src/base/health.ts'
 import { silentLog } from '../src/base/log.ts'
 import { createSeededRandom } from '../src/base/random.ts'
 import { Scope } from '../src/base/scope.ts'
@@ -26,6 +28,7 @@ export function testContext(clock: Clock = new VirtualClock()): DaemonContext {
     clock,
     random: createSeededRandom(1),
     log,
+    health: new HealthRegistry({ clock, log }),
     registry: new Registry(),
     scope,
     stateDirectory,

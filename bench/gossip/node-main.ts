@@ -2,10 +2,12 @@
  * Runs one navstar gossip node as a process: `node-main.ts ORDER`. It reads commands from standard
  * input, prints the events of `program-event.ts`, and exits when its input ends.
  */
+
 import { createHash } from 'node:crypto'
 import { createInterface } from 'node:readline'
 import { Registry } from 'prom-client'
 import { systemClock } from '../../src/base/clock.ts'
+import { withHealth } from '../../src/base/health.ts'
 import { createLog } from '../../src/base/log.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { Scope } from '../../src/base/scope.ts'
@@ -54,7 +56,7 @@ process.exit()
 async function start(): Promise<Gossip> {
   own.update([...ownVips(), valueRow('0')], true)
   const state = new StateFileWriter({ clock: systemClock, log, scope })
-  const ctx = { clock: systemClock, random: systemRandom, registry, log, scope, state }
+  const ctx = withHealth({ clock: systemClock, random: systemRandom, registry, log, scope, state })
   const gossip = await startGossip(ctx, options(), { nodeIp: ip(order.address) })
   say({ kind: 'started', name: gossip.self })
   gossip.members.onChange(({ keys }) => sayMembers(gossip, keys))

@@ -4,7 +4,7 @@
  */
 
 import type { Clock } from '../base/clock.ts'
-import type { UserFacingError } from '../base/errors.ts'
+import type { HealthRegistry } from '../base/health.ts'
 import type { StateFileWriter } from '../base/state-dir.ts'
 import type { Table } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
@@ -15,7 +15,6 @@ import type { Gossip } from '../gossip/gossip.ts'
 import type { LoadBalancer, TenantAddressPolicy } from '../l4lb/l4lb.ts'
 import type { RunningMigration } from '../migration/migration.ts'
 import type { RangeConflict } from '../model/cidr.ts'
-import type { NodeProblem } from '../model/cluster-view.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey, Vtep } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
@@ -24,21 +23,13 @@ import type { Overlay } from '../overlay/overlay.ts'
 /** The daemon's running components and its configuration, as the API routes use them. */
 export interface DaemonComponents {
   readonly clock: Clock
+  readonly health: HealthRegistry
   readonly state: StateFileWriter
   readonly config: DaemonConfig
   /** The effective configuration options, written as on the command line, with secrets redacted. */
   readonly settings?: readonly EffectiveOptionValue[] | undefined
-  /**
-   * Returns the configuration error that made the daemon fall back to its last working
-   * configuration, or undefined if there was none.
-   */
-  readonly refusedConfig?: (() => UserFacingError | undefined) | undefined
   /** Returns the wall time at which the most recent finished reload began. */
   readonly lastReloadMs?: (() => number | undefined) | undefined
-  /** Returns an error for each TCP port of the API that another process holds. */
-  readonly apiProblems?: () => readonly UserFacingError[]
-  /** Returns the problems that this node currently gossips. */
-  readonly reportedProblems?: () => readonly NodeProblem[]
   /** Returns true if an operator has drained this host. */
   readonly isHostDrained?: () => boolean
   readonly discovery: ServiceDiscoveryComponent

@@ -6,7 +6,6 @@
  * release after the renaming.
  */
 import { toLegacyErrorCode, translateLegacyErrorCode } from '../base/error-codes.ts'
-import { OLD_TO_NEW_SUBSYSTEM_NAMES } from '../model/cluster-view.ts'
 
 /** Describes JSON fields or field values that were renamed since the previous release. */
 interface Rename {
@@ -51,7 +50,6 @@ const RENAMES: Readonly<Record<string, readonly Rename[]>> = {
     { at: 'gossip.members', fields: MEMBER_STATES },
   ],
   ready: [{ at: '', fields: DATAPLANE }],
-  health: [{ at: 'parts', values: { name: OLD_TO_NEW_SUBSYSTEM_NAMES } }],
   plan: [{ at: '', fields: DATAPLANE }],
   vips: VIPS,
   'vips/show': [
@@ -104,10 +102,7 @@ const RENAMES: Readonly<Record<string, readonly Rename[]>> = {
     MISSING,
   ],
   'cluster/history': [...trafficRenames(''), MISSING],
-  'cluster/nodes': [
-    { at: 'nodes', fields: DATAPLANE, values: { state: MEMBER_STATES } },
-    { at: 'nodes.problems', values: { part: OLD_TO_NEW_SUBSYSTEM_NAMES } },
-  ],
+  'cluster/nodes': [{ at: 'nodes', fields: DATAPLANE, values: { state: MEMBER_STATES } }],
   'cluster/drains': [MISSING],
 }
 

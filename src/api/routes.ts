@@ -35,7 +35,7 @@ import { createVipRoutes } from './routes/vips.ts'
 
 /** Builds the HTTP API's route table from the daemon's running components. */
 export function createApiRoutes(components: DaemonComponents, monitor: ClusterMonitor): ApiRoutes {
-  const { config, gossip, overlay } = components
+  const { config, gossip, overlay, health } = components
   const localRoutes = createLocalRoutes(components)
   return {
     ...localRoutes,
@@ -44,7 +44,7 @@ export function createApiRoutes(components: DaemonComponents, monitor: ClusterMo
     ...createClusterTaskRoutes(components, monitor),
     ...createMigrationRoutes(components),
     ...createConnectRoutes(components, monitor),
-    ...createStoreRoutes({ overlay, gossip, findNode: (name) => monitor.findNode(name) }),
+    ...createStoreRoutes({ overlay, gossip, health, findNode: (name) => monitor.findNode(name) }),
     '/v1/navstar/health': async () => evaluateNodeHealth(await describeNodeStatus(components)),
   }
 }
@@ -59,19 +59,19 @@ export function createPeerApiRequestHandler(
 
 function createLocalRoutes(components: DaemonComponents): ApiRoutes {
   const { clock, config, settings, discovery, gossip, l4lb, dns, zones } = components
-  const { addressPolicy, overlay, topology } = components
+  const { addressPolicy, overlay, topology, health } = components
   const { tasks, mesos, nomad, docker, services, nodeIp } = discovery
   return {
     '/v1/navstar/status': () => describeNodeStatus(components),
     '/v1/navstar/plan': () =>
-      computeUnappliedKernelChanges({ config, discovery, l4lb, overlay, dns, zones }),
+      computeUnappliedKernelChanges({ config, discovery, l4lb, overlay, dns, zones, health }),
     ...createVipRoutes({ clock, config, l4lb, zones }),
     ...createDataplaneRoutes(clock, config, l4lb.dataplaneSwitch),
     ...createDnsRoutes({ dns }),
     '/v1/navstar/dns/records': (query) => listOwnRecords(zones, query.get('q') ?? ''),
     ...createLocalTaskRoutes({ discovery, l4lb, overlay, topology }),
     ...createMembershipRoutes(gossip),
-    ...createOverlayNetworkRoutes({ gossip, nodeIp, overlay }),
+    ...createOverlayNetworkRoutes({ gossip, nodeIp, overlay, health }),
     ...createDcosOverlayRoutes({ config, discovery, topology }),
     ...createExplainTaskRoutes({
       config,
@@ -86,6 +86,6 @@ function createLocalRoutes(components: DaemonComponents): ApiRoutes {
     }),
     ...createExplainPacketRoutes({ overlay, l4lb }),
     ...createDcosNetRoutes({ config, settings, l4lb, dns, zones }),
-    ...createReadinessRoutes({ l4lb, dns, overlay, migration: components.migration }),
+    ...createReadinessRoutes({ health, topology }),
   }
 }

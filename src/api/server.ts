@@ -53,8 +53,6 @@ export interface ApiServer {
    */
   readonly address: string
   readonly tlsAddress: string | undefined
-  /** Returns an `ADMIN_BIND_FAILED` error for each TCP port that another process still holds. */
-  problems(): readonly NavstarError[]
   /** Starts handling requests with these routes, in addition to the UI and the metrics. */
   serve(routes: ApiRoutes): void
 }
@@ -78,7 +76,7 @@ const QUOTA_LOG_INTERVAL_MS = 60_000
  * on this host; `CONFIG_INVALID` for a malformed address
  */
 export async function bindApiServer(
-  ctx: Pick<DaemonContext, 'clock' | 'log' | 'registry' | 'scope' | 'state'>,
+  ctx: Pick<DaemonContext, 'clock' | 'log' | 'health' | 'registry' | 'scope' | 'state'>,
   options: ApiOptions,
 ): Promise<ApiServer> {
   const { log, registry, scope, state } = ctx
@@ -95,12 +93,11 @@ export async function bindApiServer(
     closeWith(scope, server)
     return server
   }
-  const problems = new Map<Server, NavstarError>()
   const onRefused = createQuotaLogger(ctx)
   const loopback = prepare('loopback')
   limitConnectionsPerUser(loopback, onRefused)
-  const address = await listenOrRetry(ctx, loopback, options.listen, problems)
-  if (problems.has(loopback) && (await isServedByDaemonOfThisHost(address)))
+  const address = await listenOrRetry(ctx, loopback, options.listen)
+  if (!loopback.listening && (await isServedByDaemonOfThisHost(address)))
     throw new NavstarError('ADMIN_BIND_FAILED', {
       attempt: `listen on ${address}`,
       cause: 'another navstar daemon listens there',
@@ -109,7 +106,7 @@ export async function bindApiServer(
   if (tlsListen !== undefined) {
     const tls = prepare('tls', tlsServer(options))
     limitConnectionsPerAddress(tls, onRefused)
-    tlsAddress = await listenOrRetry(ctx, tls, tlsListen, problems)
+    tlsAddress = await listenOrRetry(ctx, tls, tlsListen)
   }
   await listenOnPrivateSocket(prepare('socket'), { path: socketPath }).catch((error) =>
     log.warn('failed to create API socket, writes need the token', { path: socketPath, error }),
@@ -138,7 +135,7 @@ export async function bindApiServer(
       log,
     })
   }
-  return { address, tlsAddress, problems: () => [...problems.values()], serve }
+  return { address, tlsAddress, serve }
 }
 
 function createQuotaLogger({
@@ -165,14 +162,13 @@ async function isServedByDaemonOfThisHost(address: string): Promise<boolean> {
 }
 
 /**
- * Starts listening, and returns the bound address. If the port is in use, the error is kept in
- * `problems` while the port is tried again in the background.
+ * Starts listening, and returns the bound address. If the port is in use, that is reported
+ * while the port is tried again in the background.
  */
 async function listenOrRetry(
-  { clock, log, scope }: Pick<DaemonContext, 'clock' | 'log' | 'scope'>,
+  { clock, health, scope }: Pick<DaemonContext, 'clock' | 'health' | 'scope'>,
   server: Server,
   address: string,
-  problems: Map<Server, NavstarError>,
 ): Promise<string> {
   try {
     return await listen(server, address)
@@ -181,16 +177,14 @@ async function listenOrRetry(
       error instanceof NavstarError &&
       (error.cause as NodeJS.ErrnoException | undefined)?.code === 'EADDRINUSE'
     if (!isInUse) throw error
-    log.error('API port is in use, will retry', { error })
-    problems.set(server, error)
+    health.set('API_PORT_TAKEN', error, { subject: address })
   }
   scope.run(async (signal) => {
     while (!server.listening) {
       await clock.sleep(BIND_RETRY_MS, { signal })
       await listen(server, address).catch(() => undefined) // The first error remains reported.
     }
-    problems.delete(server)
-    log.info('API port is bound', { address })
+    health.clear('API_PORT_TAKEN', address)
   })
   return address
 }

@@ -1,5 +1,6 @@
 import type { Registry } from 'prom-client'
 import type { Clock } from './clock.ts'
+import type { HealthRegistry } from './health.ts'
 import type { Log } from './log.ts'
 import type { Random } from './random.ts'
 import type { Scope } from './scope.ts'
@@ -13,6 +14,7 @@ export interface DaemonContext {
   readonly clock: Clock
   readonly random: Random
   readonly log: Log
+  readonly health: HealthRegistry
   /** The Prometheus registry in which components create their metrics. */
   readonly registry: Registry
   /**

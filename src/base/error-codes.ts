@@ -166,10 +166,6 @@ export const OVERLAY_ERROR_CODES = {
     summary: 'A node cannot be reached through the tunnel',
     hint: 'All nodes of an overlay need addresses of the same family, IPv4 or IPv6; see --ip.',
   },
-  PORT_SECURITY_FAILED: {
-    summary: 'Containers on this node can send from the addresses of other containers',
-    hint: 'The kernel needs nf_tables for bridges (CONFIG_NF_TABLES_BRIDGE). Containers stay connected, and the daemon retries.',
-  },
   PORT_TAKEN: {
     summary: 'The host port is in use by the host or by another container',
     hint: 'Choose another host port; the cause shows what uses this one.',

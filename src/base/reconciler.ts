@@ -2,15 +2,16 @@
  * The reconcile loop behind every write to the kernel. Each round rereads the actual state if the
  * cached copy may be stale, computes the diff to the desired state, and applies it. A round starts
  * when the desired state changes, when an external change is reported, or when a periodic check (an
- * audit) finds drift. Failed rounds are retried with exponential backoff.
+ * audit) finds drift. Failed rounds are retried with exponential backoff, and every outcome is
+ * reported to the health registry.
  */
 
 import type { Counter } from 'prom-client'
-import { AsyncWakeupSignal, type Clock, nextPeriodBoundaryMs } from './clock.ts'
+import { AsyncWakeupSignal, nextPeriodBoundaryMs } from './clock.ts'
 import type { DaemonContext } from './context.ts'
 import { type NavstarError, toNavstarError } from './errors.ts'
-import type { Random } from './random.ts'
-import { type BackoffPolicy, computeBackoffMs } from './random.ts'
+import type { ProblemCode } from './problem-codes.ts'
+import { computeBackoffMs } from './random.ts'
 import type { Scope } from './scope.ts'
 
 /**
@@ -52,21 +53,6 @@ export interface ReconcileTarget<Operation> {
   pauseAfterRoundMs?(round: { readonly planMs: number }): number
 }
 
-/** Callbacks through which a component logs and measures its reconcile rounds. */
-interface ReconcileEvents<Operation> {
-  onObserved?(durationMs: number): void
-  onApplied?(applied: {
-    readonly operations: readonly Operation[]
-    readonly durationMs: number
-  }): void
-  /**
-   * Called when another program has changed the state and a repair is needed. `found` describes how
-   * the change was detected.
-   */
-  onDrift?(found: string): void
-  onFailure?(error: NavstarError, failures: number): void
-}
-
 /**
  * Controls how often a reconciler checks whether another program has changed the kernel state.
  * Checks normally run every `minIntervalMs`. If they are expensive, the interval grows up to
@@ -81,15 +67,6 @@ export interface DriftAuditSchedule {
    * `maxIntervalMs` is shorter.
    */
   readonly maxShare: number
-}
-
-export interface ReconcilerOptions<Operation> {
-  readonly target: ReconcileTarget<Operation>
-  readonly clock: Clock
-  readonly random: Random
-  readonly audit: DriftAuditSchedule
-  readonly backoff: BackoffPolicy
-  readonly events?: ReconcileEvents<Operation>
 }
 
 /** The state of a reconcile loop, as reported by the API. */
@@ -117,17 +94,12 @@ export interface ReconcilerSettings<Operation> {
   readonly audit: DriftAuditSchedule
   /** The longest delay before a failed reconcile round is retried. */
   readonly maxBackoffMs: number
-  /** The warning that is logged when a reconcile round fails. */
-  readonly failureMessage: string
-  /** If several reconcile rounds fail in a row, only the first failure is logged. */
-  readonly logsFirstFailureOnly?: boolean
-  /**
-   * The message that is logged when another program has changed the state (drift). If absent, drift
-   * is not logged.
-   */
+  /** The problem that a failed round causes, until a round succeeds. */
+  readonly code: ProblemCode
+  /** Distinguishes reconcilers that share a code. */
+  readonly subject?: string
+  /** Says what another program has changed. If absent, repairs are routine and not reported. */
   readonly driftMessage?: string
-  /** The log level of `driftMessage`. Defaults to `info`. */
-  readonly driftLevel?: 'info' | 'warn'
   /**
    * The Prometheus counters of this reconcile loop. One counts the changes that the loop applies,
    * labelled with each change's `kind` field, such as `put`.
@@ -139,34 +111,18 @@ export interface ReconcilerSettings<Operation> {
 
 const FIRST_BACKOFF_MS = 100
 
-/**
- * Creates a reconciler that logs and counts its operations, drifts and failures. It is idle until
- * {@link Reconciler.start} or {@link Reconciler.run} is called.
- */
-export function createReconciler<Operation extends object & { readonly kind?: string }>(
-  { clock, random, log }: Pick<DaemonContext, 'clock' | 'random' | 'log'>,
+/** An operation. Its `kind` labels the metric. */
+type Change = object & { readonly kind?: string }
+
+type ReconcilerContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health'>
+
+/** The reconciler is idle until {@link Reconciler.start} or {@link Reconciler.run} is called. */
+export function createReconciler<Operation extends Change>(
+  ctx: ReconcilerContext,
   target: ReconcileTarget<Operation>,
   settings: ReconcilerSettings<Operation>,
 ): Reconciler<Operation> {
-  const { audit, metrics, failureMessage, driftMessage, driftLevel = 'info' } = settings
-  const backoff = { baseMs: FIRST_BACKOFF_MS, maxMs: settings.maxBackoffMs }
-  const events: ReconcileEvents<Operation> = {
-    onObserved: (durationMs) => settings.onObserved?.(durationMs),
-    onApplied: ({ operations, durationMs }) => {
-      for (const { kind = '' } of operations) metrics?.operations.inc({ kind })
-      settings.onApplied?.(operations, durationMs)
-    },
-    onDrift: (found) => {
-      metrics?.drifts.inc()
-      if (driftMessage !== undefined) log[driftLevel](driftMessage, { found })
-    },
-    onFailure: (error, failures) => {
-      metrics?.failures.inc({ code: error.code })
-      if (!settings.logsFirstFailureOnly) log.warn(failureMessage, { error, failures })
-      else if (failures === 1) log.warn(failureMessage, { error })
-    },
-  }
-  return new Reconciler({ target, clock, random, audit, backoff, events })
+  return new Reconciler(ctx, target, settings)
 }
 
 const AUDITS_COMPARED = 4
@@ -175,14 +131,18 @@ const AUDITS_COMPARED = 4
  * Repeatedly reads the actual state of one {@link ReconcileTarget}, computes the diff to the
  * desired state and applies it.
  */
-export class Reconciler<Operation> {
-  readonly #options: ReconcilerOptions<Operation>
+export class Reconciler<Operation extends Change> {
+  readonly #ctx: ReconcilerContext
+  readonly #target: ReconcileTarget<Operation>
+  readonly #settings: ReconcilerSettings<Operation>
   readonly #wakeup = new AsyncWakeupSignal()
   readonly #endOfPause = new AsyncWakeupSignal()
   #pauseMs = 0
   #isStale = true
   #failures = 0
   #drifts = 0
+  /** The evidence of the drift that is being repaired. */
+  #unrepaired: string | undefined
   #lastError: NavstarError | undefined
   #isInSync = false
   /**
@@ -199,6 +159,7 @@ export class Reconciler<Operation> {
   /** The check for changes by other programs that is running in the background, if any. */
   #auditing: Promise<void> | undefined
   #rounds = 0
+  #hasSucceeded = false
   /**
    * One promise for each caller that is waiting for its changes to be applied. `after` is the
    * number of reconcile rounds that had started when the wait began. Only a later round resolves
@@ -206,8 +167,14 @@ export class Reconciler<Operation> {
    */
   #waiting: readonly (PromiseWithResolvers<void> & { readonly after: number })[] = []
 
-  constructor(options: ReconcilerOptions<Operation>) {
-    this.#options = options
+  constructor(
+    ctx: ReconcilerContext,
+    target: ReconcileTarget<Operation>,
+    settings: ReconcilerSettings<Operation>,
+  ) {
+    this.#ctx = ctx
+    this.#target = target
+    this.#settings = settings
   }
 
   get status(): ReconcileStatus {
@@ -279,6 +246,7 @@ export class Reconciler<Operation> {
     while (!signal.aborted) {
       this.#rounds++
       const errors = await this.#round()
+      if (!signal.aborted) this.#report(errors)
       this.#settleWaiters(errors[0])
       try {
         if (errors.length > 0) await this.#waitAfterFailure(errors, signal)
@@ -289,6 +257,25 @@ export class Reconciler<Operation> {
     }
     for (const { reject } of this.#waiting) reject(signal.reason)
     await this.#auditing
+    this.#ctx.health.clear(this.#settings.code, this.#settings.subject)
+  }
+
+  #report(errors: readonly NavstarError[]): void {
+    const { health, log } = this.#ctx
+    const { code, subject = '', driftMessage, metrics } = this.#settings
+    for (const error of errors) metrics?.failures.inc({ code: error.code })
+    // A later round can fail by a race that the next one resolves, and the kernel keeps working meanwhile.
+    if (errors.length > 0) {
+      health.set(code, errors[0], { subject, isImmediate: !this.#hasSucceeded })
+      return
+    }
+    this.#hasSucceeded = true
+    health.clear(code, subject)
+    if (this.#unrepaired !== undefined && driftMessage !== undefined) {
+      log.info(`${driftMessage}; repaired`, { found: this.#unrepaired })
+      health.addRepair(driftMessage)
+    }
+    this.#unrepaired = undefined
   }
 
   /** Resolves or rejects the {@link waitUntilApplied} promises when a reconcile round ends. */
@@ -303,13 +290,13 @@ export class Reconciler<Operation> {
 
   /** Runs one reconcile round (read, diff, apply) and returns its errors. */
   async #round(): Promise<readonly NavstarError[]> {
-    const { target, clock, events } = this.#options
+    const [target, { clock }, settings] = [this.#target, this.#ctx, this.#settings]
     try {
       if (this.#isStale) {
         const startMs = clock.nowMs()
         this.#isStale = false
         await target.observe()
-        events?.onObserved?.(clock.nowMs() - startMs)
+        settings.onObserved?.(clock.nowMs() - startMs)
       }
       const planStartMs = clock.nowMs()
       const operations = target.plan()
@@ -319,7 +306,8 @@ export class Reconciler<Operation> {
       if (operations.length > 0) {
         const startMs = clock.nowMs()
         const errors = await target.apply(operations)
-        events?.onApplied?.({ operations, durationMs: clock.nowMs() - startMs })
+        for (const { kind = '' } of operations) settings.metrics?.operations.inc({ kind })
+        settings.onApplied?.(operations, clock.nowMs() - startMs)
         if (errors.length > 0) return errors
       }
     } catch (error) {
@@ -343,20 +331,21 @@ export class Reconciler<Operation> {
     if (operations.length > 0 || !this.#isStale) this.#invalidationReason = undefined
     // The kernel also reports this daemon's own writes. If the desired state has changed too, as it
     // does at a first start, the operations are no evidence of another program.
-    const isProven = found === 'audit' || this.#options.target.hasLostObjects === true
+    const isProven = found === 'audit' || this.#target.hasLostObjects === true
     const isExplained = this.#hasDesiredChanged && !isProven
     this.#hasDesiredChanged = false
     if (found === undefined || operations.length === 0 || isExplained) return
     this.#drifts++
-    this.#options.events?.onDrift?.(found)
+    this.#settings.metrics?.drifts.inc()
+    this.#unrepaired = found
   }
 
   async #waitAfterFailure(errors: readonly NavstarError[], signal: AbortSignal): Promise<void> {
-    const { clock, random, backoff, events } = this.#options
+    const { clock, random } = this.#ctx
+    const backoff = { baseMs: FIRST_BACKOFF_MS, maxMs: this.#settings.maxBackoffMs }
     this.#isStale = true
     this.#isInSync = false
     this.#lastError = errors[0]
-    for (const error of errors) events?.onFailure?.(error, this.#failures + 1)
     await clock.sleep(computeBackoffMs(backoff, this.#failures, random), { signal })
     this.#failures++
   }
@@ -366,7 +355,7 @@ export class Reconciler<Operation> {
    * other programs when it is due.
    */
   async #waitForWork(signal: AbortSignal): Promise<void> {
-    const { clock, target } = this.#options
+    const [target, { clock }] = [this.#target, this.#ctx]
     if (this.#pauseMs > 0)
       await this.#endOfPause.wait({ signal, limit: { clock, timeoutMs: this.#pauseMs } })
     if (this.#auditing !== undefined) return this.#wakeup.wait({ signal })
@@ -382,7 +371,7 @@ export class Reconciler<Operation> {
   }
 
   async #audit(): Promise<void> {
-    const { target, clock, audit, events } = this.#options
+    const [target, { clock }, { audit }] = [this.#target, this.#ctx, this.#settings]
     const startMs = clock.nowMs()
     try {
       const isIntact = await target.audit()
@@ -392,7 +381,7 @@ export class Reconciler<Operation> {
       if (!isIntact && !this.#isStale) this.invalidate('audit')
     } catch (error) {
       this.#isStale = true
-      events?.onFailure?.(toNavstarError(error, 'audit'), this.#failures)
+      this.#report([toNavstarError(error, 'audit')])
     }
     const costMs = clock.nowMs() - startMs
     // Schedule the next check for changes by other programs. The more CPU time a check takes, the

@@ -15,6 +15,7 @@ import { systemClock } from '../base/clock.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { execCommand } from '../base/exec.ts'
 import { readOptionalFile, replaceFile } from '../base/files.ts'
+import { describeProblem, type Problem } from '../base/health.ts'
 import { addOptionsToFile, formatOptions, type OptionTexts } from '../config/cluster.ts'
 import { composeConfig, type DaemonConfig } from '../config/config.ts'
 import {
@@ -43,7 +44,7 @@ export const ENROLL_FLAGS: readonly CliFlag[] = [
 const DOCKER_PLUGIN_SOCKET = '/run/docker/plugins/navstar.sock'
 const POLL_MS = 200
 const START_TIMEOUT_MS = 60_000
-const OVERLAY_TIMEOUT_MS = 20_000
+const READY_TIMEOUT_MS = 20_000
 
 /** A host's configuration before it enters a cluster. */
 export interface HostState {
@@ -127,9 +128,12 @@ export async function enroll(
   if (canAsk()) await requireConfirmation(args, 'Apply these changes?')
   const undo = await writeFiles(plan)
   const isLoaded = host.status?.gossip.clusterId === plan.config.gossip.clusterId
-  if (plan.files.size > 0 || !isLoaded) await loadConfiguration(host, plan.config, undo)
+  // After a failed run, a reload makes the daemon retry at once instead of after its backoff.
+  const isFailing = host.status?.problems.some(({ severity }) => severity === 'critical')
+  if (plan.files.size > 0 || !isLoaded || isFailing)
+    await loadConfiguration(host, plan.config, undo)
   await enrollment.awaitPeers?.()
-  await awaitOverlay(host.args)
+  await awaitReady(host.args)
   await enrollment.awaitTunnel?.()
   return hostSetupCommand.run({ ...host.args, switches: new Set(['yes']) })
 }
@@ -265,12 +269,11 @@ async function writeFiles({ files, added }: Plan): Promise<() => Promise<void>> 
 /** Reloads or starts the daemon, and waits until it runs in the cluster. Undoes a refused configuration. */
 async function loadConfiguration(
   host: HostState,
-  { gossip, nodeIp }: DaemonConfig,
+  { gossip }: DaemonConfig,
   undo: () => Promise<void>,
 ): Promise<void> {
-  const isLoaded = (status: StatusView) =>
-    status.gossip.clusterId === gossip.clusterId && status.agentIp === (nodeIp ?? status.agentIp)
   const pid = await findLockHolder(gossip.stateDirectory)
+  const sentMs = pid === undefined ? 0 : systemClock.wallMs()
   if (pid !== undefined) process.kill(Number(pid), 'SIGHUP')
   else {
     await execCommand('systemctl', ['start', 'navstar']).catch((error: unknown) => {
@@ -281,20 +284,20 @@ async function loadConfiguration(
       })
     })
   }
-  const earlierRefusal = host.status?.refusedConfig?.message
   await waitFor('the daemon', START_TIMEOUT_MS, async () => {
     const status = await readStatus(host.args)
-    const refusal = status?.refusedConfig
-    if (refusal !== undefined && refusal.message !== earlierRefusal) {
+    if (status === undefined) return 'it does not answer; see journalctl -u navstar'
+    if ((status.lastReloadMs ?? 0) < sentMs) return 'it has not reloaded; see journalctl -u navstar'
+    const refusal = status.problems.find(({ code }) => code === 'CONFIG_REFUSED')
+    if (refusal !== undefined) {
       await undo()
       const holder = await findLockHolder(gossip.stateDirectory)
       if (holder !== undefined) process.kill(Number(holder), 'SIGHUP')
       const hint = `The previous configuration is restored. ${refusal.hint}`
       throw new NavstarError('CONFIG_INVALID', { attempt: 'reload', cause: refusal.message, hint })
     }
-    if (status === undefined) return 'it does not answer; see journalctl -u navstar'
-    if (!isLoaded(status)) return `it does not read ${host.configPath}`
-    return status.gossip.listen === undefined ? (status.gossip.reason ?? 'no address') : undefined
+    if (status.gossip.clusterId !== gossip.clusterId) return `it does not read ${host.configPath}`
+    return undefined
   })
 }
 
@@ -307,17 +310,24 @@ export async function readNetworks(args: ParsedArgs): Promise<readonly NetworkDe
   return Promise.all(networks.map(({ name }) => show(name)))
 }
 
-function awaitOverlay(args: ParsedArgs): Promise<void> {
-  return waitFor('a subnet for this node', OVERLAY_TIMEOUT_MS, async () => {
-    if ((await readStatus(args))?.missing.includes('overlay')) return undefined
-    const { isComplete, problems } = await callDaemonApi<NetworksView>(args, 'networks')
-    const lacking = (await readNetworks(args)).find(
-      ({ nodes }) => !nodes.some(({ isSelf, isProgrammed }) => isSelf && isProgrammed),
+/** Waits until no problem keeps the node from serving, and its subnets are in the kernel. */
+function awaitReady(args: ParsedArgs): Promise<void> {
+  return waitFor('this node to be ready', READY_TIMEOUT_MS, async () => {
+    const { problems, overlay, gossip } = await callDaemonApi<StatusView>(args, 'status')
+    // The set-up that follows updates Docker's networks, and reports those that it cannot.
+    const blocker = problems.find(
+      ({ code, blocks, severity }) =>
+        (blocks || severity === 'critical') && code !== 'DOCKER_NETWORK_OUTDATED',
     )
-    if (isComplete && lacking === undefined) return undefined
-    const [problem] = problems
-    if (problem !== undefined) return `${problem.message}. ${problem.hint}`
-    return 'the allocation store has not answered; see navstar status'
+    // An earlier problem of the same component, such as one of the store, is the likely cause.
+    if (blocker) return problems.find(({ part }) => part === blocker.part)
+    if (gossip.listen === undefined) return gossip.reason ?? 'it has no address'
+    if (overlay === undefined) return undefined
+    const { isComplete } = await callDaemonApi<NetworksView>(args, 'networks')
+    const isProgrammed = (await readNetworks(args)).every(({ nodes }) =>
+      nodes.some((node) => node.isSelf && node.isProgrammed),
+    )
+    return isComplete && isProgrammed ? undefined : (problems[0] ?? 'it has no subnet yet')
   })
 }
 
@@ -329,7 +339,7 @@ function awaitOverlay(args: ParsedArgs): Promise<void> {
 export async function waitFor(
   subject: string,
   timeoutMs: number,
-  findObstacle: () => Promise<string | undefined>,
+  findObstacle: () => Promise<Problem | string | undefined>,
 ): Promise<void> {
   const deadlineMs = systemClock.nowMs() + timeoutMs
   for (;;) {
@@ -338,8 +348,13 @@ export async function waitFor(
       throw error
     })
     if (cause === undefined) return
-    if (systemClock.nowMs() >= deadlineMs)
-      throw new NavstarError('JOIN_INCOMPLETE', { attempt: `wait for ${subject}`, cause })
+    if (systemClock.nowMs() >= deadlineMs) {
+      const details =
+        typeof cause === 'string'
+          ? { cause }
+          : { cause: describeProblem(cause), hint: `${cause.hint} Then repeat the command.` }
+      throw new NavstarError('JOIN_INCOMPLETE', { attempt: `wait for ${subject}`, ...details })
+    }
     await systemClock.sleep(POLL_MS, { signal: new AbortController().signal })
   }
 }

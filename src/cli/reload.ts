@@ -34,12 +34,15 @@ export async function reloadDaemon(args: ParsedArgs): Promise<number> {
     // The API does not answer while the daemon restarts its components.
     const status = await readStatus().catch(() => undefined)
     if (status === undefined || (status.lastReloadMs ?? 0) < sentMs) continue
+    const refusal = status.problems.find(({ code }) => code === 'CONFIG_REFUSED')
+    if (refusal !== undefined) {
+      const hint = `The last good configuration stays in use. ${refusal.hint}`
+      throw new NavstarError('CONFIG_INVALID', { attempt, cause: refusal.message, hint })
+    }
     // The daemon keeps a configuration whose API port is taken, and tries that port again.
-    if (status.refusedConfig === undefined && status.apiProblem !== undefined)
-      throw new NavstarError('ADMIN_BIND_FAILED', { attempt, ...status.apiProblem })
-    if (status.refusedConfig === undefined) return 0
-    const hint = `The last good configuration stays in use. ${status.refusedConfig.hint}`
-    throw new NavstarError('CONFIG_INVALID', { attempt, cause: status.refusedConfig.message, hint })
+    const { message } = status.problems.find(({ code }) => code === 'API_PORT_TAKEN') ?? {}
+    if (message === undefined) return 0
+    throw new NavstarError('ADMIN_BIND_FAILED', { attempt, message })
   }
   throw new NavstarError('ADMIN_UNREACHABLE', { attempt, cause: 'the reload did not finish' })
 }

@@ -300,7 +300,9 @@ function diagnoseLabel({ nodes }: ClusterState, stem: string): Finding | undefin
       .split(/[^\w.-]+/)
       .some((each) => words.includes(each) || words.includes(withoutFramework(each)))
   for (const { host, problems } of nodes) {
-    const problem = problems.find(({ part, message }) => part === 'labels' && mentions(message))
+    const problem = problems.find(
+      ({ code, message }) => code === 'LABELS_UNUSABLE' && mentions(message),
+    )
     if (problem === undefined) continue
     return {
       code: 'label',
@@ -392,7 +394,7 @@ export async function selectService(
   const text = `${formatEndpoint(first)} is ${service.id}, with ${active} of ${formatCount(total, 'backend')} active`
   report.step('vip', active === total ? 'ok' : 'warning', text)
   // A node gossips a host name that does not resolve as a problem of its task sources.
-  if (cluster.nodes.some(({ problems }) => problems.some(({ part }) => part === 'tasks'))) {
+  if (cluster.nodes.some(({ problems }) => problems.some(({ code }) => code === 'SOURCE_FAILED'))) {
     const unresolved = await diagnoseUnresolvedBackend(inputs, vip)
     if (unresolved !== undefined) report.warn(unresolved)
   }

@@ -10,6 +10,7 @@ export function toClientFailureSources({
   const { dataplane, balancer } = l4lb
   return {
     onActivity: (listener) => balancer.onActivity(listener),
+    isCutOff: () => balancer.health.isCutOff,
     // IPVS counts no failures per backend. Its failing backends are found by probes.
     statistics: async () => (dataplane.kind === 'ipvs' ? new Map() : dataplane.statistics()),
     rejections: async () => [

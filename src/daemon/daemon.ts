@@ -4,16 +4,18 @@
  */
 
 import { existsSync } from 'node:fs'
-import { networkInterfaces } from 'node:os'
+import { hostname, networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import { Registry } from 'prom-client'
 import type { DaemonComponents, OverlayTopology } from '../api/components.ts'
-import { evaluateNodeHealth } from '../api/routes/health.ts'
-import { createLocalNodeStatusReader, describeNodeStatus } from '../api/routes/status.ts'
+import { describeNodeStatus } from '../api/routes/status.ts'
 import { createApiRoutes, createPeerApiRequestHandler } from '../api/routes.ts'
 import { type ApiServer, bindApiServer } from '../api/server.ts'
 import type { DaemonContext } from '../base/context.ts'
+import type { NavstarError } from '../base/errors.ts'
+import { HealthRegistry } from '../base/health.ts'
 import type { NameSeniority } from '../base/name-seniority.ts'
+import { VERSION } from '../base/paths.ts'
 import { StateFileWriter } from '../base/state-dir.ts'
 import { Table } from '../base/table.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../config/config.ts'
@@ -72,10 +74,8 @@ export type DaemonProcessDependencies = Pick<DaemonContext, 'clock' | 'random' |
  * The outcome of loading the configuration, which the API reports: the effective options, and the
  * error if the daemon had to fall back to its last working configuration.
  */
-export type ConfigLoadStatus = Pick<
-  DaemonComponents,
-  'refusedConfig' | 'settings' | 'lastReloadMs'
-> & {
+export type ConfigLoadStatus = Pick<DaemonComponents, 'settings' | 'lastReloadMs'> & {
+  readonly refusedConfig?: () => NavstarError | undefined
   /** The options that a host receives when it joins with a token. */
   readonly sharedOptions?: Readonly<Record<string, string>>
 }
@@ -95,6 +95,7 @@ export async function startDaemon(
   // Lock the state directory, bind the API, check the address ranges and probe the dataplanes first,
   // so that a daemon that cannot run fails before it changes anything.
   const ctx = await openContext(processContext, configured.gossip.stateDirectory)
+  ctx.health.watch('CONFIG_REFUSED', () => loadStatus.refusedConfig?.())
   const { api, hostAddresses, config, selection, migration } = await examineHost(ctx, configured)
 
   // Load the dataplane before starting the overlay, so that a load failure stops the daemon before
@@ -204,15 +205,10 @@ async function openContext(
   await lockStateDirectory(process, stateDirectory)
   const registry = new Registry()
   registerProcessStatistics(registry, clock.wallMs())
-  return {
-    clock,
-    random,
-    log,
-    scope,
-    registry,
-    stateDirectory,
-    state: new StateFileWriter(process),
-  }
+  const health = new HealthRegistry(process)
+  const state = new StateFileWriter(process)
+  health.watch('STATE_UNWRITABLE', () => state.problems())
+  return { clock, random, log, health, scope, registry, stateDirectory, state }
 }
 
 /** Selects the dataplane (eBPF, nftables or IPVS) and logs the reason for the choice. */
@@ -416,9 +412,9 @@ interface StartedComponents {
 
 /** Collects the running components and the configuration in the form that the API routes read. */
 function toDaemonComponents(
-  { clock, state }: DaemonContext,
+  { clock, state, health }: DaemonContext,
   config: DaemonConfig,
-  { settings, refusedConfig, lastReloadMs }: ConfigLoadStatus,
+  { settings, lastReloadMs }: ConfigLoadStatus,
   { discovery, gossip, networking, reserved, l4lb, dns, hostAddresses }: StartedComponents,
 ): DaemonComponents {
   return {
@@ -426,7 +422,7 @@ function toDaemonComponents(
     state,
     config,
     settings,
-    refusedConfig,
+    health,
     lastReloadMs,
     discovery,
     gossip,
@@ -448,13 +444,17 @@ function startMonitorAndServeApi(
 ): void {
   const components = {
     ...started,
-    apiProblems: api.problems,
-    reportedProblems: () => drains.summary.problems,
     isHostDrained: () => drains.isHostDrained,
   }
   const { gossip, l4lb } = components
-  const udpProblem = watchUdpRefusals(ctx, components, () => monitor.reporter.refresh())
-  const facts = createLocalNodeStatusReader(components, udpProblem)
+  watchUdpRefusals(ctx, components)
+  const facts = () => ({
+    hostname: hostname(),
+    zone: components.config.l4lb.zone,
+    version: VERSION,
+    plane: l4lb.dataplane.kind,
+    reportsClients: true as const,
+  })
   const read = createPeerApiRequestHandler(components)
   const workloads = () => ({
     tasks: components.discovery.tasks.snapshot.rows.values(),
@@ -476,8 +476,6 @@ function startMonitorAndServeApi(
     read,
   })
   ctx.scope.defer(components.discovery.tasks.onChange(() => monitor.reporter.refresh()))
-  nodeHealthMetrics(ctx.registry, async () =>
-    evaluateNodeHealth(await describeNodeStatus(components)),
-  )
+  nodeHealthMetrics(ctx.registry, () => describeNodeStatus(components))
   api.serve(createApiRoutes(components, monitor))
 }

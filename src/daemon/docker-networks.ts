@@ -74,7 +74,7 @@ const NEW_ENDPOINT_GRACE_MS = 60_000
 
 const MIN_CHANGE_INTERVAL_MS = 1000
 
-type KeeperContext = Pick<DaemonContext, 'clock' | 'log' | 'scope' | 'stateDirectory'>
+type KeeperContext = Pick<DaemonContext, 'clock' | 'log' | 'health' | 'scope' | 'stateDirectory'>
 
 /** Maintains the Docker networks and their address leases until the scope closes. */
 export class DockerNetworkKeeper {
@@ -114,17 +114,16 @@ export class DockerNetworkKeeper {
     for (const table of [networks, ownSubnets])
       scope.defer(table.onChange(() => docker.requestComparison()))
     docker.requestComparison()
+    ctx.health.watch(
+      'DOCKER_NETWORK_OUTDATED',
+      () => !this.#latest?.connection.signal.aborted && this.#problems,
+    )
     scope.run(async (signal) => {
       for (;;) {
         await wakeup.wait({ signal })
         if (this.#latest !== undefined) await this.#reconcile(this.#latest)
       }
     })
-  }
-
-  /** Returns an error for each Docker network that cannot be created or replaced. */
-  problems(): readonly NavstarError[] {
-    return this.#latest?.connection.signal.aborted ? [] : this.#problems
   }
 
   /**

@@ -7,9 +7,11 @@
  * split, so a daemon refuses to add them to a host that uses them. It does not remove them from a
  * host that already has them, because traffic depends on them.
  */
+
 import { AsyncWakeupSignal, timeToNextPeriodMs } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
+import { runLoop } from '../base/health.ts'
 import { lookUpAddresses } from '../base/net.ts'
 import { replaceRowsSkippingUnchanged, Table } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
@@ -295,7 +297,10 @@ export class HostAddressWatcher {
   }
 
   /** Keeps {@link inUse} up to date and logs new conflicts, until the scope closes. */
-  follow(ctx: Pick<DaemonContext, 'clock' | 'scope' | 'log'>, sources: ClusterSources): void {
+  follow(
+    ctx: Pick<DaemonContext, 'clock' | 'scope' | 'log' | 'health'>,
+    sources: ClusterSources,
+  ): void {
     const { clock, scope, log } = ctx
     const wakeup = new AsyncWakeupSignal()
     const readKernel = (): void => {
@@ -325,24 +330,24 @@ export class HostAddressWatcher {
     readMasters(sources.reserved.snapshot.rows.keys())
     scope.defer(sources.reserved.onChange(({ keys }) => readMasters(keys)))
     this.#isKernelStale = true
-    scope.run(async (signal) => {
-      for (;;) {
-        const before = this.inUse.snapshot
-        await this.#update().catch((error) =>
-          log.warn('failed to read the host’s routes, will retry', {
-            cause: errorMessageOf(error),
-          }),
-        )
-        const { conflicts } = this
-        this.#logNewConflicts(log, conflicts)
-        // The overlay replaces a foreign route to a peer's subnet, which raises no event here.
-        if (before !== this.inUse.snapshot && conflicts.length > 0) readKernel()
-        await clock.sleep(MIN_UPDATE_INTERVAL_MS, { signal })
-        const timeoutMs = timeToNextPeriodMs(clock, RESOLVER_INTERVAL_MS)
-        await wakeup.wait({ signal, limit: { clock, timeoutMs } })
-        // The kernel deletes the IPv4 routes of a link that goes down without any route event.
-        if (conflicts.length > 0) this.#isKernelStale = true
-      }
+    ctx.health.watch('RANGE_IN_USE', () =>
+      this.conflicts.map(({ isExcluded, message }) => !isExcluded && message),
+    )
+    const pause = async (signal: AbortSignal): Promise<void> => {
+      await clock.sleep(MIN_UPDATE_INTERVAL_MS, { signal })
+      const timeoutMs = timeToNextPeriodMs(clock, RESOLVER_INTERVAL_MS)
+      await wakeup.wait({ signal, limit: { clock, timeoutMs } })
+    }
+    runLoop(ctx, { code: 'HOST_READ_FAILED', subject: 'routes', pause }, async () => {
+      const before = this.inUse.snapshot
+      await this.#update()
+      const { conflicts } = this
+      this.#logNewConflicts(log, conflicts)
+      if (conflicts.length === 0) return
+      // The kernel deletes the IPv4 routes of a link that goes down without any route event.
+      this.#isKernelStale = true
+      // The overlay replaces a foreign route to a peer's subnet, which raises no event here.
+      if (before !== this.inUse.snapshot) wakeup.wake()
     })
   }
 

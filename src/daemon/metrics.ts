@@ -5,7 +5,8 @@
 import { readdirSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
 import type { Registry } from 'prom-client'
-import type { HealthView } from '../api/routes/health.ts'
+import { evaluateNodeHealth } from '../api/routes/health.ts'
+import type { StatusView } from '../api/routes/status-view.ts'
 import type { Clock } from '../base/clock.ts'
 import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
 import type { LocalTaskSources } from '../discovery/discovery.ts'
@@ -54,16 +55,23 @@ export function daemonMetrics(registry: Registry, sources?: Sources): void {
 
 const CHECK_EXIT_CODES = { ok: 0, warning: 1, critical: 2 }
 
-const HEALTH_METRICS: Readonly<Record<string, MetricComputedOnScrape<HealthView>>> = {
+const HEALTH_METRICS: Readonly<Record<string, MetricComputedOnScrape<StatusView>>> = {
+  navstar_daemon_problems: {
+    help: 'The current problems of this node, as navstar status lists them',
+    labels: ['code', 'part', 'severity'],
+    valuesOf: ({ problems }) =>
+      problems.map(({ code, part, severity }) => [[code, part, severity], 1]),
+  },
   navstar_daemon_check_state: {
     help: 'The exit code of navstar check for each part of this node: 0 ok, 1 warning, 2 critical',
     labels: ['part'],
-    valuesOf: ({ parts }) => parts.map(({ name, state }) => [[name], CHECK_EXIT_CODES[state]]),
+    valuesOf: (status) =>
+      evaluateNodeHealth(status).parts.map(({ name, state }) => [[name], CHECK_EXIT_CODES[state]]),
   },
 }
 
 /** Registers the verdict of `navstar status` and `navstar check`. Each scrape calls `evaluate`. */
-export function nodeHealthMetrics(registry: Registry, evaluate?: () => Promise<HealthView>): void {
+export function nodeHealthMetrics(registry: Registry, evaluate?: () => Promise<StatusView>): void {
   defineScrapeTimeMetrics(registry, HEALTH_METRICS, async () => evaluate?.())
 }
 

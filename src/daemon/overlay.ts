@@ -110,7 +110,6 @@ export async function startOverlayNetworking(
     vtepRanges: [widenVtepRangeIfDefault(config.overlay), config.overlay.vtepRange6],
     addresses,
   })
-  const problems = () => [...overlay.problems(), ...dockerNetworks.problems()]
   const releaseIfAbandoned = (address: Ip) => dockerNetworks.releaseIfAbandoned(address)
   await startCni(ctx, config.cni, { addresses, blocks, releaseIfAbandoned, isOnBridge })
   const others = () => overlay.peers.peers.snapshot.rows.values()
@@ -121,7 +120,7 @@ export async function startOverlayNetworking(
     others,
     tunnel: overlay.tunnel,
   }
-  return { overlay: { ...overlay, problems }, topology, records }
+  return { overlay, topology, records }
 }
 
 /**

@@ -3,11 +3,13 @@
  * masters, ZooKeeper and resolvers. No VIP may use such an address, because it would capture that
  * traffic.
  */
+
 import { lookup } from 'node:dns/promises'
 import type { OverlayTopology } from '../api/components.ts'
 import { AsyncWakeupSignal, timeToNextPeriodMs } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { ForeignRecordGuard } from '../base/foreign-records.ts'
+import { runLoop } from '../base/health.ts'
 import { replaceRowsSkippingUnchanged, type Table } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import type { MasterWatcher } from '../discovery/discovery.ts'
@@ -88,10 +90,11 @@ export function listOwnPorts({
 
 /** Keeps `reserved`, the address ranges that no VIP may use, up to date until the scope closes. */
 export function watchAddressesForbiddenForVips(
-  { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
+  ctx: Pick<DaemonContext, 'clock' | 'scope' | 'health'>,
   reserved: RangesForbiddenForVipsTable,
   sources: ClusterSources,
 ): void {
+  const { clock, scope } = ctx
   const { gossip, networks, links } = sources
   const wakeup = new AsyncWakeupSignal()
   const nodes = new Map<string, Ip>()
@@ -110,28 +113,29 @@ export function watchAddressesForbiddenForVips(
   const gossipedMasters = watchGossipedMasters(scope, gossip, () => wakeup.wake())
   scope.defer(links.onChange(() => wakeup.wake()))
   if (networks) scope.defer(networks.onChange(() => wakeup.wake()))
-  scope.run(async (signal) => {
-    for (;;) {
-      const ranges = [
-        ...(await readHostReservedRanges(links.snapshot.rows.values())),
-        ...lookedUp,
-        ...gossipedMasters(),
-        ...clusterRanges(sources),
-      ]
-      replaceRowsSkippingUnchanged(reserved, indexUnavailableIpRangesByCidr(ranges))
-      await clock.sleep(MIN_UPDATE_INTERVAL_MS, { signal })
-      const timeoutMs = timeToNextPeriodMs(clock, HOST_REFRESH_INTERVAL_MS)
-      await wakeup.wait({ signal, limit: { clock, timeoutMs } })
-    }
+  const pause = async (signal: AbortSignal): Promise<void> => {
+    await clock.sleep(MIN_UPDATE_INTERVAL_MS, { signal })
+    const timeoutMs = timeToNextPeriodMs(clock, HOST_REFRESH_INTERVAL_MS)
+    await wakeup.wait({ signal, limit: { clock, timeoutMs } })
+  }
+  runLoop(ctx, { code: 'HOST_READ_FAILED', subject: 'gateways', pause }, async () => {
+    const ranges = [
+      ...(await readHostReservedRanges(links.snapshot.rows.values())),
+      ...lookedUp,
+      ...gossipedMasters(),
+      ...clusterRanges(sources),
+    ]
+    replaceRowsSkippingUnchanged(reserved, indexUnavailableIpRangesByCidr(ranges))
   })
-  scope.run(async (signal) => {
-    for (;;) {
+  runLoop(
+    ctx,
+    { code: 'HOST_READ_FAILED', subject: 'servers', pause: DNS_LOOKUP_INTERVAL_MS },
+    async () => {
       const names = listServers(sources).filter(({ host }) => parseIp(host) === undefined)
       lookedUp = (await Promise.all(names.map(lookupServer))).flat()
       wakeup.wake()
-      await clock.sleep(DNS_LOOKUP_INTERVAL_MS, { signal })
-    }
-  })
+    },
+  )
 }
 
 /**

@@ -6,19 +6,15 @@ import { formatList } from '../base/text.ts'
 import { UdpRefusalWatcher } from '../connect/connect.ts'
 import { serviceIdOfBackend } from '../monitor/monitor.ts'
 
-/** Returns a function that reads the current problem. `onChange` is called when it has changed. */
 export function watchUdpRefusals(
-  { clock, scope }: DaemonContext,
+  { clock, scope, health }: DaemonContext,
   components: DaemonComponents,
-  onChange: () => void,
-): () => string | undefined {
+): void {
   const watcher = new UdpRefusalWatcher(clock, toLocalWorkloads(components))
   scope.defer(components.l4lb.localBackends.onChange(() => watcher.refresh()))
-  scope.run((signal) => watcher.run(onChange, signal))
-  return () => {
+  scope.run((signal) => watcher.run(() => health.notify(), signal))
+  health.watch('UDP_PORT_CLOSED', () => {
     const services = [...new Set(watcher.refusing.map(serviceIdOfBackend))]
-    return services.length === 0
-      ? undefined
-      : `datagrams for ${formatList(services)} reach a closed port`
-  }
+    return services.length > 0 && `datagrams for ${formatList(services)} reach a closed port`
+  })
 }

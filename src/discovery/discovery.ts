@@ -35,6 +35,7 @@ import {
 import { discoveryMetrics } from './metrics.ts'
 import { watchNodeIp } from './node-ip.ts'
 import { NomadTaskSource } from './nomad/nomad.ts'
+import { watchMasters, watchSources } from './problems.ts'
 import { splitTaskByFramework } from './shared-vips.ts'
 import type { DiscoveryContext, TaskSource } from './source.ts'
 
@@ -111,6 +112,8 @@ export async function startDiscovery(
   const masters = watchLeadingMesosMaster(ctx, options.mesos, (event) => {
     for (const listener of listeners) listener(event)
   })
+  watchSources(ctx.health, mesos, { docker, services, nomad })
+  if (masters) watchMasters(ctx.health, masters)
   discoveryMetrics(ctx.registry, { mesos, masters, clock: ctx.clock })
   const onAgentEvent: ServiceDiscoveryComponent['onAgentEvent'] = (listener) =>
     void listeners.push(listener)

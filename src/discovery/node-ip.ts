@@ -11,9 +11,9 @@ import { networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import * as v from 'valibot'
-import { sleepUntilNextPeriod } from '../base/clock.ts'
 import { NavstarError } from '../base/errors.ts'
 import { readStateFile, replaceFile } from '../base/files.ts'
+import { runLoop } from '../base/health.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import type { NodeIpOptions } from './config.ts'
 import type { LocalMesosAgent } from './mesos/mesos.ts'
@@ -32,7 +32,7 @@ const PROBE_DESTINATIONS = { udp4: '203.0.113.1', udp6: '2001:db8::1' } as const
  * is detected again every second, and `onPoll` is called after each detection.
  */
 export async function watchNodeIp(
-  { clock, scope, state, stateDirectory }: DiscoveryContext,
+  { clock, scope, health, state, stateDirectory }: DiscoveryContext,
   { configured, listenAddress, isStandalone, resolverAddresses }: NodeIpOptions,
   { mesos, onPoll }: { readonly mesos: Pick<LocalMesosAgent, 'agentIp' | 'tasks'>; onPoll(): void },
 ): Promise<() => Ip | undefined> {
@@ -49,12 +49,15 @@ export async function watchNodeIp(
     }
   }
   await detect()
-  scope.run(async (signal) => {
-    for (;;) {
-      await sleepUntilNextPeriod(clock, POLL_INTERVAL_MS, signal)
-      if (mesos.agentIp() === undefined) await detect()
-      onPoll()
-    }
+  const loop = {
+    code: 'HOST_READ_FAILED',
+    subject: 'node IP',
+    pause: POLL_INTERVAL_MS,
+    isDeferred: true,
+  } as const
+  runLoop({ clock, scope, health }, loop, async () => {
+    if (mesos.agentIp() === undefined) await detect()
+    onPoll()
   })
   // The Mesos agent's address takes precedence. A locally detected address is therefore used only
   // after the first poll of the agent has finished.

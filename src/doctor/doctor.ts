@@ -13,6 +13,7 @@ import {
 import type { StatusView } from '../api/routes/status-view.ts'
 import { systemClock } from '../base/clock.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
+import { describeProblem, type Problem } from '../base/health.ts'
 import { silentLog } from '../base/log.ts'
 import { systemRandom } from '../base/random.ts'
 import { toSingleLineStrings } from '../base/text.ts'
@@ -76,6 +77,13 @@ const CHECKS: Readonly<Record<string, Check>> = {
   'host resolver': checkResolver,
   'Mesos agent': checkMesos,
   gossip: (config, running) => checkGossip(config, running?.gossip),
+  'problems of the daemon': async (_, running) => (running?.problems ?? []).map(diagnoseProblem),
+}
+
+function diagnoseProblem(problem: Problem): DoctorCheckResult {
+  const report =
+    problem.severity === 'critical' ? createFailedCheckResult : createWarningCheckResult
+  return report(`daemon, ${problem.part}`, describeProblem(problem), problem.hint)
 }
 
 /** These checks would advise other ports. `navstar migrate check` replaces them. */

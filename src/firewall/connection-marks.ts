@@ -82,7 +82,7 @@ const MAX_PLANNING_SHARE = 0.1
 
 /** Maintains the table until the scope closes. The caller wakes the loop when the firewalls change. */
 export function startConnectionMarks(
-  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
+  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'scope'>,
   kernel: Kernel,
   inputs: ConnectionMarkInputs,
 ): Pick<Reconciler<NftOperation>, 'wake'> {
@@ -91,7 +91,7 @@ export function startConnectionMarks(
   const loop = createReconciler(ctx, target, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
-    failureMessage: 'failed to mark connections for the host firewall, will retry',
+    code: 'MARK_SYNC_FAILED',
   })
   const hasFirewall = () => (inputs.denyingRoles()?.size ?? 0) > 0
   for (const table of [inputs.services, inputs.backends])

@@ -83,11 +83,11 @@ const MAX_BACKOFF_MS = 30_000
  * @throws NavstarError `NATIVE_MISSING`
  */
 export async function startFirewall(
-  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
+  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'scope'>,
   dependencies: FirewallDependencies,
 ): Promise<void> {
   const { resolver, host, trackingNeeds } = dependencies
-  const { clock, random, scope } = ctx
+  const { scope } = ctx
   const log = ctx.log.child('firewall')
   const kernel = scope.own(await openNamespace(host?.namespace, MARKS_TABLE_NAME))
   const { nftables } = kernel
@@ -108,10 +108,10 @@ export async function startFirewall(
     run: host?.run ?? runHere,
     log,
   })
-  const loop = createReconciler({ clock, random, log }, sync, {
+  const loop = createReconciler({ ...ctx, log }, sync, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
-    failureMessage: 'failed to update host firewall, will retry',
+    code: 'FIREWALL_SYNC_FAILED',
     onApplied: (operations) => {
       for (const { table, update } of operations) {
         const chains = update.positions.map(({ chain }) => chain)

@@ -19,14 +19,14 @@ const MAX_BACKOFF_MS = 30_000
 
 /** Starts the loop. Call the returned function when the result of `listBackends` may have changed. */
 export function startHairpinMode(
-  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
+  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'scope'>,
   kernel: Pick<NetworkNamespaceHandle, 'routes'>,
   listBackends: () => readonly ServiceAddress[],
 ): () => void {
   const loop = createReconciler(ctx, new HairpinSync(kernel, listBackends), {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
-    failureMessage: 'failed to enable hairpin mode on a bridge port, will retry',
+    code: 'HAIRPIN_SYNC_FAILED',
   })
   loop.start(ctx.scope)
   return () => loop.refresh()

@@ -120,11 +120,23 @@ export async function startGossip(
   if (options.seeds.length > 0 || options.seedNames)
     ctx.scope.run((signal) => seeds.maintain(ctx, node, signal))
   node.unknownPeers = unknownPeers
+  if (node.clusterId !== undefined) watchProblems(ctx.health, node)
   node.completeWhenAlone(whenHostHasNoPeerState)
   if (typeof address === 'function' || node.isCloneCheckPending) {
     ctx.scope.run((signal) => watchAddress(gossipCtx, seeds, { node, currentAddress }, signal))
   } else await node.listen(address)
   return node
+}
+
+function watchProblems(health: DaemonContext['health'], node: GossipNode): void {
+  health.watch('NOT_JOINED', () => node.joinBlocker && `not joined: ${node.joinBlocker}`)
+  health.watch('PARTITIONED', () => node.isIsolated() && 'partitioned: no other node answers')
+  health.watch(
+    'GOSSIP_SYNCING',
+    () => !node.records.snapshot.isComplete && (node.note ?? 'still syncing'),
+  )
+  health.watch('CREDENTIALS_UNUSABLE', () => node.certificates.current)
+  health.watch('RECORDS_OVER_QUOTA', () => node.quotaProblems.list())
 }
 
 /** Returns the address that peers use. An explicit listen address overrides the node IP. */

@@ -276,10 +276,6 @@ export class GossipNode {
     return this.#running?.transport?.endpoint
   }
 
-  get revocationProblem(): NodeIdentity['revoked']['problem'] {
-    return this.#identity.revoked.problem
-  }
-
   /** True if all other members are suspect or dead, which means that this node is partitioned. */
   isIsolated(): boolean {
     return this.#running?.engine.isIsolated ?? false

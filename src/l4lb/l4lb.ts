@@ -44,6 +44,7 @@ import { BackendFailureGossip } from './health/failure-reports.ts'
 import { acceptsTcpConnection } from './health/monitor.ts'
 import { pingUdpBackendHosts } from './health/udp-paths.ts'
 import { explainTaskPortBackendStatus, LocalTaskBackendTracker } from './labels/local-backends.ts'
+import { watchProblems } from './problems.ts'
 import { TenantAddressPolicy } from './vips/address-policy.ts'
 import { openVipAddressQuarantine } from './vips/address-quarantine.ts'
 import { cidrToVipRange } from './vips/address-space.ts'
@@ -145,10 +146,6 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
    * `address-claims.json`.
    */
   problems(): readonly NavstarError[]
-  /** Returns those of the {@link problems} that concern the labels of local tasks. */
-  labelErrors(): readonly NavstarError[]
-  /** Describes each unusable label of a local task, with the task's name. */
-  labelProblems(): readonly string[]
   /** True once all backends are known and all services are programmed. */
   isInSync(): boolean
   /** Describes the services that an earlier daemon left in the kernel. */
@@ -220,6 +217,7 @@ export async function startL4lb(
     },
     onRemoteFailure: ping,
   })
+  watchProblems(ctx.health, { balancer, taskBackends, others: [registry, publisher] })
   const { services, names } = balancer
   const udpPaths = { services, records: registry.records, dataplane, ping }
   scope.run((signal) => pingUdpBackendHosts(ctx, udpPaths, signal))
@@ -253,8 +251,6 @@ export async function startL4lb(
       { kinds: [GOSSIP_RECORD_KINDS.failureReport], records: failureReports.records },
     ],
     problems,
-    labelErrors: () => taskBackends.problems(),
-    labelProblems: () => taskBackends.describeProblems(),
     isInSync: () => registry.records.snapshot.isComplete && balancer.status().isInSync,
     inherited,
     isEjected: (backend) => balancer.health.ejected.has(backend),

@@ -3,6 +3,7 @@
  * daemon, whose components then start in the role that the phase gives them. This component publishes
  * the phase, compares navstar with dcos-net, and retires the dataplane of dcos-net.
  */
+
 import { join } from 'node:path'
 import * as v from 'valibot'
 import { raceWithAbort } from '../base/clock.ts'
@@ -13,6 +14,7 @@ import { Table } from '../base/table.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
 import type { Cidr } from '../model/cidr.ts'
 import {
+  describeMigration,
   isPassivePhase,
   MIGRATION_PHASES,
   type MigrationCheck,
@@ -121,7 +123,7 @@ export interface MigratingNode extends CheckedNode {
   findPending(): Promise<string | undefined>
 }
 
-type MigrationContext = Pick<DaemonContext, 'clock' | 'log' | 'scope'>
+type MigrationContext = Pick<DaemonContext, 'clock' | 'log' | 'health' | 'scope'>
 
 interface MigrationOptions {
   readonly vipRanges: readonly Cidr[]
@@ -178,7 +180,13 @@ export class Migration {
   /** Starts the background work of this phase, and returns the migration as the API uses it. */
   start(node: MigratingNode): RunningMigration {
     const { phase } = this.#state
-    const { scope } = this.#ctx
+    const { scope, health } = this.#ctx
+    health.watch('MIGRATION_BLOCKED', () => phase === 'blocked' && describeMigration({ phase }))
+    health.watch('MIGRATION_INCOMPLETE', () => [
+      this.#kernelProblem ?? this.#lastingDifference,
+      phase === 'observe' && describeMigration({ phase }),
+    ])
+    health.watch('MIGRATION_PENDING', () => node.findPending())
     if (!isPassivePhase(phase)) scope.run((signal) => this.#keepRetiring(node, signal))
     if (phase === 'serve') scope.run((signal) => this.#keepComparing(node, signal))
     let running: Promise<MigrationCheck> | undefined

@@ -276,30 +276,12 @@ export interface TrafficHistoryResponse {
 
 /** A problem that a node reports about itself. */
 export interface NodeProblem {
-  /**
-   * The affected subsystem: `dataplane`, `drift`, `backends`, `tasks`, `dns`, `upstream`,
-   * `overlay`, `tunnel`, `mtu`, `udp`, `clock`, `state`, `config`, `records`, `credentials`, `labels`, `vips`, `migration` or `gossip`.
-   */
+  /** One of the codes in `docs/reference/problems.md`. */
+  readonly code: string
+  /** The affected component, as `navstar check` names it. */
   readonly part: string
   readonly message: string
   readonly sinceMs: number
-}
-
-/**
- * Maps the old names of subsystems in problem reports to their current names. Nodes still gossip
- * the old names, which older releases expect.
- */
-export const OLD_TO_NEW_SUBSYSTEM_NAMES: Readonly<Record<string, string>> = {
-  plane: 'dataplane',
-  names: 'dns',
-}
-
-/**
- * Translates a subsystem name in a node's problem report to its current name, e.g. `plane` to
- * `dataplane`.
- */
-export function translateLegacySubsystemName(part: string): string {
-  return new Map(Object.entries(OLD_TO_NEW_SUBSYSTEM_NAMES)).get(part) ?? part
 }
 
 /** A node of the cluster. Fields that the node has not published are absent. */

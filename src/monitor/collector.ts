@@ -8,8 +8,7 @@
 
 import type { Clock } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
-import { errorMessageOf, NavstarError } from '../base/errors.ts'
-import type { Log } from '../base/log.ts'
+import { NavstarError } from '../base/errors.ts'
 import { resolveNodeName } from '../base/node-names.ts'
 import { SequentialAsyncTaskQueue } from '../base/state-dir.ts'
 import { TtlCache } from '../base/ttl-cache.ts'
@@ -44,7 +43,7 @@ export interface ClusterMonitorDependencies {
   readonly l4lb: LoadBalancerApiForMonitor
   readonly summary: NodeStatusPublisher
   /** Returns this node's version, dataplane and current problems, to be published by gossip. */
-  readonly facts: () => Promise<LocalNodeStatus>
+  readonly facts: () => LocalNodeStatus
   /** Returns the local tasks and containers, to which connections are attributed. */
   readonly workloads?: () => LocalWorkloads
   readonly failures?: ClientFailureSources
@@ -93,7 +92,7 @@ export class ClusterMonitor {
   readonly #failureWatcher: ClientFailureWatcher | undefined
   readonly #handlers = new Map<unknown, RequestHandler>()
   readonly #assessments = new SequentialAsyncTaskQueue()
-  readonly #log: Log
+  readonly #health: DaemonContext['health']
   readonly #summary: NodeStatusPublisher
   readonly #facts: ClusterMonitorDependencies['facts']
   readonly #meter: TrafficMeter
@@ -107,7 +106,7 @@ export class ClusterMonitor {
     | undefined
 
   constructor(
-    { clock, random, log }: Pick<DaemonContext, 'clock' | 'random' | 'log'>,
+    { clock, random, log, health }: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health'>,
     {
       peers,
       l4lb,
@@ -118,13 +117,16 @@ export class ClusterMonitor {
       workloads = () => NO_WORKLOADS,
     }: ClusterMonitorDependencies,
   ) {
-    this.#log = log.child('cluster')
+    this.#health = health
     this.#summary = summary
     this.#facts = facts
     this.peers = peers
     this.l4lb = l4lb
     this.clock = clock
-    this.inventory = new ClusterNodeAndServiceIndex(peers, l4lb, { clock, log: this.#log })
+    this.inventory = new ClusterNodeAndServiceIndex(peers, l4lb, {
+      clock,
+      log: log.child('cluster'),
+    })
     this.prober = new FailingServiceProber(this.inventory, l4lb)
     this.#meter = new TrafficMeter(l4lb, clock)
     this.#callers = new CallerTable(l4lb, workloads, this.inventory.lost.idsByKey)
@@ -146,27 +148,36 @@ export class ClusterMonitor {
     this.#clockCheck = new ClockSkewDetector(peers.rpc, clock, random)
     const { inventory } = this
     this.reporter = new StatusReporter(
-      { clock, random },
+      { clock, random, health },
       {
         inventory,
         summary,
         skew: this.#clockCheck,
-        facts: async () => {
-          const found = await facts()
-          const problems = { ...found.problems, mtu: this.largePackets?.problem }
-          return { ...found, problems, hasTraffic: this.#backup.hasTraffic || undefined }
-        },
+        facts: () => ({ ...facts(), hasTraffic: this.#backup.hasTraffic || undefined }),
       },
     )
     this.#failureWatcher =
       failures &&
-      new ClientFailureWatcher(clock, {
-        l4lb,
-        sources: failures,
-        lost: inventory.lost,
-        onSample: (failing) => this.reporter.setFailing(failing),
-      })
+      new ClientFailureWatcher(
+        { clock, health },
+        {
+          l4lb,
+          sources: failures,
+          lost: inventory.lost,
+          onSample: (failing) => this.reporter.setFailing(failing),
+        },
+      )
     this.largePackets = paths && this.#createLargePacketProber(paths)
+    health.watch('CLOCK_SKEWED', () => this.#clockCheck.problem)
+    health.watch('MTU_BLACK_HOLE', () => this.largePackets?.problem)
+    // If only one service fails, the fault more likely lies with that service than with this node.
+    health.watch(
+      'BACKENDS_UNREACHABLE',
+      () =>
+        failures?.isCutOff() &&
+        this.reporter.failingCount !== 1 &&
+        'most backends that it uses do not answer',
+    )
     this.handle('survey', (request) => this.#aggregation.handleQuery(request))
     this.handle('sample', () => this.#backup.describeSample())
     this.handle('time', () => clock.wallMs())
@@ -197,8 +208,7 @@ export class ClusterMonitor {
    * Measures traffic every 10 s and publishes this node's status summary, until the signal aborts.
    */
   async run(signal: AbortSignal): Promise<void> {
-    const { clock } = this
-    this.#summary.update({ ...(await this.#facts()), problems: {} }, [], clock.wallMs())
+    this.#summary.update({ ...this.#facts(), problems: [], failing: [] })
     // The kernel has no traffic counters until the VIPs are programmed, so wait for that. Rates are
     // differences between readings, and an empty first reading would make all earlier connections
     // look like new traffic.
@@ -216,9 +226,11 @@ export class ClusterMonitor {
     for (let step = 0; ; step++) {
       const startMs = clock.nowMs()
       const traffic = await this.#measure()
-      await this.#callers.step(traffic, clock.nowMs()).catch((error: unknown) => {
-        this.#log.warn('failed to read the counters of callers', { cause: errorMessageOf(error) })
-      })
+      await this.#health.attempt(
+        'COUNTER_READ_FAILED',
+        () => this.#callers.step(traffic, clock.nowMs()),
+        'callers',
+      )
       await this.#backup.step(traffic)
       this.#trafficCache.sweep()
       if (
@@ -347,12 +359,8 @@ export class ClusterMonitor {
   }
 
   async #measure(): Promise<TrafficCountsByKey> {
-    try {
-      return await this.#meter.step()
-    } catch (error) {
-      this.#log.warn('failed to read traffic counters', { cause: errorMessageOf(error) })
-      return new Map()
-    }
+    const measure = () => this.#meter.step()
+    return (await this.#health.attempt('COUNTER_READ_FAILED', measure, 'traffic')) ?? new Map()
   }
 
   #listPeers(): { reachable: NodeId[]; missing: MissingNode[] } {

@@ -82,6 +82,8 @@ export interface LoadBalancerApiForMonitor {
 export interface ClientFailureSources {
   /** Registers the listener for traffic to VIPs. */
   onActivity(listener: () => void): void
+  /** True if most of the backends that this node uses fail. */
+  isCutOff(): boolean
   /** Reads the backends' counters. The result may be empty if the dataplane counts no failures. */
   statistics(): Promise<ReadonlyMap<ServiceKey, readonly BackendTrafficCounters[]>>
   rejections(): Promise<readonly RejectedDestination[]>

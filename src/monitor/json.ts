@@ -17,9 +17,14 @@ export function asArrayOrEmpty(value: unknown): readonly unknown[] {
   return Array.isArray(value) ? value : []
 }
 
-/** Truncates a string to 300 characters and replaces control characters with spaces. */
+/**
+ * Shortens a string to 300 characters and replaces control characters with spaces. It keeps the
+ * end, where an error message has its cause.
+ */
 export function toSanitizedText(value: unknown): string | undefined {
-  return typeof value === 'string' ? value.slice(0, 300).replaceAll(/\p{Cc}/gu, ' ') : undefined
+  if (typeof value !== 'string') return undefined
+  const text = value.length > 300 ? `${value.slice(0, 179)}…${value.slice(-120)}` : value
+  return text.replaceAll(/\p{Cc}/gu, ' ')
 }
 
 /** Returns the value if it is a plausible count, rate or timestamp: at least 0 and below 10¹⁵. */

@@ -33,7 +33,7 @@ import {
   queryTrafficHistory,
 } from './views.ts'
 
-export type { ClusterMonitor, LocalNodeStatus }
+export type { ClusterMonitor }
 export {
   askNodes,
   buildClusterOverview,
@@ -55,8 +55,8 @@ export interface MonitorDependencies {
   readonly drains: DrainedBackendStore
   readonly failures: ClientFailureSources
   readonly paths: PathProbes
-  /** Returns this node's version, dataplane and current problems, to be published by gossip. */
-  readonly facts: () => Promise<LocalNodeStatus>
+  /** Returns this node's name, version and dataplane, to be published by gossip. */
+  readonly facts: () => LocalNodeStatus
   /** Returns the local tasks and containers, to which connections are attributed. */
   readonly workloads: () => LocalWorkloads
   /**
@@ -70,7 +70,7 @@ export interface MonitorDependencies {
  * queries from peers.
  */
 export function startMonitor(
-  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry' | 'scope'>,
+  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'registry' | 'scope'>,
   { gossip, l4lb, drains, facts, failures, paths, workloads, read }: MonitorDependencies,
 ): ClusterMonitor {
   const monitor = ctx.scope.own(

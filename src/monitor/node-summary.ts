@@ -7,8 +7,8 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import * as v from 'valibot'
+import type { Repair } from '../base/health.ts'
 import { Table } from '../base/table.ts'
-import { formatList } from '../base/text.ts'
 import type { NodeProblem } from '../model/cluster-view.ts'
 import {
   GOSSIP_RECORD_KINDS,
@@ -21,7 +21,6 @@ import {
   buildLenientObjectSchema,
   lenientNumberSchema,
   lenientTextSchema,
-  toSanitizedText,
 } from './json.ts'
 import { isNameReport } from './service-id.ts'
 
@@ -42,11 +41,8 @@ export interface GossipedNodeStatus {
   readonly hasTraffic?: true | undefined
   /** Set by every version that reports refused connections and failed lookups of its clients. */
   readonly reportsClients?: true | undefined
-  /**
-   * The node's current problems. Each problem names the affected component in its `part` field.
-   * That field uses `plane` for the dataplane and `names` for DNS.
-   */
   readonly problems: readonly NodeProblem[]
+  readonly repair?: Repair | undefined
   /**
    * The services that this node has trouble reaching. `percent` is a lower bound on the share of
    * its connections to the service that fail. A `service` without a port is a nonexistent VIP name.
@@ -82,11 +78,15 @@ const summarySchema = buildLenientObjectSchema({
   reportsClients: v.optional(v.unknown()),
   problems: buildLenientArraySchema(
     buildLenientObjectSchema({
+      code: lenientTextSchema,
       part: lenientTextSchema,
       message: lenientTextSchema,
       sinceMs: lenientNumberSchema,
     }),
     MAX_ENTRIES,
+  ),
+  repair: v.optional(
+    buildLenientObjectSchema({ message: lenientTextSchema, atMs: lenientNumberSchema }),
   ),
   failing: buildLenientArraySchema(
     buildLenientObjectSchema({
@@ -126,8 +126,18 @@ export function decodeGossipedNodeStatus(
   } catch {
     json = { problems: [{ part: 'summary', message: 'its summary cannot be read' }] }
   }
-  const { hostname, zone, version, plane, hasTraffic, reportsClients, problems, failing, drains } =
-    v.parse(summarySchema, json)
+  const {
+    hostname,
+    zone,
+    version,
+    plane,
+    hasTraffic,
+    reportsClients,
+    problems,
+    repair,
+    failing,
+    drains,
+  } = v.parse(summarySchema, json)
   const clamp = (sinceMs = nowMs) => Math.min(sinceMs, nowMs)
   return {
     hostname,
@@ -136,9 +146,10 @@ export function decodeGossipedNodeStatus(
     plane,
     hasTraffic: hasTraffic === true || undefined,
     reportsClients: reportsClients === true || undefined,
-    problems: problems.map(({ part = '', message = '', sinceMs }) => {
-      return { part, message, sinceMs: clamp(sinceMs) }
+    problems: problems.map(({ code = '', part = '', message = '', sinceMs }) => {
+      return { code, part, message, sinceMs: clamp(sinceMs) }
     }),
+    repair: repair && { message: repair.message ?? '', atMs: repair.atMs ?? 0 },
     failing: failing.map(({ service = '', percent = 0, sinceMs, failures }) => {
       return { service, percent, sinceMs: clamp(sinceMs), failures }
     }),
@@ -150,15 +161,8 @@ export function decodeGossipedNodeStatus(
   }
 }
 
-/** This node's hostname, zone, version, dataplane and problems, for its gossiped status summary. */
-export interface LocalNodeStatus
-  extends Pick<
-    GossipedNodeStatus,
-    'hostname' | 'zone' | 'version' | 'plane' | 'hasTraffic' | 'reportsClients'
-  > {
-  /** An error message for each part of the daemon, or undefined if that part is healthy. */
-  readonly problems: Readonly<Record<string, string | undefined>>
-}
+/** The facts about this node in its gossiped status summary. */
+export type LocalNodeStatus = Omit<GossipedNodeStatus, 'problems' | 'failing' | 'drains'>
 
 /** Publishes this node's status summary by gossip, and republishes it only when it changes. */
 export class NodeStatusPublisher {
@@ -166,34 +170,21 @@ export class NodeStatusPublisher {
   readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
   #summary: GossipedNodeStatus = { problems: [], failing: [], drains: [] }
 
-  /** Updates this node's gossiped status with its problems and the services that its clients fail to reach. */
-  update(
-    { problems, ...facts }: LocalNodeStatus,
-    current: GossipedNodeStatus['failing'],
-    nowMs: number,
-  ): void {
+  /** A problem keeps the time with which it was first published, so that the record changes rarely. */
+  update({ problems, failing, ...facts }: Omit<GossipedNodeStatus, 'drains'>): void {
     const before = this.#summary
-    const found = Object.entries(problems).flatMap(([part, text]) => {
-      const message = toSanitizedText(text)
-      const sinceMs = before.problems.find((each) => each.part === part)?.sinceMs ?? nowMs
-      return message === undefined ? [] : [{ part, message, sinceMs }]
+    this.#change({
+      ...facts,
+      problems: problems.slice(0, MAX_ENTRIES).map((problem) => {
+        const { sinceMs } = before.problems.find((each) => isSameProblem(each, problem)) ?? problem
+        return { ...problem, sinceMs }
+      }),
+      failing: selectReports(failing, before.failing),
     })
-    const failing = selectReports(current, before.failing)
-    // The problem named `backends` reports that this node cannot reach most of the backends that it
-    // uses. Do not report it if only one service is failing. The fault then more likely lies with
-    // that service than with this node.
-    const own = found.filter(({ part }) => part !== 'backends' || failing.length !== 1)
-    this.#change({ ...facts, problems: own, failing })
   }
 
-  /** The published problems. Failing clients are listed as the part `clients`. */
-  get problems(): readonly NodeProblem[] {
-    const { problems, failing } = this.#summary
-    const clients = failing.slice(0, 1).map(({ sinceMs }) => {
-      const message = `connections from this node fail: ${formatList(failing.map(({ service }) => service))}`
-      return { part: 'clients', message, sinceMs }
-    })
-    return [...problems, ...clients]
+  get published(): GossipedNodeStatus {
+    return this.#summary
   }
 
   setDrains(drains: GossipedNodeStatus['drains']): void {
@@ -207,6 +198,11 @@ export class NodeStatusPublisher {
     const record = encodeGossipedNodeStatus(summary)
     this.records.update([[localGossipRecordIdOf(record), record]], true)
   }
+}
+
+/** True if both are the same problem of a node, though perhaps with different causes. */
+export function isSameProblem(one: NodeProblem, other: NodeProblem): boolean {
+  return one.code === other.code && one.part === other.part
 }
 
 /** Selects the worst reports. A published report stays until its share changes or its count doubles. */

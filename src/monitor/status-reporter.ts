@@ -4,13 +4,17 @@
  * between updates for a time that grows with the cluster, and it does not report a failing service
  * or a problem of VIPs that enough peers already report (ADR 35).
  */
+
 import { AsyncWakeupSignal } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
+import { PROBLEMS } from '../base/problem-codes.ts'
+import { formatList } from '../base/text.ts'
 import type { NodeProblem } from '../model/cluster-view.ts'
 import type { ClockSkewDetector } from './clock-skew.ts'
 import type { ClusterNodeAndServiceIndex } from './health/inventory.ts'
 import { toSanitizedText } from './json.ts'
 import type { GossipedNodeStatus, LocalNodeStatus, NodeStatusPublisher } from './node-summary.ts'
+import { isSameProblem } from './node-summary.ts'
 
 /** The pause after an update is 1 s for up to this many nodes, 2 s for twice as many, and so on. */
 export const NODES_PER_STEP = 250
@@ -23,24 +27,36 @@ interface ReporterDependencies {
   readonly inventory: ClusterNodeAndServiceIndex
   readonly summary: NodeStatusPublisher
   readonly skew: ClockSkewDetector
-  readonly facts: () => Promise<LocalNodeStatus>
+  readonly facts: () => LocalNodeStatus
 }
 
 /** Publishes this node's status when it may have changed. */
 export class StatusReporter {
-  readonly #ctx: Pick<DaemonContext, 'clock' | 'random'>
+  readonly #ctx: Pick<DaemonContext, 'clock' | 'random' | 'health'>
   readonly #inputs: ReporterDependencies
   readonly #wakeup = new AsyncWakeupSignal()
   #failing: GossipedNodeStatus['failing'] = []
 
-  constructor(ctx: Pick<DaemonContext, 'clock' | 'random'>, dependencies: ReporterDependencies) {
+  constructor(
+    ctx: Pick<DaemonContext, 'clock' | 'random' | 'health'>,
+    dependencies: ReporterDependencies,
+  ) {
     this.#ctx = ctx
     this.#inputs = dependencies
+    ctx.health.onChange(() => this.refresh())
+    ctx.health.watch('CLIENTS_FAILING', () => {
+      const services = this.#failing.map(({ service }) => service).sort()
+      return services.length > 0 && `connections from this node fail: ${formatList(services)}`
+    })
   }
 
   /** Schedules a new evaluation of this node's problems. */
   refresh(): void {
     this.#wakeup.wake()
+  }
+
+  get failingCount(): number {
+    return this.#failing.length
   }
 
   /** Replaces the destinations that fail for this node's clients. */
@@ -70,7 +86,8 @@ export class StatusReporter {
   /** Publishes the status without a pause. The caller must limit its own rate. */
   async publish(): Promise<void> {
     const { inventory, summary, skew, facts } = this.#inputs
-    const found = await facts()
+    const { health } = this.#ctx
+    const found = await health.list()
     const reports = this.#failing.length > 0 ? inventory.serviceReports() : []
     const byService = Map.groupBy(reports, ({ service }) => service)
     const failing = this.#failing.flatMap((report) => {
@@ -79,22 +96,28 @@ export class StatusReporter {
         known.length < MAX_REPORTERS || known.some(({ host }) => host === inventory.hostOf())
       return isWanted ? { ...report, sinceMs: report.sinceMs - skew.aheadMs } : []
     })
-    const vips = this.#unlessWidelyReported('vips', found.problems['vips'])
-    const problems = { ...found.problems, vips, clock: skew.problem }
-    summary.update({ ...found, problems }, failing, this.#ctx.clock.wallMs() - skew.aheadMs)
+    const problems = found
+      .filter((problem) => found.find((each) => isSameProblem(each, problem)) === problem)
+      .flatMap(({ code, part, message: cause, sinceMs }) => {
+        const { gossip, summary: title } = PROBLEMS[code]
+        const message = toSanitizedText(gossip === 'summary' ? title : cause) ?? ''
+        const problem = { code, part, message, sinceMs: sinceMs - skew.aheadMs }
+        return gossip === 'none' || (gossip === 'sampled' && this.#isWidelyReported(problem))
+          ? []
+          : problem
+      })
+    summary.update({ ...facts(), problems, failing, repair: health.lastRepair })
   }
 
-  /** Every node finds a conflict between VIPs, so this one omits it if enough live peers report it. */
-  #unlessWidelyReported(part: string, message: string | undefined): string | undefined {
-    if (message === undefined) return undefined
+  /** True if enough live peers report the same cause, and this node is not among the reporters. */
+  #isWidelyReported({ code, message }: NodeProblem): boolean {
     const { inventory, summary } = this.#inputs
-    const text = toSanitizedText(message)
-    const isSame = (each: NodeProblem) => each.part === part && each.message === text
-    if (summary.problems.some(isSame)) return message
+    const isSame = (each: NodeProblem) => each.code === code && each.message === message
+    if (summary.published.problems.some(isSame)) return false
     const reporters = [...inventory.summaries].filter(
       ([node, { problems }]) =>
         problems.some(isSame) && inventory.nodes.get(node)?.state === 'alive',
     )
-    return reporters.length < MAX_REPORTERS ? message : undefined
+    return reporters.length >= MAX_REPORTERS
   }
 }

@@ -10,7 +10,6 @@
  */
 
 import type { DaemonContext } from '../base/context.ts'
-import type { NavstarError } from '../base/errors.ts'
 import { Table } from '../base/table.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
 import {
@@ -141,7 +140,7 @@ export type OutgoingOverlayGossipTables = readonly {
  * used instead.
  */
 export interface Overlay {
-  readonly networks: Pick<OverlayNetworkRegistry, 'table' | 'problems' | 'add' | 'set' | 'remove'>
+  readonly networks: Pick<OverlayNetworkRegistry, 'table' | 'add' | 'set' | 'remove'>
   readonly store: Pick<ClusterStore, 'location' | 'status' | 'move'>
   readonly allocation: SubnetAllocator
   /** Assigns container addresses. The CNI and Docker IPAM servers call it. */
@@ -152,7 +151,6 @@ export interface Overlay {
   readonly fastPath: FastPath
   readonly records: OutgoingOverlayGossipTables
   readonly repairs: OverlayStorageRepairLog
-  problems(): readonly NavstarError[]
 }
 
 /**
@@ -300,17 +298,6 @@ export async function startOverlay(
     host: constraints,
     bindings: portSecurity.bindings,
   })
-  const subsystems = [
-    registry,
-    allocator,
-    ipam,
-    peers,
-    policy,
-    portSecurity,
-    ipsec,
-    tunnel,
-    fastPath,
-  ]
   return {
     networks: registry,
     store,
@@ -326,12 +313,6 @@ export async function startOverlay(
       { kinds: [GOSSIP_RECORD_KINDS.store], records: store.records },
       { kinds: [GOSSIP_RECORD_KINDS.encryption], records: ipsec.records },
     ],
-    problems: () => {
-      // The store's own error is more recent than a subsystem's copy of it.
-      const ofStore = store.problems()
-      const rest = subsystems.flatMap((subsystem) => subsystem.problems())
-      return [...ofStore, ...rest.filter(({ code }) => ofStore.every((each) => each.code !== code))]
-    },
   }
 }
 

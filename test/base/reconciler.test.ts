@@ -1,14 +1,28 @@
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { NavstarError } from '../../src/base/errors.ts'
-import { createSeededRandom } from '../../src/base/random.ts'
+import { HealthRegistry } from '../../src/base/health.ts'
+import { createLog } from '../../src/base/log.ts'
 import { Reconciler, type ReconcileTarget } from '../../src/base/reconciler.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
+import { testContext } from '../context.ts'
 
 const AUDIT = { minIntervalMs: 1000, maxIntervalMs: 10_000, maxShare: 0.02 }
 const BACKOFF = { baseMs: 100, maxMs: 1000 }
 
+const SETTINGS = {
+  code: 'TUNNEL_SYNC_FAILED',
+  audit: AUDIT,
+  maxBackoffMs: BACKOFF.maxMs,
+  driftMessage: 'edited',
+} as const
+
+interface Addition {
+  readonly kind: 'add'
+  readonly number: number
+}
+
 /** A fake kernel that holds numbers. Desired numbers are added, and none is ever removed. */
-class Numbers implements ReconcileTarget<number> {
+class Numbers implements ReconcileTarget<Addition> {
   readonly calls: string[] = []
   readonly kernel = new Set<number>()
   desired: readonly number[] = []
@@ -33,11 +47,14 @@ class Numbers implements ReconcileTarget<number> {
     await this.#take(this.observeCostMs)
   }
 
-  plan(): readonly number[] {
-    return this.desired.filter((number) => !this.#observed.has(number))
+  plan(): readonly Addition[] {
+    return this.desired
+      .filter((number) => !this.#observed.has(number))
+      .map((number) => ({ kind: 'add', number }))
   }
 
-  async apply(operations: readonly number[]): Promise<readonly NavstarError[]> {
+  async apply(additions: readonly Addition[]): Promise<readonly NavstarError[]> {
+    const operations = additions.map(({ number }) => number)
     this.calls.push(`apply ${operations.join(' ')}`)
     const done = operations.filter((number) => number !== this.refused)
     for (const number of done) {
@@ -62,27 +79,23 @@ class Numbers implements ReconcileTarget<number> {
 
 let clock: VirtualClock
 let target: Numbers
-let reconciler: Reconciler<number>
-let events: string[]
+let reconciler: Reconciler<Addition>
+let health: HealthRegistry
+let logged: string
 let abort: AbortController
 let running: Promise<void> | undefined
 
 beforeEach(() => {
   clock = new VirtualClock()
   target = new Numbers(clock)
-  events = []
-  reconciler = new Reconciler({
-    target,
-    clock,
-    random: createSeededRandom(1),
-    audit: AUDIT,
-    backoff: BACKOFF,
-    events: {
-      onDrift: (found) => void events.push(`drift ${found}`),
-      onFailure: ({ code }, failures) => void events.push(`${code} ${failures}`),
-      onApplied: ({ operations }) => void events.push(`applied ${operations.length}`),
+  logged = ''
+  const log = createLog('info', {
+    write: (line) => {
+      logged += line
     },
   })
+  health = new HealthRegistry({ clock, log })
+  reconciler = new Reconciler({ ...testContext(clock), log, health }, target, SETTINGS)
   abort = new AbortController()
   running = undefined
 })
@@ -136,7 +149,8 @@ describe('the reconcile loop', () => {
     target.kernel.clear()
     reconciler.invalidate('table')
     expect(await settle()).toBe('observe, apply 1')
-    expect(events).toContain('drift table')
+    expect(logged).toContain('"found":"table"')
+    expect([health.lastRepair?.message, await health.list()]).toEqual(['edited', []])
     expect(reconciler.status).toMatchObject({ isInSync: true, drifts: 1 })
   })
 
@@ -181,7 +195,7 @@ describe('the reconcile loop', () => {
     expect(await settle(1)).toBe('audit')
     target.kernel.clear()
     expect(await settle(1000)).toBe('audit, observe, apply 1')
-    expect(events).toContain('drift audit')
+    expect(logged).toContain('"found":"audit"')
   })
 
   test('runs rare audits at the longest interval, and audits at once on request or when they stop being rare', async () => {
@@ -223,7 +237,7 @@ describe('the reconcile loop', () => {
   test('reads the kernel after an audit that failed', async () => {
     target.isAuditBroken = true
     expect(await settle()).toBe('observe, audit, observe')
-    expect(events).toContain('UNEXPECTED 0')
+    expect(logged).toContain('(audit): unreadable')
   })
 
   test('backs off on repeated failures, and observes before each attempt', async () => {
@@ -249,6 +263,21 @@ describe('the reconcile loop', () => {
     })
   })
 
+  test('is a problem at once in the first round, and later only if it persists', async () => {
+    target.isUnreadable = true
+    await settle()
+    expect(await health.list()).toMatchObject([{ code: 'TUNNEL_SYNC_FAILED' }])
+    target.isUnreadable = false
+    await settle(BACKOFF.maxMs)
+    target.desired = [1]
+    target.refused = 1
+    reconciler.wake()
+    await settle(BACKOFF.baseMs)
+    expect(await health.list()).toEqual([])
+    await settle(3 * BACKOFF.maxMs)
+    expect(await health.list()).toMatchObject([{ message: expect.stringContaining('add 1') }])
+  })
+
   test('resets the backoff after a success', async () => {
     target.desired = [1]
     target.refused = 1
@@ -261,7 +290,10 @@ describe('the reconcile loop', () => {
     target.refused = 2
     reconciler.wake()
     await settle()
-    expect(events.at(-1)).toBe('KERNEL_OPERATION_FAILED 1')
+    expect(reconciler.status).toMatchObject({
+      failures: 0,
+      lastError: { code: 'KERNEL_OPERATION_FAILED' },
+    })
     expect(await settle(BACKOFF.baseMs)).toContain('apply 2')
   })
 
@@ -294,8 +326,7 @@ describe('the reconcile loop', () => {
 test('batches changes during a pause after a round, unless a caller waits for them', async () => {
   const clock = new VirtualClock()
   const target = Object.assign(new Numbers(clock), { pauseAfterRoundMs: () => 200 })
-  const random = createSeededRandom(1)
-  const paced = new Reconciler({ target, clock, random, audit: AUDIT, backoff: BACKOFF })
+  const paced = new Reconciler(testContext(clock), target, SETTINGS)
   const stop = new AbortController()
   const running = paced.run(stop.signal)
   for (const desired of [[], [1], [1, 2]]) {

@@ -133,7 +133,9 @@ export const FAKE_CLUSTER_API_ROUTES: ApiRoutes = {
         sinceMs,
         isDrained: true,
         backends: 2,
-        problems: [{ part: 'clock', message: 'a\x1b[2J\x9b\u202e\nb', sinceMs }],
+        problems: [
+          { code: 'CLOCK_SKEWED', part: 'clock', message: 'a\x1b[2J\x9b\u202e\nb', sinceMs },
+        ],
       },
     ],
   }),

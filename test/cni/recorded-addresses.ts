@@ -1,5 +1,6 @@
 import { Registry } from 'prom-client'
 import type { DaemonContext } from '../../src/base/context.ts'
+import { withHealth } from '../../src/base/health.ts'
 import { silentLog } from '../../src/base/log.ts'
 import { Table } from '../../src/base/table.ts'
 import { OverlayStorageRepairLog } from '../../src/overlay/context.ts'
@@ -16,7 +17,7 @@ export function recordedAddresses({
   scope,
   ...overrides
 }: Pick<DaemonContext, 'stateDirectory' | 'clock' | 'scope'> & Partial<IpamDependencies>): Ipam {
-  const ctx = { clock, scope, stateDirectory, log: silentLog, registry: new Registry() }
+  const ctx = withHealth({ clock, scope, stateDirectory, log: silentLog, registry: new Registry() })
   return new Ipam(ctx, {
     networks: tableOfNetworks([DCOS]),
     ownSubnets: tableOfBlocks([blockOf(DCOS, 1)]),

@@ -38,7 +38,7 @@ test('releases only the addresses of Docker that its network has not listed for 
   const docker = startDockerDiscovery(ctx, socketPath)
   const options = { ...CNI_DEFAULTS, dockerSocketPath: '/plugins/navstar.sock' }
   const tables = { networks: new Table<NetworkName, Network>(), ownSubnets: tableOfBlocks([]) }
-  const keeper = new DockerNetworkKeeper(ctx, options, {
+  new DockerNetworkKeeper(ctx, options, {
     docker,
     addresses,
     vtepRanges: [],
@@ -53,5 +53,5 @@ test('releases only the addresses of Docker that its network has not listed for 
   await expect.poll(holders, { timeout: 10_000 }).toEqual(['other-runtime', 'running', 'starting'])
   const later = () => clock.advance(10_000).then(holders)
   await expect.poll(later, { timeout: 10_000 }).toEqual(['other-runtime', 'running'])
-  expect(keeper.problems()).toEqual([])
+  expect(await ctx.health.list()).toEqual([])
 })

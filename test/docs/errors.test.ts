@@ -1,9 +1,16 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import { renderErrors } from '../../dev/reference-docs.ts'
+import { renderErrors, renderProblems } from '../../dev/reference-docs.ts'
 
-const page = readFileSync(join(import.meta.dirname, '../../docs/reference/errors.md'), 'utf8')
-test('docs/reference/errors.md matches the error registry (else run: node dev/write-docs.ts)', () => {
-  expect(page).toBe(renderErrors())
-})
+test.for([
+  ['errors.md', renderErrors],
+  ['problems.md', renderProblems],
+] as const)(
+  'docs/reference/%s matches its catalog (else run: node dev/write-docs.ts)',
+  ([name, render]) => {
+    expect(readFileSync(join(import.meta.dirname, '../../docs/reference', name), 'utf8')).toBe(
+      render(),
+    )
+  },
+)

@@ -1,9 +1,11 @@
 /** Runs gossip nodes in this process over real sockets on 127.0.0.1, each with its own port. */
+
 import { mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Registry } from 'prom-client'
 import { systemClock } from '../../src/base/clock.ts'
+import { type HealthRegistry, withHealth } from '../../src/base/health.ts'
 import { createLog } from '../../src/base/log.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { Scope } from '../../src/base/scope.ts'
@@ -30,6 +32,7 @@ export interface RunningNode {
   /** The records that the node publishes. */
   readonly own: Table<LocalGossipRecordId, LocalGossipRecord>
   readonly registry: Registry
+  readonly health: HealthRegistry
   /** The node's log lines. */
   readonly lines: readonly string[]
   /** Stops the node as a daemon shutdown would. */
@@ -79,13 +82,20 @@ export class RunningNodes {
     const scope = new Scope((error) => log.error('failed', { error }))
     const registry = new Registry()
     const state = new StateFileWriter({ clock: systemClock, log, scope })
-    const ctx = { clock: systemClock, random: systemRandom, log, scope, registry, state }
+    const ctx = withHealth({
+      clock: systemClock,
+      random: systemRandom,
+      log,
+      scope,
+      registry,
+      state,
+    })
     const stop = () => scope.close()
     this.#stops.push(stop)
     const gossip = await startGossip(ctx, this.options(name, options), { nodeIp: address })
     const own = new Table<LocalGossipRecordId, LocalGossipRecord>()
     gossip.publish([{ kinds: [4], records: own }])
-    return { gossip, own, registry, lines, stop }
+    return { gossip, own, registry, lines, stop, health: ctx.health }
   }
 
   async close(): Promise<void> {

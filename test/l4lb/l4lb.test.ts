@@ -1,5 +1,6 @@
 import { Registry } from 'prom-client'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
+import { withHealth } from '../../src/base/health.ts'
 import { silentLog } from '../../src/base/log.ts'
 import { createSeededRandom } from '../../src/base/random.ts'
 import { Scope } from '../../src/base/scope.ts'
@@ -43,13 +44,13 @@ async function start(
   rules = RULES,
   dataplane = kernel.dataplane(),
 ): Promise<RunningBalancer> {
-  const ctx = {
+  const ctx = withHealth({
     clock,
     random: createSeededRandom(1),
     log: silentLog,
     scope,
     registry: new Registry(),
-  }
+  })
   const l4lb = startBalancer(ctx, L4LB_DEFAULTS, {
     problems: () => [],
     dataplane,

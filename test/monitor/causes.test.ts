@@ -123,15 +123,25 @@ describe('the likely cause', () => {
   })
 
   it.each([
-    ['upstream', HOSTS, 'The upstream DNS servers do not answer all 9 hosts'],
-    ['drift', [2, 5], 'Another program edits the kernel tables of navstar on 2 of 9 hosts'],
-    ['clock', [3], 'The clock is wrong on host 10.0.0.3'],
-    ['backends', [4, 5], 'Most backends fail for the clients on 2 of 3 hosts in zone b'],
+    ['DNS_UPSTREAMS_DOWN', HOSTS, 'The upstream DNS servers do not answer on all 9 hosts'],
+    [
+      'REPAIRS_RECURRING',
+      [2, 5],
+      'Another program keeps undoing the work of navstar on 2 of 9 hosts',
+    ],
+    ['CLOCK_SKEWED', [3], 'The clock is wrong on host 10.0.0.3'],
+    [
+      'BACKENDS_UNREACHABLE',
+      [4, 5],
+      'Most backends fail for the clients on 2 of 3 hosts in zone b',
+    ],
     ['constructor', [3], 'There is a problem on host 10.0.0.3'],
-  ])('is the problem that nodes report for their part %s', async (part, hosts, title) => {
+  ])('is the problem that nodes report as %s', async (code, hosts, title) => {
     const { scene, overview } = open()
     for (const host of hosts)
-      scene.publishSummary(host, { problems: [{ part, message: 'reason', sinceMs: 5 }] })
+      scene.publishSummary(host, {
+        problems: [{ code, part: 'any', message: 'reason', sinceMs: 5 }],
+      })
     expect((await overview()).causes).toMatchObject([
       { title, sinceMs: 5, evidence: [expect.stringContaining('reason')] },
     ])
@@ -160,9 +170,12 @@ describe('the likely cause', () => {
 
   it('is found even if a node publishes a malformed summary', async () => {
     const list = fc.array(
-      fc.dictionary(fc.constantFrom('part', 'service', 'sinceMs'), fc.jsonValue()),
+      fc.dictionary(fc.constantFrom('code', 'part', 'service', 'sinceMs'), fc.jsonValue()),
     )
-    const shaped = fc.dictionary(fc.constantFrom('problems', 'failing', 'drains', 'zone'), list)
+    const shaped = fc.dictionary(
+      fc.constantFrom('problems', 'failing', 'drains', 'zone', 'repair'),
+      list,
+    )
     const text = fc.oneof(
       fc.string(),
       fc.json(),

@@ -1,12 +1,13 @@
 /** Tests which nodes report a problem, and what the overview says about nodes that cannot. */
+
 import { expect, it } from 'vitest'
-import { createSeededRandom } from '../../src/base/random.ts'
 import { ClockSkewDetector } from '../../src/monitor/clock-skew.ts'
 import { buildClusterOverview } from '../../src/monitor/monitor.ts'
 import { NodeStatusPublisher } from '../../src/monitor/node-summary.ts'
 import { StatusReporter } from '../../src/monitor/status-reporter.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { navstar, serveRoutes } from '../cli/run-navstar.ts'
+import { testContext } from '../context.ts'
 import { Scene } from './scene.ts'
 
 it('names the hosts of the previous version, without calling the upgrade a fault', async () => {
@@ -30,20 +31,30 @@ it('names the hosts of the previous version, without calling the upgrade a fault
 })
 
 it('omits a problem of VIPs while 16 live peers report it', async () => {
-  const ctx = { clock: new VirtualClock(), random: createSeededRandom(1) }
+  const ctx = testContext()
+  ctx.health.watch('VIPS_NOT_SERVED', () => 'conflict')
   const scene = new Scene(17, ctx.clock)
-  const problems = [{ part: 'vips', message: 'conflict', sinceMs: 0 }]
+  const problems = [{ code: 'VIPS_NOT_SERVED', part: 'vips', message: 'conflict', sinceMs: 0 }]
   for (let host = 2; host <= 17; host++) scene.publishSummary(host, { problems })
   const summary = new NodeStatusPublisher()
   const reporter = new StatusReporter(ctx, {
     inventory: scene.monitor.inventory,
     summary,
     skew: new ClockSkewDetector(scene.monitor.peers.rpc, ctx.clock, ctx.random),
-    facts: async () => ({ problems: { vips: 'conflict' } }),
+    facts: () => ({}),
   })
   await reporter.publish()
-  expect(summary.problems).toEqual([])
+  expect(summary.published.problems).toEqual([])
   scene.turn(17, 'dead')
   await reporter.publish()
-  expect(summary.problems).toMatchObject([{ part: 'vips', message: 'conflict' }])
+  expect(summary.published.problems).toMatchObject([{ part: 'vips', message: 'conflict' }])
+
+  // The cause of a refused configuration may quote a secret, and a start is no news.
+  ctx.health.watch('CONFIG_REFUSED', () => 'password')
+  ctx.health.watch('SERVICES_LOADING', () => 'loading')
+  await reporter.publish()
+  expect(summary.published.problems.map(({ message }) => message)).toEqual([
+    'conflict',
+    'The last good configuration is used',
+  ])
 })

@@ -1,7 +1,9 @@
 /**
  * A simulated cluster as its first node sees it, with fake gossip and kernel. Host n is 10.0.0.n.
  */
+
 import type { Clock } from '../../src/base/clock.ts'
+import { withHealth } from '../../src/base/health.ts'
 import { silentLog } from '../../src/base/log.ts'
 import { createSeededRandom } from '../../src/base/random.ts'
 import { Table } from '../../src/base/table.ts'
@@ -49,10 +51,10 @@ export class Scene {
     }
     const orderHandlers = new Map<string, OrderHandler>()
     this.monitor = new ClusterMonitor(
-      { clock, log: silentLog, random: createSeededRandom(1) },
+      withHealth({ clock, log: silentLog, random: createSeededRandom(1) }),
       {
         summary: new NodeStatusPublisher(),
-        facts: async () => ({ problems: {} }),
+        facts: () => ({}),
         peers: {
           self: nodeId(1),
           clusterId: 'blue',

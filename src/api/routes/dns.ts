@@ -5,7 +5,6 @@
 
 import { setImmediate as yieldToEventLoop } from 'node:timers/promises'
 import * as v from 'valibot'
-import type { UserFacingError } from '../../base/errors.ts'
 import { type DnsComponent, decodeDnsRecords } from '../../dns/dns.ts'
 import type { DaemonComponents } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
@@ -14,16 +13,12 @@ import type { ApiRoutes } from '../route.ts'
 export interface DnsStatusView {
   /** True if `navstar-dns` has received all current DNS records. */
   readonly isInSync: boolean
-  readonly lastError?: UserFacingError
   /** The listen addresses of `navstar-dns`. Empty if it is disabled or not running. */
   readonly addresses: readonly { readonly address: string; readonly state: string }[]
-  /** Human-readable descriptions of DNS failures, such as an address that cannot be bound. */
-  readonly problems: readonly string[]
 }
 
 export async function describeDnsStatus(dns: DnsComponent): Promise<DnsStatusView> {
-  const { isInSync, lastError } = dns.status
-  return { isInSync, ...(lastError && { lastError }), ...(await dns.inspect()) }
+  return { isInSync: dns.status.isInSync, ...(await dns.inspect()) }
 }
 
 /**

@@ -5,6 +5,8 @@
 
 import * as v from 'valibot'
 import { NavstarError, type UserFacingError } from '../../base/errors.ts'
+import type { HealthRegistry } from '../../base/health.ts'
+import { PROBLEM_CODES, PROBLEMS } from '../../base/problem-codes.ts'
 import type { Gossip } from '../../gossip/gossip.ts'
 import { formatCidr } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
@@ -82,8 +84,6 @@ export interface OverlayStatusView {
   readonly networks: number
   /** The number of other nodes that take part in the overlay. */
   readonly nodes: number
-  /** Errors that keep overlay changes from being applied. Existing connectivity is unaffected. */
-  readonly problems: readonly UserFacingError[]
   /**
    * A summary of the overlay data that this daemon has restored after it was lost from the
    * cluster's database or from a local file. Absent if no repair was needed.
@@ -101,12 +101,10 @@ export function describeOverlayStatus({
   repairs,
   fastPath,
   store,
-  problems,
 }: OverlayStatusReader): OverlayStatusView {
   return {
     networks: networks.table.snapshot.rows.size,
     nodes: peers.peers.snapshot.rows.size,
-    problems: problems(),
     repairs: repairs?.summary,
     fastPath: fastPath?.status(),
     store: store?.status(),
@@ -114,7 +112,7 @@ export function describeOverlayStatus({
 }
 
 /** The read-only parts of the overlay component that the API's network routes use. */
-export interface OverlayStatusReader extends Pick<Overlay, 'networks' | 'problems'> {
+export interface OverlayStatusReader extends Pick<Overlay, 'networks'> {
   readonly repairs?: Pick<Overlay['repairs'], 'summary'>
   readonly fastPath?: Pick<Overlay['fastPath'], 'status'>
   readonly store?: Pick<Overlay['store'], 'status'>
@@ -124,7 +122,20 @@ export interface OverlayStatusReader extends Pick<Overlay, 'networks' | 'problem
   readonly tunnel: Pick<Overlay['tunnel'], 'status' | 'isProgrammed'>
 }
 
+const OVERLAY_CODES = PROBLEM_CODES.filter((code) => PROBLEMS[code].part === 'overlay')
+
+/** Returns the errors behind the overlay's current problems. */
+export async function listOverlayErrors(health: HealthRegistry): Promise<UserFacingError[]> {
+  const problems = await health.list(OVERLAY_CODES)
+  return problems.map(({ code, errorCode = code, message, hint }) => ({
+    code: errorCode,
+    message,
+    hint,
+  }))
+}
+
 interface NetworkRouteInputs {
+  readonly health: HealthRegistry
   readonly gossip: Pick<Gossip, 'self'>
   /** Returns this node's underlay address, or undefined until it is known. */
   readonly nodeIp: () => Ip | undefined
@@ -140,10 +151,10 @@ export function createOverlayNetworkRoutes(components: NetworkRouteInputs): ApiR
   const networks = () => requireOverlay(components).networks
   const viewOf = (network: Network) => networkView(network, listNetworkNodes(network, components))
   return {
-    '/v1/navstar/networks': (): NetworksView => {
+    '/v1/navstar/networks': async (): Promise<NetworksView> => {
       const { rows, isComplete } = networks().table.snapshot
       const views = [...rows.values()].map(viewOf)
-      const problems = requireOverlay(components).problems()
+      const problems = await listOverlayErrors(components.health)
       return { isComplete, networks: views.sort(byName), problems }
     },
     '/v1/navstar/networks/show': (query): NetworkDetailsView => {

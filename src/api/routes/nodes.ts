@@ -4,7 +4,7 @@
  */
 
 import * as v from 'valibot'
-import { NavstarError, type UserFacingError } from '../../base/errors.ts'
+import { NavstarError } from '../../base/errors.ts'
 import type { Gossip, ObservedEviction } from '../../gossip/gossip.ts'
 import type { Member, MemberState } from '../../model/node.ts'
 import { type NodeId, parseNodeId } from '../../model/node.ts'
@@ -59,15 +59,11 @@ export interface GossipStatusResponse {
    * A diagnostic message for the operator, for example that another host uses this node's identity.
    */
   readonly reason?: string
-  /** Why this node has not joined its cluster. Absent if it has, or if it is its own only seed. */
-  readonly joinProblem?: string | undefined
   /** The number of cluster members in each state. */
   readonly members: Readonly<Record<MemberState, number>>
   readonly records: number
   /** The number of members whose newest gossip records have not reached this node yet. */
   readonly missingVersions: number
-  /** The errors for records that exceed a quota and do not replicate. Absent if there are none. */
-  readonly problems?: readonly UserFacingError[]
 }
 
 export function createMembershipRoutes(gossip: Gossip): ApiRoutes {
@@ -85,23 +81,16 @@ export function describeGossipStatus(gossip: Gossip): GossipStatusResponse {
   const members = { alive: 0, unmanaged: 0, suspect: 0, dead: 0, left: 0 }
   const all = gossip.currentMembers()
   for (const { state } of all) members[state]++
-  const problems = [
-    gossip.certificates.current ?? [],
-    gossip.revocationProblem ?? [],
-    gossip.quotaProblems.list(),
-  ].flat()
   return {
     self,
     ...(clusterId !== undefined && { clusterId }),
     ...(listen !== undefined && { listen: formatEndpoint(listen) }),
     ...(note !== undefined && { reason: note }),
-    joinProblem: describeJoinProblem(gossip),
     isIsolated: gossip.isIsolated(),
     isComplete: records.snapshot.isComplete,
     members,
     records: records.snapshot.rows.size,
     missingVersions: all.filter(isBehind).length,
-    ...(problems.length > 0 && { problems }),
   }
 }
 

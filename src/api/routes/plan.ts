@@ -3,9 +3,11 @@
  * kernel and of `navstar-dns`, and lists the operations that would remove the difference. It
  * changes nothing, and on a healthy node the list is empty.
  */
-import type { NavstarError } from '../../base/errors.ts'
+
+import type { UserFacingError } from '../../base/errors.ts'
 import { dryRunFromServices } from '../../l4lb/l4lb.ts'
 import type { DaemonComponents } from '../components.ts'
+import { listOverlayErrors } from './networks.ts'
 import { listVipProblems } from './vips.ts'
 
 /**
@@ -21,13 +23,13 @@ export interface UnappliedKernelChanges {
 
 type PlanInputs = Pick<
   DaemonComponents,
-  'config' | 'discovery' | 'l4lb' | 'overlay' | 'dns' | 'zones'
+  'config' | 'discovery' | 'l4lb' | 'overlay' | 'dns' | 'zones' | 'health'
 >
 
 export async function computeUnappliedKernelChanges(
   components: PlanInputs,
 ): Promise<UnappliedKernelChanges> {
-  const { config, discovery, l4lb, overlay, dns, zones } = components
+  const { config, discovery, l4lb, overlay, dns, zones, health } = components
   const { kind, reason } = l4lb.dataplaneSwitch.choice
   const services = new Map(l4lb.services.snapshot.rows)
   const plan = await dryRunFromServices(kind, {
@@ -35,7 +37,7 @@ export async function computeUnappliedKernelChanges(
     nodeIp: discovery.nodeIp,
     services,
   })
-  const problems = [...listVipProblems({ l4lb, zones }), ...(overlay?.problems() ?? [])]
+  const problems = [...listVipProblems({ l4lb, zones }), ...(await listOverlayErrors(health))]
   const tunnels = (await overlay?.tunnel.preview()) ?? []
   const operations = [...plan.operations, ...tunnels, ...(await dns.preview())]
   return {
@@ -46,6 +48,6 @@ export async function computeUnappliedKernelChanges(
   }
 }
 
-export function formatErrorCodeAndMessage({ code, message }: NavstarError): string {
+export function formatErrorCodeAndMessage({ code, message }: UserFacingError): string {
   return `${code}: ${message}`
 }

@@ -2,13 +2,16 @@
  * Routes that show and move the allocation store. The credentials of a ZooKeeper URL appear only in
  * the body of the request to move, and never in a response.
  */
+
 import * as v from 'valibot'
 import { NavstarError, type UserFacingError } from '../../base/errors.ts'
+import type { HealthRegistry } from '../../base/health.ts'
 import type { Gossip } from '../../gossip/gossip.ts'
 import { parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Overlay, StoreMoveResult, StoreStatus } from '../../overlay/overlay.ts'
 import type { ApiRoutes } from '../route.ts'
+import { listOverlayErrors } from './networks.ts'
 
 /** The response of `/v1/navstar/store`. */
 export interface StoreView extends StoreStatus {
@@ -17,7 +20,8 @@ export interface StoreView extends StoreStatus {
 }
 
 interface StoreRouteInputs {
-  readonly overlay: Pick<Overlay, 'store' | 'problems'> | undefined
+  readonly health: HealthRegistry
+  readonly overlay: Pick<Overlay, 'store'> | undefined
   readonly gossip: Pick<Gossip, 'members'>
   /** Finds a member by its full id, address or host name. @throws NavstarError if there is none */
   readonly findNode: (name: string) => NodeId
@@ -28,9 +32,11 @@ const moveSchema = v.object({ target: v.pipe(v.string(), v.nonEmpty()) })
 /** Returns the store's routes. The body of `move` is `{"target":"NODE"}` or `{"target":"zk://…"}`. */
 export function createStoreRoutes(inputs: StoreRouteInputs): ApiRoutes {
   return {
-    '/v1/navstar/store': (): StoreView => {
+    '/v1/navstar/store': async (): Promise<StoreView> => {
       const overlay = requireOverlay(inputs)
-      const problems = overlay.problems().filter(({ code }) => code.startsWith('STORE_'))
+      const problems = (await listOverlayErrors(inputs.health)).filter(({ code }) =>
+        code.startsWith('STORE_'),
+      )
       return { ...overlay.store.status(), problems }
     },
     'POST /v1/navstar/store/move': (_query, body): Promise<StoreMoveResult> => {
@@ -58,7 +64,7 @@ function toInvalidTarget(): NavstarError {
   return new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'move the store', cause })
 }
 
-function requireOverlay({ overlay }: StoreRouteInputs): Pick<Overlay, 'store' | 'problems'> {
+function requireOverlay({ overlay }: StoreRouteInputs): Pick<Overlay, 'store'> {
   if (overlay !== undefined) return overlay
   const hint = 'This node has no allocation store: set --overlay-store.'
   throw new NavstarError('ADMIN_NOT_FOUND', { attempt: 'access the allocation store', hint })

@@ -13,10 +13,7 @@ import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { probeTcpPort } from '../../base/net.ts'
 import { escapeControlChars, formatCount, toSingleLine } from '../../base/text.ts'
 import { describeUnmonitoredNodes, evaluateCluster } from '../../model/cluster-health.ts'
-import {
-  type ClusterOverviewResponse,
-  translateLegacySubsystemName,
-} from '../../model/cluster-view.ts'
+import type { ClusterOverviewResponse } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import {
   alignColumns,
@@ -75,7 +72,7 @@ async function runCheck(args: ParsedArgs): Promise<number> {
 
 async function fetchVerdict(args: ParsedArgs): Promise<Verdict> {
   const isCluster = args.switches.has('cluster')
-  const [name] = args.operands.map(translateLegacySubsystemName)
+  const [name] = args.operands
   try {
     if (!isCluster)
       return combineVerdicts((await callDaemonApi<HealthView>(args, 'health')).parts, name)
@@ -156,16 +153,17 @@ async function runReady(args: ParsedArgs): Promise<number> {
 }
 
 async function runChecks(args: ParsedArgs): Promise<readonly Check[]> {
-  const [parts, { dns, gossip, mesos, sources }, { vips }] = await Promise.all([
+  const [parts, { dns, gossip, mesos, sources, problems }, { vips }] = await Promise.all([
     callDaemonApi<ReadinessByComponent>(args, 'ready'),
     callDaemonApi<StatusView>(args, 'status'),
     callDaemonApi<VipsView>(args, 'vips'),
   ])
   return [
     { name: 'daemon', isOk: true },
-    ...Object.entries(parts).map(([name, isOk]) =>
-      name === 'dataplane' ? { name: 'plane', isOk, detail: 'dataplane' } : { name, isOk },
-    ),
+    ...Object.entries(parts).map(([name, isOk]) => {
+      const cause = problems.find(({ blocks }) => blocks === name)
+      return { name, isOk, ...(cause && { detail: cause.message }) }
+    }),
     ...[...mesos.sources, ...sources]
       .filter(({ state }) => state !== 'absent')
       .map(({ source, state, from }) => ({
@@ -173,17 +171,17 @@ async function runChecks(args: ParsedArgs): Promise<readonly Check[]> {
         isOk: state === 'current',
         detail: from,
       })),
-    ...clusterCheck(gossip),
+    ...clusterCheck(gossip, problems),
     ...(await vipCheck(vips)),
     ...(await dnsCheck(dns, vips.find(({ name }) => name)?.name ?? 'ready.spartan')),
   ]
 }
 
-function clusterCheck({
-  members: { alive },
-  isIsolated,
-  joinProblem,
-}: StatusView['gossip']): Check[] {
+function clusterCheck(
+  { members: { alive }, isIsolated }: StatusView['gossip'],
+  problems: StatusView['problems'],
+): Check[] {
+  const joinProblem = problems.find(({ code }) => code === 'NOT_JOINED')?.message
   if (joinProblem !== undefined) return [{ name: 'cluster', isOk: false, detail: joinProblem }]
   if (alive <= 1 && !isIsolated) return []
   return [{ name: 'cluster', isOk: !isIsolated, detail: `${formatCount(alive, 'node')} alive` }]

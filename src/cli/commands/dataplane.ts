@@ -3,6 +3,7 @@
  * that are still pending. It gets them from the running daemon or, if there is none, from a dry run
  * in this process.
  */
+
 import { Registry } from 'prom-client'
 import { fetchApi } from '../../api/client.ts'
 import type { DataplaneStatusResponse } from '../../api/routes/dataplane.ts'
@@ -10,6 +11,7 @@ import { formatErrorCodeAndMessage, type UnappliedKernelChanges } from '../../ap
 import { systemClock } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { withHealth } from '../../base/health.ts'
 import { silentLog } from '../../base/log.ts'
 import { systemRandom } from '../../base/random.ts'
 import { Scope } from '../../base/scope.ts'
@@ -217,7 +219,7 @@ async function dryRun(
   // Drop the Mesos masters from the options, because a dry run reads only this node's tasks.
   const { masters: _, ...agentOptions } = config.mesos
   const { tasks, nodeIp, mesos, nomad, docker, services } = await startDiscovery(
-    { clock, random, log, scope, stateDirectory, registry: new Registry() },
+    withHealth({ clock, random, log, scope, stateDirectory, registry: new Registry() }),
     { ...toDiscoveryOptions({ ...config, mesos: agentOptions }), readLinks: readOwnLinks },
   )
   do {

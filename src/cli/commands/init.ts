@@ -2,6 +2,7 @@
  * `navstar init` makes this host the first node of a new cluster. It chooses the options that all
  * nodes share, applies them as `navstar join` does, and prints the command for the other hosts.
  */
+
 import { randomBytes } from 'node:crypto'
 import { NavstarError } from '../../base/errors.ts'
 import {
@@ -15,6 +16,7 @@ import { readRangesInUse } from '../../daemon/host-network.ts'
 import { findAgentSystemdUnit, findDefaultSourceAddress } from '../../discovery/discovery.ts'
 import { findHiddenDomain } from '../../dns/dns.ts'
 import { formatSeed } from '../../gossip/gossip.ts'
+import { readOwnLinks } from '../../kernel/host-links.ts'
 import { type Cidr, cidrsOverlap, NON_UNICAST_RANGES, parseCidr } from '../../model/cidr.ts'
 import { type Ip, isIpv4, parseIp } from '../../model/ip.ts'
 import { addDetectedNodeIp, type CliCommand, type ParsedArgs, requireRoot } from '../command.ts'
@@ -98,11 +100,11 @@ async function chooseOptions(
   { values }: ParsedArgs,
   { range, seeds }: { readonly range: Cidr | undefined; readonly seeds: string | undefined },
 ): Promise<OptionTexts> {
-  const address = await findNodeIp(host, values['ip'])
+  const { address, isPinned } = await chooseNodeIp(host, values['ip'])
   return {
     'cluster-id': values['cluster-id'] ?? `navstar-${randomBytes(3).toString('hex')}`,
     ...(seeds !== undefined && { 'gossip-seed': seeds }),
-    ...(values['ip'] !== undefined && { ip: address }),
+    ...(isPinned && { ip: address }),
     'dns-domain': await chooseDomain(host, values['dns-domain']),
     'overlay-store': `node://${isIpv4(address) ? address : `[${address}]`}`,
     ...(await chooseRanges(host, range)),
@@ -126,21 +128,55 @@ async function chooseDomain({ sources }: HostState, flag: string | undefined): P
   })
 }
 
-/** Returns the address that the daemon will use. @throws NavstarError `USAGE_INVALID` */
-async function findNodeIp({ sources, status }: HostState, flag: string | undefined): Promise<Ip> {
+/**
+ * Returns the node's address, and prints the choice if there is one. `isPinned` is true if the daemon
+ * would not find that address by itself.
+ *
+ * @throws NavstarError `USAGE_INVALID`
+ */
+async function chooseNodeIp(
+  { sources, status }: HostState,
+  flag: string | undefined,
+): Promise<{ readonly address: Ip; readonly isPinned: boolean }> {
   const { nodeIp, gossip } = composeConfig(
     await addDetectedNodeIp({ ...sources, flags: { ip: flag } }),
   )
-  const address =
-    nodeIp ??
-    parseIp(status?.agentIp ?? '') ??
-    (await findDefaultSourceAddress(gossip.listen.address))
-  if (address !== undefined) return address
-  throw new NavstarError('USAGE_INVALID', {
-    attempt: 'find this host’s address',
-    cause: 'it has no default route',
-    hint: 'Add --ip with the address at which the other hosts reach this one.',
-  })
+  if (nodeIp !== undefined) return { address: nodeIp, isPinned: flag !== undefined }
+  const detected =
+    parseIp(status?.agentIp ?? '') ?? (await findDefaultSourceAddress(gossip.listen.address))
+  const candidates = await listCandidateAddresses()
+  const address = detected ?? (candidates.size === 1 ? [...candidates.keys()][0] : undefined)
+  const describe = (each: Ip) => (candidates.has(each) ? `${each} (${candidates.get(each)})` : each)
+  const others = [...candidates.keys()]
+    .filter((each) => each !== address)
+    .map(describe)
+    .join(', ')
+  if (address === undefined)
+    throw new NavstarError('USAGE_INVALID', {
+      attempt: 'find this host’s address',
+      cause: 'it has no default route',
+      hint: `Add --ip with the address at which the other hosts reach this one${others && `: ${others}`}.`,
+    })
+  if (others !== '')
+    console.log(
+      `Other hosts will reach this one at ${describe(address)}. To choose another address, repeat the command with --ip: ${others}.\n`,
+    )
+  return { address, isPinned: detected === undefined }
+}
+
+/** Returns the addresses that may lead other hosts here, with their links. IPv4 is preferred on each link. */
+async function listCandidateAddresses(): Promise<ReadonlyMap<Ip, string>> {
+  const links = (await readOwnLinks()).filter(
+    ({ isUp, role }) => isUp && (role === 'uplink' || role === 'tunnel'),
+  )
+  return new Map(
+    links.flatMap(({ name, addresses }) => {
+      const global = addresses.filter(({ scope }) => scope === 0).map(({ address }) => address)
+      return (global.some(isIpv4) ? global.filter(isIpv4) : global).map(
+        (each) => [each, name] as const,
+      )
+    }),
+  )
 }
 
 /** Returns private ranges, except where the default ranges of DC/OS are expected or already in use. */

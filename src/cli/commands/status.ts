@@ -4,12 +4,10 @@
  */
 
 import type { MesosConnectionStatus } from '../../api/routes/discovery.ts'
-import { ONLY_IN_SUMMARY } from '../../api/routes/findings.ts'
-import { evaluateNodeHealth } from '../../api/routes/health.ts'
 import type { OverlayStatusView } from '../../api/routes/networks.ts'
 import type { GossipStatusResponse } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
-import type { UserFacingError } from '../../base/errors.ts'
+import { describeProblem, type Problem } from '../../base/health.ts'
 import { formatCount } from '../../base/text.ts'
 import { describeUnmonitoredNodes, isClusterHealthy } from '../../model/cluster-health.ts'
 import type { ClusterOverviewResponse } from '../../model/cluster-view.ts'
@@ -152,9 +150,9 @@ export const statusCommand: CliCommand = {
     'Queries the running daemon. Stale data stays in use, and VIPs stay as they were. Exits with 1 if',
     'navstar check would report a warning or worse, e.g. if this node has not joined or its clients fail.',
     '',
-    'A component is current if it works and is up to date, stale if it uses its last known data, and absent',
-    'if it is not set up. agent, leader and event-stream refer to the local Mesos agent, the leading Mesos',
-    'master and the subscription to its events.',
+    'A component is current if it works, failing if traffic may fail, degraded for any other problem, stale',
+    'if it uses its last known data, and absent if it is not set up. agent, leader and event-stream refer to',
+    'the local Mesos agent, the leading Mesos master and the subscription to its events.',
     '',
     '--cluster shows the likely causes of trouble with their evidence, the degraded services and recent changes.',
     'It exits with 1 if a problem is known, and names the hosts whose older version cannot report failing clients.',
@@ -168,96 +166,80 @@ async function run(args: ParsedArgs): Promise<number> {
   const path = appendQueryString('status', { node: args.values['node'] })
   return runFetchAndPrintCommand(args, {
     fetch: () => callDaemonApi<StatusView>(args, path),
-    format: (view) => formatNodeStatus(view, args.values['node']),
+    format: formatNodeStatus,
     isHealthy: isNodeHealthy,
   })
 }
 
-/**
- * True if the node's task data is up to date and no
- * component reports an error. This decides the exit code of `navstar status`.
- */
-export function isNodeHealthy(view: StatusView): boolean {
-  return evaluateNodeHealth(view).state === 'ok'
+/** Decides the exit code of `navstar status`. */
+export function isNodeHealthy({ problems }: StatusView): boolean {
+  return problems.length === 0
 }
 
-/**
- * Formats the node status as one row per component.
- *
- * @param node the node's address or id, unless the command runs on that node
- */
-export function formatNodeStatus(view: StatusView, node?: string): string {
-  const { gossip, dns, state, missing } = view
+/** Formats the node status as one row per component. A component's problems take the place of its row. */
+export function formatNodeStatus(view: StatusView): string {
+  // The rows of the task sources already explain their problems.
+  const sources = new Set<string>(
+    [...view.mesos.sources, ...view.sources].flatMap(({ source, state }) =>
+      state === 'current' || state === 'absent' ? [] : source,
+    ),
+  )
+  const problems = Map.groupBy(
+    view.problems.filter(({ part }) => !sources.has(part)),
+    ({ part }) => part,
+  )
+  const rows = Map.groupBy(componentRows(view), ([part = '']) => part)
+  for (const [part, all] of problems) rows.set(part, all.flatMap(problemRows))
   // The other rows would advise `navstar init`, which is wrong next to dcos-net.
-  if (view.migration?.phase === 'blocked') return alignColumns(migrationRows(view)).join('\n')
-  const configError = view.refusedConfig?.message
-  return alignColumns([
-    ...migrationRows(view),
-    ...(isPassivePhase(view.migration?.phase) ? [] : balancerRows(view, node)),
-    gossip.clusterId === undefined
-      ? NO_CLUSTER
-      : ['gossip', gossipState(gossip), gossipText(gossip)],
-    ...(view.loading ?? []).map((name) => [name, 'loading', 'this node is not ready yet']),
-    ...monitorRows(view),
-    ...drainRows(view),
-    ...(gossip.problems ?? []).map(({ message }) => ['gossip', 'failing', message]),
-    ...overlayRows(view),
-    ...(missing.includes('overlay') ? [NO_OVERLAY] : []),
-    ...(dns.addresses.length > 0 || dns.lastError ? [dnsCells(view)] : []),
-    ...sourceRows(view),
-    ...rangeRows(view),
-    ...(configError ? [['config', 'stale', `the last good one is used: ${configError}`]] : []),
-    ...(view.apiProblem ? [['api', 'failing', view.apiProblem.message]] : []),
-    ...state.problems.map(({ message }) => ['state', 'failing', message]),
-    ...(state.losses ?? []).map(({ message }) => ['state', 'recovered', message]),
-  ]).join('\n')
+  const shown =
+    view.migration?.phase === 'blocked' ? migrationRows(view) : [...rows.values()].flat()
+  return alignColumns(shown).join('\n')
 }
 
-function balancerRows({ dataplane, l4lb, vips }: StatusView, node: string | undefined): string[][] {
-  const dataplaneProblem = l4lb.lastError ?? l4lb.problem
-  const kernel = dataplaneProblem?.message ?? (l4lb.isInSync ? 'in sync' : 'updating')
+function problemRows(problem: Problem, index: number, all: readonly Problem[]): string[][] {
+  const { part, severity, hint } = problem
   return [
-    [
-      'dataplane',
-      dataplaneProblem === undefined ? 'current' : 'failing',
-      `${dataplane.kind}: ${kernel}`,
-    ],
-    ['vips', vips.problems === 0 ? 'current' : 'degraded', vipsText(vips, node)],
+    [part, severity === 'critical' ? 'failing' : 'degraded', describeProblem(problem)],
+    ...(hint === all[index + 1]?.hint ? [] : [['', '', `hint: ${hint}`]]),
+  ]
+}
+
+function componentRows(view: StatusView): string[][] {
+  const { gossip, overlay, dns, state, missing, rangeConflicts = [] } = view
+  return [
+    ...migrationRows(view),
+    ...(isPassivePhase(view.migration?.phase) ? [] : balancerRows(view)),
+    gossip.clusterId === undefined ? NO_CLUSTER : ['gossip', 'current', gossipText(gossip)],
+    ...drainRows(view),
+    ...(overlay
+      ? [
+          view.problems.some(({ code }) => code === 'NOT_JOINED')
+            ? OVERLAY_WAITING
+            : overlayCells(overlay),
+        ]
+      : []),
+    ...(missing.includes('overlay') ? [NO_OVERLAY] : []),
+    ...(dns.addresses.length > 0 ? [dnsCells(view)] : []),
+    ...sourceRows(view),
+    ...rangeConflicts.map(({ message }) => [
+      'ranges',
+      'reduced',
+      `${message}; navstar leaves those addresses to the host`,
+    ]),
+    ...(state.losses ?? []).map(({ message }) => ['state', 'recovered', message]),
+  ]
+}
+
+function balancerRows({ dataplane, l4lb, vips }: StatusView): string[][] {
+  return [
+    ['dataplane', 'current', `${dataplane.kind}: ${l4lb.isInSync ? 'in sync' : 'updating'}`],
+    ['vips', 'current', `${vips.count} served`],
   ]
 }
 
 function migrationRows({ migration }: StatusView): string[][] {
-  if (migration === undefined) return []
-  const { phase, isCleanedUp, problem, pending } = migration
-  return [
-    ...(isCleanedUp ? [] : [['migration', phase, describeMigration(migration)]]),
-    ...(problem === undefined ? [] : [['migration', 'failing', problem]]),
-    ...(pending === undefined ? [] : [['migration', 'waiting', pending]]),
-  ]
-}
-
-function monitorRows({ labelProblem, vipProblem, reported = [] }: StatusView): string[][] {
-  const shown = reported.filter(({ part }) => ONLY_IN_SUMMARY.includes(part))
-  const rows = shown.map(({ part, message }) => [part, 'failing', message])
-  return [
-    ...(vipProblem ? [['vips', 'failing', vipProblem]] : []),
-    ...(labelProblem ? [['labels', 'failing', labelProblem]] : []),
-    ...rows,
-  ]
-}
-
-function overlayRows({ overlay, gossip }: StatusView): string[][] {
-  if (overlay === undefined) return []
-  const isWaiting = gossip.joinProblem !== undefined && overlay.problems.length > 0
-  return [isWaiting ? OVERLAY_WAITING : overlayCells(overlay)]
-}
-
-function rangeRows({ rangeConflicts = [] }: StatusView): string[][] {
-  return rangeConflicts.map(({ message, isExcluded }) =>
-    isExcluded
-      ? ['ranges', 'degraded', `${message}; navstar leaves those addresses to the host`]
-      : ['ranges', 'failing', `${message}; see navstar doctor`],
-  )
+  if (migration === undefined || migration.isCleanedUp) return []
+  return [['migration', migration.phase, describeMigration(migration)]]
 }
 
 function drainRows({ isDrained }: StatusView): string[][] {
@@ -312,21 +294,7 @@ function taskSourceText({
   return `${from}: ${tasks} ${source === 'docker' ? `container${plural} with VIP labels or overlay addresses` : `backend${plural}`}`
 }
 
-function vipsText({ count, problems }: StatusView['vips'], node: string | undefined): string {
-  if (problems === 0) return `${count} served`
-  const what = problems === 1 ? '1 problem' : `${problems} problems`
-  return `${count} served; ${what}: see navstar services list${node ? ` --node ${node}` : ''}`
-}
-
-function overlayCells({
-  networks,
-  nodes,
-  problems,
-  repairs,
-  fastPath,
-}: OverlayStatusView): string[] {
-  const [first] = problems
-  if (first !== undefined) return ['overlay', 'failing', overlayProblemText(first, problems)]
+function overlayCells({ networks, nodes, repairs, fastPath }: OverlayStatusView): string[] {
   const repaired = repairs
     ? `; ${repairs.count} repairs, last at ${repairs.lastAt}: ${repairs.last}`
     : ''
@@ -339,41 +307,22 @@ function overlayCells({
   ]
 }
 
-/** An error of the store comes with its hint, which states the operations that have to wait. */
-function overlayProblemText(first: UserFacingError, all: readonly UserFacingError[]): string {
-  if (!first.code.startsWith('STORE_')) return first.message
-  const isWaiting = all.some(({ code }) => code === 'ALLOCATION_UNCONFIRMED')
-  return `${first.message}. ${isWaiting ? 'This node cannot assign addresses. ' : ''}${first.hint}`
-}
-
 function dnsCells({ dns, missing }: StatusView): string[] {
   const listening = dns.addresses.filter(({ state }) => state === 'listening')
   const addresses = listening.map(({ address }) => address).join(', ')
-  const problem = dnsProblem(dns)
   const advice = missing.includes('resolver')
     ? '; this host does not use it: run navstar setup'
     : ''
-  return ['dns', problem ? 'failing' : 'current', problem ?? `listening on ${addresses}${advice}`]
-}
-
-/** Returns a description of the current DNS failures, if there are any. */
-function dnsProblem({ problems, lastError }: StatusView['dns']): string | undefined {
-  return lastError?.message ?? (problems.length > 0 ? problems.join('; ') : undefined)
-}
-
-function gossipState({ joinProblem, isIsolated, isComplete }: GossipStatusResponse): string {
-  if (joinProblem !== undefined) return 'not joined'
-  if (isIsolated) return 'partitioned'
-  return isComplete ? 'current' : 'syncing'
+  return ['dns', 'current', `listening on ${addresses}${advice}`]
 }
 
 function gossipText(view: GossipStatusResponse): string {
-  const { clusterId, isComplete, members, missingVersions, reason } = view
+  const { clusterId, members, missingVersions, reason } = view
   const states = Object.entries(members).filter(([state, count]) => state === 'alive' || count > 0)
   const counts = states.map(([state, count]) => `${count} ${state}`).join(', ')
   const behind =
     missingVersions === 0 ? '' : `; nodes with records still to replicate: ${missingVersions}`
-  return `cluster ${clusterId}: ${counts}${behind}${isComplete ? '' : '; still syncing'}${reason ? `; ${reason}` : ''}`
+  return `cluster ${clusterId}: ${counts}${behind}${reason ? `; ${reason}` : ''}`
 }
 
 /** Implements `navstar status --cluster`, and returns the exit code. */

@@ -7,10 +7,12 @@
  * **Source:** DC/OS `dcos-mesos-modules` `overlay/messages.proto` (AgentInfo, AgentOverlayInfo,
  * State)
  */
+
 import { hash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { runLoop } from '../../base/health.ts'
 import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
 import { Table } from '../../base/table.ts'
 import { addressBitsOf, type Cidr, cidrContains, formatCidr, parseCidr } from '../../model/cidr.ts'
@@ -38,7 +40,7 @@ import {
   toJsonObject,
 } from './json.ts'
 
-type PollContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>
+type PollContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'scope'>
 
 /**
  * The poll interval until DC/OS has allocated this node's overlay subnets. It is short, because a
@@ -90,7 +92,7 @@ export function pollMasterOverlayModule(
  * that it has allocated, by node IP. The table stays empty until a response contains a VTEP.
  */
 function pollModule(
-  { clock, random, log: parentLog, scope }: PollContext,
+  { clock, random, log: parentLog, scope, health }: PollContext,
   options: MesosOptions,
   urlNow: () => URL | undefined,
   read: (json: unknown, skip: DcosOverlayParseErrorCallback) => readonly NodeOverlayAllocation[],
@@ -119,25 +121,16 @@ function pollModule(
       new Map(nodes.map((node) => [node.nodeIp, keepNetworks(rows.get(node.nodeIp), node)])),
     )
   }
-  scope.run(async (signal) => {
-    for (let failures = 0; ; ) {
-      try {
-        await poll(signal)
-        failures = 0
-      } catch (error) {
-        signal.throwIfAborted()
-        // Only the first failure of an outage is logged. The last known allocations stay in use.
-        if (failures === 0) log.warn('failed to poll overlay module', { error })
-        failures++
-      }
-      const intervalMs = table.snapshot.isComplete ? INTERVAL_MS : STARTUP_INTERVAL_MS
-      const waitMs =
-        failures > 0
-          ? computeBackoffMs(BACKOFF, failures, random)
-          : intervalMs * (0.9 + random.next() / 5)
-      await clock.sleep(waitMs, { signal })
-    }
-  })
+  const pause = (signal: AbortSignal, failures: number) => {
+    const intervalMs = table.snapshot.isComplete ? INTERVAL_MS : STARTUP_INTERVAL_MS
+    const waitMs =
+      failures > 0
+        ? computeBackoffMs(BACKOFF, failures, random)
+        : intervalMs * (0.9 + random.next() / 5)
+    return clock.sleep(waitMs, { signal })
+  }
+  const subject = read === parseClusterOverlayAllocations ? 'master' : 'agent'
+  runLoop({ clock, scope, health }, { code: 'OVERLAY_MODULE_FAILED', subject, pause }, poll)
   return table
 }
 

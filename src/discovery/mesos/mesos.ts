@@ -201,7 +201,7 @@ export function watchLeadingMesosMaster(
  * Each is absent if its source is not configured.
  */
 export function pollDcosOverlayAllocations(
-  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
+  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'scope'>,
   options: MesosOptions,
   {
     mesos,

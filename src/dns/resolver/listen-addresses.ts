@@ -286,11 +286,11 @@ const MAX_BACKOFF_MS = 30_000
  * @throws NavstarError `NATIVE_MISSING`
  */
 export async function maintainResolverAddresses(
-  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
+  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'scope'>,
   options: DnsListenAddressOptions,
 ): Promise<readonly string[]> {
   if (options.migration === 'blocked') return []
-  const { clock, random, scope } = ctx
+  const { scope } = ctx
   const log = ctx.log.child('dns')
   const kernel = scope.own(await openNamespace(options.namespace, TABLE_NAME))
   // A kernel can have nf_tables without the families or expressions that the redirection needs.
@@ -299,11 +299,10 @@ export async function maintainResolverAddresses(
   // Without the redirection, the server cannot listen until dcos-net has released port 53.
   if (!isRedirected && options.sharesPort && isDcosNetExpected(options.migration)) return []
   const target = new AddressSync(kernel, options, isRedirected)
-  const loop = createReconciler({ clock, random, log }, target, {
+  const loop = createReconciler({ ...ctx, log }, target, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
-    failureMessage: 'failed to sync the DNS addresses of this host, will retry',
-    logsFirstFailureOnly: true,
+    code: 'DNS_ADDRESS_SYNC_FAILED',
     driftMessage: 'DNS addresses of this host were changed externally',
   })
   kernel.watch((event) => {

@@ -13,6 +13,7 @@ import { sleepUntilNextPeriod } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { runLoop } from '../../base/health.ts'
 import { createReconciler, type ReconcileStatus } from '../../base/reconciler.ts'
 import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import { type Endpoint, parseEndpoint } from '../../model/endpoint.ts'
@@ -48,13 +49,11 @@ import { DnsConfigReconciler, type DnsConfigTable } from './sync.ts'
 interface ServerHealth {
   /** The state of each listen address. Empty while no server is running. */
   readonly addresses: readonly DnsListenerStatus[]
-  /** Failed listeners and unresponsive upstreams, as text for operators. */
-  readonly problems: readonly string[]
 }
 
 /** The daemon's handle on the `navstar-dns` process. */
 export interface DnsServer {
-  /** Asks `navstar-dns` for the state of its listening sockets and upstream servers. */
+  /** Asks `navstar-dns` for the state of its listening sockets. */
   inspect(): Promise<ServerHealth>
   /** Shows whether `navstar-dns` has received its complete, current configuration. */
   readonly status: ReconcileStatus
@@ -107,7 +106,6 @@ const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 60_000, maxShare: 1 } as c
 const AUDIT_PAUSE_MS = 1000
 const MAX_BACKOFF_MS = 5_000
 const HOST_RESOLVER_POLL_MS = 5_000
-const HEALTH_POLL_MS = 10_000
 /** The suffix of the default forwarding rule, which matches every name. */
 const ROOT_ZONE = '.'
 /** The rule for {@link HostResolvers.bypassServers}. Its suffix matches no real name. */
@@ -128,7 +126,7 @@ export async function superviseDnsServer(
   options: DnsOptions,
   { zoneEntries, whenJoinSettled }: DnsServerDependencies,
 ): Promise<DnsServer> {
-  const { clock, random, scope, registry } = ctx
+  const { clock, health, scope, registry } = ctx
   const log = ctx.log.child('dns')
   const isService = options.serviceDirectory !== undefined
   const directory = options.serviceDirectory ?? join(ctx.stateDirectory, 'dns')
@@ -138,24 +136,22 @@ export async function superviseDnsServer(
     [zoneEntries, settings],
     isService ? rejectBecauseDnsServiceIsDown : () => replaceDnsServer(directory, clock),
   )
-  const reconciler = createReconciler({ clock, random, log }, sync, {
+  const reconciler = createReconciler({ ...ctx, log }, sync, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
-    failureMessage: 'failed to sync navstar-dns, will retry',
-    logsFirstFailureOnly: true,
+    code: 'DNS_SYNC_FAILED',
     driftMessage: 'navstar-dns was restarted or changed externally',
-    driftLevel: 'warn',
   })
   const readStatus = () =>
     sendDnsControlRequest<DnsServerStatus>(directory, 'status').catch(() => undefined)
   const readHealth = async (): Promise<ServerHealth> => {
     const status = await readStatus()
-    if (status === undefined) return { addresses: [], problems: [] }
+    if (status === undefined) return { addresses: [] }
     const addresses = status.listeners.map((each) => ({
       ...each,
       address: toAdvertisedAddress(each.address),
     }))
-    return { addresses, problems: describeProblems(status) }
+    return { addresses }
   }
   const server: DnsServer = {
     inspect: readHealth,
@@ -220,7 +216,7 @@ export async function superviseDnsServer(
       reconciler.auditSoon()
     }
   })
-  scope.run((signal) => logProblems({ clock, log }, readHealth, signal))
+  watchServer(health, readStatus)
   return server
 }
 
@@ -230,7 +226,7 @@ export async function superviseDnsServer(
  * polled, because DHCP can change them.
  */
 async function maintainSettings(
-  { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
+  ctx: Pick<DaemonContext, 'clock' | 'scope' | 'health'>,
   options: DnsOptions,
   settings: Table<string, KernelOrDnsTableRow>,
   readStatus: () => Promise<DnsServerStatus | undefined>,
@@ -278,12 +274,11 @@ async function maintainSettings(
     )
   }
   await update()
-  scope.run(async (signal) => {
-    for (;;) {
-      await sleepUntilNextPeriod(clock, HOST_RESOLVER_POLL_MS, signal)
-      await update()
-    }
-  })
+  runLoop(
+    ctx,
+    { code: 'RESOLVER_READ_FAILED', pause: HOST_RESOLVER_POLL_MS, isDeferred: true },
+    update,
+  )
 }
 
 function hasStaticUpstreams({ upstreams }: DnsOptions): boolean {
@@ -329,43 +324,43 @@ function parseDnsEndpoint(text: string): Endpoint {
   throw new NavstarError('CONFIG_INVALID', { attempt: `read dns address '${text}'` })
 }
 
-function describeProblems({ listeners, forwarder }: DnsServerStatus): readonly string[] {
+/** The reconciler reports a server that does not respond at all. */
+function watchServer(
+  health: DaemonContext['health'],
+  readStatus: () => Promise<DnsServerStatus | undefined>,
+): void {
+  let pending: ReturnType<typeof readStatus> | undefined
+  const read = () => {
+    pending ??= readStatus().finally(() => {
+      pending = undefined
+    })
+    return pending
+  }
+  health.watch('DNS_NOT_LISTENING', async () => {
+    const { listeners = [] } = (await read()) ?? {}
+    // It is normal for some addresses to be missing, for example on a host without IPv6.
+    if (listeners.length === 0 || listeners.some(({ state }) => state === 'listening')) return false
+    if (listeners.every(({ state }) => state === 'absent'))
+      return `not answered: this host does not have ${formatAddresses(listeners)}`
+    return describeFailedListeners(listeners) || 'no address is bound'
+  })
+  health.watch('DNS_LISTENER_FAILED', async () =>
+    describeFailedListeners((await read())?.listeners ?? []),
+  )
+  health.watch('DNS_UPSTREAMS_DOWN', async () => {
+    const servers = (await read())?.forwarder.servers.filter(({ last }) => last !== null) ?? []
+    const areAllDown = servers.length > 0 && servers.every(({ last }) => last === 'silent')
+    return areAllDown && `no response from the upstreams ${formatAddresses(servers)}`
+  })
+}
+
+function describeFailedListeners(listeners: readonly DnsListenerStatus[]): string {
   const failed = listeners.filter(({ state }) => state === 'failed')
-  const absent = listeners.filter(({ state }) => state === 'absent')
-  const servers = forwarder.servers.filter(({ last }) => last !== null)
-  const allTimedOut = servers.length > 0 && servers.every(({ last }) => last === 'silent')
-  return [
-    ...[...Map.groupBy(failed, ({ error }) => error)].map(
-      ([error, group]) => `not answered at ${formatAddresses(group)}: ${error}`,
-    ),
-    // Report missing listen addresses only if all of them are missing from this host. It is normal
-    // for some to be missing, for example on a host without IPv6.
-    ...(absent.length > 0 && absent.length === listeners.length
-      ? [`not answered: this host does not have ${formatAddresses(absent)}`]
-      : []),
-    ...(allTimedOut ? [`no response from the upstreams ${formatAddresses(servers)}`] : []),
-  ]
+  return [...Map.groupBy(failed, ({ error }) => error)]
+    .map(([error, group]) => `not answered at ${formatAddresses(group)}: ${error}`)
+    .join('; ')
 }
 
 function formatAddresses(items: readonly { readonly address: string }[]): string {
   return items.map(({ address }) => address).join(', ')
-}
-
-/**
- * Polls the DNS server's health, and logs a warning for each new problem. Logs a recovery message
- * once all problems are gone.
- */
-async function logProblems(
-  { clock, log }: Pick<DaemonContext, 'clock' | 'log'>,
-  readHealth: () => Promise<ServerHealth>,
-  signal: AbortSignal,
-): Promise<void> {
-  let logged: readonly string[] = []
-  for (;;) {
-    const { problems } = await readHealth()
-    for (const problem of problems) if (!logged.includes(problem)) log.warn(`DNS: ${problem}`)
-    if (logged.length > 0 && problems.length === 0) log.info('DNS server recovered')
-    logged = problems
-    await sleepUntilNextPeriod(clock, HEALTH_POLL_MS, signal)
-  }
 }

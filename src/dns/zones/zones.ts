@@ -10,6 +10,7 @@
 import type { DaemonContext } from '../../base/context.ts'
 import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { summarizeCauses } from '../../base/health.ts'
 import type { NameSeniority } from '../../base/name-seniority.ts'
 import type { Table } from '../../base/table.ts'
 import { formatList } from '../../base/text.ts'
@@ -81,7 +82,7 @@ export interface DnsZones {
 
 /** Builds the DNS zones and keeps them up to date until `ctx.scope` closes. */
 export function maintainDnsZones(
-  { clock, log, scope }: Pick<DaemonContext, 'clock' | 'log' | 'scope'>,
+  { clock, log, scope, health }: Pick<DaemonContext, 'clock' | 'log' | 'scope' | 'health'>,
   { cnames, clusterId, domain, hasMesosDns }: DnsZoneOptions,
   { gossip, ownRecords, vips, seniority }: DnsZoneSources,
 ): DnsZones {
@@ -94,7 +95,10 @@ export function maintainDnsZones(
   const aliases = aliasEntries(clusterId)
   let served: ReadonlyMap<string, VipDnsName> = new Map()
   let areTasksKnown = false
+  /** The search visits every name, so its result is kept until the zones change. */
+  let collisions: readonly NavstarError[] | undefined
   const publish = (): void => {
+    collisions = undefined
     const areVipsKnown = areTasksKnown && vips.snapshot.isComplete
     const zones = buildZoneDefinitions(areTasksKnown, areVipsKnown, domain).filter(
       ({ key }) => !hasMesosDns || key !== MESOS_ZONE,
@@ -120,7 +124,17 @@ export function maintainDnsZones(
       publish()
     }),
   )
-  const problems = () => [...registry.problems(), ...findCollisions(claims)]
+  const problems = () => {
+    collisions ??= findCollisions(claims)
+    return [...registry.problems(), ...collisions]
+  }
+  health.watch('NAMES_NOT_SERVED', () =>
+    summarizeCauses(
+      problems()
+        .map(({ message }) => message)
+        .sort(),
+    ),
+  )
   return { entries: sets, problems }
 }
 

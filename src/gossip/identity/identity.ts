@@ -27,7 +27,10 @@ import {
   type PersistedGossipState,
 } from './state.ts'
 
-type IdentityContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope' | 'state'>
+type IdentityContext = Pick<
+  DaemonContext,
+  'clock' | 'random' | 'log' | 'health' | 'scope' | 'state'
+>
 
 /** The node's saved state, signing key and cluster keys, which it needs before it can gossip. */
 export interface NodeIdentity {

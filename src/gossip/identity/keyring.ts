@@ -153,7 +153,7 @@ const POLL_MS = 2000
 /** A larger file cannot be a key file and is not read. */
 const MAX_FILE_BYTES = 65_536
 
-type KeyFileContext = Pick<DaemonContext, 'clock' | 'log' | 'scope'>
+type KeyFileContext = Pick<DaemonContext, 'clock' | 'log' | 'health' | 'scope'>
 
 export interface KeyFileWatchOptions {
   readonly path: string
@@ -176,11 +176,16 @@ interface KeyFileContent {
  * readable by other users
  */
 export async function watchKeyFile(
-  { clock, log, scope }: KeyFileContext,
+  { clock, log, scope, health }: KeyFileContext,
   options: KeyFileWatchOptions,
 ): Promise<KeyRing> {
   const { path } = options
   const ring = new FileKeyRing(log, options, await readPrivateContent(path))
+  // The parser's message is left to the log, because this one is gossiped.
+  health.watch(
+    'CREDENTIALS_UNUSABLE',
+    () => ring.isBroken && `${path} is unusable; the previous keys stay in use`,
+  )
   scope.run(async (signal) => {
     const hasChanged = createFileChangeDetector(path)
     while (!signal.aborted) {

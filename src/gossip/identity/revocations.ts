@@ -39,7 +39,13 @@ export async function revokeNode(keyFile: string, node: NodeId): Promise<void> {
  * unreadable file lifts no revocation, and an invalid line does not affect the other lines.
  */
 export async function watchRevocationList(
-  { clock, log, scope, state }: Pick<DaemonContext, 'clock' | 'log' | 'scope' | 'state'>,
+  {
+    clock,
+    log,
+    health,
+    scope,
+    state,
+  }: Pick<DaemonContext, 'clock' | 'log' | 'health' | 'scope' | 'state'>,
   { keyFile, stateDirectory }: { keyFile?: string | undefined; stateDirectory: string },
 ): Promise<RevocationList> {
   const revoked: RevocationList = { nodes: new Table(), problem: undefined }
@@ -77,6 +83,7 @@ export async function watchRevocationList(
     revoked.nodes.replace(new Map(nodes.map((node) => [node, true])))
   }
   await load()
+  health.watch('CREDENTIALS_UNUSABLE', () => revoked.problem)
   scope.run(async (signal) => {
     const hasChanged = createFileChangeDetector(path)
     while (!signal.aborted) {

@@ -40,7 +40,10 @@ import type { StartupKernelBackendMerger } from './inherited-services.ts'
 import { DataplaneServiceSynchronizer } from './sync.ts'
 import { type BackendStatus, BackendWeightCalculator, listBackendStatuses } from './weights.ts'
 
-type BalancerContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry' | 'scope'>
+type BalancerContext = Pick<
+  DaemonContext,
+  'clock' | 'random' | 'log' | 'health' | 'registry' | 'scope'
+>
 type BalancerOptions = Pick<L4lbOptions, 'addressDrainMs' | 'zone'>
 
 export interface BalancerDependencies {
@@ -97,14 +100,14 @@ export function startBalancer(
   options: BalancerOptions,
   dependencies: BalancerDependencies,
 ): Balancer {
-  const { scope, clock } = ctx
+  const { scope, clock, health } = ctx
   const balancer = scope.own(new Balancer(ctx, options, dependencies))
   scope.run((signal) => balancer.run(signal))
   const { services, dataplane } = balancer
   const log = ctx.log.child('l4lb')
   const reaper = scope.own(
     new DeadConnectionReaper(
-      { clock, log },
+      { clock, log, health },
       { services, dataplane, isReachable: isBackendHostReachable },
     ),
   )
@@ -138,7 +141,7 @@ export class Balancer {
 
   constructor(ctx: BalancerContext, options: BalancerOptions, dependencies: BalancerDependencies) {
     const { dataplane, allocator, policy, records, failureReports, onRemoteFailure } = dependencies
-    const { clock, random } = ctx
+    const { clock, health } = ctx
     const { services } = this
     const log = ctx.log.child('l4lb')
     const metrics = l4lbMetrics(ctx.registry)
@@ -168,12 +171,12 @@ export class Balancer {
       },
     )
     this.#reconciler = createReconciler(
-      { clock, random, log },
+      { ...ctx, log },
       this.#sync,
       reconcilerSettings(log, metrics),
     )
     this.#health = new HealthMonitor(
-      { clock, log },
+      { clock, log, health },
       {
         dataplane,
         records,
@@ -405,7 +408,7 @@ function reconcilerSettings(
   return {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
-    failureMessage: 'failed to program the dataplane, will retry',
+    code: 'DATAPLANE_SYNC_FAILED',
     driftMessage: 'dataplane was changed by another program',
     metrics,
     onObserved: (durationMs) => metrics.observeDuration.observe(durationMs / 1000),

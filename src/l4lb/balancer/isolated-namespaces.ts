@@ -15,7 +15,6 @@ import { readdir, readFile, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { errorMessageOf } from '../../base/errors.ts'
 import { createFileChangeDetector } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
 import { createReconciler } from '../../base/reconciler.ts'
@@ -54,7 +53,7 @@ const MAX_BACKOFF_MS = 30_000
 
 /** Programs the VIPs into each container network namespace that `namespaceDirectory` lists. */
 export class ContainerNamespaceVipBalancer {
-  readonly #ctx: Pick<DaemonContext, 'clock' | 'random' | 'log'>
+  readonly #ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health'>
   readonly #options: NamespaceOptions
   readonly #host: HostBalancer
   readonly #log: Log
@@ -64,12 +63,12 @@ export class ContainerNamespaceVipBalancer {
    * stops updating that namespace.
    */
   readonly #served = new Map<string, () => Promise<void>>()
-  /** The namespaces that failed to open in the last poll, so that a failure is logged only once. */
+  /** The paths of the namespaces that failed to open in the last poll. */
   #failed: ReadonlySet<string> = new Set()
   #hasFiles = true
 
   constructor(
-    ctx: Pick<DaemonContext, 'clock' | 'random' | 'log'>,
+    ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health'>,
     options: NamespaceOptions,
     host: HostBalancer,
   ) {
@@ -99,8 +98,10 @@ export class ContainerNamespaceVipBalancer {
       const failed = new Set<string>()
       for (const [identity, namespace] of desired) {
         if (this.#served.has(identity)) continue
-        if (!(await this.#serve(identity, namespace))) failed.add(identity)
+        if (!(await this.#serve(identity, namespace))) failed.add(namespace.path)
       }
+      for (const path of this.#failed.difference(failed))
+        this.#ctx.health.clear('NAMESPACE_SYNC_FAILED', path)
       this.#failed = failed
       // `pollUntil` rejects only when the signal aborts, which also ends the loop.
       await pollUntil(isDue, { clock, periodMs: INTERVAL_MS, signal }).catch(() => undefined)
@@ -160,30 +161,26 @@ export class ContainerNamespaceVipBalancer {
         ranges: this.#options.ranges,
         log,
       })
-      this.#served.set(identity, this.#start(dataplane))
+      this.#served.set(identity, this.#start(dataplane, path))
       this.#log.info('serving VIPs in isolated namespace', { path })
       return true
     } catch (error) {
-      if (!this.#failed.has(identity)) {
-        this.#log.warn('failed to open isolated namespace, will retry', {
-          path,
-          cause: errorMessageOf(error),
-        })
-      }
+      this.#ctx.health.set('NAMESPACE_SYNC_FAILED', error, { subject: path })
       return false
     }
   }
 
   /** Starts syncing the host's services to a namespace's dataplane. Returns a stop function. */
-  #start(dataplane: Dataplane): () => Promise<void> {
-    const { clock, random } = this.#ctx
+  #start(dataplane: Dataplane, path: string): () => Promise<void> {
+    const { clock, random, health } = this.#ctx
     const { services } = this.#host
     const log = this.#log
     const target = new DataplaneServiceSynchronizer({ clock, log }, { dataplane, services })
-    const reconciler = createReconciler({ clock, random, log }, target, {
+    const reconciler = createReconciler({ clock, random, health, log }, target, {
       audit: AUDIT,
       maxBackoffMs: MAX_BACKOFF_MS,
-      failureMessage: 'failed to program isolated namespace, will retry',
+      code: 'NAMESPACE_SYNC_FAILED',
+      subject: path,
     })
     const unsubscribe = target.subscribe(reconciler)
     const abort = new AbortController()

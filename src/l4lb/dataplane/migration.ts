@@ -33,7 +33,10 @@ import type { SwitchableDataplane } from './switch.ts'
 
 const SERVICES_TIMEOUT_MS = 5000
 
-type SwitcherContext = Pick<DaemonContext, 'clock' | 'log' | 'registry' | 'scope' | 'state'>
+type SwitcherContext = Pick<
+  DaemonContext,
+  'clock' | 'log' | 'health' | 'registry' | 'scope' | 'state'
+>
 
 /**
  * The components and data that a {@link DataplaneSwitcher} needs to switch between eBPF, nftables
@@ -82,7 +85,7 @@ export class DataplaneSwitcher {
     this.#choice = selection.choice
     this.#log = ctx.log.child('l4lb')
     this.#retired = new DrainingDataplaneCleaner(
-      { clock: ctx.clock, log: this.#log },
+      { ...ctx, log: this.#log },
       {
         active: () => (isStandby ? undefined : dataplane.kind),
         isReady: async () => isStandby || hasProgrammedAllServices(balancer),
@@ -318,6 +321,7 @@ const READY_POLL_MS = 500
 export class DrainingDataplaneCleaner {
   readonly #clock: Clock
   readonly #log: Log
+  readonly #health: DaemonContext['health']
   readonly #dependencies: RetiredDataplanesDependencies
   /**
    * For each replaced dataplane that still has kernel state, the time at which this daemon first
@@ -327,11 +331,12 @@ export class DrainingDataplaneCleaner {
   readonly #wakeup = new AsyncWakeupSignal()
 
   constructor(
-    ctx: Pick<DaemonContext, 'clock' | 'log'>,
+    ctx: Pick<DaemonContext, 'clock' | 'log' | 'health'>,
     dependencies: RetiredDataplanesDependencies,
   ) {
     this.#clock = ctx.clock
     this.#log = ctx.log
+    this.#health = ctx.health
     this.#dependencies = dependencies
   }
 
@@ -388,7 +393,10 @@ export class DrainingDataplaneCleaner {
     const [clock, log] = [this.#clock, this.#log]
     const activeKind = active()
     const managed = activeKind === undefined ? [] : listManagedMechanisms(activeKind)
-    for (const kind of managed) this.#retiredAtMs.delete(kind)
+    for (const kind of managed) {
+      this.#retiredAtMs.delete(kind)
+      this.#health.clear('DATAPLANE_CLEANUP_FAILED', kind)
+    }
     for (const kind of kinds.filter((each) => !managed.includes(each))) {
       try {
         await this.#open(kind, async (retired) => {
@@ -401,11 +409,12 @@ export class DrainingDataplaneCleaner {
           this.#retiredAtMs.delete(kind)
           log.info('removed kernel state of retired dataplane', { dataplane: kind })
         })
+        this.#health.clear('DATAPLANE_CLEANUP_FAILED', kind)
       } catch (error) {
         // Removing the kernel state of the previously used load balancer (eBPF, nftables or IPVS)
         // failed. Keep that load balancer in `#retiredAtMs`, so that the removal is retried.
         if (!this.#retiredAtMs.has(kind)) this.#retiredAtMs.set(kind, clock.nowMs())
-        log.warn('failed to clean up retired dataplane, will retry', { dataplane: kind, error })
+        this.#health.set('DATAPLANE_CLEANUP_FAILED', error, { subject: kind })
       }
     }
   }

@@ -9,7 +9,6 @@
 import type { Clock } from '../../base/clock.ts'
 import { AsyncWakeupSignal } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { errorMessageOf } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import type { Table } from '../../base/table.ts'
 import {
@@ -59,6 +58,7 @@ interface RemovedBackend {
 export class DeadConnectionReaper {
   readonly #clock: Clock
   readonly #log: Log
+  readonly #health: DaemonContext['health']
   readonly #dataplane: DeadConnectionReaperDependencies['dataplane']
   readonly #isReachable: DeadConnectionReaperDependencies['isReachable']
   readonly #removed = new Map<string, RemovedBackend>()
@@ -67,11 +67,12 @@ export class DeadConnectionReaper {
   #services: Table<ServiceKey, Service>['snapshot']
 
   constructor(
-    ctx: Pick<DaemonContext, 'clock' | 'log'>,
+    ctx: Pick<DaemonContext, 'clock' | 'log' | 'health'>,
     { services, dataplane, isReachable }: DeadConnectionReaperDependencies,
   ) {
     this.#clock = ctx.clock
     this.#log = ctx.log
+    this.#health = ctx.health
     this.#dataplane = dataplane
     this.#isReachable = isReachable
     this.#services = services.snapshot
@@ -89,14 +90,11 @@ export class DeadConnectionReaper {
       for (const removed of this.#removed.values()) dueMs = Math.min(dueMs, removed.dueMs)
       const timeoutMs = dueMs - clock.nowMs()
       const limit = timeoutMs < Number.POSITIVE_INFINITY && { limit: { clock, timeoutMs } }
-      try {
-        if (timeoutMs > 0) await this.#wakeup.wait({ signal, ...limit })
-        else await this.#check()
-      } catch (error) {
-        if (signal.aborted) return
-        const cause = errorMessageOf(error)
-        this.#log.warn('failed to check connections to removed backends', { cause })
-      }
+      if (this.#removed.size === 0) this.#health.clear('COUNTER_READ_FAILED', 'removed backends')
+      // The wait rejects only when the signal aborts, which also ends the loop.
+      if (timeoutMs > 0) await this.#wakeup.wait({ signal, ...limit }).catch(() => undefined)
+      else
+        await this.#health.attempt('COUNTER_READ_FAILED', () => this.#check(), 'removed backends')
     }
   }
 

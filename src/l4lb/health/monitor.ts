@@ -9,7 +9,6 @@
  */
 import { AsyncWakeupSignal, type Clock, timeToNextPeriodMs } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { errorMessageOf } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import { isHostReachable, probeTcpPort } from '../../base/net.ts'
 import type { Table } from '../../base/table.ts'
@@ -92,6 +91,7 @@ export class HealthMonitor {
   onActivity: (() => void) | undefined
   readonly #clock: Clock
   readonly #log: Log
+  readonly #health: DaemonContext['health']
   readonly #dataplane: HealthMonitorDependencies['dataplane']
   readonly #records: HealthMonitorDependencies['records']
   readonly #failureReports: HealthMonitorDependencies['failureReports']
@@ -102,12 +102,15 @@ export class HealthMonitor {
   readonly #wakeup = new AsyncWakeupSignal()
   /** Returns true if the kernel's latest counters show connections from this node to a backend. */
   #isInUse: (key: BackendEndpointKey) => boolean = () => false
-  #isFailing = false
   #intervalMs = INTERVAL_MS
 
-  constructor(ctx: Pick<DaemonContext, 'clock' | 'log'>, dependencies: HealthMonitorDependencies) {
+  constructor(
+    ctx: Pick<DaemonContext, 'clock' | 'log' | 'health'>,
+    dependencies: HealthMonitorDependencies,
+  ) {
     this.#clock = ctx.clock
     this.#log = ctx.log
+    this.#health = ctx.health
     this.#dataplane = dependencies.dataplane
     this.#records = dependencies.records
     this.#failureReports = dependencies.failureReports
@@ -176,12 +179,10 @@ export class HealthMonitor {
       this.#intervalMs = this.#intervalAfter(counters, pending.size + refusing.size > 0)
       if (this.detector.isCutOff) await this.#countBackendsInUse()
       else if (this.detector.ejected.size === 0) this.detector.backendsInUse = 0
-      this.#isFailing = false
+      this.#health.clear('COUNTER_READ_FAILED', 'backend health')
     } catch (error) {
-      if (!this.#isFailing)
-        this.#log.warn('failed to read backend health counters', { cause: errorMessageOf(error) })
+      this.#health.set('COUNTER_READ_FAILED', error, { subject: 'backend health' })
       this.#intervalMs = INTERVAL_MS
-      this.#isFailing = true
     }
     reports?.publish(this.detector.locallyFailed())
     this.#probeEjected(this.detector.dueProbes(clock.nowMs()))

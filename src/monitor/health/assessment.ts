@@ -9,7 +9,6 @@ import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
 import { forEachInTimeSlices } from '../../base/time-slice.ts'
 import { type BackendRecord, hostAddressOfBackend, isExternalBackend } from '../../model/backend.ts'
 import type { NodeRow, RootCause, ServiceRow } from '../../model/cluster-view.ts'
-import { translateLegacySubsystemName } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { type MemberState, memberRecordVisibilityOf, type NodeId } from '../../model/node.ts'
 import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
@@ -303,10 +302,7 @@ async function buildNodeRows({ inventory, peers }: AssessmentInputs): Promise<No
       zone,
       version,
       dataplane: plane,
-      problems: problems.map((each) => ({
-        ...each,
-        part: translateLegacySubsystemName(each.part),
-      })),
+      problems,
       isSelf: id === peers.self,
       isDrained: isWholeHostDrained(summary),
       backends: inventory.countBackendsOf(id),

@@ -4,7 +4,9 @@
  * lookups of VIP names that do not exist. It samples once a second while the dataplane reports
  * traffic or failures last, and otherwise not at all (ADR 35).
  */
+
 import { AsyncWakeupSignal, type Clock } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { formatEndpoint, type RejectedDestination, serviceKeyOf } from '../../model/vip.ts'
 import type { ClientFailureSources, LoadBalancerApiForMonitor } from '../inputs.ts'
 import type { GossipedNodeStatus } from '../node-summary.ts'
@@ -33,6 +35,7 @@ interface WatcherDependencies {
 /** Samples the failures of this node's clients. */
 export class ClientFailureWatcher {
   readonly #clock: Clock
+  readonly #health: DaemonContext['health']
   readonly #inputs: WatcherDependencies
   readonly #tracker = new ClientFailureTracker()
   readonly #unknownNames = new UnknownNameTracker()
@@ -45,8 +48,12 @@ export class ClientFailureWatcher {
   #silent = new Set<string>()
   #outcomes = new Map<string, Outcomes>()
 
-  constructor(clock: Clock, dependencies: WatcherDependencies) {
+  constructor(
+    { clock, health }: Pick<DaemonContext, 'clock' | 'health'>,
+    dependencies: WatcherDependencies,
+  ) {
     this.#clock = clock
+    this.#health = health
     this.#inputs = dependencies
   }
 
@@ -60,14 +67,15 @@ export class ClientFailureWatcher {
     const clock = this.#clock
     for (let durations = [0, 0, 0, 0]; ; ) {
       const startMs = clock.nowMs()
-      // The traffic meter logs a failure to read the counters.
-      await this.#read().catch(() => undefined)
+      const read = () => this.#read().then(() => true)
+      const isRead = await this.#health.attempt('COUNTER_READ_FAILED', read, 'clients')
       durations = [...durations.slice(1), clock.nowMs() - startMs]
       const failing = this.#tracker.update(this.#outcomes, clock.wallMs())
       this.#outcomes = new Map()
       this.#inputs.onSample([...failing, ...this.#unknownNames.update(clock.wallMs())])
       await clock.sleep(Math.max(SAMPLE_MS, Math.min(...durations) / MAX_SHARE), { signal })
-      if (this.#tracker.isIdle && this.#unknownNames.isIdle) await this.#wakeup.wait({ signal })
+      if (isRead && this.#tracker.isIdle && this.#unknownNames.isIdle)
+        await this.#wakeup.wait({ signal })
     }
   }
 

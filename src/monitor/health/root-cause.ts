@@ -7,7 +7,9 @@
  * isolated backend failure is not reported as a cause, because a large cluster always has some
  * failing task. Problems that nodes report about themselves, such as clock skew, are listed last.
  */
+
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
+import { PROBLEMS, type ProblemDefinition } from '../../base/problem-codes.ts'
 import { formatCount, formatIsOrAre, formatList } from '../../base/text.ts'
 import type { NodeRow, RootCause } from '../../model/cluster-view.ts'
 import { type BackendWithHealth, listStartTimesAscending } from './service-health.ts'
@@ -319,115 +321,19 @@ const servicesOf = (all: readonly BackendWithHealth[]) =>
   removeDuplicates(all.map(({ service }) => service))
 const hostsOf = (all: readonly BackendWithHealth[]) => removeDuplicates(all.map(({ host }) => host))
 
-type CauseTemplate = readonly [kind: RootCause['kind'], titleBeforeHosts: string, hint: string]
-
-const STATUS_HINT = 'See `navstar nodes show HOST`.'
-
-/**
- * The message and operator hint for each kind of problem that a node can report, such as a DNS or
- * dataplane failure. The problems most harmful to clients come first.
- */
-const TEMPLATES: ReadonlyMap<string, CauseTemplate> = new Map([
-  ['gossip', ['node', 'The cluster has not been joined by', 'Run `navstar doctor` there.']],
-  [
-    'labels',
-    ['node', 'Tasks have unusable VIP labels on', 'Correct the label and restart the task.'],
-  ],
-  [
-    'tunnel',
-    ['node', 'Tunnels to other nodes are broken on', 'Let UDP port 64000 pass between the nodes.'],
-  ],
-  [
-    'mtu',
-    [
-      'node',
-      'An MTU black hole drops the large packets of',
-      'Raise the MTU of the switches and routers between these hosts, or lower that of the hosts.',
-    ],
-  ],
-  [
-    'udp',
-    [
-      'node',
-      'UDP backends refuse their clients on',
-      'Make the program listen on the port of its label, and not only on loopback.',
-    ],
-  ],
-  [
-    'backends',
-    [
-      'clients',
-      'Most backends fail for the clients on',
-      'Check routes and firewalls on the way from there.',
-    ],
-  ],
-  [
-    'dataplane',
-    ['kernel', 'The kernel cannot be programmed on', 'See `navstar host plan --node HOST`.'],
-  ],
-  ['dns', ['dns', 'DNS queries fail on', STATUS_HINT]],
-  [
-    'upstream',
-    [
-      'dns',
-      'The upstream DNS servers do not answer',
-      'Check these servers. The cluster’s own DNS records still resolve.',
-    ],
-  ],
-  [
-    'vips',
-    [
-      'node',
-      'VIPs are not served as their tasks ask on',
-      'See `navstar services list --node HOST`.',
-    ],
-  ],
-  ['overlay', ['node', 'Container networks have a problem on', STATUS_HINT]],
-  [
-    'drift',
-    [
-      'kernel',
-      'Another program edits the kernel tables of navstar on',
-      'Look for a firewall reload or a configuration run at that time.',
-    ],
-  ],
-  [
-    'tasks',
-    ['node', 'Tasks cannot be read on', 'The last known tasks stay in use. Check the source.'],
-  ],
-  [
-    'clock',
-    [
-      'clock',
-      'The clock is wrong on',
-      'Check NTP there. VIPs are not affected, but logs and TLS are.',
-    ],
-  ],
-  ['records', ['node', 'Gossip records exceed a quota on', STATUS_HINT]],
-  ['credentials', ['node', 'Certificates or revocations have a problem on', STATUS_HINT]],
-  [
-    'migration',
-    ['node', 'The migration from dcos-net is incomplete on', 'Run `navstar migrate status` there.'],
-  ],
-  ['state', ['node', 'State cannot be written on', 'Check the disk of the state directory.']],
-  [
-    'config',
-    ['node', 'The newest configuration was refused on', 'Run `navstar config check` there.'],
-  ],
-])
-
-/** The message and hint for a kind of node problem that this version of navstar does not know. */
-const OTHER: CauseTemplate = ['node', 'There is a problem on', STATUS_HINT]
+const DEFINITIONS: ReadonlyMap<string, ProblemDefinition> = new Map(Object.entries(PROBLEMS))
+/** Stands for the problems that only a newer version knows. */
+const OTHER: ProblemDefinition = { summary: 'There is a problem', hint: 'Run `navstar status`.' }
 
 /** Returns one root cause for each kind of problem that live nodes report about themselves. */
 function problemCauses(nodes: readonly NodeRow[]): RootCause[] {
   const alive = nodes.filter(({ state }) => state === 'alive')
   const all = alive.flatMap(({ host, problems }) => problems.map((each) => ({ ...each, host })))
-  const byTemplate = Map.groupBy(all, ({ part }) => TEMPLATES.get(part) ?? OTHER)
-  return [...TEMPLATES.values(), OTHER].flatMap((template) => {
-    const problems = byTemplate.get(template)
+  const byDefinition = Map.groupBy(all, ({ code }) => DEFINITIONS.get(code) ?? OTHER)
+  return [...DEFINITIONS.values(), OTHER].flatMap((definition) => {
+    const problems = byDefinition.get(definition)
     if (problems === undefined) return []
-    const [kind, title, hint] = template
+    const { kind = 'node', summary, hint } = definition
     const hosts = removeDuplicates(problems.map(({ host }) => host))
     const byMessage = [...Map.groupBy(problems, ({ message }) => message)].slice(0, 3)
     return {
@@ -435,11 +341,11 @@ function problemCauses(nodes: readonly NodeRow[]): RootCause[] {
       hosts,
       services: [],
       sinceMs: listStartTimesAscending(problems)[0],
-      title: `${title} ${describeHosts(hosts, nodes)}`,
+      title: `${summary} on ${describeHosts(hosts, nodes)}`,
       evidence: byMessage.map(
         ([message, members]) => `${formatList(members.map(({ host }) => host))}: ${message}.`,
       ),
-      hint: hint.replace('HOST', hosts[0] ?? 'HOST'),
+      hint: `On ${hosts[0]}: ${hint}`,
     }
   })
 }

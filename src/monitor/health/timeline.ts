@@ -6,7 +6,7 @@ import type { BackendRecord } from '../../model/backend.ts'
 import type { ClusterEvent } from '../../model/cluster-view.ts'
 import type { MemberState } from '../../model/node.ts'
 import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
-import { type GossipedNodeStatus, WHOLE_HOST_DRAIN_TARGET } from '../node-summary.ts'
+import { type GossipedNodeStatus, isSameProblem, WHOLE_HOST_DRAIN_TARGET } from '../node-summary.ts'
 
 /** When the timeline is full, the oldest event is dropped. */
 const MAX_EVENTS = 1_000
@@ -89,7 +89,7 @@ export function buildNodeStatusChangeEvents(
 ): Change[] {
   const event = (text: string, isWarning = false): Change => ({ text, host, isWarning })
   const onlyIn = (one: GossipedNodeStatus, other: GossipedNodeStatus) =>
-    one.problems.filter(({ part }) => !other.problems.some((each) => each.part === part))
+    one.problems.filter((problem) => !other.problems.some((each) => isSameProblem(each, problem)))
   const fresh = now.failing.filter(
     ({ service }) => !before.failing.some((each) => each.service === service),
   )
@@ -101,6 +101,8 @@ export function buildNodeStatusChangeEvents(
       service,
     })),
   ]
+  if (now.repair && now.repair.atMs !== before.repair?.atMs)
+    events.push(event(`repaired on host ${host}: ${now.repair.message}`))
   if (isWholeHostDrained(now) !== isWholeHostDrained(before)) {
     const { origin } = now.drains.find(({ target }) => target === WHOLE_HOST_DRAIN_TARGET) ?? {}
     const state = isWholeHostDrained(now) ? 'drained' : 'no longer drained'

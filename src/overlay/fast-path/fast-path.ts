@@ -46,13 +46,11 @@ export interface FastPathStatus {
 
 export interface FastPath {
   status(): FastPathStatus
-  /** A failure makes the node unhealthy only if the operator has demanded the fast path. */
-  problems(): readonly NavstarError[]
 }
 
 /** The periodic audit only has to find deleted pins, because the target watches the maps and links. */
 const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 60_000, maxShare: 1 } as const
-const MAX_BACKOFF_MS = 300_000
+const MAX_BACKOFF_MS = 60_000
 const LOCAL_ONLY_REASON = 'not to other nodes, because vtep1024 is down or has a qdisc'
 
 /** Returns the reason why this host does not use the fast path, or undefined if it does. */
@@ -74,7 +72,7 @@ export async function startFastPath(
   options: FastPathOptions,
   inputs: FastPathInputs,
 ): Promise<FastPath> {
-  const { clock, random, scope } = ctx
+  const { health, scope } = ctx
   const log = ctx.log.child('overlay')
   const metrics = overlayMetrics(ctx.registry)
   const reason = await findFastPathObstacle(options)
@@ -84,18 +82,18 @@ export async function startFastPath(
     if (options.mode === 'on')
       problems.push(new NavstarError('FAST_PATH_FAILED', { attempt, cause: reason }))
     const state = problems.length > 0 ? 'failed' : 'off'
-    return { status: () => ({ state, containers: 0, reason }), problems: () => problems }
+    health.watch('FAST_PATH_SYNC_FAILED', () => problems)
+    return { status: () => ({ state, containers: 0, reason }) }
   }
   const kernel = scope.own(await openNamespace())
   const directory = join(options.pinDirectory, OVERLAY_PIN_SUBDIRECTORY)
   const target = scope.own(new FastPathReconciler(kernel, inputs, directory))
-  const loop: Reconciler<FastPathOperation> = createReconciler({ clock, random, log }, target, {
+  const loop: Reconciler<FastPathOperation> = createReconciler({ ...ctx, log }, target, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     metrics: metrics.fastPath,
     driftMessage: 'the BPF maps or links of the fast path were changed externally',
-    failureMessage: 'failed to program the fast path; traffic takes the kernel path, will retry',
-    logsFirstFailureOnly: true,
+    code: 'FAST_PATH_SYNC_FAILED',
     onApplied: (operations) => {
       if (operations.some(({ kind }) => kind === 'attach')) loop.wake()
     },
@@ -116,7 +114,6 @@ export async function startFastPath(
       const limit = isLocalOnly && { reason: LOCAL_ONLY_REASON }
       return { state: 'on', containers, skippedContainers, ...limit }
     },
-    problems: () => (options.mode === 'on' && loop.status.lastError ? [loop.status.lastError] : []),
   }
 }
 

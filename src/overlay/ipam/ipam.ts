@@ -5,11 +5,13 @@
  * At start-up it compares the database with the containers in the kernel, so that a lost or damaged
  * database cannot cause a duplicate address.
  */
+
 import { statfsSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
+import { runLoop } from '../../base/health.ts'
 import type { Log } from '../../base/log.ts'
 import { Table } from '../../base/table.ts'
 import type { ContainerIpam } from '../../model/attachment.ts'
@@ -129,21 +131,12 @@ export class Ipam implements ContainerIpam {
         error,
       })
     }
-    scope.run(async (signal) => {
-      while (!signal.aborted) {
-        this.#collectGarbage()
-        await clock.sleep(GC_INTERVAL_MS, { signal })
-        await this.#rereadKernel()
-      }
-    })
-  }
-
-  /**
-   * Returns an `ATTACHMENTS_UNREADABLE` error while the address database cannot be read. No
-   * addresses are assigned during that time.
-   */
-  problems(): readonly NavstarError[] {
-    return this.#problem === undefined ? [] : [this.#problem]
+    ctx.health.watch('ALLOCATION_FAILED', () => this.#problem)
+    this.#collectGarbage()
+    const pause = (signal: AbortSignal) => clock.sleep(GC_INTERVAL_MS, { signal })
+    runLoop(ctx, { code: 'HOST_READ_FAILED', subject: 'containers', pause, isDeferred: true }, () =>
+      this.#rereadKernel().finally(() => this.#collectGarbage()),
+    )
   }
 
   async attach(request: ContainerNetworkAttachRequest): Promise<AttachedContainerInterface> {
@@ -151,7 +144,8 @@ export class Ipam implements ContainerIpam {
     // Check again which containers are running, because the requested port or IP address may still
     // be reserved for a stopped container. This affects containers that navstar found by scanning
     // the kernel: the container runtime cannot release their reservations.
-    if (request.portMappings.length + request.addresses.length > 0) await this.#rereadKernel()
+    if (request.portMappings.length + request.addresses.length > 0)
+      await this.#ctx.health.attempt('HOST_READ_FAILED', () => this.#rereadKernel(), 'containers')
     const attachment = await this.#attachWithRetry(request)
     try {
       await this.#deps.waitUntilProgrammed(attachment)
@@ -294,11 +288,7 @@ export class Ipam implements ContainerIpam {
   async #rereadKernel(): Promise<void> {
     const allocations = this.#allocations
     if (allocations?.dependsOnKernel !== true) return
-    try {
-      this.#recover(allocations, await this.#deps.observeKernel())
-    } catch (error) {
-      this.#log.warn('failed to read containers from the kernel, will retry', { error })
-    }
+    this.#recover(allocations, await this.#deps.observeKernel())
   }
 
   /**
@@ -310,7 +300,7 @@ export class Ipam implements ContainerIpam {
     try {
       allocations = this.#open()
     } catch {
-      return // `problems()` reports the error.
+      return // The health registry reports the error.
     }
     this.#release(
       allocations,

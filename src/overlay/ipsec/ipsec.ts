@@ -80,8 +80,6 @@ export interface IpsecSubsystem {
    * during a rekey, and while unused SAs are waiting to be deleted.
    */
   status(): ReconcileStatus
-  /** Returns errors that explain why encrypted traffic to some or all peers is blocked. */
-  problems(): readonly NavstarError[]
 }
 
 const AUDIT: DriftAuditSchedule = { minIntervalMs: 1000, maxIntervalMs: 10_000, maxShare: 0.02 }
@@ -98,7 +96,7 @@ export function startIpsec(
   { xfrm, gossip, nodeIp, networks, vteps, peers: vtepPeers }: IpsecDependencies,
   timing = TIMING,
 ): IpsecSubsystem {
-  const { clock, random, scope } = ctx
+  const { clock, health, scope } = ctx
   const { secrets } = gossip
   const log = ctx.log.child('encryption')
   const metrics = overlayMetrics(ctx.registry)
@@ -119,12 +117,12 @@ export function startIpsec(
       publish: (advertisement) => publish(records, advertisement),
     },
   )
-  const loop: Reconciler<XfrmOperation> = createReconciler({ clock, random, log }, sync, {
+  const loop: Reconciler<XfrmOperation> = createReconciler({ ...ctx, log }, sync, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     metrics: metrics.encryption,
     driftMessage: 'IPsec SAs or SPs were changed externally',
-    failureMessage: 'failed to program IPsec, will retry',
+    code: 'IPSEC_SYNC_FAILED',
     onApplied: ({ length: operations }, durationMs) => {
       gate.refresh()
       loop.wake() // The next round publishes the keys whose SAs are now installed.
@@ -162,11 +160,11 @@ export function startIpsec(
       if (sync.isPending) loop.wake()
     }
   })
+  health.watch('OVERLAY_DEGRADED', () => listProblems(sync))
   return {
     networks: gate.allowedNetworks,
     records,
     status: () => ({ ...loop.status, isInSync: loop.status.isInSync && !sync.isPending }),
-    problems: () => listProblems(sync),
   }
 }
 

@@ -134,6 +134,15 @@ export class OverlayNetworkRegistry {
     const networks = new OverlayNetworkRegistry(ctx, deps)
     const shared = networks.#shared
     await shared.restore()
+    const isOutage = (error?: NavstarError) => error?.code === 'STORE_UNREACHABLE'
+    // The client of the embedded store reports its outages itself, and sooner.
+    ctx.health.watch(
+      'STORE_FAILED',
+      () => !deps.isStoreEmbedded?.() && isOutage(shared.problem) && shared.problem,
+    )
+    ctx.health.watch('OVERLAY_DEGRADED', () =>
+      networks.problems().filter((each) => !isOutage(each)),
+    )
     ctx.scope.run((signal) =>
       shared.watch(signal, (stored) => networks.#addConfigured(stored, configured)),
     )

@@ -61,11 +61,6 @@ export interface VtepGossipComponent {
    * has finished its initial gossip sync with the cluster.
    */
   readonly peers: Table<NodeId, OverlayPeer>
-  /**
-   * Returns the current errors: invalid gossip records (`RECORD_INVALID`), and subnets or addresses
-   * that two nodes advertise (`PEER_CONFLICT`).
-   */
-  problems(): readonly NavstarError[]
 }
 
 const USAGE_INTERVAL_MS = 60_000
@@ -144,7 +139,8 @@ export function startVtepAdvertisementExchange(
     }
   })
   publishUsage()
-  return { records, peers: set.peers, problems: () => set.problems }
+  ctx.health.watch('OVERLAY_DEGRADED', () => set.problems)
+  return { records, peers: set.peers }
 }
 
 interface AgentsDependencies {

@@ -4,7 +4,6 @@
  * it when an input table or the kernel changes.
  */
 
-import type { NavstarError } from '../../base/errors.ts'
 import { createReconciler, type Reconciler, type ReconcileStatus } from '../../base/reconciler.ts'
 import { mayChangeLinks } from '../../kernel/host-links.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
@@ -24,8 +23,6 @@ import { type NetworkPolicyOperation, NetworkPolicyReconciler } from './sync.ts'
  */
 export interface OverlayPolicyEnforcer {
   status(): ReconcileStatus
-  /** Reports port mappings that conflict with those of another container. */
-  problems(): readonly NavstarError[]
   /** Reads the counters of the packets that isolation has rejected, by destination before NAT. */
   rejections(): Promise<readonly RejectedDestination[]>
   /**
@@ -63,7 +60,7 @@ export async function startOverlayPolicyEnforcer(
   inputs: OverlayFirewallInputTables,
   namespacePath?: string,
 ): Promise<OverlayPolicyEnforcer> {
-  const { clock, random, scope } = ctx
+  const { health, scope } = ctx
   const { networks, ownSubnets, peers, attachments } = inputs
   const log = ctx.log.child('policy')
   const kernel = scope.own(await openNamespace(namespacePath, POLICY_NFT_TABLE_NAME))
@@ -73,12 +70,12 @@ export async function startOverlayPolicyEnforcer(
     const { ports = [], problems = [] } = sync.facts ?? {}
     return { mapped: ports.length, refused: problems.length }
   }
-  const loop: Reconciler<NetworkPolicyOperation> = createReconciler({ clock, random, log }, sync, {
+  const loop: Reconciler<NetworkPolicyOperation> = createReconciler({ ...ctx, log }, sync, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     metrics: metrics.policy,
     driftMessage: 'overlay nftables rules or sysctls were changed externally',
-    failureMessage: 'failed to program overlay policy, will retry',
+    code: 'POLICY_SYNC_FAILED',
     onApplied: (operations) => {
       for (const operation of operations) {
         if (operation.kind === 'table') {
@@ -132,9 +129,9 @@ export async function startOverlayPolicyEnforcer(
     loop.invalidate(`${kind} ${subject}`)
   })
   loop.start(scope)
+  health.watch('OVERLAY_DEGRADED', () => sync.facts?.problems)
   return {
     status: () => loop.status,
-    problems: () => sync.facts?.problems ?? [],
     rejections: async () =>
       sync.facts?.networks.some(({ isIsolated }) => isIsolated)
         ? readNftRejections(kernel.nftables, POLICY_NFT_TABLE_NAME, 'isolation')

@@ -8,7 +8,7 @@
  * container cannot escape it by changing its MAC address. Ports that belong to no known container,
  * such as an operator's tap device, are not restricted.
  */
-import { NavstarError } from '../../base/errors.ts'
+import type { NavstarError } from '../../base/errors.ts'
 import { createReconciler, type ReconcileTarget } from '../../base/reconciler.ts'
 import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../../kernel/namespace.ts'
@@ -44,10 +44,9 @@ export interface PortSecurity {
   readonly bindings: Table<string, PortBinding>
   /**
    * Resolves once the current containers are bound to their ports. It also resolves if that fails,
-   * so that containers can still start; the failure is then reported by {@link problems}.
+   * so that containers can still start.
    */
   settled(): Promise<void>
-  problems(): readonly NavstarError[]
 }
 
 /** The kernel reports changes to the table and to links, so the periodic check can be rare. */
@@ -65,18 +64,18 @@ export async function startPortSecurity(
     random,
     scope,
     log,
-  }: Pick<DaemonContextWithoutPersistence, 'clock' | 'random' | 'scope' | 'log'>,
+    health,
+  }: Pick<DaemonContextWithoutPersistence, 'clock' | 'random' | 'scope' | 'log' | 'health'>,
   attachments: AttachmentTable,
   namespacePath?: string,
 ): Promise<PortSecurity> {
   const kernel = scope.own(await openNamespace(namespacePath))
   const target = new PortSecurityReconciler(kernel, attachments)
-  const loop = createReconciler({ clock, random, log: log.child('policy') }, target, {
+  const loop = createReconciler({ clock, random, health, log: log.child('policy') }, target, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     driftMessage: 'port security rules were changed externally',
-    failureMessage: 'failed to program port security, will retry',
-    logsFirstFailureOnly: true,
+    code: 'PORT_SECURITY_SYNC_FAILED',
   })
   scope.defer(attachments.onChange(() => loop.refresh()))
   kernel.watchTables([PORT_SECURITY_NFT_TABLE.name], ({ kind, subject }) => {
@@ -91,12 +90,6 @@ export async function startPortSecurity(
     bindings: target.bindings,
     settled: async () => {
       if (loop.status.failures === 0) await loop.waitUntilApplied().catch(() => undefined)
-    },
-    problems: () => {
-      const { lastError: cause } = loop.status
-      if (cause === undefined || attachments.snapshot.rows.size === 0) return []
-      const attempt = 'bind containers to their addresses'
-      return [new NavstarError('PORT_SECURITY_FAILED', { attempt, cause })]
     },
   }
 }

@@ -141,6 +141,7 @@ export class ClusterStore implements KeyValueStore {
     this.#ctx = { ...ctx, log: ctx.log.child('overlay') }
     this.#configured = configured
     this.#deps = deps
+    ctx.health.watch('STORE_FAILED', () => this.problems())
     this.#directory = new StoreDirectory(this.#ctx, configured, gossip)
     const { advertisements } = this.#directory
     this.#agreement = new StoreAgreement(ctx.clock, { self, members, records, advertisements })

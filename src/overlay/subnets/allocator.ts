@@ -196,6 +196,7 @@ export class SubnetAllocator {
     })
     this.#onNetworksChanged()
     this.#tick()
+    ctx.health.watch('ALLOCATION_FAILED', () => this.problems())
     new LeaseGarbageCollector(ctx, options, { self, members, store, networks }).start()
   }
 

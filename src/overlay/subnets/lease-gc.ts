@@ -12,9 +12,10 @@
  * Every write is a compare-and-set. If the node comes back during the clean-up, it can therefore
  * keep any subnet or address that has not been released yet.
  */
+
 import { AsyncWakeupSignal } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { errorMessageOf } from '../../base/errors.ts'
+import { runLoop } from '../../base/health.ts'
 import type { Log } from '../../base/log.ts'
 import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
 import type { Table } from '../../base/table.ts'
@@ -45,6 +46,8 @@ const COLLECTOR_COUNT = 3
  */
 const SWEEP_WAIT: BackoffPolicy = { baseMs: 500, maxMs: 300_000 }
 
+const RETRY_MS = 2000
+
 interface CollectorDependencies {
   readonly self: NodeId
   readonly members: Table<NodeId, Member>
@@ -71,30 +74,25 @@ export class LeaseGarbageCollector {
   }
 
   start(): void {
-    const { scope } = this.#ctx
-    scope.run((signal) => this.#watchLeases(signal))
-    scope.run((signal) => this.#sweepNetworks(signal))
-  }
-
-  async #watchLeases(signal: AbortSignal): Promise<void> {
-    while (!signal.aborted) {
-      await this.#ctx.clock.sleep(this.#expiry.scanIntervalMs, { signal })
-      if (!this.#isCollector()) continue
-      try {
-        await this.#expireLeases()
-      } catch (error) {
-        this.#log.debug('failed to check the leases of other nodes', {
-          reason: errorMessageOf(error),
-        })
-      }
-    }
+    const { clock } = this.#ctx
+    const pause = (signal: AbortSignal, failures: number) =>
+      clock.sleep(
+        Math.min(this.#expiry.scanIntervalMs, failures > 0 ? RETRY_MS : Number.POSITIVE_INFINITY),
+        { signal },
+      )
+    runLoop(
+      this.#ctx,
+      { code: 'LEASE_CLEANUP_FAILED', subject: 'lost nodes', pause, isDeferred: true },
+      () => this.#isCollector() && this.#expireLeases(),
+    )
+    this.#sweepNetworks()
   }
 
   /**
    * Periodically checks whether all nodes have released their subnets of a removed overlay network.
    * If so, it deletes the network's subnet records, which makes its address range reusable.
    */
-  async #sweepNetworks(signal: AbortSignal): Promise<void> {
+  #sweepNetworks(): void {
     const { clock, random, scope } = this.#ctx
     const { store, networks } = this.#deps
     const wakeup = new AsyncWakeupSignal()
@@ -105,16 +103,15 @@ export class LeaseGarbageCollector {
         wakeup.wake()
       }),
     )
-    while (!signal.aborted) {
-      const timeoutMs = computeBackoffMs(SWEEP_WAIT, tries++, random)
-      await wakeup.wait({ signal, limit: { clock, timeoutMs } })
-      if (!this.#isCollector()) continue
-      try {
-        await deleteSubnetsOfRemovedNetworks(store)
-      } catch (error) {
-        this.#log.debug('failed to delete claims of removed networks, will retry', { error })
-      }
+    const pause = (signal: AbortSignal, failures: number) => {
+      const timeoutMs = failures > 0 ? RETRY_MS : computeBackoffMs(SWEEP_WAIT, tries++, random)
+      return wakeup.wait({ signal, limit: { clock, timeoutMs } })
     }
+    runLoop(
+      this.#ctx,
+      { code: 'LEASE_CLEANUP_FAILED', subject: 'removed networks', pause, isDeferred: true },
+      () => this.#isCollector() && deleteSubnetsOfRemovedNetworks(store),
+    )
   }
 
   /**

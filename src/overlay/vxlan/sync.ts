@@ -3,9 +3,10 @@
  * rules, neighbours and FDB entries with the desired state. Between reads it handles only the peers
  * that changed, which is cheap even with thousands of peers. This file also applies the changes.
  */
+
 import { isDeepStrictEqual } from 'node:util'
 import { KernelOrDnsTableCache } from '../../base/entry-cache.ts'
-import { NavstarError } from '../../base/errors.ts'
+import { type ErrorDetails, NavstarError } from '../../base/errors.ts'
 import type { ReconcileTarget } from '../../base/reconciler.ts'
 import type { KernelEvent } from '../../kernel/operation.ts'
 import type { RouteOperation } from '../../kernel/routes.ts'
@@ -522,6 +523,16 @@ async function run({ routes }: VxlanKernelApi, steps: readonly Step[]): Promise<
     if (errno === 0 || HARMLESS[operation.kind]?.includes(name)) return []
     const attempt = formatTunnelConfigChange(operation)
     const cause = message === undefined ? name : `${name}: ${message}`
-    return [new NavstarError('KERNEL_OPERATION_FAILED', { attempt, cause })]
+    const port = 'link' in operation ? operation.link.vxlan?.port : undefined
+    const details = name === 'EADDRINUSE' && port ? describePortConflict(port) : { attempt, cause }
+    return [new NavstarError('KERNEL_OPERATION_FAILED', details)]
   })
+}
+
+function describePortConflict(port: number): ErrorDetails {
+  return {
+    attempt: `open UDP port ${port} for the tunnel`,
+    cause: 'EADDRINUSE: another program or tunnel uses the port',
+    hint: `Find its owner with \`ss -ulpn sport = :${port}\`, and give that another port.`,
+  }
 }

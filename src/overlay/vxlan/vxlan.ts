@@ -47,10 +47,6 @@ export interface VxlanTunnels {
   preview(): Promise<readonly string[]>
   /** Returns true if the kernel has the routes to a peer and its subnets. */
   isProgrammed(node: NodeId): boolean
-  /** Returns the IP addresses of peers that respond on the underlay but not through the tunnel. */
-  unreachablePeers(): readonly string[]
-  /** Reports `PEER_UNREACHABLE` for each peer whose underlay address is of another IP family. */
-  problems(): readonly NavstarError[]
 }
 
 /**
@@ -76,18 +72,18 @@ export async function startVxlan(
   { ranges, namespacePath, probePort }: VxlanOptions,
   tables: OverlayNetworkAndPeerTables,
 ): Promise<VxlanTunnels> {
-  const { clock, random, scope } = ctx
+  const { clock, random, health, scope } = ctx
   const { networks, ownSubnets, vteps, peers, nodeIp } = tables
   const log = ctx.log.child('overlay')
   const kernel = scope.own(await openNamespace(namespacePath))
   const metrics = overlayMetrics(ctx.registry)
   const sync = new VxlanReconciler(kernel, ranges, tables)
-  const loop = createReconciler({ clock, random, log }, sync, {
+  const loop = createReconciler({ ...ctx, log }, sync, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     metrics: metrics.tunnel,
     driftMessage: 'VXLAN tunnels were changed externally',
-    failureMessage: 'failed to program VXLAN tunnels, will retry',
+    code: 'TUNNEL_SYNC_FAILED',
     onObserved: (durationMs) => metrics.observeSeconds.observe(durationMs / 1000),
     onApplied: ({ length: operations }, durationMs) => {
       metrics.applySeconds.observe(durationMs / 1000)
@@ -136,19 +132,22 @@ export async function startVxlan(
   if (namespacePath === undefined) scope.run((signal) => probe.run(signal))
   metrics.gauges.peers = () => peers.snapshot.rows.size
   metrics.gauges.unreachablePeers = () => probe.unreachable.size
+  health.watch('TUNNEL_BLOCKED', () =>
+    [...probe.unreachable]
+      .flatMap((node) => peers.snapshot.rows.get(node)?.nodeIp ?? [])
+      .map((address) => `${address} answers, but not through the tunnel`),
+  )
+  health.watch('OVERLAY_DEGRADED', () =>
+    [...peers.snapshot.rows.values()]
+      .filter(({ node }) => sync.isReachable(node) === false)
+      .map(
+        (peer) =>
+          new NavstarError('PEER_UNREACHABLE', { attempt: `reach ${peer.node} at ${peer.nodeIp}` }),
+      ),
+  )
   return {
     status: () => loop.status,
     preview: async () => (await sync.preview()).map(formatTunnelConfigChange),
     isProgrammed: (node) => loop.status.isInSync && sync.isReachable(node) === true,
-    unreachablePeers: () =>
-      [...probe.unreachable].flatMap((node) => peers.snapshot.rows.get(node)?.nodeIp ?? []),
-    problems: () =>
-      [...peers.snapshot.rows.values()]
-        .filter(({ node }) => sync.isReachable(node) === false)
-        .map((peer) => {
-          return new NavstarError('PEER_UNREACHABLE', {
-            attempt: `reach ${peer.node} at ${peer.nodeIp}`,
-          })
-        }),
   }
 }

@@ -35,7 +35,6 @@ async function explain(query: string): Promise<string> {
       policy: {
         explain: (question, services) => explainPacketVerdict(FACTS, services, question),
         status: () => ({ isInSync: true, failures: 0, drifts: 0 }),
-        problems: () => [],
         rejections: async () => [],
         applied: async () => undefined,
       },

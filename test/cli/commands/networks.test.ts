@@ -1,10 +1,14 @@
 /** Tests `navstar networks` together with the API routes that it calls. */
+
 import { beforeEach, describe, expect, test } from 'vitest'
 import {
   createOverlayNetworkRoutes,
   type OverlayStatusReader,
 } from '../../../src/api/routes/networks.ts'
+import { systemClock } from '../../../src/base/clock.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
+import { HealthRegistry } from '../../../src/base/health.ts'
+import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { Network } from '../../../src/model/network.ts'
@@ -57,12 +61,10 @@ function overlay(): OverlayStatusReader {
   return {
     networks: {
       table,
-      problems: () => [],
       add: note('add'),
       set: note('set'),
       remove: async (...what) => void asked.push(['remove', ...what]),
     },
-    problems: () => problems,
     allocation: { ownSubnets: tableOfBlocks([blockOf(DCOS, 1), blockOf(WEB, 1)]), vteps },
     addresses: { usage },
     peers: { peers },
@@ -73,8 +75,16 @@ function overlay(): OverlayStatusReader {
   }
 }
 
+const health = new HealthRegistry({ clock: systemClock, log: silentLog })
+health.watch('STORE_FAILED', () => problems)
+
 const resourcesOf = (shown: OverlayStatusReader | undefined) =>
-  createOverlayNetworkRoutes({ gossip: { self: SELF.node }, nodeIp: () => nodeIp, overlay: shown })
+  createOverlayNetworkRoutes({
+    gossip: { self: SELF.node },
+    nodeIp: () => nodeIp,
+    overlay: shown,
+    health,
+  })
 
 beforeEach(async () => {
   asked = []

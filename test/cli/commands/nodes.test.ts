@@ -47,7 +47,6 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
     self: SELF,
     clusterId: 'blue',
     note: undefined,
-    revocationProblem: undefined,
     joinBlocker: undefined,
     isCloneCheckPending: false,
     whenJoinSettled: Promise.resolve(),

@@ -1,13 +1,16 @@
 import { expect, test } from 'vitest'
-import { listFindings, selectGossipedProblems } from '../../../src/api/routes/findings.ts'
 import { evaluateNodeHealth } from '../../../src/api/routes/health.ts'
+import { createReadinessRoutes } from '../../../src/api/routes/ready.ts'
 import type { StatusView } from '../../../src/api/routes/status-view.ts'
+import { PROBLEM_CODES, PROBLEMS } from '../../../src/base/problem-codes.ts'
 import { formatNodeStatus, isNodeHealthy } from '../../../src/cli/commands/status.ts'
+import { testContext } from '../../context.ts'
 
 const VIEW: StatusView = {
+  problems: [],
   dataplane: { kind: 'ebpf', reason: 'it works' },
   l4lb: { isInSync: true },
-  vips: { count: 3, problems: 0 },
+  vips: { count: 3 },
   gossip: {
     self: 'a'.repeat(32),
     clusterId: 'blue',
@@ -32,11 +35,9 @@ const VIEW: StatusView = {
       { address: '198.51.100.1:53', state: 'listening' },
       { address: '[fd01:d::c633:6401]:53', state: 'absent' },
     ],
-    problems: [],
   },
-  state: { directory: '/var/lib/navstar', problems: [] },
+  state: { directory: '/var/lib/navstar' },
 }
-const PROBLEM = { code: 'MESOS_UNREACHABLE', message: 'it does not answer', hint: 'start it' }
 type Source = StatusView['mesos']['sources'][number]
 
 test('prints one line per component of a healthy node', () => {
@@ -53,12 +54,6 @@ test('prints one line per component of a healthy node', () => {
   expect(isNodeHealthy(VIEW)).toBe(true)
 })
 
-test('reports a rejected label, and where to find the reason', () => {
-  expect(formatNodeStatus({ ...VIEW, vips: { count: 3, problems: 2 } })).toContain(
-    'vips       degraded  3 served; 2 problems: see navstar services list',
-  )
-})
-
 test('shows the reason why a node is waiting', () => {
   const gossip = { ...VIEW.gossip, reason: 'no seed answers: 10.0.0.2:62501' }
   expect(formatNodeStatus({ ...VIEW, gossip })).toContain('1 dead; no seed answers: 10.0.0.2:62501')
@@ -66,18 +61,6 @@ test('shows the reason why a node is waiting', () => {
 
 const mesosWith = (state: Source['state']) => ({
   mesos: { sources: [{ source: 'agent', from: 'none', state } as const], skipped: [] },
-})
-
-test.each<[string, boolean, Partial<StatusView>]>([
-  ['a node without an agent', true, mesosWith('absent')],
-  ['a stale source', false, mesosWith('stale')],
-  ['a cluster without a leader', false, mesosWith('missing')],
-  ['a cut', false, { gossip: { ...VIEW.gossip, isIsolated: true } }],
-  ['a dataplane error', false, { l4lb: { isInSync: false, lastError: PROBLEM } }],
-  ['a DNS port that is in use', false, { dns: { ...VIEW.dns, problems: ['port 53 is taken'] } }],
-  ['a full disk', false, { state: { directory: '/var', problems: [PROBLEM] } }],
-])('%s is healthy: %s', (_name, expected, given) => {
-  expect(isNodeHealthy({ ...VIEW, ...given })).toBe(expected)
 })
 
 test('an unconfigured host is healthy, and lists the features that are not set up', () => {
@@ -98,53 +81,31 @@ test('an unconfigured host is healthy, and lists the features that are not set u
   expect(isNodeHealthy(view)).toBe(true)
 })
 
-test.for<[string, string, Partial<StatusView>]>([
-  ['ok', '', { ...mesosWith('absent'), l4lb: { isInSync: false } }],
-  ['warning', 'agent', mesosWith('stale')],
-  [
-    'warning',
-    'config,state',
-    { refusedConfig: PROBLEM, state: { directory: '/var', problems: [PROBLEM] } },
-  ],
-  ['warning', 'dns', { dns: { ...VIEW.dns, problems: ['an upstream is silent'] } }],
-  ['critical', 'dns', { dns: { ...VIEW.dns, addresses: [{ address: 'a', state: 'failed' }] } }],
-  ['critical', 'gossip', { gossip: { ...VIEW.gossip, isIsolated: true } }],
-  [
-    'critical',
-    'dataplane,agent',
-    { ...mesosWith('stale'), l4lb: { isInSync: false, lastError: PROBLEM } },
-  ],
-])('health is %s with problems in [%s]', ([worst, names, given]) => {
-  const { state, parts } = evaluateNodeHealth({ ...VIEW, ...given })
-  const degraded = parts.filter((part) => part.state !== 'ok').map(({ name }) => name)
-  expect([state, degraded.join()]).toEqual([worst, names])
+test.for(PROBLEM_CODES)('status, check and readiness agree on %s', async (code) => {
+  const { part = 'agent', severity = 'warning', blocks, hint } = PROBLEMS[code]
+  const { health } = testContext()
+  health.watch(code, () => 'the cause', part)
+  const view = { ...VIEW, problems: await health.list() }
+  expect(isNodeHealthy(view)).toBe(false)
+  const text = formatNodeStatus(view).replaceAll(/ +/g, ' ')
+  expect(text).toContain(
+    `${part} ${severity === 'critical' ? 'failing' : 'degraded'} the cause\n hint: ${hint}`,
+  )
+  expect(text).not.toContain(`${part} current`)
+  const { state, parts } = evaluateNodeHealth(view)
+  expect(state).toBe(severity)
+  expect(parts.filter((each) => each.state !== 'ok')).toEqual([
+    { name: part, state, message: 'the cause' },
+  ])
+  const readyz = createReadinessRoutes({ health, topology: undefined })[
+    '/readyz'
+  ] as () => Promise<unknown>
+  expect(await readyz().catch(String)).toEqual(
+    blocks ? expect.stringContaining(`${blocks}): the cause`) : { isReady: true },
+  )
 })
 
-test('health lists the components of the node summary even if they have no problem', () => {
-  const { parts } = evaluateNodeHealth({
-    ...VIEW,
-    reported: [{ part: 'drift', message: 'edited', sinceMs: 1 }],
-  })
-  const states = Object.fromEntries(parts.map(({ name, state }) => [name, state]))
-  expect(states).toMatchObject({ backends: 'ok', clock: 'ok', drift: 'warning' })
-})
-
-const overlayWith = (code: string) => ({
-  overlay: { networks: 1, nodes: 1, problems: [{ ...PROBLEM, code }] },
-})
-
-test.for<[string, string, string, Partial<StatusView>]>([
-  ['a dataplane error', 'plane', 'dataplane', { l4lb: { isInSync: false, lastError: PROBLEM } }],
-  ['a DNS error', 'names', 'zones', { dns: { ...VIEW.dns, lastError: PROBLEM } }],
-  ['a silent upstream', 'upstream', '', { dns: { ...VIEW.dns, problems: ['silent'] } }],
-  ['a bad label', 'labels', '', { labelProblem: 'bad' }],
-  ['a refused VIP', 'vips', '', { vipProblem: 'refused' }],
-  ['an unreachable store', 'overlay', '', overlayWith('STORE_UNREACHABLE')],
-  ['a broken overlay', 'overlay', 'overlay', overlayWith('PEER_UNREACHABLE')],
-  ['a start', '', 'tasks', { loading: ['tasks'] }],
-])('%s is unhealthy, gossiped as [%s] and blocks [%s]', ([, key, blocked, given]) => {
-  const findings = listFindings({ ...VIEW, ...given })
-  expect(isNodeHealthy({ ...VIEW, ...given })).toBe(false)
-  expect(Object.keys(selectGossipedProblems(findings)).join()).toBe(key)
-  expect(findings.flatMap(({ blocks }) => blocks ?? []).join()).toBe(blocked)
+test('check knows the parts that have no problem', () => {
+  const states = evaluateNodeHealth(VIEW).parts.map(({ name, state }) => [name, state])
+  expect(Object.fromEntries(states)).toMatchObject({ backends: 'ok', clock: 'ok', firewall: 'ok' })
 })

@@ -1,4 +1,5 @@
 import { afterEach, beforeEach, expect, test } from 'vitest'
+import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { createSeededRandom } from '../../../src/base/random.ts'
 import { Scope } from '../../../src/base/scope.ts'
@@ -48,7 +49,7 @@ async function serve(): Promise<string> {
 }
 
 function createContext() {
-  return { clock, random: createSeededRandom(1), log: silentLog, scope }
+  return withHealth({ clock, random: createSeededRandom(1), log: silentLog, scope })
 }
 
 /** Advances the clock until the condition holds. */

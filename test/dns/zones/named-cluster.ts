@@ -2,6 +2,7 @@
 
 import { decode } from 'dns-packet'
 import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
+import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import type { NameSeniority } from '../../../src/base/name-seniority.ts'
 import { Scope } from '../../../src/base/scope.ts'
@@ -80,7 +81,7 @@ export class DnsTestCluster {
     const { node, gossip, vips } = this
     const { clock, scope, records: ownRecords } = node
     return maintainDnsZones(
-      { clock, log: silentLog, scope },
+      withHealth({ clock, log: silentLog, scope }),
       { cnames: [], ...options },
       { ownRecords, gossip, vips, seniority },
     )

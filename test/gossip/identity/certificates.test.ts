@@ -1,6 +1,5 @@
 import { mkdir } from 'node:fs/promises'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
-import { describeGossipStatus } from '../../../src/api/routes/nodes.ts'
 import {
   checkConfiguredCertificate,
   issueNodeCertificate,
@@ -68,7 +67,9 @@ test('a node whose certificate is not from its CA reports that, and keeps its me
   const wrong = { ...(await certified('a', 'old')), caKey: (await certified('a', 'new')).caKey }
   const node = await nodes.start('a', wrong)
   await vi.waitFor(() => expect(recordsStoredBy(node)).toHaveLength(1), SOON)
-  expect(describeGossipStatus(node.gossip).problems).toMatchObject([INVALID])
+  expect(await node.health.list(['CREDENTIALS_UNUSABLE'])).toMatchObject([
+    { errorCode: INVALID.code },
+  ])
   expect(node.lines.join()).toContain('the certificate of this node is not valid')
 })
 

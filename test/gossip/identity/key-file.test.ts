@@ -2,6 +2,7 @@ import { chmod, mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
+import { withHealth } from '../../../src/base/health.ts'
 import { createLog, type Log } from '../../../src/base/log.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import {
@@ -40,7 +41,7 @@ describe('a watched key file', () => {
   test('keeps its keys when it becomes invalid, and warns once', async () => {
     const clock = new VirtualClock()
     await write([KEY], KEY)
-    const ring = await watchKeyFile({ clock, log, scope }, { path })
+    const ring = await watchKeyFile(withHealth({ clock, log, scope }), { path })
     await writeFile(path, '{')
     for (let round = 0; round < 3; round++) {
       await clock.advance(2000)
@@ -55,7 +56,7 @@ describe('a watched key file', () => {
 
   test('is an error if it cannot be loaded at startup', async () => {
     const clock = new VirtualClock()
-    await expect(watchKeyFile({ clock, log, scope }, { path })).rejects.toMatchObject({
+    await expect(watchKeyFile(withHealth({ clock, log, scope }), { path })).rejects.toMatchObject({
       code: 'KEYRING_INVALID',
       message: expect.stringContaining(path),
     })
@@ -65,12 +66,12 @@ describe('a watched key file', () => {
   test('that other users can read is rejected at startup and causes a warning later', async () => {
     const clock = new VirtualClock()
     await write([KEY], KEY)
-    await watchKeyFile({ clock, log, scope }, { path })
+    await watchKeyFile(withHealth({ clock, log, scope }), { path })
     await chmod(path, 0o640)
     await clock.advance(2000)
     const fixHint = `(mode 0640); run: chmod 600 ${path}`
     await until(() => lines.some((line) => line.includes(fixHint)))
-    await expect(watchKeyFile({ clock, log, scope }, { path })).rejects.toMatchObject({
+    await expect(watchKeyFile(withHealth({ clock, log, scope }), { path })).rejects.toMatchObject({
       code: 'KEYRING_INVALID',
       message: expect.stringContaining(fixHint),
     })

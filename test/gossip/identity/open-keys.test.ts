@@ -2,6 +2,7 @@ import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
+import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import { applyKeyRotationStep } from '../../../src/gossip/gossip.ts'
@@ -19,7 +20,10 @@ test('the derived secrets track the key file', async () => {
   const path = join(directory, 'keys.json')
   const { used: first } = await applyKeyRotationStep(path, { kind: 'add' })
   const clock = new VirtualClock()
-  const { secrets, ring } = await loadClusterKeys({ clock, log: silentLog, scope }, path)
+  const { secrets, ring } = await loadClusterKeys(
+    withHealth({ clock, log: silentLog, scope }),
+    path,
+  )
   expect(ring?.sending.id).toBe(first)
   expect(secrets.snapshot).toMatchObject({ isComplete: true })
   expect([...secrets.snapshot.rows.keys()]).toEqual([first])
@@ -44,7 +48,7 @@ test('the derived secrets track the key file', async () => {
 test('a standalone node has a complete, empty table of secrets', async () => {
   const scope = new Scope(() => undefined)
   const keys = await loadClusterKeys(
-    { clock: new VirtualClock(), log: silentLog, scope },
+    withHealth({ clock: new VirtualClock(), log: silentLog, scope }),
     undefined,
   )
   expect(keys.ring).toBeUndefined()

@@ -1,4 +1,5 @@
 import { beforeEach, expect, test } from 'vitest'
+import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import type { ServiceKeyAndBackend } from '../../../src/l4lb/dataplane/dataplane.ts'
@@ -30,24 +31,21 @@ beforeEach(async () => {
   services.replace(servicesOf(BOTH, DATAGRAMS))
   const textsOf = (members: readonly ServiceKeyAndBackend[]) =>
     members.map(({ backend }) => formatEndpoint(backend))
-  const lost = new DeadConnectionReaper(
-    { clock, log: silentLog },
-    {
-      services,
-      dataplane: {
-        connectedBackends: async (members) =>
-          members.filter(({ backend }) => connected.has(formatEndpoint(backend))),
-        terminateConnections: async (members) => {
-          ended.push(...textsOf(members))
-          for (const text of textsOf(members)) connected.delete(text)
-        },
-      },
-      isReachable: async ({ address }) => {
-        asked.push(address)
-        return present.has(address)
+  const lost = new DeadConnectionReaper(withHealth({ clock, log: silentLog }), {
+    services,
+    dataplane: {
+      connectedBackends: async (members) =>
+        members.filter(({ backend }) => connected.has(formatEndpoint(backend))),
+      terminateConnections: async (members) => {
+        ended.push(...textsOf(members))
+        for (const text of textsOf(members)) connected.delete(text)
       },
     },
-  )
+    isReachable: async ({ address }) => {
+      asked.push(address)
+      return present.has(address)
+    },
+  })
   const stopping = new AbortController()
   const running = lost.run(stopping.signal)
   return async () => {

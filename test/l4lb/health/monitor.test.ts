@@ -1,6 +1,7 @@
 import type { AddressInfo } from 'node:net'
 import { createServer } from 'node:net'
 import { beforeEach, describe, expect, test } from 'vitest'
+import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import type {
@@ -64,42 +65,39 @@ beforeEach(() => {
   records.replace(new Map(backends.map((each) => [each.key, each])))
   ended = new AbortController()
   running = undefined
-  health = new HealthMonitor(
-    { clock, log: silentLog },
-    {
-      dataplane: {
-        get kind() {
-          return kind
-        },
-        onTraffic: async (listener) => {
-          onTraffic = listener
-        },
-        statistics: async () => totals,
-        healthCounters: async () => {
-          polls++
-          if (failure !== undefined) throw failure
-          const takesMs = readingMs
-          readingMs = 0
-          if (takesMs > 0) await clock.sleep(takesMs, ended)
-          return statistics
-        },
+  health = new HealthMonitor(withHealth({ clock, log: silentLog }), {
+    dataplane: {
+      get kind() {
+        return kind
       },
-      probe: async () => {
-        probes++
-        return isAnswering
+      onTraffic: async (listener) => {
+        onTraffic = listener
       },
-      failureReports: {
-        reportedByPeers: () => reported,
-        publish: (failing) => published.push([...failing]),
-        onChange: (listener) => {
-          onReports = listener
-        },
+      statistics: async () => totals,
+      healthCounters: async () => {
+        polls++
+        if (failure !== undefined) throw failure
+        const takesMs = readingMs
+        readingMs = 0
+        if (takesMs > 0) await clock.sleep(takesMs, ended)
+        return statistics
       },
-      records,
-      onChange: (failing) => seen.push([...failing]),
-      onRemoteFailure: (node) => suspects.push(node),
     },
-  )
+    probe: async () => {
+      probes++
+      return isAnswering
+    },
+    failureReports: {
+      reportedByPeers: () => reported,
+      publish: (failing) => published.push([...failing]),
+      onChange: (listener) => {
+        onReports = listener
+      },
+    },
+    records,
+    onChange: (failing) => seen.push([...failing]),
+    onRemoteFailure: (node) => suspects.push(node),
+  })
   return () => {
     ended.abort()
     return running

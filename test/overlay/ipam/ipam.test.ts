@@ -206,10 +206,10 @@ describe('no address is assigned', () => {
     })
     expect(await service.detach(requestOf('a')), 'a container can end').toBe(true)
     expect(attachments.snapshot.isComplete).toBe(false)
-    expect(problems()).toMatchObject([{ code: 'ATTACHMENTS_UNREADABLE' }])
+    expect(await problems()).toMatchObject([{ errorCode: 'ATTACHMENTS_UNREADABLE' }])
     rmSync(path, { recursive: true })
     await clock.advance(15_000)
-    expect(problems()).toEqual([])
+    expect(await problems()).toEqual([])
     await service.attach(requestOf('a'))
   })
 
@@ -238,7 +238,7 @@ describe('after the database is lost', () => {
       damages[damage]?.(join(directory, 'attachments.sqlite'))
       kernel = { bridges: [bridge], containers: [running] }
       const { service, problems } = await start()
-      expect(problems()).toEqual([])
+      expect(await problems()).toEqual([])
       expect((await service.attach(requestOf('b'))).attached[0]?.address).toBe('9.0.5.3')
       const samePort = requestOf('c', { hostPort: 8080 })
       await expect(service.attach(samePort)).rejects.toMatchObject({ code: 'PORT_TAKEN' })
@@ -279,7 +279,7 @@ async function start(
     boot: { id: bootId, uptimeMs: () => clock.nowMs() },
   })
   const { attachments, usage } = service
-  return { service, attachments, usage, problems: () => service.problems() }
+  return { service, attachments, usage, problems: () => ctx.health.list() }
 }
 
 function hold(...held: readonly NodeSubnet[]): void {

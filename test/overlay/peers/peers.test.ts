@@ -31,6 +31,7 @@ describe('peers', () => {
   let nodeIp: Ip | undefined
   let clock: VirtualClock
   let peers: VtepGossipComponent
+  let errorCodes: () => Promise<unknown[]>
 
   beforeEach(() => {
     records = new Table()
@@ -40,7 +41,9 @@ describe('peers', () => {
     nodeIp = peerOf(1).nodeIp
     clock = new VirtualClock()
     const gossip = { self, records, members }
-    peers = startVtepAdvertisementExchange(testContext(clock), {
+    const ctx = testContext(clock)
+    errorCodes = async () => (await ctx.health.list()).map(({ errorCode }) => errorCode)
+    peers = startVtepAdvertisementExchange(ctx, {
       gossip,
       vteps,
       ownSubnets: blocks,
@@ -78,7 +81,7 @@ describe('peers', () => {
     expect(found()).toEqual([])
   })
 
-  test('are not affected by another peer’s invalid record', () => {
+  test('are not affected by another peer’s invalid record', async () => {
     for (const number of [2, 3]) setState(number, 'alive')
     publish(peerOf(2))
     const record = {
@@ -91,9 +94,9 @@ describe('peers', () => {
       [buildGlobalGossipRecordId(nodeIdOf(3), localGossipRecordIdOf(record)), record],
     ])
     expect(found()).toEqual([peerOf(2)])
-    expect(peers.problems().map(({ code }) => code)).toEqual(['RECORD_INVALID'])
+    expect(await errorCodes()).toEqual(['RECORD_INVALID'])
     publish(peerOf(3))
-    expect(peers.problems()).toEqual([])
+    expect(await errorCodes()).toEqual([])
   })
 
   test.each([
@@ -101,7 +104,7 @@ describe('peers', () => {
     [3, 2],
   ])(
     'that advertise the same subnet lose it to the earlier advertiser, whatever their versions (%i, %i)',
-    (one, other) => {
+    async (one, other) => {
       for (const number of [one, other]) {
         setState(number, 'alive')
         publish(
@@ -113,10 +116,10 @@ describe('peers', () => {
       const blocksOf = (number: number) =>
         peers.peers.snapshot.rows.get(nodeIdOf(number))?.blocks.map(({ index }) => index)
       expect([blocksOf(one), blocksOf(other)]).toEqual([[7, one], [other]])
-      expect(peers.problems().map(({ code }) => code)).toEqual(['PEER_CONFLICT'])
+      expect(await errorCodes()).toEqual(['PEER_CONFLICT'])
       setState(one, 'left')
       expect(blocksOf(other)).toEqual([7, other])
-      expect(peers.problems()).toEqual([])
+      expect(await errorCodes()).toEqual([])
     },
   )
 
@@ -128,7 +131,7 @@ describe('peers', () => {
     expect(found().map(({ node }) => node)).toEqual([nodeIdOf(3)])
   })
 
-  test('that are one host under two node ids never lose its subnet', () => {
+  test('that are one host under two node ids never lose its subnet', async () => {
     for (const [old, successor] of [
       [2, 3],
       [5, 4],
@@ -138,7 +141,7 @@ describe('peers', () => {
       publish({ ...peerOf(old), node: nodeIdOf(successor), blocks: [seenBlockOf(DCOS, old, 2)] })
     }
     expect(found().flatMap(({ blocks }) => blocks.map(({ index }) => index))).toEqual([2, 5])
-    expect(peers.problems()).toEqual([])
+    expect(await errorCodes()).toEqual([])
   })
 
   test('count as this host’s predecessor at its address, but not as the original of a clone', () => {
@@ -154,7 +157,7 @@ describe('peers', () => {
     expect(tracker.advertisersOfMac(inheritedMac)).toEqual([])
   })
 
-  test('lose every conflict with this node', () => {
+  test('lose every conflict with this node', async () => {
     setState(2, 'alive')
     blocks.update([[subnetKeyOf(seenBlockOf(DCOS, 1)), seenBlockOf(DCOS, 1, 1)]], true)
     vteps.update([[self, peerOf(1)]])
@@ -162,7 +165,7 @@ describe('peers', () => {
     expect(found()).toEqual([peerOf(2)])
     publish(peerOf(2, [DCOS], { address: peerOf(1).address }))
     expect(found()).toEqual([])
-    expect(peers.problems()).toHaveLength(1)
+    expect(await errorCodes()).toHaveLength(1)
   })
 
   test('are sent this node’s record once it has a VTEP, and again when its IP changes', async () => {

@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import { execCommand } from '../../../src/base/exec.ts'
+import { withHealth } from '../../../src/base/health.ts'
 import { createLog } from '../../../src/base/log.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { Table } from '../../../src/base/table.ts'
@@ -45,7 +46,7 @@ describe.each(KINDS)('the %s dataplane in a container without a route to its hos
     directory = await mkdtemp(join(tmpdir(), 'navstar-namespaces-'))
     services = new Table()
     namespaces = new ContainerNamespaceVipBalancer(
-      { clock: systemClock, random: systemRandom, log: createLog('warn') },
+      withHealth({ clock: systemClock, random: systemRandom, log: createLog('warn') }),
       { namespaceDirectory: directory, ranges: RANGES },
       { services, dataplane: { kind } },
     )

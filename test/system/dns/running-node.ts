@@ -1,6 +1,7 @@
 /**
  * A fixture that runs a real `navstar-dns` and the daemon's supervisor in a temporary directory.
  */
+
 import { Resolver } from 'node:dns/promises'
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -8,6 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { onTestFinished } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
+import type { HealthRegistry } from '../../../src/base/health.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import { DNS_DEFAULTS } from '../../../src/dns/config.ts'
@@ -41,6 +43,7 @@ export function entriesOf(
 
 /** The supervisor of one simulated daemon run. */
 interface RunningDaemon {
+  readonly health: HealthRegistry
   readonly dns: DnsServer
   readonly table: Table<string, KernelOrDnsTableRow>
   end(): Promise<void>
@@ -100,7 +103,7 @@ export async function startNode(
     }
     const ctx = { ...testContext(systemClock), scope, stateDirectory: directory }
     const dns = await superviseDnsServer(ctx, options, { zoneEntries: table })
-    return { dns, table, end: () => scope.close() }
+    return { dns, table, health: ctx.health, end: () => scope.close() }
   }
   // Runs last, when no daemon would start another. A server that was just killed cannot be asked
   // for its pid.

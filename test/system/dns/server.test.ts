@@ -128,11 +128,11 @@ test('an absent listen address can be removed and added again, and the server st
   await daemon.end()
   const absent = '192.0.2.77:53053'
   for (const listen of [absent, '127.0.0.1:0', absent]) {
-    const { dns, end } = await start(names, [listen])
+    const { health, end } = await start(names, [listen])
     const state = listen === absent ? 'absent' : 'listening'
     await expect.poll(async () => (await status()).listeners).toMatchObject([{ state }])
     const problems = listen === absent ? [`not answered: this host does not have ${absent}`] : []
-    expect((await dns.inspect()).problems).toEqual(problems)
+    expect((await health.list()).map(({ message }) => message)).toEqual(problems)
     await end()
   }
   await start(names, [])

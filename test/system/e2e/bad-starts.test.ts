@@ -49,8 +49,8 @@ describe('a daemon', () => {
     await execCommand('sh', ['-c', `! cat /dev/zero 2> /dev/null > ${full}`])
     for (const each of [host, cluster.host('h2')]) await cluster.startDaemon(each)
     await host.waitFor('/v1/navstar/vips', (text) => text.match(/"served"/g)?.length === 2)
-    const { state } = await statusOf(host)
-    expect(state.problems).toMatchObject([{ code: 'STATE_WRITE_FAILED' }])
+    const { problems } = await statusOf(host)
+    expect(problems.map(({ errorCode }) => errorCode)).toContain('STATE_WRITE_FAILED')
     // A write request, although no token is on disk.
     await host.run(navstarCommand('dns', 'flush', 'example.com'))
     const id = await idOf(host)
@@ -89,7 +89,7 @@ describe('a daemon', () => {
     expect(await blocksOf(copy)).not.toEqual(blocks)
     expect(await blocksOf(original)).toEqual(blocks)
     expect(await idOf(original)).toBe(id)
-    expect((await statusOf(original)).overlay?.problems).toEqual([])
+    expect((await statusOf(original)).problems.filter(({ part }) => part === 'overlay')).toEqual([])
     const served = (text: string) => vipIn(text)?.backends.length === 2
     const vip = vipIn(await original.waitFor('/v1/navstar/vips', served))
     const urls = [`http://${vip?.address}/`]

@@ -117,8 +117,13 @@ async function reboot(host: ClusterHost): Promise<void> {
 
 async function untilProblems(host: ClusterHost, codes: readonly string[]): Promise<void> {
   await host.waitFor('/v1/navstar/status', (text) => {
-    const { overlay } = JSON.parse(text) as StatusView
-    return overlay?.problems.map(({ code }) => code).join() === codes.join()
+    const { problems } = JSON.parse(text) as StatusView
+    return (
+      problems
+        .filter(({ part }) => part === 'overlay')
+        .map(({ errorCode }) => errorCode)
+        .join() === codes.join()
+    )
   })
 }
 

@@ -5,8 +5,10 @@
  *
  * Arguments: the cluster id, the key file, a state directory, its own address, the victim's address.
  */
+
 import { Registry } from 'prom-client'
 import { systemClock as clock, pollUntil } from '../../../src/base/clock.ts'
+import { withHealth } from '../../../src/base/health.ts'
 import { silentLog as log } from '../../../src/base/log.ts'
 import { systemRandom as random } from '../../../src/base/random.ts'
 import { Scope } from '../../../src/base/scope.ts'
@@ -29,7 +31,7 @@ const scope = new Scope((error) => console.error(error))
 const state = new StateFileWriter({ clock, log, scope })
 const seeds = [{ address: victimIp as Ip, port: GOSSIP_PORT }]
 const gossip = await startGossip(
-  { clock, random, log, scope, state, registry: new Registry() },
+  withHealth({ clock, random, log, scope, state, registry: new Registry() }),
   { ...GOSSIP_DEFAULTS, clusterId, keyFile, stateDirectory, seeds, listen: { port: 0 } },
   { nodeIp: address as Ip },
 )

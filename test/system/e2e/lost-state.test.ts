@@ -105,8 +105,8 @@ describe('containers on two hosts', () => {
 
 async function untilRepaired(host: ClusterHost): Promise<void> {
   await host.waitFor('/v1/navstar/status', (text) => {
-    const { overlay } = JSON.parse(text) as StatusView
-    return overlay?.repairs !== undefined && overlay.problems.length === 0
+    const { overlay, problems } = JSON.parse(text) as StatusView
+    return overlay?.repairs !== undefined && problems.every(({ part }) => part !== 'overlay')
   })
 }
 

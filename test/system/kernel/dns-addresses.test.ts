@@ -1,7 +1,9 @@
 /** Tests the reachability of the node's DNS addresses and their exemption from conntrack. */
+
 import { expect, onTestFinished, test } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import { execCommand } from '../../../src/base/exec.ts'
+import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { Scope } from '../../../src/base/scope.ts'
@@ -45,7 +47,7 @@ test('DNS addresses are local, reachable from the host and its containers, and u
   const start = async (listen: readonly string[]) => {
     const scope = new Scope((error) => ctx.onTestFailed(() => console.error(error)))
     onTestFinished(() => scope.close())
-    const context = { clock: systemClock, random: systemRandom, log: silentLog, scope }
+    const context = withHealth({ clock: systemClock, random: systemRandom, log: silentLog, scope })
     await maintainResolverAddresses(context, { listen, namespace: path })
     return scope
   }

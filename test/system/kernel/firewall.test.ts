@@ -1,11 +1,13 @@
 /**
  * Tests that navstar's traffic passes third-party firewalls, whose other behaviour is unchanged.
  */
+
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect, onTestFinished, type TestContext, test } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import { type ExecCommand, execCommand } from '../../../src/base/exec.ts'
+import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { Scope } from '../../../src/base/scope.ts'
@@ -72,7 +74,7 @@ test.for(FIREWALLS)('overlay networks and VIPs pass %s', async ([, file, command
   const scope = new Scope((error) => ctx.onTestFailed(() => console.error(error)))
   onTestFinished(() => scope.close())
   await startFirewall(
-    { clock: systemClock, random: systemRandom, log: silentLog, scope },
+    withHealth({ clock: systemClock, random: systemRandom, log: silentLog, scope }),
     {
       networks,
       services,
@@ -141,7 +143,7 @@ test.for(['iptables', 'nft'] as const)(
     const scope = new Scope((error) => ctx.onTestFailed(() => console.error(error)))
     onTestFinished(() => scope.close())
     await startFirewall(
-      { clock: systemClock, random: systemRandom, log: silentLog, scope },
+      withHealth({ clock: systemClock, random: systemRandom, log: silentLog, scope }),
       {
         services,
         backends,

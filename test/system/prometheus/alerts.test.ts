@@ -20,7 +20,7 @@ const UNMANAGED = 'navstar_gossip_members{state="unmanaged"}'
 const DEAD = 'navstar_gossip_members{state="dead"}'
 const OK = 'navstar_cluster_state{state="ok"}'
 const CRITICAL = 'navstar_cluster_state{state="critical"}'
-const check = (part: string) => `navstar_daemon_check_state{part="${part}"}`
+const check = (part: string) => `navstar_daemon_problems{part="${part}"}`
 const DEGRADED = 'navstar_cluster_services{health="degraded"}'
 const SERVFAIL = 'navstar_dns_responses_total{rcode="SERVFAIL"}'
 const ANSWERED = 'navstar_dns_responses_total{rcode="NOERROR"}'

@@ -1,7 +1,9 @@
 /** A fixture of two hosts that run the policy reconciler, with a traffic agent at every site. */
+
 import { Registry } from 'prom-client'
 import { afterAll, beforeEach } from 'vitest'
 import { systemClock } from '../../../../src/base/clock.ts'
+import { withHealth } from '../../../../src/base/health.ts'
 import { silentLog } from '../../../../src/base/log.ts'
 import { systemRandom } from '../../../../src/base/random.ts'
 import { Scope } from '../../../../src/base/scope.ts'
@@ -80,13 +82,13 @@ export class PolicyFixture {
     const tables = before?.tables ?? new HostTables(host)
     const namespace = this.places.namespace(host)
     const registry = new Registry()
-    const context = {
+    const context = withHealth({
       registry,
       clock: systemClock,
       random: systemRandom,
       log: silentLog,
       scope,
-    }
+    })
     const policy = await startOverlayPolicyEnforcer(context, tables.inputs, namespace)
     this.#hosts.set(host, { tables, policy, scope })
     await policy.applied()

@@ -111,15 +111,12 @@ async function openHost(ctx: TestContext, runtime: ContainerRuntimeKind) {
     },
     /** Starts port security, waits for its first round, calls `whileRunning`, and stops it. */
     runDaemon: async (whileRunning?: () => Promise<void>) => {
+      const daemon = testContext(systemClock)
       const scope = new Scope((error) => ctx.onTestFailed(() => console.error(error)))
       onTestFinished(() => scope.close())
-      const security = await startPortSecurity(
-        { ...testContext(systemClock), scope },
-        attachments,
-        hostPath,
-      )
+      const security = await startPortSecurity({ ...daemon, scope }, attachments, hostPath)
       await security.settled()
-      expect(security.problems()).toEqual([])
+      expect(await daemon.health.list()).toEqual([])
       await whileRunning?.()
       await scope.close()
     },

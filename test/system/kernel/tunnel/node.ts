@@ -2,8 +2,10 @@
  * Nodes that each run the real VXLAN reconciler in their own namespace. Tests fill their tables
  * directly, without gossip.
  */
+
 import { Registry } from 'prom-client'
 import { systemClock } from '../../../../src/base/clock.ts'
+import { withHealth } from '../../../../src/base/health.ts'
 import { silentLog } from '../../../../src/base/log.ts'
 import { systemRandom } from '../../../../src/base/random.ts'
 import { Scope } from '../../../../src/base/scope.ts'
@@ -82,7 +84,13 @@ export async function startNode(
   )
   let nodeIp = self.nodeIp
   const registry = new Registry()
-  const ctx = { clock: systemClock, random: systemRandom, log: silentLog, registry, scope }
+  const ctx = withHealth({
+    clock: systemClock,
+    random: systemRandom,
+    log: silentLog,
+    registry,
+    scope,
+  })
   const options = { ranges: VTEP_RANGES, namespacePath, probePort: 62_501 }
   const tunnel = await startVxlan(ctx, options, {
     networks: tables.networks,

@@ -2,8 +2,10 @@
  * Three hosts with real tunnels and IPsec, each with one container in an encrypted network. Gossip
  * is replaced by shared tables.
  */
+
 import { Registry } from 'prom-client'
 import { systemClock } from '../../../../../src/base/clock.ts'
+import { withHealth } from '../../../../../src/base/health.ts'
 import { createLog } from '../../../../../src/base/log.ts'
 import { systemRandom } from '../../../../../src/base/random.ts'
 import { Scope } from '../../../../../src/base/scope.ts'
@@ -100,7 +102,13 @@ export class EncryptedHosts {
     const { xfrm, close } = await openNamespace(`/run/netns/${this.fabric.hostName(number)}`)
     scope.defer(close)
     const { node: self, nodeIp } = peerOf(number)
-    const ctx = { clock: systemClock, random: systemRandom, log, scope, registry: new Registry() }
+    const ctx = withHealth({
+      clock: systemClock,
+      random: systemRandom,
+      log,
+      scope,
+      registry: new Registry(),
+    })
     const secrets = this.#secrets.get(number) ?? new Table()
     const gossip = { self, records: this.#records, members: this.#members, secrets }
     const { networks, peers, vteps } = node

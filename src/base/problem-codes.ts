@@ -1,0 +1,381 @@
+/**
+ * Every problem that a node can have, the most harmful first. An error code says why one operation
+ * failed; a problem code says what does not work for as long as that lasts. Components report these
+ * codes to the health registry, and `dev/write-docs.ts` lists them in `docs/reference/problems.md`.
+ */
+import type { RootCause } from '../model/cluster-view.ts'
+
+const CATALOG = {
+  MIGRATION_BLOCKED: {
+    part: 'migration',
+    summary: 'dcos-net keeps navstar from serving',
+    hint: 'Run `navstar migrate status`.',
+    severity: 'critical',
+    blocks: 'dataplane',
+  },
+  NOT_JOINED: {
+    part: 'gossip',
+    summary: 'The daemon has not joined the cluster',
+    hint: 'Run `navstar doctor`.',
+    severity: 'critical',
+  },
+  PARTITIONED: {
+    part: 'gossip',
+    summary: 'No peer answers the daemon',
+    hint: 'Check the network and the firewall of the host.',
+    severity: 'critical',
+    gossip: 'none',
+  },
+  DATAPLANE_SYNC_FAILED: {
+    part: 'dataplane',
+    summary: 'Failed to program the dataplane',
+    hint: '`navstar host plan` lists the pending changes. The daemon retries.',
+    severity: 'critical',
+    blocks: 'dataplane',
+    kind: 'kernel',
+    delayMs: 0,
+  },
+  FIREWALL_SYNC_FAILED: {
+    part: 'firewall',
+    summary: 'Failed to update host firewall',
+    hint: 'The firewall may drop the traffic of containers and VIPs. Run `navstar doctor`.',
+    severity: 'critical',
+    blocks: 'dataplane',
+    kind: 'kernel',
+  },
+  MARK_SYNC_FAILED: {
+    part: 'firewall',
+    summary: 'Failed to mark connections for the host firewall',
+    hint: 'Check `nft list tables` for a table of that name that another program owns, and run `navstar doctor`.',
+    severity: 'critical',
+    blocks: 'dataplane',
+    kind: 'kernel',
+  },
+  TUNNEL_SYNC_FAILED: {
+    part: 'overlay',
+    summary: 'Failed to program VXLAN tunnels',
+    hint: '`navstar host plan` lists the pending changes. The daemon retries.',
+    severity: 'critical',
+    blocks: 'overlay',
+    kind: 'kernel',
+  },
+  POLICY_SYNC_FAILED: {
+    part: 'overlay',
+    summary: 'Failed to program overlay policy',
+    hint: 'Check `nft list tables` for a table of that name that another program owns, and run `navstar doctor`.',
+    severity: 'critical',
+    blocks: 'overlay',
+    kind: 'kernel',
+  },
+  IPSEC_SYNC_FAILED: {
+    part: 'overlay',
+    summary: 'Failed to program IPsec',
+    hint: 'Encrypted networks may drop packets. Check `ip xfrm policy`, and run `navstar doctor`.',
+    severity: 'critical',
+    blocks: 'overlay',
+    kind: 'kernel',
+  },
+  DNS_SYNC_FAILED: {
+    part: 'dns',
+    summary: 'Failed to sync navstar-dns',
+    hint: 'See `systemctl status navstar-dns`.',
+    severity: 'critical',
+    blocks: 'zones',
+    kind: 'dns',
+    delayMs: 0,
+  },
+  DNS_ADDRESS_SYNC_FAILED: {
+    part: 'dns',
+    summary: 'Failed to sync the DNS addresses',
+    hint: 'Check `nft list tables` for a table of that name that another program owns, and run `navstar doctor`.',
+    severity: 'critical',
+    blocks: 'zones',
+    kind: 'dns',
+  },
+  DNS_NOT_LISTENING: {
+    part: 'dns',
+    summary: 'DNS queries fail',
+    hint: 'Run `navstar doctor`, and check dns-listen.',
+    severity: 'critical',
+    kind: 'dns',
+    isLogged: true,
+  },
+  LABELS_UNUSABLE: {
+    part: 'vips',
+    summary: 'Tasks have unusable VIP labels',
+    hint: 'Correct the label and restart the task.',
+  },
+  TUNNEL_BLOCKED: {
+    part: 'tunnel',
+    summary: 'Tunnels to other nodes are broken',
+    hint: 'Let UDP port 64000 pass between the nodes.',
+    hiddenBy: ['TUNNEL_SYNC_FAILED'],
+  },
+  MTU_BLACK_HOLE: {
+    part: 'mtu',
+    summary: 'An MTU black hole drops large packets',
+    hint: 'Raise the MTU of the switches and routers between these hosts, or lower that of the hosts.',
+  },
+  UDP_PORT_CLOSED: {
+    part: 'udp',
+    summary: 'UDP backends refuse their clients',
+    hint: 'Make the program listen on the port of its label, and not only on loopback.',
+  },
+  BACKENDS_UNREACHABLE: {
+    part: 'backends',
+    summary: 'Most backends fail for the clients',
+    hint: 'Check routes and firewalls on the way to the backends.',
+    kind: 'clients',
+  },
+  CLIENTS_FAILING: {
+    part: 'clients',
+    summary: 'Connections to VIPs fail',
+    hint: 'Run `navstar status --cluster` for the likely cause.',
+    gossip: 'none',
+  },
+  DATAPLANE_DEGRADED: {
+    part: 'dataplane',
+    summary: 'The dataplane does not serve all clients',
+    hint: 'Run `navstar doctor`.',
+    kind: 'kernel',
+  },
+  NAMESPACE_SYNC_FAILED: {
+    part: 'dataplane',
+    summary: 'Failed to program isolated namespace',
+    hint: 'That container may not reach VIPs. Restart it if this persists.',
+    kind: 'kernel',
+  },
+  HAIRPIN_SYNC_FAILED: {
+    part: 'firewall',
+    summary: 'Failed to enable hairpin mode on a bridge port',
+    hint: 'A container may not reach its own VIP. Check `bridge -d link`.',
+    kind: 'kernel',
+  },
+  PORT_SECURITY_SYNC_FAILED: {
+    part: 'overlay',
+    summary: 'Failed to program port security',
+    hint: 'Containers can send from each other’s addresses. The kernel needs nf_tables for bridges (CONFIG_NF_TABLES_BRIDGE).',
+    kind: 'kernel',
+  },
+  FAST_PATH_SYNC_FAILED: {
+    part: 'overlay',
+    summary: 'Failed to program the fast path',
+    hint: 'Containers stay connected through the slower kernel path. Run `navstar doctor`, or set overlay-fast-path to off.',
+    kind: 'kernel',
+  },
+  DNS_LISTENER_FAILED: {
+    part: 'dns',
+    summary: 'A DNS address cannot be bound',
+    hint: 'Run `navstar doctor`, and check dns-listen.',
+    kind: 'dns',
+    hiddenBy: ['DNS_NOT_LISTENING'],
+    isLogged: true,
+  },
+  DNS_UPSTREAMS_DOWN: {
+    part: 'dns',
+    summary: 'The upstream DNS servers do not answer',
+    hint: 'Check these servers. The cluster’s own DNS records still resolve.',
+    kind: 'dns',
+    isLogged: true,
+  },
+  RESOLVER_READ_FAILED: {
+    part: 'dns',
+    summary: 'Failed to read the host’s resolvers',
+    hint: 'The last known upstreams stay in use. Check /etc/resolv.conf.',
+    kind: 'dns',
+  },
+  VIPS_NOT_SERVED: {
+    part: 'vips',
+    summary: 'VIPs are not served as their tasks ask',
+    hint: 'See `navstar services list`.',
+    gossip: 'sampled',
+  },
+  NAMES_NOT_SERVED: {
+    part: 'vips',
+    summary: 'DNS names are not served as their tasks ask',
+    hint: 'See `navstar services list`.',
+    gossip: 'sampled',
+  },
+  STORE_FAILED: {
+    part: 'overlay',
+    summary: 'The allocation store has a problem',
+    hint: 'See `navstar cluster store show`.',
+    hiddenBy: ['NOT_JOINED'],
+  },
+  ALLOCATION_FAILED: {
+    part: 'overlay',
+    summary: 'New containers may get no address',
+    hint: 'See `navstar networks list`.',
+    blocks: 'overlay',
+    hiddenBy: ['NOT_JOINED'],
+  },
+  OVERLAY_DEGRADED: {
+    part: 'overlay',
+    summary: 'Container networks have a problem',
+    hint: 'See `navstar networks list`.',
+    blocks: 'overlay',
+  },
+  DOCKER_NETWORK_OUTDATED: {
+    part: 'overlay',
+    summary: 'Docker’s networks do not match the overlay',
+    hint: 'See `navstar networks list`.',
+    blocks: 'overlay',
+  },
+  OVERLAY_MODULE_FAILED: {
+    part: 'overlay',
+    summary: 'Failed to poll overlay module',
+    hint: 'The last known subnets stay in use. Check that Mesos runs with the overlay modules of DC/OS.',
+    hiddenBy: ['SOURCE_FAILED', 'MASTER_FAILED'],
+  },
+  LEASE_CLEANUP_FAILED: {
+    part: 'overlay',
+    summary: 'Failed to release unused subnets',
+    hint: 'See `navstar cluster store show`.',
+    hiddenBy: ['NOT_JOINED', 'STORE_FAILED'],
+  },
+  REPAIRS_RECURRING: {
+    part: 'drift',
+    summary: 'Another program keeps undoing the work of navstar',
+    hint: 'Look for a firewall reload or a configuration run at these times: `journalctl -u navstar -g repaired`.',
+    kind: 'kernel',
+    isLogged: true,
+  },
+  SOURCE_FAILED: {
+    summary: 'Tasks cannot be read',
+    hint: 'The last known tasks stay in use. Check the source.',
+  },
+  SOURCE_LOADING: {
+    summary: 'Tasks have not been read yet',
+    hint: 'Check the source if this persists.',
+    gossip: 'none',
+  },
+  MASTER_FAILED: {
+    summary: 'The leading Mesos master is not followed',
+    hint: 'VIPs do not need it. Check the masters.',
+    gossip: 'none',
+  },
+  HOST_READ_FAILED: {
+    part: 'host',
+    summary: 'Failed to read the host’s network',
+    hint: 'The last known state stays in use. Run `navstar doctor`.',
+    kind: 'kernel',
+  },
+  COUNTER_READ_FAILED: {
+    part: 'dataplane',
+    summary: 'Failed to read connection counters',
+    hint: 'Failing backends and clients may go unnoticed. Run `navstar doctor`.',
+    kind: 'kernel',
+    hiddenBy: ['DATAPLANE_SYNC_FAILED'],
+  },
+  DATAPLANE_CLEANUP_FAILED: {
+    part: 'dataplane',
+    summary: 'Failed to clean up retired dataplane',
+    hint: 'See `navstar host dataplane show`.',
+    kind: 'kernel',
+  },
+  CLOCK_SKEWED: {
+    part: 'clock',
+    summary: 'The clock is wrong',
+    hint: 'Check NTP. VIPs are not affected, but logs and TLS are.',
+    kind: 'clock',
+  },
+  RECORDS_OVER_QUOTA: {
+    part: 'gossip',
+    summary: 'Gossip records exceed a quota',
+    hint: 'Spread the tasks over more nodes.',
+  },
+  CREDENTIALS_UNUSABLE: {
+    part: 'gossip',
+    summary: 'Keys, certificates or revocations have a problem',
+    hint: 'Run `navstar doctor`.',
+  },
+  MIGRATION_INCOMPLETE: {
+    part: 'migration',
+    summary: 'The migration from dcos-net is incomplete',
+    hint: 'Run `navstar migrate status`.',
+  },
+  MIGRATION_PENDING: {
+    part: 'migration',
+    summary: 'A step of the migration is waiting',
+    hint: 'Run `navstar migrate status`.',
+    gossip: 'none',
+  },
+  STATE_UNWRITABLE: {
+    part: 'state',
+    summary: 'State cannot be written',
+    hint: 'Check the disk of the state directory.',
+  },
+  CONFIG_REFUSED: {
+    part: 'config',
+    summary: 'The last good configuration is used',
+    hint: 'Run `navstar config check`.',
+    gossip: 'summary',
+  },
+  API_PORT_TAKEN: {
+    part: 'api',
+    summary: 'The API port is in use',
+    hint: 'Find its owner with `ss -tlnp`, or change admin-listen.',
+    delayMs: 0,
+  },
+  RANGE_IN_USE: {
+    part: 'ranges',
+    summary: 'An address range of navstar is used otherwise',
+    hint: 'Run `navstar doctor`.',
+  },
+  GOSSIP_SYNCING: {
+    part: 'gossip',
+    summary: 'The records of peers are missing',
+    hint: 'If this persists, check that TCP is open on the gossip port.',
+    gossip: 'none',
+    hiddenBy: ['NOT_JOINED', 'PARTITIONED'],
+  },
+  SERVICES_LOADING: {
+    part: 'vips',
+    summary: 'The services are still loading',
+    hint: 'If this persists, check gossip and the task sources.',
+    gossip: 'none',
+    blocks: 'tasks',
+  },
+  NAMES_LOADING: {
+    part: 'dns',
+    summary: 'The names are still loading',
+    hint: 'If this persists, check gossip and the task sources.',
+    gossip: 'none',
+    blocks: 'zones',
+  },
+} as const
+
+export type ProblemCode = keyof typeof CATALOG
+
+export interface ProblemDefinition {
+  /** The row of `navstar status` and the operand of `navstar check`. Defaults to the subject. */
+  readonly part?: string
+  /** The cluster's overview continues it with "on host 10.0.0.1", and the log with "will retry". */
+  readonly summary: string
+  /** The next step on the affected host. A cause with a more specific hint replaces it. */
+  readonly hint: string
+  /** Set if traffic may fail for the whole node. Any other problem is a warning. */
+  readonly severity?: 'critical'
+  /**
+   * The entry of `/v1/navstar/ready` that becomes false. Problems of tenants or of the whole cluster
+   * have none, or an external load balancer would take every node out of service.
+   */
+  readonly blocks?: 'tasks' | 'dataplane' | 'zones' | 'overlay'
+  /** A failure shows once it repeats after this long. Defaults to one second. */
+  readonly delayMs?: number
+  /** The problems of which this one is a mere consequence. */
+  readonly hiddenBy?: readonly ProblemCode[]
+  /**
+   * Restricts what peers receive. `none`: they see it themselves, or it is part of every start.
+   * `summary`: the cause may quote a secret. `sampled`: all nodes find it, so only some report it.
+   */
+  readonly gossip?: 'none' | 'summary' | 'sampled'
+  /** Set for a watched problem that its component does not log itself. */
+  readonly isLogged?: true
+  /** The kind of its likely cause in the cluster's overview. Defaults to `node`. */
+  readonly kind?: RootCause['kind']
+}
+
+export const PROBLEMS: Readonly<Record<ProblemCode, ProblemDefinition>> = CATALOG
+
+export const PROBLEM_CODES = Object.keys(CATALOG) as readonly ProblemCode[]
