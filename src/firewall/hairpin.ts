@@ -6,10 +6,12 @@
  * enables that mode only if its userland proxy is off. This file enables it on the veth ports of each
  * bridge that has a backend. The setting disappears with the port, so there is nothing to remove.
  */
+
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import { createReconciler, type ReconcileTarget } from '../base/reconciler.ts'
 import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
+import { toKernelError } from '../kernel/operation.ts'
 import type { Link, LinkAddress, LinkOperation } from '../kernel/routes.ts'
 import { cidrContains, parseCidr } from '../model/cidr.ts'
 import type { ServiceAddress } from '../model/vip.ts'
@@ -67,11 +69,13 @@ class HairpinSync implements ReconcileTarget<LinkOperation> {
       .map(({ index }) => ({ kind: 'setLink', index, isHairpin: true }))
   }
 
-  /** An operation fails if its port has just been removed. The next audit retries any other failure. */
+  /** A port that has just been removed is no failure. */
   async apply(operations: readonly LinkOperation[]): Promise<readonly NavstarError[]> {
-    await this.#kernel.routes.applyRoutes(operations)
+    const outcomes = await this.#kernel.routes.applyRoutes(operations)
     this.#links = []
-    return []
+    return outcomes
+      .filter(({ errno, name }) => errno !== 0 && name !== 'ENODEV')
+      .map((outcome) => toKernelError('enable hairpin mode', outcome))
   }
 
   async audit(): Promise<boolean> {

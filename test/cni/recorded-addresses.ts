@@ -1,6 +1,6 @@
 import { Registry } from 'prom-client'
 import type { DaemonContext } from '../../src/base/context.ts'
-import { withHealth } from '../../src/base/health.ts'
+import { HealthRegistry } from '../../src/base/health.ts'
 import { silentLog } from '../../src/base/log.ts'
 import { Table } from '../../src/base/table.ts'
 import { OverlayStorageRepairLog } from '../../src/overlay/context.ts'
@@ -15,9 +15,11 @@ export function recordedAddresses({
   stateDirectory,
   clock,
   scope,
+  health = new HealthRegistry({ clock, log: silentLog }),
   ...overrides
-}: Pick<DaemonContext, 'stateDirectory' | 'clock' | 'scope'> & Partial<IpamDependencies>): Ipam {
-  const ctx = withHealth({ clock, scope, stateDirectory, log: silentLog, registry: new Registry() })
+}: Pick<DaemonContext, 'stateDirectory' | 'clock' | 'scope'> &
+  Partial<IpamDependencies & Pick<DaemonContext, 'health'>>): Ipam {
+  const ctx = { clock, scope, health, stateDirectory, log: silentLog, registry: new Registry() }
   return new Ipam(ctx, {
     networks: tableOfNetworks([DCOS]),
     ownSubnets: tableOfBlocks([blockOf(DCOS, 1)]),

@@ -14,7 +14,7 @@ import {
   localGossipRecordIdOf,
 } from '../../src/model/record.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
-import { testScope } from '../context.ts'
+import { testContext } from '../context.ts'
 import { hostLinks } from '../kernel/links.ts'
 import { ip, nodeId } from '../l4lb/records.ts'
 
@@ -37,7 +37,7 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
   const masters = { status: () => ({ leader: { leader: 'http://[fd50::2]:5050' } }) } as never
   const links = new Table<string, HostLink>()
   const sources = { config, links, gossip: { members, records }, masters, networks }
-  watchAddressesForbiddenForVips({ clock, scope: testScope() }, taken, sources)
+  watchAddressesForbiddenForVips(testContext(clock), taken, sources)
   const [node, network] = [nodeId(7), 'web' as NetworkName]
   const cidr = { base: ip('10.60.0.0'), prefixLength: 16 }
   members.update([[node, { endpoint: { address: ip('10.50.0.3') } } as Member]])

@@ -33,7 +33,7 @@ const MAX_SHARE = 0.002
  * pings pause while no UDP service has a second backend to fail over to.
  */
 export async function pingUdpBackendHosts(
-  { clock, log }: Pick<DaemonContext, 'clock' | 'log'>,
+  { clock, health }: Pick<DaemonContext, 'clock' | 'health'>,
   dependencies: UdpBackendReachabilityDependencies,
   signal: AbortSignal,
 ): Promise<void> {
@@ -55,14 +55,13 @@ export async function pingUdpBackendHosts(
   )
   let [hosts, nextReadMs, turn] = [[] as readonly NodeId[], 0, 0]
   for (;;) {
+    if (withChoice.size === 0) health.clear('COUNTER_READ_FAILED', 'UDP backends')
     while (withChoice.size === 0) await wakeup.wait({ signal })
     await clock.sleep(INTERVAL_MS, { signal })
     const startMs = clock.nowMs()
     if (startMs >= nextReadMs) {
-      hosts = await findHostsInUse(dependencies, withChoice).catch((error: unknown) => {
-        log.debug('failed to read the counters of UDP backends', { error })
-        return hosts
-      })
+      const read = () => findHostsInUse(dependencies, withChoice)
+      hosts = (await health.attempt('COUNTER_READ_FAILED', read, 'UDP backends')) ?? hosts
       nextReadMs = startMs + (clock.nowMs() - startMs) / MAX_SHARE
     }
     const due = [...hosts, ...hosts].slice(turn, turn + Math.min(HOSTS_PER_INTERVAL, hosts.length))

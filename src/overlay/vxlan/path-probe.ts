@@ -4,8 +4,9 @@
  * the tunnel, the probe retries with checksum offload disabled, and leaves it disabled if that
  * helps.
  */
+
 import type { DaemonContext } from '../../base/context.ts'
-import { errorMessageOf } from '../../base/errors.ts'
+import { runLoop } from '../../base/health.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { TunnelPeer } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
@@ -23,6 +24,8 @@ interface ProbeDependencies {
 }
 
 const INTERVAL_MS = 30_000
+/** The interval while a problem is reported, so that it ends soon after its cause. */
+const RETRY_MS = 3000
 /** The interval between probe attempts while this node has no peers yet. */
 const FIRST_INTERVAL_MS = 1_000
 
@@ -48,16 +51,18 @@ export class TunnelPathProbe {
     return this.#unreachable
   }
 
-  async run(signal: AbortSignal): Promise<void> {
-    const { clock, log } = this.#ctx
-    const { peers } = this.#deps
-    while (!signal.aborted) {
-      const intervalMs = peers().length === 0 ? FIRST_INTERVAL_MS : INTERVAL_MS
-      await this.probeOnce().catch((error: unknown) =>
-        log.debug('failed to probe a tunnel', { cause: errorMessageOf(error) }),
-      )
-      await clock.sleep(intervalMs, { signal })
+  start(ctx: Pick<DaemonContext, 'clock' | 'scope' | 'health'>): void {
+    let hadPeers = false
+    const pause = (signal: AbortSignal, failures: number) => {
+      const intervalMs = failures + this.#unreachable.size > 0 ? RETRY_MS : INTERVAL_MS
+      return ctx.clock.sleep(hadPeers ? intervalMs : FIRST_INTERVAL_MS, { signal })
     }
+    runLoop(ctx, { code: 'HOST_READ_FAILED', subject: 'tunnel probe', pause }, async () => {
+      const before = this.#unreachable.size
+      hadPeers = this.#deps.peers().length > 0
+      await this.probeOnce()
+      if (this.#unreachable.size !== before) ctx.health.notify()
+    })
   }
 
   /** Probes a random peer, and also one peer whose last probe failed. */

@@ -129,7 +129,7 @@ export async function startVxlan(
   )
   // Test the tunnels only if they are in the daemon's own network namespace, because the test
   // connections are opened from there.
-  if (namespacePath === undefined) scope.run((signal) => probe.run(signal))
+  if (namespacePath === undefined) probe.start(ctx)
   metrics.gauges.peers = () => peers.snapshot.rows.size
   metrics.gauges.unreachablePeers = () => probe.unreachable.size
   health.watch('TUNNEL_BLOCKED', () =>

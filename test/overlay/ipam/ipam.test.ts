@@ -268,6 +268,7 @@ async function start(
   const service = recordedAddresses({
     clock,
     scope,
+    health: ctx.health,
     stateDirectory: directory,
     ownSubnets: blocks,
     kernel,

@@ -91,7 +91,7 @@ describe('any node of a cluster', () => {
   })
 
   it('reports a modified kernel table, a dead DNS upstream and a bad deployment', async (ctx) => {
-    const { cluster, vip, clients, untilCause } = await open(ctx)
+    const { cluster, ask, vip, clients, untilCause } = await open(ctx)
     const [edited, asking] = [cluster.host('h2'), cluster.host('h4')]
     await edited.run(['nft', 'delete', 'table', 'inet', 'navstar'])
     await asking.run(['dig', '@198.51.100.1', 'example.com'])
@@ -100,10 +100,12 @@ describe('any node of a cluster', () => {
     for (const host of [edited, asking])
       await host.launch({ name: 'web', ports: [{ port: 9, vips: ['/web:80'] }] })
     await untilCause({ kind: 'deployment', services: ['web.marathon:80'] })
-    await untilCause({ kind: 'kernel', hosts: [edited.ip] })
+    const events = async () =>
+      (await ask<ClusterOverviewResponse>('')).events.map(({ text }) => text).join()
+    await expect.poll(events, SOON).toContain(`repaired on host ${edited.ip}: dataplane`)
     await untilCause({
       kind: 'dns',
-      title: `The upstream DNS servers do not answer host ${asking.ip}`,
+      title: `The upstream DNS servers do not answer on host ${asking.ip}`,
     })
   })
 

@@ -1,0 +1,26 @@
+/**
+ * Is preloaded into a daemon, and fails calls of the addon that root cannot make the kernel refuse.
+ * Each fault is active while a file with its name exists in the directory `$ADDON_FAULTS`.
+ */
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
+import { loadNativeAddon } from '../../../src/kernel/native.ts'
+
+const isActive = (fault: string) => existsSync(join(process.env['ADDON_FAULTS'] ?? '', fault))
+const { prototype } = loadNativeAddon().NetworkNamespace
+const { applyRoutes, attachToLink, xfrmApply } = prototype
+const REFUSAL = [{ index: 0, errno: 12, name: 'ENOMEM' }]
+
+prototype.applyRoutes = async function (operations) {
+  const isRefused = isActive('hairpin') && operations.includes('isHairpin')
+  return isRefused ? REFUSAL : applyRoutes.call(this, operations)
+}
+prototype.attachToLink = async function (options) {
+  if (isActive('tcx')) throw new Error('ENOMEM')
+  return attachToLink.call(this, options)
+}
+prototype.xfrmApply = async function (operations) {
+  if (!isActive('xfrm')) return xfrmApply.call(this, operations)
+  // The probe for ESP succeeds, also on a kernel without it.
+  return operations.includes('192.0.2.1') ? [] : REFUSAL
+}

@@ -1,0 +1,191 @@
+/** Fails each reconciler of h2 in turn, and reads the cause on h1. The tests depend on their order. */
+import type { ChildProcess } from 'node:child_process'
+import { mkdir, rename, rm, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { afterAll, beforeEach, expect, test, vi } from 'vitest'
+import { PROBLEM_CODES, PROBLEMS, type ProblemCode } from '../../../src/base/problem-codes.ts'
+import { type DnsServerStatus, sendDnsControlRequest } from '../../../src/dns/server/client.ts'
+import { Cluster } from '../../../testbed/cluster/cluster.ts'
+import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
+import { spawnOnHost } from '../../../testbed/host/host-process.ts'
+import { createSandbox, type OwnedSandbox } from '../../../testbed/sandbox/sandbox.ts'
+import { requireFeature } from '../../feature.ts'
+
+const WITHIN_15_S = { timeout: 15_000, interval: 250 }
+const OVERVIEW = '/v1/navstar/cluster'
+const DENY = 'chain inet wall forward { type filter hook forward priority 0; policy drop; }'
+
+let owned: OwnedSandbox | undefined
+let observer: ClusterHost
+let host: ClusterHost
+const owners: ChildProcess[] = []
+const pathOf = (name: string) => join(owned?.sandbox.stateDirectory ?? '', name)
+const sh = (script: string) => host.run(['sh', '-ec', script])
+const inject = (fault: string) => writeFile(pathOf(`faults/${fault}`), '')
+const untilHealthy = () =>
+  observer.waitFor(OVERVIEW, (text) => JSON.parse(text).verdict.state === 'ok', 60_000)
+
+beforeEach(async (ctx) => {
+  for (const feature of ['root', 'ebpf', 'nftables'] as const) await requireFeature(ctx, feature)
+  if (owned !== undefined) return
+  owned = await createSandbox(`p${process.pid.toString(36)}`)
+  const { sandbox } = owned
+  const cluster = await Cluster.open({
+    sandbox,
+    hosts: 2,
+    backendsPerHost: 1,
+    containersPerHost: 2,
+    dataplane: 'nftables',
+  })
+  observer = cluster.host('h1')
+  host = cluster.host('h2')
+  for (const name of ['faults', 'namespaces']) await mkdir(pathOf(name))
+  await cluster.startDaemon(observer, { followsMasters: false })
+  vi.stubEnv('ADDON_FAULTS', pathOf('faults'))
+  vi.stubEnv('NODE_OPTIONS', `--import ${join(import.meta.dirname, 'addon-faults-main.ts')}`)
+  const flags = ['--overlay-fast-path', 'on', '--namespace-directory', pathOf('namespaces')]
+  await cluster.startDaemon(host, { followsMasters: false, flags })
+  vi.unstubAllEnvs()
+  await host.overlay.attachEmpty('dcos', 'first')
+  await untilHealthy()
+}, 120_000)
+afterAll(() => owned?.close())
+
+/** Replaces an nftables table with one that only its owner may change, as firewalld's is. */
+function seize(table: string, { content = '', namespace = host.sandbox.namespace } = {}): void {
+  const owner = spawnOnHost(host.sandbox, ['nft', '-i'], { namespace, stdio: 'capture' })
+  owner.stdin?.write(
+    `add table ${table}; delete table ${table}; add table ${table} { flags owner; }; ${content}\n`,
+  )
+  owners.push(owner)
+}
+
+interface Fault {
+  readonly cause: string
+  start(): unknown
+  stop?(): unknown
+}
+
+const FAULTS: Partial<Record<ProblemCode, Fault>> = {
+  DATAPLANE_SYNC_FAILED: { cause: 'EPERM', start: () => seize('inet navstar') },
+  POLICY_SYNC_FAILED: { cause: 'EPERM', start: () => seize('inet navstar-overlay') },
+  PORT_SECURITY_SYNC_FAILED: { cause: 'EPERM', start: () => seize('bridge navstar-ports') },
+  DNS_ADDRESS_SYNC_FAILED: { cause: 'EPERM', start: () => seize('inet navstar-dns') },
+  MARK_SYNC_FAILED: {
+    cause: 'EPERM',
+    start: () =>
+      seize('inet navstar-firewall', {
+        content: `add table inet other; add ${DENY.replace('wall', 'other')}`,
+      }),
+    stop: () => sh('nft delete table inet other'),
+  },
+  FIREWALL_SYNC_FAILED: {
+    cause: 'table inet wall',
+    start: () => seize('inet wall', { content: `add ${DENY}` }),
+  },
+  NAMESPACE_SYNC_FAILED: {
+    cause: 'EPERM',
+    start: () => {
+      const namespace = host.sandbox.container(2)
+      seize('inet navstar', { namespace })
+      return writeFile(pathOf('namespaces/box'), `/run/netns/${namespace}`)
+    },
+    stop: () => rm(pathOf('namespaces/box')),
+  },
+  DNS_SYNC_FAILED: {
+    cause: 'ENOTDIR',
+    start: async () => {
+      const directory = join(host.statePath, 'dns')
+      const { pid } = await sendDnsControlRequest<DnsServerStatus>(directory, 'status')
+      await rename(directory, pathOf('dns'))
+      await writeFile(directory, '')
+      process.kill(pid, 'SIGKILL')
+    },
+    stop: () => rm(join(host.statePath, 'dns')),
+  },
+  FAST_PATH_SYNC_FAILED: {
+    cause: 'ENOMEM',
+    start: () => inject('tcx').then(() => host.overlay.attachEmpty('dcos', 'second')),
+  },
+  HAIRPIN_SYNC_FAILED: {
+    cause: 'ENOMEM',
+    start: async () => {
+      await inject('hairpin')
+      await sh('ip link add port master c0 type veth')
+      const ports = [{ port: 8080, hostPort: 31_000, vips: ['/mapped:80'] }]
+      await host.launch({
+        name: 'mapped',
+        network: 'bridge',
+        addresses: [host.addresses.container(1).ip],
+        ports,
+      })
+    },
+  },
+  TUNNEL_SYNC_FAILED: {
+    cause: 'UDP port 64000',
+    start: async () => {
+      host.signalDaemon('SIGSTOP')
+      await sh('ip link delete vtep1024; ip link add other up type vxlan external dstport 64000')
+      host.signalDaemon('SIGCONT')
+    },
+    stop: () => sh('ip link delete other'),
+  },
+  IPSEC_SYNC_FAILED: {
+    cause: 'ENOMEM',
+    start: () =>
+      inject('xfrm').then(() =>
+        host.navstar(
+          'networks',
+          'add',
+          'secret',
+          '--subnet',
+          '10.201.0.0/16/24',
+          '--encrypted',
+          'yes',
+        ),
+      ),
+    stop: () => host.navstar('networks', 'remove', 'secret', '--yes'),
+  },
+}
+
+test.for(PROBLEM_CODES.filter((code) => code.endsWith('_SYNC_FAILED')))(
+  'another host names the cause of %s within 15 s',
+  async (code) => {
+    const { cause, start, stop } = FAULTS[code] ?? expect.fail('this reconciler has no fault yet')
+    const title = `${PROBLEMS[code].summary} on host ${host.ip}`
+    await start()
+    try {
+      await expect.poll(() => observer.ask(OVERVIEW), WITHIN_15_S).toContain(title)
+      await expect(observer.navstar('status', '--cluster')).rejects.toThrow(
+        new RegExp(`${title}.*\n.*${cause}`),
+      )
+      expect(await host.ask('/metrics')).toContain(`navstar_daemon_problems{code="${code}"`)
+      if (PROBLEMS[code].blocks) expect(await host.ask('/readyz')).toBeUndefined()
+    } finally {
+      for (const owner of owners.splice(0)) owner.kill()
+      await stop?.()
+      await sh(`rm -f ${pathOf('faults')}/*`)
+    }
+  },
+)
+
+test('the problems end with their causes', async () => {
+  await untilHealthy()
+  await expect.poll(() => host.navstar('check')).toContain('OK')
+})
+
+test('one repair is an event, and recurring repairs are a problem', async () => {
+  const edit = () =>
+    observer.run(['nft', 'add table inet navstar-overlay; delete table inet navstar-overlay'])
+  await edit()
+  await expect
+    .poll(() => host.ask(OVERVIEW), WITHIN_15_S)
+    .toContain(`repaired on host ${observer.ip}`)
+  expect(await host.navstar('status', '--cluster')).toContain('all is well')
+  await expect
+    .poll(() => edit().then(() => host.ask(OVERVIEW)), { ...WITHIN_15_S, timeout: 30_000 })
+    .toContain(PROBLEMS.REPAIRS_RECURRING.summary)
+  expect(await observer.navstar('doctor').catch(String)).toMatch(
+    /warn +daemon, drift: .*repeatedly/,
+  )
+})
