@@ -7,7 +7,7 @@ import { PROBLEM_CODES, PROBLEMS, type ProblemCode } from '../../../src/base/pro
 import { type DnsServerStatus, sendDnsControlRequest } from '../../../src/dns/server/client.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
-import { spawnOnHost } from '../../../testbed/host/host-process.ts'
+import { navstarCommand, spawnOnHost } from '../../../testbed/host/host-process.ts'
 import { createSandbox, type OwnedSandbox } from '../../../testbed/sandbox/sandbox.ts'
 import { requireFeature } from '../../feature.ts'
 
@@ -21,6 +21,8 @@ let host: ClusterHost
 const owners: ChildProcess[] = []
 const pathOf = (name: string) => join(owned?.sandbox.stateDirectory ?? '', name)
 const sh = (script: string) => host.run(['sh', '-ec', script])
+const runOnObserver = (...args: string[]) =>
+  observer.run(['sh', '-c', '"$@"; echo exit $?', 'sh', ...navstarCommand(...args)])
 const inject = (fault: string) => writeFile(pathOf(`faults/${fault}`), '')
 const untilHealthy = () =>
   observer.waitFor(OVERVIEW, (text) => JSON.parse(text).verdict.state === 'ok', 60_000)
@@ -156,8 +158,8 @@ test.for(PROBLEM_CODES.filter((code) => code.endsWith('_SYNC_FAILED')))(
     await start()
     try {
       await expect.poll(() => observer.ask(OVERVIEW), WITHIN_15_S).toContain(title)
-      await expect(observer.navstar('status', '--cluster')).rejects.toThrow(
-        new RegExp(`${title}.*\n.*${cause}`),
+      expect(await runOnObserver('status', '--cluster')).toMatch(
+        new RegExp(`${title}.*\n.*${cause}[^]*exit 1`),
       )
       expect(await host.ask('/metrics')).toContain(`navstar_daemon_problems{code="${code}"`)
       if (PROBLEMS[code].blocks) expect(await host.ask('/readyz')).toBeUndefined()
@@ -185,7 +187,5 @@ test('one repair is an event, and recurring repairs are a problem', async () => 
   await expect
     .poll(() => edit().then(() => host.ask(OVERVIEW)), { ...WITHIN_15_S, timeout: 30_000 })
     .toContain(PROBLEMS.REPAIRS_RECURRING.summary)
-  expect(await observer.navstar('doctor').catch(String)).toMatch(
-    /warn +daemon, drift: .*repeatedly/,
-  )
+  expect(await runOnObserver('doctor')).toMatch(/warn +daemon, drift: .*repeatedly/)
 })
