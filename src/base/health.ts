@@ -110,7 +110,7 @@ export class HealthRegistry {
       const text = `${summary.charAt(0).toLowerCase()}${summary.slice(1)}, will retry`
       this.#log.warn(text, { problem: code, ...(subject && { subject }), error })
     }
-    if (isShown && !before?.isShown) this.notify()
+    if (isShown && (!before?.isShown || message !== before.message)) this.notify()
   }
 
   /** Reports a successful attempt, or that the subject no longer exists. */

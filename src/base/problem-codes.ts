@@ -33,7 +33,6 @@ const CATALOG = {
     severity: 'critical',
     blocks: 'dataplane',
     kind: 'kernel',
-    delayMs: 0,
   },
   FIREWALL_SYNC_FAILED: {
     part: 'firewall',
@@ -82,7 +81,6 @@ const CATALOG = {
     severity: 'critical',
     blocks: 'zones',
     kind: 'dns',
-    delayMs: 0,
   },
   DNS_ADDRESS_SYNC_FAILED: {
     part: 'dns',
