@@ -81,7 +81,7 @@ const TOOLS: Readonly<Record<ToolName, Tool>> = {
   shells: { packages: ['tmux', 'zsh', 'fish', 'man-db', 'openssl', 'curl', 'git'] },
   systemd: {
     packages: ['mmdebstrap', 'musl-tools', 'e2fsprogs'],
-    recipe: ['test/system/systemd/install.sh', 'test/system/systemd/ask.c'],
+    recipe: ['testbed/lan/install.sh', 'testbed/lan/ask.c'],
   },
   zig: { packages: ['python3-pip'], pypi: ['ziglang==0.15.2', 'cargo-zigbuild==0.24.1'] },
   zookeeper: { packages: ['zookeeper'] },

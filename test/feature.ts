@@ -1,4 +1,5 @@
 /** Probes the host features that tests need. A skipped test names the missing feature. */
+
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import type { TestContext } from 'vitest'
@@ -9,15 +10,13 @@ import { probeBpfFeatures } from '../src/kernel/bpf.ts'
 import { findEspSupportError } from '../src/kernel/esp-probe.ts'
 import { openNamespace } from '../src/kernel/namespace.ts'
 import { ensureBpfMount } from '../src/kernel/procfs.ts'
+import { HOST_FILES } from '../testbed/lan/systemd-host.ts'
 
 /** The real Mesos executable, installed by `dev/tools.ts`. */
 export const MESOS_PROGRAM: string = join(import.meta.dirname, '../.build/mesos/mesos')
 
 /** The real Nomad executable, installed by `dev/tools.ts`. */
 export const NOMAD_PROGRAM: string = join(import.meta.dirname, '../.build/nomad/bin/nomad')
-
-/** The root file system of the systemd test hosts, built by `dev/tools.ts`. */
-export const SYSTEMD_ROOT: string = join(import.meta.dirname, '../.build/systemd')
 
 /** Docker, unpacked there by `dev/tools.ts`. */
 export const DOCKER_PACKAGES: string = join(import.meta.dirname, '../.build/docker')
@@ -103,7 +102,7 @@ const PROBES: Readonly<Record<Feature, FeatureProbe>> = {
   mesos: async () =>
     [MESOS_PROGRAM, FREEZER].filter((path) => !existsSync(path)).join(' and ') || true,
   nomad: async () => existsSync(NOMAD_PROGRAM) || NOMAD_PROGRAM,
-  systemd: async () => existsSync(SYSTEMD_ROOT) || SYSTEMD_ROOT,
+  systemd: async () => existsSync(HOST_FILES) || HOST_FILES,
   prometheus: async () => existsSync(PROMETHEUS_PROGRAMS) || PROMETHEUS_PROGRAMS,
   docker: async () =>
     [DOCKER_PACKAGES, '/usr/sbin/iptables'].filter((path) => !existsSync(path)).join(' and ') ||

@@ -1,10 +1,10 @@
 /** Migrates a cluster from a stand-in for dcos-net under load, in a kernel with IPVS and nf_tables. */
 import { expect, test } from 'vitest'
 import { VERSION } from '../../../src/base/paths.ts'
+import { makeTree } from '../../../testbed/lan/releases.ts'
 import { STEPS } from '../../../testbed/migration/steps.ts'
 import { testDirectory } from '../../context.ts'
 import { requireFeature } from '../../feature.ts'
-import { makeTree } from '../systemd/package/releases.ts'
 import { compile, formatFailure, runScript } from './run.ts'
 
 /** Must be below the suite's limit for one file. */

@@ -3,8 +3,8 @@
  */
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
+import { bootSystemd } from '../../../testbed/lan/systemd-host.ts'
 import { requireFeature } from '../../feature.ts'
-import { bootSystemd } from './systemd-host.ts'
 
 const CHECKOUT = join(import.meta.dirname, '../../..')
 const DIRECTORY = '/var/lib/navstar'

@@ -4,8 +4,8 @@
  */
 import { join } from 'node:path'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
+import { bootSystemd, type SystemdHost } from '../../../testbed/lan/systemd-host.ts'
 import { requireFeature } from '../../feature.ts'
-import { bootSystemd, type SystemdHost } from './systemd-host.ts'
 
 const NAVSTAR = join(import.meta.dirname, '../../../navstar')
 const POLL_OPTIONS = { timeout: 60_000, interval: 200 }

@@ -2,9 +2,9 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
+import { bootSystemd } from '../../../testbed/lan/systemd-host.ts'
 import { testDirectory } from '../../context.ts'
 import { requireFeature } from '../../feature.ts'
-import { bootSystemd } from './systemd-host.ts'
 
 beforeEach(async (ctx) => {
   for (const feature of ['root', 'systemd'] as const) await requireFeature(ctx, feature)

@@ -22,16 +22,17 @@ import type { CallTarget, LookupTarget } from '../../../../testbed/chaos/client-
 import { ChaosClients } from '../../../../testbed/chaos/clients.ts'
 import { quoteCommand, testbedCommand } from '../../../../testbed/host/host-process.ts'
 import { SupervisedProcess } from '../../../../testbed/host/supervised-process.ts'
+import { type Lan, USE_RESOLVED } from '../../../../testbed/lan/lan.ts'
+import { ENTER_CGROUP } from '../../../../testbed/lan/machine.ts'
 import { ZooKeeperServer } from '../../../../testbed/zookeeper.ts'
-import { type Lan, USE_RESOLVED } from './lan.ts'
 
 export const HOSTS: readonly number[] = [1, 2, 3]
 export const POLL_OPTIONS = { timeout: 90_000, interval: 500 } as const
 
 const WEB = 'web.services.l4lb.thisdcos.directory'
 const PORT = 7000
-/** These mounts let the busybox image run Node. */
-const DOCKER_RUN = `docker run --detach -v /lib:/lib:ro -v '${CHECKOUT}:${CHECKOUT}:ro'`
+/** This mount lets the busybox image run Node. */
+const DOCKER_RUN = `docker run --detach -v '${CHECKOUT}:${CHECKOUT}:ro'`
 
 const CREATE_DOCKER_NETWORK = `
   docker network create --ipam-driver navstar --ipam-opt network=dcos \\
@@ -201,13 +202,7 @@ export class LoadedCluster {
   }
 
   #startClient(number: number, place: string, enter: readonly string[]): void {
-    // The eBPF dataplane applies only to processes in the host's cgroup.
-    const inCgroup = [
-      'sh',
-      '-ec',
-      'echo 0 >/sys/fs/cgroup/init.scope/cgroup.procs; exec "$@"',
-      'sh',
-    ]
+    const inCgroup = ['sh', '-ec', `${ENTER_CGROUP}; exec "$@"`, 'sh']
     const command = [...inCgroup, ...enter, ...testbedCommand('chaos/client-main.ts')]
     const name = `${place}@${number}`
     const client = new SupervisedProcess(

@@ -6,8 +6,8 @@ import { readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
+import { Lan, USE_RESOLVED } from '../../../../testbed/lan/lan.ts'
 import { requireFeature } from '../../../feature.ts'
-import { Lan, USE_RESOLVED } from './lan.ts'
 
 const POLL_OPTIONS = { timeout: 30_000, interval: 300 } as const
 const LONG_TEST_MS = 240_000
@@ -16,10 +16,13 @@ const READING_COMMAND = /^(docker run --rm|getent|curl|navstar (services|status|
 const HOST_STATE =
   'cat /etc/resolv.conf; ls /etc/navstar; docker network ls; ip -4 route show table all'
 
+const QUERY_DATABASE = `docker run --rm --network navstar postgres psql -h db -Atc 'select 6 * 7'`
+
 let lan: Lan
 
 beforeEach(async (ctx) => {
-  for (const feature of ['root', 'ebpf', 'systemd'] as const) await requireFeature(ctx, feature)
+  for (const feature of ['root', 'ebpf', 'systemd', 'loop'] as const)
+    await requireFeature(ctx, feature)
   lan ??= await Lan.start(4)
 }, LONG_TEST_MS)
 afterAll(() => lan?.close())
@@ -267,9 +270,7 @@ test(
       await host.sh(`umask 077; cat >${path}`, await first.sh(`cat ${path}`))
     // A script does not pause between these commands.
     await host.sh('systemctl restart navstar; navstar setup --yes')
-    await expect
-      .poll(() => host.sh('docker run --rm --network navstar postgres psql -h db'), POLL_OPTIONS)
-      .toBe(await first.sh('docker exec db hostname'))
+    await expect.poll(() => host.sh(QUERY_DATABASE), POLL_OPTIONS).toBe('42')
   },
   LONG_TEST_MS,
 )

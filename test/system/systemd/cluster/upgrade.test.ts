@@ -10,8 +10,8 @@ import { join } from 'node:path'
 import { expect, test, vi } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
 import type { HostRequestFailure } from '../../../../testbed/chaos/clients.ts'
+import { Lan } from '../../../../testbed/lan/lan.ts'
 import { requireFeature } from '../../../feature.ts'
-import { Lan } from './lan.ts'
 import { HOSTS, LoadedCluster, POLL_OPTIONS } from './loaded-cluster.ts'
 
 const { PREVIOUS_PACKAGE, NEXT_PACKAGE } = process.env
@@ -30,7 +30,7 @@ test.for(['ebpf', 'nftables'] as const)(
   async (dataplane, ctx) => {
     if (!PREVIOUS_PACKAGE)
       return ctx.skip("reason: needs PREVIOUS_PACKAGE, the last release's .deb")
-    for (const feature of ['root', dataplane, 'systemd', 'zookeeper'] as const)
+    for (const feature of ['root', dataplane, 'systemd', 'loop', 'zookeeper'] as const)
       await requireFeature(ctx, feature)
     const cluster = new LoadedCluster(await Lan.start(HOSTS.length))
     ctx.onTestFinished(() => saveJournals(cluster.lan, dataplane).finally(() => cluster.close()))
@@ -50,10 +50,7 @@ test.for(['ebpf', 'nftables'] as const)(
     }
 
     async function upgrade(number: number): Promise<void> {
-      const next = await cluster.install(
-        number,
-        NEXT_PACKAGE || join(lan.folder, 'navstar_1.0_amd64.deb'),
-      )
+      const next = await cluster.install(number, NEXT_PACKAGE || lan.deb)
       expect(next).not.toBe(previous)
       expect(await lan.host(number).sh(RUNNING_VERSIONS)).toBe(next)
       // A timer would convert the resolver's set-up within a minute.

@@ -1,8 +1,8 @@
 /** Migrates a host whose systemd has units like those of DC/OS. The tests depend on their order. */
 import { afterAll, beforeEach, expect, test } from 'vitest'
+import { makeDeb } from '../../../../testbed/lan/releases.ts'
 import { requireFeature } from '../../../feature.ts'
 import { PackageHost, SERVICES } from './package-host.ts'
-import { makeDeb } from './releases.ts'
 
 const POLL_OPTIONS = { timeout: 60_000, interval: 200 } as const
 const UNITS = 'dcos-net.service dcos-net-watchdog.service'

@@ -3,10 +3,15 @@
  */
 import { afterAll, beforeEach, expect, test } from 'vitest'
 import { seal } from '../../../../packaging/tree.ts'
+import {
+  type Fault,
+  HANGING_READY_CHECK,
+  makeDeb,
+  makeTree,
+} from '../../../../testbed/lan/releases.ts'
 import { requireFeature } from '../../../feature.ts'
 import { createTaggedCheckout } from '../../shell/release-fixture.ts'
 import { PackageHost, SERVICES, TRAFFIC, WEB } from './package-host.ts'
-import { type Fault, HANGING_READY_CHECK, makeDeb, makeTree } from './releases.ts'
 
 const POLL_OPTIONS = { timeout: 60_000, interval: 200 } as const
 const CONFIG = 'overlay-store: /var/lib/navstar/claims.db\n'

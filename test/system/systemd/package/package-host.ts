@@ -4,8 +4,7 @@
 import { mkdtemp, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
-import { execCommand } from '../../../../src/base/exec.ts'
-import { bootSystemd, type SystemdHost } from '../systemd-host.ts'
+import { ENTER_CGROUP, Machine } from '../../../../testbed/lan/machine.ts'
 
 /** The name of the VIP of {@link SERVICES}. */
 export const WEB = 'web.services.l4lb.thisdcos.directory'
@@ -16,9 +15,8 @@ export const SERVICES = 'services:\n  - { name: web, port: 80, backends: [10.0.0
 /** The command that runs the backend and the clients. */
 export const TRAFFIC: string = `'${process.execPath}' '${join(import.meta.dirname, 'traffic-main.ts')}'`
 
-/** Starts the services before the network, because any order must work. */
+/** The network starts after the services, because any order must work. */
 const BOOT = `
-  for unit in $(ls /etc/systemd/system/multi-user.target.wants); do systemctl start "$unit"; done
   ip link add eth0 type veth peer name eth1
   ip link set eth0 up
   ip link set eth1 up
@@ -29,32 +27,30 @@ const BOOT = `
 export class PackageHost {
   /** The directory for packages, which has the same path inside the host. */
   readonly folder: string
-  #systemd: SystemdHost | undefined
+  readonly #machine: Machine
 
-  private constructor(folder: string) {
+  private constructor(folder: string, machine: Machine) {
+    this.#machine = machine
     this.folder = folder
   }
 
   /** Creates a host that stays powered off until {@link powerCycle} is called. */
   static async create(): Promise<PackageHost> {
-    const host = new PackageHost(await mkdtemp(join(CHECKOUT, '.build/package-host-')))
-    await execCommand('mkfs.ext4', ['-q', join(host.folder, 'disk'), '1G'])
-    return host
+    const folder = await mkdtemp(join(CHECKOUT, '.build/package-host-'))
+    return new PackageHost(folder, await Machine.create(join(folder, 'disk')))
   }
 
   /** Simulates a power loss and boots the host. */
   async powerCycle(): Promise<void> {
-    await this.#systemd?.close()
-    this.#systemd = await bootSystemd(join(this.folder, 'disk'))
+    await this.#machine.powerOff()
+    await this.#machine.boot()
     await this.sh(BOOT)
   }
 
-  /** Runs a script that stops at the first failure, and returns its trimmed output. */
+  /** Runs a script that stops at the first failure, and returns its trimmed standard output. */
   async sh(script: string, input?: string): Promise<string> {
-    if (this.#systemd === undefined) throw new Error('the host is off')
-    // The eBPF dataplane applies only to processes in the host's cgroup.
-    const joined = `echo 0 >/sys/fs/cgroup/init.scope/cgroup.procs; ${script}`
-    return (await this.#systemd.run('sh', ['-ec', joined], input)).trim()
+    const joined = `${ENTER_CGROUP}; ${script}`
+    return (await this.#machine.systemd.run('sh', ['-ec', joined], input)).trim()
   }
 
   /** Returns the distinct versions of the CLI, the running daemon and the running `navstar-dns`. */
@@ -72,7 +68,7 @@ export class PackageHost {
   }
 
   async close(): Promise<void> {
-    await this.#systemd?.close()
+    await this.#machine.powerOff()
     await rm(this.folder, { recursive: true })
   }
 }

@@ -6,9 +6,9 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
 import { seed } from '../../../../dev/seed.ts'
 import { createSeededRandom } from '../../../../src/base/random.ts'
+import { HANGING_READY_CHECK, makeTree } from '../../../../testbed/lan/releases.ts'
 import { requireFeature } from '../../../feature.ts'
 import { PackageHost, SERVICES } from './package-host.ts'
-import { HANGING_READY_CHECK, makeTree } from './releases.ts'
 
 const RANDOM_LOSSES = Number(process.env['POWER_LOSSES'] ?? 0)
 const POLL_OPTIONS = { timeout: 60_000, interval: 100 } as const

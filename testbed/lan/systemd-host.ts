@@ -3,15 +3,19 @@ import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { type ExecCommand, execCommand } from '../../../src/base/exec.ts'
-import { SupervisedProcess } from '../../../testbed/host/supervised-process.ts'
-import { SYSTEMD_ROOT } from '../../feature.ts'
+import { type ExecCommand, execCommand } from '../../src/base/exec.ts'
+import { SupervisedProcess } from '../host/supervised-process.ts'
 
-const CHECKOUT = join(import.meta.dirname, '../../..')
+const CHECKOUT = join(import.meta.dirname, '../..')
+/** The files of the hosts, built by `install.sh`. */
+export const HOST_FILES: string = join(CHECKOUT, '.build/systemd')
 const PATH = '/usr/sbin:/usr/bin'
 
 /** A boot takes about a second on an idle machine. */
 const BOOT_TIMEOUT_MS = 30_000
+
+/** SIGRTMIN+4. **Source:** systemd(1) */
+const SIGNAL_POWER_OFF = 38
 
 export interface SystemdHost {
   /** Runs a command on the host. */
@@ -20,6 +24,8 @@ export interface SystemdHost {
   spawn(command: readonly string[]): ChildProcess
   /** The PID of its systemd, in the machine's PID namespace. */
   readonly pid: number
+  /** Stops all units in order, and waits until the host has stopped. Use it in place of `close`. */
+  shutDown(): Promise<void>
   close(): Promise<void>
 }
 
@@ -29,7 +35,7 @@ export interface SystemdHost {
  */
 export async function bootSystemd(disk = ''): Promise<SystemdHost> {
   const boot = join(import.meta.dirname, 'boot.sh')
-  const child = spawn(boot, [SYSTEMD_ROOT, CHECKOUT, disk])
+  const child = spawn(boot, [HOST_FILES, CHECKOUT, disk])
   const closed = once(child, 'close')
   const supervised = new SupervisedProcess('the systemd host', child)
   await supervised.waitForOutput(/^ready/m, BOOT_TIMEOUT_MS).catch((error: unknown) => {
@@ -47,6 +53,11 @@ export async function bootSystemd(disk = ''): Promise<SystemdHost> {
       spawn('nsenter', [...enter, 'NODE_CHANNEL_FD=3', ...command], {
         stdio: ['ignore', 'pipe', 'pipe', 'ipc'],
       }),
+    shutDown: async () => {
+      supervised.expectExit()
+      process.kill(leader, SIGNAL_POWER_OFF)
+      await closed
+    },
     close: async () => {
       const hasCrashed = supervised.crash !== undefined
       supervised.expectExit()

@@ -1,9 +1,9 @@
 /** Builds packages quickly, from this checkout's native binaries and without compression. */
 import { readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { writePackage } from '../../../../packaging/archives.ts'
-import { seal, writeTree } from '../../../../packaging/tree.ts'
-import { CNI_PLUGIN_PATH, DNS_SERVER_PATH, NATIVE_ADDON_PATH } from '../../../../src/base/paths.ts'
+import { writePackage } from '../../packaging/archives.ts'
+import { seal, writeTree } from '../../packaging/tree.ts'
+import { CNI_PLUGIN_PATH, DNS_SERVER_PATH, NATIVE_ADDON_PATH } from '../../src/base/paths.ts'
 
 /** A text replacement in one file of a release that makes the release faulty. */
 export type Fault = readonly [file: string, text: string, replacement: string]

@@ -1,10 +1,10 @@
 #!/bin/bash
-# Boots systemd on this machine's kernel, in a throw-away layer over ROOT: boot.sh ROOT CHECKOUT [DISK]
+# Boots systemd on this machine's kernel, in a throw-away layer over the FILES of install.sh: boot.sh FILES CHECKOUT [DISK]
 # Prints `ready` once services can be started. Exits with 0 when its standard input closes, and
 # with 1 if the host stops before that.
 # With DISK, an ext4 image, the layer is kept for the next boot and the shutdown is a power loss.
 set -eu
-root=$1 checkout=$2 disk=${3:-}
+files=$1 root=$1/root checkout=$2 disk=${3:-}
 if [ -z "${GROUP:-}" ]; then
   group=$(findmnt --types cgroup2 --noheadings --first-only --output TARGET)/nsv-systemd-$$
   mkdir "$group"
@@ -39,8 +39,10 @@ mount -t tmpfs run /run
 mount -t bpf bpf /sys/fs/bpf
 layer=/run/nsv-layer
 mkdir $layer
-if [ -n "$disk" ]; then mount -o loop "$disk" $layer; else mount -t tmpfs layer $layer; fi
+# The machine itself never loses power, so the image need not be flushed.
+if [ -n "$disk" ]; then mount -o loop,nobarrier,noinit_itable "$disk" $layer; else mount -t tmpfs layer $layer; fi
 mkdir -p $layer/upper $layer/work $layer/root
+[ -d $layer/docker ] || cp -a "$files/docker" $layer
 sync --file-system $layer
 mount -t overlay -o "lowerdir=$root,upperdir=$layer/upper,workdir=$layer/work" overlay $layer/root
 cat >$layer/root/etc/systemd/system/ready.service <<'X'
@@ -52,9 +54,11 @@ ExecStart=sh -c 'echo ready >/ready'
 X
 mkfifo /run/ready
 cat <>/run/ready & # never exits, so the process tree is stable when the caller searches it
-# The machine need not have systemd-nspawn or its libraries: both come from ROOT.
+# The machine need not have systemd-nspawn or its libraries: both come from FILES.
 libraries=$root/usr/lib/$(uname -m)-linux-gnu
 exec "$libraries"/ld-linux-*.so.* --library-path "$libraries:$libraries/systemd" "$root/usr/bin/systemd-nspawn" \
   --quiet --directory=$layer/root --register=no --keep-unit --private-network --capability=all --link-journal=no \
   --settings=no --system-call-filter='bpf add_key keyctl pidfd_getfd' --bind=/sys/fs/bpf \
-  --resolv-conf=off --timezone=off --bind-ro="$checkout" --bind=/run/ready:/ready --console=pipe --boot systemd.unit=ready.service
+  --bind=$layer/docker:/var/lib/docker --bind-ro="$files/layer:/var/lib/image-layer" \
+  --resolv-conf=off --timezone=off --bind-ro="$checkout" --bind=/run/ready:/ready --console=pipe \
+  --boot systemd.unit=multi-user.target systemd.wants=ready.service systemd.mask=console-getty.service
