@@ -49,7 +49,7 @@ export async function writeTree(
   await writeShellFiles(join(tree, 'share'), version)
   const { output } = await build({
     cwd: CHECKOUT,
-    input: { navstar: 'src/cli/main.ts' },
+    input: { navstar: 'src/cli/main.ts', 'navstar-firewalld': 'src/firewall/firewalld/main.ts' },
     platform: 'node',
     output: { dir: join(tree, 'lib'), comments: false },
   })

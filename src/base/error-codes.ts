@@ -275,7 +275,7 @@ export const GENERAL_ERROR_CODES = {
   },
   FIREWALL_REFUSED: {
     summary: 'The rules that allow container and VIP traffic cannot be added to the host firewall',
-    hint: 'See navstar doctor. firewalld 2.1 and later needs NftablesTableOwner=no in firewalld.conf.',
+    hint: 'Check that iptables-save and nft list ruleset work. Only its owner can change a table with flags owner.',
   },
   GOSSIP_BIND_FAILED: {
     summary: 'The gossip address cannot be bound',

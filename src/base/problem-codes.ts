@@ -42,6 +42,18 @@ const CATALOG = {
     blocks: 'dataplane',
     kind: 'kernel',
   },
+  FIREWALLD_SYNC_FAILED: {
+    part: 'firewall',
+    summary: 'Failed to update the policies in the host firewall',
+    hint: 'firewalld may drop the traffic of containers and VIPs. Run `firewall-cmd --check-config`.',
+    severity: 'critical',
+  },
+  CLIENT_FILTER_SYNC_FAILED: {
+    part: 'firewall',
+    summary: 'Failed to close VIPs and containers to other machines',
+    hint: 'Check whether another program owns the table: `nft list table inet navstar-clients`.',
+    severity: 'critical',
+  },
   MARK_SYNC_FAILED: {
     part: 'firewall',
     summary: 'Failed to mark connections for the host firewall',

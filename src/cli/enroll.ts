@@ -27,6 +27,7 @@ import {
 import { findRangeConflicts, listOwnRanges, readRangesInUse } from '../daemon/host-network.ts'
 import { findLockHolder } from '../daemon/state-lock.ts'
 import { planHostResolverChanges } from '../dns/dns.ts'
+import { describeClosedPorts } from '../doctor/node-ports.ts'
 import { applyKeyRotationStep, revocationListPathOf } from '../gossip/gossip.ts'
 import { assertNoDcosNet } from '../migration/migration.ts'
 import { findUsedParts, type RangeConflict } from '../model/cidr.ts'
@@ -233,6 +234,7 @@ async function describePlan(host: HostState, plan: Plan, isDryRun: boolean): Pro
       ? []
       : [`  offer these networks to Docker, Nomad and Mesos, where installed: ${networks}`]),
     ...warnings,
+    ...(await describeClosedPorts(config, host.status?.agentIp)),
     '',
   ].join('\n')
 }

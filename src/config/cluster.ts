@@ -27,6 +27,7 @@ const SHARED_OPTIONS: readonly string[] = [
   'dns-cname',
   'vip-range',
   'vip-allow',
+  'routed-clients',
   'overlay-store',
   'overlay-lease-hours',
   'vtep-range',
@@ -63,8 +64,9 @@ export function assertCompatibleOptions(local: ConfigSources, cluster: OptionTex
     const { parse, redact = String, defaultText } = optionNamed(name)
     const wanted = cluster[name] ?? defaultText
     const isSame = wanted !== undefined && isDeepStrictEqual(parse(text), parse(wanted))
-    // Seeds may differ, and an option that the cluster leaves unset without a default is additive.
-    if (isSame || name === 'gossip-seed' || wanted === undefined) return []
+    // Seeds and routed clients may differ, and an option that the cluster leaves unset without a default is additive.
+    if (isSame || ['gossip-seed', 'routed-clients'].includes(name) || wanted === undefined)
+      return []
     return `${origins.get(name)?.origin}: ${name} is ${redact(text)}, but the cluster has ${redact(wanted)}`
   })
   if (conflicts.length === 0) return

@@ -81,6 +81,8 @@ export interface GeneralDaemonOptions {
   readonly nodeIp?: Ip
   /** The path of an executable that prints this node's IP address. */
   readonly ipDetect?: string
+  /** The machines outside the cluster that may route to VIPs and containers. If absent, all may. */
+  readonly routedClients?: readonly Cidr[]
 }
 
 export const GENERAL_DAEMON_OPTIONS: ConfigSectionOptionDefinitions<GeneralDaemonOptions> = {
@@ -97,6 +99,14 @@ export const GENERAL_DAEMON_OPTIONS: ConfigSectionOptionDefinitions<GeneralDaemo
     help: 'An executable that prints this node’s address; run at each start unless ip is given',
     example: '/opt/mesosphere/bin/detect_ip',
     parse: requireNonEmpty,
+  },
+  routedClients: {
+    name: 'routed-clients',
+    placeholder: 'CIDR,…|none',
+    help: 'Other machines that may route to VIPs and containers; default: all, but init sets none',
+    example: '10.0.0.0/24,fd00::/64',
+    schema: LIST_OPTION_SCHEMA,
+    parse: parseCidrs,
   },
   logLevel: {
     name: 'log-level',

@@ -52,6 +52,7 @@ import type { Ip } from '../model/ip.ts'
 import { describeMigration, isDcosNetExpected, isPassivePhase } from '../model/migration.ts'
 import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
 import { loadDrainedBackendStore, startMonitor } from '../monitor/monitor.ts'
+import { widenVtepRangeIfDefault } from '../overlay/config.ts'
 import { toClientFailureSources } from './client-failures.ts'
 import { toLocalDnsRecordSources } from './dns-records.ts'
 import { isHeapLarge, releaseStartupGarbage } from './heap-growth.ts'
@@ -156,6 +157,7 @@ export async function startDaemon(
     networks,
     nodeIp,
     links,
+    members: gossip.members,
     trackingNeeds: host.trackingNeeds,
   })
   const dns = await startDnsAfterBalancer(ctx, config, {
@@ -376,8 +378,10 @@ async function startHostFirewall(
     networks,
     nodeIp,
     links,
+    members,
     trackingNeeds,
   }: {
+    members: Gossip['members']
     l4lb: LoadBalancer
     networks: OverlayTopology['networks'] | undefined
     nodeIp: () => Ip | undefined
@@ -389,6 +393,12 @@ async function startHostFirewall(
   await startFirewall(ctx, {
     nodeIp,
     links,
+    members,
+    probes: networks && {
+      vtepRange: widenVtepRangeIfDefault(config.overlay),
+      port: config.gossip.listen.port,
+    },
+    routedClients: config.routedClients,
     resolver: listResolverEndpoints(config.dns),
     services: l4lb.services,
     backends: l4lb.localBackends,

@@ -42,6 +42,7 @@ import {
   tryBindTcp,
 } from './check.ts'
 import { checkGossip } from './gossip.ts'
+import { checkNodePorts } from './node-ports.ts'
 
 /**
  * One check of `navstar doctor`. `running` is the daemon's status, or undefined if no daemon
@@ -72,6 +73,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
     checkStoreAccess(overlay.store, running?.overlay?.store),
   'overlay fast path': checkFastPath,
   firewalls: () => checkFirewalls(),
+  'ports for other nodes': (config, running) => checkNodePorts(config, running?.agentIp),
   daemon: checkDaemon,
   'DNS addresses': checkDnsAddresses,
   'host resolver': checkResolver,

@@ -208,7 +208,7 @@ function* listEndpoints(
 }
 
 /** Encodes a set key, whose fields are padded to four bytes. */
-function encodeEndpoint({ address, protocol, port }: ServiceAddress): string {
+export function encodeEndpoint({ address, protocol, port }: ServiceAddress): string {
   const protocolHex = protocolToNumber(protocol).toString(16).padStart(2, '0')
   return `${addressToHex(address)}${protocolHex}000000${port.toString(16).padStart(4, '0')}0000`
 }
@@ -245,16 +245,22 @@ function declareTable(vipRanges: readonly Cidr[]): NftTableDeclaration {
   }
 }
 
-function declareSets(family: IpFamily): Record<string, NftSetSpec> {
+/** Returns the type of a set whose keys come from {@link encodeEndpoint}. */
+export function declareEndpointSet(family: IpFamily): NftSetSpec {
   const { addressBytes, addressType } = NFT_FAMILY_CONSTANTS[family]
   const keyType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
+  return { keyLength: addressBytes + 8, keyType }
+}
+
+function declareSets(family: IpFamily): Record<string, NftSetSpec> {
+  const { addressBytes, addressType } = NFT_FAMILY_CONSTANTS[family]
   return {
-    [`services${family}`]: { keyLength: addressBytes + 8, keyType },
+    [`services${family}`]: declareEndpointSet(family),
     [`host${family}`]: { keyLength: addressBytes, keyType: addressType },
   }
 }
 
-const SET_MARK: NftRule = [
+export const SET_MARK: NftRule = [
   { expr: 'ct', key: 'mark', dreg: R0 },
   {
     expr: 'bitwise',

@@ -2,32 +2,30 @@
  * Lets overlay and VIP traffic through third-party firewalls on this host.
  *
  * Many firewalls drop forwarded packets: Docker sets the policy of iptables' FORWARD chain to DROP,
- * and firewalld and ufw reject unsolicited traffic. In netfilter, an accept in one table cannot
+ * and ufw rejects unsolicited traffic. In netfilter, an accept in one table cannot
  * override a drop in another. We therefore add a `NAVSTAR` chain to the firewall's own table, with
  * a jump rule whose comment starts with `navstar`. A second chain lets local containers reach the
  * resolver and services on this host. A host that drops nothing gets no rules.
  *
  * Rules are read and written with the host's `iptables` and `nft` commands, so that the firewalls'
- * own tools can still parse their tables.
+ * own tools can still parse their tables. firewalld gets policies instead (`firewalld/sync.ts`), and
+ * `client-filter.ts` closes VIPs and containers to machines outside the cluster.
  */
 
 import { readFile } from 'node:fs/promises'
 import type { DaemonContext } from '../base/context.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { type ExecCommand, execCommand as runHere } from '../base/exec.ts'
-import type { Log } from '../base/log.ts'
 import { createReconciler, type ReconcileTarget } from '../base/reconciler.ts'
 import type { Table } from '../base/table.ts'
-import type { HostLink } from '../kernel/host-links.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
 import type { NftablesApi } from '../kernel/nftables.ts'
 import { findOwnedNftTable, hasNftables, type OwnedKernelObjectIterable } from '../kernel/owned.ts'
 import type { ServiceAddress } from '../model/vip.ts'
-import {
-  type ConnectionMarkInputs,
-  MARKS_TABLE_NAME,
-  startConnectionMarks,
-} from './connection-marks.ts'
+import { CLIENTS_TABLE_NAME, startClientFilter } from './client-filter.ts'
+import { MARKS_TABLE_NAME, startConnectionMarks } from './connection-marks.ts'
+import { findPolicies, POLICIES, supportsPolicies } from './firewalld/policies.ts'
+import { startFirewalldSync } from './firewalld/sync.ts'
 import { startHairpinMode } from './hairpin.ts'
 import {
   distinguishesUntrackedUdp,
@@ -44,24 +42,23 @@ import {
   type AcceptRule,
   buildAcceptRules,
   buildLocalAcceptRules,
+  buildProbeRule,
   buildRawAcceptRules,
+  type FirewallInputs,
   type ForwardedTrafficToAccept,
-  type ServicesAndNetworksForFirewall,
   SKIP_RULES,
   watchBridgeBackends,
-  watchTrafficAllowedThroughFirewall,
+  watchTraffic,
 } from './rules.ts'
+
+// biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
+export { findClosedPorts } from './closed-ports.ts'
 
 /**
  * The services, backends and overlay networks whose traffic the host's firewall must accept, and
  * the host whose firewall is changed.
  */
-interface FirewallDependencies
-  extends ServicesAndNetworksForFirewall,
-    Pick<ConnectionMarkInputs, 'nodeIp'> {
-  readonly links?: Table<string, HostLink>
-  /** The resolver's endpoints, by whether conntrack sees their packets. */
-  readonly resolver: Readonly<Record<'tracked' | 'untracked', readonly ServiceAddress[]>>
+interface FirewallDependencies extends FirewallInputs {
   /**
    * The network namespace whose firewall is changed, and a function that runs commands in it. The
    * default is the daemon's own namespace.
@@ -74,7 +71,8 @@ interface FirewallDependencies
 /** Any table can hold a firewall. Changes to legacy iptables are detected by a periodic check. */
 const WATCHED = ['*'] as const
 const AUDIT = { minIntervalMs: 10_000, maxIntervalMs: 10_000, maxShare: 1 } as const
-const MAX_BACKOFF_MS = 30_000
+/** While one firewall keeps failing, the others are repaired only at its retries. */
+const MAX_BACKOFF_MS = 5_000
 
 /**
  * Starts maintaining navstar's accept rules in the host's firewalls. The rules stay in place when
@@ -92,6 +90,8 @@ export async function startFirewall(
   const kernel = scope.own(await openNamespace(host?.namespace, MARKS_TABLE_NAME))
   const { nftables } = kernel
   const { backends, links } = dependencies
+  const filter = startClientFilter({ ...ctx, log }, kernel, dependencies)
+  startFirewalldSync({ ...ctx, log }, kernel, dependencies, filter.guardPolicies)
   const bridgeBackends = watchBridgeBackends(scope, backends, () => {
     loop.wake()
     refreshHairpinMode()
@@ -104,23 +104,21 @@ export async function startFirewall(
     links,
     trackingNeeds,
     untracked: resolver.untracked,
+    probes: dependencies.probes,
     onObserved: () => marks.wake(),
     run: host?.run ?? runHere,
-    log,
+    onUpdated: ({ table, update }) => {
+      const chains = update.positions.map(({ chain }) => chain)
+      log.info('updated accept rules in host firewall', { firewall: table.name, chains })
+    },
   })
   const loop = createReconciler({ ...ctx, log }, sync, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     code: 'FIREWALL_SYNC_FAILED',
-    onApplied: (operations) => {
-      for (const { table, update } of operations) {
-        const chains = update.positions.map(({ chain }) => chain)
-        log.info('updated accept rules in host firewall', { firewall: table.name, chains })
-      }
-    },
   })
   if (links) scope.defer(links.onChange(() => loop.wake()))
-  const readInputs = watchTrafficAllowedThroughFirewall(scope, dependencies, () => loop.wake())
+  const readInputs = watchTraffic(scope, dependencies, () => loop.wake())
   const marks = startConnectionMarks({ ...ctx, log }, kernel, {
     ...dependencies,
     resolvers: resolver.tracked,
@@ -170,12 +168,22 @@ export async function findDefaultDenyChains(
 ): Promise<readonly DefaultDenyChain[]> {
   const firewalls = await readFirewalls(run)
   return firewalls.flatMap((table) =>
-    listDenyingChains(table).map(({ chain, role }) => ({
-      name: `chain ${chain} of ${table.name}`,
-      role,
-      hasAcceptRules: !(table.chains.get(chain) ?? []).every(isThirdParty),
-    })),
+    table.syntax === 'nft' && supportsPolicies(table.chains.keys())
+      ? describeFirewalld(table)
+      : listDenyingChains(table).map(({ chain, role }) => ({
+          name: `chain ${chain} of ${table.name}`,
+          role,
+          hasAcceptRules: !(table.chains.get(chain) ?? []).every(isThirdParty),
+        })),
   )
+}
+
+function describeFirewalld({ chains }: NftTable): readonly DefaultDenyChain[] {
+  return POLICIES.map(({ role, name }) => ({
+    name: 'firewalld',
+    role,
+    hasAcceptRules: [...chains.keys()].some((chain) => chain.includes(name)),
+  }))
 }
 
 function listDenyingChains(table: Firewall): readonly FilterChain[] {
@@ -185,14 +193,16 @@ function listDenyingChains(table: Firewall): readonly FilterChain[] {
 }
 
 /**
- * Finds navstar's chains in each host firewall and the table that marks connections, so that
+ * Finds navstar's chains and policies in the host's firewalls, and the component's own tables, so that
  * `navstar host reset` can remove them and the rules that jump to them.
  */
 export async function* findNavstarFirewallChains(
   host: NetworkNamespaceHandle,
 ): OwnedKernelObjectIterable {
   const { nftables } = host
+  yield* findPolicies()
   yield* findOwnedNftTable(host, MARKS_TABLE_NAME)
+  yield* findOwnedNftTable(host, CLIENTS_TABLE_NAME)
   const { firewalls, readError } = await tryReadFirewalls(runHere)
   for (const table of firewalls) {
     for (const ownChain of OWN_CHAINS) {
@@ -219,6 +229,9 @@ interface FirewallOperation {
   readonly update: FirewallTableUpdate
 }
 
+/** A failed read is a step too, so that it fails the round after the other firewalls are updated. */
+type Step = FirewallOperation | { readonly readError: NavstarError }
+
 interface FirewallSyncDependencies {
   readonly nftables: Pick<NftablesApi, 'generation'>
   readonly inputs: () => ForwardedTrafficToAccept
@@ -227,9 +240,10 @@ interface FirewallSyncDependencies {
   readonly bridgeBackends?: () => readonly ServiceAddress[] | undefined
   /** The resolver's endpoints whose packets bypass conntrack. */
   readonly untracked?: readonly ServiceAddress[]
+  readonly probes?: FirewallInputs['probes']
   readonly onObserved?: () => void
   readonly run: ExecCommand
-  readonly log: Log
+  readonly onUpdated?: (operation: FirewallOperation) => void
   readonly trackingNeeds?: Table<'udp', boolean> | undefined
 }
 
@@ -237,13 +251,13 @@ interface FirewallSyncDependencies {
  * Keeps navstar's accept rules installed in every firewall of this host. The rules are in chains
  * of their own, to which the firewall's chains jump.
  */
-export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation> {
+export class HostFirewallReconciler implements ReconcileTarget<Step> {
   readonly #nftables: Pick<NftablesApi, 'generation'>
   readonly #inputs: () => ForwardedTrafficToAccept
   readonly #bridgeBackends: () => readonly ServiceAddress[] | undefined
   readonly #links: FirewallDependencies['links']
   readonly #run: ExecCommand
-  readonly #log: Log
+  readonly #onUpdated: FirewallSyncDependencies['onUpdated']
   readonly #trackingNeeds: Table<'udp', boolean> | undefined
   readonly #localRules: readonly AcceptRule[]
   readonly #onObserved: (() => void) | undefined
@@ -253,11 +267,7 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
   #generation: number | undefined
   /** The arguments of the last plan, if it was empty. An audit of an unchanged host then builds no rules. */
   #settled: readonly unknown[] | undefined
-  /**
-   * The last logged error from reading the firewall rules. The same error is not logged twice in a
-   * row.
-   */
-  #lastReadError = ''
+  #readError: NavstarError | undefined
 
   constructor({
     nftables,
@@ -265,9 +275,10 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
     bridgeBackends = () => [],
     links,
     untracked = [],
+    probes,
     onObserved,
     run,
-    log,
+    onUpdated,
     trackingNeeds,
   }: FirewallSyncDependencies) {
     this.#trackingNeeds = trackingNeeds
@@ -275,10 +286,13 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
     this.#inputs = inputs
     this.#bridgeBackends = bridgeBackends
     this.#links = links
-    this.#localRules = buildLocalAcceptRules(untracked)
+    this.#localRules = [
+      ...buildLocalAcceptRules(untracked),
+      ...(probes ? [buildProbeRule(probes)] : []),
+    ]
     this.#onObserved = onObserved
     this.#run = run
-    this.#log = log
+    this.#onUpdated = onUpdated
   }
 
   async observe(): Promise<void> {
@@ -299,14 +313,16 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
     this.#onObserved?.()
     // An undefined `#generation` means that the kernel lacks nftables support. The firewall
     // commands that use nftables are then expected to fail, so ignore the read error.
-    if (readError === '' || this.#generation === undefined) return
-    this.#generation = undefined // This makes the next audit read the firewalls again.
-    if (readError !== this.#lastReadError)
-      this.#log.warn('failed to read host firewall, will retry', { cause: readError })
-    this.#lastReadError = readError
+    const isFailure = readError !== '' && this.#generation !== undefined
+    const failure = { attempt: 'read the host firewall', cause: readError }
+    this.#readError = isFailure ? new NavstarError('FIREWALL_REFUSED', failure) : undefined
   }
 
-  plan(): readonly FirewallOperation[] {
+  plan(): readonly Step[] {
+    return [...this.#planUpdates(), ...(this.#readError ? [{ readError: this.#readError }] : [])]
+  }
+
+  #planUpdates(): readonly FirewallOperation[] {
     // Listing the endpoints takes time in proportion to the backends, and most hosts need no rules.
     const needsRules = (table: Firewall) => findJumpRulePositions(table, 'NAVSTAR').length > 0
     const isAffected = (table: Firewall) =>
@@ -333,13 +349,20 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
     return operations
   }
 
-  async apply(operations: readonly FirewallOperation[]): Promise<readonly NavstarError[]> {
+  async apply(steps: readonly Step[]): Promise<readonly NavstarError[]> {
     const errors: NavstarError[] = []
     // Legacy iptables fails if two commands run at once.
-    for (const each of operations)
-      await applyUpdate(this.#run, each).catch((error) => errors.push(error))
+    for (const step of steps) {
+      if ('readError' in step) errors.push(step.readError)
+      else
+        await applyUpdate(this.#run, step).then(
+          () => this.#onUpdated?.(step),
+          (error) => errors.push(error),
+        )
+    }
+    if (errors.length > 0) return errors // The retry starts with a read.
     await this.observe()
-    return errors
+    return this.#readError ? [this.#readError] : []
   }
 
   async audit(): Promise<boolean> {
@@ -389,15 +412,22 @@ async function tryReadFirewalls(
   run: ExecCommand,
 ): Promise<{ readonly firewalls: readonly Firewall[]; readonly readError: string }> {
   let readError = ''
+  // nft reads a table that iptables cannot parse, so that is a failure only on a host without nft.
+  let nativeError = ''
   const recordingRun: ExecCommand = async (...call) => {
     try {
       return await run(...call)
     } catch (error) {
-      if (!isMissing(error)) readError = errorMessageOf(error)
+      if (call[0] === 'nft' && isMissing(error)) readError ||= nativeError
+      else if (call[0] !== 'nft' && hasNativeRules(error)) nativeError = errorMessageOf(error)
+      else if (!isMissing(error)) readError = errorMessageOf(error)
       throw error
     }
   }
-  const firewalls = await readFirewalls(recordingRun).catch(() => []) // `readError` has the cause.
+  const firewalls = await readFirewalls(recordingRun).catch((error: unknown) => {
+    if (!isMissing(error)) readError ||= errorMessageOf(error)
+    return []
+  })
   return { firewalls, readError }
 }
 
@@ -427,8 +457,8 @@ async function readIptablesAndTheirTables(run: ExecCommand) {
   const iptables = await readIptables((...call) =>
     run(...call).catch((error: unknown) => {
       const [, family] = /^(ip6?)tables(-nft)?-save$/.exec(call[0]) ?? []
-      const isNative = /incompatible|parsing/i.test(errorMessageOf(error))
-      if (family !== undefined && !isMissing(error) && !isNative) owned.add(`${family} filter`)
+      if (family !== undefined && !isMissing(error) && !hasNativeRules(error))
+        owned.add(`${family} filter`)
       throw error
     }),
   )
@@ -436,6 +466,11 @@ async function readIptablesAndTheirTables(run: ExecCommand) {
     if (!command.endsWith('legacy') && !isRaw && filterChains.length > 0)
       owned.add(family === 4 ? 'ip filter' : 'ip6 filter')
   return { iptables, owned }
+}
+
+/** Returns whether `iptables-save` failed on rules that were written with nft. */
+function hasNativeRules(error: unknown): boolean {
+  return /incompatible|parsing/i.test(errorMessageOf(error))
 }
 
 /** Returns whether a command failed because it is not installed. */

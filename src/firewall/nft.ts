@@ -1,12 +1,13 @@
 /**
- * Reads and updates native nftables firewalls, which `iptables` cannot see: firewalld and
- * hand-written rule sets.
+ * Reads and updates native nftables firewalls, which `iptables` cannot see. The table of
+ * firewalld is only read; `firewalld/sync.ts` changes it through firewalld.
  *
  * **Source:** libnftables-json(5)
  */
 
 import type { ExecCommand } from '../base/exec.ts'
 import type { IpFamily } from '../model/ip.ts'
+import { supportsPolicies } from './firewalld/policies.ts'
 import type {
   FilterChain,
   FirewallRuleEffect,
@@ -55,7 +56,8 @@ const FAMILIES: ReadonlyMap<string, IpFamily | undefined> = new Map([
 const IGNORED_TABLES = /^(navstar|firewalld_policy_drop$)/
 
 /**
- * Reads the third-party tables that have a filter chain.
+ * Reads the third-party tables that have a filter chain. A table that cannot be read is omitted, so
+ * the caller must note the failures of `run`.
  *
  * @param isRead returns true for a table that was already read through iptables, e.g. `ip filter`
  * @throws Error when `nft` is missing or fails
@@ -73,10 +75,13 @@ export async function readNftFirewallTables(
       families.set(table, FAMILIES.get(chain.family))
   }
   const reading = [...families].map(async ([table, family]) => {
-    const listing = await run('nft', ['-j', '-t', 'list', 'table', ...table.split(' ')])
+    const listing = await run('nft', ['-j', '-t', 'list', 'table', ...table.split(' ')]).catch(
+      () => undefined,
+    )
+    if (listing === undefined) return []
     return { ...parseTable(listing), name: `table ${table}`, table, family, syntax: 'nft' as const }
   })
-  return Promise.all(reading)
+  return (await Promise.all(reading)).flat()
 }
 
 /**
@@ -120,32 +125,12 @@ function parseTable(listing: string): Pick<HostFirewallTable, 'filterChains' | '
       chains.get(rule.chain)?.push({ id: String(handle), comment, effect: parseEffect(expr) })
     }
   }
-  return { chains, filterChains: [...filterChains, ...findZoneChains(chains)] }
+  return { chains, filterChains: supportsPolicies(chains.keys()) ? [] : filterChains }
 }
 
 function roleOf(chain: { readonly type?: string; readonly hook?: string }) {
   const hooks = ['forward', 'input', 'output'] as const
   return chain.type === 'filter' ? hooks.find((hook) => hook === chain.hook) : undefined
-}
-
-/**
- * Returns the forward and input chains of each firewalld zone, because firewalld accepts or rejects packets in
- * those chains. The zones `drop` and `block` are skipped, so that navstar does not accept traffic
- * that the operator has deliberately blocked.
- *
- * **Source:** firewalld `core/nftables.py`
- */
-function findZoneChains(chains: ReadonlyMap<string, unknown>): FilterChain[] {
-  const zones = [...chains.keys()].filter(
-    (name) =>
-      /^filter_(FWD[IO]?|IN)_/.test(name) &&
-      chains.has(`${name}_post`) &&
-      !/_(drop|block)$/.test(name),
-  )
-  return zones.map((chain) => {
-    const role = chain.startsWith('filter_IN_') ? 'input' : 'forward'
-    return { chain, role, hasDropPolicy: false }
-  })
 }
 
 function parseEffect(expression: readonly Readonly<Record<string, unknown>>[]): FirewallRuleEffect {

@@ -11,12 +11,15 @@ import {
   anyPrefixOverlaps,
   type Cidr,
   cidrContains,
+  findUsedParts,
   formatCidr,
   listUnusedPrefixes,
   type RangeInUse,
+  subtractCidrs,
 } from '../model/cidr.ts'
-import { familyOf, type IpFamily } from '../model/ip.ts'
+import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
 import type { Network, NetworkName } from '../model/network.ts'
+import type { Member, NodeId } from '../model/node.ts'
 import { type Service, type ServiceAddress, type ServiceKey, serviceKeyOf } from '../model/vip.ts'
 
 /** The bridges and addresses whose traffic this host must forward. */
@@ -38,6 +41,13 @@ export interface ForwardedTrafficToAccept {
   readonly endpoints: readonly ServiceAddress[]
 }
 
+/** The traffic to accept, with the two kinds of endpoints apart. */
+export interface Traffic extends ForwardedTrafficToAccept {
+  readonly literalVips: readonly ServiceAddress[]
+  /** The backends that other nodes reach by routing to an address outside the overlay. */
+  readonly routedBackends: readonly ServiceAddress[]
+}
+
 /** A rule of navstar's chain in a host firewall, in both iptables and nft syntax. */
 export interface AcceptRule {
   /** If absent, the rule applies to both IPv4 and IPv6. */
@@ -50,7 +60,7 @@ export interface AcceptRule {
 
 /**
  * The bit of the conntrack mark that identifies a container's connection to a service; see
- * `connection-marks.ts`. The previous version's eBPF dataplane sets the same bit in the packet mark.
+ * `connection-marks.ts`. `client-filter.ts` also sets it for the clients in `routed-clients`.
  */
 export const SERVICE_MARK = 0x1000
 
@@ -66,26 +76,14 @@ export function buildAcceptRules({
   vipRanges,
   endpoints,
 }: ForwardedTrafficToAccept): readonly AcceptRule[] {
-  const isServing = vipRanges.length + endpoints.length > 0
+  const isServing = bridges.length + vipRanges.length + endpoints.length > 0
   return [
     ...bridges.flatMap(bridgeRules),
-    ...(isServing ? MARK_RULES : []),
+    ...(isServing ? [ACCEPT_MARKED] : []),
     ...vipRanges.map(vipRangeRule),
     ...endpoints.map(endpointRule),
   ]
 }
-
-/**
- * Accepts marked connections. The first rule serves connections that the previous version still
- * translates after an upgrade: it copies their packet mark to the conntrack mark.
- */
-const MARK_RULES: readonly AcceptRule[] = [
-  {
-    iptables: `-m mark --mark ${MARK}/${MARK} -j CONNMARK --set-xmark ${MARK}/${MARK}`,
-    nft: `meta mark & ${MARK} != 0 ct mark set ct mark or ${MARK}`,
-  },
-  ACCEPT_MARKED,
-]
 
 /**
  * Builds the rules that let local containers reach services and the resolver on this host.
@@ -105,6 +103,24 @@ export function buildLocalAcceptRules(untracked: readonly ServiceAddress[]): rea
     }))
   })
   return [ACCEPT_MARKED, ...resolverRules]
+}
+
+/** The TCP connections with which nodes test the tunnel: between VTEPs, to the gossip port. */
+export interface TunnelProbes {
+  readonly vtepRange: Cidr
+  readonly port: number
+}
+
+/** Accepts the probes, because the operator may have opened that port only on the underlay's link. */
+export function buildProbeRule({ vtepRange, port }: TunnelProbes): AcceptRule {
+  const range = formatCidr(vtepRange)
+  return {
+    family: 4,
+    ...acceptRule(
+      `-s ${range} -d ${range} -i vtep+ -p tcp --dport ${port}`,
+      `iifname "vtep*" ip saddr ${range} ip daddr ${range} tcp dport ${port}`,
+    ),
+  }
 }
 
 /** The content of the chain `NAVSTAR-SKIP`. */
@@ -226,7 +242,7 @@ function acceptRule(iptables: string, nft: string): AcceptRule {
 }
 
 /**
- * The daemon state and settings from which {@link watchTrafficAllowedThroughFirewall} determines the traffic that
+ * The daemon state and settings from which {@link watchTraffic} determines the traffic that
  * the firewall must accept.
  */
 export interface ServicesAndNetworksForFirewall {
@@ -241,6 +257,31 @@ export interface ServicesAndNetworksForFirewall {
   readonly networks?: Table<NetworkName, Network> | undefined
   /** The name prefixes of overlay bridges, e.g. `m-`. */
   readonly bridges: readonly string[]
+}
+
+/** Everything from which the component computes its rules. */
+export interface FirewallInputs extends ServicesAndNetworksForFirewall {
+  readonly nodeIp: () => Ip | undefined
+  readonly links?: Table<string, HostLink>
+  /** Absent without an overlay. */
+  readonly probes?: TunnelProbes | undefined
+  readonly members?: Table<NodeId, Member>
+  /** The resolver's endpoints, by whether conntrack sees their packets. */
+  readonly resolver: Readonly<Record<'tracked' | 'untracked', readonly ServiceAddress[]>>
+  /** The other machines that may route to VIPs and containers. If absent, all may. */
+  readonly routedClients?: readonly Cidr[] | undefined
+}
+
+/** Lists the ranges of the overlay networks, without the parts that the host uses itself. */
+export function listOverlayPrefixes({ networks, rangesInUse }: FirewallInputs): readonly Cidr[] {
+  const inUse = [...(rangesInUse?.snapshot.rows.values() ?? [])]
+  const ranges = [...(networks?.snapshot.rows.values() ?? [])].flatMap((each) => each.ranges)
+  return ranges.flatMap(({ cidr }) =>
+    subtractCidrs(
+      cidr,
+      findUsedParts(cidr, inUse).map((used) => used.cidr),
+    ),
+  )
 }
 
 /**
@@ -268,27 +309,31 @@ export function watchUnusedVipPrefixes(
 
 /**
  * Watches services, backends and overlay networks, and calls `listener` when the firewall rules may
- * need to change. Returns a function that computes the current {@link ForwardedTrafficToAccept},
+ * need to change. Returns a function that computes the current {@link Traffic},
  * and that returns the same object until it changes.
  */
-export function watchTrafficAllowedThroughFirewall(
+export function watchTraffic(
   scope: Scope,
   sources: ServicesAndNetworksForFirewall,
   listener: () => void,
-): () => ForwardedTrafficToAccept {
-  let latest: ForwardedTrafficToAccept | undefined
+): () => Traffic {
+  let latest: Traffic | undefined
   const onChange = () => {
     latest = undefined
     listener()
   }
   const { services, backends, networks, bridges } = sources
-  const endpoints = new Map<string, ServiceAddress>()
-  const watch = <K extends string, V extends ServiceAddress>(
+  const endpoints = new Map<string, Service | BackendRecord>()
+  const watch = <K extends string, V extends Service | BackendRecord>(
     table: Table<K, V>,
     needsRule: (row: V) => boolean,
   ) => {
     let wasEmpty = true
-    const apply = ({ keys, snapshot: { rows } }: Pick<TableChange<K, V>, 'snapshot' | 'keys'>) => {
+    let wasComplete = false
+    const apply = ({
+      keys,
+      snapshot: { rows, isComplete },
+    }: Pick<TableChange<K, V>, 'snapshot' | 'keys'>) => {
       let isChanged = wasEmpty !== (rows.size === 0)
       wasEmpty = rows.size === 0
       for (const key of keys) {
@@ -298,7 +343,8 @@ export function watchTrafficAllowedThroughFirewall(
         if (isWanted) endpoints.set(key, row)
         else endpoints.delete(key)
       }
-      if (isChanged) onChange()
+      if (isChanged || wasComplete !== isComplete) onChange()
+      wasComplete = isComplete
     }
     const applyAll = () =>
       apply({ keys: new Set(table.snapshot.rows.keys()), snapshot: table.snapshot })
@@ -336,6 +382,8 @@ export function watchTrafficAllowedThroughFirewall(
       bridges: ranges.length > 0 || networks?.snapshot.isComplete === false ? bridges : [],
       vipRanges: services.snapshot.rows.size > 0 ? vipPrefixes() : [],
       endpoints: [...new Map(nonOverlay.map((each) => [serviceKeyOf(each), each])).values()],
+      literalVips: nonOverlay.filter((each) => !('nodeIp' in each)),
+      routedBackends: nonOverlay.filter((each) => 'nodeIp' in each && each.address !== each.nodeIp),
     }
     return latest
   }

@@ -1,6 +1,5 @@
 /** Tests navstar's rules next to those of Docker 28, which filters packets to a container's address. */
 import { expect, test } from 'vitest'
-import { silentLog } from '../../src/base/log.ts'
 import { Table } from '../../src/base/table.ts'
 import { HostFirewallReconciler } from '../../src/firewall/firewall.ts'
 import type { HostLink } from '../../src/kernel/host-links.ts'
@@ -40,7 +39,6 @@ async function changesFor(raw: readonly string[], docker: readonly string[]): Pr
       if (command === 'nft') return '{"nftables":[]}'
       return command === 'iptables-nft-save' ? saved.join('\n') : ''
     },
-    log: silentLog,
   })
   await target.observe()
   await target.apply(target.plan())

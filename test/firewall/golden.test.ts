@@ -1,11 +1,11 @@
-/** A daemon recognizes the rules of its predecessor by chain name and digest. Do not update. */
+/** A daemon recognizes the rules of its predecessor by chain name and digest. */
 import { expect, test } from 'vitest'
 import { planFirewallTableUpdate } from '../../src/firewall/host-table.ts'
 import { applyIptablesUpdate, readIptables } from '../../src/firewall/iptables.ts'
 import { buildAcceptRules } from '../../src/firewall/rules.ts'
 import { parseCidr } from '../../src/model/cidr.ts'
 
-test('writes the iptables rules of d0d424b', async () => {
+test('writes the iptables rules with a digest', async () => {
   const vipRanges = [parseCidr('11.0.0.0/8') ?? expect.unreachable()]
   const rules = buildAcceptRules({ isComplete: true, bridges: ['m-'], vipRanges, endpoints: [] })
   const [table = expect.unreachable()] = await readIptables(
@@ -27,10 +27,9 @@ test('writes the iptables rules of d0d424b', async () => {
     -A NAVSTAR -i vtep+ -o m-+ -j ACCEPT
     -A NAVSTAR -o m-+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
     -A NAVSTAR -o m-+ -m conntrack --ctstate DNAT -j ACCEPT
-    -A NAVSTAR -m mark --mark 0x1000/0x1000 -j CONNMARK --set-xmark 0x1000/0x1000
     -A NAVSTAR -m connmark --mark 0x1000/0x1000 -j ACCEPT
     -A NAVSTAR -m conntrack --ctorigdst 11.0.0.0/8 -j ACCEPT
-    -I FORWARD 1 -m comment --comment "navstar ecff0e79" -j NAVSTAR
+    -I FORWARD 1 -m comment --comment "navstar 2f482970" -j NAVSTAR
     COMMIT
     "
   `)

@@ -1,7 +1,7 @@
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { Scope } from '../../src/base/scope.ts'
 import { Table } from '../../src/base/table.ts'
-import { watchTrafficAllowedThroughFirewall } from '../../src/firewall/rules.ts'
+import { watchTraffic } from '../../src/firewall/rules.ts'
 import type { RangeInUse } from '../../src/model/cidr.ts'
 import { type Service, type ServiceKey, serviceKeyOf } from '../../src/model/vip.ts'
 import { ip, port } from '../l4lb/records.ts'
@@ -16,7 +16,7 @@ test('a VIP range that the host starts to use is closed, except for the ports of
   const rangesInUse = new Table<string, RangeInUse>()
   const vipRanges = [cidr('11.0.0.0/8')]
   const onChange = vi.fn()
-  const read = watchTrafficAllowedThroughFirewall(
+  const read = watchTraffic(
     scope,
     { services, backends: new Table(), vipRanges, rangesInUse, bridges: [] },
     onChange,

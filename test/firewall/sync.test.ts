@@ -1,31 +1,40 @@
 import { expect, test } from 'vitest'
-import { silentLog } from '../../src/base/log.ts'
 import { HostFirewallReconciler } from '../../src/firewall/firewall.ts'
 
 const DOCKER = '*filter\n:FORWARD DROP [0:0]\nCOMMIT\n'
 
-test('retries a firewall that cannot be read, and logs the failure once', async () => {
-  let isBusy = true
-  const warnings: string[] = []
-  const target = new HostFirewallReconciler({
-    nftables: { generation: async () => 1 },
-    inputs: () => ({ isComplete: true, bridges: ['m-'], vipRanges: [], endpoints: [] }),
-    run: async (command) => {
-      if (command === 'nft') return '{"nftables":[]}'
-      if (command !== 'iptables-nft-save')
-        throw Object.assign(new Error(command), { code: 'ENOENT' })
-      if (isBusy) throw new Error('exit 4: resource busy')
-      return DOCKER
-    },
-    log: { ...silentLog, warn: (message) => void warnings.push(message) },
-  })
-  await target.observe()
-  expect(await target.audit()).toBe(true)
-  expect(warnings).toHaveLength(1)
-  isBusy = false
-  expect(await target.audit()).toBe(false)
-  expect(target.plan()).toHaveLength(1)
-})
+test.each([
+  ['iptables-nft-save', ['table inet a', 'table inet b']],
+  ['iptables-nft-restore', ['table inet a', 'table inet b']],
+  ['nft -j list chains', ['iptables-nft']],
+  ['nft -j -t list table inet a', ['iptables-nft', 'table inet b']],
+])(
+  'a failure of %s fails the round, and the other firewalls are updated',
+  async (failing, others) => {
+    const chain = { family: 'inet', name: 'c', type: 'filter', hook: 'forward', policy: 'drop' }
+    let isBusy = true
+    const updated: string[] = []
+    const target = new HostFirewallReconciler({
+      nftables: { generation: async () => 1 },
+      inputs: () => ({ isComplete: true, bridges: ['m-'], vipRanges: [], endpoints: [] }),
+      run: async (command, args) => {
+        if (isBusy && [command, ...args].join(' ').startsWith(failing)) throw new Error('busy')
+        if (command.startsWith('iptables-nft')) return DOCKER
+        if (command !== 'nft') throw Object.assign(new Error(command), { code: 'ENOENT' })
+        const tables = ['a', 'b'].filter((table) => args.includes('chains') || args.includes(table))
+        return JSON.stringify({ nftables: tables.map((table) => ({ chain: { ...chain, table } })) })
+      },
+      onUpdated: ({ table }) => updated.push(table.name),
+    })
+    const round = () => target.observe().then(() => target.apply(target.plan()))
+    expect(await round()).toMatchObject([
+      { code: 'FIREWALL_REFUSED', message: expect.stringContaining('busy') },
+    ])
+    expect(updated).toEqual(others)
+    isBusy = false
+    expect(await round()).toEqual([])
+  },
+)
 
 test('does not list the backends on a host whose firewall drops nothing', async () => {
   const target = new HostFirewallReconciler({
@@ -33,7 +42,6 @@ test('does not list the backends on a host whose firewall drops nothing', async 
     inputs: () => expect.unreachable(),
     run: async (command) =>
       command === 'nft' ? '{"nftables":[]}' : DOCKER.replace('DROP', 'ACCEPT'),
-    log: silentLog,
   })
   await target.observe()
   expect(await target.audit()).toBe(true)
@@ -45,7 +53,7 @@ const UNPARSABLE = new Error('iptables-nft-save: exit 1: Parsing nftables rule f
 // A native rule in a table of iptables would make iptables refuse the whole table from then on.
 test.each([
   ['ran just before Docker created it', ['', DOCKER], ['iptables-nft']],
-  ['is killed', [KILLED], []],
+  ['is killed', [KILLED], ['failure']],
   ['calls it incompatible', ["# Table `filter' is incompatible"], ['table ip filter']],
   ['cannot parse it', [UNPARSABLE], ['table ip filter']],
 ])('chooses the tool for table ip filter if iptables-save %s', async (_, results, tables) => {
@@ -63,8 +71,9 @@ test.each([
       if (result instanceof Error) throw result
       return result
     },
-    log: silentLog,
   })
   await target.observe()
-  expect(target.plan().map(({ table }) => table.name)).toEqual(tables)
+  expect(target.plan().map((step) => ('table' in step ? step.table.name : 'failure'))).toEqual(
+    tables,
+  )
 })

@@ -106,6 +106,7 @@ async function chooseOptions(
     ...(seeds !== undefined && { 'gossip-seed': seeds }),
     ...(isPinned && { ip: address }),
     'dns-domain': await chooseDomain(host, values['dns-domain']),
+    'routed-clients': 'none',
     'overlay-store': `node://${isIpv4(address) ? address : `[${address}]`}`,
     ...(await chooseRanges(host, range)),
   }

@@ -85,6 +85,16 @@ const FAULTS: Partial<Record<ProblemCode, Fault>> = {
     cause: 'table inet wall',
     start: () => seize('inet wall', { content: `add ${DENY}` }),
   },
+  // The policies need the client filter, so the daemon never calls this machine's own firewalld.
+  FIREWALLD_SYNC_FAILED: {
+    cause: 'EPERM',
+    start: () =>
+      seize('inet navstar-clients', {
+        content:
+          'add table inet firewalld { flags owner; }; add chain inet firewalld filter_FORWARD_POLICIES',
+      }),
+  },
+  CLIENT_FILTER_SYNC_FAILED: { cause: 'EPERM', start: () => seize('inet navstar-clients') },
   NAMESPACE_SYNC_FAILED: {
     cause: 'EPERM',
     start: () => {

@@ -1,8 +1,6 @@
 /**
  * Tests that navstar's traffic passes third-party firewalls, whose other behaviour is unchanged.
  */
-
-import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect, onTestFinished, type TestContext, test } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
@@ -23,13 +21,11 @@ import { ip, port, record } from '../../l4lb/records.ts'
 import { cidr, networkOf } from '../../overlay/cluster.ts'
 import { freshNamespace } from './fresh-namespace.ts'
 
-/** The commands that load each firewall. Each one deliberately blocks port 25. */
-const FIREWALLS = [
-  ['Docker', 'docker.rules', ['iptables-nft', 'ip6tables-nft']],
-  ['Docker with iptables-legacy', 'docker.rules', ['iptables-legacy', 'ip6tables-legacy']],
-  ['ufw', 'ufw.rules', ['iptables-nft', 'ip6tables-nft']],
-  ['firewalld', 'firewalld.nft', []],
-] as const
+/** The real Docker, ufw and firewalld run in `test/system/systemd/cluster/tutorial.test.ts`. */
+const IPTABLES_VARIANTS = ['nft', 'legacy'] as const
+
+/** A firewall that drops by default, and whose operator has also blocked port 25. */
+const RULES = '*filter\n:FORWARD DROP [0:0]\n-A FORWARD -p tcp --dport 25 -j DROP\nCOMMIT\n'
 
 /** The host's links, leading to a container, an external host and a VIP client. */
 const LINKS = ['m-red', 'eth0', 'lan'] as const
@@ -43,12 +39,15 @@ const VIPS = ['11.0.0.1', 'fd01:c::1', '10.9.9.9'] as const
 const TRANSLATION = `table inet vips { chain c { type nat hook prerouting priority -110;
   ip daddr { 11.0.0.1, 10.9.9.9 } dnat ip to 10.2.0.2; ip6 daddr fd01:c::1 dnat ip6 to fd02::2; }; }`
 
-test.for(FIREWALLS)('overlay networks and VIPs pass %s', async ([, file, commands], ctx) => {
+/** Policy routing may use the bit that navstar reserves in the connection mark. */
+const MARK_PACKETS =
+  'table inet marks { chain c { type filter hook prerouting priority -150; meta mark set 0x1000; }; }'
+
+test.for(IPTABLES_VARIANTS)('overlay networks and VIPs pass iptables-%s', async (variant, ctx) => {
   const { on, reach, namespace } = await openHost(ctx)
-  const rules = await readFile(join(import.meta.dirname, 'firewalls', file), 'utf8')
+  const commands = [`iptables-${variant}`, `ip6tables-${variant}`]
   const load = async () => {
-    for (const command of commands) await on(`${command}-restore`, [], rules)
-    if (commands.length === 0) await on('nft', ['-f', '-'], rules)
+    for (const command of commands) await on(`${command}-restore`, [], RULES)
   }
   const list = async () => {
     const texts = commands.map((command) => on(`${command}-save`, ['-t', 'filter']))
@@ -95,11 +94,13 @@ test.for(FIREWALLS)('overlay networks and VIPs pass %s', async ([, file, command
   expect(diagnoses.map(({ verdict }) => verdict)).toEqual(diagnoses.map(() => 'pass'))
 
   // Unrelated forwarding, inbound traffic to containers and blocked ports must be unaffected.
+  await on('nft', [MARK_PACKETS])
   const lost = [...OUTSIDE, ...CONTAINER].map((to) => reach('lan', to))
   lost.push(reach('m-red', OUTSIDE[0], 25))
   expect(await Promise.all(lost)).toEqual(lost.map(() => false))
+  await on('nft', ['delete table inet marks'])
 
-  await load() // As a Docker restart or a firewalld reload would.
+  await load() // As a Docker restart or a firewall’s reload would.
   await expect.poll(passes, POLL_OPTIONS).toBe(true)
 
   networks.replace(new Map())
@@ -189,7 +190,7 @@ test('a firewall that drops only some forwarded packets gets no rules', async (c
     vipRanges: [cidr('11.0.0.0/8')],
     endpoints: [],
   })
-  const target = new HostFirewallReconciler({ nftables, inputs: needs, run: on, log: silentLog })
+  const target = new HostFirewallReconciler({ nftables, inputs: needs, run: on })
   await target.observe()
   expect(target.plan()).toEqual([])
   const [diagnosis] = await checkFirewalls(on)

@@ -1,12 +1,14 @@
 /**
- * Runs docs/tutorial.md on three fresh hosts, and then tests `navstar join` and short names in that
- * cluster with a fourth host, which uses systemd-resolved. The tests depend on their order.
+ * Runs docs/tutorial.md on three fresh hosts that differ, over a private link with MTU 1280. Host 2 has
+ * ufw and systemd-resolved, and host 3 has firewalld. The other tests use that cluster and a fourth
+ * host, and depend on their order.
  */
 import { readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
-import { Lan, USE_RESOLVED } from '../../../../testbed/lan/lan.ts'
+import { Lan, USE_FIREWALLD, USE_RESOLVED, USE_UFW } from '../../../../testbed/lan/lan.ts'
+import type { Machine } from '../../../../testbed/lan/machine.ts'
 import { requireFeature } from '../../../feature.ts'
 
 const POLL_OPTIONS = { timeout: 30_000, interval: 300 } as const
@@ -17,6 +19,13 @@ const HOST_STATE =
   'cat /etc/resolv.conf; ls /etc/navstar; docker network ls; ip -4 route show table all'
 
 const QUERY_DATABASE = `docker run --rm --network navstar postgres psql -h db -Atc 'select 6 * 7'`
+
+/** Gives the private link a zone of its own, and makes settings that a plain reload would discard. */
+const CONFIGURE_FIREWALLD = `
+  firewall-cmd --permanent --zone=internal --add-interface=eth1
+  firewall-cmd --zone=internal --add-interface=eth1
+  firewall-cmd --zone=internal --add-port=7777/tcp
+  firewall-cmd --zone=drop --add-source=192.0.2.66`.trim()
 
 let lan: Lan
 
@@ -45,6 +54,14 @@ function toPattern(line: string): RegExp {
   return new RegExp(`^${parts.join('.*')}$`, 'm')
 }
 
+/** Runs the commands that `init` or `join` prints for the host's firewall, as an operator would. */
+async function openPorts(number: number, command: string): Promise<void> {
+  const host = lan.host(number)
+  const plan = await host.sh(`${command} --dry-run`)
+  expect(plan).toContain('blocks 62501/tcp, 62501/udp, 64000/udp on eth1')
+  await host.sh(plan.match(/^ +(ufw|firewall-cmd) .*/gm)?.join('\n') ?? 'false')
+}
+
 async function createToken(flags = '', issuer = 1): Promise<string> {
   return JSON.parse(await lan.host(issuer).sh(`navstar tokens create --json ${flags}`)).token
 }
@@ -54,15 +71,21 @@ test(
   async () => {
     const steps = await readSteps('tutorial.md')
     expect(steps.length).toBeGreaterThan(15)
+    await lan.addLink({ mtu: 1280 })
+    await Promise.all([
+      lan.host(2).sh(`${USE_UFW}; ${USE_RESOLVED}`),
+      lan.host(3).sh(`${USE_FIREWALLD}; systemctl restart docker; ${CONFIGURE_FIREWALLD}`),
+    ])
     const transcript: string[] = []
     const startMs = performance.now()
     let token = ''
     for (const { host, command, patterns } of steps) {
+      const typed = command.replace('TOKEN', token).replace(/^navstar init$/, '$& --ip 10.99.1.1')
+      if (command.includes('TOKEN')) await openPorts(host, typed)
       const run = async () => {
-        const output = await lan
-          .host(host)
-          .sh(`cd '${lan.folder}'; ${command.replace('TOKEN', token)}`)
+        const output = await lan.host(host).sh(`cd '${lan.folder}'; ${typed}`)
         for (const pattern of patterns) expect(output).toMatch(pattern)
+        expect(output).not.toContain(' blocks ')
         return output
       }
       const output = await (READING_COMMAND.test(command) ? vi.waitFor(run, POLL_OPTIONS) : run())
@@ -74,6 +97,99 @@ test(
   },
   LONG_TEST_MS,
 )
+
+describe('host firewalls', { timeout: LONG_TEST_MS }, () => {
+  const MEMBERS = [1, 2, 3]
+  const SITES = MEMBERS.map((number) => `site${number}`)
+  const onMembers = <T>(action: (host: Machine, number: number) => Promise<T>) =>
+    Promise.all(MEMBERS.map((number) => action(lan.host(number), number)))
+  const addressOfSite = (host: Machine) =>
+    host.sh("docker inspect --format '{{.NetworkSettings.Networks.navstar.IPAddress}}' site")
+  /** Returns a script that requests the URLs at once, and prints the sorted answers. */
+  const request = (urls: readonly string[]) =>
+    `for url in ${urls.join(' ')}; do curl -sm2 $url & done | sort | xargs`
+
+  /** Waits until every host and its container reach the container of every host by name. */
+  async function expectConnected(): Promise<void> {
+    const script = request(SITES.map((site) => `${site}.navstar.internal`))
+    const ask = () => onMembers((host) => host.sh(`${script}; docker exec site sh -c '${script}'`))
+    const answers = SITES.join(' ')
+    await expect.poll(ask, POLL_OPTIONS).toEqual(MEMBERS.map(() => `${answers}\n${answers}`))
+  }
+
+  /** Returns the answers that the router gets from containers and VIPs by routing through a host. */
+  async function routeThrough(gateway: string, containers = MEMBERS): Promise<string> {
+    const addresses = await Promise.all([
+      ...containers.map((number) => addressOfSite(lan.host(number))),
+      ...SITES.map((site) => lan.host(1).sh(`ask-glibc ${site}.navstar.internal`)),
+    ])
+    return lan.router.sh(`ip route replace default via ${gateway}; ${request(addresses)}`)
+  }
+
+  test('let members reach each other, and other machines only the published ports', async () => {
+    await onMembers((host, number) =>
+      host.sh(`docker run -d --restart always --network navstar --name site --hostname site${number} \\
+        -p 8080:80 -l VIP_0=/site${number}:80 nginx`),
+    )
+    await expectConnected()
+    const published = MEMBERS.map((number) => `10.99.0.${number}:8080`)
+    expect(await lan.router.sh(request(published))).toBe(SITES.join(' '))
+    for (const gateway of ['10.99.0.1', '10.99.1.2', '10.99.1.3'])
+      expect(await routeThrough(gateway), gateway).toBe('')
+  })
+
+  test('firewalld keeps the settings that were not permanent', async () => {
+    await lan.host(3).sh(`
+      firewall-cmd --zone=internal --query-port=7777/tcp
+      firewall-cmd --zone=drop --query-source=192.0.2.66`)
+  })
+
+  test('firewalld may start after navstar, and opens only the host’s backends to containers', async () => {
+    const host = lan.host(1)
+    await host.sh(USE_FIREWALLD)
+    expect((await host.try('navstar doctor')).output).toContain('firewalld blocks 62501/tcp')
+    await openPorts(1, 'navstar init')
+    await expectConnected()
+    await host.sh('docker run -d --network host --name own nginx')
+    await expect.poll(() => host.sh(request(['10.99.1.1'])), POLL_OPTIONS).toBe('host1')
+    const fromContainer = (url: string) => host.sh(`docker exec site sh -c '${request([url])}'`)
+    expect(await fromContainer('10.99.1.1')).toBe('')
+    const services = '/etc/navstar/services.yaml'
+    await host.write(services, 'services: [{ name: own, port: 80, backends: [10.99.1.1:80] }]')
+    await expect.poll(() => fromContainer('own.navstar.internal'), POLL_OPTIONS).toBe('host1')
+    expect(await lan.router.sh(request(['10.99.1.1']))).toBe('')
+    await host.write(services, 'services: []')
+    await expect.poll(() => fromContainer('10.99.1.1'), POLL_OPTIONS).toBe('')
+  })
+
+  test('may be reloaded while the daemons are down', async () => {
+    await onMembers((host, number) =>
+      host.sh(`systemctl stop navstar; ${number === 2 ? 'ufw reload' : 'firewall-cmd --reload'}`),
+    )
+    await expectConnected()
+    expect(await routeThrough('10.99.0.3')).toBe('')
+    await onMembers((host) => host.sh('systemctl start navstar'))
+  })
+
+  test('work after a reboot and a power loss, and admit only the routed clients', async () => {
+    const [withUfw, withFirewalld] = [lan.host(2), lan.host(3)]
+    for (const host of [withUfw, withFirewalld])
+      await host.sh(
+        `sed -i '/^routed-clients:/s|\\[|[10.99.1.254/32|' /etc/navstar/config.yaml; sync -f /etc`,
+      )
+    await withFirewalld.powerOff()
+    await Promise.all([withUfw.reboot(), withFirewalld.boot()])
+    expect(await withUfw.sh('ufw status')).toContain('Status: active')
+    await withFirewalld.sh('firewall-cmd --state')
+    await expectConnected()
+    for (const number of [2, 3]) {
+      const answers = [...SITES, `site${number}`].sort().join(' ')
+      expect(await routeThrough(`10.99.1.${number}`, [number])).toBe(answers)
+      expect(await routeThrough(`10.99.0.${number}`)).toBe('')
+    }
+    await withFirewalld.sh('docker start web3')
+  })
+})
 
 describe('navstar join', () => {
   const dropOn = (host: number, rule: string) =>
@@ -88,7 +204,8 @@ describe('navstar join', () => {
     'names the reason for each refusal, and leaves the host unchanged',
     async () => {
       const host = lan.host(4)
-      await host.sh(`${USE_RESOLVED}; dpkg --install '${lan.folder}'/*.deb`)
+      await host.sh(USE_RESOLVED)
+      await lan.install([host])
       const before = await host.sh(HOST_STATE)
       const [expired, revoked, valid] = [
         await createToken('--ttl 1s'),
@@ -101,7 +218,7 @@ describe('navstar join', () => {
         [expired, 'JOIN_TOKEN_EXPIRED'],
         [revoked, 'JOIN_TOKEN_REVOKED'],
         [valid.replace('/navstar-', '/other-'), 'JOIN_CLUSTER_MISMATCH'],
-        [valid.replace('10.99.0.1', '10.99.0.1:9'), 'the TCP port is closed'],
+        [valid.replace('10.99.1.1', '10.99.1.1:9'), 'the TCP port is closed'],
       ]
       for (const [token, message] of refusals)
         expect(await host.try(`navstar join ${token}`)).toEqual({
@@ -122,7 +239,7 @@ describe('navstar join', () => {
       const contradicted = `navstar join --dry-run --config /root/old.yaml --ip 10.99.0.4 ${valid}`
       expect((await host.try(contradicted)).output).toContain('sets ip to 10.99.0.44')
       expect(await host.sh('navstar join --dry-run -', valid)).toContain(
-        'overlay-store: node://10.99.0.1',
+        'overlay-store: node://10.99.1.1',
       )
       expect(await host.sh(HOST_STATE)).toBe(before)
     },
@@ -132,7 +249,7 @@ describe('navstar join', () => {
   test(
     'reports a closed gossip port and a closed tunnel port, and finishes when it is repeated',
     async () => {
-      await lan.setNames(['10.99.0.2 second.corp.example'])
+      await lan.setNames(['10.99.1.2 second.corp.example'])
       const token = await createToken('--seed second.corp.example', 2)
       const host = lan.host(4)
       await dropOn(4, 'tcp dport 62501 drop')
@@ -146,7 +263,7 @@ describe('navstar join', () => {
       await reopen(4)
       expect(await host.sh('navstar join --token-file /root/token')).toContain('4 nodes are alive')
       expect(await host.sh('cat /etc/navstar/config.yaml')).toContain(
-        '[10.99.0.1, second.corp.example]',
+        '[10.99.1.1, second.corp.example]',
       )
     },
     LONG_TEST_MS,
@@ -245,18 +362,18 @@ test(
   async () => {
     const [peer, host] = [lan.host(1), lan.host(3)]
     const listTunnels = () => peer.sh('bridge fdb show dev vtep1024')
-    expect(await listTunnels()).toContain('dst 10.99.0.3 ')
-    await host.sh('docker rm -f web3; dpkg --purge navstar')
+    expect(await listTunnels()).toContain('dst 10.99.1.3 ')
+    await host.sh('docker rm -f web3 site; dpkg --purge navstar')
     await expect
       .poll(() => peer.sh('navstar nodes list'), POLL_OPTIONS)
-      .toMatch(/10\.99\.0\.3\b.* left /)
-    await expect.poll(listTunnels, POLL_OPTIONS).not.toContain('dst 10.99.0.3 ')
+      .toMatch(/10\.99\.1\.3\b.* left /)
+    await expect.poll(listTunnels, POLL_OPTIONS).not.toContain('dst 10.99.1.3 ')
     expect(await host.sh('cat /etc/resolv.conf')).toBe(
       'search corp.example\nnameserver 10.99.0.254',
     )
-    expect(await host.sh('docker network ls; ip link; nft list tables; iptables -S')).not.toMatch(
-      /navstar|vtep/i,
-    )
+    expect(
+      await host.sh('docker network ls; ip link; nft list ruleset; ls -R /etc/firewalld'),
+    ).not.toMatch(/navstar|vtep/i)
   },
   LONG_TEST_MS,
 )
@@ -265,9 +382,9 @@ test(
   'a host joins with the two files of the host that ran init',
   async () => {
     const [first, host] = [lan.host(1), lan.host(3)]
-    await host.sh(`dpkg --install '${lan.folder}'/*.deb`)
+    await lan.install([host])
     for (const path of ['/etc/navstar/config.yaml', '/etc/navstar/keys.json'])
-      await host.sh(`umask 077; cat >${path}`, await first.sh(`cat ${path}`))
+      await host.sh(`umask 077; cat >${path}`, await first.sh(`sed '/^ip:/s/1$/3/' ${path}`))
     // A script does not pause between these commands.
     await host.sh('systemctl restart navstar; navstar setup --yes')
     await expect.poll(() => host.sh(QUERY_DATABASE), POLL_OPTIONS).toBe('42')

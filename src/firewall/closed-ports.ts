@@ -1,0 +1,163 @@
+/**
+ * Finds out whether ufw or firewalld keeps other nodes from navstar's ports, and which commands open
+ * them. navstar never opens those ports itself, because the operator may want to restrict them.
+ *
+ * The future peers are unknown. A rule for some sources therefore counts if it names the port, or if
+ * those sources are on the node's subnet.
+ */
+import { execCommand } from '../base/exec.ts'
+import { listSubnets, readOwnLinks } from '../kernel/host-links.ts'
+import { type Cidr, cidrsOverlap, parseCidr } from '../model/cidr.ts'
+import { familyOf, type Ip } from '../model/ip.ts'
+import { call, isRunning, listOf, type Settings } from './firewalld/bus.ts'
+
+export interface NodePort {
+  readonly port: number
+  readonly protocol: 'tcp' | 'udp'
+}
+
+export interface ClosedPorts {
+  /** For example `ufw blocks 62501/tcp on eth1`. */
+  readonly problem: string
+  /** Shell commands that open the ports, now and after a reboot. */
+  readonly commands: readonly string[]
+}
+
+/** The link on which the packets of other nodes arrive. */
+export interface NodeLink {
+  /** Undefined if it is unknown, because the node's address is on a loopback or dummy link. */
+  readonly name: string | undefined
+
+  readonly subnets: readonly Cidr[]
+  /** True if another link, which may be public, also leads to other machines. */
+  readonly hasSiblings: boolean
+}
+
+/** An accept rule. An absent field matches everything. */
+interface Opening {
+  readonly source?: string | undefined
+  readonly protocol?: string | undefined
+  /** For example `80,62000:63000` or `62000-63000`. */
+  readonly ports?: string | undefined
+}
+
+/** Returns one entry for each firewall that blocks some of the ports at the node's address. */
+export async function findClosedPorts(
+  nodeIp: Ip,
+  ports: readonly NodePort[],
+): Promise<readonly ClosedPorts[]> {
+  const external = (await readOwnLinks(nodeIp)).filter(
+    (link) => link.isExternal && link.role !== 'overlay' && link.addresses.length > 0,
+  )
+  const own = external.find(({ addresses }) => addresses.some(({ address }) => address === nodeIp))
+  const link = {
+    name: own?.name,
+    subnets: own ? listSubnets(own) : [],
+    hasSiblings: external.length > 1,
+  }
+  const save = familyOf(nodeIp) === 4 ? 'iptables-save' : 'ip6tables-save'
+  const saved = await execCommand(save, []).catch(() => '') // ufw needs iptables.
+  return [...checkUfw(saved, link, ports), ...(await checkFirewalld(link, ports))]
+}
+
+/** @param saved the output of `iptables-save`, in which application profiles are already resolved */
+export function checkUfw(saved: string, link: NodeLink, ports: readonly NodePort[]): ClosedPorts[] {
+  const isDenying = /^:INPUT DROP|^-A ufw6?-reject-input -j REJECT/m.test(saved)
+  const rules = (saved.match(/^-A ufw6?-user-input .*/gm) ?? []).flatMap((line) => {
+    const option = (name: string) => new RegExp(` ${name} (\\S+)`).exec(line)?.[1]
+    const [input, target = ''] = [option('-i'), option('-j')]
+    const isOnLink = input?.endsWith('+')
+      ? link.name?.startsWith(input.slice(0, -1))
+      : input === link.name
+    if (input !== undefined && link.name !== undefined && !isOnLink) return []
+    const rule = { source: option('-s'), protocol: option('-p'), ports: option('--dports?') }
+    const accepts = /accept$/i.test(target)
+    const deniesAll = ['DROP', 'REJECT'].includes(target) && rule.source === undefined
+    return accepts || deniesAll ? [{ ...rule, accepts }] : []
+  })
+  if (!/ -j ufw6?-user-input$/m.test(saved)) return []
+  const ruleOf = (port: NodePort) => rules.find((rule) => matches(rule, port, link))
+  const closed = ports.filter((port) => !(ruleOf(port)?.accepts ?? !isDenying))
+  const commands = closed.map((each) => {
+    const allow = ruleOf(each) === undefined ? 'ufw allow' : 'ufw prepend allow'
+    return link.name !== undefined && (link.hasSiblings || ruleOf(each) !== undefined)
+      ? `${allow} in on ${link.name} to any port ${each.port} proto ${each.protocol}`
+      : `${allow} ${formatPort(each)}`
+  })
+  return closed.length === 0 ? [] : [{ problem: describe('ufw', closed, link), commands }]
+}
+
+async function checkFirewalld(link: NodeLink, ports: readonly NodePort[]): Promise<ClosedPorts[]> {
+  if (!(await isRunning())) return []
+  const bound = link.name && (await call<string>('zone.getZoneOfInterface', ['s', link.name]))
+  const ofLink = bound || (await call<string>('getDefaultZone'))
+  const active = await call<Record<string, { sources?: string[] }>>('zone.getActiveZones')
+  // A zone that is bound to the peers' addresses takes precedence over the zone of the link.
+  const ofSources = Object.entries(active)
+    .filter(([name]) => !['drop', 'block'].includes(name))
+    .filter(([, { sources = [] }]) => sources.some((source) => mayBePeer(source, link)))
+  const [ofSubnet] =
+    ofSources.find(([, { sources }]) => sources?.some((each) => coversSubnet(each, link))) ?? []
+  const zones = [ofSubnet ?? ofLink, ...ofSources.map(([name]) => name)]
+  const openings = (await Promise.all(zones.map(listZoneOpenings))).flat()
+  const closed = ports.filter((port) => !openings.some((each) => matches(each, port, link)))
+  if (closed.length === 0) return []
+  const flags = [`--zone=${zones[0]}`, ...closed.map((port) => `--add-port=${formatPort(port)}`)]
+  const commands = ['firewall-cmd', 'firewall-cmd --permanent'].map((command) =>
+    [command, ...flags].join(' '),
+  )
+  return [{ problem: describe('firewalld', closed, link), commands }]
+}
+
+async function listZoneOpenings(zone: string): Promise<readonly Opening[]> {
+  const settings = await call<Settings>('zone.getZoneSettings2', ['s', zone])
+  if (settings['target']?.data === 'ACCEPT') return [{}]
+  const listPorts = (owner: Settings): Opening[] =>
+    listOf(owner, 'ports').map((text) => {
+      const [ports, protocol] = text.split('/')
+      return { ports, protocol }
+    })
+  const readService = async (name: string) =>
+    listPorts(await call<Settings>('getServiceSettings2', ['s', name]))
+  const rich = listOf(settings, 'rules_str')
+    .filter((rule) => / accept\b/.test(rule) && !/ (icmp-type|source-port) /.test(rule))
+    .map(async (rule): Promise<Opening[]> => {
+      const field = (name: string) => new RegExp(` ${name}="([^"]+)"`).exec(rule)?.[1]
+      const service = field('service name')
+      if (service !== undefined) return readService(service)
+      const protocol = field('protocol(?: value)?')
+      return [{ source: field('source address'), protocol, ports: field('port port') }]
+    })
+  const others = await Promise.all([...listOf(settings, 'services').map(readService), ...rich])
+  return [...listPorts(settings), ...others.flat()]
+}
+
+function matches({ source, protocol, ports }: Opening, wanted: NodePort, link: NodeLink): boolean {
+  if (protocol !== undefined && protocol !== wanted.protocol) return false
+  if (ports === undefined) return source === undefined || mayBePeer(source, link)
+  return ports.split(',').some((range) => {
+    const [first = 0, last = first] = range.split(/[-:]/).map(Number)
+    return first <= wanted.port && wanted.port <= last
+  })
+}
+
+function mayBePeer(source: string, { subnets }: NodeLink): boolean {
+  const range = parseCidr(source) ?? parseCidr(`${source}/128`) ?? parseCidr(`${source}/32`)
+  if (range === undefined || subnets.length === 0) return true
+  return subnets.some((subnet) => cidrsOverlap(subnet, range))
+}
+
+function coversSubnet(source: string, { subnets }: NodeLink): boolean {
+  const range = parseCidr(source)
+  return subnets.some(
+    (subnet) => range && range.prefixLength <= subnet.prefixLength && cidrsOverlap(subnet, range),
+  )
+}
+
+function formatPort({ port, protocol }: NodePort): string {
+  return `${port}/${protocol}`
+}
+
+function describe(firewall: string, closed: readonly NodePort[], { name }: NodeLink): string {
+  return `${firewall} blocks ${closed.map(formatPort).join(', ')}${name ? ` on ${name}` : ''}`
+}

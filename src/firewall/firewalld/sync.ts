@@ -1,0 +1,195 @@
+/**
+ * Keeps navstar's accept rules in firewalld, which allows no other process to change its table.
+ *
+ * The rules match addresses. Matching a link would require a zone for it, in which the ports that the
+ * operator has opened would be closed. `client-filter.ts` checks the links instead. firewalld itself
+ * accepts replies and translated connections.
+ */
+import { existsSync } from 'node:fs'
+import { connect } from 'node:net'
+import { text } from 'node:stream/consumers'
+import { isDeepStrictEqual } from 'node:util'
+import type { DaemonContext } from '../../base/context.ts'
+import { NavstarError } from '../../base/errors.ts'
+import { createReconciler, type ReconcileTarget } from '../../base/reconciler.ts'
+import { type HostLink, isContainerLink, listSubnets } from '../../kernel/host-links.ts'
+import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
+import type { NftablesApi } from '../../kernel/nftables.ts'
+import { hasNftables } from '../../kernel/owned.ts'
+import { addressBitsOf, type Cidr, formatCidr, subtractCidrs } from '../../model/cidr.ts'
+import { familyOf } from '../../model/ip.ts'
+import type { ServiceAddress } from '../../model/vip.ts'
+import {
+  type FirewallInputs,
+  listOverlayPrefixes,
+  type Traffic,
+  type TunnelProbes,
+  watchTraffic,
+} from '../rules.ts'
+import { type PolicyRules, supportsPolicies, writePolicies } from './policies.ts'
+
+/** **Source:** `packaging/units/navstar-firewalld.socket` */
+const SOCKET_PATH = '/run/navstar-firewalld.sock'
+const TABLE_NAME = 'firewalld'
+const AUDIT = { minIntervalMs: 30_000, maxIntervalMs: 300_000, maxShare: 0.001 } as const
+const MAX_BACKOFF_MS = 30_000
+/** firewalld commits each rule separately, and every commit causes a read of its whole table. */
+const PAUSE_MS = 200
+
+/** @param beforeWrite makes the client filter check links; no rule is written if it rejects */
+export function startFirewalldSync(
+  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'scope'>,
+  kernel: Pick<NetworkNamespaceHandle, 'nftables' | 'watchTables'>,
+  inputs: FirewallInputs,
+  beforeWrite: () => Promise<void>,
+): void {
+  const target = new FirewalldSync(
+    kernel.nftables,
+    () => buildPolicyRules(inputs, traffic()),
+    (rules) => beforeWrite().then(() => sendRules(rules, ctx.scope.signal)),
+  )
+  const loop = createReconciler(ctx, target, {
+    audit: AUDIT,
+    maxBackoffMs: MAX_BACKOFF_MS,
+    code: 'FIREWALLD_SYNC_FAILED',
+    onApplied: () =>
+      ctx.log.info('updated accept rules in host firewall', { firewall: 'firewalld' }),
+  })
+  const wake = () => target.isRunning && loop.wake()
+  const traffic = watchTraffic(ctx.scope, inputs, wake)
+  for (const table of [inputs.backends, inputs.links, inputs.rangesInUse])
+    if (table) ctx.scope.defer(table.onChange(wake))
+  kernel.watchTables([TABLE_NAME], () => loop.refresh())
+  loop.start(ctx.scope)
+}
+
+class FirewalldSync implements ReconcileTarget<PolicyRules> {
+  readonly #nftables: NftablesApi
+  readonly #desired: () => PolicyRules
+  readonly #write: (rules: PolicyRules) => Promise<void>
+  /** The kernel's rules in the chains of the policies. Undefined without firewalld. */
+  #observed: readonly string[] | undefined
+  /** The last rules that were written, and the kernel's rules that resulted from them. */
+  #written: readonly [PolicyRules, readonly string[] | undefined] | undefined
+
+  constructor(
+    nftables: NftablesApi,
+    desired: () => PolicyRules,
+    write: (rules: PolicyRules) => Promise<void>,
+  ) {
+    this.#nftables = nftables
+    this.#desired = desired
+    this.#write = write
+  }
+
+  get isRunning(): boolean {
+    return this.#observed !== undefined
+  }
+
+  async observe(): Promise<void> {
+    const isSupported = await hasNftables(this.#nftables)
+    const table = isSupported ? await this.#nftables.table(TABLE_NAME) : undefined
+    const own = table?.rules.filter(({ chain }) => chain.includes('_navstar-'))
+    const isFirewalld = supportsPolicies(table?.chains.map(({ name }) => name) ?? [])
+    this.#observed = isFirewalld ? own?.map((rule) => JSON.stringify(rule)).sort() : undefined
+  }
+
+  plan(): readonly PolicyRules[] {
+    if (!this.isRunning) return []
+    const rules = this.#desired()
+    return isDeepStrictEqual(this.#written, [rules, this.#observed]) ? [] : [rules]
+  }
+
+  async apply(operations: readonly PolicyRules[]): Promise<readonly NavstarError[]> {
+    for (const rules of operations) {
+      this.#written = undefined
+      await this.#write(rules)
+      await this.observe()
+      this.#written = [rules, this.#observed]
+    }
+    return []
+  }
+
+  async audit(): Promise<boolean> {
+    await this.observe()
+    return this.plan().length === 0
+  }
+
+  pauseAfterRoundMs(): number {
+    return this.isRunning ? PAUSE_MS : 0
+  }
+}
+
+/** Writes through the package's service, or directly if the daemon runs without the package. */
+async function sendRules(rules: PolicyRules, signal: AbortSignal): Promise<void> {
+  try {
+    if (!existsSync(SOCKET_PATH)) return await writePolicies(rules)
+    const reply = await text(connect({ path: SOCKET_PATH, signal }).end(JSON.stringify(rules)))
+    if (reply !== 'ok') throw new Error(reply || 'navstar-firewalld gave no answer')
+  } catch (cause) {
+    if (signal.aborted) return
+    throw new NavstarError('FIREWALL_REFUSED', {
+      attempt: 'change the policies of firewalld',
+      cause,
+      hint: 'Run: firewall-cmd --check-config; systemctl status firewalld navstar-firewalld.socket',
+    })
+  }
+}
+
+function buildPolicyRules(inputs: FirewallInputs, traffic: Traffic): PolicyRules {
+  const { resolver, probes, routedClients = [] } = inputs
+  const links = [...(inputs.links?.snapshot.rows.values() ?? [])]
+  const own = links.flatMap(({ addresses }) => addresses.map(({ address }) => address))
+  const isOwn = ({ address }: ServiceAddress) => own.includes(address)
+  const subnetsOf = (some: readonly HostLink[]) => some.filter(isContainerLink).flatMap(listSubnets)
+  // Docker, Podman and libvirt put their bridges into zones of their own.
+  const containers = subnetsOf(links.filter(({ role }) => role === 'overlay'))
+  const ownPrefixes = own.map((base) => ({ base, prefixLength: addressBitsOf(familyOf(base)) }))
+  const vips = [
+    ...traffic.vipRanges.flatMap((range) => subtractCidrs(range, ownPrefixes)),
+    ...traffic.literalVips,
+  ]
+  const overlay = listOverlayPrefixes(inputs)
+  const forward = [
+    ...overlay.map((range) => `${ruleFor(range)} ${matchSource(range)} accept`),
+    ...acceptTo([...overlay, ...traffic.routedBackends]),
+  ]
+  const input = [
+    ...acceptTo(resolver.untracked),
+    ...acceptTo(resolver.tracked, subnetsOf(links)),
+    ...acceptTo([...inputs.backends.snapshot.rows.values()].filter(isOwn), containers),
+    ...(probes ? [acceptProbes(probes)] : []),
+    // IPVS receives connections on the input hook.
+    ...acceptTo(vips, [...containers, ...routedClients]),
+  ]
+  return { forward: forward.sort(), input: input.sort(), isComplete: traffic.isComplete }
+}
+
+type Destination = Cidr | ServiceAddress
+
+/** Without `sources`, the rules accept every client. **Source:** firewalld.richlanguage(5) */
+function acceptTo(destinations: readonly Destination[], sources?: readonly Cidr[]): string[] {
+  return destinations.flatMap((to) => {
+    const rule = ruleFor(to)
+    const match =
+      'base' in to
+        ? `destination address="${formatCidr(to)}"`
+        : `destination address="${to.address}" port port="${to.port}" protocol="${to.protocol}"`
+    if (sources === undefined) return `${rule} ${match} accept`
+    const ofFamily = sources.filter((from) => ruleFor(from) === rule)
+    return ofFamily.map((from) => `${rule} ${matchSource(from)} ${match} accept`)
+  })
+}
+
+function acceptProbes({ vtepRange, port }: TunnelProbes): string {
+  const to = `destination address="${formatCidr(vtepRange)}" port port="${port}" protocol="tcp"`
+  return `${ruleFor(vtepRange)} ${matchSource(vtepRange)} ${to} accept`
+}
+
+function ruleFor(end: Destination): string {
+  return `rule family="ipv${familyOf('base' in end ? end.base : end.address)}"`
+}
+
+function matchSource(range: Cidr): string {
+  return `source address="${formatCidr(range)}"`
+}
