@@ -47,12 +47,16 @@ const CATALOG = {
     summary: 'Failed to update the policies in the host firewall',
     hint: 'firewalld may drop the traffic of containers and VIPs. Run `firewall-cmd --check-config`.',
     severity: 'critical',
+    blocks: 'dataplane',
+    kind: 'kernel',
   },
   CLIENT_FILTER_SYNC_FAILED: {
     part: 'firewall',
     summary: 'Failed to close VIPs and containers to other machines',
     hint: 'Check whether another program owns the table: `nft list table inet navstar-clients`.',
     severity: 'critical',
+    blocks: 'dataplane',
+    kind: 'kernel',
   },
   MARK_SYNC_FAILED: {
     part: 'firewall',

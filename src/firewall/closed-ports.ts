@@ -94,7 +94,7 @@ async function checkFirewalld(link: NodeLink, ports: readonly NodePort[]): Promi
   const active = await call<Record<string, { sources?: string[] }>>('zone.getActiveZones')
   // A zone that is bound to the peers' addresses takes precedence over the zone of the link.
   const ofSources = Object.entries(active)
-    .filter(([name]) => !['drop', 'block'].includes(name))
+    .filter(([name]) => !['drop', 'block', 'navstar'].includes(name))
     .filter(([, { sources = [] }]) => sources.some((source) => mayBePeer(source, link)))
   const [ofSubnet] =
     ofSources.find(([, { sources }]) => sources?.some((each) => coversSubnet(each, link))) ?? []

@@ -1,6 +1,6 @@
 /**
- * Writes and removes navstar's two policies in firewalld, both at run time and permanently, so that
- * they survive reloads and reboots without the daemon (ADR 41).
+ * Writes and removes navstar's two policies and its zone in firewalld, at run time and permanently, so
+ * that they survive reloads and reboots without the daemon (ADR 41).
  *
  * **Source:** firewalld.policies(5)
  */
@@ -24,13 +24,17 @@ export const POLICIES = [
   { role: 'input', name: 'navstar-input', egress: 'HOST' },
 ] as const
 
-/** Puts the policies after the operator's zones and policies, just before the default verdict. */
+const ZONE = 'navstar'
+
+/** Puts the policies and the zone after those of the operator and Docker, just before the defaults. */
 const PRIORITY = 29_999
 
 /** The rich rules of each policy. */
 export interface PolicyRules {
   readonly forward: readonly string[]
   readonly input: readonly string[]
+  /** The subnets of this host's overlay bridges, which form the zone. */
+  readonly subnets: readonly string[]
   /** While this is false, rules are added but not removed. */
   readonly isComplete: boolean
 }
@@ -38,6 +42,7 @@ export interface PolicyRules {
 export const POLICY_RULES_SCHEMA: v.GenericSchema<PolicyRules> = v.object({
   forward: v.array(v.string()),
   input: v.array(v.string()),
+  subnets: v.array(v.string()),
   isComplete: v.boolean(),
 })
 
@@ -60,7 +65,42 @@ export async function writePolicies(wanted: PolicyRules): Promise<void> {
       await call('config.policy.update', ['a{sv}', ...change], path)
     if (loaded.includes(name)) await call('policy.setPolicySettings', ['sa{sv}', name, ...change])
   }
-  if (POLICIES.some(({ name }) => !loaded.includes(name))) await reloadKeepingRuntime()
+  const isZoneLoaded = await writeZone(wanted)
+  if (!isZoneLoaded || POLICIES.some(({ name }) => !loaded.includes(name)))
+    await reloadKeepingRuntime()
+}
+
+/**
+ * firewalld 2 applies no policy between two links that are both in the default zone by omission, so
+ * the containers need a zone. Earlier versions need none, and have no priorities for zones.
+ *
+ * @returns false if the zone takes effect only after a reload
+ */
+async function writeZone({ subnets, isComplete }: PolicyRules): Promise<boolean> {
+  const ofDefault = await call<Settings>('zone.getZoneSettings2', [
+    's',
+    await call<string>('getDefaultZone'),
+  ])
+  if (!('ingress_priority' in ofDefault)) return true
+  if (!(await call<string[]>('config.getZoneNames', [], CONFIG_PATH)).includes(ZONE)) {
+    const priority = { type: 'i', data: PRIORITY }
+    const settings = encodeSettings({ ingress_priority: priority, egress_priority: priority })
+    await call('config.addZone2', ['sa{sv}', ZONE, ...settings], CONFIG_PATH)
+  }
+  const path = await call<string>('config.getZoneByName', ['s', ZONE], CONFIG_PATH)
+  const old = await call<string[]>('config.zone.getSources', [], path)
+  const sources = new Set([...subnets, ...(isComplete ? [] : old)])
+  for (const source of sources) {
+    const saved = await call<string>('config.getZoneOfSource', ['s', source], CONFIG_PATH)
+    const current = await call<string>('zone.getZoneOfSource', ['s', source])
+    if ([saved, current].some((zone) => zone !== '' && zone !== ZONE)) sources.delete(source)
+  }
+  const change = encodeSettings({ sources: toList([...sources]) })
+  if (sources.symmetricDifference(new Set(old)).size > 0)
+    await call('config.zone.update2', ['a{sv}', ...change], path)
+  if (!(await call<string[]>('zone.getZones')).includes(ZONE)) return false
+  await call('zone.setZoneSettings2', ['sa{sv}', ZONE, ...change])
+  return true
 }
 
 function createPolicy(name: string, egress: string): Promise<void> {
@@ -81,9 +121,10 @@ function toList(data: readonly string[]) {
   return { type: 'as', data }
 }
 
-/** Lists the files in which firewalld has saved the policies, with its backups of them. */
+/** Lists the files in which firewalld has saved the policies and the zone, with its backups. */
 export function listPolicyFiles(): readonly string[] {
-  const paths = POLICIES.map(({ name }) => `/etc/firewalld/policies/${name}.xml`)
+  const names = [...POLICIES.map(({ name }) => `policies/${name}`), `zones/${ZONE}`]
+  const paths = names.map((name) => `/etc/firewalld/${name}.xml`)
   return paths.flatMap((path) => [path, `${path}.old`]).filter((path) => existsSync(path))
 }
 
@@ -91,7 +132,7 @@ export function listPolicyFiles(): readonly string[] {
 export async function* findPolicies(): OwnedKernelObjectIterable {
   const paths = listPolicyFiles()
   if (paths.length === 0) return
-  const name = `policies ${POLICIES.map((policy) => policy.name).join(' and ')} of firewalld`
+  const name = 'navstar’s policies and zone in firewalld'
   yield {
     name,
     read: () => Promise.all(paths.map((path) => readFile(path, 'utf8'))),

@@ -1,9 +1,9 @@
 /**
  * Keeps navstar's accept rules in firewalld, which allows no other process to change its table.
  *
- * The rules match addresses. Matching a link would require a zone for it, in which the ports that the
- * operator has opened would be closed. `client-filter.ts` checks the links instead. firewalld itself
- * accepts replies and translated connections.
+ * The rules match addresses. A zone for the tunnel would close the ports that the operator has opened,
+ * and Docker binds the bridges to its own zone.
+ * `client-filter.ts` checks the links instead. firewalld accepts replies and translated connections.
  */
 import { existsSync } from 'node:fs'
 import { connect } from 'node:net'
@@ -31,6 +31,8 @@ import { type PolicyRules, supportsPolicies, writePolicies } from './policies.ts
 /** **Source:** `packaging/units/navstar-firewalld.socket` */
 const SOCKET_PATH = '/run/navstar-firewalld.sock'
 const TABLE_NAME = 'firewalld'
+/** Matches the rules of the policies and the jumps to the zone, which other zones do not affect. */
+const OWN_RULE = /_navstar-\w+_allow"|"filter_IN_navstar"/
 const AUDIT = { minIntervalMs: 30_000, maxIntervalMs: 300_000, maxShare: 0.001 } as const
 const MAX_BACKOFF_MS = 30_000
 /** firewalld commits each rule separately, and every commit causes a read of its whole table. */
@@ -67,7 +69,7 @@ class FirewalldSync implements ReconcileTarget<PolicyRules> {
   readonly #nftables: NftablesApi
   readonly #desired: () => PolicyRules
   readonly #write: (rules: PolicyRules) => Promise<void>
-  /** The kernel's rules in the chains of the policies. Undefined without firewalld. */
+  /** The kernel's rules for the policies and the zone. Undefined without firewalld. */
   #observed: readonly string[] | undefined
   /** The last rules that were written, and the kernel's rules that resulted from them. */
   #written: readonly [PolicyRules, readonly string[] | undefined] | undefined
@@ -89,9 +91,11 @@ class FirewalldSync implements ReconcileTarget<PolicyRules> {
   async observe(): Promise<void> {
     const isSupported = await hasNftables(this.#nftables)
     const table = isSupported ? await this.#nftables.table(TABLE_NAME) : undefined
-    const own = table?.rules.filter(({ chain }) => chain.includes('_navstar-'))
+    const own = table?.rules
+      .map((rule) => JSON.stringify(rule))
+      .filter((rule) => OWN_RULE.test(rule))
     const isFirewalld = supportsPolicies(table?.chains.map(({ name }) => name) ?? [])
-    this.#observed = isFirewalld ? own?.map((rule) => JSON.stringify(rule)).sort() : undefined
+    this.#observed = isFirewalld ? own?.sort() : undefined
   }
 
   plan(): readonly PolicyRules[] {
@@ -162,7 +166,12 @@ function buildPolicyRules(inputs: FirewallInputs, traffic: Traffic): PolicyRules
     // IPVS receives connections on the input hook.
     ...acceptTo(vips, [...containers, ...routedClients]),
   ]
-  return { forward: forward.sort(), input: input.sort(), isComplete: traffic.isComplete }
+  return {
+    forward: forward.sort(),
+    input: input.sort(),
+    subnets: containers.map(formatCidr).sort(),
+    isComplete: traffic.isComplete,
+  }
 }
 
 type Destination = Cidr | ServiceAddress
