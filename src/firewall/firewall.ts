@@ -91,7 +91,6 @@ export async function startFirewall(
   const { nftables } = kernel
   const { backends, links } = dependencies
   const filter = startClientFilter({ ...ctx, log }, kernel, dependencies)
-  startFirewalldSync({ ...ctx, log }, kernel, dependencies, filter.guardPolicies)
   const bridgeBackends = watchBridgeBackends(scope, backends, () => {
     loop.wake()
     refreshHairpinMode()
@@ -127,6 +126,7 @@ export async function startFirewall(
   // Reading the firewalls starts five processes, so changes to navstar's own tables must not cause it.
   kernel.watchTables(WATCHED, ({ subject }) => subject.startsWith('navstar') || loop.refresh())
   loop.start(scope)
+  await startFirewalldSync({ ...ctx, log }, kernel, dependencies, filter.guardPolicies)
 }
 
 /**

@@ -111,8 +111,12 @@ async function saveSettings({ list, get, set }: (typeof SETTINGS_METHODS)[number
 async function saveIpSets(): Promise<Restore[]> {
   const read = (name: string) => call<string[]>('ipset.getEntries', ['s', name])
   const saving = (await call<string[]>('ipset.getIPSets')).map(async (name) => {
-    const before = new Set(await read(name))
+    const entries = await read(name).catch((error: unknown) => {
+      if (!String(error).includes('NOT_APPLIED')) throw error
+    })
     return async () => {
+      if (entries === undefined) return
+      const before = new Set(entries)
       const after = new Set(await read(name))
       for (const entry of before.difference(after))
         await call('ipset.addEntry', ['ss', name, entry])

@@ -8,5 +8,6 @@ import * as v from 'valibot'
 import { errorMessageOf } from '../../base/errors.ts'
 import { POLICY_RULES_SCHEMA, writePolicies } from './policies.ts'
 
+process.stdout.on('error', () => undefined) // The daemon may stop before the answer.
 const rules = v.parse(POLICY_RULES_SCHEMA, await json(process.stdin))
 process.stdout.write(await writePolicies(rules).then(() => 'ok', errorMessageOf))

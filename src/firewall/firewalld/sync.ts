@@ -26,7 +26,7 @@ import {
   type TunnelProbes,
   watchTraffic,
 } from '../rules.ts'
-import { type PolicyRules, supportsPolicies, writePolicies } from './policies.ts'
+import { listPolicyFiles, type PolicyRules, supportsPolicies, writePolicies } from './policies.ts'
 
 /** **Source:** `packaging/units/navstar-firewalld.socket` */
 const SOCKET_PATH = '/run/navstar-firewalld.sock'
@@ -39,12 +39,12 @@ const MAX_BACKOFF_MS = 30_000
 const PAUSE_MS = 200
 
 /** @param beforeWrite makes the client filter check links; no rule is written if it rejects */
-export function startFirewalldSync(
+export async function startFirewalldSync(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'scope'>,
   kernel: Pick<NetworkNamespaceHandle, 'nftables' | 'watchTables'>,
   inputs: FirewallInputs,
   beforeWrite: () => Promise<void>,
-): void {
+): Promise<void> {
   const target = new FirewalldSync(
     kernel.nftables,
     () => buildPolicyRules(inputs, traffic()),
@@ -62,7 +62,10 @@ export function startFirewalldSync(
   for (const table of [inputs.backends, inputs.links, inputs.rangesInUse])
     if (table) ctx.scope.defer(table.onChange(wake))
   kernel.watchTables([TABLE_NAME], () => loop.refresh())
+  // The first write reloads firewalld. A script's `navstar init` must not overtake it.
+  const first = listPolicyFiles().length === 0 ? loop.waitUntilApplied() : undefined
   loop.start(ctx.scope)
+  await first?.catch(() => undefined) // The loop reports the failure.
 }
 
 class FirewalldSync implements ReconcileTarget<PolicyRules> {
