@@ -218,7 +218,8 @@ describe('navstar join', () => {
         [expired, 'JOIN_TOKEN_EXPIRED'],
         [revoked, 'JOIN_TOKEN_REVOKED'],
         [valid.replace('/navstar-', '/other-'), 'JOIN_CLUSTER_MISMATCH'],
-        [valid.replace('10.99.1.1', '10.99.1.1:9'), 'the TCP port is closed'],
+        [valid.replace('10.99.1.1', '10.99.1.254'), 'the TCP port is closed'],
+        [valid.replace('10.99.1.1', '10.99.1.1:9'), 'a firewall rejects the packets'],
       ]
       for (const [token, message] of refusals)
         expect(await host.try(`navstar join ${token}`)).toEqual({
@@ -320,7 +321,8 @@ test('a reload without the key file fails, and the daemon keeps running', async 
   await host.sh('kill -HUP $(systemctl show --value --property=MainPID navstar)')
   await expect
     .poll(async () => (await host.try('navstar status')).output, POLL_OPTIONS)
-    .toMatch(/read key file.*alive|alive.*read key file/s)
+    .toContain('read key file')
+  expect(await host.sh('navstar nodes list')).toMatch(/10\.99\.1\.1\b.* alive /)
   await host.sh('mv /root/keys.json /etc/navstar; systemctl reload navstar')
 })
 
