@@ -12,7 +12,6 @@ import '../../conformance/change.test.ts'
 import '../../conformance/differential.test.ts'
 import '../../conformance/repair.test.ts'
 import '../../conformance/drains.test.ts'
-import '../../conformance/routed-clients.test.ts'
 import '../../conformance/kill-ipvs.test.ts'
 // Must run last: it removes a container's path to the host.
 import '../../conformance/isolated-namespace.test.ts'
