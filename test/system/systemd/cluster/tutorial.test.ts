@@ -322,7 +322,7 @@ test('a reload without the key file fails, and the daemon keeps running', async 
   await expect
     .poll(async () => (await host.try('navstar status')).output, POLL_OPTIONS)
     .toContain('read key file')
-  expect(await host.sh('navstar nodes list')).toMatch(/10\.99\.1\.1\b.* alive /)
+  expect(await host.sh('navstar nodes list')).toMatch(/10\.99\.1\.1\b.* alive$/m)
   await host.sh('mv /root/keys.json /etc/navstar; systemctl reload navstar')
 })
 
