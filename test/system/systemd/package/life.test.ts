@@ -100,7 +100,7 @@ test('an invalid configuration leaves the daemon unchanged, and a valid one is a
   ] as const) {
     await expect(reload(mistake), mistake).rejects.toThrow('navstar.service failed')
     await expect
-      .poll(() => host.sh('journalctl --priority=err --unit=navstar'), POLL_OPTIONS)
+      .poll(() => host.sh('journalctl --priority=warning --unit=navstar'), POLL_OPTIONS)
       .toContain(code)
   }
   await expect.poll(() => host.askWeb(), POLL_OPTIONS).toBe('hello')
@@ -183,7 +183,7 @@ test('the daemon pings the systemd watchdog', async () => {
 test('a daemon with an invalid file starts with the last good configuration and reports it', async () => {
   await host.sh('echo "dataplain: ebpf" >/etc/navstar/config.yaml; systemctl restart navstar')
   expect(await host.sh('! navstar status')).toMatch(
-    /overlay +current.*config +stale .*unknown key 'dataplain'/s,
+    /overlay +current.*config +degraded .*unknown key 'dataplain'/s,
   )
 })
 
