@@ -381,6 +381,12 @@ static __noinline int decapsulate(struct __sk_buff *skb)
 		return KERNEL_PATH;
 	if (packet.key.ip_version == 6)
 		flags |= ADJUST_ROOM_TO_IPV6;
+	/*
+	 * GRO has verified each segment that it merged, and the result has no valid checksum of its own.
+	 * List GRO records that only as CHECKSUM_UNNECESSARY, which the helper clears by default.
+	 */
+	if (skb->gso_size)
+		flags |= BPF_F_ADJ_ROOM_NO_CSUM_RESET;
 	if (bpf_skb_adjust_room(skb, -(int)OVERHEAD, BPF_ADJ_ROOM_MAC, flags))
 		return KERNEL_PATH;
 	return route_to_container(skb, &packet, node, RECEIVED_DIRECTLY);

@@ -69,7 +69,10 @@ pub fn attach_container(
         bridge,
     };
     let port = ensure_veth(host, &mut inside, &pair)?;
-    let has_ipv6 = Path::new("/proc/sys/net/ipv6").exists();
+    // The directory is missing if the kernel has no IPv6, or if the link's MTU is too small for it.
+    let has_ipv6 = Path::new("/proc/sys/net/ipv6/conf")
+        .join(attachment.name)
+        .exists();
     veth::enable_bridge_port(host, port.index, has_ipv6).map_err(|e| CniError::from_kernel(&e))?;
     write_sysctls(attachment.name, has_ipv6)?;
     let inside = &mut inside.socket;

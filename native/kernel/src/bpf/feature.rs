@@ -46,6 +46,7 @@ const SOCK_RELEASE: u32 = 34;
 /// `bpf_set_retval`. The probes leave no kernel objects behind.
 #[must_use]
 pub fn probe_bpf_features() -> Vec<&'static str> {
+    sys::remove_memlock_limit();
     let loads = |instructions: &[u64], attach_type| {
         sys::load_probe(ProgramKind::CgroupSockAddr, instructions, attach_type).is_ok()
     };

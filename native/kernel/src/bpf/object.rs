@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use aya::maps::MapError;
 use aya::programs::links::{FdLink, LinkError};
 use aya::programs::{CgroupAttachMode, Program, ProgramError, ProgramFd};
-use aya::util::KernelVersion;
 use aya::{Ebpf, EbpfError, EbpfLoader, VerifierLogLevel};
 use aya_obj::maps::PinningType;
 use aya_obj::obj;
@@ -61,9 +60,7 @@ impl LoadedBpfObject {
         for map in wanted.values() {
             map.check_pinned()?;
         }
-        if KernelVersion::current().is_ok_and(|kernel| kernel < KernelVersion::new(5, 11, 0)) {
-            sys::remove_memlock_limit();
-        }
+        sys::remove_memlock_limit();
         let mut ebpf = create_maps(options, &constants)?;
         load_programs(options, &mut ebpf)?;
         // Close the map descriptors that the aya loader library holds. The loaded programs keep the

@@ -10,6 +10,8 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use aya::util::KernelVersion;
+
 use crate::errno::Errno;
 
 mod map_fd;
@@ -303,9 +305,13 @@ pub(super) fn clear_access_time(path: &Path) -> Result<(), Errno> {
     Ok(())
 }
 
-/// Lifts the `RLIMIT_MEMLOCK` limit, because kernels before 5.11 count BPF maps against it.
-/// A failure is ignored: if the limit is too low, creating a map fails later.
+/// Lifts the `RLIMIT_MEMLOCK` limit on kernels before 5.11. They count all BPF maps and programs of
+/// the user against it, so systemd's own programs can already exceed a service's default of 64 KiB.
+/// A failure is ignored: if the limit is too low, loading fails later.
 pub(super) fn remove_memlock_limit() {
+    if KernelVersion::current().is_ok_and(|kernel| kernel >= KernelVersion::new(5, 11, 0)) {
+        return;
+    }
     let unlimited = libc::rlimit {
         rlim_cur: libc::RLIM_INFINITY,
         rlim_max: libc::RLIM_INFINITY,

@@ -249,14 +249,17 @@ pub fn list_neighbours(
 
 /// Runs one rtnetlink dump per address family and concatenates the results. The `read` callback
 /// must discard objects of other families: if the kernel does not support the requested family, it
-/// dumps all families instead.
+/// dumps all families instead. Only a dump of rules fails, as for IPv6 with `ipv6.disable=1`.
 fn for_each_family<T>(
     families: &[AddressFamily],
     mut read: impl FnMut(AddressFamily) -> Result<Vec<T>, NetlinkError>,
 ) -> Result<Vec<T>, NetlinkError> {
     let mut all = Vec::new();
     for family in families {
-        all.append(&mut read(*family)?);
+        match read(*family) {
+            Err(error) if error.errno().0 == libc::EAFNOSUPPORT => {}
+            objects => all.append(&mut objects?),
+        }
     }
     Ok(all)
 }
