@@ -35,6 +35,7 @@ export async function writeTree(
     purge: own('packaging/scripts/after-remove'),
     units: own('packaging/units'),
     'share/network-manager.conf': own('packaging/network-manager.conf'),
+    'share/modprobe.conf': own('packaging/modprobe.conf'),
     docs: own('docs'),
     // The manuals link to these pages.
     ...Object.fromEntries(globSync('*.md', { cwd: CHECKOUT }).map((page) => [page, own(page)])),

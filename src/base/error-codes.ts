@@ -150,6 +150,10 @@ export const OVERLAY_ERROR_CODES = {
     summary: 'Containers on this node use a network that the allocation store has lost',
     hint: 'They stay connected, but this node’s overlay is frozen. Add the network again with its previous settings: navstar networks add.',
   },
+  NETWORK_NEEDS_IPV6: {
+    summary: 'The network has only IPv6 addresses, and this kernel has no IPv6',
+    hint: 'Use a network with an IPv4 range, or boot this host without ipv6.disable=1.',
+  },
   NETWORK_UNKNOWN: {
     summary: 'There is no such network',
     hint: 'List them with navstar networks list.',

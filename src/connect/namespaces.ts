@@ -75,8 +75,8 @@ export async function findClient(local: LocalWorkloads, name: string): Promise<C
 
 /** Returns the addresses that a task has in a namespace of its own. */
 export function listOwnAddresses({ addresses, ports, agentIp }: Task): Ip[] {
-  if (addresses.includes(agentIp)) return []
-  return [...new Set([...addresses, ...ports.flatMap((port) => port.localAddresses ?? [])])]
+  const reported = addresses.includes(agentIp) ? [] : addresses
+  return [...new Set([...reported, ...ports.flatMap((port) => port.localAddresses ?? [])])]
 }
 
 /** Returns undefined if the task has a namespace of its own, but no process or runtime names it. */

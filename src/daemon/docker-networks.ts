@@ -24,6 +24,7 @@ import {
   planDockerNetworks,
 } from '../discovery/discovery.ts'
 import { openNamespace } from '../kernel/namespace.ts'
+import { isUsablePrefix } from '../kernel/procfs.ts'
 import {
   type AttachedContainerInterface,
   type ContainerInterfaceKey,
@@ -46,14 +47,18 @@ export function dockerNetworksMarkerPath(stateDirectory: string): string {
   return join(stateDirectory, 'docker-networks')
 }
 
-/** Adds the MTU of each network's bridge, as the kernel has it. */
+/** Adds the MTU of each network's bridge, and leaves out the prefixes that the kernel cannot use. */
 export async function readOverlayBridges(
   networks: readonly Omit<OverlayBridge, 'mtu'>[],
 ): Promise<readonly OverlayBridge[]> {
   const host = await openNamespace()
   try {
     const mtus = new Map((await host.routes.links()).map(({ name, mtu }) => [name, mtu]))
-    return networks.map((each) => ({ ...each, mtu: mtus.get(bridgeNameOf(each.network)) }))
+    return networks.map(({ network, subnets }) => ({
+      network,
+      subnets: subnets.map((prefixes) => prefixes.filter(isUsablePrefix)),
+      mtu: mtus.get(bridgeNameOf(network)),
+    }))
   } finally {
     host.close()
   }

@@ -14,9 +14,10 @@ import { readStateFile, replaceFile } from '../base/files.ts'
 import { Table } from '../base/table.ts'
 import type { Ip } from '../model/ip.ts'
 import { limitTask } from '../model/limits.ts'
-import { NOMAD_FRAMEWORK, type Task, type TaskKey, type TaskWithoutAgentIp } from '../model/task.ts'
+import type { Task, TaskKey, TaskWithoutAgentIp } from '../model/task.ts'
 import type { DiscoveryOptions } from './config.ts'
 import { type ContainerTaskSource, startDockerDiscovery } from './docker/docker.ts'
+import { withPortTargets } from './docker/published-ports.ts'
 import { watchServicesFile } from './file/file.ts'
 import {
   LostTaskRecovery,
@@ -160,12 +161,13 @@ async function startTaskSources(
   // Only Mesos reports the address of its host. The tasks of the other sources are left out of the
   // merged table until this node's IP is known.
   const findTask = (key: TaskKey): Task | undefined => {
-    const task =
-      services.tasks.snapshot.rows.get(key) ??
-      docker.tasks.snapshot.rows.get(key) ??
-      nomad.tasks.snapshot.rows.get(key)
-    if (task === undefined) return mesos.tasks.snapshot.rows.get(key) ?? recovery.standInFor(key)
-    return isReportedByNomad(task, nomad) ? undefined : agentIp && { ...task, agentIp }
+    const own = services.tasks.snapshot.rows.get(key) ?? docker.tasks.snapshot.rows.get(key)
+    if (own) return isReportedByNomad(own, nomad) ? undefined : agentIp && { ...own, agentIp }
+    const ofNomad = nomad.tasks.snapshot.rows.get(key)
+    const task = ofNomad
+      ? agentIp && { ...ofNomad, agentIp }
+      : (mesos.tasks.snapshot.rows.get(key) ?? recovery.standInFor(key))
+    return task && withPortTargets(task, docker.publishedPorts.snapshot.rows)
   }
   const merge = (changed: Iterable<TaskKey> = []): void => {
     const address = nodeIp()
@@ -185,6 +187,7 @@ async function startTaskSources(
   ctx.scope.defer(
     nomad.tasks.onChange(({ keys }) => merge([...keys, ...listNomadContainers(docker)])),
   )
+  ctx.scope.defer(docker.publishedPorts.onChange(() => merge(listDockerTasks({ mesos, nomad }))))
   merge(tables.flatMap(({ snapshot }) => [...snapshot.rows.keys()]))
   const onChange = (keys: readonly TaskKey[]) => {
     merge(keys)
@@ -232,6 +235,11 @@ class MergedTasks {
   }
 }
 
+function listDockerTasks({ mesos, nomad }: Pick<LocalTaskSources, 'mesos' | 'nomad'>): TaskKey[] {
+  const tasks = [...mesos.tasks.snapshot.rows.values(), ...nomad.tasks.snapshot.rows.values()]
+  return tasks.filter(({ runtime }) => runtime === 'docker').map(({ key }) => key)
+}
+
 function listNomadContainers({ tasks }: TaskSource): TaskKey[] {
   const containers = [...tasks.snapshot.rows.values()]
   return containers.filter((each) => each.nomadAllocationId !== undefined).map(({ key }) => key)
@@ -242,8 +250,8 @@ function listNomadContainers({ tasks }: TaskSource): TaskKey[] {
  * stay in effect as long as its allocation has no VIP tags.
  */
 function isReportedByNomad(container: TaskWithoutAgentIp, nomad: TaskSource): boolean {
-  const { nomadAllocationId: id, frameworkId } = container
-  if (id === undefined || frameworkId === NOMAD_FRAMEWORK) return false
+  const { nomadAllocationId: id } = container
+  if (id === undefined) return false
   const hasVips = ({ ports }: TaskWithoutAgentIp) => ports.some(({ vips }) => vips.length > 0)
   return [...nomad.tasks.snapshot.rows.values()].some(
     (task) => task.nomadAllocationId === id && (hasVips(task) || !hasVips(container)),

@@ -11,6 +11,8 @@ import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
+import type { Cidr } from '../model/cidr.ts'
+import { isIpv4 } from '../model/ip.ts'
 
 /** A line of `/proc/net/dev`: device name, eight receive columns, bytes sent, packets sent. */
 const LINE = /^ *(\S+): *(?:\d+ +){9}(\d+)/gm
@@ -35,18 +37,38 @@ export function readSentPacketCounts(): ReadonlyMap<string, number> {
  * **Source:** Linux `Documentation/networking/ip-sysctl.rst` (rp_filter); RFC 3704 §2.2
  */
 export function hasStrictReversePathFilter(): boolean {
-  const directory = '/proc/sys/net/ipv4/conf'
-  const modeOf = (link: string): number => {
-    try {
-      return Number(readFileSync(join(directory, link, 'rp_filter'), 'utf8'))
-    } catch {
-      return 0 // The link has just been deleted.
-    }
-  }
+  const modeOf = (link: string) => readLinkSetting(link, 'rp_filter')
   const all = modeOf('all')
   const isUplink = (link: string) => !/^(all|default|lo|veth.*|nv[\da-f]+)$/.test(link)
-  const links = existsSync(directory) ? readdirSync(directory).filter(isUplink) : []
+  const links = existsSync(LINK_SETTINGS) ? readdirSync(LINK_SETTINGS).filter(isUplink) : []
   return links.some((link) => Math.max(all, modeOf(link)) === 1)
+}
+
+export function routesLoopbackAddresses(link: string): boolean {
+  return readLinkSetting(link, 'route_localnet') === 1
+}
+
+const LINK_SETTINGS = '/proc/sys/net/ipv4/conf'
+
+function readLinkSetting(link: string, name: string): number {
+  try {
+    return Number(readFileSync(join(LINK_SETTINGS, link, name), 'utf8'))
+  } catch {
+    return 0 // The link has just been deleted.
+  }
+}
+
+/**
+ * False if the kernel was built without IPv6 or booted with `ipv6.disable=1`. The sysctl `disable_ipv6`
+ * does not count, because it applies per link and navstar clears it on its own links.
+ */
+export function kernelHasIpv6(): boolean {
+  return existsSync('/proc/net/snmp6')
+}
+
+/** True if the kernel has the prefix's address family. */
+export function isUsablePrefix({ base }: Cidr): boolean {
+  return isIpv4(base) || kernelHasIpv6()
 }
 
 /** Counts the MAC addresses in the permanent IPv4 neighbour entries of links with a matching name. */
@@ -70,8 +92,7 @@ export function countPermanentNeighbours(linkName: RegExp): number {
 export function readReceivedDatagramCount(): number {
   const countIn = (path: string, line: RegExp) =>
     Number(line.exec(readFileSync(path, 'utf8'))?.[1] ?? 0)
-  const hasIpv6 = existsSync('/proc/net/snmp6')
-  const ipv6Count = hasIpv6 ? countIn('/proc/net/snmp6', /^Udp6InDatagrams\s+(\d+)/m) : 0
+  const ipv6Count = kernelHasIpv6() ? countIn('/proc/net/snmp6', /^Udp6InDatagrams\s+(\d+)/m) : 0
   return countIn('/proc/net/snmp', /^Udp: (\d+)/m) + ipv6Count
 }
 

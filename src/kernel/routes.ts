@@ -168,3 +168,11 @@ export interface RtnetlinkApi {
   /** Applies operations in order. A failed operation does not stop later ones. */
   applyRoutes(operations: readonly RouteOperation[]): Promise<readonly KernelOperationOutcome[]>
 }
+
+/** The index of `lo` in every network namespace. **Source:** `include/net/flow.h` */
+export const LOOPBACK_INDEX = 1
+
+/** The kernel refuses an IPv6 route of type `local` while `disable_ipv6` is set on `lo`, which also removes ::1. */
+export function acceptsLocalRoutes(addresses: readonly LinkAddress[], family: IpFamily): boolean {
+  return family === 4 || addresses.some(({ address }) => address === '::1')
+}

@@ -49,9 +49,11 @@ export interface TaskPort {
   readonly hostIp?: Ip
   /**
    * The addresses at which clients on the task's own host reach `port`. Without a `hostPort`, the
-   * port serves only that host.
+   * port serves only that host. With one, the default is the task's addresses.
    */
   readonly localAddresses?: readonly Ip[]
+  /** The port at `localAddresses`. The default is `port`. */
+  readonly localPort?: Port
   /** The reason why the port cannot be a backend, e.g. `port 80 is not published`. */
   readonly whyUnreachable?: string
   readonly name?: string

@@ -86,6 +86,15 @@ const containerSummarySchema = v.object({
   Labels: v.nullish(stringsSchema),
   HostConfig: v.nullish(v.object({ NetworkMode: optionalText })),
   NetworkSettings: v.nullish(v.object({ Networks: endpointsSchema })),
+  Ports: v.nullish(
+    v.array(
+      v.object({
+        Type: v.optional(v.string(), 'tcp'),
+        PrivatePort: v.optional(v.number()),
+        PublicPort: v.nullish(v.number()),
+      }),
+    ),
+  ),
 })
 
 const networkSchema = v.object({

@@ -28,6 +28,7 @@ import type { DockerContainer, DockerLabels, DockerNetwork, DockerPortBinding } 
 
 const FRAMEWORK = 'docker'
 export const BRIDGE_NAME_OPTION = 'com.docker.network.bridge.name'
+export const NOMAD_ALLOCATION_LABEL = 'com.hashicorp.nomad.alloc_id'
 const ICC_OPTION = 'com.docker.network.bridge.enable_icc'
 /** Compose sets this label on the containers of `compose run`, which inherit their service's labels. */
 const ONE_OFF_LABEL = 'com.docker.compose.oneoff'
@@ -40,6 +41,8 @@ export interface ContainerSurroundings {
   readonly hostLocalSubnets: readonly Cidr[]
   /** True if the host drops a packet whose reply would leave through another link. */
   readonly isReversePathStrict?: boolean
+  /** True if Docker runs without its userland proxy, so that only NAT serves a published port. */
+  readonly isProxyOff?: boolean
   /** The container whose network namespace this one shares, as with `--network container:NAME`. */
   readonly networkOwner?: DockerContainer | undefined
 }
@@ -102,7 +105,7 @@ export function containerToTask(
   const ports = isOneOff ? [] : buildVipPorts(Config.Labels, network)
   if (ports.length + network.overlayAddresses.length === 0) return undefined
   const id = Id.slice(0, 12)
-  const nomadAllocationId = Config.Labels?.['com.hashicorp.nomad.alloc_id']
+  const nomadAllocationId = Config.Labels?.[NOMAD_ALLOCATION_LABEL]
   return {
     key: taskKeyOf(FRAMEWORK, id),
     id,
@@ -141,7 +144,7 @@ interface ContainerNetwork {
   readonly bridgeAddresses: readonly Ip[]
   /**
    * The addresses to which the engine forwards published ports: those on the network that has the
-   * default route. Empty unless all local containers can reach them.
+   * default route. Empty if some local containers can reach them only through the userland proxy.
    */
   readonly mappedAddresses: readonly Ip[]
   readonly exposed: ReadonlySet<string>
@@ -150,18 +153,12 @@ interface ContainerNetwork {
   readonly isReversePathStrict: boolean
 }
 
-function describeNetwork(
-  container: DockerContainer,
-  {
-    networks,
-    hostLocalSubnets,
-    isReversePathStrict = false,
-    networkOwner = container,
-  }: ContainerSurroundings,
-): ContainerNetwork {
-  const { HostConfig, NetworkSettings } = networkOwner
+export function classifyAddresses(
+  endpoints: DockerContainer['NetworkSettings']['Networks'],
+  { networks, isProxyOff }: ContainerSurroundings,
+): Pick<ContainerNetwork, 'overlayAddresses' | 'bridgeAddresses' | 'mappedAddresses'> {
   // Docker takes the default route from the external network with the highest priority, and then by name.
-  const interfaces = Object.entries(NetworkSettings.Networks ?? {})
+  const interfaces = Object.entries(endpoints ?? {})
     .flatMap(([name, endpoint]) => {
       const texts = [endpoint?.IPAddress, endpoint?.GlobalIPv6Address]
       const addresses = texts.flatMap((text) => parseIp(text ?? '') ?? [])
@@ -175,14 +172,25 @@ function describeNetwork(
     ({ network }) => network?.Driver === 'bridge' && !isOverlayNetwork(network),
   )
   const mapped = interfaces.find((each) => each === bridge || each === overlays[0])
-  const isOpen = mapped === interfaces[0] && mapped?.network?.Options?.[ICC_OPTION] !== 'false'
+  const needsProxy = mapped !== interfaces[0] || mapped?.network?.Options?.[ICC_OPTION] === 'false'
+  return {
+    overlayAddresses: overlays.flatMap(({ addresses }) => addresses),
+    bridgeAddresses: bridge?.addresses ?? [],
+    mappedAddresses: needsProxy && !isProxyOff ? [] : (mapped?.addresses ?? []),
+  }
+}
+
+function describeNetwork(
+  container: DockerContainer,
+  surroundings: ContainerSurroundings,
+): ContainerNetwork {
+  const { hostLocalSubnets, isReversePathStrict = false, networkOwner = container } = surroundings
+  const { HostConfig, NetworkSettings } = networkOwner
   const ports = Object.entries(NetworkSettings.Ports ?? {})
   const declared = Object.keys(container.Config.ExposedPorts ?? {})
   return {
     isHost: HostConfig.NetworkMode === 'host',
-    overlayAddresses: overlays.flatMap(({ addresses }) => addresses),
-    bridgeAddresses: bridge?.addresses ?? [],
-    mappedAddresses: (isOpen && mapped?.addresses) || [],
+    ...classifyAddresses(NetworkSettings.Networks, surroundings),
     exposed: new Set([...declared, ...ports.map(([port]) => port)]),
     published: new Map(ports.flatMap(([port, all]) => (all?.length ? [[port, all] as const] : []))),
     hostLocalSubnets,
@@ -265,8 +273,7 @@ function locatePort(
   if (overlayAddresses.length > 0 && network.isReversePathStrict) return {}
   const bindings = network.published.get(`${port}/${protocol}`) ?? []
   const binding = pickBinding(bindings, network.hostLocalSubnets)
-  if (binding !== undefined)
-    return { ...binding, ...(mappedAddresses.length > 0 && { localAddresses: mappedAddresses }) }
+  if (binding !== undefined) return { ...binding, localAddresses: mappedAddresses }
   if (overlayAddresses.length > 0) return {}
   if (bridgeAddresses.length > 0) return { localAddresses: bridgeAddresses }
   const addresses = bindings.map(({ HostIp }) => HostIp).join(', ')

@@ -7,6 +7,7 @@ import { existsSync, realpathSync, statSync } from 'node:fs'
 import { pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import type { HostLink } from '../../kernel/host-links.ts'
 import { DOCKER_API_SOCKET, PODMAN_API_SOCKET } from '../config.ts'
 import { TaskSource } from '../source.ts'
@@ -18,6 +19,7 @@ import {
   identifyProcessInFile,
   type ProcessIdentity,
 } from './processes.ts'
+import type { PortTarget } from './published-ports.ts'
 
 type DockerContext = Pick<DaemonContext, 'clock' | 'log' | 'scope'>
 
@@ -35,6 +37,8 @@ export class ContainerTaskSource extends TaskSource {
   /** Called after each comparison with an engine's state. */
   onCompared: ((snapshot: EngineSnapshot) => void) | undefined
   readonly mirrors: EngineMirror[] = []
+  /** The published ports of all containers, including those of Mesos and Nomad. */
+  readonly publishedPorts: Table<string, PortTarget> = new Table()
 
   /** Finds a running container by its name or id, even one that is no task. An engine that fails has none. */
   async findContainer(
@@ -96,6 +100,8 @@ export function startDockerDiscovery(
   })
   const publish = (): void => {
     if (engines.some(({ isConnected }) => isConnected === undefined)) return
+    const ports = source.mirrors.flatMap(({ publishedPorts }) => publishedPorts)
+    replaceRowsSkippingUnchanged(source.publishedPorts, new Map(ports))
     source.replace(engines.flatMap(({ tasks }) => tasks))
     const connected = engines.filter(({ isConnected }) => isConnected)
     source.connectedSockets = connected.map(({ socketPath }) => socketPath)

@@ -14,7 +14,7 @@ import { AsyncWakeupSignal, timeToNextPeriodMs } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { type HostLink, listSubnets } from '../../kernel/host-links.ts'
-import { hasStrictReversePathFilter } from '../../kernel/procfs.ts'
+import { hasStrictReversePathFilter, routesLoopbackAddresses } from '../../kernel/procfs.ts'
 import type { LocalContainer } from '../../model/caller.ts'
 import { type Cidr, parseCidr } from '../../model/cidr.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
@@ -34,6 +34,7 @@ import {
 } from './api.ts'
 import {
   BRIDGE_NAME_OPTION,
+  type ContainerSurroundings,
   containerToTask,
   hasVipLabels,
   isOverlayNetwork,
@@ -42,6 +43,7 @@ import {
   networkOwnerOf,
 } from './container.ts'
 import { hasProcessEnded, identifyContainerProcess, type ProcessIdentity } from './processes.ts'
+import { listPublishedPorts, type PortTarget } from './published-ports.ts'
 
 /** A container as a task. The extra fields are saved with it, for use while its engine is down. */
 export interface ContainerTask extends TaskWithoutAgentIp {
@@ -114,6 +116,7 @@ export class EngineMirror {
   #networks: ReadonlyMap<string, DockerNetwork> = new Map()
   #hostLocalSubnets: readonly Cidr[] = []
   #isReversePathStrict = false
+  #isProxyOff = false
   #session: Session | undefined
   #listed: readonly DockerContainerSummary[] = []
 
@@ -136,6 +139,20 @@ export class EngineMirror {
         .flatMap((endpoint) => [endpoint?.IPAddress, endpoint?.GlobalIPv6Address])
         .flatMap((text) => parseIp(text ?? '') ?? []),
     }))
+  }
+
+  /** The published ports of the containers in {@link running}. */
+  get publishedPorts(): readonly (readonly [string, PortTarget])[] {
+    return this.#listed.flatMap((summary) => listPublishedPorts(summary, this.#surroundings))
+  }
+
+  get #surroundings(): ContainerSurroundings {
+    return {
+      networks: this.#networks,
+      hostLocalSubnets: this.#hostLocalSubnets,
+      isReversePathStrict: this.#isReversePathStrict,
+      isProxyOff: this.#isProxyOff,
+    }
   }
 
   /** Follows the engine until the connection fails or is aborted. */
@@ -212,6 +229,7 @@ export class EngineMirror {
     this.#listed = summaries
     this.#hostLocalSubnets = listHostLocalSubnets(networks, await this.#readLinks())
     this.#isReversePathStrict = hasStrictReversePathFilter()
+    this.#isProxyOff = isProxyOff(networks)
     this.#networks = facts.isRootless ? new Map() : indexNetworks(networks, facts)
     const relevant = selectRelevant(summaries, this.#networks)
     for (const id of new Set([...this.#containers.keys(), ...this.#problems.keys()]))
@@ -311,9 +329,7 @@ export class EngineMirror {
 
   #toTask({ container, isStopping }: MirroredContainer): TaskWithoutAgentIp | undefined {
     return containerToTask(container, isStopping, {
-      networks: this.#networks,
-      hostLocalSubnets: this.#hostLocalSubnets,
-      isReversePathStrict: this.#isReversePathStrict,
+      ...this.#surroundings,
       networkOwner: this.#findOwner(container),
     })
   }
@@ -382,6 +398,18 @@ function refersTo(reference: string, id: string, names?: readonly string[] | nul
 function fingerprintOf({ Names, State, Status, NetworkSettings }: DockerContainerSummary): string {
   const health = /\(.*\)/.exec(Status ?? '')?.[0]
   return JSON.stringify([Names, State, health, NetworkSettings])
+}
+
+/**
+ * Docker's API does not report its option `userland-proxy`. Without the proxy, Docker serves ports on
+ * 127.0.0.1 by NAT, for which it sets `route_localnet` on its bridges.
+ */
+function isProxyOff(networks: readonly DockerNetwork[]): boolean {
+  return networks
+    .filter((each) => each.Driver === 'bridge' && !isOverlayNetwork(each))
+    .some(({ Id, Options }) =>
+      routesLoopbackAddresses(Options?.[BRIDGE_NAME_OPTION] ?? `br-${Id.slice(0, 12)}`),
+    )
 }
 
 /** Podman lists its default network as `bridge`, but its containers name it `podman`. */

@@ -97,6 +97,7 @@ function planNetwork(
   const { network: name, mtu } = bridge
   const [prefixes] = bridge.subnets
   if (prefixes === undefined || mtu === undefined) return { kind: 'wait', name }
+  if (prefixes.length === 0) return { kind: 'skip', name, reason: 'this kernel has no IPv6' }
   const hasIpv4 = prefixes.some(({ base }) => familyOf(base) === 4)
   if (!hasIpv4 && settings.facts.majorVersion < FIRST_FILTERING_VERSION)
     return { kind: 'skip', name, reason: 'Docker before 28 needs an IPv4 range' }

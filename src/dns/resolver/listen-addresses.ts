@@ -36,7 +36,12 @@ import {
   findOwnedRoutes,
   type OwnedKernelObjectIterable,
 } from '../../kernel/owned.ts'
-import type { Route, RouteOperation } from '../../kernel/routes.ts'
+import {
+  acceptsLocalRoutes,
+  LOOPBACK_INDEX,
+  type Route,
+  type RouteOperation,
+} from '../../kernel/routes.ts'
 import { addressBitsOf, formatCidr } from '../../model/cidr.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, isWildcard } from '../../model/ip.ts'
@@ -70,12 +75,6 @@ const LOCAL_TABLE = 255
 const TYPE_LOCAL = 2
 const SCOPE_HOST = 254
 const SCOPE_UNIVERSE = 0
-/**
- * The ifindex of `lo` in every network namespace.
- *
- * **Source:** `include/net/flow.h` (`LOOPBACK_IFINDEX`)
- */
-const LOOPBACK_INDEX = 1
 
 /** A kernel route, together with a string form for comparing desired and actual routes. */
 type RouteEntry = KernelOrDnsTableRow & { readonly route: Route }
@@ -214,6 +213,7 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
       (address) =>
         !has.includes(address) &&
         !this.#foreignRoutes.has(destinationOf(address)) &&
+        acceptsLocalRoutes(this.#host.addresses, familyOf(address)) &&
         has.some((own) => familyOf(own) === familyOf(address)),
     )
   }

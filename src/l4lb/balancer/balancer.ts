@@ -18,6 +18,7 @@ import {
   type ReconcileStatus,
 } from '../../base/reconciler.ts'
 import { Table, type TableSnapshot } from '../../base/table.ts'
+import { kernelHasIpv6 } from '../../kernel/procfs.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { VipDnsName } from '../../model/dns-name.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
@@ -125,6 +126,7 @@ export class Balancer {
   readonly services: Table<ServiceKey, Service> = new Table()
   readonly #clock: DaemonContext['clock']
   readonly #zone: LocalityZone | undefined
+  readonly #hasIpv6 = kernelHasIpv6()
   readonly #records: BalancerDependencies['records']
   readonly #readNodeIp: BalancerDependencies['nodeIp']
   readonly #namePublisher = new VipDnsNamePublisher()
@@ -325,7 +327,7 @@ export class Balancer {
     if (nodeIp !== this.#nodeIp) this.#reconciler.refresh()
     this.#nodeIp = nodeIp
     const nowMs = this.#clock.nowMs()
-    const moment = { nodeIp, zone: this.#zone, nowMs, isComplete }
+    const moment = { nodeIp, zone: this.#zone, hasIpv6: this.#hasIpv6, nowMs, isComplete }
     const desired = this.#desired.update(changes, { ...inputs, ...moment })
     const merged = this.#startup?.inherited.merge(desired, {
       isSettled: this.#isJoinSettled,

@@ -154,6 +154,7 @@ export class DesiredServiceCalculator {
     {
       nodeIp,
       zone,
+      hasIpv6 = true,
       nowMs = 0,
       moved = [],
       isPolicyChanged,
@@ -163,7 +164,7 @@ export class DesiredServiceCalculator {
   ): ChangedServicesByKey {
     const isStale = isEverythingStale || nodeIp !== this.#location.nodeIp
     const touched = new Set(isStale ? this.#groups.keys() : [])
-    this.#location = { nodeIp, zone }
+    this.#location = { nodeIp, zone, hasIpv6 }
     for (const name of [...moved, ...this.#previous.expire(nowMs)]) touched.add(`named:${name}`)
     // Group the changes by VIP object identity first. That is cheaper than building a string key
     // for each backend, and the backends of one VIP usually share one VIP object.
@@ -414,6 +415,8 @@ export interface NodeAddressAndZone {
   /** This node's IP address. Backends on this node are reached directly, without port mapping. */
   readonly nodeIp: Ip | undefined
   readonly zone?: LocalityZone | undefined
+  /** False on a kernel without IPv6, which gets no IPv6 services and so no AAAA records for VIPs. */
+  readonly hasIpv6?: boolean
 }
 
 /** Looks up a named VIP's IPv4 or IPv6 address. Returns undefined if none is allocated. */
@@ -438,7 +441,7 @@ export function buildServicesFromBackendRecords(
     vip.kind === 'address' ? vip.address : addressOf(vip.name, familyOf(address)),
   )
   for (const [address, ofAddress] of byAddress) {
-    if (address === undefined) continue
+    if (address === undefined || (location.hasIpv6 === false && familyOf(address) === 6)) continue
     for (const [port, ofPort] of Map.groupBy(ofAddress, ({ vipPort }) => vipPort)) {
       for (const [protocol, own] of Map.groupBy(ofPort, (record) => record.protocol)) {
         const where = { address, port, protocol }

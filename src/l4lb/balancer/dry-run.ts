@@ -3,6 +3,7 @@
  * opened read-only, so a dry run is safe next to a running daemon.
  */
 import type { NavstarError } from '../../base/errors.ts'
+import { kernelHasIpv6 } from '../../kernel/procfs.ts'
 import type { BackendRecord } from '../../model/backend.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import type { DataplaneKind } from '../dataplane/dataplane.ts'
@@ -44,7 +45,7 @@ export async function dryRunFromBackendRecords(
   )
   const changes = desired.update(
     [...records].map((record) => [record, true]),
-    { nodeIp: nodeIp() },
+    { nodeIp: nodeIp(), hasIpv6: kernelHasIpv6() },
   )
   const services = new Map<ServiceKey, Service>()
   for (const [key, service] of changes) if (service !== undefined) services.set(key, service)

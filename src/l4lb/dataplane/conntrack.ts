@@ -6,6 +6,7 @@
 import type { ConntrackApi, ConntrackEntry, ConntrackFilter } from '../../kernel/conntrack.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { findOpenConnectionsTo } from '../../kernel/sockets.ts'
+import type { SysctlApi } from '../../kernel/sysctls.ts'
 import { toPort } from '../../model/port.ts'
 import {
   formatEndpoint,
@@ -16,6 +17,28 @@ import {
   serviceKeyOf,
 } from '../../model/vip.ts'
 import type { BackendStatistics, ServiceKeyAndBackend } from './dataplane.ts'
+
+/**
+ * Conntrack forgets a half-closed connection after 60 s by default, and a later answer is then not
+ * translated back. kube-proxy raises the timeout to the same value.
+ */
+export const HALF_CLOSE_TIMEOUT = {
+  name: 'netfilter/nf_conntrack_tcp_timeout_close_wait',
+  value: '3600',
+  reason: 'keeps the NAT of a half-closed connection until its answer arrives',
+} as const
+
+/** A longer timeout is kept. The sysctl exists only once a rule has made the kernel load conntrack. */
+export async function isHalfCloseTimeoutShort(sysctls: SysctlApi): Promise<boolean> {
+  const { name, value } = HALF_CLOSE_TIMEOUT
+  return Number((await sysctls.read([name])).get(name) ?? value) < Number(value)
+}
+
+/** @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED` */
+export async function raiseHalfCloseTimeout(sysctls: SysctlApi): Promise<void> {
+  const { name, value } = HALF_CLOSE_TIMEOUT
+  if (await isHalfCloseTimeoutShort(sysctls)) await sysctls.write(name, value)
+}
 
 /** Builds a conntrack filter that matches the connections through a VIP to one backend. */
 export function buildBackendConntrackFilter({

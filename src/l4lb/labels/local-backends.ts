@@ -160,7 +160,7 @@ function drainReasonOf(task: Task): DrainReason | undefined {
  */
 function findEndpoints(task: Task, taskPort: TaskPort): Endpoint[] {
   const { addresses, agentIp } = task
-  const { port, hostPort, hostIp, localAddresses } = taskPort
+  const { port, hostPort, hostIp, localAddresses, localPort = port } = taskPort
   if (hostPort === undefined) {
     if (port === undefined) return []
     const hostLocal = localAddresses?.map((address) => ({
@@ -171,10 +171,10 @@ function findEndpoints(task: Task, taskPort: TaskPort): Endpoint[] {
     return hostLocal ?? addresses.map((address) => ({ address, port }))
   }
   const outside = { address: hostIp ?? agentIp, port: hostPort }
-  const candidates = localAddresses ?? (task.runtime === 'docker' ? [] : addresses)
+  const candidates = localAddresses ?? addresses
   const address = candidates.find((each) => familyOf(each) === familyOf(outside.address))
-  const isMapped = port !== undefined && address !== undefined && address !== agentIp
-  return isMapped ? [{ ...outside, local: { address, port } }] : [outside]
+  const isMapped = localPort !== undefined && address !== undefined && address !== agentIp
+  return isMapped ? [{ ...outside, local: { address, port: localPort } }] : [outside]
 }
 
 type BackendChanges = Map<BackendRecordKey, BackendRecord | undefined>

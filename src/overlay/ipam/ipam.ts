@@ -14,6 +14,7 @@ import { NavstarError, toNavstarError } from '../../base/errors.ts'
 import { runLoop } from '../../base/health.ts'
 import type { Log } from '../../base/log.ts'
 import { Table } from '../../base/table.ts'
+import { isUsablePrefix } from '../../kernel/procfs.ts'
 import type { ContainerIpam } from '../../model/attachment.ts'
 import {
   type AttachedContainerInterface,
@@ -122,7 +123,7 @@ export class Ipam implements ContainerIpam {
         return used === undefined ? [] : [[network, used] as const]
       })
     scope.defer(() => this.#allocations?.close())
-    scope.defer(ownSubnets.onChange(({ snapshot }) => this.#allocations?.setSubnets(snapshot.rows)))
+    scope.defer(ownSubnets.onChange(() => this.#allocations?.setSubnets(this.#usableSubnets())))
     scope.defer(networks.onChange(() => this.#releaseOrphans()))
     try {
       this.#open()
@@ -213,10 +214,21 @@ export class Ipam implements ContainerIpam {
     }
   }
 
+  /** On a kernel without IPv6, the containers of a dual-stack network get only an IPv4 address. */
+  #usableSubnets(): ReadonlyMap<SubnetKey, NodeSubnet> {
+    return new Map(
+      [...this.#deps.ownSubnets.snapshot.rows].map(([key, lease]) => [
+        key,
+        { ...lease, subnets: lease.subnets.filter(isUsablePrefix) },
+      ]),
+    )
+  }
+
   #assertKnown(network: NetworkName): void {
     const { rows, isComplete } = this.#deps.networks.snapshot
-    if (rows.has(network)) return
+    if (rows.get(network)?.ranges.some(({ cidr }) => isUsablePrefix(cidr))) return
     const attempt = `attach to ${network}`
+    if (rows.has(network)) throw new NavstarError('NETWORK_NEEDS_IPV6', { attempt })
     if (isComplete) throw new NavstarError('NETWORK_UNKNOWN', { attempt })
     const cause = 'the networks of the cluster are not known yet'
     throw new NavstarError('ALLOCATION_UNCONFIRMED', { attempt, cause })
@@ -225,7 +237,7 @@ export class Ipam implements ContainerIpam {
   /** Opens the database unless it is already open. @throws NavstarError `ATTACHMENTS_UNREADABLE` */
   #open(): ContainerAddressAllocator {
     if (this.#allocations !== undefined) return this.#allocations
-    const { boot, describeOwner, usage, ownSubnets } = this.#deps
+    const { boot, describeOwner, usage } = this.#deps
     const path = join(this.#ctx.stateDirectory, 'attachments.sqlite')
     try {
       const allocations = new ContainerAddressAllocator({
@@ -245,7 +257,7 @@ export class Ipam implements ContainerIpam {
         stale.map(([key]) => key),
       )
       this.#recover(allocations, this.#deps.kernel)
-      allocations.setSubnets(ownSubnets.snapshot.rows)
+      allocations.setSubnets(this.#usableSubnets())
       this.#allocations = allocations
       this.#problem = undefined
       return allocations

@@ -52,6 +52,8 @@ export interface LocalNodeTunnelConfig {
   readonly vtep: Vtep
   readonly ranges: VtepAddressRanges
   readonly nodeIp: Ip
+  /** False on a kernel without IPv6, which gets only the IPv4 entries. */
+  readonly hasIpv6?: boolean
   /** The link that has the node's IP address. Undefined if no link has it, as behind some NATs. */
   readonly underlay: { readonly mtu: number } | undefined
   /** The smallest MTU on the way to the peers. The default is the MTU of `underlay`. */
@@ -128,7 +130,13 @@ export function buildLocalRoutingEntries(node: LocalNodeTunnelConfig): readonly 
     ...[...node.networks.values()].flatMap((network) => networkEntries(network, node)),
     ...destinationRules(node),
     ...[...node.networks.values()].flatMap((network) => internalRules(network, node)),
-  ]
+  ].filter((entry) => isSupported(entry, node))
+}
+
+function isSupported(entry: RoutingEntrySpec, { hasIpv6 = true }: LocalNodeTunnelConfig): boolean {
+  if (hasIpv6 || entry.kind === 'forwarding') return true
+  if (entry.kind === 'rule') return entry.family === 4
+  return !(entry.kind === 'route' ? entry.destination : entry.address).includes(':')
 }
 
 /**
@@ -271,7 +279,7 @@ export function buildPeerRoutingEntries(
         isPlaintext ? [...plaintext, ...vtep] : encrypted,
       ),
       ...routes(peer, device, table, [...node, ...others]),
-    ]
+    ].filter((entry) => isSupported(entry, here))
   })
 }
 

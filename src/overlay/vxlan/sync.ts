@@ -9,6 +9,7 @@ import { KernelOrDnsTableCache } from '../../base/entry-cache.ts'
 import { type ErrorDetails, NavstarError } from '../../base/errors.ts'
 import type { ReconcileTarget } from '../../base/reconciler.ts'
 import type { KernelEvent } from '../../kernel/operation.ts'
+import { kernelHasIpv6 } from '../../kernel/procfs.ts'
 import type { RouteOperation } from '../../kernel/routes.ts'
 import { type Cidr, findUsedParts } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
@@ -389,6 +390,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
       vtep,
       ranges,
       nodeIp,
+      hasIpv6: kernelHasIpv6(),
       underlay,
       devices,
       pathMtu,

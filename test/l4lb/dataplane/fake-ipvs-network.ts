@@ -46,6 +46,7 @@ export class FakeIpvsNetwork {
       ],
       addresses: [
         { linkIndex: 1, address: ip('127.0.0.1'), prefixLength: 8, scope: 254 },
+        { linkIndex: 1, address: ip('::1'), prefixLength: 128, scope: 254 },
         { linkIndex: 2, address: NODE_IP, prefixLength: 24, scope: 0 },
         { linkIndex: 2, address: ip('fd0a::1'), prefixLength: 64, scope: 0 },
       ],

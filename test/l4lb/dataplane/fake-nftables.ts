@@ -14,6 +14,7 @@ import type { BackendSelectionSettings } from '../../../src/l4lb/dataplane/nftab
 import { FakeConntrack } from '../../../testbed/fakes/conntrack.ts'
 import { FakeNftables } from '../../../testbed/fakes/nftables.ts'
 import { FakeRouteTables } from '../../../testbed/fakes/routes.ts'
+import { FakeSysctls } from '../../../testbed/fakes/sysctls.ts'
 import { ip } from '../records.ts'
 import { RANGES } from './fake-ebpf.ts'
 
@@ -27,6 +28,7 @@ export class FakeNetwork {
   readonly nftables: FakeNftables
   readonly routes: FakeRouteTables
   readonly conntrack: FakeConntrack = new FakeConntrack()
+  sysctls: FakeSysctls = new FakeSysctls({})
   readonly #listeners: ((event: KernelEvent) => void)[] = []
 
   /** @param limits the maximum number of elements per set */
@@ -65,6 +67,7 @@ export class FakeNetwork {
         nftables: this.nftables,
         routes: this.routes,
         conntrack: this.conntrack,
+        sysctls: this.sysctls,
         watch: (listener) => void this.#listeners.push(listener),
         close: () => undefined,
       },

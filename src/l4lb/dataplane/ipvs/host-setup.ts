@@ -15,10 +15,17 @@ import type { IpvsApi } from '../../../kernel/ipvs.ts'
 import type { NftablesApi } from '../../../kernel/nftables.ts'
 import type { NftTableDiff } from '../../../kernel/nftables-table.ts'
 import { assertKernelOperationsSucceeded, type KernelEvent } from '../../../kernel/operation.ts'
-import type { Route, RouteOperation, RtnetlinkApi } from '../../../kernel/routes.ts'
+import {
+  acceptsLocalRoutes,
+  LOOPBACK_INDEX,
+  type Route,
+  type RouteOperation,
+  type RtnetlinkApi,
+} from '../../../kernel/routes.ts'
 import type { SysctlApi } from '../../../kernel/sysctls.ts'
 import { type Cidr, cidrContains, formatCidr, toHostPrefix } from '../../../model/cidr.ts'
 import { familyOf, type Ip } from '../../../model/ip.ts'
+import { HALF_CLOSE_TIMEOUT, isHalfCloseTimeoutShort } from '../conntrack.ts'
 import {
   findVipSource,
   type HostTopology,
@@ -204,8 +211,10 @@ async function planSysctls(
   ipvs: IpvsApi,
   desired: readonly RequiredSysctl[] = listRequiredSysctls(),
 ): Promise<SysctlPlan> {
-  const texts = await sysctls.read(desired.map(({ name }) => name))
+  const texts = await sysctls.read([...desired, HALF_CLOSE_TIMEOUT].map(({ name }) => name))
   const wrong = desired.filter(({ name, value }) => (texts.get(name) ?? value) !== value)
+  // This serves port mappings and masquerading. IPVS has a fixed timeout for its own connections.
+  if (await isHalfCloseTimeoutShort(sysctls)) wrong.push(HALF_CLOSE_TIMEOUT)
   const tcpSeconds = await ipvs.tcpTimeoutSeconds()
   const isShort = tcpSeconds < TCP_TIMEOUT_SECONDS
   return {
@@ -253,12 +262,6 @@ const LOCAL_TABLE = 255
 const TYPE_LOCAL = 2
 const SCOPE_HOST = 254
 const SCOPE_UNIVERSE = 0
-/**
- * The interface index of `lo`, which is the same in every network namespace.
- *
- * **Source:** `include/net/flow.h` (`LOOPBACK_IFINDEX`)
- */
-const LOOPBACK_INDEX = 1
 
 interface RouteInputs {
   readonly ranges: readonly Cidr[]
@@ -301,7 +304,7 @@ function desiredRoutes(prefixes: readonly Cidr[], host: HostTopology): Route[] {
   return prefixes.flatMap((range): Route[] => {
     const family = familyOf(range.base)
     const source = sources[family]?.address
-    if (source === undefined) return []
+    if (source === undefined || !acceptsLocalRoutes(host.addresses, family)) return []
     return [
       {
         destination: formatCidr(range),

@@ -15,7 +15,7 @@ export async function probeIpvs(): Promise<string> {
   const namespace = await openNamespace()
   try {
     const version = await namespace.ipvs.version()
-    if (version === undefined) throw new Error('this kernel has no IPVS (module ip_vs)')
+    if (version === undefined) throw new Error('this kernel has no IPVS (try `modprobe ip_vs`)')
     const description = `IPVS ${version} translates connections in this network namespace`
     if (await kernelSupportsIpvsNftTable(namespace.nftables)) return description
     return `${description}; without nf_tables of family inet ${IPVS_LIMITATIONS_WITHOUT_NFTABLES.join('; ')}`

@@ -8,6 +8,7 @@
  */
 
 import { KernelOrDnsTableCache } from '../../../base/entry-cache.ts'
+import { toNavstarError } from '../../../base/errors.ts'
 import { forEachInTimeSlices, writeInBatches } from '../../../base/time-slice.ts'
 import type { ConntrackApi } from '../../../kernel/conntrack.ts'
 import type { NetworkNamespaceHandle } from '../../../kernel/namespace.ts'
@@ -19,6 +20,7 @@ import {
   toKernelError,
 } from '../../../kernel/operation.ts'
 import type { RtnetlinkApi } from '../../../kernel/routes.ts'
+import type { SysctlApi } from '../../../kernel/sysctls.ts'
 import type { CallerCounters } from '../../../model/caller.ts'
 import { type Cidr, formatCidr, toHostPrefix } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
@@ -28,6 +30,9 @@ import {
   buildBackendConntrackFilter,
   countConntrackEntriesPerBackend,
   deleteStaleFlows,
+  HALF_CLOSE_TIMEOUT,
+  isHalfCloseTimeoutShort,
+  raiseHalfCloseTimeout,
 } from '../conntrack.ts'
 import {
   type BackendStatisticsByService,
@@ -85,6 +90,7 @@ export interface NftablesKernelApi {
   readonly nftables: NftablesApi
   readonly routes: RtnetlinkApi
   readonly conntrack: ConntrackApi
+  readonly sysctls: SysctlApi
   /** Reports external changes to our table, and to routes, addresses and links. */
   watch(listener: (event: KernelEvent) => void): void
   readonly pollElement?: NetworkNamespaceHandle['pollElement']
@@ -349,6 +355,8 @@ export class NftablesDataplane implements Dataplane {
     if (linkDefects.length > 0) this.#addRepairs(operations, linkDefects.join(', '))
     const isIntact = (each: BackendSelectionChainId) => inspection.classes.has(each)
     if (!this.#neededClasses().every(isIntact)) this.#addRepairs([], 'slot chains are missing')
+    if (await isHalfCloseTimeoutShort(this.#kernel.sysctls))
+      this.#addRepairs([], `net/${HALF_CLOSE_TIMEOUT.name} is below ${HALF_CLOSE_TIMEOUT.value}`)
     this.#host = host
     this.#isUnrouted = createUnroutedVipTest(this.#claimed, host)
     await this.#planRoutes()
@@ -406,9 +414,11 @@ export class NftablesDataplane implements Dataplane {
       repairFailure ?? (await this.#commitStructure(this.#classes.prepare(this.#neededClasses())))
     const routes = operations.length > 0 ? await this.#kernel.routes.applyRoutes(operations) : []
     const failure = tableFailure ?? routes.find(({ errno }) => errno !== 0)
-    return failure
-      ? { operation, error: toKernelError('repair the table', failure) }
-      : { operation }
+    if (failure) return { operation, error: toKernelError('repair the table', failure) }
+    return raiseHalfCloseTimeout(this.#kernel.sysctls).then(
+      () => ({ operation }),
+      (error: unknown) => ({ operation, error: toNavstarError(error, 'configure conntrack') }),
+    )
   }
 
   async #sweep(operation: DataplaneOperation): Promise<DataplaneOperationOutcome> {
