@@ -71,9 +71,8 @@ export async function inspectBackend(
   const { address, protocol } = destination
   const own = task === undefined ? [] : listOwnAddresses(task)
   const ports = task?.ports.filter((each) => each.protocol === protocol) ?? []
-  const mapped = own.includes(address)
-    ? undefined
-    : ports.find(({ hostPort }) => hostPort === destination.port)?.port
+  const mapping = ports.find(({ hostPort }) => hostPort === destination.port)
+  const mapped = own.includes(address) ? undefined : (mapping?.localPort ?? mapping?.port)
   const port = mapped ?? destination.port
   const listeners = namespace && (await readListeners({ task, namespace }, { port, protocol }))
   const result =

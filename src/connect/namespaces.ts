@@ -88,7 +88,9 @@ export async function findTaskNamespace(
   if (container !== undefined) return namespaceOf(container.pid)
   const addresses = listOwnAddresses(task)
   if (addresses.length > 0) return findNamespaceWithAddress(local, addresses)
-  const isMapped = task.ports.some(({ port, hostPort }) => port && hostPort && port !== hostPort)
+  const isMapped = task.ports.some(
+    ({ port, hostPort, localPort }) => localPort || (port && hostPort && port !== hostPort),
+  )
   return isMapped || task.frameworkId === 'docker' ? undefined : HOST_NAMESPACE
 }
 

@@ -106,7 +106,10 @@ export class UdpRefusalWatcher {
     const { path, pid } = watch.namespace ?? {}
     const ports = this.#taskOf(backend)?.ports ?? []
     const mapped = ports.filter(({ hostPort }) => path !== undefined && hostPort === backend.port)
-    const ownPorts: (number | undefined)[] = [backend.port, ...mapped.map(({ port }) => port)]
+    const ownPorts: (number | undefined)[] = [
+      backend.port,
+      ...mapped.map(({ port, localPort }) => localPort ?? port),
+    ]
     const sockets = await listListeners('udp', pid)
     if (
       sockets.some(

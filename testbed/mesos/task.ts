@@ -22,6 +22,8 @@ export interface SimulatedTask {
   readonly pod?: string
   /** `host` (the default) uses the agent's network. The other modes use a separate namespace. */
   readonly network?: 'host' | 'bridge' | 'container'
+  /** Whether the Docker containerizer runs the task, on Docker's default bridge. */
+  readonly isDocker?: boolean
   /** The container's addresses. Defaults to the agent's in `host` mode, and otherwise to none. */
   readonly addresses?: readonly string[]
   readonly ports?: readonly SimulatedPort[]
@@ -73,7 +75,12 @@ export function taskInfo(task: SimulatedTask): object {
     labels: labelsMessage(labels),
     discovery: { visibility: 'FRAMEWORK', name, ports: { ports: discoveryPorts } },
     // A task group uses the networks of its executor's container.
-    container: { type: 'MESOS', network_infos: pod === undefined ? networks(task) : undefined },
+    container: task.isDocker
+      ? {
+          type: 'DOCKER',
+          docker: { image: name, network: 'BRIDGE', port_mappings: portMappings(ports) },
+        }
+      : { type: 'MESOS', network_infos: pod === undefined ? networks(task) : undefined },
     health_check:
       hasHealthCheck === true ? { type: 'COMMAND', command: { value: 'true' } } : undefined,
   }
@@ -126,10 +133,13 @@ export function applyStatusUpdate(
 /** Builds the requested NetworkInfo messages. Host networking has none. */
 export function networks({ network = 'host', ports = [] }: SimulatedTask): readonly object[] {
   if (network === 'host') return []
-  const port_mappings = ports.flatMap(({ port, hostPort, protocol = 'tcp' }) =>
+  return [{ name: networkName(network), port_mappings: portMappings(ports) }]
+}
+
+function portMappings(ports: readonly SimulatedPort[]): readonly object[] {
+  return ports.flatMap(({ port, hostPort, protocol = 'tcp' }) =>
     hostPort === undefined ? [] : [{ host_port: hostPort, container_port: port, protocol }],
   )
-  return [{ name: networkName(network), port_mappings }]
 }
 
 /**

@@ -49,7 +49,12 @@ const CASES: readonly [name: string, Partial<Task>, Partial<TaskPort>, endpoints
   ['host network, given as host port', {}, HOST, '10.0.0.1:31000'],
   ['container network', at('9.0.1.5'), INNER, '9.0.1.5:80'],
   ['mapped port (UCR)', at('9.0.1.5'), MAPPED, '10.0.0.1:31000 local 9.0.1.5:80'],
-  ['mapped port (Docker)', { ...at('9.0.1.5'), runtime: 'docker' }, MAPPED, '10.0.0.1:31000'],
+  [
+    'mapped port (Docker)',
+    { ...at('9.0.1.5'), runtime: 'docker' },
+    MAPPED,
+    '10.0.0.1:31000 local 9.0.1.5:80',
+  ],
   [
     'mapped port of an unknown runtime',
     { ...at('9.0.1.5'), runtime: 'unknown' },

@@ -35,10 +35,11 @@ async function openHosts(): Promise<void> {
   const open = async (number: number, dataplane: 'ebpf' | 'nftables') => {
     const host = new ClusterHost(sandbox, { number, containers: 0, mesos, dataplane })
     await host.create()
+    await host.startAgent()
     const machine = new EngineHost(host, number === 1 ? 'oldest' : 'newest')
     await machine.whenReady()
     const config = {
-      ...{ dataplane, mesos: 'none', ip: host.ip },
+      ...{ dataplane, mesos: 'http://127.0.0.1:5051', ip: host.ip },
       ...{
         'cluster-id': 'blue',
         'gossip-key-file': '/etc/navstar/keys.json',
@@ -156,6 +157,23 @@ test('a bridge container serves its own host by its address, and other hosts onl
   expect(await listVips(two)).toEqual(['api', 'db', 'public', 'shop'])
   expect(await listVips(one)).toEqual(['api', 'db', 'private', 'public'])
   expect((await one.navstar('vips')).match(/for this host only/g)).toHaveLength(1)
+}, 120_000)
+
+test('a published port of Mesos, or on a bridge without ICC, serves its own host without the userland proxy', async () => {
+  const flags = '--name task --hostname task -e MESOS_CONTAINER_NAME=task -p 31000:80'
+  await one.run(`docker run -d ${flags} box sh -c '${SERVER}'`)
+  await one.host.launch({
+    ...{ name: 'task', network: 'bridge', isDocker: true },
+    addresses: [await one.run('docker inspect -f {{.NetworkSettings.IPAddress}} task')],
+    ports: [{ port: 80, hostPort: 31000, vips: ['/task:80'] }],
+  })
+  const name = 'task.marathon.l4lb.thisdcos.directory'
+  await untilAnswer(two, name, 'task')
+  for (const client of [undefined, 'db', 'public', 'task'])
+    await untilAnswer(one, name, 'task', client)
+  await one.run('docker network create -o com.docker.network.bridge.enable_icc=false apart')
+  await serve(one, 'apart', '--network apart -p 80')
+  for (const client of [undefined, 'db']) await untilAnswer(one, vip('apart'), 'apart', client)
 }, 120_000)
 
 test('an overlay container with a published port serves other hosts despite a strict reverse path filter', async () => {

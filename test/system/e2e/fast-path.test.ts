@@ -89,6 +89,31 @@ test('TCP and UDP bypass the firewall intact, with checksum offloads on and off'
     expect(count, path).toBeGreaterThan(0)
 })
 
+test('segments that list GRO has merged arrive without checksum errors', async (ctx) => {
+  const { sandbox, h1, h2, containers, traffic } = await open(ctx)
+  const { near, far } = containers
+  const inside = (namespace: string, script: string) =>
+    execCommand('ip', ['netns', 'exec', namespace, 'sh', '-ec', script])
+  // A veth merges only the single frames of a peer without offloads, and needs time to collect them.
+  const imitateWire = async (isOn: boolean) => {
+    const [gro, tx] = isOn ? ['on', 'off'] : ['off', 'on']
+    await inside(h2.sandbox.namespace, `ethtool -K eth0 tx ${tx}`)
+    await inside(sandbox.fabric, `ethtool -K h1 tx ${tx}`)
+    const wait = `echo ${isOn ? 200_000 : 0} >/sys/class/net/eth0/gro_flush_timeout`
+    await inside(h1.sandbox.namespace, `ethtool -K eth0 gro ${gro} rx-gro-list ${gro}; ${wait}`)
+  }
+  ctx.onTestFinished(() => imitateWire(false))
+  await imitateWire(true)
+  for (const version of [4, 6]) {
+    const { received_directly: before = 0 } = await countAccelerated(h1)
+    await traffic('connect', 'flow', 'tcp', near, far, { version, port: 7000 })
+    await traffic('exchange', 'flow', 4, 1_000_000)
+    await traffic('close', 'flow')
+    expect((await countAccelerated(h1))['received_directly']).toBeGreaterThan(before)
+    expect(await inside(near.namespace, 'nstat -asz TcpInCsumErrors')).toMatch(/Errors +0 /)
+  }
+})
+
 test('translated flows pass conntrack, even with the ports of an earlier direct flow', async (ctx) => {
   const { h1, h2, containers, traffic } = await open(ctx)
   const { near, nearNarrow, far } = containers

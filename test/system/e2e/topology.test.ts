@@ -18,7 +18,7 @@ const PORT = 7000
 
 /**
  * Responds to each byte with the client's address. After the byte `s` it first sends a segment whose
- * sequence number is far outside the window.
+ * sequence number is far outside the window. It never closes a connection after the byte `k`.
  */
 const SERVER = `
 import socket, struct, threading
@@ -36,6 +36,7 @@ def converse(s, peer):
     while request := s.recv(1):
         if request == b's': stray(s)
         s.send(peer[0].encode())
+        if request == b'k': threading.Event().wait()
 print('ready', flush=True)
 while True: threading.Thread(target=converse, args=server.accept(), daemon=True).start()
 `
@@ -156,6 +157,13 @@ test('a segment outside the window does not reset a masqueraded connection', asy
   const { client, near, machine } = topology
   expect(await connect(client.namespace, MACHINE_IP, 'sxx')).toBe(near.ip)
   expect(await connect(machine, ON_OVERLAY, 'sxx')).toMatch(/^44\.128\./)
+})
+
+test('a half-closed connection keeps its translation for an hour', async () => {
+  const { client, near } = topology
+  await connect(client.namespace, ON_HOST, 'k')
+  const list = `conntrack -L -p tcp --state CLOSE_WAIT -d ${ON_HOST} 2>&1`
+  await expect.poll(() => near.run(['sh', '-c', list]), POLL).toMatch(/ 3[56]\d\d CLOSE_WAIT/)
 })
 
 test('a subnet inside the VIP range stays reachable, and the status names it', async () => {
