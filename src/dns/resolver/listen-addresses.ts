@@ -208,12 +208,13 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
    * skipped on a host without IPv6, and likewise for IPv4.
    */
   #missing(): readonly Ip[] {
-    const has = this.#links.flatMap((link) => link.addresses).map(({ address }) => address)
+    const assigned = this.#links.flatMap((link) => link.addresses)
+    const has = assigned.map(({ address }) => address)
     return WELL_KNOWN_DNS_LISTEN_ADDRESSES.filter(
       (address) =>
         !has.includes(address) &&
         !this.#foreignRoutes.has(destinationOf(address)) &&
-        acceptsLocalRoutes(this.#host.addresses, familyOf(address)) &&
+        acceptsLocalRoutes(assigned, familyOf(address)) &&
         has.some((own) => familyOf(own) === familyOf(address)),
     )
   }

@@ -33,7 +33,8 @@ async function openHosts(): Promise<void> {
   const keyFile = join(sandbox.stateDirectory, 'keys.json')
   await applyKeyRotationStep(keyFile, { kind: 'add' })
   const open = async (number: number, dataplane: 'ebpf' | 'nftables') => {
-    const host = new ClusterHost(sandbox, { number, containers: 0, mesos, dataplane })
+    const hasMaster = number === 1
+    const host = new ClusterHost(sandbox, { number, containers: 0, mesos, dataplane, hasMaster })
     await host.create()
     await host.startAgent()
     const machine = new EngineHost(host, number === 1 ? 'oldest' : 'newest')

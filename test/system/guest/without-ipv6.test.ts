@@ -33,6 +33,8 @@ const SCRIPT = `
   ip link add eth0 netns h1 type veth peer name eth0 netns h2
   for n in 1 2; do
     ip -n h$n address add 10.99.0.$n/24 dev eth0; ip -n h$n link set eth0 up
+    # This kernel lacks the nftables rules without which navstar does not enable forwarding.
+    ip netns exec h$n sysctl -qw net.ipv4.ip_forward=1
     ip netns exec h$n ${NAVSTAR} agent --config /run/config.yaml --ip 10.99.0.$n \\
       --state-directory /run/state$n --cni-socket /run/cni$n.sock &
   done
@@ -57,5 +59,5 @@ test('without IPv6, a dual-stack network and service work over IPv4', {
   expect(result.stdout).toContain('hello from c2')
   expect(result.stdout).toContain('this kernel has no IPv6')
   expect(result.stdout.match(/^-A .*/gm)).toHaveLength(1)
-  expect(result.stderr).not.toContain('failed to program VXLAN')
+  expect(result.stderr).not.toContain('TUNNEL_SYNC_FAILED')
 })

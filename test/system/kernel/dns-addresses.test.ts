@@ -1,6 +1,6 @@
 /** Tests the reachability of the node's DNS addresses and their exemption from conntrack. */
 
-import { expect, onTestFinished, test } from 'vitest'
+import { expect, onTestFinished, test, vi } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import { execCommand } from '../../../src/base/exec.ts'
 import { withHealth } from '../../../src/base/health.ts'
@@ -82,4 +82,19 @@ test('DNS addresses are local, reachable from the host and its containers, and u
   expect(await state()).toBe(whole)
   await start(['127.0.0.1:53'])
   expect(await shell(host, `${ROUTES}; nft list tables`)).toBe('table inet t\n')
+})
+
+test('the IPv6 address is left out if only other links than lo have IPv6', async (ctx) => {
+  const { path: namespace } = await freshNamespace(ctx, 'nftables')
+  const shell = (script: string) =>
+    execCommand('nsenter', [`--net=${namespace}`, 'sh', '-ec', script])
+  await shell(`sysctl -qw net.ipv6.conf.lo.disable_ipv6=1
+    ip link add c0 up type bridge; ip address add fd01::1/64 dev c0 nodad`)
+  const scope = new Scope((error) => ctx.onTestFailed(() => console.error(error)))
+  onTestFinished(() => scope.close())
+  const context = withHealth({ clock: systemClock, random: systemRandom, log: silentLog, scope })
+  const failures = vi.spyOn(context.health, 'set')
+  await maintainResolverAddresses(context, { listen: DNS_DEFAULTS.listen, namespace })
+  expect(failures).not.toHaveBeenCalled()
+  expect(await shell(ROUTES)).toContain('198.51.100.1')
 })
