@@ -368,6 +368,8 @@ async function checkDnsAddresses(
       const found = await tryBindTcp(address)
       if (found === undefined) return createPassedCheckResult(check, 'can be bound')
       const isGiven = WELL_KNOWN_DNS_LISTEN_ADDRESSES.some((own) => own === hostOf(address))
+      if (isGiven && hostOf(address).includes(':') && (await tryBindTcp('[::1]:0')) !== undefined)
+        return createPassedCheckResult(check, 'not used, because IPv6 is disabled on this host')
       if (isGiven && found.includes('EADDRNOTAVAIL'))
         return createPassedCheckResult(check, 'the daemon will add this address to the host')
       return createFailedCheckResult(
