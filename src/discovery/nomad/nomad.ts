@@ -191,6 +191,7 @@ export class NomadTaskSource extends TaskSource {
         return []
       }
     })
+    this.#drainStopped(allocations)
     // Nomad silently omits the allocations of namespaces that the token may not read. The client
     // shows whether an allocation is gone or only hidden.
     const missing = new Set(this.#listTasks().map(({ nomadAllocationId: id = '' }) => id))
@@ -206,6 +207,17 @@ export class NomadTaskSource extends TaskSource {
     this.hasResponded = true
     this.#publish()
     this.#listed.wake()
+  }
+
+  /** Without a `shutdown_delay`, the signal follows within 100 ms, so draining waits for no further request. */
+  #drainStopped(listed: readonly Allocation[]): void {
+    const ids = new Set(this.#allocations.map(({ ID }) => ID))
+    const stopped = listed.filter(({ ID, DesiredStatus }) => DesiredStatus !== 'run' && ids.has(ID))
+    if (stopped.length === 0) return
+    this.#allocations = this.#allocations.map(
+      (known) => stopped.find(({ ID }) => ID === known.ID) ?? known,
+    )
+    this.#publish()
   }
 
   async #followChecks(signal: AbortSignal): Promise<never> {

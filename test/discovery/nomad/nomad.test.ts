@@ -58,6 +58,19 @@ test('drains an allocation whose checks end while the servers are down', async (
   await node.soon(node.backends).toEqual(SERVING)
 })
 
+test('drains a stopped allocation before it reads the checks of its successor', async () => {
+  const { nomad, node } = await startServing()
+  const seen: string[][] = []
+  node.tasks.onChange(() => void seen.push(node.backends()))
+  const allocations = [
+    { ...WEB, DesiredStatus: 'stop' },
+    { ...WEB, ID: 'a2' },
+  ]
+  nomad.update({ allocations, checks: { a1: 'success', a2: 'success' } })
+  await node.soon(node.backends).toHaveLength(2)
+  expect(seen).toContainEqual(['tcp/named:/web@nomad:80 0'])
+})
+
 test.for([
   ['the token is revoked', { token: 'new' }, 'NOMAD_FORBIDDEN'],
   ['the token loses all namespaces', { allocations: [], namespaces: [] }, 'NOMAD_FORBIDDEN'],
