@@ -67,6 +67,7 @@ export type Gossip = Omit<
   | 'isAlone'
   | 'sendingKey'
   | 'setSeeds'
+  | 'seedAddress'
 > &
   Readonly<Pick<GossipNode, 'joinBlocker'>>
 
@@ -175,7 +176,8 @@ async function watchAddress(
     if (!snapshot.isComplete) return
     stop()
     const self = node.endpoint()
-    if (self !== undefined && node.isAlone()) node.joinBlocker ??= seeds.describeFailure(self)
+    if (self !== undefined && node.isAlone())
+      node.joinBlocker ??= seeds.describeFailure(self, node.seedAddress)
   })
   let before = node.joinBlocker
   for (;;) {
@@ -210,5 +212,5 @@ async function tryJoin(node: GossipNode, address: Ip, seeds: SeedList) {
     throw error
   }
   const self = { address, port: node.endpoint()?.port ?? 0 }
-  return node.isAlone() ? seeds.describeFailure(self) : undefined
+  return node.isAlone() ? seeds.describeFailure(self, node.seedAddress) : undefined
 }

@@ -8,7 +8,7 @@
  */
 import type { DaemonContext } from '../base/context.ts'
 import type { Table } from '../base/table.ts'
-import type { Endpoint } from '../model/endpoint.ts'
+import { type Endpoint, isSameEndpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import type { ClusterSubkeyDeriver, Member, NodeId } from '../model/node.ts'
 import {
@@ -452,7 +452,17 @@ export class GossipNode {
   #saveAddress(address: Ip): void {
     const { counters } = this.#identity.state
     if (this.#options.clusterId !== undefined || counters.address === undefined)
-      counters.moveTo(address)
+      counters.moveTo(
+        address,
+        this.#seeds.some((seed) =>
+          isSameEndpoint(seed, { address, port: this.#options.listen.port }),
+        ),
+      )
+  }
+
+  /** The address by which the seeds name this node, even if the node has moved since. */
+  get seedAddress(): string | undefined {
+    return this.#identity.state.counters.seedAddress
   }
 
   async #start(address: Ip): Promise<void> {

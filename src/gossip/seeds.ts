@@ -64,10 +64,13 @@ export class SeedList {
   }
 
   /** Explains why the node at `self` is alone. Returns undefined if it is its own only seed. */
-  describeFailure(self: Endpoint): string | undefined {
+  describeFailure(self: Endpoint, formerAddress?: string): string | undefined {
     const unresolved = (this.#options.seedNames ?? []).filter((name) => !this.#resolved.has(name))
+    const others = this.#except(self).filter(
+      ({ address, port }) => address !== formerAddress || port !== self.port,
+    )
     const seeds = [
-      ...this.#except(self).map((seed) => {
+      ...others.map((seed) => {
         const diagnosis = this.#diagnoses.get(formatEndpoint(seed))
         return formatEndpoint(seed) + (diagnosis === undefined ? '' : ` (${diagnosis})`)
       }),

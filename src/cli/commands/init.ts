@@ -19,6 +19,7 @@ import { formatSeed } from '../../gossip/gossip.ts'
 import { readOwnLinks } from '../../kernel/host-links.ts'
 import { type Cidr, cidrsOverlap, NON_UNICAST_RANGES, parseCidr } from '../../model/cidr.ts'
 import { type Ip, isIpv4, parseIp } from '../../model/ip.ts'
+import type { Port } from '../../model/port.ts'
 import { addDetectedNodeIp, type CliCommand, type ParsedArgs, requireRoot } from '../command.ts'
 import { ENROLL_FLAGS, enroll, type HostState, readHostState } from '../enroll.ts'
 import { describeJoinCommand, issueToken, parseTokenFlags, TOKEN_FLAGS } from './tokens.ts'
@@ -103,7 +104,8 @@ async function chooseOptions(
   const { address, isPinned } = await chooseNodeIp(host, values['ip'])
   return {
     'cluster-id': values['cluster-id'] ?? `navstar-${randomBytes(3).toString('hex')}`,
-    ...(seeds !== undefined && { 'gossip-seed': seeds }),
+    'gossip-seed':
+      seeds ?? formatSeed({ host: address, port: host.config.gossip.listen.port as Port }),
     ...(isPinned && { ip: address }),
     'dns-domain': await chooseDomain(host, values['dns-domain']),
     'routed-clients': 'none',

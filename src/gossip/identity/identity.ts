@@ -11,7 +11,7 @@ import { AsyncWakeupSignal } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
-import { familyOf, type Ip, isLoopback, parseIp } from '../../model/ip.ts'
+import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { GossipOptions } from '../config.ts'
 import type { TransportMetricsListener } from '../transport/context.ts'
@@ -158,18 +158,17 @@ async function checkForClone(
   const { seeds, listen } = options
   const known = (await state.members.read()).map(({ endpoint }) => endpoint)
   const own = [address, ...hostAddresses()]
-  // All nodes are configured with the same seed addresses, so skip this host's own.
-  const isRemote = (each: Endpoint) => each.port !== listen.port || !own.includes(each.address)
-  const last = parseIp(state.counters.address ?? '')
-  const previous =
-    last === undefined || isLoopback(last) ? [] : [{ address: last, port: listen.port }]
-  const peers = [...seeds, ...known].filter(isRemote)
-  // The only node of a cluster has no peer to ask, but an original would answer at the last address.
-  const members = peers.length > 0 ? peers : previous.filter(isRemote)
+  const members = [...seeds, ...known].filter((member) => {
+    // All nodes are configured with the same seed addresses, so skip this host's own.
+    return member.port !== listen.port || !own.includes(member.address)
+  })
   if (keys.ring === undefined || members.length === 0) return { kind: 'original' }
   const check = { node: signer.node, members, keys: keys.ring }
   const result = await queryForOriginal(ctx, options, check, address)
-  return result.kind === 'unreachable' && peers.length === 0 ? { kind: 'original' } : result
+  // The only node of a cluster has no peer to wait for. An original would have answered as the seed.
+  const isOnlyNode =
+    known.length === 0 && members.every((each) => each.address === state.counters.seedAddress)
+  return result.kind === 'unreachable' && isOnlyNode ? { kind: 'original' } : result
 }
 
 /**

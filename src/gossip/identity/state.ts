@@ -159,10 +159,12 @@ const countersSchema = v.object({
   incarnation: nonNegativeIntegerSchema,
   version: nonNegativeIntegerSchema,
   address: v.fallback(v.optional(v.string()), undefined),
+  seedAddress: v.fallback(v.optional(v.string()), undefined),
 })
 
 interface Reserved extends IncarnationAndRecordVersion {
   readonly address?: string | undefined
+  readonly seedAddress?: string | undefined
 }
 
 /**
@@ -228,10 +230,16 @@ export class IncarnationAndRecordVersionFile {
     return this.#reserved.address
   }
 
-  /** Saves the node's current address. */
-  moveTo(address: string): void {
-    if (address === this.#reserved.address) return
-    this.#reserved = { ...this.#reserved, address }
+  /** The address at which this node was a seed. After a move, no node is missing if none answers there. */
+  get seedAddress(): string | undefined {
+    return this.#reserved.seedAddress
+  }
+
+  /** Saves the node's current address, and whether the configuration names it as a seed. */
+  moveTo(address: string, isSeed = false): void {
+    const seedAddress = isSeed ? address : this.seedAddress
+    if (address === this.address && seedAddress === this.seedAddress) return
+    this.#reserved = { ...this.#reserved, address, seedAddress }
     this.#write()
   }
 

@@ -83,7 +83,7 @@ describe('on a cluster', () => {
       await using impostor = await listenAs(NOBODY, h2, { host: '127.0.0.1', port: 62080 })
       expect(await cli('undrain', h2.ip)).toContain(`belongs to user ${NOBODY}`)
       await startDaemon(cluster, h2)
-      expect(await cli('status')).toMatch(/api +failing .*EADDRINUSE/)
+      expect(await cli('status')).toMatch(/api +degraded .*EADDRINUSE/)
       await h2.startBackend(2, { name: 'web', ports: [{ port: 8080, vips: ['/web:80'] }] })
       await expect.poll(() => callWeb(h1), SOON).toContain('h2-web-2')
       expect(impostor.received()).toBe('')
