@@ -399,7 +399,9 @@ async function applyUpdate(run: ExecCommand, { table, update }: FirewallOperatio
   try {
     if (table.syntax === 'nft') await applyNftUpdate(run, table, update)
     else await applyIptablesUpdate(run, table, update)
-  } catch (cause) {
+  } catch (error) {
+    // nft repeats the error for every rule of the transaction.
+    const cause = errorMessageOf(error).split('\n', 2).join(': ')
     throw new NavstarError('FIREWALL_REFUSED', { attempt: `change ${table.name}`, cause })
   }
 }

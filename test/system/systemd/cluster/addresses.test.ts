@@ -31,9 +31,9 @@ const serve = (host: number) =>
     )
 
 async function expectReached(client: number, server: number): Promise<void> {
-  expect(
-    await soon(client, `docker exec web wget -qO- -T2 web${server}.navstar.internal`),
-  ).toContain(`web${server}`)
+  expect(await soon(client, `docker exec web curl -sSm2 web${server}.navstar.internal`)).toContain(
+    `web${server}`,
+  )
 }
 
 /** Cuts the power, and boots with the network script as the `sed` program has changed it. */
