@@ -396,14 +396,15 @@ export class HostFirewallReconciler implements ReconcileTarget<Step> {
 
 /** Applies an update to one firewall table. @throws NavstarError `FIREWALL_REFUSED` */
 async function applyUpdate(run: ExecCommand, { table, update }: FirewallOperation): Promise<void> {
-  try {
-    if (table.syntax === 'nft') await applyNftUpdate(run, table, update)
-    else await applyIptablesUpdate(run, table, update)
-  } catch (error) {
+  const applying =
+    table.syntax === 'nft'
+      ? applyNftUpdate(run, table, update)
+      : applyIptablesUpdate(run, table, update)
+  await applying.catch((error: unknown) => {
     // nft repeats the error for every rule of the transaction.
     const cause = errorMessageOf(error).split('\n', 2).join(': ')
     throw new NavstarError('FIREWALL_REFUSED', { attempt: `change ${table.name}`, cause })
-  }
+  })
 }
 
 /**
