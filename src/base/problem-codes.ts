@@ -393,3 +393,12 @@ export interface ProblemDefinition {
 export const PROBLEMS: Readonly<Record<ProblemCode, ProblemDefinition>> = CATALOG
 
 export const PROBLEM_CODES = Object.keys(CATALOG) as readonly ProblemCode[]
+
+/** Rewrites a hint for a reader on another host. Commands that can ask `node` do so. */
+export function toRemoteHint(hint: string, node: string): string {
+  const remote = hint.replace(
+    /navstar (services list|host plan)/,
+    (command) => `${command} --node ${node}`,
+  )
+  return remote === hint ? `On ${node}: ${hint}` : remote
+}

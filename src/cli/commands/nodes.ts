@@ -273,7 +273,9 @@ function detailsText({ node, status, error }: NodeDetails): string {
     ...formatTitledSection('Problems', formatTable(['part', 'since', 'problem'], problems)),
     ...formatTitledSection(
       node.isSelf ? 'Components' : `Components (run commands without --node on ${host})`,
-      status === undefined ? [`unknown: ${error?.message}`] : formatNodeStatus(status).split('\n'),
+      status === undefined
+        ? [`unknown: ${error?.message}`]
+        : formatNodeStatus(status, node.isSelf ? undefined : host).split('\n'),
     ),
   ].join('\n')
 }

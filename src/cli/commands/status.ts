@@ -8,6 +8,7 @@ import type { OverlayStatusView } from '../../api/routes/networks.ts'
 import type { GossipStatusResponse } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import { describeProblem, type Problem } from '../../base/health.ts'
+import { toRemoteHint } from '../../base/problem-codes.ts'
 import { formatCount } from '../../base/text.ts'
 import { describeUnmonitoredNodes, isClusterHealthy } from '../../model/cluster-health.ts'
 import type { ClusterOverviewResponse } from '../../model/cluster-view.ts'
@@ -166,7 +167,7 @@ async function run(args: ParsedArgs): Promise<number> {
   const path = appendQueryString('status', { node: args.values['node'] })
   return runFetchAndPrintCommand(args, {
     fetch: () => callDaemonApi<StatusView>(args, path),
-    format: formatNodeStatus,
+    format: (view) => formatNodeStatus(view, args.values['node']),
     isHealthy: isNodeHealthy,
   })
 }
@@ -176,8 +177,12 @@ export function isNodeHealthy({ problems }: StatusView): boolean {
   return problems.length === 0
 }
 
-/** Formats the node status as one row per component. A component's problems take the place of its row. */
-export function formatNodeStatus(view: StatusView): string {
+/**
+ * Formats the node status as one row per component. A component's problems take the place of its row.
+ *
+ * @param node the node's address or id, unless the command runs on that node
+ */
+export function formatNodeStatus(view: StatusView, node?: string): string {
   // The rows of the task sources already explain their problems.
   const sources = new Set<string>(
     [...view.mesos.sources, ...view.sources].flatMap(({ source, state }) =>
@@ -189,19 +194,20 @@ export function formatNodeStatus(view: StatusView): string {
     ({ part }) => part,
   )
   const rows = Map.groupBy(componentRows(view), ([part = '']) => part)
-  for (const [part, all] of problems) rows.set(part, all.flatMap(problemRows))
+  for (const [part, all] of problems) rows.set(part, problemRows(all, node))
   // The other rows would advise `navstar init`, which is wrong next to dcos-net.
   const shown =
     view.migration?.phase === 'blocked' ? migrationRows(view) : [...rows.values()].flat()
   return alignColumns(shown).join('\n')
 }
 
-function problemRows(problem: Problem, index: number, all: readonly Problem[]): string[][] {
-  const { part, severity, hint } = problem
-  return [
-    [part, severity === 'critical' ? 'failing' : 'degraded', describeProblem(problem)],
-    ...(hint === all[index + 1]?.hint ? [] : [['', '', `hint: ${hint}`]]),
-  ]
+function problemRows(problems: readonly Problem[], node: string | undefined): string[][] {
+  return problems.flatMap((problem, index) => {
+    const { part, severity, hint } = problem
+    const row = [part, severity === 'critical' ? 'failing' : 'degraded', describeProblem(problem)]
+    if (hint === problems[index + 1]?.hint) return [row]
+    return [row, ['', '', `hint: ${node === undefined ? hint : toRemoteHint(hint, node)}`]]
+  })
 }
 
 function componentRows(view: StatusView): string[][] {

@@ -9,7 +9,7 @@
  */
 
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
-import { PROBLEMS, type ProblemDefinition } from '../../base/problem-codes.ts'
+import { PROBLEMS, type ProblemDefinition, toRemoteHint } from '../../base/problem-codes.ts'
 import { formatCount, formatIsOrAre, formatList } from '../../base/text.ts'
 import type { NodeRow, RootCause } from '../../model/cluster-view.ts'
 import { type BackendWithHealth, listStartTimesAscending } from './service-health.ts'
@@ -345,7 +345,7 @@ function problemCauses(nodes: readonly NodeRow[]): RootCause[] {
       evidence: byMessage.map(
         ([message, members]) => `${formatList(members.map(({ host }) => host))}: ${message}.`,
       ),
-      hint: `On ${hosts[0]}: ${hint}`,
+      hint: toRemoteHint(hint, hosts[0] ?? ''),
     }
   })
 }

@@ -84,7 +84,7 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
   const keyFile = join(sandbox.stateDirectory, 'cluster.key')
   await chmod(keyFile, 0o644)
   await expect(reload()).rejects.toThrow('ended with 64')
-  await first.waitFor(CLUSTER, (text) => text.includes('the last good configuration is used'))
+  await first.waitFor(CLUSTER, (text) => text.includes('The last good configuration is used'))
   await chmod(keyFile, 0o600)
   await reload()
 
