@@ -161,6 +161,8 @@ export function planFirewallTableUpdate(
   acceptRules: readonly AcceptRule[],
 ): FirewallTableUpdate | undefined {
   const { family, syntax } = table
+  // nft may also list the raw table of iptables, but only iptables finds the jumps in it.
+  if (syntax === 'nft' && ownChain === 'NAVSTAR-RAW') return undefined
   const rules = acceptRules
     .filter((rule) => (rule.family ?? family) === (family ?? rule.family))
     .map((rule) => rule[syntax])

@@ -77,3 +77,16 @@ test.each([
     tables,
   )
 })
+
+test('leaves the raw table to iptables after iptables-restore has given it an output chain', async () => {
+  const chains = [{ name: 'OUTPUT', type: 'filter', hook: 'output' }, { name: 'NAVSTAR-RAW' }]
+  const nftables = chains.map((chain) => ({ chain: { ...chain, family: 'ip', table: 'raw' } }))
+  const target = new HostFirewallReconciler({
+    nftables: { generation: async () => 1 },
+    inputs: () => ({ isComplete: true, bridges: ['m-'], vipRanges: [], endpoints: [] }),
+    bridgeBackends: () => [],
+    run: async (command) => (command === 'nft' ? JSON.stringify({ nftables }) : ''),
+  })
+  await target.observe()
+  expect(target.plan()).toEqual([])
+})

@@ -92,7 +92,7 @@ export async function startFastPath(
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     metrics: metrics.fastPath,
-    driftMessage: 'the BPF maps or links of the fast path were changed externally',
+    // Repairs are not reported, because every container that ends detaches its programs.
     code: 'FAST_PATH_SYNC_FAILED',
     onApplied: (operations) => {
       if (operations.some(({ kind }) => kind === 'attach')) loop.wake()
