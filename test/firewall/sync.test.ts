@@ -85,8 +85,11 @@ test('leaves the raw table to iptables after iptables-restore has given it an ou
     nftables: { generation: async () => 1 },
     inputs: () => ({ isComplete: true, bridges: ['m-'], vipRanges: [], endpoints: [] }),
     bridgeBackends: () => [],
-    run: async (command) => (command === 'nft' ? JSON.stringify({ nftables }) : ''),
+    run: async (command) =>
+      command === 'nft' ? JSON.stringify({ nftables }) : '*raw\n:NAVSTAR-RAW - [0:0]\nCOMMIT\n',
   })
   await target.observe()
-  expect(target.plan()).toEqual([])
+  expect(new Set(target.plan().map((step) => 'table' in step && step.table.syntax))).toEqual(
+    new Set(['iptables']),
+  )
 })
