@@ -141,7 +141,8 @@ export class HealthRegistry {
 
   /**
    * Registers a function that returns the current causes of a problem; an error that it throws is
-   * one too. It must be cheap. Peers learn of a change within 10 s, or sooner after {@link notify}.
+   * one too. It must be cheap. Peers learn of a change within 10 s per 250 nodes, or sooner after
+   * {@link notify}.
    */
   watch(code: ProblemCode, read: Entry['read'], subject = ''): void {
     this.#watches.push({ code, subject, read })

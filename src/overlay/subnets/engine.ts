@@ -139,7 +139,7 @@ export class SubnetAllocationEngine {
    */
   #backoffUntilMs = 0
   #nowMs = 0
-  /** True if the last request failed because the embedded store is down. */
+  /** True if the last request failed, and the node may work without the store meanwhile. */
   #isOutage = false
   #heldBeforeReboot: readonly SavedSubnetOrVtepAllocation[] = []
 
@@ -177,7 +177,7 @@ export class SubnetAllocationEngine {
     return this.#lease.confirmed !== undefined && claim.isConfirmedIn(this.#lease.term)
   }
 
-  /** True while the embedded store is down and this node works with the subnets that it has. */
+  /** True while the store is unreachable and this node works with the subnets that it has. */
   get isBridgingOutage(): boolean {
     if (!this.#isOutage || this.isSuperseded || this.#peers === undefined) return false
     return this.#claims
