@@ -176,7 +176,7 @@ transport = await GossipTransport.open(ctx, {
   node: signer.node,
   clusterId,
   keys,
-  datagramBytes: 1400,
+  datagramBytes: 1232,
   onReceived: (received) => handle({ kind: 'received', ...received }),
   onUnreachable: ignore,
   events: { sent: ignore, received: ignore, rejected: ignore, dropped: ignore },

@@ -33,6 +33,7 @@ const CATALOG = {
     severity: 'critical',
     blocks: 'dataplane',
     kind: 'kernel',
+    dropsTraffic: true,
   },
   FIREWALL_SYNC_FAILED: {
     part: 'firewall',
@@ -41,6 +42,7 @@ const CATALOG = {
     severity: 'critical',
     blocks: 'dataplane',
     kind: 'kernel',
+    dropsTraffic: true,
   },
   FIREWALLD_SYNC_FAILED: {
     part: 'firewall',
@@ -49,6 +51,7 @@ const CATALOG = {
     severity: 'critical',
     blocks: 'dataplane',
     kind: 'kernel',
+    dropsTraffic: true,
   },
   CLIENT_FILTER_SYNC_FAILED: {
     part: 'firewall',
@@ -73,6 +76,7 @@ const CATALOG = {
     severity: 'critical',
     blocks: 'overlay',
     kind: 'kernel',
+    dropsTraffic: true,
   },
   POLICY_SYNC_FAILED: {
     part: 'overlay',
@@ -81,6 +85,7 @@ const CATALOG = {
     severity: 'critical',
     blocks: 'overlay',
     kind: 'kernel',
+    dropsTraffic: true,
   },
   IPSEC_SYNC_FAILED: {
     part: 'overlay',
@@ -89,6 +94,7 @@ const CATALOG = {
     severity: 'critical',
     blocks: 'overlay',
     kind: 'kernel',
+    dropsTraffic: true,
   },
   DNS_SYNC_FAILED: {
     part: 'dns',
@@ -124,6 +130,7 @@ const CATALOG = {
     summary: 'Tunnels to other nodes are broken',
     hint: 'Let UDP port 64000 pass between the nodes.',
     hiddenBy: ['TUNNEL_SYNC_FAILED'],
+    dropsTraffic: true,
   },
   MTU_BLACK_HOLE: {
     part: 'mtu',
@@ -386,6 +393,8 @@ export interface ProblemDefinition {
   readonly gossip?: 'none' | 'summary' | 'sampled'
   /** Set for a watched problem that its component does not log itself. */
   readonly isLogged?: true
+  /** Set if it explains the failed connections to this node's backends and from its clients. */
+  readonly dropsTraffic?: true
   /** The kind of its likely cause in the cluster's overview. Defaults to `node`. */
   readonly kind?: RootCause['kind']
 }

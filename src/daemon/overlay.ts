@@ -94,6 +94,8 @@ export async function startOverlayNetworking(
       nodeIp,
       host,
       gossipPort: config.gossip.listen.port,
+      // Gossip binds the node's IP unless it has an address of its own.
+      mayBeBehindNat: config.gossip.listen.address !== undefined,
       servers: tenantPolicy,
       portMappingRefusalOf: (mapping) => tenantPolicy.portMappingRefusalOf(mapping),
       bpf: config.l4lb,

@@ -1,8 +1,14 @@
-/** Checks that the host's firewall lets other nodes in, for `navstar doctor`, `init` and `join`. */
+/** Checks that the host's firewall lets the nodes reach each other, for `navstar doctor`, `init` and `join`. */
 import { errorMessageOf } from '../base/errors.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { findDefaultSourceAddress } from '../discovery/discovery.ts'
-import { findClosedPorts } from '../firewall/firewall.ts'
+import {
+  type ClosedPorts,
+  findClosedOutgoingPorts,
+  findClosedPorts,
+  type NodePort,
+} from '../firewall/firewall.ts'
+import type { HostPort } from '../model/endpoint.ts'
 import { parseIp } from '../model/ip.ts'
 import { PLAINTEXT_VXLAN_PORT } from '../model/network.ts'
 import { createWarningCheckResult, type DoctorCheckResult } from './check.ts'
@@ -13,11 +19,16 @@ async function findForNode({ nodeIp, gossip, overlay }: DaemonConfig, agentIp = 
   const { address, port } = gossip.listen
   const ip = nodeIp ?? parseIp(agentIp) ?? (await findDefaultSourceAddress(address))
   if (ip === undefined) return []
-  return findClosedPorts(ip, [
+  const hasOverlay = overlay.store !== undefined
+  return findClosedPorts(ip, listPorts(port, hasOverlay), hasOverlay ? ['vtep+', 'm-+'] : [])
+}
+
+function listPorts(port: number, hasOverlay: boolean): readonly NodePort[] {
+  return [
     { port, protocol: 'tcp' },
     { port, protocol: 'udp' },
-    ...(overlay.store ? [{ port: PLAINTEXT_VXLAN_PORT, protocol: 'udp' } as const] : []),
-  ])
+    ...(hasOverlay ? [{ port: PLAINTEXT_VXLAN_PORT, protocol: 'udp' } as const] : []),
+  ]
 }
 
 export async function checkNodePorts(
@@ -36,11 +47,19 @@ export async function describeClosedPorts(
   agentIp?: string,
 ): Promise<readonly string[]> {
   try {
-    return (await findForNode(config, agentIp)).flatMap(({ problem, commands }) => [
-      `warning: ${problem}, so other nodes cannot reach this one. Run:`,
-      ...commands.map((command) => `  ${command}`),
-    ])
+    return (await findForNode(config, agentIp)).flatMap(formatWarning)
   } catch (error) {
     return [`warning: the host’s firewall was not checked: ${errorMessageOf(error)}`]
   }
+}
+
+/** Like {@link describeClosedPorts}, for a host that cannot reach the seed of its join token. */
+export async function describeBlockedSeed(seed: HostPort | undefined): Promise<readonly string[]> {
+  if (seed === undefined) return []
+  const family = seed.host.includes(':') ? 6 : 4
+  return (await findClosedOutgoingPorts(family, listPorts(seed.port, true))).flatMap(formatWarning)
+}
+
+function formatWarning({ problem, commands }: ClosedPorts): string[] {
+  return [`warning: ${problem}. Run:`, ...commands.map((command) => `  ${command}`)]
 }

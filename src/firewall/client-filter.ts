@@ -98,6 +98,7 @@ export function startClientFilter(
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     code: 'CLIENT_FILTER_SYNC_FAILED',
+    driftMessage: 'the filter for other machines was changed externally',
   })
   const wake = () => target.isNeeded && loop.wake()
   const vipPrefixes = watchUnusedVipPrefixes(ctx.scope, inputs, wake)
@@ -106,7 +107,9 @@ export function startClientFilter(
   if (members) ctx.scope.defer(members.onChange(() => target.listsMembers && wake()))
   if (rangesInUse) ctx.scope.defer(rangesInUse.onChange(wake))
   kernel.watch((event) => target.isNeeded && mayChangeLinks(event) && loop.refresh())
-  kernel.watchTables([CLIENTS_TABLE_NAME], () => loop.refresh())
+  kernel.watchTables([CLIENTS_TABLE_NAME], ({ kind, subject }) =>
+    loop.invalidate(`${kind} ${subject}`),
+  )
   loop.start(ctx.scope)
   return {
     guardPolicies: async () => {

@@ -1,5 +1,5 @@
 /**
- * Finds out whether ufw or firewalld keeps other nodes from navstar's ports, and which commands open
+ * Finds out whether ufw or firewalld blocks navstar's ports between the nodes, and which commands open
  * them. navstar never opens those ports itself, because the operator may want to restrict them.
  *
  * The future peers are unknown. A rule for some sources therefore counts if it names the port, or if
@@ -8,7 +8,7 @@
 import { execCommand } from '../base/exec.ts'
 import { listSubnets, readOwnLinks } from '../kernel/host-links.ts'
 import { type Cidr, cidrsOverlap, parseCidr } from '../model/cidr.ts'
-import { familyOf, type Ip } from '../model/ip.ts'
+import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
 import { call, isRunning, listOf, type Settings } from './firewalld/bus.ts'
 
 export interface NodePort {
@@ -17,7 +17,7 @@ export interface NodePort {
 }
 
 export interface ClosedPorts {
-  /** For example `ufw blocks 62501/tcp on eth1`. */
+  /** For example `ufw blocks 62501/tcp on eth1, so other nodes cannot reach this one`. */
   readonly problem: string
   /** Shell commands that open the ports, now and after a reboot. */
   readonly commands: readonly string[]
@@ -35,16 +35,22 @@ export interface NodeLink {
 
 /** An accept rule. An absent field matches everything. */
 interface Opening {
+  /** The address of the other machine. */
   readonly source?: string | undefined
   readonly protocol?: string | undefined
   /** For example `80,62000:63000` or `62000-63000`. */
   readonly ports?: string | undefined
 }
 
-/** Returns one entry for each firewall that blocks some of the ports at the node's address. */
+/**
+ * Returns one entry for each firewall and direction in which some of the ports are blocked.
+ *
+ * @param overlayLinks the links through which this host's processes reach containers, as patterns of iptables
+ */
 export async function findClosedPorts(
   nodeIp: Ip,
   ports: readonly NodePort[],
+  overlayLinks: readonly string[],
 ): Promise<readonly ClosedPorts[]> {
   const external = (await readOwnLinks(nodeIp)).filter(
     (link) => link.isExternal && link.role !== 'overlay' && link.addresses.length > 0,
@@ -55,36 +61,96 @@ export async function findClosedPorts(
     subnets: own ? listSubnets(own) : [],
     hasSiblings: external.length > 1,
   }
-  const save = familyOf(nodeIp) === 4 ? 'iptables-save' : 'ip6tables-save'
-  const saved = await execCommand(save, []).catch(() => '') // ufw needs iptables.
-  return [...checkUfw(saved, link, ports), ...(await checkFirewalld(link, ports))]
+  const saved = await readIptablesRules(familyOf(nodeIp))
+  return [
+    ...checkUfw(saved, 'in', link, ports),
+    ...checkUfw(saved, 'out', link, ports),
+    ...checkUfwOverlay(saved, overlayLinks),
+    ...(await checkFirewalld(link, ports)),
+  ]
 }
 
+/** Finds the ports that ufw blocks for outgoing connections on all links. */
+export async function findClosedOutgoingPorts(
+  family: IpFamily,
+  ports: readonly NodePort[],
+): Promise<readonly ClosedPorts[]> {
+  const anyLink = { name: undefined, subnets: [], hasSiblings: false }
+  return checkUfw(await readIptablesRules(family), 'out', anyLink, ports)
+}
+
+/** A host without iptables has no ufw. */
+function readIptablesRules(family: IpFamily): Promise<string> {
+  return execCommand(family === 4 ? 'iptables-save' : 'ip6tables-save', []).catch(() => '')
+}
+
+const DIRECTIONS = {
+  in: { chain: 'input', linkFlag: '-i', peerFlag: '-s' },
+  out: { chain: 'output', linkFlag: '-o', peerFlag: '-d' },
+} as const
+
+type Direction = keyof typeof DIRECTIONS
+
 /** @param saved the output of `iptables-save`, in which application profiles are already resolved */
-export function checkUfw(saved: string, link: NodeLink, ports: readonly NodePort[]): ClosedPorts[] {
-  const isDenying = /^:INPUT DROP|^-A ufw6?-reject-input -j REJECT/m.test(saved)
-  const rules = (saved.match(/^-A ufw6?-user-input .*/gm) ?? []).flatMap((line) => {
-    const option = (name: string) => new RegExp(` ${name} (\\S+)`).exec(line)?.[1]
-    const [input, target = ''] = [option('-i'), option('-j')]
-    const isOnLink = input?.endsWith('+')
-      ? link.name?.startsWith(input.slice(0, -1))
-      : input === link.name
-    if (input !== undefined && link.name !== undefined && !isOnLink) return []
-    const rule = { source: option('-s'), protocol: option('-p'), ports: option('--dports?') }
-    const accepts = /accept$/i.test(target)
-    const deniesAll = ['DROP', 'REJECT'].includes(target) && rule.source === undefined
-    return accepts || deniesAll ? [{ ...rule, accepts }] : []
+export function checkUfw(
+  saved: string,
+  direction: Direction,
+  link: NodeLink,
+  ports: readonly NodePort[],
+): ClosedPorts[] {
+  const closed = ports.flatMap((port) => {
+    const verdict = evaluateUfw(saved, direction, link, port)
+    return verdict === 'accept' ? [] : [{ ...port, hasDenyRule: verdict === 'rule' }]
   })
-  if (!/ -j ufw6?-user-input$/m.test(saved)) return []
-  const ruleOf = (port: NodePort) => rules.find((rule) => matches(rule, port, link))
-  const closed = ports.filter((port) => !(ruleOf(port)?.accepts ?? !isDenying))
   const commands = closed.map((each) => {
-    const allow = ruleOf(each) === undefined ? 'ufw allow' : 'ufw prepend allow'
-    return link.name !== undefined && (link.hasSiblings || ruleOf(each) !== undefined)
-      ? `${allow} in on ${link.name} to any port ${each.port} proto ${each.protocol}`
-      : `${allow} ${formatPort(each)}`
+    const allow = each.hasDenyRule ? 'ufw prepend allow' : 'ufw allow'
+    return link.name !== undefined && (link.hasSiblings || each.hasDenyRule)
+      ? `${allow} ${direction} on ${link.name} to any port ${each.port} proto ${each.protocol}`
+      : `${allow}${direction === 'out' ? ' out' : ''} ${formatPort(each)}`
   })
-  return closed.length === 0 ? [] : [{ problem: describe('ufw', closed, link), commands }]
+  return closed.length === 0
+    ? []
+    : [{ problem: describe('ufw', closed, link, direction), commands }]
+}
+
+/** Checks the default policy for outgoing packets. A deny rule for one of the links is deliberate. */
+export function checkUfwOverlay(saved: string, links: readonly string[]): ClosedPorts[] {
+  const closed = links.filter(
+    (name) => evaluateUfw(saved, 'out', { name, subnets: [], hasSiblings: true }) === 'policy',
+  )
+  const problem =
+    'ufw denies outgoing traffic, so this host’s own processes cannot reach containers or their VIPs'
+  const commands = closed.map((name) => `ufw allow out on ${name}`)
+  return closed.length === 0 ? [] : [{ problem, commands }]
+}
+
+/** Returns whether ufw accepts a port, by default any, or else whether a rule or its policy denies it. */
+function evaluateUfw(
+  saved: string,
+  direction: Direction,
+  link: NodeLink,
+  port?: NodePort,
+): 'accept' | 'rule' | 'policy' {
+  const { chain, linkFlag, peerFlag } = DIRECTIONS[direction]
+  if (!new RegExp(` -j ufw6?-user-${chain}$`, 'm').test(saved)) return 'accept'
+  const isRelevant = (rule: Opening) => (port ? matches(rule, port, link) : !rule.ports)
+  for (const line of saved.match(new RegExp(`^-A ufw6?-user-${chain} .*`, 'gm')) ?? []) {
+    const option = (name: string) => new RegExp(` ${name} (\\S+)`).exec(line)?.[1]
+    if (!matchesLink(option(linkFlag), link)) continue
+    const target = option('-j') ?? ''
+    const rule = { source: option(peerFlag), protocol: option('-p'), ports: option('--dports?') }
+    if (!isRelevant(rule)) continue
+    if (/accept$/i.test(target)) return 'accept'
+    if (['DROP', 'REJECT'].includes(target) && rule.source === undefined) return 'rule'
+  }
+  const denial = `^:${chain.toUpperCase()} DROP|^-A ufw6?-reject-${chain} -j REJECT`
+  return new RegExp(denial, 'm').test(saved) ? 'policy' : 'accept'
+}
+
+/** A trailing `+` is a wildcard. An unknown link matches every pattern. */
+function matchesLink(pattern: string | undefined, { name }: NodeLink): boolean {
+  if (pattern === undefined || name === undefined) return true
+  return pattern.endsWith('+') ? name.startsWith(pattern.slice(0, -1)) : name === pattern
 }
 
 async function checkFirewalld(link: NodeLink, ports: readonly NodePort[]): Promise<ClosedPorts[]> {
@@ -158,6 +224,14 @@ function formatPort({ port, protocol }: NodePort): string {
   return `${port}/${protocol}`
 }
 
-function describe(firewall: string, closed: readonly NodePort[], { name }: NodeLink): string {
-  return `${firewall} blocks ${closed.map(formatPort).join(', ')}${name ? ` on ${name}` : ''}`
+function describe(
+  firewall: string,
+  closed: readonly NodePort[],
+  { name }: NodeLink,
+  direction: Direction = 'in',
+): string {
+  const ports = `${closed.map(formatPort).join(', ')}${name ? ` on ${name}` : ''}`
+  return direction === 'in'
+    ? `${firewall} blocks ${ports}, so other nodes cannot reach this one`
+    : `${firewall} blocks outgoing ${ports}, so this node cannot reach the others`
 }

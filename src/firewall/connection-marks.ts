@@ -92,13 +92,16 @@ export function startConnectionMarks(
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     code: 'MARK_SYNC_FAILED',
+    driftMessage: 'the connection marks for the host firewall were changed externally',
   })
   const hasFirewall = () => (inputs.denyingRoles()?.size ?? 0) > 0
   for (const table of [inputs.services, inputs.backends])
     ctx.scope.defer(table.onChange(() => hasFirewall() && loop.wake()))
   let hadFirewall = false
   kernel.watch(({ kind, subject }) => {
-    if (hasFirewall() && (kind !== 'route' || subject.includes('/0'))) loop.refresh()
+    if (!hasFirewall()) return
+    if (kind === 'nftables' || kind === 'chains') loop.invalidate(`${kind} ${subject}`)
+    else if (kind !== 'route' || subject.includes('/0')) loop.refresh()
   })
   loop.start(ctx.scope)
   return {

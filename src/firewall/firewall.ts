@@ -42,7 +42,7 @@ import {
   type AcceptRule,
   buildAcceptRules,
   buildLocalAcceptRules,
-  buildProbeRule,
+  buildProbeRules,
   buildRawAcceptRules,
   type FirewallInputs,
   type ForwardedTrafficToAccept,
@@ -52,7 +52,12 @@ import {
 } from './rules.ts'
 
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
-export { findClosedPorts } from './closed-ports.ts'
+export {
+  type ClosedPorts,
+  findClosedOutgoingPorts,
+  findClosedPorts,
+  type NodePort,
+} from './closed-ports.ts'
 
 /**
  * The services, backends and overlay networks whose traffic the host's firewall must accept, and
@@ -73,6 +78,7 @@ const WATCHED = ['*'] as const
 const AUDIT = { minIntervalMs: 10_000, maxIntervalMs: 10_000, maxShare: 1 } as const
 /** While one firewall keeps failing, the others are repaired only at its retries. */
 const MAX_BACKOFF_MS = 5_000
+const RULES_REMOVED = 'the accept rules in the host firewall were removed externally'
 
 /**
  * Starts maintaining navstar's accept rules in the host's firewalls. The rules stay in place when
@@ -96,6 +102,8 @@ export async function startFirewall(
     refreshHairpinMode()
   })
   const refreshHairpinMode = startHairpinMode({ ...ctx, log }, kernel, bridgeBackends)
+  /** The firewalls in which this daemon has installed the chain `NAVSTAR`. */
+  const installed = new Set<string>()
   const sync = new HostFirewallReconciler({
     nftables,
     inputs: () => readInputs(),
@@ -109,6 +117,15 @@ export async function startFirewall(
     onUpdated: ({ table, update }) => {
       const chains = update.positions.map(({ chain }) => chain)
       log.info('updated accept rules in host firewall', { firewall: table.name, chains })
+      // Docker routinely moves our jumps and rewrites its own chains, so only this loss is a repair.
+      if (update.ownChain !== 'NAVSTAR') return
+      const wasLost = update.oldJumps.length === 0 || !table.chains.get('NAVSTAR')?.length
+      if (chains.length === 0) installed.delete(table.name)
+      else if (!installed.has(table.name)) installed.add(table.name)
+      else if (wasLost) {
+        log.info(`${RULES_REMOVED}; repaired`, { firewall: table.name })
+        ctx.health.addRepair(RULES_REMOVED)
+      }
     },
   })
   const loop = createReconciler({ ...ctx, log }, sync, {
@@ -288,7 +305,7 @@ export class HostFirewallReconciler implements ReconcileTarget<Step> {
     this.#links = links
     this.#localRules = [
       ...buildLocalAcceptRules(untracked),
-      ...(probes ? [buildProbeRule(probes)] : []),
+      ...(probes ? buildProbeRules(probes) : []),
     ]
     this.#onObserved = onObserved
     this.#run = run

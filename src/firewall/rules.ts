@@ -112,15 +112,15 @@ export interface TunnelProbes {
 }
 
 /** Accepts the probes, because the operator may have opened that port only on the underlay's link. */
-export function buildProbeRule({ vtepRange, port }: TunnelProbes): AcceptRule {
+export function buildProbeRules({ vtepRange, port }: TunnelProbes): readonly AcceptRule[] {
   const range = formatCidr(vtepRange)
-  return {
+  return ['i', 'o'].map((side) => ({
     family: 4,
     ...acceptRule(
-      `-s ${range} -d ${range} -i vtep+ -p tcp --dport ${port}`,
-      `iifname "vtep*" ip saddr ${range} ip daddr ${range} tcp dport ${port}`,
+      `-s ${range} -d ${range} -${side} vtep+ -p tcp --dport ${port}`,
+      `${side}ifname "vtep*" ip saddr ${range} ip daddr ${range} tcp dport ${port}`,
     ),
-  }
+  }))
 }
 
 /** The content of the chain `NAVSTAR-SKIP`. */

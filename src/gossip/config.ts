@@ -50,7 +50,8 @@ export const GOSSIP_DEFAULTS: GossipOptions = Object.freeze({
   listen: Object.freeze({ port: GOSSIP_PORT }),
   seeds: Object.freeze([]),
   stateDirectory: '/var/lib/navstar',
-  datagramBytes: 1400,
+  // This fits the minimum MTU of IPv6, which is also Tailscale's.
+  datagramBytes: 1232,
   probeIntervalMs: GOSSIP_ENGINE_DEFAULTS.probeIntervalMs,
   idleProbeIntervalMs: GOSSIP_ENGINE_DEFAULTS.idleProbeIntervalMs,
 })

@@ -7,9 +7,8 @@
  */
 
 import { execFile } from 'node:child_process'
-import { existsSync, readdirSync, readFileSync } from 'node:fs'
+import { existsSync, readFileSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
-import { join } from 'node:path'
 import { promisify } from 'node:util'
 import type { Cidr } from '../model/cidr.ts'
 import { isIpv4 } from '../model/ip.ts'
@@ -30,31 +29,12 @@ export function readSentPacketCounts(): ReadonlyMap<string, number> {
   return counts
 }
 
-/**
- * Returns true if a link drops IPv4 packets whose replies would leave through another link. The
- * higher of a link's mode and the mode of `all` applies, and 1 is the strict mode.
- *
- * **Source:** Linux `Documentation/networking/ip-sysctl.rst` (rp_filter); RFC 3704 §2.2
- */
-export function hasStrictReversePathFilter(): boolean {
-  const modeOf = (link: string) => readLinkSetting(link, 'rp_filter')
-  const all = modeOf('all')
-  const isUplink = (link: string) => !/^(all|default|lo|veth.*|nv[\da-f]+)$/.test(link)
-  const links = existsSync(LINK_SETTINGS) ? readdirSync(LINK_SETTINGS).filter(isUplink) : []
-  return links.some((link) => Math.max(all, modeOf(link)) === 1)
-}
-
+/** Reads the sysctl `route_localnet`. Returns false if the link does not exist. */
 export function routesLoopbackAddresses(link: string): boolean {
-  return readLinkSetting(link, 'route_localnet') === 1
-}
-
-const LINK_SETTINGS = '/proc/sys/net/ipv4/conf'
-
-function readLinkSetting(link: string, name: string): number {
   try {
-    return Number(readFileSync(join(LINK_SETTINGS, link, name), 'utf8'))
+    return Number(readFileSync(`/proc/sys/net/ipv4/conf/${link}/route_localnet`, 'utf8')) === 1
   } catch {
-    return 0 // The link has just been deleted.
+    return false
   }
 }
 

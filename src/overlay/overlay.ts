@@ -123,6 +123,8 @@ interface OverlayDependencies
   readonly listenAddresses: readonly Cidr[]
   /** The load balancer's options that also apply to the fast path. */
   readonly bpf: Omit<FastPathOptions, 'mode'>
+  /** True if the node's IP may be on none of the host's links. */
+  readonly mayBeBehindNat?: boolean
 }
 
 /**
@@ -168,6 +170,7 @@ export async function startOverlay(
     nodeIp,
     host: constraints,
     gossipPort,
+    mayBeBehindNat = false,
     servers,
     vipRanges,
     listenAddresses,
@@ -281,6 +284,7 @@ export async function startOverlay(
     attachments: ipam.attachments,
     vtepRanges,
     reserved: [...vipRanges, ...listenAddresses],
+    mayBeBehindNat,
     hasFastPath: (await findFastPathObstacle(fastPathOptions)) === undefined,
   })
   const tunnel = await startVxlan(

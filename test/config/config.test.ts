@@ -79,7 +79,7 @@ describe('the configuration', () => {
         listen: { port: 62501 },
         seeds: [],
         stateDirectory: '/var/lib/navstar',
-        datagramBytes: 1400,
+        datagramBytes: 1232,
         probeIntervalMs: 150,
         idleProbeIntervalMs: 1500,
       },

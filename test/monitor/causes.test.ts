@@ -114,6 +114,22 @@ describe('the likely cause', () => {
     )
   })
 
+  it.each([1, 2])('is a blocked tunnel on host %i, not the deployment behind it', async (host) => {
+    const { scene, clock, overview } = open()
+    const fresh = scene.launch('new', [2])
+    clock.leap(20_000)
+    scene.publishSummary(host, {
+      problems: [{ code: 'TUNNEL_BLOCKED', part: 'tunnel', message: 'reason', sinceMs: 5 }],
+    })
+    for (const backend of fresh) scene.reportFailure(backend, [1])
+    expect((await overview()).causes).toMatchObject([
+      {
+        title: `Tunnels to other nodes are broken on host 10.0.0.${host}`,
+        services: ['new.marathon:80'],
+      },
+    ])
+  })
+
   it('is not a deployment that ran well for an hour', async () => {
     const { scene, clock, titles, sicken } = open()
     const fresh = scene.launch('web', [2, 5, 8])

@@ -17,6 +17,7 @@ import {
   selectSharedOptions,
 } from '../../config/cluster.ts'
 import { findDefaultSourceAddress } from '../../discovery/discovery.ts'
+import { describeBlockedSeed } from '../../doctor/node-ports.ts'
 import {
   type Admission,
   formatSeed,
@@ -69,7 +70,11 @@ async function run(args: ParsedArgs): Promise<number> {
     const cause = `it is a member of ${host.clusterId}`
     throw new NavstarError('JOIN_ALREADY_MEMBER', { attempt: `join ${token.clusterId}`, cause })
   }
-  const admission = await redeemJoinToken(token)
+  const admission = await redeemJoinToken(token).catch(async (error: unknown) => {
+    if (error instanceof NavstarError && error.code === 'JOIN_SEED_UNREACHABLE')
+      for (const line of await describeBlockedSeed(token.seeds[0])) console.log(line)
+    throw error
+  })
   const shared = { ...selectSharedOptions(admission.options), 'cluster-id': token.clusterId }
   assertCompatibleOptions(host.sources, shared)
   const ip = args.values['ip'] ?? (await findNonDefaultAddress(host, admission))

@@ -4,8 +4,8 @@
  * A container is a task if it has a VIP label or is on an overlay network. Its backend is, in order
  * of preference:
  *
- * 1. a port that is published on an address that other hosts can reach. Clients on the container's
- *    own host use the container's address instead;
+ * 1. a port that is published on an address that other hosts can reach, unless it leads to an overlay
+ *    address. Clients on the container's own host use the container's address instead;
  * 2. its address on an overlay network;
  * 3. its address on a bridge, for clients on its own host only.
  *
@@ -39,8 +39,6 @@ export interface ContainerSurroundings {
   readonly networks: ReadonlyMap<string, DockerNetwork>
   /** The subnets of the host's bridges for containers and virtual machines. */
   readonly hostLocalSubnets: readonly Cidr[]
-  /** True if the host drops a packet whose reply would leave through another link. */
-  readonly isReversePathStrict?: boolean
   /** True if Docker runs without its userland proxy, so that only NAT serves a published port. */
   readonly isProxyOff?: boolean
   /** The container whose network namespace this one shares, as with `--network container:NAME`. */
@@ -150,7 +148,6 @@ interface ContainerNetwork {
   readonly exposed: ReadonlySet<string>
   readonly published: ReadonlyMap<string, readonly DockerPortBinding[]>
   readonly hostLocalSubnets: readonly Cidr[]
-  readonly isReversePathStrict: boolean
 }
 
 export function classifyAddresses(
@@ -184,7 +181,7 @@ function describeNetwork(
   container: DockerContainer,
   surroundings: ContainerSurroundings,
 ): ContainerNetwork {
-  const { hostLocalSubnets, isReversePathStrict = false, networkOwner = container } = surroundings
+  const { hostLocalSubnets, networkOwner = container } = surroundings
   const { HostConfig, NetworkSettings } = networkOwner
   const ports = Object.entries(NetworkSettings.Ports ?? {})
   const declared = Object.keys(container.Config.ExposedPorts ?? {})
@@ -194,7 +191,6 @@ function describeNetwork(
     exposed: new Set([...declared, ...ports.map(([port]) => port)]),
     published: new Map(ports.flatMap(([port, all]) => (all?.length ? [[port, all] as const] : []))),
     hostLocalSubnets,
-    isReversePathStrict,
   }
 }
 
@@ -269,8 +265,9 @@ function locatePort(
 ): Omit<PortTarget, 'protocol' | 'port'> {
   if (network.isHost) return { hostPort: port }
   const { overlayAddresses, bridgeAddresses, mappedAddresses } = network
-  // Replies to other nodes take the tunnel, so a strict filter drops their packets to a published port.
-  if (overlayAddresses.length > 0 && network.isReversePathStrict) return {}
+  // A request to the published port would take the underlay and its reply the tunnel. Reverse path
+  // filters and the anti-spoofing rules of VPNs drop such connections.
+  if (mappedAddresses.some((address) => overlayAddresses.includes(address))) return {}
   const bindings = network.published.get(`${port}/${protocol}`) ?? []
   const binding = pickBinding(bindings, network.hostLocalSubnets)
   if (binding !== undefined) return { ...binding, localAddresses: mappedAddresses }

@@ -14,7 +14,7 @@ import { AsyncWakeupSignal, timeToNextPeriodMs } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { type HostLink, listSubnets } from '../../kernel/host-links.ts'
-import { hasStrictReversePathFilter, routesLoopbackAddresses } from '../../kernel/procfs.ts'
+import { routesLoopbackAddresses } from '../../kernel/procfs.ts'
 import type { LocalContainer } from '../../model/caller.ts'
 import { type Cidr, parseCidr } from '../../model/cidr.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
@@ -115,7 +115,6 @@ export class EngineMirror {
   readonly #problems = new Map<string, NavstarError>()
   #networks: ReadonlyMap<string, DockerNetwork> = new Map()
   #hostLocalSubnets: readonly Cidr[] = []
-  #isReversePathStrict = false
   #isProxyOff = false
   #session: Session | undefined
   #listed: readonly DockerContainerSummary[] = []
@@ -150,7 +149,6 @@ export class EngineMirror {
     return {
       networks: this.#networks,
       hostLocalSubnets: this.#hostLocalSubnets,
-      isReversePathStrict: this.#isReversePathStrict,
       isProxyOff: this.#isProxyOff,
     }
   }
@@ -228,7 +226,6 @@ export class EngineMirror {
     const networks = await listNetworks(connection)
     this.#listed = summaries
     this.#hostLocalSubnets = listHostLocalSubnets(networks, await this.#readLinks())
-    this.#isReversePathStrict = hasStrictReversePathFilter()
     this.#isProxyOff = isProxyOff(networks)
     this.#networks = facts.isRootless ? new Map() : indexNetworks(networks, facts)
     const relevant = selectRelevant(summaries, this.#networks)

@@ -2,10 +2,10 @@
  * Root cause analysis: groups the failing backends by their likely cause, and gives the operator
  * evidence and a hint for each cause. It performs no I/O.
  *
- * Four rules run in order of certainty: unreachable hosts, partitioned clients, faulty hosts and
- * bad deployments. Each rule sees only the failures that earlier rules left unexplained. An
+ * Five rules run in order of certainty: unreachable hosts, problems of nodes that drop traffic,
+ * partitioned clients, faulty hosts and bad deployments. Each rule sees only the failures that earlier rules left unexplained. An
  * isolated backend failure is not reported as a cause, because a large cluster always has some
- * failing task. Problems that nodes report about themselves, such as clock skew, are listed last.
+ * failing task. The other problems that nodes report, such as clock skew, are listed last.
  */
 
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
@@ -62,6 +62,7 @@ export async function findRootCauses(facts: RootCauseAnalysisInput): Promise<Roo
   let { failing } = facts
   for (const rule of [
     findUnreachableHosts,
+    findDroppingNodes,
     findPartitionedClients,
     findFaultyHosts,
     findBadDeployments,
@@ -81,7 +82,8 @@ export async function findRootCauses(facts: RootCauseAnalysisInput): Promise<Roo
     ...cause,
     services: servicesOf(explained),
   }))
-  return [...causes, ...describeUnmanagedHosts(facts.nodes), ...problemCauses(facts.nodes)]
+  const others = problemCauses(facts.nodes, false)
+  return [...causes, ...describeUnmanagedHosts(facts.nodes), ...others]
 }
 
 function describePartition({ nodes }: RootCauseAnalysisInput): RootCause {
@@ -147,6 +149,22 @@ function findUnreachableHosts(
         ? 'Check the power of the zone, and the network to it.'
         : `Check power and network there. If it is gone for good: \`navstar nodes forget ${hosts[0]}\`.`,
     }
+  })
+}
+
+/** Attributes failed connections to a problem of the backend's node, or of the nodes of all its clients. */
+function findDroppingNodes(
+  failing: readonly BackendWithHealth[],
+  { nodes }: RootCauseAnalysisInput,
+): Finding[] {
+  return problemCauses(nodes, true).map((cause) => {
+    const hosts = new Set(cause.hosts)
+    const explained = failing.filter(
+      ({ fault, host, clients = [] }) =>
+        fault === 'unanswered' &&
+        (hosts.has(host) || (clients.length > 0 && clients.every((each) => hosts.has(each)))),
+    )
+    return { ...cause, explained }
   })
 }
 
@@ -325,14 +343,14 @@ const DEFINITIONS: ReadonlyMap<string, ProblemDefinition> = new Map(Object.entri
 /** Stands for the problems that only a newer version knows. */
 const OTHER: ProblemDefinition = { summary: 'There is a problem', hint: 'Run `navstar status`.' }
 
-/** Returns one root cause for each kind of problem that live nodes report about themselves. */
-function problemCauses(nodes: readonly NodeRow[]): RootCause[] {
+/** Returns one root cause for each kind of problem that live nodes report, and that drops traffic or does not. */
+function problemCauses(nodes: readonly NodeRow[], dropsTraffic: boolean): RootCause[] {
   const alive = nodes.filter(({ state }) => state === 'alive')
   const all = alive.flatMap(({ host, problems }) => problems.map((each) => ({ ...each, host })))
   const byDefinition = Map.groupBy(all, ({ code }) => DEFINITIONS.get(code) ?? OTHER)
   return [...DEFINITIONS.values(), OTHER].flatMap((definition) => {
     const problems = byDefinition.get(definition)
-    if (problems === undefined) return []
+    if (problems === undefined || (definition.dropsTraffic ?? false) !== dropsTraffic) return []
     const { kind = 'node', summary, hint } = definition
     const hosts = removeDuplicates(problems.map(({ host }) => host))
     const byMessage = [...Map.groupBy(problems, ({ message }) => message)].slice(0, 3)

@@ -21,6 +21,7 @@ import type { Protocol } from '../../model/port.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import type { OverlayNetworkAndPeerTables } from '../context.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
+import { listOtherLinks } from './tunnel-rules.ts'
 
 /**
  * The overlay state and address ranges that determine the isolation, masquerading and port mapping
@@ -35,6 +36,8 @@ export interface OverlayFirewallInputTables extends Omit<OverlayNetworkAndPeerTa
    * navstar's DNS server.
    */
   readonly reserved: readonly Cidr[]
+  /** True if the node's IP may be on no link. Otherwise, its absence means that its link is down. */
+  readonly mayBeBehindNat?: boolean
   /** True if this node uses the eBPF fast path. */
   readonly hasFastPath?: boolean
 }
@@ -59,6 +62,8 @@ export interface NetworkPolicySnapshot {
   readonly tunnelAddresses: readonly Ip[]
   /** The bridges and veths that lead to other machines, as nftables set elements. */
   readonly uplinks: NftSetContents
+  /** The links on which tunnel packets must pass a reverse path check, as nftables set keys. */
+  readonly otherLinks: readonly string[]
   /** Whether tunnel packets bypass conntrack. Undefined until the host's firewalls have been read. */
   readonly isTunnelUntracked?: boolean | undefined
   /** The addresses that the host needs for other purposes. */
@@ -88,6 +93,7 @@ export function takeNetworkPolicySnapshot(
   if (!networks.isComplete || !ownSubnets.isComplete || !attachments.isComplete) return undefined
   const hostAddresses = links.flatMap(({ addresses }) => addresses.map(({ address }) => address))
   const nodeIp = inputs.nodeIp()
+  const isBehindNat = inputs.mayBeBehindNat && hostAddresses.every((each) => each !== nodeIp)
   const needsTracking = inputs.host?.trackingNeeds.snapshot.rows.get('udp')
   const rangesInUse = [...(inputs.host?.rangesInUse.snapshot.rows.values() ?? [])]
   // The host's real addresses get port mappings even if they lie in a VIP range.
@@ -105,8 +111,9 @@ export function takeNetworkPolicySnapshot(
     peers: [...peers.rows.values()],
     hasAllNodes: peers.isComplete,
     hostAddresses,
-    tunnelAddresses: nodeIp && hostAddresses.includes(nodeIp) ? [nodeIp] : hostAddresses,
+    tunnelAddresses: nodeIp && !isBehindNat ? [nodeIp] : hostAddresses,
     uplinks: buildUplinkElements(links),
+    otherLinks: listOtherLinks(links, nodeIp),
     isTunnelUntracked: needsTracking === undefined ? undefined : !needsTracking,
     rangesInUse,
     reserved,

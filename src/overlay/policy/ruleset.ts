@@ -439,6 +439,7 @@ export function buildOverlayNftSetElements(
     ['tunnel-ports', ports],
     ['untracked-ports', isUntracked ? ports : toSetElements([])],
     ['uplinks', facts.uplinks],
+    ['other-links', toSetElements(facts.otherLinks)],
     ...elements.map(([set, all]) => [set, new Map([...(known.get(set) ?? []), ...all])] as const),
   ])
 }

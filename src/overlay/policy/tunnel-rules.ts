@@ -3,6 +3,7 @@
  * carry any inner source address, so a sender that reaches the VXLAN port bypasses isolation.
  *
  * - The receiver accepts VXLAN only from a node's address to its own node address.
+ * - A node on a VPN or a private link does not accept VXLAN on its other links, unless they lead to the sender.
  * - The sender's host drops VXLAN that it would relay to a node for any other sender. Masquerading
  *   would otherwise give a container's packet the address of a node.
  * - A container on a bridge without port security, such as `docker0`, cannot use a node's address.
@@ -16,7 +17,12 @@
  * that older versions also manage, so that a rollback removes them before their list of nodes gets
  * out of date.
  */
-import { matchContainerLinks, UPLINKS_NFT_SET } from '../../kernel/host-links.ts'
+import {
+  type HostLink,
+  listSubnets,
+  matchContainerLinks,
+  UPLINKS_NFT_SET,
+} from '../../kernel/host-links.ts'
 import type { NftExpression, NftSetSpec } from '../../kernel/nftables.ts'
 import {
   ACCEPT,
@@ -40,7 +46,8 @@ import {
   prefilterHeader,
   uint32ToHex,
 } from '../../kernel/nftables-expr.ts'
-import type { IpFamily } from '../../model/ip.ts'
+import { cidrContains } from '../../model/cidr.ts'
+import type { Ip, IpFamily } from '../../model/ip.ts'
 import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices.ts'
 
 const R0 = FIRST_NFT_REGISTER
@@ -60,6 +67,7 @@ export const TUNNEL_NFT_SETS: Readonly<Record<string, NftSetSpec>> = {
   'tunnel-ports': { keyLength: 2, keyType: NFT_DATA_TYPES.port },
   'untracked-ports': { keyLength: 2, keyType: NFT_DATA_TYPES.port },
   uplinks: UPLINKS_NFT_SET,
+  'other-links': UPLINKS_NFT_SET,
   ...Object.fromEntries(
     forBothFamilies((family) => {
       const { addressBytes: keyLength, addressType: keyType } = NFT_FAMILY_CONSTANTS[family]
@@ -69,6 +77,22 @@ export const TUNNEL_NFT_SETS: Readonly<Record<string, NftSetSpec>> = {
       ]
     }),
   ),
+}
+
+/**
+ * Returns the elements of the set `other-links`: the external links outside the node's own network. It
+ * is empty if the node's IP is on a loopback or dummy link, where routes are often asymmetric.
+ */
+export function listOtherLinks(links: readonly HostLink[], nodeIp: Ip | undefined): string[] {
+  const external = links.filter(({ isExternal, role }) => isExternal && role !== 'overlay')
+  const hasNodeIp = ({ addresses }: HostLink) => addresses.some(({ address }) => address === nodeIp)
+  if (nodeIp === undefined || !external.some(hasNodeIp)) return []
+  // A second NIC in the same subnet also answers ARP requests for the node's IP.
+  const isInSubnet = (link: HostLink) =>
+    listSubnets(link).some((each) => cidrContains(each, nodeIp))
+  return external
+    .filter((link) => !link.masterIndex && !hasNodeIp(link) && !isInSubnet(link))
+    .map(({ name }) => interfaceNameToHex(name))
 }
 
 /**
@@ -139,13 +163,23 @@ function departureRules(): NftRule[] {
  * Drops UDP from a container that forges a node's address. It applies to all ports, because a
  * service on the host, such as Docker's proxy, would send its reply to that node's VXLAN port. The
  * reverse path check lets a node pass that is a virtual machine behind a bridge of this host.
+ * Also drops VXLAN from a machine on another link that forges a node's address.
  */
 function nodeAddressRules(): NftRule[] {
-  return matchContainerLinks([
+  const dropIfForged: NftRule = [
     { expr: 'reversePath', dreg: R0 },
     { expr: 'cmp', op: 'eq', sreg: R0, bytes: uint32ToHex(0) },
     ...COUNT_AND_DROP,
-  ])
+  ]
+  return [
+    [
+      { expr: 'meta', key: 'iifname', dreg: R0 },
+      lookupInSet('other-links'),
+      ...matchPort('destination'),
+      ...dropIfForged,
+    ],
+    ...matchContainerLinks(dropIfForged),
+  ]
 }
 
 /** Exempts UDP from another node to this node's VXLAN port from conntrack. */

@@ -17,7 +17,7 @@ import {
   type GossipRecordId,
   type GossipRecordWithOrigin,
 } from '../../model/record.ts'
-import { generateStoreId, type StoreAdvertisement } from './placement.ts'
+import { generateStoreId, holderOf, type StoreAdvertisement } from './placement.ts'
 import type { KeyValueStore } from './store.ts'
 
 /** The path of the store's id. The previous version ignores it. */
@@ -159,11 +159,18 @@ export class StoreAgreement {
   }
 }
 
+/** True for a node that awaits the placement of its embedded store, and has not received this one yet. */
+function willAdopt(node: StoreAdvertisement, { placement }: StoreAdvertisement): boolean {
+  if (node.kind !== 'node' || node.placement !== undefined || placement === undefined) return false
+  return placement.moves > 0 || [placement.origin, holderOf(placement)?.address].includes(node.id)
+}
+
 function areDifferent(
   own: StoreAdvertisement | undefined,
   theirs: StoreAdvertisement | undefined,
 ): boolean {
   if (own === undefined || theirs === undefined) return false
+  if (willAdopt(own, theirs) || willAdopt(theirs, own)) return false
   if (own.kind !== theirs.kind) return true
   return own.id !== undefined && theirs.id !== undefined && own.id !== theirs.id
 }

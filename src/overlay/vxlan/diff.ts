@@ -361,8 +361,8 @@ interface ExpectedState {
  *
  * - `tables`: links, addresses, routes, rules and neighbours.
  * - `links`: only links and addresses.
- * - `underlay`: the same as `links`, but used when the host's own links, routes or rules changed. Such
- *   an event is not reported as an external change to the tunnels.
+ * - `underlay`: the same as `links`, but used when the host's own links, addresses, routes or rules
+ *   changed. Such an event is not reported as an external change to the tunnels.
  */
 export type KernelStateToReread = 'tables' | 'links' | 'underlay'
 
@@ -390,7 +390,7 @@ export function findInvalidation(
     case 'link':
       return classifyLinkEvent(subject, expected)
     case 'address':
-      return 'links'
+      return isOurAddress(subject, expected) ? 'links' : 'underlay'
     case 'route':
       if (isOurRoute(subject, expected)) return 'tables'
       return isRouteToPeer(subject, peerIps) ? 'underlay' : undefined
@@ -410,6 +410,11 @@ function classifyLinkEvent(
   if (isTunnelDevice(name)) return 'tables'
   if (underlay.includes(name)) return 'underlay'
   return name.startsWith('m-') ? 'links' : undefined
+}
+
+function isOurAddress(prefix: string, { known, indices }: ExpectedState): boolean {
+  const [address] = prefix.split('/')
+  return [...indices.keys()].some((link) => known.has(`address ${address} dev ${link}`))
 }
 
 function isOurRoute(destination: string, { known }: ExpectedState): boolean {

@@ -108,7 +108,12 @@ test.each<[string, DockerContainer, string]>([
   ),
   ['an overlay', attach(container({}), { ...BRIDGE, ...OVERLAY }), 'tcp 9.0.1.2:80'],
   ['an overlay by CNI', attach(container(TWO), { cni: '9.0.1.2' }), 'tcp 9.0.1.2:80'],
-  ['an overlay and a port', attach(WEB, OVERLAY), 'tcp 10.0.0.1:3000 local 9.0.1.2:80'],
+  ['an overlay and a port', attach(WEB, OVERLAY), 'tcp 9.0.1.2:80'],
+  [
+    'an overlay, and a port on a bridge',
+    attach(WEB, { ...BRIDGE, ...OVERLAY }),
+    'tcp 10.0.0.1:3000 local 172.17.0.2:80',
+  ],
   ['a macvlan network', attach(container({}), { lan: '10.0.0.9' }), 'port 80 is not published'],
   ['a one-off command', attach(container({}, ONE_OFF), OVERLAY), ''],
   ['a one-off command and ports', container({ '80/tcp': ANY }, ONE_OFF), 'tcp 10.0.0.1:3000'],

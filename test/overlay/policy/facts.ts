@@ -18,6 +18,7 @@ export function factsWith(given: Partial<NetworkPolicySnapshot> = {}): NetworkPo
     hostAddresses: [],
     tunnelAddresses: [],
     uplinks: new Map(),
+    otherLinks: [],
     reserved: [],
     attachments: [],
     ports: [],

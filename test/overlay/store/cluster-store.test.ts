@@ -273,6 +273,16 @@ describe('nodes with different stores', () => {
     await expectAllUse(a, [a, b, c, d])
   })
 
+  test('do not include a joining node that has not received the placement', async () => {
+    const { nodes, a, b } = await startThree()
+    const joining = await nodes.add(4, undefined, 1)
+    joining.receive = () => undefined
+    joining.side = 0
+    await nodes.pass(3000)
+    expect([...a.records.snapshot.rows.keys()].some((id) => id.startsWith(joining.id))).toBe(true)
+    for (const node of [a, b]) expect(node.problemCodes).toEqual([])
+  })
+
   test('include a node of the previous version, which advertises only its VTEP', async () => {
     const { a, c } = await startThree()
     a.records.update(

@@ -186,6 +186,18 @@ test('the problems end with their causes', async () => {
   await expect.poll(() => host.navstar('check')).toContain('OK')
 })
 
+test('the loss of the accept rules or of the marks in a host firewall is a repair', async () => {
+  await sh(`nft 'add table inet wall; add ${DENY}'`)
+  for (const [object, edit, repair] of [
+    ['chain inet wall NAVSTAR', 'flush', 'the accept rules'],
+    ['table inet navstar-firewall', 'delete', 'the connection marks'],
+  ] as const) {
+    await vi.waitFor(() => sh(`nft ${edit} ${object}`), WITHIN_15_S)
+    await expect.poll(() => observer.ask(OVERVIEW), WITHIN_15_S).toContain(repair)
+  }
+  await sh('nft delete table inet wall')
+})
+
 test('one repair is an event, and recurring repairs are a problem', async () => {
   const edit = () =>
     observer.run(['nft', 'add table inet navstar-overlay; delete table inet navstar-overlay'])

@@ -122,6 +122,42 @@ describe('the VXLAN port', () => {
     expect(arrived).toEqual(['node'])
   })
 
+  test.for([4, 6] as const)('drops a node’s address on another link, on IPv%i', async (family) => {
+    const [host, stranger] = [basename(at('h2')), `${basename(at('h2'))}-stranger`]
+    await execCommand('ip', ['netns', 'add', stranger])
+    onTestFinished(async () => {
+      await ipIn(host, ['link delete eth1'])
+      await removeNamespaces([stranger])
+    })
+    await ipIn(host, [
+      `link add eth1 up type veth peer name eth0 netns ${stranger}`,
+      'address add 192.0.2.2/24 dev eth1',
+      'address add fd92::2/64 dev eth1 nodad',
+    ])
+    await ipIn(stranger, [
+      'link set eth0 up',
+      'address add 192.0.2.9/24 dev eth0',
+      'address add fd92::9/64 dev eth0 nodad',
+      'route add default via 192.0.2.2',
+      'route add default via fd92::2',
+    ])
+    await useUnderlay(family)
+    await expect
+      .poll(() => nft('h2', 'list chain inet navstar-overlay from-node-address'))
+      .toContain('iifname "eth1"')
+    const [from, source] = [`/run/netns/${stranger}`, [THIRD_NODE[family], 9]] as const
+    const to = [addressOf('h2', family), VXLAN_PORT] as const
+    const probes = { stranger: { from, to, source }, node: { from: at('h1'), to } }
+    await expectOpenPaths(probes)
+    expect(await findArrivingDatagrams(at('h2'), VXLAN_PORT, probes)).toEqual(['node'])
+
+    // While the link with the node's address is missing, the host's other addresses do not replace it.
+    await fixture().change((tables) => {
+      if (tables.host === 'h2') tables.nodeIp = '100.64.0.2' as Ip
+    })
+    expect(await nft('h2', 'list set inet navstar-overlay local4')).not.toContain('192.0.2.2')
+  })
+
   test.for([4, 6] as const)(
     'is never the source port of a masqueraded container, on IPv%i',
     async (family) => {

@@ -151,6 +151,19 @@ describe('the tunnel', () => {
     await fabric.on(1, 'ip', 'link', 'set', 'eth0', 'mtu', '1500')
     await node?.settled()
   })
+
+  test('counts no repair when a VPN restarts with another MTU', async () => {
+    const drifts = node?.tunnel.status().drifts
+    const hasMtu = (mtu: number) => async () =>
+      (await fabric.on(1, 'ip', 'link', 'show', 'vtep1024')).includes(`mtu ${mtu} `)
+    const restart = (mtu: number) =>
+      `ip -4 address flush dev eth0; ip link set eth0 mtu ${mtu}; ip address add 10.99.0.1/24 dev eth0`
+    for (const mtu of [1420, 1500, 1400, 1500]) {
+      await fabric.on(1, 'sh', '-ec', restart(mtu))
+      await until(hasMtu(mtu - 50))
+    }
+    expect(node?.tunnel.status().drifts).toBe(drifts)
+  })
 })
 
 /** Ignores the ifindex, which changes when a link is recreated. */

@@ -3,7 +3,7 @@
  * after a failure. The tests depend on their order.
  */
 import { afterAll, beforeEach, expect, test, vi } from 'vitest'
-import { Lan } from '../../../../testbed/lan/lan.ts'
+import { Lan, USE_UFW } from '../../../../testbed/lan/lan.ts'
 import { requireFeature } from '../../../feature.ts'
 
 vi.setConfig({ testTimeout: 240_000, hookTimeout: 240_000 })
@@ -27,7 +27,7 @@ const serve = (host: number) =>
   lan
     .host(host)
     .sh(
-      `docker run -d --restart always --network navstar --name web --hostname web${host} -l VIP_0=/web${host}:80 nginx`,
+      `docker run -d --restart always --network navstar --name web --hostname web${host} -p 8080:80 -l VIP_0=/web${host}:80 nginx`,
     )
 
 async function expectReached(client: number, server: number): Promise<void> {
@@ -66,14 +66,44 @@ test('the only node serves its containers without a network, and is healthy at a
   await soon(1, 'navstar status; navstar nodes list | grep 10.99.0.11')
 })
 
-test('init --ip moves the node to another link, on which a host with a /32 joins', async () => {
+test('init --ip moves the node to another link, on which a host with a /32 and a strict ufw joins', async () => {
   const [token] = /nvs1\/\S+/.exec(await lan.host(1).sh('navstar init --ip 10.99.1.1')) ?? []
-  await lan.host(2).sh(`
+  const host = lan.host(2)
+  await host.sh(`
     ip -4 address flush dev eth1
     ip address add 10.99.1.2/32 dev eth1
-    ip route add 10.99.1.1 dev eth1`)
-  expect(await lan.host(2).sh(`navstar join ${token}`)).toContain('as 10.99.1.2:')
+    ip route add 10.99.1.1 dev eth1
+    ${USE_UFW}; ufw default deny outgoing; ufw allow out 53`)
+  for (const flag of ['', '--dry-run']) {
+    const { output } = await host.try(`navstar join ${flag} ${token}`)
+    await host.sh(output.match(/^ +ufw .*/gm)?.join('\n') ?? expect.fail(output))
+  }
+  const output = await host.sh(`navstar join ${token}`)
+  expect(output).toContain('as 10.99.1.2:')
+  expect(output).not.toContain('ufw')
   await serve(2)
+  await expectReached(2, 1)
+  expect(await soon(2, 'curl -sSm2 web1.navstar.internal')).toContain('web1')
+})
+
+test('a host reaches a backend with a published port despite the anti-spoofing rule of a VPN', async () => {
+  const rule = 'INPUT -s 10.99.1.0/24 ! -i eth1 -j DROP'
+  await lan.host(1).sh(`iptables -I ${rule}`)
+  expect(await soon(1, 'curl -sSm2 web2.navstar.internal')).toContain('web2')
+  await lan.host(1).sh(`iptables -D ${rule}`)
+})
+
+test('a firewall that is saved with the tables of navstar loads again', async () => {
+  const host = lan.host(1)
+  await host.sh(
+    `nft 'table inet own { chain relay { type filter hook forward priority 0; policy drop; }; }'`,
+  )
+  await soon(1, 'nft list table inet own | grep NAVSTAR')
+  await host.sh(`
+    { echo flush ruleset; nft list ruleset; } >/etc/nftables.conf
+    systemctl restart nftables
+    nft list table inet own`)
+  expect(await host.sh('grep ^table /etc/nftables.conf')).not.toContain('navstar')
   await expectReached(2, 1)
 })
 
