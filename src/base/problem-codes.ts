@@ -253,6 +253,7 @@ const CATALOG = {
     summary: 'Failed to release unused subnets',
     hint: 'See `navstar cluster store show`.',
     hiddenBy: ['NOT_JOINED', 'STORE_FAILED'],
+    delayMs: 60_000, // The work is not urgent, and a store that is starting must not raise an alarm.
   },
   REPAIRS_RECURRING: {
     part: 'drift',

@@ -43,6 +43,9 @@ export interface FilterChain {
   readonly hasDropPolicy: boolean
 }
 
+/** The chains with the role `isolation`, before and since Docker 28. */
+export const ISOLATION_CHAINS = ['DOCKER-ISOLATION-STAGE-2', 'DOCKER-BRIDGE'] as const
+
 /** A host firewall's filter table. */
 export interface HostFirewallTable {
   /** The name for logs and diagnostics, e.g. `iptables-nft` or `table inet firewalld`. */
@@ -161,8 +164,8 @@ export function planFirewallTableUpdate(
   acceptRules: readonly AcceptRule[],
 ): FirewallTableUpdate | undefined {
   const { family, syntax } = table
-  // nft may also list the raw table of iptables, but only iptables finds the jumps in it.
-  if (syntax === 'nft' && ownChain === 'NAVSTAR-RAW') return undefined
+  // nft may also list a table of iptables, but only iptables finds the jumps to these chains.
+  if (syntax === 'nft' && ['NAVSTAR-RAW', 'NAVSTAR-SKIP'].includes(ownChain)) return undefined
   const rules = acceptRules
     .filter((rule) => (rule.family ?? family) === (family ?? rule.family))
     .map((rule) => rule[syntax])

@@ -13,6 +13,7 @@ import {
   findJumpRulePositions,
   type HostFirewallRule,
   type HostFirewallTable,
+  ISOLATION_CHAINS,
 } from './host-table.ts'
 
 /** The `filter` or `raw` table of one iptables variant (legacy or nf_tables, IPv4 or IPv6). */
@@ -99,8 +100,7 @@ const FILTER_CHAINS = [
   ['FORWARD', 'forward'],
   ['INPUT', 'input'],
   ['OUTPUT', 'output'],
-  ['DOCKER-ISOLATION-STAGE-2', 'isolation'],
-  ['DOCKER-BRIDGE', 'isolation'], // Docker 28 and later
+  ...ISOLATION_CHAINS.map((chain) => [chain, 'isolation'] as const),
   ['DOCKER', 'unprotected'],
   ['PREROUTING', 'raw'],
 ] as const

@@ -8,12 +8,13 @@
 import type { ExecCommand } from '../base/exec.ts'
 import type { IpFamily } from '../model/ip.ts'
 import { supportsPolicies } from './firewalld/policies.ts'
-import type {
-  FilterChain,
-  FirewallRuleEffect,
-  FirewallTableUpdate,
-  HostFirewallRule,
-  HostFirewallTable,
+import {
+  type FilterChain,
+  type FirewallRuleEffect,
+  type FirewallTableUpdate,
+  type HostFirewallRule,
+  type HostFirewallTable,
+  ISOLATION_CHAINS,
 } from './host-table.ts'
 
 /** An nftables table that has a filter chain. */
@@ -117,7 +118,10 @@ function parseTable(listing: string): Pick<HostFirewallTable, 'filterChains' | '
   for (const { chain, rule } of (JSON.parse(listing) as Listing).nftables) {
     if (chain !== undefined) {
       chains.set(chain.name, [])
-      const role = roleOf(chain)
+      // Docker's chains are in a native table once the operator has saved and reloaded the ruleset.
+      const role = ISOLATION_CHAINS.some((name) => name === chain.name)
+        ? 'isolation'
+        : roleOf(chain)
       if (role)
         filterChains.push({ chain: chain.name, role, hasDropPolicy: chain.policy === 'drop' })
     } else if (rule !== undefined) {

@@ -90,15 +90,18 @@ export async function startVxlan(
       log.debug('updated VXLAN tunnels', { operations, durationMs })
     },
   })
-  const readAll = (): void => {
-    sync.invalidate()
+  const readLinks = (): void => {
     loop.refresh()
     loop.wake() // The desired state has changed, so the differences are no drift.
+  }
+  const readAll = (): void => {
+    sync.invalidate()
+    readLinks()
   }
   kernel.watch((event) => {
     const invalidation = sync.classifyEvent(event)
     if (invalidation === 'tables') sync.invalidate()
-    if (invalidation === 'underlay') loop.refresh()
+    if (invalidation === 'underlay') readLinks()
     else if (invalidation !== undefined) loop.invalidate(`${event.kind} ${event.subject}`)
   }, 'tunnels')
   for (const table of [networks, ownSubnets, vteps]) scope.defer(table.onChange(readAll))
@@ -112,7 +115,7 @@ export async function startVxlan(
       sync.markDirty(keys)
       const hasLoaded = sync.isComplete !== wasComplete
       if (hasLoaded && sync.hasDeferredChanges) readAll()
-      else if (hasLoaded || sync.hasOtherPaths) loop.refresh()
+      else if (hasLoaded || sync.hasOtherPaths) readLinks()
       else loop.wake()
       wasComplete = sync.isComplete
     }),

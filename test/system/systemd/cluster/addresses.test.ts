@@ -115,4 +115,5 @@ test('containers start before the link with the configured address is up', async
   await expectReached(1, 2)
   await expectReached(2, 1)
   await soon(1, 'navstar status --cluster')
+  expect(await lan.host(2).sh('journalctl -b -u navstar')).not.toMatch(/tunnels were changed/)
 })
