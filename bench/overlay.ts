@@ -93,7 +93,7 @@ async function program(
 async function programFlannel(fabric: Fabric, peers: readonly OverlayPeer[]): Promise<Cost> {
   const dev = 'dev flannel.1'
   const link = 'type vxlan id 1 dstport 8472 local 10.99.0.2 nolearning'
-  const ip = peers.flatMap(({ address, address6, mac, blocks: [block], nodeIp }) => {
+  const ip = peers.flatMap(({ address, address6, mac, leases: [block], nodeIp }) => {
     const [four, six] = block?.subnets ?? []
     return [
       `neigh replace ${address} lladdr ${mac} ${dev} nud permanent`,

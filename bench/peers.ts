@@ -196,7 +196,7 @@ function navstar(dataplane: string, { isForwarding }: { isForwarding: boolean })
     await writeFile(file, formatFile(backendsOf(0)))
     if (isForwarding) await inNamespace(host, 'echo 1 > /proc/sys/net/ipv4/ip_forward')
     const options = [
-      ...['--ip', linkAddresses(number).client, '--mesos', 'none', '--docker', 'none'],
+      ...['--ip', linkAddresses(number).client, '--mesos', 'none', '--docker-host', 'none'],
       ...['--services-file', file, '--dataplane', dataplane, '--dns-listen', `${NAME_SERVER}:53`],
       ...['--cgroup', host.cgroup, '--bpf-pin-directory', host.pinDirectory],
       ...['--state-directory', join(directory, 'state')],

@@ -84,7 +84,7 @@ function buildNodeRecords(index: number, nodeIp: Ip): LocalGossipRecord[] {
       nodeIp,
       address: `44.128.${octetsOf(vtep)}` as Ipv4,
       mac: `02:5c:a1:e0:${suffix.slice(0, 2)}:${suffix.slice(2)}` as Mac,
-      blocks: [subnet],
+      leases: [subnet],
     }),
   ]
 }
@@ -124,7 +124,7 @@ function signRecords(
     parameters,
   )
   const version = records.length
-  const head = { kind: 'head', node, version, ...parameters, digest: set.digest() } as const
+  const head = { kind: 'digest', node, version, ...parameters, digest: set.digest() } as const
   const signedDigest = signer.sign<SignedGossipRecordsDigest>(head)
   return { kind: 'delta', signedDigest, from: 0, through: version, ageMs: 0, records }
 }

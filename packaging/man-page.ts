@@ -6,7 +6,6 @@ import {
   formatCommandSynopsis,
   formatFlag,
   formatFlagHelp,
-  listVisibleFlags,
 } from '../src/cli/help.ts'
 import { flattenEntry } from '../src/cli/parse.ts'
 import { READ_ONLY_COMMAND_FLAGS } from '../src/cli/watch.ts'
@@ -58,7 +57,7 @@ function paragraphsOf(description: string | undefined): string[] {
 
 function commandLines(command: CliCommand): string[] {
   const { summary, description } = command
-  const flags = listVisibleFlags(command)
+  const { flags } = command
   const shared = SHARED_FLAGS.filter(([, group]) => group.every((flag) => flags.includes(flag)))
   return [
     `.SS "${escaped(formatCommandSynopsis(command))}"`,

@@ -188,10 +188,6 @@ export declare class NetworkNamespace {
   attachToLink(options: TcxAttachOptions): Promise<undefined>
   /** Lists all qdiscs, each as a pair of its interface's index and its kind. */
   qdiscs(): Promise<string>
-  /** Lists navstar's tc BPF programs on the given interfaces. Deleted interfaces are skipped. */
-  linkPrograms(linkIndexes: Array<number>): Promise<string>
-  /** Detaches navstar's tc BPF programs from the given interfaces. Resolves with the failures. */
-  detachFromLinks(linkIndexes: Array<number>): Promise<Array<KernelOperationRejection>>
   /**
    * Opens a namespace by path, e.g. `/run/netns/blue`, or the process's own if there is no path.
    *

@@ -8,7 +8,7 @@ import { once } from 'node:events'
 import { readFileSync, readlinkSync } from 'node:fs'
 import type { IncomingMessage } from 'node:http'
 import { text as readText } from 'node:stream/consumers'
-import { isErrorCode, translateLegacyErrorCode } from '../base/error-codes.ts'
+import { isErrorCode } from '../base/error-codes.ts'
 import { NavstarError } from '../base/errors.ts'
 import { http } from '../base/net.ts'
 import { toSingleLine } from '../base/text.ts'
@@ -18,7 +18,6 @@ import {
   UntrustedListenerError,
 } from '../kernel/listeners.ts'
 import { MIGRATION_PORTS } from '../model/migration.ts'
-import { RENAMED_API_PATHS, translateApiResponseForRelease } from './previous-spelling.ts'
 
 const TIMEOUT_MS = 5_000
 
@@ -30,10 +29,10 @@ export interface DaemonSocketAndTokenResponse {
   /** A random id that changes each time the daemon starts. */
   readonly runId: string
   readonly socketPath: string
-  /** The API's loopback `address:port`. A daemon of the previous release omits it. */
-  readonly address?: string
-  /** The daemon's {@link identifyNetworkNamespace}. A daemon of the previous release omits it. */
-  readonly namespace?: string
+  /** The API's loopback `address:port`. */
+  readonly address: string
+  /** The daemon's {@link identifyNetworkNamespace}. */
+  readonly namespace: string
   /** The API token. It is included only in responses on the Unix socket. */
   readonly token?: string
 }
@@ -123,8 +122,7 @@ export async function findDaemonUnixSocket(
 }
 
 /**
- * Sends a request to the daemon's API. If the daemon is an older version, the field names in its
- * response are translated to the current ones.
+ * Sends a request to the daemon's API.
  *
  * @param configured the API's address, e.g. `127.0.0.1:62080`
  * @param path e.g. `/v1/vips`, with a query if any
@@ -137,13 +135,7 @@ export async function fetchApi<Answer>(
   options: RequestOptions = {},
 ): Promise<Answer> {
   const address = options.socketPath === undefined ? await locateApi(configured) : configured
-  const response = await sendRequest(address, path, options).catch((error: unknown) => {
-    const [previousPath] = [...RENAMED_API_PATHS].find(([, current]) => current === path) ?? []
-    const isNotFound = error instanceof NavstarError && error.code === 'ADMIN_NOT_FOUND'
-    if (previousPath === undefined || !isNotFound) throw error
-    return sendRequest(address, previousPath, options)
-  })
-  return translateApiResponseForRelease(path, response, 'current') as Answer
+  return (await sendRequest(address, path, options)) as Answer
 }
 
 async function sendRequest(
@@ -201,9 +193,8 @@ function parseJson(text: string): unknown {
  * the HTTP server is not navstar.
  */
 function parseErrorResponse(content: unknown, attempt: string): NavstarError {
-  const { code: sentCode, message, hint } = (content ?? {}) as Readonly<Record<string, unknown>>
-  const code = typeof sentCode === 'string' ? translateLegacyErrorCode(sentCode) : ''
-  if (!isErrorCode(code))
+  const { code, message, hint } = (content ?? {}) as Readonly<Record<string, unknown>>
+  if (typeof code !== 'string' || !isErrorCode(code))
     return new NavstarError('ADMIN_UNREACHABLE', {
       attempt,
       cause: 'the server at this address is not navstar',

@@ -59,7 +59,7 @@ export interface DaemonComponents {
 export interface OverlayTopology {
   readonly networks: Table<NetworkName, Network>
   /** The overlay subnets that are leased to this node. */
-  readonly blocks: Table<SubnetKey, NodeSubnet>
+  readonly leases: Table<SubnetKey, NodeSubnet>
   readonly vteps: Table<NodeId, Vtep>
   /** Returns all other nodes of the overlay, with their VTEPs and subnets. */
   readonly others: () => Iterable<OverlayNode>
@@ -70,5 +70,5 @@ export interface OverlayTopology {
 /** A node of the overlay, with its VTEP, its underlay address and its subnets. */
 export interface OverlayNode extends Vtep {
   readonly nodeIp: Ip
-  readonly blocks: readonly NodeSubnet[]
+  readonly leases: readonly NodeSubnet[]
 }

@@ -40,7 +40,6 @@ import {
   waitForTurn,
 } from './connection-quota.ts'
 import { EVENT_STREAM_PATH, EventStreamServer } from './events.ts'
-import { RENAMED_API_PATHS, translateApiResponseForRelease } from './previous-spelling.ts'
 import { createMetricsRoutes } from './prometheus/exposition.ts'
 import { type ApiRoutes, findApiRoute, RawHttpResponse } from './route.ts'
 import { createUiRoutes } from './ui-files.ts'
@@ -158,7 +157,7 @@ async function isServedByDaemonOfThisHost(address: string): Promise<boolean> {
   ).catch(() => undefined)
   if (access?.runId === undefined) return false
   // The listener may also be an SSH tunnel to the daemon of another host.
-  return access.namespace === undefined || access.namespace === identifyNetworkNamespace()
+  return access.namespace === identifyNetworkNamespace()
 }
 
 /**
@@ -314,10 +313,7 @@ async function dispatch(
   shared: ServerState,
 ): Promise<void> {
   const { method = 'GET', url = '/', headers } = response.req
-  // Some API paths were renamed after the previous navstar release. A request for an old path is
-  // still served, and its response uses the old JSON field names.
-  const renamedTo = RENAMED_API_PATHS.get(url.split('?')[0] ?? url)
-  const { pathname, query, get, post } = findApiRoute(shared.routes, renamedTo ?? url)
+  const { pathname, query, get, post } = findApiRoute(shared.routes, url)
   const attempt = `${method} ${pathname}`
   if (attempt === `GET ${EVENT_STREAM_PATH}`)
     return shared.events.serve(query.getAll('path'), response)
@@ -337,10 +333,7 @@ async function dispatch(
     throw new NavstarError('ADMIN_METHOD_REFUSED', { attempt })
   }
   const body = method === 'POST' ? await readBody(response.req) : undefined
-  const current = await handler(query, body, headers)
-  const result = renamedTo
-    ? translateApiResponseForRelease(renamedTo, current, 'previous')
-    : current
+  const result = await handler(query, body, headers)
   send(response, result instanceof RawHttpResponse ? result : jsonResponse(result))
 }
 

@@ -38,8 +38,7 @@ export interface BinaryFieldCodec {
   /** A boolean, encoded as one byte: 0 or 1. */
   flag(value: boolean): boolean
   /**
-   * A boolean at the very end of a message. The byte is omitted if the value is false, which keeps
-   * the message compatible with older versions that lack the field.
+   * A boolean at the very end of a message. The byte is omitted if the value is false.
    */
   lastFlag(value: boolean): boolean
   u16(value: number): number

@@ -55,7 +55,7 @@ export const API_ERROR_CODES = {
   },
   ORDER_REFUSED: {
     summary: 'A node could not verify the sender of an order',
-    hint: 'Try again, or run the command on the affected node. An older node must send from its gossip address.',
+    hint: 'Try again, or run the command on the affected node.',
   },
 } as const
 
@@ -526,42 +526,6 @@ export const ERROR_CODES: Readonly<Record<ErrorCode, ErrorDescription>> = {
   ...GENERAL_ERROR_CODES,
   ...JOIN_ERROR_CODES,
   ...OVERLAY_ERROR_CODES,
-}
-
-/**
- * Maps the error codes of navstar's previous release to their current names. Messages between nodes
- * still use the old codes, so that older nodes understand them. An old code is never reused.
- */
-const RETIRED_CODES: ReadonlyMap<string, ErrorCode> = new Map([
-  ['ATTACHMENTS_NOT_KEPT', 'ATTACHMENTS_WRITE_FAILED'],
-  ['BLOCKS_EXHAUSTED', 'SUBNETS_EXHAUSTED'],
-  ['BUNDLE_NOT_WRITTEN', 'BUNDLE_WRITE_FAILED'],
-  ['DNS_SILENT', 'DNS_TIMEOUT'],
-  ['GOSSIP_KEYS_INVALID', 'KEYRING_INVALID'],
-  ['GOSSIP_KEY_INVALID', 'IDENTITY_KEY_INVALID'],
-  ['MASTER_SILENT', 'MASTER_TIMEOUT'],
-  ['NETWORK_CONTRADICTED', 'NETWORK_CONFIG_MISMATCH'],
-  ['NODE_IS_COPY', 'NODE_CLONED'],
-  ['NODE_RUNS_TWICE', 'NODE_ID_DUPLICATE'],
-  ['NODE_UNANSWERED', 'NODE_TIMEOUT'],
-  ['PEER_CONTESTED', 'PEER_CONFLICT'],
-  ['PLANE_SWITCH_FAILED', 'DATAPLANE_SWITCH_FAILED'],
-  ['PLANE_UNAVAILABLE', 'DATAPLANE_UNAVAILABLE'],
-  ['STATE_NOT_WRITTEN', 'STATE_WRITE_FAILED'],
-  ['VIP_OPTION_CONTESTED', 'VIP_OPTION_CONFLICT'],
-])
-
-/**
- * Translates an error code that an older navstar release uses to the code's current name. Any other
- * code is returned unchanged.
- */
-export function translateLegacyErrorCode(code: string): string {
-  return RETIRED_CODES.get(code) ?? code
-}
-
-/** Translates a current error code to its equivalent in navstar's previous release. */
-export function toLegacyErrorCode(code: string): string {
-  return [...RETIRED_CODES].find(([, current]) => current === code)?.[0] ?? code
 }
 
 export function isErrorCode(code: string): code is ErrorCode {

@@ -23,11 +23,8 @@ import { readStateFile, replaceFile } from './files.ts'
 import { nonNegativeIntegerSchema } from './schema.ts'
 import type { Table } from './table.ts'
 
-/**
- * The time of a claim that was published without one, as by the previous version. It lies centuries
- * ahead, so such a claim wins only against the claims that were made while it was visible.
- */
-export const UNDATED_CLAIM_MS: number = 2 ** 44
+/** Stands for the time of a claim that has none, such as a PTR record or a malformed record. */
+export const LAST_RANK_MS: number = Number.MAX_SAFE_INTEGER
 /** Added to the time of a provisional claim, which puts it behind all final claims. */
 const PROVISIONAL_OFFSET_MS = 2 ** 45
 const MIN_SAVE_INTERVAL_MS = 1000

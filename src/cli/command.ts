@@ -42,10 +42,6 @@ export interface CliFlag {
   readonly forms?: readonly string[]
   /** The names of flags that cannot be combined with this one. */
   readonly excludes?: readonly string[]
-  /** A boolean flag's names in earlier releases, which the help omits. */
-  readonly aliases?: readonly string[]
-  /** Set on a flag that is accepted only for the scripts of earlier releases. */
-  readonly isHidden?: boolean
 }
 
 /** The parsed command line of a subcommand. */
@@ -64,8 +60,6 @@ interface CliEntryBase {
   readonly summary: string
   /** The paragraphs that follow the summary in `--help`. */
   readonly description?: string
-  /** Other spellings of the last word, which the help omits. */
-  readonly aliases?: readonly string[]
 }
 
 /** A noun such as `navstar nodes`, with its verbs. */
@@ -226,8 +220,8 @@ export async function callDaemonApi<View>(
   const configured = await tryConfiguredApiSocket(args, address)
   if (configured !== undefined) return send({ socketPath: configured.socketPath })
   if (options?.body === undefined) return send()
-  // Ask the daemon where its socket is. If that fails, for example because an older daemon has
-  // no socket, fall back to TCP. If the daemon is down, the TCP request then reports the error.
+  // Ask the daemon where its socket is. If that fails, fall back to TCP. If the daemon is down,
+  // the TCP request then reports the error.
   const access = await findDaemonUnixSocket(address).catch(() => undefined)
   return send(access ? { socketPath: access.socketPath } : { token: await loadApiToken(args) })
 }

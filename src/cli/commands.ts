@@ -121,9 +121,7 @@ function print(text: string): number {
 
 /** @throws NavstarError `USAGE_INVALID` */
 async function findTopLevelCommand(word: string, rest: readonly string[]): Promise<FoundCommand> {
-  const entry =
-    (await LOADERS.get(word)?.(RUNS_FROM_RELEASE_PACKAGE)) ??
-    (await (await import('./old-spellings.ts')).loadOldCommand(word))
+  const entry = await LOADERS.get(word)?.(RUNS_FROM_RELEASE_PACKAGE)
   if (entry !== undefined) return findCommand(entry, rest)
   const meant = await suggestCommand(word)
   throw new NavstarError('USAGE_INVALID', {

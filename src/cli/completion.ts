@@ -3,7 +3,6 @@
  * static and never run navstar, so completion is instant.
  */
 import type { CliCommand, CliEntry, CliFlag } from './command.ts'
-import { listVisibleFlags } from './help.ts'
 import { flattenEntry, verbOf } from './parse.ts'
 
 /** The script generator for each supported shell. */
@@ -40,7 +39,7 @@ export function createCompletionCommand(commands: () => Promise<readonly CliEntr
 }
 
 function flagsWithHelp(entry: CliEntry): CliFlag[] {
-  const flags = 'commands' in entry ? [] : listVisibleFlags(entry)
+  const flags = 'commands' in entry ? [] : entry.flags
   return [...flags, { name: 'help', help: 'Show the command’s help' }]
 }
 

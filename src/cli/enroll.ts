@@ -38,7 +38,7 @@ import { canAsk, requireConfirmation, YES_FLAG } from './confirm.ts'
 
 export const ENROLL_FLAGS: readonly CliFlag[] = [
   { ...YES_FLAG, help: 'Do not ask; without a terminal, the command never asks' },
-  { name: 'dry-run', help: 'Show the planned changes, and apply none', isHidden: true },
+  { name: 'dry-run', help: 'Show the planned changes, and apply none' },
   ...CONFIG_FLAGS.filter(({ name }) => name === 'ip' || name === 'config'),
 ]
 

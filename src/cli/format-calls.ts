@@ -4,11 +4,7 @@ import { formatNumber, formatTable, formatTitledSection } from './format.ts'
 
 const HEADINGS = ['calls', 'att/s', 'fail/s', 'total']
 
-/** Returns both sections. A daemon of the previous version reports neither. */
-export function formatCalls({
-  callers = [],
-  dependencies = [],
-}: Partial<ServiceDetailsResponse>): string[] {
+export function formatCalls({ callers, dependencies }: ServiceDetailsResponse): string[] {
   const inbound = callers.map(({ name, kind, task = '-', host, ...traffic }) => {
     return [name, kind, host, ...formatCells(traffic), task]
   })

@@ -1,4 +1,4 @@
-/** Formats the help of `navstar`, of a group and of a command. Hidden flags and aliases are omitted. */
+/** Formats the help of `navstar`, of a group and of a command. */
 import type { CliCommand, CliEntry, CliFlag, CliGroup } from './command.ts'
 import { alignColumns } from './command.ts'
 import { verbOf } from './parse.ts'
@@ -58,10 +58,7 @@ export function formatGroupHelp({ name, summary, description, commands }: CliGro
 /** Returns the text of `navstar COMMAND --help`. `invocation` replaces `navstar COMMAND` in it. */
 export function formatCommandHelp(command: CliCommand, invocation?: string): string {
   const usage = `Usage: ${formatCommandSynopsis(command, invocation)}`
-  const rows = listVisibleFlags(command).map((flag) => [
-    `  ${formatFlag(flag)}`,
-    formatFlagHelp(flag),
-  ])
+  const rows = command.flags.map((flag) => [`  ${formatFlag(flag)}`, formatFlagHelp(flag)])
   const paragraphs = [
     usage,
     `${command.summary}.`,
@@ -85,10 +82,6 @@ function formatOperands(entry: CliEntry): string {
   const forms = operands.filter((form) => form !== '').join(' | ')
   if (forms === '') return ''
   return operands.includes('') ? ` [${forms}]` : ` ${forms}`
-}
-
-export function listVisibleFlags({ flags }: CliCommand): CliFlag[] {
-  return flags.filter(({ isHidden }) => !isHidden)
 }
 
 /** Returns a flag with its placeholder, e.g. `--node NODE`. */

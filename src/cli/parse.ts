@@ -6,7 +6,6 @@
 import { parseArgs } from 'node:util'
 import { NavstarError } from '../base/errors.ts'
 import { suggestName } from '../base/suggest.ts'
-import { OPTION_ALIASES, resolveOptionAliases } from '../config/aliases.ts'
 import type { CliCommand, CliEntry, CliFlag, CliGroup, ParsedArgs } from './command.ts'
 
 /** The command or group that a command line names, and the arguments that remain for it. */
@@ -36,9 +35,7 @@ export function findCommand(entry: CliEntry, argv: readonly string[]): FoundComm
   const flags = entries.flatMap((each) => ('flags' in each ? each.flags : []))
   const word = tokenize(flags, argv).find((token) => token.kind === 'positional')
   if (word === undefined) return { entry, rest: argv }
-  const child = entry.commands.find(
-    (each) => verbOf(each) === word.value || each.aliases?.includes(word.value),
-  )
+  const child = entry.commands.find((each) => verbOf(each) === word.value)
   if (child === undefined) throw unknownVerb(entry, word.value)
   return findCommand(child, argv.toSpliced(word.index, 1))
 }
@@ -58,21 +55,9 @@ export function hideJoinToken(word: string): string {
   return word.includes('nvs1/') ? 'nvs1/…' : word
 }
 
-/** Maps each accepted spelling of the flags, without its dashes, to the flag. */
-function indexFlags(flags: readonly CliFlag[]): Map<string, CliFlag> {
-  const byName = new Map(
-    flags.flatMap((flag) => [flag.name, ...(flag.aliases ?? [])].map((name) => [name, flag])),
-  )
-  for (const [alias, name] of OPTION_ALIASES) {
-    const flag = byName.get(name)
-    if (flag !== undefined) byName.set(alias, flag)
-  }
-  return byName
-}
-
 function tokenize(flags: readonly CliFlag[], argv: readonly string[]) {
   const options = Object.fromEntries(
-    [...indexFlags(flags)].map(([name, { placeholder }]) => [
+    flags.map(({ name, placeholder }) => [
       name,
       { type: placeholder === undefined ? ('boolean' as const) : ('string' as const) },
     ]),
@@ -95,9 +80,9 @@ export function parseFlags(
     const hint = `See ${invocation} --help.`
     throw new NavstarError('USAGE_INVALID', { attempt: invocation, cause, hint })
   }
-  const byName = indexFlags(command.flags)
+  const byName = new Map(command.flags.map((flag) => [flag.name, flag]))
   const operands: string[] = []
-  const texts: [string, string][] = []
+  const values: Record<string, string> = {}
   const switches = new Set<string>()
   for (const token of tokenize(command.flags, argv)) {
     if (token.kind === 'positional') operands.push(token.value)
@@ -106,9 +91,8 @@ export function parseFlags(
     const problem = findValueProblem(flag, token)
     if (problem !== undefined) refuse(problem)
     if (token.value === undefined) switches.add(flag.name)
-    else texts.push([token.name, token.value])
+    else values[flag.name] = token.value
   }
-  const values = Object.fromEntries(resolveOptionAliases(texts))
   const { operands: forms = [''] } = command
   const form =
     forms.find((each) => matchesForm(each, operands)) ??
@@ -130,7 +114,7 @@ function findValueProblem(
 }
 
 function describeUnknownFlag({ flags }: CliCommand, rawName: string): string {
-  const names = [...flags.filter(({ isHidden }) => !isHidden).map(({ name }) => name), 'help']
+  const names = [...flags.map(({ name }) => name), 'help']
   const meant = suggestName(rawName.replace(/^-+/, ''), names)
   return `unknown flag ${hideJoinToken(rawName)}${meant ? ` (did you mean --${meant}?)` : ''}`
 }

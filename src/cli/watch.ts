@@ -99,7 +99,7 @@ export async function* pollDaemon<View>(
 }
 
 /** Exits the process when standard output is closed, for example by `| head`. */
-export function exitOnClosedPipe(): void {
+function exitOnClosedPipe(): void {
   process.stdout.on('error', ({ code }: NodeJS.ErrnoException) =>
     process.exit(code === 'EPIPE' ? 0 : 1),
   )

@@ -90,7 +90,7 @@ async function handleRequest(
 export interface ContainerIpamAndNodeSubnets {
   readonly addresses: ContainerIpam
   /** The subnets that are leased to this node, oldest first. */
-  readonly blocks: Table<SubnetKey, NodeSubnet>
+  readonly leases: Table<SubnetKey, NodeSubnet>
   /** Releases an address if it belongs to a Docker container that no longer exists. */
   readonly releaseIfAbandoned?: (address: Ip) => Promise<void>
   /** Returns true if an interface with the lease's MAC address is connected to the bridge. */
@@ -160,13 +160,13 @@ async function requestAddress(
   const pool = parsePoolId(getJsonStringField(request, 'PoolID') ?? '')
   const { network, family } = pool
   const own = listOwnSubnets(pool, ipam)
-  const subnet = pool.subnet ?? own[0]
-  if (subnet !== undefined && own.length > 0 && !own.includes(subnet))
+  const { subnet } = pool
+  if (own.length > 0 && !own.includes(subnet))
     throw invalid('allocate an address', `${subnet} no longer belongs to this node`)
   const options = getJsonObjectField(request, 'Options')
   if (options['RequestAddressType'] === GATEWAY_TYPE) {
-    const prefix = parseCidr(subnet ?? '')
-    if (prefix === undefined) throw invalid('allocate a gateway', 'this node has no subnet yet')
+    const prefix = parseCidr(subnet)
+    if (prefix === undefined) throw invalid('allocate a gateway', 'the pool names no subnet')
     const gateway = ipFromBigint(ipToBigint(prefix.base) + 1n, family)
     return { Address: `${gateway}/${prefix.prefixLength}`, Data: {} }
   }
@@ -178,7 +178,7 @@ async function requestAddress(
   const kept = await listAddressesToKeep(pool, containerId, ipam)
   const attachment = await attachWhenReady(ipam.addresses, {
     network,
-    ...(subnet !== undefined && { subnet }), // Docker knows the gateway of only one subnet.
+    subnet, // Docker knows the gateway of only one subnet.
     containerId,
     interfaceName: 'eth0',
     runtime: 'docker',
@@ -251,20 +251,19 @@ async function releaseAddress(
 interface Pool {
   readonly network: NetworkName
   readonly family: 4 | 6
-  /** Undefined in a pool id of the previous version, which stands for the node's oldest subnet. */
-  readonly subnet: string | undefined
+  readonly subnet: string
 }
 
 function parsePoolId(poolId: string): Pool {
   const [name = '', digit, ...prefix] = poolId.split('/')
   const network = parseNetworkName(name)
   if (network === undefined) throw invalid(`use pool ${poolId}`, 'it does not name a network')
-  return { network, family: digit === '6' ? 6 : 4, subnet: prefix.join('/') || undefined }
+  return { network, family: digit === '6' ? 6 : 4, subnet: prefix.join('/') }
 }
 
 /** Returns this node's subnets of a pool's network and IP version, oldest first. */
-function listOwnSubnets({ network, family }: Pool, { blocks }: ContainerIpamAndNodeSubnets) {
-  const own = [...blocks.snapshot.rows.values()].filter((block) => block.network === network)
+function listOwnSubnets({ network, family }: Pool, { leases }: ContainerIpamAndNodeSubnets) {
+  const own = [...leases.snapshot.rows.values()].filter((block) => block.network === network)
   const prefixes = own.flatMap(({ subnets }) => subnets)
   return prefixes.filter(({ base }) => familyOf(base) === family).map(formatCidr)
 }

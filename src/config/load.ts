@@ -11,7 +11,6 @@ import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { checkSecretFileMode } from '../base/files.ts'
 import { suggestSpelling } from '../base/suggest.ts'
 import { parseYaml } from '../base/yaml.ts'
-import { OPTION_ALIASES, resolveOptionAliases } from './aliases.ts'
 import {
   type ConfigOption,
   type ConfigSectionOptionDefinitions,
@@ -53,9 +52,6 @@ const BY_NAME = new Map(ALL_OPTIONS.map((option) => [option.name, option]))
 
 /** Maps an environment variable to its option, for example `NAVSTAR_VIP_RANGE` to `vip-range`. */
 const BY_VARIABLE = new Map(ALL_OPTIONS.map(({ name }) => [toVariableName(name), name]))
-const ALIAS_BY_VARIABLE = new Map(
-  [...OPTION_ALIASES.keys()].map((name) => [toVariableName(name), name]),
-)
 
 function toVariableName(option: string): string {
   return `NAVSTAR_${option.toUpperCase().replaceAll('-', '_')}`
@@ -81,14 +77,13 @@ export function collectRawOptionValues(
 type RawValues = ConfigSources['flags']
 
 function textSettings(origin: string, texts: RawValues): [string, Setting][] {
-  return resolveOptionAliases(Object.entries(texts)).flatMap(([name, text]) =>
+  return Object.entries(texts).flatMap(([name, text]) =>
     text === undefined ? [] : [[name, { origin, text: () => text }]],
   )
 }
 
 function fileSettings(file: ConfigFile, problems: string[]): [string, Setting][] {
-  const entries = resolveOptionAliases(file.entries.map((entry) => [entry.name, entry]))
-  return entries.flatMap(([name, { value, place }]) => {
+  return file.entries.flatMap(({ name, value, place }) => {
     const option = BY_NAME.get(name)
     if (option) return [[name, { origin: place, text: () => readFileValue(value, option, file) }]]
     // The error message quotes an unknown key only if it resembles an option name, because any
@@ -103,7 +98,7 @@ function fileSettings(file: ConfigFile, problems: string[]): [string, Setting][]
 function readEnvironment(environment: RawValues, problems: string[]): RawValues {
   const own = Object.entries(environment).filter(([variable]) => variable.startsWith('NAVSTAR_'))
   const named = own.flatMap(([variable, text]) => {
-    const name = BY_VARIABLE.get(variable) ?? ALIAS_BY_VARIABLE.get(variable)
+    const name = BY_VARIABLE.get(variable)
     if (name !== undefined) return [[name, text]]
     problems.push(
       `environment: unknown ${variable}${suggestSpelling(variable, BY_VARIABLE.keys())}`,

@@ -221,7 +221,7 @@ async function chooseDataplane(
   const selection = await selectDataplane(config.l4lb, stateDirectory)
   await selection.attachedPrograms.assertReachable(selection, config.l4lb)
   const { damage } = selection.override
-  if (damage !== undefined) state.reportLoss('plane.json', damage)
+  if (damage !== undefined) state.reportLoss('dataplane.json', damage)
   const { kind, reason, selectionReason, note } = selection.choice
   log.info('dataplane chosen', { dataplane: kind, reason, selectionReason, ...(note && { note }) })
   return selection
@@ -462,8 +462,7 @@ function startMonitorAndServeApi(
     hostname: hostname(),
     zone: components.config.l4lb.zone,
     version: VERSION,
-    plane: l4lb.dataplane.kind,
-    reportsClients: true as const,
+    dataplane: l4lb.dataplane.kind,
   })
   const read = createPeerApiRequestHandler(components)
   const workloads = () => ({

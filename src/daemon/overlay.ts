@@ -104,20 +104,20 @@ export async function startOverlayNetworking(
     },
   )
   const { addresses, records } = overlay
-  const { ownSubnets: blocks, vteps } = overlay.allocation
+  const { ownSubnets: leases, vteps } = overlay.allocation
   const dockerNetworks = new DockerNetworkKeeper(ctx, config.cni, {
     docker: dependencies.docker,
     networks: overlay.networks.table,
-    ownSubnets: blocks,
+    ownSubnets: leases,
     vtepRanges: [widenVtepRangeIfDefault(config.overlay), config.overlay.vtepRange6],
     addresses,
   })
   const releaseIfAbandoned = (address: Ip) => dockerNetworks.releaseIfAbandoned(address)
-  await startCni(ctx, config.cni, { addresses, blocks, releaseIfAbandoned, isOnBridge })
+  await startCni(ctx, config.cni, { addresses, leases, releaseIfAbandoned, isOnBridge })
   const others = () => overlay.peers.peers.snapshot.rows.values()
   const topology = {
     networks: overlay.networks.table,
-    blocks,
+    leases,
     vteps,
     others,
     tunnel: overlay.tunnel,
@@ -141,7 +141,7 @@ async function startWithDcosModules(
   }
   const {
     networks,
-    ownSubnets: blocks,
+    ownSubnets: leases,
     vteps,
     peers,
     tunnel,
@@ -157,7 +157,7 @@ async function startWithDcosModules(
     isStandby,
   })
   const others = () => peers.snapshot.rows.values()
-  return { topology: { networks, blocks, vteps, others, tunnel }, records }
+  return { topology: { networks, leases, vteps, others, tunnel }, records }
 }
 
 /** Returns the address of a DNS listener as a /32 or /128, or an empty list if it is invalid. */

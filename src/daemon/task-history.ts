@@ -60,7 +60,7 @@ function findRecordsOfThisHost({
 
 /**
  * Converts a node's gossip records back to tasks. Each running task of Mesos, Nomad or Docker has a DNS
- * record. A backend without one came from the services file, or from Docker under the previous version.
+ * record. A backend without one came from the services file.
  */
 export function rebuildTasks(
   records: readonly GossipRecordWithOrigin[],

@@ -193,9 +193,7 @@ async function startTaskSources(
     merge(keys)
     for (const save of savers) save()
   }
-  // The previous version saved no Nomad tasks, so that file alone is no sign of lost state.
-  const isNomadNew = mesosFile.tasks !== undefined && dockerFile.tasks !== undefined
-  const recoverable = toRecoverableSources({ mesos, nomad, docker, services }, isNomadNew)
+  const recoverable = toRecoverableSources({ mesos, nomad, docker, services })
   if (history !== undefined) recovery.start(ctx, recoverable, { history, onChange })
   return { tasks: merged.table, mesos, nomad, docker, services, nodeIp }
 }
@@ -258,10 +256,12 @@ function isReportedByNomad(container: TaskWithoutAgentIp, nomad: TaskSource): bo
   )
 }
 
-function toRecoverableSources(
-  { mesos, nomad, docker, services }: Pick<LocalTaskSources, TaskSourceName>,
-  isNomadNew: boolean,
-): Record<TaskSourceName, RecoverableSource> {
+function toRecoverableSources({
+  mesos,
+  nomad,
+  docker,
+  services,
+}: Pick<LocalTaskSources, TaskSourceName>): Record<TaskSourceName, RecoverableSource> {
   const hasAgentResponded = () => mesos.status().lastSuccessMs !== undefined
   const describe = (source: TaskSource): RecoverableSource => ({
     isUnknown: () => !source.hasResponded,
@@ -274,7 +274,7 @@ function toRecoverableSources(
       hasResponded: hasAgentResponded,
       wasTried: () => mesos.tasks.snapshot.isComplete,
     },
-    nomad: { ...describe(nomad), isNew: isNomadNew },
+    nomad: describe(nomad),
     docker: describe(docker),
     services: {
       ...describe(services),

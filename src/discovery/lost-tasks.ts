@@ -31,8 +31,6 @@ export interface RecoverableSource {
   hasResponded(): boolean
   /** True once the first attempt to read the source has ended. */
   wasTried(): boolean
-  /** True if the previous daemon may not have known this source. Only its records then count as evidence. */
-  readonly isNew?: boolean
 }
 
 const POLL_MS = 100
@@ -115,7 +113,6 @@ export class LostTaskRecovery {
   ): readonly Task[] | undefined {
     const published = history.publishedTasks()
     if (published !== undefined) return published[name]
-    if (sources[name].isNew) return []
     if (!TASK_SOURCE_NAMES.every((each) => sources[each].wasTried())) return undefined
     // Only the kernel is left as evidence, and it does not show the source of a backend. A local
     // backend is attributed to Mesos, Nomad or Docker if it cannot be an ended task of another source. An

@@ -33,7 +33,7 @@ import {
 import type { SignatureVerifier } from './identity/signer.ts'
 import { HostIdleDetector, watchHostIdleState } from './idle-detector.ts'
 import { type GossipMetrics, gossipMetrics } from './metrics.ts'
-import { OrderEndpoint, runsPreviousVersion } from './orders.ts'
+import { OrderEndpoint } from './orders.ts'
 import { PeerRpcEndpoint } from './rpc.ts'
 import {
   createEngine,
@@ -48,7 +48,6 @@ import {
   RecordQuotaProblems,
 } from './runner.ts'
 import { GossipTransport } from './transport/transport.ts'
-import { isMesosAgentId } from './wire/codec.ts'
 
 /**
  * The daemon services that gossip uses, such as the clock and the log. Closing `scope` stops gossip
@@ -89,6 +88,7 @@ const LEAVE_MS = 1000
  */
 const STOP_MS = 50
 const AGENT_GONE_TIMEOUT_MS = 4000
+const AGENT_ID = /^[!-~]{1,255}$/
 
 /** The local member of the gossip cluster. It starts gossiping with {@link GossipNode.listen}. */
 export class GossipNode {
@@ -108,7 +108,6 @@ export class GossipNode {
   readonly evictions: RecentEvictions
   /** Gives the cluster's credentials to the hosts that present a join token. */
   readonly admission: AdmissionServer
-  readonly #orders: OrderEndpoint
   readonly #ctx: GossipRuntimeDependencies
   readonly #options: GossipOptions
   readonly #identity: NodeIdentity
@@ -159,15 +158,14 @@ export class GossipNode {
     this.rpc = new PeerRpcEndpoint(this.members, ctx.clock, (to, message) =>
       this.#running?.transport?.send(to, 'stream', [message]),
     )
-    this.orders = this.#orders = new OrderEndpoint(ctx, {
+    this.orders = new OrderEndpoint(ctx, {
       rpc: this.rpc,
       signer: identity.signer,
       members: this.members,
-      records: this.records,
       publicKeyOf: (node) => this.#running?.engine.publicKeyOf(node),
     })
     this.orders.handle('agent-gone', ({ agent }, { node }) => {
-      if (typeof agent !== 'string' || !isMesosAgentId(agent)) return
+      if (typeof agent !== 'string' || !AGENT_ID.test(agent)) return
       for (const listener of this.#goneListeners) listener(agent, node)
     })
     this.evictions = new RecentEvictions(ctx.clock, this.members)
@@ -306,15 +304,6 @@ export class GossipNode {
     this.#running?.runner.handle({ kind: 'seeds', seeds: all })
   }
 
-  /** True if a member runs the previous version, which cannot authenticate network definitions. */
-  hasPreviousVersionMember(): boolean {
-    const members = [...this.members.snapshot.rows.values()]
-    return members.some(
-      ({ id, state, isSelf }) =>
-        !isSelf && state !== 'left' && runsPreviousVersion(this.records, id),
-    )
-  }
-
   /**
    * Publishes the records in the tables `sources` to all nodes by gossip, including later changes.
    * Call it only once, with all tables. After a restart, a table's records from the previous run
@@ -375,11 +364,10 @@ export class GossipNode {
    * @param agent the Mesos agent id
    */
   agentGone(node: NodeId, agent: string): void {
-    // The previous version accepts this report only as a gossip message.
     if (this.#running?.engine.member(node)?.state === 'alive')
       this.orders
         .send(node, { kind: 'agent-gone', agent }, AGENT_GONE_TIMEOUT_MS)
-        .catch(() => this.#running?.runner.handle({ kind: 'agent-gone', node, agent }))
+        .catch((error) => this.#ctx.log.warn('failed to report a removed agent', { node, error }))
     this.#running?.runner.handle({ kind: 'forget', node })
   }
 
@@ -523,12 +511,8 @@ export class GossipNode {
       datagramBytes,
       onReceived: ({ from, endpoint, messages }) => {
         if (this.#identity.revoked.nodes.snapshot.rows.has(from)) return
-        const sender = { node: from, address: endpoint.address }
-        const accepted = messages.filter(
-          ({ kind }) => kind !== 'agent-gone' || this.#orders.acceptsUnsignedFrom(sender),
-        )
-        this.#running?.runner.handle({ kind: 'received', from, endpoint, messages: accepted })
-        this.rpc.receive(from, accepted, endpoint.address)
+        this.#running?.runner.handle({ kind: 'received', from, endpoint, messages })
+        this.rpc.receive(from, messages, endpoint.address)
       },
       onUnreachable: (to) => this.#running?.runner.handle({ kind: 'unreachable', to }),
       onAdmissionRequest: (socket, start) => void this.admission.serve(socket, start),
@@ -558,11 +542,6 @@ export class GossipNode {
 
   #onEvent(event: GossipEngineEvent): void {
     if (event.kind === 'hinted') for (const listener of this.#hintListeners) listener()
-    if (event.kind === 'agent-gone') {
-      const { from: node, kind, agent } = event
-      const address = this.members.snapshot.rows.get(node)?.endpoint.address
-      this.#orders.execute({ kind, agent }, { node, address, isSigned: false })
-    }
     if (event.kind === 'uncertified') this.certificates.onRejected(event)
     if (event.kind === 'probe-overdue') this.#hostProber.checkSilentDaemon(event.node)
     if (event.kind === 'probe-relayed') this.#hostProber.checkPath(event.node)

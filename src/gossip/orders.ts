@@ -7,9 +7,6 @@
  * last one that the same sender used. A recorded order is therefore invalid at any node and after
  * any restart, and the nodes' clocks need not agree.
  *
- * The previous version cannot sign. Its orders are accepted only from a member whose own signed
- * records show that it runs that version, and only from that member's address.
- *
  * **Source:** `docs/design/gossip.md`, Orders
  */
 import { createHmac, randomBytes } from 'node:crypto'
@@ -19,14 +16,6 @@ import { NavstarError } from '../base/errors.ts'
 import { parseJson } from '../base/schema.ts'
 import type { Table } from '../base/table.ts'
 import type { Member, NodeId, Order, OrderHandler, OrderOrigin } from '../model/node.ts'
-import {
-  buildGlobalGossipRecordId,
-  GOSSIP_RECORD_KINDS,
-  type GossipRecordId,
-  type GossipRecordWithOrigin,
-  localGossipRecordIdOf,
-} from '../model/record.ts'
-import { HOST_PROBER_GOSSIP_RECORD_KEY } from './host-probes/records.ts'
 import type { PeerRpcEndpoint, RpcSender } from './rpc.ts'
 import type { MessageSigner, SignedOrder } from './wire/messages.ts'
 
@@ -47,7 +36,6 @@ interface OrderEndpointDependencies {
   readonly rpc: Pick<PeerRpcEndpoint, 'call' | 'handleKind'>
   readonly signer: MessageSigner
   readonly members: Table<NodeId, Member>
-  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
   readonly publicKeyOf: (node: NodeId) => Uint8Array | undefined
 }
 
@@ -73,10 +61,6 @@ export class OrderEndpoint {
   /** Registers the handler of one kind of order. An error that it throws reaches the sender. */
   handle(kind: string, handler: OrderHandler): void {
     this.#handlers.set(kind, handler)
-    this.#deps.rpc.handleKind(kind, (request, sender) => {
-      if (!this.acceptsUnsignedFrom(sender)) throw this.#refuse(sender, 'it is not signed')
-      return this.execute({ ...request, kind }, { ...sender, isSigned: false })
-    })
   }
 
   /**
@@ -89,32 +73,17 @@ export class OrderEndpoint {
     const issuer = signer.node
     if (receiver === issuer) {
       const address = members.snapshot.rows.get(issuer)?.endpoint.address
-      return this.execute(order, { node: issuer, address, isSigned: true })
+      return this.#execute(order, { node: issuer, address })
     }
-    let nonce: string
-    try {
-      nonce = v.parse(nonceSchema, await rpc.call(receiver, { kind: 'order-nonce' }, timeoutMs))
-    } catch (error) {
-      // The previous version issues no nonces. A forged error gains nothing, because a receiver of
-      // this version refuses the unsigned order.
-      if (!(error instanceof NavstarError) || error.code !== 'ADMIN_NOT_FOUND') throw error
-      return rpc.call(receiver, order, timeoutMs)
-    }
+    const nonce = v.parse(nonceSchema, await rpc.call(receiver, { kind: 'order-nonce' }, timeoutMs))
     const body = JSON.stringify(order)
     const signed = signer.sign<SignedOrder>({ kind: 'order', issuer, receiver, nonce, body })
     const signature = Buffer.from(signed.signature).toString('base64')
     return rpc.call(receiver, { kind: 'order', nonce, body, signature }, timeoutMs)
   }
 
-  /** Returns true if the sender is a member of the previous version, at that member's address. */
-  acceptsUnsignedFrom({ node, address }: RpcSender): boolean {
-    const member = this.#deps.members.snapshot.rows.get(node)
-    if (member === undefined || member.state === 'dead' || member.state === 'left') return false
-    return member.endpoint.address === address && runsPreviousVersion(this.#deps.records, node)
-  }
-
   /** Logs an order whose origin has been checked, and runs its handler. */
-  execute(order: Order, origin: OrderOrigin): unknown {
+  #execute(order: Order, origin: OrderOrigin): unknown {
     const handler = this.#handlers.get(order.kind)
     if (handler === undefined)
       throw new NavstarError('NOT_READY', { attempt: 'carry out an order of this kind' })
@@ -136,7 +105,7 @@ export class OrderEndpoint {
       throw this.#refuse(sender, 'its signature is invalid')
     if (!this.#useNonce(node, nonce)) throw this.#refuse(sender, 'it was replayed or has expired')
     // A member can announce any address, so the origin shows the source address of the request.
-    return this.execute(order, { ...sender, isSigned: true })
+    return this.#execute(order, sender)
   }
 
   #issueNonce(): string {
@@ -172,23 +141,6 @@ export class OrderEndpoint {
     }
     return new NavstarError('ORDER_REFUSED', { attempt: 'carry out an order', cause })
   }
-}
-
-/**
- * Returns true if a member's records show that it runs the previous version, which signs neither
- * orders nor network definitions. Both versions publish a summary, but only this version announces
- * that it probes hosts. A member whose records have not arrived does not count.
- */
-export function runsPreviousVersion(
-  records: Table<GossipRecordId, GossipRecordWithOrigin>,
-  node: NodeId,
-): boolean {
-  const has = (kind: number, key: string) =>
-    records.snapshot.rows.has(buildGlobalGossipRecordId(node, localGossipRecordIdOf({ kind, key })))
-  return (
-    has(GOSSIP_RECORD_KINDS.summary, '') &&
-    !has(GOSSIP_RECORD_KINDS.hostProbe, HOST_PROBER_GOSSIP_RECORD_KEY)
-  )
 }
 
 /** Returns the log fields that name an order's action and its target. */

@@ -5,7 +5,7 @@
  */
 import { deflateRawSync, inflateRawSync } from 'node:zlib'
 import type { Clock } from '../base/clock.ts'
-import { isErrorCode, toLegacyErrorCode, translateLegacyErrorCode } from '../base/error-codes.ts'
+import { isErrorCode } from '../base/error-codes.ts'
 import { NavstarError, toNavstarError } from '../base/errors.ts'
 import type { Table } from '../base/table.ts'
 import type { Ip } from '../model/ip.ts'
@@ -71,7 +71,7 @@ export class PeerRpcEndpoint {
     const attempt = `ask ${endpoint?.address ?? node}`
     if (endpoint === undefined) throw new NavstarError('NODE_TIMEOUT', { attempt })
     this.#sequence = (this.#sequence + 1) >>> 0
-    const message = { kind: 'question', sequence: this.#sequence, body: encode(request) } as const
+    const message = { kind: 'request', sequence: this.#sequence, body: encode(request) } as const
     const key = `${node} ${message.sequence}`
     const { promise, resolve } = Promise.withResolvers<Uint8Array | undefined>()
     const cancel = this.#clock.after(timeoutMs, () => resolve(undefined))
@@ -83,7 +83,7 @@ export class PeerRpcEndpoint {
     if (body === undefined) throw new NavstarError('NODE_TIMEOUT', { attempt })
     const { value, error } = decode(body)
     if (error === undefined) return value
-    const code = translateLegacyErrorCode(typeof error.code === 'string' ? error.code : '')
+    const code = String(error.code)
     throw new NavstarError(isErrorCode(code) ? code : 'UNEXPECTED', {
       attempt,
       message: String(error.message),
@@ -93,22 +93,22 @@ export class PeerRpcEndpoint {
   /** Handles the RPC messages of a packet. Requests from non-members are ignored. */
   receive(from: NodeId, messages: readonly Message[], address?: Ip): void {
     for (const message of messages) {
-      if (message.kind === 'answer')
+      if (message.kind === 'response')
         this.#pending.get(`${from} ${message.sequence}`)?.(message.body)
-      if (message.kind === 'question') void this.#handleRequest({ node: from, address }, message)
+      if (message.kind === 'request') void this.#handleRequest({ node: from, address }, message)
     }
   }
 
   async #handleRequest(
     sender: RpcSender,
-    { sequence, body }: RpcMessage<'question'>,
+    { sequence, body }: RpcMessage<'request'>,
   ): Promise<void> {
     const { node } = sender
     const endpoint = this.#members.snapshot.rows.get(node)?.endpoint
     if (endpoint === undefined) return
     this.#send(
       { node, endpoint },
-      { kind: 'answer', sequence, body: await this.#buildResponse(body, sender) },
+      { kind: 'response', sequence, body: await this.#buildResponse(body, sender) },
     )
   }
 
@@ -126,7 +126,7 @@ export class PeerRpcEndpoint {
       return encode({ value: await handler(request, sender) })
     } catch (error) {
       const { code, message } = toNavstarError(error, attempt)
-      return encode({ error: { code: toLegacyErrorCode(code), message: message.slice(0, 1000) } })
+      return encode({ error: { code, message: message.slice(0, 1000) } })
     } finally {
       this.#inFlight--
     }

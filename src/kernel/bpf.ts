@@ -7,7 +7,6 @@
  */
 import type * as native from '../../native/addon/native.d.ts'
 import { loadNativeAddon } from './native.ts'
-import type { KernelOperationOutcome } from './operation.ts'
 import { findBpfMount, findCgroupRoot } from './procfs.ts'
 
 /**
@@ -15,12 +14,8 @@ import { findBpfMount, findCgroupRoot } from './procfs.ts'
  */
 export type BpfMapEntries = Readonly<native.PackedBpfMapEntries>
 
-/**
- * The place of the overlay's fast path below the pin directory. The previous navstar version does not
- * know the fast path, but with every dataplane it deletes this path at once, as a leftover of an earlier
- * layout. A rollback therefore detaches the programs instead of leaving them with outdated maps.
- */
-export const OVERLAY_PIN_SUBDIRECTORY = 'v1/program-enter'
+/** The place of the overlay's fast path below the pin directory. */
+export const OVERLAY_PIN_SUBDIRECTORY = 'overlay'
 
 /** An open BPF hash or array map. */
 export interface BpfMap {
@@ -112,20 +107,7 @@ export async function probeBpfFeatures(): Promise<ReadonlySet<string>> {
   return features
 }
 
-/** A tc program that an earlier navstar version attached to a network device. */
-interface LinkProgram {
-  readonly linkIndex: number
-  readonly direction: 'ingress' | 'egress'
-  /** The tc program's name, which begins with `navstar-`, e.g. `navstar-enter`. */
-  readonly name: string
-}
-
-/**
- * Attaches, finds and removes navstar's programs on the devices of one network namespace.
- * Third-party programs are never touched.
- *
- * **Source:** `include/uapi/linux/pkt_cls.h`
- */
+/** Attaches programs to the devices of one network namespace. */
 export interface TcBpfProgramApi {
   /**
    * Attaches a program through a pinned TCX link, or replaces the program of that link. Returns false
@@ -137,9 +119,4 @@ export interface TcBpfProgramApi {
    * qdisc has the kind `noqueue`.
    */
   qdiscs(): Promise<readonly (readonly [linkIndex: number, kind: string])[]>
-  /** Lists navstar's tc programs with their kernel IDs. A deleted device has no programs. */
-  read(
-    linkIndexes: readonly number[],
-  ): Promise<readonly (LinkProgram & { readonly programId: number })[]>
-  detach(linkIndexes: readonly number[]): Promise<readonly KernelOperationOutcome[]>
 }

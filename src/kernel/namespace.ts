@@ -263,12 +263,6 @@ function wrapLinkPrograms(native: NativeNamespace): TcBpfProgramApi {
         ),
       ),
     qdiscs: () => readJson('qdiscs', () => native.qdiscs()),
-    read: (linkIndexes) =>
-      readJson('programs on links', () => native.linkPrograms([...linkIndexes])),
-    detach: (linkIndexes) =>
-      change('detach programs from links', async () =>
-        toOperationResults(linkIndexes, await native.detachFromLinks([...linkIndexes])),
-      ),
   }
 }
 

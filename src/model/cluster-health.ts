@@ -1,6 +1,8 @@
 /** Rates the cluster's overview. `status --cluster`, `check --cluster`, the UI and the metrics share this rating. */
 import type { ClusterOverviewResponse, ClusterVerdict } from './cluster-view.ts'
 
+type Unrated = Omit<ClusterOverviewResponse, 'verdict'>
+
 /** The state of the cluster's services, nodes or likely causes. */
 export interface ClusterPartHealth {
   readonly name: string
@@ -14,7 +16,7 @@ export function evaluateCluster({
   nodes,
   isJoined,
   causes: [cause],
-}: ClusterOverviewResponse): ClusterPartHealth[] {
+}: Unrated): ClusterPartHealth[] {
   const warningIf = (isWarning: boolean) => (isWarning ? 'warning' : 'ok')
   return [
     {
@@ -35,34 +37,21 @@ export function evaluateCluster({
   ]
 }
 
-/** Returns the overview's verdict, or computes it if the overview has none. */
-export function verdictOf(view: ClusterOverviewResponse): ClusterVerdict {
-  if (view.verdict !== undefined) return view.verdict
+export function rateCluster(view: Unrated): ClusterVerdict {
   const states = evaluateCluster(view).map(({ state }) => state)
   const worst = (['critical', 'warning'] as const).find((state) => states.includes(state))
   if (worst !== undefined) return { state: worst, headline: describeTrouble(view) }
   if (!view.isComplete) return { state: 'unknown', headline: 'This node is starting' }
-  if (view.unmonitored !== undefined) return { state: 'ok', headline: 'No failure is known' }
   const headline = view.services.total === 0 ? 'No services yet' : 'All services are healthy'
   return { state: 'ok', headline }
 }
 
 /** True if the responding node knows the whole cluster, and no part of it has a problem. */
 export function isClusterHealthy(view: ClusterOverviewResponse): boolean {
-  return verdictOf(view).state === 'ok'
+  return view.verdict.state === 'ok'
 }
 
-/** States which nodes cannot report their failing clients. Returns undefined if all can. */
-export function describeUnmonitoredNodes({
-  unmonitored,
-}: ClusterOverviewResponse): string | undefined {
-  if (unmonitored === undefined) return undefined
-  const { count, hosts } = unmonitored
-  const more = count > hosts.length ? ` and ${count - hosts.length} more` : ''
-  return `clients may fail unnoticed on hosts with an older navstar: ${hosts.join(', ')}${more}`
-}
-
-function describeTrouble({ services, nodes, isJoined }: ClusterOverviewResponse): string {
+function describeTrouble({ services, nodes, isJoined }: Unrated): string {
   const { down, degraded } = services
   const format = (count: number) => count.toLocaleString('en-US')
   const are = (count: number, noun: string) =>

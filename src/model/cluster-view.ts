@@ -108,13 +108,8 @@ export interface ClusterOverviewResponse {
   }
   readonly services: { readonly total: number; readonly degraded: number; readonly down: number }
   readonly backends: ServiceRow['backends']
-  /**
-   * The live nodes whose version does not report failing clients, with up to 20 addresses. They do not
-   * change the verdict's state, because a rolling upgrade is no fault. Absent if there are none.
-   */
-  readonly unmonitored?: { readonly count: number; readonly hosts: readonly string[] }
-  /** The one rating of everything below. Absent in the previous version. */
-  readonly verdict?: ClusterVerdict
+  /** The one rating of everything below. */
+  readonly verdict: ClusterVerdict
   /** The likely causes of current failures, most likely first. Empty if the cluster is healthy. */
   readonly causes: readonly RootCause[]
   /** The 50 least healthy services. */
@@ -336,7 +331,7 @@ export interface DrainsView {
     readonly sinceMs: number
     /**
      * The node that signed the order, e.g. `10.0.0.2 (3f9a01c2)`, followed by `relaying a request from`
-     * and another node if it acted for that one. Absent if the drained node runs an older version.
+     * and another node if it acted for that one.
      */
     readonly origin?: string | undefined
     /**

@@ -96,10 +96,7 @@ export interface NodeSubnet {
   readonly network: NetworkName
   readonly networkId: NetworkId
   readonly index: number
-  /**
-   * The version of the subnet's claim in the store. The previous version of navstar gives a subnet
-   * that two nodes advertise to the one with the higher number. This version reads the store instead.
-   */
+  /** The version of the subnet's claim in the store. */
   readonly version: number
   /** The subnet's prefixes: one per address family of the network, IPv4 first. */
   readonly subnets: readonly Cidr[]
@@ -164,7 +161,7 @@ export interface TunnelPeer extends Vtep {
 export interface NodeOverlayAllocation {
   readonly nodeIp: Ip
   readonly networks: readonly Network[]
-  readonly blocks: readonly NodeSubnet[]
+  readonly leases: readonly NodeSubnet[]
   /** The node's VXLAN tunnel endpoint. Absent until one has been allocated. */
   readonly vtep?: Vtep
 }

@@ -159,13 +159,11 @@ export interface OrderOrigin {
   readonly node: NodeId
   /** The order's source address. It is undefined until a standalone node knows its address. */
   readonly address: Endpoint['address'] | undefined
-  /** False for an order from the previous version, which is identified only by its address. */
-  readonly isSigned: boolean
 }
 
 export type OrderHandler = (order: Order, origin: OrderOrigin) => unknown
 
 /** Names the sender of an order for operators, e.g. `10.0.0.2 (3f9a01c2)`. */
-export function formatOrderOrigin({ node, address, isSigned }: OrderOrigin): string {
-  return `${address ?? 'node'} (${node.slice(0, 8)}${isSigned ? '' : ', unsigned'})`
+export function formatOrderOrigin({ node, address }: OrderOrigin): string {
+  return `${address ?? 'node'} (${node.slice(0, 8)})`
 }

@@ -74,8 +74,8 @@ export interface Backend {
    */
   readonly near?: 'node' | 'zone'
   /**
-   * The host port that is mapped to this local container. Open connections may lead there: version
-   * 0.1.0 and dcos-net sent local clients to the published port of a Docker container.
+   * The host port that is mapped to this local container. Open connections may lead there:
+   * dcos-net sends local clients to the published port of a Docker container.
    */
   readonly published?: { readonly address: Ip; readonly port: Port }
 }

@@ -108,14 +108,7 @@ export async function listDrainedHostsAndBackends(monitor: ClusterMonitor): Prom
   const listed = new Map(
     [...drains.keys()].map((target) => [target, findListedBackends(monitor, target, external)]),
   )
-  // The previous version counts a backend for the node that lists it. Ask for the listed backends
-  // by name too, so that their connections from such nodes are not missed.
-  const endpointsOf = (target: string) =>
-    removeDuplicates((listed.get(target) ?? []).map(formatEndpoint))
-  const subjects = removeDuplicates(
-    [...drains.keys()].flatMap((each) => [each, ...endpointsOf(each)]),
-  )
-  const { totals, missing } = await monitor.queryTraffic('open', subjects.join(' '))
+  const { totals, missing } = await monitor.queryTraffic('open', [...drains.keys()].join(' '))
   const all = [...drains.values()].sort((left, right) => left.sinceMs - right.sinceMs)
   return {
     drains: all.map((each) => {
@@ -123,12 +116,7 @@ export async function listDrainedHostsAndBackends(monitor: ClusterMonitor): Prom
         .filter(takesConnections)
         .map((record) => ({ backend: formatEndpoint(record), listedBy: record.nodeIp }))
       if (stillActive.length > 0) return { ...each, stillActive }
-      const open = totals.get(each.target)?.open
-      const ofListed = endpointsOf(each.target).reduce(
-        (sum, key) => sum + (totals.get(key)?.open ?? 0),
-        0,
-      )
-      return { ...each, openConnections: open === undefined ? undefined : Math.max(open, ofListed) }
+      return { ...each, openConnections: totals.get(each.target)?.open }
     }),
     missing,
   }
@@ -206,7 +194,7 @@ async function drainGuarded(
 /**
  * Narrows `isTarget` to the backends that a drain really affects. Only a host itself knows whether
  * a backend in its services file is at one of its secondary addresses or on another machine. If it
- * does not answer, like the previous version, all such backends count as its own.
+ * does not answer, all such backends count as its own.
  */
 async function excludeOtherMachines(
   monitor: ClusterMonitor,

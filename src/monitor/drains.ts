@@ -71,7 +71,7 @@ type BackendTable = Table<BackendRecordKey, BackendRecord>
 
 interface Drain {
   readonly sinceMs: number
-  /** The node that ordered the drain. The previous version does not save it. */
+  /** The node that ordered the drain. */
   readonly origin: string | undefined
   /**
    * The unique keys of the drained backends. A key includes the task's identity, so a new task that

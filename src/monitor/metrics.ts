@@ -2,7 +2,6 @@
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
 import type { Registry } from 'prom-client'
 import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
-import { verdictOf } from '../model/cluster-health.ts'
 import type { ClusterOverviewResponse } from '../model/cluster-view.ts'
 
 const STATES = ['ok', 'unknown', 'warning', 'critical'] as const
@@ -11,7 +10,7 @@ const METRICS: Readonly<Record<string, MetricComputedOnScrape<ClusterOverviewRes
   navstar_cluster_state: {
     help: '1 for the verdict of navstar status --cluster on this node and 0 for the other states: ok, unknown, warning, critical',
     labels: ['state'],
-    valuesOf: (view) => STATES.map((state) => [[state], Number(verdictOf(view).state === state)]),
+    valuesOf: (view) => STATES.map((state) => [[state], Number(view.verdict.state === state)]),
   },
   navstar_cluster_services: {
     help: 'Services of the cluster as seen here, by health: healthy, degraded, down',

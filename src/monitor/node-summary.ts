@@ -36,11 +36,9 @@ export interface GossipedNodeStatus {
   readonly zone?: string | undefined
   readonly version?: string | undefined
   /** The dataplane that the node uses: `ebpf`, `nftables` or `ipvs`. */
-  readonly plane?: string | undefined
+  readonly dataplane?: string | undefined
   /** Set if the node's clients have used a VIP in the last hour. A peer then copies its samples. */
   readonly hasTraffic?: true | undefined
-  /** Set by every version that reports refused connections and failed lookups of its clients. */
-  readonly reportsClients?: true | undefined
   readonly problems: readonly NodeProblem[]
   readonly repair?: Repair | undefined
   /**
@@ -73,9 +71,8 @@ const summarySchema = buildLenientObjectSchema({
   hostname: lenientTextSchema,
   zone: lenientTextSchema,
   version: lenientTextSchema,
-  plane: lenientTextSchema,
+  dataplane: lenientTextSchema,
   hasTraffic: v.optional(v.unknown()),
-  reportsClients: v.optional(v.unknown()),
   problems: buildLenientArraySchema(
     buildLenientObjectSchema({
       code: lenientTextSchema,
@@ -126,26 +123,15 @@ export function decodeGossipedNodeStatus(
   } catch {
     json = { problems: [{ part: 'summary', message: 'its summary cannot be read' }] }
   }
-  const {
-    hostname,
-    zone,
-    version,
-    plane,
-    hasTraffic,
-    reportsClients,
-    problems,
-    repair,
-    failing,
-    drains,
-  } = v.parse(summarySchema, json)
+  const { hostname, zone, version, dataplane, hasTraffic, problems, repair, failing, drains } =
+    v.parse(summarySchema, json)
   const clamp = (sinceMs = nowMs) => Math.min(sinceMs, nowMs)
   return {
     hostname,
     zone,
     version,
-    plane,
+    dataplane,
     hasTraffic: hasTraffic === true || undefined,
-    reportsClients: reportsClients === true || undefined,
     problems: problems.map(({ code = '', part = '', message = '', sinceMs }) => {
       return { code, part, message, sinceMs: clamp(sinceMs) }
     }),

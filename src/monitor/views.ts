@@ -6,7 +6,7 @@
 
 import { NavstarError } from '../base/errors.ts'
 import { hostAddressOfBackend } from '../model/backend.ts'
-import { verdictOf } from '../model/cluster-health.ts'
+import { rateCluster } from '../model/cluster-health.ts'
 import type {
   ClusterOverviewResponse,
   RootCause,
@@ -17,7 +17,6 @@ import type {
   TrafficHistoryResponse,
   TrafficStatistics,
 } from '../model/cluster-view.ts'
-import type { NodeId } from '../model/node.ts'
 import { formatEndpoint, formatVipOptions } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
 import { toAddressSortKey } from './health/assessment.ts'
@@ -52,9 +51,6 @@ export async function buildClusterOverview(
   const unmanaged = members.filter(({ state }) => state === 'unmanaged').length
   const sum = (state: keyof ServiceRow['backends']) =>
     services.reduce((count, { backends }) => count + backends[state], 0)
-  const unmonitored = alive.filter(({ id, version }) => {
-    return version !== undefined && !inventory.summaries.get(id as NodeId)?.reportsClients
-  })
   const overview = {
     clusterId: peers.clusterId,
     host: inventory.hostOf(),
@@ -67,17 +63,11 @@ export async function buildClusterOverview(
     },
     services: { total: services.length, degraded: unhealthy.length - down, down },
     backends: { active: sum('active'), draining: sum('draining'), inactive: sum('inactive') },
-    ...(unmonitored.length > 0 && {
-      unmonitored: {
-        count: unmonitored.length,
-        hosts: unmonitored.slice(0, MAX_NAMED).map(({ host }) => host),
-      },
-    }),
     causes: causes.slice(0, MAX_NAMED).map(truncateCause),
     degraded: unhealthy.slice(0, MAX_UNHEALTHY),
     events: inventory.timeline.newest(),
   }
-  return { ...overview, verdict: verdictOf(overview) }
+  return { ...overview, verdict: rateCluster(overview) }
 }
 
 function truncateCause({ services, hosts, ...cause }: RootCause): RootCause {
@@ -87,7 +77,6 @@ function truncateCause({ services, hosts, ...cause }: RootCause): RootCause {
 /** The traffic figures by which the service list can be sorted, in descending order. */
 const SORT_KEYS = new Map<string, (counts: TrafficCounts) => number | undefined>([
   ['attempts', ({ requests }) => requests],
-  ['requests', ({ requests }) => requests], // The previous name of `attempts`.
   ['failures', ({ failures }) => failures],
   ['p99', (counts) => estimateConnectTimeQuantile(counts, 0.99)],
 ])

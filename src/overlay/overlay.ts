@@ -202,7 +202,6 @@ export async function startOverlay(
     trust: {
       secrets: gossip.secrets,
       clusterId: gossip.clusterId,
-      hasPreviousVersionMember: () => gossip.hasPreviousVersionMember(),
       isMemberListCurrent: () =>
         gossip.records.snapshot.isComplete &&
         gossip.joinBlocker === undefined &&
@@ -220,7 +219,7 @@ export async function startOverlay(
         ipam.attachmentsOf(network.name).length,
         currentPeers(),
       ),
-    peerSubnets: () => [...currentPeers()].flatMap(({ blocks }) => blocks),
+    peerSubnets: () => [...currentPeers()].flatMap(({ leases }) => leases),
     peersLoaded,
     bridgesInUse: kernel.bridges
       .filter(({ portCount }) => portCount > 0)
@@ -391,7 +390,7 @@ export async function startDcosOverlay(
     if (!localAgent.snapshot.isComplete) return
     const [node] = localAgent.snapshot.rows.values()
     networks.replace(new Map(node?.networks.map((network) => [network.name, network])))
-    ownSubnets.replace(new Map(node?.blocks.map((subnet) => [subnetKeyOf(subnet), subnet])))
+    ownSubnets.replace(new Map(node?.leases.map((subnet) => [subnetKeyOf(subnet), subnet])))
     vteps.replace(new Map(node?.vtep && [[gossip.self, node.vtep]]))
   }
   ctx.scope.defer(localAgent.onChange(copyAllocation))

@@ -98,7 +98,7 @@ describe('the API token', () => {
 test('a command uses the socket only if it belongs to the addressed daemon, and otherwise the token', async () => {
   const near = await startTestApi(leaving('near'))
   const far = await startTestApi(leaving('far'), { socketPath: near.socketPath, token })
-  const leave = (address: string) => navstar('leave', '--yes', '--admin-listen', address)
+  const leave = (address: string) => navstar('nodes', 'leave', '--yes', '--admin-listen', address)
   expect((await leave(near.address)).stdout).toContain('near')
   expect((await leave(far.address)).stderr).toContain('ADMIN_TOKEN_NEEDED')
   expect((await navstar('ui', '--admin-listen', far.address)).stdout).toBe(`http://${far.address}/`)

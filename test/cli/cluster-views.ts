@@ -31,6 +31,7 @@ export const SAMPLE_CLUSTER_OVERVIEW: ClusterOverviewResponse = {
   clusterId: 'blue',
   host: '10.0.0.1',
   isComplete: true,
+  verdict: { state: 'warning', headline: '2 services are degraded' },
   nodes: { total: 3, unreachable: 1, withProblems: 0 },
   services: { total: 9, degraded: 2, down: 0 },
   backends,

@@ -48,9 +48,6 @@ test.each([
 })
 
 test.each([
-  ['vips --cluster we', 'services list we'],
-  ['backends web --json', 'services show web --json'],
-  ['explain web', 'services show web'],
   ['nodes --cluster', 'nodes list'],
   ['services', 'services list'],
 ])('%s is the same as %s', async (old, current) => {
@@ -69,9 +66,9 @@ test('escapes control characters from peers, without changing the meaning of JSO
 
 test.each([
   ['status', 'status'],
-  ['vips', 'vips'],
-  ['plan', 'plan'],
-  ['dns query a', 'dns/query'],
+  ['services list', 'vips'],
+  ['host plan', 'plan'],
+  ['dns show a', 'dns/query'],
 ])('%s --node queries that node, and never falls back to local data', async (words, path) => {
   const server = await serveRoutes({
     [`/v1/navstar/${path}`]: (query) => {

@@ -72,19 +72,21 @@ test('an incomplete drain fails and names the backend, and a needless undrain sa
     '/v1/navstar/cluster/drains': () => value,
     'POST /v1/navstar/cluster/drains': () => value,
   })
-  expect(await navstar('drain', '10.0.0.8', server)).toMatchObject({
+  expect(await navstar('nodes', 'drain', '10.0.0.8', server)).toMatchObject({
     status: 1,
     stdout: expect.stringContaining('10.0.0.8:80 still gets new connections'),
   })
-  expect((await navstar('undrain', '10.0.0.9', server)).stdout).toMatch(/was not drained; nothing/)
+  expect((await navstar('nodes', 'undrain', '10.0.0.9', server)).stdout).toMatch(
+    /was not drained; nothing/,
+  )
 })
 
 test.for([
-  ['drain', undefined, / -\nno statistics from /, SAMPLE_UNREACHABLE_NODES],
-  ['drain h8 --force', { isDrained: true, isForced: true }, /^10.0.0.8 is draining/, []],
+  ['cluster drains', undefined, / -\nno statistics from /, SAMPLE_UNREACHABLE_NODES],
+  ['nodes drain h8 --yes', { isDrained: true, isForced: true }, /^10.0.0.8 is draining/, []],
   ['nodes drain 8888 --yes', { isDrained: true, isForced: true }, /nodes undrain 10.0.0.8/, []],
-  ['drain h8 --wait', { isDrained: true, isForced: false }, /no connection is open$/, []],
-  ['undrain h8', { isDrained: false }, /^ended the drain of 10.0.0.8/, []],
+  ['nodes drain h8 --wait', { isDrained: true, isForced: false }, /no connection is open$/, []],
+  ['nodes undrain h8', { isDrained: false }, /^ended the drain of 10.0.0.8/, []],
 ] as const)('%s orders %j', async ([words, order, text, missing]) => {
   const { value } = open(0, missing)
   let sent: unknown

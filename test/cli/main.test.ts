@@ -24,11 +24,10 @@ test('each command in the main help can be run by its name', async () => {
 test.each([
   [['agent', '--colour', 'red'], 'USAGE_INVALID'],
   [['agent', '--dataplane', 'xdp'], "flag: dataplane 'xdp'"],
-  [['plan', '--config', '/nonexistent'], '/nonexistent'],
-  [['plane', 'everything'], 'See navstar host dataplane --help'],
-  [['plan', 'everything'], 'USAGE_INVALID'],
+  [['host', 'plan', '--config', '/nonexistent'], '/nonexistent'],
+  [['host', 'dataplane', 'everything'], 'See navstar host dataplane --help'],
+  [['host', 'plan', 'everything'], 'USAGE_INVALID'],
   [['agent', '--cluster-id', 'blue'], 'cluster-id needs gossip-key-file'],
-  [['mesos'], 'navstar tasks show TASK'],
   [['nodes', 'forget'], 'expected NODE'],
   [['nodes', 'forget', 'a', 'b'], 'expected NODE'],
   [['nodes', 'remember', 'a'], "'remember' is not one of list, show"],
@@ -46,7 +45,7 @@ test.each([
 })
 
 test('reports an unreachable daemon as an error with a hint', async () => {
-  const { status, stderr } = await navstar('vips', '--admin-listen', '127.0.0.1:1')
+  const { status, stderr } = await navstar('services', '--admin-listen', '127.0.0.1:1')
   expect(status).toBe(1)
   expect(stderr).toMatch(/^error ADMIN_UNREACHABLE: .*\n {2}hint: /)
 })

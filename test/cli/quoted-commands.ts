@@ -10,9 +10,7 @@ import { globSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { CliCommand, CliEntry, ParsedArgs } from '../../src/cli/command.ts'
 import { loadAllCommands } from '../../src/cli/commands.ts'
-import { loadOldCommand } from '../../src/cli/old-spellings.ts'
 import { findCommand, parseFlags, verbOf } from '../../src/cli/parse.ts'
-import { OPTION_ALIASES } from '../../src/config/aliases.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
 const FILES = [
@@ -45,14 +43,14 @@ export type ParsedCommand =
   | { readonly command?: undefined; readonly argv: readonly string[] }
 
 /** Returns the commands in all hints and manuals of the repository. */
-export async function findQuotedCommands(): Promise<QuotedCommand[]> {
+export function findQuotedCommands(): QuotedCommand[] {
   const paths = globSync(FILES, { cwd: ROOT }).sort()
   const read = (path: string) => extractCommands(path, readFileSync(join(ROOT, path), 'utf8'))
-  return (await Promise.all(paths.map(read))).flat()
+  return paths.flatMap(read)
 }
 
 /** Returns the commands in one file. The comments of programs are skipped. */
-export async function extractCommands(path: string, text: string): Promise<QuotedCommand[]> {
+export function extractCommands(path: string, text: string): QuotedCommand[] {
   const isManual = path.endsWith('.md')
   const found: QuotedCommand[] = []
   let isInBlock = false
@@ -63,7 +61,7 @@ export async function extractCommands(path: string, text: string): Promise<Quote
     for (const match of line.matchAll(/(?<=^|[\s`'"(>]|\.\/)navstar +(?=[a-z]|--)/g)) {
       const before = line.slice(0, match.index)
       const after = line.slice(match.index + match[0].length)
-      const command = await readCommand(before, after, { isManual, isInBlock })
+      const command = readCommand(before, after, { isManual, isInBlock })
       if (command !== undefined) found.push({ source: `${path}:${index + 1}`, ...command })
     }
   }
@@ -71,24 +69,24 @@ export async function extractCommands(path: string, text: string): Promise<Quote
 }
 
 /** Reads the text around the word `navstar`. Returns undefined if the word only names the program. */
-async function readCommand(
+function readCommand(
   before: string,
   after: string,
   { isManual, isInBlock }: { readonly isManual: boolean; readonly isInBlock: boolean },
-): Promise<Omit<QuotedCommand, 'source'> | undefined> {
+): Omit<QuotedCommand, 'source'> | undefined {
   const isLine = isInBlock && /^(\w*[#$] )?(sudo |\.\/)?$/.test(before)
   const isSpan = isManual && /`(sudo )?$/.test(before)
   const isCued = CUE.test(before)
   const words = isLine || isSpan ? splitCode(after) : splitSentence(after)
   const [first] = words
   if (first === undefined || LABEL.test(after)) return undefined
-  const isCommand = isSpan || isCued || (await isCommandWord(first))
+  const isCommand = isSpan || isCued || isCommandWord(first)
   return isCommand ? { words, isComplete: isLine || isCued } : undefined
 }
 
-async function isCommandWord(word: string): Promise<boolean> {
+function isCommandWord(word: string): boolean {
   if (['--help', '--version'].includes(word)) return true
-  return ROOT_GROUP.commands.some(({ name }) => name === word) || !!(await loadOldCommand(word))
+  return ROOT_GROUP.commands.some(({ name }) => name === word)
 }
 
 function splitCode(text: string): string[] {
@@ -127,7 +125,7 @@ function isArgument(entry: CliEntry | undefined, word: string, previous = ''): b
 /**
  * Parses a quoted command. If it may omit its arguments, their placeholders are added.
  *
- * @throws Error if the CLI would refuse the command, or if it uses a hidden spelling
+ * @throws Error if the CLI would refuse the command
  */
 export function parseQuotedCommand({ words, isComplete }: QuotedCommand): ParsedCommand {
   if (words[0] === '--version') return { argv: words }
@@ -138,13 +136,6 @@ export function parseQuotedCommand({ words, isComplete }: QuotedCommand): Parsed
   if (command === undefined) {
     if (isComplete || rest.length > 0) throw new Error('the verb is missing')
     return { argv: [...words, '--help'] }
-  }
-  for (const word of rest.filter((each) => each.startsWith('--'))) {
-    const [name = ''] = word.slice(2).split('=')
-    const isHidden = command.flags.some(
-      (flag) => (flag.name === name && flag.isHidden) || flag.aliases?.includes(name),
-    )
-    if (isHidden || OPTION_ALIASES.has(name)) throw new Error(`${word} is a hidden spelling`)
   }
   return { command, args: parseFlags(command, isComplete ? rest : complete(command, rest)) }
 }

@@ -16,10 +16,10 @@ beforeEach(async () => {
   const { directory, ctx, addresses, ...open } = openAddresses()
   attachments = open.attachments
   socketPath = join(directory, 'plugins/navstar.sock')
-  const blocks = tableOfBlocks([blockOf(DCOS, 1)])
+  const leases = tableOfBlocks([blockOf(DCOS, 1)])
   isContainerRunning = false
   const isOnBridge = async () => isContainerRunning
-  ctx.scope.own(await startDockerIpamDriver(ctx.log, socketPath, { addresses, blocks, isOnBridge }))
+  ctx.scope.own(await startDockerIpamDriver(ctx.log, socketPath, { addresses, leases, isOnBridge }))
 })
 
 async function call(method: string, body?: object): Promise<Record<string, unknown>> {
@@ -32,6 +32,7 @@ async function call(method: string, body?: object): Promise<Record<string, unkno
   return JSON.parse(await promise) as Record<string, unknown>
 }
 
+const [IPV4_POOL, IPV6_POOL] = ['dcos/4/9.0.1.0/24', 'dcos/6/fd01:b:0:0:1::/80']
 const MAC = { 'com.docker.network.endpoint.macaddress': '02:42:09:00:01:02' }
 
 test('allocates the pool of the network and one address of each family', async () => {
@@ -47,19 +48,19 @@ test('allocates the pool of the network and one address of each family', async (
     { PoolID: 'dcos/6/fd01:b:0:0:1::/80', Pool: 'fd01:b:0:0:1::/80' },
   ])
   const gateway = {
-    PoolID: 'dcos/4',
+    PoolID: IPV4_POOL,
     Options: { RequestAddressType: 'com.docker.network.gateway' },
   }
   expect(await call('IpamDriver.RequestAddress', gateway)).toMatchObject({ Address: '9.0.1.1/24' })
   const given = [
-    await call('IpamDriver.RequestAddress', { PoolID: 'dcos/4', Address: '', Options: MAC }),
-    await call('IpamDriver.RequestAddress', { PoolID: 'dcos/6', Address: '', Options: MAC }),
+    await call('IpamDriver.RequestAddress', { PoolID: IPV4_POOL, Address: '', Options: MAC }),
+    await call('IpamDriver.RequestAddress', { PoolID: IPV6_POOL, Address: '', Options: MAC }),
   ]
   expect(given).toMatchObject([{ Address: '9.0.1.2/24' }, { Address: 'fd01:b::1:0:0:2/80' }])
   expect(attachments()).toHaveLength(1)
   for (const [PoolID, Address] of [
-    ['dcos/4', '9.0.1.2'],
-    ['dcos/6', 'fd01:b::1:0:0:2'],
+    [IPV4_POOL, '9.0.1.2'],
+    [IPV6_POOL, 'fd01:b::1:0:0:2'],
   ]) {
     expect(await call('IpamDriver.ReleaseAddress', { PoolID, Address })).toEqual({})
   }
@@ -75,21 +76,21 @@ test.for([
   ['', '9.0.1.2'],
   ['9.0.1.50', '9.0.1.50'],
 ])('a fixed IPv6 address keeps the lease of the IPv4 address %j', async ([requested, ipv4]) => {
-  await requestAddress('dcos/4', requested)
-  await requestAddress('dcos/6', 'fd01:b::1:0:0:77')
+  await requestAddress(IPV4_POOL, requested)
+  await requestAddress(IPV6_POOL, 'fd01:b::1:0:0:77')
   expect(listLeasedAddresses()).toEqual([ipv4, 'fd01:b::1:0:0:77'])
 })
 
 test('refuses the MAC address of a running container, and leaves its lease alone', async () => {
-  await requestAddress('dcos/4')
+  await requestAddress(IPV4_POOL)
   isContainerRunning = true
   for (const address of ['', '9.0.1.50'])
-    expect(await requestAddress('dcos/4', address)).toEqual({
+    expect(await requestAddress(IPV4_POOL, address)).toEqual({
       Error: expect.stringContaining('a running container has the same MAC address'),
     })
   expect(listLeasedAddresses()).toContain('9.0.1.2')
   isContainerRunning = false
-  expect(await requestAddress('dcos/4')).toMatchObject({ Address: '9.0.1.2/24' })
+  expect(await requestAddress(IPV4_POOL)).toMatchObject({ Address: '9.0.1.2/24' })
 })
 
 test.for([
@@ -102,11 +103,11 @@ test.for([
     { PoolID: 'dcos/4/9.0.9.0/24', Options: MAC },
     '9.0.9.0/24 no longer belongs to this node',
   ],
-  ['no MAC address', 'RequestAddress', { PoolID: 'dcos/4' }, 'macaddress'],
+  ['no MAC address', 'RequestAddress', { PoolID: IPV4_POOL }, 'macaddress'],
   [
     'an address of elsewhere',
     'RequestAddress',
-    { PoolID: 'dcos/4', Address: '9.2.0.1', Options: MAC },
+    { PoolID: IPV4_POOL, Address: '9.2.0.1', Options: MAC },
     'ADDRESS_OUTSIDE',
   ],
   ['an unknown method', 'Dance', {}, 'no such method'],

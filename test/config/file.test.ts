@@ -95,7 +95,7 @@ test.for([
   'mesos: http://bob:hunter2',
   'mesos: bob:hunter2@agent',
   'masters: zk://bob:a/hunter2/',
-  'docker: tcp://bob:hunter2@host',
+  'docker-host: tcp://bob:hunter2@host',
   'dataplane: ebpf\n  mesos-token:hunter2',
   'dns-upstream: 10.0.0.2\n  hunter2',
   'mesos-ca: -----BEGIN PRIVATE KEY----- hunter2',

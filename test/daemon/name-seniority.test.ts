@@ -36,8 +36,6 @@ const HOUR_MS = 3_600_000
 
 interface NodeOptions {
   readonly clockOffsetMs?: number
-  /** A node of the previous version publishes no times. */
-  readonly isPreviousVersion?: boolean
   /** The node publishes its records, but has not received all records of the cluster. */
   readonly isSyncing?: boolean
   readonly running?: readonly Claimant[]
@@ -58,10 +56,10 @@ class TestNode {
     this.gossip = new FakeGossip(nodeId(number))
   }
 
-  async start({ isPreviousVersion = false }: NodeOptions): Promise<void> {
+  async start(): Promise<void> {
     const { ctx, gossip, tasks } = this
     const seniority = await openVipNameSeniority(ctx, gossip)
-    const taskNames = isPreviousVersion ? undefined : await openTaskNameSeniority(ctx, gossip)
+    const taskNames = await openTaskNameSeniority(ctx, gossip)
     const localBackends = new LocalTaskBackendTracker(ctx, {}, { tasks, policy: RULES }).records
     const allocator = new VipAllocator(L4LB_DEFAULTS.ranges.map(cidrToVipRange))
     const registry = new BackendRegistry(ctx, { localBackends, gossip, allocator })
@@ -73,7 +71,6 @@ class TestNode {
       for (const [key, service] of desired.update(changes, { nodeIp: undefined, moved }))
         this.#services.set(key, service)
     }
-    if (!isPreviousVersion) {
       const owners = new VipNameOwners({ seniority, localBackends, registry, gossip })
       desired.nameOwners = owners
       owners.onChange((names) =>
@@ -82,7 +79,6 @@ class TestNode {
           [...names].filter((name) => desired.isContested(name)),
         ),
       )
-    }
     update([...registry.records.snapshot.rows.values()].map((record) => [record, true]))
     registry.records.onChange((change) => update(toBackendRecordChanges(change)))
     const file = { read: async () => ({ claims: new Map() }), write: async () => undefined }
@@ -149,7 +145,6 @@ class TestNode {
 class TestCluster {
   readonly nodes = new Map<number, TestNode>()
   #wallMs = 1_700_000_000_000
-  readonly #previousVersion = new Set<number>()
 
   /** Starts a node, or restarts it with its state directory. Its tasks run before it has joined. */
   async start(number: number, options: NodeOptions = {}): Promise<TestNode> {
@@ -162,10 +157,8 @@ class TestCluster {
       ...ctx,
       stateDirectory: (before?.ctx ?? ctx).stateDirectory,
     })
-    if (options.isPreviousVersion) this.#previousVersion.add(number)
-    else this.#previousVersion.delete(number)
     node.run(...(options.running ?? []))
-    await node.start(options)
+    await node.start()
     await settled()
     this.nodes.set(number, node)
     // Peers send the node's earlier records back to it, unless it is alone.
@@ -200,7 +193,6 @@ class TestCluster {
 
   expectOwner(claimant: Claimant): void {
     for (const [number, node] of this.nodes) {
-      if (this.#previousVersion.has(number)) continue
       expect(node.owners, `node ${number}`).toEqual([claimant, claimant, claimant])
     }
   }
@@ -223,8 +215,6 @@ describe('the senior claimant keeps a name', () => {
     ['the junior’s clock is behind', {}, { clockOffsetMs: -HOUR_MS }],
     ['the junior’s time is in the future', {}, { clockOffsetMs: HOUR_MS }],
     ['the senior’s clock is ahead', { clockOffsetMs: HOUR_MS }, {}],
-    ['the senior runs the previous version', { isPreviousVersion: true }, {}],
-    ['the junior runs the previous version', {}, { isPreviousVersion: true }],
   ])('on all nodes and on a new node, if %s', async ([, first, second]) => {
     const cluster = await contest(first, second)
     cluster.expectOwner(BANK)
@@ -282,11 +272,6 @@ describe('the senior claimant keeps a name', () => {
     cluster.expectOwner(BANK)
   })
 
-  test('after its node is upgraded', async () => {
-    const cluster = await contest({ isPreviousVersion: true })
-    await cluster.start(1, { running: [BANK] })
-    cluster.expectOwner(BANK)
-  })
 
   test('except while its host is dead', async () => {
     const cluster = await contest()

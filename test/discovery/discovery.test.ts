@@ -21,8 +21,8 @@ async function start(directory: string, mesos = 'none', history?: TaskHistory) {
     nomad: 'none',
     ip: HOST,
     'state-directory': directory,
-    docker: join(directory, 'docker.sock'),
-    services: join(directory, 'etc/services.yaml'),
+    'docker-host': join(directory, 'docker.sock'),
+    'services-file': join(directory, 'etc/services.yaml'),
   }
   const node = await startDiscovery(
     ctx,

@@ -26,8 +26,8 @@ test('reads and writes the saved tasks in the format of d0d424b', async () => {
   const flags = {
     mesos: 'http://127.0.0.1:1',
     ip: '10.0.0.1',
-    docker: 'none',
-    services: 'none',
+    'docker-host': 'none',
+    'services-file': 'none',
     'state-directory': ctx.stateDirectory,
   }
   const config = composeConfig({ flags, environment: {} })

@@ -134,7 +134,7 @@ const TARGETS: readonly (readonly [
       address: '44.128.0.2',
       address6: 'fd01:a::2',
       mac: '02:00:00:00:00:02',
-      blocks: [
+      leases: [
         {
           network: 'dcos',
           id: NETWORK_ID,
@@ -188,8 +188,8 @@ const TARGETS: readonly (readonly [
       hostname: 'h',
       zone: 'z',
       version: '1',
-      plane: 'ebpf',
-      problems: [{ part: 'plane', message: 'm', sinceMs: 1 }],
+      dataplane: 'ebpf',
+      problems: [{ part: 'dataplane', message: 'm', sinceMs: 1 }],
       failing: [{ service: 's', percent: 5, sinceMs: 1 }],
       drains: [{ target: 'host', sinceMs: 1 }],
     },

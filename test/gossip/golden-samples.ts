@@ -93,7 +93,8 @@ set.apply(
 )
 
 export const aliveMessage = signer.sign<AliveMessage>({
-  kind: 'announcement',
+  kind: 'alive',
+  protocol: 1,
   node,
   publicKey: signer.publicKey,
   endpoint: { address: '10.1.2.3' as Ip, port: 62_501 },
@@ -102,7 +103,8 @@ export const aliveMessage = signer.sign<AliveMessage>({
   certificate: signer.certificate,
 })
 const leaving = signer.sign<AliveMessage>({
-  kind: 'announcement',
+  kind: 'alive',
+  protocol: 1,
   node,
   publicKey: signer.publicKey,
   endpoint: { address: 'fd00::7' as Ip, port: 9 },
@@ -111,7 +113,7 @@ const leaving = signer.sign<AliveMessage>({
   certificate: signer.certificate,
 })
 const suspectMessage = signer.sign<SuspectMessage>({
-  kind: 'accusation',
+  kind: 'suspect',
   subject: PEER,
   incarnation: 5,
   reporter: node,
@@ -123,7 +125,7 @@ const eviction = signer.sign<EvictionMessage>({
   issuer: node,
 })
 const signedDigest = signer.sign<SignedGossipRecordsDigest>({
-  kind: 'head',
+  kind: 'digest',
   node,
   version: 2 ** 40 + 3,
   tombstoneHorizon: 7,
@@ -163,10 +165,9 @@ export const MESSAGE_SAMPLES: readonly Message[] = [
   { kind: 'sync-end' },
   { kind: 'hint' },
   eviction,
-  { kind: 'agent-gone', agent: '0c8a-S12' },
-  { kind: 'copy-of', node: PEER },
-  { kind: 'question', sequence: 6, body: Uint8Array.of(1, 2) },
-  { kind: 'answer', sequence: 7, body: Uint8Array.of(3) },
+  { kind: 'clone-query', node: PEER },
+  { kind: 'request', sequence: 6, body: Uint8Array.of(1, 2) },
+  { kind: 'response', sequence: 7, body: Uint8Array.of(3) },
 ]
 
 const key = createClusterKey(Buffer.alloc(32, 3))

@@ -105,14 +105,14 @@ test('exchanges RPC requests, results and errors as deflated JSON', async () => 
   const call = (response: string) => {
     const result = rpc.call(PEER, { kind: 'echo' }, 1000)
     const sequence = sent.at(-1)?.sequence ?? 0
-    rpc.receive(PEER, [{ kind: 'answer', sequence, body: fromHex(response) }])
+    rpc.receive(PEER, [{ kind: 'response', sequence, body: fromHex(response) }])
     return result
   }
   expect(await call(golden.rpc.value)).toEqual({ kind: 'echo' })
   await expect(call(golden.rpc.error)).rejects.toMatchObject({ code: 'UNEXPECTED' })
   expect(lastSent()).toBe(inflate(golden.rpc.request))
 
-  const request = { kind: 'question', sequence: 1, body: fromHex(golden.rpc.request) } as const
+  const request = { kind: 'request', sequence: 1, body: fromHex(golden.rpc.request) } as const
   rpc.handle((body) => body)
   rpc.receive(PEER, [request])
   await vi.waitFor(() => expect(lastSent()).toBe(inflate(golden.rpc.value)))

@@ -1,5 +1,4 @@
 import { beforeEach, describe, expect, test } from 'vitest'
-import { NavstarError } from '../../src/base/errors.ts'
 import { createLog } from '../../src/base/log.ts'
 import { Table } from '../../src/base/table.ts'
 import { createMessageSigner, generateNodeKeyPair } from '../../src/gossip/identity/signer.ts'
@@ -7,13 +6,6 @@ import { OrderEndpoint } from '../../src/gossip/orders.ts'
 import { PeerRpcEndpoint } from '../../src/gossip/rpc.ts'
 import type { Ip } from '../../src/model/ip.ts'
 import type { Member, NodeId, OrderOrigin } from '../../src/model/node.ts'
-import {
-  buildGlobalGossipRecordId,
-  GOSSIP_RECORD_KINDS,
-  type GossipRecordId,
-  type GossipRecordWithOrigin,
-  localGossipRecordIdOf,
-} from '../../src/model/record.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 
 const DRAIN = { kind: 'drain', target: 'host' }
@@ -21,7 +13,6 @@ const REFUSED = { code: 'ORDER_REFUSED' }
 
 let clock: VirtualClock
 let members: Table<NodeId, Member>
-let records: Table<GossipRecordId, GossipRecordWithOrigin>
 let nodes: Map<NodeId | undefined, TestNode>
 let sender: TestNode
 let receiver: TestNode
@@ -46,7 +37,7 @@ class TestNode {
     nodes.set(this.id, this)
     this.rpc = new PeerRpcEndpoint(members, clock, ({ node }, message) => {
       // An attacker on the path also reads the responses, so all nodes receive them.
-      const receivers = message.kind === 'answer' ? [...nodes.values()] : [nodes.get(node)]
+      const receivers = message.kind === 'response' ? [...nodes.values()] : [nodes.get(node)]
       for (const each of receivers)
         each?.rpc.receive(this.source.id, [message], this.source.address)
     })
@@ -59,15 +50,10 @@ class TestNode {
     const publicKeyOf = (node: NodeId) => nodes.get(node)?.signer.publicKey
     const orders = new OrderEndpoint(
       { clock, log },
-      { rpc, signer: this.signer, members, records, publicKeyOf },
+      { rpc, signer: this.signer, members, publicKeyOf },
     )
     orders.handle('drain', (_, origin) => void this.origins.push(origin))
     return orders
-  }
-
-  publish(kind: number): void {
-    const record = { kind, key: '', schema: 1, value: new Uint8Array(), node: this.id, version: 1 }
-    records.update([[buildGlobalGossipRecordId(this.id, localGossipRecordIdOf(record)), record]])
   }
 
   call(target: TestNode, request: unknown): Promise<unknown> {
@@ -78,7 +64,6 @@ class TestNode {
 beforeEach(() => {
   clock = new VirtualClock()
   members = new Table()
-  records = new Table()
   nodes = new Map()
   sender = new TestNode('fd00::1')
   receiver = new TestNode('fd00::2')
@@ -101,7 +86,7 @@ describe('a signed order', () => {
   test('is carried out and logged with its sender', async () => {
     const orders = sender.start()
     await Promise.all([1, 2].map(() => orders.send(receiver.id, DRAIN, 1000)))
-    const origin = { node: sender.id, address: 'fd00::1', isSigned: true }
+    const origin = { node: sender.id, address: 'fd00::1' }
     expect(receiver.origins).toEqual([origin, origin])
     expect(receiver.lines[0]).toContain(sender.id)
   })
@@ -148,25 +133,7 @@ describe('a signed order', () => {
   })
 })
 
-describe('an unsigned order', () => {
-  test('is accepted only from a member of the previous version, at its own address', async () => {
-    await expect(sender.call(receiver, DRAIN)).rejects.toMatchObject(REFUSED)
-    sender.publish(GOSSIP_RECORD_KINDS.summary)
-    await sender.call(receiver, DRAIN)
-    const attacker = new TestNode('fd00::3')
-    attacker.source.id = sender.id
-    await expect(attacker.call(receiver, DRAIN)).rejects.toMatchObject(REFUSED)
-    sender.publish(GOSSIP_RECORD_KINDS.hostProbe)
-    await expect(sender.call(receiver, DRAIN)).rejects.toMatchObject(REFUSED)
-    expect(receiver.origins).toEqual([{ node: sender.id, address: 'fd00::1', isSigned: false }])
-  })
-
-  test('is sent to a node of the previous version', async () => {
-    const old = new TestNode('fd00::3')
-    old.rpc.handle((request) => {
-      if ((request as { kind: string }).kind === 'drain') return request
-      throw new NavstarError('ADMIN_NOT_FOUND', { attempt: 'handle a request' })
-    })
-    expect(await sender.start().send(old.id, DRAIN, 1000)).toEqual(DRAIN)
-  })
+test('an unsigned order is refused', async () => {
+  await expect(sender.call(receiver, DRAIN)).rejects.toThrow()
+  expect(receiver.origins).toEqual([])
 })

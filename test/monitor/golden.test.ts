@@ -12,7 +12,7 @@ import { nodeId } from '../l4lb/records.ts'
 const DRAINS =
   '{"version":1,"drains":[{"target":"10.0.0.1:8080","sinceMs":1000,"keys":["tcp/named:/web@marathon:80/10.0.0.1:8080/f/t"]},{"target":"host","sinceMs":1000,"keys":[]}]}'
 const SUMMARY =
-  '{"problems":[{"code":"STATE_UNWRITABLE","part":"state","message":"disk full","sinceMs":2000}],"failing":[{"service":"web:80","percent":50,"sinceMs":2000}],"drains":[{"target":"10.0.0.1:8080","sinceMs":1000},{"target":"host","sinceMs":1000}],"hostname":"one","zone":"a","version":"1.0.0","plane":"ebpf"}'
+  '{"problems":[{"code":"STATE_UNWRITABLE","part":"state","message":"disk full","sinceMs":2000}],"failing":[{"service":"web:80","percent":50,"sinceMs":2000}],"drains":[{"target":"10.0.0.1:8080","sinceMs":1000},{"target":"host","sinceMs":1000}],"hostname":"one","zone":"a","version":"1.0.0","dataplane":"ebpf"}'
 const REQUEST = '{"kind":"survey","topic":"services","subject":"","others":[]}'
 const RESPONSE =
   '{"tally":[["web:80",{"requests":2,"failures":1,"open":3,"times":{"9":1}}]],"missing":[["00000000000000000000000000000002","it is starting"]]}'
@@ -33,7 +33,7 @@ test('drains.json and the summary record keep their formats', async () => {
     hostname: 'one',
     zone: 'a',
     version: '1.0.0',
-    plane: 'ebpf',
+    dataplane: 'ebpf',
     problems: [{ code: 'STATE_UNWRITABLE', part: 'state', message: 'disk full', sinceMs: 2000 }],
   }
   drains.summary.update({ ...facts, failing: [{ service: 'web:80', percent: 50, sinceMs: 2000 }] })

@@ -37,7 +37,7 @@ it('a summary reports failures once they repeat, and is republished only when th
   const [summary, tracker] = [new NodeStatusPublisher(), new ClientFailureTracker()]
   const published = [0, 2, 2, 2, 2, 0, 0, 0, 0].map((failures, second) => {
     const failing = tracker.update(new Map([['web', { attempts: 2, failures }]]), second * 1000)
-    summary.update({ plane: 'ebpf', problems: [], failing })
+    summary.update({ dataplane: 'ebpf', problems: [], failing })
     const [record = expect.fail()] = summary.records.snapshot.rows.values()
     return decodeGossipedNodeStatus(record, 9000).failing[0]?.failures ?? 0
   })

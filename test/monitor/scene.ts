@@ -69,7 +69,6 @@ export class Scene {
                 ? orderHandlers.get(order.kind)?.(order, {
                     node,
                     address: undefined,
-                    isSigned: true,
                   })
                 : {},
             handle: (kind, handler) => void orderHandlers.set(kind, handler),

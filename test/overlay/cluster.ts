@@ -84,9 +84,9 @@ export function blockOf(network: Network, index: number, version = 0): NodeSubne
 }
 
 /** Returns a table of these subnets that is marked complete. */
-export function tableOfBlocks(blocks: readonly NodeSubnet[]): Table<SubnetKey, NodeSubnet> {
+export function tableOfBlocks(leases: readonly NodeSubnet[]): Table<SubnetKey, NodeSubnet> {
   const table = new Table<SubnetKey, NodeSubnet>()
-  table.replace(new Map(blocks.map((block) => [subnetKeyOf(block), block])))
+  table.replace(new Map(leases.map((block) => [subnetKeyOf(block), block])))
   return table
 }
 
@@ -115,7 +115,7 @@ export function peerOf(
     address: `44.128.${high}.${low}` as Ipv4,
     address6: `fd01:a::${number.toString(16)}` as Ipv6,
     mac: deriveVtepMac(node),
-    blocks: networks.map((network) => seenBlockOf(network, number)),
+    leases: networks.map((network) => seenBlockOf(network, number)),
     ...changes,
   }
 }

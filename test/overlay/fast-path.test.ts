@@ -41,7 +41,7 @@ const HOST: FastPathHost = {
 }
 
 function select(host: Partial<FastPathHost> = {}, bindings = [BINDING]) {
-  return selectContainers(SCOPE, { ...HOST, ...host }, { bindings, ownSubnets: SELF.blocks })
+  return selectContainers(SCOPE, { ...HOST, ...host }, { bindings, ownSubnets: SELF.leases })
 }
 
 test('a container with a bound veth on an overlay bridge is accelerated', () => {

@@ -32,9 +32,9 @@ import { DCOS, documentOf, nodeIdOf, peerOf, seenBlockOf } from './cluster.ts'
 
 test('encodes and decodes the VTEP record', () => {
   const json =
-    '{"nodeIp":"10.99.0.5","address":"44.128.0.5","address6":"fd01:a::5","mac":"aa:38:32:25:a7:52","blocks":[{"network":"dcos","id":"477051318e2d74b3","index":5,"version":1,"subnets":["9.0.5.0/24","fd01:b:0:0:5::/80"],"used":3,"leaked":1,"free":250}]}'
+    '{"nodeIp":"10.99.0.5","address":"44.128.0.5","address6":"fd01:a::5","mac":"aa:38:32:25:a7:52","leases":[{"network":"dcos","id":"477051318e2d74b3","index":5,"version":1,"subnets":["9.0.5.0/24","fd01:b:0:0:5::/80"],"used":3,"leaked":1,"free":250}]}'
   const usage = { used: 3, leaked: 1, free: 250 }
-  const peer = peerOf(5, [], { blocks: [{ ...seenBlockOf(DCOS, 5), usage }] })
+  const peer = peerOf(5, [], { leases: [{ ...seenBlockOf(DCOS, 5), usage }] })
   const value = Buffer.from(json)
   expect(encodeVtepRecord(peer)).toEqual({ kind: 2, schema: 1, key: 'node', value })
   expect(decodeVtepGossipRecord({ node: peer.node, schema: 1, value })).toStrictEqual({ peer })
@@ -77,18 +77,18 @@ test('keeps the paths and claim values of the store', () => {
     VTEP_OWNERS_DATABASE_PATH,
     RELEASED_ALLOCATION_MARKER,
   ]).toEqual(['networks', 'nodes', 'vteps', '{}'])
-  expect(buildSubnetOwnersStorePath(DCOS.id)).toBe(`blocks/${DCOS.id}`)
+  expect(buildSubnetOwnersStorePath(DCOS.id)).toBe(`subnets/${DCOS.id}`)
   const json = '{"node":"db4eb995b23ea8eff049b0bd460bb9f4"}'
   expect(encodeSubnetOrVtepOwner(nodeIdOf(1))).toBe(json)
   expect(parseSubnetOrVtepOwner(json)).toBe(nodeIdOf(1))
 })
 
 test('encodes and decodes a lease', () => {
-  const json = '{"life":"a","holds":{"vteps":[5]},"frees":{"blocks/1":[7,9]},"isLapsed":true}'
+  const json = '{"life":"a","holds":{"vteps":[5]},"frees":{"subnets/1":[7,9]},"isLapsed":true}'
   const lease = {
     instanceId: 'a',
     holds: new Map([['vteps', [5]]]),
-    frees: new Map([['blocks/1', [7, 9]]]),
+    frees: new Map([['subnets/1', [7, 9]]]),
     isExpired: true,
   }
   expect(encodeLease(lease)).toBe(json)

@@ -31,7 +31,7 @@ async function startPlanning(
   vteps.replace(new Map([[self.node, self]]))
   const sync = new VxlanReconciler(kernel, OVERLAY_DEFAULTS, {
     networks: tableOfNetworks([network]),
-    ownSubnets: tableOfBlocks(self.blocks),
+    ownSubnets: tableOfBlocks(self.leases),
     vteps,
     peers,
     nodeIp: () => self.nodeIp,

@@ -24,7 +24,7 @@ export class Tamperer {
 
   alter(messages: readonly Message[]): readonly Message[] {
     return messages.flatMap((message) => {
-      if (message.kind === 'delta' || message.kind === 'announcement') this.#keep(message)
+      if (message.kind === 'delta' || message.kind === 'alive') this.#keep(message)
       return this.#random.next() < LIE_RATE ? this.#lie(message) : [message]
     })
   }
@@ -39,7 +39,7 @@ export class Tamperer {
     switch (message.kind) {
       case 'delta':
         return [this.#alterDelta(message), ...this.#replay()]
-      case 'announcement':
+      case 'alive':
         return [this.#alterAlive(message)]
       case 'welcome':
         return [
@@ -48,7 +48,7 @@ export class Tamperer {
             aliveMessages: message.aliveMessages.map((each) => this.#alterAlive(each)),
           },
         ]
-      case 'accusation':
+      case 'suspect':
         return [this.#alterSuspect(message)]
       case 'eviction':
         return [this.#alterEviction(message)]

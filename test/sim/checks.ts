@@ -291,7 +291,6 @@ export class Checks implements Watcher {
 function isOnDisk({ disk }: Host, node: NodeId, incarnation: number): boolean {
   const saved = disk?.journal?.entries.flatMap(({ messages }) => messages) ?? []
   return [...saved, ...(disk?.members ?? [])].some(
-    (each) =>
-      each.kind === 'announcement' && each.node === node && each.incarnation === incarnation,
+    (each) => each.kind === 'alive' && each.node === node && each.incarnation === incarnation,
   )
 }

@@ -38,7 +38,7 @@ export function createFakeSigner(identity: string): MessageSigner {
 }
 
 function isSignedBy(signedMessage: SignedMessage, key: Uint8Array): boolean {
-  if (signedMessage.kind === 'announcement') {
+  if (signedMessage.kind === 'alive') {
     if (
       idOf(signedMessage.publicKey) !== signedMessage.node ||
       !areEqual(signedMessage.publicKey, key)
@@ -58,7 +58,7 @@ function signatureOf(signedMessage: UnsignedMessage<SignedMessage>, key: Uint8Ar
   const hash = createHash('sha512')
     .update(key)
     .update(textOf(signedMessage as SignedMessage))
-  if (signedMessage.kind === 'head')
+  if (signedMessage.kind === 'digest')
     hash.update((signedMessage as unknown as SignedGossipRecordsDigest).digest)
   signature.set(hash.digest())
   return signature
@@ -66,24 +66,25 @@ function signatureOf(signedMessage: UnsignedMessage<SignedMessage>, key: Uint8Ar
 
 function textOf(signedMessage: SignedMessage): string {
   switch (signedMessage.kind) {
-    case 'announcement': {
+    case 'alive': {
       const { address, port } = signedMessage.endpoint
       const fields = [
+        signedMessage.protocol,
         signedMessage.node,
         address,
         port,
         signedMessage.incarnation,
         signedMessage.isLeaving,
       ]
-      return `announcement ${fields.join(' ')} ${hexOf(signedMessage.certificate)}`
+      return `alive ${fields.join(' ')} ${hexOf(signedMessage.certificate)}`
     }
-    case 'accusation':
-      return `accusation ${signedMessage.subject} ${signedMessage.incarnation} ${signedMessage.reporter}`
+    case 'suspect':
+      return `suspect ${signedMessage.subject} ${signedMessage.incarnation} ${signedMessage.reporter}`
     case 'eviction':
       return `eviction ${signedMessage.subject} ${signedMessage.incarnation} ${signedMessage.issuer}`
     case 'order':
       return `order ${signedMessage.issuer} ${signedMessage.receiver} ${signedMessage.nonce} ${signedMessage.body}`
-    case 'head':
+    case 'digest':
       return `head ${signedMessage.node} ${signedMessage.version} ${signedMessage.tombstoneHorizon} ${signedMessage.bucketBits}`
   }
 }

@@ -29,10 +29,10 @@ export class Oracle {
 
   sign(signedMessage: SignedMessage): void {
     switch (signedMessage.kind) {
-      case 'announcement':
+      case 'alive':
         this.#announce(signedMessage)
         return
-      case 'accusation':
+      case 'suspect':
         this.#suspectMessages.add(`${signedMessage.reporter} ${signedMessage.subject}`)
         this.#suspectMessages.add(`${signedMessage.subject}@${signedMessage.incarnation}`)
         return
@@ -42,7 +42,7 @@ export class Oracle {
         this.#evictions.set(subject, highest)
         return
       }
-      case 'head':
+      case 'digest':
         this.#newHeads.push(signedMessage)
         return
       case 'order':

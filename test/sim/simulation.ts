@@ -129,7 +129,8 @@ export class Simulation {
   aliveMessageOf(host: Host): AliveMessage {
     const signer = this.#signerOf(host)
     return this.#listenTo(host, signer).sign<AliveMessage>({
-      kind: 'announcement',
+      kind: 'alive',
+      protocol: 1,
       node: signer.node,
       publicKey: signer.publicKey,
       endpoint: host.endpoint,

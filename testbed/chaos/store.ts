@@ -53,7 +53,7 @@ export class ChaosStore {
 
   /** Runs `navstar cluster store move` on `operator`. Without `holder`, the target is ZooKeeper. */
   async move(operator: ClusterHost, holder?: ClusterHost): Promise<void> {
-    await operator.navstar('store', 'move', holder?.ip ?? this.#zooKeeperUrl)
+    await operator.navstar('cluster', 'store', 'move', holder?.ip ?? this.#zooKeeperUrl)
   }
 
   /** Moves the store back to ZooKeeper if that is its home. Call it while all daemons run. */

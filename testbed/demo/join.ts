@@ -25,7 +25,7 @@ export async function showJoin({
   const stream = ConnectionStream.start(first.sandbox, { url })
   try {
     const host = await cluster.add()
-    const { token } = JSON.parse(await first.navstar('tokens', 'create', '--json')) as {
+    const { token } = JSON.parse(await first.navstar('cluster', 'tokens', 'create', '--json')) as {
       token: string
     }
     const command = navstarCommand('join', '--dry-run', token)

@@ -1,5 +1,4 @@
 import type { VNode } from 'preact'
-import { describeUnmonitoredNodes, verdictOf } from '../../src/model/cluster-health.ts'
 import type {
   ClusterOverviewResponse,
   ServiceListResponse,
@@ -49,12 +48,11 @@ export function OverviewPage({ view }: { view: ClusterOverviewResponse }): VNode
   const busiest = useLiveApiResource<ServiceListResponse>('cluster/services?sort=requests&limit=8')
   return (
     <>
-      <PageHeading title={verdictOf(view).headline} command="status --cluster">
+      <PageHeading title={view.verdict.headline} command="status --cluster">
         <span>{view.clusterId ? `Cluster ${view.clusterId}` : 'Standalone node'}</span>
         {!view.isComplete && (
           <span class="warning">still syncing: some services may be missing</span>
         )}
-        {view.unmonitored && <span class="warning">{describeUnmonitoredNodes(view)}</span>}
       </PageHeading>
       <RootCauseList causes={view.causes} />
       {view.degraded.length > 0 && (

@@ -223,8 +223,6 @@ impl DnsServer {
             });
         json!({
             "version": env!("CARGO_PKG_VERSION"),
-            "acceptsTimeout": true,
-            "acceptsSearch": true,
             "pid": std::process::id(),
             "revision": self.revision(),
             "listeners": listeners.collect::<Vec<_>>(),

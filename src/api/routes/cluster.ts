@@ -16,7 +16,6 @@ import {
   requestDrain,
   stripDomains,
 } from '../../monitor/monitor.ts'
-import { translateApiResponseForRelease } from '../previous-spelling.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /**
@@ -69,12 +68,7 @@ export function createRequestForwardingApiRoutes(
   const relay = (path: string) => async (query: URLSearchParams) => {
     const name = query.get('node')
     if (name === null) return localRoutes[path]?.(query, undefined)
-    const request = { kind: 'read', path, query: String(query) }
-    return translateApiResponseForRelease(
-      path,
-      await monitor.call(monitor.findNode(name), request),
-      'current',
-    )
+    return monitor.call(monitor.findNode(name), { kind: 'read', path, query: String(query) })
   }
   return Object.fromEntries(RELAYED_PATHS.map((path) => [path, relay(path)]))
 }
@@ -92,8 +86,7 @@ export async function serveApiRequestFromPeer(
 ): Promise<unknown> {
   if (!RELAYED_PATHS.includes(path))
     throw new NavstarError('ADMIN_NOT_FOUND', { attempt: `find ${path}` })
-  const response = await localRoutes[path]?.(new URLSearchParams(query), undefined)
-  return translateApiResponseForRelease(path, response, 'previous')
+  return localRoutes[path]?.(new URLSearchParams(query), undefined)
 }
 
 /** Lists the cluster's nodes in the format of dcos-net's `GET /v1/nodes`. */

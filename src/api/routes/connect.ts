@@ -41,12 +41,7 @@ export function createConnectRoutes(
   monitor.handle('find-unresolved-backend', async ({ name }) =>
     tester.findUnresolvedBackend(String(name)),
   )
-  gossip.orders.handle('connect', async (order, { isSigned }) => {
-    if (!isSigned)
-      throw new NavstarError('ORDER_REFUSED', {
-        attempt: 'test a connection',
-        cause: 'it is not signed',
-      })
+  gossip.orders.handle('connect', async (order) => {
     return tester.test(parseConnectRequest(order), 'operator')
   })
   const testOn = async (node: NodeId, request: ConnectRequest): Promise<ConnectReport> => {

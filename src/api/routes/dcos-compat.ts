@@ -160,8 +160,8 @@ export function createDcosOverlayRoutes({
   const own = (): object => {
     const [vtep] = overlay.vteps.snapshot.rows.values()
     const ip = nodeIp()
-    const blocks = [...overlay.blocks.snapshot.rows.values()]
-    return vtep && ip ? infoOf({ ...vtep, nodeIp: ip, blocks }) : { ip, overlays: [] }
+    const leases = [...overlay.leases.snapshot.rows.values()]
+    return vtep && ip ? infoOf({ ...vtep, nodeIp: ip, leases }) : { ip, overlays: [] }
   }
   return {
     '/overlay-agent/overlay': own,
@@ -188,7 +188,7 @@ function agentInfo(
     vtep_ip: `${node.address}/${vtepRange.prefixLength}`,
     ...(node.address6 && { vtep_ip6: `${node.address6}/${vtepRange6.prefixLength}` }),
   }
-  const overlays = node.blocks.flatMap((block) => {
+  const overlays = node.leases.flatMap((block) => {
     const network = networks.snapshot.rows.get(block.network)
     if (network?.id !== block.networkId) return []
     const bridge = { name: bridgeNameOf(block.network), ...subnetFields(block, 'ip', 'ip6') }

@@ -89,9 +89,9 @@ export interface OverlayStatusView {
    * cluster's database or from a local file. Absent if no repair was needed.
    */
   readonly repairs?: OverlayRepairSummary | undefined
-  /** The state of the eBPF fast path. The previous version does not report it. */
+  /** The state of the eBPF fast path. */
   readonly fastPath?: FastPathStatus | undefined
-  /** The allocation store in use. The previous version does not report it. */
+  /** The allocation store in use. */
   readonly store?: StoreStatus | undefined
 }
 
@@ -208,19 +208,19 @@ function listNetworkNodes(
   const overlay = requireOverlay(components)
   const { peers, tunnel } = overlay
   const nodes = [localLeases(components, overlay)]
-  for (const { node, nodeIp, address, blocks } of peers.peers.snapshot.rows.values()) {
+  for (const { node, nodeIp, address, leases } of peers.peers.snapshot.rows.values()) {
     const isProgrammed = tunnel.isProgrammed(node)
-    nodes.push({ id: node, isSelf: false, address: nodeIp, vtep: address, isProgrammed, blocks })
+    nodes.push({ id: node, isSelf: false, address: nodeIp, vtep: address, isProgrammed, leases })
   }
-  return nodes.flatMap(({ blocks, ...node }) => {
-    const leases = blocks.filter(({ networkId }) => networkId === network.id).map(subnetView)
+  return nodes.flatMap(({ leases: all, ...node }) => {
+    const leases = all.filter(({ networkId }) => networkId === network.id).map(subnetView)
     return leases.length === 0 ? [] : [{ ...node, leases }]
   })
 }
 
 /** A node with the subnets that it leases in all overlay networks. */
 interface NodeLeases extends Omit<NodeWithSubnetLeases, 'leases'> {
-  readonly blocks: readonly LeasedSubnet[]
+  readonly leases: readonly LeasedSubnet[]
 }
 
 interface LeasedSubnet extends Pick<NodeSubnet, 'networkId' | 'subnets'> {
@@ -233,7 +233,7 @@ function localLeases(
 ): NodeLeases {
   const usage = addresses.usage.snapshot.rows
   const vtep = allocation.vteps.snapshot.rows.get(id)
-  const blocks = [...allocation.ownSubnets.snapshot.rows].map(([key, block]) => {
+  const leases = [...allocation.ownSubnets.snapshot.rows].map(([key, block]) => {
     return { ...block, usage: usage.get(key) }
   })
   const isProgrammed = tunnel.status().isInSync
@@ -242,7 +242,7 @@ function localLeases(
     id,
     isSelf: true,
     isProgrammed,
-    blocks,
+    leases,
     ...(address && { address }),
     ...(vtep && { vtep: vtep.address }),
   }

@@ -98,7 +98,7 @@ function listLocalTasks(components: LocalTaskInputs): TaskRow[] {
 }
 
 function findNetworks({ topology }: LocalTaskInputs, addresses: readonly Ip[]): string[] {
-  const own = [...(topology?.blocks.snapshot.rows.values() ?? [])].filter(({ subnets }) =>
+  const own = [...(topology?.leases.snapshot.rows.values() ?? [])].filter(({ subnets }) =>
     subnets.some((subnet) => addresses.some((address) => cidrContains(subnet, address))),
   )
   return [...new Set(own.map(({ network }) => network))]

@@ -16,8 +16,8 @@ import type { ApiRoutes } from '../route.ts'
 
 /** A VIP as `navstar services list` shows it. */
 export interface VipSummary {
-  /** The id of the VIP's service, e.g. `web.marathon:80`. A daemon of the previous release omits it. */
-  readonly service?: string
+  /** The id of the VIP's service, e.g. `web.marathon:80`. */
+  readonly service: string
   /** The VIP's fully qualified DNS name. Absent for a VIP that is defined by its IP address. */
   readonly name?: string
   /** The VIP's transport protocol: `tcp` or `udp`. */

@@ -12,7 +12,7 @@ import type { VipSummary, VipsView } from '../../api/routes/vips.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { probeTcpPort } from '../../base/net.ts'
 import { escapeControlChars, formatCount, toSingleLine } from '../../base/text.ts'
-import { describeUnmonitoredNodes, evaluateCluster } from '../../model/cluster-health.ts'
+import { evaluateCluster } from '../../model/cluster-health.ts'
 import type { ClusterOverviewResponse } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import {
@@ -78,8 +78,7 @@ async function fetchVerdict(args: ParsedArgs): Promise<Verdict> {
       return combineVerdicts((await callDaemonApi<HealthView>(args, 'health')).parts, name)
     const view = await callDaemonApi<ClusterOverviewResponse>(args, 'cluster')
     if (!view.isComplete) return { state: 'unknown', message: 'this node is still syncing' }
-    const { state, message } = combineVerdicts(evaluateCluster(view), name)
-    return { state, message: [message, describeUnmonitoredNodes(view) ?? []].flat().join('; ') }
+    return combineVerdicts(evaluateCluster(view), name)
   } catch (error) {
     if (!(error instanceof NavstarError)) throw error
     const isDown = error.code === 'ADMIN_UNREACHABLE' && !isCluster

@@ -64,7 +64,9 @@ export const cniGroup: CliGroup = {
     {
       name: 'host cni uninstall',
       summary: 'Remove the link and the files',
-      flags: FLAGS.map((flag) => ({ ...flag, isHidden: ['network', 'list'].includes(flag.name) })),
+      flags: FLAGS.filter(({ name }) =>
+        ['config-directory', 'binary-directory', 'json'].includes(name),
+      ),
       run: (args) => run(args, 'uninstall'),
     },
   ],

@@ -6,7 +6,6 @@
 import { NavstarError } from '../../base/errors.ts'
 import { silentLog } from '../../base/log.ts'
 import { suggestSpelling } from '../../base/suggest.ts'
-import { OPTION_ALIASES } from '../../config/aliases.ts'
 import { buildConfigSchema, composeConfig } from '../../config/config.ts'
 import {
   DEFAULT_CONFIG_PATH,
@@ -74,7 +73,7 @@ export const configGroup: CliGroup = {
     {
       name: 'config schema',
       summary: 'Print a JSON schema of the file, for editors',
-      flags: FLAGS.map((flag) => ({ ...flag, isHidden: true })),
+      flags: [],
       run: async () => {
         console.log(JSON.stringify(buildConfigSchema(), null, 2))
         return 0
@@ -102,7 +101,7 @@ function findOption(text: string): CliFlag {
     .toLowerCase()
     .replaceAll('_', '-')
     .replace(/^navstar-/, '')
-  const option = ALL_OPTIONS.find(({ name }) => name === (OPTION_ALIASES.get(key) ?? key))
+  const option = ALL_OPTIONS.find(({ name }) => name === key)
   if (option !== undefined) return option
   const names = ALL_OPTIONS.map(({ name }) => name)
   throw new NavstarError('USAGE_INVALID', {

@@ -44,7 +44,6 @@ export const dnsGroup: CliGroup = {
     },
     {
       name: 'dns show',
-      aliases: ['query'],
       summary: 'Resolve a name as this node’s clients do, and explain the answer',
       description: [
         'Shows the answer, the matching zone or rule, and the servers queried. Exits with 1 if the name does',

@@ -95,7 +95,7 @@ function formatIncompleteDrain({
 
 const DRAIN_FLAGS: readonly CliFlag[] = [
   { name: 'wait', help: 'Wait until no connection is open' },
-  { ...YES_FLAG, help: 'Drain even if a service is left without backends', aliases: ['force'] },
+  { ...YES_FLAG, help: 'Drain even if a service is left without backends' },
   ...API_CLIENT_FLAGS,
 ]
 

@@ -42,7 +42,7 @@ const KEY_FLAGS: readonly CliFlag[] = [
   ...API_CLIENT_FLAGS,
 ]
 
-export const listKeysCommand: CliCommand = {
+const listKeysCommand: CliCommand = {
   name: 'cluster keys list',
   summary: 'List the keys by id',
   flags: KEY_FLAGS,

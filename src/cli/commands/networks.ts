@@ -111,7 +111,7 @@ export const networksGroup: CliGroup = {
       summary: 'Remove a network',
       description: 'Asks first if containers use it, because they are disconnected.',
       operands: ['NETWORK'],
-      flags: [{ ...YES_FLAG, aliases: ['force'] }, ...API_CLIENT_FLAGS],
+      flags: [YES_FLAG, ...API_CLIENT_FLAGS],
       run: remove,
     },
     explainPacketCommand,
@@ -139,11 +139,10 @@ async function show(args: ParsedArgs): Promise<number> {
       args,
       appendQueryString('networks/show', { name }),
     )
-    // A daemon of the previous version has no task list.
     const path = appendQueryString('cluster/tasks', { network: name })
     return {
       ...view,
-      containers: await callDaemonApi<TaskListResponse>(args, path).catch(() => undefined),
+      containers: await callDaemonApi<TaskListResponse>(args, path),
     }
   }
   return runFetchAndPrintCommand(args, {
@@ -152,8 +151,7 @@ async function show(args: ParsedArgs): Promise<number> {
   })
 }
 
-function formatContainers(view: TaskListResponse | undefined): string[] {
-  if (view === undefined) return []
+function formatContainers(view: TaskListResponse): string[] {
   const rows = view.tasks.map(({ name, host, addresses, id }) => [
     name,
     host,

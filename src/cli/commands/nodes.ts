@@ -41,7 +41,7 @@ const listNodesCommand: CliCommand = {
   run: (args) => list(args, ({ nodes }) => nodes.every(isWell)),
 }
 
-export const leaveClusterCommand: CliCommand = {
+const leaveClusterCommand: CliCommand = {
   name: 'nodes leave',
   summary: 'Remove this node from the cluster permanently',
   description: [

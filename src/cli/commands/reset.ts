@@ -47,10 +47,7 @@ export const resetKernelStateCommand: CliCommand = {
     'Stop the daemon first. Connections to VIPs may break, and containers on overlay networks lose their',
     'network. Files and sysctls are kept. Exits with 1 if something could not be removed; it is safe to retry.',
   ].join('\n'),
-  flags: [
-    { ...YES_FLAG, aliases: ['write'] },
-    ...CONFIG_FLAGS.filter(({ name }) => OPTION_NAMES.includes(name)),
-  ],
+  flags: [YES_FLAG, ...CONFIG_FLAGS.filter(({ name }) => OPTION_NAMES.includes(name))],
   run,
 }
 

@@ -42,7 +42,7 @@ const FLAGS = CONFIG_FLAGS.filter(({ name }) =>
   ['dns-listen', 'state-directory', 'config'].includes(name),
 )
 
-export const showResolverCommand: CliCommand = {
+const showResolverCommand: CliCommand = {
   name: 'host resolver show',
   summary: 'Show the changes that would make navstar this host’s resolver',
   description: [

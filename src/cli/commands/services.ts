@@ -56,7 +56,7 @@ const FLAGS = [
   ...READ_ONLY_COMMAND_FLAGS,
 ]
 
-export const listServicesCommand: CliCommand = {
+const listServicesCommand: CliCommand = {
   name: 'services list',
   summary: 'List the services with their health and traffic, the worst first',
   description: [
@@ -74,7 +74,7 @@ export const listServicesCommand: CliCommand = {
     }),
 }
 
-export const showServiceCommand: CliCommand = {
+const showServiceCommand: CliCommand = {
   name: 'services show',
   summary: 'Show a service’s health and its likely causes, backends, clients and recent changes',
   description: [

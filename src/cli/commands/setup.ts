@@ -318,7 +318,7 @@ export const hostSetupCommand: CliCommand = {
     'then on the daemon keeps these networks up to date, also if Docker is installed later.',
   ].join('\n'),
   flags: [
-    { ...YES_FLAG, aliases: ['write'] },
+    YES_FLAG,
     {
       name: 'undo',
       help: 'Revert the changes, including those to the resolver and the CNI plugin',

@@ -10,7 +10,7 @@ import type { StatusView } from '../../api/routes/status-view.ts'
 import { describeProblem, type Problem } from '../../base/health.ts'
 import { toRemoteHint } from '../../base/problem-codes.ts'
 import { formatCount } from '../../base/text.ts'
-import { describeUnmonitoredNodes, isClusterHealthy } from '../../model/cluster-health.ts'
+import { isClusterHealthy } from '../../model/cluster-health.ts'
 import type { ClusterOverviewResponse } from '../../model/cluster-view.ts'
 import { describeMigration, isPassivePhase } from '../../model/migration.ts'
 import { alignColumns, type CliCommand, callDaemonApi, type ParsedArgs } from '../command.ts'
@@ -156,9 +156,9 @@ export const statusCommand: CliCommand = {
     'the local Mesos agent, the leading Mesos master and the subscription to its events.',
     '',
     '--cluster shows the likely causes of trouble with their evidence, the degraded services and recent changes.',
-    'It exits with 1 if a problem is known, and names the hosts whose older version cannot report failing clients.',
+    'It exits with 1 if a problem is known.',
   ].join('\n'),
-  flags: [CLUSTER_FLAG, { ...NODE_FLAG, isHidden: true }, ...READ_ONLY_COMMAND_FLAGS],
+  flags: [CLUSTER_FLAG, NODE_FLAG, ...READ_ONLY_COMMAND_FLAGS],
   run,
 }
 
@@ -353,11 +353,9 @@ function overviewText(view: ClusterOverviewResponse): string {
     formatTime(sinceMs),
     reason,
   ])
-  const unmonitored = describeUnmonitoredNodes(view)
-  const healthy = unmonitored === undefined ? ': all is well' : ': no failure is known'
   const more = services.degraded + services.down - degraded.length
   return [
-    `${where}${isClusterHealthy(view) ? healthy : note}`,
+    `${where}${isClusterHealthy(view) ? ': all is well' : note}`,
     ...alignColumns([
       ['services', `${services.total}: ${services.down} down, ${services.degraded} degraded`],
       [
@@ -365,7 +363,6 @@ function overviewText(view: ClusterOverviewResponse): string {
         `${nodes.total}: ${nodes.unreachable} unreachable, ${nodes.withProblems} with problems`,
       ],
       ['backends', formatBackendCounts(view.backends)],
-      ...(unmonitored === undefined ? [] : [['unknown', unmonitored]]),
     ]),
     ...formatRootCauses(view.causes),
     ...formatTitledSection('Degraded services', [

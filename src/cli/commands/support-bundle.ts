@@ -94,7 +94,7 @@ const JOURNAL = ['--no-pager', '--output=short-iso-precise', '--lines=20000']
  * bundle. For all other files, the bundle contains only the name.
  */
 const STATE_FILE =
-  /^((members|counters|plane|networks|address-claims|overlay-claims)\.json|dns\.log|attachments\.sqlite(-wal)?)$/
+  /^((members|counters|dataplane|networks|address-claims|overlay-claims)\.json|dns\.log|attachments\.sqlite(-wal)?)$/
 const MAX_STATE_BYTES = 64 * 1024 * 1024
 
 /** The files collected for a support bundle, before secrets are redacted. */

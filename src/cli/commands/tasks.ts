@@ -24,7 +24,7 @@ import {
   runFetchAndPrintCommand,
 } from '../watch.ts'
 
-export const showTaskCommand: CliCommand = {
+const showTaskCommand: CliCommand = {
   name: 'tasks show',
   summary: 'Show a task’s state, and why its ports are or are not backends',
   description: [

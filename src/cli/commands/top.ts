@@ -44,13 +44,10 @@ async function top(args: ParsedArgs): Promise<number> {
     { ...args, switches },
     {
       fetch: () => {
-        // The sort order `attempts` was called `requests` in the previous navstar release. Send the
-        // old name, which both old and new daemons accept.
-        const order = sort === 'attempts' ? 'requests' : sort
         const limit = String(isLive ? getTerminalSize().height : ROWS_WITHOUT_SCREEN)
         return callDaemonApi<ServiceListResponse>(
           args,
-          appendQueryString('cluster/services', { q: word, sort: order, limit }),
+          appendQueryString('cluster/services', { q: word, sort, limit }),
         )
       },
       format: (view) =>

@@ -7,10 +7,10 @@ import type {
 } from '../../api/routes/vips.ts'
 import { alignColumns } from '../command.ts'
 
-export const HOST_LOCAL_NOTE = 'for this host only: publish its port or use an overlay network'
+const HOST_LOCAL_NOTE = 'for this host only: publish its port or use an overlay network'
 
 /** Formats a VIP with its programming state, e.g. `tcp 11.0.0.37:80  web.marathon…  served`. */
-export function formatVipHeading(vip: Omit<VipSummary, 'backends'>, dataplane?: string): string {
+function formatVipHeading(vip: Omit<VipSummary, 'backends'>, dataplane?: string): string {
   const { protocol, address, name = '(no name)', state, isPrevious, error } = vip
   const by = dataplane === undefined ? '' : ` by ${dataplane}`
   const previous = isPrevious ? ' (its previous address)' : ''
@@ -24,7 +24,7 @@ export function formatVipFaults(vip: VipSummary): string[] {
   return [
     ...(vip.state === 'served' ? [] : [formatVipHeading(vip)]),
     ...local.map(
-      ({ address }) => `${vip.service ?? vip.address}: backend ${address} is ${HOST_LOCAL_NOTE}`,
+      ({ address }) => `${vip.service}: backend ${address} is ${HOST_LOCAL_NOTE}`,
     ),
   ]
 }

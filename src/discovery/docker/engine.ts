@@ -47,7 +47,7 @@ import { listPublishedPorts, type PortTarget } from './published-ports.ts'
 
 /** A container as a task. The extra fields are saved with it, for use while its engine is down. */
 export interface ContainerTask extends TaskWithoutAgentIp {
-  /** The engine's socket. The previous version does not save it. */
+  /** The engine's socket. */
   readonly engine?: string
   readonly process?: ProcessIdentity
 }

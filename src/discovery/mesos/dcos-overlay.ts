@@ -142,10 +142,10 @@ function keepNetworks(
   before: NodeOverlayAllocation | undefined,
   now: NodeOverlayAllocation,
 ): NodeOverlayAllocation {
-  if (before === undefined || now.blocks.length >= before.blocks.length) return now
+  if (before === undefined || now.leases.length >= before.leases.length) return now
   const isKnown = (block: NodeSubnet) =>
-    before.blocks.some((each) => isDeepStrictEqual(each, block))
-  return now.blocks.every(isKnown) ? before : now
+    before.leases.some((each) => isDeepStrictEqual(each, block))
+  return now.leases.every(isKnown) ? before : now
 }
 
 function orInvalid<T>(read: () => T): T {
@@ -185,7 +185,7 @@ export function parseNodeOverlayAllocation(
   return {
     nodeIp,
     networks: overlays.map(({ network }) => network),
-    blocks: overlays.map(({ block }) => block),
+    leases: overlays.map(({ block }) => block),
     ...(first && { vtep: first.vtep }),
   }
 }

@@ -235,11 +235,6 @@ export async function readHostResolvers({
   let candidates = named
   if (named.length === 0 && !own.some(({ address }) => isWildcard(address)))
     candidates = await findDefaultNameserver()
-  else if (hasStub && (await doesResolvedForwardEverything()))
-    candidates = [
-      ...(await readResolvedGlobalServers()),
-      ...parseResolvConf(await readTextOrEmpty(SYSTEMD_RESOLVED_UPSTREAMS_PATH)),
-    ]
   const upstreams = candidates.filter((server) => !isOwn(server)).slice(0, MAX_NAMESERVERS)
   return {
     servers: [...new Map(upstreams.map((each) => [formatNameserver(each), each])).values()],
@@ -275,15 +270,6 @@ async function findDefaultNameserver(): Promise<readonly Nameserver[]> {
   return isServed ? [{ address, port: DNS_PORT }] : []
 }
 
-/**
- * Returns true while systemd-resolved still has the drop-in of the previous version, which sends
- * every query to navstar. Its stub listener as an upstream would then form a loop.
- */
-async function doesResolvedForwardEverything(): Promise<boolean> {
-  const dropIn = await readTextOrEmpty(`${RESOLVED_CONF}.d/${SYSTEMD_RESOLVED_DROP_IN_NAME}`)
-  return /^DNS=/m.test(dropIn)
-}
-
 /** Returns the resolv.conf that the host would have without navstar, or '' if there is none. */
 export async function readOriginalResolvConf(path: string = RESOLV_CONF_PATH): Promise<string> {
   const text = await readTextOrEmpty(path)
@@ -314,19 +300,6 @@ export async function findHiddenDomain(domain: string): Promise<string | undefin
 /** Returns true for the address of a stub listener of systemd-resolved. */
 export function isSystemdResolvedStub(address: Ip): boolean {
   return STUBS.includes(address)
-}
-
-/**
- * Reads the global `DNS=` servers from the operator's systemd-resolved configuration, which
- * the drop-in of the previous version overrides.
- */
-async function readResolvedGlobalServers(): Promise<readonly Endpoint[]> {
-  let servers: readonly string[] = []
-  for (const [, value = ''] of (await readResolvedConfig()).matchAll(/^DNS=(.*)$/gm)) {
-    servers = value.trim() === '' ? [] : [...servers, ...value.trim().split(/\s+/)]
-  }
-  // An address may be followed by a TLS server name: `9.9.9.9#dns.quad9.net`.
-  return servers.flatMap((server) => parseEndpoint(server.split('#')[0] ?? '', DNS_PORT) ?? [])
 }
 
 /** Returns the operator's configuration files for systemd-resolved, joined in their order. */

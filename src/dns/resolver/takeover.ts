@@ -270,7 +270,7 @@ export async function isNavstarHostResolver(dns: TakeoverOptions): Promise<boole
   )
   if (!named.some(isSystemdResolvedStub)) return named.length > 0 && named.every(isOurs)
   if (await isResolvedRoutingToNavstar()) return true
-  // The operator, or the previous version, may have made navstar systemd-resolved's only upstream.
+  // The operator may have made navstar systemd-resolved's only upstream.
   const [first] = parseResolvConf(await readTextOrEmpty(SYSTEMD_RESOLVED_UPSTREAMS_PATH))
   return first !== undefined && isOurs(first.address)
 }

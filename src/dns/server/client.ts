@@ -51,10 +51,6 @@ export interface DnsControlReply {
 /** The reply of `navstar-dns` to a `status` request. */
 export interface DnsServerStatus {
   readonly pid: number
-  /** Absent in older versions, which reject the configuration entry `timeout upstream`. */
-  readonly acceptsTimeout?: boolean
-  /** Absent in older versions, which reject the configuration entry `search cluster`. */
-  readonly acceptsSearch?: boolean
   readonly revision: number
   readonly listeners: readonly DnsListenerStatus[]
   /** The number of names and of queries for each zone, keyed by the zone's name. */

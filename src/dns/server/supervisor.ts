@@ -68,7 +68,7 @@ export interface DnsServer {
    * `db.marathon`, in any of its spellings. Returns the failures per name since the previous call.
    * The result also has other nonexistent VIP names that clients look up repeatedly.
    *
-   * @throws Error if no server runs, if it is of the previous version, or if the signal aborts
+   * @throws Error if no server runs or if the signal aborts
    */
   watchFailedLookups(
     vips: readonly string[],
@@ -201,7 +201,7 @@ export async function superviseDnsServer(
       }),
     )
   }
-  await maintainSettings(ctx, options, settings, readStatus)
+  await maintainSettings(ctx, options, settings)
   void whenJoinSettled?.then(() => {
     sync.markJoinSettled()
     reconciler.wake()
@@ -229,25 +229,17 @@ async function maintainSettings(
   ctx: Pick<DaemonContext, 'clock' | 'scope' | 'health'>,
   options: DnsOptions,
   settings: Table<string, KernelOrDnsTableRow>,
-  readStatus: () => Promise<DnsServerStatus | undefined>,
 ): Promise<void> {
   const rules = Map.groupBy(options.upstreams ?? [], ({ below }) => below)
   const isStatic = hasStaticUpstreams(options)
-  let server: Pick<DnsServerStatus, 'acceptsTimeout' | 'acceptsSearch'> = {}
   const readOptionalEntries = async (): Promise<readonly KernelOrDnsTableRow[]> => {
     const original = await readOriginalResolvConf(options.resolvConfPath)
     const timeoutMs = deriveUpstreamTimeoutMs(original)
     const { domain } = options
-    if (timeoutMs === undefined && domain === undefined) return []
-    // An upgrade or a rollback can replace the server at any time. A server that this daemon is about
-    // to start is of this version.
-    server =
-      (await readStatus()) ??
-      (options.serviceDirectory ? server : { ...server, acceptsSearch: true })
     const entries: KernelOrDnsTableRow[] = []
-    if (timeoutMs !== undefined && server.acceptsTimeout)
+    if (timeoutMs !== undefined)
       entries.push({ table: 'timeout', key: 'upstream', value: String(timeoutMs) })
-    if (domain !== undefined && server.acceptsSearch) {
+    if (domain !== undefined) {
       const current = await readTextOrEmpty(options.resolvConfPath ?? RESOLV_CONF_PATH)
       entries.push(toSearchEntry(domain, listEffectiveSearchDomains([current, original])))
     }

@@ -11,7 +11,7 @@
  * | task name | scheduler count (1), then address list and framework name of each | |
  * | address list, agent first | | |
  * | port count (1), then each port | | |
- * | time count (1), then each time (8); absent in the previous version | | |
+ * | time count (1), then each time (8) | | |
  * | address list with the addresses that get no PTR record; absent if empty | | |
  *
  * A port consists of IP protocol (1), port (2), host port (2), name, VIP label count (1) and the

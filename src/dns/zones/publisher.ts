@@ -8,10 +8,10 @@ import { hash } from 'node:crypto'
 import { pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import {
+  LAST_RANK_MS,
   type NameClaim,
   type NameSeniority,
   openNameSeniority,
-  UNDATED_CLAIM_MS,
 } from '../../base/name-seniority.ts'
 import { Table } from '../../base/table.ts'
 import { SERVICES_FILE_FRAMEWORK } from '../../model/backend.ts'
@@ -104,7 +104,7 @@ class TaskNameClaims {
       else this.#byTask.delete(key)
     }
     this.#seniority.update(tasks.flatMap(claimsOf), removed, areTasksKnown)
-    const timeOf = (claim: NameClaim) => this.#seniority.sinceMsOf(claim) ?? UNDATED_CLAIM_MS
+    const timeOf = (claim: NameClaim) => this.#seniority.sinceMsOf(claim) ?? LAST_RANK_MS
     return tasks.map((named) => {
       const [key, task] = named
       return [key, task && { ...task, claimTimesMs: claimsOf(named).map(timeOf) }]

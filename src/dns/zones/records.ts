@@ -10,8 +10,8 @@ import { type Answer, decode, encode } from 'dns-packet'
 import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import {
   compareNameClaims,
+  LAST_RANK_MS,
   type PublishedNameClaims,
-  UNDATED_CLAIM_MS,
 } from '../../base/name-seniority.ts'
 import { type Ip, ipToBigint, isIpv4, writeIp } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
@@ -288,7 +288,7 @@ export class DnsNameConflictResolver<Source> implements PublishedNameClaims {
   }
 
   #put(claim: DnsNameClaim, source: Source): void {
-    const { subject, records, sinceMs = UNDATED_CLAIM_MS } = claim
+    const { subject, records, sinceMs = LAST_RANK_MS } = claim
     const claimants = this.#readClaimants(subject)
     const [winner] = claimants
     if (winner === undefined) {
@@ -320,7 +320,7 @@ export class DnsNameConflictResolver<Source> implements PublishedNameClaims {
   }
 
   #drop(claim: DnsNameClaim, source: Source): void {
-    const { subject, records, sinceMs = UNDATED_CLAIM_MS } = claim
+    const { subject, records, sinceMs = LAST_RANK_MS } = claim
     if (this.#soleSources.get(subject) === source) {
       this.#soleSources.delete(subject)
       this.#sets.drop(records)
@@ -377,7 +377,7 @@ export class DnsNameConflictResolver<Source> implements PublishedNameClaims {
     let earliestMs = Number.POSITIVE_INFINITY
     for (const source of claimant.sources) {
       const claim = this.#findClaim(source, subject, claimant)
-      earliestMs = Math.min(earliestMs, claim?.sinceMs ?? UNDATED_CLAIM_MS)
+      earliestMs = Math.min(earliestMs, claim?.sinceMs ?? LAST_RANK_MS)
       if (earliestMs <= floorMs) break
     }
     claimant.sinceMs = earliestMs
@@ -402,7 +402,7 @@ export class DnsNameConflictResolver<Source> implements PublishedNameClaims {
 }
 
 function toClaimant<Source>(claim: DnsNameClaim, source: Source): Claimant<Source> {
-  const { claimant, isOfDeadNode = false, sinceMs = UNDATED_CLAIM_MS } = claim
+  const { claimant, isOfDeadNode = false, sinceMs = LAST_RANK_MS } = claim
   return { claimant, isOfDeadNode, sinceMs, sources: [source] }
 }
 

@@ -4,7 +4,7 @@
  * `navstar-dns` also answers the single label `db` with it, unless that would hide an outside name.
  */
 import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
-import { UNDATED_CLAIM_MS } from '../../base/name-seniority.ts'
+import { LAST_RANK_MS } from '../../base/name-seniority.ts'
 import { SERVICES_FILE_FRAMEWORK } from '../../model/backend.ts'
 import {
   buildCnameRecords,
@@ -54,7 +54,7 @@ export function buildShortNameClaims(
   return distinct.map(({ label, framework, kind, target }, at) => ({
     subject: `short ${label}`,
     claimant: framework,
-    sinceMs: timesMs[at] ?? UNDATED_CLAIM_MS,
+    sinceMs: timesMs[at] ?? LAST_RANK_MS,
     records: buildCnameRecords(`${label}.${domain}`, target, RANKS[kind]),
   }))
 }

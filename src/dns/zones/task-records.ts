@@ -7,7 +7,7 @@
  * Mesos-DNS `records/generator.go`, `records/chains.go`
  */
 
-import { type DatedNameClaim, UNDATED_CLAIM_MS } from '../../base/name-seniority.ts'
+import { type DatedNameClaim, LAST_RANK_MS } from '../../base/name-seniority.ts'
 import { toDnsLabel, toDnsName } from '../../model/dns-name.ts'
 import { familyOf } from '../../model/ip.ts'
 import { MAX_LABELS_PER_NAME } from '../../model/limits.ts'
@@ -68,7 +68,7 @@ export function buildTaskDnsNames(
     {
       subject: `task ${own}`,
       claimant: `${name}@${frameworkName}`,
-      sinceMs: claimTimesMs[0] ?? UNDATED_CLAIM_MS,
+      sinceMs: claimTimesMs[0] ?? LAST_RANK_MS,
       records,
     },
     ...vips,
@@ -254,7 +254,7 @@ function buildVipClaims({
       const vip = `${toDnsName(host)}.${toDnsName(frameworkName)}`
       if (address !== undefined || port === undefined || vip.startsWith('.')) continue
       const claimant = `${host}@${frameworkName}`
-      const sinceMs = claimTimesMs[1 + claims.size] ?? UNDATED_CLAIM_MS
+      const sinceMs = claimTimesMs[1 + claims.size] ?? LAST_RANK_MS
       const claim = claims.get(claimant) ?? {
         subject: `vip ${vip}`,
         claimant,
@@ -270,7 +270,7 @@ function buildVipClaims({
   }
   const all = [...claims.values()]
   if (all.length <= MAX_LABELS_PER_NAME) return all
-  // A peer of the previous version, or a hostile one, does not apply this limit to its tasks.
+  // A hostile peer does not apply this limit to its tasks.
   const bySubject = Map.groupBy(all, ({ subject }) => subject)
   return all.filter((claim) =>
     bySubject.get(claim.subject)?.slice(0, MAX_LABELS_PER_NAME).includes(claim),

@@ -75,10 +75,6 @@ export type GossipEngineInput =
    */
   | { readonly kind: 'hint'; readonly node: NodeId }
   /**
-   * Asks gossip to tell `node` that a Mesos master has reported that node's Mesos agent as gone.
-   */
-  | { readonly kind: 'agent-gone'; readonly node: NodeId; readonly agent: string }
-  /**
    * An operator or a Mesos master declared `node` permanently gone. Unless it is alive, gossip
    * removes it from the member lists of all nodes.
    */
@@ -154,7 +150,6 @@ export type GossipEngineEvent =
    * That host will generate a new key.
    */
   | { readonly kind: 'cloned'; readonly endpoint: Endpoint }
-  | { readonly kind: 'agent-gone'; readonly from: NodeId; readonly agent: string }
   | {
       readonly kind: 'rejected'
       readonly from: NodeId

@@ -191,9 +191,6 @@ export class GossipEngine {
       case 'hint':
         this.#modules.hints.send(input.node)
         break
-      case 'agent-gone':
-        this.#modules.hints.sendAgentGone(input.node, input.agent)
-        break
       case 'forget':
         this.#modules.evictions.issue(input.node)
         break
@@ -316,10 +313,10 @@ export function dispatchMessage(
     case 'ping-report':
       prober.onReport(from, message)
       break
-    case 'announcement':
+    case 'alive':
       updates.onAlive(from, message)
       break
-    case 'accusation':
+    case 'suspect':
       updates.onSuspect(from, message)
       break
     case 'delta':
@@ -334,7 +331,7 @@ export function dispatchMessage(
     case 'want-members':
       memberRequests.onWant(from, message, { node: from, endpoint })
       break
-    case 'copy-of':
+    case 'clone-query':
       memberRequests.onCloneQuery(message, { node: from, endpoint })
       break
     case 'prune':
@@ -361,11 +358,8 @@ export function dispatchMessage(
     case 'hint':
       hints.onHint(from)
       break
-    case 'agent-gone':
-      hints.onAgentGone(from, message)
-      break
-    case 'question':
-    case 'answer':
+    case 'request':
+    case 'response':
       break
     case 'eviction':
       evictions.onEviction(from, message)

@@ -1,21 +1,14 @@
 /**
- * Forwards two kinds of events from the Mesos masters to the affected node:
- *
- * - A task has changed. The node is sent a "hint", a message that makes it poll its Mesos agent
- *   immediately. Losing a hint is harmless. A node is sent at most one hint per
- *   {@link MESOS_POLL_REQUEST_COOLDOWN_MS}.
- * - The node's Mesos agent is permanently gone. This report is sent once, over TCP.
+ * Sends a hint to a node on which the Mesos masters report a changed task. The hint makes it poll
+ * its Mesos agent immediately. Losing one is harmless.
  */
 import type { NodeId } from '../../model/node.ts'
-import { isMesosAgentId } from '../wire/codec.ts'
-import type { MesosAgentGoneMessage, MessageKind } from '../wire/messages.ts'
 import type { GossipEngineSharedState } from './context.ts'
 import type { MessageDestination } from './effects.ts'
 
 /** The minimum interval between two hints (prompts to poll the Mesos agent) to the same node. */
 export const MESOS_POLL_REQUEST_COOLDOWN_MS = 5
 
-/** Forwards a Mesos master's reports (tasks changed, agent gone) to the affected node. */
 export class MesosEventForwarder {
   readonly #ctx: GossipEngineSharedState
   /**
@@ -51,41 +44,19 @@ export class MesosEventForwarder {
     })
   }
 
-  /** Notifies an alive member that a Mesos master reported the member's Mesos agent as gone. */
-  sendAgentGone(node: NodeId, agent: string): void {
-    const to = this.#aliveMembers(node)
-    if (to !== undefined && isMesosAgentId(agent)) {
-      this.#ctx.outbox.bulk(to, { kind: 'agent-gone', agent })
-    }
-  }
-
   /**
    * Handles a peer's request that this node poll its Mesos agent. The request is rejected if the
    * sender is not a cluster member.
    */
   onHint(from: NodeId): void {
-    if (this.#isMember(from, 'hint')) this.#ctx.step.emit({ kind: 'hinted', from })
-  }
-
-  /**
-   * Handles a peer's report that a Mesos agent was removed from the cluster, by passing it on as an
-   * `agent-gone` event. The removed agent may be this node's own.
-   */
-  onAgentGone(from: NodeId, { agent }: MesosAgentGoneMessage): void {
-    if (!this.#isMember(from, 'agent-gone')) return
-    this.#ctx.step.emit({ kind: 'agent-gone', from, agent })
+    const { membership, step } = this.#ctx
+    if (membership.aliveMessageOf(from) !== undefined) step.emit({ kind: 'hinted', from })
+    else step.emit({ kind: 'rejected', from, reason: 'unknown-node', message: 'hint' })
   }
 
   #aliveMembers(node: NodeId): MessageDestination | undefined {
     const { self, membership } = this.#ctx
     if (node === self || membership.stateOf(node) !== 'alive') return undefined
     return this.#ctx.destinationOf(node)
-  }
-
-  #isMember(from: NodeId, message: MessageKind): boolean {
-    const { membership, step } = this.#ctx
-    if (membership.aliveMessageOf(from) !== undefined) return true
-    step.emit({ kind: 'rejected', from, reason: 'unknown-node', message })
-    return false
   }
 }

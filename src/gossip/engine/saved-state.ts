@@ -82,7 +82,7 @@ export function restoreSavedGossipMember(
   for (const message of messages) {
     // Restore the saved SWIM alive messages, including this node's own. The gossip engine replaces
     // this node's message with a newer one when it starts.
-    if (message.kind === 'announcement') membership.announce(message)
+    if (message.kind === 'alive') membership.announce(message)
     else if (message.kind === 'delta') replicas.receive(message, { isVerified: true })
     else if (node !== self) membership.suspect(message, step.nowMs)
   }

@@ -25,7 +25,7 @@ const proberSchema = v.object({
 
 /**
  * A gossip record with which a node announces that it can probe other hosts for reachability. A
- * node that runs a navstar version without this record is never assigned a host to probe.
+ * node is assigned no host until this record has arrived.
  */
 export type HostProbingSupportAnnouncement = v.InferOutput<typeof proberSchema>
 

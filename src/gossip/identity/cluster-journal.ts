@@ -38,7 +38,7 @@ const COMPLETE_MARKER = Buffer.from('complete')
 const MIN_SAVE_INTERVAL_MS = 100
 /**
  * The entry after the header names the CAs against which the members in the file were verified. It
- * is an empty entry, which the previous version ignores. Its node id is this prefix followed by a
+ * is an empty entry. Its node id is this prefix followed by a
  * hash of the CA keys. A file without that entry was not verified against any CA.
  */
 const CA_ENTRY_PREFIX = '00000000'
@@ -329,7 +329,7 @@ function decodeNodeState(payload: Buffer): SavedGossipMember {
   return {
     ...fields,
     messages: messages.filter(
-      (each) => each.kind === 'announcement' || each.kind === 'accusation' || each.kind === 'delta',
+      (each) => each.kind === 'alive' || each.kind === 'suspect' || each.kind === 'delta',
     ),
   }
 }

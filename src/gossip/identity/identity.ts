@@ -266,9 +266,8 @@ async function queryForOriginal(
         firstResponseMs = Math.min(firstResponseMs, clock.nowMs())
         if (from === node) clone = { kind: 'clone', original: endpoint }
         for (const message of messages) {
-          if (message.kind === 'announcement' && message.node === node)
-            originalEndpoint = message.endpoint
-          if (message.kind === 'copy-of' && message.node === node) clone ??= { kind: 'clone' }
+          if (message.kind === 'alive' && message.node === node) originalEndpoint = message.endpoint
+          if (message.kind === 'clone-query' && message.node === node) clone ??= { kind: 'clone' }
         }
         wakeup.wake()
       },
@@ -288,7 +287,7 @@ async function queryForOriginal(
       for (const endpoint of originalEndpoint === undefined
         ? targets
         : [originalEndpoint, ...targets])
-        transport.send({ endpoint }, 'datagram', [{ kind: 'copy-of', node }])
+        transport.send({ endpoint }, 'datagram', [{ kind: 'clone-query', node }])
       await wakeup.wait({ signal: scope.signal, limit: { clock, timeoutMs: QUERY_INTERVAL_MS } })
       if (clone !== undefined) return clone
     }

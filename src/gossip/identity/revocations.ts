@@ -1,8 +1,7 @@
 /**
  * The revocation list names the nodes that may no longer be members, although they have the cluster
  * key and a certificate. It is a text file next to the key file, with one node id per line, and
- * operators distribute both files in the same way. The key file cannot hold the list, because the
- * previous version rejects a key file with unknown fields.
+ * operators distribute both files in the same way.
  */
 import { join } from 'node:path'
 import { pollUntil, sleepUntilNextPeriod } from '../../base/clock.ts'

@@ -109,7 +109,7 @@ export function createMessageSigner(options: MessageSignerOptions): MessageSigne
       if (deriveNodeId(authorKey) !== authorOf(signedMessage)) return false
       const content = encodeMessageForSigning(signedMessage, clusterId)
       if (!isSigned(content, signedMessage.signature, authorKey)) return false
-      return signedMessage.kind !== 'announcement' || isEqual(signedMessage.publicKey, authorKey)
+      return signedMessage.kind !== 'alive' || isEqual(signedMessage.publicKey, authorKey)
     } catch {
       // A message that cannot be encoded, or a malformed key, cannot have a valid signature.
       return false
@@ -129,7 +129,7 @@ export function createMessageSigner(options: MessageSignerOptions): MessageSigne
     },
     isValid: (signedMessage, authorKey) =>
       isAuthentic(signedMessage, authorKey) &&
-      (signedMessage.kind !== 'announcement' || isCertified(signedMessage)),
+      (signedMessage.kind !== 'alive' || isCertified(signedMessage)),
     isUncertified: (message) =>
       caKeys.length > 0 && isAuthentic(message, message.publicKey) && !isCertified(message),
   }
@@ -137,7 +137,7 @@ export function createMessageSigner(options: MessageSignerOptions): MessageSigne
 
 /** Returns the node that must have signed the message. */
 function authorOf(signedMessage: SignedMessage): NodeId {
-  if (signedMessage.kind === 'accusation') return signedMessage.reporter
+  if (signedMessage.kind === 'suspect') return signedMessage.reporter
   return 'issuer' in signedMessage ? signedMessage.issuer : signedMessage.node
 }
 

@@ -320,7 +320,7 @@ class MemberCache {
     const { clusterId, members } = file.value
     if (clusterId !== this.#clusterId || members === undefined) return []
     const { messages } = decodeMessages(Buffer.from(members, 'base64'))
-    return messages.filter((message) => message.kind === 'announcement').slice(0, MAX_MEMBERS)
+    return messages.filter((message) => message.kind === 'alive').slice(0, MAX_MEMBERS)
   }
 
   /** Saves the list of alive members to disk periodically, and once more at shutdown. */

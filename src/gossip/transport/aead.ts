@@ -21,7 +21,8 @@ export type PacketType = 'messages' | 'challenge' | 'response' | 'open-stream'
 /** The packet types. Each type's index in this list is its number on the wire. */
 const TYPES: readonly PacketType[] = ['messages', 'challenge', 'response', 'open-stream']
 
-const FORMAT_VERSION = 1
+/** Changes only if nodes can no longer understand each other. Format 1 was never published. */
+const FORMAT_VERSION = 2
 
 const MAGIC = 0x4e2a
 const KEY_AT = 4

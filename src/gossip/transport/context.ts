@@ -54,7 +54,7 @@ const WARNING_INTERVAL_MS = 60_000
  * suggest a misconfigured peer are listed.
  */
 const EXPLANATIONS: Partial<Record<PacketRejectionReason, string>> = {
-  version: 'a newer navstar, or another program',
+  version: 'an unsupported version of navstar, or another program',
   'unknown-key': 'its key is not in the key file',
   forged: 'another cluster id, or an altered packet',
   'own-node': 'this node’s identity, or its own packets sent back',

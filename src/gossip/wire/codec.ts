@@ -49,23 +49,19 @@ const MAX_BUCKET_BITS = 16
 const SHA256_BYTES = 32
 const RANGE_COUNT = 16
 
-/**
- * A Mesos agent id, e.g. `0c8a…-S12`. Only printable ASCII is allowed, so it is safe to display.
- */
-const AGENT_ID = /^[!-~]{1,255}$/
-
 type Layouts = { readonly [K in MessageKind]: BinaryFormatCodec<Extract<Message, { kind: K }>> }
 
 /**
  * For each kind of signed gossip message, the binary layout of the fields that the signature
- * covers. The signature also covers the kind's name, such as `announcement`, so these names must
+ * covers. The signature also covers the kind's name, such as `alive`, so these names must
  * never change.
  */
 const SIGNED: {
   readonly [S in SignedMessage as S['kind']]: BinaryFormatCodec<UnsignedMessage<S>>
 } = {
-  announcement: (to, value) => ({
-    kind: 'announcement',
+  alive: (to, value) => ({
+    kind: 'alive',
+    protocol: to.u8(value.protocol),
     node: to.node(value.node),
     publicKey: to.bytes(value.publicKey, PUBLIC_KEY_BYTES),
     endpoint: to.endpoint(value.endpoint),
@@ -73,8 +69,8 @@ const SIGNED: {
     isLeaving: to.flag(value.isLeaving),
     certificate: to.bytes16(value.certificate),
   }),
-  accusation: (to, value) => ({
-    kind: 'accusation',
+  suspect: (to, value) => ({
+    kind: 'suspect',
     subject: to.node(value.subject),
     incarnation: to.u53(value.incarnation),
     reporter: to.node(value.reporter),
@@ -92,8 +88,8 @@ const SIGNED: {
     nonce: to.text(value.nonce, 0xffff),
     body: to.text(value.body, 0xffff),
   }),
-  head: (to, value) => ({
-    kind: 'head',
+  digest: (to, value) => ({
+    kind: 'digest',
     node: to.node(value.node),
     version: to.u53(value.version),
     tombstoneHorizon: to.u53(value.tombstoneHorizon),
@@ -103,12 +99,12 @@ const SIGNED: {
 }
 
 const aliveMessage: BinaryFormatCodec<AliveMessage> = (to, value) => ({
-  ...SIGNED.announcement(to, value),
+  ...SIGNED.alive(to, value),
   signature: to.bytes(value.signature, SIGNATURE_BYTES),
 })
 
 const signedDigest: BinaryFormatCodec<SignedGossipRecordsDigest> = (to, value) => ({
-  ...SIGNED.head(to, value),
+  ...SIGNED.digest(to, value),
   signature: to.bytes(value.signature, SIGNATURE_BYTES),
 })
 
@@ -195,9 +191,9 @@ const LAYOUTS: Layouts = {
     sequence: to.u32(sequence),
     isAcked: to.flag(isAcked),
   }),
-  announcement: aliveMessage,
-  accusation: (to, value): SuspectMessage => ({
-    ...SIGNED.accusation(to, value),
+  alive: aliveMessage,
+  suspect: (to, value): SuspectMessage => ({
+    ...SIGNED.suspect(to, value),
     signature: to.bytes(value.signature, SIGNATURE_BYTES),
   }),
   delta: (to, value) => ({
@@ -246,30 +242,17 @@ const LAYOUTS: Layouts = {
     ...SIGNED.eviction(to, value),
     signature: to.bytes(value.signature, SIGNATURE_BYTES),
   }),
-  'agent-gone': (to, { agent }) => {
-    const id = to.text(agent, 255)
-    to.expect(isMesosAgentId(id))
-    return { kind: 'agent-gone', agent: id }
-  },
-  'copy-of': (to, { node }) => ({ kind: 'copy-of', node: to.node(node) }),
-  question: (to, { sequence, body }) => ({
-    kind: 'question',
+  'clone-query': (to, { node }) => ({ kind: 'clone-query', node: to.node(node) }),
+  request: (to, { sequence, body }) => ({
+    kind: 'request',
     sequence: to.u32(sequence),
     body: to.bytes32(body, MAX_RPC_BODY_BYTES),
   }),
-  answer: (to, { sequence, body }) => ({
-    kind: 'answer',
+  response: (to, { sequence, body }) => ({
+    kind: 'response',
     sequence: to.u32(sequence),
     body: to.bytes32(body, MAX_RPC_BODY_BYTES),
   }),
-}
-
-/**
- * Returns true if the string is a valid Mesos agent id for the gossip message `agent-gone`, which
- * reports that an agent was removed.
- */
-export function isMesosAgentId(id: string): boolean {
-  return AGENT_ID.test(id)
 }
 
 /** Encodes a gossip record for the wire. The same bytes go into the hash that its node signs. */

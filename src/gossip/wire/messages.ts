@@ -3,12 +3,17 @@
  * the bytes. All state about the cluster comes from signed messages, so a node can forward it but
  * not forge it.
  *
- * Never rename a message's `kind`: it is a metric label, and signatures cover it. For this reason
- * SWIM's alive and suspect messages keep the kinds `announcement` and `accusation`.
+ * Never rename a message's `kind`: it is a metric label, and signatures cover it.
  */
 
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
+
+/**
+ * The newest protocol that this daemon speaks. A release raises it when it adds a request or a record
+ * that peers must understand, and uses the addition only with members that advertise that version.
+ */
+export const PROTOCOL_VERSION = 1
 
 /** A 64-bit hash of all or part of a member list, as two unsigned 32-bit halves. */
 export interface MemberListDigest {
@@ -158,20 +163,10 @@ export interface JoinResponse {
 }
 
 /**
- * Forwards a Mesos master's report that an agent is gone. The receiver checks whether this applies
- * to its own agent.
- */
-export interface MesosAgentGoneMessage {
-  readonly kind: 'agent-gone'
-  /** The Mesos agent id, e.g. `0c8a…-S12`. */
-  readonly agent: string
-}
-
-/**
  * Asks whether another host already uses the sender's node id, as happens after a disk is cloned.
  */
 export interface DuplicateNodeIdQuery {
-  readonly kind: 'copy-of'
+  readonly kind: 'clone-query'
   readonly node: NodeId
 }
 
@@ -214,10 +209,9 @@ export type Message =
   /** Prompts the receiver to poll its Mesos agent, because a master reported a task change. */
   | { readonly kind: 'hint' }
   | EvictionMessage
-  | MesosAgentGoneMessage
   | DuplicateNodeIdQuery
-  | RpcMessage<'question'>
-  | RpcMessage<'answer'>
+  | RpcMessage<'request'>
+  | RpcMessage<'response'>
 
 export type MessageKind = Message['kind']
 
@@ -232,7 +226,9 @@ export const NEIGHBOUR_HASH_RING_COUNT = 4
  * higher `incarnation` number replaces an earlier one.
  */
 export interface AliveMessage {
-  readonly kind: 'announcement'
+  readonly kind: 'alive'
+  /** The node's {@link PROTOCOL_VERSION}. It may be higher than this node's. */
+  readonly protocol: number
   readonly node: NodeId
   /** The Ed25519 public key, 32 bytes. The node id is its hash. */
   readonly publicKey: Uint8Array
@@ -250,7 +246,7 @@ export interface AliveMessage {
  * can refute it by sending an alive message with a higher `incarnation` number.
  */
 export interface SuspectMessage {
-  readonly kind: 'accusation'
+  readonly kind: 'suspect'
   readonly subject: NodeId
   readonly incarnation: number
   readonly reporter: NodeId
@@ -276,7 +272,7 @@ export interface EvictionMessage {
  * it to verify that its copy of the records is authentic and complete.
  */
 export interface SignedGossipRecordsDigest {
-  readonly kind: 'head'
+  readonly kind: 'digest'
   readonly node: NodeId
   readonly version: number
   /**

@@ -8,10 +8,9 @@
  * | --- | --- | --- |
  * | header | 1 + n | length, then the fields of {@link SetHeader} |
  * | backend | 2 + n | length, then the rows below |
- * | flags | 1 | 1: IPv6 address, 2: legacy endpoint present, 4: legacy endpoint is IPv6, 8: node address present; bits 4 and 5: drain reason (1 killing, 2 unhealthy, 3 unchecked) |
+ * | flags | 1 | 1: IPv6 address, 2: node address present; bits 4 and 5: drain reason (1 killing, 2 unhealthy, 3 unchecked) |
  * | weight | 2 | |
  * | address, port | 4 or 16, 2 | |
- * | legacy address, port | 4 or 16, 2 | if flagged; written by older versions and ignored |
  * | node address | 16 | if flagged; overrides the address in the header |
  * | task key | 1 + 1 + 2 + n | lengths of the shared prefix, the shared suffix and the middle, then the middle |
  * | options | 1 | index into the header's option table; absent without options |
@@ -23,7 +22,7 @@ import { isUtf8 } from 'node:buffer'
 import { hash } from 'node:crypto'
 import { FieldReader, FieldWriter } from '../../base/bytes.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { UNDATED_CLAIM_MS } from '../../base/name-seniority.ts'
+import { LAST_RANK_MS } from '../../base/name-seniority.ts'
 import {
   type BackendRecord,
   type BackendRecordKey,
@@ -59,7 +58,7 @@ const BACKEND_SET_SCHEMA = 1
 export const MAX_BACKENDS_PER_GOSSIP_RECORD = 15_000
 const MAX_TASK_KEY_BYTES = 768
 
-const FLAGS = { ipv6: 1, legacy: 2, legacyIpv6: 4, nodeIp: 8 } as const
+const FLAGS = { ipv6: 1, nodeIp: 2 } as const
 const DRAIN_SHIFT = 4
 
 /**
@@ -242,7 +241,6 @@ function readEndpoints(part: FieldReader) {
   const weight = part.u16()
   const address = part.ip((flags & FLAGS.ipv6) === 0 ? 4 : 6)
   const port = part.port()
-  if ((flags & FLAGS.legacy) > 0) part.view((flags & FLAGS.legacyIpv6) === 0 ? 6 : 18)
   const nodeIp = (flags & FLAGS.nodeIp) === 0 ? undefined : part.ip16()
   const drainReason = BACKEND_DRAIN_REASONS[((flags >> DRAIN_SHIFT) & 3) - 1]
   return { weight, address, port, nodeIp, drainReason }
@@ -375,7 +373,7 @@ function readHeader(reader: FieldReader): SetHeader | undefined {
 
 /** Returns the time since which the label of a list of backends claims its DNS name. */
 export function decodeLabelSinceMs({ value }: Pick<LocalGossipRecord, 'value'>): number {
-  return readHeader(new FieldReader(value))?.labelSinceMs ?? UNDATED_CLAIM_MS
+  return readHeader(new FieldReader(value))?.labelSinceMs ?? LAST_RANK_MS
 }
 
 const ENTRY_BYTES = 18

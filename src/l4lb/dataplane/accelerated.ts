@@ -27,7 +27,6 @@ import type {
   UnsupportedVipOption,
 } from './dataplane.ts'
 import type { EbpfDataplane, NftTableState } from './ebpf/ebpf.ts'
-import type { LegacyBpfNat } from './ebpf/legacy-nat.ts'
 
 /** The nftables dataplane behind the socket hooks. */
 export interface NftablesPart {
@@ -48,7 +47,6 @@ export interface AcceleratedHostApi {
   openTable(): Promise<NftablesPart>
   /** Adds the open TCP connections to the backends of these services to conntrack. */
   trackOpenConnections(services: readonly Service[]): Promise<unknown>
-  readonly legacyNat: Pick<LegacyBpfNat, 'retire' | 'sweep'>
   close(): void
 }
 
@@ -93,7 +91,6 @@ export class AcceleratedDataplane implements Dataplane {
   #haveHookSettingsChanged = false
   #hasTableTraffic = false
   #isScanningConntrack = false
-  #isLegacyNatRemoved = false
   #isClosed = false
   #audits = 0
   /** True if an audit has started since the last observation. */
@@ -118,8 +115,7 @@ export class AcceleratedDataplane implements Dataplane {
   /** Frequent audits are needed only until the hooks watch themselves and nothing awaits removal. */
   get isAuditRare(): boolean {
     const isTableSettled = this.#table === undefined || this.#isTableNeeded()
-    const isLegacyNatSettled = this.#isLegacyNatRemoved || this.#tableProblem !== undefined
-    return this.#hooks.isAuditRare && this.#isAudited && isTableSettled && isLegacyNatSettled
+    return this.#hooks.isAuditRare && this.#isAudited && isTableSettled
   }
 
   problems(): readonly NavstarError[] {
@@ -383,16 +379,10 @@ export class AcceleratedDataplane implements Dataplane {
     return this.#table?.dataplane.audit() ?? true
   }
 
-  /** Removes each redundant path, once its successor has all of its services. */
+  /** Removes a redundant table, once the hooks have all of its services. */
   async #cleanUp(): Promise<void> {
     if (this.#defective.size > 0 || this.#isClosed) return
     const [hooks, table] = [this.#hooks, this.#table]
-    const isReplaced = () =>
-      table ? hasAllServices(table.dataplane, hooks) : !this.#isTableNeeded()
-    if (!this.#isLegacyNatRemoved && isReplaced()) {
-      await this.#host.legacyNat.retire()
-      this.#isLegacyNatRemoved = await this.#host.legacyNat.sweep()
-    }
     if (!table || this.#isTableNeeded()) return
     this.#isForwarding = await this.#host.isForwarding()
     if (this.#isForwarding || !hasAllServices(hooks, table.dataplane)) return

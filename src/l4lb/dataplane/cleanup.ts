@@ -39,7 +39,6 @@ export async function findLoadBalancerKernelObjects(
 ): Promise<OwnedKernelObjectIterable[]> {
   const containers = await listContainerNetworkNamespaces(options.namespaceDirectory)
   return [
-    linkPrograms(host),
     pins(options.pinDirectory),
     ...findPacketDataplaneObjects(host),
     ...containers.map(({ path }) => findInContainer(path)),
@@ -76,19 +75,6 @@ async function* findIpvsServices({ ipvs }: NetworkNamespaceHandle): OwnedKernelO
         await ipvs.apply([{ kind: 'deleteService', key }]),
       )
     yield { name, read: () => service, remove }
-  }
-}
-
-async function* linkPrograms({
-  routes,
-  linkPrograms: programs,
-}: NetworkNamespaceHandle): OwnedKernelObjectIterable {
-  for (const link of await routes.links()) {
-    const found = await programs.read([link.index])
-    const name = `BPF programs on link ${link.name}`
-    const remove = async () =>
-      assertKernelOperationsSucceeded(`remove ${name}`, await programs.detach([link.index]))
-    if (found.length > 0) yield { name, read: () => found, remove }
   }
 }
 

@@ -178,7 +178,7 @@ export class DataplaneSwitcher {
     const selectionReason =
       override === undefined ? choice.selectionReason : 'selected by navstar host dataplane switch'
     this.#choice = { kind, isUsable: true, reason, selectionReason }
-    if (!(await state.write('plane.json', () => selection.override.write(override))))
+    if (!(await state.write('dataplane.json', () => selection.override.write(override))))
       notes.push(
         'the switch is not saved yet and will be lost unless the state directory becomes writable before the next start',
       )

@@ -3,7 +3,6 @@
  * the real kernel. Support is detected by trying each mechanism, not from the kernel version.
  */
 import { mkdir } from 'node:fs/promises'
-import { join } from 'node:path'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { type Log, silentLog } from '../../base/log.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
@@ -26,10 +25,8 @@ import type {
   ServiceKeyAndBackend,
 } from './dataplane.ts'
 import { EbpfDataplane } from './ebpf/ebpf.ts'
-import { LegacyBpfNat } from './ebpf/legacy-nat.ts'
 import {
   assertEbpfDataplaneSupported,
-  BPF_MAP_LAYOUT_VERSION,
   type EbpfLoadOptions,
   loadEbpfKernelApi,
   openReadOnlyEbpfKernelApi,
@@ -106,7 +103,7 @@ export async function openAcceleratedDataplane(
   options: NftablesDataplaneOptions,
   { log = silentLog, isReadOnly = false }: { log?: Log | undefined; isReadOnly?: boolean } = {},
 ): Promise<Dataplane> {
-  const { namespace: path, pinDirectory, isHostOnly = false } = hookOptions
+  const { namespace: path, isHostOnly = false } = hookOptions
   const kernel = await (isReadOnly ? openReadOnlyEbpfKernelApi : loadEbpfKernelApi)(hookOptions)
   const namespace = await openNamespace(path)
   const host: AcceleratedHostApi = {
@@ -123,7 +120,6 @@ export async function openAcceleratedDataplane(
       }
     },
     trackOpenConnections: (services) => addOpenConnectionsToConntrack(services, path),
-    legacyNat: new LegacyBpfNat(join(pinDirectory, BPF_MAP_LAYOUT_VERSION), namespace),
     close: () => namespace.close(),
   }
   const hooks = new EbpfDataplane(kernel, { ...options, log })
@@ -216,7 +212,7 @@ export async function openDrainingDataplane(
   if (kind === 'nftables') return new DrainingNftablesDataplane(await openNamespace(), services)
   if (kind === 'ipvs') return new DrainingIpvsDataplane(await openNamespace())
   const paths = { cgroup: await resolveCgroup(options), pinDirectory: options.pinDirectory }
-  return new DrainingEbpfDataplane(paths, { beforeDetaching, services }, await openNamespace())
+  return new DrainingEbpfDataplane(paths, { beforeDetaching, services })
 }
 
 /**

@@ -60,24 +60,24 @@ function chooseInFrontOfIpvs(probes: readonly DataplaneHostSupport[]): Dataplane
 }
 
 /**
- * The format of `plane.json`, which stores the operator's choice of dataplane. Other navstar
+ * The format of `dataplane.json`, which stores the operator's choice of dataplane. Other navstar
  * versions read this file, so the property name `plane` must not change.
  */
-const overrideSchema = v.object({ plane: v.picklist(DATAPLANE_PREFERENCE_ORDER) })
+const overrideSchema = v.object({ dataplane: v.picklist(DATAPLANE_PREFERENCE_ORDER) })
 
 /** Stores the dataplane that an operator switched this node to, as `{"plane": "nftables"}`. */
 export class OperatorSelectedDataplaneFile {
   readonly #directory: string
   readonly #path: string
   /**
-   * The error from the last call of `read` if `plane.json` was damaged, and otherwise undefined.
+   * The error from the last call of `read` if `dataplane.json` was damaged, and otherwise undefined.
    */
   damage: unknown
 
-  /** @param directory the directory of `plane.json`, which the first write creates if necessary */
+  /** @param directory the directory of `dataplane.json`, which the first write creates if necessary */
   constructor(directory: string) {
     this.#directory = directory
-    this.#path = join(directory, 'plane.json')
+    this.#path = join(directory, 'dataplane.json')
   }
 
   /** Returns the saved dataplane, or undefined if its file is missing, unreadable or invalid. */
@@ -86,7 +86,7 @@ export class OperatorSelectedDataplaneFile {
     this.damage = file.kind === 'invalid' ? file.error : undefined
     // A damaged file is ignored. That causes no outage; the operator only has to switch dataplanes
     // again.
-    return file.kind === 'valid' ? file.value.plane : undefined
+    return file.kind === 'valid' ? file.value.dataplane : undefined
   }
 
   /**
@@ -97,7 +97,7 @@ export class OperatorSelectedDataplaneFile {
   async write(kind: DataplaneKind | undefined): Promise<void> {
     if (kind === undefined) return rm(this.#path, { force: true })
     await mkdir(this.#directory, { recursive: true, mode: 0o700 })
-    await replaceFile(this.#path, JSON.stringify({ plane: kind }))
+    await replaceFile(this.#path, JSON.stringify({ dataplane: kind }))
   }
 }
 

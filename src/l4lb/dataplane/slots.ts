@@ -131,10 +131,6 @@ export function hashString(text: string, seed: number): number {
  * Reads a 32-bit number in host byte order, which is little-endian on all supported machines. It
  * reads single bytes, because creating a `DataView` on a small array is slow in V8.
  */
-export function readUint32(bytes: Uint8Array, offset: number): number {
-  return readUint16(bytes, offset) + readUint16(bytes, offset + 2) * 65_536
-}
-
 /** Writes a 32-bit number in host byte order. */
 function writeUint32(value: number, bytes: Uint8Array, offset: number): void {
   bytes[offset] = value

@@ -294,14 +294,14 @@ async function buildNodeRows({ inventory, peers }: AssessmentInputs): Promise<No
   const rows: NodeRow[] = []
   await forEachInTimeSlices([...inventory.nodes], ([id, node]) => {
     const summary = inventory.summaries.get(id)
-    const { hostname, zone, version, plane, problems = [] } = summary ?? {}
+    const { hostname, zone, version, dataplane, problems = [] } = summary ?? {}
     rows.push({
       id,
       ...node,
       hostname,
       zone,
       version,
-      dataplane: plane,
+      dataplane,
       problems,
       isSelf: id === peers.self,
       isDrained: isWholeHostDrained(summary),

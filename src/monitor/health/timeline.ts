@@ -108,11 +108,9 @@ export function buildNodeStatusChangeEvents(
     const state = isWholeHostDrained(now) ? 'drained' : 'no longer drained'
     events.push(event(`host ${host} is ${state}${origin === undefined ? '' : ` by ${origin}`}`))
   }
-  for (const fact of ['version', 'plane'] as const) {
+  for (const fact of ['version', 'dataplane'] as const) {
     if (before[fact] && now[fact] && before[fact] !== now[fact])
-      events.push(
-        event(`host ${host} has ${fact === 'plane' ? 'dataplane' : fact} ${now[fact]} now`),
-      )
+      events.push(event(`host ${host} has ${fact} ${now[fact]} now`))
   }
   return events
 }

@@ -153,10 +153,10 @@ export function buildLocalEntries(
 
 /** Returns the entries for the subnets of a peer. */
 export function buildPeerEntries(
-  { blocks, nodeIp, mac }: OverlayPeer,
+  { leases, nodeIp, mac }: OverlayPeer,
   { networks, hostRanges }: AcceleratedNetworks,
 ): readonly KernelOrDnsTableRow[] {
-  return blocks.flatMap(({ networkId, subnets }) => {
+  return leases.flatMap(({ networkId, subnets }) => {
     const { ranges = [], mtu = 0xffff } = networks.find(({ id }) => id === networkId) ?? {}
     const value = `${networkId}00000000${encodeNodeIp(nodeIp)}${mac.replaceAll(':', '')}${uint16ToHex(mtu)}`
     const isRouted = (subnet: Cidr) =>

@@ -3,9 +3,8 @@
  * enough to change a network. The catalog carries one HMAC-SHA-256 tag per cluster key. A node uses
  * a catalog if one tag is valid, or if the catalog equals the node's own copy.
  *
- * The previous version keeps the tags but does not update them. A catalog without a valid tag is
- * therefore adopted while a member runs that version, and by a cluster in which no node has a copy.
- * In all other cases the nodes ignore it and write their own copy back
+ * A catalog without a valid tag is adopted only by a cluster in which no node has a copy. In all
+ * other cases the nodes ignore it and write their own copy back
  * (`docs/design/adr/0025-orders.md`).
  */
 import { createHmac, timingSafeEqual } from 'node:crypto'
@@ -21,17 +20,13 @@ export interface CatalogTrustSources {
   readonly secrets: Table<string, ClusterSubkeyDeriver>
   /** The tags depend on the cluster id, because several clusters may share a key. */
   readonly clusterId: string | undefined
-  hasPreviousVersionMember(): boolean
   /** True if this node has the current member list and is not cut off from the other members. */
   isMemberListCurrent(): boolean
   /** True if another node advertises a VTEP, which shows that it has a copy of the catalog. */
   hasOverlayPeers(): boolean
 }
 
-/**
- * The delay before a node acts on a catalog without a valid tag. A node of the previous version
- * that has just started may write to the store before gossip shows its version.
- */
+/** The delay before a node acts on a catalog without a valid tag, in which peers' VTEPs can arrive. */
 const GRACE_MS = 5000
 /** The maximum number of tags that are kept for keys which this node does not have. */
 const MAX_FOREIGN_TAGS = 16
@@ -63,14 +58,13 @@ export class CatalogAuthenticator {
   }
 
   /**
-   * Decides whether a catalog that is not authentic is merged as an edit by the previous version,
-   * adopted for lack of a copy, or overwritten with this node's copy.
+   * Decides whether a catalog that is not authentic is adopted for lack of a copy, or
+   * overwritten with this node's copy.
    *
    * @throws NavstarError `NETWORKS_UNAUTHENTICATED` while this node may do neither
    */
-  decideOnUnauthenticated(own: OverlayNetworkCatalog): 'merge' | 'adopt' | 'overwrite' {
+  decideOnUnauthenticated(own: OverlayNetworkCatalog): 'adopt' | 'overwrite' {
     const sources = this.#sources
-    if (sources.hasPreviousVersionMember()) return 'merge'
     const nowMs = this.#clock.nowMs()
     const mayAct = sources.isMemberListCurrent() && !(own.isNew && sources.hasOverlayPeers())
     this.#graceEndsMs = mayAct ? (this.#graceEndsMs ?? nowMs + GRACE_MS) : undefined

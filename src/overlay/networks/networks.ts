@@ -363,7 +363,7 @@ export class NetworkDefinitionsReplica {
     try {
       this.#savedText = await readFile(this.#path, 'utf8')
       const saved = OverlayNetworkCatalog.parse(this.#savedText)
-      // The previous version saves whatever the store holds.
+      // A standalone node saves whatever the store holds.
       this.document = this.#authenticator.isTagged(saved) ? saved : saved.withBoundedRevisions()
       this.#onChange(this.document, false)
     } catch (error) {
@@ -509,13 +509,8 @@ export class NetworkDefinitionsReplica {
       log.error('overwriting network definitions that were written without the cluster key')
       return this.document
     }
-    log.warn('adopting unauthenticated network definitions, as the previous version writes them')
-    const mergedAdoptedMs = own.isNew ? stored.adoptedMs : own.adoptedMs
-    const adoptedMs = decision === 'adopt' ? Math.floor(clock.wallMs()) : mergedAdoptedMs
-    const bounded = stored.withBoundedRevisions(own).withAdoptedMs(adoptedMs)
-    // The previous version does not raise the revision of a network that it changes. Raise it here,
-    // so that a replay of the last authenticated catalog cannot undo the change.
-    return (await this.#repair(bounded)).revisedSince(this.document, 0)
+    log.warn('adopting unauthenticated network definitions, because no node has a copy')
+    return stored.withBoundedRevisions().withAdoptedMs(Math.floor(clock.wallMs()))
   }
 
   /**

@@ -13,8 +13,7 @@
  * - `adoptedMs` is the Unix time at which a node without a copy adopted the document unverified.
  * - `tags` authenticates the document with each cluster key, e.g. `{"<key id>":"<HMAC in hex>"}`.
  *
- * Edits are pure functions, and preserve unknown fields and entries. An older daemon that does not
- * know `revisions` therefore still leaves a tombstone when it removes a network.
+ * Edits are pure functions, and preserve unknown fields and entries.
  */
 
 import { networkInterfaces } from 'node:os'
@@ -148,13 +147,14 @@ export class OverlayNetworkCatalog {
     return new OverlayNetworkCatalog({ ...this.#fields, adoptedMs: adoptedMs || undefined })
   }
 
-  /** Lowers the revisions that are implausibly high, but not below their values in `trusted`. */
-  withBoundedRevisions(trusted?: OverlayNetworkCatalog): OverlayNetworkCatalog {
+  /** Lowers the revisions that are implausibly high. */
+  withBoundedRevisions(): OverlayNetworkCatalog {
     const revisions = this.#revisions
-    const known = trusted === undefined ? undefined : trusted.#revisions
     for (const [id, { name, revision }] of revisions) {
-      const limit = Math.max(MAX_UNAUTHENTICATED_REVISION, known?.get(id)?.revision ?? 0)
-      revisions.set(id, { name, revision: Math.max(1, Math.min(revision, limit)) })
+      revisions.set(id, {
+        name,
+        revision: Math.max(1, Math.min(revision, MAX_UNAUTHENTICATED_REVISION)),
+      })
     }
     return this.#withRevisions(revisions)
   }

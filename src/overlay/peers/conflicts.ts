@@ -169,9 +169,9 @@ export class OverlayPeerTracker {
   /** Decodes again only the records for which the new address plan can give a different result. */
   #reapplyRecords(before: OverlayAddressPlan): void {
     const plan = this.#plan
-    const isAffected = ({ nodeIp, blocks }: OverlayPeer) =>
+    const isAffected = ({ nodeIp, leases }: OverlayPeer) =>
       plan.hasIndependentFamilies !== before.hasIndependentFamilies ||
-      !blocks.every((subnet) => isPlannedSubnet(subnet, plan)) ||
+      !leases.every((subnet) => isPlannedSubnet(subnet, plan)) ||
       findResourceAtNodeIp(nodeIp, plan) !== findResourceAtNodeIp(nodeIp, before)
     const nodes = new Set([...this.#advertised.values()].filter(isAffected).map(({ node }) => node))
     if (nodes.size === 0) return
@@ -199,7 +199,7 @@ export class OverlayPeerTracker {
    * nothing with a navstar node.
    */
   mayRelay(agent: OverlayPeer): boolean {
-    const isPlanned = agent.blocks.every((subnet) => isPlannedSubnet(subnet, this.#plan))
+    const isPlanned = agent.leases.every((subnet) => isPlannedSubnet(subnet, this.#plan))
     return isPlanned && this.#resolver.isUnclaimed(this.#toCandidate(agent, { state: 'alive' }))
   }
 
@@ -274,13 +274,13 @@ export class OverlayPeerTracker {
 
   #advertisersOf(
     resource: string,
-    isConcerned: (subnet: OverlayPeer['blocks'][number]) => boolean,
+    isConcerned: (subnet: OverlayPeer['leases'][number]) => boolean,
   ): readonly PeerSubnetOrVtepAdvertisement[] {
     const nodeIp = this.#host?.nodeIp()
     return this.#resolver.holdersOf(resource).flatMap((node) => {
       const peer = this.#advertised.get(node)
       if (peer === undefined || peer.nodeIp === nodeIp || this.#predecessors.has(node)) return []
-      const isUsed = peer.blocks.some((each) => isConcerned(each) && (each.usage?.used ?? 0) > 0)
+      const isUsed = peer.leases.some((each) => isConcerned(each) && (each.usage?.used ?? 0) > 0)
       return [{ node, isUsed }]
     })
   }
@@ -306,12 +306,12 @@ export class OverlayPeerTracker {
 
   #withoutUnplannedSubnets(decoded: DecodedVtepRecord): DecodedVtepRecord {
     const { peer } = decoded
-    const blocks = peer?.blocks.filter((subnet) => isPlannedSubnet(subnet, this.#plan)) ?? []
-    if (peer === undefined || blocks.length === peer.blocks.length) return decoded
+    const leases = peer?.leases.filter((subnet) => isPlannedSubnet(subnet, this.#plan)) ?? []
+    if (peer === undefined || leases.length === peer.leases.length) return decoded
     const attempt = `route to the subnets that ${peer.node} advertises`
-    const cause = `${peer.blocks.length - blocks.length} subnets do not match their network’s range and index`
+    const cause = `${peer.leases.length - leases.length} subnets do not match their network’s range and index`
     return {
-      peer: { ...peer, blocks },
+      peer: { ...peer, leases },
       problem: new NavstarError('RECORD_INVALID', { attempt, cause }),
     }
   }

@@ -186,10 +186,10 @@ export class ConflictResolver {
     const isOnlySubnet = (resource: string) =>
       resource.startsWith(SUBNET_PREFIX) && resource !== candidate.resourceAtNodeIp
     if (![...resources].every(isOnlySubnet)) return { lost }
-    const blocks = peer.blocks.filter(
+    const leases = peer.leases.filter(
       (subnet) => !listSubnetResources(subnet, candidate).some((each) => resources.has(each)),
     )
-    return { peer: { ...peer, blocks }, lost }
+    return { peer: { ...peer, leases }, lost }
   }
 
   /**
@@ -241,13 +241,13 @@ export interface LostConflict {
 function listResources(candidate: Candidate | undefined): ReadonlySet<string> {
   if (candidate === undefined) return new Set()
   const { peer, resourceAtNodeIp } = candidate
-  const { mac, address, address6, nodeIp, blocks } = peer
+  const { mac, address, address6, nodeIp, leases } = peer
   return new Set([
     `MAC ${mac}`,
     ADDRESS_PREFIX + address,
     ...(address6 === undefined ? [] : [ADDRESS_PREFIX + address6]),
     `node ${nodeIp}`,
-    ...blocks.flatMap((subnet) => listSubnetResources(subnet, candidate)),
+    ...leases.flatMap((subnet) => listSubnetResources(subnet, candidate)),
     ...(resourceAtNodeIp === undefined ? [] : [resourceAtNodeIp]),
   ])
 }

@@ -38,7 +38,7 @@ interface PeerSubnet extends NodeSubnet {
 
 /** Another node of the overlay, with its VTEP and the subnets leased to it. */
 export interface OverlayPeer extends TunnelPeer {
-  readonly blocks: readonly PeerSubnet[]
+  readonly leases: readonly PeerSubnet[]
   /**
    * Set if the node IP is known to be a server's, and the peer gossips from another address.
    * Containers then reach that address by the underlay, because it may have no tunnel endpoint.
@@ -54,8 +54,8 @@ export function describeAddressOwner(
   address: Ip,
   peers: Iterable<OverlayPeer>,
 ): string | undefined {
-  for (const { nodeIp, blocks } of peers) {
-    const cidrs = blocks.flatMap(({ subnets }) => subnets)
+  for (const { nodeIp, leases } of peers) {
+    const cidrs = leases.flatMap(({ subnets }) => subnets)
     if (cidrs.some((cidr) => cidrContains(cidr, address))) return `it belongs to node ${nodeIp}`
   }
   return undefined
@@ -72,8 +72,8 @@ export function describeContainersUsingNetwork(
   own: number,
   peers: Iterable<OverlayPeer>,
 ): readonly string[] {
-  const counts = [...peers].map(({ node, blocks }): [string, number] => {
-    const ofIt = blocks.filter(({ networkId }) => networkId === network.id)
+  const counts = [...peers].map(({ node, leases }): [string, number] => {
+    const ofIt = leases.filter(({ networkId }) => networkId === network.id)
     const used = ofIt.reduce((sum, { usage }) => sum + (usage?.used ?? 0), 0)
     return [`node ${node.slice(0, 8)}`, used]
   })
@@ -105,7 +105,7 @@ const vtepSchema = v.object({
   }),
   address6: v.fallback(v.optional(createParsedStringSchema(parseUnicastIp)), undefined),
   mac: v.pipe(createParsedStringSchema(parseMac), v.check(isUnicast)),
-  blocks: v.fallback(v.array(v.unknown()), []),
+  leases: v.fallback(v.array(v.unknown()), []),
 })
 
 /** The schema of one subnet in a peer's gossip record. Malformed address counts are ignored. */
@@ -126,14 +126,14 @@ export function encodeVtepRecord({
   address,
   address6,
   mac,
-  blocks,
+  leases,
 }: Omit<OverlayPeer, 'node'>): LocalGossipRecord {
   const content = {
     nodeIp,
     address,
     ...(address6 && { address6 }),
     mac,
-    blocks: blocks.map(({ network, networkId: id, index, version, subnets, usage }) => ({
+    leases: leases.map(({ network, networkId: id, index, version, subnets, usage }) => ({
       network,
       id,
       index,
@@ -173,9 +173,9 @@ export function decodeVtepGossipRecord({
   if (json === undefined) return { problem: invalid('its addresses are missing or invalid') }
   const { nodeIp, address, address6, mac } = json
   const hasIpv6 = address6 !== undefined && !isIpv4(address6)
-  const blocks = json.blocks.slice(0, MAX_SUBNETS).flatMap(decodeSubnet)
-  const peer = { node, nodeIp, address, ...(hasIpv6 && { address6 }), mac, blocks }
-  const skipped = json.blocks.length - blocks.length
+  const leases = json.leases.slice(0, MAX_SUBNETS).flatMap(decodeSubnet)
+  const peer = { node, nodeIp, address, ...(hasIpv6 && { address6 }), mac, leases }
+  const skipped = json.leases.length - leases.length
   return skipped === 0 ? { peer } : { peer, problem: invalid(`${skipped} subnets are invalid`) }
 }
 

@@ -98,7 +98,7 @@ export function startVtepAdvertisementExchange(
       const used = publishedUsage.get(key)
       return used === undefined ? subnet : { ...subnet, usage: used }
     })
-    const own = vtep && ip && { ...vtep, node: gossip.self, nodeIp: ip, blocks: leased }
+    const own = vtep && ip && { ...vtep, node: gossip.self, nodeIp: ip, leases: leased }
     // If this host has a new node id, keep advertising the VTEP and subnets of its old id until the
     // database confirms them for the new id. Peers then keep their routes even while the database
     // is unreachable.
@@ -182,8 +182,8 @@ export function startAdvertisingNonNavstarVteps(
   const publish = (): void => {
     const nodes = [...(allAgents?.snapshot.rows.values() ?? [])]
     // Skip nodes without a VTEP, such as a Mesos master whose overlay is not configured yet.
-    const encoded = nodes.flatMap(({ nodeIp: key, vtep, blocks }) =>
-      vtep ? [{ ...encodeVtepRecord({ ...vtep, nodeIp: key, blocks }), kind: KIND, key }] : [],
+    const encoded = nodes.flatMap(({ nodeIp: key, vtep, leases }) =>
+      vtep ? [{ ...encodeVtepRecord({ ...vtep, nodeIp: key, leases }), kind: KIND, key }] : [],
     )
     records.replace(new Map(encoded.map((record) => [localGossipRecordIdOf(record), record])))
   }

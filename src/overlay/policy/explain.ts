@@ -211,5 +211,5 @@ function findSubnetOwner(
 ): 'here' | NodeId | undefined {
   const isIn = ({ subnets }: NetworkPolicySnapshot['ownSubnets'][number]) =>
     subnets.some((subnet) => cidrContains(subnet, address))
-  return ownSubnets.some(isIn) ? 'here' : peers.find((peer) => peer.blocks.some(isIn))?.node
+  return ownSubnets.some(isIn) ? 'here' : peers.find((peer) => peer.leases.some(isIn))?.node
 }

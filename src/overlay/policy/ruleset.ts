@@ -505,8 +505,8 @@ function excludeHostParts(
     ({ cidr }) => !isInside(spanOf(cidr)),
   )
   if (used.length === 0) return [spanOf(range)]
-  const blocks = [...facts.ownSubnets, ...facts.peers.flatMap((peer) => peer.blocks)]
-  const allocated = blocks.flatMap(({ subnets }) => subnets)
+  const leases = [...facts.ownSubnets, ...facts.peers.flatMap((peer) => peer.leases)]
+  const allocated = leases.flatMap(({ subnets }) => subnets)
   const holes = used.flatMap(({ cidr }) => subtractCidrs(cidr, allocated))
   const spans: Span[] = []
   for (const { first, last } of subtractCidrs(range, holes).map(spanOf)) {

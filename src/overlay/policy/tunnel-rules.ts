@@ -13,9 +13,7 @@
  * and would take two more entries. The set `untracked-ports` is empty if the host's firewall needs them
  * to be tracked (ADR 27).
  *
- * The rules see ports after port mappings and VIPs have been translated. They belong to the table
- * that older versions also manage, so that a rollback removes them before their list of nodes gets
- * out of date.
+ * The rules see ports after port mappings and VIPs have been translated.
  */
 import {
   type HostLink,

@@ -13,7 +13,7 @@ import { pollUntil, withDeadline } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
-import type { Member, NodeId, Order, OrderHandler, OrderOrigin } from '../../model/node.ts'
+import type { Member, NodeId, Order, OrderHandler } from '../../model/node.ts'
 import {
   type LocalGossipRecord,
   type LocalGossipRecordId,
@@ -53,7 +53,6 @@ export interface StoreGossip extends DirectoryGossip {
   }
   /** Resolves once the first attempt to join the cluster has ended. */
   readonly whenJoinSettled: Promise<void>
-  hasPreviousVersionMember(): boolean
 }
 
 interface ClusterStoreDependencies {
@@ -147,13 +146,10 @@ export class ClusterStore implements KeyValueStore {
     this.#agreement = new StoreAgreement(ctx.clock, { self, members, records, advertisements })
     this.#backend = this.#open(false)
     this.#publish()
-    orders.handle(SESSION_ORDER, ({ client, server }, origin) =>
-      this.#requireServer().openSession(requireSigned(origin), { client, server }),
+    orders.handle(SESSION_ORDER, ({ client, server }, { node }) =>
+      this.#requireServer().openSession(node, { client, server }),
     )
-    orders.handle(MOVE_ORDER, (_, origin) => {
-      requireSigned(origin)
-      return this.#moveHere()
-    })
+    orders.handle(MOVE_ORDER, () => this.#moveHere())
     rpc.handleKind(STORE_RPC, (message, { node }) => this.#requireServer().serve(node, message))
     this.#directory.start({
       onPlacement: (isOwn) => this.#switch(isOwn),
@@ -425,7 +421,6 @@ export class ClusterStore implements KeyValueStore {
     const { self, members, orders } = this.#deps.gossip
     const member = members.snapshot.rows.get(node)
     const name = `node ${member?.endpoint.address ?? node}`
-    this.#assertAllCanFollow()
     if (member?.state !== 'alive') throw toMoveError(`the daemon of ${name} does not respond`)
     if (node !== self && !this.#directory.advertisements.has(node))
       throw toMoveError(`${name} has no overlay-store of its own`)
@@ -468,7 +463,6 @@ export class ClusterStore implements KeyValueStore {
     target: StorePlacement['target'],
     write: (content: StoreContent, id: string) => Promise<void>,
   ): Promise<MoveReply> {
-    this.#assertAllCanFollow()
     if (this.#preparedId !== undefined) throw toMoveError('another move is in progress')
     const id = generateStoreId()
     this.#preparedId = id
@@ -492,11 +486,6 @@ export class ClusterStore implements KeyValueStore {
       this.#preparedId = undefined
       this.#removeOldDatabases()
     }
-  }
-
-  #assertAllCanFollow(): void {
-    if (!this.#deps.gossip.hasPreviousVersionMember()) return
-    throw toMoveError('a member runs the previous version, which cannot follow; upgrade it first')
   }
 
   /** Waits until all running nodes use a placement. Returns the number of members that do not. */
@@ -530,14 +519,5 @@ function toMoveError(cause: unknown): NavstarError {
   return new NavstarError('STORE_MOVE_FAILED', {
     attempt: 'move the store',
     cause: errorMessageOf(cause),
-  })
-}
-
-/** Returns the sender of an order. No version sends the store's orders without a signature. */
-function requireSigned({ node, isSigned }: OrderOrigin): NodeId {
-  if (isSigned) return node
-  throw new NavstarError('ORDER_REFUSED', {
-    attempt: 'access the store',
-    cause: 'it is not signed',
   })
 }

@@ -14,7 +14,7 @@ export interface VersionedValue {
 }
 
 /**
- * A hierarchical key-value store. Paths are relative to its root, e.g. `blocks/<network id>/5`.
+ * A hierarchical key-value store. Paths are relative to its root, e.g. `subnets/<network id>/5`.
  * Missing parents are created as empty values and stay until they are removed. A read reflects
  * every change, by any client, that completed before the read began.
  *

@@ -139,7 +139,7 @@ export class SubnetAllocator {
   /**
    * The address ranges in which this node found no free subnet or VTEP address. Each range is
    * identified by its path in the cluster's database: `vteps` for VTEP addresses, or
-   * `blocks/<network id>` for an overlay network's subnets.
+   * `subnets/<network id>` for an overlay network's subnets.
    */
   readonly #full = new Set<string>()
   #cancelTick: (() => void) | undefined

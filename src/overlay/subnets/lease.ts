@@ -481,7 +481,7 @@ export class SubnetAndVtepReservations {
   /**
    * Returns the subnets or VTEP addresses that this node has reserved, except those being released.
    *
-   * @param pool `blocks/<network id>` for the subnets of one network, or `vteps` for VTEP addresses
+   * @param pool `subnets/<network id>` for the subnets of one network, or `vteps` for VTEP addresses
    */
   inPool(pool: string): readonly SubnetOrVtepReservation[] {
     return this.all.filter((claim) => claim.pool === pool && !claim.isToBeFreed)

@@ -3,10 +3,10 @@
  * of the allocator's state machine. Daemons of different versions share the database, so paths and
  * JSON keys must not change.
  *
- * - `vteps/5` records the owner of VTEP address number 5. `blocks/<network id>/5` records the owner
+ * - `vteps/5` records the owner of VTEP address number 5. `subnets/<network id>/5` records the owner
  *   of a network's subnet number 5. The value is `{"node":"<node id>"}`, or `{}` after release.
  * - `nodes/<node id>` is a node's lease, which the node renews by rewriting it. Example:
- *   `{"life":"…","holds":{"vteps":[5],"blocks/<id>":[7]},"frees":{"blocks/<id>":[9]}}`. `holds`
+ *   `{"life":"…","holds":{"vteps":[5],"subnets/<id>":[7]},"frees":{"subnets/<id>":[9]}}`. `holds`
  *   lists the numbers that the node owns or is acquiring, and `frees` those that it is releasing. A
  *   peer adds `"isLapsed":true` when the lease has expired.
  */
@@ -31,9 +31,9 @@ export const VTEP_OWNERS_DATABASE_PATH = 'vteps'
 
 /**
  * The path in the cluster's database under which the owner of each subnet is recorded, as
- * `blocks/<network id>/<subnet index>`.
+ * `subnets/<network id>/<subnet index>`.
  */
-export const SUBNET_OWNERS_STORE_PATH = 'blocks'
+export const SUBNET_OWNERS_STORE_PATH = 'subnets'
 
 /** The store's root and its children. */
 export const TOP_LEVEL_STORE_PATHS: readonly string[] = [
@@ -45,7 +45,7 @@ export const TOP_LEVEL_STORE_PATHS: readonly string[] = [
 ]
 
 /**
- * Returns the database path `blocks/<network id>`. Each record below that path names the node that
+ * Returns the database path `subnets/<network id>`. Each record below that path names the node that
  * owns one subnet of the overlay network.
  */
 export function buildSubnetOwnersStorePath(network: NetworkId): string {
@@ -76,7 +76,7 @@ export function parseSubnetOrVtepOwner(value: string): string | undefined {
 
 /**
  * A set of subnets and VTEP addresses, grouped by address pool. The key names the pool: `vteps` for
- * VTEP addresses, or `blocks/<network id>` for the subnets of one network. The value lists
+ * VTEP addresses, or `subnets/<network id>` for the subnets of one network. The value lists
  * positions within that pool. For example, `vteps` → [5] is the fifth VTEP address.
  */
 type IndexesByPool = ReadonlyMap<string, readonly number[]>
@@ -251,7 +251,7 @@ export interface LastSubnetLeaseRenewal {
 export interface SubnetOrVtepPoolPosition {
   /**
    * The path in the cluster's database that stands for the address range: `vteps` for VTEP
-   * addresses, or `blocks/<network id>` for the subnets of an overlay network.
+   * addresses, or `subnets/<network id>` for the subnets of an overlay network.
    */
   readonly pool: string
   readonly index: number

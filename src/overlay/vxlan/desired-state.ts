@@ -316,10 +316,10 @@ function needsHostRoute(
  * lies outside that network's address range. It is also skipped if its route would cut the host off
  * from one of its links.
  */
-function groupSubnetsByDevice({ blocks }: OverlayPeer, here: LocalNodeTunnelConfig) {
+function groupSubnetsByDevice({ leases }: OverlayPeer, here: LocalNodeTunnelConfig) {
   const { networks } = here
   const subnets = { plaintext: [] as Cidr[], encrypted: [] as Cidr[] }
-  for (const { network: name, networkId, subnets: advertised } of blocks) {
+  for (const { network: name, networkId, subnets: advertised } of leases) {
     const network = networks.get(name)
     if (network === undefined || network.id !== networkId) continue
     const side =

@@ -190,8 +190,6 @@ export interface RulePriorities {
   readonly internal: number | undefined
 }
 
-/** A larger MTU was taken from `lo` by a previous version. */
-const MAX_JUMBO_MTU = 16_384
 const LOCAL_ROUTING_TABLE = 255
 const DEFAULT_ROUTING_TABLE = 253
 
@@ -310,8 +308,7 @@ export function choosePathMtu(
   const device = links.get(PLAINTEXT_VXLAN_DEVICE.name)
   const overhead = ETHERNET_MTU - computeTunnelMtu(ETHERNET_MTU, nodeIp, PLAINTEXT_VXLAN_DEVICE)
   const current = device && device.mtu + overhead
-  if (path.mtu === undefined)
-    return current !== undefined && current <= MAX_JUMBO_MTU ? current : ETHERNET_MTU
+  if (path.mtu === undefined) return current ?? ETHERNET_MTU
   return hasAllPeers ? path.mtu : Math.min(path.mtu, current ?? path.mtu)
 }
 

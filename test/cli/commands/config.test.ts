@@ -29,13 +29,13 @@ describe('navstar config check', () => {
 
   test('checks the services file too', async () => {
     const services = await writeConfigFile('# ours', 'services: 5')
-    const path = await writeConfigFile(`services: ${services}`)
+    const path = await writeConfigFile(`services-file: ${services}`)
     const stdout = `${path}: fine\n${services}:2: services: expected a list`
     expect(await navstar('config', 'check', path)).toMatchObject({ status: 1, stdout })
   })
 
   test('reports a valid file', async () => {
-    const path = await writeConfigFile('dataplane: ebpf', 'services: none')
+    const path = await writeConfigFile('dataplane: ebpf', 'services-file: none')
     const said = { status: 0, stdout: `${path}: fine`, stderr: '' }
     expect(await navstar('config', 'check', path)).toEqual(said)
   })
@@ -59,7 +59,7 @@ test('uses the first address that ip-detect prints, unless ip is set', async () 
 test('prints the node id even if the configuration is incomplete', async () => {
   const directory = testDirectory()
   const path = await writeConfigFile(`state-directory: ${directory}`, 'gossip-ca: /etc/navstar/ca')
-  const { status, stdout } = await navstar('identity', '--config', path)
+  const { status, stdout } = await navstar('host', 'identity', '--config', path)
   expect({ status, stdout }).toEqual({ status: 0, stdout: await loadNodeId(directory) })
   expect(await readdir(directory)).toEqual(['identity.pem'])
 })

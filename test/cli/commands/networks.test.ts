@@ -56,7 +56,7 @@ function overlay(): OverlayStatusReader {
   )
   const peers: OverlayStatusReader['peers']['peers'] = new Table()
   const held = [{ ...seenBlockOf(DCOS, 2), usage: { used: 2, leaked: 0, free: 251 } }]
-  peers.replace(new Map([{ ...OTHER, blocks: held }, SILENT].map((peer) => [peer.node, peer])))
+  peers.replace(new Map([{ ...OTHER, leases: held }, SILENT].map((peer) => [peer.node, peer])))
   const table = tableOfNetworks([WEB, DCOS])
   return {
     networks: {
@@ -90,10 +90,11 @@ beforeEach(async () => {
   asked = []
   nodeIp = SELF.nodeIp
   problems = []
-  server = await serveRoutes(resourcesOf(overlay()))
+  server = await serveRoutes({
+ ...resourcesOf(overlay()), '/v1/navstar/cluster/tasks': () => ({ tasks: [], total: 0 }) })
 })
 
-const run = (text: string) => navstar('network', ...text.split(' '), server)
+const run = (text: string) => navstar('networks', ...text.split(' '), server)
 
 test('lists networks by name, with their usage and problems', async () => {
   const lines = [
@@ -145,7 +146,7 @@ describe('a change request', () => {
     ],
     ['set web --isolated maybe', ['set', 'web', { isolated: 'maybe' }]],
     ['remove web', ['remove', 'web', { isForced: false }]],
-    ['remove web --force', ['remove', 'web', { isForced: true }]],
+    ['remove web --yes', ['remove', 'web', { isForced: true }]],
   ])('reaches the overlay component: %s', async (text, request) => {
     expect(await run(text)).toMatchObject({ status: 0 })
     expect(asked).toEqual([request])

@@ -37,7 +37,6 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
     rpc: new PeerRpcEndpoint(new Table(), systemClock, () => undefined),
     orders: { send: async () => undefined, handle: () => undefined },
     evictions: new RecentEvictions(systemClock, new Table()),
-    hasPreviousVersionMember: () => false,
     certificates: new CertificateProblems(
       { clock: systemClock, log: silentLog },
       new Table(),
@@ -158,12 +157,12 @@ test('the status counts members by state, and those with missing records', () =>
 test('a node leaves on request, unless it is standalone', async () => {
   let count = 0
   const leave = async () => void count++
-  const { stdout } = await run(gossipOf([], { leave }), 'leave', '--yes')
+  const { stdout } = await run(gossipOf([], { leave }), 'nodes', 'leave', '--yes')
   expect({ stdout, count }).toEqual({
     stdout: `node ${SELF} has left; stop the daemon now`,
     count: 1,
   })
-  const alone = await run(gossipOf([], { leave, clusterId: undefined }), 'leave', '--yes')
+  const alone = await run(gossipOf([], { leave, clusterId: undefined }), 'nodes', 'leave', '--yes')
   expect(alone).toMatchObject({ status: 1, stderr: expect.stringContaining('is standalone') })
   expect(count).toBe(1)
 })

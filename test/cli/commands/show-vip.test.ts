@@ -3,6 +3,7 @@ import type { VipDetails } from '../../../src/api/routes/vips.ts'
 import { formatLatencyPercentile, formatVipDetails } from '../../../src/cli/commands/vip-details.ts'
 
 const VIP: VipDetails = {
+  service: 'web.marathon:80',
   name: 'web.marathon.l4lb.thisdcos.directory',
   protocol: 'tcp',
   address: '11.0.0.37:80',

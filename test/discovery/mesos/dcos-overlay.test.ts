@@ -73,8 +73,8 @@ test('polls the agent’s module until it has an allocation, and keeps that duri
 
   isRegistered = true
   await until(() => nodes.snapshot.isComplete)
-  const blocks = [...nodes.snapshot.rows.values()].flatMap((node) => node.blocks)
-  expect(blocks).toMatchObject([{ network: 'dcos', index: 2 }])
+  const leases = [...nodes.snapshot.rows.values()].flatMap((node) => node.leases)
+  expect(leases).toMatchObject([{ network: 'dcos', index: 2 }])
 
   const { revision } = nodes.snapshot
   answer = () => undefined
@@ -109,6 +109,6 @@ test('keeps the allocation while a restarted module configures its networks agai
     answer = () => ({ ...AGENT, overlays })
     const before = asked.length
     await until(() => asked.length > before + 1 && nodes.snapshot.isComplete)
-    expect([...nodes.snapshot.rows.values()][0]?.blocks).toHaveLength(2)
+    expect([...nodes.snapshot.rows.values()][0]?.leases).toHaveLength(2)
   }
 })

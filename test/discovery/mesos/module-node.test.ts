@@ -52,7 +52,7 @@ describe('the response of an agent’s overlay module', () => {
             ],
           },
         ],
-        blocks: [
+        leases: [
           {
             network: 'both',
             networkId: expect.any(String),
@@ -69,7 +69,7 @@ describe('the response of an agent’s overlay module', () => {
 
   test('yields only the address before the node has registered', () => {
     const { found: node } = reading(parseNodeOverlayAllocation, { ip: '10.0.0.3' })
-    expect(node).toEqual({ nodeIp: '10.0.0.3', networks: [], blocks: [] })
+    expect(node).toEqual({ nodeIp: '10.0.0.3', networks: [], leases: [] })
   })
 
   test.for([
@@ -98,7 +98,7 @@ describe('the response of an agent’s overlay module', () => {
       ip: '10.0.0.3',
       overlays,
     })
-    expect(node.blocks).toHaveLength(1)
+    expect(node.leases).toHaveLength(1)
     expect(skipped).toEqual([
       { subject: expect.stringContaining('10.0.0.3'), problem: expect.any(String) },
     ])
@@ -109,7 +109,7 @@ test('parses the capture of a node with a subnet', (ctx) => {
   const json = JSON.parse(captureText(ctx, 'overlay/overlay-agent.node2.json'))
   const { found: node, skipped } = reading(parseNodeOverlayAllocation, json)
   expect(skipped).toEqual([])
-  expect(node.blocks).toMatchObject([{ network: 'dcos', index: 2, subnets: [cidr('9.0.2.0', 24)] }])
+  expect(node.leases).toMatchObject([{ network: 'dcos', index: 2, subnets: [cidr('9.0.2.0', 24)] }])
   expect(node.vtep).toEqual({ address: '44.128.0.2', mac: '70:b3:d5:80:00:02' })
 })
 
@@ -118,8 +118,8 @@ test('parses the capture of a whole cluster', (ctx) => {
   const { found: nodes, skipped } = reading(parseClusterOverlayAllocations, json)
   expect(skipped).toEqual([])
   expect(nodes).toHaveLength(json.agents.length)
-  const blocks = nodes.flatMap((node) => node.blocks.map((block) => block.subnets[0]?.base))
-  expect(new Set(blocks).size).toBe(blocks.length)
+  const leases = nodes.flatMap((node) => node.leases.map((block) => block.subnets[0]?.base))
+  expect(new Set(leases).size).toBe(leases.length)
 })
 
 test('skips a malformed node and keeps the other nodes', () => {

@@ -16,7 +16,7 @@ const SERVING = ['tcp/named:/web@nomad:80 1']
 async function start(nomad: string, flags: object = {}, stateDirectory = testDirectory()) {
   const clock = new VirtualClock()
   const ctx = { ...testContext(clock), stateDirectory }
-  const others = { mesos: 'none', docker: 'none', services: 'none', ip: '10.0.0.1' }
+  const others = { mesos: 'none', 'docker-host': 'none', 'services-file': 'none', ip: '10.0.0.1' }
   const all = { ...others, nomad, 'nomad-token': 'secret', ...flags }
   const config = composeConfig({ flags: all, environment: {} })
   const node = await startDiscovery(ctx, toDiscoveryOptions(config))
@@ -173,7 +173,7 @@ test('all four sources serve one VIP under the key of Marathon’s own tasks', a
     'services: [{name: web, framework: marathon, port: 80, backends: [10.0.0.5:80]}]',
   )
   const nomad = await startFakeNomad({ allocations: [allocationOf({ service: { Tags: SHARED } })] })
-  const node = await start(nomad.url, { services, 'vip-frameworks': 'marathon' })
+  const node = await start(nomad.url, { 'services-file': services, 'vip-frameworks': 'marathon' })
   const vipOptions = [{ vip: '/web:80', option: 'FRAMEWORK', value: 'marathon' }]
   const own = { protocol: 'tcp', port: port(80), vips: ['/web:80'] } as const
   const ports = [{ ...own, vipOptions }]

@@ -47,43 +47,12 @@ describe('a hint', () => {
     expect(harness.sent.map(({ to }) => to)).toEqual([nodeOf('a'), nodeOf('b')])
   })
 
-  test.for(['b', 'suspect', 'unknown', 'self'])(
-    'that an agent is gone is sent over the stream, to alive members only: %s',
-    (name) => {
-      const { harness, hints } = open()
-      harness.call(() => hints.sendAgentGone(nodeOf(name), 'a-S1'))
-      const isAdvertised = name === 'b'
-      const message = { kind: 'agent-gone', agent: 'a-S1' }
-      expect(harness.sent).toMatchObject(
-        isAdvertised ? [{ to: nodeOf('b'), channel: 'stream', message }] : [],
-      )
-    },
-  )
-
-  test('is not sent with an invalid agent id', () => {
+  test('emits an event from a member and is rejected from an unknown node', () => {
     const { harness, hints } = open()
-    for (const agent of ['', 'a b', '\u001b[2J', 'x'.repeat(256)]) {
-      harness.call(() => hints.sendAgentGone(nodeOf('b'), agent))
-    }
-    expect(harness.sent).toEqual([])
+    for (const from of ['a', 'unknown']) harness.call(() => hints.onHint(nodeOf(from)))
+    expect(harness.takeEvents()).toEqual([
+      { kind: 'hinted', from: nodeOf('a') },
+      { kind: 'rejected', from: nodeOf('unknown'), reason: 'unknown-node', message: 'hint' },
+    ])
   })
-
-  test.each(['hint', 'agent-gone'] as const)(
-    'of kind %s emits an event from a member and is rejected from an unknown node',
-    (message) => {
-      const { harness, hints } = open()
-      const receive = (from: string) =>
-        harness.call(() => {
-          if (message === 'hint') hints.onHint(nodeOf(from))
-          else hints.onAgentGone(nodeOf(from), { kind: message, agent: 'a-S1' })
-        })
-      for (const from of ['a', 'unknown']) receive(from)
-      const event = message === 'hint' ? { kind: 'hinted' } : { kind: message, agent: 'a-S1' }
-      const from = nodeOf('unknown')
-      expect(harness.takeEvents()).toEqual([
-        { ...event, from: nodeOf('a') },
-        { kind: 'rejected', from, reason: 'unknown-node', message },
-      ])
-    },
-  )
 })

@@ -38,7 +38,8 @@ export function announce(
   }: Partial<Pick<AliveMessage, 'incarnation' | 'isLeaving' | 'endpoint'>> = {},
 ): AliveMessage {
   return signer.sign<AliveMessage>({
-    kind: 'announcement',
+    kind: 'alive',
+    protocol: 1,
     node: signer.node,
     publicKey: signer.publicKey,
     endpoint,
@@ -51,7 +52,7 @@ export function announce(
 /** Builds a signed suspect message. */
 export function suspect(reporter: MessageSigner, subject: NodeId, incarnation = 1): SuspectMessage {
   return reporter.sign<SuspectMessage>({
-    kind: 'accusation',
+    kind: 'suspect',
     subject,
     incarnation,
     reporter: reporter.node,

@@ -9,7 +9,7 @@ describe('a ping', () => {
     const fixture = new ProberFixture(1)
     fixture.harness.ctx.membership.suspect(suspect(signerOf('relay 0'), fixture.subject), 0)
     fixture.harness.call(() => fixture.prober.onPing(fixture.subject, endpointOf(9), ping))
-    expect(fixture.harness.sent.map(({ message }) => message.kind)).toEqual(['ack', 'accusation'])
+    expect(fixture.harness.sent.map(({ message }) => message.kind)).toEqual(['ack', 'suspect'])
   })
 
   test('from an unknown node is acknowledged at its source, with a request for its alive message', () => {

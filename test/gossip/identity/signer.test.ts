@@ -33,7 +33,8 @@ function aliveMessageOf({
   const endpoint = { address: '10.0.0.1' as never, port: 62501 }
   const incarnation = 5
   return {
-    kind: 'announcement',
+    kind: 'alive',
+    protocol: 1,
     node,
     publicKey,
     endpoint,
@@ -45,13 +46,13 @@ function aliveMessageOf({
 
 const aliveMessage: AliveMessage = signer.sign(aliveMessageOf(signer))
 const suspectMessage: SuspectMessage = signer.sign({
-  kind: 'accusation',
+  kind: 'suspect',
   subject: other.node,
   incarnation: 3,
   reporter: one.node,
 })
 const signedDigest: SignedGossipRecordsDigest = signer.sign({
-  kind: 'head',
+  kind: 'digest',
   node: one.node,
   version: 9,
   tombstoneHorizon: 2,
@@ -157,7 +158,7 @@ test.for([
 })
 
 test('rejects junk without throwing', () => {
-  const { announcement: anyAlive, accusation: anySuspect } = ANY_OF_KINDS
+  const { alive: anyAlive, suspect: anySuspect } = ANY_OF_KINDS
   const anySigned = fc.oneof(
     anyAlive,
     anySuspect,
@@ -170,7 +171,7 @@ test('rejects junk without throwing', () => {
   fc.assert(
     fc.property(anySigned, anyKey, (signedMessage, key) => {
       const named =
-        signedMessage.kind === 'accusation'
+        signedMessage.kind === 'suspect'
           ? { ...signedMessage, reporter: deriveNodeId(key) }
           : { ...signedMessage, node: deriveNodeId(key) }
       expect(reader.isValid(named, key)).toBe(false)

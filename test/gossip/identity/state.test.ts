@@ -193,7 +193,8 @@ describe('the member cache', () => {
 function announce(privateKey: string): AliveMessage {
   const signer = createMessageSigner({ privateKey, clusterId: 'blue' })
   return signer.sign<AliveMessage>({
-    kind: 'announcement',
+    kind: 'alive',
+    protocol: 1,
     node: signer.node,
     publicKey: signer.publicKey,
     endpoint: { address: parseIp('10.0.0.1') as Ip, port: 62_501 },

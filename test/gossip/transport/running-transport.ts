@@ -109,7 +109,7 @@ export function ping(sequence: number): Ping {
 /** Builds a message of about this size. */
 export function delta(bytes: number): GossipRecordsDeltaMessage {
   const signedDigest = {
-    kind: 'head',
+    kind: 'digest',
     node: nodeId(1),
     version: 2,
     tombstoneHorizon: 1,

@@ -27,7 +27,8 @@ export const anyNode: fc.Arbitrary<NodeId> = bytesOf(16).map(
 const digest = fc.record({ high: u32, low: u32 })
 const digests = fc.array(digest, { minLength: 16, maxLength: 16 })
 const aliveMessage = fc.record({
-  kind: fc.constant('announcement' as const),
+  kind: fc.constant('alive' as const),
+  protocol: fc.nat(255),
   node: anyNode,
   publicKey: bytesOf(32),
   endpoint: fc.record({ address: anyIp, port: u16 }),
@@ -37,7 +38,7 @@ const aliveMessage = fc.record({
   signature: bytesOf(64),
 })
 const signedDigest = fc.record({
-  kind: fc.constant('head' as const),
+  kind: fc.constant('digest' as const),
   node: anyNode,
   version: u53,
   tombstoneHorizon: u53,
@@ -71,9 +72,9 @@ export const ANY_OF_KINDS: AnyOfKinds = {
     sequence: u32,
     isAcked: flag,
   }),
-  announcement: aliveMessage,
-  accusation: fc.record({
-    kind: fc.constant('accusation' as const),
+  alive: aliveMessage,
+  suspect: fc.record({
+    kind: fc.constant('suspect' as const),
     subject: anyNode,
     incarnation: u53,
     reporter: anyNode,
@@ -134,17 +135,17 @@ export const ANY_OF_KINDS: AnyOfKinds = {
     issuer: anyNode,
     signature: bytesOf(64),
   }),
-  'agent-gone': fc.record({
-    kind: fc.constant('agent-gone' as const),
-    agent: fc.stringMatching(/^[!-~]{1,60}$/),
-  }),
-  'copy-of': fc.record({ kind: fc.constant('copy-of' as const), node: anyNode }),
-  question: fc.record({
-    kind: fc.constant('question' as const),
+  'clone-query': fc.record({ kind: fc.constant('clone-query' as const), node: anyNode }),
+  request: fc.record({
+    kind: fc.constant('request' as const),
     sequence: u32,
     body: fc.uint8Array(),
   }),
-  answer: fc.record({ kind: fc.constant('answer' as const), sequence: u32, body: fc.uint8Array() }),
+  response: fc.record({
+    kind: fc.constant('response' as const),
+    sequence: u32,
+    body: fc.uint8Array(),
+  }),
 }
 
 export const anyMessage: fc.Arbitrary<Message> = fc.oneof(

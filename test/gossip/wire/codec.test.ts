@@ -39,8 +39,9 @@ test('decoded messages do not alias the input buffer', () => {
   )
 })
 
-const ANNOUNCEMENT: AliveMessage = {
-  kind: 'announcement',
+const ALIVE: AliveMessage = {
+  kind: 'alive',
+  protocol: 1,
   node,
   publicKey: new Uint8Array(32).fill(0x11),
   endpoint: { address: '10.0.0.1' as never, port: 0xf425 },
@@ -50,7 +51,7 @@ const ANNOUNCEMENT: AliveMessage = {
   signature: new Uint8Array(64).fill(0x22),
 }
 
-const ANNOUNCEMENT_HEX = `${node} ${'11'.repeat(32)} 00000000000000000000ffff0a000001 f425
+const ALIVE_HEX = `01 ${node} ${'11'.repeat(32)} 00000000000000000000ffff0a000001 f425
      0000000100000005 01 0002cafe ${'22'.repeat(64)}`
 
 /** The layouts of `docs/design/gossip.md`, encoded by hand. */
@@ -65,10 +66,10 @@ const GOLDEN: readonly (readonly [Message, string])[] = [
   ],
   [{ kind: 'ping-request', sequence: 9, subject: node }, `03 00000014 00000009 ${node}`],
   [{ kind: 'ping-report', sequence: 9, isAcked: true }, '04 00000005 00000009 01'],
-  [ANNOUNCEMENT, `05 0000008f ${ANNOUNCEMENT_HEX}`],
+  [ALIVE, `05 00000090 ${ALIVE_HEX}`],
   [
     {
-      kind: 'accusation',
+      kind: 'suspect',
       subject: node,
       incarnation: 1,
       reporter: node,
@@ -80,7 +81,7 @@ const GOLDEN: readonly (readonly [Message, string])[] = [
     {
       kind: 'delta',
       signedDigest: {
-        kind: 'head',
+        kind: 'digest',
         node,
         version: 2 ** 53 - 1,
         tombstoneHorizon: 3,
@@ -132,8 +133,8 @@ const GOLDEN: readonly (readonly [Message, string])[] = [
     },
     `0e 00000029 0002 01ff 00000001 ${node} 0000000000000001 01 0000000000000002`,
   ],
-  [{ kind: 'join', aliveMessage: ANNOUNCEMENT }, `0f 0000008f ${ANNOUNCEMENT_HEX}`],
-  [{ kind: 'welcome', aliveMessages: [ANNOUNCEMENT] }, `10 00000090 01 ${ANNOUNCEMENT_HEX}`],
+  [{ kind: 'join', aliveMessage: ALIVE }, `0f 00000090 ${ALIVE_HEX}`],
+  [{ kind: 'welcome', aliveMessages: [ALIVE] }, `10 00000091 01 ${ALIVE_HEX}`],
   [{ kind: 'sync-end' }, '11 00000000'],
   [{ kind: 'sync-end', isPartial: true }, '11 00000001 01'],
   [{ kind: 'hint' }, '12 00000000'],
@@ -147,7 +148,6 @@ const GOLDEN: readonly (readonly [Message, string])[] = [
     },
     `13 00000068 ${node} 0000000100000005 ${node} ${'22'.repeat(64)}`,
   ],
-  [{ kind: 'agent-gone', agent: 'a-S1' }, '14 00000006 0004 612d5331'],
 ]
 
 test.for(GOLDEN.map(([message, hex]) => ({ kind: message.kind, message, hex })))(

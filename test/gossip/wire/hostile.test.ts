@@ -124,7 +124,7 @@ test.for([
 /** Builds a delta with one record that has this key and value. */
 function deltaOf(key: string, value: Uint8Array): GossipRecordsDeltaMessage {
   const signedDigest = {
-    kind: 'head',
+    kind: 'digest',
     node,
     version: 1,
     tombstoneHorizon: 0,

@@ -3,7 +3,6 @@ import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import { AcceleratedDataplane } from '../../../src/l4lb/dataplane/accelerated.ts'
 import type { Dataplane, ExternalKernelChange } from '../../../src/l4lb/dataplane/dataplane.ts'
-import { hasLiveConnection } from '../../../src/l4lb/dataplane/ebpf/legacy-nat.ts'
 import { bpfMapMatchesVipRanges } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
 import { DrainingNftablesDataplane } from '../../../src/l4lb/dataplane/nftables/retire.ts'
 import { parseCidr, type RangeInUse } from '../../../src/model/cidr.ts'
@@ -24,7 +23,6 @@ class FakeHost {
   readonly rangesInUse = new Table<string, RangeInUse>()
   isForwarding = true
   hasNftables = true
-  isLegacyNatRetired = false
   onNetconf: () => void = () => undefined
 
   get hasTable(): boolean {
@@ -50,12 +48,6 @@ class FakeHost {
           }
         },
         trackOpenConnections: async () => undefined,
-        legacyNat: {
-          retire: async () => {
-            this.isLegacyNatRetired = true
-          },
-          sweep: async () => true,
-        },
         close: () => undefined,
       },
       { isHostOnly: false, log: silentLog },
@@ -144,26 +136,12 @@ describe('the socket hooks in front of nftables', () => {
     expect(host.hasTable).toBe(false)
   })
 
-  test('retires the tc filters of an earlier version only when the table has all services', async () => {
-    const host = new FakeHost()
-    await converge(host.ebpf.dataplane(), BOTH)
-    const dataplane = host.dataplane()
-    await round(dataplane, servicesOf(WEB), false)
-    await auditRepeatedly(dataplane)
-    expect(host.isLegacyNatRetired).toBe(false)
-    await converge(dataplane, BOTH)
-    await auditRepeatedly(dataplane)
-    expect(host.isLegacyNatRetired).toBe(true)
-  })
-
   test('balances local sockets without nf_tables, and reports the clients that it cannot serve', async () => {
     const host = Object.assign(new FakeHost(), { hasNftables: false })
     const dataplane = host.dataplane()
     await converge(dataplane, BOTH)
     await expectExactly(host.ebpf.dataplane(), BOTH)
     expect(dataplane.problems()).toMatchObject([{ code: 'FORWARDED_TRAFFIC_NOT_BALANCED' }])
-    await auditRepeatedly(dataplane)
-    expect(host.isLegacyNatRetired).toBe(false)
   })
 
   test('stops refusing sockets in a VIP range once the host uses a part of it', async () => {
@@ -188,33 +166,5 @@ describe('the socket hooks in front of nftables', () => {
     await host.network.write({ kind: 'deleteTable', table: 'navstar' })
     await converge(dataplane, BOTH)
     await expectExactly(host.network.dataplane(), BOTH)
-  })
-})
-
-describe('the connection table of the earlier tc filters', () => {
-  const [TCP, UDP, REPLY, ENDED] = [6, 17, 1, 4]
-  const [CLIENT, VIP, BACKEND] = [1, 2, 3]
-  const encodeEndpoints = (source: number, destination: number, size: number) => {
-    const bytes = Buffer.alloc(size)
-    for (const offset of [0, 32]) bytes[offset] = source
-    for (const offset of [16, 34]) bytes[offset] = destination
-    return bytes
-  }
-
-  test.each([
-    { protocol: TCP, replyFlags: REPLY, idleSeconds: 7_000, isLive: true },
-    { protocol: TCP, replyFlags: REPLY, idleSeconds: 8_000, isLive: false },
-    { protocol: TCP, replyFlags: REPLY | ENDED, idleSeconds: 1, isLive: true },
-    { protocol: TCP, replyFlags: REPLY | ENDED, idleSeconds: 10, isLive: false },
-    { protocol: UDP, replyFlags: REPLY, idleSeconds: 10, isLive: true },
-    { protocol: UDP, replyFlags: REPLY, idleSeconds: 60, isLive: false },
-  ])('is judged by state and idle time: %o', ({ protocol, replyFlags, idleSeconds, isLive }) => {
-    const keys = [encodeEndpoints(CLIENT, VIP, 40), encodeEndpoints(BACKEND, CLIENT, 40)]
-    for (const key of keys) key[36] = protocol
-    const reply = encodeEndpoints(VIP, CLIENT, 48)
-    reply[36] = replyFlags
-    const values = Buffer.concat([encodeEndpoints(CLIENT, BACKEND, 48), reply])
-    const nowNs = BigInt(idleSeconds) * 1_000_000_000n
-    expect(hasLiveConnection({ keys: Buffer.concat(keys), values }, nowNs)).toBe(isLive)
   })
 })

@@ -19,7 +19,7 @@ import { blockOf, DCOS, networkOf, tableOfNetworks } from '../cluster.ts'
 const SMALL = networkOf('small', ['10.1.0.0/24 29'])
 
 const clock = new VirtualClock()
-const blocks = new Table<SubnetKey, NodeSubnet>()
+const leases = new Table<SubnetKey, NodeSubnet>()
 let directory = ''
 let scope: Scope | undefined
 let isFresh = true
@@ -270,7 +270,7 @@ async function start(
     scope,
     health: ctx.health,
     stateDirectory: directory,
-    ownSubnets: blocks,
+    ownSubnets: leases,
     kernel,
     observeKernel: async () => kernel,
     waitUntilProgrammed: settle,
@@ -284,7 +284,7 @@ async function start(
 }
 
 function hold(...held: readonly NodeSubnet[]): void {
-  blocks.replace(new Map(held.map((block) => [subnetKeyOf(block), block])))
+  leases.replace(new Map(held.map((block) => [subnetKeyOf(block), block])))
 }
 
 function requestOf(

@@ -46,7 +46,6 @@ function trustWith(
   return {
     secrets,
     clusterId: 'blue',
-    hasPreviousVersionMember: () => false,
     isMemberListCurrent: () => true,
     hasOverlayPeers: () => true,
     ...given,
@@ -221,12 +220,12 @@ describe('a network', () => {
       subnets: ['10.8.0.0/16/24'],
       allow: ['web'],
     })
-    for (const pool of [id, other]) tree.create(`blocks/${pool}/0`, '{"node":"a"}')
+    for (const pool of [id, other]) tree.create(`subnets/${pool}/0`, '{"node":"a"}')
     await networks.remove('web', { isForced: false })
     expect(JSON.stringify(storedIn(tree).networks)).not.toContain('web')
-    tree.replace(`blocks/${id}/0`, '{}', 0)
+    tree.replace(`subnets/${id}/0`, '{}', 0)
     await networks.set('db', { isolated: true })
-    expect([...tree.readAll('blocks').keys()]).toEqual([other])
+    expect([...tree.readAll('subnets').keys()]).toEqual([other])
     expect(storedIn(tree).former).toEqual({})
   })
 
@@ -234,10 +233,10 @@ describe('a network', () => {
     const tree = new MemoryTree()
     const node = await startCurrent(tree)
     const { id } = await node.networks.add(WEB)
-    tree.create(`blocks/${id}/0`, '{"node":"a"}')
+    tree.create(`subnets/${id}/0`, '{"node":"a"}')
     await node.networks.remove('web', { isForced: true })
     expect(await node.networks.add(WEB)).toMatchObject({ awaits: [id] })
-    tree.replace(`blocks/${id}/0`, '{}', 0)
+    tree.replace(`subnets/${id}/0`, '{}', 0)
     await node.networks.set('dcos', { isolated: true })
     await expect.poll(() => networkOf(node, 'web')).not.toHaveProperty('awaits')
   })
@@ -339,15 +338,6 @@ describe('a store that has lost changes', () => {
     await expect.poll(() => namesOf(other)).toEqual(['db', 'dcos', 'web'])
   })
 
-  test('does not get back a network that an older version removed', async () => {
-    const tree = new MemoryTree()
-    const node = await startCurrent(tree)
-    const stored = storedIn(tree)
-    overwrite(tree, JSON.stringify({ ...stored, networks: { dcos: stored.networks['dcos'] } }))
-    await expect.poll(() => namesOf(node)).toEqual(['dcos'])
-    expect(node.repairs.summary).toBeUndefined()
-  })
-
   test('gets from a new node only the default networks that peers use, with their ids', async () => {
     const dcos = networkOf(await startCurrent(new MemoryTree()), 'dcos') as Network
     const node = await startCurrent(new MemoryTree(), { peerSubnets: () => [seenBlockOf(dcos, 1)] })
@@ -366,7 +356,7 @@ describe('a store that has lost changes', () => {
     const stored = { id: '00000000000000ff', subnets: WEB.subnets }
     tree.create('networks', JSON.stringify({ networks: { web: stored } }))
     for (let index = 0; index < claimCount; index++)
-      tree.create(`blocks/${stored.id}/${index}`, '{"node":"a"}')
+      tree.create(`subnets/${stored.id}/${index}`, '{"node":"a"}')
     const peerSubnets = () => [seenBlockOf(returning, 1)]
     const node = await startCurrent(tree, { stateDirectory, peerSubnets })
     expect(networkOf(node, 'web')?.id).toBe(winner === 'stored' ? stored.id : returning.id)
@@ -388,12 +378,12 @@ test('only the node that removes a network reads its claims', async () => {
   const { networks } = await startCurrent(tree)
   const { id } = await networks.add(WEB)
   await expect.poll(() => nodes.every((node) => networkOf(node, 'web'))).toBe(true)
-  tree.create(`blocks/${id}/0`, '{"node":"a"}')
+  tree.create(`subnets/${id}/0`, '{"node":"a"}')
   const readAll = vi.spyOn(tree, 'readAll')
   await networks.remove('web', { isForced: true })
   await expect.poll(() => nodes.some((node) => networkOf(node, 'web'))).toBe(false)
   await Promise.all(nodes.map((node) => node.stop()))
-  expect(readAll.mock.calls.filter(([path]) => path === `blocks/${id}`)).toHaveLength(1)
+  expect(readAll.mock.calls.filter(([path]) => path === `subnets/${id}`)).toHaveLength(1)
 })
 
 test('an edit preserves fields written by a newer version', async () => {
@@ -406,7 +396,7 @@ test('an edit preserves fields written by a newer version', async () => {
       '"colour":"red","networks":{"new":{"id":"00000000000000ff","shape":1},',
     )
     .replace('"subnets":["9', '"smell":"none","subnets":["9')
-  tree.create('blocks/00000000000000ff/1', '{}')
+  tree.create('subnets/00000000000000ff/1', '{}')
   tree.replace('networks', text, version)
   await networks.set('dcos', { isolated: true })
   const after = JSON.parse(tree.read('networks')?.value ?? '')
@@ -414,7 +404,7 @@ test('an edit preserves fields written by a newer version', async () => {
     colour: 'red',
     networks: { new: { shape: 1 }, dcos: { smell: 'none', isolated: true } },
   })
-  expect(tree.read('blocks/00000000000000ff/1')).toBeDefined()
+  expect(tree.read('subnets/00000000000000ff/1')).toBeDefined()
   expect(networks.problems()).toMatchObject([{ message: expect.stringContaining('network new') }])
 })
 
@@ -476,19 +466,7 @@ describe('the stored networks, with a cluster key,', () => {
     expect(isIsolated(node)).toBe(true)
   })
 
-  test('take over and tag an edit by the previous version while such a member exists', async () => {
-    const tree = new MemoryTree()
-    const trust = trustWith([1], { hasPreviousVersionMember: () => true })
-    const node = await startCurrent(tree, { configured, trust })
-    const earlier = textIn(tree)
-    overwrite(tree, withoutIsolation(earlier))
-    await expect.poll(() => isIsolated(node)).toBe(false)
-    expect(isIsolated(await startCurrent(tree, { trust: trustWith([1]) }))).toBe(false)
-    overwrite(tree, earlier)
-    await expect.poll(() => textIn(tree)).not.toContain('"isolated":true')
-  })
-
-  test('are tagged by an upgraded node whose copy equals them', async () => {
+  test('of a standalone node are tagged once it is in a cluster', async () => {
     const [tree, stateDirectory] = [new MemoryTree(), testDirectory()]
     const old = await startCurrent(tree, { configured, stateDirectory })
     await old.networks.add({ name: 'db', subnets: ['10.8.0.0/16/24'] })
@@ -506,19 +484,6 @@ describe('the stored networks, with a cluster key,', () => {
     const node = await start(tree, { clock, trust })
     await advanceUntil(clock, () => isIsolated(node))
     expect(isMemberListCurrent()).toBe(true)
-  })
-
-  test.each(['1e300', '9007199254740991'])('survive a replay after revision %s', async (huge) => {
-    const tree = new MemoryTree()
-    const trust = trustWith([1], { hasPreviousVersionMember: () => true })
-    const node = await startCurrent(tree, { configured, trust })
-    overwrite(tree, textIn(tree).replace('"revision":1', `"revision":${huge}`))
-    await node.networks.set('web', { isolated: false })
-    const earlier = textIn(tree)
-    await node.networks.set('web', { isolated: true })
-    overwrite(tree, earlier)
-    await node.networks.set('web', { mtu: 1300 })
-    expect(isIsolated(node)).toBe(true)
   })
 
   test('that a new node has adopted yield to an authenticated copy', async () => {

@@ -19,8 +19,8 @@ import { nodeIdOf, peerOf } from '../cluster.ts'
 
 /** Builds an agent's allocation as the DC/OS overlay module reports it. */
 function agentAllocation(number: number): [Ip, NodeOverlayAllocation] {
-  const { nodeIp, address, mac, blocks } = peerOf(number)
-  return [nodeIp, { nodeIp, networks: [], blocks, vtep: { address, mac } }]
+  const { nodeIp, address, mac, leases } = peerOf(number)
+  return [nodeIp, { nodeIp, networks: [], leases, vtep: { address, mac } }]
 }
 
 /** Starts two navstar nodes list. Only node 1 watches the master. */
@@ -69,7 +69,7 @@ test('a node that watches the master relays agents without navstar to all peers'
   const agent = [...second.agents.peers.snapshot.rows.values()].find(
     ({ nodeIp }) => nodeIp === '10.99.0.9',
   )
-  expect(agent).toMatchObject({ address: '44.128.0.9', blocks: [{ index: 9 }] })
+  expect(agent).toMatchObject({ address: '44.128.0.9', leases: [{ index: 9 }] })
 
   all.replace(new Map([agentAllocation(1), agentAllocation(2)]))
   expect(seenBy(second)).toEqual(['10.99.0.1'])

@@ -58,25 +58,25 @@ function observe(given: { stateDirectory?: string; hasIndependentFamilies?: bool
 }
 
 function blockWith(index: number, ...subnets: string[]): Partial<OverlayPeer> {
-  return { blocks: [{ ...seenBlockOf(DCOS, index), subnets: subnets.map(cidr) }] }
+  return { leases: [{ ...seenBlockOf(DCOS, index), subnets: subnets.map(cidr) }] }
 }
 
 function storeOfVictim(): MemoryTree {
   const tree = new MemoryTree()
-  for (const pool of ['vteps', `blocks/${DCOS.id}`])
+  for (const pool of ['vteps', `subnets/${DCOS.id}`])
     tree.create(`${pool}/2`, encodeSubnetOrVtepOwner(VICTIM.node))
   return tree
 }
 
 const CLAIMS: readonly (readonly [string, Partial<OverlayPeer>])[] = [
-  ['subnet, with a version from the future', { blocks: [seenBlockOf(DCOS, 2, 2 ** 50)] }],
+  ['subnet, with a version from the future', { leases: [seenBlockOf(DCOS, 2, 2 ** 50)] }],
   ['subnet under another index', blockWith(3, '9.0.2.0/24', 'fd01:b:0:0:2::/80')],
   ['IPv6 subnet', blockWith(3, '9.0.3.0/24', 'fd01:b:0:0:2::/80')],
   ['IPv4 subnet in part', blockWith(3, '9.0.2.0/25', 'fd01:b:0:0:3::/80')],
   ['IPv6 subnet in part', blockWith(3, '9.0.3.0/24', 'fd01:b:0:0:2::/96')],
   ['IPv4 subnet in a superset', blockWith(3, '9.0.2.0/23', 'fd01:b:0:0:3::/80')],
   ['IPv6 subnet in a superset', blockWith(3, '9.0.3.0/24', 'fd01:b::/64')],
-  ['container address as its node IP', { nodeIp: '9.0.2.5' as Ip, blocks: [] }],
+  ['container address as its node IP', { nodeIp: '9.0.2.5' as Ip, leases: [] }],
   ['VTEP address', { address: VICTIM.address }],
   ['IPv6 VTEP address', { address6: VICTIM.address6 as NonNullable<OverlayPeer['address6']> }],
   ['MAC', { mac: VICTIM.mac }],
@@ -87,7 +87,7 @@ const CLAIMS: readonly (readonly [string, Partial<OverlayPeer>])[] = [
 describe.each(CLAIMS)('a member cannot claim another node’s %s', (_, claim) => {
   const expectNoEffect = ({ routed }: ReturnType<typeof observe>) => {
     expect(routed(2)).toEqual(VICTIM)
-    expect(routed(3)?.blocks ?? []).toEqual([])
+    expect(routed(3)?.leases ?? []).toEqual([])
     expect(routed(3)?.nodeIp).not.toBe(claim.nodeIp ?? VICTIM.nodeIp)
   }
 
@@ -138,7 +138,7 @@ test('a member cannot divert the traffic to a server by advertising its address'
 
 test('a contested subnet follows its claim in the store, and keeps its owner across a restart', async () => {
   const [node, tree] = [observe(), storeOfVictim()]
-  const claim = { blocks: [seenBlockOf(DCOS, 2)] }
+  const claim = { leases: [seenBlockOf(DCOS, 2)] }
   await node.arbitrate(tree)
   node.publish(2)
   node.publish(3, claim)
@@ -151,12 +151,12 @@ test('a contested subnet follows its claim in the store, and keeps its owner acr
   await restarted.arbitrate(new MemoryTree())
   expect(restarted.routed(2)).toEqual(VICTIM)
 
-  tree.replace(`blocks/${DCOS.id}/2`, encodeSubnetOrVtepOwner(nodeIdOf(3)), 0)
+  tree.replace(`subnets/${DCOS.id}/2`, encodeSubnetOrVtepOwner(nodeIdOf(3)), 0)
   await vi.waitUntil(
-    () => node.clock.advance(1000).then(() => node.routed(3)?.blocks.length === 1),
+    () => node.clock.advance(1000).then(() => node.routed(3)?.leases.length === 1),
     { timeout: 10_000 },
   )
-  expect(node.routed(2)?.blocks).toEqual([])
+  expect(node.routed(2)?.leases).toEqual([])
 })
 
 test('a VTEP that is relayed for a Mesos agent takes nothing from a navstar node', () => {

@@ -17,7 +17,7 @@ describe('the VTEP record', () => {
   test.each([
     [
       'with dual-stack subnets',
-      peerOf(3, [DCOS], { blocks: [seenBlockOf(DCOS, 3), seenBlockOf(DCOS, 900, 7)] }),
+      peerOf(3, [DCOS], { leases: [seenBlockOf(DCOS, 3), seenBlockOf(DCOS, 900, 7)] }),
     ],
     ['without IPv6 and without subnets', { ...peerOf(3, []), address6: undefined }],
   ])('round-trips %s', (_, published) => {
@@ -30,8 +30,8 @@ describe('the VTEP record', () => {
   })
 
   test('may have unknown fields', () => {
-    const [first] = (contentOf({}) as { blocks: object[] }).blocks
-    const content = contentOf({ colour: 'blue', blocks: [{ ...first, shade: 3 }] })
+    const [first] = (contentOf({}) as { leases: object[] }).leases
+    const content = contentOf({ colour: 'blue', leases: [{ ...first, shade: 3 }] })
     expect(read(content)).toEqual({ peer: peerOf(3) })
   })
 
@@ -49,20 +49,20 @@ describe('the VTEP record', () => {
   })
 
   test('is accepted without its invalid subnets', () => {
-    const [good] = (contentOf({}) as { blocks: object[] }).blocks
-    const blocks = [{ ...good, subnets: ['9.0.0.0/99'] }, good, null, { ...good, version: -1 }]
-    const { peer: found, problem } = read(contentOf({ blocks }))
+    const [good] = (contentOf({}) as { leases: object[] }).leases
+    const leases = [{ ...good, subnets: ['9.0.0.0/99'] }, good, null, { ...good, version: -1 }]
+    const { peer: found, problem } = read(contentOf({ leases }))
     expect(found).toEqual(peerOf(3))
     expect(problem?.message).toContain('3 subnets are invalid')
   })
 
   test('keeps a subnet whose usage counts are missing or malformed', () => {
-    const [good] = (contentOf({}) as { blocks: object[] }).blocks
+    const [good] = (contentOf({}) as { leases: object[] }).leases
     const usageOf = (counts: object) =>
-      read(contentOf({ blocks: [{ ...good, ...counts }] })).peer?.blocks.map(({ usage }) => usage)
+      read(contentOf({ leases: [{ ...good, ...counts }] })).peer?.leases.map(({ usage }) => usage)
     expect(usageOf({ used: -1, free: 2 })).toEqual([undefined])
     expect(usageOf({ used: 1, free: 2 })).toEqual([{ used: 1, leaked: 0, free: 2 }])
-    expect(read(contentOf({ blocks: undefined, address6: 7 })).peer?.blocks).toEqual([])
+    expect(read(contentOf({ leases: undefined, address6: 7 })).peer?.leases).toEqual([])
   })
 
   test('never makes the decoder throw', () => {

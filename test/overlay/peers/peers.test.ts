@@ -27,7 +27,7 @@ describe('peers', () => {
   let records: Table<GossipRecordId, GossipRecordWithOrigin>
   let members: Table<NodeId, Member>
   let vteps: Table<NodeId, Vtep>
-  let blocks: Table<SubnetKey, NodeSubnet>
+  let leases: Table<SubnetKey, NodeSubnet>
   let nodeIp: Ip | undefined
   let clock: VirtualClock
   let peers: VtepGossipComponent
@@ -37,7 +37,7 @@ describe('peers', () => {
     records = new Table()
     members = new Table()
     vteps = new Table()
-    blocks = new Table()
+    leases = new Table()
     nodeIp = peerOf(1).nodeIp
     clock = new VirtualClock()
     const gossip = { self, records, members }
@@ -46,7 +46,7 @@ describe('peers', () => {
     peers = startVtepAdvertisementExchange(ctx, {
       gossip,
       vteps,
-      ownSubnets: blocks,
+      ownSubnets: leases,
       nodeIp: () => nodeIp,
     })
   })
@@ -109,12 +109,12 @@ describe('peers', () => {
         setState(number, 'alive')
         publish(
           peerOf(number, [DCOS], {
-            blocks: [seenBlockOf(DCOS, 7, number), seenBlockOf(DCOS, number)],
+            leases: [seenBlockOf(DCOS, 7, number), seenBlockOf(DCOS, number)],
           }),
         )
       }
       const blocksOf = (number: number) =>
-        peers.peers.snapshot.rows.get(nodeIdOf(number))?.blocks.map(({ index }) => index)
+        peers.peers.snapshot.rows.get(nodeIdOf(number))?.leases.map(({ index }) => index)
       expect([blocksOf(one), blocksOf(other)]).toEqual([[7, one], [other]])
       expect(await errorCodes()).toEqual(['PEER_CONFLICT'])
       setState(one, 'left')
@@ -138,9 +138,9 @@ describe('peers', () => {
     ] as const) {
       for (const number of [old, successor]) setState(number, 'alive')
       publish(peerOf(old))
-      publish({ ...peerOf(old), node: nodeIdOf(successor), blocks: [seenBlockOf(DCOS, old, 2)] })
+      publish({ ...peerOf(old), node: nodeIdOf(successor), leases: [seenBlockOf(DCOS, old, 2)] })
     }
-    expect(found().flatMap(({ blocks }) => blocks.map(({ index }) => index))).toEqual([2, 5])
+    expect(found().flatMap(({ leases }) => leases.map(({ index }) => index))).toEqual([2, 5])
     expect(await errorCodes()).toEqual([])
   })
 
@@ -159,9 +159,9 @@ describe('peers', () => {
 
   test('lose every conflict with this node', async () => {
     setState(2, 'alive')
-    blocks.update([[subnetKeyOf(seenBlockOf(DCOS, 1)), seenBlockOf(DCOS, 1, 1)]], true)
+    leases.update([[subnetKeyOf(seenBlockOf(DCOS, 1)), seenBlockOf(DCOS, 1, 1)]], true)
     vteps.update([[self, peerOf(1)]])
-    publish(peerOf(2, [DCOS], { blocks: [seenBlockOf(DCOS, 1, 99), seenBlockOf(DCOS, 2)] }))
+    publish(peerOf(2, [DCOS], { leases: [seenBlockOf(DCOS, 1, 99), seenBlockOf(DCOS, 2)] }))
     expect(found()).toEqual([peerOf(2)])
     publish(peerOf(2, [DCOS], { address: peerOf(1).address }))
     expect(found()).toEqual([])
@@ -169,7 +169,7 @@ describe('peers', () => {
   })
 
   test('are sent this node’s record once it has a VTEP, and again when its IP changes', async () => {
-    blocks.update([[subnetKeyOf(seenBlockOf(DCOS, 1)), seenBlockOf(DCOS, 1)]], true)
+    leases.update([[subnetKeyOf(seenBlockOf(DCOS, 1)), seenBlockOf(DCOS, 1)]], true)
     expect(peers.records.snapshot.rows.size).toBe(0)
     const { address, address6, mac } = peerOf(1)
     vteps.update([[self, { address, mac, ...(address6 && { address6 }) }]])

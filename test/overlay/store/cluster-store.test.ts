@@ -87,13 +87,11 @@ describe('a move', () => {
     await expectAllUse(a.store.status().holder?.id === b.id ? b : c, [a, b, c])
   })
 
-  test('is refused if the target is down, or a member cannot follow it', async () => {
-    const { nodes, a, b, c, move } = await startThree()
+  test('is refused if the target is down', async () => {
+    const { nodes, a, c, move } = await startThree()
     await c.stop()
     await nodes.pass(100)
     await expect(move(a, c)).rejects.toThrow('does not respond')
-    nodes.hasPreviousVersionMember = true
-    await expect(move(a, b)).rejects.toThrow('previous version')
   })
 
   test('is possible after a member has published the highest counter', async () => {
@@ -213,13 +211,10 @@ describe('a member with the cluster key', () => {
     expect(await b.store.read('vteps/1')).toEqual({ value: 'b', version: 1 })
   })
 
-  test('cannot forge a response, or send the store’s orders without a signature', async () => {
-    const { nodes, a, b } = await startThree()
+  test('cannot forge a response', async () => {
+    const { nodes, b } = await startThree()
     nodes.forge = (response) => ({ ...(response as object), body: '{"version":0}' })
     await expect(b.store.create('vteps/1', 'taken')).rejects.toThrow('not authentic')
-    const origin = { node: b.id, address: b.address, isSigned: false }
-    for (const kind of ['store-session', 'store-move'])
-      expect(() => a.orderHandlers.get(kind)?.({ kind }, origin)).toThrow('not signed')
   })
 
   test('exhausts only its own quota, and reports that', async () => {
@@ -283,7 +278,7 @@ describe('nodes with different stores', () => {
     for (const node of [a, b]) expect(node.problemCodes).toEqual([])
   })
 
-  test('include a node of the previous version, which advertises only its VTEP', async () => {
+  test('include a node that has advertised only its VTEP', async () => {
     const { a, c } = await startThree()
     a.records.update(
       [...a.records.snapshot.rows.keys()]

@@ -74,7 +74,6 @@ export class StoreNodes {
   readonly logLines: string[] = []
   /** Replaces RPC responses, as a holder of the cluster key can. */
   forge: (response: unknown) => unknown = (response) => response
-  hasPreviousVersionMember = false
   clusterId = 'blue'
   readonly #nodes: StoreNode[] = []
 
@@ -146,14 +145,13 @@ export class StoreNodes {
       if (peer === undefined) throw new NavstarError('NODE_TIMEOUT', { attempt: `ask ${id}` })
       return peer
     }
-    const origin = { node: node.id, address: node.address, isSigned: true }
+    const origin = { node: node.id, address: node.address }
     return {
       self: node.id,
       clusterId: this.clusterId,
       members: node.members,
       records: node.records,
       whenJoinSettled: Promise.resolve(),
-      hasPreviousVersionMember: () => this.hasPreviousVersionMember,
       rpc: {
         handleKind: (kind, handler) => void node.rpcHandlers.set(kind, handler),
         call: async (id, request) => {

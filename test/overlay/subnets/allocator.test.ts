@@ -105,7 +105,7 @@ test('recovers from a wall clock jump of years with one lease renewal', async ()
   const clock = new SetClock()
   const machine = new Machine(0, new MemoryTree(), clock)
   let allocation = await machine.start()
-  const blocks = [...allocation.ownSubnets.snapshot.rows.keys()]
+  const leases = [...allocation.ownSubnets.snapshot.rows.keys()]
   for (const years of [10, -30, 80]) {
     clock.aheadMs = years * 365 * 24 * HOUR_MS
     allocation.isFresh()
@@ -113,7 +113,7 @@ test('recovers from a wall clock jump of years with one lease renewal', async ()
     expect(allocation.isFresh()).toBe(true)
     allocation = await machine.start()
     expect(allocation.isFresh()).toBe(true)
-    expect([...allocation.ownSubnets.snapshot.rows.keys()]).toEqual(blocks)
+    expect([...allocation.ownSubnets.snapshot.rows.keys()]).toEqual(leases)
   }
   await machine.stop()
 })
@@ -146,12 +146,12 @@ describe('a node', () => {
   test('claims a unique VTEP and a unique subnet of each network within a second', async () => {
     const tree = new MemoryTree()
     const allocations = [await machineIn(tree).start(), await machineIn(tree).start()]
-    const blocks = allocations.flatMap(({ ownSubnets: blocks }) => [
-      ...blocks.snapshot.rows.values(),
+    const leases = allocations.flatMap(({ ownSubnets: leases }) => [
+      ...leases.snapshot.rows.values(),
     ])
-    expect(blocks).toHaveLength(2)
-    expect(blocks.every(({ isOpen, subnets }) => isOpen && subnets.length === 2)).toBe(true)
-    expect(new Set(blocks.map(({ subnets }) => subnets.map(formatCidr).join())).size).toBe(2)
+    expect(leases).toHaveLength(2)
+    expect(leases.every(({ isOpen, subnets }) => isOpen && subnets.length === 2)).toBe(true)
+    expect(new Set(leases.map(({ subnets }) => subnets.map(formatCidr).join())).size).toBe(2)
     const vteps = allocations.flatMap(({ vteps }) => [...vteps.snapshot.rows.values()])
     expect(new Set(vteps.map(({ address }) => address)).size).toBe(2)
     expect(new Set(vteps.map(({ mac }) => mac)).size).toBe(2)
@@ -169,12 +169,12 @@ describe('a node', () => {
     const machine = machineIn(new MemoryTree())
     await machine.start()
     const allocation = await machine.start(false)
-    expect(heldBy(allocation).blocks).toHaveLength(1)
+    expect(heldBy(allocation).leases).toHaveLength(1)
     expect(allocation.isFresh()).toBe(true)
     clock.leap(19 * HOUR_MS)
     expect(allocation.isFresh()).toBe(false)
     expect(allocation.problems()).toMatchObject([{ code: 'ALLOCATION_UNCONFIRMED' }])
-    expect(heldBy(allocation).blocks).toHaveLength(1)
+    expect(heldBy(allocation).leases).toHaveLength(1)
     machine.store.isReachable = true
     await clock.advance(60_000)
     expect(allocation.isFresh()).toBe(true)
@@ -187,7 +187,7 @@ describe('a node', () => {
     const allocation = await machine.start(false)
     expect(allocation.isFresh()).toBe(false)
     expect(allocation.ownSubnets.snapshot).toMatchObject({ isComplete: false })
-    expect(heldBy(allocation).blocks).toEqual([])
+    expect(heldBy(allocation).leases).toEqual([])
   })
 
   test('claims another subnet when nearly full, and releases it after it has been empty', async () => {
@@ -224,11 +224,11 @@ describe('a node', () => {
     const tree = new MemoryTree()
     const [lost, other] = [machineIn(tree), machineIn(tree)]
     for (const machine of [lost, other]) machine.leaseMs = 240_000
-    const { blocks } = heldBy(await lost.start())
+    const { leases } = heldBy(await lost.start())
     await lost.stop()
     await other.start()
     await clock.advance(400_000)
-    expect(tree.read(`blocks/${blocks[0]}`)?.value).toBe('{}')
+    expect(tree.read(`subnets/${leases[0]}`)?.value).toBe('{}')
     expect(tree.readAll('nodes').size).toBe(1)
   })
 
@@ -238,7 +238,7 @@ describe('a node', () => {
     machine.networks.replace(new Map())
     await clock.advance(1000)
     expect(allocation.ownSubnets.snapshot.rows.size).toBe(0)
-    const values = [...(await machine.store.readAll(`blocks/${DCOS.id}`)).values()]
+    const values = [...(await machine.store.readAll(`subnets/${DCOS.id}`)).values()]
     expect(values.map(({ value }) => value)).toEqual(['{}'])
   })
 })
@@ -251,9 +251,9 @@ describe('after data is lost, a node', () => {
     const restore = tree.backUp()
     const allocation = await machine.start()
     const held = heldBy(allocation)
-    machine.usage.replace(new Map(held.blocks.map((key) => [key, usageOf(used)])))
+    machine.usage.replace(new Map(held.leases.map((key) => [key, usageOf(used)])))
     await clock.advance(100)
-    return { tree, clock, machine, restore, allocation, held, path: `blocks/${held.blocks[0]}` }
+    return { tree, clock, machine, restore, allocation, held, path: `subnets/${held.leases[0]}` }
   }
 
   test('writes its claims back within a second and reports the repair', async () => {
@@ -290,7 +290,7 @@ describe('after data is lost, a node', () => {
     { used: 1, isUsed: true, winner: 1 },
   ])('resolves a claim that names another owner: %o', async ({ used, isUsed, winner }) => {
     const { tree, clock, machine, restore, held, path } = await setUp(used)
-    machine.advertisers = (key) => (key === held.blocks[0] ? [{ node: nodeIdOf(1), isUsed }] : [])
+    machine.advertisers = (key) => (key === held.leases[0] ? [{ node: nodeIdOf(1), isUsed }] : [])
     restore()
     tree.create(path, owner(1))
     await clock.advance(1000)
@@ -301,7 +301,7 @@ describe('after data is lost, a node', () => {
     const machine = new Machine(0, new MemoryTree(), new VirtualClock())
     const free: SubnetKey = `${DCOS.id}/77`
     machine.advertisers = (key) => (key === free ? [] : [{ node: nodeIdOf(1), isUsed: false }])
-    expect(heldBy(await machine.start()).blocks).toEqual([free])
+    expect(heldBy(await machine.start()).leases).toEqual([free])
   })
 
   test('takes over the subnet, VTEP and MAC of its previous identity from the kernel', async () => {
@@ -348,9 +348,9 @@ test.each([
   expect(onWrite.mock.calls.length).toBeLessThan(80)
 })
 
-function heldBy({ ownSubnets: blocks, vteps }: SubnetAllocator) {
+function heldBy({ ownSubnets: leases, vteps }: SubnetAllocator) {
   return {
-    blocks: [...blocks.snapshot.rows.keys()],
+    leases: [...leases.snapshot.rows.keys()],
     vteps: [...vteps.snapshot.rows.values()].map(({ address }) => address),
   }
 }
@@ -390,10 +390,10 @@ describe('while the embedded store is down, a node', () => {
     const allocation = await machine.start(false)
     expect([allocation.problems(), listOpenSubnets(allocation)]).toEqual([[], subnets])
     expect(allocation.ownSubnets.snapshot.isComplete).toBe(true)
-    const version = tree.read(`blocks/${subnets[0]}`)?.version ?? 0
+    const version = tree.read(`subnets/${subnets[0]}`)?.version ?? 0
     machine.store.isReachable = true
     await clock.advance(100)
-    expect(tree.read(`blocks/${subnets[0]}`)?.version).toBeGreaterThan(version)
+    expect(tree.read(`subnets/${subnets[0]}`)?.version).toBeGreaterThan(version)
     expect([allocation.problems(), listOpenSubnets(allocation)]).toEqual([[], subnets])
   })
 

@@ -156,8 +156,8 @@ test('releases an unconfirmed subnet of a removed network without using it', () 
   node.respondUntil(() => node.hasBlockOf(ROOMY))
   node.respondUntil(() => node.hasBlockOf(FULL), 50)
   expect(node.hasBlockOf(FULL)).toBe(false)
-  const blocks = [...node.tree.readAll(buildSubnetOwnersStorePath(FULL.id)).values()]
-  expect(blocks.map(({ value }) => value)).toEqual([RELEASED_ALLOCATION_MARKER])
+  const leases = [...node.tree.readAll(buildSubnetOwnersStorePath(FULL.id)).values()]
+  expect(leases.map(({ value }) => value)).toEqual([RELEASED_ALLOCATION_MARKER])
 })
 
 test('releases a subnet whose network is removed while the claim is in flight', () => {

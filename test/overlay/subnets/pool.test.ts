@@ -7,7 +7,7 @@ test('thousands of nodes that start together rarely collide on a subnet', () => 
   let tries = 0
   for (let node = 0; node < 5000; node++) {
     const pool = new FreeSubnetOrVtepFinder(
-      'blocks/x',
+      'subnets/x',
       [{ first: 0, count: 65_536 }],
       nodeIdOf(node),
     )

@@ -47,7 +47,7 @@ function checkClaims(
     }
     if (pool === VTEP_OWNERS_DATABASE_PATH) claim(owners, path, host)
   }
-  for (const { subnets, isOpen } of daemon.blocks.snapshot.rows.values()) {
+  for (const { subnets, isOpen } of daemon.leases.snapshot.rows.values()) {
     if (isOpen) claim(owners, subnets.map(formatCidr).join(), host)
   }
 }

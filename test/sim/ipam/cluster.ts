@@ -105,11 +105,11 @@ export class Cluster {
   sweep(): void {
     const { tree } = this.environment
     const held = new Set<string>()
-    for (const [id, { version }] of tree.readAll('blocks')) {
+    for (const [id, { version }] of tree.readAll('subnets')) {
       if (this.#document.ids.has(id)) continue
-      const claims = [...tree.readAll(`blocks/${id}`).values()]
+      const claims = [...tree.readAll(`subnets/${id}`).values()]
       if (claims.some(({ value }) => value !== RELEASED_ALLOCATION_MARKER)) held.add(id)
-      else tree.remove(`blocks/${id}`, version)
+      else tree.remove(`subnets/${id}`, version)
     }
     this.#write(this.#document.withFormer(held))
   }

@@ -64,7 +64,7 @@ export class Daemon {
   readonly engine: SubnetAllocationEngine
   readonly allocations: ContainerAddressAllocator
   readonly connection: StoreConnection
-  readonly blocks: Table<SubnetKey, NodeSubnet> = new Table()
+  readonly leases: Table<SubnetKey, NodeSubnet> = new Table()
   readonly usage: Table<SubnetKey, SubnetAddressUsage> = new Table()
   readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface> = new Table()
   readonly #machine: Machine
@@ -134,17 +134,17 @@ export class Daemon {
   /** @throws Killed if `effectsLeft` runs out */
   handle(input: SubnetAllocatorEvent): void {
     const effects = this.engine.handle(input, this.#machine.now())
-    const { revision } = this.blocks.snapshot
+    const { revision } = this.leases.snapshot
     const held = this.engine.claimedIndexes()
-    replaceRowsSkippingUnchanged(this.blocks, convertAllocationsToSubnets(held, this.#networks))
-    if (this.blocks.snapshot.revision !== revision) {
-      const blocks = [...this.blocks.snapshot.rows.values()]
+    replaceRowsSkippingUnchanged(this.leases, convertAllocationsToSubnets(held, this.#networks))
+    if (this.leases.snapshot.revision !== revision) {
+      const leases = [...this.leases.snapshot.rows.values()]
       this.#gateways = new Set(
-        blocks.flatMap(({ subnets }) =>
+        leases.flatMap(({ subnets }) =>
           subnets.map((subnet) => buildContainerAddressAtOffset(subnet, 0n).gateway),
         ),
       )
-      this.allocations.setSubnets(this.blocks.snapshot.rows)
+      this.allocations.setSubnets(this.leases.snapshot.rows)
     }
     for (const effect of effects) this.#perform(effect)
   }

@@ -91,7 +91,7 @@ export class Host {
   get inKernel(): readonly KernelConfiguredSubnetOrVtep[] {
     const addresses = [...this.containers.values()].flatMap(({ attached }) => attached)
     return this.#programmed.map(({ pool, index }) => {
-      const network = this.#networks.find(({ id }) => pool === `blocks/${id}`)
+      const network = this.#networks.find(({ id }) => pool === `subnets/${id}`)
       const isInside = ({ address }: { address: Ip }) =>
         pool === 'vteps' ||
         (network && subnetCidrsOf(network, index).some((cidr) => cidrContains(cidr, address)))

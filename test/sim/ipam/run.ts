@@ -73,7 +73,7 @@ function endFaults(cluster: Cluster): void {
 
 /** Checks that every node has a VTEP and subnets, and that no address or claim has leaked. */
 function checkConverged({ hosts, environment, networks }: Cluster): void {
-  const pools = [VTEP_OWNERS_DATABASE_PATH, ...networks.map(({ id }) => `blocks/${id}`)]
+  const pools = [VTEP_OWNERS_DATABASE_PATH, ...networks.map(({ id }) => `subnets/${id}`)]
   for (const { node, daemon, containers } of hosts) {
     const recorded = daemon?.attachments.snapshot.rows.size
     if (recorded !== containers.size) {

@@ -73,7 +73,7 @@ class AlarmWatch implements Watcher {
   }
 
   onSigned(_host: Host, signedMessage: SignedMessage): void {
-    if (signedMessage.kind !== 'accusation') return
+    if (signedMessage.kind !== 'suspect') return
     const key = `${signedMessage.subject} ${signedMessage.incarnation}`
     if (this.#suspected.has(key)) return
     this.#suspected.add(key)

@@ -19,15 +19,14 @@ export async function openRetiredAt(
   places: SandboxPaths,
   services: Iterable<Service> = [],
 ): Promise<DrainingDataplane> {
-  const namespace = await openNamespace(places.hostNamespace)
   if (kind === 'ebpf') {
     const beforeDetaching = () => addOpenConnectionsToConntrack(services, places.hostNamespace)
     return new DrainingEbpfDataplane(
       { ...places, cgroup: places.inside },
       { beforeDetaching, services: () => services },
-      namespace,
     )
   }
+  const namespace = await openNamespace(places.hostNamespace)
   if (kind === 'ipvs') return new DrainingIpvsDataplane(namespace)
   return new DrainingNftablesDataplane(namespace, () => services)
 }

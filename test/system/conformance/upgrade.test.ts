@@ -1,4 +1,3 @@
-import { existsSync } from 'node:fs'
 import { rename } from 'node:fs/promises'
 import { describe, expect, it } from 'vitest'
 import { readBpfLinkState } from '../../../src/kernel/bpf.ts'
@@ -37,9 +36,7 @@ describe.each(DATAPLANES.filter((kind) => kind === 'ebpf'))(
         .call({ call: 'open', flow: 'datagrams', ...flow })
       const { server } = await fixture().at('host').say('datagrams')
       await fixture().dataplane.close()
-      const { pinDirectory } = fixture().sandbox
-      await rename(`${pinDirectory}/${BPF_MAP_LAYOUT_VERSION}`, `${pinDirectory}/v1`)
-      const before = await programIds(fixture(), 'v1')
+      const before = await programIds(fixture())
 
       await fixture().at('c2').flood(tcp('11.6.0.1', 80))
       const dataplane = await fixture().openDataplane()
@@ -57,8 +54,7 @@ describe.each(DATAPLANES.filter((kind) => kind === 'ebpf'))(
       expect((await fixture().at('c2').endFlood()).errors).toEqual({})
 
       expect(await fixture().plan()).toEqual([])
-      expect(existsSync(`${pinDirectory}/v1`)).toBe(false)
-      const after = await programIds(fixture(), BPF_MAP_LAYOUT_VERSION)
+      const after = await programIds(fixture())
       expect(after).not.toContain(undefined)
       expect(after.filter((id) => before.includes(id))).toEqual([])
       const said = await fixture().at('host').say('datagrams')
@@ -88,12 +84,9 @@ describe.each(DATAPLANES.filter((kind) => kind === 'ebpf'))(
   },
 )
 
-async function programIds(
-  { sandbox: places }: DataplaneFixture,
-  version: string,
-): Promise<(number | undefined)[]> {
+async function programIds({ sandbox: places }: DataplaneFixture): Promise<(number | undefined)[]> {
   const pins = CGROUP_BPF_PROGRAMS.map(
-    (program) => `${places.pinDirectory}/${version}/link-${program}`,
+    (program) => `${places.pinDirectory}/${BPF_MAP_LAYOUT_VERSION}/link-${program}`,
   )
   return (await Promise.all(pins.map(readBpfLinkState))).map((state) => state?.programId)
 }

@@ -104,11 +104,11 @@ test('setup creates the Docker network, also for a Docker that starts later', as
     .toMatch(/would create network navstar \(10\.200/)
   expect(await listNetworks(two)).toBe('')
   const [absent, present] = await Promise.all(
-    [one, two].map((each) => each.navstar('setup', '--write')),
+    [one, two].map((each) => each.navstar('setup', '--yes')),
   )
   expect(absent).toContain('creates the Docker networks when Docker starts')
   expect(present).toContain('created network navstar')
-  expect(await two.navstar('setup', '--write')).toContain('network navstar is in place')
+  expect(await two.navstar('setup', '--yes')).toContain('network navstar is in place')
   await one.startDocker('--userland-proxy=false')
   await expect.poll(() => listNetworks(one), SOON).not.toBe('')
 }, 120_000)
@@ -157,7 +157,7 @@ test('a bridge container serves its own host by its address, and other hosts onl
   await untilAnswer(one, vip('public'), 'public', 'public')
   expect(await listVips(two)).toEqual(['api', 'db', 'public', 'shop'])
   expect(await listVips(one)).toEqual(['api', 'db', 'private', 'public'])
-  expect((await one.navstar('vips')).match(/for this host only/g)).toHaveLength(1)
+  expect((await one.navstar('services', 'list')).match(/for this host only/g)).toHaveLength(1)
 }, 120_000)
 
 test('a published port of Mesos, or on a bridge without ICC, serves its own host without the userland proxy', async () => {
@@ -236,7 +236,7 @@ test('a fixed address is free again if its container has gone without releasing 
   const request = (address: string, mac: string) => {
     const options = { 'com.docker.network.endpoint.macaddress': `02:42:00:00:00:${mac}` }
     const curl = 'curl -qsS --noproxy x --unix-socket /run/docker/plugins/navstar.sock -d @-'
-    const body = { PoolID: 'navstar/4', Address: address, Options: options }
+    const body = { PoolID: `navstar/4/${used.replace(/\d+$/, '0')}/24`, Address: address, Options: options }
     return one.run(`${curl} http://x/IpamDriver.RequestAddress`, JSON.stringify(body))
   }
   expect(await request(abandoned, '01')).toContain(`${abandoned}/24`)

@@ -92,7 +92,7 @@ test('serves containers and file services on all hosts, in any order of starts a
   const more = ['-l', 'VIP_1=/db:80', '-l', 'VIP_1_PORT=81', '-p', '127.0.0.1::81']
   await launch('new', '-p', '65000:80', ...more, ...check)
   await untilVips(two, 'web.docker active,draining')
-  expect(await navstar('mesos', '--explain', 'new')).toMatch(/db:80: .* serves only this host/)
+  expect(await navstar('tasks', 'show', 'new')).toMatch(/db:80: .* serves only this host/)
   // The health check needs a shell.
   await client('exec', 'new', 'busybox', 'ln', '-s', 'busybox', '/bin/sh')
   await untilVips(two, 'web.docker active,active')
@@ -122,7 +122,7 @@ test('serves containers and file services on all hosts, in any order of starts a
 test('drains a listed backend with the host at its address, whichever hosts list it', async (ctx) => {
   for (const feature of ['root', 'ebpf', 'nftables'] as const) await requireFeature(ctx, feature)
   const { one, two, services, clusterFlags } = await openHosts()
-  const drainFirst = navstarCommand('drain', one.ip, '--config', '/dev/null')
+  const drainFirst = navstarCommand('nodes', 'drain', one.ip, '--config', '/dev/null')
   const navstar = (...args: string[]) => two.run(navstarCommand(...args, '--config', '/dev/null'))
   const backends = [one.ip, two.ip, '192.168.77.1'].map((address) => `${address}:8080`)
   await writeFile(services, `services: [{ name: web, port: 80, backends: [${backends}] }]`)
@@ -130,18 +130,18 @@ test('drains a listed backend with the host at its address, whichever hosts list
     await host.waitFor('/metrics', (text) => text.includes('source_tasks{source="services"} 3'))
     await untilVips(host, 'web.services active,active,active')
   }
-  await expect.poll(() => navstar('drain', two.ip), POLL_OPTIONS).toContain('is draining')
+  await expect.poll(() => navstar('nodes', 'drain', two.ip), POLL_OPTIONS).toContain('is draining')
   for (const host of [one, two]) await untilVips(host, 'web.services active,draining,active')
-  expect(await navstar('drain', two.ip, '--wait')).toContain('no connection is open')
+  expect(await navstar('nodes', 'drain', two.ip, '--wait')).toContain('no connection is open')
   expect(await navstar('status')).toMatch(/host +drained/)
-  const rows = await navstar('backends', 'web')
+  const rows = await navstar('services', 'show', 'web')
   for (const { ip } of [one, two]) expect(rows).toMatch(new RegExp(`${ip}:8080 +${ip} `))
-  const undrain = navstarCommand('undrain', `${two.ip}:8080`, '--config', '/dev/null')
+  const undrain = navstarCommand('services', 'undrain', `${two.ip}:8080`, '--config', '/dev/null')
   await expect(two.run(['sh', '-c', '"$@" 2>&1', 'sh', ...undrain])).rejects.toThrow(
     `undrain ${two.ip}.`,
   )
-  expect(await navstar('undrain', `${one.ip}:8080`)).toContain('was not drained')
-  expect(await navstar('undrain', two.ip)).toContain('ended the drain')
+  expect(await navstar('services', 'undrain', `${one.ip}:8080`)).toContain('was not drained')
+  expect(await navstar('nodes', 'undrain', two.ip)).toContain('ended the drain')
   for (const host of [one, two]) await untilVips(host, 'web.services active,active,active')
 
   // Only the first host lists the service, and only it knows its secondary address.

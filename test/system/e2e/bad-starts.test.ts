@@ -74,7 +74,7 @@ describe('a daemon', () => {
   it('on a cloned host takes a new identity when it reaches peers, leaving the original unaffected', async (ctx) => {
     const cluster = await open(ctx)
     const [original, copy] = [cluster.host('h1'), cluster.host('h3')]
-    const [id, blocks] = [await idOf(original), await blocksOf(original)]
+    const [id, leases] = [await idOf(original), await blocksOf(original)]
     const isFile = (path: string) => !path.endsWith('.sock')
     await cp(original.statePath, copy.statePath, { recursive: true, filter: isFile })
     const setLink = async (state: 'up' | 'down') =>
@@ -86,8 +86,8 @@ describe('a daemon', () => {
     await copy.waitFor('/v1/navstar/status', (text) => text.includes(`cloned from ${original.ip}`))
     expect((await statusOf(original)).gossip.reason).toContain(`host ${copy.ip} is a clone`)
     await copy.overlay.attach('dcos', ['/in-dcos:80'])
-    expect(await blocksOf(copy)).not.toEqual(blocks)
-    expect(await blocksOf(original)).toEqual(blocks)
+    expect(await blocksOf(copy)).not.toEqual(leases)
+    expect(await blocksOf(original)).toEqual(leases)
     expect(await idOf(original)).toBe(id)
     expect((await statusOf(original)).problems.filter(({ part }) => part === 'overlay')).toEqual([])
     const served = (text: string) => vipIn(text)?.backends.length === 2
@@ -205,7 +205,7 @@ it('a daemon that cannot reach its attached BPF programs does not start with ano
   await cluster.startDaemon(host)
   await expect(restart(...withoutPins)).rejects.toThrow('BPF programs of an earlier daemon')
   const recorded = await readFile(record)
-  await rm(record) // As after a lost state directory, or a daemon of the previous version.
+  await rm(record) // As after a lost state directory.
   await expect(restart(...withoutPins)).rejects.toThrow('BPF programs of an earlier daemon')
   await writeFile(record, recorded)
 

@@ -61,7 +61,9 @@ describe('three hosts with the store on h1', () => {
 
   it('rebuild the lost store on h2, and fence h1 when it returns in a partition', async (ctx) => {
     const { h1, h2, h3, startDaemon, expectNoFailure } = await open(ctx)
-    expect(await h3.navstar('store', 'move', h2.ip)).toContain('the nodes rebuild its data')
+    expect(await h3.navstar('cluster', 'store', 'move', h2.ip)).toContain(
+      'the nodes rebuild its data',
+    )
     await h1.run(['nft', BLOCK_GOSSIP])
     await startDaemon(h1)
     await h1.waitFor('/v1/navstar/store', (text) => text.includes('may have missed a move'))

@@ -190,7 +190,7 @@ async function switchTo(
   const { kind } = await serving(cluster)
   if (kind === dataplane) return
   const { drifts } = await cluster.sync()
-  const said = await cluster.host.run(navstarCommand('dataplane', 'switch', dataplane))
+  const said = await cluster.host.run(navstarCommand('host', 'dataplane', 'switch', dataplane))
   expect(said).toContain(`dataplane ${dataplane} serves now instead of ${kind}`)
   expect(await cluster.metric('navstar_l4lb_dataplane_state')).toBe(1)
   expect(await cluster.metric('navstar_l4lb_dataplane_switches_total')).toBeGreaterThan(0)

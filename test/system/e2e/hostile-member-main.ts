@@ -46,7 +46,7 @@ const victim = [...gossip.records.snapshot.rows.values()]
   .find((peer) => peer?.nodeIp === victimIp)
 if (victim === undefined) throw new Error('the victim advertises no VTEP')
 
-const blocks = victim.blocks.flatMap((block) => [
+const leases = victim.leases.flatMap((block) => [
   { ...block, version: 2 ** 50, usage: { used: 9, leaked: 0, free: 9 } },
   {
     ...block,
@@ -62,7 +62,7 @@ const vtep = {
   address: '44.128.15.250' as Ipv4,
   mac: deriveVtepMac(gossip.self),
 }
-const record = encodeVtepRecord({ ...vtep, blocks })
+const record = encodeVtepRecord({ ...vtep, leases })
 const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
 records.replace(new Map([[localGossipRecordIdOf(record), record]]))
 gossip.publish([{ kinds: [GOSSIP_RECORD_KINDS.vtep], records }])

@@ -24,7 +24,7 @@ test.for(['ebpf', 'nftables'] as const)(
     cluster ??= await openCluster({ containers: 0, dataplane })
     const { host } = cluster
     if (host.daemonPid === undefined) await host.startDaemon()
-    else await host.run(navstarCommand('dataplane', 'switch', dataplane))
+    else await host.run(navstarCommand('host', 'dataplane', 'switch', dataplane))
     await serveAndForget(cluster) // Fills caches and pools.
     await serveAndForget(cluster)
     const before = await resourcesOf(cluster, dataplane)

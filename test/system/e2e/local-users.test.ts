@@ -81,7 +81,7 @@ describe('on a cluster', () => {
     await h2.killDaemon('SIGTERM')
     {
       await using impostor = await listenAs(NOBODY, h2, { host: '127.0.0.1', port: 62080 })
-      expect(await cli('undrain', h2.ip)).toContain(`belongs to user ${NOBODY}`)
+      expect(await cli('nodes', 'undrain', h2.ip)).toContain(`belongs to user ${NOBODY}`)
       await startDaemon(cluster, h2)
       expect(await cli('status')).toMatch(/api +degraded .*EADDRINUSE/)
       await h2.startBackend(2, { name: 'web', ports: [{ port: 8080, vips: ['/web:80'] }] })

@@ -96,7 +96,7 @@ describe('containers on two hosts', () => {
       server.ip,
     ])
     onTestFinished(() => void hostile.kill())
-    expect(await firstLine(hostile, 'outcome')).toContain('ORDER_REFUSED')
+    expect(await firstLine(hostile, 'outcome')).toContain('ADMIN_NOT_FOUND')
     await client.waitFor('/v1/navstar/status', (text) => text.includes('PEER_CONFLICT'))
     await expectNoFailure()
     expect(await routes()).toBe(before)

@@ -69,7 +69,7 @@ describe('any node of a cluster', () => {
       ['h2', 'nftables'],
       ['h3', 'ebpf'],
     ] as const) {
-      await cluster.host(name).run(navstarCommand('dataplane', 'switch', dataplane))
+      await cluster.host(name).run(navstarCommand('host', 'dataplane', 'switch', dataplane))
       await expect.poll(() => ask('/drains'), SOON).toMatchObject(left(2))
     }
     for (const holder of holders) holder.kill()

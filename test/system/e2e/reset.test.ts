@@ -71,7 +71,9 @@ describe('a host', () => {
   it('rejects a reset while its daemon runs', async (ctx) => {
     const { host } = await open(ctx)
     for (const wrong of ['--admin-listen=127.0.0.1:1', '--state-directory=/nonexistent']) {
-      await expect(navstar(host, ['reset', '--write', wrong])).rejects.toThrow('DAEMON_RUNNING')
+      await expect(navstar(host, ['host', 'reset', '--yes', wrong])).rejects.toThrow(
+        'DAEMON_RUNNING',
+      )
     }
   })
 
@@ -88,7 +90,9 @@ describe('a host', () => {
   it('is restored to its original state by a reset, which continues after a failure', async (ctx) => {
     const { host, before } = await open(ctx)
     const used = await stateOf(host)
-    const preview = host.run(navstarCommand('reset', '--config', fileOf(host, 'config.yaml')))
+    const preview = host.run(
+      navstarCommand('host', 'reset', '--config', fileOf(host, 'config.yaml')),
+    )
     await expect(preview).rejects.toThrow(/ended with 1: .*would remove link vtep1024/s)
     expect(await stateOf(host)).toEqual(used)
 
@@ -96,12 +100,12 @@ describe('a host', () => {
     const tools = fileOf(host, 'tools')
     const link = 'ln -s $(which dirname readlink flock iptables-nft-save) "$0"'
     await execCommand('sh', ['-ec', `mkdir "$0"; ${link}`, tools])
-    const failing = navstar(host, ['reset', '--write'], [`PATH=${tools}`])
+    const failing = navstar(host, ['host', 'reset', '--yes'], [`PATH=${tools}`])
     await expect(failing).rejects.toThrow(/exit 1: warning: .*dataplane.*FIREWALL_REFUSED/s)
-    const rest = await navstar(host, ['reset', '--write'])
+    const rest = await navstar(host, ['host', 'reset', '--yes'])
     expect(rest).toBe('removed chain NAVSTAR of iptables-nft\n')
     expect(await stateOf(host)).toEqual(before)
-    expect(await navstar(host, ['reset', '--write'])).toBe('Nothing to remove.\n')
+    expect(await navstar(host, ['host', 'reset', '--yes'])).toBe('Nothing to remove.\n')
   })
 })
 
@@ -110,7 +114,7 @@ async function useEverything(host: ClusterHost): Promise<void> {
   await writeFile(fileOf(host, 'networks.json'), JSON.stringify(networks))
   await mkdir(fileOf(host, 'private'))
   await writeFile(fileOf(host, 'private/one'), `/run/netns/${host.sandbox.container(1)}`)
-  await navstarHere('keys', '--file', fileOf(host, 'keys.json'), '--add')
+  await navstarHere('cluster', 'keys', 'add', '--file', fileOf(host, 'keys.json'))
   await writeFile(fileOf(host, 'token'), 'dcos:planted-token', { mode: 0o600 })
   const config = [
     `state-directory: ${host.statePath}`,
@@ -127,7 +131,7 @@ async function useEverything(host: ClusterHost): Promise<void> {
   await expect.poll(() => host.run(['ip', 'link']), POLL_OPTIONS).toContain('m-dcos')
   await host.overlay.attach('dcos', ['/web:80'])
   await host.waitFor('/v1/navstar/vips', (text) => text.includes('"served"'))
-  await navstar(host, ['dataplane', 'switch', 'nftables'])
+  await navstar(host, ['host', 'dataplane', 'switch', 'nftables'])
   await expect.poll(() => host.run(['nft', 'list', 'tables'], 1), POLL_OPTIONS).toContain('navstar')
   await expect.poll(() => host.run(['iptables', '-S']), POLL_OPTIONS).toContain('NAVSTAR')
 }
@@ -146,7 +150,7 @@ async function stateOf(host: ClusterHost): Promise<object> {
 /** Creates a support bundle and returns a function that reads files from it. */
 async function bundle(host: ClusterHost, name: string): Promise<(path: string) => Promise<string>> {
   const output = fileOf(host, name)
-  await navstar(host, ['support-bundle', '--output', output])
+  await navstar(host, ['host', 'support-bundle', '--output', output])
   expect((await stat(output)).mode & 0o777).toBe(0o600)
   return (path) => execCommand('tar', ['-xzOf', output, '--wildcards', `*/${path}`])
 }

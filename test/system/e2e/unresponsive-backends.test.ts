@@ -145,7 +145,7 @@ async function startCluster({ sandbox }: OwnedSandbox): Promise<Cluster> {
   if ((await untilServed(running, backendAddresses(running), 60_000)) === undefined) {
     throw new Error('the daemons do not serve all backends')
   }
-  await cluster.host('h2').run(navstarCommand('dataplane', 'switch', 'nftables'))
+  await cluster.host('h2').run(navstarCommand('host', 'dataplane', 'switch', 'nftables'))
   return cluster
 }
 

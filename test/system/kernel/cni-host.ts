@@ -91,7 +91,7 @@ export class CniHost {
       queueDirectory: this.queueDirectory,
     }
     const ctx = { clock: systemClock, log: silentLog, registry: new Registry(), scope }
-    await startCni(ctx, options, { addresses: this.addresses, blocks: new Table() })
+    await startCni(ctx, options, { addresses: this.addresses, leases: new Table() })
     this.#daemon = scope
   }
 

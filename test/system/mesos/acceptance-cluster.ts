@@ -66,7 +66,7 @@ async function openAgent(sandbox: Sandbox, number: number): Promise<Agent> {
   await restartDaemon('nftables')
   await host.run(
     navstarCommand(
-      ...['cni', 'install', '--state-directory', host.statePath, ...cniSocket],
+      ...['host', 'cni', 'install', '--state-directory', host.statePath, ...cniSocket],
       ...['--config-directory', join(mesosDirectory, 'cni')],
       ...['--binary-directory', join(mesosDirectory, 'bin')],
     ),

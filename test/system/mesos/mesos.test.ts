@@ -56,7 +56,7 @@ async function openKind(kind: Kind): Promise<TestCluster> {
       ...['--state-directory', join(state, `${host.name}.state`)],
     ]
     const socket = host.overlay.daemonOptions.slice(-2) // --cni-socket
-    await host.run(navstarCommand('cni', 'install', ...directories, ...socket))
+    await host.run(navstarCommand('host', 'cni', 'install', ...directories, ...socket))
   }
   return cluster
 }

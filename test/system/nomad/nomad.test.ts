@@ -63,7 +63,7 @@ async function openCluster() {
   await restartNomadHost()
   await h2.waitFor('/v1/navstar/networks', (text) => JSON.parse(text).isComplete)
   const setUp = navstarCommand(
-    ...['setup', '--write', '--dns-listen', 'none', '--state-directory', h2.statePath],
+    ...['setup', '--yes', '--dns-listen', 'none', '--state-directory', h2.statePath],
     ...[...cniSocket(h2), ...nomadFlags],
   )
   // The private mounts keep the command from changing the machine's /etc.

@@ -5,7 +5,6 @@ import { beforeEach, expect, test } from 'vitest'
 import { writeShellFiles } from '../../../packaging/shell-files.ts'
 import { execCommand } from '../../../src/base/exec.ts'
 import { loadAllCommands } from '../../../src/cli/commands.ts'
-import { listVisibleFlags } from '../../../src/cli/help.ts'
 import { flattenEntry } from '../../../src/cli/parse.ts'
 import { navstar } from '../../cli/run-navstar.ts'
 import { testDirectory } from '../../context.ts'
@@ -69,7 +68,7 @@ test('man shows exactly the commands of a package and all their flags, without a
   expect(documented).toContain('host rollback') // Only a package has this command.
   expect(page).not.toMatch(/--write|--force|--dry-run/)
   for (const entry of commands) {
-    for (const flag of 'commands' in entry ? [] : listVisibleFlags(entry))
+    for (const flag of 'commands' in entry ? [] : entry.flags)
       expect(page).toContain(`--${flag.name}`)
   }
 })

@@ -1,5 +1,5 @@
 /**
- * Tests `navstar resolvconf` and `navstar setup` on a host with a real systemd, with each program
+ * Tests `navstar host resolver` and `navstar setup` on a host with a real systemd, with each program
  * that can manage resolv.conf and with several resolver clients.
  */
 import { join } from 'node:path'
@@ -52,8 +52,8 @@ describe('a host', () => {
     for (const file of ['resolved.conf.d', 'NetworkManager', 'dhclient', 'search corp.example']) {
       expect(shown).toContain(file)
     }
-    await expect(navstar('--check')).rejects.toThrow('exit 1')
-    await expect(navstar('--write')).rejects.toThrow('DNS_TIMEOUT')
+    await expect(navstar('check')).rejects.toThrow('exit 1')
+    await expect(navstar('install')).rejects.toThrow('DNS_TIMEOUT')
     expect(await files()).toEqual(before)
   })
 
@@ -65,13 +65,13 @@ describe('a host', () => {
     const log = () => on('journalctl', ['--unit=navstar', '--output=cat'])
     await expect.poll(log, POLL_OPTIONS).toContain('navstar is running')
     await on('sh', ['-e'], VPN_RESOLVER)
-    await expect.poll(() => navstar('--write'), POLL_OPTIONS).toContain('a container’s position')
+    await expect.poll(() => navstar('install'), POLL_OPTIONS).toContain('a container’s position')
     expect(await ask(VPN.name, [...ON_HOST, ...IN_CONTAINER])).toEqual(Array(5).fill(VPN.answer))
-    await navstar('--check')
+    await navstar('check')
     const managerLog = await on('journalctl', ['--unit=NetworkManager', '--output=cat'])
     expect(managerLog).toMatch(/\(nvcheck\d+\): new Veth device/)
     expect(managerLog).not.toMatch(/\(nvcheck\d+\): state change/)
-    expect(await navstar('--write')).not.toContain('wrote')
+    expect(await navstar('install')).not.toContain('wrote')
     const isServed = async () => {
       expect(await ask(VIP)).toEqual(['', '', ''])
       expect(await ask(OUTSIDE)).toEqual([LAN_ANSWER, LAN_ANSWER, LAN_ANSWER])
@@ -92,19 +92,12 @@ describe('a host', () => {
     expect(await askNavstar('node.corp.example.')).toEqual([LAN_ANSWER, '127.0.1.1'])
 
     await on('resolvectl', ['revert', 'navstar-dns'])
-    await expect(navstar('--check')).rejects.toThrow('exit 1')
+    await expect(navstar('check')).rejects.toThrow('exit 1')
 
     // A reboot removes the link.
     await on('ip', ['link', 'delete', 'navstar-dns'])
-    await navstar('--keep')
+    await navstar('repair')
     await expect.poll(isServed, POLL_OPTIONS).toBeUndefined()
-
-    // The previous version sent all queries of systemd-resolved to navstar.
-    await on('sh', ['-e'], PREVIOUS_SETUP)
-    expect(await navstar('--keep')).toContain('wrote /etc/systemd/resolved.conf.d/zz-navstar.conf')
-    await expect.poll(isServed, POLL_OPTIONS).toBeUndefined()
-    // musl also asks navstar, which returns to systemd-resolved as its upstream within seconds.
-    await expect.poll(() => ask(VPN.name), POLL_OPTIONS).toEqual(Array(3).fill(VPN.answer))
 
     await lease('10.7.0.2')
     await on('sh', ['-ec', CONNECT])
@@ -112,14 +105,14 @@ describe('a host', () => {
 
     // Every upgrade of Debian's package does this.
     await on('ln', ['-sf', '../run/systemd/resolve/stub-resolv.conf', '/etc/resolv.conf'])
-    await navstar('--check')
+    await navstar('check')
     await isServed()
-    expect(await navstar('--write')).toContain('wrote /etc/resolv.conf')
+    expect(await navstar('install')).toContain('wrote /etc/resolv.conf')
 
-    await navstar('--undo')
+    await navstar('uninstall')
     expect(await files()).toEqual(before)
     expect(await on('ip', ['link'])).not.toContain('navstar-dns')
-    await expect(navstar('--check')).rejects.toThrow('exit 1')
+    await expect(navstar('check')).rejects.toThrow('exit 1')
     expect(await ask(VIP)).toEqual([LAN_ANSWER, LAN_ANSWER, LAN_ANSWER])
   })
 
@@ -129,13 +122,13 @@ describe('a host', () => {
     const before = await files()
     await on('systemctl', ['reset-failed', 'systemd-resolved'])
     await startDockerd()
-    expect(await navstar('--write')).toContain('not from a container: Docker’s default bridge')
+    expect(await navstar('install')).toContain('not from a container: Docker’s default bridge')
     await startDockerd()
-    expect(await navstar('--undo')).toContain('systemctl restart docker')
+    expect(await navstar('uninstall')).toContain('systemctl restart docker')
     const named = await on('sed', ['-n', 's/^nameserver //p', '/etc/resolv.conf'])
     expect(named).toBe(`${'127.0.0.53\n'.repeat(3)}10.7.0.2\n`)
     await on('rm', ['/run/docker.pid'])
-    await navstar('--undo')
+    await navstar('uninstall')
     expect(await files()).toEqual(before)
   })
 
@@ -150,17 +143,17 @@ describe('a host', () => {
       await on('sh', ['-ec', start])
       const named = () => on('sed', ['-n', 's/^nameserver //p', '/etc/resolv.conf'])
       await expect.poll(named, POLL_OPTIONS).toBe('10.7.0.1\n')
-      await navstar('--write')
+      await navstar('install')
       expect(await named()).toBe('198.51.100.1\n198.51.100.2\n198.51.100.3\n')
 
       await lease('10.7.0.2')
       await on('sh', ['-ec', renew])
-      await navstar('--check')
+      await navstar('check')
       await expect
         .poll(() => ask(OUTSIDE, C_LIBRARIES), POLL_OPTIONS)
         .toEqual([LAN_ANSWER, LAN_ANSWER])
       expect(await ask(VIP, C_LIBRARIES)).toEqual(['', ''])
-      await navstar('--undo')
+      await navstar('uninstall')
       await expect.poll(named, POLL_OPTIONS).toBe('10.7.0.2\n')
     },
   )
@@ -168,25 +161,25 @@ describe('a host', () => {
   it('shares port 53 with a server on all addresses that forwards to resolv.conf', async (ctx) => {
     const { on, navstar, ask } = await open(ctx)
     await on('sh', ['-e'], LOCAL_DNSMASQ)
-    await navstar('--write')
+    await navstar('install')
     await expect
       .poll(() => ask('printer.lan.', IN_CONTAINER), POLL_OPTIONS)
       .toEqual(['192.0.2.9', '192.0.2.9'])
     expect(await ask(OUTSIDE, IN_CONTAINER)).toEqual([LAN_ANSWER, LAN_ANSWER])
     const overTcp = 'netns exec container dig +short +tcp @198.51.100.1 ready.spartan'
     expect(await on('ip', overTcp.split(' '))).toBe('127.0.0.1\n')
-    await navstar('--undo')
+    await navstar('uninstall')
     await on('sh', ['-ec', 'systemctl stop local-dnsmasq; sed -i /127.0.0.1/d /etc/resolv.conf'])
   })
 
   it('keeps its own resolvers if the server is not its own, or containers cannot reach it', async (ctx) => {
     const { on, navstar, files } = await open(ctx)
     const before = await files()
-    await expect(navstar('--write', '--state-directory=/tmp')).rejects.toThrow(
+    await expect(navstar('install', '--state-directory=/tmp')).rejects.toThrow(
       'is not the navstar-dns',
     )
     await on('nft', ['-f', '-'], DENY_VETH)
-    await expect(navstar('--write')).rejects.toThrow('a container does not resolve')
+    await expect(navstar('install')).rejects.toThrow('a container does not resolve')
     await on('nft', ['delete table inet deny'])
     expect(await files()).toEqual(before)
   })
@@ -196,14 +189,14 @@ describe('a host', () => {
     const text = 'search a.example b.example\nnameserver 10.7.0.2\noptions ndots:2 timeout:7\n'
     await on('tee', ['/tmp/mounted'], text)
     await on('mount', ['--bind', '/tmp/mounted', '/etc/resolv.conf'])
-    await navstar('--write')
+    await navstar('install')
     const written = await on('cat', ['/tmp/mounted'])
     expect(written.split('\n').slice(1)).toEqual([
       'search a.example b.example',
       ...['nameserver 198.51.100.1', 'nameserver 198.51.100.2', 'nameserver 198.51.100.3'],
       ...['options ndots:2 timeout:7', ''],
     ])
-    await navstar('--undo')
+    await navstar('uninstall')
     expect(await on('cat', ['/tmp/mounted'])).toBe(text)
     await on('umount', ['/etc/resolv.conf'])
   })
@@ -215,23 +208,23 @@ describe('a host', () => {
     await on('sh', ['-e'], AGENT)
     const [before, pid] = [await files(), await agent('MainPID')]
     const shown = await on('sh', ['-c', '"$0" setup; [ $? = 1 ]', NAVSTAR])
-    await navstar('--keep')
+    await navstar('repair')
     expect(await files()).toEqual(before)
 
-    const written = await setup('--write')
+    const written = await setup('--yes')
     expect(written.match(/(?<=^wrote ).*/gm)).toEqual(shown.match(/(?<=^would write )[^:\n]*/gm))
     expect(written).toContain('systemctl restart mesos-slave')
     expect(await agent('Environment')).toContain('MESOS_NETWORK_CNI_CONFIG_DIR=/etc/navstar/cni')
     expect(await agent('MainPID')).toBe(pid)
     expect(await on('ls', ['/etc/navstar/cni'])).toBe('dcos.conf\ndcos6.conf\n')
 
-    expect(await navstar('--keep')).toBe('')
+    expect(await navstar('repair')).toBe('')
     await on('cp', ['/etc/resolv.conf.before-navstar', '/etc/resolv.conf'])
-    expect(await navstar('--keep')).toBe('wrote /etc/resolv.conf\n')
+    expect(await navstar('repair')).toBe('wrote /etc/resolv.conf\n')
 
     await on('sh', ['-e'], AGENT_WITH_DIRECTORIES)
-    expect(await setup('--write')).toContain('/etc/cni/a/navstar-cni\nwrote /etc/cni/c/dcos.conf')
-    await on(NAVSTAR, ['cni', 'install', '--list'])
+    expect(await setup('--yes')).toContain('/etc/cni/a/navstar-cni\nwrote /etc/cni/c/dcos.conf')
+    await on(NAVSTAR, ['host', 'cni', 'install', '--list'])
     await on('sh', ['-ec', 'systemctl stop mesos-slave; rm /etc/agent.env'])
     await setup('--undo', '--config=/nonexistent')
     expect(await files()).toEqual(before)
@@ -241,34 +234,34 @@ describe('a host', () => {
   it('keeps its own resolvers if navstar gets no answer where they gave a negative one', async (ctx) => {
     const { on, navstar, lease } = await open(ctx)
     await on('sh', ['-e'], ISOLATED_RESOLVER)
-    await expect(navstar('--write')).rejects.toThrow('no longer gets an answer for')
+    await expect(navstar('install')).rejects.toThrow('no longer gets an answer for')
     await on('sh', ['-ec', 'nft delete table inet deny; systemctl stop isolated-dnsmasq'])
     await lease('10.7.0.2')
   })
 
   it('repairs DNS with --keep while the daemon is down', async (ctx) => {
     const { on, navstar, ask } = await open(ctx)
-    await navstar('--write')
+    await navstar('install')
     // Only the daemon ends; navstar-dns keeps running.
     await on('sh', ['-e'], STOP_DAEMON)
     await on('nft', ['-f', '-'], RELOADED_FIREWALL)
     await on('sh', ['-ec', 'echo nameserver 10.9.0.1 >/etc/new; mv /etc/new /etc/resolv.conf'])
-    expect(await navstar('--keep')).toContain('restored table inet navstar-dns')
+    expect(await navstar('repair')).toContain('restored table inet navstar-dns')
     expect(await ask('new.example.', [DIG, DIG_IN_CONTAINER])).toEqual([VPN.answer, VPN.answer])
     await on('nft', ['delete table inet reloaded'])
-    await navstar('--undo')
+    await navstar('uninstall')
   })
 
   it('reverts to its own resolvers when navstar stops, and removes the addresses on --undo', async (ctx) => {
     const { on, navstar } = await open(ctx)
     const before = await on('cat', ['/etc/resolv.conf'])
-    await navstar('--write')
+    await navstar('install')
     await on('systemctl', ['stop', 'navstar'])
     const routes = () => on('ip', ['route', 'show', 'table', 'local', 'protocol', '120'])
     expect(await routes()).toContain('198.51.100.3')
-    await expect(navstar('--write')).rejects.toThrow('DNS_TIMEOUT')
+    await expect(navstar('install')).rejects.toThrow('DNS_TIMEOUT')
     expect(await on('cat', ['/etc/resolv.conf'])).toBe(before)
-    await navstar('--undo')
+    await navstar('uninstall')
     expect(await routes()).toBe('')
     expect(await on('nft', ['list', 'tables'])).not.toContain('navstar-dns')
   })
@@ -276,7 +269,7 @@ describe('a host', () => {
 
 interface TestHost {
   readonly on: SystemdHost['run']
-  /** Runs `navstar resolvconf` with these flags. */
+  /** Runs `navstar host resolver`, and confirms a change. */
   navstar(...flags: readonly string[]): Promise<string>
   /** Returns the address that each client resolves the name to, or an empty string. */
   ask(name: string, clients?: readonly (readonly string[])[]): Promise<readonly string[]>
@@ -289,7 +282,14 @@ interface TestHost {
 function testHost({ run: on }: SystemdHost): TestHost {
   return {
     on,
-    navstar: (...flags) => on(NAVSTAR, ['resolvconf', ...flags]),
+    navstar: (verb = 'show', ...flags) =>
+      on(NAVSTAR, [
+        'host',
+        'resolver',
+        verb,
+        ...flags,
+        ...(verb.endsWith('install') ? ['--yes'] : []),
+      ]),
     ask: (name, clients = ON_HOST) =>
       Promise.all(
         clients.map(async ([command = '', ...args]) => {
@@ -379,14 +379,6 @@ systemd-run --quiet --unit=vpn-dnsmasq --property=NetworkNamespacePath=/run/netn
   --bind-interfaces --listen-address=10.9.0.1 --pid-file=
 resolvectl domain vpn0 '~vpn.example'
 resolvectl dns vpn0 10.9.0.1
-`
-
-const PREVIOUS_SETUP = `
-ip link delete navstar-dns
-printf '[Resolve]\\nDNS=\\nDNS=198.51.100.1\\nDomains=~.\\n' >/etc/systemd/resolved.conf.d/zz-navstar.conf
-sed -i /127.0.0.53/d /etc/resolv.conf
-systemctl reset-failed systemd-resolved
-systemctl restart systemd-resolved
 `
 
 /** dnsmasq with its defaults: it binds the wildcard address, and reads its upstreams from resolv.conf. */

@@ -27,7 +27,7 @@ it.for(['ebpf', 'nftables'] as const)(
     cluster ??= await openCluster({ containers: 3, dataplane })
     const { host } = cluster
     if (host.daemonPid === undefined) await startBackends(cluster, 3)
-    else await host.run(navstarCommand('dataplane', 'switch', dataplane))
+    else await host.run(navstarCommand('host', 'dataplane', 'switch', dataplane))
     const url = `http://${await cluster.webAddress()}/`
     const stream = ConnectionStream.start(host.sandbox, { url, perSecond: 100 })
     expect(await stream.untilStable(500, 20_000)).toBe(true)
@@ -38,7 +38,7 @@ it.for(['ebpf', 'nftables'] as const)(
     expect(await stream.untilStable(500, 20_000)).toBe(true)
     const failed = stream.since(pulledMs).filter((attempt) => !isAnswered(attempt))
     const lastMs = Math.max(0, ...failed.map(({ startedMs }) => startedMs - pulledMs))
-    const shown = await host.run(navstarCommand('vips', 'show', 'web'))
+    const shown = await host.run(navstarCommand('services', 'show', 'web'))
     const line = shown.split('\n').find((text) => text.includes(ENDPOINT)) ?? ''
     expect(line).toMatch(/ inactive +0 % +\d+ s .*(none succeeds|connections got no answer)/)
     const failures = new RegExp(

@@ -118,18 +118,18 @@ test('a client without the credentials can read but not write', LONG, async (ctx
   await requireFeature(ctx, 'zookeeper')
   const { hosts } = await ensemble()
   const owner = open(`zk://nav:se@cret@${hosts}/owned/navstar`)
-  const created = await retryWhileUnreachable(() => owner.create('blocks/1', 'mine'))
+  const created = await retryWhileUnreachable(() => owner.create('subnets/1', 'mine'))
   for (const stranger of [
     open(`zk://${hosts}/owned/navstar`),
     open(`zk://nav:x@${hosts}/owned/navstar`),
   ]) {
-    expect(await stranger.read('blocks/1')).toEqual(created)
+    expect(await stranger.read('subnets/1')).toEqual(created)
     const refusal = { code: 'STORE_FORBIDDEN', effect: 'none' }
-    await expect(stranger.create('blocks/2', 'x')).rejects.toMatchObject(refusal)
-    await expect(stranger.replace('blocks/1', 'x', 0)).rejects.toMatchObject(refusal)
-    await expect(stranger.remove('blocks/1', 0)).rejects.toMatchObject(refusal)
+    await expect(stranger.create('subnets/2', 'x')).rejects.toMatchObject(refusal)
+    await expect(stranger.replace('subnets/1', 'x', 0)).rejects.toMatchObject(refusal)
+    await expect(stranger.remove('subnets/1', 0)).rejects.toMatchObject(refusal)
   }
-  expect(await owner.read('blocks/1')).toEqual(created)
+  expect(await owner.read('subnets/1')).toEqual(created)
 })
 
 test(

@@ -22,10 +22,10 @@ test('moves to a node and back, and never shows the password', {
   const b = await startGossipStore(nodes, 'b', { configured, seed: a })
   await expect.poll(() => a.store.status().nodes, SOON).toBe(2)
   await a.store.create('networks', '{}')
-  await a.store.create('blocks/1/5', 'old')
+  await a.store.create('subnets/1/5', 'old')
 
   const shown: unknown[] = [await a.store.move({ node: b.gossip.self })]
-  expect(await a.store.replace('blocks/1/5', 'new', 0)).toBeDefined()
+  expect(await a.store.replace('subnets/1/5', 'new', 0)).toBeDefined()
   const refusal = await a.store
     .move({ zooKeeper: url.replace('hunter2', 'hunter2x') })
     .catch(String)
@@ -37,8 +37,8 @@ test('moves to a node and back, and never shows the password', {
   // This node's configuration names neither ZooKeeper nor its password.
   const c = await startGossipStore(nodes, 'c', { seed: a })
   await expect.poll(() => c.store.status(), SOON).toMatchObject({ kind: 'zookeeper', nodes: 3 })
-  expect((await c.store.read('blocks/1/5'))?.value).toBe('new')
-  expect(await c.store.create('blocks/1/6', 'c')).toBeDefined()
+  expect((await c.store.read('subnets/1/5'))?.value).toBe('new')
+  expect(await c.store.create('subnets/1/6', 'c')).toBeDefined()
   for (const { store, lines, storeLines } of [a, b, c])
     shown.push(store.status(), lines, storeLines)
   expect(JSON.stringify(shown)).not.toContain('hunter2')

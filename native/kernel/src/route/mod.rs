@@ -1,17 +1,17 @@
-//! Reads and changes links, addresses, routes, rules, neighbours and tc filters over rtnetlink.
+//! Reads and changes links, addresses, routes, rules and neighbours over rtnetlink.
 //!
 //! Each kind of object has a file with a plain struct and its conversion to and from the messages
-//! of `netlink-packet-route`. Only `apply`, `read` and `filter` perform I/O.
+//! of `netlink-packet-route`. Only `apply`, `read` and `qdisc` perform I/O.
 
 pub mod address;
 pub mod apply;
 pub(crate) mod codec;
 pub mod fib;
-pub mod filter;
 pub mod link;
 pub mod mac;
 pub mod neighbour;
 pub mod prefix;
+pub mod qdisc;
 pub mod read;
 pub mod rule;
 

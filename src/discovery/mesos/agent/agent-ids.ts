@@ -1,7 +1,6 @@
 /**
  * Maps Mesos agent ids to nodes. Each node publishes the id of its agent in a gossip record, so
- * that a master's event about an agent can be forwarded to the right node. Nodes of older versions
- * publish no such record and rely on their regular polls.
+ * that a master's event about an agent can be forwarded to the right node.
  */
 import type { Scope } from '../../../base/scope.ts'
 import type { Table } from '../../../base/table.ts'

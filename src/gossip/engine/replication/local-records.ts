@@ -338,7 +338,7 @@ export class LocalRecordPublisher {
     }
     const tombstoneHorizon = this.#tombstoneHorizon
     const unsigned = {
-      kind: 'head',
+      kind: 'digest',
       node: self,
       version: this.#version,
       tombstoneHorizon,

@@ -5,11 +5,12 @@
  */
 import { type Endpoint, isSameEndpoint } from '../../../model/endpoint.ts'
 import type { NodeId } from '../../../model/node.ts'
-import type {
-  AliveMessage,
-  DuplicateNodeIdQuery,
-  Message,
-  SwimMemberStateRequest,
+import {
+  type AliveMessage,
+  type DuplicateNodeIdQuery,
+  type Message,
+  PROTOCOL_VERSION,
+  type SwimMemberStateRequest,
 } from '../../wire/messages.ts'
 import type { GossipEngineOptions, GossipEngineSharedState } from '../context.ts'
 import type { MessageDestination } from '../effects.ts'
@@ -82,7 +83,8 @@ export class LocalMemberAnnouncer {
   #sign(incarnation: number, isLeaving: boolean): AliveMessage {
     const { signer, self } = this.#ctx
     return signer.sign<AliveMessage>({
-      kind: 'announcement',
+      kind: 'alive',
+      protocol: PROTOCOL_VERSION,
       node: self,
       publicKey: signer.publicKey,
       endpoint: this.#endpoint,

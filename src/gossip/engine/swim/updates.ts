@@ -65,7 +65,7 @@ export class MembershipUpdateHandler {
       return
     }
     if (this.#ctx.isRevoked(node)) {
-      step.emit({ kind: 'rejected', from, reason: 'revoked-node', message: 'announcement' })
+      step.emit({ kind: 'rejected', from, reason: 'revoked-node', message: 'alive' })
       return
     }
     const verdict = membership.classifyAlive(aliveMessage)
@@ -75,7 +75,7 @@ export class MembershipUpdateHandler {
       return
     }
     if (verdict === 'forgotten-node') {
-      step.emit({ kind: 'rejected', from, reason: 'forgotten-node', message: 'announcement' })
+      step.emit({ kind: 'rejected', from, reason: 'forgotten-node', message: 'alive' })
       if (from !== node) this.#evictions.notifyStalePeer(from, node, aliveMessage.incarnation)
       // This node has removed the sender from its member list. Ask the sender to rejoin, unless it
       // is leaving the cluster.
@@ -97,7 +97,7 @@ export class MembershipUpdateHandler {
     const { signer, step } = this.#ctx
     const isUncertified = signer.isUncertified?.(aliveMessage) === true
     const reason = isUncertified ? 'uncertified-node' : 'bad-signature'
-    step.emit({ kind: 'rejected', from, reason, message: 'announcement' })
+    step.emit({ kind: 'rejected', from, reason, message: 'alive' })
     const { node, endpoint, incarnation } = aliveMessage
     if (isUncertified)
       step.emit({ kind: 'uncertified', node, address: endpoint.address, incarnation })
@@ -132,7 +132,7 @@ export class MembershipUpdateHandler {
     const { membership, signer, self } = this.#ctx
     const incarnation = membership.aliveMessageOf(subject)?.incarnation
     if (incarnation === undefined) return
-    const unsigned = { kind: 'accusation', subject, incarnation, reporter: self } as const
+    const unsigned = { kind: 'suspect', subject, incarnation, reporter: self } as const
     if (membership.classifySuspect(unsigned) !== 'new') return
     this.onSuspect(self, signer.sign<SuspectMessage>(unsigned))
   }

@@ -57,7 +57,7 @@ export class RemovedMemberRejoinTracker {
     if (this.#forgottenMembers.size > MAX_FORGOTTEN_MEMBERS && oldest !== undefined) {
       this.#forgottenMembers.delete(oldest)
     }
-    const suspicion = { kind: 'accusation', subject: node, incarnation, reporter: self } as const
+    const suspicion = { kind: 'suspect', subject: node, incarnation, reporter: self } as const
     outbox.urgent({ node, endpoint }, own, signer.sign<SuspectMessage>(suspicion))
   }
 
@@ -101,9 +101,8 @@ export class SuspectAndEvictMessageVerifier {
    */
   isSigned(from: NodeId, signedMessage: SuspectMessage | EvictionMessage): boolean {
     const { membership, signer, step, self } = this.#ctx
-    const author =
-      signedMessage.kind === 'accusation' ? signedMessage.reporter : signedMessage.issuer
-    const suspectsThisNode = signedMessage.kind === 'accusation' && signedMessage.subject === self
+    const author = signedMessage.kind === 'suspect' ? signedMessage.reporter : signedMessage.issuer
+    const suspectsThisNode = signedMessage.kind === 'suspect' && signedMessage.subject === self
     const publicKey =
       membership.aliveMessageOf(author)?.publicKey ??
       (suspectsThisNode ? this.#forgottenMembers.publicKeyOf(author) : undefined)

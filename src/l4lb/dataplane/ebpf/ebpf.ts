@@ -14,8 +14,7 @@ import { type Log, silentLog } from '../../../base/log.ts'
 import type { BpfMap } from '../../../kernel/bpf.ts'
 import type { CallerCounters } from '../../../model/caller.ts'
 import { type Cidr, findUsedParts } from '../../../model/cidr.ts'
-import type { RejectedDestination } from '../../../model/vip.ts'
-import { type Backend, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
+import type { Backend, RejectedDestination, Service, ServiceKey } from '../../../model/vip.ts'
 import {
   type BackendStatisticsByService,
   type Dataplane,
@@ -46,7 +45,6 @@ import {
 } from './entries.ts'
 import { bpfMapMatchesVipRanges, encodeVipRange, MAX_VIP_RANGES } from './maps.ts'
 import { decodeBackendCounters, decodeRejections } from './statistics.ts'
-import type { PreviousVersionBpfPins } from './upgrade.ts'
 
 /** The BPF program that counts TCP events. If the kernel cannot run it, balancing still works. */
 export const SOCK_OPS_PROGRAM = 'sock_ops'
@@ -80,8 +78,6 @@ export interface EbpfKernelApi extends EbpfConnectionKernelApi {
   readonly callers?: EbpfCallerReader
   /** Attaches a BPF program to the cgroup, reusing its pinned BPF link if one exists. */
   attach(program: string): Promise<void>
-  /** The pinned BPF maps and links that an older navstar version left behind, if any. */
-  readonly previousVersion?: PreviousVersionBpfPins
   /**
    * Watches for new TCP connections to VIPs. When one starts, the callback `wake` runs after
    * `delayMs`. Further connections during that delay cause no additional call.
@@ -122,7 +118,6 @@ export class EbpfDataplane implements Dataplane {
   readonly #options: VipRangesOnHost
   readonly #connections: EbpfConnectionTerminator
   #orphans: Awaited<ReturnType<typeof findOrphanedBpfMapKeys>> = []
-  #hasInherited = false
   #unsubscribe: (() => void) | undefined
   #trafficWatch: { close(): void } | undefined
   /** Runs from a passed audit until the next drift or observation. */
@@ -180,7 +175,6 @@ export class EbpfDataplane implements Dataplane {
     const found = await readBpfMapEntries(this.#kernel.maps)
     this.programmed.loadObserved(found)
     this.#orphans = await findOrphanedBpfMapKeys(this.#kernel.maps, found)
-    if (!this.#hasInherited) await this.#inherit()
     return this.#defects()
   }
 
@@ -303,19 +297,6 @@ export class EbpfDataplane implements Dataplane {
     this.#kernel.close()
   }
 
-  /**
-   * During an upgrade, copies the services from the older navstar version's BPF maps into this
-   * version's maps. This must happen before the new BPF programs replace the old ones.
-   */
-  async #inherit(): Promise<void> {
-    const served = (await this.#kernel.previousVersion?.services()) ?? []
-    const missing = served.filter((service) => !this.programmed.has(serviceKeyOf(service)))
-    await this.#applyServices(
-      missing.map((service) => ({ kind: 'put', key: serviceKeyOf(service), service })),
-    )
-    this.#hasInherited = true
-  }
-
   async #applyServices(
     operations: readonly PutOrRemoveServiceOperation[],
   ): Promise<DataplaneOperationOutcome[]> {
@@ -341,9 +322,7 @@ export class EbpfDataplane implements Dataplane {
     const { values } = await this.#kernel.maps.ranges.dump()
     const defects = missing.map((program) => `program ${program} is not attached`)
     if (!bpfMapMatchesVipRanges(values, this.#refusedRanges())) defects.push('VIP ranges differ')
-    const { previousVersion } = this.#kernel
     if (this.#orphans.length > 0) defects.push('counters of removed backends remain')
-    if (previousVersion?.isPinned) defects.push(`pins of version ${previousVersion.version} remain`)
     return defects
   }
 
@@ -373,7 +352,6 @@ export class EbpfDataplane implements Dataplane {
         await this.#kernel.maps[map].delete(binaryStringsToBytes(keys))
       const written = await this.#kernel.maps.ranges.update(packUint32s(indexes), values)
       for (const program of this.#programs()) await this.#kernel.attach(program)
-      await this.#kernel.previousVersion?.remove()
       const errno = written.find((number) => number !== 0)
       return errno === undefined ? { operation } : { operation, error: mapFailure('repair', errno) }
     } catch (error) {

@@ -4,7 +4,7 @@
  * reuses those pins, so traffic is not interrupted.
  */
 import { existsSync } from 'node:fs'
-import { basename, join } from 'node:path'
+import { join } from 'node:path'
 import { NavstarError } from '../../../base/errors.ts'
 import {
   areBpfLinksAttached,
@@ -26,7 +26,6 @@ import {
   SOCK_OPS_PROGRAM,
 } from './ebpf.ts'
 import type { EbpfKernelCapabilities } from './entries.ts'
-import { moveBpfLinkPin, reusePreviousVersionBpfMaps } from './upgrade.ts'
 
 /** Where the eBPF dataplane is attached and pinned. */
 export interface EbpfCgroupAndPinPaths {
@@ -89,7 +88,6 @@ export async function loadEbpfKernelApi(options: EbpfLoadOptions): Promise<EbpfK
   const probed = await probeBpfFeatures()
   const features = toFeatures(probed, await canDestroySockets())
   try {
-    const previousVersion = await reusePreviousVersionBpfMaps(pinDirectory, directory)
     const hostNamespace = await readNamespaceCookie(namespace)
     const object = await loadBpfObject({
       object: 'l4lb',
@@ -114,19 +112,14 @@ export async function loadEbpfKernelApi(options: EbpfLoadOptions): Promise<EbpfK
       callers,
       features,
       destroySockets: (protocol, targets) => destroySockets(cgroup, protocol, targets),
-      ...(previousVersion && { previousVersion }),
       watchTraffic: (delayMs, wake) => watchRingBuffer(join(directory, 'wakeups'), delayMs, wake),
       watchDrift: (programs, intervalMs, onDrift) => {
         const audited = AUDITED_BPF_MAPS.flatMap((name) => opened.get(name) ?? [])
         const linkPins = programs.map((program) => linkPin(directory, program))
         return watchBpfDrift({ maps: audited, linkPins }, intervalMs, onDrift)
       },
-      attach: async (program) => {
-        const own = linkPin(directory, program)
-        if (previousVersion)
-          await moveBpfLinkPin(previousVersion, { pinDirectory, own, name: basename(own) })
-        await object.attachCgroup({ program, cgroup, linkPin: own })
-      },
+      attach: (program) =>
+        object.attachCgroup({ program, cgroup, linkPin: linkPin(directory, program) }),
       areAttached: (programs) => areAttached(directory, programs),
       isCurrent: (program) =>
         object.isAttached({ program, cgroup, linkPin: linkPin(directory, program) }),

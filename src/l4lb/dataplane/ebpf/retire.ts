@@ -5,7 +5,7 @@
  * still need the BPF maps and the remaining programs, so these are removed later. The remaining
  * programs count traffic and make `getpeername()` return the VIP.
  *
- * This file looks only for pinned BPF objects and tc filters, because no other BPF state outlives
+ * This file looks only for pinned BPF objects, because no other BPF state outlives
  * the daemon. A cgroup program is detached by unpinning its BPF link.
  */
 import { existsSync } from 'node:fs'
@@ -13,16 +13,13 @@ import { readdir, rm } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { NavstarError } from '../../../base/errors.ts'
 import { type BpfMap, openPinnedMap } from '../../../kernel/bpf.ts'
-import type { NetworkNamespaceHandle } from '../../../kernel/namespace.ts'
 import { canDestroySockets, destroySockets } from '../../../kernel/sockets.ts'
 import { isSameEndpoint } from '../../../model/endpoint.ts'
 import { parseServiceKey, type Service, serviceKeyOf } from '../../../model/vip.ts'
 import type { DrainingDataplane, ServiceKeyAndBackend } from '../dataplane.ts'
 import { createBackendSocketLookup, type EbpfBackendConnectionTracker } from './connections.ts'
 import { SOCK_OPS_PROGRAM } from './ebpf.ts'
-import { LegacyBpfNat, type TcFilterDetachApi } from './legacy-nat.ts'
 import { BPF_MAP_LAYOUT_VERSION, type EbpfCgroupAndPinPaths } from './loader.ts'
-import { hasLoadBalancerPins } from './upgrade.ts'
 
 /** The pin names of the cgroup BPF links whose programs rewrite a VIP to a backend address. */
 const TRANSLATING_LINKS: readonly string[] = ['connect4', 'connect6', 'sendmsg4', 'sendmsg6'].map(
@@ -31,8 +28,6 @@ const TRANSLATING_LINKS: readonly string[] = ['connect4', 'connect6', 'sendmsg4'
 
 /** Matches the names of navstar's bpffs subdirectories, one per BPF map format, such as `v2`. */
 const VERSION = /^v\d+$/
-
-type HostNamespace = TcFilterDetachApi & Pick<NetworkNamespaceHandle, 'close'>
 
 /** Callbacks into the dataplane that replaces eBPF during a switch. */
 interface Successor {
@@ -46,21 +41,13 @@ export class DrainingEbpfDataplane implements DrainingDataplane {
   readonly kind = 'ebpf'
   readonly #paths: EbpfCgroupAndPinPaths
   readonly #successor: Successor
-  readonly #namespace: HostNamespace
 
-  /**
-   * @param namespace a handle to the host's network namespace. The caller must not close the
-   * handle, because this object closes it.
-   */
-  constructor(paths: EbpfCgroupAndPinPaths, successor: Successor, namespace: HostNamespace) {
+  constructor(paths: EbpfCgroupAndPinPaths, successor: Successor) {
     this.#paths = paths
     this.#successor = successor
-    this.#namespace = namespace
   }
 
   async handOverStaleFlows(): Promise<void> {
-    // The maps of a retired dataplane are not updated, so its tc filters keep removed backends.
-    for (const nat of await this.#legacyNats()) await nat.deleteUdpFlows()
     await handOverFlows(this.#paths, this.#successor.services())
   }
 
@@ -81,32 +68,22 @@ export class DrainingEbpfDataplane implements DrainingDataplane {
     )
     const links = pins.flat().filter((pin) => TRANSLATING_LINKS.includes(basename(pin)))
     if (links.length > 0) await this.#successor.beforeDetaching()
-    // The tc filters of an earlier version are retired first. They would otherwise take over the
-    // new connections of containers.
-    for (const nat of await this.#legacyNats()) await nat.retire()
     for (const link of links) await this.#remove(link)
     return versions.length > 0
   }
 
   /**
-   * Removes the remaining BPF programs and maps, unless a connection still needs the tc filters of
-   * an earlier version. Local TCP sockets do not delay the removal, because they are connected
-   * directly to their backend. Their getpeername() then returns the backend instead of the VIP.
+   * Removes the remaining BPF programs and maps. TCP sockets are connected directly to their
+   * backend, and their getpeername() then returns the backend instead of the VIP.
    */
   async sweep(): Promise<boolean> {
-    for (const nat of await this.#legacyNats()) if (!(await nat.sweep())) return false
     await handOverFlows(this.#paths, [])
     for (const version of await this.#versions()) await this.#remove(version)
     return true
   }
 
   close(): void {
-    this.#namespace.close()
-  }
-
-  async #legacyNats(): Promise<readonly LegacyBpfNat[]> {
-    const directories = (await this.#versions()).map((each) => join(this.#paths.pinDirectory, each))
-    return directories.map((directory) => new LegacyBpfNat(directory, this.#namespace))
+    // This object holds no handle.
   }
 
   async #versions(): Promise<readonly string[]> {
@@ -131,9 +108,7 @@ export class DrainingEbpfDataplane implements DrainingDataplane {
 export async function listBpfPinVersionDirectories(
   pinDirectory: string,
 ): Promise<readonly string[]> {
-  return (await list(pinDirectory)).filter(
-    (name) => VERSION.test(name) && hasLoadBalancerPins(pinDirectory, name),
-  )
+  return (await list(pinDirectory)).filter((name) => VERSION.test(name))
 }
 
 async function list(directory: string): Promise<readonly string[]> {

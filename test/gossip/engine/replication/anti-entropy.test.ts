@@ -108,9 +108,9 @@ describe('anti-entropy', () => {
       other.harness.ctx.membership.announce(announce(signerOf('n1'), { incarnation: 2 }))
       other.harness.ctx.membership.suspect(suspect(signerOf('n3'), nodeOf('n2')), 0)
     })
-    const announced = left.gotOf('announcement').map(({ node }) => node)
+    const announced = left.gotOf('alive').map(({ node }) => node)
     expect(new Set(announced)).toEqual(new Set([nodeOf('only right'), nodeOf('n1')]))
-    expect(left.gotOf('accusation').map(({ subject }) => subject)).toEqual([nodeOf('n2')])
+    expect(left.gotOf('suspect').map(({ subject }) => subject)).toEqual([nodeOf('n2')])
     expect(left.gotOf('want-members').flatMap(({ nodes }) => nodes)).toEqual([nodeOf('only left')])
     expect(right.got.map(({ kind }) => kind)).toEqual(['sync-open', 'sync-rows'])
   })
@@ -134,12 +134,12 @@ describe('anti-entropy', () => {
     const [rows] = left.harness.take('sync-rows')
     if (rows === undefined) throw new Error('no rows')
     right.receive(rows.message)
-    const first = right.harness.take('announcement').length
+    const first = right.harness.take('alive').length
     expect(first).toBeGreaterThan(0)
     expect(first).toBeLessThanOrEqual(256)
     expect(right.harness.take('sync-end')).toHaveLength(0)
     right.harness.pass(100)
-    expect(first + right.harness.take('announcement').length).toBe(NAMES.length - 1)
+    expect(first + right.harness.take('alive').length).toBe(NAMES.length - 1)
     expect(right.harness.take('sync-end')).toHaveLength(1)
   })
 

@@ -45,7 +45,7 @@ function differences(
 test.each<[string, (row: AntiEntropyMemberSummary) => Partial<AntiEntropyMemberSummary>]>([
   ['incarnation', ({ incarnation }) => ({ incarnation: incarnation ^ 1 })],
   ['high bits of the incarnation', ({ incarnation }) => ({ incarnation: incarnation + 2 ** 40 })],
-  ['accusation', ({ isSuspected }) => ({ isSuspected: !isSuspected })],
+  ['suspect', ({ isSuspected }) => ({ isSuspected: !isSuspected })],
   ['held version', ({ storedVersion }) => ({ storedVersion: storedVersion ^ 1 })],
   [
     'high bits of the stored version',

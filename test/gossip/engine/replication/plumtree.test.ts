@@ -31,7 +31,7 @@ describe('Plumtree', () => {
     at.links.setEager(b, false)
     const signedMessage = announce(signerOf('new'))
     at.harness.call(() => at.harness.modules.broadcaster.flood(signedMessage, a))
-    expect(sentBy(at).sort()).toEqual([`announcement ${b}`, `announcement ${owner.node}`].sort())
+    expect(sentBy(at).sort()).toEqual([`alive ${b}`, `alive ${owner.node}`].sort())
   })
 
   test('forwards a delta over eager links and advertises it to lazy successors', () => {
@@ -289,7 +289,7 @@ describe('a node that joins a large cluster', () => {
   }
 
   test.each([
-    { lacking: 10, forwarded: ['announcement', 'delta'] },
+    { lacking: 10, forwarded: ['alive', 'delta'] },
     { lacking: 100, forwarded: [] },
   ])('forwards $forwarded while it lacks $lacking nodes', ({ lacking, forwarded }) => {
     const { at, owner, a } = openJoining(lacking)

@@ -31,19 +31,19 @@ function said(
 describe('a comparison of rows', () => {
   test.each([
     { when: 'all is the same', own: {}, their: {}, kinds: '' },
-    { when: 'the peer does not know it', own: {}, their: undefined, kinds: 'announcement have' },
+    { when: 'the peer does not know it', own: {}, their: undefined, kinds: 'alive have' },
     {
       when: 'the peer does not know it and it is suspect',
       own: { isSuspected: true },
       their: undefined,
-      kinds: 'announcement accusation have',
+      kinds: 'alive suspect have',
     },
-    { when: 'the peer is behind', own: {}, their: { incarnation: 1 }, kinds: 'announcement' },
+    { when: 'the peer is behind', own: {}, their: { incarnation: 1 }, kinds: 'alive' },
     {
       when: 'the peer is behind, and the suspicion is current',
       own: { isSuspected: true },
       their: { incarnation: 1, isSuspected: true },
-      kinds: 'announcement accusation',
+      kinds: 'alive suspect',
     },
     { when: 'the peer is ahead', own: {}, their: { incarnation: 3 }, kinds: 'want-members' },
     {
@@ -56,7 +56,7 @@ describe('a comparison of rows', () => {
       when: 'only this node knows the suspicion',
       own: { isSuspected: true },
       their: {},
-      kinds: 'accusation',
+      kinds: 'suspect',
     },
     {
       when: 'only the peer knows the suspicion',

@@ -274,7 +274,7 @@ describe('a probe', () => {
     fixture.probe()
     expect(fixture.harness.sent.map(({ message }) => message.kind)).toEqual([
       'ping',
-      'accusation',
+      'suspect',
       'have',
     ])
   })

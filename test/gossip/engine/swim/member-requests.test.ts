@@ -20,8 +20,8 @@ function open(): { harness: EngineHarness; members: SwimMemberStatusExchange } {
 describe('a host that sends a clone query', () => {
   const ask = ({ harness, members }: ReturnType<typeof open>, name: string, number: number) => {
     const from = { node: nodeOf(name), endpoint: endpointOf(number) }
-    harness.call(() => members.onCloneQuery({ kind: 'copy-of', node: nodeOf('lost') }, from))
-    return harness.take('copy-of').map(({ to }) => to)
+    harness.call(() => members.onCloneQuery({ kind: 'clone-query', node: nodeOf('lost') }, from))
+    return harness.take('clone-query').map(({ to }) => to)
   }
 
   test('is notified of another host with the same query, but not of itself', () => {
@@ -56,8 +56,8 @@ describe('a member request', () => {
     const reply = { endpoint: endpointOf(1) }
     harness.call(() => members.onWant(nodeOf('a'), { kind: 'want-members', nodes }, reply))
     expect(harness.sent.map(({ to, channel, message }) => [to, channel, message.kind])).toEqual([
-      [nodeOf('a'), 'datagram', 'announcement'],
-      [nodeOf('a'), 'datagram', 'accusation'],
+      [nodeOf('a'), 'datagram', 'alive'],
+      [nodeOf('a'), 'datagram', 'suspect'],
     ])
   })
 
@@ -66,9 +66,7 @@ describe('a member request', () => {
     const nodes = NAMES.map(nodeOf)
     const reply = { endpoint: endpointOf(1) }
     harness.call(() => members.onWant(nodeOf('a'), { kind: 'want-members', nodes }, reply))
-    expect(harness.take('announcement').map(({ channel }) => channel)).toEqual(
-      nodes.map(() => 'stream'),
-    )
+    expect(harness.take('alive').map(({ channel }) => channel)).toEqual(nodes.map(() => 'stream'))
   })
 
   test('from an unknown node is served at its source', () => {
@@ -76,6 +74,6 @@ describe('a member request', () => {
     const nodes = [nodeOf('b')]
     const reply = { endpoint: endpointOf(77) }
     harness.call(() => members.onWant(nodeOf('unknown'), { kind: 'want-members', nodes }, reply))
-    expect(harness.take('announcement').map(({ to }) => to)).toEqual(['10.0.0.77:62080'])
+    expect(harness.take('alive').map(({ to }) => to)).toEqual(['10.0.0.77:62080'])
   })
 })

@@ -8,7 +8,7 @@ describe('an alive message', () => {
     const fixture = new MembershipFixture('a')
     fixture.receive('a', announce(signerOf('new')))
     expect(fixture.stateOf('new')).toBe('alive')
-    expect(fixture.flooded).toEqual([{ kind: 'announcement', source: nodeOf('a') }])
+    expect(fixture.flooded).toEqual([{ kind: 'alive', source: nodeOf('a') }])
     expect(fixture.takeEvents()).toEqual(['joined'])
   })
 
@@ -89,8 +89,8 @@ describe('an alive message', () => {
     fixture.receive('b', announce(signerOf('b'), { incarnation: 2, endpoint: endpointOf(40) }))
     expect(fixture.stateOf('b')).toBeUndefined()
     expect(fixture.harness.sent).toMatchObject([
-      { to: nodeOf('b'), message: { kind: 'announcement', node: fixture.ctx.self } },
-      { to: nodeOf('b'), message: { kind: 'accusation', subject: nodeOf('b'), incarnation: 2 } },
+      { to: nodeOf('b'), message: { kind: 'alive', node: fixture.ctx.self } },
+      { to: nodeOf('b'), message: { kind: 'suspect', subject: nodeOf('b'), incarnation: 2 } },
     ])
     fixture.receive('b', announce(signerOf('b'), { incarnation: 2, endpoint: endpointOf(40) }))
     expect(fixture.harness.sent).toHaveLength(2)
@@ -127,8 +127,8 @@ describe('a suspect message', () => {
     fixture.receive('c', suspect(signerOf('c'), nodeOf('b')))
     fixture.receive('c', suspect(signerOf('a'), nodeOf('b')))
     expect(fixture.flooded).toEqual([
-      { kind: 'accusation', source: nodeOf('a') },
-      { kind: 'accusation', source: nodeOf('c') },
+      { kind: 'suspect', source: nodeOf('a') },
+      { kind: 'suspect', source: nodeOf('c') },
     ])
     expect(fixture.takeEvents()).toEqual(['suspected'])
   })
@@ -261,7 +261,7 @@ describe('about this node', () => {
     fixture.receive('b', suspect(signerOf('b'), self))
     expect(fixture.refuted).toEqual([1])
     expect(fixture.harness.sent).toMatchObject([
-      { to: nodeOf('b'), message: { kind: 'announcement', node: self } },
+      { to: nodeOf('b'), message: { kind: 'alive', node: self } },
     ])
   })
 })

@@ -50,7 +50,7 @@ export async function openMatrix(dataplane: DataplaneKind): Promise<MatrixFixtur
     return {
       serveBy: async (wanted) => {
         if (serving === wanted) return
-        const command = navstarCommand('dataplane', 'switch', wanted)
+        const command = navstarCommand('host', 'dataplane', 'switch', wanted)
         await Promise.all(hosts.map((host) => host.run(command)))
         serving = wanted
       },

@@ -36,7 +36,7 @@ export class HostTables {
     this.host = host
     this.nodeIp = addressOf(host, 4) as Ip
     const networks = tableOfNetworks(NETWORKS.map(networkNamed))
-    const blocks = tableOfBlocks(NETWORKS.map((network) => blockOn(host, network)))
+    const leases = tableOfBlocks(NETWORKS.map((network) => blockOn(host, network)))
     const peers = new Table<NodeId, OverlayPeer>()
     const attachments = new Table<ContainerInterfaceKey, AttachedContainerInterface>()
     const other = peerOf(host === 'h1' ? 2 : 1, NETWORKS.map(networkNamed))
@@ -46,7 +46,7 @@ export class HostTables {
     const reserved = ['11.0.0.0/8', 'fd01:c::/64'].map(cidr)
     this.inputs = {
       networks,
-      ownSubnets: blocks,
+      ownSubnets: leases,
       peers,
       attachments,
       vtepRanges: tunnels,

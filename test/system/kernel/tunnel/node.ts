@@ -41,7 +41,7 @@ const VTEP_RANGES: VtepAddressRanges = {
 /** A node's input tables and its running VXLAN reconciler. */
 export interface TestNode {
   readonly networks: Table<NetworkName, Network>
-  readonly blocks: Table<SubnetKey, NodeSubnet>
+  readonly leases: Table<SubnetKey, NodeSubnet>
   readonly vteps: Table<NodeId, Vtep>
   readonly peers: Table<NodeId, OverlayPeer>
   readonly tunnel: VxlanTunnels
@@ -72,7 +72,7 @@ export async function startNode(
   })
   const tables = {
     networks: tableOfNetworks(networks),
-    blocks: tableOfBlocks(self.blocks),
+    leases: tableOfBlocks(self.leases),
     vteps: new Table<NodeId, Vtep>(),
     peers: new Table<NodeId, OverlayPeer>(),
   }
@@ -94,7 +94,7 @@ export async function startNode(
   const options = { ranges: VTEP_RANGES, namespacePath, probePort: 62_501 }
   const tunnel = await startVxlan(ctx, options, {
     networks: tables.networks,
-    ownSubnets: tables.blocks,
+    ownSubnets: tables.leases,
     vteps: tables.vteps,
     peers: tables.peers,
     nodeIp: () => nodeIp,

@@ -25,7 +25,7 @@ describe.each([
     )
     await Promise.all(nodes.map((node) => node.settled()))
     const containers = await Promise.all(
-      peers.map(({ blocks: [block] }, at) =>
+      peers.map(({ leases: [block] }, at) =>
         fabric.addContainer(at + 1, 'm-dcos', block ? attachedOf(block, 1) : []),
       ),
     )

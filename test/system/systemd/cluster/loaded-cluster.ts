@@ -115,7 +115,7 @@ export class LoadedCluster {
     }
     const keys = await lan
       .host(1)
-      .sh('navstar keys --file /root/keys --add >/dev/null 2>&1; cat /root/keys')
+      .sh('navstar cluster keys add --file /root/keys >/dev/null 2>&1; cat /root/keys')
     const config = [
       'cluster-id: blue',
       'gossip-key-file: /etc/navstar/keys.json',
@@ -127,7 +127,7 @@ export class LoadedCluster {
       await host.sh('umask 077; cat >/etc/navstar/keys.json', keys)
       await host.sh('cat >>/etc/navstar/config.yaml; systemctl restart navstar', config.join('\n'))
       await vi.waitFor(() => host.sh(CREATE_DOCKER_NETWORK), POLL_OPTIONS)
-      await host.sh('navstar setup --write')
+      await host.sh('navstar setup --yes')
     }
   }
 

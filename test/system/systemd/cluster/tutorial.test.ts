@@ -63,7 +63,8 @@ async function openPorts(number: number, command: string): Promise<void> {
 }
 
 async function createToken(flags = '', issuer = 1): Promise<string> {
-  return JSON.parse(await lan.host(issuer).sh(`navstar tokens create --json ${flags}`)).token
+  return JSON.parse(await lan.host(issuer).sh(`navstar cluster tokens create --json ${flags}`))
+    .token
 }
 
 test(
@@ -212,8 +213,10 @@ describe('navstar join', () => {
         await createToken(),
         await createToken(),
       ]
-      await lan.host(1).sh(`navstar tokens revoke ${revoked}`)
-      await expect.poll(() => lan.host(1).sh('navstar tokens'), POLL_OPTIONS).toContain('expired')
+      await lan.host(1).sh(`navstar cluster tokens revoke ${revoked}`)
+      await expect
+        .poll(() => lan.host(1).sh('navstar cluster tokens'), POLL_OPTIONS)
+        .toContain('expired')
       const refusals = [
         [expired, 'JOIN_TOKEN_EXPIRED'],
         [revoked, 'JOIN_TOKEN_REVOKED'],
@@ -327,8 +330,10 @@ test('a reload without the key file fails, and the daemon keeps running', async 
 })
 
 test('the node with the allocation store warns before it leaves', async () => {
-  expect((await lan.host(1).try('navstar leave')).output).toContain('navstar cluster store move')
-  expect((await lan.host(2).try('navstar leave')).output).not.toContain(
+  expect((await lan.host(1).try('navstar nodes leave')).output).toContain(
+    'navstar cluster store move',
+  )
+  expect((await lan.host(2).try('navstar nodes leave')).output).not.toContain(
     'navstar cluster store move',
   )
 })

@@ -77,7 +77,7 @@ test.for(['ebpf', 'nftables'] as const)(
     await upgrade(3)
     await vi.waitFor(() => lan.host(1).sh('navstar status --cluster'), POLL_OPTIONS)
 
-    await lan.host(3).sh('setsid --wait navstar host rollback; navstar setup --write')
+    await lan.host(3).sh('setsid --wait navstar host rollback; navstar setup --yes')
     expect(await lan.host(3).sh(RUNNING_VERSIONS)).toBe(previous)
     await expectUndisturbed('rollback of host 3')
     // A daemon that cannot repair a table recreates it, and the load may miss that short gap.

@@ -66,7 +66,7 @@ test('man and the shells find their files', async (ctx) => {
 })
 
 test('the host resolves through navstar, even after a third party rewrites resolv.conf', async () => {
-  await host.sh('cp /etc/resolv.conf /tmp; navstar setup --write; cp /tmp/resolv.conf /etc')
+  await host.sh('cp /etc/resolv.conf /tmp; navstar setup --yes; cp /tmp/resolv.conf /etc')
   await expect.poll(() => host.sh('cat /etc/resolv.conf'), POLL_OPTIONS).toContain('198.51.100.1')
   expect(await host.sh(`getent ahostsv4 ${WEB}`)).toMatch(/^11\./)
 })
@@ -105,7 +105,7 @@ test('an invalid configuration leaves the daemon unchanged, and a valid one is a
   }
   await expect.poll(() => host.askWeb(), POLL_OPTIONS).toBe('hello')
   await reload(CONFIG)
-  await expect.poll(() => host.sh('navstar ready'), POLL_OPTIONS).toMatch(/ok +overlay/)
+  await expect.poll(() => host.sh('navstar host ready'), POLL_OPTIONS).toMatch(/ok +overlay/)
   expect(await host.sh(MAIN_PID)).toBe(pid)
 })
 
@@ -150,7 +150,7 @@ test('an unverified version is rolled back when the installer is killed', async 
 })
 
 test('rollback starts the previous version even though its package is gone', async () => {
-  await host.sh('navstar rollback')
+  await host.sh('navstar host rollback')
   expect(await host.versions()).toEqual(['1.0'])
 })
 

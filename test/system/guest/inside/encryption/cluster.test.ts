@@ -62,7 +62,7 @@ test('a VIP reaches a container on another host without plaintext on the wire', 
   await one.killDaemon()
   await one.run('ipvsadm -A -t 192.0.2.1:80'.split(' '))
   const own = ['--state-directory', one.statePath, '--bpf-pin-directory', one.sandbox.pinDirectory]
-  const said = await one.run(navstarCommand('reset', '--write', '--config=/dev/null', ...own))
+  const said = await one.run(navstarCommand('host', 'reset', '--yes', '--config=/dev/null', ...own))
   expect(said).toMatch(/removed IPVS service.*removed ESP states/s)
   const left = 'ipvsadm -Sn; ip xfrm state; ip xfrm policy; ip route show table all protocol 118'
   expect(await one.run(['sh', '-ec', left])).toBe('-A -t 192.0.2.1:80 -s wlc\n')
