@@ -9,6 +9,7 @@ import {
   renderErrors,
   renderMetrics,
   renderProblems,
+  renderStateFiles,
 } from './reference-docs.ts'
 
 const reference: string = join(import.meta.dirname, '../docs/reference')
@@ -16,6 +17,7 @@ writeFileSync(join(reference, 'openapi.json'), renderOpenApi())
 writeFileSync(join(reference, 'config.md'), renderConfig())
 writeFileSync(join(reference, 'errors.md'), renderErrors())
 writeFileSync(join(reference, 'problems.md'), renderProblems())
+writeFileSync(join(reference, 'state-files.md'), renderStateFiles())
 writeFileSync(join(reference, 'metrics.md'), renderMetrics(await collectMetrics()))
 for (const [file, text] of renderDashboards())
   writeFileSync(join(import.meta.dirname, '../monitoring', file), text)

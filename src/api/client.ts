@@ -5,12 +5,13 @@
  */
 
 import { once } from 'node:events'
-import { readFileSync, readlinkSync } from 'node:fs'
+import { readlinkSync } from 'node:fs'
 import type { IncomingMessage } from 'node:http'
 import { text as readText } from 'node:stream/consumers'
 import { isErrorCode } from '../base/error-codes.ts'
 import { NavstarError } from '../base/errors.ts'
 import { http } from '../base/net.ts'
+import { readBootId } from '../base/state-files.ts'
 import { toSingleLine } from '../base/text.ts'
 import {
   connectToTrustedListener,
@@ -48,8 +49,7 @@ interface RequestOptions {
 
 /** Returns a string that identifies the network namespace of this process among those of all hosts. */
 export function identifyNetworkNamespace(): string {
-  const bootId = readFileSync('/proc/sys/kernel/random/boot_id', 'latin1').trim()
-  return `${bootId} ${readlinkSync('/proc/self/ns/net')}`
+  return `${readBootId()} ${readlinkSync('/proc/self/ns/net')}`
 }
 
 /** Returns the address on which the API listens while dcos-net holds the standard port. */

@@ -200,10 +200,6 @@ export const OVERLAY_ERROR_CODES = {
 
 /** The error codes that belong neither to the HTTP API nor to overlay networks. */
 export const GENERAL_ERROR_CODES = {
-  ADDRESS_CLAIMS_UNREADABLE: {
-    summary: 'The saved addresses of named VIPs cannot be read',
-    hint: 'The file is ignored and rewritten; named VIPs get the addresses known to the cluster.',
-  },
   ADDRESS_RANGE_FULL: {
     summary: 'No free address for a named VIP',
     hint: 'Enlarge the VIP range (--vip-range); the VIP stays without an address until then.',
@@ -444,6 +440,10 @@ export const GENERAL_ERROR_CODES = {
   STATE_IN_USE: {
     summary: 'Another daemon uses the state directory',
     hint: 'Run only one daemon per host. Check the running one with `navstar status`.',
+  },
+  STATE_UNSUPPORTED: {
+    summary: 'The state directory is of an unsupported version',
+    hint: 'Install that version again, or move the directory away to start as a new node.',
   },
   STATE_WRITE_FAILED: {
     summary: 'The state directory cannot be written',

@@ -1,5 +1,5 @@
 /**
- * File helpers. They write files atomically through a temporary file, read JSON state files, and
+ * File helpers. They write files atomically through a temporary file, read JSON files, and
  * check the permissions of files with secrets. They also detect changes with `stat` or inotify, so
  * that an unchanged file need not be read again.
  */
@@ -14,8 +14,9 @@ import {
 } from 'node:fs'
 import { link, mkdir, open, readdir, readFile, rename, rm } from 'node:fs/promises'
 import { basename, dirname } from 'node:path'
-import * as v from 'valibot'
+import type * as v from 'valibot'
 import { type Clock, timeToNextPeriodMs, waitForCallback } from './clock.ts'
+import { parseJson } from './schema.ts'
 import type { Closeable } from './scope.ts'
 
 /** Replaces a file atomically, so that a reader sees either the old or the new content. */
@@ -94,45 +95,21 @@ export async function readOptionalFile(path: string): Promise<string | undefined
   }
 }
 
-/** The result of reading a state file. A file that exists but cannot be read counts as invalid. */
-export type StateFileReadResult<T> =
-  | { readonly kind: 'valid'; readonly value: T }
-  | { readonly kind: 'missing' }
-  | { readonly kind: 'invalid'; readonly error: unknown }
-
-/**
- * Reads a JSON file that an earlier run wrote, and parses it with a schema. It never throws.
- */
-export async function readStateFile<Schema extends v.GenericSchema>(
-  path: string,
-  schema: Schema,
-): Promise<StateFileReadResult<v.InferOutput<Schema>>> {
+/** Returns '' for a missing or unreadable file. */
+export function readTextOrEmptySync(path: string): string {
   try {
-    return toValidFile(schema, await readFile(path, 'utf8'))
-  } catch (error) {
-    return toFailedFile(error)
+    return readFileSync(path, 'utf8')
+  } catch {
+    return ''
   }
 }
 
-/** The synchronous version of {@link readStateFile}. */
-export function readStateFileSync<Schema extends v.GenericSchema>(
+/** Returns undefined if the file is missing or unreadable, or does not match the schema. */
+export async function readJsonFile<Schema extends v.GenericSchema>(
   path: string,
   schema: Schema,
-): StateFileReadResult<v.InferOutput<Schema>> {
-  try {
-    return toValidFile(schema, readFileSync(path, 'utf8'))
-  } catch (error) {
-    return toFailedFile(error)
-  }
-}
-
-function toValidFile<T>(schema: v.GenericSchema<unknown, T>, text: string): StateFileReadResult<T> {
-  return { kind: 'valid', value: v.parse(schema, JSON.parse(text)) }
-}
-
-function toFailedFile(error: unknown): StateFileReadResult<never> {
-  const isMissing = (error as NodeJS.ErrnoException).code === 'ENOENT'
-  return isMissing ? { kind: 'missing' } : { kind: 'invalid', error }
+): Promise<v.InferOutput<Schema> | undefined> {
+  return parseJson(schema, await readFile(path).catch(() => ''))
 }
 
 /**

@@ -1,33 +1,16 @@
-/**
- * Decides the owner of a DNS name to which several different labels or task names map, such as `/bank`
- * and `/ba/nk`. Each of them is a *claimant*. A node publishes its claims with the time since which
- * they exist, and every node serves the claimant with the earliest time. The result depends only on
- * the gossip records, so all nodes agree (ADR 23).
- *
- * This file chooses the times of this node's own claims:
- *
- * - A new claim is dated after every rival that the node can see, so a wrong clock takes no name.
- * - Until the node knows the cluster's claims, a new claim is provisional and loses to all final
- *   claims. Provisional claims become final in the order in which they were made.
- * - While a name is contested, a claim adopts the earliest time of the same claimant on any node. A
- *   service therefore keeps its name while its tasks are replaced.
- * - The times are saved in a state file, and are also recovered from the node's earlier records.
- */
-import { join } from 'node:path'
 import * as v from 'valibot'
 import type { NodeId } from '../model/node.ts'
 import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
-import { AsyncWakeupSignal, type Clock } from './clock.ts'
+import type { Clock } from './clock.ts'
 import type { DaemonContext } from './context.ts'
-import { readStateFile, replaceFile } from './files.ts'
 import { nonNegativeIntegerSchema } from './schema.ts'
+import { openStateFile } from './state-files.ts'
 import type { Table } from './table.ts'
 
 /** Stands for the time of a claim that has none, such as a PTR record or a malformed record. */
 export const LAST_RANK_MS: number = Number.MAX_SAFE_INTEGER
 /** Added to the time of a provisional claim, which puts it behind all final claims. */
 const PROVISIONAL_OFFSET_MS = 2 ** 45
-const MIN_SAVE_INTERVAL_MS = 1000
 
 /** The request of a label or task name for a DNS name. */
 export interface NameClaim {
@@ -264,40 +247,19 @@ interface NameSeniorityDependencies {
  * Restores this node's claims from a state file and from its earlier gossip records, and keeps the
  * file up to date until `ctx.scope` closes. Call it before the node publishes new records.
  */
-export async function openNameSeniority(
+export function openNameSeniority(
   ctx: Pick<DaemonContext, 'clock' | 'scope' | 'state' | 'stateDirectory'>,
-  fileName: string,
+  fileName: 'task-names.json' | 'vip-names.json',
   dependencies: NameSeniorityDependencies,
-): Promise<NameSeniority> {
-  const { clock, scope, state } = ctx
-  const path = join(ctx.stateDirectory, fileName)
-  const seniority = new NameSeniority(clock)
-  const file = await readStateFile(path, fileSchema)
-  if (file.kind === 'invalid') state.reportLoss(fileName, file.error)
-  if (file.kind === 'valid')
-    seniority.restore(file.value.map(([name, claimant, sinceMs]) => ({ name, claimant, sinceMs })))
-  scope.defer(restoreFromOwnRecords(seniority, dependencies))
-
-  const changed = new AsyncWakeupSignal()
-  let isSaved = true
-  const save = async (): Promise<void> => {
-    if (isSaved) return
-    isSaved = true
-    const rows = seniority.list().map(({ name, claimant, sinceMs }) => [name, claimant, sinceMs])
-    await state.write(fileName, () => replaceFile(path, JSON.stringify(rows)))
-  }
-  seniority.onChange(() => {
-    isSaved = false
-    changed.wake()
-  })
-  scope.defer(save)
-  scope.run(async (signal) => {
-    for (;;) {
-      await changed.wait({ signal })
-      await save()
-      await clock.sleep(MIN_SAVE_INTERVAL_MS, { signal })
-    }
-  })
+): NameSeniority {
+  const seniority = new NameSeniority(ctx.clock)
+  const file = openStateFile(ctx, fileName, fileSchema)
+  const saved = file.take() ?? []
+  seniority.restore(saved.map(([name, claimant, sinceMs]) => ({ name, claimant, sinceMs })))
+  ctx.scope.defer(restoreFromOwnRecords(seniority, dependencies))
+  const encode = () =>
+    seniority.list().map(({ name, claimant, sinceMs }) => [name, claimant, sinceMs])
+  seniority.onChange(() => file.saveSoon(encode))
   return seniority
 }
 

@@ -34,13 +34,18 @@ export class StateFileWriter {
   readonly #waiting = new Map<string, () => unknown>()
   /** The last error of each file whose write failed. */
   readonly #causes = new Map<string, unknown>()
+  /** The files that {@link writeSoon} is writing, or after whose write it pauses. */
+  readonly #paced = new Set<string>()
   readonly #serial = new SequentialAsyncTaskQueue()
   readonly #losses = new Map<string, NavstarError>()
   #cancelRetry: (() => void) | undefined
 
   constructor(ctx: WriterContext) {
     this.#ctx = ctx
-    ctx.scope.defer(() => this.#cancelRetry?.())
+    ctx.scope.defer(async () => {
+      this.#cancelRetry?.()
+      for (const name of this.#paced) await this.#serial.run(() => this.#attempt(name))
+    })
   }
 
   /**
@@ -53,6 +58,21 @@ export class StateFileWriter {
     this.#waiting.set(name, write)
     await this.#serial.run(() => this.#attempt(name))
     return !this.#waiting.has(name)
+  }
+
+  /** Like {@link write}, but in the background and with a pause between writes. Shutdown ends the pause. */
+  writeSoon(name: string, write: () => unknown, pauseMs: number): void {
+    const { clock, scope } = this.#ctx
+    this.#waiting.set(name, write)
+    if (this.#paced.has(name)) return
+    this.#paced.add(name)
+    scope.run(async (signal) => {
+      do {
+        await this.#serial.run(() => this.#attempt(name))
+        if (pauseMs > 0) await clock.sleep(pauseMs, { signal })
+      } while (this.#waiting.has(name) && !this.#causes.has(name))
+      this.#paced.delete(name)
+    })
   }
 
   /**

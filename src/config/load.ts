@@ -337,32 +337,16 @@ function jsonTypeOf(value: unknown): JsonType {
   return Number.isInteger(value) ? 'integer' : (typeof value as JsonType)
 }
 
-const LAST_GOOD_VERSION = 1
-
-const savedFileSchema = v.optional(
-  v.object({
-    path: v.string(),
-    mode: v.number(),
-    entries: v.array(v.object({ name: v.string(), value: v.unknown(), place: v.string() })),
-  }),
-)
-
-/**
- * Encodes `last-good-config.json`, the saved copy of the last working configuration. `file` is
- * undefined if the daemon started without a configuration file.
- */
-export function encodeLastGoodConfig(file: ConfigFile | undefined): string {
-  return JSON.stringify({ version: LAST_GOOD_VERSION, file })
-}
-
-/**
- * Decodes `last-good-config.json`. Returns undefined if it has a different format version.
- *
- * @throws Error if the content is malformed
- */
-export function decodeLastGoodConfig(
-  text: string,
-): { readonly file: ConfigFile | undefined } | undefined {
-  const { version, file } = v.parse(v.record(v.string(), v.unknown()), JSON.parse(text))
-  return version === LAST_GOOD_VERSION ? { file: v.parse(savedFileSchema, file) } : undefined
-}
+/** The content of `last-good-config.json`. `file` is absent if the daemon started without one. */
+export const lastGoodConfigSchema: v.GenericSchema<
+  unknown,
+  { readonly file?: ConfigFile | undefined }
+> = v.object({
+  file: v.optional(
+    v.object({
+      path: v.string(),
+      mode: v.number(),
+      entries: v.array(v.object({ name: v.string(), value: v.unknown(), place: v.string() })),
+    }),
+  ),
+})

@@ -17,6 +17,7 @@ import { HealthRegistry } from '../base/health.ts'
 import type { NameSeniority } from '../base/name-seniority.ts'
 import { VERSION } from '../base/paths.ts'
 import { StateFileWriter } from '../base/state-dir.ts'
+import { assertStateSupported } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../config/config.ts'
 import {
@@ -51,7 +52,7 @@ import { findMigrationState, Migration } from '../migration/migration.ts'
 import type { Ip } from '../model/ip.ts'
 import { describeMigration, isDcosNetExpected, isPassivePhase } from '../model/migration.ts'
 import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
-import { loadDrainedBackendStore, startMonitor } from '../monitor/monitor.ts'
+import { DrainedBackendStore, startMonitor } from '../monitor/monitor.ts'
 import { widenVtepRangeIfDefault } from '../overlay/config.ts'
 import { toClientFailureSources } from './client-failures.ts'
 import { toLocalDnsRecordSources } from './dns-records.ts'
@@ -128,9 +129,9 @@ export async function startDaemon(
   const inUse = { config, gossip, links, masters, networks, store: networking.overlay?.store }
   watchAddressesForbiddenForVips(ctx, reserved.ranges, inUse)
   hostAddresses.follow(ctx, { nodeIp, networks, reserved: reserved.ranges })
-  const drains = await loadDrainedBackendStore(ctx)
+  const drains = new DrainedBackendStore(ctx)
   drains.followPeerDrains(gossip)
-  const seniority = await openTaskNameSeniority(ctx, gossip, config.dns.domain)
+  const seniority = openTaskNameSeniority(ctx, gossip, config.dns.domain)
   const readServedNames = () => readServedVipNames(ctx, config.dns)
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
   const l4lb = await startL4lb(ctx, config.l4lb, { ...l4lbInputs, links })
@@ -205,6 +206,7 @@ async function openContext(
 ): Promise<DaemonContext> {
   const { clock, random, log, scope } = process
   await lockStateDirectory(process, stateDirectory)
+  assertStateSupported(stateDirectory)
   const registry = new Registry()
   registerProcessStatistics(registry, clock.wallMs())
   const health = new HealthRegistry(process)
@@ -214,16 +216,16 @@ async function openContext(
 }
 
 /** Selects the dataplane (eBPF, nftables or IPVS) and logs the reason for the choice. */
-async function chooseDataplane(
-  { log, state, stateDirectory }: DaemonContext,
-  config: DaemonConfig,
-) {
-  const selection = await selectDataplane(config.l4lb, stateDirectory)
+async function chooseDataplane(ctx: DaemonContext, config: DaemonConfig) {
+  const selection = await selectDataplane(config.l4lb, ctx)
   await selection.attachedPrograms.assertReachable(selection, config.l4lb)
-  const { damage } = selection.override
-  if (damage !== undefined) state.reportLoss('dataplane.json', damage)
   const { kind, reason, selectionReason, note } = selection.choice
-  log.info('dataplane chosen', { dataplane: kind, reason, selectionReason, ...(note && { note }) })
+  ctx.log.info('dataplane chosen', {
+    dataplane: kind,
+    reason,
+    selectionReason,
+    ...(note && { note }),
+  })
   return selection
 }
 
@@ -338,14 +340,12 @@ async function startDnsAfterBalancer(
   return startDns(ctx, dns, sources).finally(releaseStartupGarbage)
 }
 
-type DrainStore = Awaited<ReturnType<typeof loadDrainedBackendStore>>
-
 /** The producers of the records that this node publishes by gossip. */
 interface RecordSources {
   readonly dnsRecords: ReturnType<typeof publishDnsRecords>
   readonly l4lb: LoadBalancer
   readonly mesos: LocalMesosAgent
-  readonly drains: DrainStore
+  readonly drains: DrainedBackendStore
   readonly migration: Migration | undefined
   readonly networking: OverlaySubsystemHandle
 }
@@ -450,7 +450,7 @@ function toDaemonComponents(
 function startMonitorAndServeApi(
   ctx: DaemonContext,
   api: ApiServer,
-  { components: started, drains }: { components: DaemonComponents; drains: DrainStore },
+  { components: started, drains }: { components: DaemonComponents; drains: DrainedBackendStore },
 ): void {
   const components = {
     ...started,

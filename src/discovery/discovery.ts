@@ -7,10 +7,8 @@
  * sources do not have to wait. `lost-tasks.ts` handles the loss of the saved tasks.
  */
 
-import { readFile } from 'node:fs/promises'
-import { join } from 'node:path'
 import * as v from 'valibot'
-import { readStateFile, replaceFile } from '../base/files.ts'
+import { openStateFile, type StateFileName } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
 import type { Ip } from '../model/ip.ts'
 import { limitTask } from '../model/limits.ts'
@@ -127,9 +125,9 @@ async function startTaskSources(
   history: Promise<TaskHistory> | undefined,
 ): Promise<LocalTaskSources> {
   const recovery = new LostTaskRecovery()
-  const mesosFile = await openSavedTasks<Task>(ctx, 'mesos-tasks.json')
-  const dockerFile = await openSavedTasks<TaskWithoutAgentIp>(ctx, 'docker-tasks.json')
-  const nomadFile = await openSavedTasks<TaskWithoutAgentIp>(ctx, 'nomad-tasks.json')
+  const mesosFile = openSavedTasks<Task>(ctx, 'mesos-tasks.json')
+  const dockerFile = openSavedTasks<TaskWithoutAgentIp>(ctx, 'docker-tasks.json')
+  const nomadFile = openSavedTasks<TaskWithoutAgentIp>(ctx, 'nomad-tasks.json')
   const mesos = startMesosAgentPolling(ctx, options.mesos, {
     savedTasks: mesosFile.tasks,
     isExpected: () => recovery.isExpected('mesos'),
@@ -285,30 +283,6 @@ function toRecoverableSources({
   }
 }
 
-const SAVED_TASKS_VERSION = 1
-
-/**
- * The schema of the state file that preserves tasks across daemon restarts. The tasks in it are not
- * validated, because only the daemon writes this file.
- */
-const savedTasksSchema = v.object({
-  version: v.literal(SAVED_TASKS_VERSION),
-  bootId: v.optional(v.unknown()),
-  tasks: v.optional(v.unknown()),
-})
-
-/**
- * Builds the schema that reads tasks from a state file. It outputs an empty list if the host has
- * rebooted since the file was written, and null if the file has another format version.
- */
-function tasksOfBootSchema(bootId: string) {
-  const selectTasks = (saved: unknown) => {
-    if (!v.is(savedTasksSchema, saved)) return null
-    return saved.bootId === bootId ? (saved.tasks ?? undefined) : []
-  }
-  return v.pipe(v.unknown(), v.transform(selectTasks), v.nullable(v.array(v.any())))
-}
-
 /** The state file that holds the tasks of one source. */
 interface SavedTasksFile<T> {
   /**
@@ -323,25 +297,17 @@ interface SavedTasksFile<T> {
   keepSaved(table: Table<TaskKey, T>, maySave: () => boolean): () => void
 }
 
-async function openSavedTasks<T>(
-  { stateDirectory, state, scope }: DiscoveryContext,
-  fileName: string,
-): Promise<SavedTasksFile<T>> {
-  const path = join(stateDirectory, fileName)
-  const bootId = (await readFile('/proc/sys/kernel/random/boot_id', 'utf8')).trim()
-  const file = await readStateFile(path, tasksOfBootSchema(bootId))
-  if (file.kind === 'invalid') state?.reportLoss(fileName, file.error)
+function openSavedTasks<T>(ctx: DiscoveryContext, name: StateFileName): SavedTasksFile<T> {
+  // The tasks are not validated, because only the daemon writes this file.
+  const file = openStateFile<T[]>(ctx, name, v.array(v.any()))
   const keepSaved: SavedTasksFile<T>['keepSaved'] = (table, maySave) => {
-    const save = () =>
-      scope.run(async () => {
-        const { rows, isComplete } = table.snapshot
-        const encode = () =>
-          JSON.stringify({ version: SAVED_TASKS_VERSION, bootId, tasks: [...rows.values()] })
-        if (isComplete && maySave()) await state?.write(fileName, () => replaceFile(path, encode()))
-      })
+    const save = () => {
+      const { rows, isComplete } = table.snapshot
+      if (isComplete && maySave()) file.saveSoon(() => [...rows.values()])
+    }
     save()
-    scope.defer(table.onChange(save))
+    ctx.scope.defer(table.onChange(save))
     return save
   }
-  return { tasks: file.kind === 'valid' ? (file.value ?? undefined) : undefined, keepSaved }
+  return { tasks: file.status === 'expired' ? [] : file.take(), keepSaved }
 }

@@ -8,12 +8,11 @@ import { execFile } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { networkInterfaces } from 'node:os'
-import { join } from 'node:path'
 import { promisify } from 'node:util'
-import * as v from 'valibot'
 import { NavstarError } from '../base/errors.ts'
-import { readStateFile, replaceFile } from '../base/files.ts'
 import { runLoop } from '../base/health.ts'
+import { createParsedStringSchema } from '../base/schema.ts'
+import { openStateFile } from '../base/state-files.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import type { NodeIpOptions } from './config.ts'
 import type { LocalMesosAgent } from './mesos/mesos.ts'
@@ -21,8 +20,6 @@ import type { DiscoveryContext } from './source.ts'
 
 const DETECT_TIMEOUT_MS = 10_000
 const POLL_INTERVAL_MS = 1000
-const FILE = 'node-ip.json'
-const fileSchema = v.object({ address: v.string() })
 
 /** Documentation addresses (RFC 5737, RFC 3849), which only a default route matches. */
 const PROBE_DESTINATIONS = { udp4: '203.0.113.1', udp6: '2001:db8::1' } as const
@@ -32,20 +29,19 @@ const PROBE_DESTINATIONS = { udp4: '203.0.113.1', udp6: '2001:db8::1' } as const
  * is detected again every second, and `onPoll` is called after each detection.
  */
 export async function watchNodeIp(
-  { clock, scope, health, state, stateDirectory }: DiscoveryContext,
+  ctx: DiscoveryContext,
   { configured, listenAddress, isStandalone, resolverAddresses }: NodeIpOptions,
   { mesos, onPoll }: { readonly mesos: Pick<LocalMesosAgent, 'agentIp' | 'tasks'>; onPoll(): void },
 ): Promise<() => Ip | undefined> {
   if (configured !== undefined) return () => configured
-  const path = join(stateDirectory, FILE)
-  const file = await readStateFile(path, fileSchema)
-  let address = file.kind === 'valid' ? parseIp(file.value.address) : undefined
+  const file = openStateFile(ctx, 'node-ip.json', createParsedStringSchema(parseIp))
+  let address = file.take()
   const detect = async (): Promise<void> => {
     const found = await findDefaultSourceAddress(listenAddress)
     if (isStandalone) address = found ?? findLocalAddress(resolverAddresses)
     else if (found !== undefined && found !== address) {
       address = found
-      await state?.write(FILE, () => replaceFile(path, JSON.stringify({ address: found })))
+      await file.save(found)
     }
   }
   await detect()
@@ -55,7 +51,7 @@ export async function watchNodeIp(
     pause: POLL_INTERVAL_MS,
     isDeferred: true,
   } as const
-  runLoop({ clock, scope, health }, loop, async () => {
+  runLoop(ctx, loop, async () => {
     if (mesos.agentIp() === undefined) await detect()
     onPoll()
   })

@@ -159,7 +159,7 @@ async function checkDataplanes(config: DaemonConfig): Promise<DoctorCheckResult[
 }
 
 async function viewWithoutDaemon({ l4lb, gossip }: DaemonConfig): Promise<DataplaneStatusResponse> {
-  const { choice, probes } = await selectDataplane(l4lb, gossip.stateDirectory)
+  const { choice, probes } = await selectDataplane(l4lb, gossip)
   return buildDataplaneStatusResponse(l4lb, probes, { choice, retired: [] })
 }
 

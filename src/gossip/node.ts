@@ -458,7 +458,7 @@ export class GossipNode {
     const options = this.#options
     const { members } = this.#identity.state
     const saved = (await this.#journal?.read()) ?? []
-    const cached = await members.read()
+    const cached = members.saved
     const transport = await this.#openTransport(address).catch((error: unknown) => {
       this.#tables.markSettled() // The local tasks are served while the network is late.
       throw error

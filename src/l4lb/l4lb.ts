@@ -49,7 +49,7 @@ import { TenantAddressPolicy } from './vips/address-policy.ts'
 import { openVipAddressQuarantine } from './vips/address-quarantine.ts'
 import { cidrToVipRange } from './vips/address-space.ts'
 import { VipAllocator } from './vips/allocator.ts'
-import { VipAddressReservationFile } from './vips/claims.ts'
+import { openClaimFile } from './vips/claims.ts'
 import {
   addressToUnavailableIpRange,
   createLocalAddressTest,
@@ -173,7 +173,7 @@ export async function startL4lb(
   const { policy } = reserved
   const inKernel = await StartupKernelBackendMerger.readKernel(opened)
   const quarantine = await openVipAddressQuarantine(ctx, dependencies.readServedNames)
-  const seniority = await openVipNameSeniority(ctx, gossip)
+  const seniority = openVipNameSeniority(ctx, gossip)
   const taskBackends = watchTaskBackends(ctx, options, { tasks, policy })
   const readLocalAddressTest = () => createLocalAddressTest(links.snapshot.rows.values())
   const localBackends = drains.apply(taskBackends.records, readLocalAddressTest)
@@ -181,8 +181,8 @@ export async function startL4lb(
   const allocator = new VipAllocator(options.ranges.map(cidrToVipRange))
   const registry = scope.own(new BackendRegistry(ctx, { localBackends, gossip, allocator }))
   const nameOwners = scope.own(new VipNameOwners({ seniority, localBackends, registry, gossip }))
-  const file = new VipAddressReservationFile(ctx.stateDirectory)
-  const publisher = await BackendPublisher.start(ctx, options, {
+  const file = openClaimFile(ctx)
+  const publisher = BackendPublisher.start(ctx, options, {
     localBackends,
     gossip,
     allocator,

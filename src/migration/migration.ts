@@ -9,7 +9,8 @@ import * as v from 'valibot'
 import { raceWithAbort } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
-import { readStateFile, replaceFile } from '../base/files.ts'
+import { replaceFile } from '../base/files.ts'
+import { encodeState, openStateFile } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
 import type { Cidr } from '../model/cidr.ts'
@@ -64,14 +65,13 @@ const STATE_FILE = 'migration.json'
 const stateSchema = v.object({ phase: v.picklist(MIGRATION_PHASES), ignored: v.array(v.string()) })
 
 /** Returns the saved phase, or undefined if the file is missing or damaged. */
-export async function readMigrationState(directory: string): Promise<MigrationState | undefined> {
-  const file = await readStateFile(join(directory, STATE_FILE), stateSchema)
-  return file.kind === 'valid' ? file.value : undefined
+export function readMigrationState(stateDirectory: string): MigrationState | undefined {
+  return openStateFile({ stateDirectory }, STATE_FILE, stateSchema).take()
 }
 
 /** @throws Error from the file system */
 export function saveMigrationState(directory: string, state: MigrationState): Promise<void> {
-  return replaceFile(join(directory, STATE_FILE), JSON.stringify(state))
+  return replaceFile(join(directory, STATE_FILE), encodeState(STATE_FILE, state))
 }
 
 /**
@@ -91,7 +91,7 @@ export async function findMigrationState(
     await saveMigrationState(directory, { phase, ignored: [] }).catch(() => undefined)
     return { phase, ignored: [] }
   }
-  const { phase, ignored } = (await readMigrationState(directory)) ?? (await recover())
+  const { phase, ignored } = readMigrationState(directory) ?? (await recover())
   if (phase === 'blocked') return (await detectDcosNet()) ? { phase, ignored } : undefined
   const hasReturned = phase === 'finished' && (await detectDcosNet()) !== undefined
   return { phase: hasReturned ? 'handover' : phase, ignored }

@@ -1,19 +1,7 @@
-/**
- * Stores which of this node's backends an operator has drained, so that they get no new
- * connections.
- *
- * A drained backend is gossiped with weight 0, which peers of any version honour. Drains are saved
- * in `drains.json` and survive restarts. A host stays drained until it is undrained; the drain of a
- * single backend also ends when its task ends.
- *
- * The services file can list backends on other machines. Such a backend is drained with the member
- * that has its address, not with the node that lists it.
- */
-import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
 import * as v from 'valibot'
 import type { DaemonContext } from '../base/context.ts'
-import { readStateFile, replaceFile } from '../base/files.ts'
+import { openStateFile, type StateFile } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
 import {
   type BackendRecord,
@@ -29,38 +17,20 @@ import type { ClusterNodeAndServiceIndex } from './health/inventory.ts'
 import { isWholeHostDrained } from './health/timeline.ts'
 import type { GossipApiForMonitor } from './inputs.ts'
 import {
-  buildLenientArraySchema,
-  buildLenientObjectSchema,
-  lenientNumberSchema,
-  lenientTextSchema,
-} from './json.ts'
-import {
   decodeGossipedNodeStatus,
   NodeStatusPublisher,
   WHOLE_HOST_DRAIN_TARGET,
 } from './node-summary.ts'
 
-const FILE = 'drains.json'
-
-const fileSchema = v.pipe(
-  v.nonNullable(v.unknown()),
-  buildLenientObjectSchema({
-    drains: buildLenientArraySchema(
-      buildLenientObjectSchema({
-        target: v.optional(v.unknown()),
-        sinceMs: lenientNumberSchema,
-        origin: lenientTextSchema,
-        keys: buildLenientArraySchema(v.unknown()),
-      }),
-    ),
-  }),
-  v.transform((saved) => {
-    const drains = new Map<string, Drain>()
-    for (const { target, sinceMs = 0, keys, origin } of saved.drains) {
-      drains.set(String(target), { sinceMs, keys: keys as BackendRecordKey[], origin })
-    }
-    return drains
-  }),
+const fileSchema = v.array(
+  v.tuple([
+    v.string(),
+    v.object({
+      sinceMs: v.number(),
+      origin: v.optional(v.string()),
+      keys: v.array(v.custom<BackendRecordKey>((key) => typeof key === 'string')),
+    }),
+  ]),
 )
 
 type DrainsContext = Pick<DaemonContext, 'clock' | 'log' | 'scope' | 'state' | 'stateDirectory'>
@@ -72,7 +42,7 @@ type BackendTable = Table<BackendRecordKey, BackendRecord>
 interface Drain {
   readonly sinceMs: number
   /** The node that ordered the drain. */
-  readonly origin: string | undefined
+  readonly origin?: string | undefined
   /**
    * The unique keys of the drained backends. A key includes the task's identity, so a new task that
    * reuses the same address and port is not drained.
@@ -138,16 +108,6 @@ function listAddressesOfDrainedMembers(
 }
 
 /**
- * Loads the list of drained backends from `drains.json`. If it is unreadable, nothing is drained.
- */
-export async function loadDrainedBackendStore(ctx: DrainsContext): Promise<DrainedBackendStore> {
-  const path = join(ctx.stateDirectory, FILE)
-  const file = await readStateFile(path, fileSchema)
-  if (file.kind === 'invalid') ctx.state.reportLoss(FILE, file.error)
-  return new DrainedBackendStore(ctx, file.kind === 'valid' ? file.value : new Map())
-}
-
-/**
  * Stores which of this node's backends an operator has drained, or that the whole host is drained.
  */
 export class DrainedBackendStore {
@@ -158,15 +118,17 @@ export class DrainedBackendStore {
    */
   readonly summary: NodeStatusPublisher = new NodeStatusPublisher()
   readonly #ctx: DrainsContext
+  readonly #file: StateFile<[string, Drain][]>
   readonly #drains: Map<string, Drain>
   #input: BackendTable = new Table()
   readonly #output: BackendTable = new Table()
   #drainedPeerAddresses: ReadonlySet<Ip> = new Set()
   #readLocalAddressTest: () => LocalAddressTest = () => () => false
 
-  constructor(ctx: DrainsContext, drains: Map<string, Drain>) {
+  constructor(ctx: DrainsContext) {
     this.#ctx = ctx
-    this.#drains = drains
+    this.#file = openStateFile(ctx, 'drains.json', fileSchema)
+    this.#drains = new Map(this.#file.take())
     this.#publish()
   }
 
@@ -287,10 +249,7 @@ export class DrainedBackendStore {
   }
 
   async #save(): Promise<void> {
-    const { state, stateDirectory } = this.#ctx
     this.#publish()
-    const drains = [...this.#drains].map(([target, drain]) => ({ target, ...drain }))
-    const text = JSON.stringify({ version: 1, drains })
-    await state.write(FILE, () => replaceFile(join(stateDirectory, FILE), text))
+    await this.#file.save([...this.#drains])
   }
 }

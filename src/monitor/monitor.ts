@@ -1,6 +1,6 @@
 /**
  * Starts the cluster monitor. It reports the health and traffic of the whole cluster from any node,
- * and lets operators drain backends. The daemon calls `loadDrainedBackendStore` before it starts
+ * and lets operators drain backends. The daemon creates a `DrainedBackendStore` before it starts
  * the load balancer, so that a drained backend is never announced as active. It calls
  * `startMonitor` after all other components have started.
  */
@@ -13,7 +13,7 @@ import {
   registerDrainRpcHandlers,
   requestDrain,
 } from './drain-requests.ts'
-import { type DrainedBackendStore, loadDrainedBackendStore } from './drains.ts'
+import { DrainedBackendStore } from './drains.ts'
 import type {
   ClientFailureSources,
   GossipApiForMonitor,
@@ -38,11 +38,11 @@ export {
   askNodes,
   buildClusterOverview,
   buildServiceMap,
+  DrainedBackendStore,
   describeService,
   formatServiceId,
   listDrainedHostsAndBackends,
   listServices,
-  loadDrainedBackendStore,
   queryTrafficHistory,
   requestDrain,
   serviceIdOfBackend,

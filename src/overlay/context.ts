@@ -1,11 +1,7 @@
-/**
- * Types and small mechanisms that several subsystems of the overlay share: the tables that connect
- * them, detection of a changed node IP, the host's boot id, and a grace period for deletions.
- */
-import { readFile } from 'node:fs/promises'
 import { uptime } from 'node:os'
 import { formatWallTime, pollUntil } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
+import { readBootId } from '../base/state-files.ts'
 import type { Table } from '../base/table.ts'
 import type { RangeInUse } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
@@ -74,10 +70,8 @@ export interface HostBootIdAndUptime {
   uptimeMs(): number
 }
 
-/** Reads this host's boot id. **Source:** random(4), `/proc/sys/kernel/random/boot_id` */
-export async function readHostBootIdAndUptime(): Promise<HostBootIdAndUptime> {
-  const id = (await readFile('/proc/sys/kernel/random/boot_id', 'utf8')).trim()
-  return { id, uptimeMs: () => uptime() * 1000 }
+export function readHostBootIdAndUptime(): HostBootIdAndUptime {
+  return { id: readBootId(), uptimeMs: () => uptime() * 1000 }
 }
 
 /**

@@ -186,7 +186,7 @@ export async function startOverlay(
     isStoreEmbedded() || (gossip.clusterId !== undefined && gossip.endpoint() === undefined)
   if (store.location.kind === 'zookeeper' && store.location.digest === undefined)
     ctx.log.warn('the overlay store is unprotected', { cause: NO_CREDENTIALS })
-  const boot = await readHostBootIdAndUptime()
+  const boot = readHostBootIdAndUptime()
   const vtepRanges = [widenVtepRangeIfDefault(options), options.vtepRange6]
   const host = ctx.scope.own(await openNamespace())
   const kernel = await observeOverlay(host)

@@ -58,8 +58,8 @@ class TestNode {
 
   async start(): Promise<void> {
     const { ctx, gossip, tasks } = this
-    const seniority = await openVipNameSeniority(ctx, gossip)
-    const taskNames = await openTaskNameSeniority(ctx, gossip)
+    const seniority = openVipNameSeniority(ctx, gossip)
+    const taskNames = openTaskNameSeniority(ctx, gossip)
     const localBackends = new LocalTaskBackendTracker(ctx, {}, { tasks, policy: RULES }).records
     const allocator = new VipAllocator(L4LB_DEFAULTS.ranges.map(cidrToVipRange))
     const registry = new BackendRegistry(ctx, { localBackends, gossip, allocator })
@@ -71,18 +71,18 @@ class TestNode {
       for (const [key, service] of desired.update(changes, { nodeIp: undefined, moved }))
         this.#services.set(key, service)
     }
-      const owners = new VipNameOwners({ seniority, localBackends, registry, gossip })
-      desired.nameOwners = owners
-      owners.onChange((names) =>
-        update(
-          [],
-          [...names].filter((name) => desired.isContested(name)),
-        ),
-      )
+    const owners = new VipNameOwners({ seniority, localBackends, registry, gossip })
+    desired.nameOwners = owners
+    owners.onChange((names) =>
+      update(
+        [],
+        [...names].filter((name) => desired.isContested(name)),
+      ),
+    )
     update([...registry.records.snapshot.rows.values()].map((record) => [record, true]))
     registry.records.onChange((change) => update(toBackendRecordChanges(change)))
-    const file = { read: async () => ({ claims: new Map() }), write: async () => undefined }
-    const publisher = await BackendPublisher.start(ctx, L4LB_DEFAULTS, {
+    const file = { take: () => undefined, saveSoon: () => undefined }
+    const publisher = BackendPublisher.start(ctx, L4LB_DEFAULTS, {
       localBackends,
       gossip,
       allocator,
@@ -271,7 +271,6 @@ describe('the senior claimant keeps a name', () => {
     await cluster.start(1, { running: [BANK] })
     cluster.expectOwner(BANK)
   })
-
 
   test('except while its host is dead', async () => {
     const cluster = await contest()

@@ -35,7 +35,7 @@ async function start(directory: string, mesos = 'none', history?: TaskHistory) {
     const { rows, isComplete } = node.tasks.snapshot
     return isComplete ? [...rows.values()].map(({ name }) => name).sort() : 'incomplete'
   }
-  return { ...node, soon, names, file: flags.services, stop: () => ctx.scope.close() }
+  return { ...node, soon, names, file: flags['services-file'], stop: () => ctx.scope.close() }
 }
 
 test('tracks the services file, and keeps the last valid version after an error and a restart', async () => {
@@ -71,7 +71,7 @@ test('an agent that is down at the start keeps its tasks, unless the host reboot
     await node.stop()
   }
   const path = join(directory, 'mesos-tasks.json')
-  await writeFile(path, (await readFile(path, 'utf8')).replace('"bootId":"', '$&other'))
+  await writeFile(path, (await readFile(path, 'utf8')).replace('"boot":"', '$&other'))
   const rebooted = await start(directory, DOWN)
   await rebooted.soon(rebooted.names).toEqual([])
 })

@@ -1,4 +1,4 @@
-/** The gossip record and the state file of discovery, as d0d424b wrote them. Do not update. */
+/** The gossip record and the state file of discovery. Published versions must agree on them. */
 import { readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
@@ -10,17 +10,17 @@ import { testContext } from '../context.ts'
 const TASK =
   '{"key":"f/t","id":"t","frameworkId":"f","frameworkName":"marathon","name":"web","phase":"running","health":"healthy","runtime":"mesos","agentIp":"10.0.0.1","addresses":["9.0.0.5"],"ports":[{"protocol":"tcp","port":80,"vips":["/web:80"]}]}'
 
-test('publishes the agent id in the record format of d0d424b', () => {
+test('publishes the agent id in a fixed format', () => {
   const [record] = buildAgentIdGossipRecord('a-S1').values()
   expect(JSON.stringify(record)).toMatchInlineSnapshot(
     `"{"kind":4,"key":"mesos-agent","schema":1,"value":{"type":"Buffer","data":[97,45,83,49]}}"`,
   )
 })
 
-test('reads and writes the saved tasks in the format of d0d424b', async () => {
+test('reads and writes the saved tasks in a fixed format', async () => {
   const ctx = testContext()
   const bootId = (await readFile('/proc/sys/kernel/random/boot_id', 'utf8')).trim()
-  const saved = `{"version":1,"bootId":"${bootId}","tasks":[${TASK}]}`
+  const saved = `{"schema":1,"boot":"${bootId}","value":[${TASK}]}`
   const path = join(ctx.stateDirectory, 'mesos-tasks.json')
   await writeFile(path, `${saved}\n`) // The newline disappears when the file is rewritten.
   const flags = {

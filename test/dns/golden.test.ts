@@ -1,5 +1,5 @@
 /**
- * Pins the wire format of the gossip records that carry DNS data, as commit d0d424b encodes them.
+ * Pins the wire format of the gossip records that carry DNS data.
  * These bytes must not change.
  */
 import { expect, test } from 'vitest'
@@ -57,7 +57,7 @@ const GOLDEN: readonly { key: string; source: DnsGossipPayload; hex: string }[] 
   },
 ]
 
-test.for(GOLDEN)('encodes and decodes the record $key like d0d424b', ({ key, source, hex }) => {
+test.for(GOLDEN)('encodes and decodes the record $key', ({ key, source, hex }) => {
   const record = { kind: 3, schema: 1, key, value: new Uint8Array(Buffer.from(hex, 'hex')) }
   expect(encodeDnsGossipPayload(key, source)).toEqual(record)
   expect(decodeDnsGossipPayload(record)).toEqual(source)

@@ -1,6 +1,6 @@
 /**
  * Fixed samples of every gossip format, encoded by the current code. `golden.json` contains the
- * output of the same samples at commit d0d424b. Never regenerate that file: add entries to it.
+ * output of the same samples. Once a version is published, only add entries to that file.
  */
 import { createPrivateKey, createPublicKey } from 'node:crypto'
 import { MemberListHashTree } from '../../src/gossip/engine/replication/digest-tree.ts'

@@ -1,4 +1,4 @@
-/** Compares every gossip format with bytes that commit d0d424b produced. Mixed clusters rely on them. */
+/** Compares every gossip format with fixed bytes. Mixed clusters rely on them. */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { inflateRawSync } from 'node:zlib'
@@ -89,7 +89,7 @@ test('reads the state files', async () => {
     incarnation: 1_800_000_065,
     version: 1_800_000_000 * 2 ** 20 + 65_537,
   })
-  expect(await saved.members.read()).toEqual([aliveMessage])
+  expect(saved.members.saved).toEqual([aliveMessage])
 })
 
 test('exchanges RPC requests, results and errors as deflated JSON', async () => {

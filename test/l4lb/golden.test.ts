@@ -1,5 +1,5 @@
-/** Bytes and files that commit d0d424b produced. Old and new daemons must agree on them. */
-import { readFileSync } from 'node:fs'
+/** Fixed bytes and files. Old and new daemons must agree on them. */
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { Table } from '../../src/base/table.ts'
@@ -13,11 +13,11 @@ import {
   decodeVipAddressReservation,
   encodeVipAddressReservation,
 } from '../../src/l4lb/vips/allocator.ts'
-import { VipAddressReservationFile } from '../../src/l4lb/vips/claims.ts'
+import { openClaimFile } from '../../src/l4lb/vips/claims.ts'
 import { type LocalityZone, parseLocalityZone } from '../../src/model/node.ts'
 import type { LocalGossipRecord } from '../../src/model/record.ts'
 import { taskKeyOf } from '../../src/model/task.ts'
-import { testDirectory } from '../context.ts'
+import { testContext } from '../context.ts'
 import { ip, nodeId, port, record } from './records.ts'
 
 const CLAIM = {
@@ -96,11 +96,9 @@ test('a failure report keeps its encoding', () => {
 })
 
 test('address-claims.json keeps its format', async () => {
-  const directory = testDirectory()
-  const claims = new Map([['4/web.marathon', CLAIM]])
-  await new VipAddressReservationFile(directory).write(claims)
-  expect(readFileSync(join(directory, 'address-claims.json'), 'utf8')).toBe(
-    '{"4/web.marathon":{"address":"11.0.0.37","claimedAtMs":1700000000000,"releasedAtMs":1700000001000}}',
-  )
-  expect(await new VipAddressReservationFile(directory).read()).toEqual({ claims })
+  const ctx = testContext()
+  const value =
+    '[["4/web.marathon",{"address":"11.0.0.37","claimedAtMs":1700000000000,"releasedAtMs":1700000001000}]]'
+  writeFileSync(join(ctx.stateDirectory, 'address-claims.json'), `{"schema":1,"value":${value}}`)
+  expect(openClaimFile(ctx).take()).toEqual([['4/web.marathon', CLAIM]])
 })

@@ -5,7 +5,7 @@ import type { BackendRecord } from '../../src/model/backend.ts'
 import { taskKeyOf } from '../../src/model/task.ts'
 import { ClockSkewDetector } from '../../src/monitor/clock-skew.ts'
 import { ClientFailureTracker } from '../../src/monitor/health/failure-tracker.ts'
-import { loadDrainedBackendStore } from '../../src/monitor/monitor.ts'
+import { DrainedBackendStore } from '../../src/monitor/monitor.ts'
 import {
   decodeGossipedNodeStatus,
   NodeStatusPublisher,
@@ -48,7 +48,7 @@ describe('a drain', () => {
   const [one, other] = [record(), record({ port: port(9090) })]
   async function open(stateDirectory: string) {
     const advertised = new Table<BackendRecord['key'], BackendRecord>()
-    const drains = await loadDrainedBackendStore({ ...testContext(), stateDirectory })
+    const drains = new DrainedBackendStore({ ...testContext(), stateDirectory })
     const records = drains.apply(advertised, () => (address) => address === 'fd00::1')
     const weightsOf = (...all: BackendRecord[]) => {
       advertised.replace(new Map(all.map((each) => [each.key, each])))

@@ -1,6 +1,6 @@
 /**
- * Pins the formats that daemons of different versions share. The literals are the output of commit
- * d0d424b. A failure means that a mixed cluster or an upgrade would break.
+ * Pins the formats that daemons of different versions share. The literals are the output.
+ * A failure means that a mixed cluster or an upgrade would break.
  */
 import { createPrivateKey } from 'node:crypto'
 import { readFileSync, writeFileSync } from 'node:fs'
@@ -26,8 +26,7 @@ import {
   SUBNET_LEASES_DATABASE_PATH,
   VTEP_OWNERS_DATABASE_PATH,
 } from '../../src/overlay/subnets/schema.ts'
-import { VirtualClock } from '../../testbed/fakes/clock.ts'
-import { testDirectory } from '../context.ts'
+import { testContext } from '../context.ts'
 import { DCOS, documentOf, nodeIdOf, peerOf, seenBlockOf } from './cluster.ts'
 
 test('encodes and decodes the VTEP record', () => {
@@ -111,15 +110,11 @@ test('encodes and decodes the network catalog', () => {
 
 test('reads and writes overlay-claims.json', () => {
   const json =
-    '{"boot":"b","lease":{"claim":{"value":"{}","version":4},"since":{"nowMs":10,"wallMs":20}},"held":[{"pool":"vteps","index":5,"version":1}]}'
-  const [directory, clock] = [testDirectory(), new VirtualClock()]
-  const path = join(directory, 'overlay-claims.json')
-  const file = new SubnetAllocationStateFile(
-    directory,
-    { id: 'b', uptimeMs: () => clock.nowMs() },
-    clock,
-  )
-  writeFileSync(path, json)
-  file.write(file.read())
+    '{"schema":1,"value":{"boot":"b","lease":{"claim":{"value":"{}","version":4},"since":{"nowMs":10,"wallMs":20}},"held":[{"pool":"vteps","index":5,"version":1}]}}'
+  const ctx = testContext()
+  const path = join(ctx.stateDirectory, 'overlay-claims.json')
+  writeFileSync(path, `${json}\n`)
+  const file = new SubnetAllocationStateFile(ctx, { id: 'b', uptimeMs: () => ctx.clock.nowMs() })
+  file.save(file.saved)
   expect(readFileSync(path, 'utf8')).toBe(json)
 })

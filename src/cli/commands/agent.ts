@@ -6,12 +6,10 @@
  */
 import { on } from 'node:events'
 import { flushCompileCache } from 'node:module'
-import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
 import type { DaemonComponents } from '../../api/components.ts'
 import { systemClock } from '../../base/clock.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
-import { readOptionalFile, replaceFile } from '../../base/files.ts'
 import {
   createLog,
   createStandardErrorStream,
@@ -23,14 +21,14 @@ import { VERSION } from '../../base/paths.ts'
 import { systemRandom } from '../../base/random.ts'
 import { Scope } from '../../base/scope.ts'
 import type { StateFileWriter } from '../../base/state-dir.ts'
+import { openStateFile } from '../../base/state-files.ts'
 import { readSharedOptions } from '../../config/cluster.ts'
 import { composeConfig, type DaemonConfig } from '../../config/config.ts'
 import {
   type ConfigFile,
   type ConfigSources,
-  decodeLastGoodConfig,
   type EffectiveOptionValue,
-  encodeLastGoodConfig,
+  lastGoodConfigSchema,
   listEffectiveOptionValues,
 } from '../../config/load.ts'
 import { startDaemon } from '../../daemon/daemon.ts'
@@ -55,8 +53,6 @@ interface Configuration {
   readonly file: ConfigFile | undefined
 }
 
-const LAST_GOOD_FILE = 'last-good-config.json'
-
 /** Loads the newest configuration, and remembers the last good one as a fallback. */
 class ConfigLoader {
   /**
@@ -74,17 +70,15 @@ class ConfigLoader {
   readonly #args: ParsedArgs
   readonly #log: Log
   /**
-   * The path at which the last working configuration is saved. It is undefined unless the daemon
-   * runs under systemd. When the daemon is started by hand, an invalid configuration should produce
-   * an error and not a fallback.
+   * The directory of the last working configuration. It is undefined unless the daemon runs under
+   * systemd. When the daemon is started by hand, an invalid configuration should produce an error
+   * and not a fallback.
    */
-  readonly #lastGoodPath: string | undefined
+  readonly #directory = process.env['STATE_DIRECTORY']
 
   constructor(args: ParsedArgs, log: Log) {
-    const directory = process.env['STATE_DIRECTORY']
     this.#args = args
     this.#log = log
-    this.#lastGoodPath = directory && join(directory, LAST_GOOD_FILE)
   }
 
   /**
@@ -108,9 +102,13 @@ class ConfigLoader {
    */
   async saveLastGood(good: Configuration, state: StateFileWriter): Promise<void> {
     this.lastGood = good
-    const path = this.#lastGoodPath
-    const text = encodeLastGoodConfig(good.file)
-    if (path) await state.write(LAST_GOOD_FILE, () => replaceFile(path, text))
+    await this.#openFile(state)?.save({ file: good.file })
+  }
+
+  #openFile(state?: StateFileWriter) {
+    const stateDirectory = this.#directory
+    if (!stateDirectory) return undefined
+    return openStateFile({ stateDirectory, state }, 'last-good-config.json', lastGoodConfigSchema)
   }
 
   /**
@@ -132,9 +130,8 @@ class ConfigLoader {
    */
   async findFallback(current: Configuration | undefined): Promise<Configuration | undefined> {
     if (this.lastGood !== undefined) return this.lastGood === current ? undefined : this.lastGood
-    if (!this.#lastGoodPath) return undefined
     try {
-      const saved = decodeLastGoodConfig((await readOptionalFile(this.#lastGoodPath)) ?? '{}')
+      const saved = this.#openFile()?.take()
       if (saved === undefined || (current && isDeepStrictEqual(saved.file, current.file)))
         return undefined
       return await buildConfiguration(combineConfigSources(this.#args, saved.file))

@@ -212,7 +212,7 @@ async function dryRun(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
   config: DaemonConfig,
 ): Promise<UnappliedKernelChanges> {
-  const { choice } = await selectDataplane(config.l4lb, config.gossip.stateDirectory)
+  const { choice } = await selectDataplane(config.l4lb, config.gossip)
   const { kind, reason } = choice
   const { clock, random, log, scope } = ctx
   const { stateDirectory } = config.gossip

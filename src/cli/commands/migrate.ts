@@ -163,7 +163,7 @@ async function finish(args: ParsedArgs, view: MigrationView): Promise<void> {
     refuse('finish', `not serving yet: ${formatList(passive)}`, 'Run there: navstar migrate serve')
   // The phase is saved before dcos-net stops, so an interrupted run resumes without a comparison.
   const { stateDirectory } = (await loadConfig(args)).gossip
-  const isResumed = (await readMigrationState(stateDirectory))?.phase === 'finished'
+  const isResumed = readMigrationState(stateDirectory)?.phase === 'finished'
   if (!isResumed) await requireCleanCheck(args, 'finish')
   await requireConfirmation(args, 'Take over DNS, and stop dcos-net once all nodes have done so?')
   // In the second round, this shows that the daemon can still reload before dcos-net is stopped.
@@ -303,7 +303,7 @@ function assertClean(args: ParsedArgs, attempt: string, result: MigrationCheck):
 /** Saves the phase, and returns a function that restores the previous one. */
 async function savePhase(args: ParsedArgs, phase: MigrationPhase): Promise<() => Promise<void>> {
   const { stateDirectory } = (await loadConfig(args)).gossip
-  const before: MigrationState = (await readMigrationState(stateDirectory)) ?? {
+  const before: MigrationState = readMigrationState(stateDirectory) ?? {
     phase: 'blocked',
     ignored: [],
   }

@@ -14,7 +14,7 @@ import { fetchApi } from '../../api/client.ts'
 import type { NetworksView } from '../../api/routes/networks.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
 import { execCommand } from '../../base/exec.ts'
-import { readStateFile, replaceFile } from '../../base/files.ts'
+import { readJsonFile, replaceFile } from '../../base/files.ts'
 import { createLog } from '../../base/log.ts'
 import { CNI_PLUGIN_PATH } from '../../base/paths.ts'
 import {
@@ -231,11 +231,12 @@ async function fetchNetworkNames({ api }: DaemonConfig): Promise<readonly Networ
 }
 
 async function readInstallRecord(): Promise<readonly CniPluginDirectories[]> {
-  const file = await readStateFile(INSTALL_RECORD_PATH, installRecordSchema)
+  const file = await readJsonFile(INSTALL_RECORD_PATH, installRecordSchema)
   // Fail if the file exists but cannot be read or parsed. If this user cannot even check whether it
   // exists, because its directory is inaccessible, treat it as missing.
-  if (file.kind === 'invalid' && existsSync(INSTALL_RECORD_PATH)) throw file.error
-  return file.kind === 'valid' ? file.value : []
+  if (file === undefined && existsSync(INSTALL_RECORD_PATH))
+    throw new Error(`${INSTALL_RECORD_PATH} is unreadable or malformed`)
+  return file ?? []
 }
 
 async function recordInstall(directories: CniPluginDirectories): Promise<void> {

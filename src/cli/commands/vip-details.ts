@@ -23,9 +23,7 @@ export function formatVipFaults(vip: VipSummary): string[] {
   const local = vip.backends.filter(({ isHostLocal }) => isHostLocal)
   return [
     ...(vip.state === 'served' ? [] : [formatVipHeading(vip)]),
-    ...local.map(
-      ({ address }) => `${vip.service}: backend ${address} is ${HOST_LOCAL_NOTE}`,
-    ),
+    ...local.map(({ address }) => `${vip.service}: backend ${address} is ${HOST_LOCAL_NOTE}`),
   ]
 }
 

@@ -67,7 +67,6 @@ export function watchServicesFile(
   let version: FileVersion | undefined
   source.listUnresolved = () => listUnresolved(version?.entries ?? [], hosts)
   scope.run(async (signal) => {
-    await hosts.load()
     for await (const next of readVersions(ctx, path, log)) {
       // New names are resolved first, so that a service whose addresses are replaced by a name
       // always has backends.

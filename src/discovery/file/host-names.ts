@@ -6,16 +6,15 @@
  * saved in the state directory, because DNS is often not available yet when the daemon starts.
  */
 import { lookup } from 'node:dns/promises'
-import { join } from 'node:path'
 import * as v from 'valibot'
 import { NavstarError } from '../../base/errors.ts'
-import { readStateFile, replaceFile } from '../../base/files.ts'
+import { createParsedStringSchema } from '../../base/schema.ts'
+import { openStateFile, type StateFile } from '../../base/state-files.ts'
 import { type Cidr, cidrContains, isHostDependentAddress } from '../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily, parseIp } from '../../model/ip.ts'
 import type { DiscoveryContext } from '../source.ts'
 
-const STATE_FILE = 'services-hosts.json'
-const savedSchema = v.array(v.tuple([v.string(), v.array(v.string())]))
+const savedSchema = v.array(v.tuple([v.string(), v.array(createParsedStringSchema(parseIp))]))
 /** Limits the backends that one DNS answer can create. */
 const MAX_ADDRESSES_PER_FAMILY = 64
 
@@ -76,10 +75,10 @@ type HostNamesContext = Pick<DiscoveryContext, 'scope' | 'state' | 'stateDirecto
 
 /** The addresses of the host names that the services file uses. */
 export class BackendHostNames {
-  readonly #ctx: HostNamesContext
+  readonly #file: StateFile<[string, Ip[]][]>
   readonly #options: BackendHostOptions
   readonly #onChange: () => void
-  readonly #addresses = new Map<string, readonly Ip[]>()
+  readonly #addresses: Map<string, readonly Ip[]>
   readonly #failures = new Map<string, string>()
   readonly #pending = new Map<string, Promise<void>>()
   readonly #queue: LookupQueue
@@ -89,7 +88,8 @@ export class BackendHostNames {
 
   /** @param onChange called when the addresses or the failure of a name have changed */
   constructor(ctx: HostNamesContext, options: BackendHostOptions, onChange: () => void) {
-    this.#ctx = ctx
+    this.#file = openStateFile(ctx, 'services-hosts.json', savedSchema)
+    this.#addresses = new Map(this.#file.take())
     this.#options = options
     this.#onChange = onChange
     this.#queue = new LookupQueue(ctx.scope.signal)
@@ -97,17 +97,6 @@ export class BackendHostNames {
 
   get isEmpty(): boolean {
     return this.#names.size === 0
-  }
-
-  /** Loads the addresses that the previous daemon saved. */
-  async load(): Promise<void> {
-    const file = await readStateFile(join(this.#ctx.stateDirectory, STATE_FILE), savedSchema)
-    if (file.kind === 'invalid') this.#ctx.state?.reportLoss(STATE_FILE, file.error)
-    for (const [name, texts] of file.kind === 'valid' ? file.value : [])
-      this.#addresses.set(
-        name,
-        texts.flatMap((text) => parseIp(text) ?? []),
-      )
   }
 
   addressesOf(name: string): readonly Ip[] {
@@ -183,11 +172,7 @@ export class BackendHostNames {
     const hasMoved = addresses.join() !== before.join()
     if (hasMoved) this.#addresses.set(name, addresses)
     if (hasMoved || failure !== earlierFailure) this.#onChange()
-    if (!hasMoved) return
-    const { state, stateDirectory } = this.#ctx
-    await state?.write(STATE_FILE, () =>
-      replaceFile(join(stateDirectory, STATE_FILE), JSON.stringify([...this.#addresses])),
-    )
+    if (hasMoved) await this.#file.save([...this.#addresses])
   }
 
   /** `isCertain` is false if the resolver failed, and true if it answered, even with no address. */

@@ -10,9 +10,9 @@
 
 import { hash } from 'node:crypto'
 import { Resolver } from 'node:dns/promises'
-import { readFileSync } from 'node:fs'
 import { readdir } from 'node:fs/promises'
 import { hostname } from 'node:os'
+import { readTextOrEmptySync } from '../../base/files.ts'
 import { findListeners } from '../../kernel/listeners.ts'
 import { type Endpoint, isSameEndpoint, parseEndpoint } from '../../model/endpoint.ts'
 import { type Ip, isLoopback, isWildcard } from '../../model/ip.ts'
@@ -321,14 +321,6 @@ async function readFolder(folder: string, isWanted: (name: string) => boolean): 
 /** Returns '' for a missing or unreadable file, which the C library also treats as empty. */
 export async function readTextOrEmpty(path: string): Promise<string> {
   return readTextOrEmptySync(path) // An asynchronous read would wake the daemon four times.
-}
-
-function readTextOrEmptySync(path: string): string {
-  try {
-    return readFileSync(path, 'utf8')
-  } catch {
-    return ''
-  }
 }
 
 /** Returns the address of every resolver that the host uses or used before navstar, by any path. */

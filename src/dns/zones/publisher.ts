@@ -66,7 +66,7 @@ export function openTaskNameSeniority(
   ctx: Pick<DaemonContext, 'clock' | 'scope' | 'state' | 'stateDirectory'>,
   gossip: GossipTablesForDns['gossip'],
   domain?: string,
-): Promise<NameSeniority> {
+): NameSeniority {
   const kind = GOSSIP_RECORD_KINDS.names
   return openNameSeniority(ctx, 'task-names.json', {
     gossip,

@@ -8,7 +8,7 @@ import { mkdir, readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import * as v from 'valibot'
 import { NavstarError } from '../../base/errors.ts'
-import { readStateFile, replaceFile } from '../../base/files.ts'
+import { readJsonFile, replaceFile } from '../../base/files.ts'
 import { formatHostPort, type HostPort, parseHostPort } from '../../model/endpoint.ts'
 import type { Port } from '../../model/port.ts'
 import { GOSSIP_PORT } from '../config.ts'
@@ -96,8 +96,8 @@ export class JoinTokenStore {
   /** Returns undefined if the id is malformed or unknown, or if its file is damaged. */
   async find(id: string): Promise<IssuedToken | undefined> {
     if (!TOKEN_ID_PATTERN.test(id)) return undefined
-    const file = await readStateFile(this.#pathOf(id), issuedTokenSchema)
-    return file.kind === 'valid' ? { ...file.value, id } : undefined
+    const file = await readJsonFile(this.#pathOf(id), issuedTokenSchema)
+    return file && { ...file, id }
   }
 
   /** Lists the tokens, the one that expires first at the front. */

@@ -156,7 +156,7 @@ async function checkForClone(
   address: Ip | undefined,
 ): Promise<CloneCheckResult> {
   const { seeds, listen } = options
-  const known = (await state.members.read()).map(({ endpoint }) => endpoint)
+  const known = state.members.saved.map(({ endpoint }) => endpoint)
   const own = [address, ...hostAddresses()]
   const members = [...seeds, ...known].filter((member) => {
     // All nodes are configured with the same seed addresses, so skip this host's own.

@@ -1,8 +1,7 @@
 /**
  * The gossip files in the state directory. `identity.pem` contains the node's private key,
  * `counters.json` the counters that must never repeat after a restart, and `members.json` some
- * members through which to rejoin. File names and JSON keys must stay compatible with previous
- * releases. A failed write does not stop the node, and is retried.
+ * members through which to rejoin. A failed write does not stop the node, and is retried.
  */
 import { createPrivateKey } from 'node:crypto'
 import { existsSync } from 'node:fs'
@@ -16,13 +15,11 @@ import {
   checkSecretFileMode,
   createFileIfAbsent,
   readOptionalFile,
-  readStateFile,
   replaceFile,
-  replaceFileSync,
 } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
 import { nonNegativeIntegerSchema } from '../../base/schema.ts'
-import type { StateFileWriter } from '../../base/state-dir.ts'
+import { openStateFile, type StateContext, type StateFile } from '../../base/state-files.ts'
 import type { GossipEngine } from '../engine/engine.ts'
 import { decodeMessages, encodeMessages } from '../wire/codec.ts'
 import type { AliveMessage } from '../wire/messages.ts'
@@ -40,7 +37,7 @@ export interface PersistedGossipState {
   replaceIdentity(privateKeyPem: string): Promise<unknown>
 }
 
-type StateContext = Pick<DaemonContext, 'state' | 'log'>
+type KeyContext = Pick<DaemonContext, 'state' | 'log'>
 
 /** The file in the state directory that holds the node's private key. */
 export const IDENTITY_FILE = 'identity.pem'
@@ -58,7 +55,7 @@ const NOT_A_DIRECTORY: readonly unknown[] = ['EEXIST', 'ENOTDIR']
  * the path is not a directory
  */
 export async function openStateDirectory(
-  ctx: StateContext,
+  ctx: KeyContext,
   path: string,
   clusterId: string | undefined,
 ): Promise<PersistedGossipState> {
@@ -69,8 +66,8 @@ export async function openStateDirectory(
       throw new NavstarError('GOSSIP_STATE_UNUSABLE', { attempt: `use ${path}`, cause: error })
     return generateUnsavedIdentity(ctx, path)
   })
-  const counters = await IncarnationAndRecordVersionFile.open(ctx, path)
-  const members = new MemberCache(ctx, path, clusterId)
+  const counters = new IncarnationAndRecordVersionFile({ ...ctx, stateDirectory: path })
+  const members = new MemberCache({ ...ctx, stateDirectory: path }, clusterId)
   const replaceIdentity = (pem: string) =>
     ctx.state.write(IDENTITY_FILE, () => replaceFile(join(path, IDENTITY_FILE), pem))
   return { privateKeyPem, counters, members, replaceIdentity }
@@ -114,7 +111,7 @@ function findKeyDefect(pem: string): string | undefined {
  * renamed to `identity.damaged.pem`. In both cases, the node then starts with a new key and node
  * id, and removes its old id from the cluster.
  */
-async function setAsideDamagedKey({ state }: StateContext, directory: string): Promise<void> {
+async function setAsideDamagedKey({ state }: KeyContext, directory: string): Promise<void> {
   const path = join(directory, IDENTITY_FILE)
   const pem = await readOptionalFile(path).catch(() => undefined)
   if (pem === undefined && !existsSync(join(directory, COUNTERS_FILE))) return
@@ -127,10 +124,7 @@ async function setAsideDamagedKey({ state }: StateContext, directory: string): P
     await rename(path, join(directory, 'identity.damaged.pem')).catch(() => undefined)
 }
 
-async function generateUnsavedIdentity(
-  { state }: StateContext,
-  directory: string,
-): Promise<string> {
+async function generateUnsavedIdentity({ state }: KeyContext, directory: string): Promise<string> {
   const { privateKeyPem } = generateNodeKeyPair()
   await state.write(IDENTITY_FILE, async () => {
     if (!(await storeIdentity(directory, privateKeyPem)))
@@ -194,30 +188,16 @@ const VERSIONS_PER_SECOND = 2 ** 20
  * cloned.
  */
 export class IncarnationAndRecordVersionFile {
-  readonly #path: string
-  readonly #state: StateFileWriter
+  readonly #file: StateFile<Reserved>
   #reserved: Reserved
 
-  private constructor(path: string, state: StateFileWriter, reserved: Reserved) {
-    this.#path = path
-    this.#state = state
-    this.#reserved = reserved
-  }
-
   /**
-   * Reads `counters.json`, which stores this node's SWIM incarnation number and record version. An
-   * unreadable file is ignored. Both numbers are also derived from the current time at startup, so
-   * they do not repeat even without the file, unless the clock has gone back.
+   * Both numbers are also derived from the current time at startup, so they do not repeat even
+   * without the file, unless the clock has gone back.
    */
-  static async open(
-    { state }: StateContext,
-    directory: string,
-  ): Promise<IncarnationAndRecordVersionFile> {
-    const path = join(directory, COUNTERS_FILE)
-    const file = await readStateFile(path, countersSchema)
-    if (file.kind === 'invalid') state.reportLoss(COUNTERS_FILE, file.error)
-    const reserved = file.kind === 'valid' ? file.value : { incarnation: 0, version: 0 }
-    return new IncarnationAndRecordVersionFile(path, state, reserved)
+  constructor(ctx: StateContext) {
+    this.#file = openStateFile(ctx, COUNTERS_FILE, countersSchema)
+    this.#reserved = this.#file.take() ?? { incarnation: 0, version: 0 }
   }
 
   /** True if this node has gossiped before. */
@@ -240,7 +220,7 @@ export class IncarnationAndRecordVersionFile {
     const seedAddress = isSeed ? address : this.seedAddress
     if (address === this.address && seedAddress === this.seedAddress) return
     this.#reserved = { ...this.#reserved, address, seedAddress }
-    this.#write()
+    this.#file.saveSync(this.#reserved)
   }
 
   /**
@@ -270,17 +250,10 @@ export class IncarnationAndRecordVersionFile {
       incarnation: Math.max(reserved.incarnation, incarnation + STRIDE.incarnation),
       version: Math.max(reserved.version, version + STRIDE.version),
     }
-    this.#write()
-  }
-
-  #write(): void {
-    this.#state.writeSync(COUNTERS_FILE, () =>
-      replaceFileSync(this.#path, JSON.stringify({ format: 1, ...this.#reserved })),
-    )
+    this.#file.saveSync(this.#reserved)
   }
 }
 
-const MEMBERS_FILE = 'members.json'
 const MAX_MEMBERS = 50
 const SAVE_INTERVAL_MS = 10_000
 
@@ -298,26 +271,22 @@ const membersSchema = v.object({
  * configured seed address answers.
  */
 class MemberCache {
-  readonly #path: string | undefined
+  /** The members of the previous run. Empty if the file is invalid or from another cluster. */
+  readonly saved: readonly AliveMessage[]
+  readonly #file: StateFile<v.InferOutput<typeof membersSchema>> | undefined
   readonly #clusterId: string | undefined
-  readonly #ctx: StateContext
-  #written = ''
 
   /** On a standalone node (no `clusterId`), no members are read or saved. */
-  constructor(ctx: StateContext, directory: string, clusterId: string | undefined) {
-    this.#path = clusterId === undefined ? undefined : join(directory, MEMBERS_FILE)
+  constructor(ctx: StateContext, clusterId: string | undefined) {
+    if (clusterId !== undefined) this.#file = openStateFile(ctx, 'members.json', membersSchema)
     this.#clusterId = clusterId
-    this.#ctx = ctx
+    this.saved = this.#decode(this.#file?.take())
   }
 
-  /** Returns the saved members, or an empty list if the file is invalid or from another cluster. */
-  async read(): Promise<readonly AliveMessage[]> {
-    const path = this.#path
-    if (path === undefined) return []
-    const file = await readStateFile(path, membersSchema)
-    if (file.kind === 'invalid') this.#ctx.state.reportLoss(MEMBERS_FILE, file.error)
-    if (file.kind !== 'valid') return []
-    const { clusterId, members } = file.value
+  #decode({
+    clusterId,
+    members,
+  }: v.InferOutput<typeof membersSchema> = {}): readonly AliveMessage[] {
     if (clusterId !== this.#clusterId || members === undefined) return []
     const { messages } = decodeMessages(Buffer.from(members, 'base64'))
     return messages.filter((message) => message.kind === 'alive').slice(0, MAX_MEMBERS)
@@ -342,13 +311,9 @@ class MemberCache {
    * keeps the members that it knew.
    */
   async write(aliveMessages: readonly AliveMessage[]): Promise<void> {
-    const path = this.#path
-    if (path === undefined || aliveMessages.length === 0) return
+    if (aliveMessages.length === 0) return
     const bytes = encodeMessages(aliveMessages.slice(0, MAX_MEMBERS))
     const members = Buffer.from(bytes).toString('base64')
-    if (members === this.#written) return
-    this.#written = members
-    const content = JSON.stringify({ format: 1, clusterId: this.#clusterId, members })
-    await this.#ctx.state.write(MEMBERS_FILE, () => replaceFile(path, content))
+    await this.#file?.save({ clusterId: this.#clusterId, members })
   }
 }

@@ -30,26 +30,24 @@ import {
 import type { L4lbOptions } from '../config.ts'
 import { l4lbMetrics } from '../metrics.ts'
 import { decodeVipAddressReservation, type VipAllocator } from '../vips/allocator.ts'
-import { LocalVipAddressReservations, type VipAddressReservationFile } from '../vips/claims.ts'
+import { type ClaimFile, LocalVipAddressReservations } from '../vips/claims.ts'
 import { toNameClaim } from '../vips/name-owners.ts'
 import { encodeBackendsAsGossipRecord } from './codec.ts'
 import type { GossipApiForLoadBalancer } from './registry.ts'
 
-type PublisherContext = Pick<DaemonContext, 'clock' | 'log' | 'registry' | 'scope' | 'state'>
+type PublisherContext = Pick<DaemonContext, 'clock' | 'log' | 'registry' | 'scope'>
 type PublisherOptions = Pick<L4lbOptions, 'addressCoolDownMs'>
 
 export interface BackendPublisherDependencies {
   readonly localBackends: Table<BackendRecordKey, BackendRecord>
   readonly gossip: Pick<GossipApiForLoadBalancer, 'self' | 'records' | 'whenJoinSettled'>
   readonly allocator: VipAllocator
-  readonly file: Pick<VipAddressReservationFile, 'read' | 'write'>
+  readonly file: Pick<ClaimFile, 'take' | 'saveSoon'>
   /** The times of the labels' claims on their DNS names. Without it, backends are published undated. */
   readonly seniority?: Pick<NameSeniority, 'sinceMsOf' | 'onChange'>
 }
 
 const COOL_DOWN_CHECK_MS = 10_000
-/** The minimum interval between two writes of `address-claims.json`. */
-const MIN_SAVE_INTERVAL_MS = 1000
 
 /** Keeps the gossip records that announce this node's backends and VIP addresses up to date. */
 export class BackendPublisher {
@@ -69,12 +67,9 @@ export class BackendPublisher {
   readonly #sets: LocalBackendSets
   readonly #claims: LocalVipAddressReservations
   readonly #wakeup = new AsyncWakeupSignal()
-  readonly #saveWakeup = new AsyncWakeupSignal()
   readonly #unsubscribers: readonly (() => void)[]
   #isJoinSettled = false
   #isReady = false
-  #isSaved = true
-  #problem: NavstarError | undefined
 
   private constructor(
     ctx: PublisherContext,
@@ -118,36 +113,28 @@ export class BackendPublisher {
    * Restores this node's VIP address reservations from disk, and starts a publisher that runs until
    * `ctx.scope` closes.
    */
-  static async start(
+  static start(
     ctx: PublisherContext,
     options: PublisherOptions,
     dependencies: BackendPublisherDependencies,
-  ): Promise<BackendPublisher> {
-    const { claims, problem } = await dependencies.file.read()
+  ): BackendPublisher {
+    const claims = new Map(dependencies.file.take())
     const publisher = new BackendPublisher(ctx, options, dependencies)
-    const isLost = problem !== undefined || claims.size === 0
     publisher.#claims.restore(
-      isLost ? new Map([...findOwnClaims(dependencies.gossip), ...claims]) : claims,
+      claims.size > 0 ? claims : new Map(findOwnClaims(dependencies.gossip)),
     )
     publisher.#onBackendsChanged(dependencies.localBackends.snapshot.rows.keys())
-    if (problem !== undefined)
-      publisher.#log.warn('failed to restore saved address claims', { error: problem })
-    publisher.#problem = problem
     // Peers trust a restarted node's backends as soon as it publishes any record, so the first
     // publication must already replace the old backends.
     publisher.#flush()
     ctx.scope.own(publisher)
     ctx.scope.run((signal) => publisher.#run(signal))
-    ctx.scope.run((signal) => publisher.#runSaver(signal))
     return publisher
   }
 
-  /**
-   * Returns an error for each VIP with too many backends for one gossip record, and one if
-   * `address-claims.json` is unreadable.
-   */
+  /** Returns an error for each VIP with too many backends for one gossip record. */
   problems(): readonly NavstarError[] {
-    return [...this.#sets.problems, ...(this.#problem === undefined ? [] : [this.#problem])]
+    return [...this.#sets.problems]
   }
 
   /** Publishes changed gossip records and expires unused VIP address reservations until aborted. */
@@ -164,20 +151,8 @@ export class BackendPublisher {
     }
   }
 
-  /** Writes the VIP address reservations to disk after each change, until the signal aborts. */
-  async #runSaver(signal: AbortSignal): Promise<void> {
-    const { clock } = this.#ctx
-    for (;;) {
-      await this.#saveWakeup.wait({ signal })
-      await this.#save()
-      await clock.sleep(MIN_SAVE_INTERVAL_MS, { signal })
-    }
-  }
-
-  /** Stops listening for changes, and writes any unsaved VIP address reservations to disk. */
-  async close(): Promise<void> {
+  close(): void {
     for (const stop of this.#unsubscribers) stop()
-    if (!this.#isSaved) await this.#save()
   }
 
   #onBackendsChanged(keys: Iterable<BackendRecordKey>): void {
@@ -207,19 +182,9 @@ export class BackendPublisher {
     this.#isReady = isReady
     if (isFirst) this.#claims.deferToPeers()
     const changed = isReady ? this.#claims.flush({ wallMs: clock.wallMs(), isOwnComplete }) : []
-    if (changed.length > 0) {
-      this.#isSaved = false
-      this.#saveWakeup.wake()
-    }
+    if (changed.length > 0) this.#file.saveSoon(() => [...this.#claims.claims])
     const claims = isFirst ? this.#claims.records() : changed
     this.records.update([...this.#sets.flush(), ...claims], isOwnComplete && isReady)
-  }
-
-  async #save(): Promise<void> {
-    this.#isSaved = true
-    const write = () => this.#file.write(this.#claims.claims)
-    if (await this.#ctx.state.write('address-claims.json', write)) this.#problem = undefined
-    else this.#isSaved = false
   }
 }
 

@@ -145,7 +145,7 @@ export class DataplaneSwitcher {
 
   async #switchTo(wanted: 'auto' | DataplaneKind): Promise<DataplaneSwitchResult> {
     const { dataplane, selection } = this.#dependencies
-    const { state, registry } = this.#ctx
+    const { registry } = this.#ctx
     const options = this.#options
     if (options.migration !== undefined) {
       throw new NavstarError('DATAPLANE_SWITCH_FAILED', {
@@ -178,7 +178,7 @@ export class DataplaneSwitcher {
     const selectionReason =
       override === undefined ? choice.selectionReason : 'selected by navstar host dataplane switch'
     this.#choice = { kind, isUsable: true, reason, selectionReason }
-    if (!(await state.write('dataplane.json', () => selection.override.write(override))))
+    if (!(await selection.override.save(override)))
       notes.push(
         'the switch is not saved yet and will be lost unless the state directory becomes writable before the next start',
       )
@@ -192,8 +192,7 @@ export class DataplaneSwitcher {
   }
 
   #recordBpfPrograms(areAttached: boolean): void {
-    const file = this.#dependencies.selection.attachedPrograms
-    this.#ctx.state.writeSync(file.name, () => file.write(areAttached))
+    this.#dependencies.selection.attachedPrograms.save(areAttached)
   }
 
   #services(): Iterable<Service> {

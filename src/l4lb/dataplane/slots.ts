@@ -147,10 +147,6 @@ export function packUint32s(values: readonly number[]): Uint8Array {
   return bytes
 }
 
-function readUint16(bytes: Uint8Array, offset: number): number {
-  return (bytes[offset] ?? 0) | ((bytes[offset + 1] ?? 0) << 8)
-}
-
 /**
  * V8 stores typed arrays up to this size inside its heap, and accessing `.buffer` forces it to move
  * them out. For such small arrays, copying the bytes is faster.

@@ -1,19 +1,6 @@
-/**
- * Prevents a cached DNS answer from leading a client to the wrong service after a VIP's IP address
- * is reassigned.
- *
- * When a named VIP gives up an address, the address is quarantined until cached answers have
- * expired. It has no backends during that time, so connections to it are refused.
- *
- * The last VIP name that used each address is saved in `vip-owners.json`, because `navstar-dns`
- * keeps answering while the daemon restarts.
- */
-import { join } from 'node:path'
 import * as v from 'valibot'
-import { AsyncWakeupSignal } from '../../base/clock.ts'
-import type { DaemonContext } from '../../base/context.ts'
-import { readStateFile, replaceFile } from '../../base/files.ts'
 import { createParsedStringSchema } from '../../base/schema.ts'
+import { openStateFile, type StateContext } from '../../base/state-files.ts'
 import { DNS_TTL_SECONDS } from '../../model/dns-name.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
 
@@ -119,8 +106,6 @@ export class VipAddressQuarantine {
   }
 }
 
-const FILE = 'vip-owners.json'
-const MIN_SAVE_INTERVAL_MS = 1000
 const fileSchema = v.array(v.tuple([createParsedStringSchema(parseIp), v.string()]))
 
 /**
@@ -130,36 +115,13 @@ const fileSchema = v.array(v.tuple([createParsedStringSchema(parseIp), v.string(
  * @param readServedNames reads the same mapping from the DNS server, if the file is lost
  */
 export async function openVipAddressQuarantine(
-  {
-    clock,
-    scope,
-    state,
-    stateDirectory,
-  }: Pick<DaemonContext, 'clock' | 'scope' | 'state' | 'stateDirectory'>,
+  ctx: StateContext,
   readServedNames?: () => Promise<ReadonlyMap<Ip, string>>,
 ): Promise<VipAddressQuarantine> {
-  const path = join(stateDirectory, FILE)
-  const file = await readStateFile(path, fileSchema)
-  if (file.kind === 'invalid') state.reportLoss(FILE, file.error)
-  const wakeup = new AsyncWakeupSignal()
-  const owners = file.kind === 'valid' ? file.value : [...((await readServedNames?.()) ?? [])]
-  let isSaved = file.kind === 'valid' || (file.kind !== 'invalid' && owners.length === 0)
-  const quarantine = new VipAddressQuarantine(owners, () => {
-    isSaved = false
-    wakeup.wake()
-  })
-  const save = async () => {
-    if (isSaved) return
-    isSaved = true
-    await state.write(FILE, () => replaceFile(path, JSON.stringify([...quarantine.owners])))
-  }
-  scope.run(async (signal) => {
-    for (;;) {
-      await wakeup.wait({ signal })
-      await save()
-      await clock.sleep(MIN_SAVE_INTERVAL_MS, { signal })
-    }
-  })
-  scope.defer(save)
+  const file = openStateFile(ctx, 'vip-owners.json', fileSchema)
+  const owners = file.take() ?? [...((await readServedNames?.()) ?? [])]
+  const save = () => file.saveSoon(() => [...quarantine.owners])
+  const quarantine: VipAddressQuarantine = new VipAddressQuarantine(owners, save)
+  if (file.status === 'damaged' || owners.length > 0) save()
   return quarantine
 }

@@ -9,12 +9,9 @@
  * reservation remains for a cooldown period.
  */
 
-import { mkdir } from 'node:fs/promises'
-import { join } from 'node:path'
 import * as v from 'valibot'
-import { NavstarError } from '../../base/errors.ts'
-import { readStateFile, replaceFile } from '../../base/files.ts'
 import { createParsedStringSchema, nonNegativeIntegerSchema } from '../../base/schema.ts'
+import { openStateFile, type StateContext, type StateFile } from '../../base/state-files.ts'
 import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
@@ -233,76 +230,22 @@ function toRecordChange([key, claim]: ClaimChange): readonly [
   return [id, claim && encodeVipAddressReservation(key, claim)]
 }
 
-/**
- * Checks only that `address-claims.json` holds an object. Its values are parsed one by one, so that
- * one malformed value does not discard the whole file.
- */
-const claimFileSchema = v.custom<object>(
-  (json) => typeof json === 'object' && json !== null && !Array.isArray(json),
-  'it is not a JSON object',
-)
-
 const savedClaimSchema = v.object({
   address: createParsedStringSchema(parseIp),
   claimedAtMs: nonNegativeIntegerSchema,
   releasedAtMs: v.exactOptional(nonNegativeIntegerSchema),
 })
 
-/**
- * Reads and writes `address-claims.json` in the state directory:
- * `{"4/web.marathon": {"address": "11.0.0.37", "claimedAtMs": 1700000000000}, …}`
- */
-export class VipAddressReservationFile {
-  readonly #directory: string
-  readonly #path: string
+const fileSchema = v.array(
+  v.pipe(
+    v.tuple([v.string(), savedClaimSchema]),
+    v.check(([key, { address }]) => familyOf(address) === parseVipReservationKey(key)?.family),
+  ),
+)
 
-  /** @param directory the daemon's state directory; the first write creates it if necessary */
-  constructor(directory: string) {
-    this.#directory = directory
-    this.#path = join(directory, 'address-claims.json')
-  }
+/** Holds pairs such as `["4/web.marathon", {"address": "11.0.0.37", "claimedAtMs": 1700000000000}]`. */
+export type ClaimFile = StateFile<readonly (readonly [string, VipAddressReservation])[]>
 
-  /**
-   * Reads the saved VIP address reservations and never throws. Malformed ones are skipped and
-   * reported in `problem`. A missing file yields an empty result.
-   */
-  async read(): Promise<{
-    readonly claims: SavedVipAddressReservations
-    readonly problem?: NavstarError
-  }> {
-    const claims = new Map<string, VipAddressReservation>()
-    const withProblem = (cause: unknown) => {
-      const attempt = `read ${this.#path}`
-      return { claims, problem: new NavstarError('ADDRESS_CLAIMS_UNREADABLE', { attempt, cause }) }
-    }
-    const file = await readStateFile(this.#path, claimFileSchema)
-    if (file.kind === 'missing') return { claims }
-    if (file.kind === 'invalid') return withProblem(file.error)
-    const skipped: string[] = []
-    for (const [key, value] of Object.entries(file.value)) {
-      const claim = parseClaim(key, value)
-      if (claim === undefined) skipped.push(key.slice(0, 80))
-      else claims.set(key, claim)
-    }
-    if (skipped.length === 0) return { claims }
-    return withProblem(new Error(`${skipped.length} claims are malformed, first ${skipped[0]}`))
-  }
-
-  /** Replaces `address-claims.json` atomically. @throws Error from the file system */
-  async write(claims: SavedVipAddressReservations): Promise<void> {
-    await mkdir(this.#directory, { recursive: true, mode: 0o700 })
-    await replaceFile(this.#path, JSON.stringify(Object.fromEntries(claims)))
-  }
-}
-
-/**
- * Parses one saved VIP address reservation. Returns undefined if it is malformed, or if its address
- * does not match the IP version in `key`.
- */
-function parseClaim(key: string, json: unknown): VipAddressReservation | undefined {
-  const result = v.safeParse(savedClaimSchema, json)
-  if (!result.success) return undefined
-  return familyOf(result.output.address) === parseVipReservationKey(key)?.family
-    ? result.output
-    : undefined
+export function openClaimFile(ctx: StateContext): ClaimFile {
+  return openStateFile(ctx, 'address-claims.json', fileSchema)
 }

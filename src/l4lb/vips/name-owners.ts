@@ -73,7 +73,7 @@ export function resolveNameCollision(
 export function openVipNameSeniority(
   ctx: Pick<DaemonContext, 'clock' | 'scope' | 'state' | 'stateDirectory'>,
   gossip: Pick<GossipApiForLoadBalancer, 'self' | 'records'>,
-): Promise<NameSeniority> {
+): NameSeniority {
   return openNameSeniority(ctx, 'vip-names.json', {
     gossip,
     kind: GOSSIP_RECORD_KINDS.backends,

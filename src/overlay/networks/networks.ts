@@ -10,15 +10,14 @@
  */
 
 import { hash } from 'node:crypto'
-import { readFile } from 'node:fs/promises'
-import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
+import * as v from 'valibot'
 import { AsyncWakeupSignal } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
-import { replaceFile } from '../../base/files.ts'
 import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
 import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
+import { openStateFile, type StateFile } from '../../base/state-files.ts'
 import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import type { UnavailableIpRange } from '../../model/cidr.ts'
 import {
@@ -133,7 +132,7 @@ export class OverlayNetworkRegistry {
   ): Promise<OverlayNetworkRegistry> {
     const networks = new OverlayNetworkRegistry(ctx, deps)
     const shared = networks.#shared
-    await shared.restore()
+    shared.restore()
     const isOutage = (error?: NavstarError) => error?.code === 'STORE_UNREACHABLE'
     // The client of the embedded store reports its outages itself, and sooner.
     ctx.health.watch(
@@ -301,7 +300,6 @@ function deriveId({ name, ranges }: NetworkDefinition): NetworkId {
   return hash('sha256', `${name} ${ranges.map(formatNetworkRange)}`).slice(0, 16) as NetworkId
 }
 
-const FILE = 'networks.json'
 const BACKOFF: BackoffPolicy = { baseMs: 250, maxMs: 10_000 }
 /**
  * The network definitions are reread from the store at this interval, in case a watch notification
@@ -332,14 +330,13 @@ export class NetworkDefinitionsReplica {
   readonly #store: KeyValueStore
   readonly #deps: NetworkRegistryDependencies
   readonly #onChange: (document: OverlayNetworkCatalog, isCurrent: boolean) => void
-  readonly #path: string
+  readonly #file: StateFile<OverlayNetworkCatalog>
   readonly #authenticator: CatalogAuthenticator
   /**
    * Serializes requests to the shared database, so that a late response cannot overwrite newer
    * network definitions.
    */
   readonly #serial = new SequentialAsyncTaskQueue()
-  #savedText: string | undefined
 
   /**
    * `onChange` is called with each new version of the network definitions. Its `isCurrent` argument
@@ -355,22 +352,20 @@ export class NetworkDefinitionsReplica {
     this.#deps = deps
     this.#onChange = onChange
     this.#authenticator = new CatalogAuthenticator(ctx.clock, deps.trust)
-    this.#path = join(ctx.stateDirectory, FILE)
+    const schema = v.pipe(
+      v.looseObject({}),
+      v.transform((json) => OverlayNetworkCatalog.parse(JSON.stringify(json))),
+    )
+    this.#file = openStateFile(ctx, 'networks.json', schema)
   }
 
   /** Loads the network definitions from the cache file on disk, if it is readable. */
-  async restore(): Promise<void> {
-    try {
-      this.#savedText = await readFile(this.#path, 'utf8')
-      const saved = OverlayNetworkCatalog.parse(this.#savedText)
-      // A standalone node saves whatever the store holds.
-      this.document = this.#authenticator.isTagged(saved) ? saved : saved.withBoundedRevisions()
-      this.#onChange(this.document, false)
-    } catch (error) {
-      const isMissing = (error as NodeJS.ErrnoException).code === 'ENOENT'
-      if (!isMissing)
-        this.#ctx.log.warn('failed to read the cached networks', { path: this.#path, error })
-    }
+  restore(): void {
+    const saved = this.#file.take()
+    if (saved === undefined) return
+    // A standalone node saves whatever the store holds.
+    this.document = this.#authenticator.isTagged(saved) ? saved : saved.withBoundedRevisions()
+    this.#onChange(this.document, false)
   }
 
   /**
@@ -463,7 +458,7 @@ export class NetworkDefinitionsReplica {
       this.#reportRepair(found, current)
       if (next.text !== this.document.text) this.document = next
       this.#onChange(this.document, true)
-      await this.#save(this.document.text)
+      await this.#file.save(JSON.parse(this.document.text))
       return next
     }
     const cause = 'too many concurrent changes to the networks'
@@ -544,16 +539,6 @@ export class NetworkDefinitionsReplica {
     )
     if (changed.length === 0) return
     this.#deps.repairs.add('network', `the store had lost changes to ${changed.join(', ')}`)
-  }
-
-  /**
-   * Writes the network definitions to the cache file. A failure is not fatal, because the file is
-   * needed only if the daemon starts while the shared store is unreachable.
-   */
-  async #save(text: string): Promise<void> {
-    if (text === this.#savedText) return
-    this.#savedText = text
-    await this.#ctx.state.write(FILE, () => replaceFile(this.#path, text))
   }
 }
 

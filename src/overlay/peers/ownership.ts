@@ -1,22 +1,9 @@
-/**
- * Decides which node owns a subnet, VTEP address, MAC or node IP that several nodes advertise. A
- * member can put anything in its own record, so nothing in that record, such as the version of a
- * claim, takes part in the decision. The evidence comes from elsewhere:
- *
- * - A subnet must be one that its network's range defines, so two subnets are equal or disjoint.
- * - The store names the owner of a subnet or VTEP address. It is read only during a conflict.
- * - A MAC belongs to the node from whose id it is derived.
- * - A node IP belongs to the member that gossips from that address.
- *
- * Without such evidence, the node that advertised a resource first keeps it until it is dead.
- */
-import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
 import * as v from 'valibot'
 import { AsyncWakeupSignal } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { readStateFile, replaceFile } from '../../base/files.ts'
 import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
+import { openStateFile } from '../../base/state-files.ts'
 import { addressBitsOf, type Cidr, cidrContains, formatCidr } from '../../model/cidr.ts'
 import { familyOf, type Ip, ipToBigint, parseIp } from '../../model/ip.ts'
 import { deriveVtepMac } from '../../model/mac.ts'
@@ -279,7 +266,6 @@ interface ArbitratedConflicts {
   onConflict(listener: () => void): () => void
 }
 
-const OWNERS_FILE = 'subnet-owners.json'
 /** The delay between rounds of reads while a conflict persists without any change. */
 const RECHECK: BackoffPolicy = { baseMs: 2000, maxMs: 60_000 }
 /** These two limits keep a member that causes many conflicts from overloading the store. */
@@ -296,11 +282,9 @@ export async function arbitrateConflictsByStore(
   ranges: VtepAddressRanges,
   { store, tracker }: { readonly store: KeyValueStore; readonly tracker: ArbitratedConflicts },
 ): Promise<void> {
-  const { clock, random, scope, state } = ctx
-  const path = join(ctx.stateDirectory, OWNERS_FILE)
-  const file = await readStateFile(path, v.record(v.string(), v.string()))
-  let saved = file.kind === 'valid' ? file.value : {}
-  const owners = new Map(Object.entries(saved))
+  const { clock, random, scope } = ctx
+  const file = openStateFile(ctx, 'subnet-owners.json', v.array(v.tuple([v.string(), v.string()])))
+  const owners = new Map(file.take())
   for (const [resource, owner] of owners) tracker.setOwner(resource, owner)
   /** The resources that the current pass over all conflicts has yet to read. */
   let queue: string[] = []
@@ -322,10 +306,7 @@ export async function arbitrateConflictsByStore(
       queue = [...tracker.contested].filter((each) => claimPathOf(each, ranges))
     const batch = queue.splice(0, READS_PER_ROUND)
     await Promise.all(batch.map(readOwner))
-    if (!isDeepStrictEqual(saved, Object.fromEntries(owners))) {
-      saved = Object.fromEntries(owners)
-      await state.write(OWNERS_FILE, () => replaceFile(path, JSON.stringify(saved)))
-    }
+    await file.save(owners.size > 0 ? [...owners] : undefined)
     if (batch.length > 0) await clock.sleep(MIN_ROUND_INTERVAL_MS, { signal })
   }
   const wakeup = new AsyncWakeupSignal()

@@ -8,13 +8,12 @@
  */
 import { lookup } from 'node:dns/promises'
 import { networkInterfaces } from 'node:os'
-import { join } from 'node:path'
 import * as v from 'valibot'
 import { raceWithAbort } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { readStateFileSync, replaceFile } from '../../base/files.ts'
 import { ForeignRecordGuard } from '../../base/foreign-records.ts'
 import { computeBackoffMs } from '../../base/random.ts'
+import { openStateFile, type StateFile } from '../../base/state-files.ts'
 import type { Table } from '../../base/table.ts'
 import { isSameEndpoint } from '../../model/endpoint.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
@@ -53,7 +52,6 @@ interface DirectoryListeners {
   onNodes(nodes: Iterable<NodeId>): void
 }
 
-const FILE = 'store.json'
 const fileSchema = v.object({
   clusterId: v.optional(v.string()),
   configured: v.string(),
@@ -70,6 +68,7 @@ export class StoreDirectory {
   /** The advertisement of each node, including this one. Equal advertisements share one object. */
   readonly advertisements: Map<NodeId, StoreAdvertisement> = new Map()
   readonly #ctx: DaemonContext
+  readonly #file: StateFile<v.InferOutput<typeof fileSchema>>
   readonly #configured: SubnetDatabaseLocation
   readonly #gossip: DirectoryGossip
   readonly #guard: ForeignRecordGuard
@@ -85,13 +84,12 @@ export class StoreDirectory {
     this.#configured = configured
     this.#gossip = gossip
     this.#guard = ForeignRecordGuard.logging(ctx.log)
-    const file = readStateFileSync(join(ctx.stateDirectory, FILE), fileSchema)
-    // The parser's error is not passed on, because it may quote the password of a ZooKeeper URL.
-    if (file.kind === 'invalid') ctx.state.reportLoss(FILE, 'it is unreadable or malformed')
-    if (file.kind !== 'valid' || file.value.clusterId !== gossip.clusterId) return
+    this.#file = openStateFile(ctx, 'store.json', fileSchema)
+    const saved = this.#file.take()
+    if (saved === undefined || saved.clusterId !== gossip.clusterId) return
     // Until the first move, an edit of `overlay-store` selects another store.
-    const { placement } = file.value
-    if (placement.moves > 0 || file.value.configured === formatStoreLocation(configured))
+    const { placement } = saved
+    if (placement.moves > 0 || saved.configured === formatStoreLocation(configured))
       this.placement = placement
   }
 
@@ -169,14 +167,13 @@ export class StoreDirectory {
 
   /** @param publisher the member whose record had the placement, or undefined for this node */
   #adopt(placement: StorePlacement, publisher: NodeId | undefined): void {
-    const { state, stateDirectory, log } = this.#ctx
+    const { log } = this.#ctx
     this.placement = placement
-    const text = JSON.stringify({
+    this.#saved = this.#file.save({
       clusterId: this.#gossip.clusterId,
       configured: formatStoreLocation(this.#configured),
       placement,
     })
-    this.#saved = state.write(FILE, () => replaceFile(join(stateDirectory, FILE), text))
     const { id, moves } = placement
     const holder = holderOf(placement)?.address ?? 'ZooKeeper'
     log.info('the allocation store has a new placement', { id, moves, holder, publisher })

@@ -5,15 +5,13 @@
  * the overlay.
  */
 
-import { rmSync } from 'node:fs'
-import { join } from 'node:path'
 import * as v from 'valibot'
 import type { Clock } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
-import { readStateFileSync, replaceFileSync } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
 import { computeBackoffMs, type Random } from '../../base/random.ts'
+import { openStateFile, type StateContext, type StateFile } from '../../base/state-files.ts'
 import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import { addressBitsOf, type Cidr, cidrContains, type RangeInUse } from '../../model/cidr.ts'
 import { familyOf, type Ipv4, type Ipv6, ipFromBigint, ipToBigint } from '../../model/ip.ts'
@@ -148,7 +146,7 @@ export class SubnetAllocator {
   #hasResumed = false
 
   constructor(ctx: DaemonContext, options: OverlayOptions, deps: AllocatorDependencies) {
-    const { clock, random, scope } = ctx
+    const { random, scope } = ctx
     const { gossip, store, networks, usage, boot, peers, peersLoaded } = deps
     const { self, members } = gossip
     this.#ctx = ctx
@@ -157,8 +155,8 @@ export class SubnetAllocator {
     this.#log = ctx.log.child('overlay')
     this.#metrics = overlayMetrics(ctx.registry)
     this.#metrics.gauges.areClaimsConfirmed = () => this.isFresh()
-    this.#file = new SubnetAllocationStateFile(ctx.stateDirectory, boot, clock)
-    const saved = this.#file.read()
+    this.#file = new SubnetAllocationStateFile(ctx, boot)
+    const { saved } = this.#file
     this.#engine = new SubnetAllocationEngine({
       node: self,
       instanceId:
@@ -170,7 +168,7 @@ export class SubnetAllocator {
       vtepIndexes: listVtepIndexes(options),
     })
     if (saved !== undefined) this.#handle({ kind: 'restored', saved })
-    else this.#handle({ kind: 'rebooted', held: this.#file.readHeld() })
+    else this.#handle({ kind: 'rebooted', held: this.#file.held })
     const { rangesInUse } = deps
     if (rangesInUse !== undefined) {
       const report = () =>
@@ -353,8 +351,7 @@ export class SubnetAllocator {
 
   #save(saved: SavedSubnetAndVtepLease | undefined): void {
     this.#isSaved = false
-    this.#ctx.state.writeSync('overlay-claims.json', () => {
-      this.#file.write(saved)
+    this.#file.save(saved, () => {
       this.#isSaved = true
     })
   }
@@ -451,46 +448,26 @@ const claimsFileSchema = v.object({
  * daemon can keep using them while the store is unreachable. After a reboot, its lease is void.
  */
 export class SubnetAllocationStateFile {
-  readonly #path: string
+  /** The previous run's allocations, unless the host has rebooted since. */
+  readonly saved: SavedSubnetAndVtepLease | undefined
+  /** The subnets and the VTEP address that were last saved, in any boot. */
+  readonly held: SavedSubnetAndVtepLease['held']
+  readonly #file: StateFile<v.InferOutput<typeof claimsFileSchema>>
   readonly #boot: HostBootIdAndUptime
   readonly #clock: Clock
 
-  constructor(directory: string, boot: HostBootIdAndUptime, clock: Clock) {
-    this.#path = join(directory, 'overlay-claims.json')
+  constructor(ctx: StateContext & { readonly clock: Clock }, boot: HostBootIdAndUptime) {
+    this.#file = openStateFile(ctx, 'overlay-claims.json', claimsFileSchema)
     this.#boot = boot
-    this.#clock = clock
+    this.#clock = ctx.clock
+    const found = this.#file.take()
+    this.held = found?.held ?? []
+    if (found?.boot === boot.id) this.saved = shiftClock(found, ctx.clock.nowMs() - boot.uptimeMs())
   }
 
-  /**
-   * Reads the saved subnet and VTEP allocations. Returns undefined if the file is missing,
-   * unreadable or from a previous boot.
-   */
-  read(): SavedSubnetAndVtepLease | undefined {
-    const file = readStateFileSync(this.#path, claimsFileSchema)
-    if (file.kind !== 'valid' || file.value.boot !== this.#boot.id) return undefined
-    return shiftClock(file.value, this.#clock.nowMs() - this.#boot.uptimeMs())
-  }
-
-  /** Reads the subnets and the VTEP address that were last saved, in any boot. */
-  readHeld(): SavedSubnetAndVtepLease['held'] {
-    const file = readStateFileSync(this.#path, claimsFileSchema)
-    return file.kind === 'valid' ? file.value.held : []
-  }
-
-  /**
-   * Writes the subnet and VTEP allocations to disk synchronously.
-   *
-   * @throws Error if the write fails, after deleting the outdated file
-   */
-  write(saved: SavedSubnetAndVtepLease | undefined): void {
+  save(saved: SavedSubnetAndVtepLease | undefined, onSaved?: () => void): void {
     const shifted = saved && shiftClock(saved, this.#boot.uptimeMs() - this.#clock.nowMs())
-    try {
-      if (shifted === undefined) rmSync(this.#path, { force: true })
-      else replaceFileSync(this.#path, JSON.stringify({ boot: this.#boot.id, ...shifted }), true)
-    } catch (error) {
-      rmSync(this.#path, { force: true })
-      throw error
-    }
+    this.#file.saveSync(shifted && { boot: this.#boot.id, ...shifted }, onSaved)
   }
 }
 

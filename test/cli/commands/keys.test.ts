@@ -8,7 +8,7 @@ test('keys revoke lists each full node id once, next to an existing key file', a
   const file = join(testDirectory(), 'keys.json')
   const [first, second] = ['a'.repeat(32), 'b'.repeat(32)]
   const revoke = async (node: string) =>
-    (await navstar('cluster', 'keys', 'revoke', node, '--file', file, '--yes')).status
+    (await navstar('cluster', 'keys', 'revoke', node, '--file', file)).status
   expect(await revoke(first)).not.toBe(0)
   await navstar('cluster', 'keys', 'add', '--file', file)
   expect(await revoke('aaaaaaaa')).not.toBe(0)

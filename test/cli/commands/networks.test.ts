@@ -91,7 +91,9 @@ beforeEach(async () => {
   nodeIp = SELF.nodeIp
   problems = []
   server = await serveRoutes({
- ...resourcesOf(overlay()), '/v1/navstar/cluster/tasks': () => ({ tasks: [], total: 0 }) })
+    ...resourcesOf(overlay()),
+    '/v1/navstar/cluster/tasks': () => ({ tasks: [], total: 0, missing: [] }),
+  })
 })
 
 const run = (text: string) => navstar('networks', ...text.split(' '), server)

@@ -159,10 +159,10 @@ describe('the member cache', () => {
     const { members, privateKeyPem } = await open()
     const aliveMessage = announce(privateKeyPem)
     await members.write([aliveMessage])
-    expect(await (await open()).members.read()).toEqual([aliveMessage])
-    expect(await (await open('red')).members.read()).toEqual([])
+    expect((await open()).members.saved).toEqual([aliveMessage])
+    expect((await open('red')).members.saved).toEqual([])
     await members.write([])
-    expect(await members.read()).toEqual([aliveMessage])
+    expect((await open()).members.saved).toEqual([aliveMessage])
   })
 
   test('is written only when it has changed', async () => {
@@ -170,14 +170,14 @@ describe('the member cache', () => {
     await members.write([announce(privateKeyPem)])
     await writeFile(join(path, 'members.json'), '{')
     await members.write([announce(privateKeyPem)])
-    expect(await members.read()).toEqual([])
+    expect((await open()).members.saved).toEqual([])
   })
 
   test('stores at most fifty members', async () => {
     const { members, privateKeyPem } = await open()
     const aliveMessage = announce(privateKeyPem)
     await members.write(Array.from({ length: 60 }, () => aliveMessage))
-    expect(await members.read()).toHaveLength(50)
+    expect((await open()).members.saved).toHaveLength(50)
   })
 
   test.each([['{'], ['null'], ['{"clusterId":"blue","members":"AAAA"}']])(
@@ -185,7 +185,7 @@ describe('the member cache', () => {
     async (content) => {
       const { members } = await open()
       await writeFile(join(path, 'members.json'), content)
-      expect(await members.read()).toEqual([])
+      expect(members.saved).toEqual([])
     },
   )
 })

@@ -1,6 +1,3 @@
-import { mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import {
   decodeVipAddressReservation,
@@ -8,7 +5,7 @@ import {
   type VipAddressReservation,
 } from '../../../src/l4lb/vips/allocator.ts'
 import type { SavedVipAddressReservations } from '../../../src/l4lb/vips/claims.ts'
-import { VipAddressReservationFile } from '../../../src/l4lb/vips/claims.ts'
+import { openClaimFile } from '../../../src/l4lb/vips/claims.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
 import {
   GOSSIP_RECORD_KINDS,
@@ -16,6 +13,7 @@ import {
   localGossipRecordIdOf,
 } from '../../../src/model/record.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
+import { testContext } from '../../context.ts'
 import { ip, nodeId, port, record, vip } from '../records.ts'
 import { FakeNode, settled } from '../vips/cluster-nodes.ts'
 
@@ -184,45 +182,16 @@ describe('an address claim', () => {
   })
 })
 
-describe('the claim file', () => {
-  let directory: string
-
-  beforeEach(async () => {
-    await start()
-    directory = await mkdtemp(join(tmpdir(), 'navstar-claims-'))
-  })
-  afterEach(() => rm(directory, { recursive: true }))
-
-  test('returns the written claims and leaves no other file behind', async () => {
-    const file = new VipAddressReservationFile(join(directory, 'state'))
-    expect(await file.read()).toEqual({ claims: new Map() })
-    const claims: SavedVipAddressReservations = new Map([
-      ['4/web.marathon', { address: ip('11.0.0.1'), claimedAtMs: 1 }],
-      ['6/web.marathon', { address: ip('fd01:c::1'), claimedAtMs: 1, releasedAtMs: 2 }],
-    ])
-    await file.write(claims)
-    await file.write(claims)
-    expect(await file.read()).toEqual({ claims })
-    expect(await readdir(join(directory, 'state'))).toEqual(['address-claims.json'])
-  })
-
-  test.each([
-    ['no JSON', '{', 0],
-    ['a list', '[]', 0],
-    [
-      'a broken claim',
-      '{"4/a.b":{"address":"11.0.0.1","claimedAtMs":1},"4/b.b":{"address":"x"}}',
-      1,
-    ],
-    ['another family', '{"4/a.b":{"address":"fd01:c::1","claimedAtMs":1}}', 0],
-    ['a time that is none', '{"4/a.b":{"address":"11.0.0.1","claimedAtMs":-1}}', 0],
-    ['a name that is none', '{"4/A b":{"address":"11.0.0.1","claimedAtMs":1}}', 0],
-  ])('with %s yields its valid claims and reports a problem', async (_, content, count) => {
-    const path = join(directory, 'address-claims.json')
-    await writeFile(path, content)
-    const { claims, problem } = await new VipAddressReservationFile(directory).read()
-    expect(claims.size).toBe(count)
-    expect(problem?.code).toBe('ADDRESS_CLAIMS_UNREADABLE')
-    expect(await readFile(path, 'utf8')).toBe(content)
-  })
-})
+test.for([
+  ['4/a.b', '11.0.0.1', 1, 'valid'],
+  ['4/a.b', 'fd01:c::1', 1, 'damaged'],
+  ['4/a.b', '11.0.0.1', -1, 'damaged'],
+  ['4/A b', '11.0.0.1', 1, 'damaged'],
+] as const)(
+  'a saved claim of %s on %s at %d is %s',
+  async ([key, address, claimedAtMs, status]) => {
+    const ctx = testContext()
+    await openClaimFile(ctx).save([[key, { address, claimedAtMs }]])
+    expect(openClaimFile(ctx).status).toBe(status)
+  },
+)

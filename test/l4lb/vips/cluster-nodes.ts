@@ -3,7 +3,6 @@
 import { Registry } from 'prom-client'
 import { type Log, type LogFields, silentLog } from '../../../src/base/log.ts'
 import { Scope } from '../../../src/base/scope.ts'
-import { StateFileWriter } from '../../../src/base/state-dir.ts'
 import { Table } from '../../../src/base/table.ts'
 import { BackendPublisher } from '../../../src/l4lb/backends/publisher.ts'
 import {
@@ -116,17 +115,16 @@ export class FakeNode {
   static async start(fields: FakeNodeOptions): Promise<FakeNode> {
     const node = new FakeNode(fields)
     const clock = fields.clock ?? new VirtualClock()
-    const state = new StateFileWriter({ clock, log: silentLog, scope: node.#scope })
-    const ctx = { clock, state, log: node.#log, registry: new Registry(), scope: node.#scope }
+    const ctx = { clock, log: node.#log, registry: new Registry(), scope: node.#scope }
     const options = { addressCoolDownMs: fields.coolDownMs ?? 60_000 }
-    node.publisher = await BackendPublisher.start(ctx, options, {
+    node.publisher = BackendPublisher.start(ctx, options, {
       localBackends: node.own,
       gossip: node.gossip,
       allocator: node.addresses,
       file: {
-        read: async () => ({ claims: node.saved }),
-        write: async (claims) => {
-          node.saved = new Map(claims)
+        take: () => [...node.saved],
+        saveSoon: (read) => {
+          node.saved = new Map(read() as typeof node.saved)
         },
       },
     })

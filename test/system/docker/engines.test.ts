@@ -236,7 +236,11 @@ test('a fixed address is free again if its container has gone without releasing 
   const request = (address: string, mac: string) => {
     const options = { 'com.docker.network.endpoint.macaddress': `02:42:00:00:00:${mac}` }
     const curl = 'curl -qsS --noproxy x --unix-socket /run/docker/plugins/navstar.sock -d @-'
-    const body = { PoolID: `navstar/4/${used.replace(/\d+$/, '0')}/24`, Address: address, Options: options }
+    const body = {
+      PoolID: `navstar/4/${used.replace(/\d+$/, '0')}/24`,
+      Address: address,
+      Options: options,
+    }
     return one.run(`${curl} http://x/IpamDriver.RequestAddress`, JSON.stringify(body))
   }
   expect(await request(abandoned, '01')).toContain(`${abandoned}/24`)

@@ -105,7 +105,7 @@ test('serves containers and file services on all hosts, in any order of starts a
   // Containers count as gone only when Docker reports it. The next daemon loads its tasks from
   // disk, and that write may lag behind gossip.
   const path = join(one.statePath, 'docker-tasks.json')
-  const stored = async () => JSON.parse(await readFile(path, 'utf8')).tasks
+  const stored = async () => JSON.parse(await readFile(path, 'utf8')).value
   await expect.poll(stored, POLL_OPTIONS).toHaveLength(1)
   await killDocker()
   await one.killDaemon()

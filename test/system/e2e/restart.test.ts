@@ -1,9 +1,10 @@
 /** Tests restarts with outdated, lost and damaged state files, and the reuse of a VIP address. */
-import { cp, readdir, rm, writeFile } from 'node:fs/promises'
+import { cp, readdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
 import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import type { VipsView } from '../../../src/api/routes/vips.ts'
+import { STATE_FILES } from '../../../src/base/state-files.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { navstarCommand } from '../../../testbed/host/host-process.ts'
@@ -100,6 +101,8 @@ describe('a restarted daemon', () => {
     for (const entry of await readdir(h2.statePath, { withFileTypes: true })) {
       if (entry.isFile()) await writeFile(join(h2.statePath, entry.name), Buffer.alloc(100))
     }
+    const declared = Object.entries(STATE_FILES).filter(([, { isOfNode }]) => !isOfNode)
+    for (const [name] of declared) await writeFile(join(h2.statePath, name), Buffer.alloc(100))
     await rm(join(h2.statePath, 'dns'), { recursive: true })
     await startUntilReady(cluster, h2)
     const losses = JSON.stringify((await statusOf(h2)).state.losses)
@@ -114,6 +117,33 @@ describe('a restarted daemon', () => {
     await expect.poll(countMembers, SOON).toEqual([2, 2])
     await countMembers()
     expect([...seen]).toEqual([before.join()])
+  })
+
+  it('starts with zero-filled files of the overlay, and reports them', async (ctx) => {
+    const { cluster, h1, h2 } = await open(ctx)
+    const { self: id } = (await statusOf(h1)).gossip
+    const names = Object.entries(STATE_FILES).flatMap(([name, { isOfNode }]) =>
+      isOfNode ? name : [],
+    )
+    await h1.killDaemon()
+    for (const name of names) await writeFile(join(h1.statePath, id, name), Buffer.alloc(100))
+    await startUntilReady(cluster, h1)
+    const losses = JSON.stringify((await statusOf(h1)).state.losses)
+    for (const name of names) expect(losses).toContain(name)
+    const url = `http://${h1.overlay.containerIn('dcos').address}:8080/`
+    expect((await h2.overlay.sendRequests('dcos', 2, [url])).failures).toEqual({})
+  })
+
+  it('refuses the state directory of a later version, and leaves it intact', async (ctx) => {
+    const { cluster, h1 } = await open(ctx)
+    const [path, text] = [join(h1.statePath, 'drains.json'), '{"schema":2}']
+    await h1.killDaemon()
+    await writeFile(path, text)
+    const agent = navstarCommand('agent', '--config=/dev/null', '--state-directory', h1.statePath)
+    await expect(h1.run(agent)).rejects.toThrow('STATE_UNSUPPORTED')
+    expect(await readFile(path, 'utf8')).toBe(text)
+    await rm(path)
+    await startUntilReady(cluster, h1)
   })
 
   it('keeps the services of an unreadable source whose saved copy is lost', async (ctx) => {
