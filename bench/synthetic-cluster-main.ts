@@ -90,7 +90,7 @@ function buildNodeRecords(index: number, nodeIp: Ip): LocalGossipRecord[] {
 }
 
 /** Returns a task's backend, its reservation of the VIP's address, and its DNS record. */
-function buildTaskRecords(index: number, task: number, agentIp: Ip): LocalGossipRecord[] {
+function buildTaskRecords(index: number, task: number, nodeIp: Ip): LocalGossipRecord[] {
   const backend = task * nodes + index
   const vip = Math.floor(backend / TASKS_PER_VIP)
   const name = `service-${vip}`
@@ -101,9 +101,9 @@ function buildTaskRecords(index: number, task: number, agentIp: Ip): LocalGossip
       kind: 'task',
       isUnhealthy: false,
       suffix: `t${task}-s${index}`,
-      frameworkName: 'marathon',
+      namespace: 'marathon',
       name,
-      agentIp,
+      nodeIp,
       addresses: [backendAddress(backend)],
       ports: [{ protocol: 'tcp', port: 8080 as Port, name: 'http', vips: [`/${name}:80`] }],
       claimTimesMs: [CLAIM_TIME_MS, CLAIM_TIME_MS],

@@ -60,7 +60,7 @@ export function createPeerApiRequestHandler(
 function createLocalRoutes(components: DaemonComponents): ApiRoutes {
   const { clock, config, settings, discovery, gossip, l4lb, dns, zones } = components
   const { addressPolicy, overlay, topology, health } = components
-  const { tasks, mesos, nomad, docker, services, nodeIp } = discovery
+  const { tasks, mesos, sources, nodeIp } = discovery
   return {
     '/v1/navstar/status': () => describeNodeStatus(components),
     '/v1/navstar/plan': () =>
@@ -74,12 +74,9 @@ function createLocalRoutes(components: DaemonComponents): ApiRoutes {
     ...createOverlayNetworkRoutes({ gossip, nodeIp, overlay, health }),
     ...createDcosOverlayRoutes({ config, discovery, topology }),
     ...createExplainTaskRoutes({
-      config,
       tasks,
       mesos,
-      nomad,
-      docker,
-      services,
+      sources,
       gossip,
       rules: addressPolicy,
       backends: l4lb.backends,

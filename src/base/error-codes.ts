@@ -377,7 +377,7 @@ export const GENERAL_ERROR_CODES = {
   },
   MESOS_UNREACHABLE: {
     summary: 'Mesos does not answer',
-    hint: 'Check --mesos and that mesos-agent runs; the last known tasks are kept.',
+    hint: 'Start mesos-agent, or correct --mesos. On a node without an agent, set --mesos none.',
   },
   MESOS_UNTRUSTED: {
     summary: 'Mesos presented a certificate that is not trusted',

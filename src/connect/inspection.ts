@@ -127,7 +127,7 @@ async function findOwner(
       [each, each.local].some((at) => at?.address === address && at.port === port),
   )
   const isHost = address === local.nodeIp() || isLoopback(address)
-  const tasks = [...local.tasks()].filter(({ frameworkId }) => frameworkId !== 'services')
+  const tasks = [...local.tasks()].filter(({ source }) => source !== 'services')
   const task =
     tasks.find(({ key }) => key === record?.taskKey) ??
     tasks.find((each) =>

@@ -10,7 +10,6 @@ import { readdir, readFile, stat } from 'node:fs/promises'
 import { openNamespace } from '../kernel/namespace.ts'
 import type { Link, RtnetlinkApi } from '../kernel/routes.ts'
 import { listProcessesByNamespace } from '../kernel/sockets.ts'
-import { SERVICES_FILE_FRAMEWORK } from '../model/backend.ts'
 import { type Ip, isIpv4, parseIp } from '../model/ip.ts'
 import type { Task } from '../model/task.ts'
 import type { LocalWorkloads } from './inputs.ts'
@@ -46,18 +45,16 @@ export async function findClient(local: LocalWorkloads, name: string): Promise<C
     id === name || (name.length >= MIN_ID_PREFIX_LENGTH && id.startsWith(name))
   const tasks = [...local.tasks()].filter(
     (task) =>
-      task.frameworkId !== SERVICES_FILE_FRAMEWORK &&
+      task.source !== 'services' &&
       (isNamed(task.id) ||
-        [task.key, task.name, `${task.name}.${task.frameworkName}`].includes(name) ||
+        [task.key, task.name, `${task.name}.${task.namespace}`].includes(name) ||
         listOwnAddresses(task).some((each) => each === address)),
   )
   const running = tasks.filter(({ phase }) => phase !== 'other')
   const task = running.find(({ id }) => id === name) ?? running[0]
   if (task !== undefined) {
     const [kind, shown] =
-      task.frameworkId === 'docker'
-        ? (['container', task.name] as const)
-        : (['task', task.id] as const)
+      task.source === 'docker' ? (['container', task.name] as const) : (['task', task.id] as const)
     return { kind, name: shown, namespace: await findTaskNamespace(local, task) }
   }
   const container = await local.findContainer(name)
@@ -74,8 +71,8 @@ export async function findClient(local: LocalWorkloads, name: string): Promise<C
 }
 
 /** Returns the addresses that a task has in a namespace of its own. */
-export function listOwnAddresses({ addresses, ports, agentIp }: Task): Ip[] {
-  const reported = addresses.includes(agentIp) ? [] : addresses
+export function listOwnAddresses({ addresses, ports, nodeIp }: Task): Ip[] {
+  const reported = addresses.includes(nodeIp) ? [] : addresses
   return [...new Set([...reported, ...ports.flatMap((port) => port.localAddresses ?? [])])]
 }
 
@@ -84,14 +81,14 @@ export async function findTaskNamespace(
   local: LocalWorkloads,
   task: Task,
 ): Promise<Namespace | undefined> {
-  const container = task.frameworkId === 'docker' ? await local.findContainer(task.id) : undefined
+  const container = task.source === 'docker' ? await local.findContainer(task.id) : undefined
   if (container !== undefined) return namespaceOf(container.pid)
   const addresses = listOwnAddresses(task)
   if (addresses.length > 0) return findNamespaceWithAddress(local, addresses)
   const isMapped = task.ports.some(
     ({ port, hostPort, localPort }) => localPort || (port && hostPort && port !== hostPort),
   )
-  return isMapped || task.frameworkId === 'docker' ? undefined : HOST_NAMESPACE
+  return isMapped || task.source === 'docker' ? undefined : HOST_NAMESPACE
 }
 
 /** Finds the namespace in which a link has one of the addresses. */

@@ -30,8 +30,7 @@ export async function listSocketsOfTask(task: Task): Promise<ReadonlySet<number>
 }
 
 async function listProcesses(task: Task): Promise<string[]> {
-  const id =
-    task.frameworkId === 'docker' ? task.id : (task.mesosContainerId ?? task.nomadAllocationId)
+  const id = task.sandbox?.id
   if (!id) return []
   const found: string[] = []
   for (const pid of (await readdir('/proc')).filter((name) => /^\d+$/.test(name))) {

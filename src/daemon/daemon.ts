@@ -22,12 +22,14 @@ import { Table } from '../base/table.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../config/config.ts'
 import {
   type LocalMesosAgent,
+  readTaskHistory,
   type ServiceDiscoveryComponent,
   startDiscovery,
   type TaskHistory,
 } from '../discovery/discovery.ts'
 import {
   type DnsComponent,
+  decodeDnsGossipPayload,
   listResolverEndpoints,
   openTaskNameSeniority,
   publishDnsRecords,
@@ -42,6 +44,7 @@ import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
 import { BRIDGE_PREFIXES, readOwnLinks } from '../kernel/host-links.ts'
 import {
   type DataplaneKind,
+  decodeBackendsFromGossipRecord,
   type L4lbDependencies,
   type LoadBalancer,
   openDataplane,
@@ -66,7 +69,6 @@ import { toPathProbes } from './path-probes.ts'
 import { PeerStateDetector } from './peer-state.ts'
 import { readReservedAddresses, watchAddressesForbiddenForVips } from './reserved-addresses.ts'
 import { lockStateDirectory } from './state-lock.ts'
-import { readTaskHistory } from './task-history.ts'
 import { watchUdpRefusals } from './udp-refusals.ts'
 
 /** The clock, random source, logger and shutdown scope that the process passes to the daemon. */
@@ -271,7 +273,7 @@ async function joinCluster(
   const taskHistory = Promise.withResolvers<TaskHistory>()
   const options = { ...toDiscoveryOptions(config), readLinks: readOwnLinks }
   const discovery = await startDiscovery(ctx, options, taskHistory.promise)
-  daemonMetrics(ctx.registry, { discovery, clock: ctx.clock })
+  daemonMetrics(ctx.registry)
   const gossip = await startGossip(ctx, config.gossip, {
     nodeIp: discovery.nodeIp,
     whenHostHasNoPeerState: peerState.whenHostHasNoPeerState,
@@ -283,7 +285,12 @@ async function joinCluster(
   forwardMesosAgentEvents(ctx, discovery, gossip)
   const recoverLostTasks = (l4lb: LoadBalancer): void => {
     const hadKernelState = hadTunnels || l4lb.inherited.hadServices
-    void readTaskHistory(gossip, l4lb, hadKernelState).then(taskHistory.resolve)
+    const evidence = {
+      decodeBackends: decodeBackendsFromGossipRecord,
+      decodeNames: decodeDnsGossipPayload,
+      hasUnexplainedLocalBackends: () => l4lb.inherited.hasUnexplainedLocalBackends(),
+    }
+    void readTaskHistory(gossip, evidence, hadKernelState).then(taskHistory.resolve)
   }
   return { discovery, gossip, peerState, recoverLostTasks }
 }

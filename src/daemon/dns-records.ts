@@ -24,7 +24,7 @@ export function toLocalDnsRecordSources({
     tasks,
     nodeIp,
     hostName: hostname(),
-    agentPort: () => parseUrlPort(mesos.agentUrl()),
+    agentPort: () => parseUrlPort(mesos.url),
     masters: () => masters && getMesosMasterAddresses(masters),
   }
 }

@@ -1,55 +1,12 @@
-/**
- * Prometheus metrics of the daemon's process and health, of conntrack, and of service discovery from Nomad, Docker and the
- * services file (a static list of backends).
- */
+/** Prometheus metrics of the daemon's process and health, and of conntrack. */
 import { readdirSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
 import type { Registry } from 'prom-client'
 import { evaluateNodeHealth } from '../api/routes/health.ts'
 import type { StatusView } from '../api/routes/status-view.ts'
-import type { Clock } from '../base/clock.ts'
 import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
-import type { LocalTaskSources } from '../discovery/discovery.ts'
 
-const SOURCES = ['docker', 'services', 'nomad'] as const
-
-interface Sources {
-  readonly discovery: Pick<LocalTaskSources, (typeof SOURCES)[number]>
-  readonly clock: Clock
-}
-
-const SOURCE_METRICS: Readonly<Record<string, MetricComputedOnScrape<Sources>>> = {
-  navstar_daemon_source_state: {
-    help: '1 for the state of Docker, the services file and Nomad: searching, current, stale, absent',
-    labels: ['source', 'state'],
-    valuesOf: ({ discovery }) =>
-      SOURCES.map((source) => [[source, discovery[source].status.state], 1]),
-  },
-  navstar_daemon_source_tasks: {
-    help: 'Tasks by source: docker (containers with VIP labels or overlay addresses), services (backends in the file), nomad',
-    labels: ['source'],
-    valuesOf: ({ discovery }) =>
-      SOURCES.map((source) => [[source], discovery[source].tasks.snapshot.rows.size]),
-  },
-  navstar_daemon_source_stale_seconds: {
-    help: 'How long Docker, the services file or Nomad has been unreadable, else 0',
-    labels: ['source'],
-    valuesOf: ({ discovery, clock }) =>
-      SOURCES.map((source) => {
-        const { status } = discovery[source]
-        const staleMs = status.state === 'stale' ? clock.wallMs() - status.sinceWallMs : 0
-        return [[source], Math.max(0, staleMs) / 1000]
-      }),
-  },
-}
-
-/**
- * Registers Prometheus metrics about backend discovery from Nomad, Docker and the YAML file of static
- * services. They show whether each source is readable, and how many containers or backends it
- * lists. It also registers the metrics on the usage of the conntrack table.
- */
-export function daemonMetrics(registry: Registry, sources?: Sources): void {
-  defineScrapeTimeMetrics(registry, SOURCE_METRICS, async () => sources)
+export function daemonMetrics(registry: Registry): void {
   defineScrapeTimeMetrics(registry, CONNTRACK_METRICS, readConntrackUsage)
 }
 

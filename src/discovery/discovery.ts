@@ -8,22 +8,16 @@
  */
 
 import * as v from 'valibot'
-import { openStateFile, type StateFileName } from '../base/state-files.ts'
+import { openStateFile } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
 import type { Ip } from '../model/ip.ts'
-import { limitTask } from '../model/limits.ts'
-import type { Task, TaskKey, TaskWithoutAgentIp } from '../model/task.ts'
+import type { ReportedTask, Task, TaskKey, TaskSourceName } from '../model/task.ts'
+import { parseTask } from '../model/vip-binding.ts'
 import type { DiscoveryOptions } from './config.ts'
 import { type ContainerTaskSource, startDockerDiscovery } from './docker/docker.ts'
 import { withPortTargets } from './docker/published-ports.ts'
-import { watchServicesFile } from './file/file.ts'
-import {
-  LostTaskRecovery,
-  type RecoverableSource,
-  TASK_SOURCE_NAMES,
-  type TaskHistory,
-  type TaskSourceName,
-} from './lost-tasks.ts'
+import { type ServicesFileSource, watchServicesFile } from './file/file.ts'
+import { LostTaskRecovery, type TaskHistory } from './lost-tasks.ts'
 import type { AgentEvent } from './mesos/master/events.ts'
 import {
   type LocalMesosAgent,
@@ -34,8 +28,7 @@ import {
 import { discoveryMetrics } from './metrics.ts'
 import { watchNodeIp } from './node-ip.ts'
 import { NomadTaskSource } from './nomad/nomad.ts'
-import { watchMasters, watchSources } from './problems.ts'
-import { splitTaskByFramework } from './shared-vips.ts'
+import { watchMasters, watchSource } from './problems.ts'
 import type { DiscoveryContext, TaskSource } from './source.ts'
 
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
@@ -52,10 +45,9 @@ export {
 } from './docker/networks.ts'
 export { type DockerResolverUsers, readDockerResolverUsers } from './docker/resolver-users.ts'
 export { checkServicesFile } from './file/file.ts'
-export type { GossipedLocalTasksBySource, TaskHistory } from './lost-tasks.ts'
+export type { TaskHistory } from './lost-tasks.ts'
 export { indexNodesByMesosAgentId } from './mesos/agent/agent-ids.ts'
 export { findLocalAgentUrl, readMesosAgentConfigFiles } from './mesos/agent/locate.ts'
-export type { AgentPollStatus } from './mesos/agent/poller.ts'
 export {
   AGENT_SYSTEMD_UNIT_NAMES,
   findAgentSystemdUnit,
@@ -69,16 +61,19 @@ export type {
 export { pollDcosOverlayAllocations } from './mesos/mesos.ts'
 export { findDefaultSourceAddress, runIpDetectScript } from './node-ip.ts'
 export { readNomadCniDirectories } from './nomad/api.ts'
-export type { TaskSourceStatus } from './source.ts'
+export type { TaskSource, TaskSourceStatus } from './source.ts'
+export { readTaskHistory } from './task-history.ts'
 
 /** The tasks that run on this node, and their sources. */
 export interface LocalTaskSources {
   /** The merged tasks of all sources. The table is marked complete once all have been loaded. */
   readonly tasks: Table<TaskKey, Task>
+  /** The four sources below. */
+  readonly sources: readonly TaskSource[]
   readonly mesos: LocalMesosAgent
   readonly nomad: NomadTaskSource
   readonly docker: ContainerTaskSource
-  readonly services: TaskSource
+  readonly services: ServicesFileSource
   /** Returns this node's IP address, or undefined until it is known. It can change at run time. */
   readonly nodeIp: () => Ip | undefined
 }
@@ -105,18 +100,18 @@ export async function startDiscovery(
   options: DiscoveryOptions,
   history?: Promise<TaskHistory>,
 ): Promise<ServiceDiscoveryComponent> {
-  const sources = await startTaskSources(ctx, options, history)
-  const { tasks, mesos, nomad, docker, services, nodeIp } = sources
+  const local = await startTaskSources(ctx, options, history)
+  const { sources } = local
   const listeners: ((event: AgentEvent) => void)[] = []
   const masters = watchLeadingMesosMaster(ctx, options.mesos, (event) => {
     for (const listener of listeners) listener(event)
   })
-  watchSources(ctx.health, mesos, { docker, services, nomad })
+  for (const source of sources) watchSource(ctx.health, source)
   if (masters) watchMasters(ctx.health, masters)
-  discoveryMetrics(ctx.registry, { mesos, masters, clock: ctx.clock })
+  discoveryMetrics(ctx.registry, { sources, masters, clock: ctx.clock })
   const onAgentEvent: ServiceDiscoveryComponent['onAgentEvent'] = (listener) =>
     void listeners.push(listener)
-  return { tasks, mesos, nomad, docker, services, nodeIp, masters, onAgentEvent }
+  return { ...local, masters, onAgentEvent }
 }
 
 async function startTaskSources(
@@ -125,189 +120,106 @@ async function startTaskSources(
   history: Promise<TaskHistory> | undefined,
 ): Promise<LocalTaskSources> {
   const recovery = new LostTaskRecovery()
-  const mesosFile = openSavedTasks<Task>(ctx, 'mesos-tasks.json')
-  const dockerFile = openSavedTasks<TaskWithoutAgentIp>(ctx, 'docker-tasks.json')
-  const nomadFile = openSavedTasks<TaskWithoutAgentIp>(ctx, 'nomad-tasks.json')
-  const mesos = startMesosAgentPolling(ctx, options.mesos, {
-    savedTasks: mesosFile.tasks,
-    isExpected: () => recovery.isExpected('mesos'),
+  const files = new Map(
+    SAVED_SOURCES.map((name) => [name as TaskSourceName, openSavedTasks(ctx, name)]),
+  )
+  const pastOf = (name: TaskSourceName) => ({
+    savedTasks: files.get(name)?.tasks,
+    isExpected: () => recovery.isExpected(name),
   })
-  let agentIp: Ip | undefined
-  const docker = startDockerDiscovery(ctx, options.dockerSocketPath, dockerFile.tasks, {
-    isExpected: () => recovery.isExpected('docker'),
-    readLinks: async () => options.readLinks?.(agentIp) ?? [],
-  })
-  const nomad = new NomadTaskSource(ctx, options.nomad, {
-    savedTasks: nomadFile.tasks ?? [],
-    isExpected: () => recovery.isExpected('nomad'),
+  let knownIp: Ip | undefined
+  const readLinks = async () => options.readLinks?.(knownIp) ?? []
+  const mesos = startMesosAgentPolling(ctx, options.mesos, pastOf('mesos'))
+  const nomad = new NomadTaskSource(ctx, options.nomad, pastOf('nomad'))
+  const docker = startDockerDiscovery(ctx, options.dockerSocketPath, {
+    ...pastOf('docker'),
+    readLinks,
   })
   const services = watchServicesFile(ctx, options.servicesFile, { vipRanges: options.vipRanges })
-  const isUnsaved = {
-    mesos: options.mesos.agentUrl !== undefined && !mesosFile.tasks,
-    nomad: options.nomad.url !== undefined && !nomadFile.tasks,
-    docker: options.dockerSocketPath !== undefined && !dockerFile.tasks,
-    services: options.servicesFile !== undefined,
-  }
-  for (const name of TASK_SOURCE_NAMES) if (history && isUnsaved[name]) recovery.suspend(name)
-  const savers = [
-    mesosFile.keepSaved(mesos.tasks, () => recovery.isResolved('mesos')),
-    dockerFile.keepSaved(docker.tasks, () => recovery.isResolved('docker')),
-    nomadFile.keepSaved(nomad.tasks, () => recovery.isResolved('nomad')),
-  ]
-  const tables = [mesos.tasks, nomad.tasks, docker.tasks, services.tasks]
-  const merged = new MergedTasks(options.sharedFrameworks)
-  // Only Mesos reports the address of its host. The tasks of the other sources are left out of the
-  // merged table until this node's IP is known.
+  const sources = [mesos, nomad, docker, services]
+  for (const { name, isEnabled } of sources)
+    if (history && isEnabled && !files.get(name)?.tasks) recovery.suspend(name)
+
+  const tasks = new Table<TaskKey, Task>()
+  const listKeys = () => sources.flatMap((source) => [...source.tasks.snapshot.rows.keys()])
   const findTask = (key: TaskKey): Task | undefined => {
-    const own = services.tasks.snapshot.rows.get(key) ?? docker.tasks.snapshot.rows.get(key)
-    if (own) return isReportedByNomad(own, nomad) ? undefined : agentIp && { ...own, agentIp }
-    const ofNomad = nomad.tasks.snapshot.rows.get(key)
-    const task = ofNomad
-      ? agentIp && { ...ofNomad, agentIp }
-      : (mesos.tasks.snapshot.rows.get(key) ?? recovery.standInFor(key))
-    return task && withPortTargets(task, docker.publishedPorts.snapshot.rows)
+    let found: ReportedTask | undefined
+    for (const source of sources) found ??= source.tasks.snapshot.rows.get(key)
+    if (found === undefined) return recovery.standInFor(key)
+    const nodeIp = found.nodeIp ?? knownIp
+    if (nodeIp === undefined || isReportedByNomad(found, nomad)) return undefined
+    const task = withPortTargets(found, docker.publishedPorts.snapshot.rows)
+    return parseTask(task, nodeIp, options.sharedFrameworks)
   }
   const merge = (changed: Iterable<TaskKey> = []): void => {
     const address = nodeIp()
-    const readdressed =
-      address === agentIp ? [] : tables.flatMap(({ snapshot }) => [...snapshot.rows.keys()])
-    agentIp = address
-    const keys = readdressed.length > 0 ? [...new Set([...changed, ...readdressed])] : [...changed]
-    const isComplete =
-      TASK_SOURCE_NAMES.every((name) => recovery.isDecided(name)) &&
-      tables.every(({ snapshot }) => snapshot.isComplete) &&
-      (address !== undefined || tables.every(({ snapshot }) => snapshot.rows.size === 0))
-    merged.update(keys, findTask, isComplete)
+    const keys = address === knownIp ? [...changed] : [...new Set([...changed, ...listKeys()])]
+    knownIp = address
+    const isComplete = sources.every(
+      ({ name, tasks: { snapshot } }) =>
+        recovery.isDecided(name) &&
+        snapshot.isComplete &&
+        (address !== undefined || snapshot.rows.size === 0),
+    )
+    tasks.update(
+      keys.map((key) => [key, findTask(key)] as const),
+      isComplete,
+    )
+  }
+  const save = ({ name, tasks: { snapshot } }: TaskSource): void => {
+    if (snapshot.isComplete && recovery.isResolved(name))
+      files.get(name)?.file.saveSoon(() => [...snapshot.rows.values()])
   }
   const nodeIp = await watchNodeIp(ctx, options.nodeIp, { mesos, onPoll: merge })
-  for (const table of [mesos.tasks, docker.tasks, services.tasks])
-    ctx.scope.defer(table.onChange(({ keys }) => merge(keys)))
+  for (const source of sources) {
+    save(source)
+    const onChange = ({ keys }: { readonly keys: Iterable<TaskKey> }) => {
+      merge(source === nomad ? [...keys, ...listNomadContainers(docker)] : keys)
+      save(source)
+    }
+    ctx.scope.defer(source.tasks.onChange(onChange))
+  }
   ctx.scope.defer(
-    nomad.tasks.onChange(({ keys }) => merge([...keys, ...listNomadContainers(docker)])),
+    docker.publishedPorts.onChange(() => merge([mesos, nomad].flatMap(listDockerTasks))),
   )
-  ctx.scope.defer(docker.publishedPorts.onChange(() => merge(listDockerTasks({ mesos, nomad }))))
-  merge(tables.flatMap(({ snapshot }) => [...snapshot.rows.keys()]))
+  merge(listKeys())
   const onChange = (keys: readonly TaskKey[]) => {
     merge(keys)
-    for (const save of savers) save()
+    for (const source of sources) save(source)
   }
-  const recoverable = toRecoverableSources({ mesos, nomad, docker, services })
-  if (history !== undefined) recovery.start(ctx, recoverable, { history, onChange })
-  return { tasks: merged.table, mesos, nomad, docker, services, nodeIp }
+  if (history !== undefined) recovery.start(ctx, sources, { history, onChange })
+  return { tasks, sources, mesos, nomad, docker, services, nodeIp }
 }
 
-/** The merged table. A source's task has a further row for each other framework whose VIPs it serves. */
-class MergedTasks {
-  readonly table: Table<TaskKey, Task> = new Table()
-  readonly #sharedFrameworks: readonly string[]
-  /** The keys of all rows of each task that has a `FRAMEWORK` option. */
-  readonly #rowKeys = new Map<TaskKey, readonly TaskKey[]>()
-
-  constructor(sharedFrameworks: readonly string[]) {
-    this.#sharedFrameworks = sharedFrameworks
-  }
-
-  update(
-    keys: readonly TaskKey[],
-    find: (key: TaskKey) => Task | undefined,
-    isComplete: boolean,
-  ): void {
-    const changes = new Map<TaskKey, Task | undefined>()
-    for (const key of keys) {
-      for (const old of this.#rowKeys.get(key) ?? []) changes.set(old, undefined)
-      this.#rowKeys.delete(key)
-      const found = find(key)
-      const task = found && limitTask(found)
-      changes.set(key, task)
-      const rows = task && splitTaskByFramework(task, this.#sharedFrameworks)
-      if (rows === undefined) continue
-      for (const row of rows) changes.set(row.key, row)
-      this.#rowKeys.set(
-        key,
-        rows.map((row) => row.key),
-      )
-    }
-    this.table.update(changes, isComplete)
-  }
-}
-
-function listDockerTasks({ mesos, nomad }: Pick<LocalTaskSources, 'mesos' | 'nomad'>): TaskKey[] {
-  const tasks = [...mesos.tasks.snapshot.rows.values(), ...nomad.tasks.snapshot.rows.values()]
-  return tasks.filter(({ runtime }) => runtime === 'docker').map(({ key }) => key)
+function listDockerTasks({ tasks }: TaskSource): TaskKey[] {
+  const all = [...tasks.snapshot.rows.values()]
+  return all.filter(({ runtime }) => runtime === 'docker').map(({ key }) => key)
 }
 
 function listNomadContainers({ tasks }: TaskSource): TaskKey[] {
   const containers = [...tasks.snapshot.rows.values()]
-  return containers.filter((each) => each.nomadAllocationId !== undefined).map(({ key }) => key)
+  return containers.filter(({ sandbox }) => sandbox?.parentId !== undefined).map(({ key }) => key)
 }
 
 /**
  * True for a Docker container that counts as a task of Nomad instead. A container's own VIP labels
  * stay in effect as long as its allocation has no VIP tags.
  */
-function isReportedByNomad(container: TaskWithoutAgentIp, nomad: TaskSource): boolean {
-  const { nomadAllocationId: id } = container
+function isReportedByNomad(container: ReportedTask, nomad: TaskSource): boolean {
+  const id = container.sandbox?.parentId
   if (id === undefined) return false
-  const hasVips = ({ ports }: TaskWithoutAgentIp) => ports.some(({ vips }) => vips.length > 0)
+  const hasVips = ({ ports }: ReportedTask) => ports.some(({ vips }) => vips.length > 0)
   return [...nomad.tasks.snapshot.rows.values()].some(
-    (task) => task.nomadAllocationId === id && (hasVips(task) || !hasVips(container)),
+    (task) => task.sandbox?.id === id && (hasVips(task) || !hasVips(container)),
   )
 }
 
-function toRecoverableSources({
-  mesos,
-  nomad,
-  docker,
-  services,
-}: Pick<LocalTaskSources, TaskSourceName>): Record<TaskSourceName, RecoverableSource> {
-  const hasAgentResponded = () => mesos.status().lastSuccessMs !== undefined
-  const describe = (source: TaskSource): RecoverableSource => ({
-    isUnknown: () => !source.hasResponded,
-    hasResponded: () => source.hasResponded,
-    wasTried: () => source.tasks.snapshot.isComplete,
-  })
-  return {
-    mesos: {
-      isUnknown: () => !hasAgentResponded(),
-      hasResponded: hasAgentResponded,
-      wasTried: () => mesos.tasks.snapshot.isComplete,
-    },
-    nomad: describe(nomad),
-    docker: describe(docker),
-    services: {
-      ...describe(services),
-      isUnknown: () =>
-        !services.tasks.snapshot.isComplete ||
-        (services.isCopyMissing && !services.hasResponded && services.status.state === 'stale'),
-    },
-  }
-}
+/** The services file keeps a copy of its text instead. */
+const SAVED_SOURCES = ['mesos', 'nomad', 'docker'] as const
 
-/** The state file that holds the tasks of one source. */
-interface SavedTasksFile<T> {
-  /**
-   * The tasks that the daemon's previous run saved. The list is empty if the host has rebooted
-   * since, and undefined if there is no usable state file.
-   */
-  readonly tasks: readonly T[] | undefined
-  /**
-   * Saves a table after every change, provided that it is complete and `maySave` returns true.
-   * Returns a function that saves it at once, under the same conditions.
-   */
-  keepSaved(table: Table<TaskKey, T>, maySave: () => boolean): () => void
-}
-
-function openSavedTasks<T>(ctx: DiscoveryContext, name: StateFileName): SavedTasksFile<T> {
+/** `tasks` is empty if the host has rebooted, and undefined if there is no usable file. */
+function openSavedTasks(ctx: DiscoveryContext, name: (typeof SAVED_SOURCES)[number]) {
   // The tasks are not validated, because only the daemon writes this file.
-  const file = openStateFile<T[]>(ctx, name, v.array(v.any()))
-  const keepSaved: SavedTasksFile<T>['keepSaved'] = (table, maySave) => {
-    const save = () => {
-      const { rows, isComplete } = table.snapshot
-      if (isComplete && maySave()) file.saveSoon(() => [...rows.values()])
-    }
-    save()
-    ctx.scope.defer(table.onChange(save))
-    return save
-  }
-  return { tasks: file.status === 'expired' ? [] : file.take(), keepSaved }
+  const file = openStateFile<ReportedTask[]>(ctx, `${name}-tasks.json`, v.array(v.any()))
+  return { file, tasks: file.status === 'expired' ? [] : file.take() }
 }

@@ -6,31 +6,15 @@
  */
 import { pollUntil } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
-import type { Task, TaskKey } from '../model/task.ts'
-
-export const TASK_SOURCE_NAMES = ['mesos', 'nomad', 'docker', 'services'] as const
-
-export type TaskSourceName = (typeof TASK_SOURCE_NAMES)[number]
-
-/** The tasks of each source, as rebuilt from the gossip records of an earlier daemon. */
-export type GossipedLocalTasksBySource = Readonly<Record<TaskSourceName, readonly Task[]>>
+import type { Task, TaskKey, TaskSourceName } from '../model/task.ts'
+import type { TaskSource } from './source.ts'
 
 /** The evidence of the tasks that ran on this host before the daemon started. */
 export interface TaskHistory {
   /** Returns the previously published tasks, or undefined while no copy of them is available. */
-  publishedTasks(): GossipedLocalTasksBySource | undefined
+  publishedTasks(): readonly Task[] | undefined
   /** True if the kernel has a backend on this host that belongs to no known task. */
   hasUnexplainedLocalBackends(): boolean
-}
-
-/** The state of one task source. */
-export interface RecoverableSource {
-  /** True if the source is enabled, has no saved tasks and has not been read since start-up. */
-  isUnknown(): boolean
-  /** True if the source has been read successfully since start-up. */
-  hasResponded(): boolean
-  /** True once the first attempt to read the source has ended. */
-  wasTried(): boolean
 }
 
 const POLL_MS = 100
@@ -72,13 +56,13 @@ export class LostTaskRecovery {
    */
   start(
     { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
-    sources: Readonly<Record<TaskSourceName, RecoverableSource>>,
+    sources: readonly TaskSource[],
     { history, onChange }: { history: Promise<TaskHistory>; onChange(keys: TaskKey[]): void },
   ): void {
     let evidence: TaskHistory | undefined
     const update = (): boolean => {
-      for (const [name, before] of [...this.#standIns]) {
-        const isUnknown = sources[name].isUnknown()
+      for (const { name, isUnknown } of sources.filter(({ name }) => this.#standIns.has(name))) {
+        const before = this.#standIns.get(name)
         if (isUnknown && before !== undefined) continue
         const tasks = isUnknown ? evidence && this.#findTasks(name, sources, evidence) : []
         if (tasks === undefined) continue
@@ -108,18 +92,16 @@ export class LostTaskRecovery {
 
   #findTasks(
     name: TaskSourceName,
-    sources: Readonly<Record<TaskSourceName, RecoverableSource>>,
+    sources: readonly TaskSource[],
     history: TaskHistory,
   ): readonly Task[] | undefined {
     const published = history.publishedTasks()
-    if (published !== undefined) return published[name]
-    if (!TASK_SOURCE_NAMES.every((each) => sources[each].wasTried())) return undefined
+    if (published !== undefined) return published.filter(({ source }) => source === name)
+    if (!sources.every(({ tasks }) => tasks.snapshot.isComplete)) return undefined
     // Only the kernel is left as evidence, and it does not show the source of a backend. A local
     // backend is attributed to Mesos, Nomad or Docker if it cannot be an ended task of another source. An
     // invalid services file certainly exists, and its backends can have any address.
-    const isAttributed = [sources.mesos, sources.nomad, sources.docker].some((each) =>
-      each.hasResponded(),
-    )
+    const isAttributed = sources.some((each) => each.name !== 'services' && each.hasResponded)
     if (name !== 'services' && (isAttributed || !history.hasUnexplainedLocalBackends())) return []
     this.#expected.add(name)
     return undefined

@@ -6,9 +6,11 @@
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client'
 import type { Clock } from '../base/clock.ts'
 import type { ErrorCode } from '../base/error-codes.ts'
-import type { Task } from '../model/task.ts'
+import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
+import type { ReportedTask } from '../model/task.ts'
 import type { SkippedMesosObject } from './mesos/agent/ports.ts'
 import type { AgentEvent, MasterEventKind } from './mesos/master/events.ts'
+import type { TaskSource } from './source.ts'
 
 /** The outcome of one poll of the agent, used as a metric label. */
 export type AgentPollResult = 'changed' | 'unchanged' | 'failed'
@@ -17,7 +19,7 @@ export type AgentPollResult = 'changed' | 'unchanged' | 'failed'
 export interface MesosMetrics {
   readonly onPoll: (result: AgentPollResult, durationMs: number) => void
   readonly onError: (code: ErrorCode) => void
-  readonly onTasks: (tasks: Iterable<Task>) => void
+  readonly onTasks: (tasks: Iterable<ReportedTask>) => void
   /**
    * Updates the metrics that count invalid tasks, ports and labels. `current` lists all invalid
    * items in the Mesos agent's latest response. `fresh` lists only those that are new since the
@@ -210,12 +212,31 @@ export function leaderMetrics(registry: Registry): LeaderDetectionMetricsListene
  * The inputs for the gauges that show how outdated the data from the Mesos agent and masters is.
  */
 interface StalenessInputs {
-  readonly mesos: {
-    agentUrl(): string | undefined
-    status(): { readonly staleSinceWallMs: number | undefined }
-  }
+  readonly sources: readonly TaskSource[]
   readonly masters: { status(): MastersStaleness } | undefined
   readonly clock: Clock
+}
+
+const SOURCE_METRICS: Readonly<Record<string, MetricComputedOnScrape<StalenessInputs>>> = {
+  navstar_daemon_source_state: {
+    help: '1 for the state of each task source: searching, current, stale, absent',
+    labels: ['source', 'state'],
+    valuesOf: ({ sources }) => sources.map(({ name, status }) => [[name, status.state], 1]),
+  },
+  navstar_daemon_source_tasks: {
+    help: 'Tasks by source: mesos, nomad, docker (containers with VIP labels or overlay addresses), services (backends in the file)',
+    labels: ['source'],
+    valuesOf: ({ sources }) => sources.map(({ name, tasks }) => [[name], tasks.snapshot.rows.size]),
+  },
+  navstar_daemon_source_stale_seconds: {
+    help: 'How long a task source has been unreadable, else 0',
+    labels: ['source'],
+    valuesOf: ({ sources, clock }) =>
+      sources.map(({ name, status }) => {
+        const staleMs = status.state === 'stale' ? clock.wallMs() - status.sinceWallMs : 0
+        return [[name], Math.max(0, staleMs) / 1000]
+      }),
+  },
 }
 
 interface MastersStaleness {
@@ -235,21 +256,19 @@ interface MastersStaleness {
  * Registers the gauges that show how outdated the data from the Mesos agent and masters is. If this
  * node does not use the agent or the masters, the corresponding series is omitted.
  */
-export function discoveryMetrics(registry: Registry, sources?: StalenessInputs): void {
+export function discoveryMetrics(registry: Registry, inputs?: StalenessInputs): void {
   const registers = [registry]
-  const { mesos, masters, clock } = sources ?? {}
+  const { masters, clock } = inputs ?? {}
   const startWallMs = clock?.wallMs()
   const secondsSince = (wallMs: number | undefined): number =>
     clock === undefined || wallMs === undefined ? 0 : Math.max(0, clock.wallMs() - wallMs) / 1000
+  defineScrapeTimeMetrics(registry, SOURCE_METRICS, async () => inputs)
   new Gauge({
     name: 'navstar_mesos_stale_seconds',
-    help: 'How long a source (agent, leader or stream) has been stale; 0 while it is current',
+    help: 'How long the leader detection or the event stream of the masters has been stale; 0 while it is current',
     labelNames: ['source'],
     registers,
     collect() {
-      if (mesos?.agentUrl() !== undefined) {
-        this.set({ source: 'agent' }, secondsSince(mesos.status().staleSinceWallMs))
-      }
       if (masters === undefined) return
       const { leader, stream } = masters.status()
       const { state, sinceWallMs, leaderSinceWallMs } = leader

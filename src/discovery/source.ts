@@ -1,13 +1,11 @@
-/**
- * Code that Nomad, Docker and the services file share as task sources: a task table and a read status.
- */
+/** What all task sources share: a task table and a read status. */
 import { isDeepStrictEqual } from 'node:util'
 import type { Clock } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import type { Log } from '../base/log.ts'
 import { Table } from '../base/table.ts'
-import type { TaskKey, TaskWithoutAgentIp, UnresolvedBackend } from '../model/task.ts'
+import type { ReportedTask, TaskKey, TaskSourceName } from '../model/task.ts'
 
 /**
  * The daemon's clock, logger and other facilities, as service discovery needs them. The state file
@@ -24,27 +22,49 @@ export type TaskSourceStatus =
   | { readonly state: 'searching' | 'current' | 'absent' }
   | { readonly state: 'stale'; readonly sinceWallMs: number; readonly error: NavstarError }
 
-/**
- * Holds the tasks from one discovery source other than Mesos. It also
- * records whether the latest read of that source succeeded.
- */
+/** What is known about a source's tasks from before the daemon started. */
+export interface SourcePast {
+  /** The tasks that the previous daemon saved, if its file is usable. They apply until the source responds. */
+  readonly savedTasks?: readonly ReportedTask[] | undefined
+  /** Returns true if other evidence shows that the source had tasks, so that its absence is a fault. */
+  readonly isExpected?: () => boolean
+}
+
+/** Holds the tasks of one source, and records whether the latest read succeeded. */
 export class TaskSource {
-  readonly tasks: Table<TaskKey, TaskWithoutAgentIp> = new Table()
-  readonly #clock: Clock
-  readonly #log: Log
-  /** The sockets from which the tasks are read, if the source finds them itself. */
-  connectedSockets: readonly string[] = []
+  readonly name: TaskSourceName
+  readonly tasks: Table<TaskKey, ReportedTask> = new Table()
   /** True once the source has been read successfully. */
   hasResponded = false
-  /** True if the source could not be read at start-up, and no saved copy was available either. */
-  isCopyMissing = false
-  /** Lists the backends whose host name does not resolve. Only the services file has such backends. */
-  listUnresolved: () => readonly UnresolvedBackend[] = () => []
+  readonly #clock: Clock
+  readonly #log: Log
+  readonly #configured: string | undefined
   #status: TaskSourceStatus = { state: 'searching' }
 
-  constructor(clock: Clock, log: Log) {
-    this.#clock = clock
-    this.#log = log
+  /** @param configured the source's address or path. Undefined means that it is disabled. */
+  constructor(
+    ctx: Pick<DaemonContext, 'clock' | 'log'>,
+    name: TaskSourceName,
+    configured: string | undefined,
+  ) {
+    this.name = name
+    this.#clock = ctx.clock
+    this.#log = ctx.log.child(name)
+    this.#configured = configured
+  }
+
+  get isEnabled(): boolean {
+    return this.#configured !== undefined
+  }
+
+  /** The address or path from which the tasks are read, or `none`. */
+  get origin(): string {
+    return this.#configured ?? 'none'
+  }
+
+  /** True while an empty task list is no evidence that the source has no tasks. */
+  get isUnknown(): boolean {
+    return !this.hasResponded
   }
 
   get status(): TaskSourceStatus {
@@ -55,7 +75,7 @@ export class TaskSource {
    * Replaces all tasks. The existing object of an unchanged task is reused, so that subscribers see
    * no change for it.
    */
-  replace(tasks: readonly TaskWithoutAgentIp[]): void {
+  replace(tasks: readonly ReportedTask[]): void {
     const { rows } = this.tasks.snapshot
     const next = tasks.map((task) => {
       const known = rows.get(task.key)
@@ -65,7 +85,7 @@ export class TaskSource {
   }
 
   /** Like {@link replace}, but only for the given keys. An undefined task is removed. */
-  update(changes: ReadonlyMap<TaskKey, TaskWithoutAgentIp | undefined>): void {
+  update(changes: ReadonlyMap<TaskKey, ReportedTask | undefined>): void {
     const { rows } = this.tasks.snapshot
     const changed = [...changes].filter(([key, task]) => {
       const known = rows.get(key)

@@ -60,7 +60,7 @@ import { addressesInRrSet } from './server/inherited-entries.ts'
 import { findNavstarDnsServerProcesses } from './server/process.ts'
 import { type DnsServer, sendHostResolvers, superviseDnsServer } from './server/supervisor.ts'
 import { decodeDnsGossipPayload } from './zones/codec.ts'
-import { openTaskNameSeniority, publishDnsRecords, sourceOfTaskRecord } from './zones/publisher.ts'
+import { openTaskNameSeniority, publishDnsRecords } from './zones/publisher.ts'
 import { decodeDnsRecords, MESOS_ZONE, VIP_DNS_ZONE } from './zones/records.ts'
 import { type DnsZoneSources, type DnsZones, maintainDnsZones } from './zones/zones.ts'
 
@@ -90,7 +90,6 @@ export {
   readTakeoverWallMs,
   repairHostResolverConfig,
   restoreHostResolverConfig,
-  sourceOfTaskRecord,
   uninstallNavstarAsHostResolver,
 }
 

@@ -86,9 +86,6 @@ export function backendRecordKeyOf(record: RecordIdentity): BackendRecordKey {
   return [vipKeyOf(record), formatEndpoint(record), record.taskKey].join('/') as BackendRecordKey
 }
 
-/** The framework id of the tasks that represent the entries of the services file. */
-export const SERVICES_FILE_FRAMEWORK = 'services'
-
 /**
  * Returns true if a backend may run on another machine than the node that published it. Only the
  * services file can list such backends.
@@ -98,7 +95,7 @@ export function isExternalBackend({
   address,
   nodeIp,
 }: Pick<BackendRecord, 'taskKey' | 'address' | 'nodeIp'>): boolean {
-  return address !== nodeIp && taskKey.startsWith(`${SERVICES_FILE_FRAMEWORK}/`)
+  return address !== nodeIp && taskKey.startsWith('services/')
 }
 
 /**

@@ -5,7 +5,7 @@
  */
 
 import { toDnsName } from './dns-name.ts'
-import type { Task, TaskPort } from './task.ts'
+import type { ReportedPort, ReportedTask } from './task.ts'
 import { splitVipLabel } from './vip-label.ts'
 
 /** The longest name of a VIP, task, port or framework. **Source:** RFC 1035 §2.3.4 */
@@ -43,10 +43,10 @@ const MAX_LABEL_LENGTH = 300
  * Cuts every string and list of a task to its limit. The tasks of all sources pass through this
  * function. A task within the limits is returned as the same object.
  */
-export function limitTask(task: Task): Task {
-  const { id, name, frameworkName, addresses, ports } = task
+export function limitTask(task: ReportedTask): ReportedTask {
+  const { id, name, namespace, addresses, ports } = task
   const vipCount = ports.reduce((sum, { vips }) => sum + vips.length, 0)
-  const hasLongText = [id, name, frameworkName].some(isTooLong) || ports.some(hasOversizedField)
+  const hasLongText = [id, name, namespace].some(isTooLong) || ports.some(hasOversizedField)
   // Most tasks are below the smallest of all limits.
   const largestCount = Math.max(vipCount, ports.length, addresses.length)
   if (largestCount <= MAX_LABELS_PER_NAME && !hasLongText) return task
@@ -66,7 +66,7 @@ export function limitTask(task: Task): Task {
     ...task,
     id: id.slice(0, MAX_NAME_LENGTH),
     name: name.slice(0, MAX_NAME_LENGTH),
-    frameworkName: cutLabel(frameworkName),
+    namespace: cutLabel(namespace),
     addresses: addresses.slice(0, MAX_ADDRESSES_PER_TASK),
     ports: limitPorts(ports, surplus),
     ...(exceededLimits.length > 0 && { exceededLimits }),
@@ -76,7 +76,7 @@ export function limitTask(task: Task): Task {
 const NO_LABELS: ReadonlySet<string> = new Set()
 
 /** Returns the VIP labels beyond {@link MAX_LABELS_PER_NAME}. Labels that differ only in their port count as one. */
-function findSurplusLabels(ports: readonly TaskPort[]): ReadonlySet<string> {
+function findSurplusLabels(ports: readonly ReportedPort[]): ReadonlySet<string> {
   const spellingsByName = new Map<string, Set<string>>()
   const labels = ports
     .flatMap(({ vips }) => vips)
@@ -96,7 +96,7 @@ function isTooLong(text: string): boolean {
   return text.length > MAX_NAME_LENGTH
 }
 
-function hasOversizedField({ name = '', vips, vipOptions = [] }: TaskPort): boolean {
+function hasOversizedField({ name = '', vips, vipOptions = [] }: ReportedPort): boolean {
   return (
     isTooLong(name) ||
     vips.some(isTooLong) ||
@@ -110,8 +110,11 @@ function cutLabel(text: string): string {
 }
 
 /** If a task has too many ports, the ports with VIP labels are kept first. */
-function limitPorts(ports: readonly TaskPort[], surplus: ReadonlySet<string>): readonly TaskPort[] {
-  const rankOf = ({ vips }: TaskPort) => (vips.length > 0 ? 0 : 1)
+function limitPorts(
+  ports: readonly ReportedPort[],
+  surplus: ReadonlySet<string>,
+): readonly ReportedPort[] {
+  const rankOf = ({ vips }: ReportedPort) => (vips.length > 0 ? 0 : 1)
   const kept =
     ports.length > MAX_PORTS_PER_TASK
       ? ports.toSorted((left, right) => rankOf(left) - rankOf(right)).slice(0, MAX_PORTS_PER_TASK)

@@ -1,12 +1,18 @@
 /**
- * Tasks as service discovery reports them. Mesos tasks, Docker containers and entries of the
- * services file all take this form, from which the load balancer and DNS derive backends and names.
+ * The tasks of all sources. A source reports a {@link ReportedTask}, whose labels are still text.
+ * Discovery parses them once, and the other components see only the resulting {@link Task}.
  */
 import type { Brand } from './brand.ts'
 import type { Ip } from './ip.ts'
 import type { Port, Protocol } from './port.ts'
+import type { Vip, VipOptions } from './vip.ts'
 
-/** Identifies a task in the cluster: `<framework id>/<task id>`. */
+export const TASK_SOURCE_NAMES = ['mesos', 'nomad', 'docker', 'services'] as const
+
+/** `services` is the services file. */
+export type TaskSourceName = (typeof TASK_SOURCE_NAMES)[number]
+
+/** Identifies a task in the cluster: `<source>/<task id>`, or for Mesos `<framework id>/<task id>`. */
 export type TaskKey = Brand<string, 'TaskKey'>
 
 /** The containerizer that runs the task. It determines how port mappings are implemented. */
@@ -39,7 +45,7 @@ export interface VipOptionLabel {
  * A network port of a task. For a Mesos task, it combines the task's port mappings, port resources
  * and `DiscoveryInfo`.
  */
-export interface TaskPort {
+export interface ReportedPort {
   readonly protocol: Protocol
   /** The port on which the process listens inside its network namespace. */
   readonly port?: Port
@@ -69,6 +75,35 @@ export interface TaskPort {
   readonly vipOptions?: readonly VipOptionLabel[]
 }
 
+/** The reason why a label or an option is unusable. */
+export interface LabelFault {
+  readonly code: 'LABEL_INVALID' | 'VIP_OPTION_INVALID'
+  readonly attempt: string
+  readonly cause: string
+  readonly hint?: string
+}
+
+/** A VIP and the port that clients use on it. */
+export interface VipLabel {
+  readonly vip: Vip
+  readonly port: Port
+}
+
+/** A parsed VIP label. A label that serves several namespaces has one binding for each. */
+export interface VipBinding {
+  /** The label's value, e.g. `/web:80`. */
+  readonly label: string
+  readonly namespace: string
+  /** Absent if the label is invalid. */
+  readonly target?: VipLabel
+  readonly options?: VipOptions
+  readonly faults?: readonly LabelFault[]
+}
+
+export interface TaskPort extends Omit<ReportedPort, 'vips' | 'vipOptions'> {
+  readonly vips: readonly VipBinding[]
+}
+
 /**
  * A Mesos task, a Docker container or a statically configured service, with the fields that load
  * balancing and DNS need.
@@ -76,15 +111,25 @@ export interface TaskPort {
 export interface Task {
   readonly key: TaskKey
   readonly id: string
-  readonly frameworkId: string
+  readonly source: TaskSourceName
   /**
-   * The Mesos framework's name, e.g. `marathon`. It is part of a VIP's DNS name: `web.marathon`.
+   * The scope of the task's names, as in `web.marathon`: a Mesos framework, `docker`, or a namespace
+   * of Nomad or of the services file.
    */
-  readonly frameworkName: string
-  /** The address of the framework's scheduler, if the framework reports one. */
-  readonly schedulerIp?: Ip
-  /** Mesos' id of the agent, e.g. `0c8a…-S12`. */
-  readonly agentId?: string
+  readonly namespace: string
+  /** Absent for an entry of the services file, and while the runtime has not named it. */
+  readonly sandbox?: {
+    /** The Mesos container, Nomad allocation or Docker container. The task's cgroup contains this id. */
+    readonly id: string
+    /** The Nomad allocation to which a Docker container belongs. */
+    readonly parentId?: string
+  }
+  readonly mesos?: {
+    /** The address of the framework's scheduler, if the framework reports one. */
+    readonly schedulerIp?: Ip
+    /** E.g. `0c8a…-S12`. */
+    readonly agentId?: string
+  }
   /**
    * The task's name for service discovery: the name in Mesos' `DiscoveryInfo`, or else the task's
    * own.
@@ -100,25 +145,21 @@ export interface Task {
   readonly phase: TaskPhase
   readonly health: TaskHealth
   readonly runtime: ContainerRuntime
-  readonly agentIp: Ip
+  readonly nodeIp: Ip
   /**
    * The task's IP addresses, if any are known. With host networking, this is the host's address.
    */
   readonly addresses: readonly Ip[]
   readonly ports: readonly TaskPort[]
-  /** The id of the task's outermost Mesos container, which names its cgroup. */
-  readonly mesosContainerId?: string
-  /** The Nomad allocation to which the task or the Docker container belongs. */
-  readonly nomadAllocationId?: string
   /** A description of each list of the task that was cut to its limit. Absent if none was. */
   readonly exceededLimits?: readonly string[]
 }
 
-/**
- * A Docker container or statically configured service, before this node's IP address is added to
- * it.
- */
-export type TaskWithoutAgentIp = Omit<Task, 'agentIp'>
+export interface ReportedTask extends Omit<Task, 'nodeIp' | 'ports'> {
+  /** Only Mesos reports the address of its host. */
+  readonly nodeIp?: Ip
+  readonly ports: readonly ReportedPort[]
+}
 
 /** A backend in the services file whose host name does not resolve. */
 export interface UnresolvedBackend {
@@ -130,9 +171,11 @@ export interface UnresolvedBackend {
   readonly hasAddresses: boolean
 }
 
-/** The framework id of all tasks from Nomad, and the framework name of its default namespace. */
-export const NOMAD_FRAMEWORK = 'nomad'
+/** @param scope the source's name, or the id of a Mesos framework */
+export function taskKeyOf(scope: string, taskId: string): TaskKey {
+  return `${scope}/${taskId}` as TaskKey
+}
 
-export function taskKeyOf(frameworkId: string, taskId: string): TaskKey {
-  return `${frameworkId}/${taskId}` as TaskKey
+export function sourceOfTaskKey(key: string): TaskSourceName {
+  return TASK_SOURCE_NAMES.find((name) => key.startsWith(`${name}/`)) ?? 'mesos'
 }

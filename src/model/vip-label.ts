@@ -1,7 +1,7 @@
 /** Parses the labels with which a task requests a VIP (`VIP_0=/web:80`) and sets its options. */
 import { type Ip, parseIp } from './ip.ts'
 import { type Port, toPort } from './port.ts'
-import type { TaskPort, VipOptionLabel } from './task.ts'
+import type { ReportedPort, VipOptionLabel } from './task.ts'
 
 /** The fields of a VIP label's value, such as `/web:80`. */
 export interface VipLabelFields {
@@ -58,7 +58,7 @@ const MAX_PARSED_LABELS = 2048
 export function parseVipLabels(
   labels: readonly Readonly<Record<string, unknown>>[],
   skip: (key: string, value: unknown) => void,
-): Pick<TaskPort, 'vips' | 'vipOptions'> {
+): Pick<ReportedPort, 'vips' | 'vipOptions'> {
   const texts: TextLabel[] = []
   for (const { key, value } of labels) {
     if (texts.length === MAX_PARSED_LABELS) break
@@ -83,7 +83,7 @@ interface TextLabel {
 function assignOptionsToVips(
   vips: readonly TextLabel[],
   rest: readonly TextLabel[],
-): Pick<TaskPort, 'vips' | 'vipOptions'> {
+): Pick<ReportedPort, 'vips' | 'vipOptions'> {
   // An option label belongs to the VIP label with the longest matching key: `VIP_0_DRAIN` belongs
   // to `VIP_0` rather than to `VIP`.
   const vipsByKey = Map.groupBy(vips, ({ key }) => key)

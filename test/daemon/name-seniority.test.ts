@@ -108,13 +108,13 @@ class TestNode {
   }
 
   run(...claimants: readonly Claimant[]): void {
-    const agentIp = ip(`10.0.0.${this.number}`)
+    const nodeIp = ip(`10.0.0.${this.number}`)
     const tasks = claimants.map((name) => {
       const number = port(PORTS[name])
       const ports = [
         { protocol: 'tcp' as const, port: number, name: 'http', vips: [`${name}:${number}`] },
       ]
-      return task({ id: name, name, agentIp, addresses: [agentIp], ports })
+      return task({ id: name, name, nodeIp, addresses: [nodeIp], ports })
     })
     this.tasks.replace(new Map(tasks.map((each) => [each.key, each])))
   }

@@ -79,22 +79,18 @@ test('an agent that is down at the start keeps its tasks, unless the host reboot
 test('leaves the tasks incomplete if a configured agent has never responded', async () => {
   const node = await start(testDirectory(), DOWN)
   await node.soon(() => node.services.tasks.snapshot.isComplete).toBe(true)
-  await node.soon(() => node.mesos.status().consecutiveFailures).toBeGreaterThan(1)
+  await node.soon(() => node.mesos.status.state).toBe('stale')
   expect(node.names()).toBe('incomplete')
 })
-
-const publishedTask = (name: string) => task({ frameworkId: 'recovered', id: name, name })
 
 test('published tasks stand in for unreadable sources without saved tasks, until they respond', async () => {
   const directory = testDirectory()
   await mkdir(join(directory, 'etc'))
   await writeFile(join(directory, 'etc/services.yaml'), 'services: 5')
-  const published = {
-    mesos: [],
-    nomad: [],
-    docker: [publishedTask('app')],
-    services: [publishedTask('old')],
-  }
+  const published = [
+    task({ source: 'docker', name: 'app' }),
+    task({ source: 'services', name: 'old' }),
+  ]
   const node = await start(directory, 'none', {
     publishedTasks: () => published,
     hasUnexplainedLocalBackends: () => true,

@@ -8,7 +8,7 @@ import { buildAgentIdGossipRecord } from '../../src/discovery/mesos/agent/agent-
 import { testContext } from '../context.ts'
 
 const TASK =
-  '{"key":"f/t","id":"t","frameworkId":"f","frameworkName":"marathon","name":"web","phase":"running","health":"healthy","runtime":"mesos","agentIp":"10.0.0.1","addresses":["9.0.0.5"],"ports":[{"protocol":"tcp","port":80,"vips":["/web:80"]}]}'
+  '{"key":"f/t","id":"t","source":"mesos","namespace":"marathon","name":"web","phase":"running","health":"healthy","runtime":"mesos","nodeIp":"10.0.0.1","addresses":["9.0.0.5"],"ports":[{"protocol":"tcp","port":80,"vips":["/web:80"]}]}'
 
 test('publishes the agent id in a fixed format', () => {
   const [record] = buildAgentIdGossipRecord('a-S1').values()

@@ -17,9 +17,9 @@ const GOLDEN: readonly { key: string; source: DnsGossipPayload; hex: string }[] 
       kind: 'task',
       isUnhealthy: true,
       suffix: 'x7k2f-s12',
-      frameworkName: 'marathon',
+      namespace: 'marathon',
       name: 'web',
-      agentIp: ip('10.0.0.1'),
+      nodeIp: ip('10.0.0.1'),
       addresses: [ip('9.0.1.5'), ip('fd01::5')],
       ports: [
         {
@@ -41,7 +41,7 @@ const GOLDEN: readonly { key: string; source: DnsGossipPayload; hex: string }[] 
       address: ip('10.0.0.1'),
       hostName: 'worker1',
       agentPort: port(5051),
-      schedulers: [{ address: ip('10.0.0.9'), frameworkName: 'marathon' }],
+      schedulers: [{ address: ip('10.0.0.9'), namespace: 'marathon' }],
     },
     hex: '01040a00000107776f726b65723113bb0101040a000009086d61726174686f6e',
   },

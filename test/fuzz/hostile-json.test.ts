@@ -20,7 +20,7 @@ import {
   decodeProberAnnouncement,
 } from '../../src/gossip/host-probes/records.ts'
 import { buildTaskBackends } from '../../src/l4lb/labels/local-backends.ts'
-import { limitTask } from '../../src/model/limits.ts'
+import { parseTask } from '../../src/model/vip-binding.ts'
 import { decodeGossipedNodeStatus } from '../../src/monitor/node-summary.ts'
 import { addPeerTrafficCounts } from '../../src/monitor/traffic/counts.ts'
 import { OverlayNetworkCatalog } from '../../src/overlay/networks/registry.ts'
@@ -117,7 +117,7 @@ function decodeNomadAllocation(text: string) {
     return undefined
   }
   return allocationToTasks(allocation, [], new Map()).map((task) =>
-    buildTaskBackends(limitTask({ ...task, agentIp: ip('10.0.0.1') }), { rules: RULES }),
+    buildTaskBackends(parseTask(task, ip('10.0.0.1')), { rules: RULES }),
   )
 }
 
@@ -228,7 +228,9 @@ const TARGETS: readonly (readonly [
     },
     mayReject((text) => {
       const { tasks } = parseMesosAgentStateResponse(text, ip('10.0.0.1'))
-      return [...tasks.values()].map((task) => buildTaskBackends(limitTask(task), { rules: RULES }))
+      return [...tasks.values()].map((task) =>
+        buildTaskBackends(parseTask(task, ip('10.0.0.1')), { rules: RULES }),
+      )
     }),
   ],
   [

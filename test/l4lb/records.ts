@@ -8,8 +8,9 @@ import { toDnsName } from '../../src/model/dns-name.ts'
 import { type Ip, parseIp } from '../../src/model/ip.ts'
 import { type NodeId, parseNodeId } from '../../src/model/node.ts'
 import { type Port, toPort } from '../../src/model/port.ts'
-import { type Task, type TaskKey, taskKeyOf } from '../../src/model/task.ts'
+import { type ReportedTask, type Task, type TaskKey, taskKeyOf } from '../../src/model/task.ts'
 import type { Vip } from '../../src/model/vip.ts'
+import { parseTask } from '../../src/model/vip-binding.ts'
 
 /** Parses an address, and throws if it is invalid. */
 export function ip(text: string): Ip {
@@ -64,18 +65,26 @@ export function record(fields: Partial<Omit<BackendRecord, 'key'>> = {}): Backen
  * Returns a task. By default it is running and healthy on the host network of 10.0.0.1, without
  * ports.
  */
-export function task(fields: Partial<Task> = {}): Task {
-  const { id = 'web.1', frameworkId = 'f' } = fields
+export function task(fields: Partial<ReportedTask> = {}): Task {
+  const reported = reportedTask(fields)
+  return parseTask(reported, reported.nodeIp)
+}
+
+/** Like {@link task}, but with its labels unparsed. */
+export function reportedTask(
+  fields: Partial<ReportedTask> = {},
+): ReportedTask & Pick<Task, 'nodeIp'> {
+  const { id = 'web.1', source = 'mesos' } = fields
   return {
-    key: taskKeyOf(frameworkId, id),
+    key: taskKeyOf(source === 'mesos' ? 'f' : source, id),
     id,
-    frameworkId,
-    frameworkName: 'marathon',
+    source,
+    namespace: 'marathon',
     name: 'web',
     phase: 'running',
     health: 'healthy',
     runtime: 'mesos',
-    agentIp: ip('10.0.0.1'),
+    nodeIp: ip('10.0.0.1'),
     addresses: [ip('10.0.0.1')],
     ports: [],
     ...fields,

@@ -12,11 +12,16 @@ const MESOS_ID = '11111111-2222-3333-4444-555555555555'
 const NOMAD_ID = 'aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee'
 const [LABELLED, PLAIN, OF_MESOS] = ['a'.repeat(64), 'b'.repeat(64), 'c'.repeat(64)]
 
-function task(name: string, frameworkName: string, fields: Partial<Task>): Task {
+function task(name: string, namespace: string, fields: Partial<Task>): Task {
   return {
-    ...{ key: taskKeyOf(frameworkName, name), id: name, name, frameworkId: frameworkName },
-    ...{ frameworkName, phase: 'running', health: 'healthy', runtime: 'mesos' },
-    ...{ agentIp: ip('10.0.0.1'), addresses: [], ports: [], ...fields },
+    ...{
+      key: taskKeyOf(namespace, name),
+      id: name,
+      name,
+      source: namespace === 'marathon' ? 'mesos' : namespace,
+    },
+    ...{ namespace, phase: 'running', health: 'healthy', runtime: 'mesos' },
+    ...{ nodeIp: ip('10.0.0.1'), addresses: [], ports: [], ...fields },
   } as Task
 }
 
@@ -25,8 +30,8 @@ const WORKLOADS = {
     task('shop', 'marathon', { addresses: [ip('9.0.0.2'), ip('fd00::2')] }),
     task('ended', 'marathon', { addresses: [ip('9.0.0.2')], phase: 'other' }),
     task('scan', 'marathon', { addresses: [ip('9.0.0.3')] }),
-    task('edge', 'marathon', { addresses: [ip('10.0.0.1')], mesosContainerId: MESOS_ID }),
-    task('job', 'nomad', { nomadAllocationId: NOMAD_ID }),
+    task('edge', 'marathon', { addresses: [ip('10.0.0.1')], sandbox: { id: MESOS_ID } }),
+    task('job', 'nomad', { sandbox: { id: NOMAD_ID } }),
     task('api', 'docker', { id: LABELLED.slice(0, 12) }),
   ],
   containers: [

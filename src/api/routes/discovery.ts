@@ -5,35 +5,29 @@
  */
 import { formatWallTime } from '../../base/clock.ts'
 import { errorMessageOf, type NavstarError, type UserFacingError } from '../../base/errors.ts'
-import type { DaemonConfig } from '../../config/config.ts'
-import { DEFAULT_AGENT_URL } from '../../discovery/config.ts'
 import type {
-  AgentPollStatus,
-  LocalTaskSources,
   MasterWatcher,
   MesosMasterConnectionStatus,
+  TaskSource,
   TaskSourceStatus,
 } from '../../discovery/discovery.ts'
+import type { TaskSourceName } from '../../model/task.ts'
 
-/** The status of one connection to Mesos: to the agent, for leader detection, or to the master. */
+/** The status of one connection to the Mesos masters. */
 export interface MesosConnectionStatus {
+  /** `leader` is the lookup of the leading master, and `stream` is that master's event stream. */
+  readonly source: 'leader' | 'stream'
   /**
-   * Which source of Mesos data this status describes. `agent` is the local Mesos agent, `leader` is
-   * the lookup of the leading Mesos master, and `stream` is that master's event stream.
-   */
-  readonly source: 'agent' | 'leader' | 'stream'
-  /**
-   * The address of the Mesos agent, master or ZooKeeper, e.g. `10.0.0.1:5050`. Credentials are
+   * The address of the master or ZooKeeper, e.g. `10.0.0.1:5050`. Credentials are
    * omitted.
    */
   readonly from: string
   /**
    * Whether this source of Mesos data is working. `current`: its data is up to date. `stale`: it is
    * failing, and navstar keeps using the last data received. `searching`: it has never responded.
-   * `missing`: it responds, but reports that no Mesos master is the leader. `absent`: this node
-   * does not use it.
+   * `missing`: it responds, but reports that no Mesos master is the leader.
    */
-  readonly state: 'current' | 'stale' | 'searching' | 'missing' | 'absent'
+  readonly state: 'current' | 'stale' | 'searching' | 'missing'
   /** The time since which this Mesos data has been out of date, e.g. `2026-01-31T12:00:00.000Z`. */
   readonly since?: string
   /** The error that prevents navstar from reading up-to-date data from Mesos. */
@@ -47,17 +41,6 @@ export interface MesosConnectionStatus {
    * initial snapshot of the cluster's state.
    */
   readonly isReceiving?: true
-  /**
-   * Set if this node may have no Mesos agent at all: every connection to the default agent address
-   * has been refused so far.
-   */
-  readonly mayBeAbsent?: true
-  /**
-   * Set if the Mesos master has permanently removed this node's Mesos agent, so that navstar has
-   * dropped the agent's tasks. `agent` identifies the removed agent. `by` tells whether the master
-   * or another node reported the removal.
-   */
-  readonly gone?: { readonly agent: string; readonly by: string }
 }
 
 /** The Mesos section of `/v1/navstar/status`. */
@@ -67,45 +50,15 @@ export interface MesosDiscoveryStatus {
   readonly skipped: readonly { readonly owner: string; readonly detail: string }[]
 }
 
-/**
- * Returns the status of the local Mesos agent. If Mesos masters are configured, it adds the status
- * of the lookup of the leading master, and of that master's event stream.
- *
- * @param agentUrl undefined if this node has no agent
- * @param masters undefined if no masters are configured
- */
+/** @param masters undefined if no masters are configured */
 export function describeMesosStatus(
-  agentUrl: string | undefined,
-  status: AgentPollStatus,
+  agent: { readonly skipped: MesosDiscoveryStatus['skipped'] },
   masters: Pick<MasterWatcher, 'status'> | undefined,
 ): MesosDiscoveryStatus {
-  const skipped = status.skipped.map(({ owner, detail }) => ({ owner, detail }))
-  const agent = describeMesosAgentStatus(agentUrl, status)
-  if (masters === undefined) return { sources: [agent], skipped }
+  const skipped = agent.skipped.map(({ owner, detail }) => ({ owner, detail }))
+  if (masters === undefined) return { sources: [], skipped }
   const { leader, stream } = masters.status()
-  return { sources: [agent, describeLeader(leader), describeStream(stream)], skipped }
-}
-
-/** Returns the status of the local Mesos agent. `url` is undefined if this node has no agent. */
-export function describeMesosAgentStatus(
-  url: string | undefined,
-  status: AgentPollStatus,
-): MesosConnectionStatus {
-  const { staleSinceWallMs, lastSuccessMs, lastError, goneAgent: gone } = status
-  if (url === undefined) return { source: 'agent', from: 'none', state: 'absent' }
-  const from = new URL(url).host
-  if (staleSinceWallMs === undefined) return { source: 'agent', from, state: 'current' }
-  const isNew = lastSuccessMs === undefined
-  const mayBeAbsent = isNew && url === DEFAULT_AGENT_URL && isRefused(lastError)
-  return {
-    source: 'agent',
-    from,
-    state: isNew ? 'searching' : 'stale',
-    since: formatWallTime(staleSinceWallMs),
-    ...(lastError && describeError(lastError)),
-    ...(mayBeAbsent && { mayBeAbsent }),
-    ...(gone && { gone }),
-  }
+  return { sources: [describeLeader(leader), describeStream(stream)], skipped }
 }
 
 function describeLeader({
@@ -162,18 +115,10 @@ function rootCauseMessage(error: NavstarError): string {
   return text === 'AggregateError' && typeof code === 'string' ? code : text
 }
 
-function isRefused(error: unknown): boolean {
-  if (!(error instanceof Error)) return false
-  const { code } = error as NodeJS.ErrnoException
-  return code === 'ECONNREFUSED' || isRefused(error.cause)
-}
-
-/** The status of task discovery from Docker, the services file or Nomad. */
+/** The status of a task source. */
 export interface TaskDiscoveryStatusJson {
-  readonly source: 'docker' | 'services' | 'nomad'
-  /**
-   * The path of Docker's socket or of the services file, Nomad's URL, or `none` if the source is disabled.
-   */
+  readonly source: TaskSourceName
+  /** The source's address or path, or `none` if it is disabled. */
   readonly from: string
   readonly state: TaskSourceStatus['state']
   readonly tasks: number
@@ -182,32 +127,20 @@ export interface TaskDiscoveryStatusJson {
   readonly problem?: UserFacingError
 }
 
-/** The task sources other than Mesos, with the configured paths of Docker's socket and the services file. */
-export interface NonMesosTaskSources
-  extends Readonly<Record<'docker' | 'services', LocalTaskSources['services']>> {
-  readonly nomad: LocalTaskSources['services'] & { readonly origin: string }
-  readonly config: Pick<DaemonConfig, 'docker' | 'services'>
-}
-
-/** Returns the status of Docker, the services file and Nomad, in that order. */
-export function describeNonMesosSources(
-  discovery: Omit<NonMesosTaskSources, 'config'>,
-  config: NonMesosTaskSources['config'],
-): readonly TaskDiscoveryStatusJson[] {
-  return (['docker', 'services', 'nomad'] as const).map((source) => {
-    const { status, tasks } = discovery[source]
-    return {
-      source,
-      from:
-        source === 'nomad'
-          ? discovery.nomad.origin
-          : discovery[source].connectedSockets.join(' and ') || (config[source] ?? 'none'),
-      state: status.state,
-      tasks: tasks.snapshot.rows.size,
-      ...(status.state === 'stale' && {
-        since: formatWallTime(status.sinceWallMs),
-        problem: status.error,
-      }),
-    }
-  })
+export function describeSource({
+  name,
+  origin,
+  status,
+  tasks,
+}: TaskSource): TaskDiscoveryStatusJson {
+  return {
+    source: name,
+    from: origin,
+    state: status.state,
+    tasks: tasks.snapshot.rows.size,
+    ...(status.state === 'stale' && {
+      since: formatWallTime(status.sinceWallMs),
+      problem: status.error,
+    }),
+  }
 }

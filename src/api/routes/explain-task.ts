@@ -6,7 +6,7 @@
 
 import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
-import type { LocalMesosAgent } from '../../discovery/discovery.ts'
+import type { LocalMesosAgent, TaskSource } from '../../discovery/discovery.ts'
 import type { Gossip } from '../../gossip/gossip.ts'
 import {
   explainTaskPortBackendStatus,
@@ -17,18 +17,13 @@ import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { Task, TaskKey } from '../../model/task.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import type { ApiRoutes } from '../route.ts'
-import {
-  describeMesosAgentStatus,
-  describeNonMesosSources,
-  type MesosConnectionStatus,
-  type NonMesosTaskSources,
-  type TaskDiscoveryStatusJson,
-} from './discovery.ts'
+import { describeSource, type TaskDiscoveryStatusJson } from './discovery.ts'
 
 /** A task on this node, as reported by the Mesos agent, Docker or the static services file. */
-export interface LocalTaskDescription extends Pick<Task, 'name' | 'phase' | 'health' | 'runtime'> {
+export interface LocalTaskDescription
+  extends Pick<Task, 'source' | 'name' | 'phase' | 'health' | 'runtime'> {
   readonly framework: string
-  readonly agentIp: string
+  readonly nodeIp: string
   /** The IP addresses of the task's container, as opposed to the address of its host. */
   readonly addresses: readonly string[]
   readonly ports: readonly TaskPortVipExplanation[]
@@ -64,9 +59,6 @@ export interface TaskExplanation {
 
 /** The response of `/v1/navstar/mesos/tasks?task=…`. */
 export interface ExplainTaskResponse {
-  /** The status of the local Mesos agent, which shows whether its data is current. */
-  readonly agent: MesosConnectionStatus
-  /** The status of task discovery from Docker, the services file and Nomad. */
   readonly sources: readonly TaskDiscoveryStatusJson[]
   /**
    * Suggestions for an ambiguous search. If the requested id or name is a prefix of several tasks,
@@ -77,9 +69,10 @@ export interface ExplainTaskResponse {
 }
 
 /** The components that `navstar tasks show` reads to diagnose a task. */
-export interface ExplainTaskDependencies extends NonMesosTaskSources {
+export interface ExplainTaskDependencies {
+  readonly sources: readonly TaskSource[]
   readonly tasks: Table<TaskKey, Task>
-  readonly mesos: Pick<LocalMesosAgent, 'agentUrl' | 'status'>
+  readonly mesos: Pick<LocalMesosAgent, 'skipped'>
   readonly gossip: Pick<Gossip, 'members'>
   readonly rules: TenantAddressPolicy
   /** The VIP backends that all nodes publish by gossip. */
@@ -106,15 +99,13 @@ export function explainTaskBackendStatus(
   query: string,
   components: ExplainTaskDependencies,
 ): ExplainTaskResponse {
-  const { mesos } = components
   const known = [...knownTasks(components)]
   const exact = findKeys(known, (name) => name === query)
   const similar = exact.length > 0 ? [] : findKeys(known, (name) => name.startsWith(query))
   const isClear = similar.length === 1
   const keys = isClear ? similar : exact
   return {
-    agent: describeMesosAgentStatus(mesos.agentUrl(), mesos.status()),
-    sources: describeNonMesosSources(components, components.config),
+    sources: components.sources.map(describeSource),
     candidates: isClear ? [] : similar.slice(0, MAX_CANDIDATES),
     tasks: keys.map((key) => explain(key as TaskKey, components)),
   }
@@ -128,7 +119,7 @@ const MAX_CANDIDATES = 10
  */
 function* knownTasks({ tasks, mesos, backends }: ExplainTaskDependencies): Generator<TaskName> {
   for (const { key, name } of tasks.snapshot.rows.values()) yield { key, name }
-  for (const { owner: key } of mesos.status().skipped) yield { key }
+  for (const { owner: key } of mesos.skipped) yield { key }
   for (const record of backends.snapshot.rows.values())
     yield { key: record.taskKey, name: formatEndpoint(record) }
 }
@@ -155,7 +146,7 @@ function explain(
   { tasks, mesos, gossip, backends, rules }: ExplainTaskDependencies,
 ): TaskExplanation {
   const task = tasks.snapshot.rows.get(key)
-  const skipped = mesos.status().skipped.filter(({ owner }) => owner === key)
+  const skipped = mesos.skipped.filter(({ owner }) => owner === key)
   const records = [...backends.snapshot.rows.values()].filter(({ taskKey }) => taskKey === key)
   return {
     key,
@@ -166,9 +157,9 @@ function explain(
 }
 
 function describeLocalTask(task: Task, rules: TenantAddressPolicy): LocalTaskDescription {
-  const { name, phase, health, runtime, agentIp, addresses, frameworkName: framework } = task
+  const { source, name, phase, health, runtime, nodeIp, addresses, namespace: framework } = task
   const ports = explainTaskPortBackendStatus(task, rules)
-  return { name, framework, phase, health, runtime, agentIp, addresses, ports }
+  return { source, name, framework, phase, health, runtime, nodeIp, addresses, ports }
 }
 
 function describePublishedBackend(

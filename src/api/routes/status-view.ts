@@ -25,7 +25,6 @@ export interface StatusView {
   /** Absent unless navstar allocates overlay networks on this node. */
   readonly overlay?: OverlayStatusView
   readonly mesos: MesosDiscoveryStatus
-  /** The status of task discovery from Docker, the services file and Nomad. */
   readonly sources: readonly TaskDiscoveryStatusJson[]
   /**
    * The optional features that are not set up on this node. `overlay` means that overlay networks

@@ -1,6 +1,6 @@
 import { isNavstarHostResolver } from '../../dns/dns.ts'
 import type { DaemonComponents } from '../components.ts'
-import { describeMesosStatus, describeNonMesosSources } from './discovery.ts'
+import { describeMesosStatus, describeSource } from './discovery.ts'
 import { describeDnsStatus } from './dns.ts'
 import { describeOverlayStatus } from './networks.ts'
 import { describeGossipStatus } from './nodes.ts'
@@ -26,8 +26,8 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
     vips: { count: l4lb.services.snapshot.rows.size },
     gossip: describeGossipStatus(gossip),
     ...(overlay && { overlay: describeOverlayStatus(overlay) }),
-    mesos: describeMesosStatus(mesos.agentUrl(), mesos.status(), masters),
-    sources: describeNonMesosSources(discovery, config),
+    mesos: describeMesosStatus(mesos, masters),
+    sources: discovery.sources.map(describeSource),
     missing: [
       ...(config.overlay.store === undefined ? (['overlay'] as const) : []),
       // DC/OS writes resolv.conf itself.

@@ -8,7 +8,6 @@ import { NavstarError } from '../../base/errors.ts'
 import { TtlCache } from '../../base/ttl-cache.ts'
 import { decodeDnsGossipPayload } from '../../dns/dns.ts'
 import type { AttachedContainerInterface } from '../../model/attachment.ts'
-import { SERVICES_FILE_FRAMEWORK } from '../../model/backend.ts'
 import { cidrContains } from '../../model/cidr.ts'
 import type { TaskListResponse, TaskRow } from '../../model/cluster-view.ts'
 import type { Ip } from '../../model/ip.ts'
@@ -75,18 +74,14 @@ function listLocalTasks(components: LocalTaskInputs): TaskRow[] {
   const { discovery, l4lb, overlay } = components
   const backends = Map.groupBy(l4lb.localBackends.snapshot.rows.values(), ({ taskKey }) => taskKey)
   const all = [...discovery.tasks.snapshot.rows.values()].filter(
-    ({ frameworkId }) => frameworkId !== SERVICES_FILE_FRAMEWORK,
+    ({ source }) => source !== 'services',
   )
-  // A task that serves the VIPs of several frameworks is in the table once for each.
-  const copies = Map.groupBy(all, ({ frameworkId, id }) => `${frameworkId}/${id}`)
-  const tasks = [...copies.values()].flatMap((each): TaskRow[] => {
-    const [task] = each
-    if (task === undefined) return []
-    const { id, name, frameworkName: framework, agentIp: host, phase, health, addresses } = task
-    const services = each.flatMap(({ key }) => backends.get(key) ?? []).map(serviceIdOfBackend)
+  const tasks = all.map((task): TaskRow => {
+    const { key, id, name, namespace: framework, nodeIp: host, phase, health, addresses } = task
+    const services = (backends.get(key) ?? []).map(serviceIdOfBackend)
     const networks = findNetworks(components, addresses)
     const row = { id, name, framework, host, phase, health, addresses, networks }
-    return [{ ...row, services: [...new Set(services)].sort() }]
+    return { ...row, services: [...new Set(services)].sort() }
   })
   const known = new Set(tasks.flatMap(({ addresses }) => addresses))
   const others = [...(overlay?.addresses.attachments.snapshot.rows.values() ?? [])].filter(
@@ -199,7 +194,7 @@ export function rankNodesByTask(
       if (
         task &&
         task.kind === 'task' &&
-        matchesText(text, [`${task.name}.${task.frameworkName}`, ...task.addresses])
+        matchesText(text, [`${task.name}.${task.namespace}`, ...task.addresses])
       )
         ranked.add(record.node)
     }

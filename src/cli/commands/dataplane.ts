@@ -218,17 +218,14 @@ async function dryRun(
   const { stateDirectory } = config.gossip
   // Drop the Mesos masters from the options, because a dry run reads only this node's tasks.
   const { masters: _, ...agentOptions } = config.mesos
-  const { tasks, nodeIp, mesos, nomad, docker, services } = await startDiscovery(
+  const { tasks, nodeIp, sources } = await startDiscovery(
     withHealth({ clock, random, log, scope, stateDirectory, registry: new Registry() }),
     { ...toDiscoveryOptions({ ...config, mesos: agentOptions }), readLinks: readOwnLinks },
   )
   do {
     await clock.sleep(POLL_MS, { signal: scope.signal })
-    const { lastError } = mesos.status()
-    if (lastError !== undefined) throw lastError
-    for (const { status } of [nomad, docker, services])
-      if (status.state === 'stale') throw status.error
-  } while (![mesos, nomad, docker, services].every((source) => source.tasks.snapshot.isComplete))
+    for (const { status } of sources) if (status.state === 'stale') throw status.error
+  } while (!sources.every((source) => source.tasks.snapshot.isComplete))
   const options = { ...config.l4lb, rangesInUse: await readRangesInUse(config, nodeIp()) }
   const [{ port }, links] = [config.gossip.listen, await readOwnLinks(nodeIp())]
   const { policy: rules } = await readAddressesForbiddenForVips(options, port, links)

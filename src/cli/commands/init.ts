@@ -185,7 +185,9 @@ async function listCandidateAddresses(): Promise<ReadonlyMap<Ip, string>> {
 /** Returns private ranges, except where the default ranges of DC/OS are expected or already in use. */
 async function chooseRanges({ config, status }: HostState, range?: Cidr): Promise<OptionTexts> {
   const hasMesos =
-    status?.mesos.sources.some(({ state }) => state === 'current' || state === 'stale') ||
+    status?.sources.some(
+      ({ source, state }) => source === 'mesos' && ['current', 'stale'].includes(state),
+    ) ||
     (config.mesos.agentUrl ?? 'auto') !== 'auto' ||
     config.mesos.masters !== undefined ||
     (await findAgentSystemdUnit()) !== undefined

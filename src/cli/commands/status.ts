@@ -31,40 +31,12 @@ import {
 } from '../watch.ts'
 
 /**
- * Formats one line of `navstar status` for a source of Mesos data: the agent, the lookup of the
- * leading master, or the master's event stream. If the source is failing, the line gives the error,
+ * Formats one line of `navstar status` for the lookup of the
+ * leading master, or for the master's event stream. If the source is failing, the line gives the error,
  * its start time, the effect on traffic and the recommended action.
  */
 export function formatMesosSourceStatus(view: MesosConnectionStatus): string {
-  switch (view.source) {
-    case 'agent':
-      return agentText(view)
-    case 'leader':
-      return leaderText(view)
-    case 'stream':
-      return streamText(view)
-  }
-}
-
-const AGENT_IMPACT = {
-  stale: 'VIPs stay as they were; tasks that start or end here are not seen.',
-  searching: 'VIPs in the kernel stay; this node’s tasks are not known yet.',
-}
-
-function agentText(view: MesosConnectionStatus): string {
-  const { from, state, mayBeAbsent, gone } = view
-  if (state === 'current') return from
-  if (state === 'absent') return 'no Mesos agent runs here'
-  if (gone !== undefined) {
-    const { agent, by } = gone
-    return `${describeFault(view)}: agent ${agent} was removed permanently (reported by ${by}). Its tasks were withdrawn. They return when an agent responds.`
-  }
-  const impact = state === 'stale' ? AGENT_IMPACT.stale : AGENT_IMPACT.searching
-  if (mayBeAbsent) {
-    const advice = 'Start mesos-agent; on a node where none is meant to run, start navstar with'
-    return `${describeFault(view)}. ${impact} ${advice} --mesos none.`
-  }
-  return `${describeFault(view)}. ${impact} ${adviceFor(view, 'Start mesos-agent, or correct --mesos.')}`
+  return view.source === 'leader' ? leaderText(view) : streamText(view)
 }
 
 function leaderText(view: MesosConnectionStatus): string {
@@ -126,19 +98,15 @@ const FAULT_TEXTS: Readonly<Record<string, string>> = {
 }
 
 /** Returns the recommended action for a Mesos error. The default is the error's own hint. */
-function adviceFor({ source, problem }: MesosConnectionStatus, ifUnreachable: string): string {
+function adviceFor({ problem }: MesosConnectionStatus, ifUnreachable: string): string {
   if (problem === undefined) return 'A request is pending.'
   switch (problem.code) {
     case 'MESOS_UNREACHABLE':
       return ifUnreachable
     case 'MESOS_UNAVAILABLE':
-      return source === 'agent'
-        ? 'It recovers automatically; if that takes minutes, read the agent’s log.'
-        : 'It recovers, or has no leader; if that takes minutes, read the master’s log.'
+      return 'It recovers, or has no leader; if that takes minutes, read the master’s log.'
     case 'MESOS_RESPONSE_INVALID':
-      return source === 'agent'
-        ? 'Is --mesos the address of a Mesos agent (port 5051)?'
-        : 'Is it a Mesos master (port 5050), and is the scheme (http or https) correct?'
+      return 'Is it a Mesos master (port 5050), and is the scheme (http or https) correct?'
     default:
       return problem.hint
   }
@@ -152,8 +120,8 @@ export const statusCommand: CliCommand = {
     'navstar check would report a warning or worse, e.g. if this node has not joined or its clients fail.',
     '',
     'A component is current if it works, failing if traffic may fail, degraded for any other problem, stale',
-    'if it uses its last known data, and absent if it is not set up. agent, leader and event-stream refer to',
-    'the local Mesos agent, the leading Mesos master and the subscription to its events.',
+    'if it uses its last known data, and absent if it is not set up. leader and event-stream refer to',
+    'the leading Mesos master and the subscription to its events.',
     '',
     '--cluster shows the likely causes of trouble with their evidence, the degraded services and recent changes.',
     'It exits with 1 if a problem is known.',
@@ -275,12 +243,12 @@ const NO_OVERLAY = [
  */
 function sourceRows({ mesos, sources }: StatusView): string[][] {
   const rows = [
+    ...sources.map((view) => [view.source, view.state, taskSourceText(view)]),
     ...mesos.sources.map((view) => [
       view.source === 'stream' ? 'event-stream' : view.source,
       view.state,
       formatMesosSourceStatus(view),
     ]),
-    ...sources.map((view) => [view.source, view.state, taskSourceText(view)]),
   ].filter(([, state]) => state !== 'absent')
   const file = sources.find(({ source, from }) => source === 'services' && from !== 'none')?.from
   const advice = `no source: start Docker, Nomad or a Mesos agent, or ${file ? `write ${file}` : 'set services-file'}`
@@ -290,13 +258,15 @@ function sourceRows({ mesos, sources }: StatusView): string[][] {
 function taskSourceText({
   source,
   from,
+  state,
   tasks,
   since,
   problem,
 }: StatusView['sources'][number]): string {
   if (problem) return `since ${since}: ${problem.message.replaceAll('\n', '; ')}. ${problem.hint}`
+  if (state === 'searching') return `${from} has not responded yet`
   const plural = tasks === 1 ? '' : 's'
-  if (source === 'nomad') return `${from}: ${tasks} task${plural}`
+  if (source === 'mesos' || source === 'nomad') return `${from}: ${tasks} task${plural}`
   return `${from}: ${tasks} ${source === 'docker' ? `container${plural} with VIP labels or overlay addresses` : `backend${plural}`}`
 }
 

@@ -3,7 +3,6 @@
  * backend. Only the node that runs a task knows that, so `show` finds the node and asks it.
  */
 
-import type { MesosConnectionStatus } from '../../api/routes/discovery.ts'
 import type {
   ExplainTaskResponse,
   GossipedVipBackend,
@@ -177,7 +176,7 @@ function missingLines(missing: readonly MissingNode[]): string[] {
  * tasks that start with `query`, or states that it is unknown.
  */
 export function formatTaskExplanations(query: string, view: ExplainTaskResponse): string {
-  const { tasks, candidates, agent } = view
+  const { tasks, candidates } = view
   if (tasks.length > 0) return tasks.flatMap((task) => formatTask(task, view)).join('\n')
   if (candidates.length > 0) {
     return [
@@ -185,11 +184,7 @@ export function formatTaskExplanations(query: string, view: ExplainTaskResponse)
       ...candidates.map((key) => `  ${key}`),
     ].join('\n')
   }
-  const isStale = agent.state === 'stale' || agent.state === 'searching'
-  return [
-    `unknown task ${query}; see navstar tasks list`,
-    ...(isStale ? [staleAgentLine(agent)] : []),
-  ].join('\n')
+  return [`unknown task ${query}; see navstar tasks list`, ...staleLines(view)].join('\n')
 }
 
 function formatTask(task: TaskExplanation, view: ExplainTaskResponse): string[] {
@@ -197,53 +192,36 @@ function formatTask(task: TaskExplanation, view: ExplainTaskResponse): string[] 
   return [
     `task ${key}`,
     ...(agent === undefined
-      ? [
-          published.some(({ node }) => node)
-            ? '  it runs on another node, which gave no details'
-            : absentLine(view.agent),
-        ]
-      : [headLine(key, agent, view), ...portLines(agent)]),
+      ? published.some(({ node }) => node)
+        ? ['  it runs on another node, which gave no details']
+        : ['  no source on this node reports it', ...staleLines(view)]
+      : [headLine(agent, view), ...portLines(agent)]),
     ...skipped.map((detail) => `  ignored: ${detail}`),
     ...(published.length === 0 ? ['  no node publishes a backend'] : published.map(publishedLine)),
   ]
 }
 
-/** Explains why the local Mesos agent has no information about the task. */
-function absentLine(source: MesosConnectionStatus): string {
-  switch (source.state) {
-    case 'absent':
-      return '  no agent runs on this node, and it is not a labelled container or a listed service here'
-    case 'stale':
-    case 'searching':
-      return staleAgentLine(source)
-    default:
-      return '  this node’s agent does not run it'
-  }
-}
-
-/**
- * Returns a warning that the Mesos agent's data is stale, so a task that is not listed may still be
- * running on this node.
- */
-function staleAgentLine({ state, since }: MesosConnectionStatus): string {
-  const when = state === 'stale' ? 'has been unreadable since' : 'has not responded yet, since'
-  return `  this node’s agent ${when} ${since}: it may run tasks that are not known here; see navstar status`
+/** Warns of each source that is not current, because a task that is not listed may still run there. */
+function staleLines({ sources }: ExplainTaskResponse): string[] {
+  return sources.flatMap(({ source, state, since }) => {
+    if (state === 'current' || state === 'absent') return []
+    const when =
+      since === undefined ? 'has not responded yet' : `has been unreadable since ${since}`
+    return `  ${source} ${when}: it may run tasks that are not known here; see navstar status`
+  })
 }
 
 /** The display text for each lifecycle phase of a task. */
 const PHASES = { running: 'running', killing: 'being killed', other: 'not running' } as const
 
-function headLine(key: string, agent: LocalTaskDescription, view: ExplainTaskResponse): string {
-  const { source, from, state, since } =
-    view.sources.find((each) => key.startsWith(`${each.source}/`)) ?? view.agent
-  const { name, framework, phase, health, runtime, agentIp, addresses } = agent
+function headLine(task: LocalTaskDescription, { sources }: ExplainTaskResponse): string {
+  const { source, name, framework, phase, health, nodeIp, addresses } = task
+  const { from, since } = sources.find((each) => each.source === source) ?? {}
   const own = addresses.length === 0 ? 'no address' : addresses.join(', ')
   // Omit the health of a task that is not running. Without health checks it would read `healthy`.
   const how = phase === 'other' ? PHASES.other : `${PHASES[phase]}, ${health}`
-  const what = source === 'agent' ? 'the agent' : from
-  const age = state === 'current' ? '' : ` (as it was before ${since}: ${what} is not read)`
-  if (source !== 'agent') return `  ${source} on ${agentIp}: ${name}, ${how}${age}`
-  return `  agent ${agentIp}: ${name} of ${framework}, ${how}, ${runtime}, ${own}${age}`
+  const age = since === undefined ? '' : ` (as it was before ${since}: ${from} is not read)`
+  return `  ${source} on ${nodeIp}: ${name} of ${framework}, ${how}, ${own}${age}`
 }
 
 function portLines({ ports }: LocalTaskDescription): string[] {

@@ -18,9 +18,9 @@ import { type Ip, isIpv4, isWildcard, parseIp } from '../../model/ip.ts'
 import { OVERLAY_LINK_NAME } from '../../model/network.ts'
 import { type Port, type Protocol, parsePort, parseProtocol } from '../../model/port.ts'
 import {
+  type ReportedPort,
+  type ReportedTask,
   type TaskHealth,
-  type TaskPort,
-  type TaskWithoutAgentIp,
   taskKeyOf,
 } from '../../model/task.ts'
 import { parseVipLabels, splitVipLabel } from '../../model/vip-label.ts'
@@ -91,7 +91,7 @@ export function containerToTask(
   container: DockerContainer,
   isStopping: boolean,
   surroundings: ContainerSurroundings,
-): TaskWithoutAgentIp | undefined {
+): ReportedTask | undefined {
   const { Id, Name, State, Config } = container
   // Skip containers that Mesos launched. Mesos sets `MESOS_CONTAINER_NAME` in each of them.
   // **Source:** Apache Mesos `src/docker/docker.cpp`
@@ -103,19 +103,19 @@ export function containerToTask(
   const ports = isOneOff ? [] : buildVipPorts(Config.Labels, network)
   if (ports.length + network.overlayAddresses.length === 0) return undefined
   const id = Id.slice(0, 12)
-  const nomadAllocationId = Config.Labels?.[NOMAD_ALLOCATION_LABEL]
+  const parentId = Config.Labels?.[NOMAD_ALLOCATION_LABEL]
   return {
     key: taskKeyOf(FRAMEWORK, id),
     id,
-    frameworkId: FRAMEWORK,
-    frameworkName: FRAMEWORK,
+    source: 'docker',
+    namespace: FRAMEWORK,
     name: Name.replace(/^\//, ''),
     runtime: 'docker',
     addresses: network.overlayAddresses,
     phase: isStopping || State.Status === 'stopping' ? 'killing' : 'running',
     health: toTaskHealth(container),
     ports,
-    ...(nomadAllocationId && { nomadAllocationId }),
+    sandbox: { id, ...(parentId && { parentId }) },
   }
 }
 
@@ -194,7 +194,7 @@ function describeNetwork(
   }
 }
 
-type PortTarget = Omit<TaskPort, 'vips' | 'vipOptions'>
+type PortTarget = Omit<ReportedPort, 'vips' | 'vipOptions'>
 
 /**
  * Determines which container port each VIP label applies to. An extra label such as `VIP_0_PORT`
@@ -203,7 +203,7 @@ type PortTarget = Omit<TaskPort, 'vips' | 'vipOptions'>
 function buildVipPorts(
   labels: DockerLabels | null | undefined,
   network: ContainerNetwork,
-): TaskPort[] {
+): ReportedPort[] {
   const { vips, vipOptions: all = [] } = parseContainerVips(labels)
   return [...new Set(vips)].flatMap((vip) => {
     const own = all.filter((label) => label.vip === vip)

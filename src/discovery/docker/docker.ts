@@ -10,7 +10,7 @@ import { NavstarError } from '../../base/errors.ts'
 import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import type { HostLink } from '../../kernel/host-links.ts'
 import { DOCKER_API_SOCKET, PODMAN_API_SOCKET } from '../config.ts'
-import { TaskSource } from '../source.ts'
+import { type SourcePast, TaskSource } from '../source.ts'
 import { type DockerContainer, inspectContainer, isEngineDown, listEngineSockets } from './api.ts'
 import { type ContainerTask, EngineMirror, type EngineSnapshot } from './engine.ts'
 import {
@@ -34,6 +34,7 @@ const DOCKERD_PID_FILE = '/run/docker.pid'
 
 /** The tasks of the container engines, and the state of Docker for the upkeep of its networks. */
 export class ContainerTaskSource extends TaskSource {
+  connectedSockets: readonly string[] = []
   /** Called after each comparison with an engine's state. */
   onCompared: ((snapshot: EngineSnapshot) => void) | undefined
   readonly mirrors: EngineMirror[] = []
@@ -58,6 +59,10 @@ export class ContainerTaskSource extends TaskSource {
     return undefined
   }
 
+  override get origin(): string {
+    return this.connectedSockets.join(' and ') || super.origin
+  }
+
   /** Starts a comparison with each connected engine. */
   requestComparison(): void {
     for (const mirror of this.mirrors) mirror.requestComparison()
@@ -75,21 +80,17 @@ interface EngineState {
 
 /**
  * Watches the containers until `ctx.scope` closes. An undefined `dockerHost` disables this source.
- *
- * @param savedTasks the tasks of the daemon's previous run. They stand in for an engine that is down.
- * @param isExpected returns true if this host is known to have had containers, so that a missing
- * socket is a fault
  */
 export function startDockerDiscovery(
   ctx: DockerContext,
   dockerHost: string | undefined,
-  savedTasks: readonly ContainerTask[] = [],
   {
+    savedTasks = [],
     isExpected = () => false,
     readLinks = async () => [],
-  }: Partial<Pick<FollowerDependencies, 'isExpected' | 'readLinks'>> = {},
+  }: SourcePast & Partial<Pick<FollowerDependencies, 'readLinks'>> = {},
 ): ContainerTaskSource {
-  const source = new ContainerTaskSource(ctx.clock, ctx.log.child('docker'))
+  const source = new ContainerTaskSource(ctx, 'docker', dockerHost)
   if (dockerHost === undefined) return source.disable()
   const sockets = listEngineSockets(dockerHost)
   const socketOf = ({ engine = '' }: ContainerTask) =>

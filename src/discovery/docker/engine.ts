@@ -18,7 +18,7 @@ import { routesLoopbackAddresses } from '../../kernel/procfs.ts'
 import type { LocalContainer } from '../../model/caller.ts'
 import { type Cidr, parseCidr } from '../../model/cidr.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
-import type { TaskWithoutAgentIp } from '../../model/task.ts'
+import type { ReportedTask } from '../../model/task.ts'
 import {
   type DockerContainer,
   type DockerContainerSummary,
@@ -46,7 +46,7 @@ import { hasProcessEnded, identifyContainerProcess, type ProcessIdentity } from 
 import { listPublishedPorts, type PortTarget } from './published-ports.ts'
 
 /** A container as a task. The extra fields are saved with it, for use while its engine is down. */
-export interface ContainerTask extends TaskWithoutAgentIp {
+export interface ContainerTask extends ReportedTask {
   /** The engine's socket. */
   readonly engine?: string
   readonly process?: ProcessIdentity
@@ -324,7 +324,7 @@ export class EngineMirror {
     return all.find(({ Id, Name }) => refersTo(reference, Id, [Name]))
   }
 
-  #toTask({ container, isStopping }: MirroredContainer): TaskWithoutAgentIp | undefined {
+  #toTask({ container, isStopping }: MirroredContainer): ReportedTask | undefined {
     return containerToTask(container, isStopping, {
       ...this.#surroundings,
       networkOwner: this.#findOwner(container),

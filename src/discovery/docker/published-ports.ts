@@ -5,7 +5,7 @@
  * other containers may reach it. This file performs no I/O.
  */
 import { toPort } from '../../model/port.ts'
-import type { Task, TaskPort } from '../../model/task.ts'
+import type { ReportedPort, ReportedTask } from '../../model/task.ts'
 import type { DockerContainerSummary } from './api.ts'
 import {
   type ContainerSurroundings,
@@ -13,7 +13,7 @@ import {
   NOMAD_ALLOCATION_LABEL,
 } from './container.ts'
 
-export type PortTarget = Required<Pick<TaskPort, 'localAddresses' | 'localPort'>>
+export type PortTarget = Required<Pick<ReportedPort, 'localAddresses' | 'localPort'>>
 
 /**
  * The key includes the port's owner, which is a Nomad allocation or else a container's address. An
@@ -38,9 +38,12 @@ export function listPublishedPorts(
 }
 
 /** Adds the targets of its published ports to a task of Mesos or Nomad. */
-export function withPortTargets(task: Task, targets: ReadonlyMap<string, PortTarget>): Task {
-  if (task.runtime !== 'docker') return task
-  const owner = task.nomadAllocationId ?? task.addresses[0]
+export function withPortTargets(
+  task: ReportedTask,
+  targets: ReadonlyMap<string, PortTarget>,
+): ReportedTask {
+  if (task.runtime !== 'docker' || task.source === 'docker') return task
+  const owner = task.source === 'nomad' ? task.sandbox?.id : task.addresses[0]
   const ports = task.ports.map((port) => ({
     ...port,
     ...targets.get(keyOf(owner, port.protocol, port.hostPort)),

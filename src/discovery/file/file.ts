@@ -19,10 +19,9 @@ import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { readOptionalFile, replaceFile, watchFileContents } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
 import { http, probeTcpPort } from '../../base/net.ts'
-import { SERVICES_FILE_FRAMEWORK } from '../../model/backend.ts'
 import {
+  type ReportedTask,
   type TaskKey,
-  type TaskWithoutAgentIp,
   taskKeyOf,
   type UnresolvedBackend,
 } from '../../model/task.ts'
@@ -41,8 +40,23 @@ import {
  * used if the services file is invalid at startup.
  */
 const LAST_VALID_COPY = 'last-good-services.yaml'
+/** This is also the default namespace. */
+const SOURCE = 'services'
 const CHECK_INTERVAL_MS = 2000
 const RESOLVE_INTERVAL_MS = 5000
+
+export class ServicesFileSource extends TaskSource {
+  /** True if the file could not be read at start-up, and no saved copy was available either. */
+  isCopyMissing = false
+  /** Lists the backends whose host name does not resolve. */
+  listUnresolved: () => readonly UnresolvedBackend[] = () => []
+
+  /** A missing file is no fault, and the copy of an invalid one stands in for it. */
+  override get isUnknown(): boolean {
+    if (!this.tasks.snapshot.isComplete) return true
+    return this.isCopyMissing && !this.hasResponded && this.status.state === 'stale'
+  }
+}
 
 /**
  * Watches the services file, a YAML file that defines VIPs and their backends, and reports each
@@ -52,10 +66,10 @@ export function watchServicesFile(
   ctx: DiscoveryContext,
   path: string | undefined,
   hostOptions: BackendHostOptions,
-): TaskSource {
+): ServicesFileSource {
   const { clock, scope } = ctx
   const log = ctx.log.child('services')
-  const source = new TaskSource(clock, log)
+  const source = new ServicesFileSource(ctx, SOURCE, path)
   if (path === undefined) return source.disable()
   const tasks = new ServicesFileTasks(source, new ServicesFileHealthChecker(log))
   const [outdated, published, named] = [
@@ -131,7 +145,7 @@ function listUnresolved(
     if (!('hostName' in backend)) return []
     const { name, hostName, settings } = backend
     const reason = hosts.failureOf(hostName)
-    const vip = `${name}.${settings?.framework ?? SERVICES_FILE_FRAMEWORK}`.toLowerCase()
+    const vip = `${name}.${settings?.framework ?? SOURCE}`.toLowerCase()
     const hasAddresses = hosts.addressesOf(hostName).length > 0
     return reason === undefined ? [] : { vip, hostName, reason, hasAddresses }
   })
@@ -206,10 +220,9 @@ export class ServicesFileTasks {
   }
 
   #publish(backends: readonly StaticBackend[], replaced: readonly StaticBackend[] = []): void {
-    const changes = new Map<TaskKey, TaskWithoutAgentIp | undefined>()
-    for (const backend of replaced)
-      changes.set(taskKeyOf(SERVICES_FILE_FRAMEWORK, formatTaskId(backend)), undefined)
-    let previous: TaskWithoutAgentIp | undefined
+    const changes = new Map<TaskKey, ReportedTask | undefined>()
+    for (const backend of replaced) changes.set(taskKeyOf(SOURCE, formatTaskId(backend)), undefined)
+    let previous: ReportedTask | undefined
     for (const backend of backends) {
       previous = backendToTask(backend, this.#checks.isHealthy(backend), previous)
       changes.set(previous.key, previous)
@@ -402,8 +415,8 @@ function formatTaskId(backend: StaticBackend): string {
 function backendToTask(
   backend: StaticBackend,
   isHealthy: boolean,
-  previous: TaskWithoutAgentIp | undefined,
-): TaskWithoutAgentIp {
+  previous: ReportedTask | undefined,
+): ReportedTask {
   const { name, vipPort, protocol, address, port, settings } = backend
   const id = formatTaskId(backend)
   const vip = `${settings?.label ?? `/${name}`}:${vipPort}`
@@ -415,11 +428,11 @@ function backendToTask(
     known.vips[0] === vip &&
     isDeepStrictEqual(known.vipOptions, vipOptions)
   return {
-    key: taskKeyOf(SERVICES_FILE_FRAMEWORK, id),
+    key: taskKeyOf(SOURCE, id),
     id,
     name,
-    frameworkId: SERVICES_FILE_FRAMEWORK,
-    frameworkName: settings?.framework ?? SERVICES_FILE_FRAMEWORK,
+    source: SOURCE,
+    namespace: settings?.framework ?? SOURCE,
     phase: 'running',
     health: isHealthy ? 'healthy' : 'unhealthy',
     runtime: 'unknown',

@@ -7,15 +7,14 @@
  */
 import { sleepUntilNextPeriod } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { Table } from '../../base/table.ts'
+import type { Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { NodeOverlayAllocation } from '../../model/network.ts'
-import type { LocalGossipRecord, LocalGossipRecordId } from '../../model/record.ts'
-import type { Task, TaskKey } from '../../model/task.ts'
 import { DEFAULT_AGENT_URL, type MesosOptions } from '../config.ts'
 import { leaderMetrics, masterMetrics } from '../metrics.ts'
+import type { SourcePast } from '../source.ts'
 import { findLocalAgentUrl } from './agent/locate.ts'
-import { AgentPoller, type AgentPollStatus, type AgentRemovalNotice } from './agent/poller.ts'
+import { AgentPoller } from './agent/poller.ts'
 import { type MesosAgentApiCaller, MesosClient } from './client.ts'
 import { pollAgentOverlayModule, pollMasterOverlayModule } from './dcos-overlay.ts'
 import {
@@ -31,37 +30,9 @@ import { openZooKeeperReader } from './master/zookeeper.ts'
 type MesosContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry' | 'scope'>
 
 /** This node's view of its Mesos agent. */
-export interface LocalMesosAgent {
-  /** The tasks that the local Mesos agent has launched. */
-  readonly tasks: Table<TaskKey, Task>
-  /** The gossip record through which this node tells its peers the id of its Mesos agent. */
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
-  /** Returns the local Mesos agent's URL, or undefined while this host has no agent. */
-  agentUrl(): string | undefined
-  /** Returns the Mesos agent's IP address, or undefined until it is configured or reported. */
-  agentIp(): Ip | undefined
-  /**
-   * Requests a poll of the Mesos agent ahead of the regular interval. Such polls are rate-limited,
-   * and a burst of requests causes only one.
-   */
-  pollSoon(): void
-  /**
-   * Handles a Mesos master's notice that it removed the local agent permanently. If the agent is
-   * also unreachable, its tasks are withdrawn until it responds again. A notice about a different
-   * agent id is ignored.
-   */
-  agentGone(gone: AgentRemovalNotice): void
-  status(): AgentPollStatus
-}
+export type LocalMesosAgent = AgentPoller
 
-interface AgentDependencies {
-  /**
-   * The tasks that were saved before the daemon restarted. They are used if the Mesos agent is down
-   * at startup.
-   */
-  readonly savedTasks?: readonly Task[] | undefined
-  /** Returns true if other evidence than `savedTasks` shows that this host has a Mesos agent. */
-  readonly isExpected?: () => boolean
+interface AgentDependencies extends SourcePast {
   /** The function that finds the local Mesos agent's URL. Tests substitute a fake. */
   readonly find?: typeof findLocalAgentUrl
 }
@@ -77,13 +48,11 @@ export function startMesosAgentPolling(
   options: MesosOptions,
   { savedTasks, isExpected, find = findLocalAgentUrl }: AgentDependencies = {},
 ): LocalMesosAgent {
-  const { clock, random, registry, scope } = ctx
-  if (options.agentUrl === undefined) return withoutAgent(options.agentIp)
+  const { clock, scope } = ctx
   const log = ctx.log.child('mesos')
   const isAuto = options.agentUrl === 'auto'
   const fallbackTasks = savedTasks ?? (isAuto ? [] : undefined)
-  let url = isAuto ? DEFAULT_AGENT_URL : options.agentUrl
-  let isAbsent = false
+  let url = options.agentUrl === undefined || isAuto ? DEFAULT_AGENT_URL : options.agentUrl
   const reported = new Set<string>()
   const search = async (): Promise<boolean> => {
     const found = await find(options, log, '/', (error) => {
@@ -98,49 +67,30 @@ export function startMesosAgentPolling(
   const call: MesosAgentApiCaller = async (type, callOptions) => {
     // If the last poll failed, search for the Mesos agent again. It may have restarted on a
     // different address.
-    if (isAuto && type === 'GET_AGENT' && poller.status().lastError) await search()
+    if (isAuto && type === 'GET_AGENT' && poller.status.state === 'stale') await search()
+    poller.url = url
     return client.call(url, type, callOptions)
   }
-  const poller = new AgentPoller({ clock, random, log, registry }, options, { call, fallbackTasks })
+  const poller = new AgentPoller(ctx, options, { call, fallbackTasks })
+  if (options.agentUrl === undefined) {
+    poller.records.replace(new Map())
+    return poller.disable()
+  }
+  if (!isAuto) poller.url = url
   client.onDisconnect(() => poller.onDisconnect())
   scope.run(async (signal) => {
     // With `--mesos auto`, wait until a Mesos agent appears on this host, and report no tasks until
     // then. Skip the wait if the daemon's previous run saved tasks: an agent is then installed but
     // down, and its saved tasks must stay in service.
     while (isAuto && !(await search()) && fallbackTasks?.length === 0 && !isExpected?.()) {
-      isAbsent = true
-      poller.tasks.replace(new Map())
+      poller.succeed('absent')
+      poller.replace([])
       poller.records.replace(new Map())
       await sleepUntilNextPeriod(clock, AGENT_SEARCH_INTERVAL_MS, signal)
     }
-    if (isAbsent) log.info('mesos agent found', { url })
-    isAbsent = false
     await poller.run(signal)
   })
-  return Object.assign(poller, { agentUrl: () => (isAbsent ? undefined : url) })
-}
-
-/** Returns a stub for a host without a Mesos agent. It reports an empty list of tasks. */
-function withoutAgent(agentIp: Ip | undefined): LocalMesosAgent {
-  const tasks = new Table<TaskKey, Task>()
-  const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
-  tasks.replace(new Map())
-  records.replace(new Map())
-  return {
-    tasks,
-    records,
-    agentUrl: () => undefined,
-    agentIp: () => agentIp,
-    pollSoon: () => undefined,
-    agentGone: () => undefined,
-    status: () => ({
-      lastSuccessMs: undefined,
-      staleSinceWallMs: undefined,
-      consecutiveFailures: 0,
-      lastError: undefined,
-      skipped: [],
-    }),
-  }
+  return poller
 }
 
 /** The status of leader detection and of the subscription to the leading master's events. */
@@ -208,7 +158,7 @@ export function pollDcosOverlayAllocations(
     masters,
     nodeIp,
   }: {
-    mesos: Pick<LocalMesosAgent, 'agentUrl'>
+    mesos: Pick<LocalMesosAgent, 'url'>
     masters: MasterWatcher | undefined
     nodeIp: () => Ip | undefined
   },
@@ -222,7 +172,7 @@ export function pollDcosOverlayAllocations(
     masters?.status().leader.masters.find((url) => new URL(url).hostname === nodeIp())
   return {
     ...((options.agentUrl !== undefined || masters) && {
-      own: pollAgentOverlayModule(ctx, options, () => mesos.agentUrl() ?? localMaster()),
+      own: pollAgentOverlayModule(ctx, options, () => mesos.url ?? localMaster()),
     }),
     ...(masters && { all: pollMasterOverlayModule(ctx, options, leader) }),
   }

@@ -8,19 +8,18 @@
  * **Source:** Nomad `nomad/structs/structs.go`, `client/serviceregistration/address.go`
  */
 import * as v from 'valibot'
+import { toDnsLabel } from '../../model/dns-name.ts'
 import { type Ip, isWildcard, parseIp } from '../../model/ip.ts'
 import { type Port, parsePort, parseProtocol, toPort } from '../../model/port.ts'
 import {
-  NOMAD_FRAMEWORK,
-  type Task,
+  type ReportedPort,
+  type ReportedTask,
   type TaskHealth,
   type TaskKey,
-  type TaskPort,
-  type TaskWithoutAgentIp,
   taskKeyOf,
 } from '../../model/task.ts'
-import { parseVipLabels } from '../../model/vip-label.ts'
-import { hasSharedVipNamed } from '../shared-vips.ts'
+import { isNamespaceOption } from '../../model/vip-binding.ts'
+import { parseVipLabels, splitVipLabel } from '../../model/vip-label.ts'
 
 // Nomad omits empty fields or sends them as null, depending on its version.
 const text = v.nullish(v.string(), '')
@@ -131,8 +130,8 @@ export function checkIntervalMsOf({ group }: Allocation): number {
 export function allocationToTasks(
   allocation: Allocation,
   results: readonly CheckResult[],
-  previous: ReadonlyMap<TaskKey, TaskWithoutAgentIp>,
-): TaskWithoutAgentIp[] {
+  previous: ReadonlyMap<TaskKey, ReportedTask>,
+): ReportedTask[] {
   const { Job, group } = allocation
   const mainTasks = group.Tasks.filter(({ Lifecycle }) => !Lifecycle)
   const nameOf = (task?: NomadTask) =>
@@ -159,7 +158,7 @@ export function allocationToTasks(
     const runtime = owners.some(({ Driver }) => Driver === 'docker') ? 'docker' : 'unknown'
     return [{ ...base, phase: run.phase, health, runtime, ...network, owners } as const]
   })
-  const plain = mainTasks.flatMap((task): TaskWithoutAgentIp[] => {
+  const plain = mainTasks.flatMap((task): ReportedTask[] => {
     const [name, run] = [nameOf(task), describeRun(allocation, [task])]
     const isNameTaken = services.some(
       (each) => each.name === name || hasSharedVipNamed(each.ports, name),
@@ -175,24 +174,29 @@ export function allocationToTasks(
   return [...services.map(({ owners: _, ...task }) => task), ...plain]
 }
 
+/** True if one of the ports has a VIP with that name and with a `FRAMEWORK` option. */
+function hasSharedVipNamed(ports: readonly ReportedPort[], name: string): boolean {
+  return ports
+    .flatMap(({ vips, vipOptions }) => (vipOptions?.some(isNamespaceOption) ? vips : []))
+    .some((vip) => toDnsLabel(splitVipLabel(vip).host) === toDnsLabel(name))
+}
+
 /** An update in place can rename a service. It then still has its allocation and its port. */
 function findPredecessor(
-  { key, nomadAllocationId, ports }: Pick<Task, 'key' | 'nomadAllocationId' | 'ports'>,
-  previous: ReadonlyMap<TaskKey, TaskWithoutAgentIp>,
-): TaskWithoutAgentIp | undefined {
-  const isSame = (task: TaskWithoutAgentIp) =>
-    task.nomadAllocationId === nomadAllocationId &&
-    task.ports.some(({ port }) => port === ports[0]?.port)
+  { key, sandbox, ports }: Pick<ReportedTask, 'key' | 'sandbox' | 'ports'>,
+  previous: ReadonlyMap<TaskKey, ReportedTask>,
+): ReportedTask | undefined {
+  const isSame = (task: ReportedTask) =>
+    task.sandbox?.id === sandbox?.id && task.ports.some(({ port }) => port === ports[0]?.port)
   return previous.get(key) ?? [...previous.values()].find(isSame)
 }
 
 function identify({ ID, Namespace }: Allocation, name: string, parts: (string | undefined)[]) {
   const id = [ID, ...parts].filter((part) => part).join('/')
   // A namespace is Nomad's unit of access control, so it is separate like a Mesos framework.
-  const frameworkName =
-    Namespace === 'default' ? NOMAD_FRAMEWORK : `${Namespace}.${NOMAD_FRAMEWORK}`
-  const key = taskKeyOf(NOMAD_FRAMEWORK, id)
-  return { key, id, name, frameworkId: NOMAD_FRAMEWORK, frameworkName, nomadAllocationId: ID }
+  const namespace = Namespace === 'default' ? 'nomad' : `${Namespace}.nomad`
+  const key = taskKeyOf('nomad', id)
+  return { key, id, name, source: 'nomad', namespace, sandbox: { id: ID } } as const
 }
 
 /** The state of the Nomad tasks behind a service. */
@@ -334,7 +338,7 @@ function addressesOf(allocation: Allocation): Ip[] {
 function describeNetwork(
   allocation: Allocation,
   service: Service,
-): Pick<Task, 'addresses' | 'ports'> {
+): Pick<ReportedTask, 'addresses' | 'ports'> {
   const { addresses = addressesOf(allocation), ...target } = findTarget(allocation, service)
   const labels = service.Tags.flatMap((tag) => {
     const [, key, value] = /^([^=]+)=(.*)$/s.exec(tag) ?? []
@@ -348,7 +352,7 @@ function describeNetwork(
     const isProtocol = ({ option }: { option: string }) => option.toUpperCase() === 'PROTOCOL'
     const vipOptions = own.filter((each) => !isProtocol(each))
     const written = own.filter(isProtocol).flatMap(({ value }) => value.toLowerCase().split(','))
-    return [...new Set(written.length > 0 ? written : ['tcp'])].map((word): TaskPort => {
+    return [...new Set(written.length > 0 ? written : ['tcp'])].map((word): ReportedPort => {
       const protocol = parseProtocol(word.trim())
       return {
         protocol: protocol ?? 'tcp',
@@ -363,11 +367,13 @@ function describeNetwork(
       }
     })
   })
-  const plain: TaskPort[] = target.port ? [{ protocol: 'tcp', ...name, ...target, vips: [] }] : []
+  const plain: ReportedPort[] = target.port
+    ? [{ protocol: 'tcp', ...name, ...target, vips: [] }]
+    : []
   return { addresses, ports: ports.length > 0 ? ports : plain }
 }
 
-type Target = Omit<TaskPort, 'protocol' | 'vips'> & { readonly addresses?: readonly Ip[] }
+type Target = Omit<ReportedPort, 'protocol' | 'vips'> & { readonly addresses?: readonly Ip[] }
 
 function toCustomTarget(address: string, port: Port): Target {
   const addresses = parseAddresses(address)

@@ -13,9 +13,9 @@ import { AsyncWakeupSignal, pollUntil, sleepUntilNextPeriod } from '../../base/c
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
 import { UntrustedListenerError } from '../../kernel/listeners.ts'
-import type { TaskWithoutAgentIp } from '../../model/task.ts'
+import type { ReportedTask } from '../../model/task.ts'
 import type { NomadOptions } from '../config.ts'
-import { TaskSource } from '../source.ts'
+import { type SourcePast, TaskSource } from '../source.ts'
 import {
   type Allocation,
   allocationToTasks,
@@ -62,13 +62,6 @@ const checksSchema = v.nullable(
 
 type NomadContext = Pick<DaemonContext, 'clock' | 'log' | 'scope'>
 
-interface NomadHistory {
-  /** The tasks that the previous daemon saved. They apply until Nomad responds. */
-  readonly savedTasks: readonly TaskWithoutAgentIp[]
-  /** Returns true if other evidence shows that Nomad had tasks on this host. */
-  readonly isExpected: () => boolean
-}
-
 interface PolledChecks {
   readonly results: readonly CheckResult[]
   /** True if the client has deleted the results, as it does when the allocation stops or fails. */
@@ -80,7 +73,7 @@ interface PolledChecks {
 export class NomadTaskSource extends TaskSource {
   readonly #ctx: NomadContext
   readonly #options: NomadOptions
-  readonly #history: NomadHistory
+  readonly #history: SourcePast
   #api: NomadApi | undefined
   #allocations: readonly Allocation[] = []
   /** The allocations that still exist but cannot be read. Their tasks stay as they are. */
@@ -91,8 +84,8 @@ export class NomadTaskSource extends TaskSource {
   #checkError: NavstarError | undefined
   #ignoredListener = ''
 
-  constructor({ clock, log, scope }: NomadContext, options: NomadOptions, history: NomadHistory) {
-    super(clock, log.child('nomad'))
+  constructor({ clock, log, scope }: NomadContext, options: NomadOptions, history: SourcePast) {
+    super({ clock, log }, 'nomad', options.url)
     this.#ctx = { clock, scope, log: log.child('nomad') }
     this.#options = options
     this.#history = history
@@ -101,15 +94,15 @@ export class NomadTaskSource extends TaskSource {
       return
     }
     // Saved tasks apply at once, so that a Nomad without a leader does not delay the other sources.
-    if (history.savedTasks.length > 0) this.replace(history.savedTasks)
+    if (history.savedTasks?.length) this.replace(history.savedTasks)
     scope.defer(() => this.#api?.close())
     scope.run((signal) => this.#followAllocations(signal))
     scope.run((signal) => this.#followChecks(signal))
   }
 
   /** The URL of the Nomad client that was last tried, or else the value of the option `nomad`. */
-  get origin(): string {
-    return this.#api?.url ?? this.#options.url ?? 'none'
+  override get origin(): string {
+    return this.#api?.url ?? super.origin
   }
 
   async #followAllocations(signal: AbortSignal): Promise<never> {
@@ -121,7 +114,7 @@ export class NomadTaskSource extends TaskSource {
       const isExpected = () =>
         this.#options.url !== 'auto' ||
         this.tasks.snapshot.rows.size > 0 ||
-        this.#history.isExpected()
+        this.#history.isExpected?.()
       // A local user who listens on Nomad's port must not be able to make this node unhealthy.
       const isFault = isExpected() || (error && !(error.cause instanceof UntrustedListenerError))
       if (isFault) {
@@ -194,7 +187,7 @@ export class NomadTaskSource extends TaskSource {
     this.#drainStopped(allocations)
     // Nomad silently omits the allocations of namespaces that the token may not read. The client
     // shows whether an allocation is gone or only hidden.
-    const missing = new Set(this.#listTasks().map(({ nomadAllocationId: id = '' }) => id))
+    const missing = new Set(this.#listTasks().map(({ sandbox }) => sandbox?.id ?? ''))
     for (const { ID } of list) missing.delete(ID)
     for (const id of missing)
       await assertGone(api, id, signal).catch((error) => unreadable.set(id, error))
@@ -235,9 +228,7 @@ export class NomadTaskSource extends TaskSource {
     const { clock } = this.#ctx
     const hadError = this.#checkError !== undefined
     const waiting = new Set(
-      this.#listTasks().flatMap((task) =>
-        task.health === 'healthy' ? [] : task.nomadAllocationId,
-      ),
+      this.#listTasks().flatMap((task) => (task.health === 'healthy' ? [] : task.sandbox?.id)),
     )
     let hasChanged = false
     try {
@@ -261,14 +252,14 @@ export class NomadTaskSource extends TaskSource {
     return hasChanged || hadError !== (this.#checkError !== undefined)
   }
 
-  #listTasks(): readonly TaskWithoutAgentIp[] {
+  #listTasks(): readonly ReportedTask[] {
     return [...this.tasks.snapshot.rows.values()]
   }
 
   #publish(): void {
     const { rows } = this.tasks.snapshot
     this.replace([
-      ...this.#listTasks().filter((task) => this.#unreadable.has(task.nomadAllocationId ?? '')),
+      ...this.#listTasks().filter((task) => this.#unreadable.has(task.sandbox?.id ?? '')),
       ...this.#allocations.flatMap((allocation) => {
         const { results = [], isDeleted } = this.#checks.get(allocation.ID) ?? {}
         // While the servers are down, deleted results are the only sign that an allocation has ended.

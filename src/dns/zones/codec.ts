@@ -23,12 +23,13 @@ import { FieldReader, FieldWriter } from '../../base/bytes.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import { type Port, protocolFromNumber, protocolToNumber } from '../../model/port.ts'
 import { GOSSIP_RECORD_KINDS, type LocalGossipRecord } from '../../model/record.ts'
-import type { Task, TaskPort } from '../../model/task.ts'
+import type { ReportedPort, Task } from '../../model/task.ts'
 
 /** The fields of a task from which its DNS records are built. */
 export interface TaskDnsGossipPayload
-  extends Pick<Task, 'frameworkName' | 'name' | 'agentIp' | 'addresses' | 'ports'> {
+  extends Pick<Task, 'namespace' | 'name' | 'nodeIp' | 'addresses'> {
   readonly kind: 'task'
+  readonly ports: readonly ReportedPort[]
   readonly isUnhealthy: boolean
   /**
    * A suffix that makes the task's DNS label unique, as in Mesos-DNS. It consists of a hash of the
@@ -52,7 +53,7 @@ export interface NodeFieldsForDnsRecords {
   /** The port of the node's Mesos agent. Absent if the node has none. */
   readonly agentPort?: Port
   /** The scheduler address of each Mesos framework that has tasks on this node. */
-  readonly schedulers: readonly { readonly address: Ip; readonly frameworkName: string }[]
+  readonly schedulers: readonly { readonly address: Ip; readonly namespace: string }[]
 }
 
 /** The addresses of the Mesos masters and their leader, as one node reports them for use in DNS. */
@@ -105,9 +106,9 @@ export function encodeDnsGossipPayload(key: string, source: DnsGossipPayload): L
       writeAddresses(writer, [source.address])
       writer.shortText(source.hostName)
       writer.u16(source.agentPort ?? 0)
-      writeList(writer, source.schedulers, ({ address, frameworkName }) => {
+      writeList(writer, source.schedulers, ({ address, namespace }) => {
         writeAddresses(writer, [address])
-        writer.shortText(frameworkName)
+        writer.shortText(namespace)
       })
       break
     case 'masters':
@@ -121,8 +122,8 @@ export function encodeDnsGossipPayload(key: string, source: DnsGossipPayload): L
 
 function writeTask(writer: FieldWriter, task: TaskDnsGossipPayload): void {
   writer.u8(task.isUnhealthy ? 1 : 0)
-  for (const text of [task.suffix, task.frameworkName, task.name]) writer.shortText(text)
-  writeAddresses(writer, [task.agentIp, ...task.addresses])
+  for (const text of [task.suffix, task.namespace, task.name]) writer.shortText(text)
+  writeAddresses(writer, [task.nodeIp, ...task.addresses])
   writeList(writer, task.ports, ({ protocol, port, hostPort, name, vips }) => {
     writer.u8(protocolToNumber(protocol))
     writer.u16(port ?? 0)
@@ -187,25 +188,25 @@ function readNode(reader: FieldReader): NodeFieldsForDnsRecords | undefined {
   const agentPort = reader.port()
   const schedulers = readList(reader, () => {
     const [scheduler] = readAddresses(reader)
-    const frameworkName = reader.shortText()
-    return scheduler && { address: scheduler, frameworkName }
+    const namespace = reader.shortText()
+    return scheduler && { address: scheduler, namespace }
   })
   return address && { kind: 'node', address, hostName, ...(agentPort && { agentPort }), schedulers }
 }
 
 function readTask(reader: FieldReader): TaskDnsGossipPayload | undefined {
   const isUnhealthy = (reader.u8() & 1) === 1
-  const [suffix, frameworkName, name] = [reader.shortText(), reader.shortText(), reader.shortText()]
-  const [agentIp, ...addresses] = readAddresses(reader)
+  const [suffix, namespace, name] = [reader.shortText(), reader.shortText(), reader.shortText()]
+  const [nodeIp, ...addresses] = readAddresses(reader)
   const ports = readList(reader, () => readPort(reader))
-  if (agentIp === undefined) return undefined
+  if (nodeIp === undefined) return undefined
   const task: TaskDnsGossipPayload = {
     kind: 'task',
     isUnhealthy,
     suffix,
-    frameworkName,
+    namespace,
     name,
-    agentIp,
+    nodeIp,
     addresses,
     ports,
   }
@@ -221,7 +222,7 @@ function readTask(reader: FieldReader): TaskDnsGossipPayload | undefined {
   return Object.assign(task, { addressesWithoutPtr })
 }
 
-function readPort(reader: FieldReader): TaskPort | undefined {
+function readPort(reader: FieldReader): ReportedPort | undefined {
   const protocol = protocolFromNumber(reader.u8())
   const [port, hostPort, name] = [reader.port(), reader.port(), reader.shortText()]
   const vips = readList(reader, () => reader.shortText())

@@ -14,8 +14,8 @@ import {
   openNameSeniority,
 } from '../../base/name-seniority.ts'
 import { Table } from '../../base/table.ts'
-import { SERVICES_FILE_FRAMEWORK } from '../../model/backend.ts'
 import { isHostDependentAddress } from '../../model/cidr.ts'
+import { toDnsLabel } from '../../model/dns-name.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 import {
@@ -25,6 +25,7 @@ import {
   localGossipRecordIdOf,
 } from '../../model/record.ts'
 import type { Task, TaskKey } from '../../model/task.ts'
+import { sourceOfTaskKey, type VipBinding } from '../../model/task.ts'
 import {
   type DnsGossipPayload,
   decodeDnsGossipPayload,
@@ -133,6 +134,7 @@ export function publishDnsRecords(
   const { tasks, addressPolicy } = sources
   const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
   const slots = new RecordKeyPool()
+  const split = new NamespaceSplitter()
   const claims = seniority && new TaskNameClaims(seniority, sources.domain)
   const poll = () => JSON.stringify([sources.nodeIp(), sources.agentPort(), sources.masters()])
   let published = ''
@@ -142,9 +144,7 @@ export function publishDnsRecords(
   const publish = (keys: Iterable<TaskKey>): void => {
     published = poll()
     const { rows, isComplete } = tasks.snapshot
-    const undated = [...keys].map(
-      (key) => [key, buildTaskSource(rows.get(key), addressPolicy)] as const,
-    )
+    const undated = [...keys].flatMap((key) => split.update(key, rows.get(key), addressPolicy))
     const named = claims?.date(undated, isComplete) ?? undated
     const removed = named.filter(([, task]) => task === undefined)
     const updates: (readonly [string, DnsGossipPayload | undefined])[] = [
@@ -166,7 +166,8 @@ export function publishDnsRecords(
       if (affected.length > 0) publish(affected.map(([key]) => key))
     }),
   )
-  if (claims) scope.defer(seniority.onChange((names) => publish(claims.tasksClaiming(names))))
+  if (claims)
+    scope.defer(seniority.onChange((names) => publish(split.tasksOf(claims.tasksClaiming(names)))))
   scope.run(async (signal) => {
     for (;;) {
       await pollUntil(() => poll() !== published, { clock, periodMs: POLL_MS, signal })
@@ -192,16 +193,42 @@ function toRecordChange(
   return [id, isSame ? before : record]
 }
 
-/** The framework ids of the task sources other than Mesos that give their tasks DNS names. */
-const NAMED_SOURCES = ['docker', 'nomad']
+/**
+ * Gives a task one record for its own namespace, and one for each other namespace whose VIPs it
+ * serves. Such a record is the same as that of the namespace's own tasks, so the VIP keeps its SRV records.
+ */
+class NamespaceSplitter {
+  /** The task of each record for another namespace. */
+  readonly #owners = new Map<TaskKey, TaskKey>()
+  readonly #extraKeys = new Map<TaskKey, readonly TaskKey[]>()
 
-/** Returns the source of the task in a record, or undefined for a task of Mesos. */
-export function sourceOfTaskRecord(recordKey: string): string | undefined {
-  return NAMED_SOURCES.find((source) => recordKey.startsWith(`task/${source}/`))
+  /** Returns the task's current records, and undefined for those that it no longer has. */
+  update(key: TaskKey, task: Task | undefined, policy: TaskAddressPolicy): readonly NamedTask[] {
+    const rows = new Map([[key, task && buildTaskSource(task, task.namespace, policy)]])
+    for (const old of this.#extraKeys.get(key) ?? []) {
+      rows.set(old, undefined)
+      this.#owners.delete(old)
+    }
+    const extraKeys: TaskKey[] = []
+    for (const { namespace } of task?.ports.flatMap(({ vips }) => vips) ?? []) {
+      const extra = `${key}@${namespace}` as TaskKey
+      if (!task || namespace === task.namespace || extraKeys.includes(extra)) continue
+      extraKeys.push(extra)
+      rows.set(extra, buildTaskSource(task, namespace, policy))
+      this.#owners.set(extra, key)
+    }
+    if (extraKeys.length > 0) this.#extraKeys.set(key, extraKeys)
+    else this.#extraKeys.delete(key)
+    return [...rows]
+  }
+
+  tasksOf(keys: readonly TaskKey[]): ReadonlySet<TaskKey> {
+    return new Set(keys.map((key) => this.#owners.get(key) ?? key))
+  }
 }
 
 /**
- * Assigns gossip record keys (`task/0`, `task/docker/0`, …) to tasks, and reuses the keys of finished
+ * Assigns gossip record keys (`task/mesos/0`, `task/docker/0`, …) to tasks, and reuses the keys of finished
  * tasks. Reuse limits the number of tombstones: gossip keeps one for a day per deleted key, and
  * some nodes run thousands of short tasks per day. Each source has its own keys, so that after a
  * restart the first source to load does not overwrite the records of the others.
@@ -230,8 +257,7 @@ class RecordKeyPool {
   }
 
   #poolOf(key: TaskKey) {
-    const source = NAMED_SOURCES.find((each) => key.startsWith(`${each}/`))
-    const prefix = source === undefined ? 'task/' : `task/${source}/`
+    const prefix = `task/${sourceOfTaskKey(key)}/`
     const pool = this.#byPrefix.get(prefix) ?? { issued: 0, free: [] }
     this.#byPrefix.set(prefix, pool)
     return { prefix, pool }
@@ -243,9 +269,9 @@ function buildNodeSource(sources: LocalDnsRecordSources): NodeFieldsForDnsRecord
   const [address, agentPort] = [sources.nodeIp(), sources.agentPort()]
   if (address === undefined) return undefined
   const schedulers = new Map<string, NodeFieldsForDnsRecords['schedulers'][number]>()
-  for (const { frameworkName, schedulerIp } of tasks.snapshot.rows.values()) {
+  for (const { namespace, mesos: { schedulerIp } = {} } of tasks.snapshot.rows.values()) {
     if (schedulerIp !== undefined)
-      schedulers.set(`${schedulerIp} ${frameworkName}`, { address: schedulerIp, frameworkName })
+      schedulers.set(`${schedulerIp} ${namespace}`, { address: schedulerIp, namespace })
   }
   const sorted = [...schedulers].sort(([left], [right]) => (left < right ? -1 : 1))
   return {
@@ -266,34 +292,53 @@ function buildNodeSource(sources: LocalDnsRecordSources): NodeFieldsForDnsRecord
  * A loopback or metadata address is left out entirely: it would lead each client to its own host.
  */
 function buildTaskSource(
-  task: Task | undefined,
+  task: Task,
+  namespace: string,
   policy: TaskAddressPolicy,
 ): TaskDnsGossipPayload | undefined {
-  if (task?.phase !== 'running' || task.isNameless) return undefined
-  if (task.frameworkId === SERVICES_FILE_FRAMEWORK) return undefined
-  const { id, agentId = '', frameworkName, name, agentIp, addresses, health } = task
+  if (task.phase !== 'running' || task.isNameless || task.source === 'services') return undefined
+  const isOwn = namespace === task.namespace
+  if (isOwn && isNamedLikeMovedVip(task)) return undefined
+  const { id, mesos: { agentId = '' } = {}, name, nodeIp, addresses, health } = task
+  const all = task.ports.flatMap((port) => {
+    const vips = port.vips.filter((each) => each.namespace === namespace).map(({ label }) => label)
+    return isOwn || vips.length > 0 ? { ...port, vips } : []
+  })
   // DNS must not lead other hosts to a port that they cannot reach, or to a task with only such ports.
-  const ports = task.ports.filter(
+  const ports = all.filter(
     ({ hostPort, localAddresses, whyUnreachable }) =>
       whyUnreachable === undefined && (hostPort !== undefined || localAddresses === undefined),
   )
-  if (addresses.length + ports.length === 0 && task.ports.length > 0) return undefined
-  const refused = addresses.filter((each) => policy.backendRefusalOf(each, agentIp) !== undefined)
+  if (addresses.length + ports.length === 0 && all.length > 0) return undefined
+  const refused = addresses.filter((each) => policy.backendRefusalOf(each, nodeIp) !== undefined)
   const addressesWithoutPtr = refused.filter((each) => !isHostDependentAddress(each))
   const agent = agentId.slice(agentId.lastIndexOf('-') + 1).toLowerCase()
   return {
     kind: 'task',
     isUnhealthy: health !== 'healthy',
     suffix: task.dnsSuffix ?? `${mesosDnsHash(id)}-${agent}`,
-    frameworkName,
+    namespace,
     name,
-    agentIp,
+    nodeIp,
     addresses: addresses.filter(
       (each) => !refused.includes(each) || addressesWithoutPtr.includes(each),
     ),
     ...(addressesWithoutPtr.length > 0 && { addressesWithoutPtr }),
     ports,
   }
+}
+
+/** In its own namespace, such a task would compete with its VIP for the short name, such as `web`. */
+function isNamedLikeMovedVip({ name, namespace, ports }: Task): boolean {
+  const isOwn = (binding: VipBinding) => binding.namespace === namespace
+  if (ports.every(({ vips }) => vips.every(isOwn))) return false
+  const namesakes = ports
+    .flatMap(({ vips }) => vips)
+    .filter(
+      ({ target }) =>
+        target?.vip.kind === 'named' && toDnsLabel(target.vip.rawLabel) === toDnsLabel(name),
+    )
+  return namesakes.length > 0 && !namesakes.some(isOwn)
 }
 
 /**

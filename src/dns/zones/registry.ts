@@ -333,11 +333,11 @@ function listTaskPortVerdicts(
 ): readonly (BackendProbeVerdict | undefined)[] {
   const task = decodeDnsGossipPayload(record)
   if (task?.kind !== 'task') return []
-  const { agentIp, addresses } = task
+  const { nodeIp, addresses } = task
   const withVips = task.ports.filter(({ vips }) => vips.length > 0)
   return withVips.map(({ protocol, port = 0, hostPort = 0 }) => {
-    const own = (addresses.length > 0 ? addresses : [agentIp]).map((address) => ({ address, port }))
-    const endpoints = [{ address: agentIp, port: hostPort }, ...own]
+    const own = (addresses.length > 0 ? addresses : [nodeIp]).map((address) => ({ address, port }))
+    const endpoints = [{ address: nodeIp, port: hostPort }, ...own]
     const keys = endpoints.map((each) => formatTransportEndpoint({ protocol, ...each }))
     return keys.map((key) => verdicts.get(key)).find((each) => each !== undefined)
   })

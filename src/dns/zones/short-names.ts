@@ -5,7 +5,6 @@
  */
 import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import { LAST_RANK_MS } from '../../base/name-seniority.ts'
-import { SERVICES_FILE_FRAMEWORK } from '../../model/backend.ts'
 import {
   buildCnameRecords,
   type DnsNameClaim,
@@ -63,7 +62,7 @@ export function buildShortNameClaims(
 export function buildVipAliases(vip: string, domain: string): readonly DnsResourceRecord[] {
   const target = `${vip}.${VIP_DNS_ZONE}`
   const [label, framework, ...more] = vip.split('.')
-  const rank = framework === SERVICES_FILE_FRAMEWORK ? RANKS.servicesFile : RANKS.vipWithoutTasks
+  const rank = framework === 'services' ? RANKS.servicesFile : RANKS.vipWithoutTasks
   return [
     ...buildCnameRecords(`${vip}.${domain}`, target, 0),
     ...(more.length === 0 ? buildCnameRecords(`${label}.${domain}`, target, rank) : []),

@@ -13,7 +13,7 @@ import { familyOf } from '../../model/ip.ts'
 import { MAX_LABELS_PER_NAME } from '../../model/limits.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Port } from '../../model/port.ts'
-import type { TaskPort } from '../../model/task.ts'
+import type { ReportedPort } from '../../model/task.ts'
 import { splitVipLabel } from '../../model/vip-label.ts'
 import type {
   MesosMasterAddressReport,
@@ -47,14 +47,14 @@ export function buildTaskDnsNames(
   node: string,
   domain?: string,
 ): readonly DnsNameClaim[] {
-  const { name, frameworkName, agentIp, addresses, addressesWithoutPtr, claimTimesMs = [] } = task
-  const [label, framework] = [toDnsLabel(name), toDnsLabel(frameworkName)]
+  const { name, namespace, nodeIp, addresses, addressesWithoutPtr, claimTimesMs = [] } = task
+  const [label, framework] = [toDnsLabel(name), toDnsLabel(namespace)]
   if (label === '' || framework === '') return []
   const own = `${label}.${framework}`
   const records = [...directoryRecords(task, own), ...mesosRecords(task, label)]
   const containers = addresses.filter(
     (address, at) =>
-      address !== agentIp &&
+      address !== nodeIp &&
       addresses.indexOf(address) === at &&
       !addressesWithoutPtr?.includes(address),
   )
@@ -67,7 +67,7 @@ export function buildTaskDnsNames(
   return [
     {
       subject: `task ${own}`,
-      claimant: `${name}@${frameworkName}`,
+      claimant: `${name}@${namespace}`,
       sinceMs: claimTimesMs[0] ?? LAST_RANK_MS,
       records,
     },
@@ -93,12 +93,12 @@ export function listDatedTaskClaims(
 
 /** Lists the names of a task's VIPs and then its own name, as far as they are single labels. */
 function listShortNames(
-  { frameworkName, addresses, ports }: TaskDnsGossipPayload,
+  { namespace, addresses, ports }: TaskDnsGossipPayload,
   own: string,
   vips: readonly DnsNameClaim[],
 ): readonly ShortNameCandidate[] {
   // Docker reports only overlay addresses, which every host reaches even if a port is published too.
-  const ownZone = frameworkName === 'docker' && addresses.length > 0 ? 'containerip' : 'autoip'
+  const ownZone = namespace === 'docker' && addresses.length > 0 ? 'containerip' : 'autoip'
   const isReachable = addresses.length + ports.length > 0
   const names = [
     ...vips
@@ -117,14 +117,14 @@ function containerName(own: string): string {
 }
 
 function directoryRecords(task: TaskDnsGossipPayload, own: string): readonly DnsResourceRecord[] {
-  const { agentIp, addresses, ports } = task
+  const { nodeIp, addresses, ports } = task
   const isMapped = ports.some(({ hostPort }) => hostPort !== undefined)
   return [
-    ...buildAddressRecords(`${own}.agentip.${DCOS_ZONE}`, [agentIp]),
+    ...buildAddressRecords(`${own}.agentip.${DCOS_ZONE}`, [nodeIp]),
     ...buildAddressRecords(containerName(own), addresses),
     ...buildAddressRecords(
       `${own}.autoip.${DCOS_ZONE}`,
-      isMapped || addresses.length === 0 ? [agentIp] : addresses,
+      isMapped || addresses.length === 0 ? [nodeIp] : addresses,
     ),
   ]
 }
@@ -189,15 +189,15 @@ function withRank(
  * unless its ports are mapped and therefore differ from the agent's.
  */
 function mesosRecords(task: TaskDnsGossipPayload, label: string): readonly DnsResourceRecord[] {
-  const { name, agentIp, addresses, ports } = task
-  const isDirect = familyOf(agentIp) === 4 && ports.every(({ hostPort }) => hostPort === undefined)
-  const targets = [agentIp, ...addresses.filter((each) => isDirect && familyOf(each) === 6)]
+  const { name, nodeIp, addresses, ports } = task
+  const isDirect = familyOf(nodeIp) === 4 && ports.every(({ hostPort }) => hostPort === undefined)
+  const targets = [nodeIp, ...addresses.filter((each) => isDirect && familyOf(each) === 6)]
   const suffix = toDnsLabel(task.suffix.slice(0, SUFFIX_LIMIT))
   const hasDots = name.includes('.') && toDnsName(name) === name
   const names: MesosNames = {
     labels: hasDots ? [label, name] : [label],
     unique: `${label.slice(0, 62 - suffix.length)}-${suffix}`,
-    framework: toDnsName(task.frameworkName),
+    framework: toDnsName(task.namespace),
   }
   const { labels, unique, framework } = names
   const records: DnsResourceRecord[] = []
@@ -205,7 +205,7 @@ function mesosRecords(task: TaskDnsGossipPayload, label: string): readonly DnsRe
   for (const each of [...labels, unique]) {
     const rank = baseRank + (each === unique ? 0 : rankOfServiceName(each))
     const plain = buildAddressRecords(`${each}.${framework}.${MESOS_ZONE}`, targets)
-    const onAgent = buildAddressRecords(`${each}.${framework}.slave.${MESOS_ZONE}`, [agentIp])
+    const onAgent = buildAddressRecords(`${each}.${framework}.slave.${MESOS_ZONE}`, [nodeIp])
     records.push(...withRank(plain, rank), ...withRank(onAgent, rank))
   }
   // The underscores in an SRV name delimit the task's name, so only `slave` is ambiguous there.
@@ -218,18 +218,18 @@ function mesosRecords(task: TaskDnsGossipPayload, label: string): readonly DnsRe
  * if the port is not exposed on the Mesos agent's address.
  */
 function portRecords(
-  { frameworkName, agentIp, addresses }: TaskDnsGossipPayload,
-  { protocol, port, hostPort, name = '' }: TaskPort,
+  { namespace, nodeIp, addresses }: TaskDnsGossipPayload,
+  { protocol, port, hostPort, name = '' }: ReportedPort,
   { labels, unique, framework }: MesosNames,
 ): readonly DnsResourceRecord[] {
-  const isOnHost = addresses.length === 0 || addresses.includes(agentIp)
+  const isOnHost = addresses.length === 0 || addresses.includes(nodeIp)
   const agentPort = hostPort ?? (isOnHost ? port : undefined)
   const portLabel = toDnsLabel(name)
   const own = labels.map((label) => `_${label}._${protocol}.${framework}`)
   const all = [...own, ...(portLabel ? own.map((each) => `_${portLabel}.${each}`) : [])]
   const names = all.map((each) => `${each}.${MESOS_ZONE}`)
   if (agentPort === undefined) {
-    const container = containerName(`${labels[0]}.${toDnsLabel(frameworkName)}`)
+    const container = containerName(`${labels[0]}.${toDnsLabel(namespace)}`)
     return port === undefined ? [] : buildSrvRecords(names, port, container)
   }
   const onAgents = own.map((each) => `${each}.slave.${MESOS_ZONE}`)
@@ -243,7 +243,7 @@ function portRecords(
  * Returns the SRV records for the ports of a task's named VIPs, by port number and by port name.
  */
 function buildVipClaims({
-  frameworkName,
+  namespace,
   ports,
   claimTimesMs = [],
 }: TaskDnsGossipPayload): readonly DnsNameClaim[] {
@@ -251,9 +251,9 @@ function buildVipClaims({
   for (const { protocol, name = '', vips } of ports) {
     for (const label of vips) {
       const { host, address, port } = splitVipLabel(label)
-      const vip = `${toDnsName(host)}.${toDnsName(frameworkName)}`
+      const vip = `${toDnsName(host)}.${toDnsName(namespace)}`
       if (address !== undefined || port === undefined || vip.startsWith('.')) continue
-      const claimant = `${host}@${frameworkName}`
+      const claimant = `${host}@${namespace}`
       const sinceMs = claimTimesMs[1 + claims.size] ?? LAST_RANK_MS
       const claim = claims.get(claimant) ?? {
         subject: `vip ${vip}`,
@@ -305,7 +305,7 @@ export function buildNodeDnsNameClaims(
           ...buildSrvRecords([`_slave._tcp.${MESOS_ZONE}`], agentPort, slave),
         ]),
     ...schedulers.flatMap((each) => {
-      const framework = toDnsName(each.frameworkName)
+      const framework = toDnsName(each.namespace)
       if (RESERVED_FRAMEWORK_NAMES.test(framework)) return []
       const rank = framework.includes('.') ? RANK_OF_DOTTED_SCHEDULER : 0
       return withRank(buildAddressRecords(`${framework}.${MESOS_ZONE}`, [each.address]), rank)

@@ -49,7 +49,7 @@ import {
   LOCALITY_PREFERENCES,
   type VipOptions,
 } from '../../model/vip.ts'
-import { parseVipLabel } from '../labels/labels.ts'
+import { parseVipLabel } from '../../model/vip-binding.ts'
 
 /** The format version of the gossip records that list backends. Other versions are rejected. */
 const BACKEND_SET_SCHEMA = 1
@@ -478,14 +478,10 @@ export function parseVipKey(text: string): VipPortAndProtocol | undefined {
   const [, , kind, target = '', port = ''] = match ?? []
   if (protocol === undefined) return undefined
   const [host, framework] = kind === 'named' ? splitHostAndFramework(target) : [target, 'none']
-  try {
-    const label = parseVipLabel(`${host}:${port}`, framework)
-    const identity = { vip: label.vip, vipPort: label.port, protocol }
-    return vipKeyOf(identity) === text ? identity : undefined
-  } catch (error) {
-    if (error instanceof NavstarError) return undefined
-    throw error
-  }
+  const label = parseVipLabel(`${host}:${port}`, framework)
+  if ('cause' in label) return undefined
+  const identity = { vip: label.vip, vipPort: label.port, protocol }
+  return vipKeyOf(identity) === text ? identity : undefined
 }
 
 function splitHostAndFramework(target: string): readonly [host: string, framework: string] {

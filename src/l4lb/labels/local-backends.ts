@@ -15,7 +15,6 @@ import {
   type BackendRecord,
   type BackendRecordKey,
   backendRecordKeyOf,
-  SERVICES_FILE_FRAMEWORK,
   type VipKey,
   vipKeyOf,
 } from '../../model/backend.ts'
@@ -27,11 +26,9 @@ import {
   MAX_VIPS_PER_NODE,
 } from '../../model/limits.ts'
 import type { LocalityZone } from '../../model/node.ts'
-import type { Task, TaskKey, TaskPort } from '../../model/task.ts'
-import { type DrainReason, formatEndpoint } from '../../model/vip.ts'
-import { splitVipLabel } from '../../model/vip-label.ts'
+import type { Task, TaskKey, TaskPort, VipBinding, VipLabel } from '../../model/task.ts'
+import { type DrainReason, formatEndpoint, type VipOptions } from '../../model/vip.ts'
 import type { TenantAddressPolicy } from '../vips/address-policy.ts'
-import { parseVipLabel, parseVipOptionLabels } from './labels.ts'
 
 /** The backend records of one task, and an error for each label or option that is unusable. */
 export interface TaskBackends {
@@ -56,16 +53,15 @@ export function buildTaskBackends(task: Task, { zone, rules }: NodeZoneAndVipPol
   if (task.phase === 'other') return { records: [], problems: [] }
   const records = new Map<string, BackendRecord>()
   const problems = (task.exceededLimits ?? []).map((cause) => quotaExceeded(task, cause))
-  for (const { port, label } of listLabels(task)) {
-    const optionLabels = port.vipOptions?.filter(({ vip }) => vip === label) ?? []
-    const { options, problems: optionProblems } = parseVipOptionLabels(optionLabels, label)
-    problems.push(...optionProblems)
-    const shared = { ...(Object.keys(options).length > 0 && { options }), ...(zone && { zone }) }
+  for (const { port, binding } of listBindings(task)) {
+    const { label, target, options, faults = [] } = binding
+    problems.push(...faults.map(({ code, ...fault }) => new NavstarError(code, fault)))
+    if (target === undefined) continue
     try {
-      assertAddressAllowed(label, rules)
-      for (const record of buildRecords(task, port, label)) {
+      assertAddressAllowed(label, target, rules)
+      for (const record of buildRecords(task, port, label, target)) {
         const refusal = checkBackendAddresses(task, record, rules)
-        if (refusal === undefined) records.set(record.key, Object.assign(record, shared))
+        if (refusal === undefined) records.set(record.key, withSettings(record, options, zone))
         else problems.push(refusal)
       }
     } catch (error) {
@@ -76,11 +72,19 @@ export function buildTaskBackends(task: Task, { zone, rules }: NodeZoneAndVipPol
   return { records: [...records.values()], problems }
 }
 
+function withSettings(
+  record: BackendRecord,
+  options?: VipOptions,
+  zone?: LocalityZone,
+): BackendRecord {
+  return Object.assign(record, options && { options }, zone && { zone })
+}
+
 /** Uses loops, because `flatMap` is several times slower and this runs for every task. */
-function listLabels({ ports }: Task): readonly { port: TaskPort; label: string }[] {
-  const labels = []
-  for (const port of ports) for (const label of port.vips) labels.push({ port, label })
-  return labels
+function listBindings({ ports }: Task): readonly { port: TaskPort; binding: VipBinding }[] {
+  const bindings = []
+  for (const port of ports) for (const binding of port.vips) bindings.push({ port, binding })
+  return bindings
 }
 
 function quotaExceeded({ id }: Task, cause: string): NavstarError {
@@ -88,10 +92,12 @@ function quotaExceeded({ id }: Task, cause: string): NavstarError {
 }
 
 /** @throws NavstarError `VIP_ADDRESS_REFUSED` if the address policy forbids the label's address */
-function assertAddressAllowed(label: string, rules: NodeZoneAndVipPolicy['rules']): void {
-  if (label.startsWith('/')) return // Most labels are names, which is quicker to see than to parse.
-  const { address, port } = splitVipLabel(label)
-  const cause = address && rules.refusalOf(address, port)
+function assertAddressAllowed(
+  label: string,
+  { vip, port }: VipLabel,
+  rules: NodeZoneAndVipPolicy['rules'],
+): void {
+  const cause = vip.kind === 'address' ? rules.refusalOf(vip.address, port) : undefined
   if (cause === undefined) return
   throw new NavstarError('VIP_ADDRESS_REFUSED', { attempt: `serve VIP label '${label}'`, cause })
 }
@@ -105,18 +111,22 @@ function checkBackendAddresses(
   { address, local }: Endpoint,
   rules: NodeZoneAndVipPolicy['rules'],
 ): NavstarError | undefined {
-  if (task.frameworkId === SERVICES_FILE_FRAMEWORK) return undefined
+  if (task.source === 'services') return undefined
   for (const each of local === undefined ? [address] : [address, local.address]) {
-    const cause = rules.backendRefusalOf(each, task.agentIp)
+    const cause = rules.backendRefusalOf(each, task.nodeIp)
     const attempt = `use ${each} as the address of ${task.name}`
     if (cause !== undefined) return new NavstarError('BACKEND_ADDRESS_REFUSED', { attempt, cause })
   }
   return undefined
 }
 
-/** @throws NavstarError `LABEL_INVALID`, `BACKEND_UNREACHABLE`, `BACKEND_FAMILY_MISMATCH` */
-function buildRecords(task: Task, port: TaskPort, label: string): BackendRecord[] {
-  const { vip, port: vipPort } = parseVipLabel(label, task.frameworkName)
+/** @throws NavstarError `BACKEND_UNREACHABLE`, `BACKEND_FAMILY_MISMATCH` */
+function buildRecords(
+  task: Task,
+  port: TaskPort,
+  label: string,
+  { vip, port: vipPort }: VipLabel,
+): BackendRecord[] {
   if (port.whyUnreachable !== undefined) {
     const attempt = `serve VIP label '${label}' of ${task.name}`
     throw new NavstarError('BACKEND_UNREACHABLE', { attempt, cause: port.whyUnreachable })
@@ -133,7 +143,7 @@ function buildRecords(task: Task, port: TaskPort, label: string): BackendRecord[
   }
   const drainReason = drainReasonOf(task)
   const { protocol } = port
-  const { key: taskKey, agentIp: nodeIp } = task
+  const { key: taskKey, nodeIp } = task
   const weight = drainReason === undefined ? 1 : 0
   return endpoints.map(({ address, port, local, isHostLocal }) => {
     const key = backendRecordKeyOf({ vip, vipPort, protocol, address, port, taskKey })
@@ -159,7 +169,7 @@ function drainReasonOf(task: Task): DrainReason | undefined {
  * own address is not usable, they depend on Docker's userland proxy.
  */
 function findEndpoints(task: Task, taskPort: TaskPort): Endpoint[] {
-  const { addresses, agentIp } = task
+  const { addresses, nodeIp } = task
   const { port, hostPort, hostIp, localAddresses, localPort = port } = taskPort
   if (hostPort === undefined) {
     if (port === undefined) return []
@@ -170,10 +180,10 @@ function findEndpoints(task: Task, taskPort: TaskPort): Endpoint[] {
     }))
     return hostLocal ?? addresses.map((address) => ({ address, port }))
   }
-  const outside = { address: hostIp ?? agentIp, port: hostPort }
+  const outside = { address: hostIp ?? nodeIp, port: hostPort }
   const candidates = localAddresses ?? addresses
   const address = candidates.find((each) => familyOf(each) === familyOf(outside.address))
-  const isMapped = localPort !== undefined && address !== undefined && address !== agentIp
+  const isMapped = localPort !== undefined && address !== undefined && address !== nodeIp
   return isMapped ? [{ ...outside, local: { address, port: localPort } }] : [outside]
 }
 
@@ -276,14 +286,11 @@ export class LocalTaskBackendTracker {
    */
   #tasksAt(matches: (address: Ip) => boolean): TaskKey[] {
     const tasks = [...this.#tasks.snapshot.rows.values()]
-    const labels = ({ ports }: Task) => ports.flatMap(({ vips }) => vips)
+    const isNamed = ({ target }: VipBinding) =>
+      target?.vip.kind === 'address' && matches(target.vip.address)
     const matching = tasks.filter(
-      (task) =>
-        task.addresses.some(matches) ||
-        labels(task).some((label) => {
-          const { address } = splitVipLabel(label)
-          return address !== undefined && matches(address)
-        }),
+      ({ addresses, ports }) =>
+        addresses.some(matches) || ports.some(({ vips }) => vips.some(isNamed)),
     )
     return matching.map(({ key }) => key)
   }
@@ -387,7 +394,7 @@ export function explainTaskPortBackendStatus(
     if (port.vips.length === 0) return [{ port: text, verdict: 'none', reason, endpoints: [] }]
     return port.vips.map((vip) => ({
       port: text,
-      vip,
+      vip: vip.label,
       ...explainLabel({ ...task, ports: [{ ...port, vips: [vip] }] }, rules),
     }))
   })

@@ -53,12 +53,13 @@ function indexWorkloads({ tasks, containers, hostAddresses }: LocalWorkloads) {
   const rankOf = ({ phase, ports }: Task) =>
     (phase === 'other' ? 0 : 2) + Number(ports.some(({ vips }) => vips.length > 0))
   for (const task of [...tasks].sort((left, right) => rankOf(left) - rankOf(right))) {
-    const name = `${task.name}.${task.frameworkName}`
+    const name = `${task.name}.${task.namespace}`
     const caller: Caller = { kind: 'task', name, task: task.id, taskKey: task.key }
     byTaskId.set(task.id, caller)
-    for (const id of [task.mesosContainerId, task.nomadAllocationId]) if (id) byId.set(id, caller)
+    const schedulerId = task.source === 'docker' ? task.sandbox?.parentId : task.sandbox?.id
+    if (schedulerId) byId.set(schedulerId, caller)
     for (const address of addressesOf(task)) byAddress.set(address, caller)
-    byAddress.set(task.agentIp, HOST_CALLER)
+    byAddress.set(task.nodeIp, HOST_CALLER)
   }
   for (const { id, name, addresses } of containers) {
     // Mesos and Nomad put their own id into the names of the containers that they launch.

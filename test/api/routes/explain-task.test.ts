@@ -5,6 +5,7 @@ import {
   explainTaskBackendStatus,
 } from '../../../src/api/routes/explain-task.ts'
 import { systemClock } from '../../../src/base/clock.ts'
+import { NavstarError } from '../../../src/base/errors.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import { formatTaskExplanations } from '../../../src/cli/commands/tasks.ts'
@@ -18,7 +19,6 @@ const KEY = taskKeyOf('f1', 'web.1')
 const WEB: Task = task({
   key: KEY,
   id: 'web.1',
-  frameworkId: 'f1',
   name: 'web',
   addresses: [ip('9.0.1.5')],
   ports: [{ protocol: 'tcp', port: port(80), vips: ['/web:80'] }],
@@ -32,25 +32,14 @@ function buildInputs(given: Partial<ExplainTaskDependencies> = {}): ExplainTaskD
   backends.replace(
     new Map(buildTaskBackends(WEB, { rules: RULES }).records.map((record) => [record.key, record])),
   )
-  const off = new TaskSource(systemClock, silentLog).disable()
-  const nomad = Object.assign(off, { origin: 'none' })
-  const others = {
-    config: { docker: undefined, services: undefined },
-    nomad,
-    docker: off,
-    services: off,
-  }
-  const status: ExplainTaskDependencies['mesos']['status'] = () => ({
-    lastSuccessMs: 1,
-    staleSinceWallMs: undefined,
-    consecutiveFailures: 0,
-    lastError: undefined,
+  const source = new TaskSource({ clock: systemClock, log: silentLog }, 'mesos', '10.0.0.1:5051')
+  source.succeed('current')
+  const mesos = {
     skipped: [{ reason: 'protocol', owner: KEY, detail: 'discovery port 53: protocol "sctp"' }],
-  })
+  } as const
   const members: ExplainTaskDependencies['gossip']['members'] = new Table()
   members.replace(new Map([[NODE, { endpoint: { address: ip('10.0.0.7') } } as Member]]))
-  const mesos = { status, agentUrl: () => 'http://10.0.0.1:5051' }
-  return { ...others, tasks, mesos, gossip: { members }, backends, rules: RULES, ...given }
+  return { sources: [source], tasks, mesos, gossip: { members }, backends, rules: RULES, ...given }
 }
 
 test.for(['web', 'web.1', 'f1/web.1'])('a task is found as %s', (wanted) => {
@@ -61,7 +50,7 @@ test('names the source of each fact', () => {
   expect(formatTaskExplanations('web', explainTaskBackendStatus('web', buildInputs()))).toBe(
     [
       'task f1/web.1',
-      '  agent 10.0.0.1: web of marathon, running, healthy, mesos, 9.0.1.5',
+      '  mesos on 10.0.0.1: web of marathon, running, healthy, 9.0.1.5',
       '    port tcp 80 for VIP /web:80: a backend at 9.0.1.5:80: the task runs and is healthy',
       '  ignored: discovery port 53: protocol "sctp"',
       '  its node publishes: 9.0.1.5:80 for web.marathon:80, weight 1',
@@ -125,7 +114,7 @@ test('prefers an exact id to a prefix match', () => {
 
 test('explains both tasks if two frameworks share an id; a full key selects one', () => {
   const parts = buildInputs()
-  const other = { ...WEB, frameworkId: 'f2', key: taskKeyOf('f2', 'web.1') }
+  const other = { ...WEB, key: taskKeyOf('f2', 'web.1') }
   parts.tasks.update([[other.key, other]])
   expect(explainTaskBackendStatus('web.1', parts).tasks.map(({ key }) => key)).toEqual([
     'f1/web.1',
@@ -134,51 +123,35 @@ test('explains both tasks if two frameworks share an id; a full key selects one'
   expect(explainTaskBackendStatus('f2/web.1', parts).tasks).toHaveLength(1)
 })
 
-const SINCE = '2026-01-31T00:00:00.000Z'
-
-/** Returns inputs in which the local agent is unreachable. */
-function withUnreachableAgent(
-  lastSuccessMs: number | undefined,
-  given: Partial<ExplainTaskDependencies> = {},
-) {
-  const parts = buildInputs(given)
-  const status = () => ({
-    ...parts.mesos.status(),
-    lastSuccessMs,
-    staleSinceWallMs: Date.parse(SINCE),
-  })
-  return { ...parts, mesos: { ...parts.mesos, status } }
-}
-
-test('warns that an unreachable agent may be running the task', () => {
-  const text = (parts: ExplainTaskDependencies, task: string) =>
-    formatTaskExplanations(task, explainTaskBackendStatus(task, parts))
-  expect(text(withUnreachableAgent(5), 'web')).toContain(
-    `(as it was before ${SINCE}: the agent is not read)`,
+test('warns that an unreadable source may be running the task', () => {
+  const source = new TaskSource({ clock: systemClock, log: silentLog }, 'mesos', '10.0.0.1:5051')
+  const text = (name: string, given: Partial<ExplainTaskDependencies> = {}) =>
+    formatTaskExplanations(
+      name,
+      explainTaskBackendStatus(name, buildInputs({ sources: [source], ...given })),
+    )
+  expect(text('x')).toContain(
+    'mesos has not responded yet: it may run tasks that are not known here',
   )
-  expect(text(withUnreachableAgent(undefined), 'x')).toContain(
-    `this node’s agent has not responded yet, since ${SINCE}: it may run tasks that are not known here`,
-  )
-  const tasks: ExplainTaskDependencies['tasks'] = new Table()
-  const parts = withUnreachableAgent(5)
-  const empty = { ...parts, tasks }
-  expect(text(empty, 'web.1')).toContain(`this node’s agent has been unreadable since ${SINCE}`)
-  const none = { ...empty, mesos: { ...parts.mesos, agentUrl: () => undefined } }
-  expect(text(none, 'web.1')).toContain('no agent runs on this node')
+  source.fail(new NavstarError('MESOS_UNREACHABLE', { attempt: 'poll' }))
+  expect(text('web')).toMatch(/\(as it was before \S+: 10.0.0.1:5051 is not read\)/)
+  expect(text('web.1', { tasks: new Table() })).toContain('mesos has been unreadable since')
+  source.disable()
+  expect(text('web.1', { tasks: new Table() })).not.toContain('may run tasks')
 })
 
 test('does not report a task as healthy unless it is running', () => {
   const parts = buildInputs()
   parts.tasks.update([[KEY, { ...WEB, phase: 'other' }]])
   expect(formatTaskExplanations('web', explainTaskBackendStatus('web', parts))).toContain(
-    'web of marathon, not running, mesos',
+    'web of marathon, not running',
   )
 })
 
 test('explains the error in a malformed label', () => {
   const parts = buildInputs()
   const ports = [{ protocol: 'tcp', port: port(80), vips: ['/web'] }] as const
-  parts.tasks.update([[KEY, { ...WEB, ports }]])
+  parts.tasks.update([[KEY, task({ ...WEB, ports })]])
   expect(formatTaskExplanations('web', explainTaskBackendStatus('web', parts))).toContain(
     'port tcp 80 for VIP /web: no backend: a VIP label is malformed: it has no port',
   )

@@ -7,30 +7,15 @@ import {
 import type { ErrorCode } from '../../../src/base/error-codes.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { formatMesosSourceStatus } from '../../../src/cli/commands/status.ts'
-import type {
-  AgentPollStatus,
-  MesosMasterConnectionStatus,
-} from '../../../src/discovery/discovery.ts'
+import type { MesosMasterConnectionStatus } from '../../../src/discovery/discovery.ts'
 
 const since = '2026-01-31T00:00:00.000Z'
 const SINCE_MS = Date.parse(since)
-const AGENT_URL = 'http://u:secret@10.0.0.1:5051'
-const DEFAULT_URL = 'http://127.0.0.1:5051'
 
 /** Builds an error whose cause is a message from the OS or the remote server. */
 function failed(code: ErrorCode, reason: string, errno?: string): { lastError: NavstarError } {
   const cause = Object.assign(new Error(reason), errno !== undefined && { code: errno })
   return { lastError: new NavstarError(code, { attempt: 'test', cause }) }
-}
-
-/** Returns the status of a Mesos agent that has responded at least once. */
-function agent(
-  given: Partial<AgentPollStatus>,
-  url: string | undefined = AGENT_URL,
-): MesosConnectionStatus[] {
-  const status = { lastSuccessMs: 5, staleSinceWallMs: SINCE_MS, lastError: undefined }
-  const whole = { ...status, consecutiveFailures: 0, skipped: [], ...given }
-  return [...describeMesosStatus(url, whole, undefined).sources]
 }
 
 /**
@@ -63,9 +48,7 @@ function masters({
       ...stream,
     },
   } as MesosMasterConnectionStatus
-  const idle = { lastSuccessMs: 5, staleSinceWallMs: undefined, lastError: undefined }
-  const own = { ...idle, consecutiveFailures: 0, skipped: [] }
-  return describeMesosStatus(AGENT_URL, own, { status: () => status }).sources.slice(1)
+  return [...describeMesosStatus({ skipped: [] }, { status: () => status }).sources]
 }
 
 const stale = { staleSinceWallMs: SINCE_MS }
@@ -73,9 +56,6 @@ const refused = failed('MESOS_UNREACHABLE', 'connect ECONNREFUSED', 'ECONNREFUSE
 const silent = `does not respond since ${since} (connect ECONNREFUSED)`
 const STREAM_IMPACT =
   'VIPs do not need it, each node polls its own agent; updates take up to one poll longer.'
-const STAY = 'VIPs stay as they were; tasks that start or end here are not seen.'
-const NEVER = 'VIPs in the kernel stay; this node’s tasks are not known yet.'
-const START = 'Start mesos-agent, or correct --mesos.'
 const LEADS = 'current: 10.0.0.9:5050 (reported by zk://a:2181/mesos)'
 
 const CASES: readonly (readonly [
@@ -83,67 +63,7 @@ const CASES: readonly (readonly [
   views: readonly MesosConnectionStatus[],
   ...string[],
 ])[] = [
-  ['an agent that answers', agent({ staleSinceWallMs: undefined }), 'current: 10.0.0.1:5051'],
-  [
-    'no agent',
-    [
-      ...describeMesosStatus(undefined, { skipped: [] } as unknown as AgentPollStatus, undefined)
-        .sources,
-    ],
-    'absent: no Mesos agent runs here',
-  ],
   ['masters that answer', masters({}), LEADS, 'current: 10.0.0.9:5050'],
-  [
-    'an agent that is unreachable',
-    agent(refused),
-    `stale: 10.0.0.1:5051 ${silent}. ${STAY} ${START}`,
-  ],
-  [
-    'an agent that was never reachable at the default address',
-    agent({ ...refused, lastSuccessMs: undefined }, DEFAULT_URL),
-    `searching: 127.0.0.1:5051 ${silent}. ${NEVER} Start mesos-agent; on a node where none is meant to run, start navstar with --mesos none.`,
-  ],
-  [
-    'an agent that was never reachable at a configured address',
-    agent({ ...refused, lastSuccessMs: undefined }),
-    `searching: 10.0.0.1:5051 ${silent}. ${NEVER} ${START}`,
-  ],
-  [
-    'an agent that answers at the default address, though not well',
-    agent(
-      {
-        ...failed('MESOS_UNREACHABLE', 'read ECONNRESET', 'ECONNRESET'),
-        lastSuccessMs: undefined,
-      },
-      DEFAULT_URL,
-    ),
-    `searching: 127.0.0.1:5051 does not respond since ${since} (read ECONNRESET). ${NEVER} ${START}`,
-  ],
-  [
-    'an agent that ended at the default address',
-    agent(refused, DEFAULT_URL),
-    `stale: 127.0.0.1:5051 ${silent}. ${STAY} ${START}`,
-  ],
-  [
-    'an agent that is gone for good',
-    agent({ ...refused, goneAgent: { agent: 'a-S1', by: 'the leading master' } }),
-    `stale: 10.0.0.1:5051 ${silent}: agent a-S1 was removed permanently (reported by the leading master). Its tasks were withdrawn. They return when an agent responds.`,
-  ],
-  [
-    'an agent that answers 401',
-    agent(failed('MESOS_FORBIDDEN', 'HTTP status 401')),
-    `stale: 10.0.0.1:5051 refuses our credentials since ${since} (HTTP status 401). ${STAY} Set --mesos-token or --mesos-credential for a principal that may view state.`,
-  ],
-  [
-    'an agent that recovers',
-    agent(failed('MESOS_UNAVAILABLE', 'HTTP status 503')),
-    `stale: 10.0.0.1:5051 is not ready yet since ${since} (HTTP status 503). ${STAY} It recovers automatically; if that takes minutes, read the agent’s log.`,
-  ],
-  [
-    'a certificate that is not trusted',
-    agent(failed('MESOS_UNTRUSTED', 'self-signed certificate')),
-    `stale: 10.0.0.1:5051 shows a certificate that is not trusted since ${since} (self-signed certificate). ${STAY} Set --mesos-ca to the certificate of the signing CA, and check that the host name matches.`,
-  ],
   [
     'ZooKeeper that is unreachable, and an unreachable leader',
     masters({

@@ -22,12 +22,11 @@ const VIEW: StatusView = {
   },
   mesos: {
     sources: [
-      { source: 'agent', from: '10.0.0.1:5051', state: 'current' },
       { source: 'leader', from: 'zk://a:2181/mesos', state: 'current', leader: '10.0.0.9:5050' },
     ],
     skipped: [],
   },
-  sources: [],
+  sources: [{ source: 'mesos', from: '10.0.0.1:5051', state: 'current', tasks: 2 }],
   missing: [],
   dns: {
     isInSync: true,
@@ -38,7 +37,6 @@ const VIEW: StatusView = {
   },
   state: { directory: '/var/lib/navstar' },
 }
-type Source = StatusView['mesos']['sources'][number]
 
 test('prints one line per component of a healthy node', () => {
   expect(formatNodeStatus(VIEW)).toBe(
@@ -47,7 +45,7 @@ test('prints one line per component of a healthy node', () => {
       'vips       current  3 served',
       'gossip     current  cluster blue: 3 alive, 1 dead',
       'dns        current  listening on 198.51.100.1:53',
-      'agent      current  10.0.0.1:5051',
+      'mesos      current  10.0.0.1:5051: 2 tasks',
       'leader     current  10.0.0.9:5050 (reported by zk://a:2181/mesos)',
     ].join('\n'),
   )
@@ -59,15 +57,11 @@ test('shows the reason why a node is waiting', () => {
   expect(formatNodeStatus({ ...VIEW, gossip })).toContain('1 dead; no seed answers: 10.0.0.2:62501')
 })
 
-const mesosWith = (state: Source['state']) => ({
-  mesos: { sources: [{ source: 'agent', from: 'none', state } as const], skipped: [] },
-})
-
 test('an unconfigured host is healthy, and lists the features that are not set up', () => {
   const { clusterId: _, ...gossip } = VIEW.gossip
   const view: StatusView = {
     ...VIEW,
-    ...mesosWith('absent'),
+    mesos: { sources: [], skipped: [] },
     gossip,
     missing: ['overlay', 'resolver'],
     sources: [{ source: 'services', from: '/etc/services.yaml', state: 'absent', tasks: 0 }],

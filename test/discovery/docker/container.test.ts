@@ -10,6 +10,7 @@ import {
   isStopSignal,
 } from '../../../src/discovery/docker/container.ts'
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
+import { parseTask } from '../../../src/model/vip-binding.ts'
 import { ip } from '../../l4lb/records.ts'
 
 const on = (HostIp: string, HostPort = '3000') => [{ HostIp, HostPort }]
@@ -133,7 +134,7 @@ test.each<[string, DockerContainer, string]>([
     const task = containerToTask(given, false, SURROUNDINGS)
     const rules = { refusalOf: () => undefined, backendRefusalOf: () => undefined }
     const { records = [], problems = [] } = task
-      ? buildTaskBackends({ ...task, agentIp: ip('10.0.0.1') }, { rules })
+      ? buildTaskBackends(parseTask(task, ip('10.0.0.1')), { rules })
       : {}
     const backends = records.map(({ protocol, address, port, drainReason, local, isHostLocal }) =>
       [

@@ -16,7 +16,7 @@ function open(savedTasks: readonly ContainerTask[] = []) {
   const clock = new VirtualClock()
   const ctx = testContext(clock)
   const socketPath = join(ctx.stateDirectory, 'docker.sock')
-  const source = startDockerDiscovery(ctx, socketPath, savedTasks)
+  const source = startDockerDiscovery(ctx, socketPath, { savedTasks })
   const tasks = () => [...source.tasks.snapshot.rows.values()]
   const phases = () => tasks().map(({ name, phase }) => `${name} ${phase}`)
   /** Polls while virtual time passes. */

@@ -4,26 +4,28 @@ import {
   withPortTargets,
 } from '../../../src/discovery/docker/published-ports.ts'
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
-import { type Task, taskKeyOf } from '../../../src/model/task.ts'
+import { type ReportedTask, taskKeyOf } from '../../../src/model/task.ts'
+import { parseTask } from '../../../src/model/vip-binding.ts'
 import { ip, port } from '../../l4lb/records.ts'
 
 const PORT = { protocol: 'udp', hostPort: port(31000), vips: ['/dns:53'] } as const
-const MESOS: Task = {
-  ...{ key: taskKeyOf('f', 't'), id: 't', name: 't', frameworkId: 'f', frameworkName: 'f' },
-  ...{ phase: 'running', health: 'healthy', runtime: 'docker', agentIp: ip('10.0.0.1') },
+const MESOS: ReportedTask = {
+  ...{ key: taskKeyOf('f', 't'), id: 't', name: 't', source: 'mesos', namespace: 'f' },
+  ...{ phase: 'running', health: 'healthy', runtime: 'docker', nodeIp: ip('10.0.0.1') },
   addresses: [ip('172.17.0.2')],
   ports: [{ ...PORT, port: port(53) }],
 }
-const NOMAD: Task = {
+const NOMAD: ReportedTask = {
   ...MESOS,
-  nomadAllocationId: 'a1',
-  addresses: [MESOS.agentIp],
+  source: 'nomad',
+  sandbox: { id: 'a1' },
+  addresses: [ip('10.0.0.1')],
   ports: [{ ...PORT, port: PORT.hostPort, localAddresses: [] }],
 }
 const CONTAINER = { address: '172.17.0.2', port: 53 }
 
 /** Returns the endpoint for local clients, or undefined if they use the published port. */
-function localEndpointOf(task: Task, { allocation = '', icc = true, isProxyOff = false }) {
+function localEndpointOf(task: ReportedTask, { allocation = '', icc = true, isProxyOff = false }) {
   const summary = {
     Id: 'c',
     Labels: allocation ? { 'com.hashicorp.nomad.alloc_id': allocation } : {},
@@ -37,7 +39,10 @@ function localEndpointOf(task: Task, { allocation = '', icc = true, isProxyOff =
   const networks = new Map([['bridge', { Id: 'n', Name: 'bridge', Driver: 'bridge', Options }]])
   const targets = listPublishedPorts(summary, { networks, hostLocalSubnets: [], isProxyOff })
   const rules = { refusalOf: () => undefined, backendRefusalOf: () => undefined }
-  const { records } = buildTaskBackends(withPortTargets(task, new Map(targets)), { rules })
+  const { records } = buildTaskBackends(
+    parseTask(withPortTargets(task, new Map(targets)), ip('10.0.0.1')),
+    { rules },
+  )
   expect(records).toMatchObject([{ address: '10.0.0.1', port: 31000 }])
   return records[0]?.local
 }

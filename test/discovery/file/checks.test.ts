@@ -33,7 +33,7 @@ test('a backend is unhealthy after two failures, a new one after the first', asy
     }),
   )
   const checks = new ServicesFileHealthChecker(silentLog)
-  const source = new TaskSource(systemClock, silentLog)
+  const source = new TaskSource({ clock: systemClock, log: silentLog }, 'services', 'services.yaml')
   const tasks = new ServicesFileTasks(source, checks)
   const entries = backends.map((each) => [each])
   const round = async () => {

@@ -61,7 +61,7 @@ test('an entry may refer to an anchor in another entry', async () => {
 test('an edit changes only its own tasks, and a backend stays while any entry lists it', async ({
   signal,
 }) => {
-  const source = new TaskSource(systemClock, silentLog)
+  const source = new TaskSource({ clock: systemClock, log: silentLog }, 'services', 'services.yaml')
   const tasks = new ServicesFileTasks(source, new ServicesFileHealthChecker(silentLog))
   const parser = new ServicesFileParser()
   const changed: string[] = []

@@ -7,6 +7,7 @@ import { BackendHostNames } from '../../../src/discovery/file/host-names.ts'
 import { L4LB_DEFAULTS } from '../../../src/l4lb/config.ts'
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import { vipKeyOf } from '../../../src/model/backend.ts'
+import { parseTask } from '../../../src/model/vip-binding.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
 import { ip, RULES } from '../../l4lb/records.ts'
@@ -141,7 +142,7 @@ test('a service sets the options, framework and label of its VIP', async () => {
   await soon().toEqual(['current', '10.0.0.5'])
   const records = () =>
     tasks().flatMap(
-      (task) => buildTaskBackends({ ...task, agentIp: ip('10.0.0.1') }, { rules: RULES }).records,
+      (task) => buildTaskBackends(parseTask(task, ip('10.0.0.1')), { rules: RULES }).records,
     )
   expect(records().map((each) => [vipKeyOf(each), each.options])).toEqual([
     ['tcp/named:DB@Marathon:80', { algorithm: 'maglev', slowStartSeconds: 60, connectionLimit: 5 }],

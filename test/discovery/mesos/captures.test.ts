@@ -1,13 +1,13 @@
 import { describe, expect, test } from 'vitest'
 import { parseMesosAgentStateResponse } from '../../../src/discovery/mesos/agent/state.ts'
 import type { Ip } from '../../../src/model/ip.ts'
-import type { Task } from '../../../src/model/task.ts'
+import type { ReportedTask } from '../../../src/model/task.ts'
 import { captureText, portText } from './fixtures.ts'
 
 const MODES = '6bd07876-31d8-4c11-b94c-e4dd51915ae3-0001'
 
 /** Each case has a capture, its agent's address, and its tasks as formatted by {@link textOf}. */
-const CASES: readonly (readonly [file: string, agentIp: string, tasks: readonly string[]])[] = [
+const CASES: readonly (readonly [file: string, nodeIp: string, tasks: readonly string[]])[] = [
   [
     'agent-api/get_state-normal.json',
     '10.0.2.24',
@@ -34,10 +34,10 @@ const CASES: readonly (readonly [file: string, agentIp: string, tasks: readonly 
   ],
 ]
 
-function textOf(task: Task): string {
-  const { key, name, frameworkName, runtime, phase, health, addresses } = task
+function textOf(task: ReportedTask): string {
+  const { key, name, namespace, runtime, phase, health, addresses } = task
   const state = `${runtime} ${phase} ${health}, at ${addresses.join(' ')}`
-  return [`${key}: ${name} of ${frameworkName}, ${state}`, ...task.ports.map(portText)].join(', ')
+  return [`${key}: ${name} of ${namespace}, ${state}`, ...task.ports.map(portText)].join(', ')
 }
 
 /** Wraps a GET_TASKS response in a GET_STATE response. */
@@ -50,8 +50,8 @@ function stateOf(capture: string): string {
 }
 
 describe('captured state', () => {
-  test.for(CASES)('parses the tasks of %s', ([file, agentIp, tasks], ctx) => {
-    const state = parseMesosAgentStateResponse(stateOf(captureText(ctx, file)), agentIp as Ip)
+  test.for(CASES)('parses the tasks of %s', ([file, nodeIp, tasks], ctx) => {
+    const state = parseMesosAgentStateResponse(stateOf(captureText(ctx, file)), nodeIp as Ip)
     expect([...state.tasks.values()].map(textOf)).toEqual(tasks)
     expect(state.skipped).toEqual([])
   })

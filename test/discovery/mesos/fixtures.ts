@@ -5,12 +5,12 @@ import type { SkippedMesosObject } from '../../../src/discovery/mesos/agent/port
 import { tryParseTask } from '../../../src/discovery/mesos/agent/task.ts'
 import type { JsonObject } from '../../../src/discovery/mesos/json.ts'
 import type { Ip } from '../../../src/model/ip.ts'
-import type { Task, TaskPort } from '../../../src/model/task.ts'
+import type { ReportedPort, ReportedTask } from '../../../src/model/task.ts'
 
 /** The agent address that most tests use. */
 export const AGENT_IP = '10.0.0.1' as Ip
 
-/** Builds a Mesos Task message with the given fields overridden. */
+/** Builds a Mesos ReportedTask message with the given fields overridden. */
 export function taskMessage(fields: JsonObject = {}): JsonObject {
   return {
     name: 'web',
@@ -44,18 +44,18 @@ export function stateOf(...tasks: readonly unknown[]): string {
   return JSON.stringify({ type: 'GET_STATE', get_state })
 }
 
-/** Parses one Task message, and returns the task and the skipped objects. */
+/** Parses one ReportedTask message, and returns the task and the skipped objects. */
 export function read(message: unknown): {
-  task: Task | undefined
+  task: ReportedTask | undefined
   skipped: readonly SkippedMesosObject[]
 } {
   const skipped: SkippedMesosObject[] = []
   const frameworks = new Map([['f-0001', { name: 'marathon' }]])
-  return { task: tryParseTask(message, { agentIp: AGENT_IP, frameworks }, skipped), skipped }
+  return { task: tryParseTask(message, { nodeIp: AGENT_IP, frameworks }, skipped), skipped }
 }
 
 /** Formats a task port, e.g. `tcp 80 host 31000 http /web:80`. */
-export function portText({ protocol, port, hostPort, name, vips }: TaskPort): string {
+export function portText({ protocol, port, hostPort, name, vips }: ReportedPort): string {
   const fields = [protocol, port, hostPort && `host ${hostPort}`, name, ...vips]
   return fields.filter(Boolean).join(' ')
 }

@@ -135,7 +135,7 @@ describe('unexpected values', () => {
   test('a malformed framework loses only its name', () => {
     const text = stateOf(full).replace('"name":"marathon"', '"name":{}')
     const { tasks, skipped } = parseMesosAgentStateResponse(text, AGENT_IP)
-    expect([...tasks.values()]).toMatchObject([{ frameworkName: 'f-0001' }])
+    expect([...tasks.values()]).toMatchObject([{ namespace: 'f-0001' }])
     expect(skipped).toMatchObject([{ reason: 'framework_malformed' }])
   })
 

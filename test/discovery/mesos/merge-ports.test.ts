@@ -4,7 +4,7 @@ import {
   mergeTaskPorts,
   useHostPortsAsTaskPorts,
 } from '../../../src/discovery/mesos/agent/ports.ts'
-import type { TaskPort } from '../../../src/model/task.ts'
+import type { ReportedPort } from '../../../src/model/task.ts'
 
 // A small set of port numbers makes overlapping entries likely.
 const number = fc.integer({ min: 1, max: 6 })
@@ -21,10 +21,10 @@ const entry = fc
   )
   .filter(
     (port) => port.port !== undefined || port.hostPort !== undefined,
-  ) as unknown as fc.Arbitrary<TaskPort>
+  ) as unknown as fc.Arbitrary<ReportedPort>
 const entries = fc.array(entry, { maxLength: 12 })
 
-const vipsOf = (ports: readonly TaskPort[], protocol: string) =>
+const vipsOf = (ports: readonly ReportedPort[], protocol: string) =>
   new Set(ports.filter((port) => port.protocol === protocol).flatMap((port) => port.vips))
 
 describe.for([
@@ -69,6 +69,6 @@ test('merges entries that match through a third entry', () => {
     { protocol: 'tcp', port: 80, vips: ['/a:1'] },
     { protocol: 'tcp', hostPort: 31000, vips: ['/b:1'] },
     { protocol: 'tcp', port: 80, hostPort: 31000, vips: [] },
-  ] as unknown as TaskPort[])
+  ] as unknown as ReportedPort[])
   expect(merged).toEqual([{ protocol: 'tcp', port: 80, hostPort: 31000, vips: ['/a:1', '/b:1'] }])
 })

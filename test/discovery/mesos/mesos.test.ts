@@ -45,7 +45,7 @@ describe('startMesos', () => {
     await expect.poll(rows).toMatchObject([
       {
         name: 'web',
-        frameworkName: 'marathon',
+        namespace: 'marathon',
         runtime: 'mesos',
         phase: 'running',
         health: 'unchecked',
@@ -62,7 +62,7 @@ describe('startMesos', () => {
     await expect.poll(rows).toMatchObject([{ phase: 'killing', addresses: ['172.17.0.2'] }])
     await mesos.kill(taskId)
     await expect.poll(rows).toEqual([])
-    expect(node.status()).toMatchObject({ consecutiveFailures: 0, lastError: undefined })
+    expect(node.status).toEqual({ state: 'current' })
 
     await scope.close()
     expect(errors).toEqual([])
@@ -84,7 +84,7 @@ describe('startMesos', () => {
     await mesos.report(taskId, { state: 'TASK_RUNNING', isHealthy: false })
     await expect.poll(rows).toMatchObject([{ health: 'unhealthy' }])
     await mesos.power(HOST, 'off')
-    await expect.poll(() => node.status().lastError?.code).toBe('MESOS_UNREACHABLE')
+    await expect.poll(() => node.status).toMatchObject({ error: { code: 'MESOS_UNREACHABLE' } })
   })
 })
 
@@ -96,7 +96,7 @@ test('reports an empty, complete table at once on a node without an agent', () =
   expect(node.tasks.snapshot).toMatchObject({ isComplete: true })
   expect(node.tasks.snapshot.rows.size).toBe(0)
   expect(node.agentIp()).toBeUndefined()
-  expect(node.status()).toMatchObject({ staleSinceWallMs: undefined, lastError: undefined })
+  expect(node.status).toEqual({ state: 'absent' })
 })
 
 describe('watchLeadingMesosMaster', () => {
@@ -121,7 +121,7 @@ describe('watchLeadingMesosMaster', () => {
       }) ?? expect.unreachable()
     discoveryMetrics(registry, {
       masters,
-      mesos: { status: () => deaf.status(), agentUrl: () => undefined },
+      sources: [],
       clock: systemClock,
     })
     await expect
@@ -137,7 +137,6 @@ describe('watchLeadingMesosMaster', () => {
     await expect.poll(() => masters.status().stream.staleSinceWallMs).toBeDefined()
     const stale = await registry.getSingleMetricAsString('navstar_mesos_stale_seconds')
     expect(stale).toMatch(/\{source="stream"\} 0\.\d+$/m)
-    expect(stale).not.toContain('source="agent"')
     expect(await sumMetric(registry, 'navstar_mesos_leader_changes_total')).toBe(1)
     expect(await sumMetric(registry, 'navstar_mesos_master_silence_seconds')).toBeLessThan(20)
     await scope.close()

@@ -1,6 +1,6 @@
 import { Registry } from 'prom-client'
 import { expect, test } from 'vitest'
-import type { AgentPollStatus, MasterWatcher } from '../../../src/discovery/discovery.ts'
+import type { MasterWatcher } from '../../../src/discovery/discovery.ts'
 import { discoveryMetrics } from '../../../src/discovery/metrics.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 
@@ -12,11 +12,10 @@ async function linesOf(registry: Registry): Promise<readonly string[]> {
   return text.split('\n').filter((line) => line.startsWith('navstar_'))
 }
 
-test('staleness grows while a source is unreachable, and is zero while it is current', async () => {
+test('staleness grows while a master is unreachable, and is zero while it is current', async () => {
   const clock = new VirtualClock()
   const registry = new Registry()
   const startMs = clock.wallMs()
-  const agent = { staleSinceWallMs: startMs as number | undefined }
   const leader = {
     state: 'current',
     leader: MASTER as string | undefined,
@@ -25,22 +24,19 @@ test('staleness grows while a source is unreachable, and is zero while it is cur
   }
   const stream = { staleSinceWallMs: startMs, lastEventWallMs: undefined as number | undefined }
   discoveryMetrics(registry, {
-    mesos: { agentUrl: () => 'http://127.0.0.1:5051', status: () => agent as AgentPollStatus },
+    sources: [],
     masters: { status: () => ({ leader, stream }) as Status },
     clock,
   })
   await clock.advance(2500)
   expect(await linesOf(registry)).toEqual([
-    'navstar_mesos_stale_seconds{source="agent"} 2.5',
     'navstar_mesos_stale_seconds{source="leader"} 0',
     'navstar_mesos_stale_seconds{source="stream"} 2.5',
     'navstar_mesos_master_silence_seconds 2.5',
   ])
-  agent.staleSinceWallMs = undefined
   leader.state = 'stale'
   stream.lastEventWallMs = startMs + 2000
   expect(await linesOf(registry)).toEqual([
-    'navstar_mesos_stale_seconds{source="agent"} 0',
     'navstar_mesos_stale_seconds{source="leader"} 2.5',
     'navstar_mesos_stale_seconds{source="stream"} 2.5',
     'navstar_mesos_master_silence_seconds 0.5',

@@ -82,7 +82,7 @@ const CASES: readonly (readonly [name: string, fields: object, expected: object]
   [
     'a framework that the principal cannot view is named by its id',
     { framework_id: { value: 'f-0009' } },
-    { frameworkName: 'f-0009', key: 'f-0009/web.1' },
+    { namespace: 'f-0009', key: 'f-0009/web.1' },
   ],
   [
     'a mapped task without addresses keeps its host port',
@@ -107,7 +107,7 @@ describe('tryParseTask', () => {
       phase: 'running',
       health: 'healthy',
       runtime: 'mesos',
-      agentIp: AGENT_IP,
+      nodeIp: AGENT_IP,
       addresses: ['9.0.0.5'],
       name: 'web',
       ports: [],

@@ -7,6 +7,7 @@ import {
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import { vipKeyOf } from '../../../src/model/backend.ts'
 import { formatEndpoint } from '../../../src/model/vip.ts'
+import { parseTask } from '../../../src/model/vip-binding.ts'
 import { ip, RULES } from '../../l4lb/records.ts'
 import {
   type AllocationChanges,
@@ -23,7 +24,7 @@ function tasksOf(changes: AllocationChanges, results: readonly CheckResult[] = [
 
 function backendsOf(changes: AllocationChanges) {
   const all = tasksOf(changes).map((task) =>
-    buildTaskBackends({ ...task, agentIp: ip('10.0.0.1') }, { rules: RULES }),
+    buildTaskBackends(parseTask(task, ip('10.0.0.1')), { rules: RULES }),
   )
   const records = all.flatMap((each) => each.records)
   return { records, problems: all.flatMap((each) => each.problems.map(({ message }) => message)) }

@@ -7,7 +7,7 @@ import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import { vipKeyOf } from '../../../src/model/backend.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
-import { port, RULES, task } from '../../l4lb/records.ts'
+import { port, RULES, reportedTask } from '../../l4lb/records.ts'
 import { allocationOf, CHECKED, startFakeNomad } from './fake-nomad.ts'
 
 const WEB = allocationOf({ service: CHECKED })
@@ -125,8 +125,12 @@ test('a Docker container of an allocation counts once', async () => {
   const nomad = await startFakeNomad({ allocations: [allocationOf()] })
   const node = await start(nomad.url)
   const ports = [{ protocol: 'tcp', port: port(80), vips: ['/web:80'] }] as const
-  const fields = { frameworkId: 'docker', frameworkName: 'docker', nomadAllocationId: 'a1' }
-  node.docker.replace([task({ ...fields, ports })])
+  const fields = {
+    source: 'docker',
+    namespace: 'docker',
+    sandbox: { id: 'c', parentId: 'a1' },
+  } as const
+  node.docker.replace([reportedTask({ ...fields, ports })])
   await node.soon(node.backends).toEqual(SERVING)
   nomad.update({ allocations: [allocationOf({ service: { Tags: [] } })] })
   await node.soon(node.backends).toEqual(['tcp/named:/web@docker:80 1'])
@@ -162,7 +166,7 @@ test.for(['web', 'shop-front-server'])(
     const node = await start(nomad.url, { 'vip-frameworks': 'marathon' })
     await node.soon(node.backends).toEqual([`tcp/named:/${name}@marathon:80 1`])
     const named = [...node.tasks.snapshot.rows.values()].filter(({ isNameless }) => !isNameless)
-    expect(named.map((each) => `${each.name}.${each.frameworkName}`)).not.toContain(`${name}.nomad`)
+    expect(named.map((each) => `${each.name}.${each.namespace}`)).not.toContain(`${name}.nomad`)
   },
 )
 
@@ -177,8 +181,11 @@ test('all four sources serve one VIP under the key of Marathon’s own tasks', a
   const vipOptions = [{ vip: '/web:80', option: 'FRAMEWORK', value: 'marathon' }]
   const own = { protocol: 'tcp', port: port(80), vips: ['/web:80'] } as const
   const ports = [{ ...own, vipOptions }]
-  node.docker.replace([task({ frameworkId: 'docker', frameworkName: 'docker', ports })])
-  const mesos = [task({ ports: [own] }), task({ frameworkId: 'g', frameworkName: 'aurora', ports })]
+  node.docker.replace([reportedTask({ source: 'docker', namespace: 'docker', ports })])
+  const mesos = [
+    reportedTask({ ports: [own] }),
+    reportedTask({ id: 'other', namespace: 'aurora', ports }),
+  ]
   node.mesos.tasks.replace(new Map(mesos.map((each) => [each.key, each])))
   await node.soon(node.backends).toEqual(Array(5).fill('tcp/named:/web@marathon:80 1'))
   await rm(services)

@@ -26,9 +26,9 @@ export const arbitraryDnsSourceData: fc.Arbitrary<DnsGossipPayload> = fc.oneof(
     kind: fc.constant('task' as const),
     isUnhealthy: fc.boolean(),
     suffix: anyText,
-    frameworkName: anyText,
+    namespace: anyText,
     name: anyText,
-    agentIp: anyIp,
+    nodeIp: anyIp,
     addresses: anyIps,
     ports: fc.array(anyTaskPort, { maxLength: 3 }),
   }),
@@ -38,7 +38,7 @@ export const arbitraryDnsSourceData: fc.Arbitrary<DnsGossipPayload> = fc.oneof(
       address: anyIp,
       hostName: anyText,
       agentPort: anyPort,
-      schedulers: fc.array(fc.record({ address: anyIp, frameworkName: anyText }), {
+      schedulers: fc.array(fc.record({ address: anyIp, namespace: anyText }), {
         maxLength: 3,
       }),
     },

@@ -1,6 +1,7 @@
 import { expect, test } from 'vitest'
 import { parseMesosAgentStateResponse } from '../../../src/discovery/mesos/agent/state.ts'
 import type { Ip } from '../../../src/model/ip.ts'
+import { parseTask } from '../../../src/model/vip-binding.ts'
 import { captureText } from '../../discovery/mesos/fixtures.ts'
 import { DnsTestCluster } from './named-cluster.ts'
 
@@ -29,7 +30,7 @@ interface Message {
 }
 
 /** Replays a recorded Mesos event stream. Returns each agent's address with its final state. */
-function agentStates(stream: string): readonly (readonly [agentIp: Ip, state: string])[] {
+function agentStates(stream: string): readonly (readonly [nodeIp: Ip, state: string])[] {
   const events = stream
     .trim()
     .split('\n')
@@ -62,8 +63,13 @@ function agentStates(stream: string): readonly (readonly [agentIp: Ip, state: st
 test('tasks captured from a real cluster get the same names as in DC/OS', async (ctx) => {
   const states = agentStates(captureText(ctx, 'operator-api/operator-api.5abfd7f8.jsonl'))
   const cluster = new DnsTestCluster()
-  for (const [index, [agentIp, state]] of states.entries()) {
-    await cluster.receive(index + 2, ...parseMesosAgentStateResponse(state, agentIp).tasks.values())
+  for (const [index, [nodeIp, state]] of states.entries()) {
+    await cluster.receive(
+      index + 2,
+      ...[...parseMesosAgentStateResponse(state, nodeIp).tasks.values()].map((each) =>
+        parseTask(each, nodeIp),
+      ),
+    )
   }
   const answers = Object.keys(ANSWERS).map((name) => {
     const kinds = ['agentip', 'containerip', 'autoip']

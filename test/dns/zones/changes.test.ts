@@ -17,7 +17,7 @@ const anyTask: fc.Arbitrary<Task> = fc
     name: fc.constantFrom('web', 'we.b', 'we-b', '/'),
     phase: fc.constantFrom('running' as const, 'running' as const, 'killing' as const),
     health: fc.constantFrom('healthy' as const, 'unhealthy' as const),
-    agentIp: fc.constantFrom(ip('10.0.0.1'), ip('10.0.0.2')),
+    nodeIp: fc.constantFrom(ip('10.0.0.1'), ip('10.0.0.2')),
     addresses: fc.subarray([ip('10.0.0.1'), ip('172.17.0.2'), ip('fd01:b::2')]),
     vips: fc.subarray(['/web:80', 'web:80', 'web:81']),
     portName: fc.constantFrom('http', 'admin'),
@@ -104,12 +104,12 @@ test('removes the names of a node that left in slices, and restores them at once
 test('serves the tasks of a dead node only while their name has no other task', async () => {
   const cluster = new DnsTestCluster()
   const answers = () => cluster.answers('web.marathon.agentip.dcos.thisdcos.directory')
-  await cluster.receive(2, task({ name: 'web', agentIp: ip('10.0.0.2') }))
+  await cluster.receive(2, task({ name: 'web', nodeIp: ip('10.0.0.2') }))
   const ofDeadNode = answers()
   cluster.gossip.setState(nodeId(2), 'dead')
   await settled()
   expect(answers()).toEqual(ofDeadNode)
-  await cluster.receive(3, task({ name: 'web', agentIp: ip('10.0.0.3') }))
+  await cluster.receive(3, task({ name: 'web', nodeIp: ip('10.0.0.3') }))
   expect(answers()).toEqual([expect.stringContaining('10.0.0.3')])
   expect(cluster.zones.problems()).toEqual([])
   await cluster.close()
@@ -135,8 +135,8 @@ test('serves the tasks of an unmanaged node until their ports are closed', async
 async function download(cluster: DnsTestCluster): Promise<void> {
   const names = Array.from({ length: 20 }, (_, at) => `app${at}`)
   for (let number = 2; number < 32; number++) {
-    const agentIp = ip(`10.0.0.${number}`)
-    const tasks = names.map((name) => task({ name, id: name, key: taskKeyOf('f', name), agentIp }))
+    const nodeIp = ip(`10.0.0.${number}`)
+    const tasks = names.map((name) => task({ name, id: name, key: taskKeyOf('f', name), nodeIp }))
     await cluster.receive(number, ...tasks)
   }
 }

@@ -27,9 +27,9 @@ const WEB: TaskDnsGossipPayload = {
   kind: 'task',
   isUnhealthy: false,
   suffix: 'x7k2f-s12',
-  frameworkName: 'marathon',
+  namespace: 'marathon',
   name: 'web',
-  agentIp: ip('10.0.0.1'),
+  nodeIp: ip('10.0.0.1'),
   addresses: [ip('9.0.1.5')],
   ports: [
     { protocol: 'tcp', port: port(80), hostPort: port(31_000), name: 'http', vips: ['/web:80'] },

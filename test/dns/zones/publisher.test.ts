@@ -11,9 +11,9 @@ test('a task change updates one record, or none if the encoding is unchanged', a
   node.run(...TASKS)
   const changes: number[] = []
   node.records.onChange(({ keys }) => changes.push(keys.size))
-  const [first, ...others] = TASKS
-  node.run(task({ ...first, health: 'unhealthy' }), ...others)
-  node.run(task({ ...first, health: 'unchecked' }), ...others)
+  const [first = expect.fail(), ...others] = TASKS
+  node.run({ ...first, health: 'unhealthy' }, ...others)
+  node.run({ ...first, health: 'unchecked' }, ...others)
   node.run(...others)
   expect(changes).toEqual([1, 1])
   await node.scope.close()

@@ -20,9 +20,9 @@ beforeEach(() => {
 
 const targetsOf = (name: string) => cluster.answers(`${name}.${DOMAIN}`, 'CNAME')
 
-function taskOf(frameworkName: string, name: string, ...vips: readonly string[]): Task {
+function taskOf(namespace: string, name: string, ...vips: readonly string[]): Task {
   const ports = [{ protocol: 'tcp', port: port(80), vips } as const]
-  return task({ key: taskKeyOf(frameworkName, name), frameworkName, name, ports })
+  return task({ key: taskKeyOf(namespace, name), namespace, name, ports })
 }
 
 /** Replaces the local tasks, a second later than the previous change. */

@@ -1,6 +1,6 @@
 import { beforeEach, describe, expect, test } from 'vitest'
 import { parseCidr, type UnavailableIpRange } from '../../../src/model/cidr.ts'
-import { type Task, taskKeyOf } from '../../../src/model/task.ts'
+import { type ReportedTask, type Task, taskKeyOf } from '../../../src/model/task.ts'
 import { ip, port, task } from '../../l4lb/records.ts'
 import { DnsTestCluster } from './named-cluster.ts'
 
@@ -14,12 +14,12 @@ beforeEach(() => {
 })
 
 /** Returns a task on the given node. Its instance name is `<name>-iffe9-s<node>`. */
-function taskOn(node: number, overrides: Partial<Task>): Task {
+function taskOn(node: number, overrides: Partial<ReportedTask>): Task {
   return task({
     id: 'test',
     key: taskKeyOf('f', 'test'),
-    agentId: `0c8a-S${node}`,
-    agentIp: ip(`10.0.0.${node}`),
+    mesos: { agentId: `0c8a-S${node}` },
+    nodeIp: ip(`10.0.0.${node}`),
     addresses: [],
     ports: [{ protocol: 'tcp', port: port(80), name: 'http', vips: [] }],
     ...overrides,
@@ -28,19 +28,22 @@ function taskOn(node: number, overrides: Partial<Task>): Task {
 
 describe('a name in mesos', () => {
   const db = { name: 'db' }
-  const dbOfProd = { name: 'db', frameworkName: 'prod.marathon' }
-  const scheduler = (frameworkName: string) => ({ frameworkName, schedulerIp: ip('10.0.0.9') })
+  const dbOfProd = { name: 'db', namespace: 'prod.marathon' }
+  const scheduler = (namespace: string) => ({
+    namespace,
+    mesos: { agentId: '0c8a-S1', schedulerIp: ip('10.0.0.9') },
+  })
 
-  test.each<[string, Partial<Task>, Partial<Task>]>([
+  test.each<[string, Partial<ReportedTask>, Partial<ReportedTask>]>([
     ['db-iffe9-s1.marathon.mesos A', db, { name: 'db-iffe9-s1' }],
     ['db-iffe9-s1.marathon.mesos A', { ...db, health: 'unhealthy' }, { name: 'DB_iffe9.s1' }],
     ['db-iffe9-s1.marathon.slave.mesos A', db, { name: 'db-iffe9-s1' }],
     ['db-iffe9-s1.prod.marathon.mesos A', dbOfProd, { name: 'db-iffe9-s1.prod' }],
     ['db.prod.marathon.mesos A', dbOfProd, { name: 'db.prod' }],
     ['a.db.prod.marathon.mesos A', { ...dbOfProd, name: 'a.db' }, { name: 'a.db.prod' }],
-    ['db.marathon.slave.mesos A', db, { name: 'db', frameworkName: 'marathon.slave' }],
-    ['db.marathon.slave.mesos A', db, { name: 'db.marathon', frameworkName: 'slave' }],
-    ['_db._tcp.marathon.slave.mesos SRV', db, { name: 'db', frameworkName: 'marathon.slave' }],
+    ['db.marathon.slave.mesos A', db, { name: 'db', namespace: 'marathon.slave' }],
+    ['db.marathon.slave.mesos A', db, { name: 'db.marathon', namespace: 'slave' }],
+    ['_db._tcp.marathon.slave.mesos SRV', db, { name: 'db', namespace: 'marathon.slave' }],
     ['db.marathon.mesos A', db, scheduler('db.marathon')],
     ['db.prod.marathon.mesos A', { name: 'db.prod' }, scheduler('db.prod.marathon')],
   ])('has the records of one service only: %s', async (key, owner, rival) => {

@@ -1,6 +1,6 @@
 import { beforeEach, describe, expect, test } from 'vitest'
 import type { Ip } from '../../../src/model/ip.ts'
-import { type Task, taskKeyOf } from '../../../src/model/task.ts'
+import { type ReportedTask, type Task, taskKeyOf } from '../../../src/model/task.ts'
 import { ip, nodeId, port, task } from '../../l4lb/records.ts'
 import { DnsTestCluster } from './named-cluster.ts'
 
@@ -15,13 +15,13 @@ beforeEach(() => {
 })
 
 /** Returns a task of the service `web` on the given node, with the container address 9.0.NODE.5. */
-function instance(node: number, overrides: Partial<Task> = {}): Task {
+function instance(node: number, overrides: Partial<ReportedTask> = {}): Task {
   const id = `${overrides.name ?? 'web'}.${node}`
   return task({
     id,
     key: taskKeyOf('f', id),
-    agentId: `0c8a-S${node}`,
-    agentIp: ip(`10.0.0.${node}`),
+    mesos: { agentId: `0c8a-S${node}` },
+    nodeIp: ip(`10.0.0.${node}`),
     addresses: [ip(`9.0.${node}.5`)],
     ...overrides,
   })
@@ -84,8 +84,8 @@ describe('a task', () => {
     ['', 'marathon'],
     ['///', 'marathon'],
     ['web', '///'],
-  ])('gets no name that is invalid in DNS: %j of %j', (name, frameworkName) => {
-    cluster.node.run(instance(1, { name, frameworkName }))
+  ])('gets no name that is invalid in DNS: %j of %j', (name, namespace) => {
+    cluster.node.run(instance(1, { name, namespace }))
     expect(cluster.entriesOf('marathon')).toEqual([])
   })
 
@@ -93,10 +93,10 @@ describe('a task', () => {
 
   test.each([LONG, [LONG, LONG, LONG].join('.')])(
     'with names of maximum length gets only the records that fit into DNS: %s',
-    (frameworkName) => {
+    (namespace) => {
       const vips = [`${LONG}:80`]
-      const ports: Task['ports'] = [{ protocol: 'tcp', port: port(80), name: LONG, vips }]
-      const overrides = { name: `${LONG}b`, agentId: LONG, frameworkName, ports }
+      const ports: ReportedTask['ports'] = [{ protocol: 'tcp', port: port(80), name: LONG, vips }]
+      const overrides = { name: `${LONG}b`, agentId: LONG, namespace, ports }
       cluster.node.run(instance(1, { ...overrides, addresses: [ip('10.0.0.1')] }))
       const names = cluster.entriesOf('aaa').flatMap(({ key }) => {
         const [name = '', type] = key.split(' ')
@@ -115,7 +115,7 @@ describe('a task', () => {
 describe('Mesos-DNS names', () => {
   /** **Source:** Mesos-DNS `records/generator_test.go` (hashString of `test` is `iffe9`) */
   const overrides = { name: 'liquor-store', id: 'test', agentId: 'ABC-S1' }
-  const ports: Task['ports'] = [
+  const ports: ReportedTask['ports'] = [
     { protocol: 'tcp', port: port(80), hostPort: port(31_080), name: 'http', vips: [] },
     { protocol: 'udp', port: port(53), vips: [] },
   ]
@@ -138,15 +138,23 @@ describe('Mesos-DNS names', () => {
     ['slave.mesos A', ['10.0.0.1', '10.0.0.2']],
     ['_slave._tcp.mesos SRV', ['5051 slave.mesos']],
   ] as const)('%s answers %j', async (key, answers) => {
-    cluster.node.run(instance(1, { ...overrides, ports, schedulerIp: ip('10.0.0.9') }))
+    cluster.node.run(
+      instance(1, {
+        ...overrides,
+        ports,
+        mesos: { agentId: '0c8a-S1', schedulerIp: ip('10.0.0.9') },
+      }),
+    )
     await cluster.receive(2)
     const [name = '', type] = key.split(' ')
     expect(cluster.answers(name, type)).toEqual(answers)
   })
 
   test('of masters and agents cannot be taken by a framework', () => {
-    for (const frameworkName of ['slave', 'Leader', 'master', 'master0', '/']) {
-      cluster.node.run(instance(1, { frameworkName, schedulerIp: ip('10.0.0.9') }))
+    for (const namespace of ['slave', 'Leader', 'master', 'master0', '/']) {
+      cluster.node.run(
+        instance(1, { namespace, mesos: { agentId: '0c8a-S1', schedulerIp: ip('10.0.0.9') } }),
+      )
       expect(cluster.entriesOf('.mesos').filter(({ value }) => value.includes('CgAACQ'))).toEqual(
         [],
       )
@@ -165,7 +173,7 @@ describe('VIPs', () => {
   const addresses: readonly Ip[] = [ip('11.0.0.1'), ip('fd01:c::1')]
 
   test('resolve by name, address, port number and port name', () => {
-    const ports: Task['ports'] = [
+    const ports: ReportedTask['ports'] = [
       { protocol: 'tcp', port: port(80), name: 'http', vips: ['/web:8080', '10.1.2.3:80'] },
       { protocol: 'udp', port: port(80), vips: ['/web:8080'] },
     ]

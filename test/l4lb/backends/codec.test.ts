@@ -9,7 +9,6 @@ import {
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import { type BackendRecord, backendRecordKeyOf, vipKeyOf } from '../../../src/model/backend.ts'
 import { isIpv4, writeIp } from '../../../src/model/ip.ts'
-import { limitTask } from '../../../src/model/limits.ts'
 import { parseLocalityZone } from '../../../src/model/node.ts'
 import type { LocalGossipRecord } from '../../../src/model/record.ts'
 import { taskKeyOf } from '../../../src/model/task.ts'
@@ -166,17 +165,17 @@ describe('a backend set', () => {
       .map(ip)
     const anyTask = fc
       .tuple(anyName, anyName, fc.array(anyName), fc.uniqueArray(anyAddress))
-      .map(([id, frameworkName, names, addresses]) => {
+      .map(([id, namespace, names, addresses]) => {
         const vips = names.map((name) => `${name}:80`)
         return task({
           id,
-          frameworkName,
+          namespace,
           addresses,
           ports: [{ protocol: 'udp', port: port(1), vips }],
         })
       })
     const property = fc.property(anyTask, (each) => {
-      const { records } = buildTaskBackends(limitTask(each), { rules: RULES })
+      const { records } = buildTaskBackends(each, { rules: RULES })
       for (const backends of Map.groupBy(records, vipKeyOf).values()) {
         const { record: own } = encodeBackendsAsGossipRecord(backends)
         if (own === undefined) continue

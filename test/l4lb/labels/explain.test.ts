@@ -1,13 +1,13 @@
 import { expect, test } from 'vitest'
 import { explainTaskPortBackendStatus } from '../../../src/l4lb/labels/local-backends.ts'
-import type { Task, TaskPort } from '../../../src/model/task.ts'
+import type { ReportedPort, ReportedTask } from '../../../src/model/task.ts'
 import { ip, port, RULES, task } from '../records.ts'
 
-const WEB: TaskPort = { protocol: 'tcp', port: port(80), vips: ['/web:80'] }
-const NAMED: Partial<TaskPort> = { hostPort: port(31000), name: 'http' }
+const WEB: ReportedPort = { protocol: 'tcp', port: port(80), vips: ['/web:80'] }
+const NAMED: Partial<ReportedPort> = { hostPort: port(31000), name: 'http' }
 const FITS = 'no address of the task fits'
 
-test.for<readonly [name: string, Partial<Task>, Partial<TaskPort>, expected: RegExp]>([
+test.for<readonly [name: string, Partial<ReportedTask>, Partial<ReportedPort>, expected: RegExp]>([
   ['a healthy task', {}, {}, /^tcp 80: backend at 9\.0\.1\.5:80, the task runs and is healthy$/],
   ['a mapped port', {}, NAMED, /^tcp 80 \(host port 31000, http\): backend at 10\.0\.0\.1:31000,/],
   ['no label', {}, { vips: [] }, /: none at , it has no VIP label$/],

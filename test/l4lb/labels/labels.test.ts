@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { parseVipLabel } from '../../../src/l4lb/labels/labels.ts'
+import { parseVipLabel } from '../../../src/model/vip-binding.ts'
 
 /**
  * A label with its expected VIP and port. The tests in `test/model` cover more names and addresses.
@@ -30,20 +30,17 @@ const BAD = [
 
 describe('a VIP label', () => {
   test.each(GOOD)('%s is %s port %i', (label, expected, port) => {
-    const parsed = parseVipLabel(label, 'marathon')
-    expect(parsed.port).toBe(port)
-    const { vip } = parsed
-    expect(vip.kind === 'named' ? vip.name : vip.address).toBe(expected)
+    const vip = { [/^[\d.]+$|:/.test(expected) ? 'address' : 'name']: expected }
+    expect(parseVipLabel(label, 'marathon')).toMatchObject({ vip, port })
   })
 
   test.each(BAD)('%j is rejected: %s', (label, reason) => {
-    expect(() => parseVipLabel(label, 'marathon')).toThrow(
-      expect.objectContaining({ code: 'LABEL_INVALID', message: expect.stringContaining(reason) }),
-    )
+    const cause = expect.stringContaining(reason)
+    expect(parseVipLabel(label, 'marathon')).toMatchObject({ code: 'LABEL_INVALID', cause })
   })
 
   test('keeps the raw label and the framework, which distinguish VIPs with the same name', () => {
-    expect(parseVipLabel('/Web:80', 'Marathon EE').vip).toEqual({
+    expect(parseVipLabel('/Web:80', 'Marathon EE')).toHaveProperty('vip', {
       kind: 'named',
       label: 'web',
       rawLabel: '/Web',
@@ -53,17 +50,20 @@ describe('a VIP label', () => {
   })
 
   test('needs a framework with a DNS form only when it is a name', () => {
-    expect(() => parseVipLabel('/web:80', '/')).toThrow(/framework name/)
-    expect(parseVipLabel('10.1.2.3:80', '/').vip.kind).toBe('address')
+    expect(parseVipLabel('/web:80', '/')).toHaveProperty(
+      'cause',
+      expect.stringContaining('framework name'),
+    )
+    expect(parseVipLabel('10.1.2.3:80', '/')).toHaveProperty('vip.kind', 'address')
   })
 
   test.each([250, 300])('with a name of %i characters gets the hint to shorten it', (length) => {
-    const parse = () => parseVipLabel(`/${'abcd.'.repeat(length / 5)}:80`, 'marathon')
-    expect(parse).toThrow(expect.objectContaining({ hint: expect.stringMatching(/^Shorten/) }))
+    const parsed = parseVipLabel(`/${'abcd.'.repeat(length / 5)}:80`, 'marathon')
+    expect(parsed).toHaveProperty('hint', expect.stringMatching(/^Shorten/))
   })
 
   test('is truncated in the error message if it is long', () => {
-    const parse = () => parseVipLabel('x'.repeat(10_000), 'marathon')
-    expect(parse).toThrow(expect.objectContaining({ message: expect.stringMatching(/^.{0,200}$/) }))
+    const parsed = parseVipLabel('x'.repeat(10_000), 'marathon')
+    expect(parsed).toHaveProperty('attempt', expect.stringMatching(/^.{0,120}$/))
   })
 })

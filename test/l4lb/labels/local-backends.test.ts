@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
-import type { Task, TaskHealth, TaskPhase, TaskPort } from '../../../src/model/task.ts'
+import type { ReportedPort, ReportedTask, TaskHealth, TaskPhase } from '../../../src/model/task.ts'
 import { formatEndpoint } from '../../../src/model/vip.ts'
 import { ip, port, RULES, task } from '../records.ts'
 
@@ -30,11 +30,11 @@ test('rejects a literal VIP that the address policy forbids', () => {
   expect(problems[0]?.message).toContain("VIP label '127.0.0.1:80'): 127.0.0.0/8 is for loopback")
 })
 
-function tcp(fields: Partial<TaskPort>, ...vips: readonly string[]): TaskPort {
+function tcp(fields: Partial<ReportedPort>, ...vips: readonly string[]): ReportedPort {
   return { protocol: 'tcp', vips, ...fields }
 }
 
-function at(...addresses: readonly string[]): Partial<Task> {
+function at(...addresses: readonly string[]): Partial<ReportedTask> {
   return { addresses: addresses.map(ip) }
 }
 
@@ -44,7 +44,12 @@ const HOST = { hostPort: port(31000) }
 const MAPPED = { ...INNER, ...HOST }
 
 /** A task, its port and the expected endpoints, including the `local` one used on its own node. */
-const CASES: readonly [name: string, Partial<Task>, Partial<TaskPort>, endpoints: string][] = [
+const CASES: readonly [
+  name: string,
+  Partial<ReportedTask>,
+  Partial<ReportedPort>,
+  endpoints: string,
+][] = [
   ['host network', {}, INNER, '10.0.0.1:80'],
   ['host network, given as host port', {}, HOST, '10.0.0.1:31000'],
   ['container network', at('9.0.1.5'), INNER, '9.0.1.5:80'],
@@ -68,7 +73,7 @@ const CASES: readonly [name: string, Partial<Task>, Partial<TaskPort>, endpoints
   ['two stacks with a mapped port', DUAL, MAPPED, '10.0.0.1:31000 local 9.0.1.5:80'],
   [
     'an agent on IPv6 with a mapped port',
-    { ...DUAL, agentIp: ip('fd0a::1') },
+    { ...DUAL, nodeIp: ip('fd0a::1') },
     MAPPED,
     '[fd0a::1]:31000 local [fd00::5]:80',
   ],

@@ -1,10 +1,16 @@
 import { describe, expect, test } from 'vitest'
-import { parseVipOptionLabels } from '../../../src/l4lb/labels/labels.ts'
+import { NavstarError } from '../../../src/base/errors.ts'
+import { parseVipOptionLabels } from '../../../src/model/vip-binding.ts'
 
 function parse(...labels: readonly (readonly [option: string, value: string])[]) {
   const found = labels.map(([option, value]) => ({ vip: '/web:80', option, value }))
-  const { options, problems } = parseVipOptionLabels(found, '/web:80')
-  return { options, problems: problems.map(({ code, message }) => `${code} ${message}`) }
+  const { options, faults } = parseVipOptionLabels(found, '/web:80')
+  return {
+    options,
+    problems: faults.map(
+      ({ code, ...fault }) => `${code} ${new NavstarError(code, fault).message}`,
+    ),
+  }
 }
 
 describe('options of a VIP', () => {

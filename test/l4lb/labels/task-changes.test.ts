@@ -7,7 +7,7 @@ import {
   type RangesForbiddenForVipsTable,
   TenantAddressPolicy,
 } from '../../../src/l4lb/vips/address-policy.ts'
-import { limitTask, MAX_VIPS_PER_NODE, MAX_VIPS_PER_TASK } from '../../../src/model/limits.ts'
+import { MAX_VIPS_PER_NODE, MAX_VIPS_PER_TASK } from '../../../src/model/limits.ts'
 import type { Task, TaskKey } from '../../../src/model/task.ts'
 import { ip, port, RULES, task } from '../records.ts'
 
@@ -95,7 +95,7 @@ test('logs a persistent problem only once', () => {
 })
 
 function withVips(id: string, count: number): Task {
-  return limitTask(web(id, ...Array.from({ length: count }, (_, at) => `/${id}:${at + 1}`)))
+  return web(id, ...Array.from({ length: count }, (_, at) => `/${id}:${at + 1}`))
 }
 
 function run(tasks: Table<TaskKey, Task>, ...added: readonly Task[]): void {
@@ -146,14 +146,14 @@ test.for([
 ] as const)('a label with %s affects only its own VIP', ([, label]) => {
   const tasks = new Table<TaskKey, Task>()
   const { advertiser } = follow(tasks)
-  run(tasks, limitTask(web('1', label, '/web:80')))
+  run(tasks, web('1', label, '/web:80'))
   expect(labelsOf(advertiser)).toEqual(['named:/web@marathon:80'])
   expect(advertiser.problems()).toMatchObject([{ code: 'LABEL_INVALID' }])
 })
 
 test('a task can enter only two labels into the contest for one name', () => {
   const spellings = Array.from({ length: 100 }, (_, at) => `a${'!'.repeat(at)}:80`)
-  const { ports, exceededLimits } = limitTask(web('1', ...spellings, 'a:81', '/b:80'))
-  expect(ports[0]?.vips).toEqual(['a:80', 'a!:80', 'a:81', '/b:80'])
+  const { ports, exceededLimits } = web('1', ...spellings, 'a:81', '/b:80')
+  expect(ports[0]?.vips.map(({ label }) => label)).toEqual(['a:80', 'a!:80', 'a:81', '/b:80'])
   expect(exceededLimits).toHaveLength(1)
 })

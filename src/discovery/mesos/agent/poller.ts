@@ -9,15 +9,16 @@
 import { hash } from 'node:crypto'
 import { AsyncWakeupSignal, type Clock } from '../../../base/clock.ts'
 import type { DaemonContext } from '../../../base/context.ts'
-import { type NavstarError, toNavstarError } from '../../../base/errors.ts'
+import { NavstarError, toNavstarError } from '../../../base/errors.ts'
 import type { Log } from '../../../base/log.ts'
 import { computeBackoffMs } from '../../../base/random.ts'
 import { Table } from '../../../base/table.ts'
 import type { Ip } from '../../../model/ip.ts'
 import type { LocalGossipRecord, LocalGossipRecordId } from '../../../model/record.ts'
-import type { Task, TaskKey } from '../../../model/task.ts'
+import type { ReportedTask, TaskKey } from '../../../model/task.ts'
 import type { MesosOptions } from '../../config.ts'
 import { type AgentPollResult, type MesosMetrics, mesosMetrics } from '../../metrics.ts'
+import { TaskSource } from '../../source.ts'
 import { decodeResponseText, type MesosAgentApiCaller } from '../client.ts'
 import { buildAgentIdGossipRecord } from './agent-ids.ts'
 import { parseAgentIdentity, resolveAgentAddress } from './locate.ts'
@@ -41,29 +42,6 @@ const WATCHED_IDLE_POLLING = { afterMs: 5_000, intervalMs: 10_000 }
  */
 const IDENTIFY_MS = 5_000
 
-/** The outcome of the recent polls of the Mesos agent. */
-export interface AgentPollStatus {
-  /** The monotonic time (`Clock.nowMs`) at which the last successful poll ended. */
-  readonly lastSuccessMs: number | undefined
-  /**
-   * The Unix time since which the Mesos agent's task list may be outdated. Undefined while that
-   * list is current.
-   */
-  readonly staleSinceWallMs: number | undefined
-  readonly consecutiveFailures: number
-  /** The error of the last poll of the Mesos agent. Undefined if that poll succeeded. */
-  readonly lastError: NavstarError | undefined
-  /**
-   * The invalid tasks, ports and labels that were skipped in the agent's latest GET_STATE response.
-   */
-  readonly skipped: readonly SkippedMesosObject[]
-  /**
-   * Set if the Mesos master has permanently removed the local agent from the cluster, and this node
-   * has therefore stopped serving the agent's tasks. Holds the master's report.
-   */
-  readonly goneAgent?: AgentRemovalNotice | undefined
-}
-
 type PollerContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry'>
 
 /**
@@ -71,8 +49,11 @@ type PollerContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry'
  * table is filled with `fallbackTasks`, typically those that the daemon's previous run saved. A
  * response that is identical to the previous one is not parsed again.
  */
-export class AgentPoller {
-  readonly tasks: Table<TaskKey, Task> = new Table<TaskKey, Task>()
+export class AgentPoller extends TaskSource {
+  /** The invalid tasks, ports and labels in the agent's latest GET_STATE response. */
+  skipped: readonly SkippedMesosObject[] = []
+  /** The URL at which the agent is polled. Undefined while this host has no agent. */
+  url: string | undefined
   readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table<
     LocalGossipRecordId,
     LocalGossipRecord
@@ -80,7 +61,7 @@ export class AgentPoller {
   readonly #call: MesosAgentApiCaller
   readonly #ctx: PollerContext
   readonly #options: MesosOptions
-  readonly #fallbackTasks: readonly Task[] | undefined
+  readonly #fallbackTasks: readonly ReportedTask[] | undefined
   readonly #metrics: MesosMetrics
   readonly #gone: AgentRemovalDetector
   readonly #wakeup = new AsyncWakeupSignal()
@@ -99,7 +80,9 @@ export class AgentPoller {
    * poll with the same fingerprint is not parsed again.
    */
   #lastDigest = ''
-  #status: AgentPollStatus
+  #failures = 0
+  /** The master's report for which the tasks were withdrawn. */
+  #removal: AgentRemovalNotice | undefined
 
   constructor(
     ctx: PollerContext,
@@ -107,36 +90,31 @@ export class AgentPoller {
     {
       call,
       fallbackTasks,
-    }: { call: MesosAgentApiCaller; fallbackTasks?: readonly Task[] | undefined },
+    }: { call: MesosAgentApiCaller; fallbackTasks?: readonly ReportedTask[] | undefined },
   ) {
-    const { clock, log, registry } = ctx
+    super(ctx, 'mesos', options.agentUrl)
+    const { clock, registry } = ctx
+    const log = ctx.log.child('mesos')
     this.#call = call
-    this.#ctx = ctx
+    this.#ctx = { ...ctx, log }
     this.#options = options
     this.#fallbackTasks = fallbackTasks
     this.#metrics = mesosMetrics(registry)
     this.#agentIp = this.#options.agentIp
     this.#lastChangeMs = clock.nowMs()
     this.#gone = new AgentRemovalDetector(clock, log)
-    this.#watch = new MesosWorkDirectoryWatcher(ctx, options, {
+    this.#watch = new MesosWorkDirectoryWatcher(this.#ctx, options, {
       call,
       onWrite: () => this.pollSoon(),
     })
-    this.#status = {
-      lastSuccessMs: undefined,
-      staleSinceWallMs: clock.wallMs(),
-      consecutiveFailures: 0,
-      lastError: undefined,
-      skipped: [],
-    }
   }
 
   agentIp(): Ip | undefined {
-    return this.#agentIp ?? this.tasks.snapshot.rows.values().next().value?.agentIp
+    return this.#agentIp ?? this.tasks.snapshot.rows.values().next().value?.nodeIp
   }
 
-  status(): AgentPollStatus {
-    return this.#status
+  override get origin(): string {
+    return this.url === undefined ? super.origin : new URL(this.url).host
   }
 
   pollSoon(): void {
@@ -172,7 +150,7 @@ export class AgentPoller {
     for (;;) {
       this.#isPollRequested = false
       await this.poll(signal)
-      const { consecutiveFailures } = this.#status
+      const consecutiveFailures = this.#failures
       await this.#watch.update(consecutiveFailures === 0 ? this.#contents : undefined, signal)
       const policy = { baseMs: this.#options.pollIntervalMs, maxMs: this.#maxBackoffMs() }
       const waitMs =
@@ -220,7 +198,7 @@ export class AgentPoller {
     }
     // Enforce a minimum pause between polls, even if an immediate poll was requested. While polls
     // are failing, the minimum is the regular poll interval.
-    const isFailing = this.#status.consecutiveFailures > 0
+    const isFailing = this.#failures > 0
     const minWaitMs = isFailing ? this.#options.pollIntervalMs : cooldownMs
     const leftMs = Math.min(timeoutMs, minWaitMs) - (clock.nowMs() - sinceMs)
     if (leftMs > 0) await clock.sleep(leftMs, { signal })
@@ -237,10 +215,10 @@ export class AgentPoller {
     let result: AgentPollResult = 'failed'
     try {
       result = await this.#read(signal)
-      this.#succeed()
+      this.#onSuccess()
     } catch (error) {
       signal.throwIfAborted()
-      this.#fail(toNavstarError(error, 'poll the Mesos agent'))
+      this.#onFailure(toNavstarError(error, 'poll the Mesos agent'))
     }
     const durationMs = clock.nowMs() - startMs
     this.#cooldown.recordPoll(durationMs)
@@ -267,7 +245,7 @@ export class AgentPoller {
     return 'changed'
   }
 
-  #replaceTasks(tasks: ReadonlyMap<TaskKey, Task>): void {
+  #replaceTasks(tasks: ReadonlyMap<TaskKey, ReportedTask>): void {
     this.#metrics.onTasks(tasks.values())
     this.tasks.replace(tasks)
   }
@@ -313,64 +291,56 @@ export class AgentPoller {
     this.records.replace(buildAgentIdGossipRecord(id))
   }
 
-  #succeed(): void {
-    const { clock, log } = this.#ctx
-    const lastSuccessMs = clock.nowMs()
-    if (this.#status.lastError !== undefined) {
-      log.info('mesos agent recovered')
-      this.#lastChangeMs = lastSuccessMs
-    }
+  #onSuccess(): void {
+    if (this.#failures > 0) this.#lastChangeMs = this.#ctx.clock.nowMs()
     this.#gone.onResponse(this.#agentId)
-    const { skipped } = this.#status
-    const isCurrent = { staleSinceWallMs: undefined, consecutiveFailures: 0, lastError: undefined }
-    this.#status = { lastSuccessMs, ...isCurrent, skipped }
+    this.#failures = 0
+    this.#removal = undefined
+    this.succeed('current')
   }
 
-  #fail(error: NavstarError): void {
-    const { log, clock } = this.#ctx
+  #onFailure(error: NavstarError): void {
     if (this.#fallbackTasks !== undefined && !this.tasks.snapshot.isComplete)
       this.#replaceTasks(new Map(this.#fallbackTasks.map((task) => [task.key, task])))
-    const { lastSuccessMs, staleSinceWallMs, consecutiveFailures, lastError } = this.#status
-    const sinceMs = clock.nowMs() - (lastSuccessMs ?? clock.nowMs())
-    // Log only when the error code changes, so that a day-long outage produces one line.
-    if (lastError?.code !== error.code) {
-      log.warn('failed to poll mesos agent, keeping last known tasks', { error })
-    }
     this.#metrics.onError(error.code)
     this.#mustIdentify = true
-    this.#status = {
-      ...this.#status,
-      staleSinceWallMs: staleSinceWallMs ?? clock.wallMs() - sinceMs,
-      consecutiveFailures: consecutiveFailures + 1,
-      lastError: error,
-    }
+    this.#failures++
     const gone = this.#gone.onFailure(error)
     // The tasks of a decommissioned Mesos agent are removed only once, and only after the task
     // table has been loaded. Clearing the table also marks it as loaded, which would be wrong
     // before the first load.
-    const canWithdraw = this.tasks.snapshot.isComplete && this.#status.goneAgent === undefined
-    if (gone === undefined || !canWithdraw) return
-    const tasks = this.tasks.snapshot.rows.size
-    log.warn('mesos agent was removed, withdrawing its tasks', { ...gone, tasks })
-    this.#status = { ...this.#status, goneAgent: gone }
-    this.#lastDigest = '' // If the agent returns with an identical response, it must be parsed again.
-    this.#replaceTasks(new Map())
+    if (gone && this.tasks.snapshot.isComplete && this.#removal === undefined) {
+      const tasks = this.tasks.snapshot.rows.size
+      this.#ctx.log.warn('mesos agent was removed, withdrawing its tasks', { ...gone, tasks })
+      this.#removal = gone
+      this.#lastDigest = '' // If the agent returns with an identical response, it must be parsed again.
+      this.#replaceTasks(new Map())
+    }
+    this.fail(this.#removal ? describeRemoval(this.#removal) : error)
   }
 
   /**
    * Logs and counts each invalid task, port or label, unless the previous poll already reported it.
    */
   #report(skipped: readonly SkippedMesosObject[]): void {
-    const before = new Set(this.#status.skipped.map(buildLogDeduplicationKey))
+    const before = new Set(this.skipped.map(buildLogDeduplicationKey))
     const current = new Map(skipped.map((part) => [buildLogDeduplicationKey(part), part]))
     const fresh = [...current].flatMap(([identity, part]) => (before.has(identity) ? [] : part))
     for (const { reason, owner, detail, error } of fresh) {
       const fields = { reason, owner, detail, error }
       this.#ctx.log.warn('skipped invalid object in mesos agent state', fields)
     }
-    this.#status = { ...this.#status, skipped: [...current.values()] }
-    this.#metrics.onSkipped(this.#status.skipped, fresh)
+    this.skipped = [...current.values()]
+    this.#metrics.onSkipped(this.skipped, fresh)
   }
+}
+
+function describeRemoval({ agent, by }: AgentRemovalNotice): NavstarError {
+  return new NavstarError('MESOS_UNREACHABLE', {
+    attempt: 'poll the Mesos agent',
+    cause: `agent ${agent} was removed permanently (reported by ${by})`,
+    hint: 'Its tasks were withdrawn. They return when an agent responds.',
+  })
 }
 
 const MIN_COOLDOWN_MS = 25

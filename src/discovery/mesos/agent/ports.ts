@@ -6,7 +6,7 @@
  * **Source:** dcos-net `dcos_net_mesos_listener.erl` (handle_task_ports and below)
  */
 import { type Protocol, parseProtocol, toPort } from '../../../model/port.ts'
-import type { TaskPort, VipOptionLabel } from '../../../model/task.ts'
+import type { ReportedPort, VipOptionLabel } from '../../../model/task.ts'
 import { parseVipLabels } from '../../../model/vip-label.ts'
 import {
   getArrayAt,
@@ -40,7 +40,7 @@ export function parseTaskPorts(
   task: JsonObject,
   networks: readonly JsonObject[],
   skip: InvalidTaskFieldCallback,
-): readonly TaskPort[] {
+): readonly ReportedPort[] {
   try {
     const mappings = findPortMappings(task, networks).slice(0, MAX_PARSED_PORTS)
     const discovered = getArrayAt(task, ['discovery', 'ports', 'ports']).slice(0, MAX_PARSED_PORTS)
@@ -74,9 +74,9 @@ function findPortMappings(task: JsonObject, networks: readonly JsonObject[]): re
  */
 function orSkip(
   entry: unknown,
-  read: (entry: JsonObject, skip: InvalidTaskFieldCallback) => TaskPort | undefined,
+  read: (entry: JsonObject, skip: InvalidTaskFieldCallback) => ReportedPort | undefined,
   skip: InvalidTaskFieldCallback,
-): TaskPort | undefined {
+): ReportedPort | undefined {
   try {
     return read(toJsonObject(entry, 'the entry'), skip)
   } catch (error) {
@@ -90,7 +90,7 @@ function orSkip(
 function parsePortMapping(
   mapping: JsonObject,
   skip: InvalidTaskFieldCallback,
-): TaskPort | undefined {
+): ReportedPort | undefined {
   const port = toPort(getNumberAt(mapping, ['container_port']))
   const hostPort = toPort(getNumberAt(mapping, ['host_port']))
   const protocol = readProtocol(mapping, 'port mapping', skip)
@@ -106,7 +106,7 @@ function parsePortMapping(
 function parseDiscoveryPort(
   entry: JsonObject,
   skip: InvalidTaskFieldCallback,
-): TaskPort | undefined {
+): ReportedPort | undefined {
   const number = getNumberAt(entry, ['number'])
   const labels = getObjectsAt(getObjectAt(entry, ['labels']) ?? {}, ['labels'])
   const scope = parseNetworkScope(labels)
@@ -158,8 +158,8 @@ function readProtocol(
  *
  * **Source:** dcos-net `dcos_net_mesos_listener.erl` (merge_task_ports), made order-independent
  */
-export function mergeTaskPorts(entries: readonly TaskPort[]): readonly TaskPort[] {
-  const groupOf = new Map<string, TaskPort[]>()
+export function mergeTaskPorts(entries: readonly ReportedPort[]): readonly ReportedPort[] {
+  const groupOf = new Map<string, ReportedPort[]>()
   for (const entry of entries) {
     const [first, second] = mergeKeys(entry).map((identity) => groupOf.get(identity))
     const group = first ?? second ?? []
@@ -178,7 +178,7 @@ export function mergeTaskPorts(entries: readonly TaskPort[]): readonly TaskPort[
  *
  * **Source:** dcos-net `dcos_net_mesos_listener.erl` (merge_host_ports)
  */
-export function useHostPortsAsTaskPorts(entries: readonly TaskPort[]): readonly TaskPort[] {
+export function useHostPortsAsTaskPorts(entries: readonly ReportedPort[]): readonly ReportedPort[] {
   return mergeTaskPorts(
     entries.map(({ hostPort, ...entry }) => ({
       ...entry,
@@ -187,14 +187,14 @@ export function useHostPortsAsTaskPorts(entries: readonly TaskPort[]): readonly 
   )
 }
 
-function mergeKeys({ protocol, port, hostPort }: TaskPort): readonly string[] {
+function mergeKeys({ protocol, port, hostPort }: ReportedPort): readonly string[] {
   const identities: string[] = []
   if (port !== undefined) identities.push(`${protocol} port ${port}`)
   if (hostPort !== undefined) identities.push(`${protocol} host ${hostPort}`)
   return identities
 }
 
-function mergeGroup(group: readonly TaskPort[]): TaskPort {
+function mergeGroup(group: readonly ReportedPort[]): ReportedPort {
   const port = lowest(group.map((entry) => entry.port))
   const hostPort = lowest(group.map((entry) => entry.hostPort))
   const name = lowest(group.map((entry) => entry.name))
@@ -222,7 +222,7 @@ function lowest<T extends number | string>(values: readonly (T | undefined)[]): 
   return least
 }
 
-function comparePorts(left: TaskPort, right: TaskPort): number {
+function comparePorts(left: ReportedPort, right: ReportedPort): number {
   if (left.protocol !== right.protocol) return left.protocol < right.protocol ? -1 : 1
   const byPort = (left.port ?? 0) - (right.port ?? 0)
   return byPort === 0 ? (left.hostPort ?? 0) - (right.hostPort ?? 0) : byPort
@@ -243,7 +243,7 @@ const VALUE = /^(tcp|udp):\/\/(.*)$/s
 function parseLegacyVipPorts(
   task: JsonObject,
   skip: InvalidTaskFieldCallback,
-): readonly TaskPort[] {
+): readonly ReportedPort[] {
   const labels = getObjectsAt(task, ['labels', 'labels']).slice(0, MAX_PARSED_PORTS)
   return labels.flatMap(({ key, value }) => {
     const [, digits] = typeof key === 'string' ? (KEY.exec(key) ?? []) : []

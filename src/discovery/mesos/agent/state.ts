@@ -4,7 +4,7 @@
  */
 import { NavstarError } from '../../../base/errors.ts'
 import { type Ip, parseIp } from '../../../model/ip.ts'
-import type { Task, TaskKey, TaskPort, VipOptionLabel } from '../../../model/task.ts'
+import type { ReportedPort, ReportedTask, TaskKey, VipOptionLabel } from '../../../model/task.ts'
 import {
   getArrayAt,
   getObjectAt,
@@ -21,7 +21,7 @@ import { type MesosFramework, tryParseTask } from './task.ts'
 
 /** The parsed contents of an agent's GET_STATE response. */
 export interface MesosAgentTasksAndExecutors {
-  readonly tasks: ReadonlyMap<TaskKey, Task>
+  readonly tasks: ReadonlyMap<TaskKey, ReportedTask>
   readonly skipped: readonly SkippedMesosObject[]
   /** The Mesos executors on this agent. Undefined if their list is missing or malformed. */
   readonly executors: readonly ExecutorIds[] | undefined
@@ -37,15 +37,15 @@ export interface MesosAgentTasksAndExecutors {
  */
 export function parseMesosAgentStateResponse(
   text: string,
-  agentIp: Ip,
+  nodeIp: Ip,
 ): MesosAgentTasksAndExecutors {
   const state = parseOperatorApiResponse(text, 'GET_STATE', 'get_state')
   const skipped: SkippedMesosObject[] = []
   try {
     const frameworks = parseFrameworks(state, skipped)
-    const tasks = new Map<TaskKey, Task>()
+    const tasks = new Map<TaskKey, ReportedTask>()
     for (const entry of taskEntries(state)) {
-      const task = tryParseTask(entry, { agentIp, frameworks }, skipped)
+      const task = tryParseTask(entry, { nodeIp, frameworks }, skipped)
       if (task !== undefined && !isDeadDuplicate(task, tasks)) tasks.set(task.key, task)
     }
     return { tasks, skipped, executors: parseExecutors(state) }
@@ -111,7 +111,7 @@ function parseFrameworks(
  * Returns true if `task` is dead and `tasks` already has a live task with the same id. A Mesos
  * agent sometimes lists one task id twice in this way.
  */
-function isDeadDuplicate(task: Task, tasks: ReadonlyMap<TaskKey, Task>): boolean {
+function isDeadDuplicate(task: ReportedTask, tasks: ReadonlyMap<TaskKey, ReportedTask>): boolean {
   const known = tasks.get(task.key)
   return known !== undefined && known.phase !== 'other' && task.phase === 'other'
 }
@@ -154,10 +154,10 @@ function parseExecutors(state: JsonObject): readonly ExecutorIds[] | undefined {
  * Subscribers compare tasks by object identity, so they then see no change.
  */
 export function reuseUnchangedTasks(
-  previous: ReadonlyMap<TaskKey, Task>,
-  next: ReadonlyMap<TaskKey, Task>,
-): ReadonlyMap<TaskKey, Task> {
-  const tasks = new Map<TaskKey, Task>()
+  previous: ReadonlyMap<TaskKey, ReportedTask>,
+  next: ReadonlyMap<TaskKey, ReportedTask>,
+): ReadonlyMap<TaskKey, ReportedTask> {
+  const tasks = new Map<TaskKey, ReportedTask>()
   for (const [key, task] of next) {
     const known = previous.get(key)
     tasks.set(key, known !== undefined && isSameTask(known, task) ? known : task)
@@ -165,23 +165,24 @@ export function reuseUnchangedTasks(
   return tasks
 }
 
-function isSameTask(left: Task, right: Task): boolean {
+function isSameTask(left: ReportedTask, right: ReportedTask): boolean {
   return (
     left.key === right.key &&
-    left.frameworkName === right.frameworkName &&
-    left.schedulerIp === right.schedulerIp &&
-    left.agentId === right.agentId &&
+    left.namespace === right.namespace &&
+    left.sandbox?.id === right.sandbox?.id &&
+    left.mesos?.schedulerIp === right.mesos?.schedulerIp &&
+    left.mesos?.agentId === right.mesos?.agentId &&
     left.name === right.name &&
     left.phase === right.phase &&
     left.health === right.health &&
     left.runtime === right.runtime &&
-    left.agentIp === right.agentIp &&
+    left.nodeIp === right.nodeIp &&
     isSameList(left.addresses, right.addresses) &&
     isSameList(left.ports, right.ports, isSamePort)
   )
 }
 
-function isSamePort(left: TaskPort, right: TaskPort): boolean {
+function isSamePort(left: ReportedPort, right: ReportedPort): boolean {
   return (
     left.protocol === right.protocol &&
     left.port === right.port &&

@@ -11,7 +11,7 @@ import { NavstarError } from '../../../base/errors.ts'
 import { type Ip, parseIp } from '../../../model/ip.ts'
 import {
   type ContainerRuntime,
-  type Task,
+  type ReportedTask,
   type TaskHealth,
   type TaskPhase,
   taskKeyOf,
@@ -34,13 +34,14 @@ import {
 } from './ports.ts'
 
 /** The fields of a Mesos framework that are copied into its tasks. */
-export interface MesosFramework extends Pick<Task, 'schedulerIp'> {
+export interface MesosFramework {
+  readonly schedulerIp?: Ip
   readonly name: string
 }
 
 /** The agent's address and frameworks, which are needed to parse its tasks. */
 export interface MesosTaskParsingContext {
-  readonly agentIp: Ip
+  readonly nodeIp: Ip
   /** The Mesos frameworks that the agent reports, keyed by framework id. */
   readonly frameworks: ReadonlyMap<string, MesosFramework>
 }
@@ -55,7 +56,7 @@ export function tryParseTask(
   task: unknown,
   agent: MesosTaskParsingContext,
   skipped: SkippedMesosObject[],
-): Task | undefined {
+): ReportedTask | undefined {
   try {
     return parseTask(toJsonObject(task, 'the task'), agent, skipped)
   } catch (cause) {
@@ -70,9 +71,9 @@ export function tryParseTask(
 /** @throws InvalidJsonFieldError */
 function parseTask(
   task: JsonObject,
-  { agentIp, frameworks }: MesosTaskParsingContext,
+  { nodeIp, frameworks }: MesosTaskParsingContext,
   skipped: SkippedMesosObject[],
-): Task {
+): ReportedTask {
   const id = getRequiredStringAt(task, ['task_id', 'value'])
   const frameworkId = getRequiredStringAt(task, ['framework_id', 'value'])
   const key = taskKeyOf(frameworkId, id)
@@ -83,27 +84,26 @@ function parseTask(
   const networks = findNetworks(newest)
   const addresses = parseAddresses(networks, skip)
   const ports = parseTaskPorts(task, networks, skip)
-  const { name: frameworkName = frameworkId, schedulerIp } = frameworks.get(frameworkId) ?? {}
+  const { name: namespace = frameworkId, schedulerIp } = frameworks.get(frameworkId) ?? {}
   const agentId = getStringAt(task, ['agent_id', 'value'])
-  const mesosContainerId = newest.map(parseContainerId).find(Boolean)
+  const containerId = newest.map(parseContainerId).find(Boolean)
   return {
     key,
     id,
-    frameworkId,
+    source: 'mesos',
     // This is the framework's id if the agent did not list the framework, for example because our
     // Mesos credentials lack the permission to view frameworks.
-    frameworkName,
-    ...(schedulerIp && { schedulerIp }),
-    ...(agentId !== undefined && { agentId }),
-    ...(mesosContainerId && { mesosContainerId }),
+    namespace,
+    mesos: { ...(schedulerIp && { schedulerIp }), ...(agentId !== undefined && { agentId }) },
+    ...(containerId && { sandbox: { id: containerId } }),
     name: getStringAt(task, ['discovery', 'name']) ?? getStringAt(task, ['name']) ?? '',
     phase: parsePhase(task),
     health: parseHealth(task, newest),
     runtime: parseRuntime(task),
-    agentIp,
+    nodeIp,
     addresses,
     // A task that has the agent's own address uses host networking, and listens on the host ports.
-    ports: addresses.includes(agentIp) ? useHostPortsAsTaskPorts(ports) : ports,
+    ports: addresses.includes(nodeIp) ? useHostPortsAsTaskPorts(ports) : ports,
   }
 }
 

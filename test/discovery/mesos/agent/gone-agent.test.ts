@@ -1,8 +1,11 @@
 import { describe, expect, test } from 'vitest'
+import type { TaskSource } from '../../../../src/discovery/source.ts'
 import { stateOf, taskMessage } from '../fixtures.ts'
 import { type PolledAgent, setUp, unreachable } from '../polled-agent.ts'
 
 const STATE = stateOf(taskMessage())
+const causeOf = ({ status }: TaskSource) => (status.state === 'stale' ? status.error.message : '')
+
 const GONE = { agent: 'a-S1', by: 'node b' }
 
 /** Returns a poller that has read one task from its agent. */
@@ -54,7 +57,7 @@ describe('an agent that is reported as gone', () => {
     await take(set, 'down')
     expect(tasksOf(set)).toBe(0)
     expect(set.poller.tasks.snapshot.isComplete).toBe(true)
-    expect(set.poller.status().goneAgent).toEqual(GONE)
+    expect(causeOf(set.poller)).toContain(`agent ${GONE.agent} was removed permanently`)
     const logged = (part: string) => set.lines.filter(({ message }) => message.includes(part))
     expect(logged('withdrawing')).toHaveLength(1)
     expect(logged('but still responds')).toHaveLength(steps.includes('responds') ? 1 : 0)
@@ -70,7 +73,7 @@ describe('an agent that is reported as gone', () => {
     const set = await polled(agentId)
     await take(set, steps)
     expect(tasksOf(set)).toBe(1)
-    expect(set.poller.status().goneAgent).toBeUndefined()
+    expect(causeOf(set.poller)).not.toContain('removed')
   })
 
   test('regains its tasks with the next response, even if that is unchanged', async () => {
@@ -80,7 +83,7 @@ describe('an agent that is reported as gone', () => {
     set.agent.state = STATE
     await set.poll()
     expect(tasksOf(set)).toBe(1)
-    expect(set.poller.status().goneAgent).toBeUndefined()
+    expect(causeOf(set.poller)).not.toContain('removed')
   })
 
   test('is polled immediately', async () => {
@@ -97,6 +100,6 @@ describe('an agent that is reported as gone', () => {
     const set = setUp()
     await take(set, 'notice down')
     expect(set.poller.tasks.snapshot.isComplete).toBe(false)
-    expect(set.poller.status().goneAgent).toBeUndefined()
+    expect(causeOf(set.poller)).not.toContain('removed')
   })
 })

@@ -33,11 +33,11 @@ test('reports no tasks on a host without an agent, and polls an agent that start
   let url: string | undefined
   const node = startMesosAgentPolling(testContext(clock), MESOS_DEFAULTS, { find: async () => url })
   await expect.poll(() => node.tasks.snapshot.isComplete).toBe(true)
-  expect(node.agentUrl()).toBeUndefined()
+  expect(node.url).toBeUndefined()
   const { mesos, agentUrl } = await openMesos()
   await mesos.launch(HOST, { name: 'web' })
   url = agentUrl
   await clock.advance(3000)
   await expect.poll(() => node.tasks.snapshot.rows.size, { timeout: 10_000 }).toBe(1)
-  expect(node.agentUrl()).toBe(agentUrl)
+  expect(node.url).toBe(agentUrl)
 })

@@ -59,7 +59,7 @@ describe('polling', () => {
     Object.assign(agent, { state: stateOf(), answerMs: 0 })
     await agent.clock.advance(mostMs + 1_000)
     expect(agent.waitsMs.at(-1)).toBeLessThanOrEqual(275)
-    expect(poller.status()).toMatchObject({ consecutiveFailures: 0, lastError: undefined })
+    expect(poller.status).toEqual({ state: 'current' })
   })
 })
 
@@ -70,16 +70,16 @@ describe('the table of tasks', () => {
     agent.state = unreachable()
     await poll()
     expect(poller.tasks.snapshot.isComplete).toBe(false)
-    expect(poller.status()).toMatchObject({ lastSuccessMs: undefined, staleSinceWallMs: startMs })
+    expect(poller).toMatchObject({ hasResponded: false, status: { sinceWallMs: startMs } })
     agent.state = stateOf()
     await poll()
     expect(poller.tasks.snapshot.isComplete).toBe(true)
-    expect(poller.status()).toMatchObject({ lastSuccessMs: 0, staleSinceWallMs: undefined })
+    expect(poller).toMatchObject({ hasResponded: true, status: { state: 'current' } })
     agent.state = unreachable()
     for (let failure = 0; failure < 2; failure++) {
       await agent.clock.advance(1000)
       await poll()
-      expect(poller.status().staleSinceWallMs).toBe(startMs)
+      expect(poller.status).toMatchObject({ sinceWallMs: startMs + 1000 })
     }
   })
 
@@ -96,7 +96,7 @@ describe('the table of tasks', () => {
     agent.state = state
     await poll()
     expect(poller.tasks.snapshot).toBe(before)
-    expect(poller.status().consecutiveFailures).toBe(1)
+    expect(poller.status.state).toBe('stale')
   })
 
   test('does not change for an identical response, which is not parsed, or an equivalent one', async () => {
@@ -109,7 +109,7 @@ describe('the table of tasks', () => {
     await poll()
     agent.state = stateOf(web, api)
     await poll()
-    expect(poller.status()).toMatchObject({ consecutiveFailures: 0, lastError: undefined })
+    expect(poller.status).toEqual({ state: 'current' })
     const polls = (result: string) => sumMetric(registry, 'navstar_mesos_polls_total', { result })
     expect([await polls('changed'), await polls('unchanged')]).toEqual([1, 2])
     agent.state = stateOf(api, { ...web, status_update_uuid: 'AAAA' })
@@ -232,7 +232,7 @@ describe('an invalid object', () => {
         fields: { owner: 'f-0001/bad.1', error: { code: 'TASK_INVALID' } },
       },
     ])
-    expect(poller.status().skipped).toHaveLength(1)
+    expect(poller.skipped).toHaveLength(1)
     expect(poller.tasks.snapshot.rows.size).toBe(2)
     const reason = 'task_malformed'
     const skippedNow = () => sumMetric(registry, 'navstar_mesos_invalid_objects', { reason })
@@ -241,7 +241,7 @@ describe('an invalid object', () => {
     expect(await sumMetric(registry, 'navstar_mesos_tasks', { phase: 'running' })).toBe(2)
     agent.state = stateOf(web)
     await poll()
-    expect(poller.status().skipped).toEqual([])
+    expect(poller.skipped).toEqual([])
     expect(await skippedNow()).toBe(0)
   })
 

@@ -1,31 +1,28 @@
 import { expect, test } from 'vitest'
 import { Table } from '../../src/base/table.ts'
-import { rebuildTasks } from '../../src/daemon/task-history.ts'
-import { publishDnsRecords } from '../../src/dns/dns.ts'
-import { encodeBackendsAsGossipRecord } from '../../src/l4lb/backends/codec.ts'
+import { rebuildTasks } from '../../src/discovery/task-history.ts'
+import { decodeDnsGossipPayload, publishDnsRecords } from '../../src/dns/dns.ts'
+import {
+  decodeBackendsFromGossipRecord,
+  encodeBackendsAsGossipRecord,
+} from '../../src/l4lb/backends/codec.ts'
 import { buildTaskBackends } from '../../src/l4lb/labels/local-backends.ts'
 import type { GossipRecordWithOrigin } from '../../src/model/record.ts'
-import { type Task, type TaskKey, taskKeyOf } from '../../src/model/task.ts'
+import type { Task, TaskKey, TaskSourceName } from '../../src/model/task.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext } from '../context.ts'
-import { ip, nodeId, port, RULES } from '../l4lb/records.ts'
+import { ip, nodeId, port, RULES, task } from '../l4lb/records.ts'
 
-function taskOf(frameworkName: string, vip: string, address: string): Task {
+function taskOf(source: TaskSourceName, namespace: string, vip: string, address: string): Task {
   const vipOptions = [{ vip, option: 'SLOW_START', value: '5m' }]
-  return {
-    key: taskKeyOf(frameworkName, vip),
+  return task({
     id: vip,
-    frameworkId: frameworkName,
-    frameworkName,
-    agentId: 'cluster-S7',
-    name: 'web',
-    phase: 'running',
-    health: 'healthy',
-    runtime: 'mesos',
-    agentIp: ip('10.0.0.1'),
+    source,
+    namespace,
+    mesos: { agentId: 'cluster-S7' },
     addresses: [ip(address)],
     ports: [{ protocol: 'udp', port: port(53), vips: [vip], vipOptions }],
-  }
+  })
 }
 
 const backendsOf = (task: Task) =>
@@ -50,12 +47,12 @@ function dnsRecordsOf(mesosTasks: readonly Task[]) {
 
 test('tasks that are rebuilt from gossip records have their former backends and DNS records', () => {
   const original = {
-    mesos: [taskOf('marathon', '/web:53', '9.0.0.2')],
-    docker: [taskOf('docker', '1.2.3.4:53', '10.0.0.1')],
-    nomad: [{ ...taskOf('nomad', '/shop:53', '9.0.0.3'), frameworkName: 'marathon' }],
+    mesos: [taskOf('mesos', 'marathon', '/web:53', '9.0.0.2')],
+    docker: [taskOf('docker', 'docker', '1.2.3.4:53', '10.0.0.1')],
+    nomad: [taskOf('nomad', 'marathon', '/shop:53', '9.0.0.3')],
     services: [
-      taskOf('services', '/db:53', 'fd00::5'),
-      { ...taskOf('services', '/web:53', '10.0.0.9'), frameworkName: 'marathon' },
+      taskOf('services', 'services', '/db:53', 'fd00::5'),
+      taskOf('services', 'marathon', '/web:53', '10.0.0.9'),
     ],
   }
   const records = [
@@ -66,11 +63,13 @@ test('tasks that are rebuilt from gossip records have their former backends and 
   ]
   const rebuilt = rebuildTasks(
     records.map((each) => ({ ...each, node: nodeId(1) }) as GossipRecordWithOrigin),
+    { decodeBackends: decodeBackendsFromGossipRecord, decodeNames: decodeDnsGossipPayload },
   )
+  const from = (name: TaskSourceName) => rebuilt.filter(({ source }) => source === name)
   const withoutKeys = (tasks: readonly Task[]) =>
     tasks.flatMap(backendsOf).map((each) => ({ ...each, key: '', taskKey: '' }))
   for (const source of ['mesos', 'nomad', 'docker', 'services'] as const)
-    expect(withoutKeys(rebuilt[source])).toEqual(withoutKeys(original[source]))
+    expect(withoutKeys(from(source))).toEqual(withoutKeys(original[source]))
   for (const source of ['mesos', 'docker', 'services'] as const)
-    expect(dnsRecordsOf(rebuilt[source])).toEqual(dnsRecordsOf(original[source]))
+    expect(dnsRecordsOf(from(source))).toEqual(dnsRecordsOf(original[source]))
 })
