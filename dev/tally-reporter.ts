@@ -1,4 +1,4 @@
-/** A Vitest reporter that writes result counts and skip reasons for `npm test`. */
+/** A Vitest reporter that writes result counts and skip reasons as JSON, and durations next to them as TSV. */
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { dirname, relative } from 'node:path'
 import type { Reporter, SerializedError, TestCase, TestModule, Vitest } from 'vitest/node'
@@ -63,7 +63,22 @@ export class TallyReporter implements Reporter {
     const file = process.env['TALLY_FILE'] ?? TALLY_FILE
     mkdirSync(dirname(file), { recursive: true })
     writeFileSync(file, JSON.stringify(tally))
+    writeFileSync(file.replace(/\.json$/, '.tsv'), formatDurations(testModules))
   }
+}
+
+/** Returns a line for each file and each test, with the seconds and the name, the slowest file first. */
+function formatDurations(modules: readonly TestModule[]): string {
+  const line = (ms: number, name: string) => `${(ms / 1000).toFixed(1)}\t${name}\n`
+  return modules
+    .toSorted((one, other) => other.diagnostic().duration - one.diagnostic().duration)
+    .flatMap((module) => [
+      line(module.diagnostic().duration, module.relativeModuleId),
+      ...[...module.children.allTests()].map((test) =>
+        line(test.diagnostic()?.duration ?? 0, `\t${test.fullName}`),
+      ),
+    ])
+    .join('')
 }
 
 function skipOf(test: TestCase): Skip {

@@ -18,7 +18,7 @@ import {
   findListeners,
   UntrustedListenerError,
 } from '../kernel/listeners.ts'
-import { MIGRATION_PORTS } from '../model/migration.ts'
+import { MIGRATION_PORTS, toMigrationApiAddress } from '../model/migration.ts'
 
 const TIMEOUT_MS = 5_000
 
@@ -50,11 +50,6 @@ interface RequestOptions {
 /** Returns a string that identifies the network namespace of this process among those of all hosts. */
 export function identifyNetworkNamespace(): string {
   return `${readBootId()} ${readlinkSync('/proc/self/ns/net')}`
-}
-
-/** Returns the address on which the API listens while dcos-net holds the standard port. */
-export function toMigrationApiAddress(configured: string): string {
-  return configured.replace(/:62080$/, `:${MIGRATION_PORTS.api}`)
 }
 
 /** Returns the address on which the daemon with this configured address currently listens. */

@@ -16,6 +16,7 @@ import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { execCommand } from '../base/exec.ts'
 import { readOptionalFile, replaceFile } from '../base/files.ts'
 import { describeProblem, type Problem } from '../base/health.ts'
+import { toHostOptions } from '../config/addresses.ts'
 import { addOptionsToFile, formatOptions, type OptionTexts } from '../config/cluster.ts'
 import { composeConfig, type DaemonConfig } from '../config/config.ts'
 import {
@@ -24,11 +25,11 @@ import {
   DEFAULT_CONFIG_PATH,
   readConfigFile,
 } from '../config/load.ts'
-import { findRangeConflicts, listOwnRanges, readRangesInUse } from '../daemon/host-network.ts'
 import { findLockHolder } from '../daemon/state-lock.ts'
 import { planHostResolverChanges } from '../dns/dns.ts'
 import { describeClosedPorts } from '../doctor/node-ports.ts'
 import { applyKeyRotationStep, revocationListPathOf } from '../gossip/gossip.ts'
+import { findRangeConflicts, listOwnRanges, readRangesInUse } from '../host/host.ts'
 import { assertNoDcosNet } from '../migration/migration.ts'
 import { findUsedParts, type RangeConflict } from '../model/cidr.ts'
 import { type Ip, isLoopback, parseIp } from '../model/ip.ts'
@@ -190,8 +191,8 @@ async function planChanges(host: HostState, { options, credentials }: Enrollment
  * @throws NavstarError `RANGE_CONFLICT` if it cannot, or if nothing would remain of a range
  */
 async function checkRanges(config: DaemonConfig): Promise<readonly RangeConflict[]> {
-  const inUse = [...(await readRangesInUse(config)).snapshot.rows.values()]
-  const ranges = listOwnRanges(config, config.overlay.networks ?? [])
+  const inUse = [...(await readRangesInUse(toHostOptions(config))).snapshot.rows.values()]
+  const ranges = listOwnRanges(toHostOptions(config))
   const fatal = ranges.flatMap((range) => {
     const used = range.kind === 'dns' ? [] : findUsedParts(range.cidr, inUse)
     const isCovered = used.some(({ cidr }) => cidr.prefixLength <= range.cidr.prefixLength)

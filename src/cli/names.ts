@@ -4,8 +4,8 @@
  */
 import type { NetworksView } from '../api/routes/networks.ts'
 import { NavstarError } from '../base/errors.ts'
-import { resolveNodeName } from '../base/node-names.ts'
 import { suggestName } from '../base/suggest.ts'
+import { resolveNodeName } from '../cluster/node-names.ts'
 import type { ClusterNodesView, NodeRow } from '../model/cluster-view.ts'
 import { callDaemonApi, type ParsedArgs } from './command.ts'
 

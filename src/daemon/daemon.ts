@@ -7,21 +7,25 @@ import { existsSync } from 'node:fs'
 import { hostname, networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import { Registry } from 'prom-client'
-import type { DaemonComponents, OverlayTopology } from '../api/components.ts'
+import type { DaemonComponents } from '../api/components.ts'
 import { describeNodeStatus } from '../api/routes/status.ts'
 import { createApiRoutes, createPeerApiRequestHandler } from '../api/routes.ts'
 import { type ApiServer, bindApiServer } from '../api/server.ts'
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import { HealthRegistry } from '../base/health.ts'
-import type { NameSeniority } from '../base/name-seniority.ts'
 import { VERSION } from '../base/paths.ts'
 import { StateFileWriter } from '../base/state-dir.ts'
 import { assertStateSupported } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
+import type { RecordSource } from '../cluster/record-source.ts'
+import { listOwnPorts, listServers, toHostOptions } from '../config/addresses.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../config/config.ts'
+import { applyMigrationPhase } from '../config/migration.ts'
 import {
-  type LocalMesosAgent,
+  forwardMesosAgentEvents,
+  getMesosMasterAddresses,
+  parseUrlPort,
   readTaskHistory,
   type ServiceDiscoveryComponent,
   startDiscovery,
@@ -31,14 +35,16 @@ import {
   type DnsComponent,
   decodeDnsGossipPayload,
   listResolverEndpoints,
-  openTaskNameSeniority,
-  publishDnsRecords,
+  type OwnNames,
+  publishOwnNames,
   readDnsMigrationPhase,
   readServedVipNames,
   startDns,
+  watchMasterAddresses,
 } from '../dns/dns.ts'
 import { startFirewall } from '../firewall/firewall.ts'
-import { type Gossip, startGossip } from '../gossip/gossip.ts'
+import { type Gossip, PeerStateDetector, startGossip } from '../gossip/gossip.ts'
+import { HostAddressWatcher } from '../host/host.ts'
 import { OVERLAY_PIN_SUBDIRECTORY } from '../kernel/bpf.ts'
 import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
 import { BRIDGE_PREFIXES, readOwnLinks } from '../kernel/host-links.ts'
@@ -48,26 +54,21 @@ import {
   type L4lbDependencies,
   type LoadBalancer,
   openDataplane,
+  readAddressesForbiddenForVips,
   selectDataplane,
   startL4lb,
+  watchAddressesForbiddenForVips,
 } from '../l4lb/l4lb.ts'
 import { findMigrationState, Migration } from '../migration/migration.ts'
 import type { Ip } from '../model/ip.ts'
 import { describeMigration, isDcosNetExpected, isPassivePhase } from '../model/migration.ts'
-import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
-import { DrainedBackendStore, startMonitor } from '../monitor/monitor.ts'
+import { DrainedBackendStore, startMonitor, toPathProbes } from '../monitor/monitor.ts'
 import { widenVtepRangeIfDefault } from '../overlay/config.ts'
 import { toClientFailureSources } from './client-failures.ts'
-import { toLocalDnsRecordSources } from './dns-records.ts'
 import { isHeapLarge, releaseStartupGarbage } from './heap-growth.ts'
-import { HostAddressWatcher } from './host-network.ts'
-import { forwardMesosAgentEvents } from './mesos-hints.ts'
 import { daemonMetrics, nodeHealthMetrics, registerProcessStatistics } from './metrics.ts'
-import { applyMigrationPhase, toMigratingNode } from './migration.ts'
+import { toMigratingNode } from './migration.ts'
 import type { OverlayNetworkingDependencies, OverlaySubsystemHandle } from './overlay.ts'
-import { toPathProbes } from './path-probes.ts'
-import { PeerStateDetector } from './peer-state.ts'
-import { readReservedAddresses, watchAddressesForbiddenForVips } from './reserved-addresses.ts'
 import { lockStateDirectory } from './state-lock.ts'
 import { watchUdpRefusals } from './udp-refusals.ts'
 
@@ -96,84 +97,40 @@ export async function startDaemon(
   configured: DaemonConfig,
   loadStatus: ConfigLoadStatus,
 ): Promise<DaemonComponents> {
-  // Lock the state directory, bind the API, check the address ranges and probe the dataplanes first,
-  // so that a daemon that cannot run fails before it changes anything.
   const ctx = await openContext(processContext, configured.gossip.stateDirectory)
   ctx.health.watch('CONFIG_REFUSED', () => loadStatus.refusedConfig?.())
   const { api, hostAddresses, config, selection, migration } = await examineHost(ctx, configured)
-
-  // Load the dataplane before starting the overlay, so that a load failure stops the daemon before
-  // the overlay has changed the host.
   const [cluster, opened] = await joinAndOpenDataplane(
     ctx,
     config,
     selection.choice.kind,
     loadStatus,
   )
-  const { discovery, gossip, peerState, recoverLostTasks } = cluster
-  const { tasks, mesos, docker, masters, nodeIp } = discovery
-  const { links } = hostAddresses
-  const reserved = await readReservedAddresses(config, links.snapshot.rows.values())
-  const host = { rangesInUse: hostAddresses.inUse, trackingNeeds: new Table<'udp', boolean>() }
-  const overlayInputs = {
+  const { discovery, gossip, peerState } = cluster
+  const { tasks, nodeIp } = discovery
+  const { links, inUse: rangesInUse } = hostAddresses
+  const reserved = await readReservedAddresses(config, hostAddresses)
+  const host = { rangesInUse, trackingNeeds: new Table<'udp', boolean>() }
+  const networking = await startOverlayIfNeeded(ctx, config, {
+    ...discovery,
     gossip,
-    mesos,
-    docker,
-    masters,
-    nodeIp,
     tenantPolicy: reserved.policy,
     host,
     isStandby: isDcosNetExpected(config.l4lb.migration),
-  }
-  const networking = await startOverlayIfNeeded(ctx, config, overlayInputs)
-  const networks = networking.topology?.networks
-
-  const inUse = { config, gossip, links, masters, networks, store: networking.overlay?.store }
-  watchAddressesForbiddenForVips(ctx, reserved.ranges, inUse)
-  hostAddresses.follow(ctx, { nodeIp, networks, reserved: reserved.ranges })
+  })
+  const base = { discovery, gossip, networking, reserved, hostAddresses }
+  watchClusterAddresses(ctx, config, base)
   const drains = new DrainedBackendStore(ctx)
   drains.followPeerDrains(gossip)
-  const seniority = openTaskNameSeniority(ctx, gossip, config.dns.domain)
+  const names = publishNames(ctx, config, base)
   const readServedNames = () => readServedVipNames(ctx, config.dns)
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
   const l4lb = await startL4lb(ctx, config.l4lb, { ...l4lbInputs, links })
-  // Do not wait for I/O between here and `publishGossipRecords`. The load balancer is already
-  // running, and its gossip records should be published without delay.
-  recoverLostTasks(l4lb)
-  const dnsSources = {
-    ...toLocalDnsRecordSources(discovery),
-    addressPolicy: reserved.policy,
-    domain: config.dns.domain,
-  }
-  const ownRecords = publishDnsRecords(ctx, dnsSources, seniority)
-  publishGossipRecords(gossip, {
-    dnsRecords: ownRecords,
-    l4lb,
-    mesos,
-    drains,
-    networking,
-    migration,
-  })
-
-  await startHostFirewall(ctx, config, {
-    l4lb,
-    networks,
-    nodeIp,
-    links,
-    members: gossip.members,
-    trackingNeeds: host.trackingNeeds,
-  })
-  const dns = await startDnsAfterBalancer(ctx, config, {
-    gossip,
-    l4lb,
-    ownRecords,
-    seniority,
-    nodeIp,
-  })
+  cluster.publish(l4lb, [discovery, networking, drains, names, l4lb, migration])
+  await startHostFirewall(ctx, config, { ...base, l4lb }, host.trackingNeeds)
+  const dns = await startDnsAfterBalancer(ctx, config, { ...base, l4lb }, names)
   peerState.examineHost(ctx, { gossip, l4lb, dns })
-
-  const started = { discovery, gossip, networking, reserved, l4lb, dns, hostAddresses }
-  const running = toDaemonComponents(ctx, config, loadStatus, started)
+  const running = toDaemonComponents(ctx, config, loadStatus, { ...base, l4lb, dns })
   const components = {
     ...running,
     migration: migration?.start(toMigratingNode(running, configured, migration.hasNftables)),
@@ -183,13 +140,66 @@ export async function startDaemon(
   return components
 }
 
-/** Adapts the configuration to this host, binds the API and selects the dataplane. */
+function readReservedAddresses(config: DaemonConfig, { links }: HostAddressWatcher) {
+  const options = { ...config.l4lb, ownPorts: listOwnPorts(config) }
+  return readAddressesForbiddenForVips(
+    options,
+    config.gossip.listen.port,
+    links.snapshot.rows.values(),
+  )
+}
+
+/** Keeps the cluster's infrastructure out of reach of tenants and of navstar's own ranges. */
+function watchClusterAddresses(
+  ctx: DaemonContext,
+  config: DaemonConfig,
+  { discovery, gossip, networking, reserved, hostAddresses }: BaseComponents,
+): void {
+  const { dns, overlay } = config
+  const networks = networking.topology?.networks
+  watchAddressesForbiddenForVips(ctx, reserved.ranges, {
+    members: gossip.members,
+    links: hostAddresses.links,
+    masters: watchMasterAddresses(ctx.scope, gossip.records),
+    networks,
+    vtepRanges: [widenVtepRangeIfDefault(overlay), overlay.vtepRange6],
+    resolvers: [...dns.listen, ...(dns.upstreams ?? []).map(({ server }) => server)],
+    listServers: () =>
+      listServers(
+        config,
+        discovery.masters?.status().leader.leader,
+        networking.overlay?.store.location,
+      ),
+  })
+  hostAddresses.follow(ctx, { nodeIp: discovery.nodeIp, networks, reserved: reserved.ranges })
+}
+
+function publishNames(
+  ctx: DaemonContext,
+  config: DaemonConfig,
+  { discovery: { tasks, nodeIp, mesos, masters }, gossip, reserved }: BaseComponents,
+): OwnNames {
+  return publishOwnNames(ctx, gossip, {
+    tasks,
+    nodeIp,
+    hostName: hostname(),
+    agentPort: () => parseUrlPort(mesos.url),
+    masters: () => masters && getMesosMasterAddresses(masters),
+    addressPolicy: reserved.policy,
+    domain: config.dns.domain,
+  })
+}
+
+/**
+ * Adapts the configuration to this host, binds the API and selects the dataplane. A daemon that cannot
+ * run fails here, before it changes anything.
+ */
 async function examineHost(ctx: DaemonContext, configured: DaemonConfig) {
   const state = await findMigrationState(ctx.stateDirectory, readDnsMigrationPhase)
   if (state?.phase === 'blocked') ctx.log.error(describeMigration(state))
   const inPhase = applyMigrationPhase(configured, state?.phase)
   const api = await bindApiServer(ctx, inPhase.api)
-  const hostAddresses = await HostAddressWatcher.open(ctx, inPhase)
+  const hostAddresses = await HostAddressWatcher.open(ctx, toHostOptions(inPhase))
   const config = { ...inPhase, l4lb: { ...inPhase.l4lb, rangesInUse: hostAddresses.inUse } }
   const selection = await chooseDataplane(ctx, config)
   const hasNftables = selection.probes.some(({ kind, isUsable }) => kind === 'nftables' && isUsable)
@@ -257,9 +267,8 @@ async function joinAndOpenDataplane(
 }
 
 /**
- * Starts discovery and gossip. If a task source is down and its saved tasks are lost, discovery
- * rebuilds them from this node's earlier gossip records and from the load balancer's state in the
- * kernel. Call the returned `recoverLostTasks` for that, once the load balancer has started.
+ * Starts discovery and gossip. The returned `publish` replaces the records of this node's previous
+ * run, from which discovery first rebuilds the lost tasks of a source that is down.
  */
 async function joinCluster(
   ctx: DaemonContext,
@@ -283,7 +292,7 @@ async function joinCluster(
   })
   peerState.watchMembers(ctx, gossip)
   forwardMesosAgentEvents(ctx, discovery, gossip)
-  const recoverLostTasks = (l4lb: LoadBalancer): void => {
+  const publish = (l4lb: LoadBalancer, components: readonly (Publisher | undefined)[]): void => {
     const hadKernelState = hadTunnels || l4lb.inherited.hadServices
     const evidence = {
       decodeBackends: decodeBackendsFromGossipRecord,
@@ -291,8 +300,14 @@ async function joinCluster(
       hasUnexplainedLocalBackends: () => l4lb.inherited.hasUnexplainedLocalBackends(),
     }
     void readTaskHistory(gossip, evidence, hadKernelState).then(taskHistory.resolve)
+    gossip.probeBackendsFrom((node) => l4lb.registry.publishedBy(node))
+    gossip.publish(components.flatMap((each) => each?.records ?? []))
   }
-  return { discovery, gossip, peerState, recoverLostTasks }
+  return { discovery, gossip, peerState, publish }
+}
+
+interface Publisher {
+  readonly records: readonly RecordSource[]
 }
 
 /**
@@ -317,19 +332,8 @@ async function startOverlayIfNeeded(
 async function startDnsAfterBalancer(
   ctx: DaemonContext,
   { dns, gossip: { clusterId } }: DaemonConfig,
-  {
-    gossip,
-    l4lb,
-    ownRecords,
-    seniority,
-    nodeIp,
-  }: {
-    gossip: Gossip
-    l4lb: LoadBalancer
-    ownRecords: RecordSources['dnsRecords']
-    seniority: NameSeniority
-    nodeIp: () => Ip | undefined
-  },
+  { gossip, l4lb, discovery: { nodeIp } }: Omit<StartedComponents, 'dns'>,
+  { ownRecords, seniority }: OwnNames,
 ): Promise<DnsComponent> {
   await l4lb.balancer.applied().catch(() => undefined) // The balancer logs its own failures.
   const { whenJoinSettled } = gossip
@@ -347,60 +351,19 @@ async function startDnsAfterBalancer(
   return startDns(ctx, dns, sources).finally(releaseStartupGarbage)
 }
 
-/** The producers of the records that this node publishes by gossip. */
-interface RecordSources {
-  readonly dnsRecords: ReturnType<typeof publishDnsRecords>
-  readonly l4lb: LoadBalancer
-  readonly mesos: LocalMesosAgent
-  readonly drains: DrainedBackendStore
-  readonly migration: Migration | undefined
-  readonly networking: OverlaySubsystemHandle
-}
-
-/**
- * Publishes the records of all components. This must be a single call, because `gossip.publish`
- * deletes this node's records of every kind that it is not given.
- */
-function publishGossipRecords(
-  gossip: Gossip,
-  { dnsRecords, l4lb, mesos, drains, networking, migration }: RecordSources,
-): void {
-  gossip.probeBackendsFrom((node) => l4lb.registry.publishedBy(node))
-  gossip.publish([
-    { kinds: [GOSSIP_RECORD_KINDS.names], records: dnsRecords },
-    ...l4lb.records,
-    { kinds: [GOSSIP_RECORD_KINDS.facts], records: mesos.records },
-    { kinds: [GOSSIP_RECORD_KINDS.summary], records: drains.summary.records },
-    ...networking.records,
-    ...(migration ? [{ kinds: [GOSSIP_RECORD_KINDS.migration], records: migration.records }] : []),
-  ])
-}
-
 /** Maintains the rules that let VIP and overlay traffic pass the host's firewall. */
 async function startHostFirewall(
   ctx: DaemonContext,
   config: DaemonConfig,
-  {
-    l4lb,
-    networks,
-    nodeIp,
-    links,
-    members,
-    trackingNeeds,
-  }: {
-    members: Gossip['members']
-    l4lb: LoadBalancer
-    networks: OverlayTopology['networks'] | undefined
-    nodeIp: () => Ip | undefined
-    links: HostAddressWatcher['links']
-    trackingNeeds: Table<'udp', boolean>
-  },
+  { l4lb, networking, discovery, hostAddresses, gossip }: Omit<StartedComponents, 'dns'>,
+  trackingNeeds: Table<'udp', boolean>,
 ): Promise<void> {
   if (isPassivePhase(config.l4lb.migration)) return
+  const networks = networking.topology?.networks
   await startFirewall(ctx, {
-    nodeIp,
-    links,
-    members,
+    nodeIp: discovery.nodeIp,
+    links: hostAddresses.links,
+    members: gossip.members,
     probes: networks && {
       vtepRange: widenVtepRangeIfDefault(config.overlay),
       port: config.gossip.listen.port,
@@ -426,6 +389,8 @@ interface StartedComponents {
   readonly dns: DnsComponent
   readonly hostAddresses: HostAddressWatcher
 }
+
+type BaseComponents = Omit<StartedComponents, 'l4lb' | 'dns'>
 
 /** Collects the running components and the configuration in the form that the API routes read. */
 function toDaemonComponents(
@@ -480,7 +445,7 @@ function startMonitorAndServeApi(
     ),
   })
   const failures = toClientFailureSources(components)
-  const paths = toPathProbes(components)
+  const paths = toPathProbes(components.topology)
   const monitor = startMonitor(ctx, {
     gossip,
     l4lb,

@@ -1,56 +1,17 @@
-/** Gives the components their roles in a migration from dcos-net, and lets the migration read them. */
+/** Lets a migration from dcos-net read the components. */
 
-import { toMigrationApiAddress } from '../api/client.ts'
 import type { DaemonComponents } from '../api/components.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
 import { decodeDnsRecords, listHostResolverAddresses } from '../dns/dns.ts'
-import { GOSSIP_PORT } from '../gossip/config.ts'
-import { hasVipLink, type MigratingNode } from '../migration/migration.ts'
+import type { MigratingNode } from '../migration/migration.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { type Ip, isIpv4, parseIp } from '../model/ip.ts'
-import { isPassivePhase, MIGRATION_PORTS, type MigrationPhase } from '../model/migration.ts'
 
 /** Matches a name that navstar itself serves, in a URL or a list. */
 const CLUSTER_NAME = /\.(zk|mesos|thisdcos\.directory)\.?([:,/]|$)/
 
-/** Returns the configuration for a phase. The operator's file stays the same throughout. */
-export function applyMigrationPhase(
-  config: DaemonConfig,
-  phase: MigrationPhase | undefined,
-): DaemonConfig {
-  if (phase === undefined) return config
-  const { api, gossip } = config
-  const dns = { ...config.dns, migration: phase, ...(isPassivePhase(phase) && { listen: [] }) }
-  const l4lb = { ...config.l4lb, migration: phase }
-  if (phase === 'finished')
-    return {
-      ...config,
-      dns,
-      api: { ...api, isBehindAdminRouter: true },
-      ...(hasVipLink() && { l4lb }),
-    }
-  const move = <T extends { readonly port: number }>(endpoint: T): T =>
-    endpoint.port === GOSSIP_PORT ? { ...endpoint, port: MIGRATION_PORTS.gossip } : endpoint
-  // During the handover, a seed may already be on the standard port.
-  const moveSeeds = <T extends { readonly port: number }>(seeds: readonly T[]) => [
-    ...new Set([...seeds.map(move), ...(phase === 'handover' ? seeds : [])]),
-  ]
-  return {
-    ...config,
-    dns,
-    l4lb,
-    api: { ...api, listen: toMigrationApiAddress(api.listen) },
-    gossip: {
-      ...gossip,
-      listen: move(gossip.listen),
-      seeds: moveSeeds(gossip.seeds),
-      ...(gossip.seedNames && { seedNames: moveSeeds(gossip.seedNames) }),
-    },
-  }
-}
-
-/** @param configured the operator's configuration, before {@link applyMigrationPhase} */
+/** @param configured the operator's configuration, before `applyMigrationPhase` */
 export function toMigratingNode(
   components: DaemonComponents,
   configured: DaemonConfig,

@@ -10,30 +10,31 @@ import { join } from 'node:path'
 import type { OverlayTopology } from '../api/components.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
+import type { RecordSource } from '../cluster/record-source.ts'
 import { startCni } from '../cni/cni.ts'
+import { dockerIpamDriverNameOf } from '../cni/config.ts'
+import { parseDnsAddresses } from '../config/addresses.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import {
   type ContainerTaskSource,
+  DockerNetworkKeeper,
+  isOnBridge,
   type LocalMesosAgent,
   type MasterWatcher,
   pollDcosOverlayAllocations,
 } from '../discovery/discovery.ts'
-import { DNS_PORT } from '../dns/config.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import type { TenantAddressPolicy } from '../l4lb/l4lb.ts'
-import { addressBitsOf, type Cidr } from '../model/cidr.ts'
-import { parseEndpoint } from '../model/endpoint.ts'
-import { familyOf, type Ip } from '../model/ip.ts'
+import { toHostPrefix } from '../model/cidr.ts'
+import type { Ip } from '../model/ip.ts'
 import { widenVtepRangeIfDefault } from '../overlay/config.ts'
 import {
   type HostConstraints,
-  type OutgoingOverlayGossipTables,
   type Overlay,
   removeFastPath,
   startDcosOverlay,
   startOverlay,
 } from '../overlay/overlay.ts'
-import { DockerNetworkKeeper, isOnBridge } from './docker-networks.ts'
 
 export interface OverlayNetworkingDependencies {
   readonly gossip: Gossip
@@ -60,7 +61,7 @@ export interface OverlaySubsystemHandle {
    */
   readonly topology?: OverlayTopology
   /** The overlay's gossip records, which the daemon must publish. */
-  readonly records: OutgoingOverlayGossipTables
+  readonly records: readonly RecordSource[]
 }
 
 /**
@@ -100,12 +101,14 @@ export async function startOverlayNetworking(
       portMappingRefusalOf: (mapping) => tenantPolicy.portMappingRefusalOf(mapping),
       bpf: config.l4lb,
       vipRanges: config.l4lb.ranges,
-      listenAddresses: config.dns.listen.flatMap(parseListenAddress),
+      listenAddresses: parseDnsAddresses(config.dns.listen).map(toHostPrefix),
     },
   )
   const { addresses, records } = overlay
   const { ownSubnets: leases, vteps } = overlay.allocation
-  const dockerNetworks = new DockerNetworkKeeper(ctx, config.cni, {
+  const { dockerSocketPath } = config.cni
+  const driver = dockerSocketPath ? dockerIpamDriverNameOf(dockerSocketPath) : undefined
+  const dockerNetworks = new DockerNetworkKeeper(ctx, driver, {
     docker: dependencies.docker,
     networks: overlay.networks.table,
     ownSubnets: leases,
@@ -158,12 +161,4 @@ async function startWithDcosModules(
   })
   const others = () => peers.snapshot.rows.values()
   return { topology: { networks, leases, vteps, others, tunnel }, records }
-}
-
-/** Returns the address of a DNS listener as a /32 or /128, or an empty list if it is invalid. */
-function parseListenAddress(text: string): Cidr[] {
-  const { address } = parseEndpoint(text, DNS_PORT) ?? {}
-  return address === undefined
-    ? []
-    : [{ base: address, prefixLength: addressBitsOf(familyOf(address)) }]
 }

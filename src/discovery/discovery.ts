@@ -10,7 +10,9 @@
 import * as v from 'valibot'
 import { openStateFile } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
+import type { RecordSource } from '../cluster/record-source.ts'
 import type { Ip } from '../model/ip.ts'
+import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
 import type { ReportedTask, Task, TaskKey, TaskSourceName } from '../model/task.ts'
 import { parseTask } from '../model/vip-binding.ts'
 import type { DiscoveryOptions } from './config.ts'
@@ -32,13 +34,18 @@ import { watchMasters, watchSource } from './problems.ts'
 import type { DiscoveryContext, TaskSource } from './source.ts'
 
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
-export { isEngineDown, listNetworks as listDockerNetworks } from './docker/api.ts'
+export { isEngineDown } from './docker/api.ts'
 export type { ContainerTaskSource } from './docker/docker.ts'
 export type { EngineSnapshot } from './docker/engine.ts'
 export {
+  DockerNetworkKeeper,
+  dockerNetworksMarkerPath,
+  isOnBridge,
+  readOverlayBridges,
+} from './docker/network-keeper.ts'
+export {
   applyDockerNetworkChange,
   type DockerNetworkChange,
-  listDockerEndpointAddresses,
   type OverlayBridge,
   planDockerNetworks,
   readEngineSnapshot,
@@ -46,12 +53,13 @@ export {
 export { type DockerResolverUsers, readDockerResolverUsers } from './docker/resolver-users.ts'
 export { checkServicesFile } from './file/file.ts'
 export type { TaskHistory } from './lost-tasks.ts'
-export { indexNodesByMesosAgentId } from './mesos/agent/agent-ids.ts'
+export { getMesosMasterAddresses, parseUrlPort } from './mesos/addresses.ts'
 export { findLocalAgentUrl, readMesosAgentConfigFiles } from './mesos/agent/locate.ts'
 export {
   AGENT_SYSTEMD_UNIT_NAMES,
   findAgentSystemdUnit,
 } from './mesos/agent/work-dir.ts'
+export { forwardMesosAgentEvents } from './mesos/hints.ts'
 export type { AgentEvent } from './mesos/master/events.ts'
 export type {
   LocalMesosAgent,
@@ -65,7 +73,7 @@ export type { TaskSource, TaskSourceStatus } from './source.ts'
 export { readTaskHistory } from './task-history.ts'
 
 /** The tasks that run on this node, and their sources. */
-export interface LocalTaskSources {
+interface LocalTaskSources {
   /** The merged tasks of all sources. The table is marked complete once all have been loaded. */
   readonly tasks: Table<TaskKey, Task>
   /** The four sources below. */
@@ -80,6 +88,7 @@ export interface LocalTaskSources {
 
 /** The running service discovery: this node's tasks, and its view of the Mesos masters. */
 export interface ServiceDiscoveryComponent extends LocalTaskSources {
+  readonly records: readonly RecordSource[]
   /** Tracks the leading Mesos master. Undefined if `--masters` is not set. */
   readonly masters: MasterWatcher | undefined
   /**
@@ -111,7 +120,8 @@ export async function startDiscovery(
   discoveryMetrics(ctx.registry, { sources, masters, clock: ctx.clock })
   const onAgentEvent: ServiceDiscoveryComponent['onAgentEvent'] = (listener) =>
     void listeners.push(listener)
-  return { ...local, masters, onAgentEvent }
+  const records = [{ kinds: [GOSSIP_RECORD_KINDS.facts], records: local.mesos.records }]
+  return { ...local, records, masters, onAgentEvent }
 }
 
 async function startTaskSources(

@@ -9,12 +9,16 @@
  * `resolver/` adds the well-known DNS addresses to the host and, on request of the CLI, points
  * `/etc/resolv.conf` at them.
  */
+
 import { join } from 'node:path'
 import type { Clock } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
+import type { NameSeniority } from '../cluster/name-seniority.ts'
+import type { RecordSource } from '../cluster/record-source.ts'
 import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
 import type { OwnedKernelObjectIterable } from '../kernel/owned.ts'
 import type { Ip } from '../model/ip.ts'
+import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
 import type { DnsOptions } from './config.ts'
 import {
   doesDockerdBypassNavstar,
@@ -60,14 +64,14 @@ import { addressesInRrSet } from './server/inherited-entries.ts'
 import { findNavstarDnsServerProcesses } from './server/process.ts'
 import { type DnsServer, sendHostResolvers, superviseDnsServer } from './server/supervisor.ts'
 import { decodeDnsGossipPayload } from './zones/codec.ts'
+import { watchMasterAddresses } from './zones/masters.ts'
 import { openTaskNameSeniority, publishDnsRecords } from './zones/publisher.ts'
 import { decodeDnsRecords, MESOS_ZONE, VIP_DNS_ZONE } from './zones/records.ts'
 import { type DnsZoneSources, type DnsZones, maintainDnsZones } from './zones/zones.ts'
 
 export type { NameExplanation } from './explain.ts'
 export type { ResolverFileChange } from './resolver/takeover.ts'
-export type { MesosMasterAddressReport } from './zones/codec.ts'
-export type { LocalDnsRecordSources } from './zones/publisher.ts'
+
 export {
   DNS_ROUTE_PROTOCOL,
   decodeDnsGossipPayload,
@@ -91,6 +95,7 @@ export {
   repairHostResolverConfig,
   restoreHostResolverConfig,
   uninstallNavstarAsHostResolver,
+  watchMasterAddresses,
 }
 
 /**
@@ -252,4 +257,26 @@ export async function readServedVipNames(
     log.debug('failed to read VIP names from navstar-dns', { error })
   }
   return names
+}
+
+/** This node's names, as DNS publishes them. */
+export interface OwnNames {
+  readonly seniority: NameSeniority
+  readonly ownRecords: ReturnType<typeof publishDnsRecords>
+  readonly records: readonly RecordSource[]
+}
+
+/** Dates and encodes the names of this node and its tasks. It needs no DNS server. */
+export function publishOwnNames(
+  ctx: DaemonContext,
+  gossip: Parameters<typeof openTaskNameSeniority>[1],
+  sources: Parameters<typeof publishDnsRecords>[1],
+): OwnNames {
+  const seniority = openTaskNameSeniority(ctx, gossip, sources.domain)
+  const ownRecords = publishDnsRecords(ctx, sources, seniority)
+  return {
+    seniority,
+    ownRecords,
+    records: [{ kinds: [GOSSIP_RECORD_KINDS.names], records: ownRecords }],
+  }
 }

@@ -17,19 +17,20 @@ import { describeProblem, type Problem } from '../base/health.ts'
 import { silentLog } from '../base/log.ts'
 import { systemRandom } from '../base/random.ts'
 import { toSingleLineStrings } from '../base/text.ts'
+import { toHostOptions } from '../config/addresses.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { redactUrlCredentials } from '../config/option.ts'
 import { findLocalAgentUrl } from '../discovery/discovery.ts'
 import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
 import { isNavstarHostResolver, readDnsListeners } from '../dns/dns.ts'
 import { findDefaultDenyChains } from '../firewall/firewall.ts'
+import { readRangeConflicts } from '../host/host.ts'
 import { findEspSupportError } from '../kernel/esp-probe.ts'
 import { openNamespace } from '../kernel/namespace.ts'
 import { loadNativeAddon } from '../kernel/native.ts'
 import type { IpsecXfrmApi } from '../kernel/xfrm.ts'
 import { selectDataplane } from '../l4lb/l4lb.ts'
 import { detectDcosNet } from '../migration/migration.ts'
-import type { RangeConflict } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { MIGRATION_GUIDE } from '../model/migration.ts'
 import { findFastPathObstacle, findStoreExposure, type StoreStatus } from '../overlay/overlay.ts'
@@ -51,11 +52,7 @@ import { checkNodePorts } from './node-ports.ts'
 type Check = (
   config: DaemonConfig,
   running: StatusView | undefined,
-  readRangeConflicts: RangeConflictReader,
 ) => Promise<readonly DoctorCheckResult[]>
-
-/** Compares the configured ranges with this host, as the daemon does when it starts. */
-type RangeConflictReader = (config: DaemonConfig) => Promise<readonly RangeConflict[]>
 
 /**
  * All checks of `navstar doctor` by name, in the order in which they run. The name labels the
@@ -94,10 +91,7 @@ const SHARED_WITH_DCOS_NET = ['daemon', 'DNS addresses', 'host resolver', 'gossi
 /**
  * Runs all checks. A check that throws is reported as failed, and the remaining checks still run.
  */
-export async function runDoctorChecks(
-  config: DaemonConfig,
-  readRangeConflicts: RangeConflictReader,
-): Promise<DoctorCheckResult[]> {
+export async function runDoctorChecks(config: DaemonConfig): Promise<DoctorCheckResult[]> {
   const request = fetchApi<StatusView>(config.api.listen, '/v1/navstar/status').then(
     toSingleLineStrings,
   )
@@ -113,7 +107,7 @@ export async function runDoctorChecks(
   for (const [name, check] of Object.entries(CHECKS)) {
     if (dcosNet !== undefined && SHARED_WITH_DCOS_NET.includes(name)) continue
     try {
-      diagnoses.push(...(await check(config, running, readRangeConflicts)))
+      diagnoses.push(...(await check(config, running)))
     } catch (error) {
       const hint = error instanceof NavstarError ? error.hint : 'The check itself failed.'
       diagnoses.push(createFailedCheckResult(name, errorMessageOf(error), hint))
@@ -187,10 +181,11 @@ function diagnoseDataplane({
 async function checkRanges(
   config: DaemonConfig,
   running: StatusView | undefined,
-  readRangeConflicts: RangeConflictReader,
 ): Promise<DoctorCheckResult[]> {
   const check = 'address ranges'
-  const conflicts = running ? (running.rangeConflicts ?? []) : await readRangeConflicts(config)
+  const conflicts = running
+    ? (running.rangeConflicts ?? [])
+    : await readRangeConflicts(toHostOptions(config))
   if (conflicts.length === 0) return [createPassedCheckResult(check, 'not used by this host')]
   const { hint } = new NavstarError('RANGE_CONFLICT', { attempt: check })
   return conflicts.map(({ message, isExcluded }) =>

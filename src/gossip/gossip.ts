@@ -29,11 +29,12 @@ import { applyKeyRotationStep, assertUsableKeyFile, readKeyIds } from './identit
 import { revocationListPathOf, revokeNode } from './identity/revocations.ts'
 import type { SignatureVerifier } from './identity/signer.ts'
 import { GossipNode, type GossipRuntimeDependencies, type UnknownPeers } from './node.ts'
+import { PeerStateDetector } from './peer-state.ts'
 import { SeedList } from './seeds.ts'
 
 export type { ClusterKeyIds, KeyRotationStep } from './identity/keyring.ts'
 export type { ObservedEviction } from './runner.ts'
-export type { Admission, JoinToken, UnknownPeers }
+export type { Admission, JoinToken }
 export {
   applyKeyRotationStep,
   assertUsableKeyFile,
@@ -43,6 +44,7 @@ export {
   issueNodeCertificate,
   JoinTokenStore,
   loadNodeId,
+  PeerStateDetector,
   parseJoinToken,
   parseSeed,
   readKeyIds,

@@ -8,6 +8,7 @@
  */
 import type { DaemonContext } from '../base/context.ts'
 import type { Table } from '../base/table.ts'
+import type { RecordSource } from '../cluster/record-source.ts'
 import { type Endpoint, isSameEndpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import type { ClusterSubkeyDeriver, Member, NodeId } from '../model/node.ts'
@@ -39,7 +40,6 @@ import {
   createEngine,
   evictMember,
   GossipEngineRunner,
-  type GossipRecordsToPublish,
   logGossipEngineEvent,
   MemberAndGossipRecordTables,
   type MemberEvictionResult,
@@ -115,7 +115,7 @@ export class GossipNode {
   readonly #tables: MemberAndGossipRecordTables
   readonly #hostProber: HostProber
   readonly #idleDetector = new HostIdleDetector()
-  #sources: readonly GossipRecordsToPublish[] = []
+  #sources: readonly RecordSource[] = []
   readonly #hintListeners = new Set<() => void>()
   readonly #goneListeners = new Set<(agent: string, from: NodeId) => void>()
   readonly #journal: GossipStateJournalFile | undefined
@@ -309,7 +309,7 @@ export class GossipNode {
    * Call it only once, with all tables. After a restart, a table's records from the previous run
    * stay published until that table has finished loading.
    */
-  publish(sources: readonly GossipRecordsToPublish[]): void {
+  publish(sources: readonly RecordSource[]): void {
     const hostProbes = { kinds: [GOSSIP_RECORD_KINDS.hostProbe], records: this.#hostProber.records }
     this.#sources = this.clusterId === undefined ? sources : [...sources, hostProbes]
     if (this.#running !== undefined)

@@ -12,6 +12,7 @@ import { NavstarError } from '../base/errors.ts'
 import type { Log } from '../base/log.ts'
 import type { Scope } from '../base/scope.ts'
 import { Table } from '../base/table.ts'
+import type { RecordSource } from '../cluster/record-source.ts'
 import type { Member, NodeId } from '../model/node.ts'
 import type {
   GossipRecordId,
@@ -388,20 +389,11 @@ export function createEngine(
 }
 
 /**
- * A table of key-value records that one component of the daemon publishes to all nodes by gossip.
- */
-export interface GossipRecordsToPublish {
-  /** The record kinds (`GOSSIP_RECORD_KINDS`) that this source publishes. No other source may use them. */
-  readonly kinds: readonly number[]
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
-}
-
-/**
  * Passes this node's records, and all later changes, to the gossip engine for publishing. Records
  * from before a restart are deleted if no component publishes records of their kind any more.
  */
 export function publishSources(
-  sources: readonly GossipRecordsToPublish[],
+  sources: readonly RecordSource[],
   runner: GossipEngineRunner,
   scope: Scope,
 ): void {

@@ -11,16 +11,13 @@
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import type { Table } from '../base/table.ts'
+import type { RecordSource } from '../cluster/record-source.ts'
 import type { HostLink } from '../kernel/host-links.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import type { NodeId } from '../model/node.ts'
-import {
-  GOSSIP_RECORD_KINDS,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-} from '../model/record.ts'
+import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
 import type { Task, TaskKey } from '../model/task.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { decodeBackendsFromGossipRecord } from './backends/codec.ts'
@@ -55,18 +52,17 @@ import {
   createLocalAddressTest,
   type ForbiddenVipRangesAndPolicy,
   indexUnavailableIpRangesByCidr,
-  parseAddressForbiddenForVips,
   readAddressesForbiddenForVips,
-  readHostReservedRanges,
 } from './vips/host-addresses.ts'
 import { openVipNameSeniority, VipNameOwners } from './vips/name-owners.ts'
+import { watchAddressesForbiddenForVips } from './vips/reserved-addresses.ts'
 
 export type { ServiceProgrammingStatus } from './balancer/balancer.ts'
 export type { BackendStatistics, DataplaneKind } from './dataplane/dataplane.ts'
 export type { DataplaneSwitcher, DataplaneSwitchResult } from './dataplane/migration.ts'
 export type { DataplaneChoice } from './dataplane/open.ts'
 export type { TaskPortVipExplanation } from './labels/local-backends.ts'
-export type { RangesForbiddenForVipsTable } from './vips/address-policy.ts'
+
 export {
   addressToUnavailableIpRange,
   DATAPLANE_PREFERENCE_ORDER,
@@ -78,12 +74,11 @@ export {
   findLoadBalancerKernelObjects,
   indexUnavailableIpRangesByCidr,
   openDataplane,
-  parseAddressForbiddenForVips,
   probeDataplanes,
   readAddressesForbiddenForVips,
-  readHostReservedRanges,
   selectDataplane,
   TenantAddressPolicy,
+  watchAddressesForbiddenForVips,
 }
 
 type BackendTable = Table<BackendRecordKey, BackendRecord>
@@ -137,10 +132,7 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
    * The gossip records that the load balancer publishes from this node, such as its lists of local
    * backends. Each item has a table of records and the record kinds that the table contains.
    */
-  readonly records: readonly {
-    readonly kinds: readonly number[]
-    readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
-  }[]
+  readonly records: readonly RecordSource[]
   /**
    * Returns errors for invalid task labels, invalid records from peers, and an unreadable
    * `address-claims.json`.

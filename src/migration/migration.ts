@@ -12,6 +12,7 @@ import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { replaceFile } from '../base/files.ts'
 import { encodeState, openStateFile } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
+import type { RecordSource } from '../cluster/record-source.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
 import type { Cidr } from '../model/cidr.ts'
 import {
@@ -139,7 +140,10 @@ const COMPARISON_INTERVAL_MS = 30_000
 
 export class Migration {
   /** The gossip record with this node's phase. */
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
+  readonly #records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
+  readonly records: readonly RecordSource[] = [
+    { kinds: [GOSSIP_RECORD_KINDS.migration], records: this.#records },
+  ]
   /** True if the nftables dataplane works on this host. */
   readonly hasNftables: boolean
   readonly #ctx: MigrationContext
@@ -162,7 +166,7 @@ export class Migration {
     this.#kernel = kernel
     this.#dataplane = new DcosNetDataplane(kernel, options.vipRanges)
     const record = { ...RECORD, value: Buffer.from(state.phase) }
-    this.records.replace(new Map([[localGossipRecordIdOf(record), record]]))
+    this.#records.replace(new Map([[localGossipRecordIdOf(record), record]]))
   }
 
   /** Protects the connections of IPVS. Call it before the load balancer starts. */

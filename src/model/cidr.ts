@@ -211,3 +211,6 @@ function parseRanges(
     return cidr === undefined ? [] : [{ name, cidr }]
   })
 }
+
+/** The name of a master's address among the unavailable ranges. */
+export const MESOS_MASTER_NAME = 'a Mesos master'

@@ -102,3 +102,8 @@ export interface MigrationCheck {
   readonly compared: { readonly vips: number; readonly backends: number; readonly names: number }
   readonly differences: readonly MigrationDifference[]
 }
+
+/** Returns the address on which the API listens while dcos-net holds the standard port. */
+export function toMigrationApiAddress(configured: string): string {
+  return configured.replace(/:62080$/, `:${MIGRATION_PORTS.api}`)
+}

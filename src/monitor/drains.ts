@@ -3,6 +3,7 @@ import * as v from 'valibot'
 import type { DaemonContext } from '../base/context.ts'
 import { openStateFile, type StateFile } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
+import type { RecordSource } from '../cluster/record-source.ts'
 import {
   type BackendRecord,
   type BackendRecordKey,
@@ -117,6 +118,9 @@ export class DrainedBackendStore {
    * has started.
    */
   readonly summary: NodeStatusPublisher = new NodeStatusPublisher()
+  readonly records: readonly RecordSource[] = [
+    { kinds: [GOSSIP_RECORD_KINDS.summary], records: this.summary.records },
+  ]
   readonly #ctx: DrainsContext
   readonly #file: StateFile<[string, Drain][]>
   readonly #drains: Map<string, Drain>

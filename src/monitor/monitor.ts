@@ -14,6 +14,7 @@ import {
   requestDrain,
 } from './drain-requests.ts'
 import { DrainedBackendStore } from './drains.ts'
+import { toPathProbes } from './health/path-probes.ts'
 import type {
   ClientFailureSources,
   GossipApiForMonitor,
@@ -47,6 +48,7 @@ export {
   requestDrain,
   serviceIdOfBackend,
   stripDomains,
+  toPathProbes,
 }
 
 export interface MonitorDependencies {

@@ -11,6 +11,7 @@
 
 import type { DaemonContext } from '../base/context.ts'
 import { Table } from '../base/table.ts'
+import type { RecordSource } from '../cluster/record-source.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
 import {
   findOwnedNftTable,
@@ -28,11 +29,7 @@ import {
   type SubnetKey,
   subnetKeyOf,
 } from '../model/network.ts'
-import {
-  GOSSIP_RECORD_KINDS,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-} from '../model/record.ts'
+import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
 import {
   type OverlayOptions,
   type SubnetDatabaseLocation,
@@ -128,15 +125,6 @@ interface OverlayDependencies
 }
 
 /**
- * The data that the overlay publishes to other nodes by gossip, such as this node's VTEP and IPsec
- * public keys. There is one table for each type of record.
- */
-export type OutgoingOverlayGossipTables = readonly {
-  readonly kinds: readonly number[]
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
-}[]
-
-/**
  * The components of overlay networking on this node: network definitions, subnet allocation, IPAM,
  * peers, tunnels and nftables rules. If DC/OS allocates the subnets, {@link DcosManagedOverlay} is
  * used instead.
@@ -151,7 +139,7 @@ export interface Overlay {
   readonly tunnel: VxlanTunnels
   readonly policy: OverlayPolicyEnforcer
   readonly fastPath: FastPath
-  readonly records: OutgoingOverlayGossipTables
+  readonly records: readonly RecordSource[]
   readonly repairs: OverlayStorageRepairLog
 }
 
@@ -359,7 +347,7 @@ interface DcosOverlayDependencies extends NodeDependencies {
 export interface DcosManagedOverlay extends Omit<OverlayNetworkAndPeerTables, 'nodeIp'> {
   /** Undefined while dcos-net programs the tunnels. */
   readonly tunnel: VxlanTunnels | undefined
-  readonly records: OutgoingOverlayGossipTables
+  readonly records: readonly RecordSource[]
 }
 
 /**

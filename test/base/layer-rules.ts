@@ -6,6 +6,8 @@ const LAYERS: Readonly<Record<string, number>> = {
   base: 1,
   kernel: 2,
   zookeeper: 2,
+  cluster: 2,
+  host: 3,
   discovery: 3,
   gossip: 3,
   l4lb: 3,

@@ -66,7 +66,6 @@ test('escapes control characters from peers, without changing the meaning of JSO
 
 test.each([
   ['status', 'status'],
-  ['services list', 'vips'],
   ['host plan', 'plan'],
   ['dns show a', 'dns/query'],
 ])('%s --node queries that node, and never falls back to local data', async (words, path) => {

@@ -1,5 +1,6 @@
 import { describe, expect, test } from 'vitest'
 import { parse } from 'yaml'
+import { toHostOptions } from '../../src/config/addresses.ts'
 import {
   addOptionsToFile,
   assertCompatibleOptions,
@@ -9,7 +10,7 @@ import {
   selectSharedOptions,
 } from '../../src/config/cluster.ts'
 import { composeConfig } from '../../src/config/config.ts'
-import { findRangeConflicts, listOwnRanges } from '../../src/daemon/host-network.ts'
+import { findRangeConflicts, listOwnRanges } from '../../src/host/host.ts'
 import {
   type Cidr,
   cidrsOverlap,
@@ -50,9 +51,7 @@ describe('the addresses of a new cluster', () => {
     (block) => {
       const options = { ...divideAddressBlock(cidr(block), 'navstar'), 'overlay-store': '/store' }
       const config = composeConfig(sourcesOf(options))
-      const ranges = listOwnRanges(config, config.overlay.networks ?? []).filter(
-        ({ kind }) => kind !== 'dns',
-      )
+      const ranges = listOwnRanges(toHostOptions(config)).filter(({ kind }) => kind !== 'dns')
       expect(ranges).toHaveLength(5)
       for (const range of ranges) {
         const others = ranges

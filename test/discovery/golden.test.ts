@@ -5,7 +5,9 @@ import { expect, test } from 'vitest'
 import { composeConfig, toDiscoveryOptions } from '../../src/config/config.ts'
 import { startDiscovery } from '../../src/discovery/discovery.ts'
 import { buildAgentIdGossipRecord } from '../../src/discovery/mesos/agent/agent-ids.ts'
+import { parseTask } from '../../src/model/vip-binding.ts'
 import { testContext } from '../context.ts'
+import { ip } from '../l4lb/records.ts'
 
 const TASK =
   '{"key":"f/t","id":"t","source":"mesos","namespace":"marathon","name":"web","phase":"running","health":"healthy","runtime":"mesos","nodeIp":"10.0.0.1","addresses":["9.0.0.5"],"ports":[{"protocol":"tcp","port":80,"vips":["/web:80"]}]}'
@@ -32,6 +34,8 @@ test('reads and writes the saved tasks in a fixed format', async () => {
   }
   const config = composeConfig({ flags, environment: {} })
   const { tasks } = await startDiscovery(ctx, toDiscoveryOptions(config))
-  await expect.poll(() => [...tasks.snapshot.rows.values()]).toEqual([JSON.parse(TASK)])
+  await expect
+    .poll(() => [...tasks.snapshot.rows.values()])
+    .toEqual([parseTask(JSON.parse(TASK), ip('10.0.0.1'))])
   await expect.poll(() => readFile(path, 'utf8')).toBe(saved)
 })

@@ -7,7 +7,10 @@ const page = readFileSync(join(import.meta.dirname, '../../docs/reference/metric
 const metrics = await collectMetrics()
 
 /** Components whose metric prefix differs from the name of their directory. */
-const PREFIXES: Readonly<Record<string, string>> = { discovery: 'mesos', monitor: 'cluster' }
+const PREFIXES: Readonly<Record<string, string>> = {
+  discovery: '(mesos|daemon_source)',
+  monitor: 'cluster',
+}
 
 test('docs/reference/metrics.md matches the metric definitions (else run: node dev/write-docs.ts)', () => {
   expect(page).toBe(renderMetrics(metrics))

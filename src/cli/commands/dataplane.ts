@@ -15,9 +15,10 @@ import { withHealth } from '../../base/health.ts'
 import { silentLog } from '../../base/log.ts'
 import { systemRandom } from '../../base/random.ts'
 import { Scope } from '../../base/scope.ts'
+import { toHostOptions } from '../../config/addresses.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../../config/config.ts'
-import { readRangesInUse } from '../../daemon/host-network.ts'
 import { startDiscovery } from '../../discovery/discovery.ts'
+import { readRangesInUse } from '../../host/host.ts'
 import { readOwnLinks } from '../../kernel/host-links.ts'
 import {
   type DataplaneSwitchResult,
@@ -226,7 +227,10 @@ async function dryRun(
     await clock.sleep(POLL_MS, { signal: scope.signal })
     for (const { status } of sources) if (status.state === 'stale') throw status.error
   } while (!sources.every((source) => source.tasks.snapshot.isComplete))
-  const options = { ...config.l4lb, rangesInUse: await readRangesInUse(config, nodeIp()) }
+  const options = {
+    ...config.l4lb,
+    rangesInUse: await readRangesInUse(toHostOptions(config), nodeIp()),
+  }
   const [{ port }, links] = [config.gossip.listen, await readOwnLinks(nodeIp())]
   const { policy: rules } = await readAddressesForbiddenForVips(options, port, links)
   const taskBackends = watchTaskBackends(ctx, {}, { tasks, policy: rules })

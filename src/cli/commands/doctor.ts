@@ -1,6 +1,5 @@
 /** `navstar doctor` runs the host checks in `src/doctor` and prints one line per result. */
 
-import { readRangeConflicts } from '../../daemon/host-network.ts'
 import type { DoctorCheckResult } from '../../doctor/check.ts'
 import { runDoctorChecks } from '../../doctor/doctor.ts'
 import {
@@ -22,7 +21,7 @@ export const doctorCommand: CliCommand = {
 }
 
 async function run(args: ParsedArgs): Promise<number> {
-  const diagnoses = await runDoctorChecks(await loadConfigWithNodeIp(args), readRangeConflicts)
+  const diagnoses = await runDoctorChecks(await loadConfigWithNodeIp(args))
   printTextOrJson(args, diagnoses, (all) => all.map(diagnosisText).join('\n'))
   return diagnoses.some(({ verdict }) => verdict === 'fail') ? 1 : 0
 }

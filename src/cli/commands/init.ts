@@ -5,6 +5,7 @@
 
 import { randomBytes } from 'node:crypto'
 import { NavstarError } from '../../base/errors.ts'
+import { toHostOptions } from '../../config/addresses.ts'
 import {
   chooseAddressBlock,
   divideAddressBlock,
@@ -12,10 +13,10 @@ import {
   type OptionTexts,
 } from '../../config/cluster.ts'
 import { composeConfig } from '../../config/config.ts'
-import { readRangesInUse } from '../../daemon/host-network.ts'
 import { findAgentSystemdUnit, findDefaultSourceAddress } from '../../discovery/discovery.ts'
 import { findHiddenDomain } from '../../dns/dns.ts'
 import { formatSeed } from '../../gossip/gossip.ts'
+import { readRangesInUse } from '../../host/host.ts'
 import { readOwnLinks } from '../../kernel/host-links.ts'
 import { type Cidr, cidrsOverlap, NON_UNICAST_RANGES, parseCidr } from '../../model/cidr.ts'
 import { type Ip, isIpv4, parseIp } from '../../model/ip.ts'
@@ -192,7 +193,7 @@ async function chooseRanges({ config, status }: HostState, range?: Cidr): Promis
     config.mesos.masters !== undefined ||
     (await findAgentSystemdUnit()) !== undefined
   if (hasMesos && range === undefined) return {}
-  const inUse = [...(await readRangesInUse(config)).snapshot.rows.values()]
+  const inUse = [...(await readRangesInUse(toHostOptions(config))).snapshot.rows.values()]
   const ranges = divideAddressBlock(chooseAddressBlock(inUse, range), NETWORK_NAME)
   const kept = [
     ...(range === undefined && (status?.vips.count ?? 0) > 0 ? ['vip-range'] : []),

@@ -7,8 +7,8 @@ import type { ForgetNodeResponse, NodeListResponse, NodeView } from '../../api/r
 import type { StatusView } from '../../api/routes/status-view.ts'
 import type { StoreView } from '../../api/routes/store.ts'
 import { toNavstarError, type UserFacingError } from '../../base/errors.ts'
-import { resolveNodeName, shortenNodeId } from '../../base/node-names.ts'
 import { formatCount } from '../../base/text.ts'
+import { resolveNodeName, shortenNodeId } from '../../cluster/node-names.ts'
 import type { ClusterNodesView, NodeRow } from '../../model/cluster-view.ts'
 import { parseNodeId } from '../../model/node.ts'
 import {

@@ -13,16 +13,17 @@ import { errorMessageOf, NavstarError, toNavstarError } from '../../base/errors.
 import { replaceFile } from '../../base/files.ts'
 import { DOCKER_IPAM_SOCKET, dockerIpamDriverNameOf } from '../../cni/config.ts'
 import type { DaemonConfig } from '../../config/config.ts'
-import { dockerNetworksMarkerPath, readOverlayBridges } from '../../daemon/docker-networks.ts'
 import { DOCKER_API_SOCKET, PODMAN_API_SOCKET } from '../../discovery/config.ts'
 import {
   applyDockerNetworkChange,
   type DockerNetworkChange,
+  dockerNetworksMarkerPath,
   type EngineSnapshot,
   isEngineDown,
   type OverlayBridge,
   planDockerNetworks,
   readEngineSnapshot,
+  readOverlayBridges,
 } from '../../discovery/discovery.ts'
 import { parseCidr } from '../../model/cidr.ts'
 import { parseNetworkNames } from './cni.ts'

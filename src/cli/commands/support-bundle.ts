@@ -16,7 +16,6 @@ import { VERSION } from '../../base/paths.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import { listEffectiveOptionValues, listRawOptionValues } from '../../config/load.ts'
 import { REDACTED_SECRET_PLACEHOLDER } from '../../config/option.ts'
-import { readRangeConflicts } from '../../daemon/host-network.ts'
 import { runDoctorChecks } from '../../doctor/doctor.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import {
@@ -142,7 +141,7 @@ async function collectContents(lenient: ConfigWithInvalidOptionsDefaulted): Prom
   // Collect the output of `navstar host plan` and `navstar doctor` sequentially. Both test the kernel's
   // support for each dataplane, and those tests should not run concurrently.
   await add('plan.json', () => loadUnappliedKernelChanges(config))
-  await add('doctor.json', () => runDoctorChecks(config, readRangeConflicts))
+  await add('doctor.json', () => runDoctorChecks(config))
   return contents
 }
 

@@ -5,12 +5,12 @@
  */
 import { suggestSpelling } from '../../base/suggest.ts'
 import { parseYaml } from '../../base/yaml.ts'
-import { parseYamlListItem, splitYamlList } from '../../base/yaml-list.ts'
 import { toDnsName } from '../../model/dns-name.ts'
 import { parseEndpoint, parseHostName } from '../../model/endpoint.ts'
 import { type Ip, isLoopback, isWildcard, parseIp } from '../../model/ip.ts'
 import { type Port, type Protocol, parsePort, parseProtocol, toPort } from '../../model/port.ts'
 import { VIP_OPTION_SYNTAX } from '../../model/vip-options.ts'
+import { parseYamlListItem, splitYamlList } from './yaml-list.ts'
 
 /** One backend of a service in the services file. */
 export interface StaticBackend {

@@ -7,13 +7,13 @@
 import { hash } from 'node:crypto'
 import { pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
+import { Table } from '../../base/table.ts'
 import {
   LAST_RANK_MS,
   type NameClaim,
   type NameSeniority,
   openNameSeniority,
-} from '../../base/name-seniority.ts'
-import { Table } from '../../base/table.ts'
+} from '../../cluster/name-seniority.ts'
 import { isHostDependentAddress } from '../../model/cidr.ts'
 import { toDnsLabel } from '../../model/dns-name.ts'
 import type { Ip } from '../../model/ip.ts'

@@ -12,7 +12,7 @@ import {
   compareNameClaims,
   LAST_RANK_MS,
   type PublishedNameClaims,
-} from '../../base/name-seniority.ts'
+} from '../../cluster/name-seniority.ts'
 import { type Ip, ipToBigint, isIpv4, writeIp } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 import { VIP_DNS_ZONE } from '../../model/vip.ts'

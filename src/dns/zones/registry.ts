@@ -13,9 +13,9 @@
 
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { ForeignRecordGuard } from '../../base/foreign-records.ts'
 import type { Table } from '../../base/table.ts'
 import { TimeSlicedWorkQueue } from '../../base/time-slice.ts'
+import { ForeignRecordGuard } from '../../cluster/foreign-records.ts'
 import { formatTransportEndpoint } from '../../model/endpoint.ts'
 import { LARGE_TASK_QUOTA_SHARE, LARGE_TASK_SIZE } from '../../model/limits.ts'
 import {

@@ -4,7 +4,7 @@
  * `navstar-dns` also answers the single label `db` with it, unless that would hide an outside name.
  */
 import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
-import { LAST_RANK_MS } from '../../base/name-seniority.ts'
+import { LAST_RANK_MS } from '../../cluster/name-seniority.ts'
 import {
   buildCnameRecords,
   type DnsNameClaim,

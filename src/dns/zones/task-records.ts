@@ -7,7 +7,7 @@
  * Mesos-DNS `records/generator.go`, `records/chains.go`
  */
 
-import { type DatedNameClaim, LAST_RANK_MS } from '../../base/name-seniority.ts'
+import { type DatedNameClaim, LAST_RANK_MS } from '../../cluster/name-seniority.ts'
 import { toDnsLabel, toDnsName } from '../../model/dns-name.ts'
 import { familyOf } from '../../model/ip.ts'
 import { MAX_LABELS_PER_NAME } from '../../model/limits.ts'

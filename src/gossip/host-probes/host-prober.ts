@@ -9,8 +9,8 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import type { DaemonContext } from '../../base/context.ts'
-import { ForeignRecordGuard } from '../../base/foreign-records.ts'
 import { Table } from '../../base/table.ts'
+import { ForeignRecordGuard } from '../../cluster/foreign-records.ts'
 import { isExternalBackend } from '../../model/backend.ts'
 import { formatTransportEndpoint } from '../../model/endpoint.ts'
 import { type Member, type NodeId, parseNodeId } from '../../model/node.ts'

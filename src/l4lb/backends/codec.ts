@@ -22,7 +22,7 @@ import { isUtf8 } from 'node:buffer'
 import { hash } from 'node:crypto'
 import { FieldReader, FieldWriter } from '../../base/bytes.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { LAST_RANK_MS } from '../../base/name-seniority.ts'
+import { LAST_RANK_MS } from '../../cluster/name-seniority.ts'
 import {
   type BackendRecord,
   type BackendRecordKey,

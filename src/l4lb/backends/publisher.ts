@@ -12,8 +12,8 @@ import { AsyncWakeupSignal, timeToNextPeriodMs } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
-import type { NameSeniority } from '../../base/name-seniority.ts'
 import { Table } from '../../base/table.ts'
+import type { NameSeniority } from '../../cluster/name-seniority.ts'
 import {
   type BackendRecord,
   type BackendRecordKey,

@@ -4,9 +4,9 @@
  * probes fail too, so one node's faulty link cannot take a backend out of rotation everywhere.
  */
 
-import { ForeignRecordGuard } from '../../base/foreign-records.ts'
 import { type Log, silentLog } from '../../base/log.ts'
 import { Table } from '../../base/table.ts'
+import { ForeignRecordGuard } from '../../cluster/foreign-records.ts'
 import { parseTransportEndpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
 import {

@@ -7,15 +7,15 @@
  */
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
+import type { Table } from '../../base/table.ts'
+import { formatList } from '../../base/text.ts'
 import {
   compareNameClaims,
   type NameClaim,
   type NameSeniority,
   openNameSeniority,
   type PublishedNameClaims,
-} from '../../base/name-seniority.ts'
-import type { Table } from '../../base/table.ts'
-import { formatList } from '../../base/text.ts'
+} from '../../cluster/name-seniority.ts'
 import { type BackendRecord, type BackendRecordKey, vipKeyOf } from '../../model/backend.ts'
 import { memberRecordVisibilityOf } from '../../model/node.ts'
 import {

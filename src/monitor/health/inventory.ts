@@ -7,8 +7,8 @@
 
 import type { Clock } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { ForeignRecordGuard } from '../../base/foreign-records.ts'
 import type { TableChange } from '../../base/table.ts'
+import { ForeignRecordGuard } from '../../cluster/foreign-records.ts'
 import {
   type BackendRecord,
   type BackendRecordKey,

@@ -4,9 +4,9 @@
  * public key.
  */
 
-import { ForeignRecordGuard } from '../../base/foreign-records.ts'
 import type { Log } from '../../base/log.ts'
 import type { Table } from '../../base/table.ts'
+import { ForeignRecordGuard } from '../../cluster/foreign-records.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
   GOSSIP_RECORD_KINDS,

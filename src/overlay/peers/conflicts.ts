@@ -8,9 +8,9 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import { NavstarError } from '../../base/errors.ts'
-import { ForeignRecordGuard } from '../../base/foreign-records.ts'
 import type { Scope } from '../../base/scope.ts'
 import { Table } from '../../base/table.ts'
+import { ForeignRecordGuard } from '../../cluster/foreign-records.ts'
 import type { Ip } from '../../model/ip.ts'
 import { deriveVtepMac, type Mac } from '../../model/mac.ts'
 import { type Network, type NetworkName, type SubnetKey, subnetKeyOf } from '../../model/network.ts'

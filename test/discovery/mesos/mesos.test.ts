@@ -49,7 +49,7 @@ describe('startMesos', () => {
         runtime: 'mesos',
         phase: 'running',
         health: 'unchecked',
-        agentIp: HOST,
+        nodeIp: HOST,
         addresses: ['172.17.0.2'],
         ports: [{ protocol: 'tcp', port: 80, hostPort: 31000, vips: ['/web:80'] }],
       },

@@ -79,7 +79,7 @@ export function setUp(options: Partial<MesosOptions> = { agentIp: AGENT_IP }): P
   const ctx = {
     clock: agent.clock,
     random: createSeededRandom(7),
-    log: { ...silentLog, warn: note, info: note },
+    log: { ...silentLog, child: () => ({ ...silentLog, warn: note, info: note }) },
     registry,
   }
   const poller = new AgentPoller(

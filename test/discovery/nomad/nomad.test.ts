@@ -3,6 +3,8 @@ import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { composeConfig, toDiscoveryOptions } from '../../../src/config/config.ts'
 import { startDiscovery } from '../../../src/discovery/discovery.ts'
+import { decodeDnsGossipPayload } from '../../../src/dns/dns.ts'
+import { publishDnsRecords } from '../../../src/dns/zones/publisher.ts'
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import { vipKeyOf } from '../../../src/model/backend.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
@@ -165,8 +167,16 @@ test.for(['web', 'shop-front-server'])(
     const nomad = await startFakeNomad({ allocations: [allocationOf({ service })] })
     const node = await start(nomad.url, { 'vip-frameworks': 'marathon' })
     await node.soon(node.backends).toEqual([`tcp/named:/${name}@marathon:80 1`])
-    const named = [...node.tasks.snapshot.rows.values()].filter(({ isNameless }) => !isNameless)
-    expect(named.map((each) => `${each.name}.${each.namespace}`)).not.toContain(`${name}.nomad`)
+    const unset = () => undefined
+    const sources = { nodeIp: unset, agentPort: unset, masters: unset, addressPolicy: RULES }
+    const { snapshot } = publishDnsRecords(testContext(), {
+      ...sources,
+      tasks: node.tasks,
+      hostName: 'h',
+    })
+    const named = [...snapshot.rows.values()].map(decodeDnsGossipPayload)
+    expect(named).toContainEqual(expect.objectContaining({ namespace: 'marathon' }))
+    expect(named).not.toContainEqual(expect.objectContaining({ name, namespace: 'nomad' }))
   },
 )
 

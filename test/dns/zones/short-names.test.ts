@@ -1,5 +1,5 @@
 import { beforeEach, expect, test } from 'vitest'
-import { NameSeniority } from '../../../src/base/name-seniority.ts'
+import { NameSeniority } from '../../../src/cluster/name-seniority.ts'
 import { type Task, taskKeyOf } from '../../../src/model/task.ts'
 import { ip, port, task } from '../../l4lb/records.ts'
 import { DnsTestCluster } from './named-cluster.ts'

@@ -96,7 +96,7 @@ describe('a task', () => {
     (namespace) => {
       const vips = [`${LONG}:80`]
       const ports: ReportedTask['ports'] = [{ protocol: 'tcp', port: port(80), name: LONG, vips }]
-      const overrides = { name: `${LONG}b`, agentId: LONG, namespace, ports }
+      const overrides = { name: `${LONG}b`, mesos: { agentId: LONG }, namespace, ports }
       cluster.node.run(instance(1, { ...overrides, addresses: [ip('10.0.0.1')] }))
       const names = cluster.entriesOf('aaa').flatMap(({ key }) => {
         const [name = '', type] = key.split(' ')
@@ -114,7 +114,7 @@ describe('a task', () => {
 
 describe('Mesos-DNS names', () => {
   /** **Source:** Mesos-DNS `records/generator_test.go` (hashString of `test` is `iffe9`) */
-  const overrides = { name: 'liquor-store', id: 'test', agentId: 'ABC-S1' }
+  const overrides = { name: 'liquor-store', id: 'test', mesos: { agentId: 'ABC-S1' } }
   const ports: ReportedTask['ports'] = [
     { protocol: 'tcp', port: port(80), hostPort: port(31_080), name: 'http', vips: [] },
     { protocol: 'udp', port: port(53), vips: [] },

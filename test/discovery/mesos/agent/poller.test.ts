@@ -152,7 +152,7 @@ describe('the agent’s address', () => {
     await agent.clock.advance(5000)
     await poll()
     expect(poller.agentIp()).toBe('10.0.0.2')
-    expect([...poller.tasks.snapshot.rows.values()]).toMatchObject([{ agentIp: '10.0.0.2' }])
+    expect([...poller.tasks.snapshot.rows.values()]).toMatchObject([{ nodeIp: '10.0.0.2' }])
   })
 
   test('is requested once, and again after a failure', async () => {
@@ -170,7 +170,7 @@ describe('the agent’s address', () => {
     agent.hostname = '10.0.0.2'
     await poll()
     const rows = [...poller.tasks.snapshot.rows.values()]
-    expect(rows).toMatchObject([{ agentIp: '10.0.0.2' }])
+    expect(rows).toMatchObject([{ nodeIp: '10.0.0.2' }])
     // After a DNS failure, the known address stays in use.
     agent.state = unreachable()
     await poll()
@@ -231,6 +231,7 @@ describe('an invalid object', () => {
         message: 'skipped invalid object in mesos agent state',
         fields: { owner: 'f-0001/bad.1', error: { code: 'TASK_INVALID' } },
       },
+      { message: 'task source changed state' },
     ])
     expect(poller.skipped).toHaveLength(1)
     expect(poller.tasks.snapshot.rows.size).toBe(2)
@@ -245,7 +246,7 @@ describe('an invalid object', () => {
     expect(await skippedNow()).toBe(0)
   })
 
-  test('failures are logged once per code and counted each time', async () => {
+  test('failures are logged once per cause and counted each time', async () => {
     const { agent, registry, lines, poll } = setUp()
     agent.state = unreachable()
     for (let index = 0; index < 3; index++) await poll()
@@ -254,9 +255,9 @@ describe('an invalid object', () => {
     agent.state = stateOf()
     await poll()
     expect(lines.map(({ message }) => message)).toEqual([
-      'failed to poll mesos agent, keeping last known tasks',
-      'failed to poll mesos agent, keeping last known tasks',
-      'mesos agent recovered',
+      'failed to read task source, keeping last known tasks',
+      'failed to read task source, keeping last known tasks',
+      'task source changed state',
     ])
     const code = 'MESOS_UNREACHABLE'
     expect(await sumMetric(registry, 'navstar_mesos_errors_total', { code })).toBe(3)

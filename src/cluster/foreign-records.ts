@@ -4,13 +4,14 @@
  * because the record is saved. The guard turns every failure into a `RECORD_INVALID` error that
  * affects only that record.
  */
+
+import { NavstarError } from '../base/errors.ts'
+import type { Log } from '../base/log.ts'
 import {
   type GossipRecordId,
   type LocalGossipRecord,
   parseGossipRecordId,
 } from '../model/record.ts'
-import { NavstarError } from './errors.ts'
-import type { Log } from './log.ts'
 
 /**
  * The most errors that a guard stores and reports. Without a limit, a peer that uses a newer format

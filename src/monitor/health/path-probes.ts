@@ -1,15 +1,24 @@
 /** Lets the monitor ping peers on the path that tasks use: the tunnel if there is one, or else the underlay. */
-import type { DaemonComponents } from '../api/components.ts'
-import { sendProbe } from '../kernel/probe.ts'
-import { parseIp } from '../model/ip.ts'
-import type { MonitorDependencies } from '../monitor/monitor.ts'
+
+import type { Table } from '../../base/table.ts'
+import { sendProbe } from '../../kernel/probe.ts'
+import { parseIp } from '../../model/ip.ts'
+import type { Network, NetworkName, Vtep } from '../../model/network.ts'
+import type { NodeId } from '../../model/node.ts'
+import type { PathProbes } from '../inputs.ts'
 
 const TIMEOUT_MS = 400
 /** The largest IP packet. The MTU of the loopback interface is larger. */
 const MAX_PACKET_BYTES = 65_535
 const DISCARD_PORT = 9
 
-export function toPathProbes({ topology }: DaemonComponents): MonitorDependencies['paths'] {
+/** The overlay, if this node has one. */
+export interface Tunnels {
+  readonly networks: Table<NetworkName, Network>
+  readonly vteps: Table<NodeId, Vtep>
+}
+
+export function toPathProbes(topology: Tunnels | undefined): PathProbes {
   return {
     async find(node, host) {
       const networks = [...(topology?.networks.snapshot.rows.values() ?? [])]

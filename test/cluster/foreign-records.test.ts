@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { ForeignRecordGuard } from '../../src/base/foreign-records.ts'
+import { ForeignRecordGuard } from '../../src/cluster/foreign-records.ts'
 import { buildGlobalGossipRecordId, localGossipRecordIdOf } from '../../src/model/record.ts'
 import { nodeId } from '../l4lb/records.ts'
 

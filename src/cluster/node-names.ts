@@ -2,11 +2,12 @@
  * Resolves the name of a node, for every argument that takes one. It accepts each form that any
  * output prints: the id, a prefix of the id, the address with or without a port, and the hostname.
  */
+
+import { NavstarError } from '../base/errors.ts'
+import { suggestName } from '../base/suggest.ts'
+import { formatList } from '../base/text.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import type { MemberState } from '../model/node.ts'
-import { NavstarError } from './errors.ts'
-import { suggestName } from './suggest.ts'
-import { formatList } from './text.ts'
 
 /** The names of a node. */
 export interface NamedNode {

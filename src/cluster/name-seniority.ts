@@ -1,11 +1,11 @@
 import * as v from 'valibot'
+import type { Clock } from '../base/clock.ts'
+import type { DaemonContext } from '../base/context.ts'
+import { nonNegativeIntegerSchema } from '../base/schema.ts'
+import { openStateFile } from '../base/state-files.ts'
+import type { Table } from '../base/table.ts'
 import type { NodeId } from '../model/node.ts'
 import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
-import type { Clock } from './clock.ts'
-import type { DaemonContext } from './context.ts'
-import { nonNegativeIntegerSchema } from './schema.ts'
-import { openStateFile } from './state-files.ts'
-import type { Table } from './table.ts'
 
 /** Stands for the time of a claim that has none, such as a PTR record or a malformed record. */
 export const LAST_RANK_MS: number = Number.MAX_SAFE_INTEGER

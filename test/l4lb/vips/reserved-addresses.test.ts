@@ -1,27 +1,28 @@
 import { expect, test, vi } from 'vitest'
-import { Table } from '../../src/base/table.ts'
-import { composeConfig } from '../../src/config/config.ts'
-import { watchAddressesForbiddenForVips } from '../../src/daemon/reserved-addresses.ts'
-import { encodeDnsGossipPayload } from '../../src/dns/zones/codec.ts'
-import type { Gossip } from '../../src/gossip/gossip.ts'
-import type { HostLink } from '../../src/kernel/host-links.ts'
-import { readAddressesForbiddenForVips } from '../../src/l4lb/vips/host-addresses.ts'
-import type { Network, NetworkName } from '../../src/model/network.ts'
-import type { Member } from '../../src/model/node.ts'
+import { Table } from '../../../src/base/table.ts'
+import { listServers } from '../../../src/config/addresses.ts'
+import { composeConfig } from '../../../src/config/config.ts'
+import { watchMasterAddresses } from '../../../src/dns/dns.ts'
+import { encodeDnsGossipPayload } from '../../../src/dns/zones/codec.ts'
+import type { Gossip } from '../../../src/gossip/gossip.ts'
+import type { HostLink } from '../../../src/kernel/host-links.ts'
+import { readAddressesForbiddenForVips } from '../../../src/l4lb/vips/host-addresses.ts'
+import { watchAddressesForbiddenForVips } from '../../../src/l4lb/vips/reserved-addresses.ts'
+import type { Network, NetworkName } from '../../../src/model/network.ts'
+import type { Member } from '../../../src/model/node.ts'
 import {
   buildGlobalGossipRecordId,
   type GossipRecordWithOrigin,
   localGossipRecordIdOf,
-} from '../../src/model/record.ts'
-import { VirtualClock } from '../../testbed/fakes/clock.ts'
-import { testContext } from '../context.ts'
-import { hostLinks } from '../kernel/links.ts'
-import { ip, nodeId } from '../l4lb/records.ts'
+} from '../../../src/model/record.ts'
+import { VirtualClock } from '../../../testbed/fakes/clock.ts'
+import { testContext } from '../../context.ts'
+import { hostLinks } from '../../kernel/links.ts'
+import { ip, nodeId } from '../records.ts'
 
 test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken while they are theirs', async () => {
   const flags = {
     masters: 'zk://10.50.0.1:2181,[fd50::1]:2181/mesos',
-    'dns-upstream': '10.50.0.2',
     mesos: 'http://127.0.0.1:5051',
   }
   const config = composeConfig({ environment: {}, flags })
@@ -34,10 +35,17 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
   const records: Gossip['records'] = new Table()
   const networks: Table<NetworkName, Network> = new Table()
   const clock = new VirtualClock()
-  const masters = { status: () => ({ leader: { leader: 'http://[fd50::2]:5050' } }) } as never
   const links = new Table<string, HostLink>()
-  const sources = { config, links, gossip: { members, records }, masters, networks }
-  watchAddressesForbiddenForVips(testContext(clock), taken, sources)
+  const ctx = testContext(clock)
+  watchAddressesForbiddenForVips(ctx, taken, {
+    members,
+    links,
+    networks,
+    masters: watchMasterAddresses(ctx.scope, records),
+    vtepRanges: [],
+    resolvers: ['10.50.0.2:53'],
+    listServers: () => listServers(config, 'http://[fd50::2]:5050'),
+  })
   const [node, network] = [nodeId(7), 'web' as NetworkName]
   const cidr = { base: ip('10.60.0.0'), prefixLength: 16 }
   members.update([[node, { endpoint: { address: ip('10.50.0.3') } } as Member]])

@@ -1,10 +1,10 @@
 import { expect, test } from 'vitest'
-import { parseYaml } from '../../src/base/yaml.ts'
+import { parseYaml } from '../../../src/base/yaml.ts'
 import {
   parseSimpleYamlListItem,
   parseYamlListItem,
   splitYamlList,
-} from '../../src/base/yaml-list.ts'
+} from '../../../src/discovery/file/yaml-list.ts'
 
 const NOTATIONS = [
   `# pools\n---\nlist: # all\n  - name: web # one\n    port: 80\n\n    to: [10.0.0.5:80, '[fd00::6]:80']\n    check: http /up\n  - name: db\n`,

@@ -7,10 +7,10 @@
  * traffic. An IPAM driver cannot supply routes, so the daemon adds them in the container's network
  * namespace. They disappear with the interface.
  */
-import { openNamespace } from '../kernel/namespace.ts'
-import type { LinkAddress, Route, RoutingRule } from '../kernel/routes.ts'
-import { type Cidr, cidrContains, formatCidr, parseCidr, toHostPrefix } from '../model/cidr.ts'
-import { familyOf, type Ip, ipFromBigint, ipToBigint } from '../model/ip.ts'
+import { openNamespace } from '../../kernel/namespace.ts'
+import type { LinkAddress, Route, RoutingRule } from '../../kernel/routes.ts'
+import { type Cidr, cidrContains, formatCidr, parseCidr, toHostPrefix } from '../../model/cidr.ts'
+import { familyOf, type Ip, ipFromBigint, ipToBigint } from '../../model/ip.ts'
 
 /** **Source:** `include/uapi/linux/rtnetlink.h` */
 const STATIC_UNICAST = { protocol: 4, scope: 0, type: 1 } as const

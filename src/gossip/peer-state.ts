@@ -13,11 +13,12 @@
  */
 import { pollUntil } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
-import type { DnsComponent } from '../dns/dns.ts'
-import type { Gossip, UnknownPeers } from '../gossip/gossip.ts'
+import type { Table } from '../base/table.ts'
 import { countPermanentNeighbours } from '../kernel/procfs.ts'
-import type { LoadBalancer } from '../l4lb/l4lb.ts'
+import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { Ip } from '../model/ip.ts'
+import type { Member, NodeId } from '../model/node.ts'
+import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
 
 const POLL_MS = 250
 /** The names of the overlay's VXLAN devices, on which each peer has a permanent neighbour entry. */
@@ -28,13 +29,24 @@ const AGENT_NAME = /\.agentip\.|^slave\.mesos$/
 const CONTAINER_NAME = /\.containerip\./
 
 interface HostComponents {
-  readonly gossip: Gossip
-  readonly l4lb: LoadBalancer
-  readonly dns: DnsComponent
+  readonly gossip: {
+    readonly clusterId: string | undefined
+    readonly members: Table<NodeId, Member>
+    readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+  }
+  readonly l4lb: {
+    readonly backends: Table<BackendRecordKey, BackendRecord>
+    readonly inherited: { unexplainedRemoteBackends(): readonly { readonly address: Ip }[] }
+  }
+  readonly dns: {
+    wasStandalone(): boolean
+    hasUnexplainedRecords(): boolean
+    inheritedAddressesOf(name: RegExp): ReadonlySet<Ip>
+  }
 }
 
 /** Compares the entries that an earlier daemon left on this host with the known members. */
-export class PeerStateDetector implements UnknownPeers {
+export class PeerStateDetector {
   readonly #noPeerState = Promise.withResolvers<void>()
   /** The addresses of all members since start-up, including members that were evicted since. */
   readonly #memberAddresses = new Set<Ip>()
@@ -64,7 +76,7 @@ export class PeerStateDetector implements UnknownPeers {
   /** Collects the members' addresses until the node has the cluster's complete state. */
   watchMembers(
     { scope }: Pick<DaemonContext, 'scope'>,
-    { members }: Pick<Gossip, 'members'>,
+    { members }: Pick<HostComponents['gossip'], 'members'>,
   ): void {
     for (const { endpoint } of members.snapshot.rows.values())
       this.#memberAddresses.add(endpoint.address)

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
-import { getMesosMasterAddresses } from '../../src/daemon/dns-records.ts'
-import type { MasterWatcher } from '../../src/discovery/discovery.ts'
+import type { MasterWatcher } from '../../../src/discovery/discovery.ts'
+import { getMesosMasterAddresses } from '../../../src/discovery/mesos/addresses.ts'
 
 test.for([
   [

@@ -6,7 +6,7 @@
  * These functions never report an error. They return undefined for any text whose meaning could
  * differ from the library's, and the caller then passes the whole file to `parseYaml`.
  */
-import { parseYaml } from './yaml.ts'
+import { parseYaml } from '../../base/yaml.ts'
 
 /**
  * Returns the text of each item of the list under `key`, which must be the file's only key. The list

@@ -1,7 +1,8 @@
 import { expect, test } from 'vitest'
 import { Table } from '../../src/base/table.ts'
-import { findRangeConflicts, listOwnRanges, reservePorts } from '../../src/daemon/host-network.ts'
-import { DNS_DEFAULTS } from '../../src/dns/config.ts'
+import { toHostOptions } from '../../src/config/addresses.ts'
+import { composeConfig } from '../../src/config/config.ts'
+import { findRangeConflicts, listOwnRanges, reservePorts } from '../../src/host/host.ts'
 import { L4LB_DEFAULTS } from '../../src/l4lb/config.ts'
 import {
   removeServicesInHostNetworks,
@@ -50,7 +51,10 @@ test.each([
   ['route', '44.0.0.0/8', []],
 ] as const)('a %s at %s gives conflicts that are excluded: %j', (kind, text, expected) => {
   const overlay = { ...OVERLAY_DEFAULTS, store: { kind: 'mesos' } } as const
-  const ranges = listOwnRanges({ l4lb: L4LB_DEFAULTS, dns: DNS_DEFAULTS, overlay }, [])
+  const ranges = listOwnRanges(
+    toHostOptions({ ...composeConfig({ flags: {}, environment: {} }), overlay }),
+    [],
+  )
   const conflicts = findRangeConflicts(ranges, [used(kind, text)])
   expect(conflicts.map(({ isExcluded }) => isExcluded)).toEqual(expected)
 })
@@ -72,6 +76,6 @@ test('a VIP inside a network of the host is not served, but one with a host rout
 test('reserves ports in addition to those of the operator', async () => {
   const name = 'ipv4/ip_local_reserved_ports'
   const sysctls = new FakeSysctls({ [name]: '8080,62000-62999' })
-  await reservePorts(sysctls, { tcp: [62_501, 0], udp: [62_501, 64_000] })
+  await reservePorts(sysctls, [62_501, 0, 62_501, 64_000])
   expect((await sysctls.read([name])).get(name)).toBe('8080,62000-62999,64000')
 })

@@ -9,38 +9,37 @@
  */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
-import { AsyncWakeupSignal } from '../base/clock.ts'
-import type { DaemonContext } from '../base/context.ts'
-import { type NavstarError, toNavstarError } from '../base/errors.ts'
-import type { Table } from '../base/table.ts'
-import { type CniOptions, dockerIpamDriverNameOf } from '../cni/config.ts'
-import {
-  applyDockerNetworkChange,
-  type ContainerTaskSource,
-  type EngineSnapshot,
-  listDockerEndpointAddresses,
-  listDockerNetworks,
-  type OverlayBridge,
-  planDockerNetworks,
-} from '../discovery/discovery.ts'
-import { openNamespace } from '../kernel/namespace.ts'
-import { isUsablePrefix } from '../kernel/procfs.ts'
+import { AsyncWakeupSignal } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
+import { type NavstarError, toNavstarError } from '../../base/errors.ts'
+import type { Table } from '../../base/table.ts'
+import { openNamespace } from '../../kernel/namespace.ts'
+import { isUsablePrefix } from '../../kernel/procfs.ts'
 import {
   type AttachedContainerInterface,
   type ContainerInterfaceKey,
   type ContainerIpam,
   containerInterfaceKeyOf,
-} from '../model/attachment.ts'
-import type { Cidr } from '../model/cidr.ts'
-import type { Ip } from '../model/ip.ts'
+} from '../../model/attachment.ts'
+import type { Cidr } from '../../model/cidr.ts'
+import type { Ip } from '../../model/ip.ts'
 import {
   bridgeNameOf,
   type Network,
   type NetworkName,
   type NodeSubnet,
   type SubnetKey,
-} from '../model/network.ts'
+} from '../../model/network.ts'
+import { listNetworks as listDockerNetworks } from './api.ts'
 import { routeOverlayInContainer } from './container-routes.ts'
+import type { ContainerTaskSource } from './docker.ts'
+import type { EngineSnapshot } from './engine.ts'
+import {
+  applyDockerNetworkChange,
+  listDockerEndpointAddresses,
+  type OverlayBridge,
+  planDockerNetworks,
+} from './networks.ts'
 
 /** Returns the file whose presence tells the daemon to maintain the Docker networks. */
 export function dockerNetworksMarkerPath(stateDirectory: string): string {
@@ -91,17 +90,14 @@ export class DockerNetworkKeeper {
   #latest: EngineSnapshot | undefined
   #problems: readonly NavstarError[] = []
 
-  constructor(
-    ctx: KeeperContext,
-    { dockerSocketPath = '' }: CniOptions,
-    deps: DockerNetworkDependencies,
-  ) {
+  /** @param driver the name of navstar's IPAM driver, or undefined if it is disabled */
+  constructor(ctx: KeeperContext, driver: string | undefined, deps: DockerNetworkDependencies) {
     const { clock, scope } = ctx
     const { docker, networks, ownSubnets, addresses } = deps
     this.#ctx = { ...ctx, log: ctx.log.child('docker') }
     this.#deps = deps
-    this.#driver = dockerIpamDriverNameOf(dockerSocketPath)
-    if (dockerSocketPath === '') return
+    this.#driver = driver ?? ''
+    if (driver === undefined) return
     const wakeup = new AsyncWakeupSignal()
     docker.onCompared = (snapshot) => {
       if (snapshot.facts.isPodman) return

@@ -1,15 +1,15 @@
 import { beforeEach, expect, test } from 'vitest'
-import { Scope } from '../../src/base/scope.ts'
-import { Table } from '../../src/base/table.ts'
-import { forwardMesosAgentEvents } from '../../src/daemon/mesos-hints.ts'
-import type { AgentEvent, MasterWatcher } from '../../src/discovery/discovery.ts'
-import { buildAgentIdGossipRecord } from '../../src/discovery/mesos/agent/agent-ids.ts'
-import type { NodeId } from '../../src/model/node.ts'
+import { Scope } from '../../../src/base/scope.ts'
+import { Table } from '../../../src/base/table.ts'
+import type { AgentEvent, MasterWatcher } from '../../../src/discovery/discovery.ts'
+import { buildAgentIdGossipRecord } from '../../../src/discovery/mesos/agent/agent-ids.ts'
+import { forwardMesosAgentEvents } from '../../../src/discovery/mesos/hints.ts'
+import type { NodeId } from '../../../src/model/node.ts'
 import {
   buildGlobalGossipRecordId,
   type GossipRecordId,
   type GossipRecordWithOrigin,
-} from '../../src/model/record.ts'
+} from '../../../src/model/record.ts'
 
 const [SELF, OTHER, TWIN] = ['a', 'b', 'c'].map((digit) => digit.repeat(32) as NodeId)
 

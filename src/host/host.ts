@@ -14,38 +14,26 @@ import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { runLoop } from '../base/health.ts'
 import { lookUpAddresses } from '../base/net.ts'
 import { replaceRowsSkippingUnchanged, Table } from '../base/table.ts'
-import type { DaemonConfig } from '../config/config.ts'
-import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
-import { DNS_ROUTE_PROTOCOL, listHostResolverAddresses } from '../dns/dns.ts'
 import { DCOS_LINKS, type HostLink, mayChangeLinks, readLinks } from '../kernel/host-links.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
 import { NAVSTAR_ROUTE_PROTOCOLS, type RtnetlinkApi } from '../kernel/routes.ts'
 import type { SysctlApi } from '../kernel/sysctls.ts'
-import type { RangesForbiddenForVipsTable } from '../l4lb/l4lb.ts'
 import {
   type Cidr,
   cidrContains,
   cidrsOverlap,
   findUsedParts,
   formatCidr,
+  MESOS_MASTER_NAME,
   parseCidr,
   type RangeConflict,
   type RangeInUse,
   toHostPrefix,
+  type UnavailableIpRange,
 } from '../model/cidr.ts'
-import { parseEndpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
-import { isPassivePhase } from '../model/migration.ts'
 import type { Network, NetworkName } from '../model/network.ts'
-import { listOwnPorts, listServers, MESOS_MASTER_NAME } from './reserved-addresses.ts'
-
-/** One of navstar's ranges, with a name for operators such as `the VIP range`. */
-interface OwnRange {
-  readonly name: string
-  readonly cidr: Cidr
-  /** `vtep` and `dns` are claimed whole. The parts in use are excluded from the other kinds. */
-  readonly kind: 'vip' | 'overlay' | 'vtep' | 'dns'
-}
+import type { HostOptions, OwnRange } from './config.ts'
 
 const SCOPE_UNIVERSE = 0
 const TYPE_UNICAST = 1
@@ -103,56 +91,31 @@ function toServer(name: string, address: Ip): RangeInUse {
   return { name, cidr: toHostPrefix(address), kind: 'server' }
 }
 
-async function readResolvers({ dns }: DaemonConfig): Promise<readonly RangeInUse[]> {
-  const configured = (dns.upstreams ?? []).flatMap(
-    ({ server }) => parseEndpoint(server, DNS_PORT)?.address ?? [],
-  )
-  return [...configured, ...(await listHostResolverAddresses(dns))]
-    .filter((address) => !WELL_KNOWN_DNS_LISTEN_ADDRESSES.includes(address))
-    .map((address) => toServer('a resolver', address))
+async function readResolvers(options: HostOptions): Promise<readonly RangeInUse[]> {
+  return (await options.readResolvers()).map((address) => toServer('a resolver', address))
 }
 
 /** Returns the seeds, masters and ZooKeeper servers. A name that does not resolve in time is skipped. */
-async function readConfiguredServers(config: DaemonConfig): Promise<readonly RangeInUse[]> {
-  const servers = listServers({ config, masters: undefined }).map(async ({ name, host }) =>
+async function readConfiguredServers(options: HostOptions): Promise<readonly RangeInUse[]> {
+  const servers = options.servers.map(async ({ name, host }) =>
     (await lookUpAddresses(host)).map((address) => toServer(name, address)),
   )
-  const { seeds, seedNames = [] } = config.gossip
-  const named = await Promise.all(seedNames.map(({ host }) => lookUpAddresses(host)))
-  const nodes = [...seeds.map(({ address }) => address), ...named.flat()].map(
-    (address): RangeInUse => ({ ...toServer('a seed', address), kind: 'node' }),
-  )
+  const seeds = await Promise.all(options.seeds.map((host) => lookUpAddresses(host)))
+  const nodes = seeds
+    .flat()
+    .map((address): RangeInUse => ({ ...toServer('a seed', address), kind: 'node' }))
   return [...(await Promise.all(servers)).flat(), ...nodes]
 }
 
-/** Lists the ranges that navstar claims with this configuration and these overlay networks. */
+/** Lists the ranges that navstar claims with these options and overlay networks. */
 export function listOwnRanges(
-  { l4lb, overlay, dns }: Pick<DaemonConfig, 'l4lb' | 'overlay' | 'dns'>,
-  networks: Iterable<Pick<Network, 'name' | 'ranges'>>,
+  options: HostOptions,
+  networks: Iterable<HostOptions['networks'][number]> = options.networks,
 ): readonly OwnRange[] {
-  const label = (kind: OwnRange['kind'], name: string, ranges: readonly Cidr[]) =>
-    ranges.map((cidr) => ({ kind, name, cidr }))
-  // DNS adds all of its well-known addresses to the host if it listens on one of them.
-  const hasWellKnown = dns.listen.some((text) =>
-    WELL_KNOWN_DNS_LISTEN_ADDRESSES.some((each) => each === parseEndpoint(text, DNS_PORT)?.address),
+  const overlay = [...networks].flatMap(({ name, ranges }) =>
+    ranges.map(({ cidr }): OwnRange => ({ kind: 'overlay', name: `network ${name}`, cidr })),
   )
-  const dnsAddresses = hasWellKnown ? WELL_KNOWN_DNS_LISTEN_ADDRESSES.map(toHostPrefix) : []
-  return [
-    ...label('vip', 'the VIP range', l4lb.ranges),
-    ...label(
-      'vtep',
-      'the VTEP range',
-      overlay.store ? [overlay.vtepRange, overlay.vtepRange6] : [],
-    ),
-    ...label('dns', 'the DNS address', dnsAddresses),
-    ...[...networks].flatMap(({ name, ranges }) =>
-      label(
-        'overlay',
-        `network ${name}`,
-        ranges.map(({ cidr }) => cidr),
-      ),
-    ),
-  ]
+  return [...options.ranges, ...overlay]
 }
 
 /** Describes each overlap between navstar's ranges and the addresses in use. */
@@ -193,24 +156,22 @@ function findNetworksAround(address: Cidr, inUse: readonly RangeInUse[]): readon
 }
 
 /** Compares the configured ranges with this host, without a daemon. */
-export async function readRangeConflicts(config: DaemonConfig): Promise<readonly RangeConflict[]> {
-  const { rows } = (await readRangesInUse(config)).snapshot
-  return findRangeConflicts(listOwnRanges(config, config.overlay.networks ?? []), [
-    ...rows.values(),
-  ])
+export async function readRangeConflicts(options: HostOptions): Promise<readonly RangeConflict[]> {
+  const { rows } = (await readRangesInUse(options)).snapshot
+  return findRangeConflicts(listOwnRanges(options), [...rows.values()])
 }
 
 /** Reads the addresses that this host uses once, without a daemon. */
 export async function readRangesInUse(
-  config: DaemonConfig,
+  options: HostOptions,
   nodeIp?: Ip,
 ): Promise<Table<string, RangeInUse>> {
   const kernel = await openNamespace()
   try {
     const links = await readLinks(kernel.routes, nodeIp)
     const inUse = [
-      ...(await readResolvers(config)),
-      ...(await readConfiguredServers(config)),
+      ...(await readResolvers(options)),
+      ...(await readConfiguredServers(options)),
       ...(await readLinksAndRoutesInUse(kernel.routes, links, nodeIp)),
     ]
     const table = new Table<string, RangeInUse>()
@@ -232,7 +193,7 @@ interface ClusterSources {
   readonly nodeIp: () => Ip | undefined
   readonly networks: Table<NetworkName, Network> | undefined
   /** Contains the addresses of the current Mesos masters, among others. */
-  readonly reserved: RangesForbiddenForVipsTable
+  readonly reserved: Table<string, UnavailableIpRange>
 }
 
 /** Tracks the addresses that this host needs, and their conflicts with navstar's ranges. */
@@ -241,7 +202,7 @@ export class HostAddressWatcher {
   readonly inUse: Table<string, RangeInUse> = new Table()
   /** The links by name, without bridge ports, which change with every container. */
   readonly links: Table<string, HostLink> = new Table()
-  readonly #config: DaemonConfig
+  readonly #options: HostOptions
   readonly #kernel: NetworkNamespaceHandle
   #sources: ClusterSources | undefined
   #servers: readonly RangeInUse[] = []
@@ -249,8 +210,8 @@ export class HostAddressWatcher {
   #isKernelStale = true
   #logged: readonly string[] = []
 
-  private constructor(config: DaemonConfig, kernel: NetworkNamespaceHandle) {
-    this.#config = config
+  private constructor(options: HostOptions, kernel: NetworkNamespaceHandle) {
+    this.#options = options
     this.#kernel = kernel
   }
 
@@ -262,19 +223,19 @@ export class HostAddressWatcher {
    */
   static async open(
     { scope, log }: Pick<DaemonContext, 'scope' | 'log'>,
-    config: DaemonConfig,
+    options: HostOptions,
   ): Promise<HostAddressWatcher> {
     const kernel = scope.own(await openNamespace())
-    const watcher = new HostAddressWatcher(config, kernel)
-    watcher.#servers = await readConfiguredServers(config)
+    const watcher = new HostAddressWatcher(options, kernel)
+    watcher.#servers = await readConfiguredServers(options)
     await watcher.#update()
     const isInstalled = {
       vip: true,
       overlay: true,
       vtep: (await kernel.routes.links()).some(({ name }) => /^vtep\d/.test(name)),
-      dns: (await kernel.routes.routes(DNS_ROUTE_PROTOCOL)).length > 0,
+      dns: (await kernel.routes.routes(options.dnsRouteProtocol)).length > 0,
     }
-    const added = listOwnRanges(config, []).filter(({ kind }) => !isInstalled[kind])
+    const added = options.ranges.filter(({ kind }) => !isInstalled[kind])
     const inUse = [...watcher.inUse.snapshot.rows.values()]
     // A route around the VTEP range is only reported, because the site may not use that part of it.
     const exceptRoutes = inUse.filter(({ kind }) => kind !== 'route')
@@ -285,8 +246,7 @@ export class HostAddressWatcher {
       const cause = fatal.map(({ message }) => message).join('; ')
       throw new NavstarError('RANGE_CONFLICT', { attempt: 'start on this host', cause })
     }
-    if (isPassivePhase(config.l4lb.migration)) return watcher
-    await reservePorts(kernel.sysctls, listOwnPorts(config)).catch((error) =>
+    await reservePorts(kernel.sysctls, options.ports).catch((error) =>
       log.warn('failed to reserve ports against ephemeral use', { cause: errorMessageOf(error) }),
     )
     return watcher
@@ -359,7 +319,7 @@ export class HostAddressWatcher {
   }
 
   #ownRanges(): readonly OwnRange[] {
-    return listOwnRanges(this.#config, this.#sources?.networks?.snapshot.rows.values() ?? [])
+    return listOwnRanges(this.#options, this.#sources?.networks?.snapshot.rows.values() ?? [])
   }
 
   async #update(): Promise<void> {
@@ -379,7 +339,7 @@ export class HostAddressWatcher {
         throw error
       })
     }
-    const all = [...(await readResolvers(this.#config)), ...this.#servers, ...this.#linksAndRoutes]
+    const all = [...(await readResolvers(this.#options)), ...this.#servers, ...this.#linksAndRoutes]
     replaceRowsSkippingUnchanged(this.inUse, indexByPrefix(all))
   }
 }
@@ -392,10 +352,7 @@ const RESERVED_PORTS_SYSCTL = 'ipv4/ip_local_reserved_ports'
  *
  * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`
  */
-export async function reservePorts(
-  sysctls: SysctlApi,
-  { tcp, udp }: ReturnType<typeof listOwnPorts>,
-): Promise<void> {
+export async function reservePorts(sysctls: SysctlApi, ports: readonly number[]): Promise<void> {
   const text = (await sysctls.read([RESERVED_PORTS_SYSCTL])).get(RESERVED_PORTS_SYSCTL)
   if (text === undefined) return
   const entries = text.split(',').filter((entry) => entry !== '')
@@ -404,7 +361,7 @@ export async function reservePorts(
       const [first = 0, last = first] = entry.split('-').map(Number)
       return first <= port && port <= last
     })
-  const missing = [...new Set([...tcp, ...udp])].filter((port) => port !== 0 && !isReserved(port))
+  const missing = [...new Set(ports)].filter((port) => port !== 0 && !isReserved(port))
   if (missing.length > 0)
     await sysctls.write(RESERVED_PORTS_SYSCTL, [...entries, ...missing].join(','))
 }

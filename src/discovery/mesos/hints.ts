@@ -5,17 +5,29 @@
  * the gossip records and send it a hint: a message that makes it poll its agent immediately.
  * Duplicate hints are harmless, and a lost hint only delays the update until the next regular poll.
  */
-import type { DaemonContext } from '../base/context.ts'
-import {
-  indexNodesByMesosAgentId,
-  type LocalMesosAgent,
-  type ServiceDiscoveryComponent,
-} from '../discovery/discovery.ts'
-import type { Gossip } from '../gossip/gossip.ts'
+
+import type { DaemonContext } from '../../base/context.ts'
+import type { Table } from '../../base/table.ts'
+import type { NodeId } from '../../model/node.ts'
+import type { GossipRecordId, GossipRecordWithOrigin } from '../../model/record.ts'
+import { indexNodesByMesosAgentId } from './agent/agent-ids.ts'
+import type { AgentEvent } from './master/events.ts'
+import type { LocalMesosAgent, MasterWatcher } from './mesos.ts'
 
 /** The poller of the local Mesos agent, and the Mesos master's event stream. */
-interface MesosEvents extends Pick<ServiceDiscoveryComponent, 'masters' | 'onAgentEvent'> {
+interface MesosEvents {
+  readonly masters: MasterWatcher | undefined
+  readonly onAgentEvent: (listener: (event: AgentEvent) => void) => void
   readonly mesos: Pick<LocalMesosAgent, 'pollSoon' | 'agentGone'>
+}
+
+interface Gossip {
+  readonly self: NodeId
+  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+  hint(node: NodeId): void
+  agentGone(node: NodeId, agent: string): void
+  onHint(listener: () => void): () => void
+  onAgentGone(listener: (agent: string, from: NodeId) => void): () => void
 }
 
 /**
@@ -25,7 +37,7 @@ interface MesosEvents extends Pick<ServiceDiscoveryComponent, 'masters' | 'onAge
 export function forwardMesosAgentEvents(
   { scope }: Pick<DaemonContext, 'scope'>,
   { mesos, masters, onAgentEvent }: MesosEvents,
-  gossip: Pick<Gossip, 'self' | 'records' | 'hint' | 'agentGone' | 'onHint' | 'onAgentGone'>,
+  gossip: Gossip,
 ): void {
   scope.defer(gossip.onHint(() => mesos.pollSoon()))
   scope.defer(gossip.onAgentGone((agent, from) => mesos.agentGone({ agent, by: `node ${from}` })))

@@ -1,17 +1,16 @@
 /** Tests the release of addresses whose containers Docker has removed without telling the IPAM driver. */
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import { Table } from '../../src/base/table.ts'
-import { CNI_DEFAULTS } from '../../src/cni/config.ts'
-import { DockerNetworkKeeper } from '../../src/daemon/docker-networks.ts'
-import { startDockerDiscovery } from '../../src/discovery/docker/docker.ts'
-import type { ContainerRuntimeKind } from '../../src/model/attachment.ts'
-import type { Network, NetworkName } from '../../src/model/network.ts'
-import { VirtualClock } from '../../testbed/fakes/clock.ts'
-import { openAddresses } from '../cni/calls.ts'
-import { testContext } from '../context.ts'
-import { FakeEngine } from '../discovery/docker/fake-engine.ts'
-import { DCOS, tableOfBlocks } from '../overlay/cluster.ts'
+import { Table } from '../../../src/base/table.ts'
+import { startDockerDiscovery } from '../../../src/discovery/docker/docker.ts'
+import { DockerNetworkKeeper } from '../../../src/discovery/docker/network-keeper.ts'
+import type { ContainerRuntimeKind } from '../../../src/model/attachment.ts'
+import type { Network, NetworkName } from '../../../src/model/network.ts'
+import { VirtualClock } from '../../../testbed/fakes/clock.ts'
+import { openAddresses } from '../../cni/calls.ts'
+import { testContext } from '../../context.ts'
+import { DCOS, tableOfBlocks } from '../../overlay/cluster.ts'
+import { FakeEngine } from './fake-engine.ts'
 
 test('releases only the addresses of Docker that its network has not listed for a while', async () => {
   const { addresses, attachments } = openAddresses()
@@ -36,9 +35,8 @@ test('releases only the addresses of Docker that its network has not listed for 
   const IPAM = { Driver: 'navstar', Options: { network: DCOS.name } }
   engine.networks.push({ Id: 'dcos', Name: 'dcos', Driver: 'bridge', IPAM, Containers })
   const docker = startDockerDiscovery(ctx, socketPath)
-  const options = { ...CNI_DEFAULTS, dockerSocketPath: '/plugins/navstar.sock' }
   const tables = { networks: new Table<NetworkName, Network>(), ownSubnets: tableOfBlocks([]) }
-  new DockerNetworkKeeper(ctx, options, {
+  new DockerNetworkKeeper(ctx, 'navstar', {
     docker,
     addresses,
     vtepRanges: [],

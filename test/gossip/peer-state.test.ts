@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { Table } from '../../src/base/table.ts'
-import { PeerStateDetector } from '../../src/daemon/peer-state.ts'
 import { DnsEntriesFromPreviousRun } from '../../src/dns/server/inherited-entries.ts'
+import { PeerStateDetector } from '../../src/gossip/peer-state.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext } from '../context.ts'
 
