@@ -112,7 +112,7 @@ flags, write lists as \`a,b\`. The daemon reads its configuration at startup and
 | \`navstar config schema > navstar.json\` | for completion and validation in editors: \`# yaml-language-server: $schema=navstar.json\` |
 
 **This host’s address** is \`ip\`, the output of \`ip-detect\`, or the address the Mesos agent reports. With \`mesos: none\` it is
-the address in \`gossip-listen\`, or else the source address of the default route.
+the address in \`gossip-listen\`, or else the source address of the route to the first seed address, or of the default route.
 
 **Secrets** belong in separate files that the options point to. If anyone but its owner can access a file that contains a secret,
 including the configuration file, the daemon refuses to start and prints the command that fixes it. Users who cannot read the

@@ -44,6 +44,15 @@ const CATALOG = {
     kind: 'kernel',
     dropsTraffic: true,
   },
+  FIREWALLD_STRICT: {
+    part: 'firewall',
+    summary: 'firewalld rejects connections to VIPs',
+    hint: 'Run `sed -i s/^StrictForwardPorts=.*/StrictForwardPorts=no/ /etc/firewalld/firewalld.conf; firewall-cmd --reload`.',
+    severity: 'critical',
+    blocks: 'dataplane',
+    kind: 'kernel',
+    dropsTraffic: true,
+  },
   FIREWALLD_SYNC_FAILED: {
     part: 'firewall',
     summary: 'Failed to update the policies in the host firewall',

@@ -184,7 +184,7 @@ export function toDiscoveryOptions(config: DaemonConfig): DiscoveryOptions {
     vipRanges: config.l4lb.ranges,
     nodeIp: {
       configured: config.nodeIp,
-      listenAddress: config.gossip.listen.address,
+      gossip: config.gossip,
       isStandalone: config.gossip.clusterId === undefined,
       resolverAddresses: WELL_KNOWN_DNS_LISTEN_ADDRESSES,
     },

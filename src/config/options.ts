@@ -17,7 +17,7 @@ import {
   type L4lbOptions,
   VIP_ALLOW_DEFAULTS,
 } from '../l4lb/config.ts'
-import { type Cidr, parseCidr } from '../model/cidr.ts'
+import { type Cidr, parseCidr, toHostPrefix } from '../model/cidr.ts'
 import { toDnsName } from '../model/dns-name.ts'
 import { parseEndpoint, parseHostName } from '../model/endpoint.ts'
 import { familyOf, type Ip, parseIp } from '../model/ip.ts'
@@ -89,7 +89,7 @@ export const GENERAL_DAEMON_OPTIONS: ConfigSectionOptionDefinitions<GeneralDaemo
   nodeIp: {
     name: 'ip',
     placeholder: 'ADDRESS',
-    help: 'This node’s address; default: its Mesos agent’s, or the default route’s source address',
+    help: 'This node’s address; default: its Mesos agent’s, or the source address of its route to a seed',
     example: '10.0.0.7',
     parse: (text) => parseIp(text) ?? throwInvalidOptionValue('expected an IP address'),
   },
@@ -106,7 +106,7 @@ export const GENERAL_DAEMON_OPTIONS: ConfigSectionOptionDefinitions<GeneralDaemo
     help: 'Other machines that may route to VIPs and containers; default: all, but init sets none',
     example: '10.0.0.0/24,fd00::/64',
     schema: LIST_OPTION_SCHEMA,
-    parse: parseCidrs,
+    parse: parseClients,
   },
   logLevel: {
     name: 'log-level',
@@ -300,6 +300,13 @@ function parseCidrs(text: string): readonly Cidr[] {
   return splitCommaList(text).map(
     (part) => parseCidr(part) ?? throwInvalidOptionValue(`'${part}' is not a CIDR block`),
   )
+}
+
+function parseClients(text: string): readonly Cidr[] {
+  return splitCommaList(text).flatMap((part) => {
+    const address = parseIp(part)
+    return address === undefined ? parseCidrs(part) : [toHostPrefix(address)]
+  })
 }
 
 function parseVipAllow(text: string): L4lbOptions['allowed'] {

@@ -445,7 +445,7 @@ async function testMtu(walk: Walk, backends: readonly TestedBackend[]): Promise<
       fix:
         network === undefined
           ? `Set the same MTU on all links between the hosts, or lower the client's to ${maxPacketBytes}.`
-          : `Set the same MTU on all links between the hosts, or lower the network's and restart its containers: navstar networks set ${network} --mtu ${maxPacketBytes}`,
+          : `Set the same MTU on all links between the hosts, or lower the network's: navstar networks set ${network} --mtu ${maxPacketBytes}. Then, on each host, stop its containers, run navstar setup --yes, and start them.`,
     })
   }
 }

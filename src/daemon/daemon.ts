@@ -369,6 +369,7 @@ async function startHostFirewall(
       port: config.gossip.listen.port,
     },
     routedClients: config.routedClients,
+    usesDnat: () => l4lb.dataplane.kind === 'nftables',
     resolver: listResolverEndpoints(config.dns),
     services: l4lb.services,
     backends: l4lb.localBackends,

@@ -44,8 +44,11 @@ export const DEFAULT_NOMAD_PORT: Port = 4646 as Port
 export interface NodeIpOptions {
   /** The node IP that the operator set with `--ip` or `--ip-detect`. If absent, it is detected. */
   readonly configured: Ip | undefined
-  /** The address that gossip binds to, if the operator specified one. */
-  readonly listenAddress: Ip | undefined
+  readonly gossip: {
+    /** Has an address only if the operator specified one. */
+    readonly listen: { readonly address?: Ip }
+    readonly seeds: readonly { readonly address: Ip }[]
+  }
   /**
    * True if this host is not part of a cluster (no cluster id is configured). Any local address can
    * then serve as the node IP.

@@ -67,7 +67,7 @@ export type {
   MesosMasterConnectionStatus,
 } from './mesos/mesos.ts'
 export { pollDcosOverlayAllocations } from './mesos/mesos.ts'
-export { findDefaultSourceAddress, runIpDetectScript } from './node-ip.ts'
+export { findSourceAddress, runIpDetectScript } from './node-ip.ts'
 export { readNomadCniDirectories } from './nomad/api.ts'
 export type { TaskSource, TaskSourceStatus } from './source.ts'
 export { readTaskHistory } from './task-history.ts'

@@ -1,7 +1,7 @@
 /**
  * Determines the node IP. In order of precedence, it is the configured address, the address of the
- * Mesos agent, or the source address of the default route. A cluster node saves the last of these and
- * keeps it while it has no default route, so that its containers work before the network is up.
+ * Mesos agent, or the source address of the route to a seed. A cluster node saves the last of these
+ * and keeps it while it has no route, so that its containers work before the network is up.
  */
 
 import { execFile } from 'node:child_process'
@@ -13,7 +13,7 @@ import { NavstarError } from '../base/errors.ts'
 import { runLoop } from '../base/health.ts'
 import { createParsedStringSchema } from '../base/schema.ts'
 import { openStateFile } from '../base/state-files.ts'
-import { type Ip, parseIp } from '../model/ip.ts'
+import { type Ip, isIpv4, isLoopback, parseIp } from '../model/ip.ts'
 import type { NodeIpOptions } from './config.ts'
 import type { LocalMesosAgent } from './mesos/mesos.ts'
 import type { DiscoveryContext } from './source.ts'
@@ -22,7 +22,7 @@ const DETECT_TIMEOUT_MS = 10_000
 const POLL_INTERVAL_MS = 1000
 
 /** Documentation addresses (RFC 5737, RFC 3849), which only a default route matches. */
-const PROBE_DESTINATIONS = { udp4: '203.0.113.1', udp6: '2001:db8::1' } as const
+const PROBE_DESTINATIONS = ['203.0.113.1', '2001:db8::1'] as Ip[]
 
 /**
  * Returns a function that gives this node's current IP address. Unless an address is configured, it
@@ -30,14 +30,14 @@ const PROBE_DESTINATIONS = { udp4: '203.0.113.1', udp6: '2001:db8::1' } as const
  */
 export async function watchNodeIp(
   ctx: DiscoveryContext,
-  { configured, listenAddress, isStandalone, resolverAddresses }: NodeIpOptions,
+  { configured, gossip, isStandalone, resolverAddresses }: NodeIpOptions,
   { mesos, onPoll }: { readonly mesos: Pick<LocalMesosAgent, 'agentIp' | 'tasks'>; onPoll(): void },
 ): Promise<() => Ip | undefined> {
   if (configured !== undefined) return () => configured
   const file = openStateFile(ctx, 'node-ip.json', createParsedStringSchema(parseIp))
   let address = file.take()
   const detect = async (): Promise<void> => {
-    const found = await findDefaultSourceAddress(listenAddress)
+    const found = await findSourceAddress(gossip)
     if (isStandalone) address = found ?? findLocalAddress(resolverAddresses)
     else if (found !== undefined && found !== address) {
       address = found
@@ -71,22 +71,25 @@ function findLocalAddress(excluded: readonly Ip[]): Ip | undefined {
 }
 
 /**
- * Returns the source address that the kernel selects for the default route, or undefined if there
- * is no default route. It connects a UDP socket, which sends no packet.
- *
- * @param listen the local address to bind to, if one is configured
+ * Returns the source address that the kernel selects for the first seed with a route, or else for the
+ * default route. A VPN or a modem that takes over the default route therefore changes nothing. It
+ * connects a UDP socket, which sends no packet.
  */
-export async function findDefaultSourceAddress(listen?: Ip): Promise<Ip | undefined> {
-  for (const type of ['udp4', 'udp6'] as const) {
-    const socket = createSocket(type)
+export async function findSourceAddress({
+  listen,
+  seeds,
+}: NodeIpOptions['gossip']): Promise<Ip | undefined> {
+  const peers = seeds.map(({ address }) => address).filter((address) => !isLoopback(address))
+  for (const destination of [...peers, ...PROBE_DESTINATIONS]) {
+    const socket = createSocket(isIpv4(destination) ? 'udp4' : 'udp6')
     try {
-      socket.bind(0, listen)
+      socket.bind(0, listen.address)
       await once(socket, 'listening')
-      socket.connect(9, PROBE_DESTINATIONS[type])
+      socket.connect(9, destination)
       await once(socket, 'connect')
       return parseIp(socket.address().address)
     } catch {
-      // Ignore the error. Either this address family has no default route, or the listen address
+      // Ignore the error. Either the destination has no route, or the listen address
       // belongs to the other family (IPv4 instead of IPv6, or the reverse).
     } finally {
       socket.close()

@@ -1,7 +1,7 @@
 /** Checks that the host's firewall lets the nodes reach each other, for `navstar doctor`, `init` and `join`. */
 import { errorMessageOf } from '../base/errors.ts'
 import type { DaemonConfig } from '../config/config.ts'
-import { findDefaultSourceAddress } from '../discovery/discovery.ts'
+import { findSourceAddress } from '../discovery/discovery.ts'
 import {
   type ClosedPorts,
   findClosedOutgoingPorts,
@@ -16,8 +16,8 @@ import { createWarningCheckResult, type DoctorCheckResult } from './check.ts'
 /** @param agentIp the address that the running daemon has from its Mesos agent or `ip-detect` */
 async function findForNode({ nodeIp, gossip, overlay }: DaemonConfig, agentIp = '') {
   if (gossip.clusterId === undefined) return []
-  const { address, port } = gossip.listen
-  const ip = nodeIp ?? parseIp(agentIp) ?? (await findDefaultSourceAddress(address))
+  const { port } = gossip.listen
+  const ip = nodeIp ?? parseIp(agentIp) ?? (await findSourceAddress(gossip))
   if (ip === undefined) return []
   const hasOverlay = overlay.store !== undefined
   return findClosedPorts(ip, listPorts(port, hasOverlay), hasOverlay ? ['vtep+', 'm-+'] : [])

@@ -268,6 +268,8 @@ export interface FirewallInputs extends ServicesAndNetworksForFirewall {
   readonly members?: Table<NodeId, Member>
   /** The resolver's endpoints, by whether conntrack sees their packets. */
   readonly resolver: Readonly<Record<'tracked' | 'untracked', readonly ServiceAddress[]>>
+  /** Whether this host's own connections to VIPs are translated by conntrack. */
+  readonly usesDnat?: () => boolean
   /** The other machines that may route to VIPs and containers. If absent, all may. */
   readonly routedClients?: readonly Cidr[] | undefined
 }

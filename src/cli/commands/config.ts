@@ -15,8 +15,8 @@ import {
 import { ALL_OPTIONS } from '../../config/options.ts'
 import {
   checkServicesFile,
-  findDefaultSourceAddress,
   findLocalAgentUrl,
+  findSourceAddress,
 } from '../../discovery/discovery.ts'
 import { assertUsableKeyFile, checkConfiguredCertificate } from '../../gossip/gossip.ts'
 import {
@@ -150,7 +150,7 @@ async function detectSettings(args: ParsedArgs): Promise<readonly EffectiveOptio
   const agentUrl =
     mesos.agentUrl === 'auto' ? await findLocalAgentUrl(mesos, silentLog) : mesos.agentUrl
   const usesSourceAddress = nodeIp === undefined && agentUrl === undefined
-  const ip = usesSourceAddress ? await findDefaultSourceAddress(gossip.listen.address) : undefined
+  const ip = usesSourceAddress ? await findSourceAddress(gossip) : undefined
   return listEffectiveOptionValues(ip === undefined ? sources : { ...sources, host: { ip } })
 }
 

@@ -13,7 +13,7 @@ import {
   type OptionTexts,
 } from '../../config/cluster.ts'
 import { composeConfig } from '../../config/config.ts'
-import { findAgentSystemdUnit, findDefaultSourceAddress } from '../../discovery/discovery.ts'
+import { findAgentSystemdUnit, findSourceAddress } from '../../discovery/discovery.ts'
 import { findHiddenDomain } from '../../dns/dns.ts'
 import { formatSeed } from '../../gossip/gossip.ts'
 import { readRangesInUse } from '../../host/host.ts'
@@ -146,8 +146,7 @@ async function chooseNodeIp(
     await addDetectedNodeIp({ ...sources, flags: { ip: flag } }),
   )
   if (nodeIp !== undefined) return { address: nodeIp, isPinned: flag !== undefined }
-  const detected =
-    parseIp(status?.agentIp ?? '') ?? (await findDefaultSourceAddress(gossip.listen.address))
+  const detected = parseIp(status?.agentIp ?? '') ?? (await findSourceAddress(gossip))
   const candidates = await listCandidateAddresses()
   const address = detected ?? (candidates.size === 1 ? [...candidates.keys()][0] : undefined)
   const describe = (each: Ip) => (candidates.has(each) ? `${each} (${candidates.get(each)})` : each)

@@ -16,7 +16,8 @@ import {
   type OptionTexts,
   selectSharedOptions,
 } from '../../config/cluster.ts'
-import { findDefaultSourceAddress } from '../../discovery/discovery.ts'
+import { composeConfig } from '../../config/config.ts'
+import { findSourceAddress } from '../../discovery/discovery.ts'
 import { describeBlockedSeed } from '../../doctor/node-ports.ts'
 import {
   type Admission,
@@ -77,8 +78,9 @@ async function run(args: ParsedArgs): Promise<number> {
   })
   const shared = { ...selectSharedOptions(admission.options), 'cluster-id': token.clusterId }
   assertCompatibleOptions(host.sources, shared)
-  const ip = args.values['ip'] ?? (await findNonDefaultAddress(host, admission))
-  const options = { ...shared, 'gossip-seed': listSeeds(token, shared), ...(ip && { ip }) }
+  const seeds = listSeeds(token, shared)
+  const ip = args.values['ip'] ?? (await findNonDefaultAddress(host, admission, seeds))
+  const options = { ...shared, 'gossip-seed': seeds, ...(ip && { ip }) }
   const enrollment = {
     options,
     credentials: admission,
@@ -126,11 +128,15 @@ function listSeeds({ seeds }: JoinToken, shared: OptionTexts): string {
 async function findNonDefaultAddress(
   { config, status, clusterId }: HostState,
   { localAddress }: Admission,
+  seeds: string,
 ): Promise<string | undefined> {
   const isChosen =
     config.nodeIp ?? config.ipDetect ?? config.gossip.listen.address ?? status?.agentIp ?? clusterId
   if (isChosen !== undefined) return undefined
-  return localAddress === (await findDefaultSourceAddress()) ? undefined : localAddress
+  const { gossip } = composeConfig({ flags: { 'gossip-seed': seeds }, environment: {} })
+  // The daemon falls back to the default route while the seeds have none.
+  const found = await Promise.all([gossip, { ...gossip, seeds: [] }].map(findSourceAddress))
+  return found.every((address) => address === localAddress) ? undefined : localAddress
 }
 
 async function awaitPeers({ args, config }: HostState): Promise<void> {

@@ -221,14 +221,16 @@ export async function repairHostResolverConfig(
   }
   const isAnswered = (await probeNameservers(written)).length > 0
   const servers = isAnswered ? listNameservers(written) : await probeNameservers(config.dns)
-  const changes =
-    servers.length > 0
-      ? await planTakeoverChanges(servers, config.dns)
-      : (await planUndoChanges()).filter(({ path }) => path !== RESOLV_CONF_MANAGED_MARKER_PATH)
   // Check again that navstar should still be the host's resolver. The test queries can take
   // seconds, and the operator may have run `navstar host resolver uninstall` in the meantime.
   if (!isHostResolverManaged()) return []
   if (servers.length > 0) await routeOwnDomains(config, servers)
+  // Plan only now, because systemd-resolved adds navstar's search domain to the original file.
+  const changes =
+    servers.length > 0
+      ? await planTakeoverChanges(servers, config.dns)
+      : (await planUndoChanges()).filter(({ path }) => path !== RESOLV_CONF_MANAGED_MARKER_PATH)
+  if (!isHostResolverManaged()) return []
   await applyChanges(changes)
   if (servers.length === 0) await removeResolvedLink()
   return changes

@@ -33,6 +33,8 @@ const SOCKET_PATH = '/run/navstar-firewalld.sock'
 const TABLE_NAME = 'firewalld'
 /** Matches the rules of the policies and the jumps to the zone, which other zones do not affect. */
 const OWN_RULE = /_navstar-\w+_allow"|"filter_IN_navstar"/
+/** firewalld has this chain only with `StrictForwardPorts=yes`. No policy takes precedence over it. */
+const STRICT_CHAIN = 'filter_FORWARD_dnat'
 const AUDIT = { minIntervalMs: 30_000, maxIntervalMs: 300_000, maxShare: 0.001 } as const
 const MAX_BACKOFF_MS = 30_000
 /** firewalld commits each rule separately, and every commit causes a read of its whole table. */
@@ -57,6 +59,10 @@ export async function startFirewalldSync(
     onApplied: () =>
       ctx.log.info('updated accept rules in host firewall', { firewall: 'firewalld' }),
   })
+  ctx.health.watch('FIREWALLD_STRICT', () => {
+    const usesDnat = inputs.usesDnat?.() || Boolean(inputs.routedClients?.length)
+    return [target.isStrict && usesDnat && 'StrictForwardPorts is on']
+  })
   const wake = () => target.isRunning && loop.wake()
   const traffic = watchTraffic(ctx.scope, inputs, wake)
   for (const table of [inputs.backends, inputs.links, inputs.rangesInUse])
@@ -69,6 +75,7 @@ export async function startFirewalldSync(
 }
 
 class FirewalldSync implements ReconcileTarget<PolicyRules> {
+  isStrict = false
   readonly #nftables: NftablesApi
   readonly #desired: () => PolicyRules
   readonly #write: (rules: PolicyRules) => Promise<void>
@@ -97,8 +104,9 @@ class FirewalldSync implements ReconcileTarget<PolicyRules> {
     const own = table?.rules
       .map((rule) => JSON.stringify(rule))
       .filter((rule) => OWN_RULE.test(rule))
-    const isFirewalld = supportsPolicies(table?.chains.map(({ name }) => name) ?? [])
-    this.#observed = isFirewalld ? own?.sort() : undefined
+    const chains = table?.chains.map(({ name }) => name) ?? []
+    this.isStrict = chains.includes(STRICT_CHAIN)
+    this.#observed = supportsPolicies(chains) ? own?.sort() : undefined
   }
 
   plan(): readonly PolicyRules[] {

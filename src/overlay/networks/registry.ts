@@ -421,8 +421,8 @@ export function addNetwork(
 
 /**
  * Returns the cluster's network definitions, extended by the networks from the daemon's
- * configuration that do not exist yet. If a configured network already exists with different
- * settings, it is left unchanged and an error is reported.
+ * configuration that do not exist yet. An existing network is left unchanged, and an error is
+ * reported if it contradicts a field that the configuration sets.
  *
  * @param onProblem receives an error for each network that differs or cannot be added
  */
@@ -435,9 +435,12 @@ export function addConfiguredNetworks(
   return configured.reduce((completed, definition) => {
     const attempt = `have network ${definition.name} as configured`
     const existing = completed.networks.get(definition.name)
-    if (existing !== undefined && !matchesDefinition(existing, definition)) {
-      const cause = `it is ${JSON.stringify(toNetworkDefinitionJson(existing))}`
-      onProblem(new NavstarError('NETWORK_CONFIG_MISMATCH', { attempt, cause }))
+    if (existing !== undefined) {
+      const actual = toNetworkDefinitionJson(existing)
+      if (!isDeepStrictEqual(actual, { ...actual, ...toNetworkDefinitionJson(definition) })) {
+        const cause = `it is ${JSON.stringify(actual)}`
+        onProblem(new NavstarError('NETWORK_CONFIG_MISMATCH', { attempt, cause }))
+      }
       return completed
     }
     try {

@@ -145,6 +145,14 @@ describe('the initial networks', () => {
     ])
   })
 
+  test('may have fields that the configuration does not set', async () => {
+    const tree = new MemoryTree()
+    await startCurrent(tree, { configured: [definition({ ...WEB, mtu: 1350, fastPath: false })] })
+    const node = await startCurrent(tree, { configured: [definition(WEB)] })
+    expect(networkOf(node, 'web')).toMatchObject({ mtu: 1350 })
+    expect(node.networks.problems()).toEqual([])
+  })
+
   test('omit a network that overlaps a reserved range', async () => {
     const cidr = parseCidr('9.1.0.0/16')
     const reserved = () => (cidr === undefined ? [] : [{ name: 'this host', cidr }])

@@ -72,6 +72,11 @@ test('a node without an agent gossips from the source address of its default rou
   expect(await addressShown('--gossip-listen', '10.1.0.1')).toBe('10.1.0.1')
   expect(await addressShown('--gossip-listen', '[fd01::1]')).toBe('fd01::1')
   await vi.waitFor(async () => expect((await gossip()).listen).toBe('10.1.0.2:62501'), pollOptions)
+
+  await ipIn(command[2], ['address add 10.2.0.1/24 dev e1', 'route replace default via 10.2.0.9'])
+  expect(await addressShown('--gossip-seed', '127.0.0.1')).toBe('10.2.0.1')
+  expect(await addressShown('--gossip-seed', '10.1.0.7')).toBe('10.1.0.1')
+  expect(await addressShown('--gossip-seed', '10.1.0.2')).toBe('10.1.0.2')
 })
 
 test.each([

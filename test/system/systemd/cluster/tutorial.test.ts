@@ -163,6 +163,21 @@ describe('host firewalls', { timeout: LONG_TEST_MS }, () => {
     await expect.poll(() => fromContainer('10.99.1.1'), POLL_OPTIONS).toBe('')
   })
 
+  test('firewalld with StrictForwardPorts is reported where it rejects connections', async () => {
+    const host = lan.host(3)
+    await host.sh(`sed -i s/^StrictForwardPorts=.*/StrictForwardPorts=yes/ /etc/firewalld/firewalld.conf
+      firewall-cmd --reload`)
+    await expectConnected()
+    const readStatus = async () => (await host.try('navstar status')).output
+    expect(await readStatus()).not.toContain('StrictForwardPorts')
+    await host.sh('navstar host dataplane switch nftables')
+    await expect.poll(readStatus, POLL_OPTIONS).toContain('StrictForwardPorts is on')
+    await host.sh(/sed -i [^`]*--reload/.exec(await readStatus())?.[0] ?? 'false')
+    await expectConnected()
+    await expect.poll(readStatus, POLL_OPTIONS).not.toContain('StrictForwardPorts')
+    await host.sh('navstar host dataplane switch ebpf')
+  })
+
   test('may be reloaded while the daemons are down', async () => {
     await onMembers((host, number) =>
       host.sh(`systemctl stop navstar; ${number === 2 ? 'ufw reload' : 'firewall-cmd --reload'}`),
@@ -176,13 +191,14 @@ describe('host firewalls', { timeout: LONG_TEST_MS }, () => {
     const [withUfw, withFirewalld] = [lan.host(2), lan.host(3)]
     for (const host of [withUfw, withFirewalld])
       await host.sh(
-        `sed -i '/^routed-clients:/s|\\[|[10.99.1.254/32|' /etc/navstar/config.yaml; sync -f /etc`,
+        `sed -i '/^routed-clients:/s|\\[|[10.99.1.254|' /etc/navstar/config.yaml; sync -f /etc`,
       )
     await withFirewalld.powerOff()
     await Promise.all([withUfw.reboot(), withFirewalld.boot()])
     expect(await withUfw.sh('ufw status')).toContain('Status: active')
     await withFirewalld.sh('firewall-cmd --state')
     await expectConnected()
+    await expect.poll(() => withUfw.sh(request(['site1'])), POLL_OPTIONS).toBe('site1')
     for (const number of [2, 3]) {
       const answers = [...SITES, `site${number}`].sort().join(' ')
       expect(await routeThrough(`10.99.1.${number}`, [number])).toBe(answers)
