@@ -4,13 +4,10 @@
  * Nothing is sent to a local TCP listener unless it belongs to root or to the caller's own user.
  */
 
-import { once } from 'node:events'
 import { readlinkSync } from 'node:fs'
-import type { IncomingMessage } from 'node:http'
-import { text as readText } from 'node:stream/consumers'
 import { isErrorCode } from '../base/error-codes.ts'
 import { NavstarError } from '../base/errors.ts'
-import { http } from '../base/net.ts'
+import { type HttpResponse, sendRequest } from '../base/http.ts'
 import { readBootId } from '../base/state-files.ts'
 import { toSingleLine } from '../base/text.ts'
 import {
@@ -58,7 +55,7 @@ export async function locateApi(configured: string): Promise<string> {
   if (moved === configured || (await findListeners('tcp', MIGRATION_PORTS.api)).length === 0)
     return configured
   const identify = (address: string) =>
-    sendRequest(address, UNIX_SOCKET_DISCOVERY_API_PATH, {}).then(
+    callApi(address, UNIX_SOCKET_DISCOVERY_API_PATH, {}).then(
       (access) => access as DaemonSocketAndTokenResponse,
       () => undefined,
     )
@@ -130,10 +127,10 @@ export async function fetchApi<Answer>(
   options: RequestOptions = {},
 ): Promise<Answer> {
   const address = options.socketPath === undefined ? await locateApi(configured) : configured
-  return (await sendRequest(address, path, options)) as Answer
+  return (await callApi(address, path, options)) as Answer
 }
 
-async function sendRequest(
+async function callApi(
   address: string,
   path: string,
   { body, timeoutMs = TIMEOUT_MS, token, socketPath }: RequestOptions,
@@ -146,8 +143,7 @@ async function sendRequest(
     ...(body !== undefined && { 'content-type': 'application/json' }),
     ...(token !== undefined && { authorization: `Bearer ${token}` }),
   }
-  let response: IncomingMessage
-  let text: string
+  let response: HttpResponse
   try {
     const url = new URL(`http://${address}${path}`)
     const server = {
@@ -156,11 +152,9 @@ async function sendRequest(
       connectTimeoutMs: timeoutMs,
     }
     const socket = socketPath === undefined ? await connectToTrustedListener(server) : undefined
-    const connection = socket ? { createConnection: () => socket } : { socketPath, agent: false }
-    const request = http.request(url, { method, headers, signal, ...connection })
-    request.on('error', () => undefined) // Errors are caught by the two awaits below.
-    response = (await once(request.end(JSON.stringify(body)), 'response'))[0]
-    text = await readText(response)
+    const connection = socket ? { createConnection: () => socket } : { socketPath }
+    const options = { method, headers, signal, body: JSON.stringify(body), ...connection }
+    response = await sendRequest(url, options)
   } catch (cause) {
     if (cause instanceof UntrustedListenerError) {
       const hint = 'The listener is not navstar. Find its process: ss --listening --tcp --processes'
@@ -169,9 +163,10 @@ async function sendRequest(
     const waited = signal.aborted ? `, no response within ${timeoutMs} ms` : ''
     throw new NavstarError('ADMIN_UNREACHABLE', { attempt: `${attempt}${waited}`, cause })
   }
+  const text = response.body.toString()
   const isJson = response.headers['content-type']?.startsWith('application/json') === true
   const content: unknown = isJson ? parseJson(text) : text
-  if (response.statusCode === 200 && (isJson || path === '/metrics')) return content
+  if (response.status === 200 && (isJson || path === '/metrics')) return content
   throw parseErrorResponse(content, attempt)
 }
 

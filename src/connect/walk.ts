@@ -6,6 +6,7 @@
 import * as v from 'valibot'
 import { NavstarError } from '../base/errors.ts'
 import { formatCount, formatList } from '../base/text.ts'
+import { createPing, findPathMtu, testPathMtu } from '../kernel/path-mtu.ts'
 import type { ProbeResult } from '../kernel/probe.ts'
 import { isExternalBackend } from '../model/backend.ts'
 import type { BackendRow, NodeRow } from '../model/cluster-view.ts'
@@ -22,7 +23,6 @@ import {
 import type { ConnectInputs, Destination, PolicyVerdict } from './inputs.ts'
 import { inspectionSchema } from './inspection.ts'
 import type { Client } from './namespaces.ts'
-import { testPathMtu } from './path-mtu.ts'
 import { type Finding, ReportBuilder } from './report.ts'
 import { ClientResolver, readResolverConfig } from './resolver.ts'
 import { resolveTarget, selectService, type Target, type Walk } from './target.ts'
@@ -410,25 +410,22 @@ async function testMtu(walk: Walk, backends: readonly TestedBackend[]): Promise<
   const paths = await Promise.all(
     [...byHost].slice(0, MAX_MTU_TESTS).map(async ([host, { destination, result, policy }]) => {
       const packetBytes = Math.min(result.packetBytes ?? 0, 65_535)
-      const mtu = await testPathMtu(inputs.probe, namespacePath, {
-        address: destination.address,
-        packetBytes,
-      })
-      return { host, packetBytes, mtu, network: policy?.toNetwork }
+      const ping = createPing(inputs.probe, destination.address, namespacePath)
+      const kind = await testPathMtu(ping, packetBytes)
+      const maxPacketBytes = kind === 'black-hole' ? await findPathMtu(ping, packetBytes) : 0
+      return { host, packetBytes, kind, maxPacketBytes, network: policy?.toNetwork }
     }),
   )
   if (paths.length === 0) return
-  const holes = paths.flatMap(({ mtu, ...path }) =>
-    mtu.kind === 'black-hole' ? { ...path, ...mtu } : [],
-  )
-  const tested = paths.filter(({ mtu }) => mtu.kind === 'passes')
+  const holes = paths.filter(({ kind }) => kind === 'black-hole')
+  const tested = paths.filter(({ kind }) => kind === 'passes')
   if (holes.length > 0)
     report.step(
       'mtu',
       'failed',
       `large packets are lost on the way to ${formatList(holes.map(({ host }) => host))}`,
     )
-  else if (paths.some(({ mtu }) => mtu.kind === 'unknown'))
+  else if (paths.some(({ kind }) => kind === 'unknown'))
     report.step('mtu', 'warning', 'not tested for all backends, because some do not answer pings')
   else if (tested.length < paths.length)
     report.step('mtu', 'ok', 'the path reports a smaller MTU, to which TCP adapts')

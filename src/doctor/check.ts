@@ -1,11 +1,8 @@
 /** The result type of `navstar doctor`, and the socket and HTTP probes that its checks share. */
 import { createSocket, type Socket } from 'node:dgram'
 import { once } from 'node:events'
-import type { IncomingMessage, RequestOptions } from 'node:http'
-import { get as getHttps } from 'node:https'
 import { createServer, type Server } from 'node:net'
 import { errorMessageOf } from '../base/errors.ts'
-import { http } from '../base/net.ts'
 import { DNS_PORT } from '../dns/config.ts'
 import { type Endpoint, parseEndpoint } from '../model/endpoint.ts'
 import { isIpv4 } from '../model/ip.ts'
@@ -65,23 +62,4 @@ async function awaitBindError(listener: Server | Socket): Promise<string | undef
   listener.close()
   await once(listener, 'close')
   return undefined
-}
-
-const RESPONSE_TIMEOUT_MS = 2_000
-
-/**
- * Sends a GET request and returns the HTTP status code, including error statuses.
- *
- * @param caPem the trusted CA certificates; defaults to those built into Node.js
- * @throws Error if the connection or the TLS handshake fails, or after a timeout
- */
-export async function fetchHttpStatus(url: string, caPem: string | undefined): Promise<number> {
-  const options: RequestOptions = { agent: false, signal: AbortSignal.timeout(RESPONSE_TIMEOUT_MS) }
-  const request = url.startsWith('https:')
-    ? getHttps(url, caPem === undefined ? options : { ...options, ca: caPem })
-    : http.get(url, options)
-  const [response] = (await once(request, 'response')) as [IncomingMessage]
-  request.on('error', () => undefined) // Discarding the response body may raise an error.
-  response.destroy()
-  return response.statusCode ?? 0
 }

@@ -14,6 +14,7 @@ import type { StatusView } from '../api/routes/status-view.ts'
 import { systemClock } from '../base/clock.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { describeProblem, type Problem } from '../base/health.ts'
+import { readStatus } from '../base/http.ts'
 import { silentLog } from '../base/log.ts'
 import { systemRandom } from '../base/random.ts'
 import { toSingleLineStrings } from '../base/text.ts'
@@ -39,7 +40,6 @@ import {
   createPassedCheckResult,
   createWarningCheckResult,
   type DoctorCheckResult,
-  fetchHttpStatus,
   tryBindTcp,
 } from './check.ts'
 import { checkGossip } from './gossip.ts'
@@ -401,7 +401,10 @@ async function checkMesos({ mesos }: DaemonConfig): Promise<DoctorCheckResult[]>
   if (url === undefined) return [createPassedCheckResult('Mesos agent', 'none found on this node')]
   const check = `Mesos agent at ${redactUrlCredentials(url)}`
   try {
-    const status = await fetchHttpStatus(url, mesos.caPem)
+    const status = await readStatus(new URL(url), {
+      ca: mesos.caPem,
+      signal: AbortSignal.timeout(2000),
+    })
     return [createPassedCheckResult(check, `answers (HTTP ${status})`)]
   } catch (error) {
     const hint = 'Is mesos-agent running? Set --mesos; none where no agent runs by design.'

@@ -24,7 +24,7 @@ import {
   UPLINKS_NFT_SET,
 } from '../kernel/host-links.ts'
 import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
-import type { NftOperation, NftSetSpec } from '../kernel/nftables.ts'
+import type { NftSetSpec } from '../kernel/nftables.ts'
 import {
   ACCEPT,
   addressToHex,
@@ -46,13 +46,11 @@ import {
   type NftRule,
 } from '../kernel/nftables-expr.ts'
 import {
-  diffNftTable,
+  ManagedNftTable,
   type NftElementsBySet,
+  type NftTableChange,
   type NftTableDeclaration,
-  type ObservedNftTable,
-  observeNftTable,
 } from '../kernel/nftables-table.ts'
-import { assertKernelOperationsSucceeded } from '../kernel/operation.ts'
 import { hasNftables } from '../kernel/owned.ts'
 import { type Cidr, cidrContains, lastAddressOf } from '../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
@@ -126,22 +124,21 @@ interface Watched {
   readonly vipPrefixes: () => readonly Cidr[]
 }
 
-class ClientFilterSync implements ReconcileTarget<NftOperation> {
+class ClientFilterSync implements ReconcileTarget<NftTableChange> {
   /** Saved policies count too, because firewalld may start while the daemon is down. */
   hasPolicies = listPolicyFiles().length > 0
   listsMembers = false
   readonly #kernel: Kernel
   readonly #inputs: FirewallInputs
   readonly #watched: Watched
-  readonly #structure: NftTableDeclaration
+  readonly #table: ManagedNftTable
   #links: readonly HostLink[] = []
-  #table: ObservedNftTable = { exists: false, isIntact: false, elements: new Map() }
 
   constructor(kernel: Kernel, inputs: FirewallInputs, watched: Watched) {
     this.#kernel = kernel
     this.#inputs = inputs
     this.#watched = watched
-    this.#structure = declareTable(inputs)
+    this.#table = new ManagedNftTable(kernel.nftables, declareTable(inputs))
   }
 
   get isNeeded(): boolean {
@@ -152,18 +149,15 @@ class ClientFilterSync implements ReconcileTarget<NftOperation> {
     const { routes, nftables } = this.#kernel
     if (this.isNeeded) this.#links = await readLinks(routes, this.#inputs.nodeIp())
     else if (!(await hasNftables(nftables))) return
-    this.#table = await observeNftTable(nftables, this.#structure)
+    await this.#table.read()
   }
 
-  plan(): readonly NftOperation[] {
-    const wanted = this.isNeeded ? this.#buildElements() : undefined
-    return diffNftTable(this.#structure, wanted, this.#table).operations
+  plan(): readonly NftTableChange[] {
+    return this.#table.plan(this.isNeeded ? this.#buildElements() : undefined)
   }
 
-  async apply(operations: readonly NftOperation[]): Promise<readonly NavstarError[]> {
-    const outcomes = await this.#kernel.nftables.transaction(operations)
-    assertKernelOperationsSucceeded(`change table ${CLIENTS_TABLE_NAME}`, outcomes)
-    this.#table = await observeNftTable(this.#kernel.nftables, this.#structure)
+  async apply(changes: readonly NftTableChange[]): Promise<readonly NavstarError[]> {
+    await this.#table.commit(...changes)
     return []
   }
 

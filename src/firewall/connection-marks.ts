@@ -36,13 +36,11 @@ import {
   uint32ToHex,
 } from '../kernel/nftables-expr.ts'
 import {
-  diffNftTable,
+  ManagedNftTable,
   type NftElementsBySet,
+  type NftTableChange,
   type NftTableDeclaration,
-  type ObservedNftTable,
-  observeNftTable,
 } from '../kernel/nftables-table.ts'
-import { assertKernelOperationsSucceeded } from '../kernel/operation.ts'
 import { hasNftables } from '../kernel/owned.ts'
 import { type Cidr, cidrContains } from '../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
@@ -114,43 +112,37 @@ export function startConnectionMarks(
   }
 }
 
-class ConnectionMarkSync implements ReconcileTarget<NftOperation> {
+class ConnectionMarkSync implements ReconcileTarget<NftTableChange> {
   readonly #kernel: Kernel
   readonly #inputs: ConnectionMarkInputs
   readonly #vipPrefixes: () => readonly Cidr[]
-  #structure: NftTableDeclaration
+  readonly #table: ManagedNftTable
   #links: readonly HostLink[] = []
-  /** Undefined on a kernel without nf_tables. */
-  #table: ObservedNftTable | undefined
-  #planned: NftElementsBySet | undefined
+  #hasNftables = false
 
   constructor(kernel: Kernel, inputs: ConnectionMarkInputs, vipPrefixes: () => readonly Cidr[]) {
     this.#kernel = kernel
     this.#inputs = inputs
     this.#vipPrefixes = vipPrefixes
-    this.#structure = declareTable(vipPrefixes())
+    this.#table = new ManagedNftTable(kernel.nftables, declareTable(vipPrefixes()))
   }
 
   async observe(): Promise<void> {
     const { routes, nftables } = this.#kernel
     this.#links = await readLinks(routes, this.#inputs.nodeIp())
-    this.#structure = declareTable(this.#vipPrefixes())
-    const isSupported = this.#table !== undefined || (await hasNftables(nftables))
-    this.#table = isSupported ? await observeNftTable(nftables, this.#structure) : undefined
+    this.#table.declaration = declareTable(this.#vipPrefixes())
+    this.#hasNftables ||= await hasNftables(nftables)
+    if (this.#hasNftables) await this.#table.read()
   }
 
-  plan(): readonly NftOperation[] {
+  plan(): readonly NftTableChange[] {
     const roles = this.#inputs.denyingRoles()
-    if (this.#table === undefined || roles === undefined) return []
-    this.#planned = this.#buildElements(roles, this.#table.elements)
-    return diffNftTable(this.#structure, this.#planned, this.#table).operations
+    if (!this.#hasNftables || roles === undefined) return []
+    return this.#table.plan(this.#buildElements(roles, this.#table.elements))
   }
 
-  async apply(operations: readonly NftOperation[]): Promise<readonly NavstarError[]> {
-    const outcomes = await this.#kernel.nftables.transaction(operations)
-    assertKernelOperationsSucceeded(`change table ${MARKS_TABLE_NAME}`, outcomes)
-    const exists = this.#planned !== undefined
-    this.#table = { exists, isIntact: exists, elements: this.#planned ?? new Map() }
+  async apply(changes: readonly NftTableChange[]): Promise<readonly NavstarError[]> {
+    await this.#table.commit(...changes)
     return []
   }
 

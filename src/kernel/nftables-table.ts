@@ -21,6 +21,7 @@ import {
 } from './nftables.ts'
 import type { NftChain } from './nftables-expr.ts'
 import { specializeNftChains } from './nftables-specialize.ts'
+import { assertKernelOperationsSucceeded } from './operation.ts'
 
 /**
  * The elements of one nftables set or map, from key to value, both in hexadecimal. In a plain set
@@ -58,6 +59,62 @@ export interface ObservedNftTable {
 export interface NftTableDiff {
   readonly defects: readonly string[]
   readonly operations: readonly NftOperation[]
+}
+
+/** A transaction of a {@link ManagedNftTable}. */
+export interface NftTableChange extends NftTableDiff {
+  readonly kind: 'table'
+  /** The elements that result. Undefined if the table is deleted. */
+  readonly elements: NftElementsBySet | undefined
+}
+
+/** A table with one owner, and its state as last read from or committed to the kernel. */
+export class ManagedNftTable implements ObservedNftTable {
+  exists = false
+  isIntact = false
+  elements: NftElementsBySet = new Map()
+  /** True until the first read, and after a failure. The owner sets it on a change by others. */
+  isStale = true
+  /** A new declaration takes effect with the next read. */
+  declaration: NftTableDeclaration
+  readonly #nftables: NftablesApi
+
+  constructor(nftables: NftablesApi, declaration: NftTableDeclaration) {
+    this.#nftables = nftables
+    this.declaration = declaration
+  }
+
+  /** @throws NavstarError `KERNEL_READ_FAILED` */
+  async read(): Promise<void> {
+    this.isStale = false
+    await this.#update(() => observeNftTable(this.#nftables, this.declaration))
+  }
+
+  /** Returns at most one change. If `elements` is undefined, the table is to be deleted. */
+  plan(elements: NftElementsBySet | undefined): readonly NftTableChange[] {
+    const diff = diffNftTable(this.declaration, elements, this)
+    return diff.operations.length > 0 ? [{ kind: 'table', ...diff, elements }] : []
+  }
+
+  /** @throws NavstarError `KERNEL_OPERATION_FAILED` */
+  async commit(...changes: readonly NftTableChange[]): Promise<void> {
+    for (const { operations, elements } of changes)
+      await this.#update(async () => {
+        const results = await this.#nftables.transaction(operations)
+        assertKernelOperationsSucceeded(`change table ${this.declaration.name}`, results)
+        const exists = elements !== undefined
+        return { exists, isIntact: exists, elements: elements ?? new Map() }
+      })
+  }
+
+  async #update(getState: () => Promise<ObservedNftTable>): Promise<void> {
+    try {
+      Object.assign(this, await getState())
+    } catch (error) {
+      this.isStale = true
+      throw error
+    }
+  }
 }
 
 /**

@@ -1,9 +1,3 @@
-/**
- * Detects the dcos-net of this host, reads its REST API and configuration, and stops or starts it.
- *
- * **Source:** dcos/dcos `packages/dcos-net/extra`; dcos-net `apps/dcos_rest/src`
- */
-import { once } from 'node:events'
 import { existsSync } from 'node:fs'
 import { mkdir, rm } from 'node:fs/promises'
 import type { IncomingMessage } from 'node:http'
@@ -12,7 +6,7 @@ import { text } from 'node:stream/consumers'
 import * as v from 'valibot'
 import { execCommand } from '../base/exec.ts'
 import { readOptionalFile, replaceFile } from '../base/files.ts'
-import { http } from '../base/net.ts'
+import { openResponse } from '../base/http.ts'
 import { createParsedStringSchema, parseJson } from '../base/schema.ts'
 import { DCOS_LINKS } from '../kernel/host-links.ts'
 import { connectToTrustedListener, findListeners } from '../kernel/listeners.ts'
@@ -73,9 +67,7 @@ async function request(path: string, timeoutMs: number): Promise<IncomingMessage
   const server = { host: '127.0.0.1', port: DCOS_NET_PORTS.api, connectTimeoutMs: timeoutMs }
   const socket = await connectToTrustedListener(server)
   const options = { createConnection: () => socket, signal: AbortSignal.timeout(timeoutMs) }
-  const sent = http.get(`http://${server.host}:${server.port}${path}`, options)
-  sent.on('error', () => undefined) // `once` and the response stream report it.
-  return (await once(sent, 'response'))[0]
+  return openResponse(new URL(`http://${server.host}:${server.port}${path}`), options)
 }
 
 async function readList<Item>(path: string, item: v.GenericSchema<unknown, Item>): Promise<Item[]> {

@@ -14,7 +14,7 @@ import {
 } from '../kernel/ipvs.ts'
 import { listSocketAddresses } from '../kernel/listeners.ts'
 import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
-import { diffNftTable, observeNftTable } from '../kernel/nftables-table.ts'
+import { ManagedNftTable } from '../kernel/nftables-table.ts'
 import { assertKernelOperationsSucceeded } from '../kernel/operation.ts'
 import {
   type Link,
@@ -67,16 +67,11 @@ export class DcosNetDataplane {
 
   /** Updates the table that protects these flows, and deletes it if there are none. */
   async protect(flows: readonly IpvsFlow[], phase: MigrationPhase): Promise<void> {
-    const { nftables } = this.#kernel
-    const table = buildFlowTable(phase)
+    const table = new ManagedNftTable(this.#kernel.nftables, buildFlowTable(phase))
     const elements =
       flows.length === 0 || isPassivePhase(phase) ? undefined : buildFlowElements(flows)
-    const { operations } = diffNftTable(table, elements, await observeNftTable(nftables, table))
-    if (operations.length > 0)
-      assertKernelOperationsSucceeded(
-        `update table ${table.name}`,
-        await nftables.transaction(operations),
-      )
+    await table.read()
+    await table.commit(...table.plan(elements))
   }
 
   /**

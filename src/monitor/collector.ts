@@ -35,7 +35,6 @@ import { countLocalCalls } from './traffic/call-graph.ts'
 import { CallerTable } from './traffic/callers.ts'
 import type { TrafficCountsByKey } from './traffic/counts.ts'
 import { TRAFFIC_SAMPLE_INTERVAL_MS } from './traffic/history.ts'
-import { TrafficHistoryBackup } from './traffic/history-backup.ts'
 import { countLocalTraffic, TrafficMeter } from './traffic/meter.ts'
 
 export interface ClusterMonitorDependencies {
@@ -96,7 +95,6 @@ export class ClusterMonitor {
   readonly #summary: NodeStatusPublisher
   readonly #facts: ClusterMonitorDependencies['facts']
   readonly #meter: TrafficMeter
-  readonly #backup: TrafficHistoryBackup
   readonly #callers: CallerTable
   readonly #aggregation: ClusterTrafficAggregator
   readonly #trafficCache: TtlCache<Promise<ClusterTrafficTotals>>
@@ -130,9 +128,7 @@ export class ClusterMonitor {
     this.prober = new FailingServiceProber(this.inventory, l4lb)
     this.#meter = new TrafficMeter(l4lb, clock)
     this.#callers = new CallerTable(l4lb, workloads, this.inventory.lost.idsByKey)
-    this.#backup = new TrafficHistoryBackup(peers, this.inventory)
     const sources = {
-      backup: this.#backup,
       self: peers.self,
       meter: this.#meter,
       inventory: this.inventory,
@@ -153,7 +149,7 @@ export class ClusterMonitor {
         inventory,
         summary,
         skew: this.#clockCheck,
-        facts: () => ({ ...facts(), hasTraffic: this.#backup.hasTraffic || undefined }),
+        facts,
       },
     )
     this.#failureWatcher =
@@ -179,7 +175,6 @@ export class ClusterMonitor {
         'most backends that it uses do not answer',
     )
     this.handle('survey', (request) => this.#aggregation.handleQuery(request))
-    this.handle('sample', () => this.#backup.describeSample())
     this.handle('time', () => clock.wallMs())
     peers.rpc.handle((body) => this.#dispatch(body))
   }
@@ -231,7 +226,6 @@ export class ClusterMonitor {
         () => this.#callers.step(traffic, clock.nowMs()),
         'callers',
       )
-      await this.#backup.step(traffic)
       this.#trafficCache.sweep()
       if (
         step > 0 &&
@@ -240,7 +234,7 @@ export class ClusterMonitor {
         await this.#clockCheck.check(this.#listPeers().reachable)
         this.reporter.refresh()
       }
-      if (step > 0) this.largePackets?.step(this.#backup.hasTraffic || this.peers.isHostBusy())
+      if (step > 0) this.largePackets?.step(this.#meter.hasTraffic || this.peers.isHostBusy())
       await this.prober.probe()
       await clock.sleep(Math.max(0, startMs + TRAFFIC_SAMPLE_INTERVAL_MS - clock.nowMs()), {
         signal,

@@ -3,6 +3,7 @@
  * declares them itself, so that it does not have to import those components.
  */
 import type { Table } from '../base/table.ts'
+import type { Ping } from '../kernel/path-mtu.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { CallerCounters } from '../model/caller.ts'
 import type { Ip } from '../model/ip.ts'
@@ -101,6 +102,5 @@ export interface PathProbes {
     node: NodeId,
     host: string,
   ): Promise<{ readonly address: Ip; readonly packetBytes: number } | undefined>
-  /** `refused` stands for any error that the sender is told about, such as a smaller path MTU. */
-  ping(address: Ip, packetBytes: number): Promise<'answered' | 'lost' | 'refused'>
+  ping(address: Ip, packetBytes: number): ReturnType<Ping>
 }

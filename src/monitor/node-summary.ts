@@ -37,8 +37,6 @@ export interface GossipedNodeStatus {
   readonly version?: string | undefined
   /** The dataplane that the node uses: `ebpf`, `nftables` or `ipvs`. */
   readonly dataplane?: string | undefined
-  /** Set if the node's clients have used a VIP in the last hour. A peer then copies its samples. */
-  readonly hasTraffic?: true | undefined
   readonly problems: readonly NodeProblem[]
   readonly repair?: Repair | undefined
   /**
@@ -72,7 +70,6 @@ const summarySchema = buildLenientObjectSchema({
   zone: lenientTextSchema,
   version: lenientTextSchema,
   dataplane: lenientTextSchema,
-  hasTraffic: v.optional(v.unknown()),
   problems: buildLenientArraySchema(
     buildLenientObjectSchema({
       code: lenientTextSchema,
@@ -123,15 +120,16 @@ export function decodeGossipedNodeStatus(
   } catch {
     json = { problems: [{ part: 'summary', message: 'its summary cannot be read' }] }
   }
-  const { hostname, zone, version, dataplane, hasTraffic, problems, repair, failing, drains } =
-    v.parse(summarySchema, json)
+  const { hostname, zone, version, dataplane, problems, repair, failing, drains } = v.parse(
+    summarySchema,
+    json,
+  )
   const clamp = (sinceMs = nowMs) => Math.min(sinceMs, nowMs)
   return {
     hostname,
     zone,
     version,
     dataplane,
-    hasTraffic: hasTraffic === true || undefined,
     problems: problems.map(({ code = '', part = '', message = '', sinceMs }) => {
       return { code, part, message, sinceMs: clamp(sinceMs) }
     }),

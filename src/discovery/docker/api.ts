@@ -8,7 +8,7 @@
 import type { IncomingMessage } from 'node:http'
 import { text } from 'node:stream/consumers'
 import * as v from 'valibot'
-import { http } from '../../base/net.ts'
+import { openResponse } from '../../base/http.ts'
 import { DOCKER_API_SOCKET, PODMAN_API_SOCKET } from '../config.ts'
 
 /** The path of an engine's API socket, and a signal that aborts all requests to it. */
@@ -304,13 +304,8 @@ function send(
 ): Promise<IncomingMessage> {
   const timeout = method === 'GET' ? READ_TIMEOUT_MS : WRITE_TIMEOUT_MS
   const headers = body && { 'content-type': 'application/json' }
-  return new Promise((resolve, reject) => {
-    const options = { ...engine, method, path, agent: false, timeout, ...(headers && { headers }) }
-    const request = http.request(options, resolve)
-    request.on('error', reject)
-    request.on('timeout', () => request.destroy(new Error(`no response within ${timeout} ms`)))
-    request.end(body && JSON.stringify(body))
-  })
+  const options = { ...engine, method, path, timeout, headers, body: body && JSON.stringify(body) }
+  return openResponse(new URL('http://localhost'), options)
 }
 
 /** @throws Error with the engine's message unless the status indicates success */

@@ -17,8 +17,9 @@ import {
 } from '../../base/clock.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { readOptionalFile, replaceFile, watchFileContents } from '../../base/files.ts'
+import { readStatus } from '../../base/http.ts'
 import type { Log } from '../../base/log.ts'
-import { http, probeTcpPort } from '../../base/net.ts'
+import { probeTcpPort } from '../../base/net.ts'
 import {
   type ReportedTask,
   type TaskKey,
@@ -388,15 +389,13 @@ async function probeBackend({ check, address, port }: StaticBackend): Promise<st
     return result === 'connected' ? undefined : result
   }
   const signal = AbortSignal.timeout(TIMEOUT_MS)
-  return new Promise((resolve) => {
-    const request = http.get({ host: address, port, path: check.path, agent: false, signal })
-    request.on('error', (error) => resolve(signal.aborted ? 'timeout' : errorMessageOf(error)))
-    request.on('close', () => resolve('closed without a response'))
-    request.on('response', ({ statusCode = 0 }) => {
-      resolve(statusCode >= 200 && statusCode < 400 ? undefined : `HTTP ${statusCode}`)
-      request.destroy()
-    })
-  })
+  const url = new URL(`http://${formatEndpoint({ address, port })}`)
+  try {
+    const status = await readStatus(url, { path: check.path, signal })
+    return status >= 200 && status < 400 ? undefined : `HTTP ${status}`
+  } catch (error) {
+    return signal.aborted ? 'timeout' : errorMessageOf(error)
+  }
 }
 
 /** Returns an id such as `web:80/tcp`. */

@@ -1,17 +1,10 @@
-/**
- * The HTTP client for Mesos' operator API (`POST /api/v1`) and for the endpoints of its modules. It
- * follows redirects, limits the duration and size of responses, and maps failures to error codes.
- * Bodies are returned undecoded, so that a poller can discard an unchanged one cheaply.
- *
- * **Source:** Apache Mesos `src/slave/http.cpp` (api), `include/mesos/v1/agent/agent.proto`
- */
-import type { ClientRequest, IncomingMessage, RequestOptions } from 'node:http'
-import { Agent as HttpsAgent, request as requestHttps } from 'node:https'
+import { Agent as HttpsAgent } from 'node:https'
 import type { Socket } from 'node:net'
 import { promisify } from 'node:util'
 import { gunzip } from 'node:zlib'
 import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { type HttpResponse, ResponseTooLargeError, sendRequest } from '../../base/http.ts'
 import { http } from '../../base/net.ts'
 import type { Closeable } from '../../base/scope.ts'
 import { connectToTrustedListener, UntrustedListenerError } from '../../kernel/listeners.ts'
@@ -148,10 +141,6 @@ export class MesosClient implements Closeable {
     }
   }
 
-  /**
-   * Sends one HTTP request to Mesos. If the server closes a keep-alive connection just as it is
-   * reused, the request is retried once. That is safe because all of our calls are read-only.
-   */
   async #send(
     url: URL,
     { body, headers }: { readonly body: string | undefined; readonly headers: object },
@@ -159,80 +148,26 @@ export class MesosClient implements Closeable {
   ): Promise<MesosResponse> {
     const agent = url.protocol === 'https:' ? this.#https : this.#http
     const method = body === undefined ? 'GET' : 'POST'
-    signal.throwIfAborted()
-    for (let isRepeated = false; ; isRepeated = true) {
-      const request = openHttpRequest(url, { method, agent, headers: { ...headers } })
-      try {
-        request.end(body)
-        return await readResponse(request, { maxBytes: this.#options.maxStateBytes, signal })
-      } catch (error) {
-        signal.throwIfAborted()
-        if (error instanceof NavstarError) throw error
-        const { code = '' } = error as NodeJS.ErrnoException
-        const isStale = request.reusedSocket && (code === 'ECONNRESET' || code === 'EPIPE')
-        if (isStale && !isRepeated) continue
-        throw new NavstarError(classifyRequestError(error), {
-          attempt: `request ${formatWithoutCredentials(url)}`,
-          cause: error,
-          ...(error instanceof UntrustedListenerError && { hint: UNTRUSTED_AGENT_HINT }),
-        })
-      }
+    const maxBytes = this.#options.maxStateBytes
+    try {
+      const options = { method, agent, headers: { ...headers }, body, maxBytes, signal }
+      return toMesosResponse(await sendRequest(url, options))
+    } catch (error) {
+      signal.throwIfAborted()
+      if (error instanceof ResponseTooLargeError) throw tooLarge(maxBytes)
+      throw new NavstarError(classifyRequestError(error), {
+        attempt: `request ${formatWithoutCredentials(url)}`,
+        cause: error,
+        ...(error instanceof UntrustedListenerError && { hint: UNTRUSTED_AGENT_HINT }),
+      })
     }
   }
 }
 
-/** Opens an HTTP or HTTPS request, depending on the URL's scheme. */
-export function openHttpRequest(
-  url: URL,
-  options: RequestOptions & { readonly ca?: string },
-): ClientRequest {
-  return url.protocol === 'https:' ? requestHttps(url, options) : http.request(url, options)
-}
-
-/**
- * Reads a complete HTTP response. It uses callbacks, which need half the CPU time of an async
- * iterator with an abort signal. That matters because polling Mesos is most of an idle daemon's
- * work.
- *
- * @throws NavstarError MESOS_RESPONSE_TOO_LARGE, a socket error, or the signal's reason
- */
-async function readResponse(
-  request: ClientRequest,
-  { maxBytes, signal }: { readonly maxBytes: number; readonly signal: AbortSignal },
-): Promise<MesosResponse> {
-  const { promise, resolve, reject } = Promise.withResolvers<MesosResponse>()
-  const fail = (error: unknown) => {
-    reject(error)
-    request.destroy()
-  }
-  const onAbort = () => fail(signal.reason)
-  signal.addEventListener('abort', onAbort, { once: true })
-  request.on('error', fail)
-  request.once('response', (response) => {
-    const chunks: Buffer[] = []
-    let sizeBytes = 0
-    response.on('data', (chunk: Buffer) => {
-      sizeBytes += chunk.length
-      if (sizeBytes > maxBytes) fail(tooLarge(maxBytes))
-      else chunks.push(chunk)
-    })
-    response.on('error', fail)
-    response.once('end', () => resolve(toMesosResponse(response, Buffer.concat(chunks))))
-  })
-  try {
-    return await promise
-  } finally {
-    signal.removeEventListener('abort', onAbort)
-  }
-}
-
-function toMesosResponse(
-  { statusCode = 0, headers }: IncomingMessage,
-  body: Buffer,
-): MesosResponse {
+function toMesosResponse({ status, headers, body }: HttpResponse): MesosResponse {
   const { 'content-encoding': contentEncoding = 'identity' } = headers
   return {
-    status: statusCode,
+    status,
     location: headers.location,
     contentType: headers['content-type'] ?? '',
     contentEncoding,

@@ -1,18 +1,10 @@
-/**
- * The HTTP client for the local Nomad agent, and the search for that agent.
- *
- * Any user can listen on Nomad's port, so nothing is sent until the listener is known to belong to
- * root or to `nomad-user`. Redirects are never followed, so the token reaches no other server.
- *
- * **Source:** Nomad HTTP API (`/v1/agent/health`, `/v1/agent/self`)
- */
-import { once } from 'node:events'
-import type { Agent, IncomingMessage } from 'node:http'
+import type { Agent } from 'node:http'
 import type { Socket } from 'node:net'
 import { networkInterfaces } from 'node:os'
 import { checkServerIdentity, connect as connectTls } from 'node:tls'
 import * as v from 'valibot'
 import { NavstarError } from '../../base/errors.ts'
+import { sendRequest } from '../../base/http.ts'
 import { http, probeTcpPort } from '../../base/net.ts'
 import { connectToTrustedListener, UntrustedListenerError } from '../../kernel/listeners.ts'
 import { isHostDependentAddress } from '../../model/cidr.ts'
@@ -122,29 +114,25 @@ export class NomadApi {
     this.#agent.destroy()
   }
 
-  async #get(path: string, options: RequestOptions, isRepeated = false): Promise<NomadResponse> {
+  async #get(path: string, options: RequestOptions): Promise<NomadResponse> {
     const { signal, waitMs = 0, isAnonymous } = options
     const { token } = this.#options
-    const request = http.get({
-      agent: this.#agent,
-      path,
-      signal,
-      timeout: waitMs + TIMEOUT_MS,
-      headers: {
-        host: new URL(this.url).host,
-        ...(token !== undefined && !isAnonymous && { 'x-nomad-token': token }),
-      },
-    })
-    request.on('timeout', () => request.destroy(new Error('it does not respond in time')))
-    request.on('error', () => undefined) // A later error also ends the response's stream.
     try {
-      const [response] = await once(request, 'response')
-      return await readResponse(response)
+      // The agent's connections do the TLS handshake themselves.
+      const { status, headers, body } = await sendRequest(new URL('http://nomad'), {
+        agent: this.#agent,
+        path,
+        signal,
+        timeout: waitMs + TIMEOUT_MS,
+        maxBytes: MAX_RESPONSE_BYTES,
+        headers: {
+          host: new URL(this.url).host,
+          ...(token !== undefined && !isAnonymous && { 'x-nomad-token': token }),
+        },
+      })
+      return { status, text: body.toString(), index: String(headers['x-nomad-index'] ?? 0) }
     } catch (cause) {
       signal.throwIfAborted()
-      // Nomad may close an idle connection just as it is reused.
-      const isReset = (cause as NodeJS.ErrnoException).code === 'ECONNRESET'
-      if (isReset && request.reusedSocket && !isRepeated) return this.#get(path, options, true)
       const hint = cause instanceof UntrustedListenerError ? UNTRUSTED_HINT : undefined
       throw this.#error('NOMAD_UNREACHABLE', path, cause, hint)
     }
@@ -178,19 +166,6 @@ export class NomadApi {
     const attempt = `read ${this.url}${path.split('?')[0]}`
     return new NavstarError(code, { attempt, cause, ...(hint && { hint }) })
   }
-}
-
-async function readResponse(response: IncomingMessage): Promise<NomadResponse> {
-  const chunks: Buffer[] = []
-  let sizeBytes = 0
-  for await (const chunk of response) {
-    sizeBytes += chunk.length
-    if (sizeBytes > MAX_RESPONSE_BYTES)
-      throw new Error(`the response is larger than ${MAX_RESPONSE_BYTES} bytes`)
-    chunks.push(chunk)
-  }
-  const index = String(response.headers['x-nomad-index'] ?? 0)
-  return { status: response.statusCode ?? 0, text: Buffer.concat(chunks).toString(), index }
 }
 
 /**

@@ -18,12 +18,9 @@ import {
   readLinks,
 } from '../../kernel/host-links.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../../kernel/namespace.ts'
-import type { NftOperation } from '../../kernel/nftables.ts'
 import {
-  diffNftTable,
-  type NftTableDeclaration,
-  type ObservedNftTable,
-  observeNftTable,
+  ManagedNftTable,
+  type NftTableChange,
   readNftSetElements,
 } from '../../kernel/nftables-table.ts'
 import {
@@ -81,7 +78,7 @@ type RouteEntry = KernelOrDnsTableRow & { readonly route: Route }
 
 type AddressOperation =
   | { readonly kind: 'routes'; readonly operations: readonly RouteOperation[] }
-  | { readonly kind: 'table'; readonly operations: readonly NftOperation[] }
+  | NftTableChange
 
 /**
  * Maintains the local routes for the DNS listen addresses, and the nftables table with their
@@ -92,12 +89,11 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
   readonly #needsRoutes: boolean
   /** True if navstar takes the queries from a running dcos-net. */
   readonly #takesQueries: boolean
-  readonly #structure: NftTableDeclaration
+  /** It stays stale on a kernel without nf_tables. */
+  readonly #table: ManagedNftTable
   readonly #nodeIp: DnsListenAddressOptions['nodeIp']
   #routes: readonly Route[] = []
   #links: readonly HostLink[] = []
-  /** The nftables table as last read from the kernel. Undefined on a kernel without nf_tables. */
-  #table: ObservedNftTable | undefined
   /**
    * The DNS listen addresses that need no route from navstar, because another program added one.
    */
@@ -115,20 +111,21 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
       .flatMap(({ address }) => expandWildcardAddress(address))
       .some(isResolverAddress)
     this.#takesQueries = options.migration === 'handover'
-    this.#structure = buildResolverTable({
+    const declaration = buildResolverTable({
       listen,
       allowed: options.allowed ?? [],
       hasWellKnownAddress: this.#needsRoutes,
       isRedirected,
       isNextToDcosNet: isDcosNetExpected(options.migration),
     })
+    this.#table = new ManagedNftTable(kernel.nftables, declaration)
   }
 
   async observe(): Promise<void> {
-    const { routes, nftables } = this.#kernel
+    const { routes } = this.#kernel
     this.#routes = await routes.routes(ROUTE_PROTOCOL)
     this.#links = await readLinks(routes, this.#nodeIp?.())
-    this.#table = await observeNftTable(nftables, this.#structure).catch(() => undefined)
+    await this.#table.read().catch(() => undefined)
   }
 
   plan(): readonly AddressOperation[] {
@@ -143,29 +140,28 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
       ...puts.map(({ route }) => ({ kind: 'addRoute', route }) as const),
     ]
     const uplinks = buildUplinkElements(this.#links)
-    const elements = this.#structure.chains.length > 0 ? new Map([['uplinks', uplinks]]) : undefined
+    const elements =
+      this.#table.declaration.chains.length > 0 ? new Map([['uplinks', uplinks]]) : undefined
     if (this.#takesQueries) elements?.set('taken', ALL_PROTOCOLS)
-    const table = this.#table ? diffNftTable(this.#structure, elements, this.#table).operations : []
     // The client filter must exist before the routes make the resolver reachable.
     return [
-      ...(table.length > 0 ? [{ kind: 'table', operations: table } as const] : []),
+      ...(this.#table.isStale ? [] : this.#table.plan(elements)),
       ...(routes.length > 0 ? [{ kind: 'routes', operations: routes } as const] : []),
     ]
   }
 
   async apply(operations: readonly AddressOperation[]): Promise<readonly NavstarError[]> {
-    const { routes, nftables } = this.#kernel
+    const { routes } = this.#kernel
     const errors: NavstarError[] = []
-    for (const { kind, operations: steps } of operations) {
-      const attempt = `change the ${kind} of DNS addresses`
+    for (const operation of operations) {
+      const attempt = `change the ${operation.kind} of DNS addresses`
       try {
-        if (kind === 'table')
-          assertKernelOperationsSucceeded(attempt, await nftables.transaction(steps))
-        else
-          assertKernelOperationsSucceeded(
-            attempt,
-            this.#ignoreExistingRoutes(steps, await routes.applyRoutes(steps)),
-          )
+        if (operation.kind === 'table') await this.#table.commit(operation)
+        else {
+          const results = await routes.applyRoutes(operation.operations)
+          const remaining = this.#ignoreExistingRoutes(operation.operations, results)
+          assertKernelOperationsSucceeded(attempt, remaining)
+        }
       } catch (error) {
         errors.push(toNavstarError(error, attempt))
       }
@@ -178,7 +174,7 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
   async tryInstallTable(): Promise<boolean> {
     await this.observe()
     const errors = await this.apply(this.plan().filter(({ kind }) => kind === 'table'))
-    return errors.length === 0 && this.#table?.isIntact === true
+    return errors.length === 0 && !this.#table.isStale && this.#table.isIntact
   }
 
   async audit(): Promise<boolean> {

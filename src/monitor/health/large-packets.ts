@@ -8,6 +8,7 @@
  */
 import type { Clock } from '../../base/clock.ts'
 import { formatList } from '../../base/text.ts'
+import { type Ping, SMALL_PACKET_BYTES, testPathMtu } from '../../kernel/path-mtu.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { PathProbes } from '../inputs.ts'
 
@@ -17,9 +18,6 @@ const REQUEST_INTERVAL_MS = 2000
 const BACKGROUND_INTERVAL_MS = 30_000
 /** A request waits this long for the first answers, and longer only if a path looks faulty. */
 const GRACE_MS = 100
-const SMALL_PACKET_BYTES = 100
-/** A path is faulty if this many large packets are lost, each between two small ones that pass. */
-const ATTEMPTS = 4
 
 interface ProberDependencies {
   readonly paths: PathProbes
@@ -116,22 +114,16 @@ export class LargePacketProber {
     const { paths, askPacketBytes } = this.#inputs
     const path = await this.#findPath(node)
     if (path === undefined) return undefined
-    const passesSmall = async () =>
-      (await paths.ping(path.address, SMALL_PACKET_BYTES)) === 'answered'
-    if (!(await passesSmall())) return undefined
+    const ping: Ping = (bytes) => paths.ping(path.address, bytes)
+    if ((await ping(SMALL_PACKET_BYTES)) !== 'answered') return undefined
     this.#suspects++
     try {
-      let bytes = path.packetBytes
-      for (let attempt = 0; attempt < ATTEMPTS; attempt++) {
-        if ((await paths.ping(path.address, bytes)) !== 'lost' || !(await passesSmall()))
-          return undefined
-        if (attempt > 0) continue
-        // Hosts with different MTUs work together, because TCP uses the smaller one.
-        const theirs = await askPacketBytes(node).catch(() => undefined)
-        if (Number.isInteger(theirs))
-          bytes = Math.max(SMALL_PACKET_BYTES, Math.min(bytes, Number(theirs)))
-      }
-      return bytes
+      if ((await ping(path.packetBytes)) !== 'lost') return undefined
+      // Hosts with different MTUs work together, because TCP uses the smaller one.
+      const theirs = await askPacketBytes(node).catch(() => undefined)
+      const limit = Number.isInteger(theirs) ? Number(theirs) : path.packetBytes
+      const bytes = Math.max(SMALL_PACKET_BYTES, Math.min(path.packetBytes, limit))
+      return (await testPathMtu(ping, bytes)) === 'black-hole' ? bytes : undefined
     } finally {
       this.#suspects--
     }

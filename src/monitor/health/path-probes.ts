@@ -1,6 +1,7 @@
 /** Lets the monitor ping peers on the path that tasks use: the tunnel if there is one, or else the underlay. */
 
 import type { Table } from '../../base/table.ts'
+import { createPing } from '../../kernel/path-mtu.ts'
 import { sendProbe } from '../../kernel/probe.ts'
 import { parseIp } from '../../model/ip.ts'
 import type { Network, NetworkName, Vtep } from '../../model/network.ts'
@@ -32,11 +33,6 @@ export function toPathProbes(topology: Tunnels | undefined): PathProbes {
       const limits = vtep ? networks.map(({ mtu = MAX_PACKET_BYTES }) => mtu) : [MAX_PACKET_BYTES]
       return { address, packetBytes: Math.min(packetBytes, Math.max(...limits)) }
     },
-    async ping(address, packetBytes) {
-      const request = { address, port: 0, packetBytes, timeoutMs: TIMEOUT_MS }
-      const { error } = await sendProbe(undefined, { kind: 'ping', ...request })
-      if (error === undefined) return 'answered'
-      return error === 'ETIMEDOUT' ? 'lost' : 'refused'
-    },
+    ping: (address, packetBytes) => createPing(sendProbe, address)(packetBytes),
   }
 }

@@ -21,8 +21,7 @@ import {
   type TrafficCounts,
   type TrafficCountsByKey,
 } from './counts.ts'
-import { TrafficHistory } from './history.ts'
-import type { TrafficHistoryBackup } from './history-backup.ts'
+import { TRAFFIC_HISTORY_SAMPLE_COUNT, TrafficHistory } from './history.ts'
 
 interface Snapshot {
   readonly atMs: number
@@ -59,11 +58,17 @@ export class TrafficMeter {
   readonly #cache: TtlCache<Promise<readonly BackendTraffic[]>>
   /** The last two periodic readings of the kernel's counters, oldest first. */
   #snapshots: readonly Snapshot[] = []
+  #idleSteps = Number.POSITIVE_INFINITY
 
   constructor(l4lb: Pick<LoadBalancerApiForMonitor, 'services' | 'dataplane'>, clock: Clock) {
     this.#l4lb = l4lb
     this.#clock = clock
     this.#cache = new TtlCache(clock)
+  }
+
+  /** True if this node's clients have used a VIP in the last hour. */
+  get hasTraffic(): boolean {
+    return this.#idleSteps < TRAFFIC_HISTORY_SAMPLE_COUNT
   }
 
   /**
@@ -85,6 +90,7 @@ export class TrafficMeter {
       this.#snapshots = [before ?? now, now]
       return totals
     } finally {
+      this.#idleSteps = totals.get(TOTAL_TRAFFIC_SERVICE_ID)?.requests ? 0 : this.#idleSteps + 1
       this.#cache.sweep()
       this.history.add(
         totals,
@@ -175,7 +181,6 @@ function countsBetween(
 interface TrafficSources {
   readonly self: string
   readonly meter: TrafficMeter
-  readonly backup?: TrafficHistoryBackup
   readonly inventory: ClusterNodeAndServiceIndex
   readonly l4lb: LoadBalancerApiForMonitor
 }
@@ -198,10 +203,7 @@ export async function countLocalTraffic(
 ): Promise<TrafficCountsByKey> {
   if (topic === 'services') return byService(await sources.meter.current())
   if (topic === 'service') return countService(sources, subject)
-  if (topic === 'history') {
-    const own = sources.meter.history.of(subject)
-    return sources.backup?.addLostSamples(own, subject) ?? own
-  }
+  if (topic === 'history') return sources.meter.history.of(subject)
   if (topic === 'open') return countOpen(sources, subject.split(' '))
   throw new NavstarError('ADMIN_NOT_FOUND', { attempt: `count ${topic}` })
 }

@@ -26,15 +26,12 @@ import {
   NFT_FAMILY_CONSTANTS,
 } from '../../kernel/nftables-expr.ts'
 import {
-  diffNftTable,
+  ManagedNftTable,
   type NftSetContents,
+  type NftTableChange,
   type NftTableDeclaration,
-  type NftTableDiff,
-  type ObservedNftTable,
-  observeNftTable,
   readNftSetElements,
 } from '../../kernel/nftables-table.ts'
-import { assertKernelOperationsSucceeded } from '../../kernel/operation.ts'
 import type { Link } from '../../kernel/routes.ts'
 import type { IpFamily } from '../../model/ip.ts'
 import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices.ts'
@@ -104,10 +101,11 @@ export class ForwardingGuard {
   readonly #kernel: Pick<NetworkNamespaceHandle, 'nftables' | 'sysctls'>
   /** Copies of the recording sets, from which a flushed ruleset is restored. */
   readonly #record = { families: new Map<string, string>(), routed: new Map<string, string>() }
-  #programmed: ObservedNftTable = { exists: false, isIntact: false, elements: new Map() }
+  readonly #table: ManagedNftTable
 
   constructor(kernel: Pick<NetworkNamespaceHandle, 'nftables' | 'sysctls'>) {
     this.#kernel = kernel
+    this.#table = new ManagedNftTable(kernel.nftables, STRUCTURE)
   }
 
   /** True if the host would not forward this IP family without navstar. */
@@ -118,11 +116,11 @@ export class ForwardingGuard {
   /** Reads the table, including the record of an earlier daemon. */
   async readTable(): Promise<void> {
     const { nftables } = this.#kernel
-    this.#programmed = await observeNftTable(nftables, STRUCTURE)
-    if (!this.#programmed.exists) return
+    await this.#table.read()
+    if (!this.#table.exists) return
     // A damaged table may still have its record. If not, it is replaced or deleted.
     const found = await readNftSetElements(nftables, { ...STRUCTURE, sets: RECORD_SETS }).catch(
-      () => this.#programmed.elements,
+      () => this.#table.elements,
     )
     for (const [set, copy] of Object.entries(this.#record))
       for (const key of found.get(set)?.keys() ?? []) copy.set(key, '')
@@ -145,23 +143,21 @@ export class ForwardingGuard {
   }
 
   /** Returns the change that the table needs for these external links. */
-  diff(external: readonly Link[]): NftTableDiff {
+  plan(external: readonly Link[]): readonly NftTableChange[] {
     const namesOf = (links: readonly Link[], copies: number): NftSetContents =>
       new Map(links.map(({ name }) => [interfaceNameToHex(name).repeat(copies), '']))
     const bridges = external.filter(({ kind }) => kind === 'bridge')
     const wanted = new Map<string, NftSetContents>([
-      ...Object.entries(this.#record),
+      ...Object.entries(structuredClone(this.#record)),
       ['external', namesOf(external, 1)],
       ['bridged', namesOf(bridges, 2)],
     ])
     const isNeeded = this.#record.families.size > 0
-    return diffNftTable(STRUCTURE, isNeeded ? wanted : undefined, this.#programmed)
+    return this.#table.plan(isNeeded ? wanted : undefined)
   }
 
-  /** Applies a change that {@link diff} returned. @throws NavstarError `KERNEL_OPERATION_FAILED` */
-  async apply({ operations }: NftTableDiff): Promise<void> {
-    const results = await this.#kernel.nftables.transaction(operations)
-    assertKernelOperationsSucceeded(`change table ${STRUCTURE.name}`, results)
-    await this.readTable()
+  /** Applies a change that {@link plan} returned. @throws NavstarError `KERNEL_OPERATION_FAILED` */
+  apply(change: NftTableChange): Promise<void> {
+    return this.#table.commit(change)
   }
 }

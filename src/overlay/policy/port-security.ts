@@ -12,12 +12,10 @@ import type { NavstarError } from '../../base/errors.ts'
 import { createReconciler, type ReconcileTarget } from '../../base/reconciler.ts'
 import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../../kernel/namespace.ts'
-import type { NftOperation } from '../../kernel/nftables.ts'
 import {
-  diffNftTable,
+  ManagedNftTable,
   type NftElementsBySet,
-  type ObservedNftTable,
-  observeNftTable,
+  type NftTableChange,
 } from '../../kernel/nftables-table.ts'
 import { assertKernelOperationsSucceeded } from '../../kernel/operation.ts'
 import type { Link, LinkOperation } from '../../kernel/routes.ts'
@@ -102,21 +100,13 @@ export async function startPortSecurity(
  */
 const FORWARD_LLDP = 1 << 0x0e
 
-type PortSecurityOperation = TableUpdate | Extract<LinkOperation, { kind: 'setLink' }>
-
-interface TableUpdate {
-  readonly kind: 'table'
-  readonly operations: readonly NftOperation[]
-  readonly elements: NftElementsBySet | undefined
-}
+type PortSecurityOperation = NftTableChange | Extract<LinkOperation, { kind: 'setLink' }>
 
 class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
   readonly bindings = new Table<string, PortBinding>()
   readonly #kernel: NetworkNamespaceHandle
   readonly #attachments: AttachmentTable
-  /** The table as it is in the kernel, or undefined if it must be read again. */
-  #programmed: ObservedNftTable | undefined
-  #isTableStale = true
+  readonly #table: ManagedNftTable
   #links: readonly Link[] = []
   /** The bindings of the ports that `navstar-cni` has not named, by ifindex. */
   #foreignPorts = new Map<number, PortBinding>()
@@ -124,26 +114,22 @@ class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
   constructor(kernel: NetworkNamespaceHandle, attachments: AttachmentTable) {
     this.#kernel = kernel
     this.#attachments = attachments
+    this.#table = new ManagedNftTable(kernel.nftables, PORT_SECURITY_NFT_TABLE)
   }
 
   invalidateTable(): void {
-    this.#isTableStale = true
+    this.#table.isStale = true
   }
 
   async observe(): Promise<void> {
-    const { nftables, routes } = this.#kernel
-    if (this.#isTableStale || this.#programmed === undefined) {
-      this.#isTableStale = false
-      this.#programmed = undefined
-      this.#programmed = await observeNftTable(nftables, PORT_SECURITY_NFT_TABLE)
-    }
-    this.#links = await routes.links()
-    await this.#bindForeignPorts(this.#programmed.elements)
+    if (this.#table.isStale) await this.#table.read()
+    this.#links = await this.#kernel.routes.links()
+    await this.#bindForeignPorts(this.#table.elements)
   }
 
   plan(): readonly PortSecurityOperation[] {
     const { rows, isComplete } = this.#attachments.snapshot
-    if (!isComplete || this.#programmed === undefined) return []
+    if (!isComplete) return []
     const indexes = new Map(this.#links.map(({ name, index }) => [name, index]))
     const bindings = [...rows.values()].filter(isFromCni).map((attachment) => {
       const name = portNameOf(attachment)
@@ -152,9 +138,8 @@ class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
     const all = [...bindings, ...this.#foreignPorts.values()]
     replaceRowsSkippingUnchanged(this.bindings, new Map(all.map((each) => [each.name, each])), true)
     // Creating and deleting a table is slow, so an empty table stays as long as a bridge exists.
-    const isNeeded = all.length > 0 || (this.#programmed.exists && this.#bridges().size > 0)
+    const isNeeded = all.length > 0 || (this.#table.exists && this.#bridges().size > 0)
     const elements = isNeeded ? buildPortSecurityElements(all) : undefined
-    const { operations } = diffNftTable(PORT_SECURITY_NFT_TABLE, elements, this.#programmed)
     const bridges = isNeeded ? this.#bridges() : new Map()
     const masks = this.#links.flatMap(({ index, groupForwardMask: mask = 0 }) =>
       bridges.has(index) && (mask & FORWARD_LLDP) === 0
@@ -167,8 +152,7 @@ class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
         ? [{ kind: 'setLink', index, isHairpin: true } as const]
         : [],
     )
-    const table = operations.length > 0 ? [{ kind: 'table', operations, elements } as const] : []
-    return [...table, ...masks, ...hairpins]
+    return [...this.#table.plan(elements), ...masks, ...hairpins]
   }
 
   async apply(updates: readonly PortSecurityOperation[]): Promise<readonly NavstarError[]> {
@@ -180,14 +164,7 @@ class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
           await routes.applyRoutes([update]),
         )
         this.#links = await routes.links()
-        continue
-      }
-      const { operations, elements } = update
-      this.#programmed = undefined
-      const results = await this.#kernel.nftables.transaction(operations)
-      assertKernelOperationsSucceeded(`change table ${PORT_SECURITY_NFT_TABLE.name}`, results)
-      const exists = elements !== undefined
-      this.#programmed = { exists, isIntact: exists, elements: elements ?? new Map() }
+      } else await this.#table.commit(update)
     }
     return []
   }

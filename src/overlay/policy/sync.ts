@@ -8,18 +8,14 @@ import type { ReconcileTarget } from '../../base/reconciler.ts'
 import type { ConntrackFilter } from '../../kernel/conntrack.ts'
 import { type HostLink, readLinks } from '../../kernel/host-links.ts'
 import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
-import type { NftOperation } from '../../kernel/nftables.ts'
 import { addressToHex, NFT_FAMILY_CONSTANTS } from '../../kernel/nftables-expr.ts'
 import {
-  diffNftTable,
+  ManagedNftTable,
   type NftElementsBySet,
   type NftSetContents,
-  type NftTableDiff,
-  type ObservedNftTable,
-  observeNftTable,
+  type NftTableChange,
   planNftElementAdditions,
 } from '../../kernel/nftables-table.ts'
-import { assertKernelOperationsSucceeded } from '../../kernel/operation.ts'
 import type { Link, RtnetlinkApi } from '../../kernel/routes.ts'
 import type { SysctlApi } from '../../kernel/sysctls.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
@@ -40,22 +36,12 @@ import { buildNodeElements, buildOverlayNftSetElements, buildOverlayNftTable } f
  * values are also metric labels.
  */
 export type NetworkPolicyOperation =
-  | {
-      readonly kind: 'table'
-      readonly defects: readonly string[]
-      readonly operations: readonly NftOperation[]
-      /**
-       * The elements that each set in the overlay's nftables table will have after this operation.
-       * Undefined if the operation deletes the table.
-       */
-      readonly elements: NftElementsBySet | undefined
-    }
-  | { readonly kind: 'forwarding'; readonly change: NftTableDiff }
+  | NftTableChange
+  | { readonly kind: 'forwarding'; readonly change: NftTableChange }
   | { readonly kind: 'setting'; readonly setting: MismatchedSysctl }
   | { readonly kind: 'endFlows'; readonly flows: readonly ConntrackFilter[] }
 
 const STRUCTURE = buildOverlayNftTable()
-const NO_TABLE: ObservedNftTable = { exists: false, isIntact: false, elements: new Map() }
 
 const SETTINGS_INTERVAL_MS = 600
 
@@ -81,12 +67,11 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   readonly #guard: ForwardingGuard
   #uplinks: readonly Link[] = []
   #poll: { readonly wanted: string; readonly end: () => void } | undefined
-  #programmed: ObservedNftTable = NO_TABLE
+  readonly #table: ManagedNftTable
   /**
    * True if the overlay's nftables table may have changed in the kernel, so that this object's copy
    * of it must be read again.
    */
-  #isTableStale = true
   #generation = -1
   #links: readonly HostLink[] | undefined
   /**
@@ -120,6 +105,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
     this.#onSetting = onSetting
     this.#kernel = kernel
     this.#inputs = inputs
+    this.#table = new ManagedNftTable(kernel.nftables, STRUCTURE)
     this.#guard = new ForwardingGuard(kernel)
   }
 
@@ -147,22 +133,20 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
 
   /** Forces a new dump of the nftables table, after a possible external change. */
   invalidateTable(): void {
-    this.#isTableStale = true
+    this.#table.isStale = true
   }
 
   async observe(): Promise<void> {
     const { nftables, routes } = this.#kernel
-    if (this.#isTableStale) {
+    if (this.#table.isStale) {
       // Read the nftables generation counter before the table, so that the next periodic check
       // detects a change made while the table was being read.
       this.#generation = await nftables.generation()
-      this.#programmed = await observeNftTable(nftables, STRUCTURE)
       await this.#guard.readTable()
-      this.#isTableStale = false
+      await this.#table.read()
     }
     const links = await readLinks(routes, this.#inputs.nodeIp())
-    const needsInheritedNodes =
-      !this.#programmed.isIntact && !this.#inputs.peers.snapshot.isComplete
+    const needsInheritedNodes = !this.#table.isIntact && !this.#inputs.peers.snapshot.isComplete
     this.#inheritedNodes = buildNodeElements(
       needsInheritedNodes ? await listTunnelPeers(routes, links) : [],
     )
@@ -176,25 +160,24 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   plan(): readonly NetworkPolicyOperation[] {
     const { facts } = this
     if (facts === undefined) return []
-    const change = this.#guard.diff(this.#uplinks)
     // Forwarding is restricted before it is enabled.
     const settings = [
-      ...(change.operations.length > 0 ? [{ kind: 'forwarding', change } as const] : []),
+      ...this.#guard.plan(this.#uplinks).map((change) => ({ kind: 'forwarding', change }) as const),
       ...this.#wrongSettings.map((setting) => ({ kind: 'setting', setting }) as const),
     ]
     if (facts === this.#settled) return settings
-    const programmed = this.#programmed.isIntact ? this.#programmed.elements : this.#inheritedNodes
+    const programmed = this.#table.isIntact ? this.#table.elements : this.#inheritedNodes
     // If there are no overlay networks, the nftables table is deleted, so that the host does not
     // need conntrack.
     const isNeeded = facts.networks.length > 0
     const elements = isNeeded
       ? addStaleUdpFlowNftSets(buildOverlayNftSetElements(facts, programmed), programmed)
       : undefined
-    const { defects, operations } = diffNftTable(STRUCTURE, elements, this.#programmed)
+    const changes = this.#table.plan(elements)
     const flows = buildStaleFlowConntrackFilters(elements ?? new Map())
-    if (operations.length === 0 && flows.length === 0) this.#settled = facts
+    if (changes.length === 0 && flows.length === 0) this.#settled = facts
     return [
-      ...(operations.length > 0 ? [{ kind: 'table', defects, operations, elements } as const] : []),
+      ...changes,
       ...settings,
       ...(flows.length > 0 ? [{ kind: 'endFlows', flows } as const] : []),
     ]
@@ -218,12 +201,12 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
    * Routes to a new node are installed immediately, and its replies would be dropped meanwhile.
    */
   async admitNodes(changed: Iterable<NodeId>): Promise<void> {
-    if (!this.#isLargeCluster || !this.#programmed.isIntact) return
+    if (!this.#isLargeCluster || !this.#table.isIntact) return
     const { rows } = this.#inputs.peers.snapshot
     for (const node of changed) {
       const nodeIp = rows.get(node)?.nodeIp
       if (nodeIp === undefined) continue
-      const admitted = this.#programmed.elements.get(`nodes${familyOf(nodeIp)}`)
+      const admitted = this.#table.elements.get(`nodes${familyOf(nodeIp)}`)
       if (!admitted?.has(addressToHex(nodeIp))) this.#nodesToAdmit.push(nodeIp)
     }
     if (this.#isAdmitting) return
@@ -245,7 +228,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
         await this.#run(operation)
       } catch (error) {
         errors.push(toNavstarError(error, `change ${operation.kind} of overlay networks`))
-        this.#isTableStale = true
+        this.#table.isStale = true
         // If the nftables update failed, skip the sysctls: `route_localnet` must not be enabled
         // without the rule that keeps containers from reaching 127.0.0.1, nor forwarding without
         // its restriction.
@@ -261,7 +244,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
    */
   async audit(): Promise<boolean> {
     if (this.#generation !== (await this.#kernel.nftables.generation())) {
-      this.#isTableStale = true
+      this.#table.isStale = true
       await this.observe()
       return this.plan().length === 0
     }
@@ -273,7 +256,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
     const { sysctls, conntrack } = this.#kernel
     switch (operation.kind) {
       case 'table': {
-        await this.#commit(operation.operations, operation.elements)
+        await this.#table.commit(operation)
         return
       }
       case 'forwarding': {
@@ -289,23 +272,14 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
       case 'endFlows': {
         await conntrack.delete(operation.flows)
         const elements = new Map(
-          [...this.#programmed.elements].filter(([set]) => !set.startsWith('ended')),
+          [...this.#table.elements].filter(([set]) => !set.startsWith('ended')),
         )
-        await this.#commit(diffNftTable(STRUCTURE, elements, this.#programmed).operations, elements)
+        await this.#table.commit(...this.#table.plan(elements))
         return
       }
       default:
         operation satisfies never
     }
-  }
-
-  async #commit(
-    operations: readonly NftOperation[],
-    elements: NftElementsBySet | undefined,
-  ): Promise<void> {
-    const results = await this.#kernel.nftables.transaction(operations)
-    assertKernelOperationsSucceeded(`change table ${STRUCTURE.name}`, results)
-    this.#programmed = elements ? { exists: true, isIntact: true, elements } : NO_TABLE
   }
 
   async #readSettings(): Promise<void> {

@@ -1,10 +1,6 @@
 import { expect, test } from 'vitest'
 import { parseYaml } from '../../../src/base/yaml.ts'
-import {
-  parseSimpleYamlListItem,
-  parseYamlListItem,
-  splitYamlList,
-} from '../../../src/discovery/file/yaml-list.ts'
+import { parseYamlListItem, splitYamlList } from '../../../src/discovery/file/yaml-list.ts'
 
 const NOTATIONS = [
   `# pools\n---\nlist: # all\n  - name: web # one\n    port: 80\n\n    to: [10.0.0.5:80, '[fd00::6]:80']\n    check: http /up\n  - name: db\n`,
@@ -34,10 +30,8 @@ async function parseWhole(text: string): Promise<unknown> {
   return syntaxErrors.length > 0 ? syntaxErrors : document.toJS()
 }
 
-test.each(NOTATIONS)('parses %j without the library', async (text) => {
-  expect({ list: splitYamlList(text, 'list')?.map(parseSimpleYamlListItem) }).toEqual(
-    await parseWhole(text),
-  )
+test.each(NOTATIONS)('parses %j item by item', async (text) => {
+  expect(await parseByItem(text)).toEqual(await parseWhole(text))
 })
 
 test.each(NOTATIONS)(

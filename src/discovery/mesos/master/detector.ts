@@ -9,6 +9,7 @@ import { basename, dirname } from 'node:path'
 import { type Deadline, withDeadline } from '../../../base/clock.ts'
 import type { DaemonContext } from '../../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../../base/errors.ts'
+import { sendRequest } from '../../../base/http.ts'
 import { computeBackoffMs } from '../../../base/random.ts'
 import { formatHostPort, type HostPort, parseHostPort } from '../../../model/endpoint.ts'
 import { toPort } from '../../../model/port.ts'
@@ -254,14 +255,8 @@ export function parseExhibitorList(text: string): readonly HostPort[] {
 }
 
 async function fetchText(url: string, signal: AbortSignal): Promise<string> {
-  const response = await fetch(url, { signal, headers: { accept: 'application/json' } })
-  if (!response.ok || response.body === null) throw new Error(`HTTP status ${response.status}`)
-  const chunks: Uint8Array[] = []
-  let sizeBytes = 0
-  for await (const chunk of response.body) {
-    sizeBytes += chunk.length
-    if (sizeBytes > MAX_BYTES) throw new Error(`more than ${MAX_BYTES} bytes`)
-    chunks.push(chunk)
-  }
-  return Buffer.concat(chunks).toString()
+  const options = { signal, headers: { accept: 'application/json' }, maxBytes: MAX_BYTES }
+  const { status, body } = await sendRequest(new URL(url), options)
+  if (status !== 200) throw new Error(`HTTP status ${status}`)
+  return body.toString()
 }

@@ -6,20 +6,19 @@
  * megabytes in a large cluster, is discarded as it arrives.
  */
 
-import { once } from 'node:events'
 import type { IncomingMessage } from 'node:http'
 import type { Readable } from 'node:stream'
 import { setImmediate as endOfTurn } from 'node:timers/promises'
 import { AsyncWakeupSignal, type Clock, withDeadline } from '../../../base/clock.ts'
 import type { DaemonContext } from '../../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../../base/errors.ts'
+import { openResponse } from '../../../base/http.ts'
 import { type BackoffPolicy, computeBackoffMs } from '../../../base/random.ts'
 import type { MesosOptions } from '../../config.ts'
 import type { MesosMasterStreamMetricsListener } from '../../metrics.ts'
 import {
   classifyRequestError,
   type HttpStatusAndBodyExcerpt,
-  openHttpRequest,
   sendFollowingRedirects,
 } from '../client.ts'
 import { type AgentEvent, type MasterEvent, parseMasterEvent, RecordioDecoder } from './events.ts'
@@ -254,16 +253,10 @@ async function subscribe(
   const send = (url: URL, authorization: object) =>
     withDeadline({ clock, timeoutMs: HEAD_TIMEOUT_MS, signal }, async (within) => {
       const headers = { ...HEADERS, ...authorization }
-      const options = { method: 'POST', agent: false, headers, signal: within } as const
-      const request = openHttpRequest(url, {
-        ...options,
-        ...(caPem !== undefined && { ca: caPem }),
-      })
-      request.on('error', () => undefined) // The reader of the response receives these errors.
-      request.once('socket', (socket) => socket.setKeepAlive(true, KEEP_ALIVE_MS))
-      request.end(CALL)
-      const [response] = await once(request, 'response')
-      return readHead(response as IncomingMessage)
+      const options = { method: 'POST', headers, body: CALL, ca: caPem, signal: within }
+      const response = await openResponse(url, options)
+      response.socket.setKeepAlive(true, KEEP_ALIVE_MS)
+      return readHead(response)
     })
   try {
     const { response } = await sendFollowingRedirects({
