@@ -5,7 +5,7 @@
 
 import type { Dataplane } from '../src/l4lb/dataplane/dataplane.ts'
 import type { Port } from '../src/model/port.ts'
-import type { BalancingAlgorithm } from '../src/model/vip.ts'
+import type { Algorithm } from '../src/model/vip.ts'
 import { type Service, serviceKeyOf } from '../src/model/vip.ts'
 import type { HostSandbox } from '../testbed/sandbox/layout.ts'
 import { fill, openHostDataplane } from './dataplanes.ts'
@@ -24,7 +24,7 @@ const PORTS: readonly Port[] = [9_010 as Port, 9_011 as Port, 9_012 as Port, SLO
 const CLIENTS = 8
 
 /** The baseline comes first. */
-const ALGORITHMS: readonly BalancingAlgorithm[] = ['random', 'rr', 'least-conn', 'p2c-ewma']
+const ALGORITHMS: readonly Algorithm[] = ['random', 'rr', 'least-conn', 'p2c-ewma']
 
 interface Result {
   readonly p99Ms: number
@@ -64,7 +64,7 @@ export async function measureChoice(sandbox: BenchSandbox, settings: Settings): 
 
 interface Run {
   readonly dataplane: Dataplane
-  readonly algorithm: BalancingAlgorithm
+  readonly algorithm: Algorithm
   readonly client: HostSandbox
   readonly seconds: number
 }
@@ -80,7 +80,7 @@ async function measureOne({ dataplane, algorithm, client, seconds }: Run): Promi
   return { p99Ms: p99Us / 1000, slowShare, perSecond: count / took }
 }
 
-function serviceOf(algorithm: BalancingAlgorithm): Service {
+function serviceOf(algorithm: Algorithm): Service {
   const { server: address } = linkAddresses(1)
   return {
     address: vipAddress(ALGORITHMS.indexOf(algorithm)),
@@ -91,7 +91,7 @@ function serviceOf(algorithm: BalancingAlgorithm): Service {
   }
 }
 
-async function countsOf(dataplane: Dataplane, algorithm: BalancingAlgorithm) {
+async function countsOf(dataplane: Dataplane, algorithm: Algorithm) {
   const rows = (await dataplane.statistics()).get(serviceKeyOf(serviceOf(algorithm))) ?? []
   const sum = (some: typeof rows) =>
     some.reduce((total, { connections = 0 }) => total + connections, 0)
@@ -100,10 +100,10 @@ async function countsOf(dataplane: Dataplane, algorithm: BalancingAlgorithm) {
 
 function rowsOf(
   measure: string,
-  results: ReadonlyMap<BalancingAlgorithm, readonly Result[]>,
+  results: ReadonlyMap<Algorithm, readonly Result[]>,
   numberOf: (result: Result) => number,
 ): Row[] {
-  const numbersOf = (algorithm: BalancingAlgorithm) => (results.get(algorithm) ?? []).map(numberOf)
+  const numbersOf = (algorithm: Algorithm) => (results.get(algorithm) ?? []).map(numberOf)
   const [baseline = 'random'] = ALGORITHMS
   return ALGORITHMS.map((algorithm) => {
     const numbers = numbersOf(algorithm)

@@ -4,8 +4,8 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { getHeapStatistics, setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
-import { buildClusterOverview } from '../src/monitor/monitor.ts'
-import { TRAFFIC_HISTORY_SAMPLE_COUNT, TrafficHistory } from '../src/monitor/traffic/history.ts'
+import { buildOverview } from '../src/monitor/monitor.ts'
+import { SAMPLE_COUNT, TrafficHistory } from '../src/monitor/traffic/history.ts'
 import { Scene } from '../test/monitor/scene.ts'
 import { Cluster } from '../testbed/cluster/cluster.ts'
 import { VirtualClock } from '../testbed/fakes/clock.ts'
@@ -39,7 +39,7 @@ function historyRow(): Row {
   const counts = { requests: 5, failures: 1 }
   const step = new Map(Array.from({ length: SIZE.services }, (_, at) => [`s${at}:80`, counts]))
   const [history, before] = [new TrafficHistory(), usedBytes()]
-  for (let count = 0; count < TRAFFIC_HISTORY_SAMPLE_COUNT; count++) history.add(step, {})
+  for (let count = 0; count < SAMPLE_COUNT; count++) history.add(step, {})
   const value = digits((usedBytes() - before) / 2 ** 20)
   const subject = `${step.size} services, ${history.of('s0:80').size} steps`
   return { measure: 'history, MiB', subject, value, target: '≤ 16' }
@@ -63,7 +63,7 @@ async function overviewRows(): Promise<Row[]> {
     const runs: Timing[] = []
     for (let repeat = 0; repeat < 5; repeat++) {
       clock.leap(5_000)
-      runs.push(await timed(async () => JSON.stringify(await buildClusterOverview(scene.monitor))))
+      runs.push(await timed(async () => JSON.stringify(await buildOverview(scene.monitor))))
     }
     const measure = 'overview of 1,000 nodes and 10,000 services, ms'
     rows.push({

@@ -8,7 +8,7 @@ import type {
 } from '../src/l4lb/dataplane/dataplane.ts'
 import { IpvsDataplane } from '../src/l4lb/dataplane/ipvs/ipvs.ts'
 import { NftablesDataplane } from '../src/l4lb/dataplane/nftables/nftables.ts'
-import { openAcceleratedDataplane } from '../src/l4lb/dataplane/open.ts'
+import { openAccelerated } from '../src/l4lb/dataplane/open.ts'
 import type { Ip } from '../src/model/ip.ts'
 import { type Service, serviceKeyOf } from '../src/model/vip.ts'
 import type { HostSandbox } from '../testbed/sandbox/layout.ts'
@@ -35,7 +35,7 @@ export async function openHostDataplane(
   }
   await mkdir(pinDirectory, { recursive: true, mode: 0o700 })
   const hooks = { cgroup, pinDirectory, namespace: namespacePath }
-  return openAcceleratedDataplane(hooks, { ranges, nodeIp: () => nodeIp })
+  return openAccelerated(hooks, { ranges, nodeIp: () => nodeIp })
 }
 
 /** Repairs the dataplane's base objects and programs the services. */

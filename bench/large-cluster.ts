@@ -15,16 +15,16 @@ import { BackendRegistry } from '../src/l4lb/backends/registry.ts'
 import { startBalancer } from '../src/l4lb/balancer/balancer.ts'
 import { L4LB_DEFAULTS } from '../src/l4lb/config.ts'
 import type { Dataplane } from '../src/l4lb/dataplane/dataplane.ts'
-import { type RunningBalancer, TenantAddressPolicy } from '../src/l4lb/l4lb.ts'
+import { AddressPolicy, type RunningBalancer } from '../src/l4lb/l4lb.ts'
 import { cidrToVipRange } from '../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../src/l4lb/vips/allocator.ts'
 import type { Member, MemberState } from '../src/model/node.ts'
-import { type LocalGossipRecord, localGossipRecordIdOf } from '../src/model/record.ts'
+import { type LocalRecord, localIdOf } from '../src/model/record.ts'
 import { ClusterMonitor } from '../src/monitor/collector.ts'
-import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from '../src/monitor/inputs.ts'
+import type { MonitorGossip, MonitorL4lb } from '../src/monitor/inputs.ts'
 import { monitorMetrics } from '../src/monitor/metrics.ts'
-import { buildClusterOverview } from '../src/monitor/monitor.ts'
-import { NodeStatusPublisher } from '../src/monitor/node-summary.ts'
+import { buildOverview } from '../src/monitor/monitor.ts'
+import { StatusPublisher } from '../src/monitor/node-summary.ts'
 import { announce, nodeOf } from '../test/gossip/engine/nodes.ts'
 import { Owner, Receiver } from '../test/gossip/engine/replication-fixture.ts'
 import { backendAddress, syntheticSet, VIP_RANGE } from './synthetic.ts'
@@ -39,7 +39,7 @@ export class LargeCluster {
   readonly l4lb: RunningBalancer
   readonly #backends: BackendRegistry
   readonly #receiver = new Receiver()
-  readonly #gossip: GossipApiForMonitor = {
+  readonly #gossip: MonitorGossip = {
     self: nodeId(NODES),
     clusterId: 'bench',
     members: new Table(),
@@ -53,7 +53,7 @@ export class LargeCluster {
   constructor(dataplane: Dataplane, scope: Scope) {
     const ctx = withHealth({ clock, random, log, scope, registry: this.registry })
     const ranges = [VIP_RANGE]
-    const own: LoadBalancerApiForMonitor['backends'] = new Table()
+    const own: MonitorL4lb['backends'] = new Table()
     own.update([], true)
     const allocator = new VipAllocator(ranges.map(cidrToVipRange))
     const cluster = scope.own(
@@ -65,13 +65,13 @@ export class LargeCluster {
       dataplane,
       allocator,
       records,
-      policy: new TenantAddressPolicy({ ranges, allowed: [] }, new Table()),
+      policy: new AddressPolicy({ ranges, allowed: [] }, new Table()),
       problems: () => [],
       nodeIp: () => undefined,
     })
     const observer = new ClusterMonitor(ctx, {
       peers: this.#gossip,
-      summary: new NodeStatusPublisher(),
+      summary: new StatusPublisher(),
       facts: () => ({}),
       l4lb: {
         backends: records,
@@ -83,7 +83,7 @@ export class LargeCluster {
         isEjected: () => false,
       },
     })
-    monitorMetrics(this.registry, () => buildClusterOverview(observer))
+    monitorMetrics(this.registry, () => buildOverview(observer))
   }
 
   /**
@@ -103,10 +103,10 @@ export class LargeCluster {
   }
 
   /** Applies a peer's records by decoding the bytes that it would send. */
-  #receive(node: number, records: readonly LocalGossipRecord[]): void {
+  #receive(node: number, records: readonly LocalRecord[]): void {
     const owner = new Owner(`${node}`)
     owner.localRecords.publish(
-      records.map((record) => [localGossipRecordIdOf(record), record]),
+      records.map((record) => [localIdOf(record), record]),
       true,
     )
     owner.harness.pass(10)

@@ -6,7 +6,7 @@ import { execFileSync } from 'node:child_process'
 import { once } from 'node:events'
 import { connect, createServer } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { createMetricsRoutes } from '../src/api/prometheus/exposition.ts'
+import { metricsRoutes } from '../src/api/prometheus/exposition.ts'
 import { Scope } from '../src/base/scope.ts'
 import { openHostDataplane } from './dataplanes.ts'
 import { LargeCluster, NODES } from './large-cluster.ts'
@@ -74,7 +74,7 @@ function requireAvoided(expected: number): void {
 async function scrape(): Promise<LoopReport> {
   await cluster.launch(VIPS, 5)
   const server = createServer((socket) => socket.end()).listen(8080)
-  const resources = createMetricsRoutes(cluster.registry)
+  const resources = metricsRoutes(cluster.registry)
   const read = () => resources['/metrics']?.(new URLSearchParams(), undefined)
   const report: LoopReport = {}
   for (const used of [300, VIPS]) {

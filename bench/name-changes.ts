@@ -3,14 +3,14 @@
 import { join } from 'node:path'
 import { Registry } from 'prom-client'
 import { systemClock } from '../src/base/clock.ts'
-import type { KernelOrDnsTableRow } from '../src/base/entry-cache.ts'
+import type { CacheEntry } from '../src/base/entry-cache.ts'
 import { withHealth } from '../src/base/health.ts'
 import { silentLog } from '../src/base/log.ts'
 import { systemRandom } from '../src/base/random.ts'
 import { Scope } from '../src/base/scope.ts'
 import { Table } from '../src/base/table.ts'
 import { DNS_DEFAULTS } from '../src/dns/config.ts'
-import { type DnsServerStatus, sendDnsControlRequest } from '../src/dns/server/client.ts'
+import { type DnsServerStatus, sendControl } from '../src/dns/server/client.ts'
 import { superviseDnsServer } from '../src/dns/server/supervisor.ts'
 import { percentile } from '../testbed/load/load-report.ts'
 import { nameOf, OWN } from './name-servers.ts'
@@ -58,7 +58,7 @@ async function change(stateDirectory: string, count: number): Promise<Changed> {
   const scope = new Scope((error) => {
     throw error
   })
-  const names = new Table<string, KernelOrDnsTableRow>()
+  const names = new Table<string, CacheEntry>()
   names.replace(new Map(Array.from({ length: count }, (_, index) => rowOf(index, 0))))
   const options = { ...DNS_DEFAULTS, listen: ['127.0.0.1:0'] }
   const ctx = withHealth({
@@ -70,10 +70,7 @@ async function change(stateDirectory: string, count: number): Promise<Changed> {
     registry: new Registry(),
   })
   const dns = await superviseDnsServer(ctx, options, { zoneEntries: names })
-  const { pid } = await sendDnsControlRequest<DnsServerStatus>(
-    join(stateDirectory, 'dns'),
-    'status',
-  )
+  const { pid } = await sendControl<DnsServerStatus>(join(stateDirectory, 'dns'), 'status')
   try {
     const mib = await rssMib(pid)
     const before = await cpuSeconds(pid)
@@ -92,7 +89,7 @@ async function change(stateDirectory: string, count: number): Promise<Changed> {
   }
 }
 
-function rowOf(index: number, version: number): [string, KernelOrDnsTableRow] {
+function rowOf(index: number, version: number): [string, CacheEntry] {
   const key = `${nameOf(index)[0]}.${OWN} A`
   const address = Buffer.from([11, version & 255, index >> 8, index & 255]).toString('base64')
   return [`record ${key}`, { table: 'record', key, value: `5 ${address}` }]

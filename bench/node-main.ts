@@ -8,13 +8,13 @@ import { Registry } from 'prom-client'
 import { systemClock } from '../src/base/clock.ts'
 import { withHealth } from '../src/base/health.ts'
 import { silentLog } from '../src/base/log.ts'
-import { createSeededRandom, systemRandom } from '../src/base/random.ts'
+import { seededRandom, systemRandom } from '../src/base/random.ts'
 import { Scope } from '../src/base/scope.ts'
 import { Table } from '../src/base/table.ts'
 import { startBalancer } from '../src/l4lb/balancer/balancer.ts'
 import { L4LB_DEFAULTS } from '../src/l4lb/config.ts'
 import type { Dataplane } from '../src/l4lb/dataplane/dataplane.ts'
-import { TenantAddressPolicy } from '../src/l4lb/vips/address-policy.ts'
+import { AddressPolicy } from '../src/l4lb/vips/address-policy.ts'
 import { cidrToVipRange } from '../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../src/l4lb/vips/allocator.ts'
 import type { BackendRecord, BackendRecordKey } from '../src/model/backend.ts'
@@ -53,7 +53,7 @@ async function measure(): Promise<NodeReport> {
   const l4lb = startBalancer(ctx, L4LB_DEFAULTS, {
     dataplane: applied.watch(dataplane),
     allocator: new VipAllocator([cidrToVipRange(VIP_RANGE)]),
-    policy: new TenantAddressPolicy({ ranges: [VIP_RANGE], allowed: [] }, new Table()),
+    policy: new AddressPolicy({ ranges: [VIP_RANGE], allowed: [] }, new Table()),
     records,
     problems: () => [],
     nodeIp: () => undefined,
@@ -124,7 +124,7 @@ async function changeTimes(records: Records): Promise<Record<ChangeKind, number[
     add: [],
     none: [],
   }
-  const random = createSeededRandom(1)
+  const random = seededRandom(1)
   for (let round = 0; round * 5 < order.changes; round++) {
     const vip = Math.floor(random.next() * order.vips)
     for (const [kind, changes] of changesOf(vip, round)) {

@@ -4,7 +4,7 @@
  */
 
 import type { StatusView } from '../src/api/routes/status-view.ts'
-import { createSeededRandom } from '../src/base/random.ts'
+import { seededRandom } from '../src/base/random.ts'
 import { isNodeHealthy } from '../src/cli/commands/status.ts'
 import { Cluster, type DaemonOptions } from '../testbed/cluster/cluster.ts'
 import { backendAddresses, untilServed } from '../testbed/cluster/convergence.ts'
@@ -70,7 +70,7 @@ async function measure(
   const isCurrent = (text: string) => isNodeHealthy(JSON.parse(text) as StatusView)
   for (const host of cluster.hosts) await host.waitFor('/v1/navstar/status', isCurrent, START_MS)
   const from = cluster.hosts.at(-1) ?? cluster.host('h1')
-  const random = createSeededRandom(1)
+  const random = seededRandom(1)
   return measureReachTimes(cluster, {
     count: TASKS,
     prefix,

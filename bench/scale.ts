@@ -6,8 +6,8 @@
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
-import type { NetworkDetailsView } from '../src/api/routes/networks.ts'
-import { type DnsServerStatus, sendDnsControlRequest } from '../src/dns/server/client.ts'
+import type { NetworkDetails } from '../src/api/routes/networks.ts'
+import { type DnsServerStatus, sendControl } from '../src/dns/server/client.ts'
 import { VIP_DNS_ZONE } from '../src/dns/zones/records.ts'
 import { Cluster } from '../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../testbed/host/cluster-host.ts'
@@ -68,7 +68,7 @@ async function startSyntheticCluster(
 ): Promise<SupervisedProcess> {
   const [seed, host] = [cluster.host('h1'), cluster.host('h2')]
   await cluster.startDaemon(host, DAEMON_OPTIONS)
-  const parse = (text: string) => JSON.parse(text) as Partial<NetworkDetailsView>
+  const parse = (text: string) => JSON.parse(text) as Partial<NetworkDetails>
   const hasVtep = (text: string) => parse(text).nodes?.[0]?.vtep !== undefined
   const alone = parse(await host.waitFor('/v1/navstar/networks/show?name=dcos', hasVtep))
   const taken = alone.nodes?.flatMap(({ vtep, leases }) => [
@@ -163,7 +163,7 @@ async function countNames(host: ClusterHost): Promise<number> {
 }
 
 function readDnsStatus(host: ClusterHost): Promise<DnsServerStatus> {
-  return sendDnsControlRequest(join(host.statePath, 'dns'), 'status')
+  return sendControl(join(host.statePath, 'dns'), 'status')
 }
 
 async function describeUsage(phase: string, host: ClusterHost): Promise<Omit<Row, 'subject'>[]> {

@@ -10,26 +10,22 @@ import { withHealth } from '../src/base/health.ts'
 import { silentLog as log } from '../src/base/log.ts'
 import { systemRandom as random } from '../src/base/random.ts'
 import { Scope } from '../src/base/scope.ts'
-import { encodeDnsGossipPayload } from '../src/dns/zones/codec.ts'
-import type { GossipEngineInput } from '../src/gossip/engine/effects.ts'
+import { encodePayload } from '../src/dns/zones/codec.ts'
+import type { EngineInput } from '../src/gossip/engine/effects.ts'
 import { GossipEngine } from '../src/gossip/engine/engine.ts'
-import { CompactGossipRecord, NodeRecordSet } from '../src/gossip/engine/replication/record-set.ts'
-import { GOSSIP_ENGINE_DEFAULTS } from '../src/gossip/engine/settings.ts'
+import { CompactRecord, NodeRecordSet } from '../src/gossip/engine/replication/record-set.ts'
+import { ENGINE_DEFAULTS } from '../src/gossip/engine/settings.ts'
 import { loadClusterKeys } from '../src/gossip/identity/keyring.ts'
 import { createMessageSigner, generateNodeKeyPair } from '../src/gossip/identity/signer.ts'
 import { GossipTransport } from '../src/gossip/transport/transport.ts'
-import type {
-  GossipRecordsDeltaMessage,
-  MessageSigner,
-  SignedGossipRecordsDigest,
-} from '../src/gossip/wire/messages.ts'
-import { encodeVipAddressReservation } from '../src/l4lb/vips/allocator.ts'
+import type { DeltaMessage, MessageSigner, SignedDigest } from '../src/gossip/wire/messages.ts'
+import { encodeVipClaim } from '../src/l4lb/vips/allocator.ts'
 import type { Ip, Ipv4 } from '../src/model/ip.ts'
 import type { Mac } from '../src/model/mac.ts'
 import type { NetworkId, NetworkName } from '../src/model/network.ts'
 import type { Port } from '../src/model/port.ts'
-import type { LocalGossipRecord } from '../src/model/record.ts'
-import { encodeVtepRecord } from '../src/overlay/peers/peer.ts'
+import type { LocalRecord } from '../src/model/record.ts'
+import { encodeVtep } from '../src/overlay/peers/peer.ts'
 import { announce } from '../test/gossip/engine/nodes.ts'
 import {
   backendAddress,
@@ -61,7 +57,7 @@ function avoidTaken(number: number, format: (octets: string) => string): number 
 }
 
 /** Returns a node's DNS record and its VTEP record. */
-function buildNodeRecords(index: number, nodeIp: Ip): LocalGossipRecord[] {
+function buildNodeRecords(index: number, nodeIp: Ip): LocalRecord[] {
   const block = avoidTaken(index + 1, (octets) => `9.${octets}.0/24`)
   const vtep = avoidTaken(index + 2, (octets) => `44.128.${octets}`)
   const subnet = {
@@ -73,14 +69,14 @@ function buildNodeRecords(index: number, nodeIp: Ip): LocalGossipRecord[] {
   }
   const suffix = index.toString(16).padStart(4, '0')
   return [
-    encodeDnsGossipPayload('node', {
+    encodePayload('node', {
       kind: 'node',
       address: nodeIp,
       hostName: `agent-${index}`,
       agentPort: 5051 as Port,
       schedulers: [],
     }),
-    encodeVtepRecord({
+    encodeVtep({
       nodeIp,
       address: `44.128.${octetsOf(vtep)}` as Ipv4,
       mac: `02:5c:a1:e0:${suffix.slice(0, 2)}:${suffix.slice(2)}` as Mac,
@@ -90,14 +86,14 @@ function buildNodeRecords(index: number, nodeIp: Ip): LocalGossipRecord[] {
 }
 
 /** Returns a task's backend, its reservation of the VIP's address, and its DNS record. */
-function buildTaskRecords(index: number, task: number, nodeIp: Ip): LocalGossipRecord[] {
+function buildTaskRecords(index: number, task: number, nodeIp: Ip): LocalRecord[] {
   const backend = task * nodes + index
   const vip = Math.floor(backend / TASKS_PER_VIP)
   const name = `service-${vip}`
   return [
     syntheticSet(vip, [backend]),
-    encodeVipAddressReservation(`4/${name}.marathon`, { address: vipAddress(vip), claimedAtMs: 1 }),
-    encodeDnsGossipPayload(`task/${task}`, {
+    encodeVipClaim(`4/${name}.marathon`, { address: vipAddress(vip), claimedAtMs: 1 }),
+    encodePayload(`task/${task}`, {
       kind: 'task',
       isUnhealthy: false,
       suffix: `t${task}-s${index}`,
@@ -111,21 +107,18 @@ function buildTaskRecords(index: number, task: number, nodeIp: Ip): LocalGossipR
   ]
 }
 
-function signRecords(
-  signer: MessageSigner,
-  own: readonly LocalGossipRecord[],
-): GossipRecordsDeltaMessage {
+function signRecords(signer: MessageSigner, own: readonly LocalRecord[]): DeltaMessage {
   const { node } = signer
   const records = own.map((record, at) => ({ ...record, version: at + 1, isDeleted: false }))
   const parameters = { tombstoneHorizon: 0, bucketBits: 0 }
   const set = new NodeRecordSet(node)
   set.apply(
-    records.map((record) => new CompactGossipRecord(node, record)),
+    records.map((record) => new CompactRecord(node, record)),
     parameters,
   )
   const version = records.length
   const head = { kind: 'digest', node, version, ...parameters, digest: set.digest() } as const
-  const signedDigest = signer.sign<SignedGossipRecordsDigest>(head)
+  const signedDigest = signer.sign<SignedDigest>(head)
   return { kind: 'delta', signedDigest, from: 0, through: version, ageMs: 0, records }
 }
 
@@ -139,7 +132,7 @@ const engine = new GossipEngine({
   firstVersion: 1,
   seed: 1,
   settings: {
-    ...GOSSIP_ENGINE_DEFAULTS,
+    ...ENGINE_DEFAULTS,
     suspicionEvidence: NEVER,
     minRounds: NEVER,
     minSuspicionMs: NEVER,
@@ -149,7 +142,7 @@ const engine = new GossipEngine({
 })
 let transport: GossipTransport | undefined
 
-function handle(input: GossipEngineInput): void {
+function handle(input: EngineInput): void {
   for (const effect of engine.handle(input, clock.nowMs())) {
     if (effect.kind === 'send' && effect.to.endpoint.address.startsWith('10.99.'))
       transport?.send(effect.to, effect.channel, effect.messages)

@@ -1,14 +1,11 @@
 /** Generates deterministic VIPs and backends. */
-import {
-  decodeBackendsFromGossipRecord,
-  encodeBackendsAsGossipRecord,
-} from '../src/l4lb/backends/codec.ts'
+import { encodeBackends, parseBackends } from '../src/l4lb/backends/codec.ts'
 import { type BackendRecord, backendRecordKeyOf } from '../src/model/backend.ts'
 import { type Cidr, parseCidr } from '../src/model/cidr.ts'
 import { type Ip, ipFromBigint } from '../src/model/ip.ts'
 import type { NodeId } from '../src/model/node.ts'
 import type { Port } from '../src/model/port.ts'
-import type { LocalGossipRecord } from '../src/model/record.ts'
+import type { LocalRecord } from '../src/model/record.ts'
 import { taskKeyOf } from '../src/model/task.ts'
 import type { Service } from '../src/model/vip.ts'
 
@@ -61,17 +58,12 @@ export function syntheticRecords(
   backends: readonly number[],
   weight = 1,
 ): readonly BackendRecord[] {
-  return decodeBackendsFromGossipRecord({ ...syntheticSet(vip, backends, weight), node: NODE_ID })
-    .backends
+  return parseBackends({ ...syntheticSet(vip, backends, weight), node: NODE_ID }).backends
 }
 
 /** Returns the same backends as the gossip record that their node would publish. */
-export function syntheticSet(
-  vip: number,
-  backends: readonly number[],
-  weight = 1,
-): LocalGossipRecord {
-  const { record } = encodeBackendsAsGossipRecord(
+export function syntheticSet(vip: number, backends: readonly number[], weight = 1): LocalRecord {
+  const { record } = encodeBackends(
     backends.map((each) => statedRecord(vip, each, weight)),
     CLAIM_TIME_MS,
   )

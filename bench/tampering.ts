@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { execCommand } from '../src/base/exec.ts'
 import { openPinnedMap } from '../src/kernel/bpf.ts'
-import { BPF_MAP_LAYOUT_VERSION } from '../src/l4lb/dataplane/ebpf/loader.ts'
+import { LAYOUT_VERSION } from '../src/l4lb/dataplane/ebpf/loader.ts'
 import type { DataplaneKind, RunningBalancer } from '../src/l4lb/l4lb.ts'
 import type { DataplaneSandbox } from './dataplanes.ts'
 
@@ -20,8 +20,7 @@ const TAMPERINGS: Readonly<Record<DataplaneKind, readonly Tampering[]>> = {
     { what: 'all slots deleted', inflict: (sandbox) => emptyMap(sandbox, 'slots') },
     {
       what: 'a program unpinned',
-      inflict: ({ pinDirectory }) =>
-        rm(join(pinDirectory, BPF_MAP_LAYOUT_VERSION, 'link-connect4')),
+      inflict: ({ pinDirectory }) => rm(join(pinDirectory, LAYOUT_VERSION, 'link-connect4')),
     },
   ],
   nftables: [
@@ -56,7 +55,7 @@ export async function measureRepairs(
 }
 
 async function emptyMap({ pinDirectory }: DataplaneSandbox, name: string): Promise<void> {
-  const map = await openPinnedMap(join(pinDirectory, BPF_MAP_LAYOUT_VERSION, name))
+  const map = await openPinnedMap(join(pinDirectory, LAYOUT_VERSION, name))
   await map.delete((await map.dump()).keys)
   map.close()
 }

@@ -3,12 +3,7 @@ import { existsSync, globSync, readFileSync, statSync } from 'node:fs'
 import { rename, writeFile } from 'node:fs/promises'
 import { basename, dirname, join } from 'node:path'
 import { generateTypeDef } from '@napi-rs/cli'
-import {
-  CNI_PLUGIN_PATH,
-  DNS_SERVER_PATH,
-  NATIVE_ADDON_PATH,
-  UI_DIRECTORY,
-} from '../src/base/paths.ts'
+import { ADDON_PATH, CNI_PLUGIN_PATH, DNS_SERVER_PATH, UI_DIRECTORY } from '../src/base/paths.ts'
 import type { Step } from './steps.ts'
 
 /** All cargo commands use these flags, so that they share their compiled crates. */
@@ -27,7 +22,7 @@ const DECLARATIONS_PATH = join(import.meta.dirname, '../native/addon/native.d.ts
 
 /** Destinations by the name of cargo's output file. */
 const ARTIFACTS: Readonly<Record<string, string>> = {
-  'libnavstar_addon.so': NATIVE_ADDON_PATH,
+  'libnavstar_addon.so': ADDON_PATH,
   'navstar-cni': CNI_PLUGIN_PATH,
   'navstar-dns': DNS_SERVER_PATH,
 }

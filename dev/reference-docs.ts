@@ -2,7 +2,7 @@ import { globSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { type Metric, Registry } from 'prom-client'
-import { DCOS_METRIC_ALIASES } from '../src/api/prometheus/dcos-aliases.ts'
+import { DCOS_ALIASES } from '../src/api/prometheus/dcos-aliases.ts'
 import { ERROR_CODES } from '../src/base/error-codes.ts'
 import { PROBLEMS } from '../src/base/problem-codes.ts'
 import { STATE_FILES } from '../src/base/state-files.ts'
@@ -150,7 +150,7 @@ export function renderMetrics(metrics: readonly MetricRow[]): string {
       ])
     return `## ${component}\n\n${table(['Name', 'Type', 'Labels', 'What'], rows)}`
   })
-  const dcosRows = Object.entries(DCOS_METRIC_ALIASES).flatMap(([registry, names]) =>
+  const dcosRows = Object.entries(DCOS_ALIASES).flatMap(([registry, names]) =>
     Object.entries(names).map(([name, { from, help }]) => [
       registry,
       `\`${name}\``,

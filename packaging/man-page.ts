@@ -1,19 +1,19 @@
 /** Generates navstar(8) from the command definitions. **Source:** groff_man(7) */
 import { type CliCommand, type CliEntry, type CliFlag, CONFIG_FLAGS } from '../src/cli/command.ts'
 import {
-  CLI_HELP_TAGLINE,
   CONVENTIONS_HELP,
-  formatCommandSynopsis,
   formatFlag,
   formatFlagHelp,
+  formatSynopsis,
+  TAGLINE,
 } from '../src/cli/help.ts'
 import { flattenEntry } from '../src/cli/parse.ts'
-import { READ_ONLY_COMMAND_FLAGS } from '../src/cli/watch.ts'
+import { VIEW_FLAGS } from '../src/cli/watch.ts'
 import { DEFAULT_CONFIG_PATH } from '../src/config/load.ts'
 
 /** Flags that many commands share are documented once, under these headings. */
 const SHARED_FLAGS = Object.entries({
-  'READING OPTIONS': READ_ONLY_COMMAND_FLAGS,
+  'READING OPTIONS': VIEW_FLAGS,
   'DAEMON OPTIONS': CONFIG_FLAGS,
 })
 
@@ -27,7 +27,7 @@ export function manPage(commands: readonly CliEntry[], version: string): string 
     '.SH SYNOPSIS',
     '.B navstar\nCOMMAND [OPTIONS]',
     '.SH DESCRIPTION',
-    escaped(`${CLI_HELP_TAGLINE} During an outage, begin with navstar status --cluster.`),
+    escaped(`${TAGLINE} During an outage, begin with navstar status --cluster.`),
     `.PP\n${escaped(CONVENTIONS_HELP)}`,
     ...commands.map(({ name, summary }) => item(name, summary, 16)),
     '.SH COMMANDS',
@@ -60,7 +60,7 @@ function commandLines(command: CliCommand): string[] {
   const { flags } = command
   const shared = SHARED_FLAGS.filter(([, group]) => group.every((flag) => flags.includes(flag)))
   return [
-    `.SS "${escaped(formatCommandSynopsis(command))}"`,
+    `.SS "${escaped(formatSynopsis(command))}"`,
     escaped(`${summary}.`),
     ...paragraphsOf(description),
     ...flags.filter((flag) => !shared.some(([, group]) => group.includes(flag))).map(flagItem),

@@ -7,9 +7,9 @@ import { NOMAD_OPTIONS } from '../src/config/nomad-options.ts'
 import type { ConfigOption } from '../src/config/option.ts'
 import {
   DNS_OPTIONS,
-  DOCKER_AND_SERVICES_FILE_OPTIONS,
-  GENERAL_DAEMON_OPTIONS,
+  GENERAL_OPTIONS,
   L4LB_OPTIONS,
+  SOURCE_OPTIONS,
 } from '../src/config/options.ts'
 import { CNI_OPTIONS, OVERLAY_OPTIONS, VTEP_OPTIONS } from '../src/config/overlay-options.ts'
 
@@ -22,12 +22,12 @@ const INTRODUCTION = `# A sample of /etc/navstar/config.yaml with every option. 
 `
 
 const SECTIONS = {
-  'This host': [GENERAL_DAEMON_OPTIONS],
+  'This host': [GENERAL_OPTIONS],
   Cluster: [SEED_OPTIONS, GOSSIP_OPTIONS],
   'Virtual IPs': [L4LB_OPTIONS],
   DNS: [DNS_OPTIONS],
   'Container networks': [OVERLAY_OPTIONS, VTEP_OPTIONS, CNI_OPTIONS],
-  'Docker, Podman and the services file': [DOCKER_AND_SERVICES_FILE_OPTIONS],
+  'Docker, Podman and the services file': [SOURCE_OPTIONS],
   Mesos: [MESOS_OPTIONS, MESOS_CREDENTIAL_OPTIONS],
   Nomad: [NOMAD_OPTIONS],
   'UI, API and metrics': [API_OPTIONS],

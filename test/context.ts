@@ -9,9 +9,9 @@ import type { Clock } from '../src/base/clock.ts'
 import type { DaemonContext } from '../src/base/context.ts'
 import { HealthRegistry } from '../src/base/health.ts'
 import { silentLog } from '../src/base/log.ts'
-import { createSeededRandom } from '../src/base/random.ts'
+import { seededRandom } from '../src/base/random.ts'
 import { Scope } from '../src/base/scope.ts'
-import { StateFileWriter } from '../src/base/state-dir.ts'
+import { StateWriter } from '../src/base/state-dir.ts'
 import { VirtualClock } from '../testbed/fakes/clock.ts'
 
 /**
@@ -23,10 +23,10 @@ export function testContext(clock: Clock = new VirtualClock()): DaemonContext {
   const stateDirectory = testDirectory()
   const scope = testScope()
   const log = silentLog
-  const state = new StateFileWriter({ clock, log, scope })
+  const state = new StateWriter({ clock, log, scope })
   return {
     clock,
-    random: createSeededRandom(1),
+    random: seededRandom(1),
     log,
     health: new HealthRegistry({ clock, log }),
     registry: new Registry(),

@@ -7,7 +7,7 @@ import { debianKernel } from '../dev/guest/debian-kernel.ts'
 import { missingFor } from '../dev/guest/kinds.ts'
 import { execCommand } from '../src/base/exec.ts'
 import { probeBpfFeatures } from '../src/kernel/bpf.ts'
-import { findEspSupportError } from '../src/kernel/esp-probe.ts'
+import { probeEsp } from '../src/kernel/esp-probe.ts'
 import { openNamespace } from '../src/kernel/namespace.ts'
 import { ensureBpfMount } from '../src/kernel/procfs.ts'
 import { HOST_FILES } from '../testbed/lan/systemd-host.ts'
@@ -86,7 +86,7 @@ const PROBES: Readonly<Record<Feature, FeatureProbe>> = {
   },
   esp: async () => {
     const namespace = await openNamespace()
-    const lack = await findEspSupportError(namespace.xfrm)
+    const lack = await probeEsp(namespace.xfrm)
     namespace.close()
     return lack ?? true
   },

@@ -10,7 +10,7 @@ import './styles/tables.css'
 import './styles/controls.css'
 import './styles/map.css'
 import { render, type VNode } from 'preact'
-import type { ClusterOverviewResponse } from '../src/model/cluster-view.ts'
+import type { OverviewView } from '../src/model/cluster-view.ts'
 import { DrainDialog } from './components/drains.tsx'
 import { formatNumber, formatTime } from './components/format.ts'
 import { Icon } from './components/inline.tsx'
@@ -32,7 +32,7 @@ import { buildPageHref, currentRoute, getRouteParameter } from './state/route.ts
 import { toggleTheme } from './state/theme.ts'
 
 function App(): VNode {
-  const overview = useLiveApiResource<ClusterOverviewResponse>('cluster')
+  const overview = useLiveApiResource<OverviewView>('cluster')
   const { services, nodes, host } = overview.value ?? {}
   const isLost = eventStreamState.value === 'lost'
   return (
@@ -112,7 +112,7 @@ function Tab({
   )
 }
 
-function Page({ overview }: { overview: ApiResult<ClusterOverviewResponse> }): VNode {
+function Page({ overview }: { overview: ApiResult<OverviewView> }): VNode {
   switch (currentRoute.value.page) {
     case 'services':
       return <ServicesPage />

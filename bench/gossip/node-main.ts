@@ -11,18 +11,18 @@ import { withHealth } from '../../src/base/health.ts'
 import { createLog } from '../../src/base/log.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { Scope } from '../../src/base/scope.ts'
-import { StateFileWriter } from '../../src/base/state-dir.ts'
+import { StateWriter } from '../../src/base/state-dir.ts'
 import { Table } from '../../src/base/table.ts'
 import { GOSSIP_DEFAULTS, GOSSIP_PORT, type GossipOptions } from '../../src/gossip/config.ts'
 import { type Gossip, startGossip } from '../../src/gossip/gossip.ts'
 import { parseIp } from '../../src/model/ip.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import {
-  GOSSIP_RECORD_KINDS,
   type GossipRecordId,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
+  type LocalRecord,
+  type LocalRecordId,
+  localIdOf,
+  RECORD_KINDS,
 } from '../../src/model/record.ts'
 import type { NodeOrder } from './program.ts'
 import { machineMs, type ProgramEvent } from './program-event.ts'
@@ -39,7 +39,7 @@ const order = JSON.parse(process.argv[2] ?? '') as NodeOrder
 const log = createLog('warn')
 const scope = new Scope((error) => log.error('a part of the node failed', { error }))
 const registry = new Registry()
-const own = new Table<LocalGossipRecordId, LocalGossipRecord>()
+const own = new Table<LocalRecordId, LocalRecord>()
 const saidStates = new Map<NodeId, string>()
 
 say({ kind: 'ready' })
@@ -55,16 +55,14 @@ process.exit()
 
 async function start(): Promise<Gossip> {
   own.update([...ownVips(), valueRow('0')], true)
-  const state = new StateFileWriter({ clock: systemClock, log, scope })
+  const state = new StateWriter({ clock: systemClock, log, scope })
   const ctx = withHealth({ clock: systemClock, random: systemRandom, registry, log, scope, state })
   const gossip = await startGossip(ctx, options(), { nodeIp: ip(order.address) })
   say({ kind: 'started', name: gossip.self })
   gossip.members.onChange(({ keys }) => sayMembers(gossip, keys))
   gossip.records.onChange(({ keys }) => sayValues(gossip, keys))
   sayMembers(gossip, gossip.members.snapshot.rows.keys())
-  gossip.publish([
-    { kinds: [GOSSIP_RECORD_KINDS.backends, GOSSIP_RECORD_KINDS.facts], records: own },
-  ])
+  gossip.publish([{ kinds: [RECORD_KINDS.backends, RECORD_KINDS.facts], records: own }])
   sayValues(gossip, gossip.records.snapshot.rows.keys())
   return gossip
 }
@@ -92,19 +90,19 @@ function ip(text: string): NonNullable<ReturnType<typeof parseIp>> {
   return address
 }
 
-function valueRow(value: string): readonly [LocalGossipRecordId, LocalGossipRecord] {
+function valueRow(value: string): readonly [LocalRecordId, LocalRecord] {
   return row({
-    kind: GOSSIP_RECORD_KINDS.facts,
+    kind: RECORD_KINDS.facts,
     schema: 1,
     key: VALUE_KEY,
     value: new TextEncoder().encode(value),
   })
 }
 
-function ownVips(): (readonly [LocalGossipRecordId, LocalGossipRecord])[] {
+function ownVips(): (readonly [LocalRecordId, LocalRecord])[] {
   return Array.from({ length: VIPS }, (_, index) =>
     row({
-      kind: GOSSIP_RECORD_KINDS.backends,
+      kind: RECORD_KINDS.backends,
       schema: 1,
       key: `tcp/named:/vip-${index}:80`,
       value: new Uint8Array(VIP_BYTES).fill(index),
@@ -112,8 +110,8 @@ function ownVips(): (readonly [LocalGossipRecordId, LocalGossipRecord])[] {
   )
 }
 
-function row(record: LocalGossipRecord): readonly [LocalGossipRecordId, LocalGossipRecord] {
-  return [localGossipRecordIdOf(record), record]
+function row(record: LocalRecord): readonly [LocalRecordId, LocalRecord] {
+  return [localIdOf(record), record]
 }
 
 /** Prints only changed states, because the table also changes with every round-trip time. */

@@ -2,37 +2,33 @@
  * Every API operation as a type, from which `document.ts` generates `docs/reference/openapi.json`.
  */
 
-import type { DaemonSocketAndTokenResponse } from '../../src/api/client.ts'
-import type { DataplaneStatusResponse } from '../../src/api/routes/dataplane.ts'
+import type { ApiAccess } from '../../src/api/client.ts'
+import type { DataplaneView } from '../../src/api/routes/dataplane.ts'
 import type {
   DcosHost,
-  DcosNetDnsRecord,
-  DcosNetSrvLookupResult,
+  DcosRecord,
+  DcosSrvResult,
   DcosVip,
 } from '../../src/api/routes/dcos-compat.ts'
 import type { DnsRecordsView } from '../../src/api/routes/dns.ts'
-import type { PacketExplanationView } from '../../src/api/routes/explain-packet.ts'
+import type { PacketView } from '../../src/api/routes/explain-packet.ts'
 import type { ExplainTaskResponse } from '../../src/api/routes/explain-task.ts'
 import type { HealthView } from '../../src/api/routes/health.ts'
-import type {
-  NetworkDetailsView,
-  NetworksView,
-  NetworkView,
-} from '../../src/api/routes/networks.ts'
-import type { ForgetNodeResponse, NodeListResponse } from '../../src/api/routes/nodes.ts'
-import type { UnappliedKernelChanges } from '../../src/api/routes/plan.ts'
-import type { ReadinessByComponent } from '../../src/api/routes/ready.ts'
+import type { NetworkDetails, NetworksView, NetworkView } from '../../src/api/routes/networks.ts'
+import type { ForgetResult, MembersView } from '../../src/api/routes/nodes.ts'
+import type { KernelPlan } from '../../src/api/routes/plan.ts'
+import type { ReadinessView } from '../../src/api/routes/ready.ts'
 import type { StatusView } from '../../src/api/routes/status-view.ts'
 import type { StoreView } from '../../src/api/routes/store.ts'
 import type { VipDetailsView, VipsView } from '../../src/api/routes/vips.ts'
 import type { NameExplanation } from '../../src/dns/dns.ts'
 import type { DataplaneKind } from '../../src/l4lb/dataplane/dataplane.ts'
-import type { DataplaneSwitchResult } from '../../src/l4lb/dataplane/migration.ts'
+import type { SwitchResult } from '../../src/l4lb/dataplane/migration.ts'
 import type * as cluster from '../../src/model/cluster-view.ts'
 import type { ConnectReport, ConnectRequest } from '../../src/model/connect-view.ts'
 import type { MigrationCheck, MigrationView } from '../../src/model/migration.ts'
-import type { NetworkDefinitionJson } from '../../src/overlay/config.ts'
-import type { StoreMoveResult } from '../../src/overlay/overlay.ts'
+import type { NetworkJson } from '../../src/overlay/config.ts'
+import type { MoveResult } from '../../src/overlay/overlay.ts'
 
 interface OfNode {
   /** The address of another node to which the request is forwarded. */
@@ -50,7 +46,7 @@ interface TaskFilter {
 }
 
 type NetworkFields = {
-  [Field in Exclude<keyof NetworkDefinitionJson, 'name'>]?: NetworkDefinitionJson[Field] | null
+  [Field in Exclude<keyof NetworkJson, 'name'>]?: NetworkJson[Field] | null
 }
 
 /**
@@ -59,7 +55,7 @@ type NetworkFields = {
  */
 export interface Operations {
   /** The unhealthy services and the likely causes. */
-  '/v1/navstar/cluster': { answer: cluster.ClusterOverviewResponse }
+  '/v1/navstar/cluster': { answer: cluster.OverviewView }
   /** All services with their traffic. */
   '/v1/navstar/cluster/services': {
     query: {
@@ -68,23 +64,23 @@ export interface Operations {
       offset?: number
       limit?: number
     }
-    answer: cluster.ServiceListResponse
+    answer: cluster.ServicesView
   }
   /** A service by backend and by client host. */
-  '/v1/navstar/cluster/services/show': { query: Named; answer: cluster.ServiceDetailsResponse }
+  '/v1/navstar/cluster/services/show': { query: Named; answer: cluster.ServiceReport }
   /** Who calls whom, in the whole cluster or around one service. */
   '/v1/navstar/cluster/map': {
     query: Partial<Named> & { limit?: number }
-    answer: cluster.ServiceMapResponse
+    answer: cluster.ServiceMapView
   }
   /** The last hour of traffic for one service or for all services. */
-  '/v1/navstar/cluster/history': { query: Partial<Named>; answer: cluster.TrafficHistoryResponse }
+  '/v1/navstar/cluster/history': { query: Partial<Named>; answer: cluster.HistoryView }
   /** All nodes with their problems. */
-  '/v1/navstar/cluster/nodes': { answer: cluster.ClusterNodesView }
+  '/v1/navstar/cluster/nodes': { answer: cluster.NodesView }
   /** The tasks and containers of all nodes, or of one. */
   '/v1/navstar/cluster/tasks': {
     query: TaskFilter & { host?: string }
-    answer: cluster.TaskListResponse
+    answer: cluster.TaskList
   }
   /** The drained backends and hosts. */
   '/v1/navstar/cluster/drains': { answer: cluster.DrainsView }
@@ -101,21 +97,21 @@ export interface Operations {
   /** The health of each component of this node. The HTTP status is always 200. */
   '/v1/navstar/health': { answer: HealthView }
   /** The tasks and containers of a node. */
-  '/v1/navstar/tasks': { query: TaskFilter & OfNode; answer: cluster.TaskListResponse }
+  '/v1/navstar/tasks': { query: TaskFilter & OfNode; answer: cluster.TaskList }
   /** The readiness of each component. */
-  '/v1/navstar/ready': { answer: ReadinessByComponent }
+  '/v1/navstar/ready': { answer: ReadinessView }
   /** The changes that a node has yet to program. */
-  '/v1/navstar/plan': { query: OfNode; answer: UnappliedKernelChanges }
+  '/v1/navstar/plan': { query: OfNode; answer: KernelPlan }
   /** The desired VIPs of a node, and whether each is served. */
   '/v1/navstar/vips': { query: OfNode; answer: VipsView }
   /** A VIP with the counters of this node. */
   '/v1/navstar/vips/show': { query: Named; answer: VipDetailsView }
   /** The active dataplane and the available alternatives. */
-  '/v1/navstar/dataplane': { answer: DataplaneStatusResponse }
+  '/v1/navstar/dataplane': { answer: DataplaneView }
   /** Switches the dataplane. */
   'POST /v1/navstar/dataplane/switch': {
     body: { kind: 'auto' | DataplaneKind }
-    answer: DataplaneSwitchResult
+    answer: SwitchResult
   }
   /** Resolves a name and explains the answer. */
   '/v1/navstar/dns/query': { query: OfNode & Named & { type?: string }; answer: NameExplanation }
@@ -124,19 +120,19 @@ export interface Operations {
   /** Removes a name and its subdomains from the cache. */
   'POST /v1/navstar/dns/flush': { body: Named; answer: { flushed: number } }
   /** The cluster's members according to gossip. */
-  '/v1/navstar/nodes': { answer: NodeListResponse }
+  '/v1/navstar/nodes': { answer: MembersView }
   /** Forgets the nodes that have entries on this host but are missing from the member list. */
   'POST /v1/navstar/nodes/forget-unknown': { answer: { isForgotten: boolean } }
   /** Forgets a node that has been permanently removed. */
-  'POST /v1/navstar/nodes/forget': { body: { node: string }; answer: ForgetNodeResponse }
+  'POST /v1/navstar/nodes/forget': { body: { node: string }; answer: ForgetResult }
   /** Removes this node from the cluster. */
   'POST /v1/navstar/leave': { body: object; answer: { left: string } }
   /** The overlay networks. */
   '/v1/navstar/networks': { answer: NetworksView }
   /** A network with the subnets of each node. */
-  '/v1/navstar/networks/show': { query: Named; answer: NetworkDetailsView }
+  '/v1/navstar/networks/show': { query: Named; answer: NetworkDetails }
   /** Adds a network. */
-  'POST /v1/navstar/networks/add': { body: NetworkDefinitionJson; answer: NetworkView }
+  'POST /v1/navstar/networks/add': { body: NetworkJson; answer: NetworkView }
   /** Changes fields of a network; null resets one. */
   'POST /v1/navstar/networks/set': { body: Named & { fields: NetworkFields }; answer: NetworkView }
   /** Removes a network. */
@@ -151,11 +147,11 @@ export interface Operations {
   /** The allocation store that this node uses. */
   '/v1/navstar/store': { answer: StoreView }
   /** Moves the allocation store to a node or to ZooKeeper, or rebuilds it there if it is lost. */
-  'POST /v1/navstar/store/move': { body: { target: string }; answer: StoreMoveResult }
+  'POST /v1/navstar/store/move': { body: { target: string }; answer: MoveResult }
   /** Explains how a packet would be handled. */
   '/v1/navstar/explain': {
     query: { from: string; to: string; port?: number; protocol?: 'tcp' | 'udp' }
-    answer: PacketExplanationView
+    answer: PacketView
   }
   /** Explains why a task is or is not a backend. */
   '/v1/navstar/mesos/tasks': { query: { task: string }; answer: ExplainTaskResponse }
@@ -164,7 +160,7 @@ export interface Operations {
    */
   '/v1/navstar/events': { query: { path: string[] }; media: 'text/event-stream' }
   /** The path of the Unix socket. */
-  '/v1/navstar/access': { answer: DaemonSocketAndTokenResponse }
+  '/v1/navstar/access': { answer: ApiAccess }
 
   /** As dcos-net: the VIPs of the cluster. */
   '/v1/vips': { answer: DcosVip[] }
@@ -173,11 +169,11 @@ export interface Operations {
     answer: { private_ip: string; public_ips: string[]; hostname: string; updated: string }[]
   }
   /** As dcos-net: the A, AAAA and SRV records of all zones. */
-  '/v1/records': { answer: DcosNetDnsRecord[] }
+  '/v1/records': { answer: DcosRecord[] }
   /** As dcos-net: the IPv4 addresses of a name. */
   '/v1/hosts/{name}': { query: Named; answer: DcosHost[] }
   /** As dcos-net: the SRV records of a name. */
-  '/v1/services/{name}': { query: Named; answer: DcosNetSrvLookupResult[] }
+  '/v1/services/{name}': { query: Named; answer: DcosSrvResult[] }
   /** As dcos-net: the version. */
   '/v1/version': { answer: { Service: 'dcos-dns'; Version: string } }
   /** The options in use, without secrets. */

@@ -11,7 +11,7 @@ import { basename } from 'node:path'
 import { NavstarError } from '../base/errors.ts'
 import { readOptionalFile, replaceFile } from '../base/files.ts'
 import type { Log } from '../base/log.ts'
-import type { StateFileWriter } from '../base/state-dir.ts'
+import type { StateWriter } from '../base/state-dir.ts'
 import { isValidApiToken } from '../model/api-options.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { isLoopback } from '../model/ip.ts'
@@ -20,7 +20,7 @@ import { isLoopback } from '../model/ip.ts'
  * The kind of API listener on which a request arrived: loopback TCP, the Unix socket, or TLS. Only
  * root and the daemon's user can open the Unix socket.
  */
-export type ApiListenerKind = 'loopback' | 'socket' | 'tls'
+export type ListenerKind = 'loopback' | 'socket' | 'tls'
 
 /**
  * The API's access tokens. `token` grants read and write access, and `readToken` only read access.
@@ -47,9 +47,9 @@ export function isDcosNetRead({ method, url = '' }: IncomingMessage): boolean {
  *
  * @throws NavstarError `ADMIN_HOST_REFUSED`, `ADMIN_TOKEN_NEEDED`, `ADMIN_REQUEST_INVALID`
  */
-export function authorizeRequest(
+export function authorize(
   request: IncomingMessage,
-  listener: ApiListenerKind,
+  listener: ListenerKind,
   tokens: ApiTokens,
 ): void {
   checkOrigin(request, listener)
@@ -66,7 +66,7 @@ export function authorizeRequest(
   throw new NavstarError('ADMIN_TOKEN_NEEDED', { attempt: isWrite ? 'write' : 'read', cause })
 }
 
-function checkOrigin({ headers }: IncomingMessage, listener: ApiListenerKind): void {
+function checkOrigin({ headers }: IncomingMessage, listener: ListenerKind): void {
   const { host, origin, 'sec-fetch-site': site, 'sec-fetch-dest': destination } = headers
   // Checking the Host header prevents DNS rebinding. Over TLS any host name is allowed, because the
   // browser checks it against the certificate.
@@ -98,11 +98,7 @@ function rejectHeader(header: string, value: string | undefined): never {
  * Reads the API token from its file, or generates and saves a new one. A new token is valid
  * immediately, even if the file cannot be written yet.
  */
-export async function loadOrCreateApiToken(
-  path: string,
-  state: StateFileWriter,
-  log: Log,
-): Promise<string> {
+export async function ensureApiToken(path: string, state: StateWriter, log: Log): Promise<string> {
   try {
     const saved = await readToken(path)
     if (saved !== undefined) return saved

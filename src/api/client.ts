@@ -10,20 +10,16 @@ import { NavstarError } from '../base/errors.ts'
 import { type HttpResponse, sendRequest } from '../base/http.ts'
 import { readBootId } from '../base/state-files.ts'
 import { toSingleLine } from '../base/text.ts'
-import {
-  connectToTrustedListener,
-  findListeners,
-  UntrustedListenerError,
-} from '../kernel/listeners.ts'
+import { connectTrusted, findListeners, UntrustedListenerError } from '../kernel/listeners.ts'
 import { MIGRATION_PORTS, toMigrationApiAddress } from '../model/migration.ts'
 
 const TIMEOUT_MS = 5_000
 
 /** The API path at which the CLI looks up the location of the daemon's Unix socket. */
-export const UNIX_SOCKET_DISCOVERY_API_PATH = '/v1/navstar/access'
+export const ACCESS_PATH = '/v1/navstar/access'
 
 /** The response of `/v1/navstar/access`, which tells the CLI how to authenticate to the daemon. */
-export interface DaemonSocketAndTokenResponse {
+export interface ApiAccess {
   /** A random id that changes each time the daemon starts. */
   readonly runId: string
   readonly socketPath: string
@@ -55,8 +51,8 @@ export async function locateApi(configured: string): Promise<string> {
   if (moved === configured || (await findListeners('tcp', MIGRATION_PORTS.api)).length === 0)
     return configured
   const identify = (address: string) =>
-    callApi(address, UNIX_SOCKET_DISCOVERY_API_PATH, {}).then(
-      (access) => access as DaemonSocketAndTokenResponse,
+    callApi(address, ACCESS_PATH, {}).then(
+      (access) => access as ApiAccess,
       () => undefined,
     )
   const access = await identify(moved)
@@ -73,15 +69,13 @@ export async function locateApi(configured: string): Promise<string> {
  *
  * @returns undefined if this user cannot open the socket, or if it belongs to a different daemon
  */
-export async function tryDaemonUnixSocket(
+export async function tryApiSocket(
   address: string,
   socketPath: string,
-): Promise<DaemonSocketAndTokenResponse | undefined> {
-  const access = await fetchApi<DaemonSocketAndTokenResponse>(
-    address,
-    UNIX_SOCKET_DISCOVERY_API_PATH,
-    { socketPath },
-  ).catch(() => undefined)
+): Promise<ApiAccess | undefined> {
+  const access = await fetchApi<ApiAccess>(address, ACCESS_PATH, { socketPath }).catch(
+    () => undefined,
+  )
   const isSame =
     [address, toMigrationApiAddress(address)].includes(access?.address ?? '') &&
     access?.namespace === identifyNetworkNamespace()
@@ -99,14 +93,9 @@ export async function tryDaemonUnixSocket(
  * @returns undefined if this user cannot open the socket, or if it belongs to a different daemon
  * @throws as {@link fetchApi}
  */
-export async function findDaemonUnixSocket(
-  address: string,
-): Promise<DaemonSocketAndTokenResponse | undefined> {
-  const { runId, socketPath } = await fetchApi<DaemonSocketAndTokenResponse>(
-    address,
-    UNIX_SOCKET_DISCOVERY_API_PATH,
-  )
-  const response = fetchApi<DaemonSocketAndTokenResponse>(address, UNIX_SOCKET_DISCOVERY_API_PATH, {
+export async function findApiSocket(address: string): Promise<ApiAccess | undefined> {
+  const { runId, socketPath } = await fetchApi<ApiAccess>(address, ACCESS_PATH)
+  const response = fetchApi<ApiAccess>(address, ACCESS_PATH, {
     socketPath,
   })
   const access = await response.catch(() => undefined)
@@ -151,7 +140,7 @@ async function callApi(
       port: Number(url.port || 80),
       connectTimeoutMs: timeoutMs,
     }
-    const socket = socketPath === undefined ? await connectToTrustedListener(server) : undefined
+    const socket = socketPath === undefined ? await connectTrusted(server) : undefined
     const connection = socket ? { createConnection: () => socket } : { socketPath }
     const options = { method, headers, signal, body: JSON.stringify(body), ...connection }
     response = await sendRequest(url, options)

@@ -5,14 +5,14 @@
 
 import type { Clock } from '../base/clock.ts'
 import type { HealthRegistry } from '../base/health.ts'
-import type { StateFileWriter } from '../base/state-dir.ts'
+import type { StateWriter } from '../base/state-dir.ts'
 import type { Table } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
-import type { EffectiveOptionValue } from '../config/load.ts'
-import type { ServiceDiscoveryComponent } from '../discovery/discovery.ts'
+import type { OptionValue } from '../config/load.ts'
+import type { Discovery } from '../discovery/discovery.ts'
 import type { DnsComponent } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
-import type { LoadBalancer, TenantAddressPolicy } from '../l4lb/l4lb.ts'
+import type { AddressPolicy, LoadBalancer } from '../l4lb/l4lb.ts'
 import type { RunningMigration } from '../migration/migration.ts'
 import type { RangeConflict } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
@@ -21,22 +21,22 @@ import type { NodeId } from '../model/node.ts'
 import type { Overlay } from '../overlay/overlay.ts'
 
 /** The daemon's running components and its configuration, as the API routes use them. */
-export interface DaemonComponents {
+export interface Components {
   readonly clock: Clock
   readonly health: HealthRegistry
-  readonly state: StateFileWriter
+  readonly state: StateWriter
   readonly config: DaemonConfig
   /** The effective configuration options, written as on the command line, with secrets redacted. */
-  readonly settings?: readonly EffectiveOptionValue[] | undefined
+  readonly settings?: readonly OptionValue[] | undefined
   /** Returns the wall time at which the most recent finished reload began. */
   readonly lastReloadMs?: (() => number | undefined) | undefined
   /** Returns true if an operator has drained this host. */
   readonly isHostDrained?: () => boolean
-  readonly discovery: ServiceDiscoveryComponent
+  readonly discovery: Discovery
   readonly gossip: Gossip
   readonly l4lb: LoadBalancer
   /** Decides which addresses a task may use, as a literal VIP or as a backend. */
-  readonly addressPolicy: TenantAddressPolicy
+  readonly addressPolicy: AddressPolicy
   /** Returns the overlaps between navstar's address ranges and the addresses that the host uses. */
   readonly rangeConflicts?: () => readonly RangeConflict[]
   readonly dns: DnsComponent

@@ -11,9 +11,9 @@ import type { Clock } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { NavstarError, toNavstarError } from '../base/errors.ts'
 import type { Log } from '../base/log.ts'
-import { type ApiRoutes, findApiRoute, RawHttpResponse } from './route.ts'
+import { type ApiRoutes, findApiRoute, RawResponse } from './route.ts'
 
-export const EVENT_STREAM_PATH = '/v1/navstar/events'
+export const EVENTS_PATH = '/v1/navstar/events'
 
 /**
  * The limit on open event streams. It is well below the HTTP server's connection limit, so that
@@ -26,15 +26,15 @@ const HEARTBEAT_MS = 5_000
 const STALLED_MS = 60_000
 
 /** Serves the open event streams, and sends a heartbeat on each of them every five seconds. */
-export class EventStreamServer {
+export class EventServer {
   readonly #subscribers = new Set<Subscriber>()
-  readonly #poller: ApiResponseChangePoller
+  readonly #poller: ChangePoller
   readonly #clock: Clock
   #cancelHeartbeat: (() => void) | undefined
 
   constructor(ctx: Pick<DaemonContext, 'clock' | 'log'>, routes: ApiRoutes) {
     this.#clock = ctx.clock
-    this.#poller = new ApiResponseChangePoller(ctx, (path) => readJson(routes, path), threadCpuMs)
+    this.#poller = new ChangePoller(ctx, (path) => readJson(routes, path), threadCpuMs)
   }
 
   /**
@@ -127,7 +127,7 @@ async function readJson(routes: ApiRoutes, path: string): Promise<unknown> {
   const attempt = `watch ${pathname}`
   if (get === undefined) throw new NavstarError('ADMIN_NOT_FOUND', { attempt })
   const result = await get(query, undefined)
-  if (!(result instanceof RawHttpResponse)) return result
+  if (!(result instanceof RawResponse)) return result
   throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt, cause: 'it cannot be watched' })
 }
 
@@ -174,7 +174,7 @@ interface Watch {
  * and each polling round subtracts an equal share of a fixed budget. A path whose bucket is full is
  * skipped, so expensive paths are polled less often while cheap paths keep the full rate.
  */
-export class ApiResponseChangePoller {
+export class ChangePoller {
   readonly #watches = new Map<string, Watch>()
   readonly #read: (path: string) => unknown
   readonly #clock: Clock

@@ -6,7 +6,7 @@ import type { IncomingHttpHeaders } from 'node:http'
 
 /**
  * Handles requests for one API path. `body` is the parsed JSON of a POST, and otherwise undefined.
- * The result is sent as JSON unless it is a {@link RawHttpResponse}.
+ * The result is sent as JSON unless it is a {@link RawResponse}.
  *
  * A handler must never modify an object after returning it. Server-sent events detect changes by
  * object identity, and would miss the modification.
@@ -26,12 +26,12 @@ type RouteHandler = (
 export type ApiRoutes = Readonly<Record<string, RouteHandler>>
 
 /** A response that is sent verbatim instead of being encoded as JSON. */
-export class RawHttpResponse {
+export class RawResponse {
   readonly body: string | Uint8Array
   readonly headers: Readonly<Record<string, string>>
   readonly status: number
 
-  constructor(body: RawHttpResponse['body'], headers: RawHttpResponse['headers'], status = 200) {
+  constructor(body: RawResponse['body'], headers: RawResponse['headers'], status = 200) {
     this.body = body
     this.headers = headers
     this.status = status

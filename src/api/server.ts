@@ -13,25 +13,20 @@ import type { DaemonContext } from '../base/context.ts'
 import type { ErrorCode } from '../base/error-codes.ts'
 import { NavstarError, toNavstarError } from '../base/errors.ts'
 import type { Log } from '../base/log.ts'
-import { http, listenOnPrivateSocket } from '../base/net.ts'
+import { http, listenPrivate } from '../base/net.ts'
 import { OPENAPI_PATH, UI_DIRECTORY } from '../base/paths.ts'
 import type { Scope } from '../base/scope.ts'
 import type { ApiOptions } from '../model/api-options.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import {
-  type ApiListenerKind,
   type ApiTokens,
-  authorizeRequest,
+  authorize,
+  ensureApiToken,
   isDcosNetRead,
-  loadOrCreateApiToken,
+  type ListenerKind,
 } from './auth.ts'
-import {
-  type DaemonSocketAndTokenResponse,
-  fetchApi,
-  identifyNetworkNamespace,
-  UNIX_SOCKET_DISCOVERY_API_PATH,
-} from './client.ts'
+import { ACCESS_PATH, type ApiAccess, fetchApi, identifyNetworkNamespace } from './client.ts'
 import {
   limitConnectionsPerAddress,
   limitConnectionsPerUser,
@@ -39,9 +34,9 @@ import {
   MAX_CONNECTIONS_PER_CLIENT,
   waitForTurn,
 } from './connection-quota.ts'
-import { EVENT_STREAM_PATH, EventStreamServer } from './events.ts'
-import { createMetricsRoutes } from './prometheus/exposition.ts'
-import { type ApiRoutes, findApiRoute, RawHttpResponse } from './route.ts'
+import { EVENTS_PATH, EventServer } from './events.ts'
+import { metricsRoutes } from './prometheus/exposition.ts'
+import { type ApiRoutes, findApiRoute, RawResponse } from './route.ts'
 import { createUiRoutes } from './ui-files.ts'
 
 /** The HTTP API server, with its listening sockets already bound. */
@@ -81,7 +76,7 @@ export async function bindApiServer(
   const { log, registry, scope, state } = ctx
   const { socketPath, readToken, tlsListen } = options
   const shared = Promise.withResolvers<ServerState>()
-  const prepare = (listener: ApiListenerKind, server = http.createServer(TIMEOUTS)) => {
+  const prepare = (listener: ListenerKind, server = http.createServer(TIMEOUTS)) => {
     server.maxConnections = MAX_CONNECTIONS
     server.on('request', async (_, reply) => {
       if (await waitForTurn(reply)) await handleRequest(reply, listener, await shared.promise)
@@ -107,16 +102,15 @@ export async function bindApiServer(
     limitConnectionsPerAddress(tls, onRefused)
     tlsAddress = await listenOrRetry(ctx, tls, tlsListen)
   }
-  await listenOnPrivateSocket(prepare('socket'), { path: socketPath }).catch((error) =>
+  await listenPrivate(prepare('socket'), { path: socketPath }).catch((error) =>
     log.warn('failed to create API socket, writes need the token', { path: socketPath, error }),
   )
-  const token = options.token ?? (await loadOrCreateApiToken(options.tokenPath, state, log))
+  const token = options.token ?? (await ensureApiToken(options.tokenPath, state, log))
   const serve = (componentRoutes: ApiRoutes): void => {
     const routes: ApiRoutes = {
       ...builtinRoutes(registry),
       ...componentRoutes,
-      '/v1': () =>
-        [...Object.keys(routes), UNIX_SOCKET_DISCOVERY_API_PATH, EVENT_STREAM_PATH].sort(),
+      '/v1': () => [...Object.keys(routes), ACCESS_PATH, EVENTS_PATH].sort(),
     }
     const access = {
       runId: randomUUID(),
@@ -126,7 +120,7 @@ export async function bindApiServer(
     }
     shared.resolve({
       routes,
-      events: new EventStreamServer(ctx, routes),
+      events: new EventServer(ctx, routes),
       access,
       token,
       readToken,
@@ -151,10 +145,7 @@ function createQuotaLogger({
 
 /** Two daemons in one network namespace would keep undoing each other's changes to the kernel. */
 async function isServedByDaemonOfThisHost(address: string): Promise<boolean> {
-  const access = await fetchApi<DaemonSocketAndTokenResponse>(
-    address,
-    UNIX_SOCKET_DISCOVERY_API_PATH,
-  ).catch(() => undefined)
+  const access = await fetchApi<ApiAccess>(address, ACCESS_PATH).catch(() => undefined)
   if (access?.runId === undefined) return false
   // The listener may also be an SSH tunnel to the daemon of another host.
   return access.namespace === identifyNetworkNamespace()
@@ -191,9 +182,9 @@ async function listenOrRetry(
 function builtinRoutes(registry: Registry): ApiRoutes {
   return {
     ...createUiRoutes(UI_DIRECTORY),
-    '/v1/openapi.json': async () => new RawHttpResponse(await readFile(OPENAPI_PATH), {}),
+    '/v1/openapi.json': async () => new RawResponse(await readFile(OPENAPI_PATH), {}),
     '/healthz': () => ({ isAlive: true }),
-    ...createMetricsRoutes(registry),
+    ...metricsRoutes(registry),
   }
 }
 
@@ -237,8 +228,8 @@ async function listen(server: Server, address: string): Promise<string> {
 /** The routes and credentials that all listeners share. */
 interface ServerState extends ApiTokens {
   readonly routes: ApiRoutes
-  readonly events: EventStreamServer
-  readonly access: DaemonSocketAndTokenResponse
+  readonly events: EventServer
+  readonly access: ApiAccess
   readonly isBehindAdminRouter: boolean
   readonly log: Log
 }
@@ -282,7 +273,7 @@ const STATUS_BY_CODE: Partial<Record<ErrorCode, number>> = {
 /** Authorizes and dispatches a request. A thrown error becomes a JSON error response. */
 async function handleRequest(
   response: ServerResponse,
-  listener: ApiListenerKind,
+  listener: ListenerKind,
   shared: ServerState,
 ): Promise<void> {
   const { req: request } = response
@@ -290,7 +281,7 @@ async function handleRequest(
   try {
     const isProxied =
       shared.isBehindAdminRouter && listener === 'loopback' && isDcosNetRead(request)
-    if (!isProxied) authorizeRequest(request, listener, shared)
+    if (!isProxied) authorize(request, listener, shared)
     await dispatch(response, listener, shared)
   } catch (thrown) {
     // The URL's query string is left out of errors and logs, because it may contain a token.
@@ -309,15 +300,14 @@ async function handleRequest(
 
 async function dispatch(
   response: ServerResponse,
-  listener: ApiListenerKind,
+  listener: ListenerKind,
   shared: ServerState,
 ): Promise<void> {
   const { method = 'GET', url = '/', headers } = response.req
   const { pathname, query, get, post } = findApiRoute(shared.routes, url)
   const attempt = `${method} ${pathname}`
-  if (attempt === `GET ${EVENT_STREAM_PATH}`)
-    return shared.events.serve(query.getAll('path'), response)
-  if (attempt === `GET ${UNIX_SOCKET_DISCOVERY_API_PATH}`) {
+  if (attempt === `GET ${EVENTS_PATH}`) return shared.events.serve(query.getAll('path'), response)
+  if (attempt === `GET ${ACCESS_PATH}`) {
     // This response may contain the API token, so it is handled here and not by a regular route.
     // Regular routes can also be read through event streams and by peers, which must never see the
     // token.
@@ -334,7 +324,7 @@ async function dispatch(
   }
   const body = method === 'POST' ? await readBody(response.req) : undefined
   const result = await handler(query, body, headers)
-  send(response, result instanceof RawHttpResponse ? result : jsonResponse(result))
+  send(response, result instanceof RawResponse ? result : jsonResponse(result))
 }
 
 async function readBody(request: IncomingMessage): Promise<unknown> {
@@ -355,12 +345,12 @@ async function readBody(request: IncomingMessage): Promise<unknown> {
   }
 }
 
-function jsonResponse(value: unknown, status = 200): RawHttpResponse {
-  return new RawHttpResponse(`${JSON.stringify(value ?? null)}\n`, {}, status)
+function jsonResponse(value: unknown, status = 200): RawResponse {
+  return new RawResponse(`${JSON.stringify(value ?? null)}\n`, {}, status)
 }
 
 /** Writes an HTTP response. Node.js omits the body for HEAD requests and for status 304. */
-function send(response: ServerResponse, { status, body, headers }: RawHttpResponse): void {
+function send(response: ServerResponse, { status, body, headers }: RawResponse): void {
   const sizeBytes = Buffer.byteLength(body)
   limitUnreadBytes(response, sizeBytes)
   response.writeHead(status, {

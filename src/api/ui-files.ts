@@ -8,7 +8,7 @@ import type { IncomingHttpHeaders } from 'node:http'
 import { extname, join } from 'node:path'
 import { promisify } from 'node:util'
 import { NavstarError } from '../base/errors.ts'
-import { type ApiRoutes, RawHttpResponse } from './route.ts'
+import { type ApiRoutes, RawResponse } from './route.ts'
 
 const CONTENT_TYPES: Readonly<Record<string, string>> = {
   '.css': 'text/css; charset=utf-8',
@@ -43,7 +43,7 @@ export function createUiRoutes(directory: string): ApiRoutes {
   return {
     '/': async (_query, _body, headers) =>
       (await serve('index.html', headers)) ??
-      new RawHttpResponse(NOT_BUILT, { 'content-type': 'text/plain' }, 503),
+      new RawResponse(NOT_BUILT, { 'content-type': 'text/plain' }, 503),
     '/assets/{name}': async (query, _body, headers) => {
       const name = `assets/${query.get('name')}`
       const reply = /^assets\/[\w.-]+$/.test(name) && (await serve(name, headers))
@@ -64,7 +64,7 @@ function buildResponse(
   name: string,
   file: UiFile,
   requestHeaders: IncomingHttpHeaders,
-): RawHttpResponse {
+): RawResponse {
   const isGzipped = /\bgzip\b(?!;\s*q=0(?!\.\d*[1-9]))/.test(
     requestHeaders['accept-encoding'] ?? '',
   )
@@ -76,5 +76,5 @@ function buildResponse(
     ...(isGzipped && { 'content-encoding': 'gzip' }),
   }
   const status = requestHeaders['if-none-match'] === file.etag ? 304 : 200
-  return new RawHttpResponse(isGzipped ? file.gzipped : file.plain, headers, status)
+  return new RawResponse(isGzipped ? file.gzipped : file.plain, headers, status)
 }

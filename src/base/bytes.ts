@@ -4,20 +4,13 @@
  * decoder can therefore read all fields and check for failure once at the end.
  *
  * The codecs for gossip record values call the reader and the writer directly. Each gossip message
- * format is instead defined by one `BinaryFormatCodec` function, which visits the fields in order. That
+ * format is instead defined by one `FormatCodec` function, which visits the fields in order. That
  * same function is used to encode a message, measure its size and decode it, so these three
  * operations always agree.
  */
 import { Buffer, isUtf8 } from 'node:buffer'
 import type { Endpoint } from '../model/endpoint.ts'
-import {
-  type Ip,
-  type IpFamily,
-  readIp,
-  readIpFrom16Bytes,
-  writeIp,
-  writeIpAs16Bytes,
-} from '../model/ip.ts'
+import { type Ip, type IpFamily, readIp, readIp16, writeIp, writeIp16 } from '../model/ip.ts'
 import type { NodeId } from '../model/node.ts'
 import { type Port, toPort } from '../model/port.ts'
 
@@ -32,7 +25,7 @@ interface Digest {
  * directions implement this interface. A {@link FieldWriter} encodes each argument and returns it.
  * A {@link FieldReader} ignores the argument and returns the value that it decoded.
  */
-export interface BinaryFieldCodec {
+export interface FieldCodec {
   /** An unsigned byte. A value above `max` makes the message malformed. */
   u8(value: number, max?: number): number
   /** A boolean, encoded as one byte: 0 or 1. */
@@ -60,18 +53,14 @@ export interface BinaryFieldCodec {
   /** A UTF-8 string with a u16 length prefix that counts bytes. */
   text(value: string, maxBytes: number): string
   /** Encodes or decodes a nested structure. The `layout` function lists the structure's fields. */
-  part<T>(layout: BinaryFormatCodec<T>, value: T): T
+  part<T>(layout: FormatCodec<T>, value: T): T
   /**
    * Handles a list of exactly `count` items that has no length prefix. An encoder writes `values`.
    * A decoder ignores `values` and returns the items that it read.
    */
-  times<T>(count: number, layout: BinaryFormatCodec<T>, values: readonly T[]): readonly T[]
+  times<T>(count: number, layout: FormatCodec<T>, values: readonly T[]): readonly T[]
   /** A list of items with a count prefix of the given type. */
-  list<T>(
-    count: 'u8' | 'u16' | 'u32',
-    layout: BinaryFormatCodec<T>,
-    values: readonly T[],
-  ): readonly T[]
+  list<T>(count: 'u8' | 'u16' | 'u32', layout: FormatCodec<T>, values: readonly T[]): readonly T[]
   /**
    * Validates decoded data: a reader marks the message as malformed if `condition` is false. The
    * call has no effect during encoding.
@@ -83,7 +72,7 @@ export interface BinaryFieldCodec {
  * A function that describes a binary format by visiting the fields of a value in wire order. The
  * same function serves to encode the value, decode it and compute its size.
  */
-export type BinaryFormatCodec<T> = (to: BinaryFieldCodec, value: T) => T
+export type FormatCodec<T> = (to: FieldCodec, value: T) => T
 
 const EMPTY = new Uint8Array(0)
 const UNSPECIFIED_ADDRESS = '::' as Ip
@@ -98,7 +87,7 @@ const SHORT_TEXT_SCRATCH = new Uint8Array(255)
  * Except for {@link view}, results are copies, so that a record stored for days does not keep its
  * whole packet in memory.
  */
-export class FieldReader implements BinaryFieldCodec {
+export class FieldReader implements FieldCodec {
   readonly #bytes: Uint8Array
   readonly #view: DataView
   readonly #buffer: Buffer
@@ -195,7 +184,7 @@ export class FieldReader implements BinaryFieldCodec {
   /** Reads an address from 16 bytes. An IPv4-mapped IPv6 address becomes IPv4. */
   ip16(): Ip {
     const at = this.#take(16)
-    return this.#hasFailed ? UNSPECIFIED_ADDRESS : readIpFrom16Bytes(this.#bytes, at)
+    return this.#hasFailed ? UNSPECIFIED_ADDRESS : readIp16(this.#bytes, at)
   }
 
   /** Reads a port number. Returns undefined for 0, which means "no port". */
@@ -239,7 +228,7 @@ export class FieldReader implements BinaryFieldCodec {
     return this.#utf8(this.u8())
   }
 
-  part<T>(layout: BinaryFormatCodec<T>): T {
+  part<T>(layout: FormatCodec<T>): T {
     return layout(this, NOTHING as T)
   }
 
@@ -247,13 +236,13 @@ export class FieldReader implements BinaryFieldCodec {
    * Reads `count` items. It stops at the end of the input, so a forged count cannot cause a large
    * allocation.
    */
-  times<T>(count: number, layout: BinaryFormatCodec<T>): readonly T[] {
+  times<T>(count: number, layout: FormatCodec<T>): readonly T[] {
     const values: T[] = []
     while (!this.#hasFailed && values.length < count) values.push(this.part(layout))
     return values
   }
 
-  list<T>(count: 'u8' | 'u16' | 'u32', layout: BinaryFormatCodec<T>): readonly T[] {
+  list<T>(count: 'u8' | 'u16' | 'u32', layout: FormatCodec<T>): readonly T[] {
     return this.times(this[count](), layout)
   }
 
@@ -287,7 +276,7 @@ export class FieldReader implements BinaryFieldCodec {
  * Appends fields to a buffer that grows as needed. A number that does not fit its field throws a
  * RangeError.
  */
-export class FieldWriter implements BinaryFieldCodec {
+export class FieldWriter implements FieldCodec {
   #view: DataView | undefined
   #buffer: Buffer | undefined
   /** The number of bytes written or counted so far. */
@@ -314,7 +303,7 @@ export class FieldWriter implements BinaryFieldCodec {
    * Encodes a value in place of everything that was written before. The result is a view of the
    * writer's buffer, so it is valid only until the next write.
    */
-  overwrite<T>(layout: BinaryFormatCodec<T>, value: T): Uint8Array {
+  overwrite<T>(layout: FormatCodec<T>, value: T): Uint8Array {
     this.sizeBytes = 0
     layout(this, value)
     return this.#buffer?.subarray(0, this.sizeBytes) ?? EMPTY
@@ -381,7 +370,7 @@ export class FieldWriter implements BinaryFieldCodec {
   /** Writes an address in 16 bytes. IPv4 becomes an IPv4-mapped IPv6 address. */
   ip16(value: Ip): void {
     const at = this.#take(16)
-    if (this.#buffer !== undefined) writeIpAs16Bytes(value, this.#buffer, at)
+    if (this.#buffer !== undefined) writeIp16(value, this.#buffer, at)
   }
 
   digest(value: Digest): Digest {
@@ -427,20 +416,16 @@ export class FieldWriter implements BinaryFieldCodec {
     this.bytes(SHORT_TEXT_SCRATCH.subarray(0, written))
   }
 
-  part<T>(layout: BinaryFormatCodec<T>, value: T): T {
+  part<T>(layout: FormatCodec<T>, value: T): T {
     return layout(this, value)
   }
 
-  times<T>(_count: number, layout: BinaryFormatCodec<T>, values: readonly T[]): readonly T[] {
+  times<T>(_count: number, layout: FormatCodec<T>, values: readonly T[]): readonly T[] {
     for (const value of values) layout(this, value)
     return values
   }
 
-  list<T>(
-    count: 'u8' | 'u16' | 'u32',
-    layout: BinaryFormatCodec<T>,
-    values: readonly T[],
-  ): readonly T[] {
+  list<T>(count: 'u8' | 'u16' | 'u32', layout: FormatCodec<T>, values: readonly T[]): readonly T[] {
     this[count](values.length)
     return this.times(values.length, layout, values)
   }
@@ -466,15 +451,15 @@ export class FieldWriter implements BinaryFieldCodec {
 }
 
 /** Returns the encoded size of a value in bytes. */
-export function measureEncodedSize<T>(layout: BinaryFormatCodec<T>, value: T): number {
+export function encodedSize<T>(layout: FormatCodec<T>, value: T): number {
   const counting = new FieldWriter('count-only')
   layout(counting, value)
   return counting.sizeBytes
 }
 
 /** Encodes a value into a new buffer. */
-export function encodeWithLayout<T>(layout: BinaryFormatCodec<T>, value: T): Uint8Array {
-  const writer = new FieldWriter(measureEncodedSize(layout, value))
+export function encodeLayout<T>(layout: FormatCodec<T>, value: T): Uint8Array {
+  const writer = new FieldWriter(encodedSize(layout, value))
   layout(writer, value)
   return writer.finish()
 }

@@ -62,13 +62,13 @@ export async function waitForCallback(
  * Returns the next monotonic time that is a multiple of `periodMs`. Timers that are aligned this
  * way fire together, so the process wakes up less often.
  */
-export function nextPeriodBoundaryMs(clock: Clock, periodMs: number): number {
+export function nextPeriodMs(clock: Clock, periodMs: number): number {
   return (Math.floor(clock.nowMs() / periodMs) + 1) * periodMs
 }
 
-/** Returns the delay until {@link nextPeriodBoundaryMs}. */
+/** Returns the delay until {@link nextPeriodMs}. */
 export function timeToNextPeriodMs(clock: Clock, periodMs: number): number {
-  return nextPeriodBoundaryMs(clock, periodMs) - clock.nowMs()
+  return nextPeriodMs(clock, periodMs) - clock.nowMs()
 }
 
 /**
@@ -152,8 +152,8 @@ export async function raceWithAbort<T>(promise: Promise<T>, signal: AbortSignal)
   }
 }
 
-/** The abort signal and the optional timeout of {@link AsyncWakeupSignal.wait}. */
-export interface WakeupWaitOptions {
+/** The abort signal and the optional timeout of {@link Wakeup.wait}. */
+export interface WakeupOptions {
   readonly signal: AbortSignal
   /** An optional timeout. When it expires, `wait` returns without an error. */
   readonly limit?: { readonly clock: Clock; readonly timeoutMs: number }
@@ -161,10 +161,10 @@ export interface WakeupWaitOptions {
 
 /**
  * Lets one asynchronous function wait until another one wakes it, like a condition variable.
- * Several {@link AsyncWakeupSignal.wake} calls before the next {@link AsyncWakeupSignal.wait} count as one. Only one
+ * Several {@link Wakeup.wake} calls before the next {@link Wakeup.wait} count as one. Only one
  * caller may wait at a time.
  */
-export class AsyncWakeupSignal {
+export class Wakeup {
   #isPending = false
   #resolve: (() => void) | undefined
 
@@ -178,7 +178,7 @@ export class AsyncWakeupSignal {
    * Waits until `wake` is called or the timeout expires. Returns immediately if `wake` was called
    * since the previous wait.
    */
-  async wait({ signal, limit }: WakeupWaitOptions): Promise<void> {
+  async wait({ signal, limit }: WakeupOptions): Promise<void> {
     signal.throwIfAborted()
     if (!this.#isPending) {
       await waitForCallback(signal, (wake) => {

@@ -4,7 +4,7 @@ import type { HealthRegistry } from './health.ts'
 import type { Log } from './log.ts'
 import type { Random } from './random.ts'
 import type { Scope } from './scope.ts'
-import type { StateFileWriter } from './state-dir.ts'
+import type { StateWriter } from './state-dir.ts'
 
 /**
  * The process-wide facilities, such as the clock and the logger, that every component of the daemon
@@ -27,5 +27,5 @@ export interface DaemonContext {
   /**
    * Writes files in the state directory, and retries a failed write, for example on a full disk.
    */
-  readonly state: StateFileWriter
+  readonly state: StateWriter
 }

@@ -12,7 +12,7 @@
  * One row of a table that lives outside this process, such as a BPF map or the routing table. The
  * key and value are strings, so that desired and actual rows are easy to compare.
  */
-export interface KernelOrDnsTableRow {
+export interface CacheEntry {
   readonly table: string
   /**
    * The row's key. It must be unique across tables too, because rows of several tables (such as BPF
@@ -27,10 +27,7 @@ export interface KernelOrDnsTableRow {
  * object that the row belongs to, such as a load-balanced service. It is undefined if the row's
  * content does not identify that object.
  */
-export type ExternalTableRowWithOwner<
-  Key,
-  E extends KernelOrDnsTableRow = KernelOrDnsTableRow,
-> = E & {
+export type OwnedEntry<Key, E extends CacheEntry = CacheEntry> = E & {
   readonly owner?: Key | undefined
 }
 
@@ -38,14 +35,14 @@ export type ExternalTableRowWithOwner<
  * The rows to write to and delete from external tables, such as BPF maps, for a change to one
  * object. For example, adding a service writes the rows for its VIP and its backends.
  */
-export interface TableRowDiff<E extends KernelOrDnsTableRow = KernelOrDnsTableRow> {
+export interface TableRowDiff<E extends CacheEntry = CacheEntry> {
   /** The table rows to write. `before` is the existing row that a write replaces. */
   readonly puts: readonly (E & { readonly before?: E })[]
   readonly drops: readonly E[]
 }
 
 /** Controls when unused rows are deleted from the cached tables, such as BPF maps. */
-export interface ExternalTableCacheOptions {
+export interface CacheOptions {
   /**
    * The names of tables (such as BPF maps) in which several services or nodes can need the same
    * row. Such a row is reference-counted, and deleted when its last user is removed.
@@ -59,13 +56,9 @@ export interface ExternalTableCacheOptions {
  * Caches the content of external tables, such as BPF maps: the result of the last full read (dump),
  * plus this process's writes since then.
  */
-export class KernelOrDnsTableCache<
-  Key,
-  Value,
-  E extends KernelOrDnsTableRow = KernelOrDnsTableRow,
-> {
+export class EntryCache<Key, Value, E extends CacheEntry = CacheEntry> {
   readonly #entriesOf: (object: Value) => readonly E[]
-  readonly #tables: ExternalTableCacheOptions
+  readonly #tables: CacheOptions
   /**
    * The last written version of each object, such as a load-balanced service, that this process has
    * installed in the kernel or in the DNS server.
@@ -89,14 +82,14 @@ export class KernelOrDnsTableCache<
    * @param entriesOf a pure function that converts an object, such as a service, to the rows that
    * represent it in tables such as BPF maps. It must not return duplicates.
    */
-  constructor(entriesOf: (object: Value) => readonly E[], tables: ExternalTableCacheOptions = {}) {
+  constructor(entriesOf: (object: Value) => readonly E[], tables: CacheOptions = {}) {
     this.#entriesOf = entriesOf
     this.#tables = tables
     this.#uses = new Map(tables.shared?.map((table) => [table, new Map()]))
   }
 
   /** Replaces the cache's content with a fresh dump of the real tables, such as BPF maps. */
-  loadObserved(found: Iterable<ExternalTableRowWithOwner<Key, E>>): void {
+  loadObserved(found: Iterable<OwnedEntry<Key, E>>): void {
     for (const each of [...this.#uses.values(), this.#observed, this.#orphans]) each.clear()
     for (const entry of found) {
       const { owner } = entry
@@ -251,11 +244,11 @@ export class KernelOrDnsTableCache<
     return byKey
   }
 
-  #usesOf({ table, key }: KernelOrDnsTableRow): number {
+  #usesOf({ table, key }: CacheEntry): number {
     return this.#uses.get(table)?.get(key) ?? 0
   }
 
-  #count({ table, key }: KernelOrDnsTableRow, change: 1 | -1): void {
+  #count({ table, key }: CacheEntry, change: 1 | -1): void {
     const counts = this.#uses.get(table)
     if (counts === undefined) return
     const uses = (counts.get(key) ?? 0) + change
@@ -264,7 +257,7 @@ export class KernelOrDnsTableCache<
   }
 }
 
-function without<E extends KernelOrDnsTableRow>(
+function without<E extends CacheEntry>(
   all: ReadonlyMap<string, E>,
   excluded: readonly E[],
 ): readonly E[] {

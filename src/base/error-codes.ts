@@ -3,10 +3,10 @@
  * reused. `dev/write-docs.ts` generates `docs/reference/errors.md` from these tables, each of which
  * is sorted by code.
  */
-import { JOIN_ERROR_CODES } from './join-error-codes.ts'
+import { JOIN_ERRORS } from './join-error-codes.ts'
 
 /** The errors of the HTTP API and its clients. */
-export const API_ERROR_CODES = {
+export const API_ERRORS = {
   ADMIN_BIND_FAILED: {
     summary: 'The admin address cannot be bound',
     hint: 'Another process holds the port; choose another with --admin-listen or --admin-tls-listen.',
@@ -60,7 +60,7 @@ export const API_ERROR_CODES = {
 } as const
 
 /** The errors of overlay networks, IPAM and CNI. */
-export const OVERLAY_ERROR_CODES = {
+export const OVERLAY_ERRORS = {
   ADDRESSES_EXHAUSTED: {
     summary: 'A network has no free address for a container on this node',
     hint: 'The node claims another subnet if one is free; see navstar networks show NETWORK. Otherwise use another node or add a network.',
@@ -199,7 +199,7 @@ export const OVERLAY_ERROR_CODES = {
 } as const
 
 /** The error codes that belong neither to the HTTP API nor to overlay networks. */
-export const GENERAL_ERROR_CODES = {
+export const GENERAL_ERRORS = {
   ADDRESS_RANGE_FULL: {
     summary: 'No free address for a named VIP',
     hint: 'Enlarge the VIP range (--vip-range); the VIP stays without an address until then.',
@@ -512,20 +512,20 @@ interface ErrorDescription {
 }
 
 export type ErrorCode =
-  | keyof typeof API_ERROR_CODES
-  | keyof typeof GENERAL_ERROR_CODES
-  | keyof typeof JOIN_ERROR_CODES
-  | keyof typeof OVERLAY_ERROR_CODES
+  | keyof typeof API_ERRORS
+  | keyof typeof GENERAL_ERRORS
+  | keyof typeof JOIN_ERRORS
+  | keyof typeof OVERLAY_ERRORS
 
 /**
  * Every code that navstar reports. A test checks that `docs/reference/errors.md` lists the same
  * codes.
  */
 export const ERROR_CODES: Readonly<Record<ErrorCode, ErrorDescription>> = {
-  ...API_ERROR_CODES,
-  ...GENERAL_ERROR_CODES,
-  ...JOIN_ERROR_CODES,
-  ...OVERLAY_ERROR_CODES,
+  ...API_ERRORS,
+  ...GENERAL_ERRORS,
+  ...JOIN_ERRORS,
+  ...OVERLAY_ERRORS,
 }
 
 export function isErrorCode(code: string): code is ErrorCode {

@@ -96,7 +96,7 @@ export async function readOptionalFile(path: string): Promise<string | undefined
 }
 
 /** Returns '' for a missing or unreadable file. */
-export function readTextOrEmptySync(path: string): string {
+export function tryReadTextSync(path: string): string {
   try {
     return readFileSync(path, 'utf8')
   } catch {
@@ -117,7 +117,7 @@ export async function readJsonFile<Schema extends v.GenericSchema>(
  *
  * @returns a message with the `chmod` command that fixes the mode, or undefined if the mode is safe
  */
-export function checkSecretFileMode(path: string, mode: number): string | undefined {
+export function checkFileMode(path: string, mode: number): string | undefined {
   if ((mode & 0o077) === 0) return undefined
   const octal = (mode & 0o777).toString(8).padStart(4, '0')
   return `users other than its owner have access to ${path} (mode ${octal}); run: chmod 600 ${path}`
@@ -134,7 +134,7 @@ const RECENT_MS = 2000
  * first call returns true. Each call runs `stat` on the path, which costs a tenth of reading the
  * file. This also detects renames, changed symlinks and directories that are created later.
  */
-export function createFileChangeDetector(path: string): () => boolean {
+export function createChangeDetector(path: string): () => boolean {
   let last: string | undefined
   return () => {
     const before = last
@@ -170,7 +170,7 @@ const EVENT_DELAY_MS = 2
  * unreadable. A file that is renamed into place is complete, so it is yielded at once. Any other
  * change must first settle.
  */
-export async function* watchFileContents(
+export async function* watchContents(
   path: string,
   clock: Clock,
   signal: AbortSignal,
@@ -214,7 +214,7 @@ class FileEvents implements Closeable {
 
   constructor(path: string) {
     this.#path = path
-    this.#hasChanged = createFileChangeDetector(path)
+    this.#hasChanged = createChangeDetector(path)
     this.#watch()
   }
 

@@ -4,7 +4,7 @@ import { MIGRATION_GUIDE } from '../model/migration.ts'
 const NEW_TOKEN_HINT =
   'Run `navstar cluster tokens create` on any member to get a new join command.'
 
-export const JOIN_ERROR_CODES = {
+export const JOIN_ERRORS = {
   JOIN_ALREADY_MEMBER: {
     summary: 'This host belongs to another cluster',
     hint: 'Nothing was changed. To take the host out of that cluster first, see "Removing a host" in /opt/navstar/current/docs/guides/cluster.md.',

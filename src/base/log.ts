@@ -4,7 +4,7 @@ import { fstatSync } from 'node:fs'
 import { isatty } from 'node:tty'
 import { type DestinationStream, pino } from 'pino'
 import { NavstarError } from './errors.ts'
-import { escapeControlChars, toSingleLine } from './text.ts'
+import { escapeControls, toSingleLine } from './text.ts'
 
 /**
  * The fields of a log line. Put an error under the key `error` to have its code and hint logged.
@@ -51,17 +51,17 @@ const MAX_FIELD_LENGTH = 1000
  * not the 8-bit control characters. An overlong line has its strings cut, or else loses its fields.
  */
 function toSafeLine(line: string): string {
-  const escaped = escapeControlChars(line)
+  const escaped = escapeControls(line)
   if (escaped.length <= MAX_LINE_LENGTH) return escaped
   const entry = JSON.parse(line, (_, value) =>
     typeof value === 'string' && value.length > MAX_FIELD_LENGTH
       ? `${value.slice(0, MAX_FIELD_LENGTH)}…`
       : value,
   )
-  const shortened = escapeControlChars(JSON.stringify(entry))
+  const shortened = escapeControls(JSON.stringify(entry))
   if (shortened.length <= MAX_LINE_LENGTH) return `${shortened}\n`
   const { level, time, component, msg } = entry
-  return `${escapeControlChars(JSON.stringify({ level, time, component, isTruncated: true, msg }))}\n`
+  return `${escapeControls(JSON.stringify({ level, time, component, isTruncated: true, msg }))}\n`
 }
 
 /** `auto` is text in a terminal and in the journal, and JSON in a file or a pipe. */
@@ -83,7 +83,7 @@ const LEVELS: Readonly<Record<string, readonly [string, number]>> = {
  *
  * @param journalStream the variable `JOURNAL_STREAM` of systemd.exec(5)
  */
-export function createStandardErrorStream(
+export function openStderr(
   format: LogFormat,
   journalStream: string | undefined,
 ): DestinationStream {
@@ -113,7 +113,7 @@ export function formatLogLine(line: string, { hasTime }: { readonly hasTime: boo
     return value === undefined ? [] : `${name}=${isPlain ? value : JSON.stringify(value)}`
   })
   const head = [hasTime && time, LEVELS[level]?.[0].padEnd(5), component && `${component}:`, msg]
-  return `${escapeControlChars(toSingleLine([...head.filter(Boolean), ...pairs].join(' ')))}\n`
+  return `${escapeControls(toSingleLine([...head.filter(Boolean), ...pairs].join(' ')))}\n`
 }
 
 /** A logger that discards all messages. */

@@ -51,7 +51,7 @@ interface Readable {
  * Reads the current values of the selected Prometheus metrics. They are read concurrently, so that
  * metrics with the same data source can share one request to it.
  */
-export function collectMetricFamilies(
+export function collectFamilies(
   registry: Registry,
   isWanted: (name: string) => boolean = () => true,
 ): Promise<MetricFamily[]> {
@@ -63,7 +63,7 @@ export function collectMetricFamilies(
 /**
  * A Prometheus metric whose values are computed when it is scraped, from data fetched just then.
  */
-export interface MetricComputedOnScrape<Data> {
+export interface ScrapedMetric<Data> {
   readonly help: string
   readonly labels?: readonly string[]
   /** Returns one `[label values, sample value]` pair per series. Duplicate series are summed. */
@@ -76,9 +76,9 @@ export interface MetricComputedOnScrape<Data> {
  *
  * @param read called once per scrape; returns undefined while the source is unavailable
  */
-export function defineScrapeTimeMetrics<Data>(
+export function defineScraped<Data>(
   registry: Registry,
-  metrics: Readonly<Record<string, MetricComputedOnScrape<Data>>>,
+  metrics: Readonly<Record<string, ScrapedMetric<Data>>>,
   read: () => Promise<Data | undefined>,
 ): void {
   let pending: Promise<Data | undefined> | undefined

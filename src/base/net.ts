@@ -81,7 +81,7 @@ export async function isHostReachable(target: TcpProbeTarget, timeoutMs: number)
  *
  * @throws Error if another process is listening on the path, or binding fails
  */
-export async function listenOnPrivateSocket(
+export async function listenPrivate(
   server: Server,
   options: { readonly path: string; readonly backlog?: number },
 ): Promise<void> {

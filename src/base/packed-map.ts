@@ -35,7 +35,7 @@ const SEED = randomInt(2 ** 32)
 const SECOND_SEED = randomInt(2 ** 32)
 
 /** A compact map of strings. A key is at most 65,535 bytes long in UTF-8, and the map at most 1 GiB. */
-export class PackedStringMap {
+export class PackedMap {
   readonly #memory = new ArrayBuffer(INITIAL_BYTES, { maxByteLength: MAX_BYTES })
   #bytes = Buffer.from(this.#memory, 0, INITIAL_BYTES)
   /** Accesses the entries' headers. On resizable memory, a DataView is faster than a Buffer. */
@@ -203,7 +203,7 @@ export class PackedStringMap {
  * one lookup in nine billion wrongly finds an absent string. Add all strings before the first
  * lookup, because a lookup after an addition sorts the hashes.
  */
-export class StringFingerprintSet {
+export class FingerprintSet {
   #hashes = new Float64Array(INITIAL_SLOTS)
   #size = 0
   #isSorted = true

@@ -378,7 +378,7 @@ const CATALOG = {
 
 export type ProblemCode = keyof typeof CATALOG
 
-export interface ProblemDefinition {
+export interface ProblemSpec {
   /** The row of `navstar status` and the operand of `navstar check`. Defaults to the subject. */
   readonly part?: string
   /** The cluster's overview continues it with "on host 10.0.0.1", and the log with "will retry". */
@@ -409,7 +409,7 @@ export interface ProblemDefinition {
   readonly kind?: RootCause['kind']
 }
 
-export const PROBLEMS: Readonly<Record<ProblemCode, ProblemDefinition>> = CATALOG
+export const PROBLEMS: Readonly<Record<ProblemCode, ProblemSpec>> = CATALOG
 
 export const PROBLEM_CODES = Object.keys(CATALOG) as readonly ProblemCode[]
 

@@ -14,7 +14,7 @@ export const systemRandom: Random = { next: () => Math.random() }
  *
  * @param seed a 32-bit integer
  */
-export function createSeededRandom(seed: number): Random {
+export function seededRandom(seed: number): Random {
   let state = seed >>> 0
   return {
     next: () => {
@@ -39,7 +39,7 @@ export interface BackoffPolicy {
  *
  * @param failures the number of consecutive failures so far
  */
-export function computeBackoffMs(policy: BackoffPolicy, failures: number, random: Random): number {
+export function nextBackoffMs(policy: BackoffPolicy, failures: number, random: Random): number {
   const ceilingMs = Math.min(policy.maxMs, policy.baseMs * 2 ** Math.min(failures, 30))
   return ceilingMs * (0.5 + random.next() / 2)
 }

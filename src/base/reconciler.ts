@@ -7,18 +7,18 @@
  */
 
 import type { Counter } from 'prom-client'
-import { AsyncWakeupSignal, nextPeriodBoundaryMs } from './clock.ts'
+import { nextPeriodMs, Wakeup } from './clock.ts'
 import type { DaemonContext } from './context.ts'
 import { type NavstarError, toNavstarError } from './errors.ts'
 import type { ProblemCode } from './problem-codes.ts'
-import { computeBackoffMs } from './random.ts'
+import { nextBackoffMs } from './random.ts'
 import type { Scope } from './scope.ts'
 
 /**
  * The methods that a component implements so that a {@link Reconciler} can keep its kernel state
  * equal to the desired state.
  */
-export interface ReconcileTarget<Operation> {
+export interface Reconcilable<Operation> {
   /** Reads the kernel's actual state and caches it for comparison with the desired state. */
   observe(): Promise<void>
   /** True if the last `observe` found that objects had vanished, which no desired change explains. */
@@ -58,7 +58,7 @@ export interface ReconcileTarget<Operation> {
  * Checks normally run every `minIntervalMs`. If they are expensive, the interval grows up to
  * `maxIntervalMs` in order to limit CPU use.
  */
-export interface DriftAuditSchedule {
+export interface AuditSchedule {
   readonly minIntervalMs: number
   readonly maxIntervalMs: number
   /**
@@ -91,7 +91,7 @@ export interface ReconcileMetrics {
  * The per-component settings of a reconcile loop, such as its backoff, log messages and metrics.
  */
 export interface ReconcilerSettings<Operation> {
-  readonly audit: DriftAuditSchedule
+  readonly audit: AuditSchedule
   /** The longest delay before a failed reconcile round is retried. */
   readonly maxBackoffMs: number
   /** The problem that a failed round causes, until a round succeeds. */
@@ -119,7 +119,7 @@ type ReconcilerContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'healt
 /** The reconciler is idle until {@link Reconciler.start} or {@link Reconciler.run} is called. */
 export function createReconciler<Operation extends Change>(
   ctx: ReconcilerContext,
-  target: ReconcileTarget<Operation>,
+  target: Reconcilable<Operation>,
   settings: ReconcilerSettings<Operation>,
 ): Reconciler<Operation> {
   return new Reconciler(ctx, target, settings)
@@ -128,15 +128,15 @@ export function createReconciler<Operation extends Change>(
 const AUDITS_COMPARED = 4
 
 /**
- * Repeatedly reads the actual state of one {@link ReconcileTarget}, computes the diff to the
+ * Repeatedly reads the actual state of one {@link Reconcilable}, computes the diff to the
  * desired state and applies it.
  */
 export class Reconciler<Operation extends Change> {
   readonly #ctx: ReconcilerContext
-  readonly #target: ReconcileTarget<Operation>
+  readonly #target: Reconcilable<Operation>
   readonly #settings: ReconcilerSettings<Operation>
-  readonly #wakeup = new AsyncWakeupSignal()
-  readonly #endOfPause = new AsyncWakeupSignal()
+  readonly #wakeup = new Wakeup()
+  readonly #endOfPause = new Wakeup()
   #pauseMs = 0
   #isStale = true
   #failures = 0
@@ -169,7 +169,7 @@ export class Reconciler<Operation extends Change> {
 
   constructor(
     ctx: ReconcilerContext,
-    target: ReconcileTarget<Operation>,
+    target: Reconcilable<Operation>,
     settings: ReconcilerSettings<Operation>,
   ) {
     this.#ctx = ctx
@@ -346,7 +346,7 @@ export class Reconciler<Operation extends Change> {
     this.#isStale = true
     this.#isInSync = false
     this.#lastError = errors[0]
-    await clock.sleep(computeBackoffMs(backoff, this.#failures, random), { signal })
+    await clock.sleep(nextBackoffMs(backoff, this.#failures, random), { signal })
     this.#failures++
   }
 
@@ -391,7 +391,6 @@ export class Reconciler<Operation extends Change> {
     const pauseMs = Math.min(audit.maxIntervalMs, Math.min(...this.#auditsMs) / audit.maxShare)
     this.#wasAuditRare = target.isAuditRare === true
     const periodMs = this.#wasAuditRare ? audit.maxIntervalMs : audit.minIntervalMs
-    this.#nextAuditMs =
-      pauseMs < periodMs ? nextPeriodBoundaryMs(clock, periodMs) : clock.nowMs() + pauseMs
+    this.#nextAuditMs = pauseMs < periodMs ? nextPeriodMs(clock, periodMs) : clock.nowMs() + pauseMs
   }
 }

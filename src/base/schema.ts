@@ -2,7 +2,7 @@
 import * as v from 'valibot'
 
 /** A non-negative integer. */
-export const nonNegativeIntegerSchema: v.GenericSchema<number> = v.pipe(
+export const countSchema: v.GenericSchema<number> = v.pipe(
   v.number(),
   v.safeInteger(),
   v.minValue(0),
@@ -12,7 +12,7 @@ export const nonNegativeIntegerSchema: v.GenericSchema<number> = v.pipe(
  * Builds a schema that accepts a string if `parse` does, and outputs the value that `parse`
  * returns.
  */
-export function createParsedStringSchema<T>(
+export function parsedString<T>(
   parse: (text: string) => T | undefined,
 ): v.GenericSchema<string, T> {
   const accepted = v.custom<T>((value) => value !== undefined)

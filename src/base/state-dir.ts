@@ -25,7 +25,7 @@ const RETRY_MS = 10_000
  * Writes state files and retries failed writes. A file is identified by its name, e.g.
  * `members.json`.
  */
-export class StateFileWriter {
+export class StateWriter {
   readonly #ctx: WriterContext
   /**
    * The pending write of each state file, by file name. A write stays here until it succeeds or a
@@ -36,7 +36,7 @@ export class StateFileWriter {
   readonly #causes = new Map<string, unknown>()
   /** The files that {@link writeSoon} is writing, or after whose write it pauses. */
   readonly #paced = new Set<string>()
-  readonly #serial = new SequentialAsyncTaskQueue()
+  readonly #serial = new SerialQueue()
   readonly #losses = new Map<string, NavstarError>()
   #cancelRetry: (() => void) | undefined
 
@@ -140,7 +140,7 @@ export class StateFileWriter {
 }
 
 /** Runs asynchronous tasks one at a time, in the order of submission. */
-export class SequentialAsyncTaskQueue {
+export class SerialQueue {
   #last: Promise<unknown> = Promise.resolve()
 
   /** Runs `work` after all earlier tasks have succeeded or failed, and returns its result. */

@@ -9,11 +9,11 @@ import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import * as v from 'valibot'
 import { NavstarError } from './errors.ts'
-import { readTextOrEmptySync, replaceFile, replaceFileSync } from './files.ts'
+import { replaceFile, replaceFileSync, tryReadTextSync } from './files.ts'
 import { parseJson } from './schema.ts'
-import type { StateFileWriter } from './state-dir.ts'
+import type { StateWriter } from './state-dir.ts'
 
-export interface StateFileDefinition {
+export interface StateFileSpec {
   /** What happens if the file is lost, for the manual. */
   readonly ifLost: string
   /** The content is void after a reboot. */
@@ -88,7 +88,7 @@ const DEFINITIONS = {
 
 export type StateFileName = keyof typeof DEFINITIONS
 
-export const STATE_FILES: Readonly<Record<StateFileName, StateFileDefinition>> = DEFINITIONS
+export const STATE_FILES: Readonly<Record<StateFileName, StateFileSpec>> = DEFINITIONS
 
 /** Changes only with a format that the previous release cannot read. New fields do not change it. */
 const SCHEMA = 1
@@ -102,7 +102,7 @@ const envelopeSchema = v.object({
 export interface StateContext {
   readonly stateDirectory: string
   /** Absent in a command that only reads the daemon's files. Saving then does nothing. */
-  readonly state?: StateFileWriter | undefined
+  readonly state?: StateWriter | undefined
 }
 
 /** Reads a state file. A damaged one is reported and counts as missing; this never throws. */
@@ -120,7 +120,7 @@ export class StateFile<T> {
   /** `expired` means that the file is of an earlier boot. */
   readonly status: 'valid' | 'missing' | 'damaged' | 'expired'
   readonly #name: StateFileName
-  readonly #writer: StateFileWriter | undefined
+  readonly #writer: StateWriter | undefined
   #saved: T | undefined
   /** The hash of the file's text, so that an unchanged value is not written again. */
   #digest: string | undefined
@@ -212,7 +212,7 @@ const unsupportedSchema = v.union([
 export function assertStateSupported(directory: string): void {
   for (const name of Object.keys(STATE_FILES)) {
     const path = join(directory, name)
-    if (parseJson(unsupportedSchema, readTextOrEmptySync(path)) === undefined) continue
+    if (parseJson(unsupportedSchema, tryReadTextSync(path)) === undefined) continue
     throw new NavstarError('STATE_UNSUPPORTED', {
       attempt: `read ${path}`,
       cause: 'another version of navstar wrote it',

@@ -195,7 +195,7 @@ export class VersionedMap<K, V> implements ReadonlyMap<K, V> {
  * Replaces all rows of a table. Unlike `Table.replace`, it reports no change for a row whose new
  * value is deeply equal to the old one.
  */
-export function replaceRowsSkippingUnchanged<K extends string, V>(
+export function syncRows<K extends string, V>(
   table: Table<K, V>,
   rows: ReadonlyMap<K, V>,
   isComplete = true,
@@ -207,7 +207,7 @@ export function replaceRowsSkippingUnchanged<K extends string, V>(
 }
 
 /** Returns JSON with sorted keys and without null or undefined fields, for comparing values. */
-export function toCanonicalJson(value: unknown): string {
+export function canonicalJson(value: unknown): string {
   return JSON.stringify(value, (_, field: unknown) => {
     if (field === null || typeof field !== 'object' || Array.isArray(field)) return field
     const entries = Object.entries(field).filter(([, item]) => item !== undefined && item !== null)

@@ -10,7 +10,7 @@ export function formatCount(count: number, noun: string): string {
 }
 
 /** Returns the verb that agrees with the count: `is` or `are`. */
-export function formatIsOrAre(count: number): string {
+export function formatToBe(count: number): string {
   return count === 1 ? 'is' : 'are'
 }
 
@@ -27,7 +27,7 @@ const CONTROLS = /(?![\n\t])[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}]/gu
  * Replaces control characters with escapes such as `\u001b`. JSON text still parses to the same
  * value.
  */
-export function escapeControlChars(text: string): string {
+export function escapeControls(text: string): string {
   return text.replace(
     CONTROLS,
     (found) => `\\u${found.charCodeAt(0).toString(16).padStart(4, '0')}`,
@@ -40,9 +40,9 @@ export function toSingleLine(text: string): string {
 }
 
 /** Copies a JSON value, with {@link toSingleLine} applied to all of its strings and keys. */
-export function toSingleLineStrings<Json>(json: Json): Json {
+export function toSingleLines<Json>(json: Json): Json {
   if (typeof json === 'string') return toSingleLine(json) as Json
   if (typeof json !== 'object' || json === null) return json
-  if (Array.isArray(json)) return json.map(toSingleLineStrings) as Json
-  return Object.fromEntries(Object.entries(json).map(toSingleLineStrings)) as Json
+  if (Array.isArray(json)) return json.map(toSingleLines) as Json
+  return Object.fromEntries(Object.entries(json).map(toSingleLines)) as Json
 }

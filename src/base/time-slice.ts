@@ -41,10 +41,7 @@ class TimeSlice {
  * Calls `step` for each index from 0 to `count - 1`, and yields to the event loop every few
  * milliseconds.
  */
-export async function repeatInTimeSlices(
-  count: number,
-  step: (index: number) => void,
-): Promise<void> {
+export async function repeatYielding(count: number, step: (index: number) => void): Promise<void> {
   const slice = new TimeSlice()
   for (let index = 0; index < count; index++) {
     step(index)
@@ -53,7 +50,7 @@ export async function repeatInTimeSlices(
 }
 
 /** Calls `step` for each item, and yields to the event loop every few milliseconds. */
-export async function forEachInTimeSlices<T>(
+export async function forEachYielding<T>(
   items: Iterable<T>,
   step: (item: T) => void,
 ): Promise<void> {
@@ -71,7 +68,7 @@ export async function forEachInTimeSlices<T>(
  * Each work item has a key, and a key is queued at most once. Work may start synchronously, inside
  * the call that adds an item.
  */
-export class TimeSlicedWorkQueue<Key> {
+export class WorkQueue<Key> {
   readonly #stepsOf: (key: Key) => Iterator<number>
   readonly #publish: () => void
   readonly #sliceSize: number
@@ -135,7 +132,7 @@ export class TimeSlicedWorkQueue<Key> {
 }
 
 /** Defines how the size of an item is measured, and how large a batch of items may grow. */
-export interface BatchSizePolicy<T> {
+export interface BatchPolicy<T> {
   readonly sizeOf: (item: T) => number
   /** The target size of a batch. Items are added until their total size reaches or exceeds it. */
   readonly batchSize: number
@@ -147,7 +144,7 @@ export interface BatchSizePolicy<T> {
  */
 export async function writeInBatches<T>(
   items: Iterable<T>,
-  batching: BatchSizePolicy<T>,
+  batching: BatchPolicy<T>,
   write: (batch: readonly T[]) => Promise<void>,
 ): Promise<void> {
   const rest = items[Symbol.iterator]()
@@ -164,7 +161,7 @@ export async function writeInBatches<T>(
 
 async function nextBatch<T>(
   rest: Iterator<T>,
-  { sizeOf, batchSize }: BatchSizePolicy<T>,
+  { sizeOf, batchSize }: BatchPolicy<T>,
 ): Promise<T[]> {
   const slice = new TimeSlice()
   const batch: T[] = []

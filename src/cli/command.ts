@@ -6,10 +6,10 @@
  */
 
 import { existsSync } from 'node:fs'
-import { fetchApi, findDaemonUnixSocket, tryDaemonUnixSocket } from '../api/client.ts'
+import { fetchApi, findApiSocket, tryApiSocket } from '../api/client.ts'
 import { ERROR_CODES } from '../base/error-codes.ts'
 import { NavstarError } from '../base/errors.ts'
-import { escapeControlChars, toSingleLine, toSingleLineStrings } from '../base/text.ts'
+import { escapeControls, toSingleLine, toSingleLines } from '../base/text.ts'
 import {
   API_LISTEN_OPTION,
   API_SOCKET_OPTION,
@@ -19,14 +19,14 @@ import {
 } from '../config/api-options.ts'
 import {
   composeConfig,
-  composeConfigCollectingErrors,
   type DaemonConfig,
   parseSelectedOptions,
+  tryComposeConfig,
 } from '../config/config.ts'
 import { STATE_DIRECTORY_OPTION } from '../config/gossip-options.ts'
 import { type ConfigSources, DEFAULT_CONFIG_PATH, readConfigFile } from '../config/load.ts'
 import { ALL_OPTIONS } from '../config/options.ts'
-import { runIpDetectScript } from '../discovery/discovery.ts'
+import { runIpDetect } from '../discovery/discovery.ts'
 
 /** A command-line flag, such as `--json` or `--node HOST`. */
 export interface CliFlag {
@@ -108,7 +108,7 @@ export const CONFIG_FLAGS: readonly CliFlag[] = [
  * The flags shared by CLI commands that call the daemon's API: `--json`, and `--admin-listen` and
  * `--config` to locate the API.
  */
-export const API_CLIENT_FLAGS: readonly CliFlag[] = [
+export const CLIENT_FLAGS: readonly CliFlag[] = [
   JSON_FLAG,
   ...CONFIG_FLAGS.filter(({ name }) => ['admin-listen', 'config'].includes(name)),
 ]
@@ -119,7 +119,7 @@ export const API_CLIENT_FLAGS: readonly CliFlag[] = [
  * @throws NavstarError `CONFIG_INVALID`
  */
 export async function loadConfig(args: ParsedArgs): Promise<DaemonConfig> {
-  return composeConfig(await loadConfigSources(args))
+  return composeConfig(await loadSources(args))
 }
 
 /**
@@ -127,20 +127,20 @@ export async function loadConfig(args: ParsedArgs): Promise<DaemonConfig> {
  *
  * @throws NavstarError `CONFIG_INVALID`, `IP_DETECT_FAILED`
  */
-export async function loadConfigWithNodeIp(args: ParsedArgs): Promise<DaemonConfig> {
-  return composeConfig(await loadConfigSourcesWithNodeIp(args))
+export async function loadNodeConfig(args: ParsedArgs): Promise<DaemonConfig> {
+  return composeConfig(await loadNodeSources(args))
 }
 
-/** Like {@link loadConfigWithNodeIp}, but returns the raw option values without validating them. */
-export async function loadConfigSourcesWithNodeIp(args: ParsedArgs): Promise<ConfigSources> {
-  return addDetectedNodeIp(await loadConfigSources(args))
+/** Like {@link loadNodeConfig}, but returns the raw option values without validating them. */
+export async function loadNodeSources(args: ParsedArgs): Promise<ConfigSources> {
+  return addDetectedIp(await loadSources(args))
 }
 
 /** Runs the `--ip-detect` program unless `--ip` is set, and adds its result as the `ip` option. */
-export async function addDetectedNodeIp(sources: ConfigSources): Promise<ConfigSources> {
+export async function addDetectedIp(sources: ConfigSources): Promise<ConfigSources> {
   const { nodeIp, ipDetect } = composeConfig(sources)
   if (nodeIp !== undefined || ipDetect === undefined) return sources
-  return { ...sources, host: { ip: await runIpDetectScript(ipDetect) } }
+  return { ...sources, host: { ip: await runIpDetect(ipDetect) } }
 }
 
 /**
@@ -149,17 +149,14 @@ export async function addDetectedNodeIp(sources: ConfigSources): Promise<ConfigS
  *
  * @throws NavstarError `CONFIG_INVALID` if the file cannot be read or parsed
  */
-export async function loadConfigSources(args: ParsedArgs): Promise<ConfigSources> {
+export async function loadSources(args: ParsedArgs): Promise<ConfigSources> {
   const path =
     args.values['config'] ?? (existsSync(DEFAULT_CONFIG_PATH) ? DEFAULT_CONFIG_PATH : undefined)
-  return combineConfigSources(args, path === undefined ? undefined : await readConfigFile(path))
+  return combineSources(args, path === undefined ? undefined : await readConfigFile(path))
 }
 
 /** Combines an already parsed configuration file with the environment and the flags. */
-export function combineConfigSources(
-  { values }: ParsedArgs,
-  file: ConfigSources['file'],
-): ConfigSources {
+export function combineSources({ values }: ParsedArgs, file: ConfigSources['file']): ConfigSources {
   const { config: _, ...flags } = values
   return { file, environment: process.env, flags }
 }
@@ -168,7 +165,7 @@ export function combineConfigSources(
 export async function loadApiAddress(args: ParsedArgs): Promise<string> {
   const { 'admin-listen': listen } = args.values
   const isGiven = listen !== undefined
-  const sources = isGiven ? { environment: {}, flags: args.values } : await loadConfigSources(args)
+  const sources = isGiven ? { environment: {}, flags: args.values } : await loadSources(args)
   return (
     parseSelectedOptions<{ listen: string }>({ listen: API_LISTEN_OPTION }, sources).listen ??
     DEFAULT_API_ADDRESS
@@ -178,7 +175,7 @@ export async function loadApiAddress(args: ParsedArgs): Promise<string> {
 /** Returns the configured API token, if there is one. @throws NavstarError `CONFIG_INVALID` */
 export async function loadApiToken(args: ParsedArgs): Promise<string | undefined> {
   // The configuration file may be readable only by root, so fall back to the environment and flags.
-  const sources = await loadConfigSources(args).catch(() => combineConfigSources(args, undefined))
+  const sources = await loadSources(args).catch(() => combineSources(args, undefined))
   return parseSelectedOptions<{ token: string }>({ token: API_TOKEN_OPTION }, sources).token
 }
 
@@ -189,16 +186,16 @@ export async function loadApiToken(args: ParsedArgs): Promise<string | undefined
 async function tryConfiguredApiSocket(
   args: ParsedArgs,
   address: string,
-): ReturnType<typeof tryDaemonUnixSocket> {
+): ReturnType<typeof tryApiSocket> {
   if (args.values['admin-listen'] !== undefined) return undefined
   const { socketPath, stateDirectory } = parseSelectedOptions<{
     socketPath: string
     stateDirectory: string
   }>(
     { socketPath: API_SOCKET_OPTION, stateDirectory: STATE_DIRECTORY_OPTION },
-    await loadConfigSources(args),
+    await loadSources(args),
   )
-  return tryDaemonUnixSocket(address, socketPath ?? defaultApiSocketPath(stateDirectory))
+  return tryApiSocket(address, socketPath ?? defaultApiSocketPath(stateDirectory))
 }
 
 /**
@@ -215,26 +212,24 @@ export async function callDaemonApi<View>(
   const send = async (overrides?: typeof options) => {
     const view = await fetchApi<View>(address, `/v1/navstar/${path}`, { ...options, ...overrides })
     // A line break in text from a task or a peer would start a forged line of output.
-    return args.switches.has('json') ? view : toSingleLineStrings(view)
+    return args.switches.has('json') ? view : toSingleLines(view)
   }
   const configured = await tryConfiguredApiSocket(args, address)
   if (configured !== undefined) return send({ socketPath: configured.socketPath })
   if (options?.body === undefined) return send()
   // Ask the daemon where its socket is. If that fails, fall back to TCP. If the daemon is down,
   // the TCP request then reports the error.
-  const access = await findDaemonUnixSocket(address).catch(() => undefined)
+  const access = await findApiSocket(address).catch(() => undefined)
   return send(access ? { socketPath: access.socketPath } : { token: await loadApiToken(args) })
 }
 
 /** Prints a result as text, or as JSON with `--json`. Terminal control characters are escaped. */
-export function printTextOrJson<View>(
+export function printView<View>(
   { switches }: ParsedArgs,
   view: View,
   format: (view: View) => string,
 ): void {
-  console.log(
-    escapeControlChars(switches.has('json') ? JSON.stringify(view, null, 2) : format(view)),
-  )
+  console.log(escapeControls(switches.has('json') ? JSON.stringify(view, null, 2) : format(view)))
 }
 
 /** Formats an error's code and message on one line, and its hint on the next. */
@@ -262,13 +257,13 @@ export function requireRoot(attempt: string): void {
 
 /** Prints errors to standard error and returns the exit code, which is 0 for an empty list. */
 export function printErrors(errors: readonly NavstarError[]): number {
-  for (const error of errors) console.error(escapeControlChars(formatError(error)))
+  for (const error of errors) console.error(escapeControls(formatError(error)))
   if (errors.length === 0) return 0
-  return errors.some(isUsageOrConfigError) ? EXIT_USAGE : 1
+  return errors.some(isInputError) ? EXIT_USAGE : 1
 }
 
 /** True if the error is caused by invalid command-line usage or an invalid configuration. */
-export function isUsageOrConfigError({ code }: NavstarError): boolean {
+export function isInputError({ code }: NavstarError): boolean {
   return code === 'USAGE_INVALID' || code === 'CONFIG_INVALID'
 }
 
@@ -300,7 +295,7 @@ export function alignColumns(rows: readonly (readonly string[])[]): string[] {
 }
 
 /** A best-effort configuration, in which defaults replace the invalid options. */
-export interface ConfigWithInvalidOptionsDefaulted {
+export interface LenientConfig {
   readonly config: DaemonConfig
   readonly sources: ConfigSources
   /** One line per invalid option, e.g. `/etc/navstar/config.yaml:3: unknown key 'plain'`. */
@@ -311,16 +306,14 @@ export interface ConfigWithInvalidOptionsDefaulted {
  * Loads the configuration for a command that must work on a broken host. Invalid options produce
  * warnings instead of errors.
  */
-export async function loadBestEffortConfig(
-  args: ParsedArgs,
-): Promise<ConfigWithInvalidOptionsDefaulted> {
+export async function loadLenientConfig(args: ParsedArgs): Promise<LenientConfig> {
   const problems: string[] = []
-  const sources = await loadConfigSources(args).catch((error: unknown): ConfigSources => {
+  const sources = await loadSources(args).catch((error: unknown): ConfigSources => {
     if (!(error instanceof NavstarError)) throw error
     problems.push(...String(error.cause).split('\n'))
     return { environment: process.env, flags: args.values }
   })
-  const config = composeConfigCollectingErrors(sources, problems)
+  const config = tryComposeConfig(sources, problems)
   for (const problem of problems) console.error(`warning: ${problem}; using defaults`)
   return { config, sources, problems }
 }

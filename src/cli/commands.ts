@@ -3,7 +3,7 @@
  * line names, parses its flags, runs it and converts errors to exit codes.
  */
 import { NavstarError, toNavstarError } from '../base/errors.ts'
-import { RUNS_FROM_RELEASE_PACKAGE, VERSION } from '../base/paths.ts'
+import { IS_PACKAGED, VERSION } from '../base/paths.ts'
 import { suggestName } from '../base/suggest.ts'
 import { type CliCommand, type CliEntry, printErrors, printUsageError } from './command.ts'
 import { formatCommandHelp, formatGroupHelp, formatMainHelp, type HelpSection } from './help.ts'
@@ -24,8 +24,8 @@ const SECTIONS: Readonly<Record<string, Loaders>> = {
   'Find a fault': {
     status: async () => (await import('./commands/status.ts')).statusCommand,
     connect: async () => (await import('./commands/connect.ts')).connectCommand,
-    top: async () => (await import('./commands/top.ts')).topServicesCommand,
-    check: async () => (await import('./commands/check.ts')).healthCheckCommand,
+    top: async () => (await import('./commands/top.ts')).topCommand,
+    check: async () => (await import('./commands/check.ts')).checkCommand,
     doctor: async () => (await import('./commands/doctor.ts')).doctorCommand,
   },
   'Inspect and change': {
@@ -37,11 +37,11 @@ const SECTIONS: Readonly<Record<string, Loaders>> = {
     config: async () => (await import('./commands/config.ts')).configGroup,
   },
   'Set up and maintain': {
-    init: async () => (await import('./commands/init.ts')).initClusterCommand,
-    join: async () => (await import('./commands/join.ts')).joinClusterCommand,
-    setup: async () => (await import('./commands/setup.ts')).hostSetupCommand,
+    init: async () => (await import('./commands/init.ts')).initCommand,
+    join: async () => (await import('./commands/join.ts')).joinCommand,
+    setup: async () => (await import('./commands/setup.ts')).setupCommand,
     migrate: async () => (await import('./commands/migrate.ts')).migrateGroup,
-    agent: async () => (await import('./commands/agent.ts')).runDaemonCommand,
+    agent: async () => (await import('./commands/agent.ts')).agentCommand,
     cluster: async () => (await import('./commands/cluster.ts')).clusterGroup,
     host: async (isPackaged) => (await import('./commands/host.ts')).createHostGroup(isPackaged),
   },
@@ -49,9 +49,8 @@ const SECTIONS: Readonly<Record<string, Loaders>> = {
 
 /** The commands that the last lines of `navstar --help` mention. */
 const FOOTER: Loaders = {
-  ui: async () => (await import('./commands/ui.ts')).printWebUiUrlCommand,
-  completion: async () =>
-    (await import('./completion.ts')).createCompletionCommand(loadAllCommands),
+  ui: async () => (await import('./commands/ui.ts')).uiCommand,
+  completion: async () => (await import('./completion.ts')).createCompletionCommand(loadCommands),
 }
 
 const LOADERS = new Map(
@@ -63,8 +62,8 @@ function load(loaders: Loaders, isPackaged: boolean): Promise<CliEntry[]> {
 }
 
 /** Imports all top-level commands and groups. Only a package has `host rollback`. */
-export function loadAllCommands({
-  isPackaged = RUNS_FROM_RELEASE_PACKAGE,
+export function loadCommands({
+  isPackaged = IS_PACKAGED,
 }: {
   readonly isPackaged?: boolean
 } = {}): Promise<CliEntry[]> {
@@ -75,7 +74,7 @@ function loadSections(): Promise<HelpSection[]> {
   return Promise.all(
     Object.entries(SECTIONS).map(async ([title, loaders]) => ({
       title,
-      entries: await load(loaders, RUNS_FROM_RELEASE_PACKAGE),
+      entries: await load(loaders, IS_PACKAGED),
     })),
   )
 }
@@ -121,7 +120,7 @@ function print(text: string): number {
 
 /** @throws NavstarError `USAGE_INVALID` */
 async function findTopLevelCommand(word: string, rest: readonly string[]): Promise<FoundCommand> {
-  const entry = await LOADERS.get(word)?.(RUNS_FROM_RELEASE_PACKAGE)
+  const entry = await LOADERS.get(word)?.(IS_PACKAGED)
   if (entry !== undefined) return findCommand(entry, rest)
   const meant = await suggestCommand(word)
   throw new NavstarError('USAGE_INVALID', {
@@ -136,7 +135,7 @@ async function suggestCommand(word: string): Promise<string | undefined> {
   if (word.startsWith('nvs1/')) return 'join TOKEN'
   const topLevel = suggestName(word, [...LOADERS.keys(), '--version', '--help'])
   if (topLevel !== undefined) return topLevel
-  const entries = (await loadAllCommands()).flatMap(flattenEntry)
+  const entries = (await loadCommands()).flatMap(flattenEntry)
   const verb = suggestName(word, entries.map(verbOf))
   return entries.find((each) => verbOf(each) === verb)?.name
 }

@@ -6,9 +6,7 @@ import type { CliCommand, CliEntry, CliFlag } from './command.ts'
 import { flattenEntry, verbOf } from './parse.ts'
 
 /** The script generator for each supported shell. */
-export const SHELL_COMPLETION_GENERATORS: Readonly<
-  Record<string, (commands: readonly CliEntry[]) => string>
-> = {
+export const COMPLETIONS: Readonly<Record<string, (commands: readonly CliEntry[]) => string>> = {
   bash: bashScript,
   zsh: zshScript,
   fish: fishScript,
@@ -29,10 +27,10 @@ export function createCompletionCommand(commands: () => Promise<readonly CliEntr
       '  source <(navstar completion zsh)    # after compinit',
       '  navstar completion fish | source',
     ].join('\n'),
-    operands: Object.keys(SHELL_COMPLETION_GENERATORS),
+    operands: Object.keys(COMPLETIONS),
     flags: [],
     run: async ({ operands: [shell = ''] }) => {
-      console.log(SHELL_COMPLETION_GENERATORS[shell]?.(await commands()))
+      console.log(COMPLETIONS[shell]?.(await commands()))
       return 0
     },
   }

@@ -5,7 +5,7 @@
  */
 import { createInterface } from 'node:readline/promises'
 import { NavstarError } from '../base/errors.ts'
-import { escapeControlChars } from '../base/text.ts'
+import { escapeControls } from '../base/text.ts'
 import { type CliFlag, type ParsedArgs, requireRoot } from './command.ts'
 
 export const YES_FLAG: CliFlag = { name: 'yes', help: 'Confirm the change without being asked' }
@@ -22,14 +22,14 @@ async function confirm({ switches }: ParsedArgs, question: string): Promise<bool
   if (!canAsk()) return false
   // The terminal stays in its line mode, so Ctrl-C ends the process as it does at any other time.
   const lines = createInterface({ input: process.stdin, terminal: false })
-  process.stderr.write(`${escapeControlChars(question)} [y/N] `)
+  process.stderr.write(`${escapeControls(question)} [y/N] `)
   const { value: answer = '' } = await lines[Symbol.asyncIterator]().next()
   lines.close()
   return /^y(es)?$/i.test(answer.trim())
 }
 
 /** Asks the question, unless `--yes` was given. @throws NavstarError `NOT_CONFIRMED` */
-export async function requireConfirmation(args: ParsedArgs, question: string): Promise<void> {
+export async function requireConsent(args: ParsedArgs, question: string): Promise<void> {
   if (!(await confirm(args, question)))
     throw new NavstarError('NOT_CONFIRMED', { attempt: 'apply the change' })
 }
@@ -66,6 +66,6 @@ export async function previewThenApply(
 ): Promise<number> {
   if (!args.switches.has('yes')) await run(false)
   requireRoot('apply the changes')
-  await requireConfirmation(args, 'Apply these changes?')
+  await requireConsent(args, 'Apply these changes?')
   return run(true)
 }

@@ -9,7 +9,7 @@ import { mkdir, realpath, rm, stat } from 'node:fs/promises'
 import { networkInterfaces } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
-import type { NetworkDetailsView, NetworksView } from '../api/routes/networks.ts'
+import type { NetworkDetails, NetworksView } from '../api/routes/networks.ts'
 import type { StatusView } from '../api/routes/status-view.ts'
 import { systemClock } from '../base/clock.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
@@ -21,21 +21,21 @@ import { addOptionsToFile, formatOptions, type OptionTexts } from '../config/clu
 import { composeConfig, type DaemonConfig } from '../config/config.ts'
 import {
   type ConfigSources,
-  collectRawOptionValues,
+  collectOptions,
   DEFAULT_CONFIG_PATH,
   readConfigFile,
 } from '../config/load.ts'
 import { findLockHolder } from '../daemon/state-lock.ts'
-import { planHostResolverChanges } from '../dns/dns.ts'
+import { planTakeover } from '../dns/dns.ts'
 import { describeClosedPorts } from '../doctor/node-ports.ts'
-import { applyKeyRotationStep, revocationListPathOf } from '../gossip/gossip.ts'
+import { revocationListPathOf, rotateKeys } from '../gossip/gossip.ts'
 import { findRangeConflicts, listOwnRanges, readRangesInUse } from '../host/host.ts'
 import { assertNoDcosNet } from '../migration/migration.ts'
 import { findUsedParts, type RangeConflict } from '../model/cidr.ts'
 import { type Ip, isLoopback, parseIp } from '../model/ip.ts'
 import { type CliFlag, CONFIG_FLAGS, callDaemonApi, type ParsedArgs } from './command.ts'
-import { hostSetupCommand } from './commands/setup.ts'
-import { canAsk, requireConfirmation, YES_FLAG } from './confirm.ts'
+import { setupCommand } from './commands/setup.ts'
+import { canAsk, requireConsent, YES_FLAG } from './confirm.ts'
 
 export const ENROLL_FLAGS: readonly CliFlag[] = [
   { ...YES_FLAG, help: 'Do not ask; without a terminal, the command never asks' },
@@ -92,7 +92,7 @@ export async function readHostState({ values }: ParsedArgs): Promise<HostState> 
 
 /** An option that the host has set keeps its value, so a flag with another value would have no effect. */
 function assertFlagsAgree(sources: ConfigSources, flags: ConfigSources['flags']): void {
-  const existing = collectRawOptionValues(sources, [])
+  const existing = collectOptions(sources, [])
   for (const [name, text] of Object.entries(flags)) {
     const setting = existing.get(name)
     if (text === undefined || setting === undefined) continue
@@ -127,7 +127,7 @@ export async function enroll(
   const plan = await planChanges(host, enrollment)
   console.log(await describePlan(host, plan, isDryRun))
   if (isDryRun) return undefined
-  if (canAsk()) await requireConfirmation(args, 'Apply these changes?')
+  if (canAsk()) await requireConsent(args, 'Apply these changes?')
   const undo = await writeFiles(plan)
   const isLoaded = host.status?.gossip.clusterId === plan.config.gossip.clusterId
   // After a failed run, a reload makes the daemon retry at once instead of after its backoff.
@@ -137,7 +137,7 @@ export async function enroll(
   await enrollment.awaitPeers?.()
   await awaitReady(host.args)
   await enrollment.awaitTunnel?.()
-  return hostSetupCommand.run({ ...host.args, switches: new Set(['yes']) })
+  return setupCommand.run({ ...host.args, switches: new Set(['yes']) })
 }
 
 interface Plan {
@@ -159,7 +159,7 @@ async function planChanges(host: HostState, { options, credentials }: Enrollment
     'gossip-key-file': keyFile,
     ...(!['none', 'mesos'].includes(store) && { 'docker-ipam-socket': DOCKER_PLUGIN_SOCKET }),
   }
-  const existing = collectRawOptionValues(sources, [])
+  const existing = collectOptions(sources, [])
   const isNew = ([name, text]: [string, string]) =>
     !existing.has(name) || (name === 'ip' && parseIp(text) !== host.config.nodeIp)
   const added = Object.fromEntries(Object.entries(wanted).filter(isNew))
@@ -217,7 +217,7 @@ function assertOwnAddress(address: Ip | undefined): void {
 async function describePlan(host: HostState, plan: Plan, isDryRun: boolean): Promise<string> {
   const { added, files, config, warnings } = plan
   const options = (await formatOptions(added, true)).split('\n').filter((line) => line !== '')
-  const { changes } = await planHostResolverChanges(config.dns)
+  const { changes } = await planTakeover(config.dns)
   const resolverFiles = changes.map(({ path }) => path).join(', ')
   const networks = config.overlay.networks?.map(({ name }) => name).join(', ') ?? 'dcos, dcos6'
   return [
@@ -255,7 +255,7 @@ async function writeFiles({ files, added }: Plan): Promise<() => Promise<void>> 
       // The configuration comes last. It stays readable, so that users can run `navstar status`.
       const isPublic = index === files.size - 1 && Object.keys(added).length > 0 && !hasSecret
       await mkdir(dirname(path), { recursive: true })
-      if (text === undefined) await applyKeyRotationStep(path, { kind: 'add' })
+      if (text === undefined) await rotateKeys(path, { kind: 'add' })
       else await replaceFile(path, text, isPublic ? (modeBefore ?? 0o644) : 0o600)
       undoSteps.push(() =>
         before === undefined ? rm(path) : replaceFile(path, before, modeBefore),
@@ -305,11 +305,10 @@ async function loadConfiguration(
 }
 
 /** Returns this node's and its peers' subnets in each overlay network. */
-export async function readNetworks(args: ParsedArgs): Promise<readonly NetworkDetailsView[]> {
+export async function readNetworks(args: ParsedArgs): Promise<readonly NetworkDetails[]> {
   if ((await readStatus(args))?.overlay === undefined) return []
   const { networks } = await callDaemonApi<NetworksView>(args, 'networks')
-  const show = (name: string) =>
-    callDaemonApi<NetworkDetailsView>(args, `networks/show?name=${name}`)
+  const show = (name: string) => callDaemonApi<NetworkDetails>(args, `networks/show?name=${name}`)
   return Promise.all(networks.map(({ name }) => show(name)))
 }
 

@@ -1,10 +1,10 @@
 /** Formats the callers and the dependencies of a service for `navstar services show`. */
-import type { CallTraffic, ServiceDetailsResponse } from '../model/cluster-view.ts'
-import { formatNumber, formatTable, formatTitledSection } from './format.ts'
+import type { CallTraffic, ServiceReport } from '../model/cluster-view.ts'
+import { formatNumber, formatSection, formatTable } from './format.ts'
 
 const HEADINGS = ['calls', 'att/s', 'fail/s', 'total']
 
-export function formatCalls({ callers, dependencies }: ServiceDetailsResponse): string[] {
+export function formatCalls({ callers, dependencies }: ServiceReport): string[] {
   const inbound = callers.map(({ name, kind, task = '-', host, ...traffic }) => {
     return [name, kind, host, ...formatCells(traffic), task]
   })
@@ -12,14 +12,11 @@ export function formatCalls({ callers, dependencies }: ServiceDetailsResponse): 
     return [service, health, ...formatCells(traffic)]
   })
   return [
-    ...formatTitledSection(
+    ...formatSection(
       'Callers',
       formatTable(['caller', 'kind', 'host', ...HEADINGS, 'task'], inbound),
     ),
-    ...formatTitledSection(
-      'Dependencies',
-      formatTable(['service', 'health', ...HEADINGS], outbound),
-    ),
+    ...formatSection('Dependencies', formatTable(['service', 'health', ...HEADINGS], outbound)),
   ]
 }
 

@@ -10,12 +10,12 @@ import type {
   MissingNode,
   RootCause,
   ServiceRow,
-  TrafficStatistics,
+  TrafficStats,
 } from '../model/cluster-view.ts'
 import { alignColumns } from './command.ts'
 
-/** The column headings for {@link formatTrafficTableCells}. */
-export const TRAFFIC_COLUMN_HEADINGS: readonly string[] = [
+/** The column headings for {@link trafficCells}. */
+export const TRAFFIC_HEADINGS: readonly string[] = [
   'att/s',
   'conn/s',
   'fail/s',
@@ -42,20 +42,20 @@ export function formatTime(wallMs: number | undefined): string {
 }
 
 /** Returns a suffix such as ` (since 14:02:07)`, or an empty string if the time is unknown. */
-export function formatSinceSuffix(sinceMs: number | undefined): string {
+export function formatSince(sinceMs: number | undefined): string {
   return sinceMs === undefined ? '' : ` (since ${formatTime(sinceMs)})`
 }
 
-/** Formats traffic figures as table cells, in the order of {@link TRAFFIC_COLUMN_HEADINGS}. */
-export function formatTrafficTableCells(traffic: TrafficStatistics): string[] {
+/** Formats traffic figures as table cells, in the order of {@link TRAFFIC_HEADINGS}. */
+export function trafficCells(traffic: TrafficStats): string[] {
   const { attemptsPerSecond, connectionsPerSecond, failuresPerSecond } = traffic
   const rates = [attemptsPerSecond, connectionsPerSecond, failuresPerSecond]
   return [...rates, traffic.openConnections, traffic.p50Ms, traffic.p99Ms].map(formatNumber)
 }
 
 /** Formats traffic figures on one line, with their units. */
-export function formatTrafficSummary(traffic: TrafficStatistics): string {
-  const [requests, connections, failures, open, p50, p99] = formatTrafficTableCells(traffic)
+export function formatTraffic(traffic: TrafficStats): string {
+  const [requests, connections, failures, open, p50, p99] = trafficCells(traffic)
   return `${requests} att/s, ${connections} conn/s, ${failures} fail/s, ${open} open, p50 ${p50} ms, p99 ${p99} ms`
 }
 
@@ -65,7 +65,7 @@ export function formatBackendCounts(backends: ServiceRow['backends']): string {
 }
 
 /** Indents lines under a title. If there are no lines, the title is omitted too. */
-export function formatTitledSection(title: string, lines: readonly string[]): string[] {
+export function formatSection(title: string, lines: readonly string[]): string[] {
   return lines.length === 0 ? [] : ['', title, ...lines.map((line) => `  ${toSingleLine(line)}`)]
 }
 
@@ -91,11 +91,11 @@ export function formatTable(
  * Formats each likely cause of a failure with its evidence. `causes` must be sorted with the most
  * likely first.
  */
-export function formatRootCauses(causes: readonly RootCause[]): string[] {
+export function formatCauses(causes: readonly RootCause[]): string[] {
   const labelOf = (rank: number) => (rank === 0 ? 'Most likely cause' : 'Another cause')
   return causes.flatMap(({ title, sinceMs, evidence, hint, services }, rank) =>
-    formatTitledSection(services.length === 0 ? 'Needs attention' : labelOf(rank), [
-      `${title}${formatSinceSuffix(sinceMs)}`,
+    formatSection(services.length === 0 ? 'Needs attention' : labelOf(rank), [
+      `${title}${formatSince(sinceMs)}`,
       ...evidence.map((fact) => `- ${fact}`),
       `hint: ${hint}`,
     ]),
@@ -106,10 +106,7 @@ export function formatRootCauses(causes: readonly RootCause[]): string[] {
  * Formats the newest cluster events and marks warnings with `!`. The service name is omitted from
  * events that concern `ownService`, the service being displayed.
  */
-export function formatClusterEvents(
-  events: readonly ClusterEvent[],
-  ownService?: string,
-): string[] {
+export function formatEvents(events: readonly ClusterEvent[], ownService?: string): string[] {
   const lines = events.slice(0, MAX_EVENTS).map(({ atMs, isWarning, service, text }) => {
     const subject = service === undefined || service === ownService ? '' : `${service}: `
     return `${formatTime(atMs)} ${isWarning ? '!' : ' '} ${subject}${text}`
@@ -119,10 +116,7 @@ export function formatClusterEvents(
 }
 
 /** Lists the nodes that did not report traffic statistics, with one line per reason. */
-export function formatNonReportingNodes(
-  missing: readonly MissingNode[],
-  lack = 'no statistics',
-): string[] {
+export function formatMissing(missing: readonly MissingNode[], lack = 'no statistics'): string[] {
   return [...new Set(missing.map(({ reason }) => reason))].map((reason) => {
     const hosts = new Set(missing.filter((node) => node.reason === reason).map(({ host }) => host))
     return toSingleLine(`${lack} from ${formatList([...hosts], MAX_LISTED_HOSTS)} (${reason})`)
@@ -137,17 +131,17 @@ const BARS = '▁▂▃▄▅▆▇█'
  * for zero, and `·` marks missing data.
  */
 export function formatSparkline(values: readonly (number | null)[], stepsPerBar: number): string {
-  const peak = findMaxSampleValue(values) || 1
+  const peak = findPeak(values) || 1
   let line = ''
   for (let at = 0; at < values.length; at += stepsPerBar) {
-    const value = findMaxSampleValue(values.slice(at, at + stepsPerBar))
+    const value = findPeak(values.slice(at, at + stepsPerBar))
     line += value === undefined ? '·' : BARS.charAt(Math.ceil((value / peak) * (BARS.length - 1)))
   }
   return line
 }
 
 /** Returns the highest value, or undefined if all values are missing. */
-export function findMaxSampleValue(values: readonly (number | null)[]): number | undefined {
+export function findPeak(values: readonly (number | null)[]): number | undefined {
   const measured = values.filter((value) => value !== null)
   return measured.length === 0 ? undefined : Math.max(...measured)
 }

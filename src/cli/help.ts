@@ -10,7 +10,7 @@ export interface HelpSection {
 }
 
 /** The one-line description of navstar in `--help` and in the man page. */
-export const CLI_HELP_TAGLINE =
+export const TAGLINE =
   'navstar gives the containers of a cluster virtual IPs, addresses and DNS names, on every node.'
 
 /** The rules that hold for all commands, in `--help` and in the man page. */
@@ -27,7 +27,7 @@ export function formatMainHelp(sections: readonly HelpSection[]): string {
     ...sections.flatMap(({ entries }) => entries.map(({ name }) => name.length)),
   )
   return [
-    CLI_HELP_TAGLINE,
+    TAGLINE,
     '',
     'Usage: navstar COMMAND [OPTIONS]',
     ...sections.flatMap(({ title, entries }) => [
@@ -57,7 +57,7 @@ export function formatGroupHelp({ name, summary, description, commands }: CliGro
 
 /** Returns the text of `navstar COMMAND --help`. `invocation` replaces `navstar COMMAND` in it. */
 export function formatCommandHelp(command: CliCommand, invocation?: string): string {
-  const usage = `Usage: ${formatCommandSynopsis(command, invocation)}`
+  const usage = `Usage: ${formatSynopsis(command, invocation)}`
   const rows = command.flags.map((flag) => [`  ${formatFlag(flag)}`, formatFlagHelp(flag)])
   const paragraphs = [
     usage,
@@ -69,7 +69,7 @@ export function formatCommandHelp(command: CliCommand, invocation?: string): str
 }
 
 /** Returns a command's synopsis, e.g. `navstar nodes show [NODE] [OPTIONS]`. */
-export function formatCommandSynopsis(
+export function formatSynopsis(
   command: CliCommand,
   invocation = `navstar ${command.name}`,
 ): string {

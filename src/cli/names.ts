@@ -6,7 +6,7 @@ import type { NetworksView } from '../api/routes/networks.ts'
 import { NavstarError } from '../base/errors.ts'
 import { suggestName } from '../base/suggest.ts'
 import { resolveNodeName } from '../cluster/node-names.ts'
-import type { ClusterNodesView, NodeRow } from '../model/cluster-view.ts'
+import type { NodeRow, NodesView } from '../model/cluster-view.ts'
 import { callDaemonApi, type ParsedArgs } from './command.ts'
 
 /** @throws NavstarError `GOSSIP_MEMBER_UNKNOWN` */
@@ -15,7 +15,7 @@ export async function fetchNode(
   name: string,
   preferred?: Parameters<typeof resolveNodeName>[2],
 ): Promise<NodeRow> {
-  const { nodes } = await callDaemonApi<ClusterNodesView>(args, 'cluster/nodes')
+  const { nodes } = await callDaemonApi<NodesView>(args, 'cluster/nodes')
   return resolveNodeName(nodes, name, preferred)
 }
 

@@ -1,24 +1,24 @@
 /**
  * Output for read-only commands. A command supplies a function that fetches its data and one that
- * formats it, and `runFetchAndPrintCommand` prints the result as text or JSON. With `--watch` it
+ * formats it, and `runViewCommand` prints the result as text or JSON. With `--watch` it
  * polls every second, and either redraws the terminal or, in a pipe, prints each changed result.
  */
 
 import { emitKeypressEvents, type Key } from 'node:readline'
 import { type Clock, formatWallTime, systemClock } from '../base/clock.ts'
 import { NavstarError } from '../base/errors.ts'
-import { escapeControlChars } from '../base/text.ts'
+import { escapeControls } from '../base/text.ts'
 import {
-  API_CLIENT_FLAGS,
+  CLIENT_FLAGS,
   type CliFlag,
   formatError,
-  isUsageOrConfigError,
+  isInputError,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
 } from './command.ts'
 
 /** Defines how a read-only command fetches and formats its data. */
-export interface ReadOnlyCommandDefinition<View> {
+export interface ViewCommand<View> {
   fetch(): Promise<View>
   format(view: View): string
   /** Returns false if the fetched data shows a problem. The command then exits with status 1. */
@@ -28,7 +28,7 @@ export interface ReadOnlyCommandDefinition<View> {
 }
 
 /** The result of one API request during `--watch`: the daemon's response, or an error. */
-export type DaemonPollResult<View> = { readonly value: View } | { readonly error: NavstarError }
+export type PollResult<View> = { readonly value: View } | { readonly error: NavstarError }
 
 export const WATCH_FLAG: CliFlag = {
   name: 'watch',
@@ -46,12 +46,12 @@ export const NODE_FLAG: CliFlag = {
 }
 
 /** The flags of a command that only reads from the daemon's API. */
-export const READ_ONLY_COMMAND_FLAGS: readonly CliFlag[] = [WATCH_FLAG, ...API_CLIENT_FLAGS]
+export const VIEW_FLAGS: readonly CliFlag[] = [WATCH_FLAG, ...CLIENT_FLAGS]
 
 const INTERVAL_MS = 1000
 
 /** Appends the defined fields as a query string, e.g. `status?node=10.0.0.8`. */
-export function appendQueryString(
+export function withQuery(
   path: string,
   fields: Readonly<Record<string, string | undefined>>,
 ): string {
@@ -65,19 +65,17 @@ export function appendQueryString(
  * Fetches a command's data, prints it and returns the exit code. With `--watch`, it repeats this
  * until the process is interrupted.
  */
-export async function runFetchAndPrintCommand<View>(
+export async function runViewCommand<View>(
   args: ParsedArgs,
-  command: ReadOnlyCommandDefinition<View>,
+  command: ViewCommand<View>,
 ): Promise<number> {
   if (args.switches.has('watch')) {
     const isJson = args.switches.has('json')
-    await (isInteractiveTerminal() && !isJson
-      ? watchOnScreen(command)
-      : watchInLines(command, isJson))
+    await (isInteractive() && !isJson ? watchOnScreen(command) : watchInLines(command, isJson))
     return 0
   }
   const view = await command.fetch()
-  printTextOrJson(args, view, command.format)
+  printView(args, view, command.format)
   return command.isHealthy?.(view) === false ? 1 : 0
 }
 
@@ -90,7 +88,7 @@ export async function runFetchAndPrintCommand<View>(
 export async function* pollDaemon<View>(
   fetch: () => Promise<View>,
   clock: Clock,
-): AsyncGenerator<DaemonPollResult<View>> {
+): AsyncGenerator<PollResult<View>> {
   const { signal } = new AbortController()
   for (;;) {
     yield await pollOnce(fetch)
@@ -105,26 +103,20 @@ function exitOnClosedPipe(): void {
   )
 }
 
-async function pollOnce<View>(fetch: () => Promise<View>): Promise<DaemonPollResult<View>> {
+async function pollOnce<View>(fetch: () => Promise<View>): Promise<PollResult<View>> {
   try {
     return { value: await fetch() }
   } catch (error) {
-    if (error instanceof NavstarError && !isUsageOrConfigError(error)) return { error }
+    if (error instanceof NavstarError && !isInputError(error)) return { error }
     throw error
   }
 }
 
-function formatResult<View>(
-  result: DaemonPollResult<View>,
-  command: ReadOnlyCommandDefinition<View>,
-): string {
+function formatResult<View>(result: PollResult<View>, command: ViewCommand<View>): string {
   return 'value' in result ? command.format(result.value) : formatError(result.error)
 }
 
-async function watchInLines<View>(
-  command: ReadOnlyCommandDefinition<View>,
-  isJson: boolean,
-): Promise<void> {
+async function watchInLines<View>(command: ViewCommand<View>, isJson: boolean): Promise<void> {
   exitOnClosedPipe()
   let last: string | undefined
   for await (const result of pollDaemon(command.fetch, systemClock)) {
@@ -133,12 +125,12 @@ async function watchInLines<View>(
     last = text
     const time = formatWallTime(systemClock.wallMs())
     console.log(
-      escapeControlChars(isJson ? JSON.stringify({ time, ...result }) : `--- ${time}\n${text}`),
+      escapeControls(isJson ? JSON.stringify({ time, ...result }) : `--- ${time}\n${text}`),
     )
   }
 }
 
-async function watchOnScreen<View>(command: ReadOnlyCommandDefinition<View>): Promise<void> {
+async function watchOnScreen<View>(command: ViewCommand<View>): Promise<void> {
   let pressed = Promise.withResolvers<void>()
   const screen = new Screen(command.keys?.help, (key) => {
     command.keys?.press(key)
@@ -178,7 +170,7 @@ const SCROLLS: Readonly<Record<string, readonly [number, number]>> = {
 }
 
 /** True if standard input and output are an interactive terminal. */
-export function isInteractiveTerminal(): boolean {
+export function isInteractive(): boolean {
   return Boolean(process.stdout.isTTY && process.stdin.isTTY) && process.env['TERM'] !== 'dumb'
 }
 
@@ -186,12 +178,12 @@ export function isInteractiveTerminal(): boolean {
  * Returns the terminal's size, minus the footer of the `--watch` display. Assumes 80×24 on serial
  * consoles, which report no size.
  */
-export function getTerminalSize(): { readonly width: number; readonly height: number } {
+export function terminalSize(): { readonly width: number; readonly height: number } {
   return { width: process.stdout.columns || 80, height: (process.stdout.rows || 24) - 1 }
 }
 
 /** Truncates text to `width` characters, ending it with `…` if it was longer. */
-export function truncateWithEllipsis(text: string, width: number): string {
+export function ellipsize(text: string, width: number): string {
   return text.length > width ? `${text.slice(0, width - 1)}…` : text
 }
 
@@ -218,7 +210,7 @@ class Screen {
   }
 
   show(text: string): void {
-    this.#lines = escapeControlChars(text).split('\n')
+    this.#lines = escapeControls(text).split('\n')
     this.#time = new Date().toTimeString().slice(0, 8)
     this.#draw()
   }
@@ -235,17 +227,17 @@ class Screen {
   }
 
   #draw(down = 0, right = 0): void {
-    const { width, height } = getTerminalSize()
+    const { width, height } = terminalSize()
     const widest = this.#lines.reduce((most, line) => Math.max(most, line.length), 0)
     this.#top = Math.max(0, Math.min(this.#top + down, this.#lines.length - height))
     this.#left = Math.max(0, Math.min(this.#left + right, widest - width))
     const rows = Array.from({ length: height }, (_, row) => {
       const line = this.#lines[this.#top + row] ?? ''
-      return `${ERASE_LINE}${truncateWithEllipsis(line.slice(this.#left), width)}\n`
+      return `${ERASE_LINE}${ellipsize(line.slice(this.#left), width)}\n`
     })
     const hasMore = this.#lines.length > height || widest > width
     const keys = [this.#time, 'q quit', this.#help, hasMore && 'arrows show more'].filter(Boolean)
-    const foot = truncateWithEllipsis(keys.join('  '), width).padEnd(width)
+    const foot = ellipsize(keys.join('  '), width).padEnd(width)
     process.stdout.write(`${HOME}${rows.join('')}${INVERSE}${foot}${PLAIN}`)
   }
 }

@@ -7,11 +7,7 @@
 
 import { NavstarError } from '../base/errors.ts'
 import type { Log } from '../base/log.ts'
-import {
-  type GossipRecordId,
-  type LocalGossipRecord,
-  parseGossipRecordId,
-} from '../model/record.ts'
+import { type GossipRecordId, type LocalRecord, parseRecordId } from '../model/record.ts'
 
 /**
  * The most errors that a guard stores and reports. Without a limit, a peer that uses a newer format
@@ -22,7 +18,7 @@ const MAX_PROBLEMS = 100
 const SHARED_PROBLEMS = MAX_PROBLEMS / 2
 
 /** Decodes the records of peers, and remembers the ones that are currently invalid. */
-export class ForeignRecordGuard {
+export class RecordGuard {
   readonly #report: (problem: NavstarError) => void
   readonly #problems = new Map<GossipRecordId, NavstarError>()
 
@@ -32,8 +28,8 @@ export class ForeignRecordGuard {
   }
 
   /** Returns a guard that logs a warning when a record becomes invalid. */
-  static logging(log: Log): ForeignRecordGuard {
-    return new ForeignRecordGuard((error) => log.warn('ignoring a record of a peer', { error }))
+  static logging(log: Log): RecordGuard {
+    return new RecordGuard((error) => log.warn('ignoring a record of a peer', { error }))
   }
 
   get problems(): readonly NavstarError[] {
@@ -46,7 +42,7 @@ export class ForeignRecordGuard {
    * @param decoder rejects the record by throwing or by returning undefined. If only a part of the
    * record is usable, it returns that part together with a `problem`.
    */
-  decode<Encoded extends LocalGossipRecord, Decoded>(
+  decode<Encoded extends LocalRecord, Decoded>(
     id: GossipRecordId,
     record: Encoded | undefined,
     decoder: (record: Encoded) => Decoded | undefined,
@@ -75,7 +71,7 @@ export class ForeignRecordGuard {
 
   #hasRoomFor(id: GossipRecordId): boolean {
     if (this.#problems.has(id) || this.#problems.size < SHARED_PROBLEMS) return true
-    const { node } = parseGossipRecordId(id)
+    const { node } = parseRecordId(id)
     if (this.#problems.size >= MAX_PROBLEMS) return false
     return ![...this.#problems.keys()].some((each) => each.startsWith(node))
   }

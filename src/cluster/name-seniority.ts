@@ -1,11 +1,11 @@
 import * as v from 'valibot'
 import type { Clock } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
-import { nonNegativeIntegerSchema } from '../base/schema.ts'
+import { countSchema } from '../base/schema.ts'
 import { openStateFile } from '../base/state-files.ts'
 import type { Table } from '../base/table.ts'
 import type { NodeId } from '../model/node.ts'
-import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
+import type { ClusterRecord, GossipRecordId } from '../model/record.ts'
 
 /** Stands for the time of a claim that has none, such as a PTR record or a malformed record. */
 export const LAST_RANK_MS: number = Number.MAX_SAFE_INTEGER
@@ -26,7 +26,7 @@ export interface DatedNameClaim extends NameClaim {
 }
 
 /** The claims that nodes have published. It must include all peers, and may include this node. */
-export interface PublishedNameClaims {
+export interface NameClaims {
   claimantsOf(name: string): Iterable<string>
   /** Returns the earliest published time of each claimant. It is called only for new claims and contested names. */
   earliestTimesOf(name: string): ReadonlyMap<string, number>
@@ -38,7 +38,7 @@ interface RankedClaimant {
 }
 
 /** Sorts the senior claim first, and one without a time last. A tie goes to the claimant that sorts first. */
-export function compareNameClaims(left: RankedClaimant, right: RankedClaimant): number {
+export function compareClaims(left: RankedClaimant, right: RankedClaimant): number {
   if (left.sinceMs === right.sinceMs) return left.claimant < right.claimant ? -1 : 1
   return (left.sinceMs ?? Number.POSITIVE_INFINITY) - (right.sinceMs ?? Number.POSITIVE_INFINITY)
 }
@@ -59,7 +59,7 @@ export class NameSeniority {
   /** The names that the listeners have yet to receive. */
   #changed = new Set<string>()
   #isScheduled = false
-  #cluster: PublishedNameClaims | undefined
+  #cluster: NameClaims | undefined
   #areTasksKnown = false
 
   constructor(clock: Pick<Clock, 'wallMs'>) {
@@ -72,7 +72,7 @@ export class NameSeniority {
   }
 
   /** Returns the earliest time of each claimant of a name, on this node or on any peer. */
-  earliestTimesOf(name: string, cluster: PublishedNameClaims): ReadonlyMap<string, number> {
+  earliestTimesOf(name: string, cluster: NameClaims): ReadonlyMap<string, number> {
     const times = new Map(cluster.earliestTimesOf(name))
     for (const { claimant, sinceMs } of this.#claims.get(name) ?? [])
       times.set(claimant, Math.min(sinceMs, times.get(claimant) ?? sinceMs))
@@ -124,7 +124,7 @@ export class NameSeniority {
   }
 
   /** Supplies the cluster's claims, once all of them have arrived. Later calls have no effect. */
-  compareWith(cluster: PublishedNameClaims): void {
+  compareWith(cluster: NameClaims): void {
     if (this.#cluster !== undefined) return
     this.#cluster = cluster
     for (const name of this.#claims.keys()) this.review(name)
@@ -155,7 +155,7 @@ export class NameSeniority {
     const claimants = new Set([...cluster.claimantsOf(name), ...own.map((each) => each.claimant)])
     const earliestMs =
       claimants.size > 1 ? new Map(this.earliestTimesOf(name, cluster)) : new Map<string, number>()
-    for (const claim of own.toSorted(compareNameClaims)) {
+    for (const claim of own.toSorted(compareClaims)) {
       const finalMs = toFinalTimeMs(claim, earliestMs)
       // Without a rival, a time in the future can only do harm, so it is corrected.
       const limitMs = earliestMs.get(claim.claimant) ?? this.#clock.wallMs()
@@ -224,30 +224,30 @@ function toFinalTimeMs(
     const isFinal = rivalMs < PROVISIONAL_OFFSET_MS - 1
     if (rival === claimant) continue
     if (isFinal) finalMs = Math.max(finalMs, rivalMs + 1)
-    else if (compareNameClaims({ claimant: rival, sinceMs: rivalMs }, { claimant, sinceMs }) < 0)
+    else if (compareClaims({ claimant: rival, sinceMs: rivalMs }, { claimant, sinceMs }) < 0)
       return sinceMs
   }
   return finalMs
 }
 
 /** The state file holds a list of `[name, claimant, sinceMs]`. */
-const fileSchema = v.array(v.tuple([v.string(), v.string(), nonNegativeIntegerSchema]))
+const fileSchema = v.array(v.tuple([v.string(), v.string(), countSchema]))
 
 interface NameSeniorityDependencies {
   readonly gossip: {
     readonly self: NodeId
-    readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+    readonly records: Table<GossipRecordId, ClusterRecord>
   }
   /** The kind of the gossip records that carry the claims. */
   readonly kind: number
-  readonly claimsIn: (record: GossipRecordWithOrigin) => readonly DatedNameClaim[]
+  readonly claimsIn: (record: ClusterRecord) => readonly DatedNameClaim[]
 }
 
 /**
  * Restores this node's claims from a state file and from its earlier gossip records, and keeps the
  * file up to date until `ctx.scope` closes. Call it before the node publishes new records.
  */
-export function openNameSeniority(
+export function openSeniority(
   ctx: Pick<DaemonContext, 'clock' | 'scope' | 'state' | 'stateDirectory'>,
   fileName: 'task-names.json' | 'vip-names.json',
   dependencies: NameSeniorityDependencies,

@@ -1,9 +1,9 @@
 import type { Table } from '../base/table.ts'
-import type { LocalGossipRecord, LocalGossipRecordId } from '../model/record.ts'
+import type { LocalRecord, LocalRecordId } from '../model/record.ts'
 
 /** The records that a component publishes to all nodes. Each component lists its own as `records`. */
 export interface RecordSource {
-  /** The record kinds (`GOSSIP_RECORD_KINDS`) that this source publishes. No other source may use them. */
+  /** The record kinds (`RECORD_KINDS`) that this source publishes. No other source may use them. */
   readonly kinds: readonly number[]
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
+  readonly records: Table<LocalRecordId, LocalRecord>
 }

@@ -11,9 +11,9 @@ import { NavstarError } from '../base/errors.ts'
 import { replaceFile } from '../base/files.ts'
 import type { NetworkName } from '../model/network.ts'
 import { CNI_DEFAULTS, type CniOptions } from './config.ts'
-import { type ContainerIpamAndNodeSubnets, startDockerIpamDriver } from './docker-ipam.ts'
-import { CNI_PLUGIN_TYPE, getJsonObjectArrayField, type JsonObject } from './request.ts'
-import { CniServer, listenForCniRequests } from './server.ts'
+import { type IpamInputs, startDockerIpamDriver } from './docker-ipam.ts'
+import { CNI_TYPE, getObjects, type JsonObject } from './request.ts'
+import { CniServer, serveCni } from './server.ts'
 
 /**
  * Executes the CNI DEL requests that were queued on disk while no daemon was running, then listens
@@ -25,7 +25,7 @@ import { CniServer, listenForCniRequests } from './server.ts'
 export async function startCni(
   { clock, log, registry, scope }: Pick<DaemonContext, 'clock' | 'log' | 'registry' | 'scope'>,
   { socketPath, queueDirectory, dockerSocketPath }: CniOptions,
-  ipam: ContainerIpamAndNodeSubnets,
+  ipam: IpamInputs,
 ): Promise<void> {
   const server = new CniServer(
     { clock, registry, log: log.child('cni') },
@@ -33,14 +33,14 @@ export async function startCni(
     ipam.addresses,
   )
   await server.processDeferredDels()
-  scope.own(await listenForCniRequests(socketPath, (line) => server.handleLine(line)))
+  scope.own(await serveCni(socketPath, (line) => server.handleLine(line)))
   if (dockerSocketPath !== undefined) {
     scope.own(await startDockerIpamDriver(log.child('docker'), dockerSocketPath, ipam))
   }
 }
 
 /** The directories in which a container runtime searches for CNI plugins. */
-export interface CniPluginDirectories {
+export interface CniDirectories {
   /**
    * The directory of network configurations, e.g. `/etc/cni/net.d` or Mesos'
    * `--network_cni_config_dir`.
@@ -56,7 +56,7 @@ export interface CniPluginDirectories {
  * Specifies where to install the `navstar-cni` plugin, and for which overlay networks to write CNI
  * configuration files.
  */
-export interface CniPluginInstallOptions extends CniPluginDirectories {
+export interface InstallOptions extends CniDirectories {
   /**
    * The absolute path of the `navstar-cni` executable. The installer creates a symlink to it, so
    * that upgrading navstar also upgrades the plugin.
@@ -85,9 +85,7 @@ const LIST_VERSIONS = ['1.0.0', '1.1.0'] as const
  * @returns the paths that were written
  * @throws NavstarError CNI_INSTALL_FAILED
  */
-export async function installCniPlugin(
-  installation: CniPluginInstallOptions,
-): Promise<readonly string[]> {
+export async function installCni(installation: InstallOptions): Promise<readonly string[]> {
   const { configDirectory, binaryDirectory, networks } = installation
   return withInstallError(`install into ${configDirectory} and ${binaryDirectory}`, async () => {
     const files = networks.map((network) => ({
@@ -100,7 +98,7 @@ export async function installCniPlugin(
       if (existsSync(path) && !(await usesNavstarPlugin(path)))
         throw new Error(`${path} belongs to another plugin; remove it first`)
     }
-    const binary = join(binaryDirectory, CNI_PLUGIN_TYPE)
+    const binary = join(binaryDirectory, CNI_TYPE)
     const draft = `${binary}.draft`
     await access(installation.executable, constants.X_OK)
     if (resolve(binary) === installation.executable) throw new Error(`${binary} is the original`)
@@ -109,7 +107,7 @@ export async function installCniPlugin(
     await rename(draft, binary) // The rename is atomic, so a runtime never sees a missing plugin.
     for (const { path, content } of files)
       await replaceFile(path, `${JSON.stringify(content, null, 2)}\n`, 0o644)
-    return listCniPluginPaths(installation)
+    return listCniPaths(installation)
   })
 }
 
@@ -120,9 +118,7 @@ export async function installCniPlugin(
  * @returns the paths that were removed
  * @throws NavstarError CNI_INSTALL_FAILED
  */
-export async function uninstallCniPlugin(
-  directories: CniPluginDirectories,
-): Promise<readonly string[]> {
+export async function uninstallCni(directories: CniDirectories): Promise<readonly string[]> {
   const { configDirectory, binaryDirectory } = directories
   return withInstallError(`uninstall from ${configDirectory} and ${binaryDirectory}`, async () => {
     const removed: string[] = []
@@ -130,36 +126,33 @@ export async function uninstallCniPlugin(
       const path = join(configDirectory, name)
       if (/\.(conf|conflist)$/.test(name) && (await usesNavstarPlugin(path))) removed.push(path)
     }
-    const binary = join(binaryDirectory, CNI_PLUGIN_TYPE)
+    const binary = join(binaryDirectory, CNI_TYPE)
     if (lstatSync(binary, { throwIfNoEntry: false })) removed.push(binary) // `lstat` also finds a dangling symlink.
     for (const path of removed) await rm(path)
     return removed
   })
 }
 
-/** Returns the paths that {@link installCniPlugin} writes. */
-export function listCniPluginPaths(installation: CniPluginInstallOptions): readonly string[] {
+/** Returns the paths that {@link installCni} writes. */
+export function listCniPaths(installation: InstallOptions): readonly string[] {
   const { binaryDirectory, networks } = installation
   return [
-    join(binaryDirectory, CNI_PLUGIN_TYPE),
+    join(binaryDirectory, CNI_TYPE),
     ...networks.map((each) => configurationPath(each, installation)),
   ]
 }
 
 function configurationPath(
   network: NetworkName,
-  { configDirectory, format }: CniPluginInstallOptions,
+  { configDirectory, format }: InstallOptions,
 ): string {
   return join(configDirectory, `${network}.${format === 'list' ? 'conflist' : 'conf'}`)
 }
 
-function buildConfiguration(
-  network: NetworkName,
-  { format, options }: CniPluginInstallOptions,
-): object {
+function buildConfiguration(network: NetworkName, { format, options }: InstallOptions): object {
   const { socketPath, queueDirectory } = options
   const plugin = {
-    type: CNI_PLUGIN_TYPE,
+    type: CNI_TYPE,
     ...(socketPath !== CNI_DEFAULTS.socketPath && { socket: socketPath }),
     ...(queueDirectory !== CNI_DEFAULTS.queueDirectory && { queue: queueDirectory }),
   }
@@ -180,8 +173,8 @@ function buildConfiguration(
 async function usesNavstarPlugin(path: string): Promise<boolean> {
   try {
     const file = JSON.parse(await readFile(path, 'utf8')) as JsonObject
-    return [file, ...getJsonObjectArrayField(file, 'plugins').slice(0, 1)].some(
-      (plugin) => plugin['type'] === CNI_PLUGIN_TYPE,
+    return [file, ...getObjects(file, 'plugins').slice(0, 1)].some(
+      (plugin) => plugin['type'] === CNI_TYPE,
     )
   } catch {
     return false // navstar never writes an unreadable or malformed file.

@@ -8,59 +8,59 @@
 import { NavstarError } from '../base/errors.ts'
 import type { ContainerIpam } from '../model/attachment.ts'
 import {
-  type AttachedContainerInterface,
-  type ContainerInterfaceAddress,
-  type ContainerInterfaceId,
-  containerInterfaceKeyOf,
+  type AttachedAddress,
+  type Attachment,
+  type AttachmentId,
+  attachmentKeyOf,
 } from '../model/attachment.ts'
 import type { Mac } from '../model/mac.ts'
 import { bridgeNameOf } from '../model/network.ts'
 import {
-  type CniNetworkConfiguration,
+  type CniConfig,
   type CniRequest,
-  createInvalidFieldError,
-  getJsonObjectArrayField,
-  getJsonStringField,
+  getObjects,
+  getString,
+  invalidField,
   type JsonObject,
-  parseCniNetworkConfiguration,
-  parseCniRuntimeArgs,
-  parseContainerInterfaceId,
+  parseAttachmentId,
+  parseCniArgs,
+  parseCniConfig,
 } from './request.ts'
-import { buildCniAddResult } from './result.ts'
+import { buildAddResult } from './result.ts'
 
 /** The settings with which `navstar-cni` sets up a container's veth pair. */
 interface InterfaceSetup {
   readonly bridge: string
   readonly mac: Mac
-  readonly addresses: readonly ContainerInterfaceAddress[]
+  readonly addresses: readonly AttachedAddress[]
 }
 
 /**
  * The daemon's response to a successful CNI command. The `navstar-cni` plugin parses these field
  * names, so they must not change.
  */
-export interface CniCommandOutput {
+export interface CniOutput {
   readonly result?: JsonObject
   readonly wiring?: InterfaceSetup
   /**
    * The container interfaces whose addresses the CNI GC command released. `navstar-cni` deletes
    * their veth pairs.
    */
-  readonly released?: readonly Pick<ContainerInterfaceId, 'containerId' | 'interfaceName'>[]
+  readonly released?: readonly Pick<AttachmentId, 'containerId' | 'interfaceName'>[]
 }
 
 /** Executes one CNI command. @throws NavstarError `CNI_…`, or an error of {@link ContainerIpam} */
-export async function executeCniCommand(
+export async function executeCni(
   request: CniRequest,
   addresses: ContainerIpam,
-): Promise<CniCommandOutput> {
-  const configuration = parseCniNetworkConfiguration(request.configuration)
+): Promise<CniOutput> {
+  const configuration = parseCniConfig(request.configuration)
   const { network } = configuration
   switch (request.command) {
     case 'ADD':
       return attach(request, configuration, addresses)
     case 'DEL':
-      await addresses.detach(parseContainerInterfaceId(request, network))
+      await addresses.detach(parseAttachmentId(request, network))
       return {}
     case 'CHECK':
       return check(request, configuration, addresses)
@@ -74,15 +74,15 @@ export async function executeCniCommand(
 
 async function attach(
   request: CniRequest,
-  configuration: CniNetworkConfiguration,
+  configuration: CniConfig,
   addresses: ContainerIpam,
-): Promise<CniCommandOutput> {
+): Promise<CniOutput> {
   const { environment, hostInterface } = request
-  const id = parseContainerInterfaceId(request, configuration.network)
-  const namespacePath = getJsonStringField(environment, 'CNI_NETNS') ?? ''
-  const args = parseCniRuntimeArgs(configuration, getJsonStringField(environment, 'CNI_ARGS') ?? '')
+  const id = parseAttachmentId(request, configuration.network)
+  const namespacePath = getString(environment, 'CNI_NETNS') ?? ''
+  const args = parseCniArgs(configuration, getString(environment, 'CNI_ARGS') ?? '')
   const attachment = await addresses.attach({ ...id, namespacePath, ...args })
-  const result = buildCniAddResult(configuration, attachment, hostInterface)
+  const result = buildAddResult(configuration, attachment, hostInterface)
   return { result, ...buildInterfaceSetup(configuration, attachment) }
 }
 
@@ -90,44 +90,30 @@ async function attach(
  * Implements CNI CHECK: verifies that the container still has the addresses that ADD returned. The
  * `navstar-cni` executable checks the veth pair itself.
  */
-function check(
-  request: CniRequest,
-  configuration: CniNetworkConfiguration,
-  addresses: ContainerIpam,
-): CniCommandOutput {
-  const id = parseContainerInterfaceId(request, configuration.network)
-  const key = containerInterfaceKeyOf(id)
-  const returned = getJsonObjectArrayField(configuration.previousResult ?? {}, 'ips').map(
-    (ip) => ip['address'],
-  )
+function check(request: CniRequest, configuration: CniConfig, addresses: ContainerIpam): CniOutput {
+  const id = parseAttachmentId(request, configuration.network)
+  const key = attachmentKeyOf(id)
+  const returned = getObjects(configuration.previousResult ?? {}, 'ips').map((ip) => ip['address'])
   // If the daemon had no record of a container and rediscovered its interface in the kernel, the
   // container id is unknown. Match such an interface by its IP address instead.
-  const isRecovered = ({ runtime, attached }: AttachedContainerInterface) =>
+  const isRecovered = ({ runtime, attached }: Attachment) =>
     runtime === 'recovered' &&
     attached.some(({ address, prefixLength }) => returned.includes(`${address}/${prefixLength}`))
   const attachments = addresses.attachmentsOf(configuration.network)
   const attachment =
-    attachments.find((each) => containerInterfaceKeyOf(each) === key) ??
-    attachments.find(isRecovered)
+    attachments.find((each) => attachmentKeyOf(each) === key) ?? attachments.find(isRecovered)
   if (attachment === undefined) {
     throw new NavstarError('CNI_CONTAINER_UNKNOWN', { attempt: `check ${key}` })
   }
   for (const { address, prefixLength } of attachment.attached) {
     if (!returned.includes(`${address}/${prefixLength}`)) {
-      throw createInvalidFieldError(
-        'prevResult.ips',
-        returned,
-        `the result of ADD, including ${address}`,
-      )
+      throw invalidField('prevResult.ips', returned, `the result of ADD, including ${address}`)
     }
   }
   return buildInterfaceSetup(configuration, attachment)
 }
 
-function buildInterfaceSetup(
-  { role }: CniNetworkConfiguration,
-  attachment: AttachedContainerInterface,
-): CniCommandOutput {
+function buildInterfaceSetup({ role }: CniConfig, attachment: Attachment): CniOutput {
   if (role === 'addresses') return {}
   const { network, mac, attached } = attachment
   return { wiring: { bridge: bridgeNameOf(network), mac, addresses: attached } }
@@ -141,20 +127,20 @@ const VALID_ATTACHMENTS = 'cni.dev/valid-attachments'
  * Interfaces that Mesos or Docker created are never released here.
  */
 async function collectGarbage(
-  { fields, network }: CniNetworkConfiguration,
+  { fields, network }: CniConfig,
   addresses: ContainerIpam,
-): Promise<CniCommandOutput> {
+): Promise<CniOutput> {
   // If the runtime sent no list of valid attachments, GC must not assume an empty list, because it
   // would then release the addresses of every container.
   if (!Object.hasOwn(fields, VALID_ATTACHMENTS))
-    throw createInvalidFieldError(VALID_ATTACHMENTS, undefined, 'a list')
-  const valid = getJsonObjectArrayField(fields, VALID_ATTACHMENTS).map((attachment) => {
-    const containerId = getJsonStringField(attachment, 'containerID') ?? ''
-    const interfaceName = getJsonStringField(attachment, 'ifname') ?? ''
-    return containerInterfaceKeyOf({ network, containerId, interfaceName })
+    throw invalidField(VALID_ATTACHMENTS, undefined, 'a list')
+  const valid = getObjects(fields, VALID_ATTACHMENTS).map((attachment) => {
+    const containerId = getString(attachment, 'containerID') ?? ''
+    const interfaceName = getString(attachment, 'ifname') ?? ''
+    return attachmentKeyOf({ network, containerId, interfaceName })
   })
   const gone = addresses.attachmentsOf(network).filter((attachment) => {
-    return attachment.runtime === 'cni' && !valid.includes(containerInterfaceKeyOf(attachment))
+    return attachment.runtime === 'cni' && !valid.includes(attachmentKeyOf(attachment))
   })
   for (const attachment of gone) await addresses.detach(attachment)
   const released = gone.map(({ containerId, interfaceName }) => ({ containerId, interfaceName }))

@@ -17,11 +17,7 @@ import type { Log } from '../base/log.ts'
 import { http } from '../base/net.ts'
 import type { Closeable } from '../base/scope.ts'
 import type { Table } from '../base/table.ts'
-import type {
-  AttachedContainerInterface,
-  ContainerIpam,
-  ContainerNetworkAttachRequest,
-} from '../model/attachment.ts'
+import type { Attachment, AttachRequest, ContainerIpam } from '../model/attachment.ts'
 import { formatCidr, parseCidr } from '../model/cidr.ts'
 import { familyOf, type Ip, ipFromBigint, ipToBigint, parseIp } from '../model/ip.ts'
 import {
@@ -30,7 +26,7 @@ import {
   parseNetworkName,
   type SubnetKey,
 } from '../model/network.ts'
-import { getJsonObjectField, getJsonStringField, type JsonObject } from './request.ts'
+import { getObject, getString, type JsonObject } from './request.ts'
 
 const CONTENT_TYPE = 'application/vnd.docker.plugins.v1.1+json'
 
@@ -43,7 +39,7 @@ const CONTENT_TYPE = 'application/vnd.docker.plugins.v1.1+json'
 export async function startDockerIpamDriver(
   log: Log,
   socketPath: string,
-  ipam: ContainerIpamAndNodeSubnets,
+  ipam: IpamInputs,
 ): Promise<Closeable> {
   const server = http.createServer((request, response) => {
     void handleRequest(log, request, ipam).then((result) => {
@@ -72,13 +68,13 @@ export async function startDockerIpamDriver(
 async function handleRequest(
   log: Log,
   request: IncomingMessage,
-  ipam: ContainerIpamAndNodeSubnets,
+  ipam: IpamInputs,
 ): Promise<JsonObject> {
   const method = (request.url ?? '').slice(1)
   try {
     // For a plugin API call without arguments, Docker sends an empty body or `null`.
     const body = JSON.parse((await text(request)) || 'null') as unknown
-    return await callMethod(method, getJsonObjectField({ body }, 'body'), ipam)
+    return await callMethod(method, getObject({ body }, 'body'), ipam)
   } catch (thrown) {
     const error = toNavstarError(thrown, `handle ${method}`)
     log.warn('Docker IPAM request failed', { method, error })
@@ -87,14 +83,14 @@ async function handleRequest(
 }
 
 /** The overlay's address allocator and the subnets from which it allocates. */
-export interface ContainerIpamAndNodeSubnets {
+export interface IpamInputs {
   readonly addresses: ContainerIpam
   /** The subnets that are leased to this node, oldest first. */
   readonly leases: Table<SubnetKey, NodeSubnet>
   /** Releases an address if it belongs to a Docker container that no longer exists. */
   readonly releaseIfAbandoned?: (address: Ip) => Promise<void>
   /** Returns true if an interface with the lease's MAC address is connected to the bridge. */
-  readonly isOnBridge?: (lease: AttachedContainerInterface) => Promise<boolean>
+  readonly isOnBridge?: (lease: Attachment) => Promise<boolean>
 }
 
 const DEFAULT_NETWORK = 'dcos'
@@ -109,7 +105,7 @@ const GATEWAY_TYPE = 'com.docker.network.gateway'
 async function callMethod(
   method: string,
   request: JsonObject,
-  ipam: ContainerIpamAndNodeSubnets,
+  ipam: IpamInputs,
 ): Promise<JsonObject> {
   switch (method) {
     case 'Plugin.Activate':
@@ -138,13 +134,12 @@ async function callMethod(
  * The request must name one of this node's subnets. If Docker lets the driver choose, it rejects the
  * result for overlapping a host route, and retries forever.
  */
-function requestPool(request: JsonObject, ipam: ContainerIpamAndNodeSubnets): JsonObject {
-  const name =
-    getJsonStringField(getJsonObjectField(request, 'Options'), 'network') ?? DEFAULT_NETWORK
+function requestPool(request: JsonObject, ipam: IpamInputs): JsonObject {
+  const name = getString(getObject(request, 'Options'), 'network') ?? DEFAULT_NETWORK
   const pool = parsePoolId(`${name}/${request['V6'] === true ? 6 : 4}`)
   ipam.addresses.assertReady(pool.network)
   const own = listOwnSubnets(pool, ipam)
-  const requested = parseCidr(getJsonStringField(request, 'Pool') ?? '')
+  const requested = parseCidr(getString(request, 'Pool') ?? '')
   const subnet = requested && formatCidr(requested)
   if (subnet === undefined || !own.includes(subnet)) {
     const cause = own[0] ? `on this node it is --subnet ${own[0]}` : `it has no IPv${pool.family}`
@@ -153,26 +148,23 @@ function requestPool(request: JsonObject, ipam: ContainerIpamAndNodeSubnets): Js
   return { PoolID: `${name}/${pool.family}/${subnet}`, Pool: subnet, Data: {} }
 }
 
-async function requestAddress(
-  request: JsonObject,
-  ipam: ContainerIpamAndNodeSubnets,
-): Promise<JsonObject> {
-  const pool = parsePoolId(getJsonStringField(request, 'PoolID') ?? '')
+async function requestAddress(request: JsonObject, ipam: IpamInputs): Promise<JsonObject> {
+  const pool = parsePoolId(getString(request, 'PoolID') ?? '')
   const { network, family } = pool
   const own = listOwnSubnets(pool, ipam)
   const { subnet } = pool
   if (own.length > 0 && !own.includes(subnet))
     throw invalid('allocate an address', `${subnet} no longer belongs to this node`)
-  const options = getJsonObjectField(request, 'Options')
+  const options = getObject(request, 'Options')
   if (options['RequestAddressType'] === GATEWAY_TYPE) {
     const prefix = parseCidr(subnet)
     if (prefix === undefined) throw invalid('allocate a gateway', 'the pool names no subnet')
     const gateway = ipFromBigint(ipToBigint(prefix.base) + 1n, family)
     return { Address: `${gateway}/${prefix.prefixLength}`, Data: {} }
   }
-  const mac = getJsonStringField(options, MAC_OPTION) ?? ''
+  const mac = getString(options, MAC_OPTION) ?? ''
   if (mac === '') throw invalid('allocate an address', `option ${MAC_OPTION} is missing`)
-  const requested = parseIp(getJsonStringField(request, 'Address') ?? '')
+  const requested = parseIp(getString(request, 'Address') ?? '')
   if (requested !== undefined) await ipam.releaseIfAbandoned?.(requested)
   const containerId = `docker-${mac.replaceAll(':', '')}`
   const kept = await listAddressesToKeep(pool, containerId, ipam)
@@ -199,7 +191,7 @@ async function requestAddress(
 async function listAddressesToKeep(
   { network, family }: Pool,
   containerId: string,
-  { addresses, isOnBridge }: ContainerIpamAndNodeSubnets,
+  { addresses, isOnBridge }: IpamInputs,
 ): Promise<readonly Ip[]> {
   const lease = addresses.attachmentsOf(network).find((each) => each.containerId === containerId)
   const earlier = lease?.attached.filter(({ address }) => familyOf(address) < family) ?? []
@@ -216,7 +208,7 @@ async function listAddressesToKeep(
 const MAX_ATTACH_ATTEMPTS = 4
 
 /** At boot, Docker starts containers before the lease is confirmed, and does not try them again. */
-async function attachWhenReady(addresses: ContainerIpam, request: ContainerNetworkAttachRequest) {
+async function attachWhenReady(addresses: ContainerIpam, request: AttachRequest) {
   for (let attempt = 1; ; attempt++) {
     try {
       return await addresses.attach(request)
@@ -231,13 +223,10 @@ async function attachWhenReady(addresses: ContainerIpam, request: ContainerNetwo
  * Handles Docker's ReleaseAddress call. Docker calls it once for a container's IPv4 address and
  * once for its IPv6 address. The first call frees both addresses, and the second does nothing.
  */
-async function releaseAddress(
-  request: JsonObject,
-  ipam: ContainerIpamAndNodeSubnets,
-): Promise<JsonObject> {
-  const [name = ''] = (getJsonStringField(request, 'PoolID') ?? '').split('/')
+async function releaseAddress(request: JsonObject, ipam: IpamInputs): Promise<JsonObject> {
+  const [name = ''] = (getString(request, 'PoolID') ?? '').split('/')
   const network = parseNetworkName(name)
-  const address = parseIp(getJsonStringField(request, 'Address') ?? '')
+  const address = parseIp(getString(request, 'Address') ?? '')
   const attachments = network === undefined ? [] : ipam.addresses.attachmentsOf(network)
   const attachment = attachments.find(
     ({ runtime, attached }) =>
@@ -262,7 +251,7 @@ function parsePoolId(poolId: string): Pool {
 }
 
 /** Returns this node's subnets of a pool's network and IP version, oldest first. */
-function listOwnSubnets({ network, family }: Pool, { leases }: ContainerIpamAndNodeSubnets) {
+function listOwnSubnets({ network, family }: Pool, { leases }: IpamInputs) {
   const own = [...leases.snapshot.rows.values()].filter((block) => block.network === network)
   const prefixes = own.flatMap(({ subnets }) => subnets)
   return prefixes.filter(({ base }) => familyOf(base) === family).map(formatCidr)

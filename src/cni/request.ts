@@ -8,11 +8,7 @@
 
 import * as v from 'valibot'
 import { NavstarError } from '../base/errors.ts'
-import type {
-  ContainerInterfaceId,
-  ContainerRuntimeKind,
-  PortMapping,
-} from '../model/attachment.ts'
+import type { AttachmentId, PortMapping, RuntimeKind } from '../model/attachment.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import { MAX_ADDRESSES_PER_TASK, MAX_NAME_LENGTH, MAX_PORTS_PER_TASK } from '../model/limits.ts'
 import { type NetworkName, parseNetworkName } from '../model/network.ts'
@@ -62,10 +58,10 @@ export function parseCniRequest(line: string): CniRequest {
  *
  * @throws NavstarError `CNI_ENVIRONMENT_INVALID`
  */
-export function parseContainerInterfaceId(
+export function parseAttachmentId(
   { command, environment }: CniRequest,
   network: NetworkName,
-): ContainerInterfaceId {
+): AttachmentId {
   // Mesos names nested containers `parent.child`.
   const containerId = requireVariable(environment, 'CNI_CONTAINERID', /^[A-Za-z0-9][\w.-]*$/)
   if (command === 'ADD' && containerId.length > MAX_NAME_LENGTH) {
@@ -77,7 +73,7 @@ export function parseContainerInterfaceId(
 }
 
 function requireVariable(environment: JsonObject, name: string, format: RegExp): string {
-  const value = getJsonStringField(environment, name) ?? ''
+  const value = getString(environment, name) ?? ''
   if (format.test(value)) return value
   const attempt = `read ${name}: ${quoteJson(value)}`
   throw new NavstarError('CNI_ENVIRONMENT_INVALID', { attempt })
@@ -85,14 +81,14 @@ function requireVariable(environment: JsonObject, name: string, format: RegExp):
 
 function parseRequestJson(line: string): JsonObject {
   try {
-    return getJsonObjectField({ request: JSON.parse(line) }, 'request')
+    return getObject({ request: JSON.parse(line) }, 'request')
   } catch (cause) {
     throw new NavstarError('CNI_ENVIRONMENT_INVALID', { attempt: 'parse the request', cause })
   }
 }
 
 /** The plugin's `type` in network configurations, and the name of its executable. */
-export const CNI_PLUGIN_TYPE = 'navstar-cni'
+export const CNI_TYPE = 'navstar-cni'
 
 /**
  * The result format of each specification version. Versions 0.1.0 and 0.2.0 have one address per
@@ -112,10 +108,10 @@ const RESULT_FORMS = {
 type ResultForm = (typeof RESULT_FORMS)[keyof typeof RESULT_FORMS]
 
 /** The supported CNI versions, oldest first. They must match `native/cni/src/commands.rs`. */
-export const SUPPORTED_CNI_VERSIONS: readonly string[] = Object.keys(RESULT_FORMS)
+export const CNI_VERSIONS: readonly string[] = Object.keys(RESULT_FORMS)
 
 /** A parsed CNI network configuration. */
-export interface CniNetworkConfiguration {
+export interface CniConfig {
   /** The CNI version that the runtime requested. CNI results and errors repeat it unchanged. */
   readonly cniVersion: string | undefined
   readonly form: ResultForm
@@ -141,15 +137,15 @@ export interface CniNetworkConfiguration {
  *
  * @throws NavstarError `CNI_CONFIGURATION_INVALID`, `CNI_VERSION_UNSUPPORTED`
  */
-export function parseCniNetworkConfiguration(text: string): CniNetworkConfiguration {
+export function parseCniConfig(text: string): CniConfig {
   const fields = parseConfigurationJson(text)
   const { cniVersion, ipam, dns, prevResult } = parseFields(configurationSchema, fields)
-  const isDelegate = ipam['type'] === CNI_PLUGIN_TYPE && fields['type'] !== CNI_PLUGIN_TYPE
+  const isDelegate = ipam['type'] === CNI_TYPE && fields['type'] !== CNI_TYPE
   const own = isDelegate ? ipam : fields
-  const name = getJsonStringField(own, 'network') ?? getJsonStringField(fields, 'name') ?? ''
+  const name = getString(own, 'network') ?? getString(fields, 'name') ?? ''
   const network = parseNetworkName(name)
   if (network === undefined) {
-    throw createInvalidFieldError('network, else name,', name, 'the name of an overlay network')
+    throw invalidField('network, else name,', name, 'the name of an overlay network')
   }
   return {
     cniVersion: cniVersion ?? undefined,
@@ -168,7 +164,7 @@ export function parseCniNetworkConfiguration(text: string): CniNetworkConfigurat
  */
 export function findCniVersion(text: string): string | undefined {
   try {
-    return getJsonStringField(parseConfigurationJson(text), 'cniVersion')
+    return getString(parseConfigurationJson(text), 'cniVersion')
   } catch {
     return undefined
   }
@@ -182,7 +178,7 @@ function parseConfigurationJson(text: string): JsonObject {
     const attempt = 'read the network configuration'
     throw new NavstarError('CNI_CONFIGURATION_INVALID', { attempt, cause })
   }
-  return getJsonObjectField({ configuration: value }, 'configuration')
+  return getObject({ configuration: value }, 'configuration')
 }
 
 /**
@@ -199,7 +195,7 @@ function selectResultForm(version: string | undefined): ResultForm {
 
 /** The per-container arguments of a CNI ADD command: static addresses, port mappings and labels. */
 export interface CniRuntimeArgs {
-  readonly runtime: ContainerRuntimeKind
+  readonly runtime: RuntimeKind
   readonly addresses: readonly Ip[]
   readonly portMappings: readonly PortMapping[]
   readonly labels?: Readonly<Record<string, string>>
@@ -215,10 +211,7 @@ export interface CniRuntimeArgs {
  * @param cniArgs e.g. `IgnoreUnknown=1;IP=9.0.1.7`
  * @throws NavstarError `CNI_CONFIGURATION_INVALID`
  */
-export function parseCniRuntimeArgs(
-  { fields }: CniNetworkConfiguration,
-  cniArgs: string,
-): CniRuntimeArgs {
+export function parseCniArgs({ fields }: CniConfig, cniArgs: string): CniRuntimeArgs {
   const args = readRuntimeArgs(fields, cniArgs)
   const labels = Object.entries(args.labels ?? {})
   const counts = [
@@ -229,8 +222,7 @@ export function parseCniRuntimeArgs(
     ...labels.map(([, text]) => ['characters in a label', text.length, MAX_LABEL_LENGTH] as const),
   ] as const
   for (const [items, count, limit] of counts)
-    if (count > limit)
-      throw createInvalidFieldError(`the number of ${items}`, count, `at most ${limit}`)
+    if (count > limit) throw invalidField(`the number of ${items}`, count, `at most ${limit}`)
   return args
 }
 
@@ -239,7 +231,7 @@ const MAX_LABELS = 256
 const MAX_LABEL_LENGTH = 4096
 
 function readRuntimeArgs(fields: JsonObject, cniArgs: string): CniRuntimeArgs {
-  const args = getJsonObjectField(fields, 'args')
+  const args = getObject(fields, 'args')
   if (args['org.apache.mesos'] != null) {
     return toMesosArgs(parseFields(mesosArgsSchema, args)['org.apache.mesos'].network_info)
   }
@@ -292,7 +284,7 @@ function parseCapabilityMapping(written: JsonObject): PortMapping {
     ]),
   )
   const { hostPort: host, containerPort: container } = mapping
-  const address = getJsonStringField(mapping, 'hostIP') || undefined
+  const address = getString(mapping, 'hostIP') || undefined
   const plain = parsePortMapping(mapping, { host, container })
   return address === undefined ? plain : { ...plain, hostIp: parseRequestedAddress(address) }
 }
@@ -301,15 +293,11 @@ function parsePortMapping(
   mapping: JsonObject,
   ports: { readonly host: unknown; readonly container: unknown },
 ): PortMapping {
-  const protocol = (getJsonStringField(mapping, 'protocol') || 'tcp').toLowerCase()
+  const protocol = (getString(mapping, 'protocol') || 'tcp').toLowerCase()
   const [hostPort, containerPort] = [toPort(ports.host), toPort(ports.container)]
   const isKnown = protocol === 'tcp' || protocol === 'udp'
   if (isKnown && hostPort && containerPort) return { protocol, hostPort, containerPort }
-  throw createInvalidFieldError(
-    'a port mapping',
-    mapping,
-    'of tcp or udp, with ports from 1 to 65535',
-  )
+  throw invalidField('a port mapping', mapping, 'of tcp or udp, with ports from 1 to 65535')
 }
 
 /**
@@ -318,7 +306,7 @@ function parsePortMapping(
  */
 function parseRequestedAddress(text: string): Ip {
   const ip = parseIp(text.split('/')[0] ?? '')
-  if (ip === undefined) throw createInvalidFieldError('a requested address', text, 'e.g. 9.0.1.7')
+  if (ip === undefined) throw invalidField('a requested address', text, 'e.g. 9.0.1.7')
   return ip
 }
 
@@ -326,11 +314,7 @@ function parseRequestedAddress(text: string): Ip {
 export type JsonObject = Readonly<Record<string, unknown>>
 
 /** Creates the `CNI_CONFIGURATION_INVALID` error for a field with an invalid value. */
-export function createInvalidFieldError(
-  field: string,
-  value: unknown,
-  expected: string,
-): NavstarError {
+export function invalidField(field: string, value: unknown, expected: string): NavstarError {
   const attempt = `read ${field}: ${quoteJson(value)}`
   return new NavstarError('CNI_CONFIGURATION_INVALID', { attempt, cause: `it must be ${expected}` })
 }
@@ -355,7 +339,7 @@ function parseFields<Schema extends v.GenericSchema>(
   const result = v.safeParse(schema, json, { abortEarly: true })
   if (result.success) return result.output
   const [issue] = result.issues
-  throw createInvalidFieldError(v.getDotPath(issue) ?? name, issue.input, issue.message)
+  throw invalidField(v.getDotPath(issue) ?? name, issue.input, issue.message)
 }
 
 const jsonObject = v.custom<JsonObject>(
@@ -419,16 +403,16 @@ const mesosArgsSchema = v.object({
 })
 
 /** Returns the object in a field. An absent or null field counts as an empty object. */
-export function getJsonObjectField(parent: JsonObject, field: string): JsonObject {
+export function getObject(parent: JsonObject, field: string): JsonObject {
   return parseFields(objectOrEmpty, parent[field], field)
 }
 
 /** Returns the array of objects in a field. An absent or null field counts as an empty array. */
-export function getJsonObjectArrayField(parent: JsonObject, field: string): readonly JsonObject[] {
+export function getObjects(parent: JsonObject, field: string): readonly JsonObject[] {
   return parseFields(v.object({ [field]: objectList }), parent)[field] ?? []
 }
 
 /** Returns the string in a field, or undefined if the field is absent or null. */
-export function getJsonStringField(parent: JsonObject, field: string): string | undefined {
+export function getString(parent: JsonObject, field: string): string | undefined {
   return parseFields(optionalString, parent[field], field) ?? undefined
 }

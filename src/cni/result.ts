@@ -7,23 +7,18 @@
 
 import type { ErrorCode } from '../base/error-codes.ts'
 import type { NavstarError } from '../base/errors.ts'
-import type { AttachedContainerInterface } from '../model/attachment.ts'
+import type { Attachment } from '../model/attachment.ts'
 import { type Ip, isIpv4 } from '../model/ip.ts'
 import { bridgeNameOf } from '../model/network.ts'
-import {
-  type CniNetworkConfiguration,
-  getJsonObjectArrayField,
-  getJsonObjectField,
-  type JsonObject,
-} from './request.ts'
+import { type CniConfig, getObject, getObjects, type JsonObject } from './request.ts'
 
 /**
  * Builds the result of a CNI ADD command, and merges it with the result of any preceding plugin.
  * `hostInterface` is the host end of the container's veth pair.
  */
-export function buildCniAddResult(
-  configuration: CniNetworkConfiguration,
-  attachment: AttachedContainerInterface,
+export function buildAddResult(
+  configuration: CniConfig,
+  attachment: Attachment,
   hostInterface: string | undefined,
 ): JsonObject {
   const { cniVersion, form, previousResult: before = {} } = configuration
@@ -35,25 +30,25 @@ export function buildCniAddResult(
       ...(configuration.dns && { dns: configuration.dns }),
     }
   }
-  const dns = configuration.dns ?? (before['dns'] != null && getJsonObjectField(before, 'dns'))
+  const dns = configuration.dns ?? (before['dns'] != null && getObject(before, 'dns'))
   const interfaces = [
-    ...getJsonObjectArrayField(before, 'interfaces'),
+    ...getObjects(before, 'interfaces'),
     ...buildInterfaces(configuration, attachment, hostInterface),
   ]
   return {
     ...version,
     ...(interfaces.length > 0 && { interfaces }),
     ips: [
-      ...getJsonObjectArrayField(before, 'ips'),
+      ...getObjects(before, 'ips'),
       ...buildIps(configuration, attachment, interfaces.length - 1),
     ],
-    routes: [...getJsonObjectArrayField(before, 'routes'), ...routes(configuration, attachment)],
+    routes: [...getObjects(before, 'routes'), ...routes(configuration, attachment)],
     ...(dns && { dns }),
   }
 }
 
 /** Builds the `ip4` and `ip6` fields of a CNI 0.1.0 or 0.2.0 result, each with a default route. */
-function buildPerFamilyResult({ attached }: AttachedContainerInterface): JsonObject {
+function buildPerFamilyResult({ attached }: Attachment): JsonObject {
   const entries = attached.map(({ address, prefixLength, gateway }) => {
     const routes = [{ dst: defaultRoutePrefix(address), gw: gateway }]
     return [isIpv4(address) ? 'ip4' : 'ip6', { ip: `${address}/${prefixLength}`, gateway, routes }]
@@ -66,8 +61,8 @@ function buildPerFamilyResult({ attached }: AttachedContainerInterface): JsonObj
  * plugin, because the main plugin then creates the interfaces.
  */
 function buildInterfaces(
-  { role }: CniNetworkConfiguration,
-  { network, interfaceName: name, mac, namespacePath: sandbox }: AttachedContainerInterface,
+  { role }: CniConfig,
+  { network, interfaceName: name, mac, namespacePath: sandbox }: Attachment,
   hostInterface: string | undefined,
 ): readonly JsonObject[] {
   if (role === 'addresses') return []
@@ -75,8 +70,8 @@ function buildInterfaces(
 }
 
 function buildIps(
-  { form, role }: CniNetworkConfiguration,
-  { attached }: AttachedContainerInterface,
+  { form, role }: CniConfig,
+  { attached }: Attachment,
   index: number,
 ): readonly JsonObject[] {
   return attached.map(({ address, prefixLength, gateway }) => ({
@@ -94,10 +89,7 @@ function buildIps(
  * With the option `isDefaultGateway`, the standard `bridge` plugin adds default routes itself and
  * would fail on duplicates. The list is empty in that case.
  */
-function routes(
-  { fields }: CniNetworkConfiguration,
-  { attached }: AttachedContainerInterface,
-): readonly JsonObject[] {
+function routes({ fields }: CniConfig, { attached }: Attachment): readonly JsonObject[] {
   if (fields['isDefaultGateway'] === true) return []
   return attached.map(({ address }) => ({ dst: defaultRoutePrefix(address) }))
 }

@@ -12,11 +12,11 @@ import { createServer, type Server, type Socket } from 'node:net'
 import { join } from 'node:path'
 import type { DaemonContext } from '../base/context.ts'
 import { NavstarError, toNavstarError } from '../base/errors.ts'
-import { listenOnPrivateSocket } from '../base/net.ts'
+import { listenPrivate } from '../base/net.ts'
 import type { Closeable } from '../base/scope.ts'
-import { SequentialAsyncTaskQueue } from '../base/state-dir.ts'
+import { SerialQueue } from '../base/state-dir.ts'
 import type { ContainerIpam } from '../model/attachment.ts'
-import { type CniCommandOutput, executeCniCommand } from './commands.ts'
+import { type CniOutput, executeCni } from './commands.ts'
 import { type CniMetrics, cniMetrics } from './metrics.ts'
 import { type CniRequest, findCniVersion, parseCniRequest } from './request.ts'
 import { toCniError } from './result.ts'
@@ -29,13 +29,13 @@ export class CniServer {
   readonly #ctx: Pick<DaemonContext, 'clock' | 'log'>
   readonly #addresses: ContainerIpam
   readonly #metrics: CniMetrics
-  readonly #queue: OnDiskCniDelQueue
+  readonly #queue: DelQueue
   /**
    * Maps the name of each host-side veth interface to the latest CNI request that is running for
    * it. The next request for that interface waits for this promise, so a DEL cannot overtake an
    * ADD.
    */
-  readonly #latestByInterface = new Map<string, Promise<CniCommandOutput>>()
+  readonly #latestByInterface = new Map<string, Promise<CniOutput>>()
 
   constructor(
     ctx: Pick<DaemonContext, 'clock' | 'log' | 'registry'>,
@@ -45,7 +45,7 @@ export class CniServer {
     this.#ctx = ctx
     this.#addresses = addresses
     this.#metrics = cniMetrics(ctx.registry)
-    this.#queue = new OnDiskCniDelQueue(queueDirectory, (line) => this.#executeDeferredDel(line))
+    this.#queue = new DelQueue(queueDirectory, (line) => this.#executeDeferredDel(line))
   }
 
   /**
@@ -84,11 +84,11 @@ export class CniServer {
     }
   }
 
-  async #executeInOrder(request: CniRequest): Promise<CniCommandOutput> {
+  async #executeInOrder(request: CniRequest): Promise<CniOutput> {
     const addresses = this.#addresses
     const { hostInterface } = request
-    if (hostInterface === undefined) return executeCniCommand(request, addresses)
-    const next = () => executeCniCommand(request, addresses)
+    if (hostInterface === undefined) return executeCni(request, addresses)
+    const next = () => executeCni(request, addresses)
     const pending = (this.#latestByInterface.get(hostInterface) ?? Promise.resolve()).then(
       next,
       next,
@@ -148,7 +148,7 @@ const MAX_LINE_LENGTH = 4 << 20
  * @param handleLine returns the response line for a request line, and must not reject
  * @throws NavstarError CNI_BIND_FAILED, for example if another daemon is listening on the socket
  */
-export async function listenForCniRequests(
+export async function serveCni(
   path: string,
   handleLine: (line: string) => Promise<string>,
 ): Promise<Closeable> {
@@ -161,7 +161,7 @@ export async function listenForCniRequests(
   })
   server.maxConnections = CONNECTION_LIMIT
   try {
-    await listenOnPrivateSocket(server, { path, backlog: CONNECTION_LIMIT })
+    await listenPrivate(server, { path, backlog: CONNECTION_LIMIT })
   } catch (cause) {
     throw new NavstarError('CNI_BIND_FAILED', { attempt: `listen on ${path}`, cause })
   }
@@ -197,20 +197,20 @@ function close(server: Server, sockets: ReadonlySet<Socket>): Promise<void> {
  * The handler must enqueue the request before its first `await`, so that the request runs ahead of
  * newer CNI requests.
  */
-export type QueuedCniDelHandler = (line: string) => Promise<boolean>
+export type DelHandler = (line: string) => Promise<boolean>
 
 /** The DEL requests that `navstar-cni` stored as files while the daemon was down. */
-export class OnDiskCniDelQueue {
+export class DelQueue {
   readonly #directory: string
-  readonly #execute: QueuedCniDelHandler
+  readonly #execute: DelHandler
   /**
    * Serializes access to the files of queued CNI DEL requests, so that a completed request is never
    * read and executed again.
    */
-  readonly #files = new SequentialAsyncTaskQueue()
+  readonly #files = new SerialQueue()
   readonly #inProgress = new Map<string, Promise<void>>()
 
-  constructor(directory: string, execute: QueuedCniDelHandler) {
+  constructor(directory: string, execute: DelHandler) {
     this.#directory = directory
     this.#execute = execute
   }

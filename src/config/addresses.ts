@@ -1,6 +1,6 @@
 /** Derives from the configuration the addresses and ports that navstar claims, and the servers that it uses. */
-import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
-import { DNS_ROUTE_PROTOCOL, listHostResolverAddresses } from '../dns/dns.ts'
+import { DNS_PORT, RESOLVER_IPS } from '../dns/config.ts'
+import { DNS_ROUTE_PROTOCOL, listHostResolvers } from '../dns/dns.ts'
 import type { HostOptions, OwnRange } from '../host/config.ts'
 import { type Cidr, MESOS_MASTER_NAME, toHostPrefix } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
@@ -14,11 +14,9 @@ export function toHostOptions(config: DaemonConfig): HostOptions {
   const { l4lb, overlay, dns, gossip } = config
   const label = (kind: OwnRange['kind'], name: string, ranges: readonly Cidr[]) =>
     ranges.map((cidr) => ({ kind, name, cidr }))
-  const isWellKnown = (address: Ip) => WELL_KNOWN_DNS_LISTEN_ADDRESSES.includes(address)
+  const isWellKnown = (address: Ip) => RESOLVER_IPS.includes(address)
   // DNS adds all of its well-known addresses to the host if it listens on one of them.
-  const dnsAddresses = parseDnsAddresses(dns.listen).some(isWellKnown)
-    ? WELL_KNOWN_DNS_LISTEN_ADDRESSES
-    : []
+  const dnsAddresses = parseDnsAddresses(dns.listen).some(isWellKnown) ? RESOLVER_IPS : []
   const upstreams = parseDnsAddresses((dns.upstreams ?? []).map(({ server }) => server))
   const { tcp, udp } = listOwnPorts(config)
   return {
@@ -40,9 +38,7 @@ export function toHostOptions(config: DaemonConfig): HostOptions {
     ports: isPassivePhase(l4lb.migration) ? [] : [...tcp, ...udp],
     dnsRouteProtocol: DNS_ROUTE_PROTOCOL,
     readResolvers: async () =>
-      [...upstreams, ...(await listHostResolverAddresses(dns))].filter(
-        (each) => !isWellKnown(each),
-      ),
+      [...upstreams, ...(await listHostResolvers(dns))].filter((each) => !isWellKnown(each)),
   }
 }
 

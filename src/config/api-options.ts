@@ -11,14 +11,14 @@ import { parseEndpoint } from '../model/endpoint.ts'
 import { isLoopback } from '../model/ip.ts'
 import {
   type ConfigOption,
-  type ConfigOptionPrerequisite,
-  type ConfigSectionOptionDefinitions,
-  type ConfigSectionParser,
+  type Prerequisite,
   readCertificates,
-  readInlineOrFileSecret,
+  readSecret,
   redactSecret,
+  rejectValue,
   requireNonEmpty,
-  throwInvalidOptionValue,
+  type SectionOptions,
+  type SectionParser,
 } from './option.ts'
 
 /** The API's default address, the same as dcos-net's. **Source:** dcos-net `apps/dcos_rest` */
@@ -36,11 +36,9 @@ export const API_LISTEN_OPTION: ConfigOption<string> = {
   help: 'Loopback address for the UI, API and metrics',
   defaultText: DEFAULT_API_ADDRESS,
   parse: (text) => {
-    const { address } = parseEndpoint(text) ?? throwInvalidOptionValue('expected ADDRESS:PORT')
+    const { address } = parseEndpoint(text) ?? rejectValue('expected ADDRESS:PORT')
     if (isLoopback(address)) return text
-    return throwInvalidOptionValue(
-      'expected a loopback address; other hosts need TLS: set admin-tls-listen',
-    )
+    return rejectValue('expected a loopback address; other hosts need TLS: set admin-tls-listen')
   },
 }
 
@@ -66,7 +64,7 @@ export const API_SOCKET_OPTION: ConfigOption<string> = {
   parse: (text) => resolve(requireNonEmpty(text)),
 }
 
-export const API_OPTIONS: ConfigSectionOptionDefinitions<ApiOptions> = {
+export const API_OPTIONS: SectionOptions<ApiOptions> = {
   listen: API_LISTEN_OPTION,
   socketPath: API_SOCKET_OPTION,
   token: API_TOKEN_OPTION,
@@ -83,8 +81,7 @@ export const API_OPTIONS: ConfigSectionOptionDefinitions<ApiOptions> = {
     placeholder: 'ADDRESS:PORT',
     help: 'Address for remote access to the UI, API and metrics, with TLS and a token',
     example: '0.0.0.0:62443',
-    parse: (text) =>
-      parseEndpoint(text) ? text : throwInvalidOptionValue('expected ADDRESS:PORT'),
+    parse: (text) => (parseEndpoint(text) ? text : rejectValue('expected ADDRESS:PORT')),
   },
   certificatePem: {
     name: 'admin-tls-certificate',
@@ -100,14 +97,12 @@ export const API_OPTIONS: ConfigSectionOptionDefinitions<ApiOptions> = {
     help: 'The private key (PEM) of admin-tls-certificate',
     example: '/etc/navstar/admin.key',
     parse: (text) =>
-      text.startsWith('/')
-        ? readInlineOrFileSecret(text)
-        : throwInvalidOptionValue('expected an absolute path'),
+      text.startsWith('/') ? readSecret(text) : rejectValue('expected an absolute path'),
   },
 }
 
 /** The options for the API's TLS address, certificate and private key must be set together. */
-export const API_OPTIONS_REQUIRED_TOGETHER: readonly ConfigOptionPrerequisite[] = [
+export const API_PREREQUISITES: readonly Prerequisite[] = [
   ['admin-tls-listen', 'admin-tls-certificate'],
   ['admin-tls-listen', 'admin-tls-key'],
   ['admin-tls-certificate', 'admin-tls-listen'],
@@ -126,10 +121,7 @@ export function defaultApiSocketPath(
 }
 
 /** Builds the HTTP API's configuration. */
-export function parseApiOptionsWithDefaults(
-  read: ConfigSectionParser,
-  stateDirectory: string,
-): ApiOptions {
+export function parseApiOptions(read: SectionParser, stateDirectory: string): ApiOptions {
   return {
     listen: DEFAULT_API_ADDRESS,
     socketPath: defaultApiSocketPath(stateDirectory),
@@ -154,8 +146,8 @@ export function checkTlsKeyPair({ certificatePem, keyPem }: ApiOptions): string[
 }
 
 function parseToken(text: string): string {
-  const token = readInlineOrFileSecret(text)
+  const token = readSecret(text)
   return isValidApiToken(token)
     ? token
-    : throwInvalidOptionValue('expected 16 to 512 letters, digits or ._~+/=-')
+    : rejectValue('expected 16 to 512 letters, digits or ._~+/=-')
 }

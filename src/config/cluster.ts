@@ -9,8 +9,8 @@ import { NavstarError } from '../base/errors.ts'
 import { parseYaml } from '../base/yaml.ts'
 import { type Cidr, cidrsOverlap, formatCidr, parseCidr, type RangeInUse } from '../model/cidr.ts'
 import { ipFromBigint, ipToBigint, isIpv4 } from '../model/ip.ts'
-import { type ConfigSources, cliArgumentToConfigValue, collectRawOptionValues } from './load.ts'
-import { STRING_OPTION_SCHEMA } from './option.ts'
+import { type ConfigSources, collectOptions, fromFlagValue } from './load.ts'
+import { STRING_SCHEMA } from './option.ts'
 import { ALL_OPTIONS } from './options.ts'
 
 /** Options in their command-line form, by option name. */
@@ -36,7 +36,7 @@ const SHARED_OPTIONS: readonly string[] = [
 
 /** Returns the options that are set and that must be the same on every node. Secrets are included. */
 export function readSharedOptions(sources: ConfigSources): OptionTexts {
-  const settings = collectRawOptionValues(sources, [])
+  const settings = collectOptions(sources, [])
   const entries = SHARED_OPTIONS.flatMap((name) => {
     const text = settings.get(name)?.text()
     if (text === undefined) return []
@@ -59,7 +59,7 @@ export function selectSharedOptions(received: OptionTexts): OptionTexts {
  * @throws NavstarError `JOIN_CONFIG_CONFLICT`
  */
 export function assertCompatibleOptions(local: ConfigSources, cluster: OptionTexts): void {
-  const origins = collectRawOptionValues(local, [])
+  const origins = collectOptions(local, [])
   const conflicts = Object.entries(readSharedOptions(local)).flatMap(([name, text]) => {
     const { parse, redact = String, defaultText } = optionNamed(name)
     const wanted = cluster[name] ?? defaultText
@@ -83,8 +83,8 @@ function optionNamed(name: string): (typeof ALL_OPTIONS)[number] {
 export async function formatOptions(options: OptionTexts, isForDisplay = false): Promise<string> {
   const { stringify } = await import('yaml')
   const lines = Object.entries(options).map(([name, text]) => {
-    const { schema = STRING_OPTION_SCHEMA, redact = String } = optionNamed(name)
-    const value = cliArgumentToConfigValue(isForDisplay ? redact(text) : text, schema)
+    const { schema = STRING_SCHEMA, redact = String } = optionNamed(name)
+    const value = fromFlagValue(isForDisplay ? redact(text) : text, schema)
     const style = { collectionStyle: 'flow', flowCollectionPadding: false, lineWidth: 0 } as const
     return `${name}: ${stringify(value, style)}`
   })
@@ -130,7 +130,7 @@ const MIN_ROUTE_PREFIX_LENGTH = 8
  * @param wanted the operator's choice, which may lie inside a wider route
  * @throws NavstarError `RANGE_CONFLICT`
  */
-export function chooseAddressBlock(inUse: readonly RangeInUse[], wanted?: Cidr): Cidr {
+export function chooseBlock(inUse: readonly RangeInUse[], wanted?: Cidr): Cidr {
   const findUser = (block: Cidr) =>
     inUse.find(({ cidr, kind }) => {
       const minLength = wanted?.prefixLength ?? MIN_ROUTE_PREFIX_LENGTH
@@ -154,7 +154,7 @@ export function chooseAddressBlock(inUse: readonly RangeInUse[], wanted?: Cidr):
  * Divides an IPv4 block: the first half for containers, with a /24 per node, an eighth for VIPs, and
  * up to a /20 for VTEPs. The IPv6 ranges come from a random unique local prefix (RFC 4193).
  */
-export function divideAddressBlock(block: Cidr, network: string): OptionTexts {
+export function divideBlock(block: Cidr, network: string): OptionTexts {
   if (!isIpv4(block.base)) throw new Error('expected an IPv4 block')
   const part = (eighths: number, prefixLength: number): string => {
     const offset = BigInt(eighths) << BigInt(32 - block.prefixLength - 3)

@@ -5,47 +5,43 @@
 import { join } from 'node:path'
 import { CNI_DEFAULTS, type CniOptions } from '../cni/config.ts'
 import type { DiscoveryOptions, MesosOptions } from '../discovery/config.ts'
-import { DOCKER_API_SOCKET, type NomadOptions, SERVICES_FILE } from '../discovery/config.ts'
-import { DNS_DEFAULTS, type DnsOptions, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
+import { DOCKER_SOCKET, type NomadOptions, SERVICES_FILE } from '../discovery/config.ts'
+import { DNS_DEFAULTS, type DnsOptions, RESOLVER_IPS } from '../dns/config.ts'
 import { GOSSIP_DEFAULTS, type GossipOptions } from '../gossip/config.ts'
 import { L4LB_DEFAULTS, type L4lbOptions } from '../l4lb/config.ts'
 import type { ApiOptions } from '../model/api-options.ts'
 import type { OverlayOptions } from '../overlay/config.ts'
-import {
-  API_OPTIONS_REQUIRED_TOGETHER,
-  checkTlsKeyPair,
-  parseApiOptionsWithDefaults,
-} from './api-options.ts'
-import { GOSSIP_OPTION_DEPENDENCIES, GOSSIP_OPTIONS, SEED_OPTIONS } from './gossip-options.ts'
+import { API_PREREQUISITES, checkTlsKeyPair, parseApiOptions } from './api-options.ts'
+import { GOSSIP_OPTIONS, GOSSIP_PREREQUISITES, SEED_OPTIONS } from './gossip-options.ts'
 import {
   type ConfigSources,
-  cliArgumentToConfigValue,
-  collectRawOptionValues,
-  parseOptionValues,
-  type RawOptionValues,
+  collectOptions,
+  fromFlagValue,
+  parseOptions,
+  type RawOptions,
   throwInvalidConfig,
 } from './load.ts'
 import { composeMesosOptions } from './mesos-options.ts'
-import { NOMAD_OPTIONS, NOMAD_OPTIONS_REQUIRED_TOGETHER } from './nomad-options.ts'
+import { NOMAD_OPTIONS, NOMAD_PREREQUISITES } from './nomad-options.ts'
 import {
   type ConfigOption,
-  type ConfigSectionOptionDefinitions,
-  type ConfigSectionParser,
-  STRING_OPTION_SCHEMA,
+  type SectionOptions,
+  type SectionParser,
+  STRING_SCHEMA,
 } from './option.ts'
 import {
   ALL_OPTIONS,
   DNS_OPTIONS,
-  DOCKER_AND_SERVICES_FILE_OPTIONS,
-  GENERAL_DAEMON_OPTIONS,
-  type GeneralDaemonOptions,
+  GENERAL_OPTIONS,
+  type GeneralOptions,
   L4LB_OPTIONS,
-  type NonMesosDiscoveryOptions,
+  SOURCE_OPTIONS,
+  type SourceOptions,
 } from './options.ts'
 import { CNI_OPTIONS, composeOverlayOptions } from './overlay-options.ts'
 
 /** The daemon's validated configuration, with one section per component. */
-export interface DaemonConfig extends GeneralDaemonOptions, NonMesosDiscoveryOptions {
+export interface DaemonConfig extends GeneralOptions, SourceOptions {
   readonly mesos: MesosOptions
   readonly nomad: NomadOptions
   readonly l4lb: L4lbOptions
@@ -63,7 +59,7 @@ export interface DaemonConfig extends GeneralDaemonOptions, NonMesosDiscoveryOpt
  */
 export function composeConfig(sources: ConfigSources): DaemonConfig {
   const problems: string[] = []
-  const config = composeConfigCollectingErrors(sources, problems)
+  const config = tryComposeConfig(sources, problems)
   return problems.length > 0 ? throwInvalidConfig(problems) : config
 }
 
@@ -71,13 +67,10 @@ export function composeConfig(sources: ConfigSources): DaemonConfig {
  * Like `composeConfig`, but does not throw: an invalid option gets its default value, and its error
  * is appended to `problems`.
  */
-export function composeConfigCollectingErrors(
-  sources: ConfigSources,
-  problems: string[],
-): DaemonConfig {
-  const settings = collectRawOptionValues(sources, problems)
-  const read: ConfigSectionParser = (options) => parseOptionValues(options, settings, problems)
-  const node = read(GENERAL_DAEMON_OPTIONS)
+export function tryComposeConfig(sources: ConfigSources, problems: string[]): DaemonConfig {
+  const settings = collectOptions(sources, problems)
+  const read: SectionParser = (options) => parseOptions(options, settings, problems)
+  const node = read(GENERAL_OPTIONS)
   const gossip = {
     ...GOSSIP_DEFAULTS,
     ...read<GossipOptions>(GOSSIP_OPTIONS),
@@ -89,9 +82,9 @@ export function composeConfigCollectingErrors(
     ...node,
     mesos: { ...composeMesosOptions(read), ...(node.nodeIp && { agentIp: node.nodeIp }) },
     nomad: { url: 'auto', ...read(NOMAD_OPTIONS) },
-    docker: DOCKER_API_SOCKET,
+    docker: DOCKER_SOCKET,
     services: SERVICES_FILE,
-    ...read(DOCKER_AND_SERVICES_FILE_OPTIONS),
+    ...read(SOURCE_OPTIONS),
     l4lb: { ...L4LB_DEFAULTS, ...read<L4lbOptions>(L4LB_OPTIONS) },
     overlay: composeOverlayOptions(read),
     dns: { ...DNS_DEFAULTS, ...read<DnsOptions>(DNS_OPTIONS) },
@@ -101,7 +94,7 @@ export function composeConfigCollectingErrors(
       queueDirectory: join(gossip.stateDirectory, 'cni'),
       ...read<CniOptions>(CNI_OPTIONS),
     },
-    api: parseApiOptionsWithDefaults(read, gossip.stateDirectory),
+    api: parseApiOptions(read, gossip.stateDirectory),
   }
   problems.push(...checkDependencies(settings), ...checkTlsKeyPair(config.api))
   return deepFreeze(config)
@@ -114,24 +107,22 @@ export function composeConfigCollectingErrors(
  * @throws NavstarError `CONFIG_INVALID` that lists the problems of these options
  */
 export function parseSelectedOptions<Part>(
-  options: ConfigSectionOptionDefinitions<Part>,
+  options: SectionOptions<Part>,
   sources: ConfigSources,
 ): Partial<Part> {
   const problems: string[] = []
-  const setting = parseOptionValues(options, collectRawOptionValues(sources, []), problems)
+  const setting = parseOptions(options, collectOptions(sources, []), problems)
   return problems.length > 0 ? throwInvalidConfig(problems) : setting
 }
 
-function checkDependencies(settings: RawOptionValues): string[] {
-  return [
-    ...GOSSIP_OPTION_DEPENDENCIES,
-    ...API_OPTIONS_REQUIRED_TOGETHER,
-    ...NOMAD_OPTIONS_REQUIRED_TOGETHER,
-  ].flatMap(([name, needed, reason]) => {
-    const setting = settings.get(name)
-    if (setting === undefined || settings.has(needed)) return []
-    return `${setting.origin}: ${name} needs ${needed}${reason === undefined ? '' : `: ${reason}`}`
-  })
+function checkDependencies(settings: RawOptions): string[] {
+  return [...GOSSIP_PREREQUISITES, ...API_PREREQUISITES, ...NOMAD_PREREQUISITES].flatMap(
+    ([name, needed, reason]) => {
+      const setting = settings.get(name)
+      if (setting === undefined || settings.has(needed)) return []
+      return `${setting.origin}: ${name} needs ${needed}${reason === undefined ? '' : `: ${reason}`}`
+    },
+  )
 }
 
 /**
@@ -159,15 +150,15 @@ export function buildConfigSchema(): Readonly<Record<string, unknown>> {
 
 function toSchemaProperty({
   help,
-  schema = STRING_OPTION_SCHEMA,
+  schema = STRING_SCHEMA,
   defaultText,
   example,
 }: ConfigOption<unknown>): object {
   return {
     description: help,
     ...schema,
-    ...(defaultText !== undefined && { default: cliArgumentToConfigValue(defaultText, schema) }),
-    ...(example !== undefined && { examples: [cliArgumentToConfigValue(example, schema)] }),
+    ...(defaultText !== undefined && { default: fromFlagValue(defaultText, schema) }),
+    ...(example !== undefined && { examples: [fromFlagValue(example, schema)] }),
   }
 }
 
@@ -186,7 +177,7 @@ export function toDiscoveryOptions(config: DaemonConfig): DiscoveryOptions {
       configured: config.nodeIp,
       gossip: config.gossip,
       isStandalone: config.gossip.clusterId === undefined,
-      resolverAddresses: WELL_KNOWN_DNS_LISTEN_ADDRESSES,
+      resolverAddresses: RESOLVER_IPS,
     },
   }
 }

@@ -7,13 +7,13 @@ import { parseEndpoint, parseHostPort } from '../model/endpoint.ts'
 import type { Port } from '../model/port.ts'
 import {
   type ConfigOption,
-  type ConfigOptionPrerequisite,
-  type ConfigSectionOptionDefinitions,
-  defineIntegerOption,
-  LIST_OPTION_SCHEMA,
+  integerOption,
+  LIST_SCHEMA,
+  type Prerequisite,
+  rejectValue,
   requireNonEmpty,
+  type SectionOptions,
   splitCommaList,
-  throwInvalidOptionValue,
 } from './option.ts'
 
 /** The option that sets the daemon's state directory. */
@@ -25,7 +25,7 @@ export const STATE_DIRECTORY_OPTION: ConfigOption<string> = {
   parse: requireNonEmpty,
 }
 
-export const GOSSIP_OPTIONS: ConfigSectionOptionDefinitions<GossipOptions> = {
+export const GOSSIP_OPTIONS: SectionOptions<GossipOptions> = {
   clusterId: {
     name: 'cluster-id',
     placeholder: 'NAME',
@@ -67,34 +67,34 @@ export const GOSSIP_OPTIONS: ConfigSectionOptionDefinitions<GossipOptions> = {
     placeholder: 'BYTES',
     help: 'Maximum UDP payload of a gossip datagram',
     defaultText: String(GOSSIP_DEFAULTS.datagramBytes),
-    ...defineIntegerOption(512, 65_507),
+    ...integerOption(512, 65_507),
   },
   probeIntervalMs: {
     name: 'gossip-probe-interval-ms',
     placeholder: 'MS',
     help: 'Interval between pings; a longer one saves CPU but detects dead nodes later',
     defaultText: String(GOSSIP_DEFAULTS.probeIntervalMs),
-    ...defineIntegerOption(100, 2000),
+    ...integerOption(100, 2000),
   },
   idleProbeIntervalMs: {
     name: 'gossip-idle-probe-interval-ms',
     placeholder: 'MS',
     help: 'Interval between pings while this host has no traffic; 0: use the normal interval',
     defaultText: String(GOSSIP_DEFAULTS.idleProbeIntervalMs),
-    ...defineIntegerOption(0, 10_000),
+    ...integerOption(0, 10_000),
   },
 }
 
 type Seeds = Pick<GossipOptions, 'seeds' | 'seedNames'>
 
 /** The option for the seeds. It is separate from `GOSSIP_OPTIONS` because it sets two fields. */
-export const SEED_OPTIONS: ConfigSectionOptionDefinitions<{ seeds: Seeds }> = {
+export const SEED_OPTIONS: SectionOptions<{ seeds: Seeds }> = {
   seeds: {
     name: 'gossip-seed',
     placeholder: 'HOST[:PORT],…',
     help: 'Addresses or DNS names of nodes to join through; one reachable seed is enough',
     example: '10.0.0.1,seeds.example.com',
-    schema: LIST_OPTION_SCHEMA,
+    schema: LIST_SCHEMA,
     parse: parseSeeds,
   },
 }
@@ -102,7 +102,7 @@ export const SEED_OPTIONS: ConfigSectionOptionDefinitions<{ seeds: Seeds }> = {
 /**
  * Validation rules for gossip options: if the first option of a row is set, the second is required.
  */
-export const GOSSIP_OPTION_DEPENDENCIES: readonly ConfigOptionPrerequisite[] = [
+export const GOSSIP_PREREQUISITES: readonly Prerequisite[] = [
   ['cluster-id', 'gossip-key-file', 'make one with `navstar cluster keys add --file FILE`'],
   ['gossip-key-file', 'cluster-id'],
   ['gossip-seed', 'cluster-id'],
@@ -113,15 +113,13 @@ export const GOSSIP_OPTION_DEPENDENCIES: readonly ConfigOptionPrerequisite[] = [
 
 function parseClusterId(text: string): string {
   const isName = /^[\w.:-]{1,128}$/.test(text)
-  return isName ? text : throwInvalidOptionValue('expected 1 to 128 letters, digits or ._:-')
+  return isName ? text : rejectValue('expected 1 to 128 letters, digits or ._:-')
 }
 
 function parseListen(text: string): GossipOptions['listen'] {
   const port = /^:(\d{1,5})$/.exec(text)?.[1]
   if (port !== undefined && Number(port) < 65_536) return { port: Number(port) }
-  return (
-    parseEndpoint(text, GOSSIP_PORT) ?? throwInvalidOptionValue('expected ADDRESS:PORT or :PORT')
-  )
+  return parseEndpoint(text, GOSSIP_PORT) ?? rejectValue('expected ADDRESS:PORT or :PORT')
 }
 
 function parseSeeds(text: string): Seeds {
@@ -130,8 +128,7 @@ function parseSeeds(text: string): Seeds {
     .filter((part) => parseEndpoint(part, GOSSIP_PORT) === undefined)
     .map(
       (part) =>
-        parseHostPort(part, GOSSIP_PORT as Port) ??
-        throwInvalidOptionValue(`'${part}' is not HOST:PORT`),
+        parseHostPort(part, GOSSIP_PORT as Port) ?? rejectValue(`'${part}' is not HOST:PORT`),
     )
   const seeds = parts.flatMap((part) => parseEndpoint(part, GOSSIP_PORT) ?? [])
   return { seeds, ...(seedNames.length > 0 && { seedNames }) }

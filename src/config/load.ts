@@ -8,18 +8,18 @@
 import { open } from 'node:fs/promises'
 import * as v from 'valibot'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
-import { checkSecretFileMode } from '../base/files.ts'
+import { checkFileMode } from '../base/files.ts'
 import { suggestSpelling } from '../base/suggest.ts'
 import { parseYaml } from '../base/yaml.ts'
 import {
   type ConfigOption,
-  type ConfigSectionOptionDefinitions,
   type JsonType,
-  type OptionValueSchema,
-  REDACTED_SECRET_PLACEHOLDER,
-  STRING_OPTION_SCHEMA,
+  type OptionSchema,
+  REDACTED,
+  rejectValue,
+  type SectionOptions,
+  STRING_SCHEMA,
   splitCommaList,
-  throwInvalidOptionValue,
 } from './option.ts'
 import { ALL_OPTIONS } from './options.ts'
 
@@ -46,7 +46,7 @@ interface Setting {
 }
 
 /** The unparsed values of the options that are set, by option name. */
-export type RawOptionValues = ReadonlyMap<string, Setting>
+export type RawOptions = ReadonlyMap<string, Setting>
 
 const BY_NAME = new Map(ALL_OPTIONS.map((option) => [option.name, option]))
 
@@ -61,10 +61,7 @@ function toVariableName(option: string): string {
  * Merges the unparsed option values from the configuration file, the environment and the flags.
  * Later sources override earlier ones. Unknown option names are reported in `problems`.
  */
-export function collectRawOptionValues(
-  sources: ConfigSources,
-  problems: string[],
-): RawOptionValues {
+export function collectOptions(sources: ConfigSources, problems: string[]): RawOptions {
   const { host = {}, file, environment, flags } = sources
   return new Map([
     ...textSettings('host', host),
@@ -110,22 +107,22 @@ function readEnvironment(environment: RawValues, problems: string[]): RawValues 
 
 function readFileValue(
   value: unknown,
-  { redact, schema = STRING_OPTION_SCHEMA }: ConfigOption<unknown>,
+  { redact, schema = STRING_SCHEMA }: ConfigOption<unknown>,
   { path, mode }: ConfigFile,
 ): string {
-  const text = toCommandLineValue(value, schema)
+  const text = toFlagValue(value, schema)
   const hasSecret = redact !== undefined && redact(text) !== text
-  const reason = hasSecret ? checkSecretFileMode(path, mode) : undefined
-  return reason === undefined ? text : throwInvalidOptionValue(reason)
+  const reason = hasSecret ? checkFileMode(path, mode) : undefined
+  return reason === undefined ? text : rejectValue(reason)
 }
 
 /**
  * Parses the values of the given options. An invalid value is skipped, and its error is appended to
  * `problems`.
  */
-export function parseOptionValues<Part>(
-  options: ConfigSectionOptionDefinitions<Part>,
-  settings: RawOptionValues,
+export function parseOptions<Part>(
+  options: SectionOptions<Part>,
+  settings: RawOptions,
   problems: string[],
 ): Partial<Part> {
   const fields = Object.entries<ConfigOption<unknown>>(
@@ -154,7 +151,7 @@ function formatInvalidValue(
   if (text === undefined) return `${name}: ${reason}`
   if (redact === undefined && !mayHaveSecret(text)) return `${name} '${text}': ${reason}`
   // The parser's message may quote the invalid value, so quoted text is redacted.
-  return `${name}: ${reason.replace(/['"].*['"]/s, REDACTED_SECRET_PLACEHOLDER)}`
+  return `${name}: ${reason.replace(/['"].*['"]/s, REDACTED)}`
 }
 
 /**
@@ -176,7 +173,7 @@ function redactValue({ redact = String, parse }: ConfigOption<unknown>, text: st
     if (mayHaveSecret(text)) parse(text)
     return redact(text)
   } catch {
-    return REDACTED_SECRET_PLACEHOLDER
+    return REDACTED
   }
 }
 
@@ -184,7 +181,7 @@ function redactValue({ redact = String, parse }: ConfigOption<unknown>, text: st
  * Returns every unparsed value of the named options in the configuration file, the environment and
  * the flags. Secrets are not redacted, and overridden values are included.
  */
-export function listRawOptionValues(
+export function listRawOptions(
   sources: ConfigSources,
   names: readonly string[],
 ): readonly string[] {
@@ -196,7 +193,7 @@ export function listRawOptionValues(
 }
 
 /** An option's effective value and its origin, as `navstar config list` prints them. */
-export interface EffectiveOptionValue {
+export interface OptionValue {
   readonly name: string
   /** The value as it would be written on the command line, with secrets redacted. */
   readonly value: string
@@ -208,8 +205,8 @@ export interface EffectiveOptionValue {
 }
 
 /** Lists every option that is set or has a default, in the order of `--help`. */
-export function listEffectiveOptionValues(sources: ConfigSources): readonly EffectiveOptionValue[] {
-  const settings = collectRawOptionValues(sources, [])
+export function listOptions(sources: ConfigSources): readonly OptionValue[] {
+  const settings = collectOptions(sources, [])
   return ALL_OPTIONS.flatMap((option) => {
     const { name, defaultText } = option
     const setting = settings.get(name)
@@ -299,22 +296,22 @@ const TYPE_NAMES: Readonly<Record<JsonType, string>> = {
  *
  * @throws Error if the schema does not allow the value's type
  */
-export function toCommandLineValue(
+export function toFlagValue(
   value: unknown,
-  { type, enum: words, items = STRING_OPTION_SCHEMA }: OptionValueSchema,
+  { type, enum: words, items = STRING_SCHEMA }: OptionSchema,
 ): string {
   const [found, allowed] = [jsonTypeOf(value), [type].flat()]
   if (!allowed.includes(found)) {
-    if (words !== undefined) throwInvalidOptionValue(`expected one of ${words.join(', ')}`)
+    if (words !== undefined) rejectValue(`expected one of ${words.join(', ')}`)
     const isUnquoted =
       allowed.includes('string') && ['integer', 'number', 'boolean'].includes(found)
     const hint = isUnquoted ? ': put it in quotes' : ''
-    throwInvalidOptionValue(
+    rejectValue(
       `expected ${allowed.map((kind) => TYPE_NAMES[kind]).join(' or ')}, found ${TYPE_NAMES[found]}${hint}`,
     )
   }
   if (!Array.isArray(value)) return found === 'object' ? JSON.stringify(value) : String(value)
-  const parts = value.map((part) => toCommandLineValue(part, items))
+  const parts = value.map((part) => toFlagValue(part, items))
   return items.type === 'object' ? `[${parts.join(',')}]` : parts.join(',')
 }
 
@@ -322,10 +319,7 @@ export function toCommandLineValue(
  * Converts a command-line string to a value for the configuration file, for example `a,b` to `[a,
  * b]`.
  */
-export function cliArgumentToConfigValue(
-  text: string,
-  { type, items }: OptionValueSchema,
-): unknown {
+export function fromFlagValue(text: string, { type, items }: OptionSchema): unknown {
   if (type === 'integer') return Number(text)
   if (items === undefined) return text
   return items.type === 'object' ? JSON.parse(text) : splitCommaList(text)

@@ -2,26 +2,26 @@
  * The options for finding the local Mesos agent and the masters, and for authenticating to them.
  */
 import { readFileSync } from 'node:fs'
-import { MESOS_DEFAULTS, type MesosOptions, parseMesosMastersOption } from '../discovery/config.ts'
+import { MESOS_DEFAULTS, type MesosOptions, parseMasters } from '../discovery/config.ts'
 import {
-  type ConfigSectionOptionDefinitions,
-  type ConfigSectionParser,
-  defineIntegerOption,
+  integerOption,
   readCertificates,
-  readInlineOrFileSecret,
+  readSecret,
   redactSecret,
-  redactUrlCredentials,
+  redactUrl,
+  rejectValue,
   requireNonEmpty,
-  throwInvalidOptionValue,
+  type SectionOptions,
+  type SectionParser,
 } from './option.ts'
 
 type Credential = NonNullable<MesosOptions['credential']>
 
-export const MESOS_OPTIONS: ConfigSectionOptionDefinitions<MesosOptions> = {
+export const MESOS_OPTIONS: SectionOptions<MesosOptions> = {
   agentUrl: {
     name: 'mesos',
     placeholder: 'auto|URL|none',
-    redact: redactUrlCredentials,
+    redact: redactUrl,
     help: 'This node’s Mesos agent; auto: detect it; none: do not use one',
     defaultText: MESOS_DEFAULTS.agentUrl,
     parse: parseAgentUrl,
@@ -43,10 +43,10 @@ export const MESOS_OPTIONS: ConfigSectionOptionDefinitions<MesosOptions> = {
   masters: {
     name: 'masters',
     placeholder: 'zk://…|http://…|FILE',
-    redact: redactUrlCredentials,
+    redact: redactUrl,
     help: 'How to find the leading master: ZooKeeper, masters, Exhibitor or a master_list',
     example: 'zk://10.0.0.1:2181,10.0.0.2:2181/mesos',
-    parse: parseMesosMastersOption,
+    parse: parseMasters,
   },
   workDirectory: {
     name: 'mesos-work-directory',
@@ -60,19 +60,19 @@ export const MESOS_OPTIONS: ConfigSectionOptionDefinitions<MesosOptions> = {
     placeholder: 'MS',
     help: 'Interval between agent polls; when idle at least 1000, or 10000 if watched',
     defaultText: String(MESOS_DEFAULTS.pollIntervalMs),
-    ...defineIntegerOption(10, 60_000),
+    ...integerOption(10, 60_000),
   },
   maxStateBytes: {
     name: 'mesos-max-state-bytes',
     placeholder: 'BYTES',
     help: 'Maximum size of a response from the agent',
     defaultText: String(MESOS_DEFAULTS.maxStateBytes),
-    ...defineIntegerOption(1024, 2 ** 31),
+    ...integerOption(1024, 2 ** 31),
   },
 }
 
 /** The options for authenticating to Mesos by password or by token. The token takes precedence. */
-export const MESOS_CREDENTIAL_OPTIONS: ConfigSectionOptionDefinitions<{
+export const MESOS_CREDENTIAL_OPTIONS: SectionOptions<{
   password: Credential
   token: Credential
 }> = {
@@ -84,8 +84,7 @@ export const MESOS_CREDENTIAL_OPTIONS: ConfigSectionOptionDefinitions<{
     example: '/etc/navstar/mesos-credential',
     parse: (text) => {
       const [, user, password] =
-        /^([^:]+):(.*)$/s.exec(readInlineOrFileSecret(text)) ??
-        throwInvalidOptionValue('expected USER:PASSWORD')
+        /^([^:]+):(.*)$/s.exec(readSecret(text)) ?? rejectValue('expected USER:PASSWORD')
       return { kind: 'basic', user: user ?? '', password: password ?? '' }
     },
   },
@@ -96,7 +95,7 @@ export const MESOS_CREDENTIAL_OPTIONS: ConfigSectionOptionDefinitions<{
     help: 'Bearer token for Mesos; use `dcos:TOKEN` for the DC/OS format',
     example: '/etc/navstar/mesos-token',
     parse: (text) => {
-      const token = readInlineOrFileSecret(text)
+      const token = readSecret(text)
       return token.startsWith('dcos:')
         ? { kind: 'dcos', token: token.slice(5) }
         : { kind: 'bearer', token: requireNonEmpty(token) }
@@ -104,7 +103,7 @@ export const MESOS_CREDENTIAL_OPTIONS: ConfigSectionOptionDefinitions<{
   },
 }
 
-export function composeMesosOptions(read: ConfigSectionParser): MesosOptions {
+export function composeMesosOptions(read: SectionParser): MesosOptions {
   const { password, token } = read(MESOS_CREDENTIAL_OPTIONS)
   const credential = token ?? password
   return {
@@ -121,9 +120,7 @@ export function parseUser(text: string): number {
     .split('\n')
     .map((line) => line.split(':'))
   const uid = users.find(([name]) => name === text)?.[2]
-  return uid
-    ? Number(uid)
-    : throwInvalidOptionValue('expected a numeric user id, or a name from /etc/passwd')
+  return uid ? Number(uid) : rejectValue('expected a numeric user id, or a name from /etc/passwd')
 }
 
 /** Parses `auto|URL|none`. */
@@ -131,14 +128,12 @@ export function parseAgentUrl(text: string): string | undefined {
   if (text === 'none') return undefined
   if (text === 'auto') return text
   const isHttp = URL.canParse(text) && /^https?:$/.test(new URL(text).protocol)
-  return isHttp
-    ? text
-    : throwInvalidOptionValue('expected an http:// or https:// URL, auto or none')
+  return isHttp ? text : rejectValue('expected an http:// or https:// URL, auto or none')
 }
 
 function parseWorkDirectory(text: string): string | undefined {
   if (text === 'none') return undefined
   return text === 'auto' || text.startsWith('/')
     ? text
-    : throwInvalidOptionValue('expected an absolute path, auto or none')
+    : rejectValue('expected an absolute path, auto or none')
 }

@@ -4,20 +4,20 @@ import { resolve } from 'node:path'
 import type { NomadOptions } from '../discovery/config.ts'
 import { parseAgentUrl, parseUser } from './mesos-options.ts'
 import {
-  type ConfigOptionPrerequisite,
-  type ConfigSectionOptionDefinitions,
+  type Prerequisite,
   readCertificates,
-  readInlineOrFileSecret,
+  readSecret,
   redactSecret,
-  redactUrlCredentials,
-  throwInvalidOptionValue,
+  redactUrl,
+  rejectValue,
+  type SectionOptions,
 } from './option.ts'
 
-export const NOMAD_OPTIONS: ConfigSectionOptionDefinitions<NomadOptions> = {
+export const NOMAD_OPTIONS: SectionOptions<NomadOptions> = {
   url: {
     name: 'nomad',
     placeholder: 'auto|URL|none',
-    redact: redactUrlCredentials,
+    redact: redactUrl,
     help: 'This node’s Nomad client; auto: detect it; none: do not use one',
     defaultText: 'auto',
     parse: parseAgentUrl,
@@ -29,8 +29,8 @@ export const NOMAD_OPTIONS: ConfigSectionOptionDefinitions<NomadOptions> = {
     help: 'ACL token for Nomad, with read access to the agent, nodes and jobs',
     example: '/etc/navstar/nomad-token',
     parse: (text) => {
-      const token = readInlineOrFileSecret(text)
-      return /^[!-~]+$/.test(token) ? token : throwInvalidOptionValue('expected a secret id')
+      const token = readSecret(text)
+      return /^[!-~]+$/.test(token) ? token : rejectValue('expected a secret id')
     },
   },
   caPem: {
@@ -53,7 +53,7 @@ export const NOMAD_OPTIONS: ConfigSectionOptionDefinitions<NomadOptions> = {
     help: 'The private key (PEM) of nomad-cert',
     example: '/etc/navstar/global-cli-nomad-key.pem',
     parse: (path) => {
-      const pem = readInlineOrFileSecret(resolve(path))
+      const pem = readSecret(resolve(path))
       createPrivateKey(pem) // This throws if the file holds no key.
       return pem
     },
@@ -67,7 +67,7 @@ export const NOMAD_OPTIONS: ConfigSectionOptionDefinitions<NomadOptions> = {
   },
 }
 
-export const NOMAD_OPTIONS_REQUIRED_TOGETHER: readonly ConfigOptionPrerequisite[] = [
+export const NOMAD_PREREQUISITES: readonly Prerequisite[] = [
   ['nomad-cert', 'nomad-key'],
   ['nomad-key', 'nomad-cert'],
 ]

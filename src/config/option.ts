@@ -4,15 +4,15 @@
  * help text and the JSON schema.
  */
 import { readFileSync, statSync } from 'node:fs'
-import { checkSecretFileMode } from '../base/files.ts'
+import { checkFileMode } from '../base/files.ts'
 
 /** The JSON Schema type names. */
 export type JsonType = 'string' | 'integer' | 'number' | 'boolean' | 'array' | 'object' | 'null'
 
 /** The JSON schema of an option's value in the configuration file. */
-export interface OptionValueSchema {
+export interface OptionSchema {
   readonly type: JsonType | readonly JsonType[]
-  readonly items?: OptionValueSchema
+  readonly items?: OptionSchema
   readonly enum?: readonly string[]
   readonly minimum?: number
   readonly maximum?: number
@@ -33,7 +33,7 @@ export interface ConfigOption<T> {
   /** A sample command-line value, for options without a default. */
   readonly example?: string
   /** The types that the configuration file accepts for this option. Defaults to a string. */
-  readonly schema?: OptionValueSchema
+  readonly schema?: OptionSchema
   /**
    * Hides the secret in a valid value of this option. If an option has this function, its value
    * never appears in error messages.
@@ -47,7 +47,7 @@ export interface ConfigOption<T> {
  * The option definitions for one section of the configuration, such as DNS or gossip. Each key is a
  * field of that section, and its value defines the option that sets the field.
  */
-export type ConfigSectionOptionDefinitions<Part> = {
+export type SectionOptions<Part> = {
   readonly [Field in keyof Part]?: ConfigOption<Required<Part>[Field]>
 }
 
@@ -55,22 +55,20 @@ export type ConfigSectionOptionDefinitions<Part> = {
  * Parses the options of one configuration section, and returns only the fields that the operator
  * set.
  */
-export type ConfigSectionParser = <Part>(
-  options: ConfigSectionOptionDefinitions<Part>,
-) => Partial<Part>
+export type SectionParser = <Part>(options: SectionOptions<Part>) => Partial<Part>
 
 /**
  * A validation rule for the configuration: if the option named `option` is set, the option named
  * `needed` must be set too. `reason` is added to the error message.
  */
-export type ConfigOptionPrerequisite = readonly [option: string, needed: string, reason?: string]
+export type Prerequisite = readonly [option: string, needed: string, reason?: string]
 
-export const STRING_OPTION_SCHEMA: OptionValueSchema = { type: 'string' }
+export const STRING_SCHEMA: OptionSchema = { type: 'string' }
 
 /** The schema of a list option: a YAML list, or a string such as `a,b` or `none`. */
-export const LIST_OPTION_SCHEMA: OptionValueSchema = {
+export const LIST_SCHEMA: OptionSchema = {
   type: ['array', 'string'],
-  items: STRING_OPTION_SCHEMA,
+  items: STRING_SCHEMA,
 }
 
 /** Splits a comma-separated list. An empty string and `none` both yield an empty list. */
@@ -83,7 +81,7 @@ export function splitCommaList(text: string): string[] {
 }
 
 /** Returns the schema and parser for an integer option. Both bounds are inclusive. */
-export function defineIntegerOption(
+export function integerOption(
   minimum: number,
   maximum: number,
 ): Required<Pick<ConfigOption<number>, 'schema' | 'parse'>> {
@@ -94,40 +92,39 @@ export function defineIntegerOption(
       const isWithin = /^\d+$/.test(text) && number >= minimum && number <= maximum
       return isWithin
         ? number
-        : throwInvalidOptionValue(`expected a whole number from ${minimum} to ${maximum}`)
+        : rejectValue(`expected a whole number from ${minimum} to ${maximum}`)
     },
   }
 }
 
 /** Returns the placeholder, schema and parser for an option with a fixed set of values. */
-export function defineEnumOption<T extends string>(
+export function enumOption<T extends string>(
   words: readonly T[],
 ): Pick<ConfigOption<T>, 'placeholder' | 'schema' | 'parse'> {
   return {
     placeholder: words.join('|'),
     schema: { type: 'string', enum: words },
     parse: (text) =>
-      words.find((word) => word === text) ??
-      throwInvalidOptionValue(`expected one of ${words.join(', ')}`),
+      words.find((word) => word === text) ?? rejectValue(`expected one of ${words.join(', ')}`),
   }
 }
 
 /** The text that replaces a secret in messages and in support bundles. */
-export const REDACTED_SECRET_PLACEHOLDER = '(hidden)'
+export const REDACTED = '(hidden)'
 
 /**
  * Redacts the user and password of a URL. The match is greedy because a password may contain `@`.
  */
-export function redactUrlCredentials(text: string): string {
-  return text.replace(/\/\/.*@/s, `//${REDACTED_SECRET_PLACEHOLDER}@`)
+export function redactUrl(text: string): string {
+  return text.replace(/\/\/.*@/s, `//${REDACTED}@`)
 }
 
 export function requireNonEmpty(text: string): string {
-  return text === '' ? throwInvalidOptionValue('expected a value') : text
+  return text === '' ? rejectValue('expected a value') : text
 }
 
 /** Throws the error for an invalid option value. `expected` describes the valid format. */
-export function throwInvalidOptionValue(expected: string): never {
+export function rejectValue(expected: string): never {
   throw new Error(expected)
 }
 
@@ -137,15 +134,15 @@ export function throwInvalidOptionValue(expected: string): never {
  *
  * @throws Error if the file is unreadable, or if its permissions expose the secret
  */
-export function readInlineOrFileSecret(text: string): string {
+export function readSecret(text: string): string {
   if (!isPath(text)) return text
-  const reason = checkSecretFileMode(text, statSync(text).mode)
-  return reason === undefined ? readFileSync(text, 'utf8').trim() : throwInvalidOptionValue(reason)
+  const reason = checkFileMode(text, statSync(text).mode)
+  return reason === undefined ? readFileSync(text, 'utf8').trim() : rejectValue(reason)
 }
 
 /** Redacts an option value that is either a secret or the path of a file. A path is left as is. */
 export function redactSecret(text: string): string {
-  return isPath(text) ? text : REDACTED_SECRET_PLACEHOLDER
+  return isPath(text) ? text : REDACTED
 }
 
 function isPath(text: string): boolean {
@@ -159,5 +156,5 @@ function isPath(text: string): boolean {
 export function readCertificates(path: string): string {
   const text = readFileSync(path, 'utf8')
   const isPem = text.includes('-----BEGIN CERTIFICATE-----')
-  return isPem ? text : throwInvalidOptionValue('expected certificates in PEM')
+  return isPem ? text : rejectValue('expected certificates in PEM')
 }

@@ -3,13 +3,13 @@
  * balancer and DNS. `ALL_OPTIONS` combines them with the options in the `*-options.ts` files.
  */
 import { LOG_FORMATS, LOG_LEVELS, type LogFormat, type LogLevel } from '../base/log.ts'
-import { DOCKER_API_SOCKET, SERVICES_FILE } from '../discovery/config.ts'
+import { DOCKER_SOCKET, SERVICES_FILE } from '../discovery/config.ts'
 import {
   type Cname,
   DNS_PORT,
   type DnsOptions,
   type DnsUpstream,
-  WELL_KNOWN_DNS_LISTEN_ADDRESSES,
+  RESOLVER_IPS,
 } from '../dns/config.ts'
 import {
   DEFAULT_VIP_RANGES,
@@ -21,7 +21,7 @@ import { type Cidr, parseCidr, toHostPrefix } from '../model/cidr.ts'
 import { toDnsName } from '../model/dns-name.ts'
 import { parseEndpoint, parseHostName } from '../model/endpoint.ts'
 import { familyOf, type Ip, parseIp } from '../model/ip.ts'
-import { parseLocalityZone } from '../model/node.ts'
+import { parseZone } from '../model/node.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { API_OPTIONS } from './api-options.ts'
 import { GOSSIP_OPTIONS, SEED_OPTIONS } from './gossip-options.ts'
@@ -29,17 +29,17 @@ import { MESOS_CREDENTIAL_OPTIONS, MESOS_OPTIONS } from './mesos-options.ts'
 import { NOMAD_OPTIONS } from './nomad-options.ts'
 import {
   type ConfigOption,
-  type ConfigSectionOptionDefinitions,
-  defineEnumOption,
-  LIST_OPTION_SCHEMA,
+  enumOption,
+  LIST_SCHEMA,
+  rejectValue,
   requireNonEmpty,
+  type SectionOptions,
   splitCommaList,
-  throwInvalidOptionValue,
 } from './option.ts'
 import { CNI_OPTIONS, OVERLAY_OPTIONS, VTEP_OPTIONS } from './overlay-options.ts'
 
 /** Where navstar discovers tasks besides Mesos: Docker, and a YAML file of static services. */
-export interface NonMesosDiscoveryOptions {
+export interface SourceOptions {
   /** The path of Docker's API socket, or undefined if Docker discovery is disabled. */
   readonly docker: string | undefined
   /** The path of the YAML file that defines static services, or undefined if that is disabled. */
@@ -48,34 +48,33 @@ export interface NonMesosDiscoveryOptions {
   readonly sharedFrameworks?: readonly string[]
 }
 
-export const DOCKER_AND_SERVICES_FILE_OPTIONS: ConfigSectionOptionDefinitions<NonMesosDiscoveryOptions> =
-  {
-    docker: {
-      name: 'docker-host',
-      placeholder: 'SOCKET|none',
-      help: 'Docker’s or Podman’s API, if it exists; the default finds both',
-      defaultText: DOCKER_API_SOCKET,
-      parse: (text) => pathOrNone(text.replace(/^unix:\/\//, '')),
-    },
-    services: {
-      name: 'services-file',
-      placeholder: 'FILE|none',
-      help: 'A YAML file of services and their backends; it need not exist',
-      defaultText: SERVICES_FILE,
-      parse: pathOrNone,
-    },
-    sharedFrameworks: {
-      name: 'vip-frameworks',
-      placeholder: 'NAME,…',
-      help: 'Frameworks whose named VIPs any task of this node may serve, with VIP_0_FRAMEWORK',
-      example: 'marathon',
-      schema: LIST_OPTION_SCHEMA,
-      parse: splitCommaList,
-    },
-  }
+export const SOURCE_OPTIONS: SectionOptions<SourceOptions> = {
+  docker: {
+    name: 'docker-host',
+    placeholder: 'SOCKET|none',
+    help: 'Docker’s or Podman’s API, if it exists; the default finds both',
+    defaultText: DOCKER_SOCKET,
+    parse: (text) => pathOrNone(text.replace(/^unix:\/\//, '')),
+  },
+  services: {
+    name: 'services-file',
+    placeholder: 'FILE|none',
+    help: 'A YAML file of services and their backends; it need not exist',
+    defaultText: SERVICES_FILE,
+    parse: pathOrNone,
+  },
+  sharedFrameworks: {
+    name: 'vip-frameworks',
+    placeholder: 'NAME,…',
+    help: 'Frameworks whose named VIPs any task of this node may serve, with VIP_0_FRAMEWORK',
+    example: 'marathon',
+    schema: LIST_SCHEMA,
+    parse: splitCommaList,
+  },
+}
 
 /** General daemon settings: the log level, and how this node's IP address is determined. */
-export interface GeneralDaemonOptions {
+export interface GeneralOptions {
   readonly logLevel: LogLevel
   readonly logFormat: LogFormat
   readonly nodeIp?: Ip
@@ -85,13 +84,13 @@ export interface GeneralDaemonOptions {
   readonly routedClients?: readonly Cidr[]
 }
 
-export const GENERAL_DAEMON_OPTIONS: ConfigSectionOptionDefinitions<GeneralDaemonOptions> = {
+export const GENERAL_OPTIONS: SectionOptions<GeneralOptions> = {
   nodeIp: {
     name: 'ip',
     placeholder: 'ADDRESS',
     help: 'This node’s address; default: its Mesos agent’s, or the source address of its route to a seed',
     example: '10.0.0.7',
-    parse: (text) => parseIp(text) ?? throwInvalidOptionValue('expected an IP address'),
+    parse: (text) => parseIp(text) ?? rejectValue('expected an IP address'),
   },
   ipDetect: {
     name: 'ip-detect',
@@ -105,29 +104,29 @@ export const GENERAL_DAEMON_OPTIONS: ConfigSectionOptionDefinitions<GeneralDaemo
     placeholder: 'CIDR,…|none',
     help: 'Other machines that may route to VIPs and containers; default: all, but init sets none',
     example: '10.0.0.0/24,fd00::/64',
-    schema: LIST_OPTION_SCHEMA,
+    schema: LIST_SCHEMA,
     parse: parseClients,
   },
   logLevel: {
     name: 'log-level',
     help: 'Minimum severity of messages logged to standard error',
     defaultText: 'info',
-    ...defineEnumOption(LOG_LEVELS),
+    ...enumOption(LOG_LEVELS),
   },
   logFormat: {
     name: 'log-format',
     help: 'auto is text in a terminal and the journal, and otherwise JSON',
     defaultText: 'auto',
-    ...defineEnumOption(LOG_FORMATS),
+    ...enumOption(LOG_FORMATS),
   },
 }
 
-export const L4LB_OPTIONS: ConfigSectionOptionDefinitions<L4lbOptions> = {
+export const L4LB_OPTIONS: SectionOptions<L4lbOptions> = {
   dataplane: {
     name: 'dataplane',
     help: 'The dataplane; auto selects the first that this kernel supports',
     defaultText: L4LB_DEFAULTS.dataplane,
-    ...defineEnumOption(['auto', 'ebpf', 'nftables', 'ipvs'] as const),
+    ...enumOption(['auto', 'ebpf', 'nftables', 'ipvs'] as const),
   },
   cgroup: {
     name: 'cgroup',
@@ -140,7 +139,7 @@ export const L4LB_OPTIONS: ConfigSectionOptionDefinitions<L4lbOptions> = {
     name: 'bpf-namespaces',
     help: 'Where eBPF translates sockets; with host, sidecar proxies see the VIP',
     defaultText: L4LB_DEFAULTS.bpfNamespaces,
-    ...defineEnumOption(['all', 'host'] as const),
+    ...enumOption(['all', 'host'] as const),
   },
   pinDirectory: {
     name: 'bpf-pin-directory',
@@ -162,15 +161,14 @@ export const L4LB_OPTIONS: ConfigSectionOptionDefinitions<L4lbOptions> = {
     help: 'This node’s zone, e.g. a rack; VIPs can prefer backends in the client’s zone',
     example: 'rack-7',
     parse: (text) =>
-      parseLocalityZone(text) ??
-      throwInvalidOptionValue('expected at most 63 letters, digits, - _ . or /'),
+      parseZone(text) ?? rejectValue('expected at most 63 letters, digits, - _ . or /'),
   },
   ranges: {
     name: 'vip-range',
     placeholder: 'CIDR,…',
     help: 'Address ranges for named VIPs, at most one per family',
     defaultText: DEFAULT_VIP_RANGES.join(','),
-    schema: LIST_OPTION_SCHEMA,
+    schema: LIST_SCHEMA,
     parse: parseRanges,
   },
   allowed: {
@@ -178,18 +176,18 @@ export const L4LB_OPTIONS: ConfigSectionOptionDefinitions<L4lbOptions> = {
     placeholder: 'CIDR,…',
     help: 'Ranges allowed for literal VIPs; default: unused private ones (default-ipv4, default-ipv6)',
     example: '203.0.113.0/24',
-    schema: LIST_OPTION_SCHEMA,
+    schema: LIST_SCHEMA,
     parse: parseVipAllow,
   },
 }
 
-export const DNS_OPTIONS: ConfigSectionOptionDefinitions<DnsOptions> = {
+export const DNS_OPTIONS: SectionOptions<DnsOptions> = {
   listen: {
     name: 'dns-listen',
     placeholder: 'ADDRESS:PORT,…|none',
     help: 'Listen addresses for DNS',
-    defaultText: WELL_KNOWN_DNS_LISTEN_ADDRESSES.join(','),
-    schema: LIST_OPTION_SCHEMA,
+    defaultText: RESOLVER_IPS.join(','),
+    schema: LIST_SCHEMA,
     parse: parseEndpoints,
   },
   allowed: {
@@ -197,7 +195,7 @@ export const DNS_OPTIONS: ConfigSectionOptionDefinitions<DnsOptions> = {
     placeholder: 'CIDR,…',
     help: 'Other clients that may query DNS; default: only this host and its containers',
     example: '10.0.0.0/24,fd00::/64',
-    schema: LIST_OPTION_SCHEMA,
+    schema: LIST_SCHEMA,
     parse: parseCidrs,
   },
   upstreams: {
@@ -205,7 +203,7 @@ export const DNS_OPTIONS: ConfigSectionOptionDefinitions<DnsOptions> = {
     placeholder: '[NAME=]ADDRESS,…|none',
     help: 'Upstream resolvers, for all external names or per domain; default: the host’s resolvers',
     example: '10.0.0.2,corp.example=10.0.0.3',
-    schema: LIST_OPTION_SCHEMA,
+    schema: LIST_SCHEMA,
     parse: (text) => splitCommaList(text).map(parseUpstream),
   },
   cnames: {
@@ -213,7 +211,7 @@ export const DNS_OPTIONS: ConfigSectionOptionDefinitions<DnsOptions> = {
     placeholder: 'NAME=TARGET,…',
     help: 'Custom names under thisdcos.directory, and their targets',
     example: 'registry.thisdcos.directory=master.mesos',
-    schema: LIST_OPTION_SCHEMA,
+    schema: LIST_SCHEMA,
     parse: (text) => splitCommaList(text).map(parseCname),
   },
   domain: {
@@ -237,8 +235,8 @@ export const ALL_OPTIONS: readonly ConfigOption<unknown>[] = [
   MESOS_OPTIONS,
   MESOS_CREDENTIAL_OPTIONS,
   NOMAD_OPTIONS,
-  DOCKER_AND_SERVICES_FILE_OPTIONS,
-  GENERAL_DAEMON_OPTIONS,
+  SOURCE_OPTIONS,
+  GENERAL_OPTIONS,
   L4LB_OPTIONS,
   OVERLAY_OPTIONS,
   VTEP_OPTIONS,
@@ -250,7 +248,7 @@ export const ALL_OPTIONS: readonly ConfigOption<unknown>[] = [
 ].flatMap((options) => Object.values<ConfigOption<unknown>>(options))
 
 function pathOrNone(text: string): string | undefined {
-  if (text.includes('://')) return throwInvalidOptionValue('expected a path, or none')
+  if (text.includes('://')) return rejectValue('expected a path, or none')
   return text === 'none' ? undefined : requireNonEmpty(text)
 }
 
@@ -258,7 +256,7 @@ function parseEndpoints(text: string): readonly string[] {
   return splitCommaList(text).map((part) => {
     const endpoint = parseEndpoint(part, DNS_PORT)
     return endpoint === undefined
-      ? throwInvalidOptionValue(`'${part}' is not ADDRESS:PORT`)
+      ? rejectValue(`'${part}' is not ADDRESS:PORT`)
       : formatEndpoint(endpoint)
   })
 }
@@ -268,7 +266,7 @@ function parseUpstream(text: string): DnsUpstream {
   const [server = '', below = '.'] = text.split('=').toReversed()
   const name = below === '.' ? below : parseHostName(below)?.toLowerCase().replace(/\.$/, '')
   if (name !== undefined && parseEndpoint(server, DNS_PORT)) return { server, below: name }
-  return throwInvalidOptionValue(`'${text}' is not ADDRESS:PORT or NAME=ADDRESS:PORT`)
+  return rejectValue(`'${text}' is not ADDRESS:PORT or NAME=ADDRESS:PORT`)
 }
 
 /**
@@ -282,7 +280,7 @@ function parseCname(text: string): Cname {
   const isOwn = /\.thisdcos\.directory$/.test(name ?? '')
   const isTaken = /(^|\.)(l4lb|dclb|dcos|mesos|thisnode)\.thisdcos\.directory$/.test(name ?? '')
   if (name !== undefined && target !== undefined && isOwn && !isTaken) return { name, target }
-  return throwInvalidOptionValue(
+  return rejectValue(
     `'${text}' is not NAME.thisdcos.directory=TARGET, or NAME is in a generated zone`,
   )
 }
@@ -291,14 +289,14 @@ function parseCname(text: string): Cname {
 function parseDomain(text: string): string {
   const domain = text.toLowerCase().replace(/\.$/, '')
   if (!domain.includes('.') || domain.length > 120 || toDnsName(domain) !== domain)
-    return throwInvalidOptionValue('expected a domain of two or more labels, e.g. navstar.internal')
+    return rejectValue('expected a domain of two or more labels, e.g. navstar.internal')
   const reserved = /(^|\.)(local|localhost|mesos|spartan|zk|dcos\.directory|thisdcos\.\w+)$/
-  return reserved.test(domain) ? throwInvalidOptionValue('that domain is reserved') : domain
+  return reserved.test(domain) ? rejectValue('that domain is reserved') : domain
 }
 
 function parseCidrs(text: string): readonly Cidr[] {
   return splitCommaList(text).map(
-    (part) => parseCidr(part) ?? throwInvalidOptionValue(`'${part}' is not a CIDR block`),
+    (part) => parseCidr(part) ?? rejectValue(`'${part}' is not a CIDR block`),
   )
 }
 
@@ -320,5 +318,5 @@ function parseRanges(text: string): readonly Cidr[] {
   const families = new Set(ranges.map(({ base }) => familyOf(base)))
   return families.size === ranges.length
     ? ranges
-    : throwInvalidOptionValue('expected at most one block per family')
+    : rejectValue('expected at most one block per family')
 }

@@ -7,35 +7,31 @@ import { CNI_DEFAULTS, type CniOptions } from '../cni/config.ts'
 import { type Cidr, parseCidr } from '../model/cidr.ts'
 import { parseHostName } from '../model/endpoint.ts'
 import { familyOf, parseIp } from '../model/ip.ts'
-import {
-  OVERLAY_DEFAULTS,
-  type OverlayOptions,
-  parseNetworkDefinitions,
-} from '../overlay/config.ts'
+import { OVERLAY_DEFAULTS, type OverlayOptions, parseNetworks } from '../overlay/config.ts'
 import { parseZooKeeperUrl } from '../zookeeper/url.ts'
 import {
-  type ConfigSectionOptionDefinitions,
-  type ConfigSectionParser,
-  defineEnumOption,
-  defineIntegerOption,
-  LIST_OPTION_SCHEMA,
-  redactUrlCredentials,
+  enumOption,
+  integerOption,
+  LIST_SCHEMA,
+  redactUrl,
+  rejectValue,
   requireNonEmpty,
+  type SectionOptions,
+  type SectionParser,
   splitCommaList,
-  throwInvalidOptionValue,
 } from './option.ts'
 
 const HOUR_MS = 3_600_000
-const LEASE_HOURS = defineIntegerOption(1, 8760)
+const LEASE_HOURS = integerOption(1, 8760)
 
 /** The IPv4 and IPv6 ranges from which VTEP addresses are allocated. */
 type VtepRanges = Pick<OverlayOptions, 'vtepRange' | 'vtepRange6'>
 
-export const OVERLAY_OPTIONS: ConfigSectionOptionDefinitions<OverlayOptions> = {
+export const OVERLAY_OPTIONS: SectionOptions<OverlayOptions> = {
   store: {
     name: 'overlay-store',
     placeholder: 'URL|FILE|none',
-    redact: redactUrlCredentials,
+    redact: redactUrl,
     help: 'The allocation store: node://ADDRESS, zk://…/navstar, a file, mesos (DC/OS) or none',
     defaultText: 'none',
     parse: parseStore,
@@ -47,7 +43,7 @@ export const OVERLAY_OPTIONS: ConfigSectionOptionDefinitions<OverlayOptions> = {
     example: '[{"name":"web","subnets":["9.1.0.0/16/24"]}]',
     schema: { type: ['array', 'string'], items: { type: 'object' } },
     parse: (text) =>
-      parseNetworkDefinitions(JSON.parse(text.startsWith('[') ? text : readFileSync(text, 'utf8'))),
+      parseNetworks(JSON.parse(text.startsWith('[') ? text : readFileSync(text, 'utf8'))),
   },
   leaseMs: {
     name: 'overlay-lease-hours',
@@ -61,7 +57,7 @@ export const OVERLAY_OPTIONS: ConfigSectionOptionDefinitions<OverlayOptions> = {
     name: 'overlay-fast-path',
     help: 'Whether eBPF forwards between containers; auto: unless dataplane is nftables or ipvs',
     defaultText: OVERLAY_DEFAULTS.fastPath,
-    ...defineEnumOption(['auto', 'on', 'off'] as const),
+    ...enumOption(['auto', 'on', 'off'] as const),
   },
 }
 
@@ -69,18 +65,18 @@ export const OVERLAY_OPTIONS: ConfigSectionOptionDefinitions<OverlayOptions> = {
  * The option for the VTEP address ranges. It is separate from `OVERLAY_OPTIONS` because it sets two
  * fields, the IPv4 and the IPv6 range.
  */
-export const VTEP_OPTIONS: ConfigSectionOptionDefinitions<{ ranges: VtepRanges }> = {
+export const VTEP_OPTIONS: SectionOptions<{ ranges: VtepRanges }> = {
   ranges: {
     name: 'vtep-range',
     placeholder: 'CIDR,CIDR',
     help: 'Address ranges for tunnel endpoints; the same on every node',
     defaultText: '44.128.0.0/20,fd01:a::/64',
-    schema: LIST_OPTION_SCHEMA,
+    schema: LIST_SCHEMA,
     parse: parseVtepRanges,
   },
 }
 
-export const CNI_OPTIONS: ConfigSectionOptionDefinitions<CniOptions> = {
+export const CNI_OPTIONS: SectionOptions<CniOptions> = {
   socketPath: {
     name: 'cni-socket',
     placeholder: 'PATH',
@@ -97,7 +93,7 @@ export const CNI_OPTIONS: ConfigSectionOptionDefinitions<CniOptions> = {
   },
 }
 
-export function composeOverlayOptions(read: ConfigSectionParser): OverlayOptions {
+export function composeOverlayOptions(read: SectionParser): OverlayOptions {
   return {
     ...OVERLAY_DEFAULTS,
     ...read<OverlayOptions>(OVERLAY_OPTIONS),
@@ -113,18 +109,14 @@ function parseStore(text: string): OverlayOptions['store'] {
     const name = text.slice('node://'.length)
     const host = parseIp(name.replace(/^\[(.*)\]$/, '$1')) ?? parseHostName(name.toLowerCase())
     if (host !== undefined) return { kind: 'node', host }
-    return throwInvalidOptionValue(
-      'expected an IP address or a DNS name after node://, without a port',
-    )
+    return rejectValue('expected an IP address or a DNS name after node://, without a port')
   }
   if (!text.startsWith('zk://'))
-    return throwInvalidOptionValue(
-      'expected node://ADDRESS, zk://HOST:2181,…/navstar, /a/path, mesos or none',
-    )
+    return rejectValue('expected node://ADDRESS, zk://HOST:2181,…/navstar, /a/path, mesos or none')
   const parsed = parseZooKeeperUrl(text)
   return parsed.kind === 'place'
     ? { kind: 'zookeeper', ...parsed.place }
-    : throwInvalidOptionValue(parsed.problem)
+    : rejectValue(parsed.problem)
 }
 
 function parseVtepRanges(text: string): VtepRanges {
@@ -133,7 +125,5 @@ function parseVtepRanges(text: string): VtepRanges {
     ranges.find((range) => range !== undefined && familyOf(range.base) === family)
   const [vtepRange, vtepRange6] = [ofFamily(4), ofFamily(6)]
   if (ranges.length === 2 && vtepRange && vtepRange6) return { vtepRange, vtepRange6 }
-  return throwInvalidOptionValue(
-    'expected one IPv4 and one IPv6 block, e.g. 44.128.0.0/20,fd01:a::/64',
-  )
+  return rejectValue('expected one IPv4 and one IPv6 block, e.g. 44.128.0.0/20,fd01:a::/64')
 }

@@ -4,21 +4,17 @@
  */
 import * as v from 'valibot'
 import { NavstarError } from '../base/errors.ts'
-import {
-  CONNECT_STEP_KINDS,
-  type ConnectReport,
-  type ConnectRequest,
-} from '../model/connect-view.ts'
+import { CONNECT_STEPS, type ConnectReport, type ConnectRequest } from '../model/connect-view.ts'
 import { findLocalBackend, findUnresolvedBackend } from './absent-service.ts'
 import type { ConnectInputs } from './inputs.ts'
 import { destinationSchema, type Inspection, inspectBackend } from './inspection.ts'
 import { type Client, findClient, HOST_NAMESPACE } from './namespaces.ts'
 import { parseTarget } from './target.ts'
-import { UdpRefusalWatcher } from './udp-refusals.ts'
+import { RefusalWatcher } from './udp-refusals.ts'
 import { testConnection } from './walk.ts'
 
 export type { ConnectInputs, PolicyVerdict } from './inputs.ts'
-export { UdpRefusalWatcher }
+export { RefusalWatcher }
 
 /** Each test starts up to 100 short-lived threads. Readers have a limit of their own, so that they cannot lock out operators. */
 const MAX_CONCURRENT = { operator: 4, reader: 2, inspection: 64 }
@@ -33,7 +29,7 @@ const reportSchema = v.object({
   steps: v.pipe(
     v.array(
       v.object({
-        kind: v.fallback(v.picklist(CONNECT_STEP_KINDS), 'connect'),
+        kind: v.fallback(v.picklist(CONNECT_STEPS), 'connect'),
         state: v.fallback(v.picklist(['ok', 'warning', 'failed']), 'warning'),
         text: textSchema,
         durationMs: v.number(),

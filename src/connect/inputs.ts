@@ -1,7 +1,7 @@
 /** What a connection test reads from the other components. The API's routes supply it. */
 import type { Clock } from '../base/clock.ts'
 import type { Probe, ProbeResult } from '../kernel/probe.ts'
-import type { AttachedContainerInterface } from '../model/attachment.ts'
+import type { Attachment } from '../model/attachment.ts'
 import type { BackendRecord } from '../model/backend.ts'
 import type { BackendRow, NodeRow, ServiceRow } from '../model/cluster-view.ts'
 import type { Ip } from '../model/ip.ts'
@@ -23,7 +23,7 @@ export interface LocalWorkloads {
   readonly tasks: () => Iterable<Task>
   readonly backends: () => Iterable<BackendRecord>
   readonly unresolvedBackends: () => readonly UnresolvedBackend[]
-  readonly attachments: () => Iterable<AttachedContainerInterface>
+  readonly attachments: () => Iterable<Attachment>
   /** Finds a running container of Docker or Podman by name or id, even one that is no task. */
   readonly findContainer: (
     name: string,

@@ -15,7 +15,7 @@ import {
   listOwnAddresses,
   type Namespace,
 } from './namespaces.ts'
-import { listSocketsOfTask } from './task-sockets.ts'
+import { listTaskSockets } from './task-sockets.ts'
 
 const LOCAL_PROBE_TIMEOUT_MS = 700
 const MAX_LISTENERS = 32
@@ -102,7 +102,7 @@ async function readListeners(
   let others = sockets.filter((each) => each.port !== port)
   if (path === undefined) {
     // In the host's namespace, most sockets belong to other programs.
-    const own = task && expected.length === 0 ? await listSocketsOfTask(task) : undefined
+    const own = task && expected.length === 0 ? await listTaskSockets(task) : undefined
     const declared = task?.ports.filter((each) => each.protocol === protocol) ?? []
     others = others.filter(
       (each) =>

@@ -15,7 +15,7 @@ const MAX_PROCESSES = 64
 const ID_VARIABLES = /(?<=^|\0)(?:MESOS_SANDBOX|NOMAD_ALLOC_ID)=[^\0]*/g
 
 /** Returns the inodes of the task's sockets. The set is empty if no process is known to be the task's. */
-export async function listSocketsOfTask(task: Task): Promise<ReadonlySet<number>> {
+export async function listTaskSockets(task: Task): Promise<ReadonlySet<number>> {
   const inodes = new Set<number>()
   for (const pid of await listProcesses(task)) {
     const descriptors = (await readdir(`/proc/${pid}/fd`).catch(() => [])).map(Number)

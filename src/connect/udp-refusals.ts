@@ -6,7 +6,7 @@
  * **Source:** `udpNoPorts` in RFC 4113; proc_pid_net(5)
  */
 import { readFile } from 'node:fs/promises'
-import { AsyncWakeupSignal, type Clock } from '../base/clock.ts'
+import { type Clock, Wakeup } from '../base/clock.ts'
 import { listListeners } from '../kernel/listeners.ts'
 import type { BackendRecord } from '../model/backend.ts'
 import { type Ip, isIpv4, isLoopback } from '../model/ip.ts'
@@ -35,10 +35,10 @@ interface Watch {
 }
 
 /** Watches the UDP backends of this node's tasks. */
-export class UdpRefusalWatcher {
+export class RefusalWatcher {
   readonly #clock: Clock
   readonly #local: LocalWorkloads
-  readonly #wakeup = new AsyncWakeupSignal()
+  readonly #wakeup = new Wakeup()
   /** In the order in which they are sampled. */
   #watches = new Map<string, Watch>()
   #isStale = true

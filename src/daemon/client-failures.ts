@@ -1,12 +1,8 @@
 /** Gives the monitor the counters of failing clients that the load balancer, the overlay and DNS keep. */
-import type { DaemonComponents } from '../api/components.ts'
-import type { MonitorDependencies } from '../monitor/monitor.ts'
+import type { Components } from '../api/components.ts'
+import type { MonitorInputs } from '../monitor/monitor.ts'
 
-export function toClientFailureSources({
-  l4lb,
-  overlay,
-  dns,
-}: DaemonComponents): MonitorDependencies['failures'] {
+export function toFailureSources({ l4lb, overlay, dns }: Components): MonitorInputs['failures'] {
   const { dataplane, balancer } = l4lb
   return {
     onActivity: (listener) => balancer.onActivity(listener),

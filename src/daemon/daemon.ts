@@ -7,15 +7,15 @@ import { existsSync } from 'node:fs'
 import { hostname, networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import { Registry } from 'prom-client'
-import type { DaemonComponents } from '../api/components.ts'
-import { describeNodeStatus } from '../api/routes/status.ts'
-import { createApiRoutes, createPeerApiRequestHandler } from '../api/routes.ts'
+import type { Components } from '../api/components.ts'
+import { describeStatus } from '../api/routes/status.ts'
+import { apiRoutes, createPeerHandler } from '../api/routes.ts'
 import { type ApiServer, bindApiServer } from '../api/server.ts'
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import { HealthRegistry } from '../base/health.ts'
 import { VERSION } from '../base/paths.ts'
-import { StateFileWriter } from '../base/state-dir.ts'
+import { StateWriter } from '../base/state-dir.ts'
 import { assertStateSupported } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
@@ -23,17 +23,17 @@ import { listOwnPorts, listServers, toHostOptions } from '../config/addresses.ts
 import { type DaemonConfig, toDiscoveryOptions } from '../config/config.ts'
 import { applyMigrationPhase } from '../config/migration.ts'
 import {
-  forwardMesosAgentEvents,
-  getMesosMasterAddresses,
+  type Discovery,
+  forwardHints,
+  listMasterIps,
   parseUrlPort,
   readTaskHistory,
-  type ServiceDiscoveryComponent,
   startDiscovery,
   type TaskHistory,
 } from '../discovery/discovery.ts'
 import {
   type DnsComponent,
-  decodeDnsGossipPayload,
+  decodePayload,
   listResolverEndpoints,
   type OwnNames,
   publishOwnNames,
@@ -44,42 +44,42 @@ import {
 } from '../dns/dns.ts'
 import { startFirewall } from '../firewall/firewall.ts'
 import { type Gossip, PeerStateDetector, startGossip } from '../gossip/gossip.ts'
-import { HostAddressWatcher } from '../host/host.ts'
-import { OVERLAY_PIN_SUBDIRECTORY } from '../kernel/bpf.ts'
+import { HostWatcher } from '../host/host.ts'
+import { OVERLAY_PINS } from '../kernel/bpf.ts'
 import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
 import { BRIDGE_PREFIXES, readOwnLinks } from '../kernel/host-links.ts'
 import {
   type DataplaneKind,
-  decodeBackendsFromGossipRecord,
-  type L4lbDependencies,
+  type L4lbInputs,
   type LoadBalancer,
   openDataplane,
-  readAddressesForbiddenForVips,
+  parseBackends,
+  readReserved,
   selectDataplane,
   startL4lb,
-  watchAddressesForbiddenForVips,
+  watchReserved,
 } from '../l4lb/l4lb.ts'
 import { findMigrationState, Migration } from '../migration/migration.ts'
 import type { Ip } from '../model/ip.ts'
 import { describeMigration, isDcosNetExpected, isPassivePhase } from '../model/migration.ts'
-import { DrainedBackendStore, startMonitor, toPathProbes } from '../monitor/monitor.ts'
-import { widenVtepRangeIfDefault } from '../overlay/config.ts'
-import { toClientFailureSources } from './client-failures.ts'
+import { DrainStore, startMonitor, toPathProbes } from '../monitor/monitor.ts'
+import { widenVtepRange } from '../overlay/config.ts'
+import { toFailureSources } from './client-failures.ts'
 import { isHeapLarge, releaseStartupGarbage } from './heap-growth.ts'
-import { daemonMetrics, nodeHealthMetrics, registerProcessStatistics } from './metrics.ts'
+import { daemonMetrics, healthMetrics, registerProcess } from './metrics.ts'
 import { toMigratingNode } from './migration.ts'
-import type { OverlayNetworkingDependencies, OverlaySubsystemHandle } from './overlay.ts'
+import type { Networking, NetworkingInputs } from './overlay.ts'
 import { lockStateDirectory } from './state-lock.ts'
 import { watchUdpRefusals } from './udp-refusals.ts'
 
 /** The clock, random source, logger and shutdown scope that the process passes to the daemon. */
-export type DaemonProcessDependencies = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>
+export type DaemonProcess = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>
 
 /**
  * The outcome of loading the configuration, which the API reports: the effective options, and the
  * error if the daemon had to fall back to its last working configuration.
  */
-export type ConfigLoadStatus = Pick<DaemonComponents, 'settings' | 'lastReloadMs'> & {
+export type ConfigStatus = Pick<Components, 'settings' | 'lastReloadMs'> & {
   readonly refusedConfig?: () => NavstarError | undefined
   /** The options that a host receives when it joins with a token. */
   readonly sharedOptions?: Readonly<Record<string, string>>
@@ -93,10 +93,10 @@ export type ConfigLoadStatus = Pick<DaemonComponents, 'settings' | 'lastReloadMs
  *   or an error of `startGossip`
  */
 export async function startDaemon(
-  processContext: DaemonProcessDependencies,
+  processContext: DaemonProcess,
   configured: DaemonConfig,
-  loadStatus: ConfigLoadStatus,
-): Promise<DaemonComponents> {
+  loadStatus: ConfigStatus,
+): Promise<Components> {
   const ctx = await openContext(processContext, configured.gossip.stateDirectory)
   ctx.health.watch('CONFIG_REFUSED', () => loadStatus.refusedConfig?.())
   const { api, hostAddresses, config, selection, migration } = await examineHost(ctx, configured)
@@ -120,7 +120,7 @@ export async function startDaemon(
   })
   const base = { discovery, gossip, networking, reserved, hostAddresses }
   watchClusterAddresses(ctx, config, base)
-  const drains = new DrainedBackendStore(ctx)
+  const drains = new DrainStore(ctx)
   drains.followPeerDrains(gossip)
   const names = publishNames(ctx, config, base)
   const readServedNames = () => readServedVipNames(ctx, config.dns)
@@ -140,13 +140,9 @@ export async function startDaemon(
   return components
 }
 
-function readReservedAddresses(config: DaemonConfig, { links }: HostAddressWatcher) {
+function readReservedAddresses(config: DaemonConfig, { links }: HostWatcher) {
   const options = { ...config.l4lb, ownPorts: listOwnPorts(config) }
-  return readAddressesForbiddenForVips(
-    options,
-    config.gossip.listen.port,
-    links.snapshot.rows.values(),
-  )
+  return readReserved(options, config.gossip.listen.port, links.snapshot.rows.values())
 }
 
 /** Keeps the cluster's infrastructure out of reach of tenants and of navstar's own ranges. */
@@ -157,12 +153,12 @@ function watchClusterAddresses(
 ): void {
   const { dns, overlay } = config
   const networks = networking.topology?.networks
-  watchAddressesForbiddenForVips(ctx, reserved.ranges, {
+  watchReserved(ctx, reserved.ranges, {
     members: gossip.members,
     links: hostAddresses.links,
     masters: watchMasterAddresses(ctx.scope, gossip.records),
     networks,
-    vtepRanges: [widenVtepRangeIfDefault(overlay), overlay.vtepRange6],
+    vtepRanges: [widenVtepRange(overlay), overlay.vtepRange6],
     resolvers: [...dns.listen, ...(dns.upstreams ?? []).map(({ server }) => server)],
     listServers: () =>
       listServers(
@@ -184,7 +180,7 @@ function publishNames(
     nodeIp,
     hostName: hostname(),
     agentPort: () => parseUrlPort(mesos.url),
-    masters: () => masters && getMesosMasterAddresses(masters),
+    masters: () => masters && listMasterIps(masters),
     addressPolicy: reserved.policy,
     domain: config.dns.domain,
   })
@@ -199,7 +195,7 @@ async function examineHost(ctx: DaemonContext, configured: DaemonConfig) {
   if (state?.phase === 'blocked') ctx.log.error(describeMigration(state))
   const inPhase = applyMigrationPhase(configured, state?.phase)
   const api = await bindApiServer(ctx, inPhase.api)
-  const hostAddresses = await HostAddressWatcher.open(ctx, toHostOptions(inPhase))
+  const hostAddresses = await HostWatcher.open(ctx, toHostOptions(inPhase))
   const config = { ...inPhase, l4lb: { ...inPhase.l4lb, rangesInUse: hostAddresses.inUse } }
   const selection = await chooseDataplane(ctx, config)
   const hasNftables = selection.probes.some(({ kind, isUsable }) => kind === 'nftables' && isUsable)
@@ -212,17 +208,14 @@ async function examineHost(ctx: DaemonContext, configured: DaemonConfig) {
  * Locks the state directory and builds the daemon's context, with a metrics registry and a writer
  * for state files.
  */
-async function openContext(
-  process: DaemonProcessDependencies,
-  stateDirectory: string,
-): Promise<DaemonContext> {
+async function openContext(process: DaemonProcess, stateDirectory: string): Promise<DaemonContext> {
   const { clock, random, log, scope } = process
   await lockStateDirectory(process, stateDirectory)
   assertStateSupported(stateDirectory)
   const registry = new Registry()
-  registerProcessStatistics(registry, clock.wallMs())
+  registerProcess(registry, clock.wallMs())
   const health = new HealthRegistry(process)
-  const state = new StateFileWriter(process)
+  const state = new StateWriter(process)
   health.watch('STATE_UNWRITABLE', () => state.problems())
   return { clock, random, log, health, scope, registry, stateDirectory, state }
 }
@@ -249,7 +242,7 @@ async function joinAndOpenDataplane(
   ctx: DaemonContext,
   config: DaemonConfig,
   kind: DataplaneKind,
-  loadStatus: ConfigLoadStatus,
+  loadStatus: ConfigStatus,
 ) {
   let readNodeIp: (() => Ip | undefined) | undefined
   const options = { options: config.l4lb, nodeIp: () => readNodeIp?.(), log: ctx.log }
@@ -273,7 +266,7 @@ async function joinAndOpenDataplane(
 async function joinCluster(
   ctx: DaemonContext,
   config: DaemonConfig,
-  { sharedOptions }: ConfigLoadStatus,
+  { sharedOptions }: ConfigStatus,
 ) {
   const peerState = new PeerStateDetector(
     config.overlay.store?.kind === 'mesos' || isDcosNetExpected(config.l4lb.migration),
@@ -291,12 +284,12 @@ async function joinCluster(
     verifySignature: verifyEd25519InAddon,
   })
   peerState.watchMembers(ctx, gossip)
-  forwardMesosAgentEvents(ctx, discovery, gossip)
+  forwardHints(ctx, discovery, gossip)
   const publish = (l4lb: LoadBalancer, components: readonly (Publisher | undefined)[]): void => {
     const hadKernelState = hadTunnels || l4lb.inherited.hadServices
     const evidence = {
-      decodeBackends: decodeBackendsFromGossipRecord,
-      decodeNames: decodeDnsGossipPayload,
+      decodeBackends: parseBackends,
+      decodeNames: decodePayload,
       hasUnexplainedLocalBackends: () => l4lb.inherited.hasUnexplainedLocalBackends(),
     }
     void readTaskHistory(gossip, evidence, hadKernelState).then(taskHistory.resolve)
@@ -317,12 +310,12 @@ interface Publisher {
 async function startOverlayIfNeeded(
   ctx: DaemonContext,
   config: DaemonConfig,
-  dependencies: OverlayNetworkingDependencies,
-): Promise<OverlaySubsystemHandle> {
-  const hasFastPath = existsSync(join(config.l4lb.pinDirectory, OVERLAY_PIN_SUBDIRECTORY))
+  dependencies: NetworkingInputs,
+): Promise<Networking> {
+  const hasFastPath = existsSync(join(config.l4lb.pinDirectory, OVERLAY_PINS))
   if (config.overlay.store === undefined && !hasFastPath) return { records: [] }
-  const { startOverlayNetworking } = await import('./overlay.ts')
-  return startOverlayNetworking(ctx, config, dependencies)
+  const { startNetworking } = await import('./overlay.ts')
+  return startNetworking(ctx, config, dependencies)
 }
 
 /**
@@ -365,7 +358,7 @@ async function startHostFirewall(
     links: hostAddresses.links,
     members: gossip.members,
     probes: networks && {
-      vtepRange: widenVtepRangeIfDefault(config.overlay),
+      vtepRange: widenVtepRange(config.overlay),
       port: config.gossip.listen.port,
     },
     routedClients: config.routedClients,
@@ -382,13 +375,13 @@ async function startHostFirewall(
 }
 
 interface StartedComponents {
-  readonly discovery: ServiceDiscoveryComponent
+  readonly discovery: Discovery
   readonly gossip: Gossip
-  readonly networking: OverlaySubsystemHandle
-  readonly reserved: L4lbDependencies['reserved']
+  readonly networking: Networking
+  readonly reserved: L4lbInputs['reserved']
   readonly l4lb: LoadBalancer
   readonly dns: DnsComponent
-  readonly hostAddresses: HostAddressWatcher
+  readonly hostAddresses: HostWatcher
 }
 
 type BaseComponents = Omit<StartedComponents, 'l4lb' | 'dns'>
@@ -397,9 +390,9 @@ type BaseComponents = Omit<StartedComponents, 'l4lb' | 'dns'>
 function toDaemonComponents(
   { clock, state, health }: DaemonContext,
   config: DaemonConfig,
-  { settings, lastReloadMs }: ConfigLoadStatus,
+  { settings, lastReloadMs }: ConfigStatus,
   { discovery, gossip, networking, reserved, l4lb, dns, hostAddresses }: StartedComponents,
-): DaemonComponents {
+): Components {
   return {
     clock,
     state,
@@ -423,7 +416,7 @@ function toDaemonComponents(
 function startMonitorAndServeApi(
   ctx: DaemonContext,
   api: ApiServer,
-  { components: started, drains }: { components: DaemonComponents; drains: DrainedBackendStore },
+  { components: started, drains }: { components: Components; drains: DrainStore },
 ): void {
   const components = {
     ...started,
@@ -437,7 +430,7 @@ function startMonitorAndServeApi(
     version: VERSION,
     dataplane: l4lb.dataplane.kind,
   })
-  const read = createPeerApiRequestHandler(components)
+  const read = createPeerHandler(components)
   const workloads = () => ({
     tasks: components.discovery.tasks.snapshot.rows.values(),
     containers: components.discovery.docker.mirrors.flatMap(({ running }) => running),
@@ -445,7 +438,7 @@ function startMonitorAndServeApi(
       all.map(({ address }) => address),
     ),
   })
-  const failures = toClientFailureSources(components)
+  const failures = toFailureSources(components)
   const paths = toPathProbes(components.topology)
   const monitor = startMonitor(ctx, {
     gossip,
@@ -458,6 +451,6 @@ function startMonitorAndServeApi(
     read,
   })
   ctx.scope.defer(components.discovery.tasks.onChange(() => monitor.reporter.refresh()))
-  nodeHealthMetrics(ctx.registry, () => describeNodeStatus(components))
-  api.serve(createApiRoutes(components, monitor))
+  healthMetrics(ctx.registry, () => describeStatus(components))
+  api.serve(apiRoutes(components, monitor))
 }

@@ -4,15 +4,15 @@ import { readFile } from 'node:fs/promises'
 import type { Registry } from 'prom-client'
 import { evaluateNodeHealth } from '../api/routes/health.ts'
 import type { StatusView } from '../api/routes/status-view.ts'
-import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
+import { defineScraped, type ScrapedMetric } from '../base/metrics.ts'
 
 export function daemonMetrics(registry: Registry): void {
-  defineScrapeTimeMetrics(registry, CONNTRACK_METRICS, readConntrackUsage)
+  defineScraped(registry, CONNTRACK_METRICS, readConntrackUsage)
 }
 
 const CHECK_EXIT_CODES = { ok: 0, warning: 1, critical: 2 }
 
-const HEALTH_METRICS: Readonly<Record<string, MetricComputedOnScrape<StatusView>>> = {
+const HEALTH_METRICS: Readonly<Record<string, ScrapedMetric<StatusView>>> = {
   navstar_daemon_problems: {
     help: 'The current problems of this node, as navstar status lists them',
     labels: ['code', 'part', 'severity'],
@@ -28,8 +28,8 @@ const HEALTH_METRICS: Readonly<Record<string, MetricComputedOnScrape<StatusView>
 }
 
 /** Registers the verdict of `navstar status` and `navstar check`. Each scrape calls `evaluate`. */
-export function nodeHealthMetrics(registry: Registry, evaluate?: () => Promise<StatusView>): void {
-  defineScrapeTimeMetrics(registry, HEALTH_METRICS, async () => evaluate?.())
+export function healthMetrics(registry: Registry, evaluate?: () => Promise<StatusView>): void {
+  defineScraped(registry, HEALTH_METRICS, async () => evaluate?.())
 }
 
 interface ConntrackUsage {
@@ -37,7 +37,7 @@ interface ConntrackUsage {
   readonly max: number
 }
 
-const CONNTRACK_METRICS: Readonly<Record<string, MetricComputedOnScrape<ConntrackUsage>>> = {
+const CONNTRACK_METRICS: Readonly<Record<string, ScrapedMetric<ConntrackUsage>>> = {
   navstar_daemon_conntrack_entries: {
     help: 'Connections that the kernel tracks in the network namespace of the host',
     valuesOf: ({ count }) => [[[], count]],
@@ -62,7 +62,7 @@ function readConntrackUsage(): Promise<ConntrackUsage | undefined> {
  * Registers the standard process metrics. prom-client's default metrics are not used, because they
  * cost more to collect and three of them violate Prometheus' naming rules.
  */
-export function registerProcessStatistics(registry: Registry, startWallMs: number): void {
+export function registerProcess(registry: Registry, startWallMs: number): void {
   const metric = (help: string, read: (memory: NodeJS.MemoryUsage) => number) => ({
     help,
     valuesOf: (memory: NodeJS.MemoryUsage) => [[[], read(memory)] as const],
@@ -83,5 +83,5 @@ export function registerProcessStatistics(registry: Registry, startWallMs: numbe
       ({ heapUsed }) => heapUsed,
     ),
   }
-  defineScrapeTimeMetrics(registry, metrics, async () => process.memoryUsage())
+  defineScraped(registry, metrics, async () => process.memoryUsage())
 }

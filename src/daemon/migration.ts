@@ -1,9 +1,9 @@
 /** Lets a migration from dcos-net read the components. */
 
-import type { DaemonComponents } from '../api/components.ts'
+import type { Components } from '../api/components.ts'
 import type { DaemonConfig } from '../config/config.ts'
-import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
-import { decodeDnsRecords, listHostResolverAddresses } from '../dns/dns.ts'
+import { DNS_PORT, RESOLVER_IPS } from '../dns/config.ts'
+import { decodeDnsRecords, listHostResolvers } from '../dns/dns.ts'
 import type { MigratingNode } from '../migration/migration.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { type Ip, isIpv4, parseIp } from '../model/ip.ts'
@@ -13,7 +13,7 @@ const CLUSTER_NAME = /\.(zk|mesos|thisdcos\.directory)\.?([:,/]|$)/
 
 /** @param configured the operator's configuration, before `applyMigrationPhase` */
 export function toMigratingNode(
-  components: DaemonComponents,
+  components: Components,
   configured: DaemonConfig,
   hasNftables: boolean,
 ): MigratingNode {
@@ -52,8 +52,8 @@ export function toMigratingNode(
     listUpstreams: async (domain) => {
       if (domain !== '.') return listServers(domain.toLowerCase().replace(/\.$/, ''))
       if (listServers('.').length > 0) return listServers('.')
-      const isOutside = (address: Ip) => !WELL_KNOWN_DNS_LISTEN_ADDRESSES.includes(address)
-      return (await listHostResolverAddresses(dns)).filter(isOutside)
+      const isOutside = (address: Ip) => !RESOLVER_IPS.includes(address)
+      return (await listHostResolvers(dns)).filter(isOutside)
     },
     listensAt: (address) =>
       dns.listen.some((text) => {
@@ -69,7 +69,7 @@ export function toMigratingNode(
 }
 
 async function findPending(
-  { config, l4lb, dns, zones, topology }: DaemonComponents,
+  { config, l4lb, dns, zones, topology }: Components,
   hasNftables: boolean,
 ): Promise<string | undefined> {
   const phase = config.dns.migration

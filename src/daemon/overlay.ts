@@ -16,18 +16,18 @@ import { dockerIpamDriverNameOf } from '../cni/config.ts'
 import { parseDnsAddresses } from '../config/addresses.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import {
-  type ContainerTaskSource,
-  DockerNetworkKeeper,
+  type DockerSource,
   isOnBridge,
-  type LocalMesosAgent,
+  type LocalAgent,
   type MasterWatcher,
-  pollDcosOverlayAllocations,
+  NetworkKeeper,
+  pollDcosOverlay,
 } from '../discovery/discovery.ts'
 import type { Gossip } from '../gossip/gossip.ts'
-import type { TenantAddressPolicy } from '../l4lb/l4lb.ts'
+import type { AddressPolicy } from '../l4lb/l4lb.ts'
 import { toHostPrefix } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
-import { widenVtepRangeIfDefault } from '../overlay/config.ts'
+import { widenVtepRange } from '../overlay/config.ts'
 import {
   type HostConstraints,
   type Overlay,
@@ -36,21 +36,21 @@ import {
   startOverlay,
 } from '../overlay/overlay.ts'
 
-export interface OverlayNetworkingDependencies {
+export interface NetworkingInputs {
   readonly gossip: Gossip
-  readonly mesos: LocalMesosAgent
-  readonly docker: ContainerTaskSource
+  readonly mesos: LocalAgent
+  readonly docker: DockerSource
   /** Tracks the Mesos masters. Undefined if `--masters` is not set. */
   readonly masters: MasterWatcher | undefined
   readonly nodeIp: () => Ip | undefined
   readonly host: HostConstraints
   /** True while dcos-net runs on this host and owns the VXLAN device. */
   readonly isStandby: boolean
-  readonly tenantPolicy: Pick<TenantAddressPolicy, 'portMappingRefusalOf' | 'serverAt' | 'onChange'>
+  readonly tenantPolicy: Pick<AddressPolicy, 'portMappingRefusalOf' | 'serverAt' | 'onChange'>
 }
 
 /** The result of starting overlay networking on this node, in any mode. */
-export interface OverlaySubsystemHandle {
+export interface Networking {
   /**
    * The overlay network component. Absent if overlay networks are disabled, or if DC/OS' Mesos
    * modules allocate the subnets.
@@ -69,11 +69,11 @@ export interface OverlaySubsystemHandle {
  *
  * @throws NavstarError `CNI_BIND_FAILED`, `CONFIG_INVALID`, `NATIVE_MISSING`
  */
-export async function startOverlayNetworking(
+export async function startNetworking(
   ctx: DaemonContext,
   config: DaemonConfig,
-  dependencies: OverlayNetworkingDependencies,
-): Promise<OverlaySubsystemHandle> {
+  dependencies: NetworkingInputs,
+): Promise<Networking> {
   const { gossip, nodeIp, tenantPolicy, host } = dependencies
   const { store } = config.overlay
   if (dependencies.isStandby && store?.kind !== 'mesos') return { records: [] }
@@ -108,11 +108,11 @@ export async function startOverlayNetworking(
   const { ownSubnets: leases, vteps } = overlay.allocation
   const { dockerSocketPath } = config.cni
   const driver = dockerSocketPath ? dockerIpamDriverNameOf(dockerSocketPath) : undefined
-  const dockerNetworks = new DockerNetworkKeeper(ctx, driver, {
+  const dockerNetworks = new NetworkKeeper(ctx, driver, {
     docker: dependencies.docker,
     networks: overlay.networks.table,
     ownSubnets: leases,
-    vtepRanges: [widenVtepRangeIfDefault(config.overlay), config.overlay.vtepRange6],
+    vtepRanges: [widenVtepRange(config.overlay), config.overlay.vtepRange6],
     addresses,
   })
   const releaseIfAbandoned = (address: Ip) => dockerNetworks.releaseIfAbandoned(address)
@@ -135,9 +135,9 @@ export async function startOverlayNetworking(
 async function startWithDcosModules(
   ctx: DaemonContext,
   config: DaemonConfig,
-  { gossip, mesos, masters, nodeIp, tenantPolicy, host, isStandby }: OverlayNetworkingDependencies,
-): Promise<OverlaySubsystemHandle> {
-  const { own, all } = pollDcosOverlayAllocations(ctx, config.mesos, { mesos, masters, nodeIp })
+  { gossip, mesos, masters, nodeIp, tenantPolicy, host, isStandby }: NetworkingInputs,
+): Promise<Networking> {
+  const { own, all } = pollDcosOverlay(ctx, config.mesos, { mesos, masters, nodeIp })
   if (own === undefined) {
     const cause = 'overlay-store mesos requires a Mesos agent or master: set mesos or masters'
     throw new NavstarError('CONFIG_INVALID', { attempt: 'watch the DC/OS overlay modules', cause })

@@ -1,16 +1,16 @@
 /** Watches this node's UDP backends for refused datagrams, and describes them as a problem of the node. */
-import type { DaemonComponents } from '../api/components.ts'
-import { toLocalWorkloads } from '../api/routes/connect.ts'
+import type { Components } from '../api/components.ts'
+import { toWorkloads } from '../api/routes/connect.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { formatList } from '../base/text.ts'
-import { UdpRefusalWatcher } from '../connect/connect.ts'
+import { RefusalWatcher } from '../connect/connect.ts'
 import { serviceIdOfBackend } from '../monitor/monitor.ts'
 
 export function watchUdpRefusals(
   { clock, scope, health }: DaemonContext,
-  components: DaemonComponents,
+  components: Components,
 ): void {
-  const watcher = new UdpRefusalWatcher(clock, toLocalWorkloads(components))
+  const watcher = new RefusalWatcher(clock, toWorkloads(components))
   scope.defer(components.l4lb.localBackends.onChange(() => watcher.refresh()))
   scope.run((signal) => watcher.run(() => health.notify(), signal))
   health.watch('UDP_PORT_CLOSED', () => {

@@ -38,7 +38,7 @@ export interface NomadOptions {
 }
 
 /** The default port of Nomad's HTTP API. */
-export const DEFAULT_NOMAD_PORT: Port = 4646 as Port
+export const NOMAD_PORT: Port = 4646 as Port
 
 /** Inputs for choosing the node IP. */
 export interface NodeIpOptions {
@@ -62,9 +62,9 @@ export interface NodeIpOptions {
 }
 
 /** The default path of Docker's API socket. */
-export const DOCKER_API_SOCKET = '/var/run/docker.sock'
+export const DOCKER_SOCKET = '/var/run/docker.sock'
 /** The API socket of root's Podman. It is read too, unless `docker-host` names another socket. */
-export const PODMAN_API_SOCKET = '/run/podman/podman.sock'
+export const PODMAN_SOCKET = '/run/podman/podman.sock'
 
 /** The default path of the services file. */
 export const SERVICES_FILE = '/etc/navstar/services.yaml'
@@ -79,7 +79,7 @@ export type MesosCredential =
  * How the leading Mesos master is found, as parsed from `--masters`: through ZooKeeper, through
  * Exhibitor, from a list of addresses, or from a file.
  */
-export type MasterDiscoveryMethod =
+export type MasterSource =
   /** `path` is the znode under which the masters register, for example `/mesos`. */
   | ({ readonly kind: 'zookeeper' } & ZooKeeperUrl)
   | {
@@ -121,7 +121,7 @@ export interface MesosOptions {
   /** CA certificates (PEM) for the agent and the masters. The default is Node.js' trust store. */
   readonly caPem?: string
   /** Where to find the Mesos masters. If absent, this node does not contact them. */
-  readonly masters?: MasterDiscoveryMethod
+  readonly masters?: MasterSource
   /**
    * The Mesos agent's `--work_dir` as this process sees it, or `auto` to read it from the agent's
    * flags. The directory is watched with inotify to detect task changes; undefined disables that.
@@ -152,13 +152,13 @@ export const MESOS_DEFAULTS: MesosOptions & { readonly agentUrl: string } = Obje
 })
 
 /** The default port of a Mesos agent. **Source:** Apache Mesos `SlaveInfo.port` */
-export const DEFAULT_AGENT_PORT: Port = 5051 as Port
+export const AGENT_PORT: Port = 5051 as Port
 
 /** The Mesos agent URL that `--mesos auto` uses until it has detected the real one. */
-export const DEFAULT_AGENT_URL: string = `http://127.0.0.1:${DEFAULT_AGENT_PORT}`
+export const DEFAULT_AGENT_URL: string = `http://127.0.0.1:${AGENT_PORT}`
 
 /** The default port of a Mesos master. **Source:** Apache Mesos `MasterInfo.port` */
-export const DEFAULT_MASTER_PORT: Port = 5050 as Port
+export const MASTER_PORT: Port = 5050 as Port
 
 /**
  * Formats a master's URL, always with the port: `http://10.0.0.1:5050`, `https://[fd01::1]:443`.
@@ -179,7 +179,7 @@ const EXPECTED =
  *
  * @throws Error with a message that describes the problem and never contains a password
  */
-export function parseMesosMastersOption(text: string): MasterDiscoveryMethod {
+export function parseMasters(text: string): MasterSource {
   const trimmed = text.trim()
   if (trimmed.startsWith('zk://')) {
     const parsed = parseZooKeeperUrl(trimmed)
@@ -192,12 +192,12 @@ export function parseMesosMastersOption(text: string): MasterDiscoveryMethod {
   return { kind: 'file', path }
 }
 
-function parseUrls(text: string): MasterDiscoveryMethod {
+function parseUrls(text: string): MasterSource {
   const exhibitor = URL.canParse(text) ? new URL(text) : undefined
   if (exhibitor?.pathname.includes('/exhibitor/') === true) return parseExhibitorUrl(exhibitor)
   const masters = text.split(',').map((part, index) => {
     const [, scheme, host = ''] = /^(https?):\/\/([^/?#]+)\/?$/.exec(part.trim()) ?? []
-    const endpoint = parseHostPort(host, DEFAULT_MASTER_PORT)
+    const endpoint = parseHostPort(host, MASTER_PORT)
     if (endpoint === undefined)
       throw new Error(`master ${index + 1} is not of the form http://HOST:PORT`)
     return formatMasterUrl(endpoint, scheme === 'https')
@@ -205,7 +205,7 @@ function parseUrls(text: string): MasterDiscoveryMethod {
   return { kind: 'addresses', masters }
 }
 
-function parseExhibitorUrl(url: URL): MasterDiscoveryMethod {
+function parseExhibitorUrl(url: URL): MasterSource {
   const path = url.hash === '' ? '/mesos' : url.hash.slice(1)
   if (!isZnodePath(path)) throw new Error(`'${path}' is not a valid ZooKeeper path`)
   if (url.username !== '' || url.password !== '')

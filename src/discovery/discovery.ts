@@ -12,64 +12,59 @@ import { openStateFile } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
 import type { Ip } from '../model/ip.ts'
-import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
+import { RECORD_KINDS } from '../model/record.ts'
 import type { ReportedTask, Task, TaskKey, TaskSourceName } from '../model/task.ts'
 import { parseTask } from '../model/vip-binding.ts'
 import type { DiscoveryOptions } from './config.ts'
-import { type ContainerTaskSource, startDockerDiscovery } from './docker/docker.ts'
+import { type DockerSource, watchDocker } from './docker/docker.ts'
 import { withPortTargets } from './docker/published-ports.ts'
-import { type ServicesFileSource, watchServicesFile } from './file/file.ts'
-import { LostTaskRecovery, type TaskHistory } from './lost-tasks.ts'
+import { type FileSource, watchServicesFile } from './file/file.ts'
+import { type TaskHistory, TaskRecovery } from './lost-tasks.ts'
 import type { AgentEvent } from './mesos/master/events.ts'
-import {
-  type LocalMesosAgent,
-  type MasterWatcher,
-  startMesosAgentPolling,
-  watchLeadingMesosMaster,
-} from './mesos/mesos.ts'
+import { type LocalAgent, type MasterWatcher, watchAgent, watchLeader } from './mesos/mesos.ts'
 import { discoveryMetrics } from './metrics.ts'
 import { watchNodeIp } from './node-ip.ts'
-import { NomadTaskSource } from './nomad/nomad.ts'
+import { NomadSource } from './nomad/nomad.ts'
 import { watchMasters, watchSource } from './problems.ts'
-import type { DiscoveryContext, TaskSource } from './source.ts'
+import type { SourceContext, TaskSource } from './source.ts'
 
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
 export { isEngineDown } from './docker/api.ts'
-export type { ContainerTaskSource } from './docker/docker.ts'
+export type { DockerSource } from './docker/docker.ts'
 export type { EngineSnapshot } from './docker/engine.ts'
 export {
-  DockerNetworkKeeper,
   dockerNetworksMarkerPath,
   isOnBridge,
+  NetworkKeeper,
   readOverlayBridges,
 } from './docker/network-keeper.ts'
 export {
-  applyDockerNetworkChange,
-  type DockerNetworkChange,
+  applyNetworkChange,
+  type NetworkChange,
   type OverlayBridge,
   planDockerNetworks,
-  readEngineSnapshot,
+  readEngine,
 } from './docker/networks.ts'
-export { type DockerResolverUsers, readDockerResolverUsers } from './docker/resolver-users.ts'
+export { type ResolverUsers, readResolverUsers } from './docker/resolver-users.ts'
 export { checkServicesFile } from './file/file.ts'
 export type { TaskHistory } from './lost-tasks.ts'
-export { getMesosMasterAddresses, parseUrlPort } from './mesos/addresses.ts'
-export { findLocalAgentUrl, readMesosAgentConfigFiles } from './mesos/agent/locate.ts'
+export { listMasterIps, parseUrlPort } from './mesos/addresses.ts'
+export { findAgentUrl, readAgentFiles } from './mesos/agent/locate.ts'
 export {
-  AGENT_SYSTEMD_UNIT_NAMES,
-  findAgentSystemdUnit,
+  AGENT_UNITS,
+  findAgentUnit,
 } from './mesos/agent/work-dir.ts'
-export { forwardMesosAgentEvents } from './mesos/hints.ts'
+export { forwardHints } from './mesos/hints.ts'
 export type { AgentEvent } from './mesos/master/events.ts'
 export type {
-  LocalMesosAgent,
+  LocalAgent,
+  MasterStatus,
   MasterWatcher,
-  MesosMasterConnectionStatus,
 } from './mesos/mesos.ts'
-export { pollDcosOverlayAllocations } from './mesos/mesos.ts'
-export { findSourceAddress, runIpDetectScript } from './node-ip.ts'
+export { pollDcosOverlay } from './mesos/mesos.ts'
+export { findSourceAddress, runIpDetect } from './node-ip.ts'
 export { readNomadCniDirectories } from './nomad/api.ts'
-export type { TaskSource, TaskSourceStatus } from './source.ts'
+export type { SourceStatus, TaskSource } from './source.ts'
 export { readTaskHistory } from './task-history.ts'
 
 /** The tasks that run on this node, and their sources. */
@@ -78,16 +73,16 @@ interface LocalTaskSources {
   readonly tasks: Table<TaskKey, Task>
   /** The four sources below. */
   readonly sources: readonly TaskSource[]
-  readonly mesos: LocalMesosAgent
-  readonly nomad: NomadTaskSource
-  readonly docker: ContainerTaskSource
-  readonly services: ServicesFileSource
+  readonly mesos: LocalAgent
+  readonly nomad: NomadSource
+  readonly docker: DockerSource
+  readonly services: FileSource
   /** Returns this node's IP address, or undefined until it is known. It can change at run time. */
   readonly nodeIp: () => Ip | undefined
 }
 
 /** The running service discovery: this node's tasks, and its view of the Mesos masters. */
-export interface ServiceDiscoveryComponent extends LocalTaskSources {
+export interface Discovery extends LocalTaskSources {
   readonly records: readonly RecordSource[]
   /** Tracks the leading Mesos master. Undefined if `--masters` is not set. */
   readonly masters: MasterWatcher | undefined
@@ -105,31 +100,30 @@ export interface ServiceDiscoveryComponent extends LocalTaskSources {
  * and has no saved tasks counts as empty.
  */
 export async function startDiscovery(
-  ctx: DiscoveryContext,
+  ctx: SourceContext,
   options: DiscoveryOptions,
   history?: Promise<TaskHistory>,
-): Promise<ServiceDiscoveryComponent> {
+): Promise<Discovery> {
   const local = await startTaskSources(ctx, options, history)
   const { sources } = local
   const listeners: ((event: AgentEvent) => void)[] = []
-  const masters = watchLeadingMesosMaster(ctx, options.mesos, (event) => {
+  const masters = watchLeader(ctx, options.mesos, (event) => {
     for (const listener of listeners) listener(event)
   })
   for (const source of sources) watchSource(ctx.health, source)
   if (masters) watchMasters(ctx.health, masters)
   discoveryMetrics(ctx.registry, { sources, masters, clock: ctx.clock })
-  const onAgentEvent: ServiceDiscoveryComponent['onAgentEvent'] = (listener) =>
-    void listeners.push(listener)
-  const records = [{ kinds: [GOSSIP_RECORD_KINDS.facts], records: local.mesos.records }]
+  const onAgentEvent: Discovery['onAgentEvent'] = (listener) => void listeners.push(listener)
+  const records = [{ kinds: [RECORD_KINDS.facts], records: local.mesos.records }]
   return { ...local, records, masters, onAgentEvent }
 }
 
 async function startTaskSources(
-  ctx: DiscoveryContext,
+  ctx: SourceContext,
   options: DiscoveryOptions,
   history: Promise<TaskHistory> | undefined,
 ): Promise<LocalTaskSources> {
-  const recovery = new LostTaskRecovery()
+  const recovery = new TaskRecovery()
   const files = new Map(
     SAVED_SOURCES.map((name) => [name as TaskSourceName, openSavedTasks(ctx, name)]),
   )
@@ -139,9 +133,9 @@ async function startTaskSources(
   })
   let knownIp: Ip | undefined
   const readLinks = async () => options.readLinks?.(knownIp) ?? []
-  const mesos = startMesosAgentPolling(ctx, options.mesos, pastOf('mesos'))
-  const nomad = new NomadTaskSource(ctx, options.nomad, pastOf('nomad'))
-  const docker = startDockerDiscovery(ctx, options.dockerSocketPath, {
+  const mesos = watchAgent(ctx, options.mesos, pastOf('mesos'))
+  const nomad = new NomadSource(ctx, options.nomad, pastOf('nomad'))
+  const docker = watchDocker(ctx, options.dockerSocketPath, {
     ...pastOf('docker'),
     readLinks,
   })
@@ -228,7 +222,7 @@ function isReportedByNomad(container: ReportedTask, nomad: TaskSource): boolean 
 const SAVED_SOURCES = ['mesos', 'nomad', 'docker'] as const
 
 /** `tasks` is empty if the host has rebooted, and undefined if there is no usable file. */
-function openSavedTasks(ctx: DiscoveryContext, name: (typeof SAVED_SOURCES)[number]) {
+function openSavedTasks(ctx: SourceContext, name: (typeof SAVED_SOURCES)[number]) {
   // The tasks are not validated, because only the daemon writes this file.
   const file = openStateFile<ReportedTask[]>(ctx, `${name}-tasks.json`, v.array(v.any()))
   return { file, tasks: file.status === 'expired' ? [] : file.take() }

@@ -20,7 +20,7 @@ export interface TaskHistory {
 const POLL_MS = 100
 
 /** Decides for each unreadable source whether it has no tasks, stand-in tasks or unknown tasks. */
-export class LostTaskRecovery {
+export class TaskRecovery {
   /** The stand-in tasks of each source. Undefined means that the source's tasks are not known. */
   readonly #standIns = new Map<TaskSourceName, ReadonlyMap<TaskKey, Task> | undefined>()
   readonly #expected = new Set<TaskSourceName>()

@@ -6,9 +6,9 @@
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client'
 import type { Clock } from '../base/clock.ts'
 import type { ErrorCode } from '../base/error-codes.ts'
-import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
+import { defineScraped, type ScrapedMetric } from '../base/metrics.ts'
 import type { ReportedTask } from '../model/task.ts'
-import type { SkippedMesosObject } from './mesos/agent/ports.ts'
+import type { SkippedObject } from './mesos/agent/ports.ts'
 import type { AgentEvent, MasterEventKind } from './mesos/master/events.ts'
 import type { TaskSource } from './source.ts'
 
@@ -25,10 +25,7 @@ export interface MesosMetrics {
    * items in the Mesos agent's latest response. `fresh` lists only those that are new since the
    * previous response.
    */
-  readonly onSkipped: (
-    current: readonly SkippedMesosObject[],
-    fresh: readonly SkippedMesosObject[],
-  ) => void
+  readonly onSkipped: (current: readonly SkippedObject[], fresh: readonly SkippedObject[]) => void
 }
 
 /** Registers the metrics of the agent poller. */
@@ -90,7 +87,7 @@ export function mesosMetrics(registry: Registry): MesosMetrics {
 }
 
 /** Callbacks that update the metrics of the master's event stream. */
-export interface MesosMasterStreamMetricsListener {
+export interface StreamMetrics {
   readonly onSubscribed: () => void
   /**
    * Called when the Mesos master's event stream ends. `reason` is an error code, or `superseded` if
@@ -103,7 +100,7 @@ export interface MesosMasterStreamMetricsListener {
 }
 
 /** Registers the metrics of the master's event stream. */
-export function masterMetrics(registry: Registry): MesosMasterStreamMetricsListener {
+export function masterMetrics(registry: Registry): StreamMetrics {
   const registers = [registry]
   const current = new Gauge({
     name: 'navstar_mesos_master_stream_current',
@@ -150,7 +147,7 @@ export function masterMetrics(registry: Registry): MesosMasterStreamMetricsListe
 }
 
 /** Callbacks that update the metrics of leader detection. */
-export interface LeaderDetectionMetricsListener {
+export interface LeaderMetrics {
   /** Called when the leading master changes. `leader` is undefined if none is currently elected. */
   readonly onChange: (leader: string | undefined) => void
   /** Called when ZooKeeper or the list of masters could not be read. */
@@ -162,7 +159,7 @@ export interface LeaderDetectionMetricsListener {
 }
 
 /** Registers the metrics of leader detection. */
-export function leaderMetrics(registry: Registry): LeaderDetectionMetricsListener {
+export function leaderMetrics(registry: Registry): LeaderMetrics {
   const registers = [registry]
   const changes = new Counter({
     name: 'navstar_mesos_leader_changes_total',
@@ -217,7 +214,7 @@ interface StalenessInputs {
   readonly clock: Clock
 }
 
-const SOURCE_METRICS: Readonly<Record<string, MetricComputedOnScrape<StalenessInputs>>> = {
+const SOURCE_METRICS: Readonly<Record<string, ScrapedMetric<StalenessInputs>>> = {
   navstar_daemon_source_state: {
     help: '1 for the state of each task source: searching, current, stale, absent',
     labels: ['source', 'state'],
@@ -262,7 +259,7 @@ export function discoveryMetrics(registry: Registry, inputs?: StalenessInputs): 
   const startWallMs = clock?.wallMs()
   const secondsSince = (wallMs: number | undefined): number =>
     clock === undefined || wallMs === undefined ? 0 : Math.max(0, clock.wallMs() - wallMs) / 1000
-  defineScrapeTimeMetrics(registry, SOURCE_METRICS, async () => inputs)
+  defineScraped(registry, SOURCE_METRICS, async () => inputs)
   new Gauge({
     name: 'navstar_mesos_stale_seconds',
     help: 'How long the leader detection or the event stream of the masters has been stale; 0 while it is current',

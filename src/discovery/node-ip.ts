@@ -11,12 +11,12 @@ import { networkInterfaces } from 'node:os'
 import { promisify } from 'node:util'
 import { NavstarError } from '../base/errors.ts'
 import { runLoop } from '../base/health.ts'
-import { createParsedStringSchema } from '../base/schema.ts'
+import { parsedString } from '../base/schema.ts'
 import { openStateFile } from '../base/state-files.ts'
 import { type Ip, isIpv4, isLoopback, parseIp } from '../model/ip.ts'
 import type { NodeIpOptions } from './config.ts'
-import type { LocalMesosAgent } from './mesos/mesos.ts'
-import type { DiscoveryContext } from './source.ts'
+import type { LocalAgent } from './mesos/mesos.ts'
+import type { SourceContext } from './source.ts'
 
 const DETECT_TIMEOUT_MS = 10_000
 const POLL_INTERVAL_MS = 1000
@@ -29,12 +29,12 @@ const PROBE_DESTINATIONS = ['203.0.113.1', '2001:db8::1'] as Ip[]
  * is detected again every second, and `onPoll` is called after each detection.
  */
 export async function watchNodeIp(
-  ctx: DiscoveryContext,
+  ctx: SourceContext,
   { configured, gossip, isStandalone, resolverAddresses }: NodeIpOptions,
-  { mesos, onPoll }: { readonly mesos: Pick<LocalMesosAgent, 'agentIp' | 'tasks'>; onPoll(): void },
+  { mesos, onPoll }: { readonly mesos: Pick<LocalAgent, 'agentIp' | 'tasks'>; onPoll(): void },
 ): Promise<() => Ip | undefined> {
   if (configured !== undefined) return () => configured
-  const file = openStateFile(ctx, 'node-ip.json', createParsedStringSchema(parseIp))
+  const file = openStateFile(ctx, 'node-ip.json', parsedString(parseIp))
   let address = file.take()
   const detect = async (): Promise<void> => {
     const found = await findSourceAddress(gossip)
@@ -103,7 +103,7 @@ export async function findSourceAddress({
  *
  * @throws NavstarError `IP_DETECT_FAILED`
  */
-export async function runIpDetectScript(
+export async function runIpDetect(
   path: string,
   timeoutMs: number = DETECT_TIMEOUT_MS,
 ): Promise<Ip> {

@@ -11,14 +11,14 @@ import type { ReportedTask, TaskKey, TaskSourceName } from '../model/task.ts'
  * The daemon's clock, logger and other facilities, as service discovery needs them. The state file
  * writer (`state`) is optional, so that the dry run `navstar host plan` writes no files.
  */
-export type DiscoveryContext = Omit<DaemonContext, 'state'> & Partial<Pick<DaemonContext, 'state'>>
+export type SourceContext = Omit<DaemonContext, 'state'> & Partial<Pick<DaemonContext, 'state'>>
 
 /**
  * The result of the latest attempt to read the tasks of a source. `searching`
  * means that nothing has been read yet, `absent` that this host does not have the source, and
  * `stale` that reading failed and the last known tasks remain in use.
  */
-export type TaskSourceStatus =
+export type SourceStatus =
   | { readonly state: 'searching' | 'current' | 'absent' }
   | { readonly state: 'stale'; readonly sinceWallMs: number; readonly error: NavstarError }
 
@@ -39,7 +39,7 @@ export class TaskSource {
   readonly #clock: Clock
   readonly #log: Log
   readonly #configured: string | undefined
-  #status: TaskSourceStatus = { state: 'searching' }
+  #status: SourceStatus = { state: 'searching' }
 
   /** @param configured the source's address or path. Undefined means that it is disabled. */
   constructor(
@@ -67,7 +67,7 @@ export class TaskSource {
     return !this.hasResponded
   }
 
-  get status(): TaskSourceStatus {
+  get status(): SourceStatus {
     return this.#status
   }
 

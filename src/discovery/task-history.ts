@@ -11,11 +11,7 @@ import type { Table } from '../base/table.ts'
 import type { BackendRecord } from '../model/backend.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Member, NodeId } from '../model/node.ts'
-import {
-  GOSSIP_RECORD_KINDS,
-  type GossipRecordId,
-  type GossipRecordWithOrigin,
-} from '../model/record.ts'
+import { type ClusterRecord, type GossipRecordId, RECORD_KINDS } from '../model/record.ts'
 import {
   type ReportedPort,
   sourceOfTaskKey,
@@ -33,7 +29,7 @@ interface Gossip {
   readonly clusterId: string | undefined
   readonly whenJoinSettled: Promise<void>
   readonly members: Table<NodeId, Member>
-  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+  readonly records: Table<GossipRecordId, ClusterRecord>
 }
 
 type NameRecord =
@@ -51,8 +47,8 @@ type NameRecord =
 
 /** The decoders of the components that own the records. */
 export interface RecordDecoders {
-  decodeBackends(record: GossipRecordWithOrigin): { readonly backends: readonly BackendRecord[] }
-  decodeNames(record: GossipRecordWithOrigin): NameRecord | undefined
+  decodeBackends(record: ClusterRecord): { readonly backends: readonly BackendRecord[] }
+  decodeNames(record: ClusterRecord): NameRecord | undefined
 }
 
 /**
@@ -79,11 +75,7 @@ export async function readTaskHistory(
   return { publishedTasks, hasUnexplainedLocalBackends }
 }
 
-function findRecordsOfThisHost({
-  self,
-  members,
-  records,
-}: Gossip): readonly GossipRecordWithOrigin[] {
+function findRecordsOfThisHost({ self, members, records }: Gossip): readonly ClusterRecord[] {
   const { rows } = members.snapshot
   const address = rows.get(self)?.endpoint.address
   const port = rows.get(self)?.endpoint.port
@@ -98,14 +90,14 @@ function findRecordsOfThisHost({
  * record. A backend without one came from the services file.
  */
 export function rebuildTasks(
-  records: readonly GossipRecordWithOrigin[],
+  records: readonly ClusterRecord[],
   { decodeBackends, decodeNames }: RecordDecoders,
 ): readonly Task[] {
   const ofKind = (kind: number) => records.filter((record) => record.kind === kind)
-  const backends = ofKind(GOSSIP_RECORD_KINDS.backends).flatMap(
+  const backends = ofKind(RECORD_KINDS.backends).flatMap(
     (record) => decodeBackends(record).backends,
   )
-  const payloads = ofKind(GOSSIP_RECORD_KINDS.names).flatMap((record) => {
+  const payloads = ofKind(RECORD_KINDS.names).flatMap((record) => {
     const payload = decodeNames(record)
     return payload ? { ...payload, source: sourceOfTaskKey(record.key.replace('task/', '')) } : []
   })

@@ -58,7 +58,7 @@ export interface DnsUpstream {
  * The well-known addresses on which every node serves DNS, as in DC/OS. The daemon adds them to the
  * host.
  */
-export const WELL_KNOWN_DNS_LISTEN_ADDRESSES: readonly Ip[] = [
+export const RESOLVER_IPS: readonly Ip[] = [
   '198.51.100.1' as Ip,
   '198.51.100.2' as Ip,
   '198.51.100.3' as Ip,
@@ -73,9 +73,7 @@ export interface Cname {
 
 /** The default DNS options. **Source:** dcos-net `dcos_dns` (listen addresses, zone) */
 export const DNS_DEFAULTS: DnsOptions = Object.freeze({
-  listen: Object.freeze(
-    WELL_KNOWN_DNS_LISTEN_ADDRESSES.map((address) => formatEndpoint({ address, port: DNS_PORT })),
-  ),
+  listen: Object.freeze(RESOLVER_IPS.map((address) => formatEndpoint({ address, port: DNS_PORT }))),
   zone: VIP_DNS_ZONE,
   cnames: Object.freeze([]),
   resolvConfPath: '/etc/resolv.conf',

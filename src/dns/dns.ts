@@ -15,19 +15,19 @@ import type { Clock } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import type { NameSeniority } from '../cluster/name-seniority.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
-import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
-import type { OwnedKernelObjectIterable } from '../kernel/owned.ts'
+import type { NetNamespace } from '../kernel/namespace.ts'
+import type { OwnedObjects } from '../kernel/owned.ts'
 import type { Ip } from '../model/ip.ts'
-import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
+import { RECORD_KINDS } from '../model/record.ts'
 import type { DnsOptions } from './config.ts'
 import {
-  doesDockerdBypassNavstar,
   FINISH_UNDO_COMMAND,
+  isDockerdBypassing,
   planInterimResolvConf,
 } from './resolver/dockerd.ts'
 import {
   ROUTE_PROTOCOL as DNS_ROUTE_PROTOCOL,
-  findDnsListenerRoutesAndRules,
+  findListenerObjects,
   listResolverEndpoints,
   maintainResolverAddresses,
   readDnsMigrationPhase,
@@ -38,63 +38,59 @@ import {
 import {
   findHiddenDomain,
   formatNameserver,
-  getResolvConfBackupPath,
-  listHostResolverAddresses,
+  getBackupPath,
+  listHostResolvers,
   parseResolvConf,
   readHostResolvers,
 } from './resolver/resolv-conf.ts'
 import {
   findLookupFailure,
-  isHostResolverManaged,
   isNavstarHostResolver,
+  isTakenOver,
   PACKAGED_SERVER_DIRECTORY,
-  planHostResolverChanges,
-  pointHostResolverAtNavstar,
+  planTakeover,
   readTakeoverWallMs,
-  repairHostResolverConfig,
-  restoreHostResolverConfig,
-  uninstallNavstarAsHostResolver,
+  repairTakeover,
+  restoreResolver,
+  takeOver,
+  undoTakeover,
 } from './resolver/takeover.ts'
-import {
-  type DnsServerStatus,
-  sendDnsControlRequest,
-  streamControlReplies,
-} from './server/client.ts'
+import { type DnsServerStatus, sendControl, streamControl } from './server/client.ts'
 import { addressesInRrSet } from './server/inherited-entries.ts'
-import { findNavstarDnsServerProcesses } from './server/process.ts'
+import { findDnsServers } from './server/process.ts'
 import { type DnsServer, sendHostResolvers, superviseDnsServer } from './server/supervisor.ts'
-import { decodeDnsGossipPayload } from './zones/codec.ts'
+import { decodePayload } from './zones/codec.ts'
 import { watchMasterAddresses } from './zones/masters.ts'
 import { openTaskNameSeniority, publishDnsRecords } from './zones/publisher.ts'
 import { decodeDnsRecords, MESOS_ZONE, VIP_DNS_ZONE } from './zones/records.ts'
-import { type DnsZoneSources, type DnsZones, maintainDnsZones } from './zones/zones.ts'
+import { type DnsZoneSources, type DnsZones, maintainZones } from './zones/zones.ts'
 
 export type { NameExplanation } from './explain.ts'
-export type { ResolverFileChange } from './resolver/takeover.ts'
+export type { FileChange } from './resolver/takeover.ts'
 
 export {
   DNS_ROUTE_PROTOCOL,
-  decodeDnsGossipPayload,
   decodeDnsRecords,
-  doesDockerdBypassNavstar,
+  decodePayload,
   FINISH_UNDO_COMMAND,
   findHiddenDomain,
   findLookupFailure,
-  isHostResolverManaged,
+  isDockerdBypassing,
   isNavstarHostResolver,
-  listHostResolverAddresses,
+  isTakenOver,
+  listHostResolvers,
   listResolverEndpoints,
   openTaskNameSeniority,
   parseResolvConf,
-  planHostResolverChanges,
   planInterimResolvConf,
-  pointHostResolverAtNavstar,
+  planTakeover,
   publishDnsRecords,
   readDnsMigrationPhase,
   readTakeoverWallMs,
-  repairHostResolverConfig,
-  restoreHostResolverConfig,
-  uninstallNavstarAsHostResolver,
+  repairTakeover,
+  restoreResolver,
+  takeOver,
+  undoTakeover,
   watchMasterAddresses,
 }
 
@@ -138,7 +134,7 @@ export async function startDns(
     allowed: options.allowed ?? [],
     nodeIp,
   })
-  const zones = maintainDnsZones(
+  const zones = maintainZones(
     ctx,
     {
       cnames: options.cnames,
@@ -165,15 +161,12 @@ export async function startDns(
  * Finds the `navstar-dns` process and the DNS listen addresses that a stopped daemon leaves in
  * place, so that `navstar host reset` can remove them.
  */
-export function findLeftoverDnsResources(
-  host: NetworkNamespaceHandle,
+export function findDnsObjects(
+  host: NetNamespace,
   stateDirectory: string,
   clock: Clock,
-): OwnedKernelObjectIterable[] {
-  return [
-    findNavstarDnsServerProcesses(join(stateDirectory, 'dns'), clock),
-    ...findDnsListenerRoutesAndRules(host),
-  ]
+): OwnedObjects[] {
+  return [findDnsServers(join(stateDirectory, 'dns'), clock), ...findListenerObjects(host)]
 }
 
 const READ_TIMEOUT_MS = 10_000
@@ -186,7 +179,7 @@ const READ_TIMEOUT_MS = 10_000
  * @returns undefined if no server is running
  * @throws NavstarError `KERNEL_OPERATION_FAILED`, `KERNEL_READ_FAILED`
  */
-export async function repairDnsServerWithoutDaemon(
+export async function repairDnsServer(
   options: DnsOptions,
   stateDirectory: string,
 ): Promise<{ readonly isTableRestored: boolean } | undefined> {
@@ -197,7 +190,7 @@ export async function repairDnsServerWithoutDaemon(
     // A daemon outside the package may have had upstreams on its command line, which must stay.
     const previous = await readHostResolvers({
       ...options,
-      resolvConfPath: getResolvConfBackupPath(),
+      resolvConfPath: getBackupPath(),
     })
     const usesHostResolvers = previous.servers.some((server) =>
       status.forwarder.servers.some(({ address }) => address === formatNameserver(server)),
@@ -211,7 +204,7 @@ export async function repairDnsServerWithoutDaemon(
 
 function readServerStatus(directory: string): Promise<DnsServerStatus | undefined> {
   const signal = AbortSignal.timeout(READ_TIMEOUT_MS)
-  return sendDnsControlRequest<DnsServerStatus>(directory, 'status', signal).catch(() => undefined)
+  return sendControl<DnsServerStatus>(directory, 'status', signal).catch(() => undefined)
 }
 
 /**
@@ -246,7 +239,7 @@ export async function readServedVipNames(
   const names = new Map<Ip, string>()
   const signal = AbortSignal.timeout(READ_TIMEOUT_MS)
   try {
-    for await (const { entries = [] } of streamControlReplies(directory, 'read', signal)) {
+    for await (const { entries = [] } of streamControl(directory, 'read', signal)) {
       for (const { table, key, value } of entries) {
         const [name, type] = key.split(`.${VIP_DNS_ZONE} `)
         if (table !== 'record' || name === undefined || (type !== 'A' && type !== 'AAAA')) continue
@@ -277,6 +270,6 @@ export function publishOwnNames(
   return {
     seniority,
     ownRecords,
-    records: [{ kinds: [GOSSIP_RECORD_KINDS.names], records: ownRecords }],
+    records: [{ kinds: [RECORD_KINDS.names], records: ownRecords }],
   }
 }

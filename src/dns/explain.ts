@@ -4,12 +4,8 @@
 import { type Answer, decode } from 'dns-packet'
 import { NavstarError } from '../base/errors.ts'
 import { parseIp } from '../model/ip.ts'
-import {
-  type DnsQuestion,
-  formatUpstreamQueryOutcome,
-  sendDnsControlRequest,
-} from './server/client.ts'
-import { toReverseDnsName } from './zones/records.ts'
+import { type DnsQuestion, formatOutcome, sendControl } from './server/client.ts'
+import { toReverseName } from './zones/records.ts'
 
 /** The answer to a DNS query, and how the server found it. */
 export interface NameExplanation {
@@ -66,16 +62,16 @@ export async function traceDnsQuery(
   question: DnsQuestion,
 ): Promise<NameExplanation> {
   const address = parseIp(question.name)
-  const name = address === undefined ? question.name : toReverseDnsName(address)
+  const name = address === undefined ? question.name : toReverseName(address)
   const type = question.type || (address === undefined ? 'A' : 'PTR')
   try {
-    const reply = await sendDnsControlRequest<ServerTrace>(directory, { query: { name, type } })
+    const reply = await sendControl<ServerTrace>(directory, { query: { name, type } })
     const { answer, decider, cache, asked } = reply
     const upstreams =
       asked?.map(({ server, tookMs, outcome }) => ({
         server,
         durationMs: tookMs,
-        outcome: outcome && formatUpstreamQueryOutcome(outcome),
+        outcome: outcome && formatOutcome(outcome),
       })) ?? null
     const message = decode(Buffer.from(answer, 'base64'))
     const { rcode = '' } = message as { readonly rcode?: string }
@@ -111,10 +107,9 @@ function formatRdata(data: unknown): string {
  * @returns the number of responses that were removed
  * @throws NavstarError `DNS_QUERY_FAILED`
  */
-export async function flushDnsCacheForName(directory: string, name: string): Promise<number> {
+export async function flushDnsName(directory: string, name: string): Promise<number> {
   try {
-    return (await sendDnsControlRequest<{ readonly flushed: number }>(directory, { flush: name }))
-      .flushed
+    return (await sendControl<{ readonly flushed: number }>(directory, { flush: name })).flushed
   } catch (cause) {
     throw new NavstarError('DNS_QUERY_FAILED', { attempt: `forget ${name}`, cause })
   }

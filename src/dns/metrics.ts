@@ -1,15 +1,15 @@
 /** Exports the counters of `navstar-dns` to Prometheus. Each scrape sends one `status` request. */
 
 import type { Registry } from 'prom-client'
-import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
+import { defineScraped, type ScrapedMetric } from '../base/metrics.ts'
 import type { DnsServerStatus } from './server/client.ts'
-import { formatUpstreamQueryOutcome } from './server/client.ts'
+import { formatOutcome } from './server/client.ts'
 
 /** The names of the DNS response codes, indexed by RCODE. **Source:** IANA DNS RCODEs */
 const RCODES = ['NOERROR', 'FORMERR', 'SERVFAIL', 'NXDOMAIN', 'NOTIMP', 'REFUSED']
 
 /** The DNS metrics by name. A name that ends in `_total` is a counter, and any other is a gauge. */
-const METRICS: Readonly<Record<string, MetricComputedOnScrape<DnsServerStatus>>> = {
+const METRICS: Readonly<Record<string, ScrapedMetric<DnsServerStatus>>> = {
   navstar_dns_queries_total: {
     help: 'Queries answered, by transport.',
     labels: ['transport'],
@@ -59,7 +59,7 @@ const METRICS: Readonly<Record<string, MetricComputedOnScrape<DnsServerStatus>>>
     valuesOf: ({ forwarder }) =>
       forwarder.servers.flatMap(({ address, outcomes }) =>
         Object.entries(outcomes).map(
-          ([outcome, count]) => [[address, formatUpstreamQueryOutcome(outcome)], count] as const,
+          ([outcome, count]) => [[address, formatOutcome(outcome)], count] as const,
         ),
       ),
   },
@@ -80,5 +80,5 @@ export function dnsMetrics(
   registry: Registry,
   readStatus: () => Promise<DnsServerStatus | undefined> = async () => undefined,
 ): void {
-  defineScrapeTimeMetrics(registry, METRICS, readStatus)
+  defineScraped(registry, METRICS, readStatus)
 }

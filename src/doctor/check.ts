@@ -11,7 +11,7 @@ import { isIpv4 } from '../model/ip.ts'
  * The result of one check of `navstar doctor`. The verdict `warn` means that navstar can run, but
  * some features will not work.
  */
-export interface DoctorCheckResult {
+export interface DoctorResult {
   readonly check: string
   readonly verdict: 'pass' | 'warn' | 'fail'
   /** The check's observation, for example `eth0 has MTU 1500, datagrams need 1428`. */
@@ -20,23 +20,15 @@ export interface DoctorCheckResult {
   readonly hint?: string
 }
 
-export function createPassedCheckResult(check: string, found: string): DoctorCheckResult {
+export function passCheck(check: string, found: string): DoctorResult {
   return { check, verdict: 'pass', found }
 }
 
-export function createWarningCheckResult(
-  check: string,
-  found: string,
-  hint: string,
-): DoctorCheckResult {
+export function warnCheck(check: string, found: string, hint: string): DoctorResult {
   return { check, verdict: 'warn', found, hint }
 }
 
-export function createFailedCheckResult(
-  check: string,
-  found: string,
-  hint: string,
-): DoctorCheckResult {
+export function failCheck(check: string, found: string, hint: string): DoctorResult {
   return { check, verdict: 'fail', found, hint }
 }
 

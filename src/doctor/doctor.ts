@@ -6,10 +6,7 @@
 
 import { readFile } from 'node:fs/promises'
 import { fetchApi } from '../api/client.ts'
-import {
-  buildDataplaneStatusResponse,
-  type DataplaneStatusResponse,
-} from '../api/routes/dataplane.ts'
+import { type DataplaneView, describeDataplane } from '../api/routes/dataplane.ts'
 import type { StatusView } from '../api/routes/status-view.ts'
 import { systemClock } from '../base/clock.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
@@ -17,31 +14,25 @@ import { describeProblem, type Problem } from '../base/health.ts'
 import { readStatus } from '../base/http.ts'
 import { silentLog } from '../base/log.ts'
 import { systemRandom } from '../base/random.ts'
-import { toSingleLineStrings } from '../base/text.ts'
+import { toSingleLines } from '../base/text.ts'
 import { toHostOptions } from '../config/addresses.ts'
 import type { DaemonConfig } from '../config/config.ts'
-import { redactUrlCredentials } from '../config/option.ts'
-import { findLocalAgentUrl } from '../discovery/discovery.ts'
-import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
+import { redactUrl } from '../config/option.ts'
+import { findAgentUrl } from '../discovery/discovery.ts'
+import { DNS_PORT, RESOLVER_IPS } from '../dns/config.ts'
 import { isNavstarHostResolver, readDnsListeners } from '../dns/dns.ts'
-import { findDefaultDenyChains } from '../firewall/firewall.ts'
+import { findDenyChains } from '../firewall/firewall.ts'
 import { readRangeConflicts } from '../host/host.ts'
-import { findEspSupportError } from '../kernel/esp-probe.ts'
+import { probeEsp } from '../kernel/esp-probe.ts'
 import { openNamespace } from '../kernel/namespace.ts'
-import { loadNativeAddon } from '../kernel/native.ts'
+import { loadAddon } from '../kernel/native.ts'
 import type { IpsecXfrmApi } from '../kernel/xfrm.ts'
 import { selectDataplane } from '../l4lb/l4lb.ts'
 import { detectDcosNet } from '../migration/migration.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { MIGRATION_GUIDE } from '../model/migration.ts'
 import { findFastPathObstacle, findStoreExposure, type StoreStatus } from '../overlay/overlay.ts'
-import {
-  createFailedCheckResult,
-  createPassedCheckResult,
-  createWarningCheckResult,
-  type DoctorCheckResult,
-  tryBindTcp,
-} from './check.ts'
+import { type DoctorResult, failCheck, passCheck, tryBindTcp, warnCheck } from './check.ts'
 import { checkGossip } from './gossip.ts'
 import { checkNodePorts } from './node-ports.ts'
 
@@ -52,7 +43,7 @@ import { checkNodePorts } from './node-ports.ts'
 type Check = (
   config: DaemonConfig,
   running: StatusView | undefined,
-) => Promise<readonly DoctorCheckResult[]>
+) => Promise<readonly DoctorResult[]>
 
 /**
  * All checks of `navstar doctor` by name, in the order in which they run. The name labels the
@@ -79,9 +70,8 @@ const CHECKS: Readonly<Record<string, Check>> = {
   'problems of the daemon': async (_, running) => (running?.problems ?? []).map(diagnoseProblem),
 }
 
-function diagnoseProblem(problem: Problem): DoctorCheckResult {
-  const report =
-    problem.severity === 'critical' ? createFailedCheckResult : createWarningCheckResult
+function diagnoseProblem(problem: Problem): DoctorResult {
+  const report = problem.severity === 'critical' ? failCheck : warnCheck
   return report(`daemon, ${problem.part}`, describeProblem(problem), problem.hint)
 }
 
@@ -91,17 +81,15 @@ const SHARED_WITH_DCOS_NET = ['daemon', 'DNS addresses', 'host resolver', 'gossi
 /**
  * Runs all checks. A check that throws is reported as failed, and the remaining checks still run.
  */
-export async function runDoctorChecks(config: DaemonConfig): Promise<DoctorCheckResult[]> {
-  const request = fetchApi<StatusView>(config.api.listen, '/v1/navstar/status').then(
-    toSingleLineStrings,
-  )
+export async function runChecks(config: DaemonConfig): Promise<DoctorResult[]> {
+  const request = fetchApi<StatusView>(config.api.listen, '/v1/navstar/status').then(toSingleLines)
   // An unreachable daemon is not an error here, because `checkDaemon` reports it separately.
   const running = await request.catch(() => undefined)
-  const diagnoses: DoctorCheckResult[] = []
+  const diagnoses: DoctorResult[] = []
   const dcosNet = await detectDcosNet()
   if (dcosNet !== undefined) {
     const isRequested = (running?.migration?.phase ?? 'blocked') !== 'blocked'
-    const report = isRequested ? createWarningCheckResult : createFailedCheckResult
+    const report = isRequested ? warnCheck : failCheck
     diagnoses.push(report('dcos-net', dcosNet, `Follow ${MIGRATION_GUIDE}.`))
   }
   for (const [name, check] of Object.entries(CHECKS)) {
@@ -110,51 +98,51 @@ export async function runDoctorChecks(config: DaemonConfig): Promise<DoctorCheck
       diagnoses.push(...(await check(config, running)))
     } catch (error) {
       const hint = error instanceof NavstarError ? error.hint : 'The check itself failed.'
-      diagnoses.push(createFailedCheckResult(name, errorMessageOf(error), hint))
+      diagnoses.push(failCheck(name, errorMessageOf(error), hint))
     }
   }
   return diagnoses
 }
 
-async function checkAddon(): Promise<DoctorCheckResult[]> {
-  loadNativeAddon()
-  return [createPassedCheckResult('native addon', 'loads')]
+async function checkAddon(): Promise<DoctorResult[]> {
+  loadAddon()
+  return [passCheck('native addon', 'loads')]
 }
 
 /** Bit numbers in the capability mask. **Source:** `linux/capability.h` */
 const CAPABILITIES = { CAP_NET_ADMIN: 12, CAP_SYS_ADMIN: 21, CAP_NET_BIND_SERVICE: 10 } as const
 
-async function checkPrivileges(): Promise<DoctorCheckResult[]> {
+async function checkPrivileges(): Promise<DoctorResult[]> {
   const status = await readFile('/proc/self/status', 'utf8')
   const effective = BigInt(`0x${/^CapEff:\s*([0-9a-f]+)/m.exec(status)?.[1] ?? '0'}`)
   return Object.entries(CAPABILITIES).map(([name, bit]) =>
     (effective >> BigInt(bit)) & 1n
-      ? createPassedCheckResult(name, 'granted')
-      : createFailedCheckResult(name, 'missing', 'Run as root or grant it in the unit.'),
+      ? passCheck(name, 'granted')
+      : failCheck(name, 'missing', 'Run as root or grant it in the unit.'),
   )
 }
 
 /**
  * Reports whether each dataplane works on this host, and which one the daemon uses or would use.
  */
-async function checkDataplanes(config: DaemonConfig): Promise<DoctorCheckResult[]> {
-  const request = fetchApi<DataplaneStatusResponse>(config.api.listen, '/v1/navstar/dataplane')
+async function checkDataplanes(config: DaemonConfig): Promise<DoctorResult[]> {
+  const request = fetchApi<DataplaneView>(config.api.listen, '/v1/navstar/dataplane')
   // An unreachable daemon is not an error here, because `checkDaemon` reports it separately.
   const running = await request.catch(() => undefined)
   const view = running ?? (await viewWithoutDaemon(config))
   const chosen = `${view.kind}: ${view.reason}`
   return [
     ...view.dataplanes.map(diagnoseDataplane),
-    createPassedCheckResult(
+    passCheck(
       running === undefined ? 'dataplane that a daemon would choose' : 'dataplane chosen',
       chosen,
     ),
   ]
 }
 
-async function viewWithoutDaemon({ l4lb, gossip }: DaemonConfig): Promise<DataplaneStatusResponse> {
+async function viewWithoutDaemon({ l4lb, gossip }: DaemonConfig): Promise<DataplaneView> {
   const { choice, probes } = await selectDataplane(l4lb, gossip)
-  return buildDataplaneStatusResponse(l4lb, probes, { choice, retired: [] })
+  return describeDataplane(l4lb, probes, { choice, retired: [] })
 }
 
 /**
@@ -166,12 +154,11 @@ function diagnoseDataplane({
   state,
   reason,
   unsupported,
-}: DataplaneStatusResponse['dataplanes'][number]): DoctorCheckResult {
+}: DataplaneView['dataplanes'][number]): DoctorResult {
   const check = `dataplane ${kind}`
-  if (state === 'unusable')
-    return createWarningCheckResult(check, reason, 'Another dataplane can serve VIPs.')
+  if (state === 'unusable') return warnCheck(check, reason, 'Another dataplane can serve VIPs.')
   const lack = unsupported.length === 0 ? '' : `; unsupported: ${unsupported.join('; ')}`
-  return createPassedCheckResult(
+  return passCheck(
     check,
     `${state === 'serves' ? 'chosen' : 'works, not chosen'}: ${reason}${lack}`,
   )
@@ -181,31 +168,27 @@ function diagnoseDataplane({
 async function checkRanges(
   config: DaemonConfig,
   running: StatusView | undefined,
-): Promise<DoctorCheckResult[]> {
+): Promise<DoctorResult[]> {
   const check = 'address ranges'
   const conflicts = running
     ? (running.rangeConflicts ?? [])
     : await readRangeConflicts(toHostOptions(config))
-  if (conflicts.length === 0) return [createPassedCheckResult(check, 'not used by this host')]
+  if (conflicts.length === 0) return [passCheck(check, 'not used by this host')]
   const { hint } = new NavstarError('RANGE_CONFLICT', { attempt: check })
   return conflicts.map(({ message, isExcluded }) =>
     isExcluded
-      ? createWarningCheckResult(
-          check,
-          `${message}; navstar leaves those addresses to the host`,
-          hint,
-        )
-      : createFailedCheckResult(check, message, hint),
+      ? warnCheck(check, `${message}; navstar leaves those addresses to the host`, hint)
+      : failCheck(check, message, hint),
   )
 }
 
-async function checkForwarding(): Promise<DoctorCheckResult[]> {
+async function checkForwarding(): Promise<DoctorResult[]> {
   const check = 'ip_forward'
   const value = (await readFile('/proc/sys/net/ipv4/ip_forward', 'utf8')).trim()
-  if (value === '1') return [createPassedCheckResult(check, 'on')]
+  if (value === '1') return [passCheck(check, 'on')]
   const hint =
     'With the nftables and ipvs dataplanes, containers need sysctl net.ipv4.ip_forward=1 to reach VIPs.'
-  return [createWarningCheckResult(check, 'off', hint)]
+  return [warnCheck(check, 'off', hint)]
 }
 
 /**
@@ -224,18 +207,18 @@ const SPARE_NEIGHBOURS = 512
 export async function checkNeighbourTables(
   nodeCount: number,
   read = (path: string): Promise<string> => readFile(path, 'utf8'),
-): Promise<DoctorCheckResult[]> {
+): Promise<DoctorResult[]> {
   const needed = nodeCount + SPARE_NEIGHBOURS
   const results = ['ipv4', 'ipv6'].map(async (family) => {
     const check = `${family} neighbour table`
     const text = await read(`/proc/sys/net/${family}/neigh/default/gc_thresh3`).catch(() => '')
-    if (text === '') return createPassedCheckResult(check, 'no limit is visible in this namespace')
+    if (text === '') return passCheck(check, 'no limit is visible in this namespace')
     const limit = Number(text)
     const found = `gc_thresh3 is ${limit}, ${nodeCount} nodes need ${needed}`
-    if (limit >= needed) return createPassedCheckResult(check, found)
+    if (limit >= needed) return passCheck(check, found)
     const setting = `net.${family}.neigh.default.gc_thresh`
     const hint = `Run sysctl -w ${setting}3=${8 * needed} ${setting}2=${4 * needed}, and add both to /etc/sysctl.d.`
-    return createWarningCheckResult(check, found, hint)
+    return warnCheck(check, found, hint)
   })
   return Promise.all(results)
 }
@@ -247,15 +230,15 @@ export async function checkNeighbourTables(
 export async function checkStoreAccess(
   store: DaemonConfig['overlay']['store'],
   inUse?: StoreStatus,
-): Promise<DoctorCheckResult[]> {
+): Promise<DoctorResult[]> {
   if (store === undefined || store.kind === 'mesos') return []
   const check = 'overlay store'
   // After a move, the configured store is no longer used, and only the daemon has the credentials.
   if (inUse !== undefined && inUse.moves > 0) {
     const found = `moved to ${inUse.location}`
-    if (!inUse.isUnprotected) return [createPassedCheckResult(check, found)]
+    if (!inUse.isUnprotected) return [passCheck(check, found)]
     const advice = 'Run navstar cluster store move zk://USER:PASSWORD@HOSTS/PATH with a new path.'
-    return [createWarningCheckResult(check, `${found}, which anyone can write to`, advice)]
+    return [warnCheck(check, `${found}, which anyone can write to`, advice)]
   }
   const hint =
     store.kind === 'file'
@@ -263,18 +246,18 @@ export async function checkStoreAccess(
       : 'Set overlay-store to zk://USER:PASSWORD@HOSTS/PATH, and restrict existing znodes as docs/guides/overlay.md describes.'
   try {
     const exposure = await findStoreExposure({ clock: systemClock, random: systemRandom }, store)
-    if (exposure !== undefined) return [createWarningCheckResult(check, exposure, hint)]
-    return [createPassedCheckResult(check, 'write access is restricted')]
+    if (exposure !== undefined) return [warnCheck(check, exposure, hint)]
+    return [passCheck(check, 'write access is restricted')]
   } catch (error) {
     const found = `access not checked: ${errorMessageOf(error)}`
-    return [createWarningCheckResult(check, found, 'Check that ZooKeeper runs and is reachable.')]
+    return [warnCheck(check, found, 'Check that ZooKeeper runs and is reachable.')]
   }
 }
 
-async function checkEncryption(): Promise<DoctorCheckResult[]> {
+async function checkEncryption(): Promise<DoctorResult[]> {
   const namespace = await openNamespace()
   try {
-    return [await checkIpsecSupport(namespace.xfrm)]
+    return [await checkIpsec(namespace.xfrm)]
   } finally {
     namespace.close()
   }
@@ -284,21 +267,20 @@ async function checkEncryption(): Promise<DoctorCheckResult[]> {
  * Checks that the kernel supports IPsec ESP. Missing support is only a warning, because unencrypted
  * overlay networks still work.
  */
-export async function checkIpsecSupport(xfrm: IpsecXfrmApi): Promise<DoctorCheckResult> {
-  const lack = await findEspSupportError(xfrm)
+export async function checkIpsec(xfrm: IpsecXfrmApi): Promise<DoctorResult> {
+  const lack = await probeEsp(xfrm)
   const check = 'encrypted networks'
-  if (lack === undefined)
-    return createPassedCheckResult(check, 'possible: the kernel has ESP with AES-GCM')
+  if (lack === undefined) return passCheck(check, 'possible: the kernel has ESP with AES-GCM')
   const hint =
     'Encrypted networks are blocked on this node until modules esp4, esp6 and gcm are available.'
-  return createWarningCheckResult(check, `no ESP with AES-GCM: ${lack}`, hint)
+  return warnCheck(check, `no ESP with AES-GCM: ${lack}`, hint)
 }
 
 /** A missing fast path is only a warning, because the kernel path carries all traffic. */
 async function checkFastPath(
   { overlay, l4lb }: DaemonConfig,
   running: StatusView | undefined,
-): Promise<DoctorCheckResult[]> {
+): Promise<DoctorResult[]> {
   const check = 'overlay fast path'
   const status = running?.overlay?.fastPath
   if (status === undefined && (overlay.store === undefined || overlay.store.kind === 'mesos'))
@@ -314,41 +296,33 @@ async function checkFastPath(
       reason,
       'FORWARD rules do not see its packets',
     ]
-    return [createPassedCheckResult(check, parts.filter(Boolean).join('; '))]
+    return [passCheck(check, parts.filter(Boolean).join('; '))]
   }
   const hasFailed = status ? status.state === 'failed' : overlay.fastPath === 'on'
   const hint =
     'Containers stay connected through the slower kernel path. See docs/guides/overlay.md.'
   return [
-    hasFailed
-      ? createWarningCheckResult(check, `failed: ${reason}`, hint)
-      : createPassedCheckResult(check, `off: ${reason}`),
+    hasFailed ? warnCheck(check, `failed: ${reason}`, hint) : passCheck(check, `off: ${reason}`),
   ]
 }
 
-async function checkDaemon({ api }: DaemonConfig): Promise<DoctorCheckResult[]> {
+async function checkDaemon({ api }: DaemonConfig): Promise<DoctorResult[]> {
   const check = `daemon at ${api.listen}`
   try {
     await fetchApi(api.listen, '/healthz')
-    return [createPassedCheckResult(check, 'runs')]
+    return [passCheck(check, 'runs')]
   } catch (error) {
     const found = await tryBindTcp(api.listen)
     return found === undefined
-      ? [createWarningCheckResult(check, 'does not run; the port is free', 'Start navstar agent.')]
-      : [
-          createFailedCheckResult(
-            check,
-            `${errorMessageOf(error)}; ${found}`,
-            'Choose another --admin-listen.',
-          ),
-        ]
+      ? [warnCheck(check, 'does not run; the port is free', 'Start navstar agent.')]
+      : [failCheck(check, `${errorMessageOf(error)}; ${found}`, 'Choose another --admin-listen.')]
   }
 }
 
 async function checkDnsAddresses(
   { dns, gossip }: DaemonConfig,
   running: StatusView | undefined,
-): Promise<DoctorCheckResult[]> {
+): Promise<DoctorResult[]> {
   // `navstar-dns` keeps answering while the daemon is down.
   const addresses = running?.dns.addresses ?? (await readDnsListeners(dns, gossip.stateDirectory))
   const listening = addresses.filter(({ state }) => state === 'listening')
@@ -356,18 +330,15 @@ async function checkDnsAddresses(
     dns.listen.map(async (address) => {
       const check = `DNS at ${address}`
       if (listening.some((each) => each.address === address))
-        return createPassedCheckResult(
-          check,
-          running ? 'answered by the daemon' : 'answered by navstar-dns',
-        )
+        return passCheck(check, running ? 'answered by the daemon' : 'answered by navstar-dns')
       const found = await tryBindTcp(address)
-      if (found === undefined) return createPassedCheckResult(check, 'can be bound')
-      const isGiven = WELL_KNOWN_DNS_LISTEN_ADDRESSES.some((own) => own === hostOf(address))
+      if (found === undefined) return passCheck(check, 'can be bound')
+      const isGiven = RESOLVER_IPS.some((own) => own === hostOf(address))
       if (isGiven && hostOf(address).includes(':') && (await tryBindTcp('[::1]:0')) !== undefined)
-        return createPassedCheckResult(check, 'not used, because IPv6 is disabled on this host')
+        return passCheck(check, 'not used, because IPv6 is disabled on this host')
       if (isGiven && found.includes('EADDRNOTAVAIL'))
-        return createPassedCheckResult(check, 'the daemon will add this address to the host')
-      return createFailedCheckResult(
+        return passCheck(check, 'the daemon will add this address to the host')
+      return failCheck(
         check,
         found,
         found.includes('EADDRINUSE')
@@ -378,37 +349,36 @@ async function checkDnsAddresses(
   )
 }
 
-async function checkResolver({ dns }: DaemonConfig): Promise<DoctorCheckResult[]> {
+async function checkResolver({ dns }: DaemonConfig): Promise<DoctorResult[]> {
   const check = 'host resolver'
-  if (await isNavstarHostResolver(dns))
-    return [createPassedCheckResult(check, 'navstar is the resolver')]
+  if (await isNavstarHostResolver(dns)) return [passCheck(check, 'navstar is the resolver')]
   const hint =
     'Run navstar host resolver install --yes, or processes of this host cannot resolve VIPs.'
-  return [createWarningCheckResult(check, 'navstar is not the resolver', hint)]
+  return [warnCheck(check, 'navstar is not the resolver', hint)]
 }
 
-async function checkMesos({ mesos }: DaemonConfig): Promise<DoctorCheckResult[]> {
+async function checkMesos({ mesos }: DaemonConfig): Promise<DoctorResult[]> {
   if (mesos.agentUrl === undefined)
-    return [createPassedCheckResult('Mesos agent', 'none on this node (--mesos none)')]
-  const ignored: DoctorCheckResult[] = []
+    return [passCheck('Mesos agent', 'none on this node (--mesos none)')]
+  const ignored: DoctorResult[] = []
   const onUntrusted = ({ message, hint }: { message: string; hint: string }) =>
-    ignored.push(createWarningCheckResult('Mesos agent', message, hint))
+    ignored.push(warnCheck('Mesos agent', message, hint))
   const url =
     mesos.agentUrl === 'auto'
-      ? await findLocalAgentUrl(mesos, silentLog, '/', onUntrusted)
+      ? await findAgentUrl(mesos, silentLog, '/', onUntrusted)
       : mesos.agentUrl
   if (url === undefined && ignored.length > 0) return ignored.slice(0, 1)
-  if (url === undefined) return [createPassedCheckResult('Mesos agent', 'none found on this node')]
-  const check = `Mesos agent at ${redactUrlCredentials(url)}`
+  if (url === undefined) return [passCheck('Mesos agent', 'none found on this node')]
+  const check = `Mesos agent at ${redactUrl(url)}`
   try {
     const status = await readStatus(new URL(url), {
       ca: mesos.caPem,
       signal: AbortSignal.timeout(2000),
     })
-    return [createPassedCheckResult(check, `answers (HTTP ${status})`)]
+    return [passCheck(check, `answers (HTTP ${status})`)]
   } catch (error) {
     const hint = 'Is mesos-agent running? Set --mesos; none where no agent runs by design.'
-    return [createFailedCheckResult(check, errorMessageOf(error), hint)]
+    return [failCheck(check, errorMessageOf(error), hint)]
   }
 }
 
@@ -425,23 +395,22 @@ const FIREWALL_CHECK = 'forwarded packets'
  * @param run executes `iptables` and `nft`; by default they run on this host
  */
 export async function checkFirewalls(
-  ...run: Parameters<typeof findDefaultDenyChains>
-): Promise<readonly DoctorCheckResult[]> {
+  ...run: Parameters<typeof findDenyChains>
+): Promise<readonly DoctorResult[]> {
   try {
-    const closed = await findDefaultDenyChains(...run)
-    if (closed.length === 0)
-      return [createPassedCheckResult(FIREWALL_CHECK, 'dropped by no firewall')]
+    const closed = await findDenyChains(...run)
+    if (closed.length === 0) return [passCheck(FIREWALL_CHECK, 'dropped by no firewall')]
     return closed.map(({ name, role, hasAcceptRules }) => {
       const [check, traffic] =
         role === 'forward'
           ? [FIREWALL_CHECK, 'overlay networks and VIPs']
           : ['local containers', 'DNS queries and connections to VIPs']
-      if (hasAcceptRules) return createPassedCheckResult(check, `${name} lets ${traffic} through`)
+      if (hasAcceptRules) return passCheck(check, `${name} lets ${traffic} through`)
       const hint = `Start navstar agent: it adds the accept rules that ${traffic} need.`
-      return createWarningCheckResult(check, `${name} drops packets by default`, hint)
+      return warnCheck(check, `${name} drops packets by default`, hint)
     })
   } catch {
     const found = 'not checked: neither iptables nor nft could be run'
-    return [createWarningCheckResult(FIREWALL_CHECK, found, 'Install nftables to have it checked.')]
+    return [warnCheck(FIREWALL_CHECK, found, 'Install nftables to have it checked.')]
   }
 }

@@ -3,21 +3,21 @@ import { constants, existsSync } from 'node:fs'
 import { access, readFile, stat } from 'node:fs/promises'
 import { networkInterfaces } from 'node:os'
 import { dirname } from 'node:path'
-import type { GossipStatusResponse } from '../api/routes/nodes.ts'
+import type { GossipView } from '../api/routes/nodes.ts'
 import { errorMessageOf } from '../base/errors.ts'
-import { checkSecretFileMode } from '../base/files.ts'
+import { checkFileMode } from '../base/files.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { checkConfiguredCertificate, readKeyIds } from '../gossip/gossip.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import { type Ip, isIpv4, parseIp } from '../model/ip.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import {
-  createFailedCheckResult,
-  createPassedCheckResult,
-  createWarningCheckResult,
-  type DoctorCheckResult,
+  type DoctorResult,
+  failCheck,
+  passCheck,
   tryBindTcp,
   tryBindUdp,
+  warnCheck,
 } from './check.ts'
 
 /**
@@ -29,8 +29,8 @@ import {
  */
 export async function checkGossip(
   config: DaemonConfig,
-  running: GossipStatusResponse | undefined,
-): Promise<DoctorCheckResult[]> {
+  running: GossipView | undefined,
+): Promise<DoctorResult[]> {
   const { clusterId, keyFile, stateDirectory } = config.gossip
   if (clusterId === undefined || keyFile === undefined) return [clusterDiagnosis(running)]
   return [
@@ -42,53 +42,49 @@ export async function checkGossip(
   ]
 }
 
-function clusterDiagnosis(running: GossipStatusResponse | undefined): DoctorCheckResult {
+function clusterDiagnosis(running: GossipView | undefined): DoctorResult {
   if (running?.clusterId === undefined)
-    return createPassedCheckResult('cluster', 'none (--cluster-id): this node is standalone')
+    return passCheck('cluster', 'none (--cluster-id): this node is standalone')
   const { clusterId, isIsolated } = running
   const check = `cluster ${clusterId}`
   const hint = 'Run doctor with the daemon’s options to also check the keys, the port and the MTU.'
-  if (isIsolated) return createWarningCheckResult(check, 'the daemon reaches no other node', hint)
-  return { ...createPassedCheckResult(check, 'the daemon is a member'), hint }
+  if (isIsolated) return warnCheck(check, 'the daemon reaches no other node', hint)
+  return { ...passCheck(check, 'the daemon is a member'), hint }
 }
 
-async function checkKeyFile(path: string): Promise<DoctorCheckResult> {
+async function checkKeyFile(path: string): Promise<DoctorResult> {
   const check = `gossip keys in ${path}`
   try {
     const { used, all } = await readKeyIds(path)
-    const problem = checkSecretFileMode(path, (await stat(path)).mode)
-    if (problem === undefined)
-      return createPassedCheckResult(check, `${all.join(', ')}; in use: ${used}`)
-    return createFailedCheckResult(check, problem, 'The daemon does not start with such a file.')
+    const problem = checkFileMode(path, (await stat(path)).mode)
+    if (problem === undefined) return passCheck(check, `${all.join(', ')}; in use: ${used}`)
+    return failCheck(check, problem, 'The daemon does not start with such a file.')
   } catch (error) {
     const hint =
       'Copy the key file from another node. Only the first node of a cluster creates it, with `navstar cluster keys add --file FILE`.'
-    return createFailedCheckResult(check, errorMessageOf(error), hint)
+    return failCheck(check, errorMessageOf(error), hint)
   }
 }
 
-async function checkCertificate({ gossip }: DaemonConfig): Promise<DoctorCheckResult> {
+async function checkCertificate({ gossip }: DaemonConfig): Promise<DoctorResult> {
   const check = 'gossip certificate'
   const result = await checkConfiguredCertificate(gossip)
-  if (result === 'valid') return createPassedCheckResult(check, 'valid for this node and gossip-ca')
-  if (result !== 'unchecked') return createFailedCheckResult(check, result.message, result.hint)
+  if (result === 'valid') return passCheck(check, 'valid for this node and gossip-ca')
+  if (result !== 'unchecked') return failCheck(check, result.message, result.hint)
   const hint = 'Run doctor as root. On a new node, run navstar host identity first.'
-  return createWarningCheckResult(check, 'this node’s identity cannot be read', hint)
+  return warnCheck(check, 'this node’s identity cannot be read', hint)
 }
 
-async function checkStateDirectory(path: string): Promise<DoctorCheckResult> {
+async function checkStateDirectory(path: string): Promise<DoctorResult> {
   const check = `state directory ${path}`
   const existing = nearestExistingPath(path)
   try {
     await access(`${existing}/.`, constants.W_OK | constants.X_OK)
-    return createPassedCheckResult(
-      check,
-      existing === path ? 'can be written' : `can be created in ${existing}`,
-    )
+    return passCheck(check, existing === path ? 'can be written' : `can be created in ${existing}`)
   } catch (error) {
     const hint =
       'Make the directory writable. It holds this node’s identity, so copy its files if you move it.'
-    return createFailedCheckResult(check, errorMessageOf(error), hint)
+    return failCheck(check, errorMessageOf(error), hint)
   }
 }
 
@@ -100,35 +96,30 @@ function nearestExistingPath(path: string): string {
 async function checkPort(
   config: DaemonConfig,
   listening: string | undefined,
-): Promise<DoctorCheckResult> {
-  if (listening !== undefined)
-    return createPassedCheckResult(`gossip at ${listening}`, 'the daemon listens')
+): Promise<DoctorResult> {
+  if (listening !== undefined) return passCheck(`gossip at ${listening}`, 'the daemon listens')
   const endpoint = gossipEndpoint(config)
   const check = `gossip at ${formatEndpoint(endpoint)}`
   const problem = (await tryBindTcp(formatEndpoint(endpoint))) ?? (await tryBindUdp(endpoint))
-  if (problem === undefined) return createPassedCheckResult(check, 'UDP and TCP can be bound')
-  return createFailedCheckResult(check, problem, 'Choose another --gossip-listen.')
+  if (problem === undefined) return passCheck(check, 'UDP and TCP can be bound')
+  return failCheck(check, problem, 'Choose another --gossip-listen.')
 }
 
 /** The combined size of the IP and UDP headers, by address family. */
 const HEADER_BYTES = { 4: 28, 6: 48 } as const
 
-async function checkMtu(config: DaemonConfig): Promise<DoctorCheckResult> {
+async function checkMtu(config: DaemonConfig): Promise<DoctorResult> {
   const { datagramBytes } = config.gossip
   const check = `gossip datagrams of ${datagramBytes} bytes`
   const { address } = gossipEndpoint(config)
   const device = findDevice(address)
   if (device === undefined)
-    return createPassedCheckResult(check, 'this node’s address is not known here: not compared')
+    return passCheck(check, 'this node’s address is not known here: not compared')
   const mtu = Number((await readFile(`/sys/class/net/${device}/mtu`, 'utf8')).trim())
   const neededBytes = datagramBytes + HEADER_BYTES[isIpv4(address) ? 4 : 6]
   const found = `${device} has MTU ${mtu}, datagrams need ${neededBytes}`
-  if (neededBytes <= mtu) return createPassedCheckResult(check, found)
-  return createWarningCheckResult(
-    check,
-    found,
-    'Lower --gossip-datagram-bytes to avoid IP fragmentation.',
-  )
+  if (neededBytes <= mtu) return passCheck(check, found)
+  return warnCheck(check, found, 'Lower --gossip-datagram-bytes to avoid IP fragmentation.')
 }
 
 function gossipEndpoint({ gossip, nodeIp }: DaemonConfig): Endpoint {

@@ -11,7 +11,7 @@ import {
 import type { HostPort } from '../model/endpoint.ts'
 import { parseIp } from '../model/ip.ts'
 import { PLAINTEXT_VXLAN_PORT } from '../model/network.ts'
-import { createWarningCheckResult, type DoctorCheckResult } from './check.ts'
+import { type DoctorResult, warnCheck } from './check.ts'
 
 /** @param agentIp the address that the running daemon has from its Mesos agent or `ip-detect` */
 async function findForNode({ nodeIp, gossip, overlay }: DaemonConfig, agentIp = '') {
@@ -34,10 +34,10 @@ function listPorts(port: number, hasOverlay: boolean): readonly NodePort[] {
 export async function checkNodePorts(
   config: DaemonConfig,
   agentIp?: string,
-): Promise<DoctorCheckResult[]> {
+): Promise<DoctorResult[]> {
   if (process.getuid?.() !== 0) return [] // Only root can read a firewall.
   return (await findForNode(config, agentIp)).map(({ problem, commands }) =>
-    createWarningCheckResult('ports for other nodes', problem, `Run: ${commands.join('; ')}`),
+    warnCheck('ports for other nodes', problem, `Run: ${commands.join('; ')}`),
   )
 }
 

@@ -12,7 +12,7 @@
  */
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
-import { createReconciler, type ReconcileTarget } from '../base/reconciler.ts'
+import { createReconciler, type Reconcilable } from '../base/reconciler.ts'
 import {
   buildUplinkElements,
   type HostLink,
@@ -21,35 +21,35 @@ import {
   matchContainerLinks,
   mayChangeLinks,
   readLinks,
-  UPLINKS_NFT_SET,
+  UPLINKS_SET,
 } from '../kernel/host-links.ts'
-import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
+import type { NetNamespace } from '../kernel/namespace.ts'
 import type { NftSetSpec } from '../kernel/nftables.ts'
 import {
   ACCEPT,
   addressToHex,
-  buildAddressLoadExpression,
-  buildDestinationLookupKeyExpressions,
   COUNT_AND_DROP,
   CT_STATE,
   CT_STATUS,
-  FIRST_NFT_REGISTER,
+  FIRST_REGISTER,
   filterHook,
   gotoChain,
+  loadIp,
+  loadServiceKey,
   lookupInSet,
-  matchAddressRange,
   matchAnyCtBit,
+  matchCidr,
   matchFamily,
-  matchInputInterfacePrefix,
-  matchInterfaceName,
-  NFT_FAMILY_CONSTANTS,
+  matchIfname,
+  matchIifPrefix,
+  NFT_FAMILIES,
   type NftRule,
 } from '../kernel/nftables-expr.ts'
 import {
   ManagedNftTable,
-  type NftElementsBySet,
+  type NftElements,
   type NftTableChange,
-  type NftTableDeclaration,
+  type NftTableSpec,
 } from '../kernel/nftables-table.ts'
 import { hasNftables } from '../kernel/owned.ts'
 import { type Cidr, cidrContains, lastAddressOf } from '../model/cidr.ts'
@@ -64,9 +64,9 @@ import {
   watchUnusedVipPrefixes,
 } from './rules.ts'
 
-export const CLIENTS_TABLE_NAME = 'navstar-clients'
+export const CLIENTS_TABLE = 'navstar-clients'
 
-type Kernel = Pick<NetworkNamespaceHandle, 'routes' | 'nftables' | 'watch' | 'watchTables'>
+type Kernel = Pick<NetNamespace, 'routes' | 'nftables' | 'watch' | 'watchTables'>
 
 const FAMILIES = [4, 6] as const
 /** Before the dataplanes (-110), and before the overlay's filters (-11) and the host's firewall. */
@@ -105,9 +105,7 @@ export function startClientFilter(
   if (members) ctx.scope.defer(members.onChange(() => target.listsMembers && wake()))
   if (rangesInUse) ctx.scope.defer(rangesInUse.onChange(wake))
   kernel.watch((event) => target.isNeeded && mayChangeLinks(event) && loop.refresh())
-  kernel.watchTables([CLIENTS_TABLE_NAME], ({ kind, subject }) =>
-    loop.invalidate(`${kind} ${subject}`),
-  )
+  kernel.watchTables([CLIENTS_TABLE], ({ kind, subject }) => loop.invalidate(`${kind} ${subject}`))
   loop.start(ctx.scope)
   return {
     guardPolicies: async () => {
@@ -124,7 +122,7 @@ interface Watched {
   readonly vipPrefixes: () => readonly Cidr[]
 }
 
-class ClientFilterSync implements ReconcileTarget<NftTableChange> {
+class ClientFilterSync implements Reconcilable<NftTableChange> {
   /** Saved policies count too, because firewalld may start while the daemon is down. */
   hasPolicies = listPolicyFiles().length > 0
   listsMembers = false
@@ -170,7 +168,7 @@ class ClientFilterSync implements ReconcileTarget<NftTableChange> {
     return planMs / MAX_PLANNING_SHARE
   }
 
-  #buildElements(): NftElementsBySet {
+  #buildElements(): NftElements {
     const { routedClients, networks } = this.#inputs
     const traffic = this.#watched.traffic()
     const sets = new Map([['uplinks', buildUplinkElements(this.#links)]])
@@ -224,9 +222,9 @@ function toInterval(range: Cidr): Key {
   return [range.base, addressToHex(range.base) + addressToHex(lastAddressOf(range))]
 }
 
-function declareTable({ bridges, routedClients = [] }: FirewallInputs): NftTableDeclaration {
+function declareTable({ bridges, routedClients = [] }: FirewallInputs): NftTableSpec {
   const check = gotoChain('clients')
-  const sets = { uplinks: UPLINKS_NFT_SET, ...declareSets(4), ...declareSets(6) }
+  const sets = { uplinks: UPLINKS_SET, ...declareSets(4), ...declareSets(6) }
   const prerouting = FAMILIES.flatMap((family) => [
     // An address of the host may lie in a VIP range.
     [...loadAddress(family, 'destination'), isIn('ranges', family), isNotIn('host', family), check],
@@ -243,7 +241,7 @@ function declareTable({ bridges, routedClients = [] }: FirewallInputs): NftTable
       [
         ...loadEndpoint(family),
         isIn('backends', family),
-        buildAddressLoadExpression(family, 'source'),
+        loadIp(family, 'source'),
         isNotIn('members', family),
         check,
       ],
@@ -251,8 +249,8 @@ function declareTable({ bridges, routedClients = [] }: FirewallInputs): NftTable
   ]
   const members = [
     ...matchContainerLinks([ACCEPT]),
-    [...matchInputInterfacePrefix(TUNNEL_PREFIX), ACCEPT],
-    [...matchInterfaceName('iifname', 'lo'), ACCEPT],
+    [...matchIifPrefix(TUNNEL_PREFIX), ACCEPT],
+    [...matchIfname('iifname', 'lo'), ACCEPT],
   ]
   const clients = [
     ...members,
@@ -262,7 +260,7 @@ function declareTable({ bridges, routedClients = [] }: FirewallInputs): NftTable
   ]
   const natHook = { ...filterHook('prerouting', PRIORITY.prerouting), type: 'nat' } as const
   return {
-    name: CLIENTS_TABLE_NAME,
+    name: CLIENTS_TABLE,
     sets,
     chains: [
       { name: 'prerouting', hook: natHook, rules: prerouting },
@@ -274,7 +272,7 @@ function declareTable({ bridges, routedClients = [] }: FirewallInputs): NftTable
 }
 
 function declareSets(family: IpFamily): Record<string, NftSetSpec> {
-  const { addressBytes, addressType } = NFT_FAMILY_CONSTANTS[family]
+  const { addressBytes, addressType } = NFT_FAMILIES[family]
   const addresses = { keyLength: addressBytes, keyType: addressType }
   return {
     [`ranges${family}`]: { ...addresses, isInterval: true },
@@ -295,22 +293,22 @@ function isNotIn(set: string, family: IpFamily) {
 }
 
 function loadAddress(family: IpFamily, end: 'source' | 'destination'): NftRule {
-  return [...matchFamily(family), buildAddressLoadExpression(family, end)]
+  return [...matchFamily(family), loadIp(family, end)]
 }
 
 function loadEndpoint(family: IpFamily): NftRule {
-  return buildDestinationLookupKeyExpressions(family).key
+  return loadServiceKey(family).key
 }
 
 function matchSource(range: Cidr): NftRule {
   const family = familyOf(range.base)
   if (range.prefixLength === 0) return matchFamily(family)
-  return [...loadAddress(family, 'source'), ...matchAddressRange(range)]
+  return [...loadAddress(family, 'source'), ...matchCidr(range)]
 }
 
 /** Matches by name, so that a new network is closed from its first packet. `m-lan` may be an uplink. */
 function matchOverlayOutput(prefix: string): NftRule {
-  const register = FIRST_NFT_REGISTER
+  const register = FIRST_REGISTER
   return [
     { expr: 'meta', key: 'oifname', dreg: register },
     { expr: 'cmp', op: 'eq', sreg: register, bytes: Buffer.from(prefix).toString('hex') },

@@ -8,7 +8,7 @@
  */
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
-import { createReconciler, type Reconciler, type ReconcileTarget } from '../base/reconciler.ts'
+import { createReconciler, type Reconcilable, type Reconciler } from '../base/reconciler.ts'
 import {
   BRIDGE_PREFIXES,
   buildUplinkElements,
@@ -16,30 +16,30 @@ import {
   isContainerLink,
   matchContainerLinks,
   readLinks,
-  UPLINKS_NFT_SET,
+  UPLINKS_SET,
 } from '../kernel/host-links.ts'
-import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
+import type { NetNamespace } from '../kernel/namespace.ts'
 import type { NftOperation, NftSetSpec } from '../kernel/nftables.ts'
 import {
   addressToHex,
-  buildAddressLoadExpression,
-  buildDestinationLookupKeyExpressions,
   concatNftTypes,
-  FIRST_NFT_REGISTER,
+  FIRST_REGISTER,
   gotoChain,
+  loadIp,
+  loadServiceKey,
   lookupInSet,
-  matchAddressRange,
+  matchCidr,
   matchFamily,
   NFT_DATA_TYPES,
-  NFT_FAMILY_CONSTANTS,
+  NFT_FAMILIES,
   type NftRule,
   uint32ToHex,
 } from '../kernel/nftables-expr.ts'
 import {
   ManagedNftTable,
-  type NftElementsBySet,
+  type NftElements,
   type NftTableChange,
-  type NftTableDeclaration,
+  type NftTableSpec,
 } from '../kernel/nftables-table.ts'
 import { hasNftables } from '../kernel/owned.ts'
 import { type Cidr, cidrContains } from '../model/cidr.ts'
@@ -47,20 +47,13 @@ import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
 import { protocolToNumber } from '../model/port.ts'
 import type { ServiceAddress } from '../model/vip.ts'
 import type { FilterChain } from './host-table.ts'
-import {
-  SERVICE_MARK,
-  type ServicesAndNetworksForFirewall,
-  watchUnusedVipPrefixes,
-} from './rules.ts'
+import { SERVICE_MARK, type TrafficSources, watchUnusedVipPrefixes } from './rules.ts'
 
-export const MARKS_TABLE_NAME = 'navstar-firewall'
+export const MARKS_TABLE = 'navstar-firewall'
 
 /** The state from which the marked destinations are computed. */
-export interface ConnectionMarkInputs
-  extends Pick<
-    ServicesAndNetworksForFirewall,
-    'services' | 'backends' | 'vipRanges' | 'rangesInUse' | 'bridges'
-  > {
+export interface MarkInputs
+  extends Pick<TrafficSources, 'services' | 'backends' | 'vipRanges' | 'rangesInUse' | 'bridges'> {
   readonly nodeIp: () => Ip | undefined
   /** The resolver's endpoints that conntrack sees. */
   readonly resolvers: readonly ServiceAddress[]
@@ -68,9 +61,9 @@ export interface ConnectionMarkInputs
   readonly denyingRoles: () => ReadonlySet<FilterChain['role']> | undefined
 }
 
-type Kernel = Pick<NetworkNamespaceHandle, 'routes' | 'nftables' | 'watch'>
+type Kernel = Pick<NetNamespace, 'routes' | 'nftables' | 'watch'>
 
-const R0 = FIRST_NFT_REGISTER
+const R0 = FIRST_REGISTER
 /** Runs before the dataplane translates VIPs, at -110. */
 const PRIORITY = -120
 const AUDIT = { minIntervalMs: 30_000, maxIntervalMs: 300_000, maxShare: 0.001 } as const
@@ -82,7 +75,7 @@ const MAX_PLANNING_SHARE = 0.1
 export function startConnectionMarks(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'scope'>,
   kernel: Kernel,
-  inputs: ConnectionMarkInputs,
+  inputs: MarkInputs,
 ): Pick<Reconciler<NftOperation>, 'wake'> {
   const vipPrefixes = watchUnusedVipPrefixes(ctx.scope, inputs, () => loop.refresh())
   const target = new ConnectionMarkSync(kernel, inputs, vipPrefixes)
@@ -112,15 +105,15 @@ export function startConnectionMarks(
   }
 }
 
-class ConnectionMarkSync implements ReconcileTarget<NftTableChange> {
+class ConnectionMarkSync implements Reconcilable<NftTableChange> {
   readonly #kernel: Kernel
-  readonly #inputs: ConnectionMarkInputs
+  readonly #inputs: MarkInputs
   readonly #vipPrefixes: () => readonly Cidr[]
   readonly #table: ManagedNftTable
   #links: readonly HostLink[] = []
   #hasNftables = false
 
-  constructor(kernel: Kernel, inputs: ConnectionMarkInputs, vipPrefixes: () => readonly Cidr[]) {
+  constructor(kernel: Kernel, inputs: MarkInputs, vipPrefixes: () => readonly Cidr[]) {
     this.#kernel = kernel
     this.#inputs = inputs
     this.#vipPrefixes = vipPrefixes
@@ -158,8 +151,8 @@ class ConnectionMarkSync implements ReconcileTarget<NftTableChange> {
   /** Returns undefined if the table is not needed. */
   #buildElements(
     roles: ReadonlySet<FilterChain['role']>,
-    programmed: NftElementsBySet,
-  ): NftElementsBySet | undefined {
+    programmed: NftElements,
+  ): NftElements | undefined {
     const { services, backends, bridges } = this.#inputs
     const uplinks = buildUplinkElements(this.#links)
     const links = this.#links.filter((link) => isContainerLink(link) && !link.masterIndex)
@@ -186,7 +179,7 @@ class ConnectionMarkSync implements ReconcileTarget<NftTableChange> {
 
 /** Lists the destinations to mark, apart from the VIP ranges. */
 function* listEndpoints(
-  { services, backends, vipRanges, resolvers }: ConnectionMarkInputs,
+  { services, backends, vipRanges, resolvers }: MarkInputs,
   includesRemoteBackends: boolean,
 ): Iterable<ServiceAddress> {
   yield* resolvers
@@ -208,27 +201,21 @@ export function encodeEndpoint({ address, protocol, port }: ServiceAddress): str
   return `${addressToHex(address)}${protocolHex}000000${port.toString(16).padStart(4, '0')}0000`
 }
 
-function declareTable(vipRanges: readonly Cidr[]): NftTableDeclaration {
+function declareTable(vipRanges: readonly Cidr[]): NftTableSpec {
   const toEndpoints = ([4, 6] as const).map((family): NftRule => {
-    const { key } = buildDestinationLookupKeyExpressions(family)
+    const { key } = loadServiceKey(family)
     return [...key, lookupInSet(`services${family}`), ...SET_MARK]
   })
   const toRanges = vipRanges.map((range): NftRule => {
     const family = familyOf(range.base)
-    const destination = buildAddressLoadExpression(family, 'destination')
+    const destination = loadIp(family, 'destination')
     // An address of the host may lie in a VIP range, and must stay behind the firewall.
     const isNotHost = [destination, { ...lookupInSet(`host${family}`), isInverted: true }]
-    return [
-      ...matchFamily(family),
-      destination,
-      ...matchAddressRange(range),
-      ...isNotHost,
-      ...SET_MARK,
-    ]
+    return [...matchFamily(family), destination, ...matchCidr(range), ...isNotHost, ...SET_MARK]
   })
   return {
-    name: MARKS_TABLE_NAME,
-    sets: { uplinks: UPLINKS_NFT_SET, ...declareSets(4), ...declareSets(6) },
+    name: MARKS_TABLE,
+    sets: { uplinks: UPLINKS_SET, ...declareSets(4), ...declareSets(6) },
     chains: [
       {
         name: 'prerouting',
@@ -242,13 +229,13 @@ function declareTable(vipRanges: readonly Cidr[]): NftTableDeclaration {
 
 /** Returns the type of a set whose keys come from {@link encodeEndpoint}. */
 export function declareEndpointSet(family: IpFamily): NftSetSpec {
-  const { addressBytes, addressType } = NFT_FAMILY_CONSTANTS[family]
+  const { addressBytes, addressType } = NFT_FAMILIES[family]
   const keyType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
   return { keyLength: addressBytes + 8, keyType }
 }
 
 function declareSets(family: IpFamily): Record<string, NftSetSpec> {
-  const { addressBytes, addressType } = NFT_FAMILY_CONSTANTS[family]
+  const { addressBytes, addressType } = NFT_FAMILIES[family]
   return {
     [`services${family}`]: declareEndpointSet(family),
     [`host${family}`]: { keyLength: addressBytes, keyType: addressType },

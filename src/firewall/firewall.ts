@@ -16,28 +16,28 @@ import { readFile } from 'node:fs/promises'
 import type { DaemonContext } from '../base/context.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { type ExecCommand, execCommand as runHere } from '../base/exec.ts'
-import { createReconciler, type ReconcileTarget } from '../base/reconciler.ts'
+import { createReconciler, type Reconcilable } from '../base/reconciler.ts'
 import type { Table } from '../base/table.ts'
-import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
+import { type NetNamespace, openNamespace } from '../kernel/namespace.ts'
 import type { NftablesApi } from '../kernel/nftables.ts'
-import { findOwnedNftTable, hasNftables, type OwnedKernelObjectIterable } from '../kernel/owned.ts'
+import { findOwnedTable, hasNftables, type OwnedObjects } from '../kernel/owned.ts'
 import type { ServiceAddress } from '../model/vip.ts'
-import { CLIENTS_TABLE_NAME, startClientFilter } from './client-filter.ts'
-import { MARKS_TABLE_NAME, startConnectionMarks } from './connection-marks.ts'
+import { CLIENTS_TABLE, startClientFilter } from './client-filter.ts'
+import { MARKS_TABLE, startConnectionMarks } from './connection-marks.ts'
 import { findPolicies, POLICIES, supportsPolicies } from './firewalld/policies.ts'
 import { startFirewalldSync } from './firewalld/sync.ts'
 import { startHairpinMode } from './hairpin.ts'
 import {
   distinguishesUntrackedUdp,
   type FilterChain,
-  type FirewallTableUpdate,
-  findJumpRulePositions,
+  type FirewallUpdate,
+  findJumps,
   isThirdParty,
   OWN_CHAINS,
-  planFirewallTableUpdate,
+  planFirewall,
 } from './host-table.ts'
-import { applyIptablesUpdate, type IptablesTable, readIptables } from './iptables.ts'
-import { applyNftUpdate, type NftTable, readNftFirewallTables } from './nft.ts'
+import { applyIptables, type IptablesTable, readIptables } from './iptables.ts'
+import { applyNftUpdate, type NftTable, readNftFirewalls } from './nft.ts'
 import {
   type AcceptRule,
   buildAcceptRules,
@@ -45,7 +45,7 @@ import {
   buildProbeRules,
   buildRawAcceptRules,
   type FirewallInputs,
-  type ForwardedTrafficToAccept,
+  type ForwardedTraffic,
   SKIP_RULES,
   watchBridgeBackends,
   watchTraffic,
@@ -93,7 +93,7 @@ export async function startFirewall(
   const { resolver, host, trackingNeeds } = dependencies
   const { scope } = ctx
   const log = ctx.log.child('firewall')
-  const kernel = scope.own(await openNamespace(host?.namespace, MARKS_TABLE_NAME))
+  const kernel = scope.own(await openNamespace(host?.namespace, MARKS_TABLE))
   const { nftables } = kernel
   const { backends, links } = dependencies
   const filter = startClientFilter({ ...ctx, log }, kernel, dependencies)
@@ -104,7 +104,7 @@ export async function startFirewall(
   const refreshHairpinMode = startHairpinMode({ ...ctx, log }, kernel, bridgeBackends)
   /** The firewalls in which this daemon has installed the chain `NAVSTAR`. */
   const installed = new Set<string>()
-  const sync = new HostFirewallReconciler({
+  const sync = new FirewallSync({
     nftables,
     inputs: () => readInputs(),
     bridgeBackends: () => (backends.snapshot.isComplete ? bridgeBackends() : undefined),
@@ -158,7 +158,7 @@ export async function restoreResolverAcceptRules(
 ): Promise<readonly string[]> {
   const changed: string[] = []
   for (const table of (await tryReadFirewalls(runHere)).firewalls) {
-    const update = planFirewallTableUpdate(table, 'NAVSTAR-LOCAL', buildLocalAcceptRules(untracked))
+    const update = planFirewall(table, 'NAVSTAR-LOCAL', buildLocalAcceptRules(untracked))
     if (update === undefined || update.oldJumps.length >= update.positions.length) continue
     await applyUpdate(runHere, { table, update })
     changed.push(table.name)
@@ -167,7 +167,7 @@ export async function restoreResolverAcceptRules(
 }
 
 /** A chain of a host firewall that drops or rejects packets by default. */
-export interface DefaultDenyChain {
+export interface DenyChain {
   /** A description of the chain for operators, e.g. `chain FORWARD of iptables-nft`. */
   readonly name: string
   readonly role: FilterChain['role']
@@ -180,9 +180,7 @@ export interface DefaultDenyChain {
  *
  * @throws Error if neither iptables nor nft works
  */
-export async function findDefaultDenyChains(
-  run: ExecCommand = runHere,
-): Promise<readonly DefaultDenyChain[]> {
+export async function findDenyChains(run: ExecCommand = runHere): Promise<readonly DenyChain[]> {
   const firewalls = await readFirewalls(run)
   return firewalls.flatMap((table) =>
     table.syntax === 'nft' && supportsPolicies(table.chains.keys())
@@ -195,7 +193,7 @@ export async function findDefaultDenyChains(
   )
 }
 
-function describeFirewalld({ chains }: NftTable): readonly DefaultDenyChain[] {
+function describeFirewalld({ chains }: NftTable): readonly DenyChain[] {
   return POLICIES.map(({ role, name }) => ({
     name: 'firewalld',
     role,
@@ -205,7 +203,7 @@ function describeFirewalld({ chains }: NftTable): readonly DefaultDenyChain[] {
 
 function listDenyingChains(table: Firewall): readonly FilterChain[] {
   const ownChains = ['NAVSTAR', 'NAVSTAR-LOCAL'] as const
-  const positions = ownChains.flatMap((ownChain) => findJumpRulePositions(table, ownChain))
+  const positions = ownChains.flatMap((ownChain) => findJumps(table, ownChain))
   return table.filterChains.filter(({ chain }) => positions.some((each) => each.chain === chain))
 }
 
@@ -213,17 +211,15 @@ function listDenyingChains(table: Firewall): readonly FilterChain[] {
  * Finds navstar's chains and policies in the host's firewalls, and the component's own tables, so that
  * `navstar host reset` can remove them and the rules that jump to them.
  */
-export async function* findNavstarFirewallChains(
-  host: NetworkNamespaceHandle,
-): OwnedKernelObjectIterable {
+export async function* findFirewallObjects(host: NetNamespace): OwnedObjects {
   const { nftables } = host
   yield* findPolicies()
-  yield* findOwnedNftTable(host, MARKS_TABLE_NAME)
-  yield* findOwnedNftTable(host, CLIENTS_TABLE_NAME)
+  yield* findOwnedTable(host, MARKS_TABLE)
+  yield* findOwnedTable(host, CLIENTS_TABLE)
   const { firewalls, readError } = await tryReadFirewalls(runHere)
   for (const table of firewalls) {
     for (const ownChain of OWN_CHAINS) {
-      const update = planFirewallTableUpdate(table, ownChain, [])
+      const update = planFirewall(table, ownChain, [])
       if (update === undefined) continue
       yield {
         name: `chain ${ownChain} of ${table.name}`,
@@ -243,7 +239,7 @@ type Firewall = IptablesTable | NftTable
 /** A planned change to navstar's rules in one firewall table. */
 interface FirewallOperation {
   readonly table: Firewall
-  readonly update: FirewallTableUpdate
+  readonly update: FirewallUpdate
 }
 
 /** A failed read is a step too, so that it fails the round after the other firewalls are updated. */
@@ -251,7 +247,7 @@ type Step = FirewallOperation | { readonly readError: NavstarError }
 
 interface FirewallSyncDependencies {
   readonly nftables: Pick<NftablesApi, 'generation'>
-  readonly inputs: () => ForwardedTrafficToAccept
+  readonly inputs: () => ForwardedTraffic
   readonly links?: FirewallDependencies['links']
   /** Returns the backends on local bridges, or undefined until they are known. */
   readonly bridgeBackends?: () => readonly ServiceAddress[] | undefined
@@ -268,9 +264,9 @@ interface FirewallSyncDependencies {
  * Keeps navstar's accept rules installed in every firewall of this host. The rules are in chains
  * of their own, to which the firewall's chains jump.
  */
-export class HostFirewallReconciler implements ReconcileTarget<Step> {
+export class FirewallSync implements Reconcilable<Step> {
   readonly #nftables: Pick<NftablesApi, 'generation'>
-  readonly #inputs: () => ForwardedTrafficToAccept
+  readonly #inputs: () => ForwardedTraffic
   readonly #bridgeBackends: () => readonly ServiceAddress[] | undefined
   readonly #links: FirewallDependencies['links']
   readonly #run: ExecCommand
@@ -341,9 +337,9 @@ export class HostFirewallReconciler implements ReconcileTarget<Step> {
 
   #planUpdates(): readonly FirewallOperation[] {
     // Listing the endpoints takes time in proportion to the backends, and most hosts need no rules.
-    const needsRules = (table: Firewall) => findJumpRulePositions(table, 'NAVSTAR').length > 0
+    const needsRules = (table: Firewall) => findJumps(table, 'NAVSTAR').length > 0
     const isAffected = (table: Firewall) =>
-      needsRules(table) || planFirewallTableUpdate(table, 'NAVSTAR', []) !== undefined
+      needsRules(table) || planFirewall(table, 'NAVSTAR', []) !== undefined
     const inputs = this.#firewalls.some(isAffected) ? this.#inputs() : undefined
     const hasRawTable = this.#firewalls.some((table) => 'isRaw' in table)
     const bridgeBackends = hasRawTable ? this.#bridgeBackends() : undefined
@@ -353,11 +349,11 @@ export class HostFirewallReconciler implements ReconcileTarget<Step> {
     const rawRules = bridgeBackends && buildRawAcceptRules(bridgeBackends, links?.rows.values())
     const rules = inputs ? buildAcceptRules(inputs) : []
     const operations = this.#firewalls.flatMap((table) => {
-      const forward = planFirewallTableUpdate(table, 'NAVSTAR', needsRules(table) ? rules : [])
+      const forward = planFirewall(table, 'NAVSTAR', needsRules(table) ? rules : [])
       const isDue = inputs?.isComplete || forward?.oldJumps.length === 0
-      const local = planFirewallTableUpdate(table, 'NAVSTAR-LOCAL', this.#localRules)
-      const raw = rawRules && planFirewallTableUpdate(table, 'NAVSTAR-RAW', rawRules)
-      const skip = planFirewallTableUpdate(table, 'NAVSTAR-SKIP', SKIP_RULES)
+      const local = planFirewall(table, 'NAVSTAR-LOCAL', this.#localRules)
+      const raw = rawRules && planFirewall(table, 'NAVSTAR-RAW', rawRules)
+      const skip = planFirewall(table, 'NAVSTAR-SKIP', SKIP_RULES)
       return [isDue ? forward : undefined, local, raw, skip].flatMap((update) =>
         update ? [{ table, update }] : [],
       )
@@ -414,9 +410,7 @@ export class HostFirewallReconciler implements ReconcileTarget<Step> {
 /** Applies an update to one firewall table. @throws NavstarError `FIREWALL_REFUSED` */
 async function applyUpdate(run: ExecCommand, { table, update }: FirewallOperation): Promise<void> {
   const applying =
-    table.syntax === 'nft'
-      ? applyNftUpdate(run, table, update)
-      : applyIptablesUpdate(run, table, update)
+    table.syntax === 'nft' ? applyNftUpdate(run, table, update) : applyIptables(run, table, update)
   await applying.catch((error: unknown) => {
     // nft repeats the error for every rule of the transaction.
     const cause = errorMessageOf(error).split('\n', 2).join(': ')
@@ -458,7 +452,7 @@ async function tryReadFirewalls(
  */
 async function readFirewalls(run: ExecCommand): Promise<readonly Firewall[]> {
   const first = await readIptablesAndTheirTables(run)
-  const nftTables = await readNftFirewallTables(run, (table) => first.owned.has(table)).catch(
+  const nftTables = await readNftFirewalls(run, (table) => first.owned.has(table)).catch(
     (error: Error) => rethrowWithoutIptables(first.iptables, error),
   )
   const isInDoubt = nftTables.some(({ table }) => /^ip6? filter$/.test(table))

@@ -9,8 +9,8 @@
 
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
-import { createReconciler, type ReconcileTarget } from '../base/reconciler.ts'
-import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
+import { createReconciler, type Reconcilable } from '../base/reconciler.ts'
+import type { NetNamespace } from '../kernel/namespace.ts'
 import { toKernelError } from '../kernel/operation.ts'
 import type { Link, LinkAddress, LinkOperation } from '../kernel/routes.ts'
 import { cidrContains, parseCidr } from '../model/cidr.ts'
@@ -22,7 +22,7 @@ const MAX_BACKOFF_MS = 30_000
 /** Starts the loop. Call the returned function when the result of `listBackends` may have changed. */
 export function startHairpinMode(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'scope'>,
-  kernel: Pick<NetworkNamespaceHandle, 'routes'>,
+  kernel: Pick<NetNamespace, 'routes'>,
   listBackends: () => readonly ServiceAddress[],
 ): () => void {
   const loop = createReconciler(ctx, new HairpinSync(kernel, listBackends), {
@@ -34,16 +34,13 @@ export function startHairpinMode(
   return () => loop.refresh()
 }
 
-class HairpinSync implements ReconcileTarget<LinkOperation> {
-  readonly #kernel: Pick<NetworkNamespaceHandle, 'routes'>
+class HairpinSync implements Reconcilable<LinkOperation> {
+  readonly #kernel: Pick<NetNamespace, 'routes'>
   readonly #listBackends: () => readonly ServiceAddress[]
   #links: readonly Link[] = []
   #addresses: readonly LinkAddress[] = []
 
-  constructor(
-    kernel: Pick<NetworkNamespaceHandle, 'routes'>,
-    listBackends: () => readonly ServiceAddress[],
-  ) {
+  constructor(kernel: Pick<NetNamespace, 'routes'>, listBackends: () => readonly ServiceAddress[]) {
     this.#kernel = kernel
     this.#listBackends = listBackends
   }

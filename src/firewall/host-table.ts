@@ -13,7 +13,7 @@ import type { AcceptRule } from './rules.ts'
  * Classifies a firewall rule by its effect on packets, such as dropping all of them, logging them,
  * or jumping to another chain.
  */
-export type FirewallRuleEffect =
+export type RuleEffect =
   | { readonly kind: 'refuses' }
   | { readonly kind: 'logs' }
   | { readonly kind: 'calls'; readonly chain: string }
@@ -24,8 +24,8 @@ export type FirewallRuleEffect =
  * One rule in a host's iptables or nftables firewall, added either by navstar or by another
  * program.
  */
-export interface HostFirewallRule {
-  readonly effect: FirewallRuleEffect
+export interface FirewallRule {
+  readonly effect: RuleEffect
   /** Identifies the rule for deletion: its `iptables-save` line or its nft handle. */
   readonly id: string
   readonly comment?: string | undefined
@@ -47,11 +47,11 @@ export interface FilterChain {
 export const ISOLATION_CHAINS = ['DOCKER-ISOLATION-STAGE-2', 'DOCKER-BRIDGE'] as const
 
 /** A host firewall's filter table. */
-export interface HostFirewallTable {
+export interface FirewallTable {
   /** The name for logs and diagnostics, e.g. `iptables-nft` or `table inet firewalld`. */
   readonly name: string
   readonly filterChains: readonly FilterChain[]
-  readonly chains: ReadonlyMap<string, readonly HostFirewallRule[]>
+  readonly chains: ReadonlyMap<string, readonly FirewallRule[]>
   /**
    * The IP version that this firewall table filters. Undefined if it filters both IPv4 and IPv6.
    */
@@ -63,7 +63,7 @@ export interface HostFirewallTable {
  * The position in a firewall's chain at which to insert the rule that jumps to navstar's
  * accept rules.
  */
-export interface JumpRulePosition {
+export interface JumpPosition {
   readonly chain: string
   /**
    * The zero-based position in the firewall chain at which navstar inserts its rule. Only rules of
@@ -74,22 +74,22 @@ export interface JumpRulePosition {
    * The existing rule before which navstar's jump rule is inserted. If undefined, the jump rule is
    * appended to the chain.
    */
-  readonly next: HostFirewallRule | undefined
+  readonly next: FirewallRule | undefined
 }
 
 /**
  * The changes to navstar's rules in one firewall table, which are applied in a single transaction.
  */
-export interface FirewallTableUpdate {
+export interface FirewallUpdate {
   readonly ownChain: OwnChain
   /** The existing rules that jump to navstar's chain. Applying this update deletes them. */
-  readonly oldJumps: readonly { readonly chain: string; readonly rule: HostFirewallRule }[]
+  readonly oldJumps: readonly { readonly chain: string; readonly rule: FirewallRule }[]
   readonly hasOwnChain: boolean
   /**
    * The positions at which to insert rules that jump to navstar's chain. If the list is empty,
    * navstar's chain is deleted.
    */
-  readonly positions: readonly JumpRulePosition[]
+  readonly positions: readonly JumpPosition[]
   readonly comment: string
   /** The rules of navstar's chain, in iptables or nft syntax depending on the firewall. */
   readonly rules: readonly string[]
@@ -124,7 +124,7 @@ const DIRECT_ACCESS_DROP = / -d \S+ ! -i \S+ .*-j DROP$/
  */
 const UNPROTECTED_ACCEPT = /^-A DOCKER ! -i m-\S+ -o m-\S+ -j ACCEPT$/
 
-function listCallers({ filterChains }: HostFirewallTable, ownChain: OwnChain): FilterChain[] {
+function listCallers({ filterChains }: FirewallTable, ownChain: OwnChain): FilterChain[] {
   return filterChains.filter(({ role }) => CALLED_CHAINS[role] === ownChain)
 }
 
@@ -133,10 +133,7 @@ function listCallers({ filterChains }: HostFirewallTable, ownChain: OwnChain): F
  * jumps to `ownChain`. That position is just before the chain's final log and drop rules. Docker's
  * own chains have drop rules throughout, so there the jump comes first.
  */
-export function findJumpRulePositions(
-  table: HostFirewallTable,
-  ownChain: OwnChain,
-): readonly JumpRulePosition[] {
+export function findJumps(table: FirewallTable, ownChain: OwnChain): readonly JumpPosition[] {
   return listCallers(table, ownChain).flatMap(({ chain, role, hasDropPolicy }) => {
     const rules = chainRules(table, chain).filter(isThirdParty)
     if (role === 'unprotected') {
@@ -158,18 +155,18 @@ export function findJumpRulePositions(
  * The rule that jumps to navstar's chain carries a hash of the accept rules in its comment.
  * Comparing that hash avoids parsing the installed rules.
  */
-export function planFirewallTableUpdate(
-  table: HostFirewallTable,
+export function planFirewall(
+  table: FirewallTable,
   ownChain: OwnChain,
   acceptRules: readonly AcceptRule[],
-): FirewallTableUpdate | undefined {
+): FirewallUpdate | undefined {
   const { family, syntax } = table
   // nft may also list a table of iptables, but only iptables finds the jumps to these chains.
   if (syntax === 'nft' && ['NAVSTAR-RAW', 'NAVSTAR-SKIP'].includes(ownChain)) return undefined
   const rules = acceptRules
     .filter((rule) => (rule.family ?? family) === (family ?? rule.family))
     .map((rule) => rule[syntax])
-  const positions = rules.length === 0 ? [] : findJumpRulePositions(table, ownChain)
+  const positions = rules.length === 0 ? [] : findJumps(table, ownChain)
   const digest = createHash('sha256').update(rules.join('\n')).digest('hex')
   const comment = `navstar ${digest.slice(0, 8)}`
   const oldJumps = listCallers(table, ownChain).flatMap(({ chain }) =>
@@ -189,12 +186,12 @@ export function planFirewallTableUpdate(
     : { ownChain, oldJumps, hasOwnChain: own !== undefined, positions, comment, rules }
 }
 
-function chainRules({ chains }: HostFirewallTable, chain: string): readonly HostFirewallRule[] {
+function chainRules({ chains }: FirewallTable, chain: string): readonly FirewallRule[] {
   return chains.get(chain) ?? []
 }
 
 /** Returns false for a jump to one of navstar's chains. */
-export function isThirdParty({ effect }: HostFirewallRule): boolean {
+export function isThirdParty({ effect }: FirewallRule): boolean {
   return effect.kind !== 'calls' || !OWN_CHAINS.some((name) => name === effect.chain)
 }
 
@@ -203,12 +200,12 @@ export function isThirdParty({ effect }: HostFirewallRule): boolean {
  * or it drops all packets. A jump to another chain also qualifies if that chain contains only such
  * rules.
  */
-function isChainEnding({ effect }: HostFirewallRule, table: HostFirewallTable): boolean {
+function isChainEnding({ effect }: FirewallRule, table: FirewallTable): boolean {
   if (effect.kind !== 'calls') return effect.kind !== 'selects'
   return chainRules(table, effect.chain).every((rule) => isChainEnding(rule, table))
 }
 
-function isDenying({ effect }: HostFirewallRule, table: HostFirewallTable): boolean {
+function isDenying({ effect }: FirewallRule, table: FirewallTable): boolean {
   if (effect.kind !== 'calls') return effect.kind === 'refuses'
   return chainRules(table, effect.chain).some((rule) => isDenying(rule, table))
 }

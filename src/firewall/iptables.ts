@@ -8,16 +8,16 @@
 import type { ExecCommand } from '../base/exec.ts'
 import type { IpFamily } from '../model/ip.ts'
 import {
-  type FirewallRuleEffect,
-  type FirewallTableUpdate,
-  findJumpRulePositions,
-  type HostFirewallRule,
-  type HostFirewallTable,
+  type FirewallRule,
+  type FirewallTable,
+  type FirewallUpdate,
+  findJumps,
   ISOLATION_CHAINS,
+  type RuleEffect,
 } from './host-table.ts'
 
 /** The `filter` or `raw` table of one iptables variant (legacy or nf_tables, IPv4 or IPv6). */
-export interface IptablesTable extends HostFirewallTable {
+export interface IptablesTable extends FirewallTable {
   readonly syntax: 'iptables'
   /** The iptables executable that manages this table, e.g. `ip6tables-nft`. */
   readonly command: string
@@ -40,8 +40,7 @@ export async function readIptables(run: ExecCommand): Promise<IptablesTable[]> {
     const common = { command, family, syntax: 'iptables' } as const
     const filter = { ...parseTable(saved, 'filter'), name: command, ...common }
     const raw = { ...parseTable(saved, 'raw'), name: `${command} -t raw`, ...common }
-    const isRawUsed =
-      raw.chains.has('NAVSTAR-RAW') || findJumpRulePositions(raw, 'NAVSTAR-RAW').length > 0
+    const isRawUsed = raw.chains.has('NAVSTAR-RAW') || findJumps(raw, 'NAVSTAR-RAW').length > 0
     return isRawUsed ? [filter, { ...raw, isRaw: true }] : [filter]
   }
   const found = COMMANDS.map(async ([command, family]) => {
@@ -57,10 +56,10 @@ export async function readIptables(run: ExecCommand): Promise<IptablesTable[]> {
  *
  * @throws Error if the command fails
  */
-export async function applyIptablesUpdate(
+export async function applyIptables(
   run: ExecCommand,
   { command, isRaw }: IptablesTable,
-  { ownChain, oldJumps, hasOwnChain, positions, comment, rules }: FirewallTableUpdate,
+  { ownChain, oldJumps, hasOwnChain, positions, comment, rules }: FirewallUpdate,
 ): Promise<void> {
   const [match, jump] = ownChain === 'NAVSTAR-SKIP' ? [TO_OVERLAY_BRIDGE, '-g'] : ['', '-j']
   const lines = [
@@ -82,9 +81,9 @@ export async function applyIptablesUpdate(
 function parseTable(
   saved: string,
   table: 'filter' | 'raw',
-): Pick<HostFirewallTable, 'filterChains' | 'chains'> {
+): Pick<FirewallTable, 'filterChains' | 'chains'> {
   const filter = new RegExp(`^\\*${table}\\n([^]*?)^COMMIT`, 'm').exec(saved)?.[1] ?? ''
-  const chains = new Map<string, HostFirewallRule[]>()
+  const chains = new Map<string, FirewallRule[]>()
   for (const line of filter.split('\n')) {
     const [, chain = '', rule] = /^(?::|-A )(\S+) ?(.*)/.exec(line) ?? []
     if (line.startsWith(':')) chains.set(chain, [])
@@ -109,14 +108,14 @@ const FILTER_CHAINS = [
  * Parses one rule line of `iptables-save`. `rule` is the part of the line after the chain name,
  * e.g. `-i eth0 -j ACCEPT`.
  */
-function parseRule(line: string, rule: string): HostFirewallRule {
+function parseRule(line: string, rule: string): FirewallRule {
   const comment = / --comment "?(navstar \w+)"?/.exec(rule)?.[1]
   const unconditional = comment === undefined ? rule : rule.replace(TO_OVERLAY_BRIDGE, '')
   const plain = unconditional.replace(/^-m comment --comment ("(\\.|[^"\\])*"|\S+) /, '')
   return { id: line, comment, effect: parseEffect(plain) }
 }
 
-function parseEffect(rule: string): FirewallRuleEffect {
+function parseEffect(rule: string): RuleEffect {
   const target = /(?:^| )-[jg] (\S+)/.exec(rule)?.[1] ?? ''
   if (['LOG', 'NFLOG'].includes(target)) return { kind: 'logs' }
   if (!/^-[jg] /.test(rule) || ['ACCEPT', 'RETURN', 'QUEUE', 'NFQUEUE'].includes(target))

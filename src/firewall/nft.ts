@@ -10,15 +10,15 @@ import type { IpFamily } from '../model/ip.ts'
 import { supportsPolicies } from './firewalld/policies.ts'
 import {
   type FilterChain,
-  type FirewallRuleEffect,
-  type FirewallTableUpdate,
-  type HostFirewallRule,
-  type HostFirewallTable,
+  type FirewallRule,
+  type FirewallTable,
+  type FirewallUpdate,
   ISOLATION_CHAINS,
+  type RuleEffect,
 } from './host-table.ts'
 
 /** An nftables table that has a filter chain. */
-export interface NftTable extends HostFirewallTable {
+export interface NftTable extends FirewallTable {
   readonly syntax: 'nft'
   /** The table's nftables family and name, e.g. `inet firewalld`. */
   readonly table: string
@@ -63,7 +63,7 @@ const IGNORED_TABLES = /^(navstar|firewalld_policy_drop$)/
  * @param isRead returns true for a table that was already read through iptables, e.g. `ip filter`
  * @throws Error when `nft` is missing or fails
  */
-export async function readNftFirewallTables(
+export async function readNftFirewalls(
   run: ExecCommand,
   isRead: (table: string) => boolean,
 ): Promise<NftTable[]> {
@@ -93,7 +93,7 @@ export async function readNftFirewallTables(
 export async function applyNftUpdate(
   run: ExecCommand,
   { table }: NftTable,
-  { ownChain, oldJumps, hasOwnChain, positions, comment, rules }: FirewallTableUpdate,
+  { ownChain, oldJumps, hasOwnChain, positions, comment, rules }: FirewallUpdate,
 ): Promise<void> {
   const own = `${table} ${ownChain}`
   const lines = [
@@ -112,8 +112,8 @@ export async function applyNftUpdate(
   await run('nft', ['-f', '-'], `${lines.join('\n')}\n`)
 }
 
-function parseTable(listing: string): Pick<HostFirewallTable, 'filterChains' | 'chains'> {
-  const chains = new Map<string, HostFirewallRule[]>()
+function parseTable(listing: string): Pick<FirewallTable, 'filterChains' | 'chains'> {
+  const chains = new Map<string, FirewallRule[]>()
   const filterChains: FilterChain[] = []
   for (const { chain, rule } of (JSON.parse(listing) as Listing).nftables) {
     if (chain !== undefined) {
@@ -137,7 +137,7 @@ function roleOf(chain: { readonly type?: string; readonly hook?: string }) {
   return chain.type === 'filter' ? hooks.find((hook) => hook === chain.hook) : undefined
 }
 
-function parseEffect(expression: readonly Readonly<Record<string, unknown>>[]): FirewallRuleEffect {
+function parseEffect(expression: readonly Readonly<Record<string, unknown>>[]): RuleEffect {
   const steps = expression.flatMap((step) => Object.entries(step))
   const [deciding = ['log'], more] = steps.filter(([kind]) => !['counter', 'log'].includes(kind))
   const [kind, value] = deciding

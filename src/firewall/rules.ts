@@ -23,7 +23,7 @@ import type { Member, NodeId } from '../model/node.ts'
 import { type Service, type ServiceAddress, type ServiceKey, serviceKeyOf } from '../model/vip.ts'
 
 /** The bridges and addresses whose traffic this host must forward. */
-export interface ForwardedTrafficToAccept {
+export interface ForwardedTraffic {
   /**
    * False until the daemon has loaded all data that determines the rules. Existing firewall rules
    * are left unchanged until then.
@@ -42,7 +42,7 @@ export interface ForwardedTrafficToAccept {
 }
 
 /** The traffic to accept, with the two kinds of endpoints apart. */
-export interface Traffic extends ForwardedTrafficToAccept {
+export interface Traffic extends ForwardedTraffic {
   readonly literalVips: readonly ServiceAddress[]
   /** The backends that other nodes reach by routing to an address outside the overlay. */
   readonly routedBackends: readonly ServiceAddress[]
@@ -75,7 +75,7 @@ export function buildAcceptRules({
   bridges,
   vipRanges,
   endpoints,
-}: ForwardedTrafficToAccept): readonly AcceptRule[] {
+}: ForwardedTraffic): readonly AcceptRule[] {
   const isServing = bridges.length + vipRanges.length + endpoints.length > 0
   return [
     ...bridges.flatMap(bridgeRules),
@@ -245,7 +245,7 @@ function acceptRule(iptables: string, nft: string): AcceptRule {
  * The daemon state and settings from which {@link watchTraffic} determines the traffic that
  * the firewall must accept.
  */
-export interface ServicesAndNetworksForFirewall {
+export interface TrafficSources {
   readonly services: Table<ServiceKey, Service>
   /** The backends that run on this node. */
   readonly backends: Table<BackendRecordKey, BackendRecord>
@@ -260,7 +260,7 @@ export interface ServicesAndNetworksForFirewall {
 }
 
 /** Everything from which the component computes its rules. */
-export interface FirewallInputs extends ServicesAndNetworksForFirewall {
+export interface FirewallInputs extends TrafficSources {
   readonly nodeIp: () => Ip | undefined
   readonly links?: Table<string, HostLink>
   /** Absent without an overlay. */
@@ -292,7 +292,7 @@ export function listOverlayPrefixes({ networks, rangesInUse }: FirewallInputs): 
  */
 export function watchUnusedVipPrefixes(
   scope: Scope,
-  { vipRanges, rangesInUse }: Pick<ServicesAndNetworksForFirewall, 'vipRanges' | 'rangesInUse'>,
+  { vipRanges, rangesInUse }: Pick<TrafficSources, 'vipRanges' | 'rangesInUse'>,
   onChange: () => void,
 ): () => readonly Cidr[] {
   const compute = () => {
@@ -316,7 +316,7 @@ export function watchUnusedVipPrefixes(
  */
 export function watchTraffic(
   scope: Scope,
-  sources: ServicesAndNetworksForFirewall,
+  sources: TrafficSources,
   listener: () => void,
 ): () => Traffic {
   let latest: Traffic | undefined

@@ -1,6 +1,6 @@
 /** The gossip options that an operator can set, and their defaults. */
 import type { Endpoint, HostPort } from '../model/endpoint.ts'
-import { GOSSIP_ENGINE_DEFAULTS } from './engine/settings.ts'
+import { ENGINE_DEFAULTS } from './engine/settings.ts'
 
 /**
  * The operator's gossip settings. Without a cluster id, the node runs alone and opens no gossip
@@ -52,6 +52,6 @@ export const GOSSIP_DEFAULTS: GossipOptions = Object.freeze({
   stateDirectory: '/var/lib/navstar',
   // This fits the minimum MTU of IPv6, which is also Tailscale's.
   datagramBytes: 1232,
-  probeIntervalMs: GOSSIP_ENGINE_DEFAULTS.probeIntervalMs,
-  idleProbeIntervalMs: GOSSIP_ENGINE_DEFAULTS.idleProbeIntervalMs,
+  probeIntervalMs: ENGINE_DEFAULTS.probeIntervalMs,
+  idleProbeIntervalMs: ENGINE_DEFAULTS.idleProbeIntervalMs,
 })

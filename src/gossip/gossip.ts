@@ -25,19 +25,18 @@ import {
   issueNodeCertificate,
   loadNodeId,
 } from './identity/certificates.ts'
-import { applyKeyRotationStep, assertUsableKeyFile, readKeyIds } from './identity/keyring.ts'
+import { assertKeyFile, readKeyIds, rotateKeys } from './identity/keyring.ts'
 import { revocationListPathOf, revokeNode } from './identity/revocations.ts'
 import type { SignatureVerifier } from './identity/signer.ts'
-import { GossipNode, type GossipRuntimeDependencies, type UnknownPeers } from './node.ts'
+import { GossipNode, type GossipRuntime, type UnknownPeers } from './node.ts'
 import { PeerStateDetector } from './peer-state.ts'
 import { SeedList } from './seeds.ts'
 
-export type { ClusterKeyIds, KeyRotationStep } from './identity/keyring.ts'
+export type { ClusterKeyIds, RotationStep } from './identity/keyring.ts'
 export type { ObservedEviction } from './runner.ts'
 export type { Admission, JoinToken }
 export {
-  applyKeyRotationStep,
-  assertUsableKeyFile,
+  assertKeyFile,
   checkConfiguredCertificate,
   formatJoinToken,
   formatSeed,
@@ -51,6 +50,7 @@ export {
   redeemJoinToken,
   revocationListPathOf,
   revokeNode,
+  rotateKeys,
   stateOfToken,
   TOKEN_ID_PATTERN,
 }
@@ -102,7 +102,7 @@ const WATCH_MS = 1000
  * certificate; `GOSSIP_BIND_FAILED`, with a fixed `nodeIp` only
  */
 export async function startGossip(
-  ctx: GossipRuntimeDependencies,
+  ctx: GossipRuntime,
   options: GossipOptions,
   {
     nodeIp,

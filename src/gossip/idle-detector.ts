@@ -7,7 +7,7 @@
 import { pollUntil } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { readReceivedDatagramCount, readSentPacketCounts } from '../kernel/procfs.ts'
-import type { GossipEngineRunner } from './runner.ts'
+import type { EngineRunner } from './runner.ts'
 
 const POLL_MS = 1000
 /**
@@ -22,7 +22,7 @@ const DECAY_MS = 10_000
 const BUSY_PACKETS = 50
 
 /** Classifies the host as idle or busy from successive samples of the packet counters. */
-export class HostIdleDetector {
+export class IdleDetector {
   #last: { readonly sent: ReadonlyMap<string, number>; readonly atMs: number } | undefined
   #ownPackets = 0
   #recentPackets = 0
@@ -62,10 +62,10 @@ export class HostIdleDetector {
 }
 
 /** Notifies the gossip engine whenever this host's non-gossip traffic stops or resumes. */
-export function watchHostIdleState(
+export function watchIdle(
   { clock, log, scope }: Pick<DaemonContext, 'clock' | 'log' | 'scope'>,
-  detector: HostIdleDetector | undefined,
-  runner: Pick<GossipEngineRunner, 'handle'>,
+  detector: IdleDetector | undefined,
+  runner: Pick<EngineRunner, 'handle'>,
 ): void {
   if (detector === undefined) {
     // A node outside a cluster has no peer to probe, so its timers can always run at the idle rate.

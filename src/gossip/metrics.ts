@@ -5,21 +5,21 @@
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client'
 import type { Table } from '../base/table.ts'
 import { MEMBER_STATES, type Member, type NodeId } from '../model/node.ts'
-import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
-import type { GossipEngineEvent } from './engine/effects.ts'
-import type { TransportMetricsListener } from './transport/context.ts'
+import type { ClusterRecord, GossipRecordId } from '../model/record.ts'
+import type { EngineEvent } from './engine/effects.ts'
+import type { TransportMetrics } from './transport/context.ts'
 
 /** The state of a gossip node that the gauges read. */
 export interface GossipMetricsSource {
   readonly self: NodeId
-  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+  readonly records: Table<GossipRecordId, ClusterRecord>
   currentMembers(): readonly Member[]
   isIsolated(): boolean
 }
 
 /** The listeners that count engine and transport events. */
-export interface GossipMetrics extends TransportMetricsListener {
-  readonly onEvent: (event: GossipEngineEvent) => void
+export interface GossipMetrics extends TransportMetrics {
+  readonly onEvent: (event: EngineEvent) => void
 }
 
 const LAG_BUCKETS = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 60, 600]
@@ -40,7 +40,7 @@ export function gossipMetrics(registry: Registry, source?: GossipMetricsSource):
   defineGauges(registry, source)
   const counts = defineCounts(registry)
   const count =
-    (direction: string): TransportMetricsListener['sent'] =>
+    (direction: string): TransportMetrics['sent'] =>
     (kind, channel, bytes) => {
       counts.messages.inc({ kind, direction, channel })
       counts.bytes.inc({ kind, direction, channel }, bytes)
@@ -198,7 +198,7 @@ function defineCounts(registry: Registry) {
 }
 
 /** Counts an event. Events without a metric are ignored. */
-function countEvent(counts: ReturnType<typeof defineCounts>, event: GossipEngineEvent): void {
+function countEvent(counts: ReturnType<typeof defineCounts>, event: EngineEvent): void {
   switch (event.kind) {
     case 'probe-sent':
       counts.sent.inc({ kind: event.isIndirect ? 'indirect' : 'direct' })

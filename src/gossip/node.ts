@@ -11,41 +11,33 @@ import type { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
 import { type Endpoint, isSameEndpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
-import type { ClusterSubkeyDeriver, Member, NodeId } from '../model/node.ts'
-import {
-  GOSSIP_RECORD_KINDS,
-  type GossipRecordId,
-  type GossipRecordWithOrigin,
-} from '../model/record.ts'
+import type { Member, NodeId, SubkeyDeriver } from '../model/node.ts'
+import { type ClusterRecord, type GossipRecordId, RECORD_KINDS } from '../model/record.ts'
 import { AdmissionServer } from './admission/server.ts'
 import type { GossipOptions } from './config.ts'
-import type { GossipEngineEvent, GossipEngineOutputAction } from './engine/effects.ts'
+import type { Effect, EngineEvent } from './engine/effects.ts'
 import type { GossipEngine } from './engine/engine.ts'
 import { HostProber } from './host-probes/host-prober.ts'
 import type { ProbedBackend } from './host-probes/host-watch.ts'
-import { tcpHostProbeTransport } from './host-probes/probe.ts'
+import { tcpProbes } from './host-probes/probe.ts'
 import { CertificateProblems } from './identity/certificate-problems.ts'
-import { GossipStateJournalFile } from './identity/cluster-journal.ts'
-import {
-  loadIdentity,
-  type NodeIdentity,
-  retryDuplicateNodeIdentityCheck,
-} from './identity/identity.ts'
+import { ClusterJournal } from './identity/cluster-journal.ts'
+import { loadIdentity, type NodeIdentity, retryCloneCheck } from './identity/identity.ts'
 import type { SignatureVerifier } from './identity/signer.ts'
-import { HostIdleDetector, watchHostIdleState } from './idle-detector.ts'
+import { IdleDetector, watchIdle } from './idle-detector.ts'
 import { type GossipMetrics, gossipMetrics } from './metrics.ts'
 import { OrderEndpoint } from './orders.ts'
-import { PeerRpcEndpoint } from './rpc.ts'
+import { RpcEndpoint } from './rpc.ts'
 import {
   createEngine,
+  EngineRunner,
+  type EvictionResult,
   evictMember,
-  GossipEngineRunner,
-  logGossipEngineEvent,
-  MemberAndGossipRecordTables,
-  type MemberEvictionResult,
+  GossipTables,
+  logEngineEvent,
   publishSources,
+  QuotaProblems,
   RecentEvictions,
-  RecordQuotaProblems,
 } from './runner.ts'
 import { GossipTransport } from './transport/transport.ts'
 
@@ -53,7 +45,7 @@ import { GossipTransport } from './transport/transport.ts'
  * The daemon services that gossip uses, such as the clock and the log. Closing `scope` stops gossip
  * without notice, so call {@link GossipNode.announceStop} or {@link GossipNode.leave} first.
  */
-export type GossipRuntimeDependencies = Omit<DaemonContext, 'stateDirectory'>
+export type GossipRuntime = Omit<DaemonContext, 'stateDirectory'>
 
 /**
  * Reports whether the kernel or the DNS server has entries of nodes that are missing from the member
@@ -71,7 +63,7 @@ export interface UnknownPeers {
 /** The gossip protocol engine and the sockets of a node that has started. */
 interface Running {
   readonly engine: GossipEngine
-  readonly runner: GossipEngineRunner
+  readonly runner: EngineRunner
   /** The IP address advertised to peers. It is undefined while gossip rebinds to a new address. */
   address: Ip | undefined
   transport: GossipTransport | undefined
@@ -100,25 +92,25 @@ export class GossipNode {
   /** The traces that this host has of nodes that are missing from the member list. */
   unknownPeers?: UnknownPeers | undefined
   /** Sends requests to individual members and handles their requests. */
-  readonly rpc: PeerRpcEndpoint
-  readonly quotaProblems: RecordQuotaProblems
+  readonly rpc: RpcEndpoint
+  readonly quotaProblems: QuotaProblems
   readonly certificates: CertificateProblems
   /** Sends and handles the signed requests that change a node's state. */
   readonly orders: Pick<OrderEndpoint, 'send' | 'handle'>
   readonly evictions: RecentEvictions
   /** Gives the cluster's credentials to the hosts that present a join token. */
   readonly admission: AdmissionServer
-  readonly #ctx: GossipRuntimeDependencies
+  readonly #ctx: GossipRuntime
   readonly #options: GossipOptions
   readonly #identity: NodeIdentity
   readonly #metrics: GossipMetrics
-  readonly #tables: MemberAndGossipRecordTables
+  readonly #tables: GossipTables
   readonly #hostProber: HostProber
-  readonly #idleDetector = new HostIdleDetector()
+  readonly #idleDetector = new IdleDetector()
   #sources: readonly RecordSource[] = []
   readonly #hintListeners = new Set<() => void>()
   readonly #goneListeners = new Set<(agent: string, from: NodeId) => void>()
-  readonly #journal: GossipStateJournalFile | undefined
+  readonly #journal: ClusterJournal | undefined
   /**
    * True if this node may have had peers before it restarted. If its saved cluster state is also
    * missing or incomplete, an empty member list does not prove that the node is alone.
@@ -129,11 +121,7 @@ export class GossipNode {
   #seeds: readonly Endpoint[]
   #running: Running | undefined
 
-  private constructor(
-    ctx: GossipRuntimeDependencies,
-    options: GossipOptions,
-    identity: NodeIdentity,
-  ) {
+  private constructor(ctx: GossipRuntime, options: GossipOptions, identity: NodeIdentity) {
     this.self = identity.signer.node
     this.clusterId = options.clusterId
     this.#ctx = ctx
@@ -141,21 +129,21 @@ export class GossipNode {
     this.#identity = identity
     this.#seeds = options.seeds
     this.admission = new AdmissionServer(ctx, options, identity)
-    this.quotaProblems = new RecordQuotaProblems(ctx.log)
-    this.#tables = new MemberAndGossipRecordTables(ctx.scope)
+    this.quotaProblems = new QuotaProblems(ctx.log)
+    this.#tables = new GossipTables(ctx.scope)
     this.#hostProber = new HostProber(ctx, {
       self: this.self,
       swimMembers: this.#tables.members,
       records: this.#tables.records,
       isIsolated: () => this.isIsolated(),
-      network: tcpHostProbeTransport,
+      network: tcpProbes,
     })
     const { certificateError, confirmedCaKeys } = identity
     const { clusterId, stateDirectory } = options
     this.certificates = new CertificateProblems(ctx, this.#tables.members, certificateError)
     if (clusterId !== undefined)
-      this.#journal = new GossipStateJournalFile(ctx, stateDirectory, clusterId, confirmedCaKeys)
-    this.rpc = new PeerRpcEndpoint(this.members, ctx.clock, (to, message) =>
+      this.#journal = new ClusterJournal(ctx, stateDirectory, clusterId, confirmedCaKeys)
+    this.rpc = new RpcEndpoint(this.members, ctx.clock, (to, message) =>
       this.#running?.transport?.send(to, 'stream', [message]),
     )
     this.orders = new OrderEndpoint(ctx, {
@@ -180,7 +168,7 @@ export class GossipNode {
 
   /** Loads the node's identity. `address` is this host's address, if it is known already. */
   static async open(
-    ctx: GossipRuntimeDependencies,
+    ctx: GossipRuntime,
     options: GossipOptions,
     address: Ip | undefined,
     verifySignature?: SignatureVerifier,
@@ -210,7 +198,7 @@ export class GossipNode {
    * The cluster's shared encryption keys by id, from which other components derive their own keys.
    * The table is empty if this node is not in a cluster.
    */
-  get secrets(): Table<string, ClusterSubkeyDeriver> {
+  get secrets(): Table<string, SubkeyDeriver> {
     return this.#identity.keys.secrets
   }
 
@@ -224,7 +212,7 @@ export class GossipNode {
    * holds the records that were saved on disk. It is marked as fully loaded once this node has
    * fetched the current records from its peers, or knows that it has no peers.
    */
-  get records(): Table<GossipRecordId, GossipRecordWithOrigin> {
+  get records(): Table<GossipRecordId, ClusterRecord> {
     return this.#tables.records
   }
 
@@ -310,7 +298,7 @@ export class GossipNode {
    * stay published until that table has finished loading.
    */
   publish(sources: readonly RecordSource[]): void {
-    const hostProbes = { kinds: [GOSSIP_RECORD_KINDS.hostProbe], records: this.#hostProber.records }
+    const hostProbes = { kinds: [RECORD_KINDS.hostProbe], records: this.#hostProber.records }
     this.#sources = this.clusterId === undefined ? sources : [...sources, hostProbes]
     if (this.#running !== undefined)
       publishSources(this.#sources, this.#running.runner, this.#ctx.scope)
@@ -387,7 +375,7 @@ export class GossipNode {
    *
    * @throws NavstarError `GOSSIP_MEMBER_UNKNOWN`, `GOSSIP_MEMBER_ALIVE`
    */
-  forget(node: NodeId): MemberEvictionResult {
+  forget(node: NodeId): EvictionResult {
     return evictMember(this.#running, node)
   }
 
@@ -407,7 +395,7 @@ export class GossipNode {
    */
   async checkClone(address: Ip): Promise<boolean> {
     if (this.#running !== undefined) return true
-    return retryDuplicateNodeIdentityCheck(
+    return retryCloneCheck(
       this.#ctx,
       { ...this.#options, seeds: this.#seeds },
       this.#identity,
@@ -478,7 +466,7 @@ export class GossipNode {
     const { removedEndpoints } = this.certificates
     const seeds = [...this.#seeds, ...removedEndpoints]
     const restoredNodes = new Set(engine.savedNodes())
-    const runner = new GossipEngineRunner(clock, {
+    const runner = new EngineRunner(clock, {
       engine,
       onHandled: () => this.#identity.state.counters.reserve(engine),
       perform: (effect) => this.#perform(effect),
@@ -493,7 +481,7 @@ export class GossipNode {
     this.#journal?.startSaving(engine, restoredNodes)
     publishSources(this.#sources, runner, scope)
     if (transport === undefined) this.#tables.markComplete()
-    watchHostIdleState(this.#ctx, transport && this.#idleDetector, runner)
+    watchIdle(this.#ctx, transport && this.#idleDetector, runner)
     scope.run((signal) => runner.run(signal))
     members.savePeriodically(this.#ctx, engine)
     log.info('gossip started', { self: this.self, clusterId: this.clusterId, ...endpoint })
@@ -520,7 +508,7 @@ export class GossipNode {
     })
   }
 
-  #perform(effect: GossipEngineOutputAction): void {
+  #perform(effect: Effect): void {
     if (effect.kind === 'send') {
       this.#idleDetector.countGossipPacket()
       this.#running?.transport?.send(effect.to, effect.channel, effect.messages)
@@ -540,7 +528,7 @@ export class GossipNode {
     this.#journal?.markComplete()
   }
 
-  #onEvent(event: GossipEngineEvent): void {
+  #onEvent(event: EngineEvent): void {
     if (event.kind === 'hinted') for (const listener of this.#hintListeners) listener()
     if (event.kind === 'uncertified') this.certificates.onRejected(event)
     if (event.kind === 'probe-overdue') this.#hostProber.checkSilentDaemon(event.node)
@@ -554,7 +542,7 @@ export class GossipNode {
         ...this.evictions.add(event),
         isPending: event.isPending,
       })
-    else logGossipEngineEvent(this.#ctx.log, event)
+    else logEngineEvent(this.#ctx.log, event)
   }
 
   #reportClone({ address }: Endpoint): void {

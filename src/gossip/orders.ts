@@ -16,7 +16,7 @@ import { NavstarError } from '../base/errors.ts'
 import { parseJson } from '../base/schema.ts'
 import type { Table } from '../base/table.ts'
 import type { Member, NodeId, Order, OrderHandler, OrderOrigin } from '../model/node.ts'
-import type { PeerRpcEndpoint, RpcSender } from './rpc.ts'
+import type { RpcEndpoint, RpcSender } from './rpc.ts'
 import type { MessageSigner, SignedOrder } from './wire/messages.ts'
 
 const NONCE_LIFETIME_MS = 10_000
@@ -33,7 +33,7 @@ const envelopeSchema = v.object({
 const orderSchema = v.looseObject({ kind: v.string() })
 
 interface OrderEndpointDependencies {
-  readonly rpc: Pick<PeerRpcEndpoint, 'call' | 'handleKind'>
+  readonly rpc: Pick<RpcEndpoint, 'call' | 'handleKind'>
   readonly signer: MessageSigner
   readonly members: Table<NodeId, Member>
   readonly publicKeyOf: (node: NodeId) => Uint8Array | undefined

@@ -18,7 +18,7 @@ import { countPermanentNeighbours } from '../kernel/procfs.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Member, NodeId } from '../model/node.ts'
-import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
+import type { ClusterRecord, GossipRecordId } from '../model/record.ts'
 
 const POLL_MS = 250
 /** The names of the overlay's VXLAN devices, on which each peer has a permanent neighbour entry. */
@@ -32,7 +32,7 @@ interface HostComponents {
   readonly gossip: {
     readonly clusterId: string | undefined
     readonly members: Table<NodeId, Member>
-    readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+    readonly records: Table<GossipRecordId, ClusterRecord>
   }
   readonly l4lb: {
     readonly backends: Table<BackendRecordKey, BackendRecord>

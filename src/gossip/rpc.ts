@@ -10,7 +10,7 @@ import { NavstarError, toNavstarError } from '../base/errors.ts'
 import type { Table } from '../base/table.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Member, NodeId } from '../model/node.ts'
-import type { MessageDestination } from './engine/effects.ts'
+import type { Recipient } from './engine/effects.ts'
 import { MAX_RPC_BODY_BYTES } from './wire/codec.ts'
 import type { Message, RpcMessage } from './wire/messages.ts'
 
@@ -19,7 +19,7 @@ const MAX_JSON_BYTES = 16 * 2 ** 20
 /** The maximum number of requests handled concurrently. Further requests get an error. */
 const MAX_IN_FLIGHT = 64
 
-type Send = (to: MessageDestination, message: Message) => void
+type Send = (to: Recipient, message: Message) => void
 
 /** The sender of a request. Any holder of the cluster key can put another node's id in a packet. */
 export interface RpcSender {
@@ -31,7 +31,7 @@ export interface RpcSender {
 type KindHandler = (request: Readonly<Record<string, unknown>>, sender: RpcSender) => unknown
 
 /** The RPC client and server of one node. */
-export class PeerRpcEndpoint {
+export class RpcEndpoint {
   readonly #members: Table<NodeId, Member>
   readonly #clock: Clock
   readonly #send: Send

@@ -1,7 +1,7 @@
 /**
- * Connects the I/O-free gossip engine to the process. `GossipEngineRunner` feeds it inputs in
- * order, performs its effects and drives its timers from the clock. `MemberAndGossipRecordTables`
- * publishes the member and record changes to other components, and `logGossipEngineEvent` logs the
+ * Connects the I/O-free gossip engine to the process. `EngineRunner` feeds it inputs in
+ * order, performs its effects and drives its timers from the clock. `GossipTables`
+ * publishes the member and record changes to other components, and `logEngineEvent` logs the
  * engine's events.
  */
 
@@ -14,44 +14,35 @@ import type { Scope } from '../base/scope.ts'
 import { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
 import type { Member, NodeId } from '../model/node.ts'
-import type {
-  GossipRecordId,
-  GossipRecordWithOrigin,
-  LocalGossipRecord,
-  LocalGossipRecordId,
-} from '../model/record.ts'
+import type { ClusterRecord, GossipRecordId, LocalRecord, LocalRecordId } from '../model/record.ts'
 import type { GossipOptions } from './config.ts'
-import type { GossipEngineOptions } from './engine/context.ts'
-import type {
-  GossipEngineEvent,
-  GossipEngineInput,
-  GossipEngineOutputAction,
-} from './engine/effects.ts'
+import type { EngineOptions } from './engine/context.ts'
+import type { Effect, EngineEvent, EngineInput } from './engine/effects.ts'
 import { GossipEngine } from './engine/engine.ts'
-import { GOSSIP_ENGINE_DEFAULTS } from './engine/settings.ts'
+import { ENGINE_DEFAULTS } from './engine/settings.ts'
 import type { NodeIdentity } from './identity/identity.ts'
 import { PACKET_OVERHEAD_BYTES } from './transport/aead.ts'
 
-export interface GossipEngineRunnerDependencies {
+export interface RunnerInputs {
   readonly engine: Pick<GossipEngine, 'handle' | 'nextDueMs'>
   /** Called after the engine has processed an input, and before any resulting message is sent. */
   readonly onHandled: () => void
-  readonly perform: (effect: GossipEngineOutputAction) => void
+  readonly perform: (effect: Effect) => void
 }
 
 /** Passes inputs to the gossip engine one at a time, and wakes it when its next timer is due. */
-export class GossipEngineRunner {
+export class EngineRunner {
   readonly #clock: Clock
-  readonly #engine: GossipEngineRunnerDependencies['engine']
+  readonly #engine: RunnerInputs['engine']
   readonly #onHandled: () => void
-  readonly #perform: (effect: GossipEngineOutputAction) => void
-  readonly #inbox: GossipEngineInput[] = []
+  readonly #perform: (effect: Effect) => void
+  readonly #inbox: EngineInput[] = []
   #isHandling = false
   /** Makes {@link run} reject with an error. It is undefined while `run` is not active. */
   #fail: ((error: unknown) => void) | undefined
   #timer: { readonly dueMs: number; cancel(): void } | undefined
 
-  constructor(clock: Clock, { engine, onHandled, perform }: GossipEngineRunnerDependencies) {
+  constructor(clock: Clock, { engine, onHandled, perform }: RunnerInputs) {
     this.#clock = clock
     this.#engine = engine
     this.#onHandled = onHandled
@@ -62,7 +53,7 @@ export class GossipEngineRunner {
    * Passes an input, such as a received message, to the gossip engine synchronously. If the engine
    * is already handling an input, the new one is queued and handled right afterwards.
    */
-  handle(input: GossipEngineInput): void {
+  handle(input: EngineInput): void {
     this.#inbox.push(input)
     if (this.#isHandling) return
     this.#isHandling = true
@@ -91,7 +82,7 @@ export class GossipEngineRunner {
     }
   }
 
-  #handleOne(input: GossipEngineInput): void {
+  #handleOne(input: EngineInput): void {
     const effects = this.#engine.handle(input, this.#clock.nowMs())
     this.#onHandled()
     for (const effect of effects) this.#perform(effect)
@@ -130,16 +121,16 @@ const MAX_SLEEP_MS = 3_600_000
  * The cluster's members and gossip records, as tables that other components can watch. All changes
  * from one iteration of the event loop are applied together.
  */
-export class MemberAndGossipRecordTables {
+export class GossipTables {
   readonly members: Table<NodeId, Member> = new Table()
   /**
    * The records of all nodes. The table is marked as complete once this node has fetched them from
    * a peer after startup.
    */
-  readonly records: Table<GossipRecordId, GossipRecordWithOrigin> = new Table()
+  readonly records: Table<GossipRecordId, ClusterRecord> = new Table()
   readonly #scope: Scope
   readonly #members = new Map<NodeId, Member | undefined>()
-  readonly #records = new Map<GossipRecordId, GossipRecordWithOrigin | undefined>()
+  readonly #records = new Map<GossipRecordId, ClusterRecord | undefined>()
   readonly #settled = Promise.withResolvers<void>()
   /**
    * Resolves once this node's first attempt to join the cluster has ended, and the members and
@@ -161,9 +152,7 @@ export class MemberAndGossipRecordTables {
   }
 
   /** Queues changes to the record table. An undefined value deletes the record. */
-  updateRecords(
-    changes: Iterable<readonly [GossipRecordId, GossipRecordWithOrigin | undefined]>,
-  ): void {
+  updateRecords(changes: Iterable<readonly [GossipRecordId, ClusterRecord | undefined]>): void {
     for (const [id, record] of changes) this.#records.set(id, record)
     this.#schedule()
   }
@@ -212,7 +201,7 @@ export class MemberAndGossipRecordTables {
 
 /** The events that are logged. Frequent events are only counted in metrics. */
 const LOGGED_EVENTS: Partial<
-  Record<GossipEngineEvent['kind'], readonly ['info' | 'warn' | 'debug', string]>
+  Record<EngineEvent['kind'], readonly ['info' | 'warn' | 'debug', string]>
 > = {
   joined: ['info', 'member joined'],
   left: ['info', 'member left'],
@@ -226,7 +215,7 @@ const LOGGED_EVENTS: Partial<
 }
 
 /** Logs an engine event if it is of interest to an operator. */
-export function logGossipEngineEvent(log: Log, event: GossipEngineEvent): void {
+export function logEngineEvent(log: Log, event: EngineEvent): void {
   if (event.kind === 'isolated') {
     if (event.isIsolated) log.error('all peers unreachable, keeping last known state')
     else log.info('peers are reachable again')
@@ -240,7 +229,7 @@ export function logGossipEngineEvent(log: Log, event: GossipEngineEvent): void {
 }
 
 /** The outcome of a request to remove a failed member from the cluster. */
-export interface MemberEvictionResult {
+export interface EvictionResult {
   /** The member's state before the eviction. */
   readonly member: Member
   /**
@@ -259,11 +248,11 @@ export function evictMember(
   running:
     | {
         readonly engine: Pick<GossipEngine, 'member'>
-        readonly runner: Pick<GossipEngineRunner, 'handle'>
+        readonly runner: Pick<EngineRunner, 'handle'>
       }
     | undefined,
   node: NodeId,
-): MemberEvictionResult {
+): EvictionResult {
   const attempt = `forget node ${node}`
   const member = running?.engine.member(node)
   if (running === undefined || member === undefined) {
@@ -303,7 +292,7 @@ export class RecentEvictions {
     this.#members = members
   }
 
-  add({ node, issuer }: Extract<GossipEngineEvent, { kind: 'evicted' }>): ObservedEviction {
+  add({ node, issuer }: Extract<EngineEvent, { kind: 'evicted' }>): ObservedEviction {
     const addressOf = (id: NodeId) => this.#members.snapshot.rows.get(id)?.endpoint.address
     const atMs = Math.floor(this.#clock.wallMs())
     const eviction = {
@@ -319,7 +308,7 @@ export class RecentEvictions {
 }
 
 /** Tracks the records that do not replicate because they exceed a limit, for the node's status. */
-export class RecordQuotaProblems {
+export class QuotaProblems {
   readonly #log: Log
   readonly #ofPeers = new Map<NodeId, NavstarError>()
   #own: NavstarError | undefined
@@ -332,7 +321,7 @@ export class RecordQuotaProblems {
     return [...(this.#own ? [this.#own] : []), ...this.#ofPeers.values()]
   }
 
-  onEvent(event: GossipEngineEvent): void {
+  onEvent(event: EngineEvent): void {
     if (event.kind === 'delta-applied' || event.kind === 'forgotten')
       this.#ofPeers.delete(event.node)
     else if (event.kind === 'over-quota' && !this.#ofPeers.has(event.node)) {
@@ -364,11 +353,11 @@ export function createEngine(
     endpoint,
     isHostUp,
     hasUnknownPeers,
-  }: Required<Pick<GossipEngineOptions, 'endpoint' | 'isHostUp' | 'hasUnknownPeers'>>,
+  }: Required<Pick<EngineOptions, 'endpoint' | 'isHostUp' | 'hasUnknownPeers'>>,
 ): GossipEngine {
   const { incarnation, version } = state.counters.first(clock.wallMs())
   const { probeIntervalMs, idleProbeIntervalMs } = options
-  const stretch = probeIntervalMs / GOSSIP_ENGINE_DEFAULTS.probeIntervalMs
+  const stretch = probeIntervalMs / ENGINE_DEFAULTS.probeIntervalMs
   return new GossipEngine({
     signer,
     endpoint,
@@ -379,10 +368,10 @@ export function createEngine(
     firstVersion: version,
     seed: Math.floor(random.next() * 2 ** 32),
     settings: {
-      ...GOSSIP_ENGINE_DEFAULTS,
+      ...ENGINE_DEFAULTS,
       probeIntervalMs,
       idleProbeIntervalMs,
-      randomProbeIntervalMs: GOSSIP_ENGINE_DEFAULTS.randomProbeIntervalMs * stretch,
+      randomProbeIntervalMs: ENGINE_DEFAULTS.randomProbeIntervalMs * stretch,
       datagramBytes: options.datagramBytes - PACKET_OVERHEAD_BYTES,
     },
   })
@@ -394,12 +383,10 @@ export function createEngine(
  */
 export function publishSources(
   sources: readonly RecordSource[],
-  runner: GossipEngineRunner,
+  runner: EngineRunner,
   scope: Scope,
 ): void {
-  const publish = (
-    changes: Iterable<readonly [LocalGossipRecordId, LocalGossipRecord | undefined]>,
-  ): void => {
+  const publish = (changes: Iterable<readonly [LocalRecordId, LocalRecord | undefined]>): void => {
     const open = sources.filter(({ records }) => !records.snapshot.isComplete)
     const openKinds = new Set(open.flatMap(({ kinds }) => kinds))
     runner.handle({ kind: 'publish', changes, isComplete: true, openKinds })

@@ -8,15 +8,15 @@
  * host that already has them, because traffic depends on them.
  */
 
-import { AsyncWakeupSignal, timeToNextPeriodMs } from '../base/clock.ts'
+import { timeToNextPeriodMs, Wakeup } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { runLoop } from '../base/health.ts'
 import { lookUpAddresses } from '../base/net.ts'
-import { replaceRowsSkippingUnchanged, Table } from '../base/table.ts'
+import { syncRows, Table } from '../base/table.ts'
 import { DCOS_LINKS, type HostLink, mayChangeLinks, readLinks } from '../kernel/host-links.ts'
-import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
-import { NAVSTAR_ROUTE_PROTOCOLS, type RtnetlinkApi } from '../kernel/routes.ts'
+import { type NetNamespace, openNamespace } from '../kernel/namespace.ts'
+import { OWN_PROTOCOLS, type RtnetlinkApi } from '../kernel/routes.ts'
 import type { SysctlApi } from '../kernel/sysctls.ts'
 import {
   type Cidr,
@@ -28,8 +28,8 @@ import {
   parseCidr,
   type RangeConflict,
   type RangeInUse,
+  type ReservedRange,
   toHostPrefix,
-  type UnavailableIpRange,
 } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Network, NetworkName } from '../model/network.ts'
@@ -54,7 +54,7 @@ async function readLinksAndRoutesInUse(
 ): Promise<readonly RangeInUse[]> {
   const dcos = links.filter(({ name }) => name === DCOS_LINKS.vips || name === DCOS_LINKS.dns)
   const own = [...dcos, ...links.filter(({ role }) => role === 'overlay')].map(({ index }) => index)
-  const all = await kernel.routesExcept(NAVSTAR_ROUTE_PROTOCOLS)
+  const all = await kernel.routesExcept(OWN_PROTOCOLS)
   // dcos-net gives an IPv6 VIP a second route, on `lo`.
   const dcosVips = new Set(
     all
@@ -193,24 +193,24 @@ interface ClusterSources {
   readonly nodeIp: () => Ip | undefined
   readonly networks: Table<NetworkName, Network> | undefined
   /** Contains the addresses of the current Mesos masters, among others. */
-  readonly reserved: Table<string, UnavailableIpRange>
+  readonly reserved: Table<string, ReservedRange>
 }
 
 /** Tracks the addresses that this host needs, and their conflicts with navstar's ranges. */
-export class HostAddressWatcher {
+export class HostWatcher {
   /** The addresses in use, by prefix. Only the entries that overlap one of navstar's ranges stay current. */
   readonly inUse: Table<string, RangeInUse> = new Table()
   /** The links by name, without bridge ports, which change with every container. */
   readonly links: Table<string, HostLink> = new Table()
   readonly #options: HostOptions
-  readonly #kernel: NetworkNamespaceHandle
+  readonly #kernel: NetNamespace
   #sources: ClusterSources | undefined
   #servers: readonly RangeInUse[] = []
   #linksAndRoutes: readonly RangeInUse[] = []
   #isKernelStale = true
   #logged: readonly string[] = []
 
-  private constructor(options: HostOptions, kernel: NetworkNamespaceHandle) {
+  private constructor(options: HostOptions, kernel: NetNamespace) {
     this.#options = options
     this.#kernel = kernel
   }
@@ -224,9 +224,9 @@ export class HostAddressWatcher {
   static async open(
     { scope, log }: Pick<DaemonContext, 'scope' | 'log'>,
     options: HostOptions,
-  ): Promise<HostAddressWatcher> {
+  ): Promise<HostWatcher> {
     const kernel = scope.own(await openNamespace())
-    const watcher = new HostAddressWatcher(options, kernel)
+    const watcher = new HostWatcher(options, kernel)
     watcher.#servers = await readConfiguredServers(options)
     await watcher.#update()
     const isInstalled = {
@@ -262,7 +262,7 @@ export class HostAddressWatcher {
     sources: ClusterSources,
   ): void {
     const { clock, scope, log } = ctx
-    const wakeup = new AsyncWakeupSignal()
+    const wakeup = new Wakeup()
     const readKernel = (): void => {
       this.#isKernelStale = true
       wakeup.wake()
@@ -330,7 +330,7 @@ export class HostAddressWatcher {
       ({ masterIndex, addresses }) =>
         !masterIndex || addresses.some(({ scope }) => scope === SCOPE_UNIVERSE),
     )
-    replaceRowsSkippingUnchanged(this.links, new Map(listed.map((link) => [link.name, link])))
+    syncRows(this.links, new Map(listed.map((link) => [link.name, link])))
     if (this.#isKernelStale || before !== this.links.snapshot) {
       this.#isKernelStale = false
       const reading = readLinksAndRoutesInUse(routes, links, nodeIp)
@@ -340,7 +340,7 @@ export class HostAddressWatcher {
       })
     }
     const all = [...(await readResolvers(this.#options)), ...this.#servers, ...this.#linksAndRoutes]
-    replaceRowsSkippingUnchanged(this.inUse, indexByPrefix(all))
+    syncRows(this.inUse, indexByPrefix(all))
   }
 }
 

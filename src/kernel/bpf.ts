@@ -6,7 +6,7 @@
  * **Source:** `include/uapi/linux/bpf.h`
  */
 import type * as native from '../../native/addon/native.d.ts'
-import { loadNativeAddon } from './native.ts'
+import { loadAddon } from './native.ts'
 import { findBpfMount, findCgroupRoot } from './procfs.ts'
 
 /**
@@ -15,7 +15,7 @@ import { findBpfMount, findCgroupRoot } from './procfs.ts'
 export type BpfMapEntries = Readonly<native.PackedBpfMapEntries>
 
 /** The place of the overlay's fast path below the pin directory. */
-export const OVERLAY_PIN_SUBDIRECTORY = 'overlay'
+export const OVERLAY_PINS = 'overlay'
 
 /** An open BPF hash or array map. */
 export interface BpfMap {
@@ -48,12 +48,12 @@ export type BpfLinkAttachmentStatus = Readonly<native.BpfLinkAttachmentStatus>
  * already pinned are reused. Closing the object leaves pinned maps and links in place.
  */
 export function loadBpfObject(options: native.BpfLoadOptions): Promise<native.BpfObject> {
-  return loadNativeAddon().BpfObject.load(options)
+  return loadAddon().BpfObject.load(options)
 }
 
 /** Opens the map that is pinned at `path` in a BPF file system. */
 export function openPinnedMap(path: string): Promise<BpfMap> {
-  return loadNativeAddon().BpfMap.openPinned(path)
+  return loadAddon().BpfMap.openPinned(path)
 }
 
 /**
@@ -65,7 +65,7 @@ export function watchRingBuffer(
   delayMs: number,
   wake: () => void,
 ): native.BpfRingBufferWatcher {
-  return new (loadNativeAddon().BpfRingBufferWatcher)(pin, delayMs, wake)
+  return new (loadAddon().BpfRingBufferWatcher)(pin, delayMs, wake)
 }
 
 /**
@@ -77,7 +77,7 @@ export function watchBpfDrift(
   intervalMs: number,
   onDrift: () => void,
 ): { close(): void } {
-  return new (loadNativeAddon().BpfDriftWatcher)(maps, linkPins, intervalMs, onDrift)
+  return new (loadAddon().BpfDriftWatcher)(maps, linkPins, intervalMs, onDrift)
 }
 
 /**
@@ -85,7 +85,7 @@ export function watchBpfDrift(
  * is none.
  */
 export async function readBpfLinkState(pin: string): Promise<BpfLinkAttachmentStatus | undefined> {
-  return (await loadNativeAddon().bpfLinkState(pin)) ?? undefined
+  return (await loadAddon().bpfLinkState(pin)) ?? undefined
 }
 
 /**
@@ -93,7 +93,7 @@ export async function readBpfLinkState(pin: string): Promise<BpfLinkAttachmentSt
  * faster than calling `readBpfLinkState` for each path.
  */
 export function areBpfLinksAttached(pins: readonly string[]): Promise<boolean> {
-  return loadNativeAddon().areBpfLinksAttached([...pins])
+  return loadAddon().areBpfLinksAttached([...pins])
 }
 
 /**
@@ -101,14 +101,14 @@ export function areBpfLinksAttached(pins: readonly string[]): Promise<boolean> {
  * `bpf_set_retval`. The set includes `bpf_file_system` and `cgroup2` if those are mounted.
  */
 export async function probeBpfFeatures(): Promise<ReadonlySet<string>> {
-  const features = new Set(await loadNativeAddon().bpfFeatures())
+  const features = new Set(await loadAddon().bpfFeatures())
   if ((await findBpfMount()) !== undefined) features.add('bpf_file_system')
   if ((await findCgroupRoot()) !== undefined) features.add('cgroup2')
   return features
 }
 
 /** Attaches programs to the devices of one network namespace. */
-export interface TcBpfProgramApi {
+export interface TcProgramApi {
   /**
    * Attaches a program through a pinned TCX link, or replaces the program of that link. Returns false
    * if the device no longer exists.

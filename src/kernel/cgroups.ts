@@ -7,7 +7,7 @@
  */
 import { readdirSync, readFileSync, readlinkSync, statSync } from 'node:fs'
 import { join } from 'node:path'
-import { forEachInTimeSlices } from '../base/time-slice.ts'
+import { forEachYielding } from '../base/time-slice.ts'
 import type { Ip } from '../model/ip.ts'
 import { openNamespace } from './namespace.ts'
 
@@ -24,7 +24,7 @@ export async function findCgroupPaths(
 ): Promise<ReadonlyMap<bigint, string>> {
   const found = new Map<bigint, string>()
   const queue = ['/']
-  await forEachInTimeSlices(queue, (path) => {
+  await forEachYielding(queue, (path) => {
     if (found.size === ids.size) return
     const directory = join(root, path)
     const id = unlessGone(() => statSync(directory, { bigint: true }).ino)
@@ -40,7 +40,7 @@ export async function findCgroupPaths(
 export async function listNamespacesOfCgroup(directory: string): Promise<readonly string[]> {
   const text = unlessGone(() => readFileSync(join(directory, 'cgroup.procs'), 'utf8')) ?? ''
   const paths = new Map<string, string>()
-  await forEachInTimeSlices(text.split('\n', MAX_PROCESSES), (pid) => {
+  await forEachYielding(text.split('\n', MAX_PROCESSES), (pid) => {
     const path = `/proc/${pid}/ns/net`
     const inode = pid === '' ? undefined : unlessGone(() => readlinkSync(path))
     if (inode !== undefined && !paths.has(inode)) paths.set(inode, path)

@@ -82,7 +82,7 @@ export interface ConntrackApi {
   track(connections: readonly ConntrackTuple[], timeoutSeconds: number): Promise<number>
 }
 
-export function matchesConntrackFilter(entry: ConntrackEntry, flow: ConntrackFilter): boolean {
+export function matchesFilter(entry: ConntrackEntry, flow: ConntrackFilter): boolean {
   return (
     entry.protocol === flow.protocol &&
     isSameEndpoint(entry.original.destination, flow.originalDestination) &&

@@ -1,4 +1,4 @@
-import { loadNativeAddon } from './native.ts'
+import { loadAddon } from './native.ts'
 
 /**
  * Verifies an Ed25519 signature (64 bytes) under a raw public key (32 bytes), about four times as
@@ -11,5 +11,5 @@ export function verifyEd25519InAddon(
   signature: Uint8Array,
   publicKey: Uint8Array,
 ): boolean {
-  return loadNativeAddon().verifyEd25519(content, signature, publicKey)
+  return loadAddon().verifyEd25519(content, signature, publicKey)
 }

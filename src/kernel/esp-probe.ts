@@ -1,13 +1,13 @@
 /** Probes whether the kernel supports IPsec ESP with AES-GCM, which overlay encryption needs. */
 
 import type { Ip } from '../model/ip.ts'
-import type { EspSecurityAssociation, IpsecXfrmApi } from './xfrm.ts'
+import type { EspSa, IpsecXfrmApi } from './xfrm.ts'
 
 /**
  * A dummy IPsec security association (SA) that is added to test for ESP support. It uses
  * documentation addresses (RFC 5737, TEST-NET-1), which no real host has.
  */
-const PROBE_SA: EspSecurityAssociation = {
+const PROBE_SA: EspSa = {
   source: '192.0.2.1' as Ip,
   destination: '192.0.2.2' as Ip,
   spi: 4095,
@@ -21,7 +21,7 @@ const PROBE_SA: EspSecurityAssociation = {
  *
  * @returns the kernel's error message, or undefined if ESP is supported
  */
-export async function findEspSupportError(xfrm: IpsecXfrmApi): Promise<string | undefined> {
+export async function probeEsp(xfrm: IpsecXfrmApi): Promise<string | undefined> {
   try {
     const operations = (['deleteState', 'addState', 'deleteState'] as const).map((kind) => ({
       kind,

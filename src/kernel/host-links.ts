@@ -7,15 +7,15 @@
  */
 import { addressBitsOf, type Cidr, parseCidr } from '../model/cidr.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
-import { NAVSTAR_INTERFACE_ALIAS, OVERLAY_LINK_NAME } from '../model/network.ts'
+import { LINK_ALIAS, OVERLAY_LINK_NAME } from '../model/network.ts'
 import { openNamespace } from './namespace.ts'
 import type { NftExpression, NftSetSpec } from './nftables.ts'
 import {
-  FIRST_NFT_REGISTER,
-  INTERFACE_NAME_BYTES,
-  interfaceNameToHex,
+  FIRST_REGISTER,
+  IFNAME_BYTES,
+  ifnameToHex,
   lookupInSet,
-  matchInterfaceName,
+  matchIfname,
   NFT_DATA_TYPES,
   type NftRule,
 } from './nftables-expr.ts'
@@ -95,7 +95,7 @@ export function classifyLinks(state: LinkState, nodeIp?: Ip): readonly HostLink[
 function roleOf({ name, kind, alias, isLoopback }: Link, isExternal: boolean): HostLink['role'] {
   if (isLoopback || kind === 'dummy') return 'other'
   // The links of DC/OS have no alias, and an operator may name a bridge to the LAN `m-lan`.
-  const mayBeOverlay = alias === NAVSTAR_INTERFACE_ALIAS || kind === 'vxlan' || !isExternal
+  const mayBeOverlay = alias === LINK_ALIAS || kind === 'vxlan' || !isExternal
   if (mayBeOverlay && OVERLAY_LINK_NAME.test(name)) return 'overlay'
   if (kind === undefined || NIC_KINDS.includes(kind)) return 'uplink'
   if (!CONTAINER_LINK_KINDS.includes(kind)) return 'tunnel'
@@ -137,16 +137,16 @@ export function isContainerLink({ role, isExternal }: HostLink): boolean {
 }
 
 /** The definition of the set `uplinks`, which a table needs for {@link matchContainerLinks}. */
-export const UPLINKS_NFT_SET: NftSetSpec = {
-  keyLength: INTERFACE_NAME_BYTES,
+export const UPLINKS_SET: NftSetSpec = {
+  keyLength: IFNAME_BYTES,
   keyType: NFT_DATA_TYPES.interfaceName,
 }
 
 /** Returns one rule per kind of container link. Each continues with the expressions in `rest`. */
 export function matchContainerLinks(rest: readonly NftExpression[]): NftRule[] {
   return CONTAINER_LINK_KINDS.map((kind) => [
-    ...matchInterfaceName('iifkind', kind),
-    { expr: 'meta', key: 'iifname', dreg: FIRST_NFT_REGISTER },
+    ...matchIfname('iifkind', kind),
+    { expr: 'meta', key: 'iifname', dreg: FIRST_REGISTER },
     { ...lookupInSet('uplinks'), isInverted: true },
     ...rest,
   ])
@@ -157,5 +157,5 @@ export function buildUplinkElements(links: readonly HostLink[]): NftSetContents 
   const uplinks = links.filter(
     ({ kind = '', isExternal }) => isExternal && CONTAINER_LINK_KINDS.includes(kind),
   )
-  return new Map(uplinks.map(({ name }) => [interfaceNameToHex(name), '']))
+  return new Map(uplinks.map(({ name }) => [ifnameToHex(name), '']))
 }

@@ -7,7 +7,7 @@
  */
 import { type Ip, isIpv4 } from '../model/ip.ts'
 import type { Protocol } from '../model/port.ts'
-import type { KernelOperationOutcome } from './operation.ts'
+import type { KernelOutcome } from './operation.ts'
 
 /** Identifies a virtual service. */
 export interface IpvsServiceKey {
@@ -131,7 +131,7 @@ export interface IpvsApi {
    * Applies operations in order and returns one result for each. A failed operation does not stop
    * later ones, and its result carries a readable message.
    */
-  apply(operations: readonly IpvsOperation[]): Promise<readonly KernelOperationOutcome[]>
+  apply(operations: readonly IpvsOperation[]): Promise<readonly KernelOutcome[]>
   /** Returns the idle timeout of established TCP connections, which all services share. */
   tcpTimeoutSeconds(): Promise<number>
   /**
@@ -167,7 +167,7 @@ export function buildIpvsDestination(
 }
 
 /** Returns canonical text that can serve as a map key: `tcp 11.0.0.1:80`, `tcp [fd01:c::5]:80`. */
-export function formatIpvsServiceKey(key: IpvsServiceKey): string {
+export function ipvsServiceKey(key: IpvsServiceKey): string {
   return `${key.protocol} ${formatIpvsEndpoint(key)}`
 }
 

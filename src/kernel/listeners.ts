@@ -131,7 +131,7 @@ export class UntrustedListenerError extends Error {}
  *
  * @throws UntrustedListenerError, or the socket's error
  */
-export async function connectToTrustedListener(
+export async function connectTrusted(
   server: { readonly host: string; readonly port: number; readonly connectTimeoutMs: number },
   trustedUids: readonly number[] = [],
 ): Promise<Socket> {

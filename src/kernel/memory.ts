@@ -1,4 +1,4 @@
-import { loadNativeAddon } from './native.ts'
+import { loadAddon } from './native.ts'
 
 /**
  * Returns the free pages of the C heap to the kernel, with `malloc_trim(3)`.
@@ -6,5 +6,5 @@ import { loadNativeAddon } from './native.ts'
  * @throws NavstarError `NATIVE_MISSING`
  */
 export function trimCHeap(): void {
-  loadNativeAddon().trimCHeap()
+  loadAddon().trimCHeap()
 }

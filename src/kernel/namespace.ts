@@ -7,34 +7,34 @@
  * converts failures into `NavstarError`.
  */
 
-import type { TcBpfProgramApi } from './bpf.ts'
+import type { TcProgramApi } from './bpf.ts'
 import type { ConntrackApi } from './conntrack.ts'
 import type { IpvsApi } from './ipvs.ts'
 import { readIpvsServices } from './ipvs.ts'
-import { loadNativeAddon, type NativeAddon } from './native.ts'
+import { loadAddon, type NativeAddon } from './native.ts'
 import type { NftablesApi, NftOperation } from './nftables.ts'
 import {
   runKernelWrite as change,
   type KernelEvent,
-  readKernelAndWrapErrors as read,
-  toOperationResults,
+  readKernel as read,
+  toOutcomes,
 } from './operation.ts'
 import type { RtnetlinkApi } from './routes.ts'
 import type { SysctlApi } from './sysctls.ts'
-import type { IpsecXfrmApi, ObservedEspSecurityAssociation, XfrmOperation } from './xfrm.ts'
+import type { IpsecXfrmApi, ObservedEspSa, XfrmOperation } from './xfrm.ts'
 
 /**
  * Provides access to the routes, nftables, IPVS and other kernel state of one network namespace.
  * Closing the handle also stops all change notifications that were started through it.
  */
-export interface NetworkNamespaceHandle {
+export interface NetNamespace {
   readonly nftables: NftablesApi
   readonly routes: RtnetlinkApi
   readonly ipvs: IpvsApi
   readonly conntrack: ConntrackApi
   readonly sysctls: SysctlApi
   readonly xfrm: IpsecXfrmApi
-  readonly linkPrograms: TcBpfProgramApi
+  readonly linkPrograms: TcProgramApi
   /**
    * Returns whether transmit checksum offload is enabled on a link. If `change` is given, sets the
    * offload to that value first.
@@ -99,13 +99,13 @@ export async function openNamespace(
   path?: string,
   table = 'navstar',
   { hasConntrackThread = false }: { readonly hasConntrackThread?: boolean } = {},
-): Promise<NetworkNamespaceHandle> {
-  const native = await loadNativeAddon().NetworkNamespace.open(path)
+): Promise<NetNamespace> {
+  const native = await loadAddon().NetworkNamespace.open(path)
   const watches = new Watches()
   // Optionally open the namespace a second time, which gives conntrack requests a thread of their
   // own. Conntrack dumps are frequent and take 10 ms or more, and would delay other kernel writes.
   const conntrackNative = hasConntrackThread
-    ? await loadNativeAddon().NetworkNamespace.open(path)
+    ? await loadAddon().NetworkNamespace.open(path)
     : native
   return {
     nftables: wrapNftables(native),
@@ -215,7 +215,7 @@ function wrapNftables(native: NativeNamespace): NftablesApi {
     transaction: async (operations) => {
       const text = JSON.stringify(operations.map(withoutElements))
       const failures = await native.nftTransaction(text, operations.flatMap(packedElements))
-      const results = toOperationResults(operations, failures)
+      const results = toOutcomes(operations, failures)
       return failures.length === 0 ? results : results.map((one) => ({ ...one, applied: false }))
     },
   }
@@ -249,11 +249,11 @@ function wrapRoutes(native: NativeNamespace): RtnetlinkApi {
     rules: () => readJson('rules', () => native.rules()),
     neighbours: (links) => readJson('neighbours', () => native.neighbours(links && [...links])),
     applyRoutes: async (operations) =>
-      toOperationResults(operations, await native.applyRoutes(JSON.stringify(operations))),
+      toOutcomes(operations, await native.applyRoutes(JSON.stringify(operations))),
   }
 }
 
-function wrapLinkPrograms(native: NativeNamespace): TcBpfProgramApi {
+function wrapLinkPrograms(native: NativeNamespace): TcProgramApi {
   return {
     attach: (options) =>
       change('attach a program to a link', () =>
@@ -271,7 +271,7 @@ function wrapIpvs(native: NativeNamespace): IpvsApi {
     version: () => read('version of IPVS', async () => (await native.ipvsVersion()) ?? undefined),
     observe: () => read('IPVS services', () => readIpvsServices(native)),
     apply: async (operations) =>
-      toOperationResults(operations, await native.ipvsApply(JSON.stringify(operations))),
+      toOutcomes(operations, await native.ipvsApply(JSON.stringify(operations))),
     tcpTimeoutSeconds: () => read('IPVS timeouts', () => native.ipvsTcpTimeout()),
     setTcpTimeout: (seconds) =>
       change('set IPVS timeouts', () => native.ipvsSetTcpTimeout(seconds)),
@@ -282,12 +282,12 @@ function wrapXfrm(native: NativeNamespace): IpsecXfrmApi {
   return {
     states: async (requestId) => {
       const request = () => native.espStates(requestId)
-      const states = await readJson<ObservedEspSecurityAssociation[]>('ESP states', request)
+      const states = await readJson<ObservedEspSa[]>('ESP states', request)
       return states.map((state) => ({ ...state, secret: Uint8Array.from(state.secret) }))
     },
     policies: (port) => readJson('IPsec policies', () => native.espPolicies(port)),
     apply: async (operations) =>
-      toOperationResults(
+      toOutcomes(
         operations,
         await native.xfrmApply(JSON.stringify(operations.map(withPlainSecret))),
       ),

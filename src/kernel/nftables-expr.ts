@@ -3,11 +3,11 @@
  *
  * A rule is a list of expressions for the kernel's register machine. `load…` functions put packet
  * or conntrack fields into registers. `match…` functions end the rule unless a condition holds.
- * Lookup keys start at {@link FIRST_NFT_REGISTER}, with each field padded to four bytes.
+ * Lookup keys start at {@link FIRST_REGISTER}, with each field padded to four bytes.
  */
 import { addressBitsOf, type Cidr } from '../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily, writeIp } from '../model/ip.ts'
-import type { NftBaseChainHook, NftExpression, NftRegister, NftSetSpec } from './nftables.ts'
+import type { NftExpression, NftHook, NftRegister, NftSetSpec } from './nftables.ts'
 
 /** The expressions of one rule, in evaluation order. */
 export type NftRule = readonly NftExpression[]
@@ -15,14 +15,14 @@ export type NftRule = readonly NftExpression[]
 /** A chain with its rules; a hook makes it a base chain. */
 export interface NftChain {
   readonly name: string
-  readonly hook?: NftBaseChainHook
+  readonly hook?: NftHook
   readonly rules: readonly NftRule[]
 }
 
 /** The number of the first 32-bit nftables register (NFT_REG32_00). */
-export const FIRST_NFT_REGISTER: NftRegister = 8
+export const FIRST_REGISTER: NftRegister = 8
 
-const R0 = FIRST_NFT_REGISTER
+const R0 = FIRST_REGISTER
 
 /** The data type IDs of the `nft` tool. `nft list` needs them to print set elements. */
 export const NFT_DATA_TYPES = {
@@ -43,7 +43,7 @@ export function concatNftTypes(...types: readonly number[]): number {
 }
 
 /** The packet header offsets and nftables identifiers that differ between IPv4 and IPv6 rules. */
-export interface NftIpFamilyConstants {
+export interface NftFamily {
   /** The value of `meta nfproto` in hexadecimal: `02` for IPv4 and `0a` for IPv6. */
   readonly nfproto: string
   readonly addressBytes: 4 | 16
@@ -57,7 +57,7 @@ export interface NftIpFamilyConstants {
   readonly dnat: 'ip' | 'ip6'
 }
 
-export const NFT_FAMILY_CONSTANTS: Readonly<Record<IpFamily, NftIpFamilyConstants>> = {
+export const NFT_FAMILIES: Readonly<Record<IpFamily, NftFamily>> = {
   4: {
     nfproto: '02',
     addressBytes: 4,
@@ -81,7 +81,7 @@ export const NFT_FAMILY_CONSTANTS: Readonly<Record<IpFamily, NftIpFamilyConstant
 }
 
 /** The ifindex of `lo` (always 1), as a little-endian 32-bit hex string. **Source:** net/flow.h */
-export const LOOPBACK_IFINDEX_HEX = '01000000'
+export const LOOPBACK_HEX = '01000000'
 
 /** Bits of `ct status` (IPS_…). **Source:** linux/netfilter/nf_conntrack_common.h */
 export const CT_STATUS = {
@@ -99,7 +99,7 @@ export const CT_STATE = { invalid: 0x1, established: 0x2, related: 0x4, untracke
  * The nftables `reject` codes for ICMP "port unreachable" and "administratively prohibited". They
  * work for both IPv4 and IPv6 (NFT_REJECT_ICMPX_…).
  */
-export const ICMPX_REJECT_CODES = { portUnreachable: 1, prohibited: 3 } as const
+export const REJECT_CODES = { portUnreachable: 1, prohibited: 3 } as const
 
 /** Builds an nftables `goto`, which continues in another chain without returning. */
 export function gotoChain(chain: string): NftExpression {
@@ -118,7 +118,7 @@ export const ACCEPT: NftExpression = { expr: 'verdict', code: 'accept' }
 export const COUNT_AND_DROP: NftRule = [{ expr: 'counter' }, { expr: 'verdict', code: 'drop' }]
 
 /** Returns the hook of a filter chain that accepts packets by default. */
-export function filterHook(hook: NftBaseChainHook['hook'], priority: number): NftBaseChainHook {
+export function filterHook(hook: NftHook['hook'], priority: number): NftHook {
   return { type: 'filter', hook, priority, policy: 'accept' }
 }
 
@@ -131,28 +131,25 @@ export function lookupInSet(
 }
 
 /** The size of an interface name in an nftables register (IFNAMSIZ). */
-export const INTERFACE_NAME_BYTES = 16
+export const IFNAME_BYTES = 16
 
 /** Encodes an interface name as it appears in a register, padded with zeroes. */
-export function interfaceNameToHex(name: string): string {
+export function ifnameToHex(name: string): string {
   return Buffer.from(name)
     .toString('hex')
-    .padEnd(2 * INTERFACE_NAME_BYTES, '0')
+    .padEnd(2 * IFNAME_BYTES, '0')
 }
 
 /** Matches the name of the input or output interface, or the input interface's kind. */
-export function matchInterfaceName(
-  key: 'iifname' | 'oifname' | 'iifkind',
-  name: string,
-): NftExpression[] {
+export function matchIfname(key: 'iifname' | 'oifname' | 'iifkind', name: string): NftExpression[] {
   return [
     { expr: 'meta', key, dreg: R0 },
-    { expr: 'cmp', op: 'eq', sreg: R0, bytes: interfaceNameToHex(name) },
+    { expr: 'cmp', op: 'eq', sreg: R0, bytes: ifnameToHex(name) },
   ]
 }
 
 /** Matches packets that arrive on an interface whose name starts with `prefix`. */
-export function matchInputInterfacePrefix(prefix: string): NftExpression[] {
+export function matchIifPrefix(prefix: string): NftExpression[] {
   return [
     { expr: 'meta', key: 'iifname', dreg: R0 },
     { expr: 'cmp', op: 'eq', sreg: R0, bytes: Buffer.from(prefix).toString('hex') },
@@ -163,7 +160,7 @@ export function matchInputInterfacePrefix(prefix: string): NftExpression[] {
 export function matchFamily(family: IpFamily): NftExpression[] {
   return [
     { expr: 'meta', key: 'nfproto', dreg: R0 },
-    { expr: 'cmp', op: 'eq', sreg: R0, bytes: NFT_FAMILY_CONSTANTS[family].nfproto },
+    { expr: 'cmp', op: 'eq', sreg: R0, bytes: NFT_FAMILIES[family].nfproto },
   ]
 }
 
@@ -194,9 +191,9 @@ export function prefilterHeader(
  * Matches if an address of the packet is in `range`. Most other packets fail a
  * {@link prefilterHeader} on some bytes of the prefix.
  */
-export function matchRareAddressRange(end: 'source' | 'destination', range: Cidr): NftExpression[] {
+export function matchRareRange(end: 'source' | 'destination', range: Cidr): NftExpression[] {
   const family = familyOf(range.base)
-  const { saddrOffset, daddrOffset } = NFT_FAMILY_CONSTANTS[family]
+  const { saddrOffset, daddrOffset } = NFT_FAMILIES[family]
   const length = [4, 2, 1].find((bytes) => 8 * bytes <= range.prefixLength) ?? 0
   const start = length === 4 ? 4 * Math.floor(range.prefixLength / 32) - 4 : 0
   const offset = start + (end === 'source' ? saddrOffset : daddrOffset)
@@ -204,13 +201,13 @@ export function matchRareAddressRange(end: 'source' | 'destination', range: Cidr
   return [
     ...(length > 0 ? prefilterHeader('network', offset, bytes) : []),
     ...matchFamily(family),
-    buildAddressLoadExpression(family, end),
-    ...matchAddressRange(range),
+    loadIp(family, end),
+    ...matchCidr(range),
   ]
 }
 
 /** Matches the transport protocol, in hexadecimal: `01` ICMP, `06` TCP, `11` UDP or `3a` ICMPv6. */
-export function matchTransportProtocol(protocol: '01' | '06' | '11' | '3a'): NftExpression[] {
+export function matchProtocol(protocol: '01' | '06' | '11' | '3a'): NftExpression[] {
   return [
     { expr: 'meta', key: 'l4proto', dreg: R0 },
     { expr: 'cmp', op: 'eq', sreg: R0, bytes: protocol },
@@ -223,11 +220,7 @@ export function matchAnyCtBit(key: 'state' | 'status', mask: number): NftExpress
 }
 
 /** Matches if `ct state` or `ct status`, masked with `mask`, equals `bits`. */
-export function matchConntrackBits(
-  key: 'state' | 'status',
-  mask: number,
-  bits: number,
-): NftExpression[] {
+export function matchCtBits(key: 'state' | 'status', mask: number, bits: number): NftExpression[] {
   return [...loadBits(key, mask), { expr: 'cmp', op: 'eq', sreg: R0, bytes: uint32ToHex(bits) }]
 }
 
@@ -246,12 +239,12 @@ export function uint32ToHex(word: number): string {
 /**
  * Builds the nftables expression that loads a packet's source or destination IP into a register.
  */
-export function buildAddressLoadExpression(
+export function loadIp(
   family: IpFamily,
   end: 'source' | 'destination',
   dreg: NftRegister = R0,
 ): NftExpression {
-  const { addressBytes: length, saddrOffset, daddrOffset } = NFT_FAMILY_CONSTANTS[family]
+  const { addressBytes: length, saddrOffset, daddrOffset } = NFT_FAMILIES[family]
   const offset = end === 'source' ? saddrOffset : daddrOffset
   return { expr: 'payload', base: 'network', offset, length, dreg }
 }
@@ -260,14 +253,14 @@ export function buildAddressLoadExpression(
  * Builds nftables expressions that load a packet's destination address, protocol and port into
  * consecutive registers, for use as a set lookup key. Also returns the first unused register.
  */
-export function buildDestinationLookupKeyExpressions(family: IpFamily): {
+export function loadServiceKey(family: IpFamily): {
   key: NftExpression[]
   next: NftRegister
 } {
-  const protocol = R0 + NFT_FAMILY_CONSTANTS[family].addressBytes / 4
+  const protocol = R0 + NFT_FAMILIES[family].addressBytes / 4
   const key: NftExpression[] = [
     ...matchFamily(family),
-    buildAddressLoadExpression(family, 'destination'),
+    loadIp(family, 'destination'),
     { expr: 'meta', key: 'l4proto', dreg: protocol },
     { expr: 'payload', base: 'transport', offset: 2, length: 2, dreg: protocol + 1 },
   ]
@@ -278,11 +271,11 @@ export function buildDestinationLookupKeyExpressions(family: IpFamily): {
  * Builds nftables expressions that match only DNATed connections. They load the original
  * destination address, protocol and port (before DNAT) into registers, for use as a set lookup key.
  */
-export function buildOriginalDestinationLoadExpressions(family: IpFamily): {
+export function loadOriginalDestination(family: IpFamily): {
   key: NftExpression[]
   next: NftRegister
 } {
-  const { addressBytes, originalDaddr } = NFT_FAMILY_CONSTANTS[family]
+  const { addressBytes, originalDaddr } = NFT_FAMILIES[family]
   const protocol = R0 + addressBytes / 4
   const key: NftExpression[] = [
     ...matchAnyCtBit('status', CT_STATUS.destinationNat),
@@ -298,8 +291,8 @@ export function buildOriginalDestinationLoadExpressions(family: IpFamily): {
  * Builds a DNAT expression that takes the new address and port from consecutive registers, starting
  * at `register`.
  */
-export function buildDnatExpression(family: IpFamily, register: NftRegister): NftExpression {
-  const { dnat, addressBytes } = NFT_FAMILY_CONSTANTS[family]
+export function buildDnat(family: IpFamily, register: NftRegister): NftExpression {
+  const { dnat, addressBytes } = NFT_FAMILIES[family]
   return {
     expr: 'nat',
     type: 'dnat',
@@ -310,8 +303,8 @@ export function buildDnatExpression(family: IpFamily, register: NftRegister): Nf
 }
 
 /** Builds nftables expressions that match if the IP address in the first register is in `range`. */
-export function matchAddressRange(range: Cidr): NftExpression[] {
-  const xor = '00'.repeat(NFT_FAMILY_CONSTANTS[familyOf(range.base)].addressBytes)
+export function matchCidr(range: Cidr): NftExpression[] {
+  const xor = '00'.repeat(NFT_FAMILIES[familyOf(range.base)].addressBytes)
   return [
     { expr: 'bitwise', sreg: R0, dreg: R0, mask: netmaskToHex(range), xor },
     { expr: 'cmp', op: 'eq', sreg: R0, bytes: addressToHex(range.base) },
@@ -323,7 +316,7 @@ const addressScratch = Buffer.alloc(16)
 /** Encodes an address in network byte order: 11.0.0.1 becomes `0b000001`. */
 export function addressToHex(address: Ip): string {
   writeIp(address, addressScratch, 0)
-  return addressScratch.toString('hex', 0, NFT_FAMILY_CONSTANTS[familyOf(address)].addressBytes)
+  return addressScratch.toString('hex', 0, NFT_FAMILIES[familyOf(address)].addressBytes)
 }
 
 function netmaskToHex({ base, prefixLength }: Cidr): string {
@@ -337,20 +330,20 @@ export function loadFlow(
   family: IpFamily,
   ends: readonly ('source' | 'destination')[],
 ): NftExpression[] {
-  const addressRegisters = NFT_FAMILY_CONSTANTS[family].addressBytes / 4
+  const addressRegisters = NFT_FAMILIES[family].addressBytes / 4
   return ends.flatMap((end, position): NftExpression[] => {
     const first = R0 + position * (addressRegisters + 1)
     const offset = end === 'source' ? 0 : 2
     return [
-      buildAddressLoadExpression(family, end, first),
+      loadIp(family, end, first),
       { expr: 'payload', base: 'transport', offset, length: 2, dreg: first + addressRegisters },
     ]
   })
 }
 
 /** Returns the type of a set whose keys {@link loadFlow} loads. */
-export function buildFlowSetSpec(family: IpFamily): NftSetSpec {
-  const { addressBytes, addressType } = NFT_FAMILY_CONSTANTS[family]
+export function flowSetSpec(family: IpFamily): NftSetSpec {
+  const { addressBytes, addressType } = NFT_FAMILIES[family]
   const endpoint = [addressType, NFT_DATA_TYPES.port]
   return { keyLength: 2 * (addressBytes + 4), keyType: concatNftTypes(...endpoint, ...endpoint) }
 }

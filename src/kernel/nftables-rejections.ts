@@ -11,24 +11,24 @@ import { protocolFromNumber, toPort } from '../model/port.ts'
 import type { RejectedDestination } from '../model/vip.ts'
 import type { NftablesApi, NftSetSpec } from './nftables.ts'
 import {
-  buildDestinationLookupKeyExpressions,
   concatNftTypes,
-  FIRST_NFT_REGISTER,
+  FIRST_REGISTER,
+  loadServiceKey,
   matchFamily,
   NFT_DATA_TYPES,
-  NFT_FAMILY_CONSTANTS,
+  NFT_FAMILIES,
   type NftRule,
 } from './nftables-expr.ts'
 
 const FAMILIES = [4, 6] as const
 const MAX_DESTINATIONS = 4096
 const TIMEOUT_MS = 60_000
-const R0 = FIRST_NFT_REGISTER
+const R0 = FIRST_REGISTER
 
 /** The sets that a table with counting rules must declare. Keys are address, protocol and port. */
-export const REJECTION_NFT_SETS: Readonly<Record<string, NftSetSpec>> = Object.fromEntries(
+export const REJECTION_SETS: Readonly<Record<string, NftSetSpec>> = Object.fromEntries(
   FAMILIES.map((family) => {
-    const { addressBytes, addressType } = NFT_FAMILY_CONSTANTS[family]
+    const { addressBytes, addressType } = NFT_FAMILIES[family]
     const keyType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
     const spec = { keyLength: addressBytes + 8, keyType, isDynamic: true }
     return [`rejected${family}`, { ...spec, sizeHint: MAX_DESTINATIONS }]
@@ -40,15 +40,15 @@ export const REJECTION_NFT_SETS: Readonly<Record<string, NftSetSpec>> = Object.f
  * connection had before NAT. It has no verdict, because the kernel skips the rest of a rule whose set
  * is full.
  */
-export function buildRejectionCountingRule(
+export function rejectionCounterRule(
   family: IpFamily,
   destination: 'current' | 'original' = 'current',
 ): NftRule {
-  const { addressBytes, originalDaddr } = NFT_FAMILY_CONSTANTS[family]
+  const { addressBytes, originalDaddr } = NFT_FAMILIES[family]
   const protocol = R0 + addressBytes / 4
   const key: NftRule =
     destination === 'current'
-      ? buildDestinationLookupKeyExpressions(family).key
+      ? loadServiceKey(family).key
       : [
           ...matchFamily(family),
           { expr: 'ct', key: originalDaddr, direction: 'original', dreg: R0 },
@@ -66,13 +66,13 @@ export function buildRejectionCountingRule(
  * Reads a table's counters of TCP and UDP destinations. A missing table or set counts as empty.
  * A counter may restart from zero between two reads.
  */
-export async function readNftRejections(
+export async function readRejections(
   nftables: Pick<NftablesApi, 'elements' | 'transaction'>,
   table: string,
   cause: RejectedDestination['cause'],
 ): Promise<readonly RejectedDestination[]> {
   const reads = FAMILIES.map(async (family) => {
-    const { addressBytes } = NFT_FAMILY_CONSTANTS[family]
+    const { addressBytes } = NFT_FAMILIES[family]
     const keyLength = addressBytes + 8
     const request = { table, set: `rejected${family}`, keyLength, valueLength: 0 }
     // The table's reconciler reports and repairs whatever makes this read fail.

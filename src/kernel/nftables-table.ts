@@ -10,18 +10,18 @@
  */
 
 import { isDeepStrictEqual } from 'node:util'
-import { KernelOrDnsTableCache, type KernelOrDnsTableRow } from '../base/entry-cache.ts'
-import { toCanonicalJson } from '../base/table.ts'
+import { type CacheEntry, EntryCache } from '../base/entry-cache.ts'
+import { canonicalJson } from '../base/table.ts'
 import {
-  computeSetKeySizeBytes,
   type NftablesApi,
   type NftOperation,
   type NftSetSpec,
   type NftTable,
+  setKeyBytes,
 } from './nftables.ts'
 import type { NftChain } from './nftables-expr.ts'
 import { specializeNftChains } from './nftables-specialize.ts'
-import { assertKernelOperationsSucceeded } from './operation.ts'
+import { assertApplied } from './operation.ts'
 
 /**
  * The elements of one nftables set or map, from key to value, both in hexadecimal. In a plain set
@@ -30,7 +30,7 @@ import { assertKernelOperationsSucceeded } from './operation.ts'
 export type NftSetContents = ReadonlyMap<string, string>
 
 /** The desired chains, rules and sets of an nftables table, without set elements. */
-export interface NftTableDeclaration {
+export interface NftTableSpec {
   readonly name: string
   readonly chains: readonly NftChain[]
   readonly sets: Readonly<Record<string, NftSetSpec>>
@@ -39,7 +39,7 @@ export interface NftTableDeclaration {
 }
 
 /** The elements of each set, by set name. A set that is not listed is empty. */
-export type NftElementsBySet = ReadonlyMap<string, NftSetContents>
+export type NftElements = ReadonlyMap<string, NftSetContents>
 
 /** A table as read from the kernel. */
 export interface ObservedNftTable {
@@ -49,7 +49,7 @@ export interface ObservedNftTable {
    * `elements` is empty.
    */
   readonly isIntact: boolean
-  readonly elements: NftElementsBySet
+  readonly elements: NftElements
 }
 
 /**
@@ -65,21 +65,21 @@ export interface NftTableDiff {
 export interface NftTableChange extends NftTableDiff {
   readonly kind: 'table'
   /** The elements that result. Undefined if the table is deleted. */
-  readonly elements: NftElementsBySet | undefined
+  readonly elements: NftElements | undefined
 }
 
 /** A table with one owner, and its state as last read from or committed to the kernel. */
 export class ManagedNftTable implements ObservedNftTable {
   exists = false
   isIntact = false
-  elements: NftElementsBySet = new Map()
+  elements: NftElements = new Map()
   /** True until the first read, and after a failure. The owner sets it on a change by others. */
   isStale = true
   /** A new declaration takes effect with the next read. */
-  declaration: NftTableDeclaration
+  declaration: NftTableSpec
   readonly #nftables: NftablesApi
 
-  constructor(nftables: NftablesApi, declaration: NftTableDeclaration) {
+  constructor(nftables: NftablesApi, declaration: NftTableSpec) {
     this.#nftables = nftables
     this.declaration = declaration
   }
@@ -91,7 +91,7 @@ export class ManagedNftTable implements ObservedNftTable {
   }
 
   /** Returns at most one change. If `elements` is undefined, the table is to be deleted. */
-  plan(elements: NftElementsBySet | undefined): readonly NftTableChange[] {
+  plan(elements: NftElements | undefined): readonly NftTableChange[] {
     const diff = diffNftTable(this.declaration, elements, this)
     return diff.operations.length > 0 ? [{ kind: 'table', ...diff, elements }] : []
   }
@@ -101,7 +101,7 @@ export class ManagedNftTable implements ObservedNftTable {
     for (const { operations, elements } of changes)
       await this.#update(async () => {
         const results = await this.#nftables.transaction(operations)
-        assertKernelOperationsSucceeded(`change table ${this.declaration.name}`, results)
+        assertApplied(`change table ${this.declaration.name}`, results)
         const exists = elements !== undefined
         return { exists, isIntact: exists, elements: elements ?? new Map() }
       })
@@ -124,19 +124,19 @@ export class ManagedNftTable implements ObservedNftTable {
  */
 export async function observeNftTable(
   nftables: NftablesApi,
-  structure: NftTableDeclaration,
+  structure: NftTableSpec,
 ): Promise<ObservedNftTable> {
   const table = await nftables.table(structure.name)
   const damaged = { exists: table !== undefined, isIntact: false, elements: new Map() }
   if (table === undefined || table.isDormant || !hasSets(table, structure)) return damaged
-  const elements = await readNftSetElements(nftables, structure)
+  const elements = await readElements(nftables, structure)
   const isIntact = hasChains(table, selectChains(structure, elements))
   return isIntact ? { exists: true, isIntact, elements } : damaged
 }
 
 function selectChains(
-  { chains, sets, specializedSets }: NftTableDeclaration,
-  elements: NftElementsBySet,
+  { chains, sets, specializedSets }: NftTableSpec,
+  elements: NftElements,
 ): readonly NftChain[] {
   if (specializedSets === undefined) return chains
   const known = Object.entries(sets)
@@ -151,10 +151,10 @@ function selectChains(
  *
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
-export async function readNftSetElements(
+export async function readElements(
   nftables: NftablesApi,
-  structure: Pick<NftTableDeclaration, 'name' | 'sets'>,
-): Promise<NftElementsBySet> {
+  structure: Pick<NftTableSpec, 'name' | 'sets'>,
+): Promise<NftElements> {
   const elements = new Map<string, NftSetContents>()
   for (const [set, spec] of Object.entries(structure.sets)) {
     if (spec.isDynamic) continue
@@ -171,8 +171,8 @@ export async function readNftSetElements(
  * is undefined, the transaction deletes the table.
  */
 export function diffNftTable(
-  structure: NftTableDeclaration,
-  wanted: NftElementsBySet | undefined,
+  structure: NftTableSpec,
+  wanted: NftElements | undefined,
   observed: ObservedNftTable,
 ): NftTableDiff {
   const { name } = structure
@@ -186,11 +186,11 @@ export function diffNftTable(
     const operations = planRecreation(structure, wanted, observed.exists)
     return { defects: [`table ${name} ${defect}`], operations }
   }
-  const entries = new KernelOrDnsTableCache(toEntries)
+  const entries = new EntryCache(toEntries)
   entries.loadObserved(toEntries(observed.elements).map((entry) => ({ ...entry, owner: name })))
   const { puts, drops } = entries.change(name, wanted)
   const stale = [...drops, ...puts.flatMap(({ before }) => before ?? [])]
-  const bySet = (all: readonly KernelOrDnsTableRow[]) =>
+  const bySet = (all: readonly CacheEntry[]) =>
     [...Map.groupBy(all, ({ table }) => table)].map(([set, members]) => {
       return [
         set,
@@ -242,22 +242,19 @@ function planChainChanges(
 }
 
 /** Returns the operations that add these elements. Elements that already exist are no error. */
-export function planNftElementAdditions(
-  structure: NftTableDeclaration,
-  elements: NftElementsBySet,
-): NftOperation[] {
+export function planAdditions(structure: NftTableSpec, elements: NftElements): NftOperation[] {
   return [...elements].flatMap(([set, all]) =>
     elementOperations('addElements', structure, [set, [...all]]),
   )
 }
 
-function toEntries(elements: NftElementsBySet): readonly KernelOrDnsTableRow[] {
+function toEntries(elements: NftElements): readonly CacheEntry[] {
   return [...elements].flatMap(([table, members]) =>
     [...members].map(([key, value]) => ({ table, key: `${table} ${key}`, value })),
   )
 }
 
-function hasSets(table: NftTable, { sets }: NftTableDeclaration): boolean {
+function hasSets(table: NftTable, { sets }: NftTableSpec): boolean {
   const hasAll = Object.entries(sets).every(([name, spec]) => {
     const found = table.sets.find((set) => set.name === name)
     return found !== undefined && formatSetType(found) === formatSetType(spec)
@@ -273,7 +270,7 @@ function hasChains(table: NftTable, chains: readonly NftChain[]): boolean {
   }))
   const byName = (left: { name: string }, right: { name: string }) =>
     left.name < right.name ? -1 : 1
-  return toCanonicalJson(found.sort(byName)) === toCanonicalJson([...chains].sort(byName))
+  return canonicalJson(found.sort(byName)) === canonicalJson([...chains].sort(byName))
 }
 
 function formatSetType(spec: NftSetSpec): string {
@@ -283,8 +280,8 @@ function formatSetType(spec: NftSetSpec): string {
 }
 
 function planRecreation(
-  structure: NftTableDeclaration,
-  elements: NftElementsBySet,
+  structure: NftTableSpec,
+  elements: NftElements,
   exists: boolean,
 ): NftOperation[] {
   const { name: table, sets } = structure
@@ -294,14 +291,14 @@ function planRecreation(
     ...Object.entries(sets).map(
       ([set, setSpec]) => ({ kind: 'addSet', table, set, setSpec }) as const,
     ),
-    ...planNftElementAdditions(structure, elements),
+    ...planAdditions(structure, elements),
     ...planChainChanges(table, [], selectChains(structure, elements)),
   ]
 }
 
 function elementOperations(
   kind: 'addElements' | 'deleteElements',
-  { name: table, sets }: NftTableDeclaration,
+  { name: table, sets }: NftTableSpec,
   [set, elements]: readonly [string, readonly (readonly [string, string])[]],
 ): NftOperation[] {
   const setSpec = sets[set]
@@ -313,7 +310,7 @@ function elementOperations(
 }
 
 function unpack(spec: NftSetSpec, keys: Uint8Array, values: Uint8Array): NftSetContents {
-  const [keyBytes, valueBytes] = [computeSetKeySizeBytes(spec), spec.valueLength ?? 0]
+  const [keyBytes, valueBytes] = [setKeyBytes(spec), spec.valueLength ?? 0]
   const [keyText, valueText] = [keys, values].map((bytes) => Buffer.from(bytes).toString('hex'))
   return new Map(
     Array.from({ length: keys.length / keyBytes }, (_, at) => [

@@ -7,7 +7,7 @@
  * **Source:** `include/uapi/linux/netfilter/nf_tables.h`
  */
 import type * as native from '../../native/addon/native.d.ts'
-import type { KernelOperationOutcome } from './operation.ts'
+import type { KernelOutcome } from './operation.ts'
 
 /** A 32-bit register, NFT_REG32_00 = 8 to NFT_REG32_15 = 23. */
 export type NftRegister = number
@@ -117,7 +117,7 @@ export type NftExpression =
   | { readonly expr: 'unknown'; readonly name: string }
 
 /** The netfilter hook that a base chain is attached to. */
-export interface NftBaseChainHook {
+export interface NftHook {
   readonly type: 'nat' | 'filter' | 'route'
   readonly hook: 'prerouting' | 'input' | 'forward' | 'output' | 'postrouting'
   readonly priority: number
@@ -156,7 +156,7 @@ export interface NftSetSpec {
 /**
  * Returns the size in bytes of one set element's key. An interval has a start key and an end key.
  */
-export function computeSetKeySizeBytes({ keyLength, isInterval }: NftSetSpec): number {
+export function setKeyBytes({ keyLength, isInterval }: NftSetSpec): number {
   return isInterval === true ? 2 * keyLength : keyLength
 }
 
@@ -170,7 +170,7 @@ export type NftOperation =
       readonly kind: 'addChain'
       readonly table: string
       readonly chain: string
-      readonly hook?: NftBaseChainHook
+      readonly hook?: NftHook
     }
   | { readonly kind: 'deleteChain' | 'flushChain'; readonly table: string; readonly chain: string }
   | {
@@ -203,7 +203,7 @@ export type NftOperation =
 export interface NftTable {
   /** The chains of a dormant table are detached from their hooks and see no packets. */
   readonly isDormant?: true
-  readonly chains: readonly { readonly name: string; readonly hook?: NftBaseChainHook }[]
+  readonly chains: readonly { readonly name: string; readonly hook?: NftHook }[]
   readonly rules: readonly {
     readonly chain: string
     readonly expressions: readonly NftExpression[]
@@ -215,7 +215,7 @@ export interface NftTable {
  * The elements of an nftables set, as concatenated keys and values. `counts` is present if the
  * elements have counters.
  */
-export type PackedNftSetElements = Readonly<native.NftElements>
+export type PackedElements = Readonly<native.NftElements>
 
 /** Identifies the set to dump, and gives its key and value lengths in bytes. */
 export interface NftSetDumpRequest {
@@ -231,7 +231,7 @@ export interface NftablesApi {
   generation(): Promise<number>
   /** Reads a table. Returns undefined if the table does not exist. */
   table(name: string): Promise<NftTable | undefined>
-  elements(request: NftSetDumpRequest): Promise<PackedNftSetElements>
+  elements(request: NftSetDumpRequest): Promise<PackedElements>
   /** Applies the operations atomically: if one fails, none takes effect. */
-  transaction(operations: readonly NftOperation[]): Promise<readonly KernelOperationOutcome[]>
+  transaction(operations: readonly NftOperation[]): Promise<readonly KernelOutcome[]>
 }

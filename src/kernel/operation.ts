@@ -1,5 +1,5 @@
 /**
- * Results and errors of kernel operations. A batch returns one {@link KernelOperationOutcome} per
+ * Results and errors of kernel operations. A batch returns one {@link KernelOutcome} per
  * operation instead of throwing, so that the caller can decide which errnos are harmless. The
  * functions here convert the remaining failures into `NavstarError`.
  */
@@ -7,7 +7,7 @@ import type * as native from '../../native/addon/native.d.ts'
 import { NavstarError } from '../base/errors.ts'
 
 /** The kernel's response to one operation of a batch. */
-export interface KernelOperationOutcome {
+export interface KernelOutcome {
   /** 0 on success, otherwise a positive errno such as 17. */
   readonly errno: number
   /** `OK`, or the errno's name, such as `EEXIST`. */
@@ -25,7 +25,7 @@ export interface KernelOperationOutcome {
 export type KernelEvent = Readonly<native.KernelNetworkChangeEvent>
 
 /** The result that all successful kernel operations share, to avoid one allocation each. */
-export const SUCCESSFUL_OPERATION_RESULT: KernelOperationOutcome = Object.freeze({
+export const SUCCESS: KernelOutcome = Object.freeze({
   errno: 0,
   name: 'OK',
   applied: true,
@@ -35,11 +35,11 @@ export const SUCCESSFUL_OPERATION_RESULT: KernelOperationOutcome = Object.freeze
  * Returns one result per kernel operation. The native addon reports only the operations that
  * failed, so all remaining ones are filled in as successful.
  */
-export function toOperationResults(
+export function toOutcomes(
   operations: readonly unknown[],
   failures: readonly native.KernelOperationRejection[],
-): readonly KernelOperationOutcome[] {
-  const results = operations.map(() => SUCCESSFUL_OPERATION_RESULT)
+): readonly KernelOutcome[] {
+  const results = operations.map(() => SUCCESS)
   for (const { index, ...failure } of failures) results[index] = { ...failure, applied: false }
   return results
 }
@@ -50,10 +50,7 @@ export function toOperationResults(
  * @param object names the data in the error message, for example `links`
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
-export async function readKernelAndWrapErrors<T>(
-  object: string,
-  read: () => Promise<T>,
-): Promise<T> {
+export async function readKernel<T>(object: string, read: () => Promise<T>): Promise<T> {
   try {
     return await read()
   } catch (cause) {
@@ -75,10 +72,7 @@ export async function runKernelWrite<T>(attempt: string, change: () => Promise<T
 }
 
 /** Throws NavstarError `KERNEL_OPERATION_FAILED` for the first failed operation of a batch. */
-export function assertKernelOperationsSucceeded(
-  attempt: string,
-  results: readonly KernelOperationOutcome[],
-): void {
+export function assertApplied(attempt: string, results: readonly KernelOutcome[]): void {
   const failure = results.find(({ errno }) => errno !== 0)
   if (failure !== undefined) throw toKernelError(attempt, failure)
 }
@@ -86,7 +80,7 @@ export function assertKernelOperationsSucceeded(
 /** Converts a failed result into a `KERNEL_OPERATION_FAILED` error that names the errno. */
 export function toKernelError(
   attempt: string,
-  { name, errno, message }: KernelOperationOutcome,
+  { name, errno, message }: KernelOutcome,
 ): NavstarError {
   const cause = `${name} (${errno})${message === undefined ? '' : `: ${message}`}`
   return new NavstarError('KERNEL_OPERATION_FAILED', { attempt, cause })

@@ -2,13 +2,13 @@
  * Finds the kernel objects that navstar owns, by table name or routing protocol number, without a
  * running daemon. `navstar host reset` removes these objects and the support bundle dumps them.
  */
-import type { NetworkNamespaceHandle } from './namespace.ts'
+import type { NetNamespace } from './namespace.ts'
 import type { NftablesApi } from './nftables.ts'
-import { assertKernelOperationsSucceeded } from './operation.ts'
+import { assertApplied } from './operation.ts'
 import type { RouteOperation } from './routes.ts'
 
 /** A kernel object that navstar owns, or a group of objects of one kind. */
-export interface OwnedKernelObject {
+export interface OwnedObject {
   /** A display name, such as `table inet navstar`. */
   readonly name: string
   /**
@@ -26,13 +26,10 @@ export interface OwnedKernelObject {
  * Yields navstar's kernel objects of one kind, such as its routes. Iterating reads the kernel and
  * throws if a read fails.
  */
-export type OwnedKernelObjectIterable = AsyncIterable<OwnedKernelObject>
+export type OwnedObjects = AsyncIterable<OwnedObject>
 
 /** Yields the nftables table with this name, if it exists. */
-export async function* findOwnedNftTable(
-  { nftables }: NetworkNamespaceHandle,
-  table: string,
-): OwnedKernelObjectIterable {
+export async function* findOwnedTable({ nftables }: NetNamespace, table: string): OwnedObjects {
   if (!(await hasNftables(nftables))) return
   const found = await nftables.table(table)
   if (found === undefined) return
@@ -47,47 +44,36 @@ export async function* findOwnedNftTable(
       return { ...found, sets: await Promise.all(sets) }
     },
     remove: async () =>
-      assertKernelOperationsSucceeded(
-        `remove ${name}`,
-        await nftables.transaction([{ kind: 'deleteTable', table }]),
-      ),
+      assertApplied(`remove ${name}`, await nftables.transaction([{ kind: 'deleteTable', table }])),
   }
 }
 
 /** Yields the routing rules and routes that carry this protocol number (`RTPROT_…`). */
-export async function* findOwnedRoutes(
-  kernel: NetworkNamespaceHandle,
-  protocol: number,
-): OwnedKernelObjectIterable {
+export async function* findOwnedRoutes(kernel: NetNamespace, protocol: number): OwnedObjects {
   for (const rule of await kernel.routes.rules()) {
     if (rule.protocol !== protocol) continue
     const match = rule.destination ? `to ${rule.destination}` : `from ${rule.source ?? 'all'}`
     const name = `rule ${match} lookup ${rule.table}`
-    yield toRemovableKernelObject(kernel, name, [{ kind: 'deleteRule', rule }])
+    yield toOwnedObject(kernel, name, [{ kind: 'deleteRule', rule }])
   }
   const routes = await kernel.routes.routes(protocol)
   if (routes.length === 0) return
   const deletions = routes.map((route) => ({ kind: 'deleteRoute', route }) as const)
-  yield toRemovableKernelObject(
-    kernel,
-    `routes of protocol ${protocol} (${routes.length})`,
-    deletions,
-  )
+  yield toOwnedObject(kernel, `routes of protocol ${protocol} (${routes.length})`, deletions)
 }
 
 /**
  * Describes links, routes or routing rules that navstar created, so that `navstar host reset` can list
  * them under `name` and delete them. `operations` are the netlink requests that delete them.
  */
-export function toRemovableKernelObject(
-  { routes }: NetworkNamespaceHandle,
+export function toOwnedObject(
+  { routes }: NetNamespace,
   name: string,
   operations: readonly RouteOperation[],
-): OwnedKernelObject {
+): OwnedObject {
   return {
     name,
-    remove: async () =>
-      assertKernelOperationsSucceeded(`remove ${name}`, await routes.applyRoutes(operations)),
+    remove: async () => assertApplied(`remove ${name}`, await routes.applyRoutes(operations)),
   }
 }
 
@@ -97,7 +83,7 @@ export function toRemovableKernelObject(
  * **Source:** `net/netfilter/nfnetlink.c` (EINVAL for an unknown subsystem)
  */
 export function hasNftables(nftables: NftablesApi): Promise<boolean> {
-  return isSubsystemSupported(nftables.generation(), ['EPROTONOSUPPORT', 'EINVAL'])
+  return hasSubsystem(nftables.generation(), ['EPROTONOSUPPORT', 'EINVAL'])
 }
 
 /**
@@ -106,7 +92,7 @@ export function hasNftables(nftables: NftablesApi): Promise<boolean> {
  *
  * @param absent the errno names that indicate a missing subsystem
  */
-export async function isSubsystemSupported(
+export async function hasSubsystem(
   request: Promise<unknown>,
   absent: readonly string[] = ['EPROTONOSUPPORT'],
 ): Promise<boolean> {

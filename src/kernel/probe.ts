@@ -5,8 +5,8 @@
  * **Source:** `native/kernel/src/probe.rs`
  */
 import type { Ip } from '../model/ip.ts'
-import { loadNativeAddon } from './native.ts'
-import { readKernelAndWrapErrors } from './operation.ts'
+import { loadAddon } from './native.ts'
+import { readKernel } from './operation.ts'
 
 /**
  * `route` only selects a source address. `tcp` opens a connection and sends no data. `udp` sends one
@@ -42,8 +42,8 @@ export interface ProbeResult {
  * @throws NavstarError `KERNEL_READ_FAILED` if the namespace cannot be entered
  */
 export function sendProbe(namespacePath: string | undefined, probe: Probe): Promise<ProbeResult> {
-  return readKernelAndWrapErrors('the result of a probe', async () => {
-    const namespace = await loadNativeAddon().NetworkNamespace.open(namespacePath)
+  return readKernel('the result of a probe', async () => {
+    const namespace = await loadAddon().NetworkNamespace.open(namespacePath)
     try {
       return JSON.parse(await namespace.probe(JSON.stringify(probe))) as ProbeResult
     } finally {

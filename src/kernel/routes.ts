@@ -7,7 +7,7 @@
  */
 import type { Ip, IpFamily } from '../model/ip.ts'
 import type { Mac } from '../model/mac.ts'
-import type { KernelOperationOutcome } from './operation.ts'
+import type { KernelOutcome } from './operation.ts'
 
 /** A network device. */
 export interface Link {
@@ -54,7 +54,7 @@ export interface LinkAddress {
 }
 
 /** The `RTPROT_…` numbers of navstar's routes: two dataplanes, the overlay and DNS. */
-export const NAVSTAR_ROUTE_PROTOCOLS: readonly number[] = [117, 118, 119, 120]
+export const OWN_PROTOCOLS: readonly number[] = [117, 118, 119, 120]
 
 /** A route. The next hops of a multipath route are omitted. */
 export interface Route {
@@ -166,7 +166,7 @@ export interface RtnetlinkApi {
   /** Lists neighbour and FDB entries, optionally only those of the links with these indexes. */
   neighbours(links?: readonly number[]): Promise<readonly Neighbour[]>
   /** Applies operations in order. A failed operation does not stop later ones. */
-  applyRoutes(operations: readonly RouteOperation[]): Promise<readonly KernelOperationOutcome[]>
+  applyRoutes(operations: readonly RouteOperation[]): Promise<readonly KernelOutcome[]>
 }
 
 /** The index of `lo` in every network namespace. **Source:** `include/net/flow.h` */

@@ -12,7 +12,7 @@ import { NavstarError } from '../base/errors.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Port, Protocol } from '../model/port.ts'
 import type { ConntrackEndpoint, ConntrackTuple } from './conntrack.ts'
-import { loadNativeAddon } from './native.ts'
+import { loadAddon } from './native.ts'
 
 /** The remote address of a connected socket. */
 interface SocketPeer {
@@ -56,12 +56,12 @@ export async function destroySockets(
     const { cookie, peer } = target
     return target.reconnectTo ? { cookie, peer, anew: target.reconnectTo } : { cookie, peer }
   })
-  return loadNativeAddon().destroySockets({ cgroup, protocol, targets: nativeTargets })
+  return loadAddon().destroySockets({ cgroup, protocol, targets: nativeTargets })
 }
 
 /** Probes whether the kernel supports listing and destroying sockets through sock_diag. */
 export async function canDestroySockets(): Promise<boolean> {
-  return loadNativeAddon()
+  return loadAddon()
     .tryDestroyingSockets()
     .then(
       () => true,
@@ -94,7 +94,7 @@ export async function findOpenConnectionsTo(
 
 /** Lists the connections in the namespace of the first of `pids` that is still running. */
 async function listOpenConnections(pids: readonly string[]): Promise<ConntrackTuple[]> {
-  const { NetworkNamespace } = loadNativeAddon()
+  const { NetworkNamespace } = loadAddon()
   for (const pid of pids) {
     const namespace = await NetworkNamespace.open(`/proc/${pid}/ns/net`).catch(() => undefined)
     if (namespace === undefined) continue

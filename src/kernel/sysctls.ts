@@ -27,7 +27,7 @@ export interface SysctlApi {
  *
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
-export async function isForwardingEnabled(namespace: {
+export async function readForwarding(namespace: {
   readonly sysctls: Pick<SysctlApi, 'read'>
   readonly routes: Pick<RtnetlinkApi, 'links'>
 }): Promise<boolean> {

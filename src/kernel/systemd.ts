@@ -1,4 +1,4 @@
-import { loadNativeAddon } from './native.ts'
+import { loadAddon } from './native.ts'
 
 /**
  * Sends a notification to systemd, if this process runs as a service of `Type=notify`.
@@ -8,5 +8,5 @@ import { loadNativeAddon } from './native.ts'
  * **Source:** sd_notify(3)
  */
 export function notifySystemd(assignment: 'READY=1' | 'WATCHDOG=1' | `STATUS=${string}`): void {
-  loadNativeAddon().notifySystemd(assignment.replaceAll('\n', ' '))
+  loadAddon().notifySystemd(assignment.replaceAll('\n', ' '))
 }

@@ -7,13 +7,13 @@
  * **Source:** `include/uapi/linux/xfrm.h`, RFC 4303, RFC 4106
  */
 import type { Ip, IpFamily } from '../model/ip.ts'
-import type { KernelOperationOutcome } from './operation.ts'
+import type { KernelOutcome } from './operation.ts'
 
 /**
  * An IPsec security association (SA), which holds the encryption key for one direction between two
  * hosts.
  */
-export interface EspSecurityAssociation {
+export interface EspSa {
   readonly source: Ip
   readonly destination: Ip
   /** The Security Parameter Index, which identifies the SA in each ESP packet. */
@@ -27,7 +27,7 @@ export interface EspSecurityAssociation {
 }
 
 /** An SA as read from the kernel. */
-export interface ObservedEspSecurityAssociation extends EspSecurityAssociation {
+export interface ObservedEspSa extends EspSa {
   /** The number of packets that this SA has encrypted or decrypted. */
   readonly packets: number
 }
@@ -56,9 +56,9 @@ export type XfrmOperation =
    * Adds an SA. Fails with `EEXIST` if it exists, with `EPROTONOSUPPORT` if the kernel lacks ESP,
    * and with `ENOSYS` if it lacks AES-GCM.
    */
-  | { readonly kind: 'addState'; readonly state: EspSecurityAssociation }
+  | { readonly kind: 'addState'; readonly state: EspSa }
   /** Fails with `ESRCH` if the SA does not exist. */
-  | { readonly kind: 'deleteState'; readonly state: EspSecurityAssociation }
+  | { readonly kind: 'deleteState'; readonly state: EspSa }
   /** Fails with `EEXIST` if a policy has the same selector, even a third-party policy. */
   | { readonly kind: 'addPolicy'; readonly policy: EspPolicy }
   /** Adds the policy, or atomically replaces the one with the same selector. */
@@ -71,18 +71,15 @@ export type XfrmOperation =
  */
 export interface IpsecXfrmApi {
   /** Lists the SAs with this `reqid`. @throws NavstarError `KERNEL_READ_FAILED` */
-  states(requestId: number): Promise<readonly ObservedEspSecurityAssociation[]>
+  states(requestId: number): Promise<readonly ObservedEspSa[]>
   /** Lists the policies for UDP packets to this port. @throws NavstarError `KERNEL_READ_FAILED` */
   policies(port: number): Promise<readonly EspPolicy[]>
   /** Applies operations in order, with one result each. A failure does not stop later ones. */
-  apply(operations: readonly XfrmOperation[]): Promise<readonly KernelOperationOutcome[]>
+  apply(operations: readonly XfrmOperation[]): Promise<readonly KernelOutcome[]>
 }
 
 /** Formats the fields that identify an SA, for example `10.0.0.2 0x1001`. */
-export function formatSaId({
-  destination,
-  spi,
-}: Pick<EspSecurityAssociation, 'destination' | 'spi'>): string {
+export function formatSaId({ destination, spi }: Pick<EspSa, 'destination' | 'spi'>): string {
   return `${destination} 0x${spi.toString(16)}`
 }
 

@@ -17,68 +17,65 @@ import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import type { NodeId } from '../model/node.ts'
-import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
+import { RECORD_KINDS } from '../model/record.ts'
 import type { Task, TaskKey } from '../model/task.ts'
 import { formatEndpoint } from '../model/vip.ts'
-import { decodeBackendsFromGossipRecord } from './backends/codec.ts'
+import { parseBackends } from './backends/codec.ts'
 import { BackendPublisher } from './backends/publisher.ts'
-import { BackendRegistry, type GossipApiForLoadBalancer } from './backends/registry.ts'
+import { BackendRegistry, type L4lbGossip } from './backends/registry.ts'
 import { type Balancer, startBalancer } from './balancer/balancer.ts'
-import { dryRunFromBackendRecords, dryRunFromServices } from './balancer/dry-run.ts'
-import {
-  type IsLocalBackendPredicate,
-  StartupKernelBackendMerger,
-} from './balancer/inherited-services.ts'
-import { ContainerNamespaceVipBalancer } from './balancer/isolated-namespaces.ts'
+import { dryRunBackends, dryRunServices } from './balancer/dry-run.ts'
+import { InheritedServices, type IsLocalBackend } from './balancer/inherited-services.ts'
+import { IsolatedBalancer } from './balancer/isolated-namespaces.ts'
 import type { L4lbOptions } from './config.ts'
-import { findLoadBalancerKernelObjects } from './dataplane/cleanup.ts'
+import { findL4lbObjects } from './dataplane/cleanup.ts'
 import { describeDataplanes } from './dataplane/features.ts'
 import { DataplaneSwitcher } from './dataplane/migration.ts'
-import { DATAPLANE_PREFERENCE_ORDER, openDataplane, probeDataplanes } from './dataplane/open.ts'
+import { DATAPLANE_ORDER, openDataplane, probeDataplanes } from './dataplane/open.ts'
 import { selectDataplane } from './dataplane/select.ts'
 import { SwitchableDataplane } from './dataplane/switch.ts'
-import { BackendFailureGossip } from './health/failure-reports.ts'
+import { FailureReports } from './health/failure-reports.ts'
 import { acceptsTcpConnection } from './health/monitor.ts'
-import { pingUdpBackendHosts } from './health/udp-paths.ts'
-import { explainTaskPortBackendStatus, LocalTaskBackendTracker } from './labels/local-backends.ts'
+import { pingUdpHosts } from './health/udp-paths.ts'
+import { explainPort, LocalBackends } from './labels/local-backends.ts'
 import { watchProblems } from './problems.ts'
-import { TenantAddressPolicy } from './vips/address-policy.ts'
-import { openVipAddressQuarantine } from './vips/address-quarantine.ts'
+import { AddressPolicy } from './vips/address-policy.ts'
+import { openQuarantine } from './vips/address-quarantine.ts'
 import { cidrToVipRange } from './vips/address-space.ts'
 import { VipAllocator } from './vips/allocator.ts'
 import { openClaimFile } from './vips/claims.ts'
 import {
-  addressToUnavailableIpRange,
   createLocalAddressTest,
-  type ForbiddenVipRangesAndPolicy,
-  indexUnavailableIpRangesByCidr,
-  readAddressesForbiddenForVips,
+  indexReserved,
+  type ReservedState,
+  readReserved,
+  toReservedRange,
 } from './vips/host-addresses.ts'
 import { openVipNameSeniority, VipNameOwners } from './vips/name-owners.ts'
-import { watchAddressesForbiddenForVips } from './vips/reserved-addresses.ts'
+import { watchReserved } from './vips/reserved-addresses.ts'
 
-export type { ServiceProgrammingStatus } from './balancer/balancer.ts'
-export type { BackendStatistics, DataplaneKind } from './dataplane/dataplane.ts'
-export type { DataplaneSwitcher, DataplaneSwitchResult } from './dataplane/migration.ts'
+export type { SyncStatus } from './balancer/balancer.ts'
+export type { BackendStats, DataplaneKind } from './dataplane/dataplane.ts'
+export type { DataplaneSwitcher, SwitchResult } from './dataplane/migration.ts'
 export type { DataplaneChoice } from './dataplane/open.ts'
-export type { TaskPortVipExplanation } from './labels/local-backends.ts'
+export type { PortExplanation } from './labels/local-backends.ts'
 
 export {
-  addressToUnavailableIpRange,
-  DATAPLANE_PREFERENCE_ORDER,
-  decodeBackendsFromGossipRecord,
+  AddressPolicy,
+  DATAPLANE_ORDER,
   describeDataplanes,
-  dryRunFromBackendRecords,
-  dryRunFromServices,
-  explainTaskPortBackendStatus,
-  findLoadBalancerKernelObjects,
-  indexUnavailableIpRangesByCidr,
+  dryRunBackends,
+  dryRunServices,
+  explainPort,
+  findL4lbObjects,
+  indexReserved,
   openDataplane,
+  parseBackends,
   probeDataplanes,
-  readAddressesForbiddenForVips,
+  readReserved,
   selectDataplane,
-  TenantAddressPolicy,
-  watchAddressesForbiddenForVips,
+  toReservedRange,
+  watchReserved,
 }
 
 type BackendTable = Table<BackendRecordKey, BackendRecord>
@@ -87,16 +84,16 @@ type LocalAddressTest = ReturnType<typeof createLocalAddressTest>
 /** A `Balancer` without `run` and `close`, for callers that do not control its lifetime. */
 export type RunningBalancer = Omit<Balancer, 'run' | 'close'>
 
-export interface L4lbDependencies {
+export interface L4lbInputs {
   readonly tasks: Table<TaskKey, Task>
   /**
    * The cluster's gossip layer. The load balancer calls `report` when a backend on a peer fails, so
    * that gossip immediately checks whether that peer is down.
    */
-  readonly gossip: GossipApiForLoadBalancer & { report(node: NodeId): void }
+  readonly gossip: L4lbGossip & { report(node: NodeId): void }
   /** Returns this node's IP address, or undefined while it is not yet known. */
   readonly nodeIp: () => Ip | undefined
-  readonly reserved: ForbiddenVipRangesAndPolicy
+  readonly reserved: ReservedState
   readonly links: Table<string, HostLink>
   /**
    * Applies operators' requests to drain backends. `apply` returns a live copy of the given backend
@@ -141,7 +138,7 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
   /** True once all backends are known and all services are programmed. */
   isInSync(): boolean
   /** Describes the services that an earlier daemon left in the kernel. */
-  readonly inherited: Omit<StartupKernelBackendMerger, 'merge'>
+  readonly inherited: Omit<InheritedServices, 'merge'>
   /**
    * True if this node has stopped using a backend because connections to it fail. `backend` has the
    * form `tcp/10.0.0.1:8080`.
@@ -158,13 +155,13 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
 export async function startL4lb(
   ctx: DaemonContext,
   options: L4lbOptions,
-  dependencies: L4lbDependencies,
+  dependencies: L4lbInputs,
 ): Promise<LoadBalancer> {
   const { tasks, gossip, nodeIp, reserved, links, drains, selection, opened } = dependencies
   const { scope, clock } = ctx
   const { policy } = reserved
-  const inKernel = await StartupKernelBackendMerger.readKernel(opened)
-  const quarantine = await openVipAddressQuarantine(ctx, dependencies.readServedNames)
+  const inKernel = await InheritedServices.readKernel(opened)
+  const quarantine = await openQuarantine(ctx, dependencies.readServedNames)
   const seniority = openVipNameSeniority(ctx, gossip)
   const taskBackends = watchTaskBackends(ctx, options, { tasks, policy })
   const readLocalAddressTest = () => createLocalAddressTest(links.snapshot.rows.values())
@@ -184,8 +181,8 @@ export async function startL4lb(
   const problems = () => [taskBackends, registry, publisher].flatMap((each) => each.problems())
 
   const dataplane = new SwitchableDataplane(opened, clock)
-  const failureReports = scope.own(new BackendFailureGossip(gossip, ctx.log.child('l4lb')))
-  const inherited = new StartupKernelBackendMerger(
+  const failureReports = scope.own(new FailureReports(gossip, ctx.log.child('l4lb')))
+  const inherited = new InheritedServices(
     inKernel.splice(0),
     [...localBackends.snapshot.rows.values()],
     createLocalBackendTest(gossip, nodeIp, readLocalAddressTest()),
@@ -212,11 +209,9 @@ export async function startL4lb(
   watchProblems(ctx.health, { balancer, taskBackends, others: [registry, publisher] })
   const { services, names } = balancer
   const udpPaths = { services, records: registry.records, dataplane, ping }
-  scope.run((signal) => pingUdpBackendHosts(ctx, udpPaths, signal))
+  scope.run((signal) => pingUdpHosts(ctx, udpPaths, signal))
 
-  const namespaces = scope.own(
-    new ContainerNamespaceVipBalancer(ctx, options, { services, dataplane }),
-  )
+  const namespaces = scope.own(new IsolatedBalancer(ctx, options, { services, dataplane }))
   scope.run((signal) => namespaces.run(signal))
   const dataplaneSwitch = new DataplaneSwitcher(ctx, options, {
     dataplane,
@@ -237,10 +232,10 @@ export async function startL4lb(
     registry,
     records: [
       {
-        kinds: [GOSSIP_RECORD_KINDS.backends, GOSSIP_RECORD_KINDS.addressClaim],
+        kinds: [RECORD_KINDS.backends, RECORD_KINDS.addressClaim],
         records: publisher.records,
       },
-      { kinds: [GOSSIP_RECORD_KINDS.failureReport], records: failureReports.records },
+      { kinds: [RECORD_KINDS.failureReport], records: failureReports.records },
     ],
     problems,
     isInSync: () => registry.records.snapshot.isComplete && balancer.status().isInSync,
@@ -255,16 +250,16 @@ export async function startL4lb(
  * one of its container subnets, or this node published them before the daemon restarted.
  */
 function createLocalBackendTest(
-  { self, records, whenJoinSettled }: GossipApiForLoadBalancer,
+  { self, records, whenJoinSettled }: L4lbGossip,
   nodeIp: () => Ip | undefined,
   isLocalAddress: LocalAddressTest,
-): IsLocalBackendPredicate {
+): IsLocalBackend {
   const published = new Set<string>()
   // The saved records have been loaded by this time, and the node has not replaced them yet.
   void whenJoinSettled?.then(() => {
     for (const record of records.snapshot.rows.values()) {
-      if (record.node !== self || record.kind !== GOSSIP_RECORD_KINDS.backends) continue
-      const { backends } = decodeBackendsFromGossipRecord(record)
+      if (record.node !== self || record.kind !== RECORD_KINDS.backends) continue
+      const { backends } = parseBackends(record)
       for (const backend of backends) published.add(formatEndpoint(backend))
     }
   })
@@ -280,9 +275,9 @@ function createLocalBackendTest(
 export function watchTaskBackends(
   ctx: Pick<DaemonContext, 'log' | 'scope'>,
   options: Pick<L4lbOptions, 'zone'>,
-  { tasks, policy }: { readonly tasks: Table<TaskKey, Task>; readonly policy: TenantAddressPolicy },
-): LocalTaskBackendTracker {
+  { tasks, policy }: { readonly tasks: Table<TaskKey, Task>; readonly policy: AddressPolicy },
+): LocalBackends {
   return ctx.scope.own(
-    new LocalTaskBackendTracker({ log: ctx.log.child('l4lb') }, options, { tasks, policy }),
+    new LocalBackends({ log: ctx.log.child('l4lb') }, options, { tasks, policy }),
   )
 }

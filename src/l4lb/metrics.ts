@@ -6,7 +6,7 @@
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client'
 import type { ErrorCode } from '../base/error-codes.ts'
 import type { Service } from '../model/vip.ts'
-import type { TrafficCounterSource } from './traffic-metrics.ts'
+import type { CounterSource } from './traffic-metrics.ts'
 import { defineTrafficMetrics } from './traffic-metrics.ts'
 
 /** The load balancer's Prometheus counters, gauges and histograms. */
@@ -32,7 +32,7 @@ interface MetricSources {
   /** Returns the errors for task labels, backends and VIP names that cannot be served. */
   readonly problems: () => Iterable<{ readonly code: ErrorCode }>
   /** The source of the dataplane's traffic counters. If absent, no traffic metrics are exported. */
-  readonly traffic?: TrafficCounterSource
+  readonly traffic?: CounterSource
   /**
    * Counts the IP addresses that this node reserves for named VIPs. An address is `held` if its VIP
    * has a backend on this node. It is `idle` if the VIP's last backend on this node was recently

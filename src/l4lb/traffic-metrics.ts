@@ -9,9 +9,9 @@ import { Counter, Gauge, Histogram, type Registry } from 'prom-client'
 import type { Clock } from '../base/clock.ts'
 import type { MetricSample } from '../base/metrics.ts'
 import { formatEndpoint, parseServiceKey, type ServiceKey } from '../model/vip.ts'
-import type { BackendStatistics, BackendStatisticsByService } from './dataplane/dataplane.ts'
+import type { BackendStats, ServiceStats } from './dataplane/dataplane.ts'
 
-const LIMITS: PrometheusSeriesLimits = { backend: 1_000, vip: 200 }
+const LIMITS: SeriesLimits = { backend: 1_000, vip: 200 }
 
 const VIP_LABELS = ['protocol', 'vip', 'name']
 
@@ -21,8 +21,8 @@ const VIP_LABELS = ['protocol', 'vip', 'name']
  */
 export function defineTrafficMetrics(
   registry: Registry,
-  traffic: () => TrafficCounterSource | undefined,
-  limits: PrometheusSeriesLimits = LIMITS,
+  traffic: () => CounterSource | undefined,
+  limits: SeriesLimits = LIMITS,
 ): void {
   const registers = [registry]
   const reader = new TrafficReader(traffic, limits)
@@ -73,7 +73,7 @@ interface Column {
   readonly type: typeof Counter | typeof Gauge
   readonly name: string
   readonly help: string
-  readonly of: (counters: BackendStatistics) => number | undefined
+  readonly of: (counters: BackendStats) => number | undefined
 }
 
 const COLUMNS: readonly Column[] = [
@@ -168,16 +168,16 @@ function buildHistogram({ labels: sharedLabels, counters }: Series): MetricSampl
 }
 
 /** Provides the dataplane's counters to the traffic metrics. */
-export interface TrafficCounterSource {
+export interface CounterSource {
   /** @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED` */
-  readonly statistics: () => Promise<BackendStatisticsByService>
+  readonly statistics: () => Promise<ServiceStats>
   /** Returns the DNS name of a service's VIP without the zone suffix, such as `web.marathon`. */
   readonly nameOf: (key: ServiceKey) => string | undefined
   readonly clock: Clock
 }
 
 /** The maximum number of backends, and of VIPs, that get their own Prometheus time series. */
-export interface PrometheusSeriesLimits {
+export interface SeriesLimits {
   readonly backend: number
   readonly vip: number
 }
@@ -191,21 +191,21 @@ interface Series {
    * series of a single backend also has a `backend` label.
    */
   readonly labels: Readonly<Record<string, string>>
-  readonly counters: readonly BackendStatistics[]
+  readonly counters: readonly BackendStats[]
 }
 
 /** The time series of one scrape, and how many backends and VIPs exceeded the series limit. */
 interface TrafficSnapshot {
   readonly backends: readonly Series[]
   readonly vips: readonly Series[]
-  readonly dropped: PrometheusSeriesLimits
+  readonly dropped: SeriesLimits
 }
 
 interface Candidate {
   readonly key: ServiceKey
   /** The backend that this time series describes, or undefined if it describes a whole VIP. */
-  readonly backend: BackendStatistics | undefined
-  readonly counters: readonly BackendStatistics[]
+  readonly backend: BackendStats | undefined
+  readonly counters: readonly BackendStats[]
 }
 
 /**
@@ -219,13 +219,13 @@ const REUSE_MS = 5000
 
 /** Reads the kernel's counters once for all metrics of a scrape. */
 class TrafficReader {
-  readonly #traffic: () => TrafficCounterSource | undefined
+  readonly #traffic: () => CounterSource | undefined
   readonly #backends: SeriesSelector
   readonly #vips: SeriesSelector
   #reading: Promise<TrafficSnapshot> | undefined
   #reused: { readonly reading: TrafficSnapshot; readonly untilMs: number } | undefined
 
-  constructor(traffic: () => TrafficCounterSource | undefined, limits: PrometheusSeriesLimits) {
+  constructor(traffic: () => CounterSource | undefined, limits: SeriesLimits) {
     const nameOf = (key: ServiceKey) => traffic()?.nameOf(key)
     this.#traffic = traffic
     this.#backends = new SeriesSelector(limits.backend, nameOf)
@@ -245,7 +245,7 @@ class TrafficReader {
     const nowMs = traffic?.clock.nowMs() ?? 0
     if (this.#reused && nowMs < this.#reused.untilMs) return this.#reused.reading
     // Do not fail the whole scrape if the kernel cannot be read. The health monitor logs the error.
-    const statistics: BackendStatisticsByService =
+    const statistics: ServiceStats =
       (await traffic?.statistics().catch(() => undefined)) ?? new Map()
     const backends = this.#backends.choose(statistics, (key, rows) =>
       rows.map((backend) => ({ key, backend, counters: [backend] })),
@@ -275,7 +275,7 @@ class TrafficReader {
  */
 class SeriesSelector {
   readonly #limit: number
-  readonly #nameOf: TrafficCounterSource['nameOf']
+  readonly #nameOf: CounterSource['nameOf']
   /**
    * The Prometheus labels of the time series that have had traffic, keyed by service and then by
    * backend. These series are exported again in the next scrape. Reusing their label objects avoids
@@ -283,14 +283,14 @@ class SeriesSelector {
    */
   #retained = new Map<ServiceKey, Map<string, Series['labels']>>()
 
-  constructor(limit: number, nameOf: TrafficCounterSource['nameOf']) {
+  constructor(limit: number, nameOf: CounterSource['nameOf']) {
     this.#limit = limit
     this.#nameOf = nameOf
   }
 
   choose(
-    statistics: BackendStatisticsByService,
-    candidatesOf: (key: ServiceKey, rows: readonly BackendStatistics[]) => readonly Candidate[],
+    statistics: ServiceStats,
+    candidatesOf: (key: ServiceKey, rows: readonly BackendStats[]) => readonly Candidate[],
   ): readonly Series[] {
     const before = this.#retained
     const retainedLabels = (each: Candidate) => before.get(each.key)?.get(endpointOf(each))
@@ -341,7 +341,7 @@ function endpointOf({ backend }: Candidate): string {
   return backend ? formatEndpoint(backend) : ''
 }
 
-function isTimed(rows: readonly BackendStatistics[]): boolean {
+function isTimed(rows: readonly BackendStats[]): boolean {
   return rows.some(({ connectTimes }) => connectTimes)
 }
 

@@ -6,7 +6,7 @@ import { errorMessageOf } from '../base/errors.ts'
 import { probeTcpPort } from '../base/net.ts'
 import { formatList } from '../base/text.ts'
 import { findListeners } from '../kernel/listeners.ts'
-import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
+import type { NetNamespace } from '../kernel/namespace.ts'
 import { type Cidr, formatCidr, parseCidr, subtractCidrs, toHostPrefix } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
 import type { MigrationCheck, MigrationDifference, MigrationNode } from '../model/migration.ts'
@@ -59,7 +59,7 @@ function toSetupDifferences(
 /** Checks the kernel and navstar's options. It does not need dcos-net's API. */
 export async function checkSetup(
   node: CheckedNode,
-  kernel: NetworkNamespaceHandle,
+  kernel: NetNamespace,
   peers: readonly MigrationNode[],
 ): Promise<MigrationDifference[]> {
   const conntrack = (await kernel.sysctls.read([CONNTRACK_SYSCTL])).get(CONNTRACK_SYSCTL)
@@ -103,7 +103,7 @@ function normalizeServer(text: string): string {
 /** Lists the listen addresses and the known clients that dcos-net serves, and navstar would not. */
 async function findLostDnsTraffic(
   node: CheckedNode,
-  { routes }: NetworkNamespaceHandle,
+  { routes }: NetNamespace,
   peers: readonly MigrationNode[],
 ): Promise<{ addresses: readonly Ip[]; clients: readonly string[] }> {
   const bound = new Set((await findListeners('udp', DNS_PORT)).map(({ address }) => address))
@@ -125,7 +125,7 @@ async function findLostDnsTraffic(
 
 async function findOverlayProblem(
   node: CheckedNode,
-  { routes }: NetworkNamespaceHandle,
+  { routes }: NetNamespace,
 ): Promise<string | undefined> {
   const link = (await routes.links()).find(({ name }) => name === VTEP_LINK)
   if (link === undefined) return undefined

@@ -3,7 +3,7 @@
  * difference blocks the migration if a client that works today could fail or reach another backend.
  */
 import { formatList } from '../base/text.ts'
-import { formatIpvsServiceKey, type ObservedIpvsService } from '../kernel/ipvs.ts'
+import { ipvsServiceKey, type ObservedIpvsService } from '../kernel/ipvs.ts'
 import type { BackendRecord } from '../model/backend.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import type { MigrationDifference } from '../model/migration.ts'
@@ -46,7 +46,7 @@ export function compareVips(
     ({ name, address, port, protocol }) =>
       `${name === undefined ? address : name + VIP_ZONE}:${port}/${protocol}`,
   )
-  const kernel = new Map(ipvs.map((service) => [formatIpvsServiceKey(service.key), service]))
+  const kernel = new Map(ipvs.map((service) => [ipvsServiceKey(service.key), service]))
   const unmatched = new Set(services.keys())
   const differences = vips.flatMap((theirs): MigrationDifference | MigrationDifference[] => {
     const { vip, protocol, backend } = theirs
@@ -63,7 +63,7 @@ export function compareVips(
     const key = `${literal ?? host}:${port}/${protocol}`
     unmatched.delete(key)
     const served = services.get(key) ?? []
-    const inKernel = served.flatMap((each) => kernel.get(formatIpvsServiceKey(each)) ?? [])
+    const inKernel = served.flatMap((each) => kernel.get(ipvsServiceKey(each)) ?? [])
     return compareVip({ theirs, records: records.get(key) ?? [], services: served, ipvs: inKernel })
   })
   // dcos-net reads only Mesos, so it cannot have the VIPs of navstar's other sources.

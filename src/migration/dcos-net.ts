@@ -7,9 +7,9 @@ import * as v from 'valibot'
 import { execCommand } from '../base/exec.ts'
 import { readOptionalFile, replaceFile } from '../base/files.ts'
 import { openResponse } from '../base/http.ts'
-import { createParsedStringSchema, parseJson } from '../base/schema.ts'
+import { parsedString, parseJson } from '../base/schema.ts'
 import { DCOS_LINKS } from '../kernel/host-links.ts'
-import { connectToTrustedListener, findListeners } from '../kernel/listeners.ts'
+import { connectTrusted, findListeners } from '../kernel/listeners.ts'
 import { readSentPacketCounts } from '../kernel/procfs.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import type { Protocol } from '../model/port.ts'
@@ -65,7 +65,7 @@ async function isUnitEnabled(): Promise<boolean> {
 
 async function request(path: string, timeoutMs: number): Promise<IncomingMessage> {
   const server = { host: '127.0.0.1', port: DCOS_NET_PORTS.api, connectTimeoutMs: timeoutMs }
-  const socket = await connectToTrustedListener(server)
+  const socket = await connectTrusted(server)
   const options = { createConnection: () => socket, signal: AbortSignal.timeout(timeoutMs) }
   return openResponse(new URL(`http://${server.host}:${server.port}${path}`), options)
 }
@@ -77,7 +77,7 @@ async function readList<Item>(path: string, item: v.GenericSchema<unknown, Item>
   throw new Error(`unexpected response with status ${response.statusCode}`)
 }
 
-const ipSchema = createParsedStringSchema(parseIp)
+const ipSchema = parsedString(parseIp)
 
 /** An entry of `/v1/vips`. It also lists unhealthy backends, and those of agents that are long gone. */
 export interface DcosNetVip {

@@ -14,26 +14,26 @@
  */
 import {
   addressToHex,
-  buildAddressLoadExpression,
-  buildFlowSetSpec,
   CT_STATUS,
-  FIRST_NFT_REGISTER,
+  FIRST_REGISTER,
+  flowSetSpec,
   loadFlow,
+  loadIp,
   lookupInSet,
-  matchConntrackBits,
+  matchCtBits,
   matchFamily,
-  matchTransportProtocol,
-  NFT_FAMILY_CONSTANTS,
+  matchProtocol,
+  NFT_FAMILIES,
   type NftChain,
   type NftRule,
 } from '../kernel/nftables-expr.ts'
-import type { NftElementsBySet, NftTableDeclaration } from '../kernel/nftables-table.ts'
+import type { NftElements, NftTableSpec } from '../kernel/nftables-table.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import { familyOf, type IpFamily, ipFromBigint } from '../model/ip.ts'
 import type { MigrationPhase } from '../model/migration.ts'
 import type { Protocol } from '../model/port.ts'
 
-export const FLOW_TABLE_NAME = 'navstar-migration'
+export const FLOW_TABLE = 'navstar-migration'
 
 /** An entry of the IPVS connection table. */
 export interface IpvsFlow {
@@ -65,11 +65,11 @@ export function parseIpvsFlows(text: string): readonly IpvsFlow[] {
 }
 
 const FAMILIES = [4, 6] as const
-const R0 = FIRST_NFT_REGISTER
+const R0 = FIRST_REGISTER
 /** After conntrack (-200), and before the nftables dataplane (-110) and IPVS. */
 const PRIORITY = -120
 
-export function buildFlowTable(phase: MigrationPhase): NftTableDeclaration {
+export function buildFlowTable(phase: MigrationPhase): NftTableSpec {
   const chains = (['prerouting', 'output'] as const).map((hook): NftChain => {
     const perPacket = hook === 'output' ? 'route' : 'filter'
     const type = phase === 'serve' ? 'nat' : perPacket
@@ -77,11 +77,11 @@ export function buildFlowTable(phase: MigrationPhase): NftTableDeclaration {
       phase === 'serve' ? FAMILIES.map(buildKeepRule) : FAMILIES.flatMap(buildBypassRules)
     return { name: hook, hook: { type, hook, priority: PRIORITY, policy: 'accept' }, rules }
   })
-  const sets = { flows4: buildFlowSetSpec(4), flows6: buildFlowSetSpec(6) }
-  return { name: FLOW_TABLE_NAME, sets, chains }
+  const sets = { flows4: flowSetSpec(4), flows6: flowSetSpec(6) }
+  return { name: FLOW_TABLE, sets, chains }
 }
 
-export function buildFlowElements(flows: readonly IpvsFlow[]): NftElementsBySet {
+export function buildFlowElements(flows: readonly IpvsFlow[]): NftElements {
   const toHex = ({ address, port }: Endpoint) =>
     `${addressToHex(address)}${port.toString(16).padStart(4, '0')}0000`
   const bySet = Map.groupBy(flows, ({ vip }) => `flows${familyOf(vip.address)}`)
@@ -96,7 +96,7 @@ export function buildFlowElements(flows: readonly IpvsFlow[]): NftElementsBySet 
 function matchFlow(family: IpFamily, protocol: '06' | '11'): NftRule {
   return [
     ...matchFamily(family),
-    ...matchTransportProtocol(protocol),
+    ...matchProtocol(protocol),
     ...loadFlow(family, ['source', 'destination']),
     lookupInSet(`flows${family}`),
   ]
@@ -106,18 +106,18 @@ function matchFlow(family: IpFamily, protocol: '06' | '11'): NftRule {
 function buildKeepRule(family: IpFamily): NftRule {
   return [
     ...matchFlow(family, '06'),
-    buildAddressLoadExpression(family, 'destination'),
-    { expr: 'nat', type: 'dnat', family: NFT_FAMILY_CONSTANTS[family].dnat, addressRegister: R0 },
+    loadIp(family, 'destination'),
+    { expr: 'nat', type: 'dnat', family: NFT_FAMILIES[family].dnat, addressRegister: R0 },
   ]
 }
 
 /** The rules skip the first packet of a connection, and the connections that navstar translates. */
 function buildBypassRules(family: IpFamily): NftRule[] {
-  const { addressBytes, replySaddr } = NFT_FAMILY_CONSTANTS[family]
+  const { addressBytes, replySaddr } = NFT_FAMILIES[family]
   const { confirmed, destinationNat } = CT_STATUS
   return (['06', '11'] as const).map((protocol) => [
     ...matchFlow(family, protocol),
-    ...matchConntrackBits('status', confirmed | destinationNat, confirmed),
+    ...matchCtBits('status', confirmed | destinationNat, confirmed),
     { expr: 'ct', key: replySaddr, direction: 'reply', dreg: R0 },
     { expr: 'setdestination', length: addressBytes, sreg: R0 },
     { expr: 'ct', key: 'protoSrc', direction: 'reply', dreg: R0 },

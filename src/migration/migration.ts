@@ -13,7 +13,7 @@ import { replaceFile } from '../base/files.ts'
 import { encodeState, openStateFile } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
-import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
+import { type NetNamespace, openNamespace } from '../kernel/namespace.ts'
 import type { Cidr } from '../model/cidr.ts'
 import {
   describeMigration,
@@ -27,13 +27,13 @@ import {
 } from '../model/migration.ts'
 import type { Member, NodeId } from '../model/node.ts'
 import {
-  buildGlobalGossipRecordId,
-  GOSSIP_RECORD_KINDS,
+  type ClusterRecord,
   type GossipRecordId,
-  type GossipRecordWithOrigin,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
+  type LocalRecord,
+  type LocalRecordId,
+  localIdOf,
+  RECORD_KINDS,
+  toRecordId,
 } from '../model/record.ts'
 import {
   type CheckedNode,
@@ -43,17 +43,10 @@ import {
   compareWithDcosNet,
 } from './check.ts'
 import { detectDcosNet, hasVipLink, isUnitReplaced, startDcosNet, stopDcosNet } from './dcos-net.ts'
-import { FLOW_TABLE_NAME } from './ipvs-flows.ts'
+import { FLOW_TABLE } from './ipvs-flows.ts'
 import { DcosNetDataplane } from './retire.ts'
 
-export {
-  checkDcosNetOnPeers,
-  detectDcosNet,
-  FLOW_TABLE_NAME,
-  hasVipLink,
-  startDcosNet,
-  stopDcosNet,
-}
+export { checkDcosNetOnPeers, detectDcosNet, FLOW_TABLE, hasVipLink, startDcosNet, stopDcosNet }
 
 /** The content of `migration.json` in the state directory. */
 export interface MigrationState {
@@ -119,7 +112,7 @@ export function ignoreDifferences(
 /** The daemon's other components, as the migration uses them. */
 export interface MigratingNode extends CheckedNode {
   readonly members: Table<NodeId, Member>
-  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+  readonly records: Table<GossipRecordId, ClusterRecord>
   /** Describes a component that has not yet reached the state of this phase, if there is one. */
   findPending(): Promise<string | undefined>
 }
@@ -131,7 +124,7 @@ interface MigrationOptions {
   readonly hasNftables: boolean
 }
 
-const RECORD = { kind: GOSSIP_RECORD_KINDS.migration, schema: 1, key: '' } as const
+const RECORD = { kind: RECORD_KINDS.migration, schema: 1, key: '' } as const
 const MIN_RETIRE_INTERVAL_MS = 2000
 /** The pause after a pass over the IPVS connections, as a multiple of its duration. */
 const RETIRE_PAUSE_FACTOR = 10
@@ -140,15 +133,15 @@ const COMPARISON_INTERVAL_MS = 30_000
 
 export class Migration {
   /** The gossip record with this node's phase. */
-  readonly #records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
+  readonly #records: Table<LocalRecordId, LocalRecord> = new Table()
   readonly records: readonly RecordSource[] = [
-    { kinds: [GOSSIP_RECORD_KINDS.migration], records: this.#records },
+    { kinds: [RECORD_KINDS.migration], records: this.#records },
   ]
   /** True if the nftables dataplane works on this host. */
   readonly hasNftables: boolean
   readonly #ctx: MigrationContext
   readonly #state: MigrationState
-  readonly #kernel: NetworkNamespaceHandle
+  readonly #kernel: NetNamespace
   readonly #dataplane: DcosNetDataplane
   #ipvsConnections: number | undefined
   #kernelProblem: string | undefined
@@ -158,7 +151,7 @@ export class Migration {
     ctx: MigrationContext,
     state: MigrationState,
     options: MigrationOptions,
-    kernel: NetworkNamespaceHandle,
+    kernel: NetNamespace,
   ) {
     this.#ctx = ctx
     this.#state = state
@@ -166,7 +159,7 @@ export class Migration {
     this.#kernel = kernel
     this.#dataplane = new DcosNetDataplane(kernel, options.vipRanges)
     const record = { ...RECORD, value: Buffer.from(state.phase) }
-    this.#records.replace(new Map([[localGossipRecordIdOf(record), record]]))
+    this.#records.replace(new Map([[localIdOf(record), record]]))
   }
 
   /** Protects the connections of IPVS. Call it before the load balancer starts. */
@@ -301,9 +294,7 @@ function listPeers({ members, records }: MigratingNode): readonly MigrationNode[
     ({ isSelf, state }) => !isSelf && state !== 'left',
   )
   return peers.map(({ id, endpoint: { address }, state }) => {
-    const record = records.snapshot.rows.get(
-      buildGlobalGossipRecordId(id, localGossipRecordIdOf(RECORD)),
-    )
+    const record = records.snapshot.rows.get(toRecordId(id, localIdOf(RECORD)))
     const text = record && Buffer.from(record.value).toString()
     return { address, state, phase: MIGRATION_PHASES.find((phase) => phase === text) }
   })

@@ -8,20 +8,15 @@ import { readOptionalFile } from '../base/files.ts'
 import { DCOS_LINKS } from '../kernel/host-links.ts'
 import {
   formatIpvsEndpoint,
-  formatIpvsServiceKey,
   type IpvsOperation,
+  ipvsServiceKey,
   type ObservedIpvsService,
 } from '../kernel/ipvs.ts'
 import { listSocketAddresses } from '../kernel/listeners.ts'
-import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
+import type { NetNamespace } from '../kernel/namespace.ts'
 import { ManagedNftTable } from '../kernel/nftables-table.ts'
-import { assertKernelOperationsSucceeded } from '../kernel/operation.ts'
-import {
-  type Link,
-  NAVSTAR_ROUTE_PROTOCOLS,
-  type Route,
-  type RouteOperation,
-} from '../kernel/routes.ts'
+import { assertApplied } from '../kernel/operation.ts'
+import { type Link, OWN_PROTOCOLS, type Route, type RouteOperation } from '../kernel/routes.ts'
 import { type Cidr, cidrContains } from '../model/cidr.ts'
 import { type Ip, isIpv4 } from '../model/ip.ts'
 import { isPassivePhase, type MigrationPhase } from '../model/migration.ts'
@@ -41,10 +36,10 @@ const IPSETS = ['dcos-l4lb', 'dcos-l4lb-ipv6']
 
 /** The kernel objects of dcos-net. All methods throw if the kernel cannot be read or changed. */
 export class DcosNetDataplane {
-  readonly #kernel: NetworkNamespaceHandle
+  readonly #kernel: NetNamespace
   readonly #vipRanges: readonly Cidr[]
 
-  constructor(kernel: NetworkNamespaceHandle, vipRanges: readonly Cidr[]) {
+  constructor(kernel: NetNamespace, vipRanges: readonly Cidr[]) {
     this.#kernel = kernel
     this.#vipRanges = vipRanges
   }
@@ -83,15 +78,14 @@ export class DcosNetDataplane {
   async sweep(open: readonly IpvsFlow[], nodeIp: Ip): Promise<void> {
     const { ipvs, routes } = this.#kernel
     const idle = planIdleDeletions(await this.readServices(), open)
-    if (idle.length > 0)
-      assertKernelOperationsSucceeded('remove idle IPVS services', await ipvs.apply(idle))
+    if (idle.length > 0) assertApplied('remove idle IPVS services', await ipvs.apply(idle))
     const inUse = new Set([...open.map(({ vip }) => vip.address), ...(await listSocketAddresses())])
     const vipRoutes = await this.#readVipRoutes()
     const changes = [
       ...vipRoutes.flatMap((route) => planVipRouteRemoval(route, nodeIp, inUse)),
       ...(await this.#planTunnelDuplicates()),
     ]
-    assertKernelOperationsSucceeded('remove routes of dcos-net', await routes.applyRoutes(changes))
+    assertApplied('remove routes of dcos-net', await routes.applyRoutes(changes))
     const index = await this.#findLink(DCOS_LINKS.vips)
     if (open.length > 0 || index === undefined || (await this.#readVipRoutes()).length > 0) return
     await removeIptablesRules()
@@ -100,7 +94,7 @@ export class DcosNetDataplane {
     const stale = planStaleTunnelRoutes(
       (await routes.routes(PROTOCOL_BOOT)).filter(({ linkIndex }) => linkIndex === vtep),
     )
-    assertKernelOperationsSucceeded(
+    assertApplied(
       `remove ${DCOS_LINKS.vips}`,
       await routes.applyRoutes([...stale, { kind: 'deleteLink', index }]),
     )
@@ -120,7 +114,7 @@ export class DcosNetDataplane {
       .filter(({ source }) => !theirs.has(source))
       .map((rule): RouteOperation => ({ kind: 'addRule', rule: { ...rule, ...RULE_OF_DCOS_NET } }))
       .concat({ kind: 'setLink', index: link.index, alias: 'dcos-net' })
-    assertKernelOperationsSucceeded(`release ${VTEP_LINK}`, await routes.applyRoutes(changes))
+    assertApplied(`release ${VTEP_LINK}`, await routes.applyRoutes(changes))
   }
 
   async #findAdoptedVtep(): Promise<Link | undefined> {
@@ -171,7 +165,7 @@ export class DcosNetDataplane {
 }
 
 function isOwn({ protocol = 0 }: { readonly protocol?: number }): boolean {
-  return NAVSTAR_ROUTE_PROTOCOLS.includes(protocol)
+  return OWN_PROTOCOLS.includes(protocol)
 }
 
 /**
@@ -196,11 +190,9 @@ function planIdleDeletions(
   services: readonly ObservedIpvsService[],
   open: readonly IpvsFlow[],
 ): readonly IpvsOperation[] {
-  const byService = Map.groupBy(open, ({ protocol, vip }) =>
-    formatIpvsServiceKey({ protocol, ...vip }),
-  )
+  const byService = Map.groupBy(open, ({ protocol, vip }) => ipvsServiceKey({ protocol, ...vip }))
   return services.flatMap(({ key, destinations }): IpvsOperation[] => {
-    const flows = byService.get(formatIpvsServiceKey(key))
+    const flows = byService.get(ipvsServiceKey(key))
     if (flows === undefined) return [{ kind: 'deleteService', key }]
     const used = new Set(flows.map(({ backend }) => formatIpvsEndpoint(backend)))
     return destinations

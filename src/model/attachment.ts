@@ -12,10 +12,10 @@ import type { Port, Protocol } from './port.ts'
  * Identifies a container's interface on an overlay network, within one node: `<network>/<container
  * id>/<interface>`.
  */
-export type ContainerInterfaceKey = Brand<string, 'ContainerInterfaceKey'>
+export type AttachmentKey = Brand<string, 'AttachmentKey'>
 
 /** Identifies one interface of one container. */
-export interface ContainerInterfaceId {
+export interface AttachmentId {
   readonly network: NetworkName
   /** The runtime's id for the container. Ids of nested Mesos containers contain dots. */
   readonly containerId: string
@@ -23,8 +23,8 @@ export interface ContainerInterfaceId {
   readonly interfaceName: string
 }
 
-export function containerInterfaceKeyOf(id: ContainerInterfaceId): ContainerInterfaceKey {
-  return `${id.network}/${id.containerId}/${id.interfaceName}` as ContainerInterfaceKey
+export function attachmentKeyOf(id: AttachmentId): AttachmentKey {
+  return `${id.network}/${id.containerId}/${id.interfaceName}` as AttachmentKey
 }
 
 /**
@@ -33,7 +33,7 @@ export function containerInterfaceKeyOf(id: ContainerInterfaceId): ContainerInte
  *
  * **Source:** `derive_host_veth_name` in `native/cni/src/call.rs`
  */
-export function hostVethNameOf({ containerId, interfaceName }: ContainerInterfaceId): string {
+export function hostVethNameOf({ containerId, interfaceName }: AttachmentId): string {
   let hash = 0xcbf2_9ce4_8422_2325n
   for (const byte of Buffer.from(`${containerId}/${interfaceName}`)) {
     hash = BigInt.asUintN(64, (hash ^ BigInt(byte)) * 0x0100_0000_01b3n)
@@ -59,7 +59,7 @@ export interface PortMapping {
  * Returns the host address to which a port mapping is restricted, or undefined if it applies to
  * all.
  */
-export function portMappingHostAddressOf({ hostIp }: PortMapping): Ip | undefined {
+export function mappingAddressOf({ hostIp }: PortMapping): Ip | undefined {
   return hostIp === '0.0.0.0' || hostIp === '::' ? undefined : hostIp
 }
 
@@ -68,11 +68,11 @@ export function portMappingHostAddressOf({ hostIp }: PortMapping): Ip | undefine
  * addresses of another. `recovered` marks an interface that was found in the kernel after its record
  * was lost; its addresses are released when it disappears.
  */
-export type ContainerRuntimeKind = 'mesos' | 'cni' | 'docker' | 'recovered'
+export type RuntimeKind = 'mesos' | 'cni' | 'docker' | 'recovered'
 
 /** A container runtime's request to attach a container to an overlay network. */
-export interface ContainerNetworkAttachRequest extends ContainerInterfaceId {
-  readonly runtime: ContainerRuntimeKind
+export interface AttachRequest extends AttachmentId {
+  readonly runtime: RuntimeKind
   /** The container's network namespace, e.g. `/var/run/netns/x`, if the runtime provides it. */
   readonly namespacePath?: string
   /** Specific addresses to assign, at most one per family. If empty, any free address is used. */
@@ -85,7 +85,7 @@ export interface ContainerNetworkAttachRequest extends ContainerInterfaceId {
 }
 
 /** An assigned address, with the prefix length and gateway that the container must configure. */
-export interface ContainerInterfaceAddress {
+export interface AttachedAddress {
   readonly address: Ip
   /** The prefix length of the node's subnet, e.g. 24. */
   readonly prefixLength: number
@@ -97,9 +97,9 @@ export interface ContainerInterfaceAddress {
  * A container interface with its assigned overlay addresses. It is saved to disk before the
  * container runtime receives the response.
  */
-export interface AttachedContainerInterface extends ContainerNetworkAttachRequest {
+export interface Attachment extends AttachRequest {
   /** The assigned addresses: one per address family of the network, IPv4 first. */
-  readonly attached: readonly ContainerInterfaceAddress[]
+  readonly attached: readonly AttachedAddress[]
   /** The MAC address of the interface inside the container. */
   readonly mac: Mac
 }
@@ -114,13 +114,13 @@ export interface ContainerIpam {
    * @throws NavstarError `NETWORK_UNKNOWN`, `ADDRESSES_EXHAUSTED`, `ADDRESS_TAKEN`,
    * `ADDRESS_OUTSIDE`, `PORT_TAKEN`, `ALLOCATION_UNCONFIRMED`
    */
-  attach(request: ContainerNetworkAttachRequest): Promise<AttachedContainerInterface>
+  attach(request: AttachRequest): Promise<Attachment>
   /**
    * Releases the addresses of a container interface. Returns false if the interface was unknown.
    */
-  detach(id: ContainerInterfaceId): Promise<boolean>
+  detach(id: AttachmentId): Promise<boolean>
   /** Returns this node's container interfaces on an overlay network. */
-  attachmentsOf(network: NetworkName): readonly AttachedContainerInterface[]
+  attachmentsOf(network: NetworkName): readonly Attachment[]
   /**
    * Throws if no container address can currently be assigned on this overlay network. The error is
    * the same that {@link attach} would throw.

@@ -102,6 +102,6 @@ export function isExternalBackend({
  * Returns the address of the machine that runs a backend. A backend from the services file belongs
  * to the machine at its address, whichever node lists it.
  */
-export function hostAddressOfBackend(record: BackendRecord): Ip {
+export function backendHostOf(record: BackendRecord): Ip {
   return isExternalBackend(record) ? record.address : record.nodeIp
 }

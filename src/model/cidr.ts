@@ -131,7 +131,7 @@ export function listUnusedPrefixes(range: Cidr, inUse: Iterable<RangeInUse>): re
 }
 
 /** A prefix that is already in use or has a special purpose. */
-export interface UnavailableIpRange {
+export interface ReservedRange {
   /** A name for the address range in error messages, e.g. `loopback` or `the VIP range`. */
   readonly name: string
   readonly cidr: Cidr
@@ -150,7 +150,7 @@ export interface UnavailableIpRange {
  *
  * **Source:** IANA IPv4 and IPv6 Special-Purpose Address Registries
  */
-export const NON_UNICAST_RANGES: readonly UnavailableIpRange[] = parseRanges([
+export const NON_UNICAST_RANGES: readonly ReservedRange[] = parseRanges([
   ['unspecified addresses', '0.0.0.0/8'],
   ['loopback', '127.0.0.0/8'],
   ['link-local addresses', '169.254.0.0/16'],
@@ -190,7 +190,7 @@ export function isHostDependentAddress(address: Ip): boolean {
  *
  * **Source:** IANA Special-Purpose Address Registries, "Globally Reachable: False"
  */
-export const PRIVATE_RANGES: readonly UnavailableIpRange[] = parseRanges([
+export const PRIVATE_RANGES: readonly ReservedRange[] = parseRanges([
   ['private addresses', '10.0.0.0/8'],
   ['private addresses', '172.16.0.0/12'],
   ['private addresses', '192.168.0.0/16'],
@@ -203,9 +203,7 @@ export const PRIVATE_RANGES: readonly UnavailableIpRange[] = parseRanges([
   ['documentation addresses', '2001:db8::/32'],
 ])
 
-function parseRanges(
-  texts: readonly (readonly [name: string, cidr: string])[],
-): UnavailableIpRange[] {
+function parseRanges(texts: readonly (readonly [name: string, cidr: string])[]): ReservedRange[] {
   return texts.flatMap(([name, text]) => {
     const cidr = parseCidr(text)
     return cidr === undefined ? [] : [{ name, cidr }]

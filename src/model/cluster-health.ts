@@ -1,10 +1,10 @@
 /** Rates the cluster's overview. `status --cluster`, `check --cluster`, the UI and the metrics share this rating. */
-import type { ClusterOverviewResponse, ClusterVerdict } from './cluster-view.ts'
+import type { ClusterVerdict, OverviewView } from './cluster-view.ts'
 
-type Unrated = Omit<ClusterOverviewResponse, 'verdict'>
+type Unrated = Omit<OverviewView, 'verdict'>
 
 /** The state of the cluster's services, nodes or likely causes. */
-export interface ClusterPartHealth {
+export interface PartHealth {
   readonly name: string
   readonly state: 'ok' | 'warning' | 'critical'
   readonly message: string
@@ -16,7 +16,7 @@ export function evaluateCluster({
   nodes,
   isJoined,
   causes: [cause],
-}: Unrated): ClusterPartHealth[] {
+}: Unrated): PartHealth[] {
   const warningIf = (isWarning: boolean) => (isWarning ? 'warning' : 'ok')
   return [
     {
@@ -47,7 +47,7 @@ export function rateCluster(view: Unrated): ClusterVerdict {
 }
 
 /** True if the responding node knows the whole cluster, and no part of it has a problem. */
-export function isClusterHealthy(view: ClusterOverviewResponse): boolean {
+export function isClusterHealthy(view: OverviewView): boolean {
   return view.verdict.state === 'ok'
 }
 

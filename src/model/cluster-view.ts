@@ -9,7 +9,7 @@ import type { MemberState } from './node.ts'
 import type { TaskHealth, TaskPhase } from './task.ts'
 
 /** Client traffic to a service or backend over the last 10 to 20 seconds. */
-export interface TrafficStatistics {
+export interface TrafficStats {
   /** TCP connection attempts or new UDP flows per second. */
   readonly attemptsPerSecond?: number | undefined
   /** Connection attempts per second that did not fail. */
@@ -92,7 +92,7 @@ export interface ClusterEvent {
 }
 
 /** The response of `/v1/navstar/cluster`. It is built without querying other nodes. */
-export interface ClusterOverviewResponse {
+export interface OverviewView {
   /** The cluster id. Absent on a standalone node. */
   readonly clusterId?: string | undefined
   /** The address of the responding node. */
@@ -123,13 +123,13 @@ export interface ClusterOverviewResponse {
  * part of an id, or the address of a VIP, backend or host. `sort` is `health`, `name`, `attempts`,
  * `failures` or `p99`. Without `limit`, all services are returned.
  */
-export interface ServiceListResponse {
+export interface ServicesView {
   /** The number of services that match the search parameter `q`. */
   readonly total: number
   readonly offset: number
-  readonly services: readonly (ServiceRow & { readonly traffic: TrafficStatistics })[]
+  readonly services: readonly (ServiceRow & { readonly traffic: TrafficStats })[]
   /** The total traffic of all services. */
-  readonly traffic: TrafficStatistics
+  readonly traffic: TrafficStats
   readonly missing: readonly MissingNode[]
 }
 
@@ -146,14 +146,14 @@ export interface BackendRow {
   readonly sinceMs?: number | undefined
   /** Whether an operator drained this backend itself or its whole host. Absent if neither. */
   readonly drained?: 'backend' | 'host' | undefined
-  readonly traffic: TrafficStatistics
+  readonly traffic: TrafficStats
 }
 
 /**
  * The response of `/v1/navstar/cluster/services/show?name=web`. The `name` parameter is a service
  * id such as `web.marathon:80`, or a prefix that matches only one service id.
  */
-export interface ServiceDetailsResponse {
+export interface ServiceReport {
   readonly service: ServiceRow
   /** The service's fully qualified DNS name. Absent if its VIP was specified as an IP address. */
   readonly name?: string | undefined
@@ -164,13 +164,13 @@ export interface ServiceDetailsResponse {
    * none.
    */
   readonly options: string
-  readonly traffic: TrafficStatistics
+  readonly traffic: TrafficStats
   readonly backends: readonly BackendRow[]
   /** The hosts that send traffic to the service. */
   readonly clients: readonly {
     readonly host: string
     readonly zone?: string | undefined
-    readonly traffic: TrafficStatistics
+    readonly traffic: TrafficStats
   }[]
   /** The 200 most important callers: failing ones first, then the busiest. */
   readonly callers: readonly CallerRow[]
@@ -238,7 +238,7 @@ export interface ServiceMapEdge extends CallTraffic {
  * The response of `/v1/navstar/cluster/map?name=web&limit=50`. With `name`, only the callers and
  * dependencies of that service are returned. Each node contributes at most 250 edges.
  */
-export interface ServiceMapResponse {
+export interface ServiceMapView {
   /** The number of edges before `limit` was applied. */
   readonly total: number
   /** The number of those edges that are failing. */
@@ -254,7 +254,7 @@ export interface ServiceMapResponse {
  * services if no name is given. It covers the last hour in 360 intervals, oldest first. An interval
  * without data is `null`.
  */
-export interface TrafficHistoryResponse {
+export interface HistoryView {
   /** The end time of the most recent interval. */
   readonly endMs: number
   readonly stepMs: number
@@ -305,7 +305,7 @@ export interface NodeRow {
  * The response of `/v1/navstar/cluster/nodes`, unhealthy nodes first. It is built without querying
  * other nodes.
  */
-export interface ClusterNodesView {
+export interface NodesView {
   readonly nodes: readonly NodeRow[]
 }
 
@@ -369,7 +369,7 @@ export interface TaskRow {
  * The response of `/v1/navstar/cluster/tasks?q=web&network=blue&host=10.0.0.8&limit=100`, sorted by
  * name. `q` matches part of an id, a name or an address. The default limit is 1,000.
  */
-export interface TaskListResponse {
+export interface TaskList {
   /** The number of matching tasks on the nodes that responded. */
   readonly total: number
   readonly tasks: readonly TaskRow[]

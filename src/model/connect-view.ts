@@ -11,7 +11,7 @@ export interface ConnectRequest {
   readonly from?: string | undefined
 }
 
-export const CONNECT_STEP_KINDS = [
+export const CONNECT_STEPS = [
   'client',
   'name',
   'vip',
@@ -24,7 +24,7 @@ export const CONNECT_STEP_KINDS = [
 
 /** One step on the path from the client to a backend. */
 export interface ConnectStep {
-  readonly kind: (typeof CONNECT_STEP_KINDS)[number]
+  readonly kind: (typeof CONNECT_STEPS)[number]
   /** `warning` marks a fault that did not prevent the connection, or a test without a result. */
   readonly state: 'ok' | 'warning' | 'failed'
   readonly text: string

@@ -141,7 +141,7 @@ export function isWildcard(ip: Ip): boolean {
  *
  * **Source:** RFC 4291 §2.5.5.2
  */
-export function writeIpAs16Bytes(ip: Ip, target: Uint8Array, offset: number): void {
+export function writeIp16(ip: Ip, target: Uint8Array, offset: number): void {
   if (!isIpv4(ip)) {
     writeIpv6(ip, target, offset)
     return
@@ -158,7 +158,7 @@ export function writeIp(ip: Ip, target: Uint8Array, offset: number): void {
 }
 
 /** Reads an address from 16 bytes. An IPv4-mapped IPv6 address is returned as IPv4. */
-export function readIpFrom16Bytes(source: Uint8Array, offset: number): Ip {
+export function readIp16(source: Uint8Array, offset: number): Ip {
   return isMapped(source, offset) ? readIp(source, offset + 12, 4) : readIp(source, offset, 16)
 }
 

@@ -46,7 +46,7 @@ export function parseNetworkId(text: string): NetworkId | undefined {
 /**
  * A network's address range for one family, and the size of the subnets that nodes lease from it.
  */
-export interface OverlayAddressRange {
+export interface NetworkRange {
   /** The overlay network's whole address range, e.g. `9.0.0.0/8`. */
   readonly cidr: Cidr
   /** The prefix length of one node's subnet, e.g. 24. */
@@ -54,10 +54,10 @@ export interface OverlayAddressRange {
 }
 
 /** The settings of a network that an operator provides. */
-export interface NetworkDefinition {
+export interface NetworkSpec {
   readonly name: NetworkName
   /** The network's address ranges: IPv4, IPv6 or both, with IPv4 first. */
-  readonly ranges: readonly OverlayAddressRange[]
+  readonly ranges: readonly NetworkRange[]
   /** The MTU of container interfaces in bytes. Defaults to the largest that the underlay allows. */
   readonly mtu?: number
   /** Blocks traffic to and from other networks, unless either side lists the other in `allows`. */
@@ -77,7 +77,7 @@ export interface NetworkDefinition {
 }
 
 /** An overlay network: the operator's settings, and an id that all nodes share. */
-export interface Network extends NetworkDefinition {
+export interface Network extends NetworkSpec {
   /** The overlay network's id. The network gets a new id whenever its address ranges change. */
   readonly id: NetworkId
   /**
@@ -130,7 +130,7 @@ export function subnetCidrsOf({ ranges }: Pick<Network, 'ranges'>, index: number
   return ranges.map((range) => subnetOf(range, index))
 }
 
-function subnetOf({ cidr, blockLength }: OverlayAddressRange, index: number): Cidr {
+function subnetOf({ cidr, blockLength }: NetworkRange, index: number): Cidr {
   const family = familyOf(cidr.base)
   const offset = BigInt(index) << BigInt(addressBitsOf(family) - blockLength)
   return { base: ipFromBigint(ipToBigint(cidr.base) + offset, family), prefixLength: blockLength }
@@ -158,7 +158,7 @@ export interface TunnelPeer extends Vtep {
 }
 
 /** One node's networks, subnets and VTEP, regardless of whether navstar or DC/OS allocated them. */
-export interface NodeOverlayAllocation {
+export interface NodeAllocation {
   readonly nodeIp: Ip
   readonly networks: readonly Network[]
   readonly leases: readonly NodeSubnet[]
@@ -170,7 +170,7 @@ export interface NodeOverlayAllocation {
 export const PLAINTEXT_VXLAN_PORT = 64_000
 
 /** The interface alias that marks a link as navstar's. `ip link` shows it. */
-export const NAVSTAR_INTERFACE_ALIAS = 'navstar'
+export const LINK_ALIAS = 'navstar'
 
 /** Matches the names of overlay bridges and VXLAN devices, both navstar's and those of DC/OS. */
 export const OVERLAY_LINK_NAME: RegExp = /^(m-|d-|vtep\d)/

@@ -77,7 +77,7 @@ export interface Member {
    * Set if this node uses the member's records differently than its state implies. For example, an
    * alive member is avoided if only this node cannot reach it.
    */
-  readonly visibility?: MemberRecordVisibility
+  readonly visibility?: Visibility
   /**
    * The member's backends for which probes gave a different result than for its host, keyed as in
    * `tcp/10.0.0.1:8080`. Backends are probed only while the member's daemon is down.
@@ -94,14 +94,14 @@ export interface Member {
  * - `dead`: the backends are used only if a service has no other backend.
  * - `hidden`: the records are ignored.
  */
-export type MemberRecordVisibility = 'shown' | 'suspect' | 'dead' | 'hidden'
+export type Visibility = 'shown' | 'suspect' | 'dead' | 'hidden'
 
 /**
  * Returns the extent to which this node uses a member's gossip records, such as its backends. For
  * example, the result is `shown` (used normally) for a healthy member, and `hidden` (ignored) for
  * an unknown node.
  */
-export function memberRecordVisibilityOf(member: Member | undefined): MemberRecordVisibility {
+export function visibilityOf(member: Member | undefined): Visibility {
   if (member === undefined || member.state === 'left') return 'hidden'
   const { state, visibility } = member
   return visibility ?? (state === 'alive' || state === 'unmanaged' ? 'shown' : state)
@@ -116,7 +116,7 @@ export type LocalityZone = Brand<string, 'Zone'>
  * Validates the name of a rack or availability zone: 1 to 63 letters, digits, `-`, `_`, `.` and
  * `/`.
  */
-export function parseLocalityZone(text: string): LocalityZone | undefined {
+export function parseZone(text: string): LocalityZone | undefined {
   return /^[\w./-]{1,63}$/.test(text) ? (text as LocalityZone) : undefined
 }
 
@@ -124,7 +124,7 @@ export function parseLocalityZone(text: string): LocalityZone | undefined {
  * A handle on a cluster key, the shared secret that encrypts gossip. Other components can derive
  * their own keys from it, but cannot read the secret itself.
  */
-export interface ClusterSubkeyDeriver {
+export interface SubkeyDeriver {
   /** The key's id, 8 hex digits, as `navstar cluster keys list` lists it. */
   readonly id: string
   /** True for the one cluster key with which this node encrypts outgoing gossip. */

@@ -9,7 +9,7 @@ import type { NodeId } from './node.ts'
  * The kinds of gossip records. The numbers are sent on the wire. A node also relays records of
  * kinds that it does not know, which newer nodes may publish.
  */
-export const GOSSIP_RECORD_KINDS = {
+export const RECORD_KINDS = {
   /**
    * The backends of one VIP on one node. The record's key identifies the VIP, protocol and port.
    */
@@ -66,8 +66,8 @@ export const GOSSIP_RECORD_KINDS = {
 } as const
 
 /** A key-value record that this node publishes to all other nodes by gossip. */
-export interface LocalGossipRecord {
-  /** The record's type, which determines the format of its value: one of {@link GOSSIP_RECORD_KINDS}. */
+export interface LocalRecord {
+  /** The record's type, which determines the format of its value: one of {@link RECORD_KINDS}. */
   readonly kind: number
   /** The version of the value's format, starting at 1. */
   readonly schema: number
@@ -84,7 +84,7 @@ export const MAX_RECORD_KEY_BYTES = 512
 export const MAX_RECORD_VALUE_BYTES: number = 2 ** 20
 
 /** Identifies a record on its node as `<kind>/<key>`, e.g. `1/tcp/named:/web@marathon:80`. */
-export type LocalGossipRecordId = Brand<string, 'OwnRecordId'>
+export type LocalRecordId = Brand<string, 'OwnRecordId'>
 
 /** Identifies a record in the cluster as `<node id>/<kind>/<key>`. */
 export type GossipRecordId = Brand<string, 'GossipRecordId'>
@@ -93,26 +93,23 @@ export type GossipRecordId = Brand<string, 'GossipRecordId'>
  * A gossip record of any node in the cluster. Do not copy it with `{ ...record }`, which would lose
  * most fields, because they are getters.
  */
-export interface GossipRecordWithOrigin extends LocalGossipRecord {
+export interface ClusterRecord extends LocalRecord {
   readonly node: NodeId
   /** The publishing node's sequence number for the latest change to this record. */
   readonly version: number
 }
 
-export function localGossipRecordIdOf({
-  kind,
-  key,
-}: Pick<LocalGossipRecord, 'kind' | 'key'>): LocalGossipRecordId {
-  return `${kind}/${key}` as LocalGossipRecordId
+export function localIdOf({ kind, key }: Pick<LocalRecord, 'kind' | 'key'>): LocalRecordId {
+  return `${kind}/${key}` as LocalRecordId
 }
 
-export function buildGlobalGossipRecordId(node: NodeId, id: LocalGossipRecordId): GossipRecordId {
+export function toRecordId(node: NodeId, id: LocalRecordId): GossipRecordId {
   // `join` makes V8 copy both parts into one string, whereas `+` would keep both inputs in memory.
   return [node, id].join('/') as GossipRecordId
 }
 
 /** Splits a gossip record's id into node, kind and key. The key may contain slashes. */
-export function parseGossipRecordId(id: GossipRecordId): {
+export function parseRecordId(id: GossipRecordId): {
   readonly node: NodeId
   readonly kind: number
   readonly key: string

@@ -7,10 +7,10 @@ import type { Ip } from './ip.ts'
 import type { Port, Protocol } from './port.ts'
 import type { Vip, VipOptions } from './vip.ts'
 
-export const TASK_SOURCE_NAMES = ['mesos', 'nomad', 'docker', 'services'] as const
+export const SOURCE_NAMES = ['mesos', 'nomad', 'docker', 'services'] as const
 
 /** `services` is the services file. */
-export type TaskSourceName = (typeof TASK_SOURCE_NAMES)[number]
+export type TaskSourceName = (typeof SOURCE_NAMES)[number]
 
 /** Identifies a task in the cluster: `<source>/<task id>`, or for Mesos `<framework id>/<task id>`. */
 export type TaskKey = Brand<string, 'TaskKey'>
@@ -177,5 +177,5 @@ export function taskKeyOf(scope: string, taskId: string): TaskKey {
 }
 
 export function sourceOfTaskKey(key: string): TaskSourceName {
-  return TASK_SOURCE_NAMES.find((name) => key.startsWith(`${name}/`)) ?? 'mesos'
+  return SOURCE_NAMES.find((name) => key.startsWith(`${name}/`)) ?? 'mesos'
 }

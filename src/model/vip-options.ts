@@ -1,5 +1,5 @@
 /** The syntax of a VIP's options, which task labels and the services file share. */
-import { BALANCING_ALGORITHMS, LOCALITY_PREFERENCES, type VipOptions } from './vip.ts'
+import { ALGORITHMS, LOCALITIES, type VipOptions } from './vip.ts'
 
 const MAX_SECONDS = 7 * 86_400
 const MAX_CONNECTIONS = 1_000_000
@@ -12,10 +12,7 @@ export const VIP_OPTION_SYNTAX: ReadonlyMap<
   string,
   readonly [expected: string, read: OptionParser]
 > = new Map([
-  [
-    'ALGORITHM',
-    [BALANCING_ALGORITHMS.join(', '), optionParser('algorithm', oneOf(BALANCING_ALGORITHMS))],
-  ],
+  ['ALGORITHM', [ALGORITHMS.join(', '), optionParser('algorithm', oneOf(ALGORITHMS))]],
   [
     'AFFINITY',
     ['a time such as 300, 300s or 5m, at most 7d', optionParser('affinitySeconds', parseSeconds)],
@@ -30,10 +27,7 @@ export const VIP_OPTION_SYNTAX: ReadonlyMap<
       ),
     ],
   ],
-  [
-    'LOCALITY',
-    [LOCALITY_PREFERENCES.join(', '), optionParser('locality', oneOf(LOCALITY_PREFERENCES))],
-  ],
+  ['LOCALITY', [LOCALITIES.join(', '), optionParser('locality', oneOf(LOCALITIES))]],
   [
     'CONNECTION_LIMIT',
     [

@@ -45,13 +45,13 @@ export interface ServiceAddress {
  * The reasons why a task gets no new connections. `unchecked` means that its health check has no
  * result yet.
  */
-export const BACKEND_DRAIN_REASONS = ['killing', 'unhealthy', 'unchecked'] as const
+export const DRAIN_REASONS = ['killing', 'unhealthy', 'unchecked'] as const
 
 /**
  * Why a task gets no new connections: it is being killed, is unhealthy, or has no health check
  * result yet.
  */
-export type DrainReason = (typeof BACKEND_DRAIN_REASONS)[number]
+export type DrainReason = (typeof DRAIN_REASONS)[number]
 
 /** A backend (real server): an address and port to which a VIP's connections are forwarded. */
 export interface Backend {
@@ -125,15 +125,12 @@ export interface Service extends ServiceAddress {
 }
 
 /** Returns true if at least one backend can accept new connections. */
-export function hasBackendAcceptingConnections(service: Service | undefined): boolean {
+export function hasActiveBackend(service: Service | undefined): boolean {
   return service?.backends.some(({ weight }) => weight > 0) === true
 }
 
 /** Returns true if both services have the same backend endpoints, regardless of their weights. */
-export function hasSameBackendEndpoints(
-  { backends }: Service,
-  { backends: right }: Service,
-): boolean {
+export function hasSameBackends({ backends }: Service, { backends: right }: Service): boolean {
   return (
     backends.length === right.length &&
     backends.every(
@@ -178,16 +175,16 @@ export function compareEndpoints(
 }
 
 /** The algorithms that can select the backend for a new connection. */
-export const BALANCING_ALGORITHMS = ['random', 'rr', 'least-conn', 'p2c-ewma', 'maglev'] as const
+export const ALGORITHMS = ['random', 'rr', 'least-conn', 'p2c-ewma', 'maglev'] as const
 
 /** An algorithm that selects the backend for a new connection. */
-export type BalancingAlgorithm = (typeof BALANCING_ALGORITHMS)[number]
+export type Algorithm = (typeof ALGORITHMS)[number]
 
 /**
  * The values of a VIP's locality option: prefer backends on the same node, prefer those in the same
  * zone, or have no preference.
  */
-export const LOCALITY_PREFERENCES = ['node', 'zone', 'none'] as const
+export const LOCALITIES = ['node', 'zone', 'none'] as const
 
 /**
  * The treatment of a draining backend's open connections. `graceful` keeps them until the task
@@ -200,14 +197,14 @@ export type DrainPolicy = 'graceful' | 'reset' | number
  * draining, no locality preference and no connection limit.
  */
 export interface VipOptions {
-  readonly algorithm?: BalancingAlgorithm
+  readonly algorithm?: Algorithm
   /**
    * Session affinity: a client keeps its backend until the client has been idle for this many
    * seconds.
    */
   readonly affinitySeconds?: number
   readonly drain?: DrainPolicy
-  readonly locality?: (typeof LOCALITY_PREFERENCES)[number]
+  readonly locality?: (typeof LOCALITIES)[number]
   /** The maximum number of open connections per backend. */
   readonly connectionLimit?: number
   /** The time over which a new backend ramps up to its full weight. */

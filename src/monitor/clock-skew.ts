@@ -6,7 +6,7 @@
 import type { Clock } from '../base/clock.ts'
 import type { Random } from '../base/random.ts'
 import type { NodeId } from '../model/node.ts'
-import type { GossipApiForMonitor } from './inputs.ts'
+import type { MonitorGossip } from './inputs.ts'
 
 const PEERS_PER_CHECK = 4
 const TIMEOUT_MS = 1_000
@@ -26,10 +26,10 @@ const RETRY_MS = 60_000
  * Measures the local clock's skew. It needs at least two peers, because a comparison with a single
  * peer cannot show which of the two clocks is wrong.
  */
-export class ClockSkewDetector {
+export class SkewDetector {
   /** How far the local clock is ahead of the peers' clocks, or 0 if the skew is tolerable. */
   aheadMs = 0
-  readonly #rpc: GossipApiForMonitor['rpc']
+  readonly #rpc: MonitorGossip['rpc']
   readonly #clock: Clock
   readonly #random: Random
   #dueMs = 0
@@ -39,7 +39,7 @@ export class ClockSkewDetector {
    */
   #originMs = 0
 
-  constructor(rpc: GossipApiForMonitor['rpc'], clock: Clock, random: Random) {
+  constructor(rpc: MonitorGossip['rpc'], clock: Clock, random: Random) {
     this.#rpc = rpc
     this.#clock = clock
     this.#random = random

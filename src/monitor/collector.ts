@@ -9,43 +9,38 @@
 import type { Clock } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
-import { SequentialAsyncTaskQueue } from '../base/state-dir.ts'
+import { SerialQueue } from '../base/state-dir.ts'
 import { TtlCache } from '../base/ttl-cache.ts'
 import { resolveNodeName } from '../cluster/node-names.ts'
 import type { MissingNode } from '../model/cluster-view.ts'
 import type { NodeId, Order } from '../model/node.ts'
-import { ClockSkewDetector } from './clock-skew.ts'
-import { assessClusterHealth, type ClusterHealthAssessment } from './health/assessment.ts'
-import { ClientFailureWatcher } from './health/client-failures.ts'
-import { ClusterNodeAndServiceIndex } from './health/inventory.ts'
-import { LargePacketProber } from './health/large-packets.ts'
-import { FailingServiceProber } from './health/probes.ts'
-import type {
-  ClientFailureSources,
-  GossipApiForMonitor,
-  LoadBalancerApiForMonitor,
-  PathProbes,
-} from './inputs.ts'
-import { asObjectOrEmpty } from './json.ts'
-import type { LocalNodeStatus, NodeStatusPublisher } from './node-summary.ts'
+import { SkewDetector } from './clock-skew.ts'
+import { type Assessment, assessHealth } from './health/assessment.ts'
+import { FailureWatcher } from './health/client-failures.ts'
+import { Inventory } from './health/inventory.ts'
+import { MtuProber } from './health/large-packets.ts'
+import { ServiceProber } from './health/probes.ts'
+import type { FailureSources, MonitorGossip, MonitorL4lb, PathProbes } from './inputs.ts'
+import { coerceObject } from './json.ts'
+import type { LocalStatus, StatusPublisher } from './node-summary.ts'
 import { NODES_PER_STEP, StatusReporter } from './status-reporter.ts'
-import { ClusterTrafficAggregator } from './traffic/aggregate.ts'
+import { Aggregator } from './traffic/aggregate.ts'
 import type { LocalWorkloads } from './traffic/attribution.ts'
 import { countLocalCalls } from './traffic/call-graph.ts'
 import { CallerTable } from './traffic/callers.ts'
-import type { TrafficCountsByKey } from './traffic/counts.ts'
-import { TRAFFIC_SAMPLE_INTERVAL_MS } from './traffic/history.ts'
+import type { CounterMap } from './traffic/counts.ts'
+import { SAMPLE_INTERVAL_MS } from './traffic/history.ts'
 import { countLocalTraffic, TrafficMeter } from './traffic/meter.ts'
 
-export interface ClusterMonitorDependencies {
-  readonly peers: GossipApiForMonitor
-  readonly l4lb: LoadBalancerApiForMonitor
-  readonly summary: NodeStatusPublisher
+export interface CollectorInputs {
+  readonly peers: MonitorGossip
+  readonly l4lb: MonitorL4lb
+  readonly summary: StatusPublisher
   /** Returns this node's version, dataplane and current problems, to be published by gossip. */
-  readonly facts: () => LocalNodeStatus
+  readonly facts: () => LocalStatus
   /** Returns the local tasks and containers, to which connections are attributed. */
   readonly workloads?: () => LocalWorkloads
-  readonly failures?: ClientFailureSources
+  readonly failures?: FailureSources
   readonly paths?: PathProbes
 }
 
@@ -53,8 +48,8 @@ export interface ClusterMonitorDependencies {
 type RequestHandler = (request: Readonly<Record<string, unknown>>) => unknown
 
 /** The sum of all nodes' traffic counters, and the nodes whose counters could not be fetched. */
-export interface ClusterTrafficTotals {
-  readonly totals: TrafficCountsByKey
+export interface TrafficTotals {
+  readonly totals: CounterMap
   readonly missing: readonly MissingNode[]
   readonly atMs: number
 }
@@ -81,27 +76,25 @@ const RPC_TIMEOUT_MS = 4_000
 
 /** Computes the health and traffic of the whole cluster, from gossip and from queries to peers. */
 export class ClusterMonitor {
-  readonly peers: GossipApiForMonitor
-  readonly l4lb: LoadBalancerApiForMonitor
-  readonly inventory: ClusterNodeAndServiceIndex
+  readonly peers: MonitorGossip
+  readonly l4lb: MonitorL4lb
+  readonly inventory: Inventory
   readonly clock: Clock
-  readonly prober: FailingServiceProber
+  readonly prober: ServiceProber
   readonly reporter: StatusReporter
-  readonly largePackets: LargePacketProber | undefined
-  readonly #failureWatcher: ClientFailureWatcher | undefined
+  readonly largePackets: MtuProber | undefined
+  readonly #failureWatcher: FailureWatcher | undefined
   readonly #handlers = new Map<unknown, RequestHandler>()
-  readonly #assessments = new SequentialAsyncTaskQueue()
+  readonly #assessments = new SerialQueue()
   readonly #health: DaemonContext['health']
-  readonly #summary: NodeStatusPublisher
-  readonly #facts: ClusterMonitorDependencies['facts']
+  readonly #summary: StatusPublisher
+  readonly #facts: CollectorInputs['facts']
   readonly #meter: TrafficMeter
   readonly #callers: CallerTable
-  readonly #aggregation: ClusterTrafficAggregator
-  readonly #trafficCache: TtlCache<Promise<ClusterTrafficTotals>>
-  readonly #clockCheck: ClockSkewDetector
-  #last:
-    | { assessment: ClusterHealthAssessment; revision: number; atMs: number; cooldownMs: number }
-    | undefined
+  readonly #aggregation: Aggregator
+  readonly #trafficCache: TtlCache<Promise<TrafficTotals>>
+  readonly #clockCheck: SkewDetector
+  #last: { assessment: Assessment; revision: number; atMs: number; cooldownMs: number } | undefined
 
   constructor(
     { clock, random, log, health }: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health'>,
@@ -113,7 +106,7 @@ export class ClusterMonitor {
       failures,
       paths,
       workloads = () => NO_WORKLOADS,
-    }: ClusterMonitorDependencies,
+    }: CollectorInputs,
   ) {
     this.#health = health
     this.#summary = summary
@@ -121,11 +114,11 @@ export class ClusterMonitor {
     this.peers = peers
     this.l4lb = l4lb
     this.clock = clock
-    this.inventory = new ClusterNodeAndServiceIndex(peers, l4lb, {
+    this.inventory = new Inventory(peers, l4lb, {
       clock,
       log: log.child('cluster'),
     })
-    this.prober = new FailingServiceProber(this.inventory, l4lb)
+    this.prober = new ServiceProber(this.inventory, l4lb)
     this.#meter = new TrafficMeter(l4lb, clock)
     this.#callers = new CallerTable(l4lb, workloads, this.inventory.lost.idsByKey)
     const sources = {
@@ -134,14 +127,14 @@ export class ClusterMonitor {
       inventory: this.inventory,
       l4lb,
     }
-    this.#aggregation = new ClusterTrafficAggregator(peers, random, async (query) => {
+    this.#aggregation = new Aggregator(peers, random, async (query) => {
       if (query.topic !== 'callers' && query.topic !== 'map')
         return countLocalTraffic(sources, query)
       const [calls, host] = [this.#callers.calls(), this.inventory.hostOf()]
       return countLocalCalls({ calls, host, backends: l4lb.backends }, query)
     })
     this.#trafficCache = new TtlCache(clock)
-    this.#clockCheck = new ClockSkewDetector(peers.rpc, clock, random)
+    this.#clockCheck = new SkewDetector(peers.rpc, clock, random)
     const { inventory } = this
     this.reporter = new StatusReporter(
       { clock, random, health },
@@ -154,7 +147,7 @@ export class ClusterMonitor {
     )
     this.#failureWatcher =
       failures &&
-      new ClientFailureWatcher(
+      new FailureWatcher(
         { clock, health },
         {
           l4lb,
@@ -179,8 +172,8 @@ export class ClusterMonitor {
     peers.rpc.handle((body) => this.#dispatch(body))
   }
 
-  #createLargePacketProber(paths: PathProbes): LargePacketProber {
-    const prober = new LargePacketProber(this.clock, {
+  #createLargePacketProber(paths: PathProbes): MtuProber {
+    const prober = new MtuProber(this.clock, {
       paths,
       peers: () => this.#listPeers().reachable,
       hostOf: (node) => this.inventory.hostOf(node),
@@ -236,18 +229,18 @@ export class ClusterMonitor {
       }
       if (step > 0) this.largePackets?.step(this.#meter.hasTraffic || this.peers.isHostBusy())
       await this.prober.probe()
-      await clock.sleep(Math.max(0, startMs + TRAFFIC_SAMPLE_INTERVAL_MS - clock.nowMs()), {
+      await clock.sleep(Math.max(0, startMs + SAMPLE_INTERVAL_MS - clock.nowMs()), {
         signal,
       })
     }
   }
 
   /** Evaluates the health of all services and nodes, or returns a recent cached result. */
-  assess(): Promise<ClusterHealthAssessment> {
+  assess(): Promise<Assessment> {
     return this.#assessments.run(() => this.#assess())
   }
 
-  async #assess(): Promise<ClusterHealthAssessment> {
+  async #assess(): Promise<Assessment> {
     const { peers, l4lb, clock } = this
     const tables = [peers.members, peers.records, l4lb.backends]
     const revision = tables.reduce((sum, { snapshot }) => sum + snapshot.revision, 0)
@@ -260,7 +253,7 @@ export class ClusterMonitor {
       if (atMs - last.atMs < ttlMs) return last.assessment
     }
     const { inventory, prober } = this
-    const assessment = await assessClusterHealth({ inventory, prober, peers, l4lb }, clock.wallMs())
+    const assessment = await assessHealth({ inventory, prober, peers, l4lb }, clock.wallMs())
     const endMs = clock.nowMs()
     this.#last = { assessment, revision, atMs: endMs, cooldownMs: (endMs - atMs) * COOLDOWN_FACTOR }
     return assessment
@@ -271,8 +264,8 @@ export class ClusterMonitor {
    * such as `history`, and `subject` selects the service, host or backend. `countLocalTraffic` in
    * `traffic/meter.ts` and `traffic/call-graph.ts` list the topics.
    */
-  queryTraffic(topic: string, subject: string): Promise<ClusterTrafficTotals> {
-    const minTtlMs = topic === 'history' ? TRAFFIC_SAMPLE_INTERVAL_MS : TRAFFIC_CACHE_MS
+  queryTraffic(topic: string, subject: string): Promise<TrafficTotals> {
+    const minTtlMs = topic === 'history' ? SAMPLE_INTERVAL_MS : TRAFFIC_CACHE_MS
     const ttlMs = minTtlMs + this.inventory.nodes.size * TRAFFIC_CACHE_MS_PER_NODE
     return this.#trafficCache.get(`${topic} ${subject}`, ttlMs, async () => {
       const { reachable, missing } = this.#listPeers()
@@ -345,14 +338,14 @@ export class ClusterMonitor {
   async #waitForSync(signal: AbortSignal): Promise<void> {
     for (
       let waitedMs = 0;
-      waitedMs < TRAFFIC_SAMPLE_INTERVAL_MS && !this.l4lb.isInSync();
+      waitedMs < SAMPLE_INTERVAL_MS && !this.l4lb.isInSync();
       waitedMs += 100
     ) {
       await this.clock.sleep(100, { signal })
     }
   }
 
-  async #measure(): Promise<TrafficCountsByKey> {
+  async #measure(): Promise<CounterMap> {
     const measure = () => this.#meter.step()
     return (await this.#health.attempt('COUNTER_READ_FAILED', measure, 'traffic')) ?? new Map()
   }
@@ -378,7 +371,7 @@ export class ClusterMonitor {
   }
 
   #dispatch(body: unknown): unknown {
-    const request = asObjectOrEmpty(body)
+    const request = coerceObject(body)
     const { kind } = request
     const handler = this.#handlers.get(kind)
     if (handler !== undefined) return handler(request)

@@ -9,27 +9,18 @@
  */
 import * as v from 'valibot'
 import { NavstarError } from '../base/errors.ts'
-import { SequentialAsyncTaskQueue } from '../base/state-dir.ts'
+import { SerialQueue } from '../base/state-dir.ts'
 import { formatList } from '../base/text.ts'
 import { type BackendRecord, isExternalBackend } from '../model/backend.ts'
 import type { DrainRequest, DrainsView } from '../model/cluster-view.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
-import {
-  formatOrderOrigin,
-  memberRecordVisibilityOf,
-  type NodeId,
-  type OrderOrigin,
-} from '../model/node.ts'
+import { formatOrderOrigin, type NodeId, type OrderOrigin, visibilityOf } from '../model/node.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
-import {
-  type DrainedBackendStore,
-  findBackendsByEndpoint,
-  findBackendsOfDrainedHost,
-} from './drains.ts'
+import { type DrainStore, findBackendsByEndpoint, findBackendsOfDrainedHost } from './drains.ts'
 import { removeDuplicates } from './health/root-cause.ts'
-import { toSanitizedText } from './json.ts'
-import { WHOLE_HOST_DRAIN_TARGET } from './node-summary.ts'
+import { sanitizeText } from './json.ts'
+import { WHOLE_HOST } from './node-summary.ts'
 
 const requestSchema = v.object({
   target: v.string(),
@@ -60,22 +51,18 @@ const MAX_REQUESTER_LENGTH = 60
  * `guarded-drain` drains any host or backend, after checking that no service would lose its last
  * working backend. That check uses the request `own-addresses`.
  */
-export function registerDrainRpcHandlers(
+export function serveDrains(
   monitor: ClusterMonitor,
-  drains: Pick<DrainedBackendStore, 'set' | 'listOwnListedAddresses'>,
+  drains: Pick<DrainStore, 'set' | 'listOwnListedAddresses'>,
 ): void {
-  const guarded = new SequentialAsyncTaskQueue()
+  const guarded = new SerialQueue()
   const { orders } = monitor.peers
   monitor.handle('own-addresses', () => drains.listOwnListedAddresses())
   orders.handle('drain', ({ target, isDrained, requester }, origin) =>
-    drains.set(
-      toSanitizedText(target) ?? '',
-      isDrained === true,
-      describeOrigin(origin, requester),
-    ),
+    drains.set(sanitizeText(target) ?? '', isDrained === true, describeOrigin(origin, requester)),
   )
   orders.handle('guarded-drain', ({ target }, origin) =>
-    guarded.run(() => drainGuarded(monitor, toSanitizedText(target) ?? '', origin)),
+    guarded.run(() => drainGuarded(monitor, sanitizeText(target) ?? '', origin)),
   )
 }
 
@@ -84,7 +71,7 @@ export function registerDrainRpcHandlers(
  * coordinator also states the node for which it acts.
  */
 function describeOrigin(signer: OrderOrigin, requester: unknown): string {
-  const name = toSanitizedText(requester)?.slice(0, MAX_REQUESTER_LENGTH)
+  const name = sanitizeText(requester)?.slice(0, MAX_REQUESTER_LENGTH)
   return name === undefined
     ? formatOrderOrigin(signer)
     : `${formatOrderOrigin(signer)}, relaying a request from ${name}`
@@ -93,13 +80,12 @@ function describeOrigin(signer: OrderOrigin, requester: unknown): string {
 /**
  * Lists all drained hosts and backends, each with the number of connections that are still open.
  */
-export async function listDrainedHostsAndBackends(monitor: ClusterMonitor): Promise<DrainsView> {
+export async function listDrains(monitor: ClusterMonitor): Promise<DrainsView> {
   const { nodes, summaries } = monitor.inventory
   const drains = new Map<string, DrainsView['drains'][number]>()
   for (const [id, { host }] of [...nodes].filter(([, { state }]) => state !== 'left')) {
     for (const { target, sinceMs, origin } of summaries.get(id)?.drains ?? []) {
-      if (target === WHOLE_HOST_DRAIN_TARGET)
-        drains.set(host, { target: host, kind: 'host', sinceMs, origin })
+      if (target === WHOLE_HOST) drains.set(host, { target: host, kind: 'host', sinceMs, origin })
       else drains.set(target, { target, kind: 'backend', sinceMs, origin })
     }
   }
@@ -159,12 +145,12 @@ export async function requestDrain(monitor: ClusterMonitor, body: unknown): Prom
     await waitForGossip(monitor, resolved, true)
   } else await sendDrain(monitor, resolved, isDrained)
   const { target, isTarget } = resolved
-  if (isDrained || target === WHOLE_HOST_DRAIN_TARGET) return listDrainedHostsAndBackends(monitor)
+  if (isDrained || target === WHOLE_HOST) return listDrains(monitor)
   const host = [...monitor.l4lb.backends.snapshot.rows.values()]
     .filter(isTarget)
     .map((record) => monitor.inventory.nodeRunning(record))
-    .find((node) => hasDrain(monitor, node, WHOLE_HOST_DRAIN_TARGET))
-  if (host === undefined) return listDrainedHostsAndBackends(monitor)
+    .find((node) => hasDrain(monitor, node, WHOLE_HOST))
+  if (host === undefined) return listDrains(monitor)
   throw new NavstarError('ADMIN_REQUEST_INVALID', {
     attempt: `undrain ${target}`,
     message: `${target} stays drained, because its whole host is`,
@@ -202,7 +188,7 @@ async function excludeOtherMachines(
 ): Promise<ResolvedTarget['isTarget']> {
   const isUnclear = (record: BackendRecord) =>
     isExternalBackend(record) && monitor.inventory.nodeRunning(record) === undefined
-  if (node === undefined || target !== WHOLE_HOST_DRAIN_TARGET) return isTarget
+  if (node === undefined || target !== WHOLE_HOST) return isTarget
   if (!listExternalBackends(monitor).some((each) => isTarget(each) && isUnclear(each)))
     return isTarget
   const answer = await monitor.call(node, { kind: 'own-addresses' }).catch(() => undefined)
@@ -246,7 +232,7 @@ function resolveTarget(monitor: ClusterMonitor, text: string): ResolvedTarget {
     const id = monitor.findNode(text)
     return {
       nodes: [id],
-      target: WHOLE_HOST_DRAIN_TARGET,
+      target: WHOLE_HOST,
       // An address that is no member's may be a secondary address of the node that lists it.
       isTarget: (record) =>
         (monitor.inventory.nodeRunning(record) ?? record.node ?? peers.self) === id,
@@ -274,13 +260,13 @@ function assertNoOutage(
   // node's list of drains, and one sets the backend's weight to 0. The list may arrive first, so
   // check it as well as the weight.
   const isDrained = (record: BackendRecord) =>
-    hasDrain(monitor, inventory.nodeRunning(record), WHOLE_HOST_DRAIN_TARGET) ||
+    hasDrain(monitor, inventory.nodeRunning(record), WHOLE_HOST) ||
     hasDrain(monitor, record.node ?? peers.self, formatEndpoint(record))
   // A node's backends may still be listed shortly after gossip has marked the node as failed, so
   // check the node's membership state too.
   const isNodeAlive = (record: BackendRecord) => {
     const node = inventory.nodeRunning(record) ?? record.node ?? peers.self
-    return memberRecordVisibilityOf(peers.members.snapshot.rows.get(node)) === 'shown'
+    return visibilityOf(peers.members.snapshot.rows.get(node)) === 'shown'
   }
   const isWorking = (record: BackendRecord) =>
     !isDrained(record) &&
@@ -303,7 +289,7 @@ async function waitForGossip(
   isDrained: boolean,
 ): Promise<void> {
   const { peers, clock } = monitor
-  const name = target === WHOLE_HOST_DRAIN_TARGET ? monitor.inventory.hostOf(nodes[0]) : target
+  const name = target === WHOLE_HOST ? monitor.inventory.hostOf(nodes[0]) : target
   const isApplied = () =>
     nodes.every((node) => hasDrain(monitor, node, target) === isDrained) &&
     !(

@@ -7,21 +7,17 @@ import type { RecordSource } from '../cluster/record-source.ts'
 import {
   type BackendRecord,
   type BackendRecordKey,
-  hostAddressOfBackend,
+  backendHostOf,
   isExternalBackend,
 } from '../model/backend.ts'
 import type { Ip } from '../model/ip.ts'
 import type { NodeId } from '../model/node.ts'
-import { GOSSIP_RECORD_KINDS, type GossipRecordId, parseGossipRecordId } from '../model/record.ts'
+import { type GossipRecordId, parseRecordId, RECORD_KINDS } from '../model/record.ts'
 import { formatEndpoint } from '../model/vip.ts'
-import type { ClusterNodeAndServiceIndex } from './health/inventory.ts'
+import type { Inventory } from './health/inventory.ts'
 import { isWholeHostDrained } from './health/timeline.ts'
-import type { GossipApiForMonitor } from './inputs.ts'
-import {
-  decodeGossipedNodeStatus,
-  NodeStatusPublisher,
-  WHOLE_HOST_DRAIN_TARGET,
-} from './node-summary.ts'
+import type { MonitorGossip } from './inputs.ts'
+import { decodeSummary, StatusPublisher, WHOLE_HOST } from './node-summary.ts'
 
 const fileSchema = v.array(
   v.tuple([
@@ -35,7 +31,7 @@ const fileSchema = v.array(
 )
 
 type DrainsContext = Pick<DaemonContext, 'clock' | 'log' | 'scope' | 'state' | 'stateDirectory'>
-type PeerTables = Pick<GossipApiForMonitor, 'self' | 'members' | 'records'>
+type PeerTables = Pick<MonitorGossip, 'self' | 'members' | 'records'>
 /** Returns true if an address belongs to this host or to one of its containers. */
 type LocalAddressTest = (address: Ip, nodeIp: Ip) => boolean
 type BackendTable = Table<BackendRecordKey, BackendRecord>
@@ -76,11 +72,11 @@ export function findBackendsByEndpoint(
 export function findBackendsOfDrainedHost(
   host: string,
   records: readonly BackendRecord[],
-  inventory: Pick<ClusterNodeAndServiceIndex, 'nodeRunning'>,
+  inventory: Pick<Inventory, 'nodeRunning'>,
 ): BackendRecord[] {
   return records.filter(
     (each) =>
-      hostAddressOfBackend(each) === host ||
+      backendHostOf(each) === host ||
       (each.nodeIp === host &&
         each.weight === 0 &&
         each.drainReason === undefined &&
@@ -111,15 +107,15 @@ function listAddressesOfDrainedMembers(
 /**
  * Stores which of this node's backends an operator has drained, or that the whole host is drained.
  */
-export class DrainedBackendStore {
+export class DrainStore {
   /**
    * Publishes this node's status by gossip, including the list of drained backends. The publisher
    * is created here rather than in the cluster monitor, because gossip needs it before the monitor
    * has started.
    */
-  readonly summary: NodeStatusPublisher = new NodeStatusPublisher()
+  readonly summary: StatusPublisher = new StatusPublisher()
   readonly records: readonly RecordSource[] = [
-    { kinds: [GOSSIP_RECORD_KINDS.summary], records: this.summary.records },
+    { kinds: [RECORD_KINDS.summary], records: this.summary.records },
   ]
   readonly #ctx: DrainsContext
   readonly #file: StateFile<[string, Drain][]>
@@ -149,7 +145,7 @@ export class DrainedBackendStore {
   }
 
   get isHostDrained(): boolean {
-    return this.#drains.has(WHOLE_HOST_DRAIN_TARGET)
+    return this.#drains.has(WHOLE_HOST)
   }
 
   /** Lists this host's addresses among those of the backends that its services file names. */
@@ -173,10 +169,10 @@ export class DrainedBackendStore {
     const readSummaries = (ids: Iterable<GossipRecordId>) => {
       let hasChanged = false
       for (const id of ids) {
-        const { node, kind, key } = parseGossipRecordId(id)
-        if (kind !== GOSSIP_RECORD_KINDS.summary || key !== '' || node === self) continue
+        const { node, kind, key } = parseRecordId(id)
+        if (kind !== RECORD_KINDS.summary || key !== '' || node === self) continue
         const record = records.snapshot.rows.get(id)
-        const isDrained = isWholeHostDrained(record && decodeGossipedNodeStatus(record, 0))
+        const isDrained = isWholeHostDrained(record && decodeSummary(record, 0))
         hasChanged ||= isDrained !== drained.has(node)
         if (isDrained) drained.add(node)
         else drained.delete(node)
@@ -210,7 +206,7 @@ export class DrainedBackendStore {
   #refresh(keys: Iterable<BackendRecordKey>): void {
     const { rows, isComplete } = this.#input.snapshot
     for (const [target, drain] of isComplete ? this.#drains : []) {
-      if (target === WHOLE_HOST_DRAIN_TARGET || drain.keys.some((key) => rows.has(key))) continue
+      if (target === WHOLE_HOST || drain.keys.some((key) => rows.has(key))) continue
       this.#drains.delete(target)
       this.#ctx.scope.run(() => this.#save())
     }

@@ -8,15 +8,15 @@ import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { CallerCounters } from '../model/caller.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Member, NodeId, Order, OrderHandler } from '../model/node.ts'
-import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
+import type { ClusterRecord, GossipRecordId } from '../model/record.ts'
 import type { Backend, RejectedDestination, Service, ServiceKey } from '../model/vip.ts'
 
 /** The gossip features that the cluster monitor uses: membership, replicated data and RPC. */
-export interface GossipApiForMonitor {
+export interface MonitorGossip {
   readonly self: NodeId
   readonly clusterId: string | undefined
   readonly members: Table<NodeId, Member>
-  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+  readonly records: Table<GossipRecordId, ClusterRecord>
   isIsolated(): boolean
   /** True if this host has had traffic other than gossip in the last seconds. */
   isHostBusy(): boolean
@@ -46,7 +46,7 @@ export interface BackendTrafficCounters extends BackendAddress {
 }
 
 /** The part of the load balancer that the monitor uses. */
-export interface LoadBalancerApiForMonitor {
+export interface MonitorL4lb {
   /** The backends of all nodes that are not dead. */
   readonly backends: Table<BackendRecordKey, BackendRecord>
   readonly services: Table<ServiceKey, Service>
@@ -80,7 +80,7 @@ export interface LoadBalancerApiForMonitor {
 }
 
 /** The counters and events that reveal failing clients. */
-export interface ClientFailureSources {
+export interface FailureSources {
   /** Registers the listener for traffic to VIPs. */
   onActivity(listener: () => void): void
   /** True if most of the backends that this node uses fail. */

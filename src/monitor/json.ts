@@ -8,12 +8,12 @@
 import * as v from 'valibot'
 
 /** Returns the value if it is an object, and otherwise an empty object. */
-export function asObjectOrEmpty(value: unknown): Readonly<Record<string, unknown>> {
+export function coerceObject(value: unknown): Readonly<Record<string, unknown>> {
   return typeof value === 'object' && value !== null ? (value as Record<string, unknown>) : {}
 }
 
 /** Returns the value if it is an array, and otherwise an empty array. */
-export function asArrayOrEmpty(value: unknown): readonly unknown[] {
+export function coerceArray(value: unknown): readonly unknown[] {
   return Array.isArray(value) ? value : []
 }
 
@@ -21,7 +21,7 @@ export function asArrayOrEmpty(value: unknown): readonly unknown[] {
  * Shortens a string to 300 characters and replaces control characters with spaces. It keeps the
  * end, where an error message has its cause.
  */
-export function toSanitizedText(value: unknown): string | undefined {
+export function sanitizeText(value: unknown): string | undefined {
   if (typeof value !== 'string') return undefined
   const text = value.length > 300 ? `${value.slice(0, 179)}…${value.slice(-120)}` : value
   return text.replaceAll(/\p{Cc}/gu, ' ')
@@ -36,24 +36,21 @@ export function asNonNegativeNumber(value: unknown): number | undefined {
  * A schema for untrusted text. It truncates a string to 300 characters and replaces its control
  * characters with spaces. Any other value becomes undefined.
  */
-export const lenientTextSchema = v.optional(v.pipe(v.unknown(), v.transform(toSanitizedText)))
+export const lenientText = v.optional(v.pipe(v.unknown(), v.transform(sanitizeText)))
 
 /** A schema that yields a non-negative number, and undefined for any other value. */
-export const lenientNumberSchema = v.optional(v.pipe(v.unknown(), v.transform(asNonNegativeNumber)))
+export const lenientNumber = v.optional(v.pipe(v.unknown(), v.transform(asNonNegativeNumber)))
 
 /** Builds an object schema that parses a value of the wrong type as an empty object. */
-export function buildLenientObjectSchema<Entries extends v.ObjectEntries>(entries: Entries) {
-  return v.pipe(v.unknown(), v.transform(asObjectOrEmpty), v.object(entries))
+export function lenientObject<Entries extends v.ObjectEntries>(entries: Entries) {
+  return v.pipe(v.unknown(), v.transform(coerceObject), v.object(entries))
 }
 
 /**
  * Builds an array schema that parses a value of the wrong type as an empty array, and drops the
  * items beyond `maxLength`.
  */
-export function buildLenientArraySchema<Item extends v.GenericSchema>(
-  item: Item,
-  maxLength?: number,
-) {
-  const truncate = (value: unknown) => asArrayOrEmpty(value).slice(0, maxLength)
+export function lenientArray<Item extends v.GenericSchema>(item: Item, maxLength?: number) {
+  const truncate = (value: unknown) => coerceArray(value).slice(0, maxLength)
   return v.optional(v.pipe(v.unknown(), v.transform(truncate), v.array(item)), [])
 }

@@ -1,12 +1,12 @@
 /** Exports the figures of `navstar status --cluster` as Prometheus metrics, for use in alerts. */
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
 import type { Registry } from 'prom-client'
-import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
-import type { ClusterOverviewResponse } from '../model/cluster-view.ts'
+import { defineScraped, type ScrapedMetric } from '../base/metrics.ts'
+import type { OverviewView } from '../model/cluster-view.ts'
 
 const STATES = ['ok', 'unknown', 'warning', 'critical'] as const
 
-const METRICS: Readonly<Record<string, MetricComputedOnScrape<ClusterOverviewResponse>>> = {
+const METRICS: Readonly<Record<string, ScrapedMetric<OverviewView>>> = {
   navstar_cluster_state: {
     help: '1 for the verdict of navstar status --cluster on this node and 0 for the other states: ok, unknown, warning, critical',
     labels: ['state'],
@@ -45,11 +45,8 @@ const METRICS: Readonly<Record<string, MetricComputedOnScrape<ClusterOverviewRes
  * Registers the cluster health metrics. Each Prometheus scrape calls `overview` to get their
  * values. If `overview` is omitted, the metrics have no samples.
  */
-export function monitorMetrics(
-  registry: Registry,
-  overview?: () => Promise<ClusterOverviewResponse>,
-): void {
-  defineScrapeTimeMetrics(registry, METRICS, async () => {
+export function monitorMetrics(registry: Registry, overview?: () => Promise<OverviewView>): void {
+  defineScraped(registry, METRICS, async () => {
     // Yield to the event loop first. Otherwise a Prometheus scrape would compute cluster health and
     // all other metrics in one go, and block the daemon for that long.
     await nextEventLoopTurn()

@@ -1,6 +1,6 @@
 /**
  * Starts the cluster monitor. It reports the health and traffic of the whole cluster from any node,
- * and lets operators drain backends. The daemon creates a `DrainedBackendStore` before it starts
+ * and lets operators drain backends. The daemon creates a `DrainStore` before it starts
  * the load balancer, so that a drained backend is never announced as active. It calls
  * `startMonitor` after all other components have started.
  */
@@ -8,57 +8,48 @@
 import type { DaemonContext } from '../base/context.ts'
 import { askNodes } from './ask-nodes.ts'
 import { ClusterMonitor } from './collector.ts'
-import {
-  listDrainedHostsAndBackends,
-  registerDrainRpcHandlers,
-  requestDrain,
-} from './drain-requests.ts'
-import { DrainedBackendStore } from './drains.ts'
+import { listDrains, requestDrain, serveDrains } from './drain-requests.ts'
+import { DrainStore } from './drains.ts'
 import { toPathProbes } from './health/path-probes.ts'
-import type {
-  ClientFailureSources,
-  GossipApiForMonitor,
-  LoadBalancerApiForMonitor,
-  PathProbes,
-} from './inputs.ts'
+import type { FailureSources, MonitorGossip, MonitorL4lb, PathProbes } from './inputs.ts'
 import { monitorMetrics } from './metrics.ts'
-import type { LocalNodeStatus } from './node-summary.ts'
+import type { LocalStatus } from './node-summary.ts'
 import { formatServiceId, serviceIdOfBackend } from './service-id.ts'
 import { stripDomains } from './service-names.ts'
 import type { LocalWorkloads } from './traffic/attribution.ts'
 import {
-  buildClusterOverview,
+  buildOverview,
   buildServiceMap,
   describeService,
   listServices,
-  queryTrafficHistory,
+  queryHistory,
 } from './views.ts'
 
 export type { ClusterMonitor }
 export {
   askNodes,
-  buildClusterOverview,
+  buildOverview,
   buildServiceMap,
-  DrainedBackendStore,
+  DrainStore,
   describeService,
   formatServiceId,
-  listDrainedHostsAndBackends,
+  listDrains,
   listServices,
-  queryTrafficHistory,
+  queryHistory,
   requestDrain,
   serviceIdOfBackend,
   stripDomains,
   toPathProbes,
 }
 
-export interface MonitorDependencies {
-  readonly gossip: GossipApiForMonitor
-  readonly l4lb: LoadBalancerApiForMonitor
-  readonly drains: DrainedBackendStore
-  readonly failures: ClientFailureSources
+export interface MonitorInputs {
+  readonly gossip: MonitorGossip
+  readonly l4lb: MonitorL4lb
+  readonly drains: DrainStore
+  readonly failures: FailureSources
   readonly paths: PathProbes
   /** Returns this node's name, version and dataplane, to be published by gossip. */
-  readonly facts: () => LocalNodeStatus
+  readonly facts: () => LocalStatus
   /** Returns the local tasks and containers, to which connections are attributed. */
   readonly workloads: () => LocalWorkloads
   /**
@@ -73,7 +64,7 @@ export interface MonitorDependencies {
  */
 export function startMonitor(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'registry' | 'scope'>,
-  { gossip, l4lb, drains, facts, failures, paths, workloads, read }: MonitorDependencies,
+  { gossip, l4lb, drains, facts, failures, paths, workloads, read }: MonitorInputs,
 ): ClusterMonitor {
   const monitor = ctx.scope.own(
     new ClusterMonitor(ctx, {
@@ -86,9 +77,9 @@ export function startMonitor(
       workloads,
     }),
   )
-  registerDrainRpcHandlers(monitor, drains)
+  serveDrains(monitor, drains)
   monitor.handle('read', ({ path, query }) => read(String(path), String(query)))
   ctx.scope.run((signal) => monitor.run(signal))
-  monitorMetrics(ctx.registry, () => buildClusterOverview(monitor))
+  monitorMetrics(ctx.registry, () => buildOverview(monitor))
   return monitor
 }

@@ -10,28 +10,18 @@ import * as v from 'valibot'
 import type { Repair } from '../base/health.ts'
 import { Table } from '../base/table.ts'
 import type { NodeProblem } from '../model/cluster-view.ts'
-import {
-  GOSSIP_RECORD_KINDS,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
-} from '../model/record.ts'
-import {
-  buildLenientArraySchema,
-  buildLenientObjectSchema,
-  lenientNumberSchema,
-  lenientTextSchema,
-} from './json.ts'
+import { type LocalRecord, type LocalRecordId, localIdOf, RECORD_KINDS } from '../model/record.ts'
+import { lenientArray, lenientNumber, lenientObject, lenientText } from './json.ts'
 import { isNameReport } from './service-id.ts'
 
 /**
  * An operator can drain one backend, identified by its `address:port`, or a whole node, identified
  * by this value. It is sent to peers and saved to disk, so it must not change.
  */
-export const WHOLE_HOST_DRAIN_TARGET = 'host'
+export const WHOLE_HOST = 'host'
 
 /** The status that a node gossips about itself, as JSON. The keys are part of the wire format. */
-export interface GossipedNodeStatus {
+export interface NodeSummary {
   readonly hostname?: string | undefined
   readonly zone?: string | undefined
   readonly version?: string | undefined
@@ -65,55 +55,50 @@ export interface GossipedNodeStatus {
 const MAX_ENTRIES = 12
 const MAX_DRAINS = 10_000
 
-const summarySchema = buildLenientObjectSchema({
-  hostname: lenientTextSchema,
-  zone: lenientTextSchema,
-  version: lenientTextSchema,
-  dataplane: lenientTextSchema,
-  problems: buildLenientArraySchema(
-    buildLenientObjectSchema({
-      code: lenientTextSchema,
-      part: lenientTextSchema,
-      message: lenientTextSchema,
-      sinceMs: lenientNumberSchema,
+const summarySchema = lenientObject({
+  hostname: lenientText,
+  zone: lenientText,
+  version: lenientText,
+  dataplane: lenientText,
+  problems: lenientArray(
+    lenientObject({
+      code: lenientText,
+      part: lenientText,
+      message: lenientText,
+      sinceMs: lenientNumber,
     }),
     MAX_ENTRIES,
   ),
-  repair: v.optional(
-    buildLenientObjectSchema({ message: lenientTextSchema, atMs: lenientNumberSchema }),
-  ),
-  failing: buildLenientArraySchema(
-    buildLenientObjectSchema({
-      service: lenientTextSchema,
-      percent: lenientNumberSchema,
-      failures: lenientNumberSchema,
-      sinceMs: lenientNumberSchema,
+  repair: v.optional(lenientObject({ message: lenientText, atMs: lenientNumber })),
+  failing: lenientArray(
+    lenientObject({
+      service: lenientText,
+      percent: lenientNumber,
+      failures: lenientNumber,
+      sinceMs: lenientNumber,
     }),
     MAX_ENTRIES,
   ),
-  drains: buildLenientArraySchema(
-    buildLenientObjectSchema({
-      target: lenientTextSchema,
-      sinceMs: lenientNumberSchema,
-      origin: lenientTextSchema,
+  drains: lenientArray(
+    lenientObject({
+      target: lenientText,
+      sinceMs: lenientNumber,
+      origin: lenientText,
     }),
     MAX_DRAINS,
   ),
 })
 
-export function encodeGossipedNodeStatus(summary: GossipedNodeStatus): LocalGossipRecord {
+export function encodeSummary(summary: NodeSummary): LocalRecord {
   const value = new TextEncoder().encode(JSON.stringify(summary))
-  return { kind: GOSSIP_RECORD_KINDS.summary, schema: 1, key: '', value }
+  return { kind: RECORD_KINDS.summary, schema: 1, key: '', value }
 }
 
 /**
  * Decodes a peer's status summary and never throws. Invalid JSON is reported as a problem in the
  * result. Timestamps that are missing or in the future are replaced with `nowMs`.
  */
-export function decodeGossipedNodeStatus(
-  { value }: LocalGossipRecord,
-  nowMs: number,
-): GossipedNodeStatus {
+export function decodeSummary({ value }: LocalRecord, nowMs: number): NodeSummary {
   let json: unknown
   try {
     json = JSON.parse(new TextDecoder().decode(value))
@@ -146,16 +131,16 @@ export function decodeGossipedNodeStatus(
 }
 
 /** The facts about this node in its gossiped status summary. */
-export type LocalNodeStatus = Omit<GossipedNodeStatus, 'problems' | 'failing' | 'drains'>
+export type LocalStatus = Omit<NodeSummary, 'problems' | 'failing' | 'drains'>
 
 /** Publishes this node's status summary by gossip, and republishes it only when it changes. */
-export class NodeStatusPublisher {
+export class StatusPublisher {
   /** Holds this node's encoded status as its only row. Gossip replicates that row to all peers. */
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
-  #summary: GossipedNodeStatus = { problems: [], failing: [], drains: [] }
+  readonly records: Table<LocalRecordId, LocalRecord> = new Table()
+  #summary: NodeSummary = { problems: [], failing: [], drains: [] }
 
   /** A problem keeps the time with which it was first published, so that the record changes rarely. */
-  update({ problems, failing, ...facts }: Omit<GossipedNodeStatus, 'drains'>): void {
+  update({ problems, failing, ...facts }: Omit<NodeSummary, 'drains'>): void {
     const before = this.#summary
     this.#change({
       ...facts,
@@ -167,20 +152,20 @@ export class NodeStatusPublisher {
     })
   }
 
-  get published(): GossipedNodeStatus {
+  get published(): NodeSummary {
     return this.#summary
   }
 
-  setDrains(drains: GossipedNodeStatus['drains']): void {
+  setDrains(drains: NodeSummary['drains']): void {
     this.#change({ drains })
   }
 
-  #change(change: Partial<GossipedNodeStatus>): void {
+  #change(change: Partial<NodeSummary>): void {
     const summary = { ...this.#summary, ...change }
     if (isDeepStrictEqual(summary, this.#summary)) return
     this.#summary = summary
-    const record = encodeGossipedNodeStatus(summary)
-    this.records.update([[localGossipRecordIdOf(record), record]], true)
+    const record = encodeSummary(summary)
+    this.records.update([[localIdOf(record), record]], true)
   }
 }
 
@@ -191,9 +176,9 @@ export function isSameProblem(one: NodeProblem, other: NodeProblem): boolean {
 
 /** Selects the worst reports. A published report stays until its share changes or its count doubles. */
 function selectReports(
-  current: GossipedNodeStatus['failing'],
-  before: GossipedNodeStatus['failing'],
-): GossipedNodeStatus['failing'] {
+  current: NodeSummary['failing'],
+  before: NodeSummary['failing'],
+): NodeSummary['failing'] {
   const failing = current.map((report) => {
     const old = before.find(({ service }) => service === report.service)
     const hasDoubled = (report.failures ?? 0) >= 2 * (old?.failures ?? 1)

@@ -6,7 +6,7 @@ import type { BackendRecord } from '../model/backend.ts'
 import { formatEndpoint, type Service } from '../model/vip.ts'
 
 /** The special service id under which the traffic total of all services is stored. */
-export const TOTAL_TRAFFIC_SERVICE_ID = ''
+export const TOTAL_ID = ''
 
 /** Formats the id of a service. The protocol is omitted for TCP. */
 export function formatServiceId({

@@ -5,15 +5,15 @@
  * or a problem of VIPs that enough peers already report (ADR 35).
  */
 
-import { AsyncWakeupSignal } from '../base/clock.ts'
+import { Wakeup } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { PROBLEMS } from '../base/problem-codes.ts'
 import { formatList } from '../base/text.ts'
 import type { NodeProblem } from '../model/cluster-view.ts'
-import type { ClockSkewDetector } from './clock-skew.ts'
-import type { ClusterNodeAndServiceIndex } from './health/inventory.ts'
-import { toSanitizedText } from './json.ts'
-import type { GossipedNodeStatus, LocalNodeStatus, NodeStatusPublisher } from './node-summary.ts'
+import type { SkewDetector } from './clock-skew.ts'
+import type { Inventory } from './health/inventory.ts'
+import { sanitizeText } from './json.ts'
+import type { LocalStatus, NodeSummary, StatusPublisher } from './node-summary.ts'
 import { isSameProblem } from './node-summary.ts'
 
 /** The pause after an update is 1 s for up to this many nodes, 2 s for twice as many, and so on. */
@@ -24,18 +24,18 @@ const MAX_REPORTERS = 16
 const MAX_DELAY_MS = 1500
 
 interface ReporterDependencies {
-  readonly inventory: ClusterNodeAndServiceIndex
-  readonly summary: NodeStatusPublisher
-  readonly skew: ClockSkewDetector
-  readonly facts: () => LocalNodeStatus
+  readonly inventory: Inventory
+  readonly summary: StatusPublisher
+  readonly skew: SkewDetector
+  readonly facts: () => LocalStatus
 }
 
 /** Publishes this node's status when it may have changed. */
 export class StatusReporter {
   readonly #ctx: Pick<DaemonContext, 'clock' | 'random' | 'health'>
   readonly #inputs: ReporterDependencies
-  readonly #wakeup = new AsyncWakeupSignal()
-  #failing: GossipedNodeStatus['failing'] = []
+  readonly #wakeup = new Wakeup()
+  #failing: NodeSummary['failing'] = []
 
   constructor(
     ctx: Pick<DaemonContext, 'clock' | 'random' | 'health'>,
@@ -60,7 +60,7 @@ export class StatusReporter {
   }
 
   /** Replaces the destinations that fail for this node's clients. */
-  setFailing(failing: GossipedNodeStatus['failing']): void {
+  setFailing(failing: NodeSummary['failing']): void {
     if (failing.length + this.#failing.length > 0) this.refresh()
     this.#failing = failing
   }
@@ -100,7 +100,7 @@ export class StatusReporter {
       .filter((problem) => found.find((each) => isSameProblem(each, problem)) === problem)
       .flatMap(({ code, part, message: cause, sinceMs }) => {
         const { gossip, summary: title } = PROBLEMS[code]
-        const message = toSanitizedText(gossip === 'summary' ? title : cause) ?? ''
+        const message = sanitizeText(gossip === 'summary' ? title : cause) ?? ''
         const problem = { code, part, message, sinceMs: sinceMs - skew.aheadMs }
         return gossip === 'none' || (gossip === 'sampled' && this.#isWidelyReported(problem))
           ? []

@@ -5,31 +5,31 @@
  */
 
 import { NavstarError } from '../base/errors.ts'
-import { hostAddressOfBackend } from '../model/backend.ts'
+import { backendHostOf } from '../model/backend.ts'
 import { rateCluster } from '../model/cluster-health.ts'
 import type {
-  ClusterOverviewResponse,
+  HistoryView,
+  OverviewView,
   RootCause,
-  ServiceDetailsResponse,
-  ServiceListResponse,
-  ServiceMapResponse,
+  ServiceMapView,
+  ServiceReport,
   ServiceRow,
-  TrafficHistoryResponse,
-  TrafficStatistics,
+  ServicesView,
+  TrafficStats,
 } from '../model/cluster-view.ts'
 import { formatEndpoint, formatVipOptions } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
-import { toAddressSortKey } from './health/assessment.ts'
-import { formatServiceId, TOTAL_TRAFFIC_SERVICE_ID } from './service-id.ts'
+import { toSortKey } from './health/assessment.ts'
+import { formatServiceId, TOTAL_ID } from './service-id.ts'
 import { resolveServiceName } from './service-names.ts'
-import { toCallersAndDependencies, toServiceMap } from './traffic/call-graph.ts'
+import { toServiceCalls, toServiceMap } from './traffic/call-graph.ts'
 import {
-  buildZeroedTrafficCounts,
-  estimateConnectTimeQuantile,
+  estimateQuantile,
   type TrafficCounts,
-  toApiTrafficStatistics,
+  toTrafficStats,
+  zeroCounts,
 } from './traffic/counts.ts'
-import { TRAFFIC_HISTORY_SAMPLE_COUNT, TRAFFIC_SAMPLE_INTERVAL_MS } from './traffic/history.ts'
+import { SAMPLE_COUNT, SAMPLE_INTERVAL_MS } from './traffic/history.ts'
 
 const MAX_UNHEALTHY = 50
 const MAX_NAMED = 20
@@ -39,9 +39,7 @@ const DEFAULT_MAP_EDGES = 50
  * Builds the overview for `navstar status --cluster`: the numbers of nodes, services and backends,
  * the unhealthy services, the likely causes of failures, and recent events.
  */
-export async function buildClusterOverview(
-  monitor: ClusterMonitor,
-): Promise<ClusterOverviewResponse> {
+export async function buildOverview(monitor: ClusterMonitor): Promise<OverviewView> {
   const { peers, inventory, l4lb } = monitor
   const { services, nodes, causes } = await monitor.assess()
   const unhealthy = services.filter(({ health }) => health !== 'healthy')
@@ -78,7 +76,7 @@ function truncateCause({ services, hosts, ...cause }: RootCause): RootCause {
 const SORT_KEYS = new Map<string, (counts: TrafficCounts) => number | undefined>([
   ['attempts', ({ requests }) => requests],
   ['failures', ({ failures }) => failures],
-  ['p99', (counts) => estimateConnectTimeQuantile(counts, 0.99)],
+  ['p99', (counts) => estimateQuantile(counts, 0.99)],
 ])
 
 /**
@@ -90,7 +88,7 @@ const SORT_KEYS = new Map<string, (counts: TrafficCounts) => number | undefined>
 export async function listServices(
   monitor: ClusterMonitor,
   query: URLSearchParams,
-): Promise<ServiceListResponse> {
+): Promise<ServicesView> {
   const sort = query.get('sort') ?? 'health'
   const offset = Number(query.get('offset') ?? 0)
   const limit = Number(query.get('limit') ?? Number.MAX_SAFE_INTEGER)
@@ -102,7 +100,7 @@ export async function listServices(
     const cause = `sort is one of ${sorts.join(', ')}; offset and limit are whole numbers`
     throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'list services', cause })
   }
-  const { totals, missing } = await monitor.queryTraffic('services', TOTAL_TRAFFIC_SERVICE_ID)
+  const { totals, missing } = await monitor.queryTraffic('services', TOTAL_ID)
   const rows = await searchServices(monitor, (query.get('q') ?? '').trim().toLowerCase())
   const measure = SORT_KEYS.get(sort)
   if (sort === 'name') rows.sort((left, right) => (left.id < right.id ? -1 : 1))
@@ -110,7 +108,7 @@ export async function listServices(
     const values = new Map([...totals].map(([id, counts]) => [id, measure(counts)]))
     rows.sort((left, right) => (values.get(right.id) ?? 0) - (values.get(left.id) ?? 0))
   }
-  const none = buildZeroedTrafficCounts(totals.get(TOTAL_TRAFFIC_SERVICE_ID))
+  const none = zeroCounts(totals.get(TOTAL_ID))
   const page = rows.slice(offset, offset + limit)
   const services = page.map((row) => ({
     ...row,
@@ -120,7 +118,7 @@ export async function listServices(
     total: rows.length,
     offset,
     services,
-    traffic: toApiTrafficStatistics(totals.get(TOTAL_TRAFFIC_SERVICE_ID)),
+    traffic: toTrafficStats(totals.get(TOTAL_ID)),
     missing,
   }
 }
@@ -130,10 +128,8 @@ export async function listServices(
  * it misses attempts to reach a service that has no usable backend. The rates of such a service are
  * reported as unknown instead of zero.
  */
-function serviceTraffic({ health }: ServiceRow, counts: TrafficCounts = {}): TrafficStatistics {
-  return toApiTrafficStatistics(
-    health === 'down' && !counts.failures ? { open: counts.open } : counts,
-  )
+function serviceTraffic({ health }: ServiceRow, counts: TrafficCounts = {}): TrafficStats {
+  return toTrafficStats(health === 'down' && !counts.failures ? { open: counts.open } : counts)
 }
 
 async function searchServices(monitor: ClusterMonitor, word: string): Promise<ServiceRow[]> {
@@ -142,7 +138,7 @@ async function searchServices(monitor: ClusterMonitor, word: string): Promise<Se
   if (!isAddress) return assessment.services.filter(({ id }) => id.includes(withoutZone(word)))
   const served = findIdsByAddress(monitor, word)
   const hasBackend = (id: string) =>
-    assessment.recordsOf(id).some((each) => hostAddressOfBackend(each) === word || isAt(each, word))
+    assessment.recordsOf(id).some((each) => backendHostOf(each) === word || isAt(each, word))
   return assessment.services.filter(
     ({ id }) => id.includes(word) || served.has(id) || hasBackend(id),
   )
@@ -187,7 +183,7 @@ export async function describeService(
   monitor: ClusterMonitor,
   name: string,
   zone: string,
-): Promise<ServiceDetailsResponse> {
+): Promise<ServiceReport> {
   const { inventory, l4lb } = monitor
   const { id } = await findService(monitor, name)
   const [{ totals, missing }, calls] = await Promise.all([
@@ -201,13 +197,11 @@ export async function describeService(
   )
   const backends = assessment.backendsOf(id).map((backend) => {
     const { address, host, zone, task, state, reason, sinceMs, drained } = backend
-    const traffic = toApiTrafficStatistics(
-      totals.get(address) ?? buildZeroedTrafficCounts(totals.get(TOTAL_TRAFFIC_SERVICE_ID)),
-    )
+    const traffic = toTrafficStats(totals.get(address) ?? zeroCounts(totals.get(TOTAL_ID)))
     return { address, host, zone, task, state, reason, sinceMs, drained, traffic }
   })
   const orderOf = (row: (typeof backends)[number]) =>
-    `${row.state === 'inactive' ? 0 : 1} ${toAddressSortKey(row.address)}`
+    `${row.state === 'inactive' ? 0 : 1} ${toSortKey(row.address)}`
   const clients = assessment.nodes.filter((node) => totals.has(node.id))
   const addresses = new Set(backends.flatMap(({ address, host }) => [address, host]))
   const service = await findService(monitor, id)
@@ -216,14 +210,14 @@ export async function describeService(
     name: vip?.kind === 'named' ? `${vip.name}.${zone}` : undefined,
     addresses: served.map(formatEndpoint).sort(),
     options: formatVipOptions(served[0]?.options),
-    traffic: serviceTraffic(service, totals.get(TOTAL_TRAFFIC_SERVICE_ID)),
+    traffic: serviceTraffic(service, totals.get(TOTAL_ID)),
     backends: backends.sort((left, right) => (orderOf(left) < orderOf(right) ? -1 : 1)),
     clients: clients.map(({ id, host, zone }) => ({
       host,
       zone,
-      traffic: toApiTrafficStatistics(totals.get(id)),
+      traffic: toTrafficStats(totals.get(id)),
     })),
-    ...toCallersAndDependencies(calls.totals, service, assessment.services),
+    ...toServiceCalls(calls.totals, service, assessment.services),
     causes: assessment.causes.filter(({ services }) => services.includes(id)).map(truncateCause),
     events: inventory.timeline.newest(({ service, backend, host = '' }) =>
       service === undefined ? addresses.has(backend ?? host) : service === id,
@@ -241,7 +235,7 @@ export async function describeService(
 export async function buildServiceMap(
   monitor: ClusterMonitor,
   query: URLSearchParams,
-): Promise<ServiceMapResponse> {
+): Promise<ServiceMapView> {
   const [name, limit] = [query.get('name'), Number(query.get('limit') ?? DEFAULT_MAP_EDGES)]
   if (!Number.isInteger(limit) || limit < 0) {
     const cause = 'limit is a whole number'
@@ -257,22 +251,16 @@ export async function buildServiceMap(
  *
  * @throws NavstarError `VIP_UNKNOWN`
  */
-export async function queryTrafficHistory(
-  monitor: ClusterMonitor,
-  name: string,
-): Promise<TrafficHistoryResponse> {
-  const id =
-    name === TOTAL_TRAFFIC_SERVICE_ID
-      ? TOTAL_TRAFFIC_SERVICE_ID
-      : (await findService(monitor, name)).id
+export async function queryHistory(monitor: ClusterMonitor, name: string): Promise<HistoryView> {
+  const id = name === TOTAL_ID ? TOTAL_ID : (await findService(monitor, name)).id
   const { totals, missing, atMs } = await monitor.queryTraffic('history', id)
-  const steps = Array.from({ length: TRAFFIC_HISTORY_SAMPLE_COUNT }, (_, at) =>
-    toApiTrafficStatistics(totals.get(String(TRAFFIC_HISTORY_SAMPLE_COUNT - 1 - at))),
+  const steps = Array.from({ length: SAMPLE_COUNT }, (_, at) =>
+    toTrafficStats(totals.get(String(SAMPLE_COUNT - 1 - at))),
   )
-  const series = (measure: keyof TrafficStatistics) => steps.map((step) => step[measure] ?? null)
+  const series = (measure: keyof TrafficStats) => steps.map((step) => step[measure] ?? null)
   return {
     endMs: atMs,
-    stepMs: TRAFFIC_SAMPLE_INTERVAL_MS,
+    stepMs: SAMPLE_INTERVAL_MS,
     missing,
     attemptsPerSecond: series('attemptsPerSecond'),
     failuresPerSecond: series('failuresPerSecond'),

@@ -9,29 +9,26 @@
  */
 
 import * as v from 'valibot'
-import { createParsedStringSchema } from '../base/schema.ts'
+import { parsedString } from '../base/schema.ts'
 import { type Cidr, formatCidr, parseCidr } from '../model/cidr.ts'
 import { familyOf, type Ipv4, type Ipv6, isIpv4 } from '../model/ip.ts'
 import {
-  type NetworkDefinition,
   type NetworkName,
-  type OverlayAddressRange,
+  type NetworkRange,
+  type NetworkSpec,
   parseNetworkName,
 } from '../model/network.ts'
 import type { ZooKeeperUrl } from '../zookeeper/url.ts'
-import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE } from './vxlan/devices.ts'
+import { ENCRYPTED_VXLAN, PLAIN_VXLAN } from './vxlan/devices.ts'
 
 /** The UDP ports on which a node receives tunnel packets. */
-export const VXLAN_PORTS: readonly number[] = [
-  PLAINTEXT_VXLAN_DEVICE.port,
-  ENCRYPTED_VXLAN_DEVICE.port,
-]
+export const VXLAN_PORTS: readonly number[] = [PLAIN_VXLAN.port, ENCRYPTED_VXLAN.port]
 
 /**
  * The location of the shared database (SQLite or ZooKeeper) in which nodes reserve subnets and VTEP
  * addresses.
  */
-export type SubnetDatabaseLocation =
+export type StoreLocation =
   /** An SQLite file shared by all daemons on one machine. */
   | { readonly kind: 'file'; readonly path: string }
   /** The embedded store, first held by the node with this IP address or DNS name. */
@@ -43,7 +40,7 @@ export type SubnetDatabaseLocation =
  * The IPv4 and IPv6 ranges from which nodes get their VTEP addresses. A node uses the same offset
  * in both ranges. The ranges must be configured identically on every node.
  */
-export interface VtepAddressRanges {
+export interface VtepRanges {
   /** The range of IPv4 VTEP addresses, e.g. `44.128.0.0/20`. */
   readonly vtepRange: Cidr
   /** The range of IPv6 VTEP addresses, e.g. `fd01:a::/64`. */
@@ -51,17 +48,17 @@ export interface VtepAddressRanges {
 }
 
 /** The daemon's configuration of overlay networking. */
-export interface OverlayOptions extends VtepAddressRanges {
+export interface OverlayOptions extends VtepRanges {
   /**
    * The database in which subnets are allocated. With `mesos`, the DC/OS overlay modules allocate
    * them and navstar only programs tunnels. If absent, overlay networks are disabled on this node.
    */
-  readonly store?: SubnetDatabaseLocation | { readonly kind: 'mesos' } | undefined
+  readonly store?: StoreLocation | { readonly kind: 'mesos' } | undefined
   /**
    * The overlay networks to create if they do not exist yet. If absent, a new cluster gets the
    * default networks of DC/OS.
    */
-  readonly networks?: readonly NetworkDefinition[]
+  readonly networks?: readonly NetworkSpec[]
   /**
    * The duration of a node's lease on its subnets and VTEP address. It must be the same on every
    * node.
@@ -99,7 +96,7 @@ export const OVERLAY_DEFAULTS: OverlayOptions = Object.freeze({
  * The address on the VXLAN device still has a /20 prefix. Any other configured range is returned
  * unchanged.
  */
-export function widenVtepRangeIfDefault({ vtepRange }: Pick<VtepAddressRanges, 'vtepRange'>): Cidr {
+export function widenVtepRange({ vtepRange }: Pick<VtepRanges, 'vtepRange'>): Cidr {
   const isDefault = formatCidr(vtepRange) === formatCidr(OVERLAY_DEFAULTS.vtepRange)
   return isDefault ? { base: vtepRange.base, prefixLength: 18 } : vtepRange
 }
@@ -108,7 +105,7 @@ export function widenVtepRangeIfDefault({ vtepRange }: Pick<VtepAddressRanges, '
  * The JSON form of an overlay network's definition. It is used in the configuration file, the API
  * and the cluster's shared database.
  */
-export interface NetworkDefinitionJson {
+export interface NetworkJson {
   readonly name: string
   /**
    * The network's address ranges, at most one per IP family. For example, `9.0.0.0/8/24` means that
@@ -124,8 +121,8 @@ export interface NetworkDefinitionJson {
 }
 
 /** The result of parsing a network definition: the definition, or a list of all its errors. */
-export type NetworkDefinitionParseResult =
-  | { readonly kind: 'definition'; readonly definition: NetworkDefinition }
+export type ParsedNetwork =
+  | { readonly kind: 'definition'; readonly definition: NetworkSpec }
   | { readonly kind: 'problems'; readonly problems: readonly string[] }
 
 const FIELDS = ['name', 'subnets', 'mtu', 'isolated', 'allow', 'encrypted', 'fastPath']
@@ -141,7 +138,7 @@ const MAX_MTU = 65_535
 const MAX_SUBNET_PREFIX_LENGTH = { 4: 30, 6: 126 } as const
 
 // Each field is parsed separately, so that one invalid field does not hide the errors of the rest.
-const nameSchema = createParsedStringSchema(parseNetworkName)
+const nameSchema = parsedString(parseNetworkName)
 const mtuSchema = v.optional(
   v.pipe(v.number(), v.integer(), v.minValue(MIN_MTU), v.maxValue(MAX_MTU)),
 )
@@ -152,9 +149,9 @@ const flagSchema = v.optional(v.boolean())
  *
  * @throws Error that lists the errors of all definitions
  */
-export function parseNetworkDefinitions(json: unknown): readonly NetworkDefinition[] {
+export function parseNetworks(json: unknown): readonly NetworkSpec[] {
   if (!Array.isArray(json)) throw new Error('expected a list of networks')
-  const results = json.map((each) => parseNetworkDefinition(each))
+  const results = json.map((each) => parseNetwork(each))
   const problems = results.flatMap((each, index) => {
     if (each.kind === 'definition') return []
     return each.problems.map((problem) => `network ${index + 1}: ${problem}`)
@@ -164,10 +161,7 @@ export function parseNetworkDefinitions(json: unknown): readonly NetworkDefiniti
 }
 
 /** Parses one network definition. With `isStrict`, unknown fields are errors. */
-export function parseNetworkDefinition(
-  json: unknown,
-  isStrict = true,
-): NetworkDefinitionParseResult {
+export function parseNetwork(json: unknown, isStrict = true): ParsedNetwork {
   if (typeof json !== 'object' || json === null || Array.isArray(json))
     return { kind: 'problems', problems: ['expected an object with name and subnets'] }
   const problems: string[] = []
@@ -186,7 +180,7 @@ export function parseNetworkDefinition(
   parseFlag('fastPath', fields['fastPath'], problems)
   if (name !== undefined && allows.includes(name)) problems.push('allow: names the network itself')
   if (name === undefined || problems.length > 0) return { kind: 'problems', problems }
-  const definition: NetworkDefinition = {
+  const definition: NetworkSpec = {
     name,
     ranges,
     ...(mtu !== undefined && { mtu }),
@@ -198,8 +192,8 @@ export function parseNetworkDefinition(
   return { kind: 'definition', definition }
 }
 
-/** Converts a definition to the JSON that {@link parseNetworkDefinition} accepts. */
-export function toNetworkDefinitionJson(definition: NetworkDefinition): NetworkDefinitionJson {
+/** Converts a definition to the JSON that {@link parseNetwork} accepts. */
+export function toNetworkJson(definition: NetworkSpec): NetworkJson {
   const { name, ranges, mtu, isIsolated, allows, isEncrypted, avoidsFastPath } = definition
   return {
     name,
@@ -213,11 +207,11 @@ export function toNetworkDefinitionJson(definition: NetworkDefinition): NetworkD
 }
 
 /** Formats a range with the prefix length of its per-node subnets, e.g. `9.0.0.0/8/24`. */
-export function formatNetworkRange({ cidr, blockLength }: OverlayAddressRange): string {
+export function formatNetworkRange({ cidr, blockLength }: NetworkRange): string {
   return `${formatCidr(cidr)}/${blockLength}`
 }
 
-function parseRanges(value: unknown, problems: string[]): readonly OverlayAddressRange[] {
+function parseRanges(value: unknown, problems: string[]): readonly NetworkRange[] {
   const texts: readonly unknown[] = Array.isArray(value) ? value : []
   if (texts.length === 0) problems.push('subnets: expected a list such as ["9.0.0.0/8/24"]')
   const ranges = texts.flatMap((text) => {
@@ -234,7 +228,7 @@ function parseRanges(value: unknown, problems: string[]): readonly OverlayAddres
 /**
  * Parses a network range such as `9.0.0.0/8/24`. Returns an error message if the text is invalid.
  */
-function parseRange(text: string): OverlayAddressRange | string {
+function parseRange(text: string): NetworkRange | string {
   const [, prefix = '', length] = /^(.+)\/(\d{1,3})$/.exec(text) ?? []
   const cidr = parseCidr(prefix)
   const blockLength = Number(length)

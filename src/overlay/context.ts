@@ -11,14 +11,14 @@ import { overlayMetrics } from './metrics.ts'
 import type { OverlayPeer } from './peers/peer.ts'
 
 /** The daemon's shared services, such as its clock and logger, without access to state files. */
-export type DaemonContextWithoutPersistence = Omit<DaemonContext, 'state' | 'stateDirectory'>
+export type OverlayContext = Omit<DaemonContext, 'state' | 'stateDirectory'>
 
 /**
  * The networks, subnets, VTEPs and peers from which this node's VXLAN, nftables and IPsec
  * configuration is computed. The tables load gradually at start-up, and nothing is deleted from the
  * kernel until they have loaded.
  */
-export interface OverlayNetworkAndPeerTables {
+export interface OverlayTables {
   /** Returns the MTU that DC/OS prescribes for the VXLAN device, if it does. */
   readonly maxTunnelMtu?: () => number | undefined
   readonly networks: Table<NetworkName, Network>
@@ -63,14 +63,14 @@ export function onNodeIpChange(
 }
 
 /** Identifies the host's current boot, to detect state that was saved before a reboot. */
-export interface HostBootIdAndUptime {
+export interface BootClock {
   /** The kernel's boot id, e.g. `1bc56cb8-7d6d-4a2e-9974-09f3610e581c`. */
   readonly id: string
   /** Returns the time since boot, including suspend. All processes see the same value. */
   uptimeMs(): number
 }
 
-export function readHostBootIdAndUptime(): HostBootIdAndUptime {
+export function readBootClock(): BootClock {
   return { id: readBootId(), uptimeMs: () => uptime() * 1000 }
 }
 
@@ -78,7 +78,7 @@ export function readHostBootIdAndUptime(): HostBootIdAndUptime {
  * Summarizes how often this daemon has restored lost overlay data since it started, for example
  * network definitions that were missing from the cluster's database.
  */
-export interface OverlayRepairSummary {
+export interface RepairSummary {
   readonly count: number
   /** The time of the last repair, in ISO 8601 format. */
   readonly lastAt: string
@@ -93,8 +93,8 @@ export interface OverlayRepairSummary {
  * Logs and counts the occasions on which the daemon restored lost overlay data, either in the
  * cluster's database or in a local file. `navstar status` shows the result.
  */
-export class OverlayStorageRepairLog {
-  summary: OverlayRepairSummary | undefined
+export class RepairLog {
+  summary: RepairSummary | undefined
   readonly #ctx: Pick<DaemonContext, 'clock' | 'log' | 'registry'>
 
   constructor(ctx: Pick<DaemonContext, 'clock' | 'log' | 'registry'>) {
@@ -111,7 +111,7 @@ export class OverlayStorageRepairLog {
 }
 
 /** Delays the deletion of objects until they have been unused for `durationMs` without a break. */
-export class DeletionGracePeriodTracker<Name extends string> {
+export class GracePeriod<Name extends string> {
   readonly #durationMs: number
   readonly #unusedSinceMs = new Map<Name, number>()
 

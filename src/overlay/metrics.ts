@@ -5,7 +5,7 @@
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client'
 import type { ReconcileMetrics } from '../base/reconciler.ts'
 import type { NetworkName } from '../model/network.ts'
-import type { SubnetAddressUsage } from './subnets/demand.ts'
+import type { SubnetUsage } from './subnets/demand.ts'
 
 /**
  * The callbacks that supply gauge values when Prometheus scrapes. Each overlay subsystem sets the
@@ -20,7 +20,7 @@ interface GaugeSources {
   fastPathContainers: () => number
   fastPathPackets: () => Promise<readonly (readonly [path: string, count: number])[]>
   /** Returns the network name and address counts of each of this node's subnets. */
-  subnets: () => Iterable<readonly [NetworkName, SubnetAddressUsage]>
+  subnets: () => Iterable<readonly [NetworkName, SubnetUsage]>
 }
 
 export interface OverlayMetrics {

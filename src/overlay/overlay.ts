@@ -12,35 +12,26 @@
 import type { DaemonContext } from '../base/context.ts'
 import { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
-import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
+import { type NetNamespace, openNamespace } from '../kernel/namespace.ts'
 import {
-  findOwnedNftTable,
   findOwnedRoutes,
-  isSubsystemSupported,
-  type OwnedKernelObjectIterable,
-  toRemovableKernelObject,
+  findOwnedTable,
+  hasSubsystem,
+  type OwnedObjects,
+  toOwnedObject,
 } from '../kernel/owned.ts'
-import type { Cidr, UnavailableIpRange } from '../model/cidr.ts'
+import type { Cidr, ReservedRange } from '../model/cidr.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
-import {
-  NAVSTAR_INTERFACE_ALIAS,
-  type NodeOverlayAllocation,
-  type SubnetKey,
-  subnetKeyOf,
-} from '../model/network.ts'
-import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
+import { LINK_ALIAS, type NodeAllocation, type SubnetKey, subnetKeyOf } from '../model/network.ts'
+import { RECORD_KINDS } from '../model/record.ts'
 import {
   type OverlayOptions,
-  type SubnetDatabaseLocation,
-  type VtepAddressRanges,
-  widenVtepRangeIfDefault,
+  type StoreLocation,
+  type VtepRanges,
+  widenVtepRange,
 } from './config.ts'
-import {
-  type OverlayNetworkAndPeerTables,
-  OverlayStorageRepairLog,
-  readHostBootIdAndUptime,
-} from './context.ts'
+import { type OverlayTables, RepairLog, readBootClock } from './context.ts'
 import {
   type FastPath,
   type FastPathOptions,
@@ -49,43 +40,43 @@ import {
   removeFastPath,
   startFastPath,
 } from './fast-path/fast-path.ts'
-import { Ipam, type IpamDependencies } from './ipam/ipam.ts'
-import { InstalledXfrmStateCache } from './ipsec/desired-state.ts'
-import { type IpsecPeerAndKeyTables, startIpsec } from './ipsec/ipsec.ts'
-import { OverlayNetworkRegistry } from './networks/networks.ts'
+import { Ipam, type IpamSources } from './ipam/ipam.ts'
+import { SaCache } from './ipsec/desired-state.ts'
+import { type IpsecTables, startIpsec } from './ipsec/ipsec.ts'
+import { NetworkRegistry } from './networks/networks.ts'
 import { listHostSubnets } from './networks/registry.ts'
 import type { ServerAddresses } from './peers/conflicts.ts'
-import { arbitrateConflictsByStore } from './peers/ownership.ts'
-import { describeAddressOwner, describeContainersUsingNetwork } from './peers/peer.ts'
+import { arbitrateByStore } from './peers/ownership.ts'
+import { describeAddressOwner, describeUsage } from './peers/peer.ts'
 import {
-  startAdvertisingNonNavstarVteps,
+  advertiseAgentVteps,
+  exchangeVteps,
   startPeerTracker,
-  startVtepAdvertisementExchange,
-  type VtepGossipComponent,
+  type VtepGossip,
 } from './peers/peers.ts'
-import { FORWARDING_NFT_TABLE_NAME } from './policy/forwarding.ts'
-import { type OverlayPolicyEnforcer, startOverlayPolicyEnforcer } from './policy/policy.ts'
+import { FORWARDING_TABLE } from './policy/forwarding.ts'
+import { enforcePolicy, type PolicyEnforcer } from './policy/policy.ts'
 import { type PortSecurity, startPortSecurity } from './policy/port-security.ts'
-import { PORT_SECURITY_NFT_TABLE } from './policy/port-security-rules.ts'
-import { POLICY_NFT_TABLE_NAME } from './policy/ruleset.ts'
+import { PORT_SECURITY_TABLE } from './policy/port-security-rules.ts'
+import { POLICY_TABLE } from './policy/ruleset.ts'
 import { observeOverlay } from './recovery.ts'
 import { ClusterStore, type StoreGossip } from './store/cluster-store.ts'
 import { findFileExposure } from './store/sqlite.ts'
 import { ZooKeeperStore } from './store/zookeeper.ts'
 import { SubnetAllocator } from './subnets/allocator.ts'
-import type { SubnetAddressUsage } from './subnets/demand.ts'
-import { TOP_LEVEL_STORE_PATHS } from './subnets/schema.ts'
-import { ENCRYPTED_VXLAN_DEVICE, OVERLAY_ROUTE_PROTOCOL_ID } from './vxlan/devices.ts'
+import type { SubnetUsage } from './subnets/demand.ts'
+import { ROOT_PATHS } from './subnets/schema.ts'
+import { ENCRYPTED_VXLAN, OVERLAY_PROTOCOL } from './vxlan/devices.ts'
 import { startVxlan, type VxlanTunnels } from './vxlan/vxlan.ts'
 
-export type { HostConstraints, OverlayRepairSummary } from './context.ts'
+export type { HostConstraints, RepairSummary } from './context.ts'
 export type { FastPathStatus } from './fast-path/fast-path.ts'
-export type { PacketExplanation, PacketToExplain } from './policy/explain.ts'
-export type { StoreMoveResult, StoreStatus } from './store/cluster-store.ts'
+export type { PacketQuery, PacketVerdict } from './policy/explain.ts'
+export type { MoveResult, StoreStatus } from './store/cluster-store.ts'
 export { findFastPathObstacle, findFastPathPins, removeFastPath }
 
-interface NodeDependencies extends Pick<OverlayNetworkAndPeerTables, 'nodeIp' | 'host'> {
-  readonly gossip: IpsecPeerAndKeyTables &
+interface NodeDependencies extends Pick<OverlayTables, 'nodeIp' | 'host'> {
+  readonly gossip: IpsecTables &
     StoreGossip & {
       /**
        * True while gossip checks whether another host, such as a cloned VM, is running with the same
@@ -108,9 +99,7 @@ interface NodeDependencies extends Pick<OverlayNetworkAndPeerTables, 'nodeIp' | 
   readonly servers?: ServerAddresses
 }
 
-interface OverlayDependencies
-  extends NodeDependencies,
-    Pick<IpamDependencies, 'portMappingRefusalOf'> {
+interface OverlayDependencies extends NodeDependencies, Pick<IpamSources, 'portMappingRefusalOf'> {
   /** Address ranges reserved for VIPs, e.g. 11.0.0.0/8. */
   readonly vipRanges: readonly Cidr[]
   /**
@@ -126,21 +115,21 @@ interface OverlayDependencies
 
 /**
  * The components of overlay networking on this node: network definitions, subnet allocation, IPAM,
- * peers, tunnels and nftables rules. If DC/OS allocates the subnets, {@link DcosManagedOverlay} is
+ * peers, tunnels and nftables rules. If DC/OS allocates the subnets, {@link DcosOverlay} is
  * used instead.
  */
 export interface Overlay {
-  readonly networks: Pick<OverlayNetworkRegistry, 'table' | 'add' | 'set' | 'remove'>
+  readonly networks: Pick<NetworkRegistry, 'table' | 'add' | 'set' | 'remove'>
   readonly store: Pick<ClusterStore, 'location' | 'status' | 'move'>
   readonly allocation: SubnetAllocator
   /** Assigns container addresses. The CNI and Docker IPAM servers call it. */
   readonly addresses: Ipam
-  readonly peers: VtepGossipComponent
+  readonly peers: VtepGossip
   readonly tunnel: VxlanTunnels
-  readonly policy: OverlayPolicyEnforcer
+  readonly policy: PolicyEnforcer
   readonly fastPath: FastPath
   readonly records: readonly RecordSource[]
-  readonly repairs: OverlayStorageRepairLog
+  readonly repairs: RepairLog
 }
 
 /**
@@ -152,7 +141,7 @@ export interface Overlay {
  */
 export async function startOverlay(
   ctx: DaemonContext,
-  options: OverlayOptions & { readonly store: SubnetDatabaseLocation },
+  options: OverlayOptions & { readonly store: StoreLocation },
   {
     gossip,
     nodeIp,
@@ -174,16 +163,16 @@ export async function startOverlay(
     isStoreEmbedded() || (gossip.clusterId !== undefined && gossip.endpoint() === undefined)
   if (store.location.kind === 'zookeeper' && store.location.digest === undefined)
     ctx.log.warn('the overlay store is unprotected', { cause: NO_CREDENTIALS })
-  const boot = readHostBootIdAndUptime()
-  const vtepRanges = [widenVtepRangeIfDefault(options), options.vtepRange6]
+  const boot = readBootClock()
+  const vtepRanges = [widenVtepRange(options), options.vtepRange6]
   const host = ctx.scope.own(await openNamespace())
   const kernel = await observeOverlay(host)
-  const repairs = new OverlayStorageRepairLog(ctx)
+  const repairs = new RepairLog(ctx)
   const tracker = startPeerTracker(ctx, gossip, { nodeIp, inheritedMac: kernel.vtep?.mac })
-  await arbitrateConflictsByStore(ctx, options, { store, tracker })
+  await arbitrateByStore(ctx, options, { store, tracker })
   const peersLoaded = waitForPeers(ctx, tracker.peers)
   const currentPeers = () => tracker.peers.snapshot.rows.values()
-  const registry = await OverlayNetworkRegistry.start(ctx, options.networks, {
+  const registry = await NetworkRegistry.start(ctx, options.networks, {
     store,
     isStoreEmbedded,
     mayBridgeOutage,
@@ -202,11 +191,7 @@ export async function startOverlay(
       ...listHostSubnets(),
     ],
     describeUsers: (network) =>
-      describeContainersUsingNetwork(
-        network,
-        ipam.attachmentsOf(network.name).length,
-        currentPeers(),
-      ),
+      describeUsage(network, ipam.attachmentsOf(network.name).length, currentPeers()),
     peerSubnets: () => [...currentPeers()].flatMap(({ leases }) => leases),
     peersLoaded,
     bridgesInUse: kernel.bridges
@@ -217,7 +202,7 @@ export async function startOverlay(
   const networks = registry.table
   tracker.checkAgainst(networks, { vtepRanges })
   if (servers) tracker.protectServers(servers)
-  const usage = new Table<SubnetKey, SubnetAddressUsage>()
+  const usage = new Table<SubnetKey, SubnetUsage>()
   const allocator = new SubnetAllocator(ctx, options, {
     gossip,
     store,
@@ -251,7 +236,7 @@ export async function startOverlay(
     },
   })
   const portSecurity: PortSecurity = await startPortSecurity(ctx, ipam.attachments)
-  const peers: VtepGossipComponent = startVtepAdvertisementExchange(ctx, {
+  const peers: VtepGossip = exchangeVteps(ctx, {
     gossip,
     nodeIp,
     ownSubnets,
@@ -262,7 +247,7 @@ export async function startOverlay(
   const { xfrm } = host
   const ipsec = startIpsec(ctx, { xfrm, gossip, nodeIp, networks, vteps, peers: peers.peers })
   const fastPathOptions = { ...bpf, mode: options.fastPath }
-  const policy: OverlayPolicyEnforcer = await startOverlayPolicyEnforcer(ctx, {
+  const policy: PolicyEnforcer = await enforcePolicy(ctx, {
     networks,
     ownSubnets,
     peers: peers.peers,
@@ -300,9 +285,9 @@ export async function startOverlay(
     fastPath,
     repairs,
     records: [
-      { kinds: [GOSSIP_RECORD_KINDS.vtep], records: peers.records },
-      { kinds: [GOSSIP_RECORD_KINDS.store], records: store.records },
-      { kinds: [GOSSIP_RECORD_KINDS.encryption], records: ipsec.records },
+      { kinds: [RECORD_KINDS.vtep], records: peers.records },
+      { kinds: [RECORD_KINDS.store], records: store.records },
+      { kinds: [RECORD_KINDS.encryption], records: ipsec.records },
     ],
   }
 }
@@ -316,7 +301,7 @@ const PEER_WAIT_MS = 5000
 
 function waitForPeers(
   { clock, scope }: DaemonContext,
-  peers: OverlayNetworkAndPeerTables['peers'],
+  peers: OverlayTables['peers'],
 ): Promise<void> {
   const { promise, resolve } = Promise.withResolvers<void>()
   if (peers.snapshot.isComplete) resolve()
@@ -330,12 +315,12 @@ interface DcosOverlayDependencies extends NodeDependencies {
    * This node's VTEP and subnets, as reported by the DC/OS overlay module in the local Mesos agent.
    * The table's key is the node's IP address.
    */
-  readonly localAgent: Table<Ip, NodeOverlayAllocation>
+  readonly localAgent: Table<Ip, NodeAllocation>
   /**
    * The VTEPs and subnets of all Mesos agents, as reported by the leading Mesos master. Undefined
    * if this node does not query the master.
    */
-  readonly allAgents: Table<Ip, NodeOverlayAllocation> | undefined
+  readonly allAgents: Table<Ip, NodeAllocation> | undefined
   /** True while dcos-net programs the tunnels. This node then only exchanges VTEPs by gossip. */
   readonly isStandby?: boolean
 }
@@ -344,7 +329,7 @@ interface DcosOverlayDependencies extends NodeDependencies {
  * The overlay's state (networks, subnets, VTEPs and peers) when the DC/OS Mesos modules allocate
  * the addresses.
  */
-export interface DcosManagedOverlay extends Omit<OverlayNetworkAndPeerTables, 'nodeIp'> {
+export interface DcosOverlay extends Omit<OverlayTables, 'nodeIp'> {
   /** Undefined while dcos-net programs the tunnels. */
   readonly tunnel: VxlanTunnels | undefined
   readonly records: readonly RecordSource[]
@@ -359,7 +344,7 @@ export interface DcosManagedOverlay extends Omit<OverlayNetworkAndPeerTables, 'n
  */
 export async function startDcosOverlay(
   ctx: DaemonContext,
-  ranges: VtepAddressRanges,
+  ranges: VtepRanges,
   {
     gossip,
     nodeIp,
@@ -370,10 +355,10 @@ export async function startDcosOverlay(
     allAgents,
     isStandby,
   }: DcosOverlayDependencies,
-): Promise<DcosManagedOverlay> {
-  const networks: OverlayNetworkAndPeerTables['networks'] = new Table()
-  const ownSubnets: OverlayNetworkAndPeerTables['ownSubnets'] = new Table()
-  const vteps: OverlayNetworkAndPeerTables['vteps'] = new Table()
+): Promise<DcosOverlay> {
+  const networks: OverlayTables['networks'] = new Table()
+  const ownSubnets: OverlayTables['ownSubnets'] = new Table()
+  const vteps: OverlayTables['vteps'] = new Table()
   const copyAllocation = (): void => {
     if (!localAgent.snapshot.isComplete) return
     const [node] = localAgent.snapshot.rows.values()
@@ -389,14 +374,14 @@ export async function startDcosOverlay(
     hasIndependentFamilies: true,
   })
   if (servers) tracker.protectServers(servers)
-  const navstarPeers = startVtepAdvertisementExchange(ctx, {
+  const navstarPeers = exchangeVteps(ctx, {
     gossip,
     nodeIp,
     ownSubnets,
     vteps,
     tracker,
   })
-  const agents = startAdvertisingNonNavstarVteps(ctx, {
+  const agents = advertiseAgentVteps(ctx, {
     gossip,
     nodeIp,
     peers: navstarPeers.peers,
@@ -406,7 +391,7 @@ export async function startDcosOverlay(
   const { peers } = agents
   // Pass an empty table of local subnets, so that navstar creates no bridges. The DC/OS overlay
   // modules manage them.
-  const noSubnets: OverlayNetworkAndPeerTables['ownSubnets'] = new Table()
+  const noSubnets: OverlayTables['ownSubnets'] = new Table()
   noSubnets.replace(new Map())
   const maxTunnelMtu = () => [...networks.snapshot.rows.values()][0]?.mtu
   const tables = { networks, ownSubnets: noSubnets, vteps, peers, nodeIp, host, maxTunnelMtu }
@@ -419,8 +404,8 @@ export async function startDcosOverlay(
     peers,
     tunnel,
     records: [
-      { kinds: [GOSSIP_RECORD_KINDS.vtep], records: navstarPeers.records },
-      { kinds: [GOSSIP_RECORD_KINDS.agentVtep], records: agents.records },
+      { kinds: [RECORD_KINDS.vtep], records: navstarPeers.records },
+      { kinds: [RECORD_KINDS.agentVtep], records: agents.records },
     ],
   }
 }
@@ -433,14 +418,14 @@ export async function startDcosOverlay(
  */
 export async function findStoreExposure(
   ctx: Pick<DaemonContext, 'clock' | 'random'>,
-  location: SubnetDatabaseLocation,
+  location: StoreLocation,
 ): Promise<string | undefined> {
   if (location.kind === 'node') return undefined
   if (location.kind === 'file') return findFileExposure(location.path)
   if (location.digest === undefined) return NO_CREDENTIALS
   const store = new ZooKeeperStore({ url: location, clock: ctx.clock, random: ctx.random })
   try {
-    const open = await store.findWorldWritable(TOP_LEVEL_STORE_PATHS)
+    const open = await store.findWorldWritable(ROOT_PATHS)
     return open.length === 0 ? undefined : `anyone can write to ${open.join(', ')}`
   } finally {
     store.close()
@@ -449,7 +434,7 @@ export async function findStoreExposure(
 
 const NO_CREDENTIALS = 'its URL has no credentials, so anyone who reaches ZooKeeper can write to it'
 
-function labelRanges(name: string, ranges: readonly Cidr[]): UnavailableIpRange[] {
+function labelRanges(name: string, ranges: readonly Cidr[]): ReservedRange[] {
   return ranges.map((cidr) => ({ name, cidr }))
 }
 
@@ -464,29 +449,27 @@ const CONTAINER_LINK = /^nv[0-9a-f]{13}$/
  * Finds all kernel objects of the overlay, for `navstar host reset`. Links are removed first, so that
  * containers cannot send packets once routes, isolation and encryption are gone.
  */
-export function findOverlayKernelObjects(
-  host: NetworkNamespaceHandle,
-): OwnedKernelObjectIterable[] {
+export function findOverlayObjects(host: NetNamespace): OwnedObjects[] {
   return [
     findLinks(host),
-    findOwnedRoutes(host, OVERLAY_ROUTE_PROTOCOL_ID),
+    findOwnedRoutes(host, OVERLAY_PROTOCOL),
     findIpsecObjects(host),
-    findOwnedNftTable(host, POLICY_NFT_TABLE_NAME),
-    findOwnedNftTable(host, FORWARDING_NFT_TABLE_NAME),
-    findOwnedNftTable(host, PORT_SECURITY_NFT_TABLE.name),
+    findOwnedTable(host, POLICY_TABLE),
+    findOwnedTable(host, FORWARDING_TABLE),
+    findOwnedTable(host, PORT_SECURITY_TABLE.name),
   ]
 }
 
-async function* findLinks(host: NetworkNamespaceHandle): OwnedKernelObjectIterable {
+async function* findLinks(host: NetNamespace): OwnedObjects {
   for (const { name, index, kind, alias } of await host.routes.links()) {
-    if (alias === NAVSTAR_INTERFACE_ALIAS || (kind === 'veth' && CONTAINER_LINK.test(name)))
-      yield toRemovableKernelObject(host, `link ${name}`, [{ kind: 'deleteLink', index }])
+    if (alias === LINK_ALIAS || (kind === 'veth' && CONTAINER_LINK.test(name)))
+      yield toOwnedObject(host, `link ${name}`, [{ kind: 'deleteLink', index }])
   }
 }
 
-async function* findIpsecObjects({ xfrm }: NetworkNamespaceHandle): OwnedKernelObjectIterable {
-  const found = new InstalledXfrmStateCache(xfrm, ENCRYPTED_VXLAN_DEVICE.port)
-  if (!(await isSubsystemSupported(found.observe()))) return
+async function* findIpsecObjects({ xfrm }: NetNamespace): OwnedObjects {
+  const found = new SaCache(xfrm, ENCRYPTED_VXLAN.port)
+  if (!(await hasSubsystem(found.observe()))) return
   const [states, policies] = [[...found.states.values()], [...found.policies.values()]]
   if (states.length + policies.length === 0) return
   yield {

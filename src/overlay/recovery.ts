@@ -7,16 +7,16 @@
  */
 import { statSync } from 'node:fs'
 import { readdir, readFile } from 'node:fs/promises'
-import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
+import { type NetNamespace, openNamespace } from '../kernel/namespace.ts'
 import type { Link } from '../kernel/routes.ts'
-import type { ContainerInterfaceAddress, PortMapping } from '../model/attachment.ts'
+import type { AttachedAddress, PortMapping } from '../model/attachment.ts'
 import { addressBitsOf, type Cidr, cidrContains } from '../model/cidr.ts'
 import { familyOf, type Ip, ipFromBigint, ipToBigint, isIpv4, readIp } from '../model/ip.ts'
 import type { Mac } from '../model/mac.ts'
-import { NAVSTAR_INTERFACE_ALIAS, type NetworkName, parseNetworkName } from '../model/network.ts'
+import { LINK_ALIAS, type NetworkName, parseNetworkName } from '../model/network.ts'
 import { protocolFromNumber, toPort } from '../model/port.ts'
-import { POLICY_NFT_TABLE_NAME } from './policy/ruleset.ts'
-import { PLAINTEXT_VXLAN_DEVICE } from './vxlan/devices.ts'
+import { POLICY_TABLE } from './policy/ruleset.ts'
+import { PLAIN_VXLAN } from './vxlan/devices.ts'
 
 /** The bridge of an overlay network, as found in the kernel. */
 interface ObservedBridge {
@@ -28,30 +28,30 @@ interface ObservedBridge {
 }
 
 /** A container interface that has addresses from the subnets of an overlay bridge. */
-export interface DiscoveredContainerInterface {
+export interface FoundAttachment {
   readonly network: NetworkName
   readonly mac: Mac
-  readonly attached: readonly ContainerInterfaceAddress[]
+  readonly attached: readonly AttachedAddress[]
   readonly portMappings: readonly PortMapping[]
 }
 
 /** The overlay state of this host, as found in the kernel. */
-export interface OverlayStateInKernel {
+export interface KernelOverlay {
   /**
    * The VTEP address and MAC of this host's VXLAN device. Absent if there is no such device, or if
    * the device was created for a different underlay IP address than the host has now.
    */
   readonly vtep?: { readonly address: Ip; readonly mac: Mac }
   readonly bridges: readonly ObservedBridge[]
-  readonly containers: readonly DiscoveredContainerInterface[]
+  readonly containers: readonly FoundAttachment[]
 }
 
 /** Reads the overlay state of the host's network namespace. @throws `KERNEL_READ_FAILED` */
-export async function observeOverlay(host: NetworkNamespaceHandle): Promise<OverlayStateInKernel> {
+export async function observeOverlay(host: NetNamespace): Promise<KernelOverlay> {
   const [links, addresses] = await Promise.all([host.routes.links(), host.routes.addresses()])
   const addressesOf = ({ index }: Link) =>
     addresses.filter(({ linkIndex, scope }) => linkIndex === index && scope === 0)
-  const own = links.filter(({ alias }) => alias === NAVSTAR_INTERFACE_ALIAS)
+  const own = links.filter(({ alias }) => alias === LINK_ALIAS)
   const bridges = own.flatMap((link): ObservedBridge[] => {
     const network = parseNetworkName(link.name.slice('m-'.length))
     if (link.kind !== 'bridge' || network === undefined) return []
@@ -63,7 +63,7 @@ export async function observeOverlay(host: NetworkNamespaceHandle): Promise<Over
   // Ignore the VXLAN device's VTEP if the device's source address does not belong to this host.
   // That happens after a running VM is cloned: the clone inherits the device, but gets a different
   // IP address.
-  const device = own.find(({ name }) => name === PLAINTEXT_VXLAN_DEVICE.name)
+  const device = own.find(({ name }) => name === PLAIN_VXLAN.name)
   const local = device?.vxlan?.local
   const isOwn = local === undefined || addresses.some(({ address }) => address === local)
   const address = device && addressesOf(device).find((each) => isIpv4(each.address))?.address
@@ -79,11 +79,11 @@ function toSubnet({ address, prefixLength }: { address: Ip; prefixLength: number
 
 /** Searches all network namespaces for veth interfaces with addresses from the bridges' subnets. */
 async function findContainers(
-  host: NetworkNamespaceHandle,
+  host: NetNamespace,
   bridges: readonly ObservedBridge[],
-): Promise<DiscoveredContainerInterface[]> {
+): Promise<FoundAttachment[]> {
   const mappings = [...(await readPortMappings(host, 4)), ...(await readPortMappings(host, 16))]
-  const containers: DiscoveredContainerInterface[] = []
+  const containers: FoundAttachment[] = []
   for (const path of await listOtherNamespaces()) {
     for (const { mac, addresses } of await readVethInterfaces(path)) {
       for (const { network, subnets } of bridges) {
@@ -109,7 +109,7 @@ async function findContainers(
  */
 export function restoreWildcardMappings(
   mappings: readonly PortMapping[],
-  attached: readonly ContainerInterfaceAddress[],
+  attached: readonly AttachedAddress[],
 ): readonly PortMapping[] {
   const gateways = attached.map(({ gateway }) => gateway)
   const required = gateways.some(isIpv4) ? [...gateways, '127.0.0.1'] : gateways
@@ -125,7 +125,7 @@ export function restoreWildcardMappings(
   })
 }
 
-function describeAddress(address: Ip, subnets: readonly Cidr[]): ContainerInterfaceAddress[] {
+function describeAddress(address: Ip, subnets: readonly Cidr[]): AttachedAddress[] {
   const subnet = subnets.find((each) => cidrContains(each, address))
   if (subnet === undefined) return []
   const gateway = ipFromBigint(ipToBigint(subnet.base) + 1n, familyOf(address))
@@ -156,7 +156,7 @@ async function listOtherNamespaces(): Promise<string[]> {
  * more ports than known containers.
  */
 async function readVethInterfaces(path: string): Promise<{ mac: Mac; addresses: Ip[] }[]> {
-  let namespace: NetworkNamespaceHandle | undefined
+  let namespace: NetNamespace | undefined
   try {
     namespace = await openNamespace(path)
     const links = await namespace.routes.links()
@@ -177,10 +177,10 @@ async function readVethInterfaces(path: string): Promise<{ mac: Mac; addresses: 
  * protocol and port, and a value of container address and port. Each field is padded to 4 bytes.
  */
 async function readPortMappings(
-  { nftables }: NetworkNamespaceHandle,
+  { nftables }: NetNamespace,
   addressBytes: 4 | 16,
 ): Promise<{ target: Ip; mapping: PortMapping }[]> {
-  const table = POLICY_NFT_TABLE_NAME
+  const table = POLICY_TABLE
   if ((await nftables.table(table)) === undefined) return []
   const [keyLength, valueLength] = [addressBytes + 8, addressBytes + 4]
   const set = addressBytes === 4 ? 'ports4' : 'ports6'

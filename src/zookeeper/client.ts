@@ -9,7 +9,7 @@
 
 import { type Clock, raceWithAbort, withDeadline } from '../base/clock.ts'
 import { NavstarError } from '../base/errors.ts'
-import { type BackoffPolicy, computeBackoffMs, type Random } from '../base/random.ts'
+import { type BackoffPolicy, nextBackoffMs, type Random } from '../base/random.ts'
 import type { Closeable } from '../base/scope.ts'
 import type { HostPort } from '../model/endpoint.ts'
 import { ZooKeeperSession } from './session.ts'
@@ -18,17 +18,17 @@ import type { ZooKeeperUrl } from './url.ts'
 /**
  * The servers and timeouts of a {@link ZooKeeperConnection}, and a callback for each new session.
  */
-export interface ZooKeeperConnectionOptions {
+export interface ZooKeeperOptions {
   readonly place: ZooKeeperUrl
   readonly clock: Clock
   readonly random: Random
-  readonly timing: ZooKeeperConnectionTiming
+  readonly timing: ZooKeeperTiming
   /** Called with each new ZooKeeper session, before any caller of `session()` receives it. */
   readonly onSession: (session: ZooKeeperSession) => void
 }
 
 /** The timeouts and the reconnect backoff of a ZooKeeper connection. */
-export interface ZooKeeperConnectionTiming {
+export interface ZooKeeperTiming {
   /** The requested session timeout. The server may negotiate a different one. */
   readonly sessionTimeoutMs: number
   readonly connectTimeoutMs: number
@@ -38,13 +38,13 @@ export interface ZooKeeperConnectionTiming {
 
 /** A connection to a ZooKeeper ensemble that reconnects until it is closed. */
 export class ZooKeeperConnection implements Closeable {
-  readonly #options: ZooKeeperConnectionOptions
+  readonly #options: ZooKeeperOptions
   readonly #closed = new AbortController()
   #opened = Promise.withResolvers<ZooKeeperSession>()
   #session: ZooKeeperSession | undefined
   #lastError: NavstarError | undefined
 
-  constructor(options: ZooKeeperConnectionOptions) {
+  constructor(options: ZooKeeperOptions) {
     this.#options = options
     void this.#run()
   }
@@ -86,7 +86,7 @@ export class ZooKeeperConnection implements Closeable {
   async #run(): Promise<void> {
     const { place, clock, random, timing } = this.#options
     const { signal } = this.#closed
-    const rotation = new ZooKeeperServerRoundRobin(timing.backoff, random)
+    const rotation = new ServerRotation(timing.backoff, random)
     while (!signal.aborted) {
       const wasStable = await this.#runSession(rotation.next(place.servers))
       await clock.sleep(rotation.waitMs(wasStable), { signal }).catch(() => undefined)
@@ -143,7 +143,7 @@ async function ended(signal: AbortSignal): Promise<void> {
 const NEXT_SERVER_MS = 100
 
 /** Picks the servers of an ensemble round-robin, and backs off after each round of failures. */
-export class ZooKeeperServerRoundRobin {
+export class ServerRotation {
   readonly #backoff: BackoffPolicy
   readonly #random: Random
   /**
@@ -174,6 +174,6 @@ export class ZooKeeperServerRoundRobin {
     this.#failures = wasStable ? 1 : this.#failures + 1
     const rounds = Math.floor(this.#failures / this.#serverCount)
     if (rounds === 0) return this.#random.next() * NEXT_SERVER_MS
-    return computeBackoffMs(this.#backoff, rounds - 1, this.#random)
+    return nextBackoffMs(this.#backoff, rounds - 1, this.#random)
   }
 }

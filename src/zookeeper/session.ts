@@ -17,7 +17,7 @@ import type { Closeable } from '../base/scope.ts'
 import { formatHostPort, type HostPort } from '../model/endpoint.ts'
 
 /** The server, credentials and timeouts for opening a {@link ZooKeeperSession}. */
-export interface ZooKeeperSessionOptions {
+export interface SessionOptions {
   readonly server: HostPort
   /** Credentials for ZooKeeper's `digest` scheme, as `user:password`. */
   readonly digest?: string
@@ -29,11 +29,11 @@ export interface ZooKeeperSessionOptions {
    * The id and password of an earlier ZooKeeper session to continue on this server. ZooKeeper then
    * rejects any delayed requests that were sent through the session's previous server.
    */
-  readonly resumes?: SessionResumeCredentials
+  readonly resumes?: SessionTicket
 }
 
 /** The id and password with which a session can be resumed on another server. */
-export interface SessionResumeCredentials {
+export interface SessionTicket {
   readonly id: Buffer
   readonly password: Buffer
 }
@@ -98,7 +98,7 @@ interface ConnectionInternals {
  * A session with one ZooKeeper server. It ends at the first connection error and never reconnects.
  */
 export class ZooKeeperSession implements Closeable {
-  readonly #options: ZooKeeperSessionOptions
+  readonly #options: SessionOptions
   readonly #client: Client
   readonly #internals: ConnectionInternals
   readonly #ended = new AbortController()
@@ -111,7 +111,7 @@ export class ZooKeeperSession implements Closeable {
    *
    * @throws NavstarError `ZOOKEEPER_UNREACHABLE`; the signal's reason when aborted
    */
-  static async open(options: ZooKeeperSessionOptions): Promise<ZooKeeperSession> {
+  static async open(options: SessionOptions): Promise<ZooKeeperSession> {
     const { createClient } = await loadZooKeeperLibrary()
     const client = createClient('replaced', { sessionTimeout: options.sessionTimeoutMs })
     const session = new ZooKeeperSession(client, options)
@@ -130,7 +130,7 @@ export class ZooKeeperSession implements Closeable {
     }
   }
 
-  private constructor(client: Client, options: ZooKeeperSessionOptions) {
+  private constructor(client: Client, options: SessionOptions) {
     this.#options = options
     this.#lastReceivedMs = options.clock.nowMs()
     this.#client = client
@@ -161,7 +161,7 @@ export class ZooKeeperSession implements Closeable {
    * The session's id and password. Pass them as the `resumes` option to continue the session on
    * another server.
    */
-  get ticket(): SessionResumeCredentials {
+  get ticket(): SessionTicket {
     return { id: this.#client.getSessionId(), password: this.#client.getSessionPassword() }
   }
 
@@ -282,7 +282,7 @@ function unreachable(server: HostPort, cause: unknown): NavstarError {
 type Failure = Error | Exception | null
 
 /** The data and version of a znode. */
-export interface ZnodeContentAndVersion {
+export interface Znode {
   readonly content: Buffer
   /** The znode's data version, which ZooKeeper increases by one with each write. */
   readonly version: number
@@ -293,19 +293,16 @@ export async function readZnode(
   session: ZooKeeperSession,
   path: string,
   onChange?: () => void,
-): Promise<ZnodeContentAndVersion | undefined> {
-  const response = await session.request<ZnodeContentAndVersion>(
-    `read ${path}`,
-    (client, reply) => {
-      const onData = (error: Failure, content: Buffer | undefined, stat: Stat) =>
-        reply(
-          error,
-          error ? undefined : { content: content ?? Buffer.alloc(0), version: stat.version },
-        )
-      if (onChange === undefined) client.getData(path, onData)
-      else client.getData(path, onChange, onData)
-    },
-  )
+): Promise<Znode | undefined> {
+  const response = await session.request<Znode>(`read ${path}`, (client, reply) => {
+    const onData = (error: Failure, content: Buffer | undefined, stat: Stat) =>
+      reply(
+        error,
+        error ? undefined : { content: content ?? Buffer.alloc(0), version: stat.version },
+      )
+    if (onChange === undefined) client.getData(path, onData)
+    else client.getData(path, onChange, onData)
+  })
   return response.kind === 'done' ? response.result : undefined
 }
 
@@ -377,7 +374,7 @@ export async function createZnode(
 export async function writeZnode(
   session: ZooKeeperSession,
   path: string,
-  { content, version }: ZnodeContentAndVersion,
+  { content, version }: Znode,
 ): Promise<number | undefined> {
   const response = await session.request<number>(`write ${path}`, (client, reply) =>
     client.setData(path, content, version, (error, stat) => reply(error, stat?.version)),

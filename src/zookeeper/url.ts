@@ -12,7 +12,7 @@ export interface ZooKeeperUrl {
 }
 
 /** The result of {@link parseZooKeeperUrl}. An error message never contains the password. */
-export type ZooKeeperUrlParseResult =
+export type ParsedZooKeeperUrl =
   | { readonly kind: 'place'; readonly place: ZooKeeperUrl }
   | { readonly kind: 'problem'; readonly problem: string }
 
@@ -24,7 +24,7 @@ export const ZOOKEEPER_PORT: Port = 2181 as Port
  *
  * **Source:** Apache Mesos `src/zookeeper/url.hpp` (the password may contain `@`; no escapes)
  */
-export function parseZooKeeperUrl(text: string): ZooKeeperUrlParseResult {
+export function parseZooKeeperUrl(text: string): ParsedZooKeeperUrl {
   const rest = text.slice('zk://'.length)
   const credentialsEnd = rest.lastIndexOf('@')
   const digest = credentialsEnd < 0 ? undefined : rest.slice(0, credentialsEnd)
@@ -51,6 +51,6 @@ export function isZnodePath(path: string): boolean {
   return /^(\/[^/\p{Cc}]+)+$/u.test(path) && !/\/\.{1,2}(\/|$)/.test(path)
 }
 
-function invalid(problem: string): ZooKeeperUrlParseResult {
+function invalid(problem: string): ParsedZooKeeperUrl {
   return { kind: 'problem', problem }
 }

@@ -4,9 +4,9 @@ import { connect } from 'node:net'
 import { join } from 'node:path'
 import { buffer } from 'node:stream/consumers'
 import { afterEach, describe, expect, test, vi } from 'vitest'
-import { loadOrCreateApiToken } from '../../src/api/auth.ts'
+import { ensureApiToken } from '../../src/api/auth.ts'
 import { MAX_CONNECTIONS_PER_CLIENT } from '../../src/api/connection-quota.ts'
-import { collectSecretsToRedact } from '../../src/cli/commands/support-bundle.ts'
+import { listSecrets } from '../../src/cli/commands/support-bundle.ts'
 import { composeConfig } from '../../src/config/config.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { navstar } from '../cli/run-navstar.ts'
@@ -69,14 +69,14 @@ describe('the API token', () => {
     const { stdout } = await navstar('ui', '--admin-listen', address)
     expect(stdout).toBe(`http://${address}/#token=${first}`)
     const sources = { environment: {}, flags: {} }
-    expect(await collectSecretsToRedact({ config, sources, problems: [] })).toContain(first)
+    expect(await listSecrets({ config, sources, problems: [] })).toContain(first)
   })
 
   test('is replaced with a warning if its file is corrupt', async () => {
     const [tokenPath, warnings] = [join(testDirectory(), 'admin-token'), [] as string[]]
     const { state, log } = testContext()
     const open = () =>
-      loadOrCreateApiToken(tokenPath, state, { ...log, warn: (text) => warnings.push(text) })
+      ensureApiToken(tokenPath, state, { ...log, warn: (text) => warnings.push(text) })
     await open()
     expect(warnings).toEqual([])
     writeFileSync(tokenPath, 'short')

@@ -1,6 +1,6 @@
 import { createInterface } from 'node:readline'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { ApiResponseChangePoller } from '../../src/api/events.ts'
+import { ChangePoller } from '../../src/api/events.ts'
 import type { ApiRoutes } from '../../src/api/route.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext } from '../context.ts'
@@ -110,7 +110,7 @@ test('expensive paths share 1 % of a core; neither they nor a hanging path delay
     cpuMs += path === 'cheap' ? 1 : 80
     return cpuMs
   }
-  const watches = new ApiResponseChangePoller(testContext(clock), read, () => cpuMs)
+  const watches = new ChangePoller(testContext(clock), read, () => cpuMs)
   for (const path of ['hangs', 'large', 'larger', 'cheap']) watches.watch(path, () => undefined)
   await clock.advance(200_000)
   expect(cheapLooks).toBe(401)

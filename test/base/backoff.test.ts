@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { computeBackoffMs, createSeededRandom } from '../../src/base/random.ts'
+import { nextBackoffMs, seededRandom } from '../../src/base/random.ts'
 
 const policy = { baseMs: 100, maxMs: 1000 }
 
@@ -11,13 +11,13 @@ test.for([
   [4, 1000],
   [5000, 1000],
 ] as const)('after %i failures the delay is at most %i ms', ([failures, ceilingMs]) => {
-  expect(computeBackoffMs(policy, failures, { next: () => 0 })).toBe(ceilingMs / 2)
-  expect(computeBackoffMs(policy, failures, { next: () => 0.999 })).toBeCloseTo(ceilingMs, -1)
+  expect(nextBackoffMs(policy, failures, { next: () => 0 })).toBe(ceilingMs / 2)
+  expect(nextBackoffMs(policy, failures, { next: () => 0.999 })).toBeCloseTo(ceilingMs, -1)
 })
 
 test('a seeded random source is repeatable, depends on its seed, and stays in range', () => {
   const rolls = (seed: number) => {
-    const random = createSeededRandom(seed)
+    const random = seededRandom(seed)
     return Array.from({ length: 1000 }, () => random.next())
   }
   expect(rolls(7)).toEqual(rolls(7))

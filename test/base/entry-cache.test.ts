@@ -1,13 +1,9 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import {
-  type ExternalTableRowWithOwner,
-  KernelOrDnsTableCache,
-  type KernelOrDnsTableRow,
-} from '../../src/base/entry-cache.ts'
+import { type CacheEntry, EntryCache, type OwnedEntry } from '../../src/base/entry-cache.ts'
 
 /** Test objects that list their own entries. Entries of `links` are shared. */
-type Thing = readonly KernelOrDnsTableRow[]
+type Thing = readonly CacheEntry[]
 type Things = ReadonlyMap<string, Thing>
 
 const anyEntry = fc.record({
@@ -19,28 +15,28 @@ const anyEntry = fc.record({
 const anyThings: fc.Arbitrary<Things> = fc
   .array(fc.uniqueArray(anyEntry, { selector: nameOf, maxLength: 4 }), { maxLength: 3 })
   .map((things) => {
-    const own = (at: number) => (entry: KernelOrDnsTableRow) =>
+    const own = (at: number) => (entry: CacheEntry) =>
       entry.table === 'links'
         ? { ...entry, key: `link ${entry.key}`, value: '' }
         : { ...entry, key: `${at}-${entry.key}` }
     return new Map(things.map((thing, at) => [`${at}`, thing.map(own(at))]))
   })
 
-function nameOf({ table, key }: KernelOrDnsTableRow): string {
+function nameOf({ table, key }: CacheEntry): string {
   return `${table} ${key}`
 }
 
 /** Fake tables that apply diffs and fail the test on an inconsistent operation. */
 class Tables {
-  readonly held = new Map<string, KernelOrDnsTableRow>()
+  readonly held = new Map<string, CacheEntry>()
 
-  read(): ExternalTableRowWithOwner<string>[] {
+  read(): OwnedEntry<string>[] {
     return [...this.held.values()].map((entry) => {
       return entry.table === 'routes' ? { ...entry, owner: entry.key.split('-')[0] } : entry
     })
   }
 
-  change({ puts, drops }: ReturnType<KernelOrDnsTableCache<string, Thing>['change']>): void {
+  change({ puts, drops }: ReturnType<EntryCache<string, Thing>['change']>): void {
     for (const { before, ...entry } of puts) {
       expect(this.held.get(nameOf(entry))?.value).toBe(before?.value)
       this.held.set(nameOf(entry), entry)
@@ -48,21 +44,17 @@ class Tables {
     this.drop(drops)
   }
 
-  drop(entries: readonly KernelOrDnsTableRow[]): void {
+  drop(entries: readonly CacheEntry[]): void {
     for (const entry of entries) expect(this.held.delete(nameOf(entry)), nameOf(entry)).toBe(true)
   }
 }
 
-function open(): KernelOrDnsTableCache<string, Thing> {
-  return new KernelOrDnsTableCache((thing) => thing, { shared: ['links'] })
+function open(): EntryCache<string, Thing> {
+  return new EntryCache((thing) => thing, { shared: ['links'] })
 }
 
 /** Runs one reconcile round and returns the number of changed objects. */
-function reconcile(
-  tables: Tables,
-  entries: KernelOrDnsTableCache<string, Thing>,
-  things: Things,
-): number {
+function reconcile(tables: Tables, entries: EntryCache<string, Thing>, things: Things): number {
   const keys = new Set([...entries.keys(), ...things.keys()])
   const different = [...keys].filter((key) => {
     const thing = things.get(key)
@@ -108,7 +100,7 @@ test('orphans exclude the entries of objects that are about to be programmed', (
 })
 
 test('unused entries of retained tables are kept and reused', () => {
-  const entries = new KernelOrDnsTableCache<string, Thing>((thing) => thing, {
+  const entries = new EntryCache<string, Thing>((thing) => thing, {
     retained: ['chains'],
   })
   const chain = { table: 'chains', key: '3', value: '' }

@@ -1,33 +1,30 @@
 import { describe, expect, test } from 'vitest'
 import {
-  API_ERROR_CODES,
+  API_ERRORS,
   ERROR_CODES,
-  GENERAL_ERROR_CODES,
-  OVERLAY_ERROR_CODES,
+  GENERAL_ERRORS,
+  OVERLAY_ERRORS,
 } from '../../src/base/error-codes.ts'
 import { errorMessageOf, NavstarError, toNavstarError } from '../../src/base/errors.ts'
-import { JOIN_ERROR_CODES } from '../../src/base/join-error-codes.ts'
+import { JOIN_ERRORS } from '../../src/base/join-error-codes.ts'
 
 describe('the error code registry', () => {
   const entries = Object.entries(ERROR_CODES)
 
   test.each([
-    ['the API', API_ERROR_CODES],
-    ['the base', GENERAL_ERROR_CODES],
-    ['joining', JOIN_ERROR_CODES],
-    ['overlay networks', OVERLAY_ERROR_CODES],
+    ['the API', API_ERRORS],
+    ['the base', GENERAL_ERRORS],
+    ['joining', JOIN_ERRORS],
+    ['overlay networks', OVERLAY_ERRORS],
   ])('has the codes of %s in alphabetical order', (_part, part) => {
     const codes = Object.keys(part)
     expect(codes).toEqual([...codes].sort())
   })
 
   test('has each code once', () => {
-    const parts = [
-      API_ERROR_CODES,
-      GENERAL_ERROR_CODES,
-      JOIN_ERROR_CODES,
-      OVERLAY_ERROR_CODES,
-    ].flatMap((part) => Object.keys(part))
+    const parts = [API_ERRORS, GENERAL_ERRORS, JOIN_ERRORS, OVERLAY_ERRORS].flatMap((part) =>
+      Object.keys(part),
+    )
     expect(parts.toSorted()).toEqual(Object.keys(ERROR_CODES).sort())
   })
 

@@ -2,7 +2,7 @@ import { mkdirSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
-import { createFileChangeDetector } from '../../src/base/files.ts'
+import { createChangeDetector } from '../../src/base/files.ts'
 
 test('reports a possible change until the file is two seconds old, and again after each write', async () => {
   const top = mkdtempSync(join(tmpdir(), 'navstar-changes-'))
@@ -11,8 +11,8 @@ test('reports a possible change until the file is two seconds old, and again aft
   writeFileSync(join(top, 'new/file'), 'a')
   const path = join(top, 'folder/file')
   const [hasChanged, hasAged] = [
-    createFileChangeDetector(path),
-    createFileChangeDetector(join(top, 'new/file')),
+    createChangeDetector(path),
+    createChangeDetector(join(top, 'new/file')),
   ]
   expect([hasChanged(), hasChanged()], 'missing').toEqual([true, false])
   expect([hasAged(), hasAged()], 'young').toEqual([true, true])

@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { type Clock, systemClock } from '../../src/base/clock.ts'
-import { watchFileContents } from '../../src/base/files.ts'
+import { watchContents } from '../../src/base/files.ts'
 
 function createDirectory(): string {
   const directory = mkdtempSync(join(tmpdir(), 'navstar-contents-'))
@@ -25,7 +25,7 @@ test('a renamed file is read without polling or settling, and an edit in place s
     },
   }
   writeFileSync(path, 'first')
-  const contents = watchFileContents(path, clock, signal)
+  const contents = watchContents(path, clock, signal)
   expect((await contents.next()).value).toBe('first')
 
   whileSettling.push(() => writeFileSync(path, 'complete'))
@@ -41,7 +41,7 @@ test('a renamed file is read without polling or settling, and an edit in place s
 
 test('a file in a directory that is created later is found', async ({ signal }) => {
   const directory = join(createDirectory(), 'later')
-  const contents = watchFileContents(join(directory, 'file'), systemClock, signal)
+  const contents = watchContents(join(directory, 'file'), systemClock, signal)
   expect((await contents.next()).value).toBeUndefined()
   mkdirSync(directory)
   writeFileSync(join(directory, 'file'), 'text')

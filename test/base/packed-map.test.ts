@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { PackedStringMap, StringFingerprintSet } from '../../src/base/packed-map.ts'
+import { FingerprintSet, PackedMap } from '../../src/base/packed-map.ts'
 
 const anyKey = fc.oneof(fc.nat(200).map(String), fc.constantFrom('', 'größe', '名前'))
 /** Long values make the buffer grow and trigger compactions. An undefined value is a deletion. */
@@ -13,7 +13,7 @@ test('behaves like a Map under any sequence of writes and deletions', () => {
   const anyWrites = fc.array(fc.tuple(anyKey, anyValue), { maxLength: 400, size: 'max' })
   fc.assert(
     fc.property(anyWrites, (writes) => {
-      const [packed, model] = [new PackedStringMap(), new Map<string, string>()]
+      const [packed, model] = [new PackedMap(), new Map<string, string>()]
       for (const [key, value] of writes) {
         for (const map of [packed, model]) {
           if (value === undefined) map.delete(key)
@@ -30,7 +30,7 @@ test('behaves like a Map under any sequence of writes and deletions', () => {
 })
 
 test('can be filled again after it was cleared', () => {
-  const packed = new PackedStringMap()
+  const packed = new PackedMap()
   for (let index = 0; index < 5000; index++) packed.set(`key ${index}`, 'old')
   packed.clear()
   packed.set('key 7', 'new')
@@ -39,7 +39,7 @@ test('can be filled again after it was cleared', () => {
 })
 
 test('a fingerprint set finds exactly the strings that were added', () => {
-  const set = new StringFingerprintSet()
+  const set = new FingerprintSet()
   const names = Array.from({ length: 2000 }, (_, index) => `name ${index}`)
   const added = names.filter((_, index) => index % 3 === 0)
   for (const name of added) set.add(name)

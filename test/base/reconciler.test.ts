@@ -2,7 +2,7 @@ import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { NavstarError } from '../../src/base/errors.ts'
 import { HealthRegistry } from '../../src/base/health.ts'
 import { createLog } from '../../src/base/log.ts'
-import { Reconciler, type ReconcileTarget } from '../../src/base/reconciler.ts'
+import { type Reconcilable, Reconciler } from '../../src/base/reconciler.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext } from '../context.ts'
 
@@ -22,7 +22,7 @@ interface Addition {
 }
 
 /** A fake kernel that holds numbers. Desired numbers are added, and none is ever removed. */
-class Numbers implements ReconcileTarget<Addition> {
+class Numbers implements Reconcilable<Addition> {
   readonly calls: string[] = []
   readonly kernel = new Set<number>()
   desired: readonly number[] = []

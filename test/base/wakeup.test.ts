@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { AsyncWakeupSignal } from '../../src/base/clock.ts'
+import { Wakeup } from '../../src/base/clock.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 
 const { signal } = new AbortController()
@@ -15,7 +15,7 @@ async function isSettled(promise: Promise<unknown>): Promise<boolean> {
 }
 
 test('many wake-ups before a wait count once', async () => {
-  const wakeup = new AsyncWakeupSignal()
+  const wakeup = new Wakeup()
   wakeup.wake()
   wakeup.wake()
   await wakeup.wait({ signal })
@@ -23,7 +23,7 @@ test('many wake-ups before a wait count once', async () => {
 })
 
 test('a wait consumes the wake-up', async () => {
-  const wakeup = new AsyncWakeupSignal()
+  const wakeup = new Wakeup()
   const waiting = wakeup.wait({ signal })
   expect(await isSettled(waiting)).toBe(false)
   wakeup.wake()
@@ -33,7 +33,7 @@ test('a wait consumes the wake-up', async () => {
 
 test('a timeout ends the wait and does not count as a wake-up', async () => {
   const clock = new VirtualClock()
-  const wakeup = new AsyncWakeupSignal()
+  const wakeup = new Wakeup()
   const limit = { clock, timeoutMs: 100 }
   const waiting = wakeup.wait({ signal, limit })
   await clock.advance(99)
@@ -45,7 +45,7 @@ test('a timeout ends the wait and does not count as a wake-up', async () => {
 
 test('a wake-up cancels the timer of the wait', async () => {
   const clock = new VirtualClock()
-  const wakeup = new AsyncWakeupSignal()
+  const wakeup = new Wakeup()
   const waiting = wakeup.wait({ signal, limit: { clock, timeoutMs: 100 } })
   expect(clock.sleeperCount).toBe(1)
   wakeup.wake()
@@ -54,7 +54,7 @@ test('a wake-up cancels the timer of the wait', async () => {
 })
 
 test('an aborted wait rejects with the reason and loses no wake-up', async () => {
-  const wakeup = new AsyncWakeupSignal()
+  const wakeup = new Wakeup()
   const abort = new AbortController()
   const waiting = wakeup.wait({ signal: abort.signal })
   abort.abort(new Error('stop'))

@@ -1,13 +1,13 @@
 /** API responses that describe a cluster during an outage. */
 import type { ApiRoutes } from '../../src/api/route.ts'
 import type {
-  ClusterNodesView,
-  ClusterOverviewResponse,
+  HistoryView,
   MissingNode,
-  ServiceDetailsResponse,
-  ServiceListResponse,
+  NodesView,
+  OverviewView,
+  ServiceReport,
   ServiceRow,
-  TrafficHistoryResponse,
+  ServicesView,
 } from '../../src/model/cluster-view.ts'
 
 const sinceMs = new Date(2020, 0, 31, 14, 2).getTime()
@@ -27,7 +27,7 @@ export const SAMPLE_UNREACHABLE_NODES: readonly MissingNode[] = [
 ]
 
 /** The response of `/v1/navstar/cluster`. */
-export const SAMPLE_CLUSTER_OVERVIEW: ClusterOverviewResponse = {
+export const SAMPLE_CLUSTER_OVERVIEW: OverviewView = {
   clusterId: 'blue',
   host: '10.0.0.1',
   isComplete: true,
@@ -59,12 +59,12 @@ export const FAKE_CLUSTER_API_ROUTES: ApiRoutes = {
   '/v1/navstar/vips/show': () => ({ dataplane: 'ebpf', vips: [] }),
   '/v1/navstar/nodes': () => ({ clusterId: 'blue', isComplete: true, nodes: [] }),
   '/v1/navstar/cluster': () => SAMPLE_CLUSTER_OVERVIEW,
-  '/v1/navstar/cluster/services': (query): ServiceListResponse => {
+  '/v1/navstar/cluster/services': (query): ServicesView => {
     const row = { ...WEB, id: `${query.get('sort')}-${query.get('q')}`, traffic }
     const services = Array(Number(query.get('limit') ?? 1)).fill(row)
     return { total: 99, offset: 0, services, traffic, missing: SAMPLE_UNREACHABLE_NODES }
   },
-  '/v1/navstar/cluster/services/show': (): ServiceDetailsResponse => ({
+  '/v1/navstar/cluster/services/show': (): ServiceReport => ({
     service: WEB,
     addresses: ['11.0.0.1:80'],
     options: '',
@@ -114,7 +114,7 @@ export const FAKE_CLUSTER_API_ROUTES: ApiRoutes = {
     events: SAMPLE_CLUSTER_OVERVIEW.events,
     missing: SAMPLE_UNREACHABLE_NODES,
   }),
-  '/v1/navstar/cluster/history': (): TrafficHistoryResponse => ({
+  '/v1/navstar/cluster/history': (): HistoryView => ({
     endMs: sinceMs,
     stepMs: 10_000,
     attemptsPerSecond: [null, 0, 1, 100].flatMap((peak) => [null, peak, ...Array(6).fill(null)]),
@@ -123,7 +123,7 @@ export const FAKE_CLUSTER_API_ROUTES: ApiRoutes = {
     p99Ms: [null],
     missing: SAMPLE_UNREACHABLE_NODES,
   }),
-  '/v1/navstar/cluster/nodes': (): ClusterNodesView => ({
+  '/v1/navstar/cluster/nodes': (): NodesView => ({
     nodes: [
       {
         id: 'a',

@@ -1,8 +1,8 @@
 import { Readable } from 'node:stream'
 import { expect, test } from 'vitest'
 import { NavstarError } from '../../src/base/errors.ts'
-import { waitUntilConnectionsDrained } from '../../src/cli/commands/drain.ts'
-import type { DaemonPollResult } from '../../src/cli/watch.ts'
+import { awaitDrained } from '../../src/cli/commands/drain.ts'
+import type { PollResult } from '../../src/cli/watch.ts'
 import type { DrainsView } from '../../src/model/cluster-view.ts'
 import { SAMPLE_UNREACHABLE_NODES } from './cluster-views.ts'
 import { navstar, serveRoutes } from './run-navstar.ts'
@@ -16,13 +16,11 @@ function open(
   }
 }
 
-const lasting = (answer: DaemonPollResult<DrainsView>) => Array(5).fill(answer)
+const lasting = (answer: PollResult<DrainsView>) => Array(5).fill(answer)
 
-async function wait(answers: readonly DaemonPollResult<DrainsView>[]) {
+async function wait(answers: readonly PollResult<DrainsView>[]) {
   const lines: string[] = []
-  const last = await waitUntilConnectionsDrained('10.0.0.8', Readable.from(answers), (line) =>
-    lines.push(line),
-  )
+  const last = await awaitDrained('10.0.0.8', Readable.from(answers), (line) => lines.push(line))
   return { isDrained: last !== undefined, lines }
 }
 

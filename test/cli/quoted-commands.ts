@@ -9,7 +9,7 @@
 import { globSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { CliCommand, CliEntry, ParsedArgs } from '../../src/cli/command.ts'
-import { loadAllCommands } from '../../src/cli/commands.ts'
+import { loadCommands } from '../../src/cli/commands.ts'
 import { findCommand, parseFlags, verbOf } from '../../src/cli/parse.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
@@ -22,7 +22,7 @@ const FILES = [
   'monitoring/**/*.{yml,yaml,json}',
   'packaging/{install,scripts/*}',
 ]
-const ROOT_GROUP = { name: '', summary: '', commands: await loadAllCommands({ isPackaged: true }) }
+const ROOT_GROUP = { name: '', summary: '', commands: await loadCommands({ isPackaged: true }) }
 /** Words after which `navstar` starts a command, even if the next word is not a known one. */
 const CUE = /\b(run|see|try|sudo|example):? \\?`?$/i
 /** Signed or hashed texts start with a label such as `navstar order 1`. */

@@ -1,12 +1,12 @@
 import { expect, test } from 'vitest'
-import { ForeignRecordGuard } from '../../src/cluster/foreign-records.ts'
-import { buildGlobalGossipRecordId, localGossipRecordIdOf } from '../../src/model/record.ts'
+import { RecordGuard } from '../../src/cluster/foreign-records.ts'
+import { localIdOf, toRecordId } from '../../src/model/record.ts'
 import { nodeId } from '../l4lb/records.ts'
 
 const RECORD = { kind: 2, schema: 1, key: 'node', value: new Uint8Array() }
 
 function idOf(node: number, key = RECORD.key) {
-  return buildGlobalGossipRecordId(nodeId(node), localGossipRecordIdOf({ ...RECORD, key }))
+  return toRecordId(nodeId(node), localIdOf({ ...RECORD, key }))
 }
 
 function fail(): undefined {
@@ -18,7 +18,7 @@ test.for<readonly [string, () => undefined]>([
   ['returns nothing', () => undefined],
 ])('a decoder that %s yields one RECORD_INVALID until the record is fixed', ([, decode]) => {
   const reported: string[] = []
-  const guard = new ForeignRecordGuard(({ code }) => reported.push(code))
+  const guard = new RecordGuard(({ code }) => reported.push(code))
   for (let count = 0; count < 2; count++)
     expect(guard.decode(idOf(2), RECORD, decode)).toBeUndefined()
   expect(reported).toEqual(['RECORD_INVALID'])
@@ -28,7 +28,7 @@ test.for<readonly [string, () => undefined]>([
 })
 
 test('the invalid records of one node do not hide those of another node', () => {
-  const guard = new ForeignRecordGuard(() => undefined)
+  const guard = new RecordGuard(() => undefined)
   for (let key = 0; key < 1000; key++) guard.decode(idOf(2, `${key}`), RECORD, fail)
   guard.decode(idOf(3), RECORD, fail)
   expect(guard.problems).toHaveLength(51)

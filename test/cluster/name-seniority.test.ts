@@ -10,16 +10,16 @@ import type { DaemonContext } from '../../src/base/context.ts'
 import { Table } from '../../src/base/table.ts'
 import { openTaskNameSeniority, publishDnsRecords } from '../../src/dns/zones/publisher.ts'
 import { decodeDnsRecords } from '../../src/dns/zones/records.ts'
-import { maintainDnsZones } from '../../src/dns/zones/zones.ts'
+import { maintainZones } from '../../src/dns/zones/zones.ts'
 import { BackendPublisher } from '../../src/l4lb/backends/publisher.ts'
 import { BackendRegistry, toBackendRecordChanges } from '../../src/l4lb/backends/registry.ts'
-import { DesiredServiceCalculator } from '../../src/l4lb/balancer/desired-state.ts'
+import { DesiredState } from '../../src/l4lb/balancer/desired-state.ts'
 import { L4LB_DEFAULTS } from '../../src/l4lb/config.ts'
-import { LocalTaskBackendTracker } from '../../src/l4lb/labels/local-backends.ts'
+import { LocalBackends } from '../../src/l4lb/labels/local-backends.ts'
 import { cidrToVipRange } from '../../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../../src/l4lb/vips/allocator.ts'
 import { openVipNameSeniority, VipNameOwners } from '../../src/l4lb/vips/name-owners.ts'
-import type { LocalGossipRecord, LocalGossipRecordId } from '../../src/model/record.ts'
+import type { LocalRecord, LocalRecordId } from '../../src/model/record.ts'
 import type { Task, TaskKey } from '../../src/model/task.ts'
 import type { Service } from '../../src/model/vip.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
@@ -47,8 +47,8 @@ class TestNode {
   readonly number: number
   readonly ctx: DaemonContext
   readonly #services = new Map<string, Service | undefined>()
-  #tables: readonly Table<LocalGossipRecordId, LocalGossipRecord>[] = []
-  #zones: ReturnType<typeof maintainDnsZones> | undefined
+  #tables: readonly Table<LocalRecordId, LocalRecord>[] = []
+  #zones: ReturnType<typeof maintainZones> | undefined
 
   constructor(number: number, ctx: DaemonContext) {
     this.number = number
@@ -60,10 +60,10 @@ class TestNode {
     const { ctx, gossip, tasks } = this
     const seniority = openVipNameSeniority(ctx, gossip)
     const taskNames = openTaskNameSeniority(ctx, gossip)
-    const localBackends = new LocalTaskBackendTracker(ctx, {}, { tasks, policy: RULES }).records
+    const localBackends = new LocalBackends(ctx, {}, { tasks, policy: RULES }).records
     const allocator = new VipAllocator(L4LB_DEFAULTS.ranges.map(cidrToVipRange))
     const registry = new BackendRegistry(ctx, { localBackends, gossip, allocator })
-    const desired = new DesiredServiceCalculator(allocator, RULES)
+    const desired = new DesiredState(allocator, RULES)
     const update = (
       changes: Parameters<typeof desired.update>[0],
       moved: Iterable<string> = [],
@@ -100,7 +100,7 @@ class TestNode {
     }
     const ownRecords = publishDnsRecords(ctx, sources, taskNames)
     this.#tables = [publisher.records, ownRecords]
-    this.#zones = maintainDnsZones(
+    this.#zones = maintainZones(
       ctx,
       { cnames: [] },
       { gossip, ownRecords, vips: new Table(), seniority: taskNames },
@@ -119,7 +119,7 @@ class TestNode {
     this.tasks.replace(new Map(tasks.map((each) => [each.key, each])))
   }
 
-  get published(): ReadonlyMap<LocalGossipRecordId, LocalGossipRecord> {
+  get published(): ReadonlyMap<LocalRecordId, LocalRecord> {
     return new Map(this.#tables.flatMap(({ snapshot }) => [...snapshot.rows]))
   }
 

@@ -3,7 +3,7 @@ import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { DaemonContext } from '../../src/base/context.ts'
 import { CniServer } from '../../src/cni/server.ts'
-import type { AttachedContainerInterface } from '../../src/model/attachment.ts'
+import type { Attachment } from '../../src/model/attachment.ts'
 import type { Ipam } from '../../src/overlay/ipam/ipam.ts'
 import { testContext, testDirectory } from '../context.ts'
 import { recordedAddresses } from './recorded-addresses.ts'
@@ -54,7 +54,7 @@ interface OpenAddresses {
   readonly ctx: DaemonContext
   readonly addresses: Ipam
   /** Returns the current attachments. */
-  readonly attachments: () => readonly AttachedContainerInterface[]
+  readonly attachments: () => readonly Attachment[]
 }
 
 /** A CNI server and its address allocator. */

@@ -4,11 +4,11 @@ import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { beforeEach, expect, test } from 'vitest'
 import { startDockerIpamDriver } from '../../src/cni/docker-ipam.ts'
-import type { AttachedContainerInterface } from '../../src/model/attachment.ts'
+import type { Attachment } from '../../src/model/attachment.ts'
 import { blockOf, DCOS, tableOfBlocks } from '../overlay/cluster.ts'
 import { openAddresses } from './calls.ts'
 
-let attachments: () => readonly AttachedContainerInterface[]
+let attachments: () => readonly Attachment[]
 let socketPath: string
 let isContainerRunning: boolean
 

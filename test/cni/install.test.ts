@@ -1,16 +1,12 @@
 import { mkdir, readdir, readFile, readlink, rm, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import {
-  type CniPluginInstallOptions,
-  installCniPlugin,
-  uninstallCniPlugin,
-} from '../../src/cni/cni.ts'
+import { type InstallOptions, installCni, uninstallCni } from '../../src/cni/cni.ts'
 import { CNI_DEFAULTS } from '../../src/cni/config.ts'
 import type { NetworkName } from '../../src/model/network.ts'
 import { testDirectory } from '../context.ts'
 
-async function places(): Promise<CniPluginInstallOptions> {
+async function places(): Promise<InstallOptions> {
   const root = testDirectory()
   const executable = join(root, 'built')
   await writeFile(executable, 'plugin', { mode: 0o755 })
@@ -29,22 +25,22 @@ test('installs the plugin and one file per network idempotently, and uninstalls 
   const { configDirectory, binaryDirectory } = installation
   const binary = join(binaryDirectory, 'navstar-cni')
   const paths = [binary, ...['dcos.conf', 'dcos6.conf'].map((name) => join(configDirectory, name))]
-  for (let time = 0; time < 2; time++) expect(await installCniPlugin(installation)).toEqual(paths)
+  for (let time = 0; time < 2; time++) expect(await installCni(installation)).toEqual(paths)
   expect((await stat(binary)).mode & 0o777).toBe(0o755)
   expect(await readlink(binary)).toBe(installation.executable)
   await rm(installation.executable) // The package is removed first.
   const file = JSON.parse(await readFile(join(configDirectory, 'dcos.conf'), 'utf8'))
   expect(file).toEqual({ name: 'dcos', type: 'navstar-cni' })
   await writeFile(join(configDirectory, 'other.conf'), '{"name":"lab","type":"bridge"}')
-  expect((await uninstallCniPlugin(installation)).toSorted()).toEqual(paths.toSorted())
-  expect(await uninstallCniPlugin(installation)).toEqual([])
+  expect((await uninstallCni(installation)).toSorted()).toEqual(paths.toSorted())
+  expect(await uninstallCni(installation)).toEqual([])
   expect(await readdir(configDirectory)).toEqual(['other.conf'])
 })
 
 test('writes a conflist for podman, including non-default paths', async () => {
   const options = { ...CNI_DEFAULTS, socketPath: '/run/blue/cni.sock' }
   const installation = { ...(await places()), format: 'list', options } as const
-  await installCniPlugin(installation)
+  await installCni(installation)
   const path = join(installation.configDirectory, 'dcos.conflist')
   const plugin = { type: 'navstar-cni', socket: '/run/blue/cni.sock' }
   expect(JSON.parse(await readFile(path, 'utf8'))).toEqual({
@@ -61,7 +57,7 @@ test('does not overwrite the file of another plugin, even if it delegates to nav
   const text = '{"name":"dcos","type":"port-mapper","delegate":{"type":"navstar-cni"}}'
   await mkdir(installation.configDirectory)
   await writeFile(path, text)
-  await expect(installCniPlugin(installation)).rejects.toMatchObject({ code: 'CNI_INSTALL_FAILED' })
-  expect(await uninstallCniPlugin(installation)).toEqual([])
+  await expect(installCni(installation)).rejects.toMatchObject({ code: 'CNI_INSTALL_FAILED' })
+  expect(await uninstallCni(installation)).toEqual([])
   expect(await readFile(path, 'utf8')).toBe(text)
 })

@@ -3,8 +3,8 @@ import type { DaemonContext } from '../../src/base/context.ts'
 import { HealthRegistry } from '../../src/base/health.ts'
 import { silentLog } from '../../src/base/log.ts'
 import { Table } from '../../src/base/table.ts'
-import { OverlayStorageRepairLog } from '../../src/overlay/context.ts'
-import { Ipam, type IpamDependencies } from '../../src/overlay/ipam/ipam.ts'
+import { RepairLog } from '../../src/overlay/context.ts'
+import { Ipam, type IpamSources } from '../../src/overlay/ipam/ipam.ts'
 import { blockOf, DCOS, tableOfBlocks, tableOfNetworks } from '../overlay/cluster.ts'
 
 /**
@@ -18,7 +18,7 @@ export function recordedAddresses({
   health = new HealthRegistry({ clock, log: silentLog }),
   ...overrides
 }: Pick<DaemonContext, 'stateDirectory' | 'clock' | 'scope'> &
-  Partial<IpamDependencies & Pick<DaemonContext, 'health'>>): Ipam {
+  Partial<IpamSources & Pick<DaemonContext, 'health'>>): Ipam {
   const ctx = { clock, scope, health, stateDirectory, log: silentLog, registry: new Registry() }
   return new Ipam(ctx, {
     networks: tableOfNetworks([DCOS]),
@@ -30,7 +30,7 @@ export function recordedAddresses({
     describeOwner: () => undefined,
     kernel: { bridges: [], containers: [] },
     observeKernel: async () => ({ bridges: [], containers: [] }),
-    repairs: new OverlayStorageRepairLog(ctx),
+    repairs: new RepairLog(ctx),
     boot: { id: '1', uptimeMs: () => clock.nowMs() },
     ...overrides,
   })

@@ -4,8 +4,8 @@ import { toHostOptions } from '../../src/config/addresses.ts'
 import {
   addOptionsToFile,
   assertCompatibleOptions,
-  chooseAddressBlock,
-  divideAddressBlock,
+  chooseBlock,
+  divideBlock,
   formatOptions,
   selectSharedOptions,
 } from '../../src/config/cluster.ts'
@@ -37,19 +37,19 @@ describe('the addresses of a new cluster', () => {
     [[used('route', '10.0.0.0/8'), used('bridge', '172.17.0.0/16')], '172.24.0.0/13'],
     [[used('route', '10.0.0.0/8'), used('route', '172.16.0.0/12')], '100.72.0.0/13'],
   ])('avoid those of the host, case %#', (inUse, block) => {
-    expect(formatCidr(chooseAddressBlock(inUse))).toBe(block)
+    expect(formatCidr(chooseBlock(inUse))).toBe(block)
   })
 
   test('may be chosen inside a wider route, but not on a subnet of the host', () => {
     const inUse = [used('route', '10.0.0.0/8'), used('uplink', '10.1.0.0/24')]
-    expect(chooseAddressBlock(inUse, cidr('10.2.0.0/16'))).toEqual(cidr('10.2.0.0/16'))
-    expect(() => chooseAddressBlock(inUse, cidr('10.1.0.0/16'))).toThrow('overlaps 10.1.0.0/24')
+    expect(chooseBlock(inUse, cidr('10.2.0.0/16'))).toEqual(cidr('10.2.0.0/16'))
+    expect(() => chooseBlock(inUse, cidr('10.1.0.0/16'))).toThrow('overlaps 10.1.0.0/24')
   })
 
   test.each(['10.0.0.0/8', '10.72.0.0/13', '192.168.224.0/19'])(
     'divide %s into valid ranges',
     (block) => {
-      const options = { ...divideAddressBlock(cidr(block), 'navstar'), 'overlay-store': '/store' }
+      const options = { ...divideBlock(cidr(block), 'navstar'), 'overlay-store': '/store' }
       const config = composeConfig(sourcesOf(options))
       const ranges = listOwnRanges(toHostOptions(config)).filter(({ kind }) => kind !== 'dns')
       expect(ranges).toHaveLength(5)

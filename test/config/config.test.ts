@@ -1,12 +1,8 @@
 import { describe, expect, test } from 'vitest'
 import { API_OPTIONS } from '../../src/config/api-options.ts'
 import { composeConfig, type DaemonConfig, parseSelectedOptions } from '../../src/config/config.ts'
-import {
-  type ConfigSources,
-  cliArgumentToConfigValue,
-  listEffectiveOptionValues,
-} from '../../src/config/load.ts'
-import { STRING_OPTION_SCHEMA } from '../../src/config/option.ts'
+import { type ConfigSources, fromFlagValue, listOptions } from '../../src/config/load.ts'
+import { STRING_SCHEMA } from '../../src/config/option.ts'
 import { ALL_OPTIONS } from '../../src/config/options.ts'
 
 interface Given extends Partial<Omit<ConfigSources, 'file'>> {
@@ -175,11 +171,8 @@ describe('the configuration', () => {
     ['gossip-datagram-bytes', '8900', { gossip: { datagramBytes: 8900 } }],
   ])('accepts --%s %s from a flag, the environment and the file', (name, text, expected) => {
     expect(compose({ flags: { [name]: text } })).toMatchObject(expected)
-    const { schema = STRING_OPTION_SCHEMA } =
-      ALL_OPTIONS.find((option) => option.name === name) ?? {}
-    expect(compose({ file: { [name]: cliArgumentToConfigValue(text, schema) } })).toMatchObject(
-      expected,
-    )
+    const { schema = STRING_SCHEMA } = ALL_OPTIONS.find((option) => option.name === name) ?? {}
+    expect(compose({ file: { [name]: fromFlagValue(text, schema) } })).toMatchObject(expected)
     const variable = `NAVSTAR_${name.toUpperCase().replaceAll('-', '_')}`
     expect(compose({ environment: { [variable]: text } })).toMatchObject(expected)
   })
@@ -270,7 +263,7 @@ describe('the configuration', () => {
   test('lists effective values with their origins and without secrets', () => {
     const file = { masters: 'zk://bob:hunter2@a:2181/mesos', 'mesos-token': 'hunter2' }
     const flags = { 'mesos-credential': '/etc/credential', dataplane: 'ebpf' }
-    const shown = listEffectiveOptionValues(
+    const shown = listOptions(
       sourcesOf({ host: { ip: '10.0.0.7' }, file, environment: { NAVSTAR_ZONE: 'r1' }, flags }),
     )
     const shownOf = (wanted: string) => {

@@ -3,7 +3,7 @@ import { join } from 'node:path'
 import { inspect } from 'node:util'
 import { describe, expect, test } from 'vitest'
 import { composeConfig } from '../../src/config/config.ts'
-import { listEffectiveOptionValues, readConfigFile } from '../../src/config/load.ts'
+import { listOptions, readConfigFile } from '../../src/config/load.ts'
 import { testDirectory } from '../context.ts'
 
 async function writeConfigFile(text: string): Promise<string> {
@@ -108,7 +108,5 @@ test.for([
   const refusal = await read.then(composeConfig).catch((error) => error)
   expect(refusal.message).toContain(`${path}:1: `)
   expect(inspect(refusal)).not.toContain('hunter2')
-  expect(JSON.stringify(await read.then(listEffectiveOptionValues, () => []))).not.toContain(
-    'hunter2',
-  )
+  expect(JSON.stringify(await read.then(listOptions, () => []))).not.toContain('hunter2')
 })

@@ -1,8 +1,8 @@
 import { Ajv } from 'ajv'
 import { expect, test } from 'vitest'
 import { buildConfigSchema } from '../../src/config/config.ts'
-import { toCommandLineValue } from '../../src/config/load.ts'
-import { STRING_OPTION_SCHEMA } from '../../src/config/option.ts'
+import { toFlagValue } from '../../src/config/load.ts'
+import { STRING_SCHEMA } from '../../src/config/option.ts'
 import { ALL_OPTIONS } from '../../src/config/options.ts'
 
 const isValid = new Ajv({ allowUnionTypes: true }).compile(buildConfigSchema())
@@ -15,10 +15,10 @@ const VALUES = [
 
 test.each(ALL_OPTIONS.map((option) => [option.name, option] as const))(
   '%s has the same kinds of values in the schema and in the reader',
-  (name, { schema = STRING_OPTION_SCHEMA, parse }) => {
+  (name, { schema = STRING_SCHEMA, parse }) => {
     const isRead = (value: unknown) => {
       try {
-        const text = toCommandLineValue(value, schema)
+        const text = toFlagValue(value, schema)
         // The schema checks only the type of a string, not its format.
         if (schema.type === 'integer' || schema.enum) parse(text)
         return true
@@ -32,7 +32,7 @@ test.each(ALL_OPTIONS.map((option) => [option.name, option] as const))(
 
 test('a boolean in place of a keyword is answered with the keywords', () => {
   const schema = { type: 'string', enum: ['on', 'off'] } as const
-  expect(() => toCommandLineValue(false, schema)).toThrow('expected one of on, off')
+  expect(() => toFlagValue(false, schema)).toThrow('expected one of on, off')
 })
 
 test('each option has a default or an example that matches its schema', () => {

@@ -7,7 +7,7 @@ import {
   type ConntrackEndpoint,
   type ConntrackEntry,
   type ConntrackFilter,
-  matchesConntrackFilter,
+  matchesFilter,
 } from '../../src/kernel/conntrack.ts'
 import type { Ip } from '../../src/model/ip.ts'
 import type { Protocol } from '../../src/model/port.ts'
@@ -98,8 +98,7 @@ export function conntrackContract(
       '$name: finds and deletes exactly $count entries',
       async ({ flows, count }) => {
         const { conntrack } = opened
-        const isMeant = (one: ConntrackEntry) =>
-          flows.some((wanted) => matchesConntrackFilter(one, wanted))
+        const isMeant = (one: ConntrackEntry) => flows.some((wanted) => matchesFilter(one, wanted))
         const found = await conntrack.entries(flows)
         expect(texts(found)).toEqual(texts(ENTRIES.filter(isMeant)))
         expect(found).toHaveLength(count)

@@ -3,11 +3,11 @@ import { beforeEach, describe, expect, type TestContext, test } from 'vitest'
 import {
   buildIpvsService,
   formatIpvsEndpoint,
-  formatIpvsServiceKey,
   type IpvsApi,
   type IpvsDestination,
   type IpvsOperation,
   type IpvsService,
+  ipvsServiceKey,
   type ObservedIpvsService,
 } from '../../src/kernel/ipvs.ts'
 import * as ipvs from './ipvs-cases.ts'
@@ -108,7 +108,7 @@ export function ipvsContract(title: string, open: (ctx: TestContext) => Promise<
       const service = buildIpvsService({ key, scheduler: 'wrr' })
       await kernel.apply([{ kind: 'newService', service }, ...added])
       const ours = (await kernel.observe()).find(
-        (one) => formatIpvsServiceKey(one.key) === formatIpvsServiceKey(key),
+        (one) => ipvsServiceKey(one.key) === ipvsServiceKey(key),
       )
       expect(ours?.destinations.map(({ address }) => address).sort()).toEqual(addresses.sort())
     })
@@ -124,7 +124,7 @@ export function ipvsContract(title: string, open: (ctx: TestContext) => Promise<
       const observed = await kernel.observe()
       expect(observed).toHaveLength(1000 + ipvs.SERVICES.length)
       const ours = observed.filter(({ key }) => key.address === '11.0.1.1')
-      expect(new Set(ours.map(({ key }) => formatIpvsServiceKey(key))).size).toBe(1000)
+      expect(new Set(ours.map(({ key }) => ipvsServiceKey(key))).size).toBe(1000)
       for (const one of ours) expect(asMade(one).destinations).toEqual(destinations)
       await kernel.apply(keys.map((key) => ({ kind: 'deleteService', key })))
       expect(await kernel.observe()).toHaveLength(ipvs.SERVICES.length)
@@ -165,12 +165,12 @@ function byName(destinations: readonly IpvsDestination[]): readonly IpvsDestinat
 
 function sorted(made: readonly Made[]): readonly Made[] {
   return made.toSorted((left, right) =>
-    formatIpvsServiceKey(left.service.key) < formatIpvsServiceKey(right.service.key) ? -1 : 1,
+    ipvsServiceKey(left.service.key) < ipvsServiceKey(right.service.key) ? -1 : 1,
   )
 }
 
 function sameKey(left: IpvsService, right: IpvsService): boolean {
-  return formatIpvsServiceKey(left.key) === formatIpvsServiceKey(right.key)
+  return ipvsServiceKey(left.key) === ipvsServiceKey(right.key)
 }
 
 /** Returns the expected table after applying the operations whose result is OK. */
@@ -179,9 +179,9 @@ function expected(
   operations: readonly IpvsOperation[],
   answers: readonly string[],
 ): readonly Made[] {
-  const made = new Map(before.map((one) => [formatIpvsServiceKey(one.service.key), one]))
+  const made = new Map(before.map((one) => [ipvsServiceKey(one.service.key), one]))
   for (const operation of operations.filter((_, index) => answers[index] === 'OK')) {
-    const key = formatIpvsServiceKey('service' in operation ? operation.service.key : operation.key)
+    const key = ipvsServiceKey('service' in operation ? operation.service.key : operation.key)
     const after = madeAfter(made.get(key), operation)
     if (after === undefined) made.delete(key)
     else made.set(key, after)

@@ -1,10 +1,5 @@
 /** Builders for the operations of the nf_tables contract tests. */
-import type {
-  NftBaseChainHook,
-  NftExpression,
-  NftOperation,
-  NftSetSpec,
-} from '../../src/kernel/nftables.ts'
+import type { NftExpression, NftHook, NftOperation, NftSetSpec } from '../../src/kernel/nftables.ts'
 
 export const TABLE = 'nsv-contract'
 
@@ -22,7 +17,7 @@ export const MAP: NftSetSpec = {
 export const SET: NftSetSpec = { keyLength: 4, keyType: MARK }
 export const DYNAMIC: NftSetSpec = { ...SET, isDynamic: true, sizeHint: 16 }
 
-export const HOOK: NftBaseChainHook = {
+export const HOOK: NftHook = {
   type: 'filter',
   hook: 'input',
   priority: 10,
@@ -32,7 +27,7 @@ export const HOOK: NftBaseChainHook = {
 export const addTable: NftOperation = { kind: 'addTable', table: TABLE }
 export const deleteTable: NftOperation = { kind: 'deleteTable', table: TABLE }
 
-export function addChain(chain: string, hook?: NftBaseChainHook): NftOperation {
+export function addChain(chain: string, hook?: NftHook): NftOperation {
   return { kind: 'addChain', table: TABLE, chain, ...(hook && { hook }) }
 }
 

@@ -2,9 +2,9 @@
 import { beforeEach, describe, expect, type TestContext, test } from 'vitest'
 import type {
   EspPolicy,
-  EspSecurityAssociation,
+  EspSa,
   IpsecXfrmApi,
-  ObservedEspSecurityAssociation,
+  ObservedEspSa,
   XfrmOperation,
 } from '../../src/kernel/xfrm.ts'
 import type { Ip } from '../../src/model/ip.ts'
@@ -14,7 +14,7 @@ const PORT = 64001
 const ONE = '10.0.0.1' as Ip
 const TWO = '10.0.0.2' as Ip
 
-const STATE: EspSecurityAssociation = {
+const STATE: EspSa = {
   source: ONE,
   destination: TWO,
   spi: 0x1001,
@@ -22,7 +22,7 @@ const STATE: EspSecurityAssociation = {
   port: PORT,
   secret: Uint8Array.from({ length: 36 }, (_, index) => index + 1),
 }
-const STATE6: EspSecurityAssociation = {
+const STATE6: EspSa = {
   ...STATE,
   source: 'fd00::1' as Ip,
   destination: 'fd00::2' as Ip,
@@ -94,9 +94,7 @@ export function xfrmContract(
   })
 }
 
-function byAddress(
-  states: readonly ObservedEspSecurityAssociation[],
-): ObservedEspSecurityAssociation[] {
+function byAddress(states: readonly ObservedEspSa[]): ObservedEspSa[] {
   const plain = states.map((state) => ({ ...state, secret: Uint8Array.from(state.secret) }))
   return plain.sort((one, other) => one.source.localeCompare(other.source))
 }

@@ -4,7 +4,7 @@ import { describe, expect, test } from 'vitest'
 import { replaceFile } from '../../src/base/files.ts'
 import { composeConfig, toDiscoveryOptions } from '../../src/config/config.ts'
 import { startDiscovery } from '../../src/discovery/discovery.ts'
-import { TASK_SOURCE_NAMES, type TaskSourceName } from '../../src/model/task.ts'
+import { SOURCE_NAMES, type TaskSourceName } from '../../src/model/task.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../context.ts'
 import { FakeEngine, runningContainer } from './docker/fake-engine.ts'
@@ -83,7 +83,7 @@ async function start(stateDirectory: string, { flags }: Fixture) {
   return { ctx, soon, withVips, count, problems }
 }
 
-describe.for(TASK_SOURCE_NAMES)('the source %s', (source) => {
+describe.for(SOURCE_NAMES)('the source %s', (source) => {
   async function open() {
     const directory = testDirectory()
     const fixture = await FIXTURES[source](directory)

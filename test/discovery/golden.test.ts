@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { composeConfig, toDiscoveryOptions } from '../../src/config/config.ts'
 import { startDiscovery } from '../../src/discovery/discovery.ts'
-import { buildAgentIdGossipRecord } from '../../src/discovery/mesos/agent/agent-ids.ts'
+import { buildAgentRecord } from '../../src/discovery/mesos/agent/agent-ids.ts'
 import { parseTask } from '../../src/model/vip-binding.ts'
 import { testContext } from '../context.ts'
 import { ip } from '../l4lb/records.ts'
@@ -13,7 +13,7 @@ const TASK =
   '{"key":"f/t","id":"t","source":"mesos","namespace":"marathon","name":"web","phase":"running","health":"healthy","runtime":"mesos","nodeIp":"10.0.0.1","addresses":["9.0.0.5"],"ports":[{"protocol":"tcp","port":80,"vips":["/web:80"]}]}'
 
 test('publishes the agent id in a fixed format', () => {
-  const [record] = buildAgentIdGossipRecord('a-S1').values()
+  const [record] = buildAgentRecord('a-S1').values()
   expect(JSON.stringify(record)).toMatchInlineSnapshot(
     `"{"kind":4,"key":"mesos-agent","schema":1,"value":{"type":"Buffer","data":[97,45,83,49]}}"`,
   )

@@ -1,13 +1,10 @@
 import { expect, test } from 'vitest'
 import { Table } from '../../src/base/table.ts'
 import { rebuildTasks } from '../../src/discovery/task-history.ts'
-import { decodeDnsGossipPayload, publishDnsRecords } from '../../src/dns/dns.ts'
-import {
-  decodeBackendsFromGossipRecord,
-  encodeBackendsAsGossipRecord,
-} from '../../src/l4lb/backends/codec.ts'
+import { decodePayload, publishDnsRecords } from '../../src/dns/dns.ts'
+import { encodeBackends, parseBackends } from '../../src/l4lb/backends/codec.ts'
 import { buildTaskBackends } from '../../src/l4lb/labels/local-backends.ts'
-import type { GossipRecordWithOrigin } from '../../src/model/record.ts'
+import type { ClusterRecord } from '../../src/model/record.ts'
 import type { Task, TaskKey, TaskSourceName } from '../../src/model/task.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext } from '../context.ts'
@@ -59,11 +56,11 @@ test('tasks that are rebuilt from gossip records have their former backends and 
     ...dnsRecordsOf(Object.values(original).flat()),
     ...Object.values(original)
       .flat()
-      .flatMap((task) => encodeBackendsAsGossipRecord(backendsOf(task)).record ?? []),
+      .flatMap((task) => encodeBackends(backendsOf(task)).record ?? []),
   ]
   const rebuilt = rebuildTasks(
-    records.map((each) => ({ ...each, node: nodeId(1) }) as GossipRecordWithOrigin),
-    { decodeBackends: decodeBackendsFromGossipRecord, decodeNames: decodeDnsGossipPayload },
+    records.map((each) => ({ ...each, node: nodeId(1) }) as ClusterRecord),
+    { decodeBackends: parseBackends, decodeNames: decodePayload },
   )
   const from = (name: TaskSourceName) => rebuilt.filter(({ source }) => source === name)
   const withoutKeys = (tasks: readonly Task[]) =>

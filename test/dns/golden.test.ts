@@ -3,14 +3,10 @@
  * These bytes must not change.
  */
 import { expect, test } from 'vitest'
-import {
-  type DnsGossipPayload,
-  decodeDnsGossipPayload,
-  encodeDnsGossipPayload,
-} from '../../src/dns/zones/codec.ts'
+import { type DnsPayload, decodePayload, encodePayload } from '../../src/dns/zones/codec.ts'
 import { ip, port } from '../l4lb/records.ts'
 
-const GOLDEN: readonly { key: string; source: DnsGossipPayload; hex: string }[] = [
+const GOLDEN: readonly { key: string; source: DnsPayload; hex: string }[] = [
   {
     key: 'task/3',
     source: {
@@ -59,6 +55,6 @@ const GOLDEN: readonly { key: string; source: DnsGossipPayload; hex: string }[] 
 
 test.for(GOLDEN)('encodes and decodes the record $key', ({ key, source, hex }) => {
   const record = { kind: 3, schema: 1, key, value: new Uint8Array(Buffer.from(hex, 'hex')) }
-  expect(encodeDnsGossipPayload(key, source)).toEqual(record)
-  expect(decodeDnsGossipPayload(record)).toEqual(source)
+  expect(encodePayload(key, source)).toEqual(record)
+  expect(decodePayload(record)).toEqual(source)
 })

@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest'
-import { DnsEntriesFromPreviousRun } from '../../src/dns/server/inherited-entries.ts'
+import { InheritedEntries } from '../../src/dns/server/inherited-entries.ts'
 
 function inherit(key: string, value: string) {
-  const entries = new DnsEntriesFromPreviousRun()
+  const entries = new InheritedEntries()
   entries.add(key, value)
   const merge = (desired?: string) =>
     entries.merge(key, desired === undefined ? undefined : { table: '', key, value: desired })

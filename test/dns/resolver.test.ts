@@ -10,7 +10,7 @@ import {
   buildResolvConf,
   deriveUpstreamTimeoutMs,
   formatNameserver,
-  getResolvConfBackupPath,
+  getBackupPath,
   isResolvedProtected,
   parseResolvConf,
   readHostResolvers,
@@ -69,7 +69,7 @@ test('the host’s resolvers are the original ones and exclude navstar’s addre
   expect(await asked()).toEqual([])
   writeFileSync(path, 'nameserver 10.0.0.2\nnameserver 198.51.100.2\nnameserver 10.0.0.2\n')
   expect(await asked()).toEqual(['10.0.0.2:53'])
-  writeFileSync(getResolvConfBackupPath(path), 'nameserver 10.0.0.3\n')
+  writeFileSync(getBackupPath(path), 'nameserver 10.0.0.3\n')
   expect(await asked()).toEqual(['10.0.0.2:53'])
   writeFileSync(path, buildResolvConf('', SERVERS))
   expect(await asked()).toEqual(['10.0.0.3:53'])

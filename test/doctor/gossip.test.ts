@@ -3,9 +3,9 @@ import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { beforeEach, expect, test } from 'vitest'
 import { composeConfig } from '../../src/config/config.ts'
-import type { DoctorCheckResult } from '../../src/doctor/check.ts'
+import type { DoctorResult } from '../../src/doctor/check.ts'
 import { checkGossip } from '../../src/doctor/gossip.ts'
-import { applyKeyRotationStep } from '../../src/gossip/gossip.ts'
+import { rotateKeys } from '../../src/gossip/gossip.ts'
 import { testDirectory } from '../context.ts'
 
 let directory: string
@@ -14,7 +14,7 @@ let flags: Record<string, string>
 beforeEach(async () => {
   directory = testDirectory()
   const keys = join(directory, 'keys.json')
-  await applyKeyRotationStep(keys, { kind: 'add' })
+  await rotateKeys(keys, { kind: 'add' })
   flags = {
     'cluster-id': 'blue',
     'gossip-key-file': keys,
@@ -24,7 +24,7 @@ beforeEach(async () => {
 })
 
 /** Returns the verdicts, keyed by the first two words of each check's name. */
-async function verdicts(): Promise<Record<string, DoctorCheckResult['verdict']>> {
+async function verdicts(): Promise<Record<string, DoctorResult['verdict']>> {
   const diagnoses = await checkGossip(composeConfig({ environment: {}, flags }), undefined)
   return Object.fromEntries(
     diagnoses.map(({ check, verdict }) => [check.split(' ').slice(0, 2).join(' '), verdict]),

@@ -1,7 +1,7 @@
 /** Tests navstar's rules next to those of Docker 28, which filters packets to a container's address. */
 import { expect, test } from 'vitest'
 import { Table } from '../../src/base/table.ts'
-import { HostFirewallReconciler } from '../../src/firewall/firewall.ts'
+import { FirewallSync } from '../../src/firewall/firewall.ts'
 import type { HostLink } from '../../src/kernel/host-links.ts'
 import { hostLinks } from '../kernel/links.ts'
 import { ip, port } from '../l4lb/records.ts'
@@ -29,7 +29,7 @@ async function changesFor(raw: readonly string[], docker: readonly string[]): Pr
   let restored = ''
   const links = new Table<string, HostLink>()
   links.update(LINKS.map((link) => [link.name, link]))
-  const target = new HostFirewallReconciler({
+  const target = new FirewallSync({
     nftables: { generation: async () => 1 },
     inputs: () => ({ isComplete: true, bridges: ['m-'], vipRanges: [], endpoints: [] }),
     bridgeBackends: () => [BACKEND],

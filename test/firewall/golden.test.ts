@@ -1,7 +1,7 @@
 /** A daemon recognizes the rules of its predecessor by chain name and digest. */
 import { expect, test } from 'vitest'
-import { planFirewallTableUpdate } from '../../src/firewall/host-table.ts'
-import { applyIptablesUpdate, readIptables } from '../../src/firewall/iptables.ts'
+import { planFirewall } from '../../src/firewall/host-table.ts'
+import { applyIptables, readIptables } from '../../src/firewall/iptables.ts'
 import { buildAcceptRules } from '../../src/firewall/rules.ts'
 import { parseCidr } from '../../src/model/cidr.ts'
 
@@ -12,13 +12,13 @@ test('writes the iptables rules with a digest', async () => {
     async () => '*filter\n:FORWARD DROP [0:0]\nCOMMIT\n',
   )
   let written: unknown
-  await applyIptablesUpdate(
+  await applyIptables(
     async (_command, _args, input) => {
       written = input
       return ''
     },
     table,
-    planFirewallTableUpdate(table, 'NAVSTAR', rules) ?? expect.unreachable(),
+    planFirewall(table, 'NAVSTAR', rules) ?? expect.unreachable(),
   )
   expect(written).toMatchInlineSnapshot(`
     "*filter

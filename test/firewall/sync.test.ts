@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { HostFirewallReconciler } from '../../src/firewall/firewall.ts'
+import { FirewallSync } from '../../src/firewall/firewall.ts'
 
 const DOCKER = '*filter\n:FORWARD DROP [0:0]\nCOMMIT\n'
 
@@ -14,7 +14,7 @@ test.each([
     const chain = { family: 'inet', name: 'c', type: 'filter', hook: 'forward', policy: 'drop' }
     let isBusy = true
     const updated: string[] = []
-    const target = new HostFirewallReconciler({
+    const target = new FirewallSync({
       nftables: { generation: async () => 1 },
       inputs: () => ({ isComplete: true, bridges: ['m-'], vipRanges: [], endpoints: [] }),
       run: async (command, args) => {
@@ -37,7 +37,7 @@ test.each([
 )
 
 test('does not list the backends on a host whose firewall drops nothing', async () => {
-  const target = new HostFirewallReconciler({
+  const target = new FirewallSync({
     nftables: { generation: async () => 1 },
     inputs: () => expect.unreachable(),
     run: async (command) =>
@@ -59,7 +59,7 @@ test.each([
 ])('chooses the tool for table ip filter if iptables-save %s', async (_, results, tables) => {
   const chain = { family: 'ip', table: 'filter', name: 'FORWARD', type: 'filter', hook: 'forward' }
   let reads = 0
-  const target = new HostFirewallReconciler({
+  const target = new FirewallSync({
     nftables: { generation: async () => 1 },
     inputs: () => ({ isComplete: true, bridges: ['m-'], vipRanges: [], endpoints: [] }),
     run: async (command) => {
@@ -81,7 +81,7 @@ test.each([
 test('leaves the raw table to iptables after iptables-restore has given it an output chain', async () => {
   const chains = [{ name: 'OUTPUT', type: 'filter', hook: 'output' }, { name: 'NAVSTAR-RAW' }]
   const nftables = chains.map((chain) => ({ chain: { ...chain, family: 'ip', table: 'raw' } }))
-  const target = new HostFirewallReconciler({
+  const target = new FirewallSync({
     nftables: { generation: async () => 1 },
     inputs: () => ({ isComplete: true, bridges: ['m-'], vipRanges: [], endpoints: [] }),
     bridgeBackends: () => [],

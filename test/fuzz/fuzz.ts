@@ -1,6 +1,6 @@
 /** Fuzzes one decoder and checks for exceptions, failed round trips, excessive cost and leaks. */
 import { isDeepStrictEqual } from 'node:util'
-import { createSeededRandom } from '../../src/base/random.ts'
+import { seededRandom } from '../../src/base/random.ts'
 import type { FuzzedDecoder } from './decoder.ts'
 import { liveBytes, usedBytes } from './memory.ts'
 import { nextInput } from './mutate.ts'
@@ -49,7 +49,7 @@ const LEAK_INPUTS = 5000
 
 /** Runs until all inputs are decoded or one fails. The same seed produces the same inputs. */
 export function fuzz(decoder: FuzzedDecoder, { inputs, seed }: FuzzRun): FuzzResult {
-  const random = createSeededRandom(seed)
+  const random = seededRandom(seed)
   const corpus = decoder.corpus(seed)
   const startMs = performance.now()
   const warmUp = inputs < LEAK_INPUTS ? inputs : Math.ceil(inputs / 10)

@@ -6,13 +6,9 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { NavstarError } from '../../src/base/errors.ts'
-import {
-  parseCniNetworkConfiguration,
-  parseCniRequest,
-  parseCniRuntimeArgs,
-} from '../../src/cni/request.ts'
+import { parseCniArgs, parseCniConfig, parseCniRequest } from '../../src/cni/request.ts'
 import { parseServicesFile } from '../../src/discovery/file/parser.ts'
-import { parseMesosAgentStateResponse } from '../../src/discovery/mesos/agent/state.ts'
+import { parseAgentState } from '../../src/discovery/mesos/agent/state.ts'
 import { parseMasterEvent } from '../../src/discovery/mesos/master/events.ts'
 import { allocationToTasks, parseAllocation } from '../../src/discovery/nomad/allocation.ts'
 import {
@@ -21,16 +17,16 @@ import {
 } from '../../src/gossip/host-probes/records.ts'
 import { buildTaskBackends } from '../../src/l4lb/labels/local-backends.ts'
 import { parseTask } from '../../src/model/vip-binding.ts'
-import { decodeGossipedNodeStatus } from '../../src/monitor/node-summary.ts'
-import { addPeerTrafficCounts } from '../../src/monitor/traffic/counts.ts'
-import { OverlayNetworkCatalog } from '../../src/overlay/networks/registry.ts'
-import { decodeVtepGossipRecord } from '../../src/overlay/peers/peer.ts'
+import { decodeSummary } from '../../src/monitor/node-summary.ts'
+import { addPeerCounts } from '../../src/monitor/traffic/counts.ts'
+import { Catalog } from '../../src/overlay/networks/registry.ts'
+import { decodeVtep } from '../../src/overlay/peers/peer.ts'
 import {
   decodeStoreRecord,
   formatStoreLocation,
   locationOf,
 } from '../../src/overlay/store/placement.ts'
-import { parseLease, parseSubnetOrVtepOwner } from '../../src/overlay/subnets/schema.ts'
+import { parseLease, parseOwner } from '../../src/overlay/subnets/schema.ts'
 import { allocationOf } from '../discovery/nomad/fake-nomad.ts'
 import { ip, nodeId, RULES } from '../l4lb/records.ts'
 
@@ -105,7 +101,7 @@ const ENDPOINT = 'tcp/10.0.0.1:80'
 const NETWORK_ID = '3f9a01c2d5e6f708'
 
 function decodeCniConfiguration(text: string) {
-  return parseCniRuntimeArgs(parseCniNetworkConfiguration(text), '')
+  return parseCniArgs(parseCniConfig(text), '')
 }
 
 /** The caller of `parseAllocation` handles any error, but the conversion must not throw. */
@@ -147,7 +143,7 @@ const TARGETS: readonly (readonly [
         },
       ],
     },
-    (text) => decodeVtepGossipRecord(recordOf(text)).peer,
+    (text) => decodeVtep(recordOf(text)).peer,
   ],
   ...[{ node: nodeId(2), address: '10.0.0.2' }, { zooKeeper: 'zk://u:p@a/navstar' }].map(
     (target) =>
@@ -193,14 +189,14 @@ const TARGETS: readonly (readonly [
       failing: [{ service: 's', percent: 5, sinceMs: 1 }],
       drains: [{ target: 'host', sinceMs: 1 }],
     },
-    (text) => decodeGossipedNodeStatus(recordOf(text), 2),
+    (text) => decodeSummary(recordOf(text), 2),
   ],
   [
     'traffic response',
     [['web', { requests: 1, failures: 1, open: 1, times: { 3: 1 } }]],
     (text) => {
       const totals = new Map()
-      addPeerTrafficCounts(totals, JSON.parse(text))
+      addPeerCounts(totals, JSON.parse(text))
       return totals
     },
   ],
@@ -209,10 +205,10 @@ const TARGETS: readonly (readonly [
     {
       networks: { dcos: { id: NETWORK_ID, subnets: ['9.0.0.0/8/24'], isolated: true, mtu: 1400 } },
     },
-    mayReject((text) => OverlayNetworkCatalog.parse(text)),
+    mayReject((text) => Catalog.parse(text)),
   ],
   ['lease', { life: 'a', holds: { [NETWORK_ID]: [1] }, frees: {} }, parseLease],
-  ['subnet owner', { node: nodeId(1) }, parseSubnetOrVtepOwner],
+  ['subnet owner', { node: nodeId(1) }, parseOwner],
   [
     'Mesos agent state',
     {
@@ -227,7 +223,7 @@ const TARGETS: readonly (readonly [
       },
     },
     mayReject((text) => {
-      const { tasks } = parseMesosAgentStateResponse(text, ip('10.0.0.1'))
+      const { tasks } = parseAgentState(text, ip('10.0.0.1'))
       return [...tasks.values()].map((task) =>
         buildTaskBackends(parseTask(task, ip('10.0.0.1')), { rules: RULES }),
       )

@@ -1,14 +1,11 @@
 /** Fuzz targets for the load balancer's gossip records: backend sets and address claims. */
 import fc from 'fast-check'
+import { encodeBackends, parseBackends } from '../../src/l4lb/backends/codec.ts'
 import {
-  decodeBackendsFromGossipRecord,
-  encodeBackendsAsGossipRecord,
-} from '../../src/l4lb/backends/codec.ts'
-import {
-  decodeVipAddressReservation,
-  encodeVipAddressReservation,
-  formatVipReservationKey,
-  type VipAddressReservation,
+  decodeVipClaim,
+  encodeVipClaim,
+  formatClaimKey,
+  type VipClaim,
 } from '../../src/l4lb/vips/allocator.ts'
 import { type BackendRecord, vipKeyOf } from '../../src/model/backend.ts'
 import { anySetOf } from '../l4lb/backends/backend-sets.ts'
@@ -26,16 +23,16 @@ const BACKENDS: FuzzedDecoder<readonly BackendRecord[]> = {
   corpus: (seed) =>
     fc
       .sample(anySetOf(IDENTITY), { numRuns: CORPUS_SIZE, seed })
-      .map((backends) => encodeBackendsAsGossipRecord(backends).record?.value ?? new Uint8Array()),
+      .map((backends) => encodeBackends(backends).record?.value ?? new Uint8Array()),
   decode: (value) => {
     const foreign = { node: NODE, key: vipKeyOf(IDENTITY), schema: 1, value }
-    const { backends } = decodeBackendsFromGossipRecord(foreign)
+    const { backends } = parseBackends(foreign)
     return backends.length === 0 ? undefined : backends.toSorted(byKey)
   },
-  encode: (backends) => encodeBackendsAsGossipRecord(backends).record?.value ?? new Uint8Array(),
+  encode: (backends) => encodeBackends(backends).record?.value ?? new Uint8Array(),
 }
 
-const CLAIM: FuzzedDecoder<VipAddressReservation> = {
+const CLAIM: FuzzedDecoder<VipClaim> = {
   name: 'l4lb/address-claim',
   corpus: (seed) =>
     fc
@@ -45,11 +42,11 @@ const CLAIM: FuzzedDecoder<VipAddressReservation> = {
       })
       .map((claim) => CLAIM.encode(claim)),
   decode: (value) => {
-    const key = formatVipReservationKey({ family: 4, name: 'web.marathon' })
-    const read = decodeVipAddressReservation({ node: NODE, key, schema: 1, value })
+    const key = formatClaimKey({ family: 4, name: 'web.marathon' })
+    const read = decodeVipClaim({ node: NODE, key, schema: 1, value })
     return read.claim
   },
-  encode: (claim) => encodeVipAddressReservation('4/web.marathon', claim).value,
+  encode: (claim) => encodeVipClaim('4/web.marathon', claim).value,
 }
 
 export const L4LB_DECODERS: readonly FuzzedDecoder[] = [BACKENDS, CLAIM]

@@ -3,14 +3,11 @@
  * output of the same samples. Once a version is published, only add entries to that file.
  */
 import { createPrivateKey, createPublicKey } from 'node:crypto'
-import { MemberListHashTree } from '../../src/gossip/engine/replication/digest-tree.ts'
-import {
-  CompactGossipRecord,
-  NodeRecordSet,
-} from '../../src/gossip/engine/replication/record-set.ts'
+import { DigestTree } from '../../src/gossip/engine/replication/digest-tree.ts'
+import { CompactRecord, NodeRecordSet } from '../../src/gossip/engine/replication/record-set.ts'
 import {
   createClusterKey,
-  createKeyDerivationHandles,
+  createDerivers,
   createKeyRingSnapshot,
   formatKeyFile,
 } from '../../src/gossip/identity/keyring.ts'
@@ -24,14 +21,14 @@ import { encodeFrameLength } from '../../src/gossip/transport/framing.ts'
 import { encodeChallenge, encodeChallengeResponse } from '../../src/gossip/transport/handshake.ts'
 import {
   encodeCertificatePayload,
-  encodeMessageForSigning,
   encodeMessages,
+  signedBytes,
 } from '../../src/gossip/wire/codec.ts'
 import type {
   AliveMessage,
   EvictionMessage,
   Message,
-  SignedGossipRecordsDigest,
+  SignedDigest,
   SuspectMessage,
 } from '../../src/gossip/wire/messages.ts'
 import type { Ip } from '../../src/model/ip.ts'
@@ -88,7 +85,7 @@ const records = [
 ]
 const set = new NodeRecordSet(node)
 set.apply(
-  records.map((record) => new CompactGossipRecord(node, record)),
+  records.map((record) => new CompactRecord(node, record)),
   { tombstoneHorizon: 7, bucketBits: 2 },
 )
 
@@ -124,7 +121,7 @@ const eviction = signer.sign<EvictionMessage>({
   incarnation: 6,
   issuer: node,
 })
-const signedDigest = signer.sign<SignedGossipRecordsDigest>({
+const signedDigest = signer.sign<SignedDigest>({
   kind: 'digest',
   node,
   version: 2 ** 40 + 3,
@@ -138,7 +135,7 @@ const rows = [
   { node, incarnation: 2 ** 33 + 1, isSuspected: false, storedVersion: 2 ** 40 + 3 },
   { node: PEER, incarnation: 5, isSuspected: true, storedVersion: 0 },
 ]
-const tree = new MemberListHashTree()
+const tree = new DigestTree()
 for (const row of rows) tree.toggle(row)
 const digest = tree.root
 
@@ -193,13 +190,11 @@ export function encodeSamples() {
   return {
     node,
     messages: MESSAGE_SAMPLES.map((message) => hex(encodeMessages([message]))),
-    signed: SIGNED_SAMPLES.map((message) => hex(encodeMessageForSigning(message, CLUSTER_ID))),
+    signed: SIGNED_SAMPLES.map((message) => hex(signedBytes(message, CLUSTER_ID))),
     certified: hex(encodeCertificatePayload(node, CLUSTER_ID)),
     packets: packets.map(hex),
     framePrefixes: packets.map((packet) => hex(encodeFrameLength(packet))),
     keyFile: formatKeyFile(KEYS),
-    secrets: [...createKeyDerivationHandles(KEYS).values()].map((secret) =>
-      hex(secret.derive(derivation)),
-    ),
+    secrets: [...createDerivers(KEYS).values()].map((secret) => hex(secret.derive(derivation))),
   }
 }

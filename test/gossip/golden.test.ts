@@ -7,7 +7,7 @@ import { NavstarError } from '../../src/base/errors.ts'
 import { Table } from '../../src/base/table.ts'
 import { parseKeyFile } from '../../src/gossip/identity/keyring.ts'
 import { openStateDirectory } from '../../src/gossip/identity/state.ts'
-import { PeerRpcEndpoint } from '../../src/gossip/rpc.ts'
+import { RpcEndpoint } from '../../src/gossip/rpc.ts'
 import { parsePacketHeader } from '../../src/gossip/transport/aead.ts'
 import { decodeMessages, MESSAGE_KINDS } from '../../src/gossip/wire/codec.ts'
 import type { Message } from '../../src/gossip/wire/messages.ts'
@@ -96,7 +96,7 @@ test('exchanges RPC requests, results and errors as deflated JSON', async () => 
   const members = new Table<NodeId, Member>()
   members.update([[PEER, { endpoint: aliveMessage.endpoint } as Member]])
   const sent: Extract<Message, { body: unknown }>[] = []
-  const rpc = new PeerRpcEndpoint(members, new VirtualClock(), (_, message) => {
+  const rpc = new RpcEndpoint(members, new VirtualClock(), (_, message) => {
     if ('body' in message) sent.push(message)
   })
   // The deflated bytes depend on the version of zlib, so only the JSON is compared.

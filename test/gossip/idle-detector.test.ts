@@ -1,11 +1,11 @@
 import { expect, test } from 'vitest'
-import { HostIdleDetector } from '../../src/gossip/idle-detector.ts'
+import { IdleDetector } from '../../src/gossip/idle-detector.ts'
 
 /** A host's packets in one second, of which `own` are from gossip. All pass a bond and its port. */
 type Second = { readonly own: number; readonly others: number }
 
 function verdicts(seconds: readonly Second[]): boolean[] {
-  const traffic = new HostIdleDetector()
+  const traffic = new IdleDetector()
   let count = 1_000_000
   return seconds.map(({ own, others }, second) => {
     for (let packet = 0; packet < own; packet++) traffic.countGossipPacket()

@@ -3,7 +3,7 @@ import { createLog } from '../../src/base/log.ts'
 import { Table } from '../../src/base/table.ts'
 import { createMessageSigner, generateNodeKeyPair } from '../../src/gossip/identity/signer.ts'
 import { OrderEndpoint } from '../../src/gossip/orders.ts'
-import { PeerRpcEndpoint } from '../../src/gossip/rpc.ts'
+import { RpcEndpoint } from '../../src/gossip/rpc.ts'
 import type { Ip } from '../../src/model/ip.ts'
 import type { Member, NodeId, OrderOrigin } from '../../src/model/node.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
@@ -28,14 +28,14 @@ class TestNode {
   source: { id: NodeId; address: Ip }
   readonly origins: OrderOrigin[] = []
   readonly lines: string[] = []
-  readonly rpc: PeerRpcEndpoint
+  readonly rpc: RpcEndpoint
 
   constructor(address: string) {
     this.source = { id: this.id, address: address as Ip }
     const member = { id: this.id, state: 'alive', endpoint: { address, port: 62_501 } } as Member
     members.update([[this.id, member]])
     nodes.set(this.id, this)
-    this.rpc = new PeerRpcEndpoint(members, clock, ({ node }, message) => {
+    this.rpc = new RpcEndpoint(members, clock, ({ node }, message) => {
       // An attacker on the path also reads the responses, so all nodes receive them.
       const receivers = message.kind === 'response' ? [...nodes.values()] : [nodes.get(node)]
       for (const each of receivers)

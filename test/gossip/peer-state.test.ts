@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { Table } from '../../src/base/table.ts'
-import { DnsEntriesFromPreviousRun } from '../../src/dns/server/inherited-entries.ts'
+import { InheritedEntries } from '../../src/dns/server/inherited-entries.ts'
 import { PeerStateDetector } from '../../src/gossip/peer-state.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext } from '../context.ts'
@@ -8,7 +8,7 @@ import { testContext } from '../context.ts'
 /** Examines a host whose DNS server lists a container at 9.0.3.2 on the agent 10.0.0.3. */
 function examine(...backends: string[]) {
   const ctx = testContext(new VirtualClock())
-  const entries = new DnsEntriesFromPreviousRun()
+  const entries = new InheritedEntries()
   const rrSetOf = (bytes: number[]) => `5 ${Buffer.from(bytes).toString('base64')}`
   entries.add('record db.marathon.agentip.dcos.thisdcos.directory A', rrSetOf([10, 0, 0, 3]))
   entries.add('record db.marathon.containerip.dcos.thisdcos.directory A', rrSetOf([9, 0, 3, 2]))

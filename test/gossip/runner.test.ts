@@ -1,19 +1,16 @@
 import { afterEach, beforeEach, expect, test } from 'vitest'
 import { Scope } from '../../src/base/scope.ts'
-import type {
-  GossipEngineInput,
-  GossipEngineOutputAction,
-} from '../../src/gossip/engine/effects.ts'
-import { GossipEngineRunner } from '../../src/gossip/runner.ts'
+import type { Effect, EngineInput } from '../../src/gossip/engine/effects.ts'
+import { EngineRunner } from '../../src/gossip/runner.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 
 /** A fake engine whose due time the test sets. */
 class ScriptedEngine {
   nextDueMs = Number.POSITIVE_INFINITY
   readonly handled: { kind: string; nowMs: number }[] = []
-  effects: GossipEngineOutputAction[] = []
+  effects: Effect[] = []
 
-  handle({ kind }: GossipEngineInput, nowMs: number): readonly GossipEngineOutputAction[] {
+  handle({ kind }: EngineInput, nowMs: number): readonly Effect[] {
     this.handled.push({ kind, nowMs })
     if (kind === 'tick') this.nextDueMs = Number.POSITIVE_INFINITY
     return this.effects.splice(0)
@@ -22,7 +19,7 @@ class ScriptedEngine {
 
 const clock = new VirtualClock()
 let engine: ScriptedEngine
-let runner: GossipEngineRunner
+let runner: EngineRunner
 let scope: Scope
 let performed: string[]
 
@@ -32,7 +29,7 @@ beforeEach(() => {
   scope = new Scope((error) => {
     throw error
   })
-  runner = new GossipEngineRunner(clock, {
+  runner = new EngineRunner(clock, {
     engine,
     onHandled: () => performed.push('persisted'),
     perform: (effect) => {
@@ -86,7 +83,7 @@ test('rejects with the error of a tick', async () => {
     },
   }
   const ignore = () => undefined
-  const other = new GossipEngineRunner(clock, {
+  const other = new EngineRunner(clock, {
     engine: broken,
     onHandled: ignore,
     perform: ignore,

@@ -9,7 +9,7 @@ import { type HealthRegistry, withHealth } from '../../src/base/health.ts'
 import { createLog } from '../../src/base/log.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { Scope } from '../../src/base/scope.ts'
-import { StateFileWriter } from '../../src/base/state-dir.ts'
+import { StateWriter } from '../../src/base/state-dir.ts'
 import { Table } from '../../src/base/table.ts'
 import { GOSSIP_DEFAULTS, type GossipOptions } from '../../src/gossip/config.ts'
 import { type Gossip, startGossip } from '../../src/gossip/gossip.ts'
@@ -19,18 +19,14 @@ import {
   formatKeyFile,
 } from '../../src/gossip/identity/keyring.ts'
 import { type Ip, parseIp } from '../../src/model/ip.ts'
-import {
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
-} from '../../src/model/record.ts'
+import { type LocalRecord, type LocalRecordId, localIdOf } from '../../src/model/record.ts'
 
 export const LOOPBACK: Ip = parseIp('127.0.0.1') as Ip
 
 export interface RunningNode {
   readonly gossip: Gossip
   /** The records that the node publishes. */
-  readonly own: Table<LocalGossipRecordId, LocalGossipRecord>
+  readonly own: Table<LocalRecordId, LocalRecord>
   readonly registry: Registry
   readonly health: HealthRegistry
   /** The node's log lines. */
@@ -81,7 +77,7 @@ export class RunningNodes {
     const log = createLog('debug', { write: (line) => void lines.push(line) })
     const scope = new Scope((error) => log.error('failed', { error }))
     const registry = new Registry()
-    const state = new StateFileWriter({ clock: systemClock, log, scope })
+    const state = new StateWriter({ clock: systemClock, log, scope })
     const ctx = withHealth({
       clock: systemClock,
       random: systemRandom,
@@ -93,7 +89,7 @@ export class RunningNodes {
     const stop = () => scope.close()
     this.#stops.push(stop)
     const gossip = await startGossip(ctx, this.options(name, options), { nodeIp: address })
-    const own = new Table<LocalGossipRecordId, LocalGossipRecord>()
+    const own = new Table<LocalRecordId, LocalRecord>()
     gossip.publish([{ kinds: [4], records: own }])
     return { gossip, own, registry, lines, stop, health: ctx.health }
   }
@@ -112,9 +108,9 @@ export function seedOf({ gossip }: RunningNode): NonNullable<ReturnType<Gossip['
 }
 
 /** Builds a test record. */
-export function fact(key: string, value: string): [LocalGossipRecordId, LocalGossipRecord] {
+export function fact(key: string, value: string): [LocalRecordId, LocalRecord] {
   const record = { kind: 4, schema: 1, key, value: Buffer.from(value) }
-  return [localGossipRecordIdOf(record), record]
+  return [localIdOf(record), record]
 }
 
 /** Returns all test records that a node stores, as `<node id> <key> <value>`. */

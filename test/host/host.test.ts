@@ -4,10 +4,7 @@ import { toHostOptions } from '../../src/config/addresses.ts'
 import { composeConfig } from '../../src/config/config.ts'
 import { findRangeConflicts, listOwnRanges, reservePorts } from '../../src/host/host.ts'
 import { L4LB_DEFAULTS } from '../../src/l4lb/config.ts'
-import {
-  removeServicesInHostNetworks,
-  TenantAddressPolicy,
-} from '../../src/l4lb/vips/address-policy.ts'
+import { AddressPolicy, removeServicesInHostNetworks } from '../../src/l4lb/vips/address-policy.ts'
 import {
   type Cidr,
   formatCidr,
@@ -63,7 +60,7 @@ test('a VIP inside a network of the host is not served, but one with a host rout
   const rangesInUse = new Table<string, RangeInUse>()
   const inUse = [used('uplink', '11.5.0.0/24'), used('route', '11.6.0.1/32')]
   rangesInUse.replace(new Map(inUse.map((each) => [formatCidr(each.cidr), each])))
-  const policy = new TenantAddressPolicy({ ...L4LB_DEFAULTS, rangesInUse }, new Table())
+  const policy = new AddressPolicy({ ...L4LB_DEFAULTS, rangesInUse }, new Table())
   const services = new Map(
     ['11.5.0.2', '11.6.0.1'].map((address) => [address as ServiceKey, { address } as Service]),
   )

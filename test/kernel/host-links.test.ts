@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { buildUplinkElements, type HostLink } from '../../src/kernel/host-links.ts'
-import { interfaceNameToHex } from '../../src/kernel/nftables-expr.ts'
+import { ifnameToHex } from '../../src/kernel/nftables-expr.ts'
 import { hostLinks, type LinkSpec } from './links.ts'
 
 const NODE = '10.0.0.1/24'
@@ -53,12 +53,12 @@ test.for(CASES)('%s has the role %s', ([, role, spec]) => {
   // A frame to a link-local MAC address arrives on the port instead of its bridge.
   const untrusted = links.filter(({ kind = '' }) => role === 'uplink' && /bridge|veth/.test(kind))
   expect([...buildUplinkElements(links).keys()]).toEqual(
-    untrusted.map(({ name }) => interfaceNameToHex(name)),
+    untrusted.map(({ name }) => ifnameToHex(name)),
   )
 })
 
 test('an overlay bridge with a NIC keeps its role, but is not trusted', () => {
   const links = hostLinks({ ...bridge('m-web', OTHER, NIC), alias: 'navstar' })
   expect(links[0]?.role).toBe('overlay')
-  expect([...buildUplinkElements(links).keys()]).toEqual([interfaceNameToHex('m-web')])
+  expect([...buildUplinkElements(links).keys()]).toEqual([ifnameToHex('m-web')])
 })

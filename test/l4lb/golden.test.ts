@@ -3,19 +3,13 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { Table } from '../../src/base/table.ts'
-import {
-  decodeBackendsFromGossipRecord,
-  encodeBackendsAsGossipRecord,
-} from '../../src/l4lb/backends/codec.ts'
-import { BackendFailureGossip } from '../../src/l4lb/health/failure-reports.ts'
-import { formatBackendEndpointKey } from '../../src/l4lb/health/outlier-detector.ts'
-import {
-  decodeVipAddressReservation,
-  encodeVipAddressReservation,
-} from '../../src/l4lb/vips/allocator.ts'
+import { encodeBackends, parseBackends } from '../../src/l4lb/backends/codec.ts'
+import { FailureReports } from '../../src/l4lb/health/failure-reports.ts'
+import { toEndpointKey } from '../../src/l4lb/health/outlier-detector.ts'
+import { decodeVipClaim, encodeVipClaim } from '../../src/l4lb/vips/allocator.ts'
 import { openClaimFile } from '../../src/l4lb/vips/claims.ts'
-import { type LocalityZone, parseLocalityZone } from '../../src/model/node.ts'
-import type { LocalGossipRecord } from '../../src/model/record.ts'
+import { type LocalityZone, parseZone } from '../../src/model/node.ts'
+import type { LocalRecord } from '../../src/model/record.ts'
 import { taskKeyOf } from '../../src/model/task.ts'
 import { testContext } from '../context.ts'
 import { ip, nodeId, port, record } from './records.ts'
@@ -26,7 +20,7 @@ const CLAIM = {
   releasedAtMs: 1_700_000_001_000,
 }
 
-const toHex = (own?: LocalGossipRecord) =>
+const toHex = (own?: LocalRecord) =>
   own && { ...own, value: Buffer.from(own.value).toString('hex') }
 
 test('a backend set keeps its encoding', () => {
@@ -37,7 +31,7 @@ test('a backend set keeps its encoding', () => {
     value:
       '2600000000000000000000ffff0a0000010112050000012cfffffffe02000000070000001e016100110000010a0000011f9000000003662f7400002a230000fd000000000000000000000000000001238200000000000000000000ffff0a0000020200000175',
   }
-  const zone = parseLocalityZone('a') as LocalityZone
+  const zone = parseZone('a') as LocalityZone
   const options = {
     algorithm: 'maglev',
     affinitySeconds: 300,
@@ -58,13 +52,9 @@ test('a backend set keeps its encoding', () => {
       taskKey: taskKeyOf('f', 'u'),
     },
   ] as const
-  expect(toHex(encodeBackendsAsGossipRecord(fields.map((each) => record(each))).record)).toEqual(
-    golden,
-  )
+  expect(toHex(encodeBackends(fields.map((each) => record(each))).record)).toEqual(golden)
   const node = nodeId(2)
-  expect(
-    decodeBackendsFromGossipRecord({ ...golden, node, value: Buffer.from(golden.value, 'hex') }),
-  ).toEqual({
+  expect(parseBackends({ ...golden, node, value: Buffer.from(golden.value, 'hex') })).toEqual({
     backends: fields.map((each) => record({ ...each, node })),
   })
 })
@@ -76,20 +66,20 @@ test('an address claim keeps its encoding', () => {
     key: '4/web.marathon',
     value: '040b0000250000018bcfe568000000018bcfe56be8',
   }
-  expect(toHex(encodeVipAddressReservation(golden.key, CLAIM))).toEqual(golden)
+  expect(toHex(encodeVipClaim(golden.key, CLAIM))).toEqual(golden)
   const value = Buffer.from(golden.value, 'hex')
-  expect(decodeVipAddressReservation({ ...golden, node: nodeId(2), value })).toEqual({
+  expect(decodeVipClaim({ ...golden, node: nodeId(2), value })).toEqual({
     claim: CLAIM,
   })
 })
 
 test('a failure report keeps its encoding', () => {
-  const reports = new BackendFailureGossip({
+  const reports = new FailureReports({
     self: nodeId(1),
     records: new Table(),
     members: new Table(),
   })
-  reports.publish(new Set([formatBackendEndpointKey('tcp', record())]))
+  reports.publish(new Set([toEndpointKey('tcp', record())]))
   expect([...reports.records.snapshot.rows.values()].map(toHex)).toEqual([
     { kind: 7, schema: 1, key: 'tcp/10.0.0.1:8080', value: '' },
   ])

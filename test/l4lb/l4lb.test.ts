@@ -2,16 +2,13 @@ import { Registry } from 'prom-client'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { withHealth } from '../../src/base/health.ts'
 import { silentLog } from '../../src/base/log.ts'
-import { createSeededRandom } from '../../src/base/random.ts'
+import { seededRandom } from '../../src/base/random.ts'
 import { Scope } from '../../src/base/scope.ts'
 import { Table } from '../../src/base/table.ts'
 import { startBalancer } from '../../src/l4lb/balancer/balancer.ts'
 import { L4LB_DEFAULTS } from '../../src/l4lb/config.ts'
 import type { RunningBalancer } from '../../src/l4lb/l4lb.ts'
-import {
-  type RangesForbiddenForVipsTable,
-  TenantAddressPolicy,
-} from '../../src/l4lb/vips/address-policy.ts'
+import { AddressPolicy, type ReservedRanges } from '../../src/l4lb/vips/address-policy.ts'
 import { cidrToVipRange } from '../../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../../src/l4lb/vips/allocator.ts'
 import type { BackendRecord, BackendRecordKey } from '../../src/model/backend.ts'
@@ -46,7 +43,7 @@ async function start(
 ): Promise<RunningBalancer> {
   const ctx = withHealth({
     clock,
-    random: createSeededRandom(1),
+    random: seededRandom(1),
     log: silentLog,
     scope,
     registry: new Registry(),
@@ -150,8 +147,8 @@ describe('VIPs', () => {
   })
 
   test('are removed when their address becomes reserved', async () => {
-    const taken: RangesForbiddenForVipsTable = new Table()
-    const l4lb = await start(undefined, new TenantAddressPolicy(L4LB_DEFAULTS, taken))
+    const taken: ReservedRanges = new Table()
+    const l4lb = await start(undefined, new AddressPolicy(L4LB_DEFAULTS, taken))
     put(record({ vip: vip('10.1.2.3') }))
     await clock.advance(0)
     expect([...l4lb.services.snapshot.rows.keys()]).toEqual(['tcp/10.1.2.3/80'])

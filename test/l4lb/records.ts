@@ -1,8 +1,8 @@
 /** Backend records and tasks for tests. */
 import { Table } from '../../src/base/table.ts'
-import { derivePeerBackendKey } from '../../src/l4lb/backends/codec.ts'
+import { peerBackendKey } from '../../src/l4lb/backends/codec.ts'
 import { L4LB_DEFAULTS } from '../../src/l4lb/config.ts'
-import { TenantAddressPolicy } from '../../src/l4lb/vips/address-policy.ts'
+import { AddressPolicy } from '../../src/l4lb/vips/address-policy.ts'
 import { type BackendRecord, backendRecordKeyOf } from '../../src/model/backend.ts'
 import { toDnsName } from '../../src/model/dns-name.ts'
 import { type Ip, parseIp } from '../../src/model/ip.ts'
@@ -58,7 +58,7 @@ export function record(fields: Partial<Omit<BackendRecord, 'key'>> = {}): Backen
     ...fields,
   }
   const key = backendRecordKeyOf(whole)
-  return { key: whole.node === undefined ? key : derivePeerBackendKey(whole.node, key), ...whole }
+  return { key: whole.node === undefined ? key : peerBackendKey(whole.node, key), ...whole }
 }
 
 /**
@@ -92,4 +92,4 @@ export function reportedTask(
 }
 
 /** A policy without reserved ranges, which allows all private addresses and the VIP ranges. */
-export const RULES: TenantAddressPolicy = new TenantAddressPolicy(L4LB_DEFAULTS, new Table())
+export const RULES: AddressPolicy = new AddressPolicy(L4LB_DEFAULTS, new Table())

@@ -6,7 +6,7 @@ import fc from 'fast-check'
 import type { Ip } from '../../src/model/ip.ts'
 import type { Port, Protocol } from '../../src/model/port.ts'
 import {
-  BALANCING_ALGORITHMS,
+  ALGORITHMS,
   type Backend,
   type Service,
   type ServiceKey,
@@ -32,7 +32,7 @@ export function anyBackends(family: 4 | 6): fc.Arbitrary<readonly Backend[]> {
 
 const anyOptions: fc.Arbitrary<VipOptions> = fc.record(
   {
-    algorithm: fc.constantFrom(...BALANCING_ALGORITHMS),
+    algorithm: fc.constantFrom(...ALGORITHMS),
     affinitySeconds: fc.constantFrom(1, 300),
     connectionLimit: fc.constantFrom(1, 100),
   },

@@ -1,9 +1,9 @@
 import { Registry } from 'prom-client'
 import { describe, expect, test } from 'vitest'
-import { encodePrometheusText } from '../../src/api/prometheus/exposition.ts'
-import { collectMetricFamilies } from '../../src/base/metrics.ts'
-import type { BackendStatistics } from '../../src/l4lb/dataplane/dataplane.ts'
-import type { PrometheusSeriesLimits } from '../../src/l4lb/traffic-metrics.ts'
+import { encodeMetrics } from '../../src/api/prometheus/exposition.ts'
+import { collectFamilies } from '../../src/base/metrics.ts'
+import type { BackendStats } from '../../src/l4lb/dataplane/dataplane.ts'
+import type { SeriesLimits } from '../../src/l4lb/traffic-metrics.ts'
 import { defineTrafficMetrics } from '../../src/l4lb/traffic-metrics.ts'
 import type { ServiceKey } from '../../src/model/vip.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
@@ -13,20 +13,20 @@ const clock = new VirtualClock()
 const WEB = 'tcp/11.0.0.1/80' as ServiceKey
 const DNS = 'udp/fd01:c::5/53' as ServiceKey
 
-function counted(address: string, counters: Omit<BackendStatistics, 'address' | 'port'>) {
+function counted(address: string, counters: Omit<BackendStats, 'address' | 'port'>) {
   return { address: ip(address), port: port(8080), ...counters }
 }
 
 /** Returns the lines of a scrape, without comments. */
 async function scrape(registry: Registry): Promise<readonly string[]> {
-  const text = (await collectMetricFamilies(registry)).map(encodePrometheusText).join('')
+  const text = (await collectFamilies(registry)).map(encodeMetrics).join('')
   return text.split('\n').filter((line) => line !== '' && !line.startsWith('#'))
 }
 
-type Row = readonly [ServiceKey, readonly BackendStatistics[]]
+type Row = readonly [ServiceKey, readonly BackendStats[]]
 
 /** Creates a registry that exports the given kernel counters. */
-function registryOf(rows: () => readonly Row[], limits?: PrometheusSeriesLimits): Registry {
+function registryOf(rows: () => readonly Row[], limits?: SeriesLimits): Registry {
   const registry = new Registry()
   const statistics = async () => new Map(rows())
   const nameOf = (key: ServiceKey) => (key === WEB ? 'web.marathon' : undefined)

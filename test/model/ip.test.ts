@@ -8,9 +8,9 @@ import {
   isIpv4,
   parseIp,
   readIp,
-  readIpFrom16Bytes,
+  readIp16,
   writeIp,
-  writeIpAs16Bytes,
+  writeIp16,
 } from '../../src/model/ip.ts'
 import { anyIp } from './addresses.ts'
 
@@ -112,8 +112,8 @@ describe('an address round-trips', () => {
     fc.assert(
       fc.property(anyIp, fc.nat(5), (ip, offset) => {
         const bytes = new Uint8Array(32).fill(0xaa)
-        writeIpAs16Bytes(ip, bytes, offset)
-        expect(readIpFrom16Bytes(bytes, offset)).toBe(ip)
+        writeIp16(ip, bytes, offset)
+        expect(readIp16(bytes, offset)).toBe(ip)
         expect(bytes[offset + 16]).toBe(0xaa)
       }),
     )
@@ -122,8 +122,8 @@ describe('an address round-trips', () => {
 
 test('writes network byte order, and IPv4 in 16 bytes as IPv4-mapped', () => {
   const bytes = new Uint8Array(16)
-  writeIpAs16Bytes(ipFromBigint(0x0b000025n, 4), bytes, 0)
+  writeIp16(ipFromBigint(0x0b000025n, 4), bytes, 0)
   expect(Buffer.from(bytes).toString('hex')).toBe('00000000000000000000ffff0b000025')
-  writeIpAs16Bytes(ipFromBigint(0xfd01000c0000000000000000000000_05n, 6), bytes, 0)
+  writeIp16(ipFromBigint(0xfd01000c0000000000000000000000_05n, 6), bytes, 0)
   expect(Buffer.from(bytes).toString('hex')).toBe('fd01000c000000000000000000000005')
 })

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import { formatCidr, parseCidr } from '../../src/model/cidr.ts'
 import { deriveVtepMac, parseMac } from '../../src/model/mac.ts'
-import type { OverlayAddressRange } from '../../src/model/network.ts'
+import type { NetworkRange } from '../../src/model/network.ts'
 import { countSubnets, subnetCidrsOf } from '../../src/model/network.ts'
 import { parseNodeId } from '../../src/model/node.ts'
 
@@ -31,7 +31,7 @@ test('a node’s MAC is locally administered, unicast and derived from its id', 
   expect(parseMac(mac ?? '')).toBe(mac)
 })
 
-function rangeOf(text: string, blockLength: number): OverlayAddressRange {
+function rangeOf(text: string, blockLength: number): NetworkRange {
   const cidr = parseCidr(text)
   if (cidr === undefined) throw new Error(text)
   return { cidr, blockLength }

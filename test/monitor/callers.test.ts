@@ -4,7 +4,7 @@ import type { CallerCounters, ClientIdentity } from '../../src/model/caller.ts'
 import { type Task, taskKeyOf } from '../../src/model/task.ts'
 import { type Service, type ServiceKey, serviceKeyOf } from '../../src/model/vip.ts'
 import { createAttribution } from '../../src/monitor/traffic/attribution.ts'
-import { toCallersAndDependencies, toServiceMap } from '../../src/monitor/traffic/call-graph.ts'
+import { toServiceCalls, toServiceMap } from '../../src/monitor/traffic/call-graph.ts'
 import { CallerTable } from '../../src/monitor/traffic/callers.ts'
 import { ip, port } from '../l4lb/records.ts'
 
@@ -160,5 +160,5 @@ it('lists failing calls first, and ignores or cleans malformed keys of peers', (
     failing: 1,
     edges: [{ from: 'task job ', to: 'service db:1', isFailing: true }],
   })
-  expect(toCallersAndDependencies(totals, db, [db])).toEqual({ callers: [], dependencies: [] })
+  expect(toServiceCalls(totals, db, [db])).toEqual({ callers: [], dependencies: [] })
 })

@@ -2,14 +2,14 @@
 import { setImmediate as endOfTurn } from 'node:timers/promises'
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { buildServicesFromBackendRecords } from '../../src/l4lb/balancer/desired-state.ts'
+import { buildServices } from '../../src/l4lb/balancer/desired-state.ts'
 import type { BackendRecord } from '../../src/model/backend.ts'
-import { GOSSIP_RECORD_KINDS } from '../../src/model/record.ts'
+import { RECORD_KINDS } from '../../src/model/record.ts'
 import { taskKeyOf } from '../../src/model/task.ts'
 import {
-  buildClusterOverview,
+  buildOverview,
   describeService,
-  listDrainedHostsAndBackends,
+  listDrains,
   listServices,
   requestDrain,
 } from '../../src/monitor/monitor.ts'
@@ -27,7 +27,7 @@ function open() {
   const all = ['web', 'api', 'db'].flatMap((name) => scene.launch(name, HOSTS))
   scene.begin()
   clock.leap(3_600_000)
-  const overview = () => buildClusterOverview(scene.monitor)
+  const overview = () => buildOverview(scene.monitor)
   return {
     clock,
     scene,
@@ -201,7 +201,7 @@ describe('the likely cause', () => {
     scene.turn(8, 'dead')
     const survives = fc.asyncProperty(text, async (value) => {
       scene.publish(2, {
-        kind: GOSSIP_RECORD_KINDS.summary,
+        kind: RECORD_KINDS.summary,
         schema: 1,
         key: '',
         value: Buffer.from(value),
@@ -296,7 +296,7 @@ describe('services', () => {
     const drain = requestDrain(scene.monitor, { target: '10.0.0.3', isDrained: true })
     await expect(drain).rejects.toThrow(/without a working backend.*: file.marathon:80$/)
     scene.publishSummary(3, { drains: [{ target: 'host', sinceMs: 0 }] })
-    const { drains } = await listDrainedHostsAndBackends(scene.monitor)
+    const { drains } = await listDrains(scene.monitor)
     expect(drains).toMatchObject([{ stillActive: [{ listedBy: '10.0.0.2' }] }])
     expect(drains[0]?.openConnections).toBeUndefined()
   })
@@ -315,9 +315,7 @@ describe('services', () => {
       ),
     )
     const { inventory, l4lb } = scene.monitor
-    l4lb.services.update(
-      buildServicesFromBackendRecords(listed, () => ip('11.0.0.1'), { nodeIp: undefined }),
-    )
+    l4lb.services.update(buildServices(listed, () => ip('11.0.0.1'), { nodeIp: undefined }))
     l4lb.dataplane.openConnections = async (members) =>
       members.map(({ backend }) => (backend.address === '10.0.0.2' ? 8 : 10))
     const sources = { self: '', meter: new TrafficMeter(l4lb, new VirtualClock()), inventory, l4lb }

@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import type { BackendRecord } from '../../src/model/backend.ts'
-import { buildClusterOverview } from '../../src/monitor/monitor.ts'
+import { buildOverview } from '../../src/monitor/monitor.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { Scene } from './scene.ts'
 
@@ -14,6 +14,6 @@ it('shows a backend that fails again at once as one failure, and a later failure
     clock.leap(pauseMs)
     scene.reportFailure(backend, [3])
   }
-  const { events } = await buildClusterOverview(scene.monitor)
+  const { events } = await buildOverview(scene.monitor)
   expect(events.map(({ isWarning }) => isWarning)).toEqual([true, false, true])
 })

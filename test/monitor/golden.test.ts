@@ -2,10 +2,10 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import { createSeededRandom } from '../../src/base/random.ts'
-import { DrainedBackendStore } from '../../src/monitor/monitor.ts'
-import { decodeGossipedNodeStatus } from '../../src/monitor/node-summary.ts'
-import { ClusterTrafficAggregator } from '../../src/monitor/traffic/aggregate.ts'
+import { seededRandom } from '../../src/base/random.ts'
+import { DrainStore } from '../../src/monitor/monitor.ts'
+import { decodeSummary } from '../../src/monitor/node-summary.ts'
+import { Aggregator } from '../../src/monitor/traffic/aggregate.ts'
 import { testContext } from '../context.ts'
 import { nodeId } from '../l4lb/records.ts'
 
@@ -18,13 +18,13 @@ const RESPONSE =
   '{"tally":[["web:80",{"requests":2,"failures":1,"open":3,"times":{"9":1}}]],"missing":[["00000000000000000000000000000002","it is starting"]]}'
 
 const decode = (json: string) =>
-  decodeGossipedNodeStatus({ kind: 5, schema: 1, key: '', value: Buffer.from(json) }, 3000)
+  decodeSummary({ kind: 5, schema: 1, key: '', value: Buffer.from(json) }, 3000)
 
 test('drains.json and the summary record keep their formats', async () => {
   const ctx = testContext()
   const path = join(ctx.stateDirectory, 'drains.json')
   writeFileSync(path, `${DRAINS}\n`) // The newline disappears when the file is rewritten.
-  const drains = new DrainedBackendStore(ctx)
+  const drains = new DrainStore(ctx)
   await drains.set('host', true)
   expect(readFileSync(path, 'utf8')).toBe(DRAINS)
 
@@ -61,11 +61,7 @@ test('a traffic query and its response keep their formats', async () => {
     return JSON.parse(RESPONSE)
   }
   const peers = { self: nodeId(1), rpc: { call, handle: () => undefined } }
-  const aggregation = new ClusterTrafficAggregator(
-    peers,
-    createSeededRandom(1),
-    async () => new Map(),
-  )
+  const aggregation = new Aggregator(peers, seededRandom(1), async () => new Map())
   const response = await aggregation.handleQuery({ ...JSON.parse(REQUEST), others: [nodeId(2)] })
   expect(sent).toEqual([REQUEST])
   expect(JSON.stringify(response)).toBe(RESPONSE)

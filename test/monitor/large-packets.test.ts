@@ -1,14 +1,14 @@
 /** The decisions of the MTU prober. `test/system/timing/incidents.test.ts` narrows a real path. */
 import { setImmediate } from 'node:timers/promises'
 import { expect, it } from 'vitest'
-import { LargePacketProber } from '../../src/monitor/health/large-packets.ts'
+import { MtuProber } from '../../src/monitor/health/large-packets.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { ip, nodeId } from '../l4lb/records.ts'
 
 function open(path: { maxBytes: number; peerBytes: number }) {
   const clock = new VirtualClock()
   const pings: number[] = []
-  const prober = new LargePacketProber(clock, {
+  const prober = new MtuProber(clock, {
     paths: {
       find: async () => ({ address: ip('10.0.0.2'), packetBytes: 9000 }),
       ping: async (_, bytes) => {

@@ -1,16 +1,12 @@
 import { describe, expect, it } from 'vitest'
-import { createSeededRandom } from '../../src/base/random.ts'
+import { seededRandom } from '../../src/base/random.ts'
 import { Table } from '../../src/base/table.ts'
 import type { BackendRecord } from '../../src/model/backend.ts'
 import { taskKeyOf } from '../../src/model/task.ts'
-import { ClockSkewDetector } from '../../src/monitor/clock-skew.ts'
-import { ClientFailureTracker } from '../../src/monitor/health/failure-tracker.ts'
-import { DrainedBackendStore } from '../../src/monitor/monitor.ts'
-import {
-  decodeGossipedNodeStatus,
-  NodeStatusPublisher,
-  WHOLE_HOST_DRAIN_TARGET,
-} from '../../src/monitor/node-summary.ts'
+import { SkewDetector } from '../../src/monitor/clock-skew.ts'
+import { FailureTracker } from '../../src/monitor/health/failure-tracker.ts'
+import { DrainStore } from '../../src/monitor/monitor.ts'
+import { decodeSummary, StatusPublisher, WHOLE_HOST } from '../../src/monitor/node-summary.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../context.ts'
 import { ip, nodeId, port, record } from '../l4lb/records.ts'
@@ -24,22 +20,18 @@ it.each([
 ])('a node evaluates its clock when %s', async (_, offsetsMs, problem) => {
   const clock = new VirtualClock()
   const call = async (node: string) => clock.wallMs() + Number(offsetsMs[Number(node) - 1])
-  const check = new ClockSkewDetector(
-    { call, handle: () => undefined },
-    clock,
-    createSeededRandom(1),
-  )
+  const check = new SkewDetector({ call, handle: () => undefined }, clock, seededRandom(1))
   await check.check(offsetsMs.map((_, index) => nodeId(index + 1)))
   expect(check.problem).toBe(problem)
 })
 
 it('a summary reports failures once they repeat, and is republished only when their count doubles', () => {
-  const [summary, tracker] = [new NodeStatusPublisher(), new ClientFailureTracker()]
+  const [summary, tracker] = [new StatusPublisher(), new FailureTracker()]
   const published = [0, 2, 2, 2, 2, 0, 0, 0, 0].map((failures, second) => {
     const failing = tracker.update(new Map([['web', { attempts: 2, failures }]]), second * 1000)
     summary.update({ dataplane: 'ebpf', problems: [], failing })
     const [record = expect.fail()] = summary.records.snapshot.rows.values()
-    return decodeGossipedNodeStatus(record, 9000).failing[0]?.failures ?? 0
+    return decodeSummary(record, 9000).failing[0]?.failures ?? 0
   })
   expect(published).toEqual([0, 0, 4, 4, 8, 8, 8, 8, 0])
 })
@@ -48,7 +40,7 @@ describe('a drain', () => {
   const [one, other] = [record(), record({ port: port(9090) })]
   async function open(stateDirectory: string) {
     const advertised = new Table<BackendRecord['key'], BackendRecord>()
-    const drains = new DrainedBackendStore({ ...testContext(), stateDirectory })
+    const drains = new DrainStore({ ...testContext(), stateDirectory })
     const records = drains.apply(advertised, () => (address) => address === 'fd00::1')
     const weightsOf = (...all: BackendRecord[]) => {
       advertised.replace(new Map(all.map((each) => [each.key, each])))
@@ -79,7 +71,7 @@ describe('a drain', () => {
 
   it('of a host covers the listed backends at its own addresses only', async () => {
     const { drains, weightsOf } = await open(testDirectory())
-    await drains.set(WHOLE_HOST_DRAIN_TARGET, true)
+    await drains.set(WHOLE_HOST, true)
     const listed = ['fd00::1', '10.0.0.2', '192.168.0.9'].map((address) =>
       record({ address: ip(address), taskKey: taskKeyOf('services', address) }),
     )
@@ -88,9 +80,9 @@ describe('a drain', () => {
 
   it('of a host covers later tasks until it is lifted', async () => {
     const { drains, weightsOf } = await open(testDirectory())
-    await drains.set(WHOLE_HOST_DRAIN_TARGET, true)
+    await drains.set(WHOLE_HOST, true)
     expect(weightsOf(one, record({ port: port(1) }))).toEqual([0, 0])
-    await drains.set(WHOLE_HOST_DRAIN_TARGET, false)
+    await drains.set(WHOLE_HOST, false)
     expect(weightsOf(one)).toEqual([1])
   })
 })

@@ -1,8 +1,8 @@
 /** Tests which nodes report a problem. */
 
 import { expect, it } from 'vitest'
-import { ClockSkewDetector } from '../../src/monitor/clock-skew.ts'
-import { NodeStatusPublisher } from '../../src/monitor/node-summary.ts'
+import { SkewDetector } from '../../src/monitor/clock-skew.ts'
+import { StatusPublisher } from '../../src/monitor/node-summary.ts'
 import { StatusReporter } from '../../src/monitor/status-reporter.ts'
 import { testContext } from '../context.ts'
 import { Scene } from './scene.ts'
@@ -13,11 +13,11 @@ it('omits a problem of VIPs while 16 live peers report it', async () => {
   const scene = new Scene(17, ctx.clock)
   const problems = [{ code: 'VIPS_NOT_SERVED', part: 'vips', message: 'conflict', sinceMs: 0 }]
   for (let host = 2; host <= 17; host++) scene.publishSummary(host, { problems })
-  const summary = new NodeStatusPublisher()
+  const summary = new StatusPublisher()
   const reporter = new StatusReporter(ctx, {
     inventory: scene.monitor.inventory,
     summary,
-    skew: new ClockSkewDetector(scene.monitor.peers.rpc, ctx.clock, ctx.random),
+    skew: new SkewDetector(scene.monitor.peers.rpc, ctx.clock, ctx.random),
     facts: () => ({}),
   })
   await reporter.publish()

@@ -5,26 +5,17 @@
 import type { Clock } from '../../src/base/clock.ts'
 import { withHealth } from '../../src/base/health.ts'
 import { silentLog } from '../../src/base/log.ts'
-import { createSeededRandom } from '../../src/base/random.ts'
+import { seededRandom } from '../../src/base/random.ts'
 import { Table } from '../../src/base/table.ts'
 import type { BackendRecord } from '../../src/model/backend.ts'
 import type { MemberState, NodeId, OrderHandler } from '../../src/model/node.ts'
-import {
-  buildGlobalGossipRecordId,
-  GOSSIP_RECORD_KINDS,
-  type LocalGossipRecord,
-  localGossipRecordIdOf,
-} from '../../src/model/record.ts'
+import { type LocalRecord, localIdOf, RECORD_KINDS, toRecordId } from '../../src/model/record.ts'
 import { taskKeyOf } from '../../src/model/task.ts'
 import { formatEndpoint } from '../../src/model/vip.ts'
 import { ClusterMonitor } from '../../src/monitor/collector.ts'
-import { registerDrainRpcHandlers } from '../../src/monitor/drain-requests.ts'
-import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from '../../src/monitor/inputs.ts'
-import {
-  encodeGossipedNodeStatus,
-  type GossipedNodeStatus,
-  NodeStatusPublisher,
-} from '../../src/monitor/node-summary.ts'
+import { serveDrains } from '../../src/monitor/drain-requests.ts'
+import type { MonitorGossip, MonitorL4lb } from '../../src/monitor/inputs.ts'
+import { encodeSummary, type NodeSummary, StatusPublisher } from '../../src/monitor/node-summary.ts'
 import { ip, nodeId, port, record, vip } from '../l4lb/records.ts'
 
 const hostIp = (host: number) => ip(`10.0.${host >> 8}.${host & 255}`)
@@ -37,9 +28,9 @@ export class Scene {
   isIsolated = false
   /** The result of the first node's probes. */
   isAccepted = true
-  readonly #members: GossipApiForMonitor['members'] = new Table()
-  readonly #records: GossipApiForMonitor['records'] = new Table()
-  readonly #backends: LoadBalancerApiForMonitor['backends'] = new Table()
+  readonly #members: MonitorGossip['members'] = new Table()
+  readonly #records: MonitorGossip['records'] = new Table()
+  readonly #backends: MonitorL4lb['backends'] = new Table()
   readonly #published = new Map<NodeId | undefined, Map<string, BackendRecord>>()
   #tasks = 0
   #turning: NodeId | undefined
@@ -51,9 +42,9 @@ export class Scene {
     }
     const orderHandlers = new Map<string, OrderHandler>()
     this.monitor = new ClusterMonitor(
-      withHealth({ clock, log: silentLog, random: createSeededRandom(1) }),
+      withHealth({ clock, log: silentLog, random: seededRandom(1) }),
       {
-        summary: new NodeStatusPublisher(),
+        summary: new StatusPublisher(),
         facts: () => ({}),
         peers: {
           self: nodeId(1),
@@ -89,7 +80,7 @@ export class Scene {
         },
       },
     )
-    registerDrainRpcHandlers(this.monitor, {
+    serveDrains(this.monitor, {
       listOwnListedAddresses: () => [],
       set: async () => {},
     })
@@ -125,8 +116,8 @@ export class Scene {
 
   withdrawFailure(backend: BackendRecord, host: number): void {
     const key = `tcp/${formatEndpoint(backend)}`
-    const id = localGossipRecordIdOf({ kind: GOSSIP_RECORD_KINDS.failureReport, key })
-    this.#records.update([[buildGlobalGossipRecordId(nodeId(host), id), undefined]])
+    const id = localIdOf({ kind: RECORD_KINDS.failureReport, key })
+    this.#records.update([[toRecordId(nodeId(host), id), undefined]])
   }
 
   /** Publishes failure reports for a backend from these hosts. */
@@ -134,7 +125,7 @@ export class Scene {
     const key = `tcp/${formatEndpoint(backend)}`
     if (hosts.includes(1)) this.ejected.add(key)
     const doubt = {
-      kind: GOSSIP_RECORD_KINDS.failureReport,
+      kind: RECORD_KINDS.failureReport,
       schema: 1,
       key,
       value: new Uint8Array(),
@@ -145,7 +136,7 @@ export class Scene {
   withdrawFailureReports(): void {
     const { rows } = this.#records.snapshot
     this.#records.replace(
-      new Map([...rows].filter(([, { kind }]) => kind !== GOSSIP_RECORD_KINDS.failureReport)),
+      new Map([...rows].filter(([, { kind }]) => kind !== RECORD_KINDS.failureReport)),
     )
   }
 
@@ -162,18 +153,13 @@ export class Scene {
     this.#turning = undefined
   }
 
-  publishSummary(host: number, summary: Partial<GossipedNodeStatus>): void {
+  publishSummary(host: number, summary: Partial<NodeSummary>): void {
     const zone = 'abc'[Math.floor((host - 1) / 3) % 3]
-    this.publish(
-      host,
-      encodeGossipedNodeStatus({ zone, problems: [], failing: [], drains: [], ...summary }),
-    )
+    this.publish(host, encodeSummary({ zone, problems: [], failing: [], drains: [], ...summary }))
   }
 
-  publish(host: number, own: LocalGossipRecord): void {
+  publish(host: number, own: LocalRecord): void {
     const node = nodeId(host)
-    this.#records.update([
-      [buildGlobalGossipRecordId(node, localGossipRecordIdOf(own)), { ...own, node, version: 1 }],
-    ])
+    this.#records.update([[toRecordId(node, localIdOf(own)), { ...own, node, version: 1 }]])
   }
 }

@@ -1,14 +1,14 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { createSeededRandom } from '../../src/base/random.ts'
+import { seededRandom } from '../../src/base/random.ts'
 import { Table } from '../../src/base/table.ts'
-import { PeerRpcEndpoint } from '../../src/gossip/rpc.ts'
+import { RpcEndpoint } from '../../src/gossip/rpc.ts'
 import type { Member, NodeId } from '../../src/model/node.ts'
 import { serviceKeyOf } from '../../src/model/vip.ts'
-import type { BackendTrafficCounters, LoadBalancerApiForMonitor } from '../../src/monitor/inputs.ts'
-import { ClusterTrafficAggregator } from '../../src/monitor/traffic/aggregate.ts'
-import { toApiTrafficStatistics } from '../../src/monitor/traffic/counts.ts'
-import { TRAFFIC_HISTORY_SAMPLE_COUNT, TrafficHistory } from '../../src/monitor/traffic/history.ts'
+import type { BackendTrafficCounters, MonitorL4lb } from '../../src/monitor/inputs.ts'
+import { Aggregator } from '../../src/monitor/traffic/aggregate.ts'
+import { toTrafficStats } from '../../src/monitor/traffic/counts.ts'
+import { SAMPLE_COUNT, TrafficHistory } from '../../src/monitor/traffic/history.ts'
 import { TrafficMeter } from '../../src/monitor/traffic/meter.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { ip, nodeId, port } from '../l4lb/records.ts'
@@ -24,10 +24,7 @@ describe('history', () => {
       const counts = { requests, failures: requests, times: { [fast]: 9, [fast + slower]: 1 } }
       const history = new TrafficHistory()
       history.add(new Map([['web', counts]]), IDLE)
-      const [given, kept] = [
-        toApiTrafficStatistics(counts),
-        toApiTrafficStatistics(history.of('web').get('0')),
-      ]
+      const [given, kept] = [toTrafficStats(counts), toTrafficStats(history.of('web').get('0'))]
       const errorOf = (key: keyof typeof kept) =>
         Math.abs(Number(kept[key]) / Number(given[key]) - 1)
       expect(errorOf('attemptsPerSecond')).toBeLessThan(0.02)
@@ -40,11 +37,11 @@ describe('history', () => {
   it('has gaps for unmeasured steps, and no samples from the previous user of a slot', () => {
     const history = new TrafficHistory()
     for (let step = 0; step < 5; step++) history.add(new Map([['old', { requests: 5 }]]), IDLE)
-    for (let step = 0; step < TRAFFIC_HISTORY_SAMPLE_COUNT; step++) history.add(new Map(), IDLE)
+    for (let step = 0; step < SAMPLE_COUNT; step++) history.add(new Map(), IDLE)
     history.add(new Map([['new', { requests: 2 }]]), IDLE)
     history.add(new Map(), undefined)
     const steps = history.of('new')
-    expect([steps.size, steps.has('0')]).toEqual([TRAFFIC_HISTORY_SAMPLE_COUNT - 1, false])
+    expect([steps.size, steps.has('0')]).toEqual([SAMPLE_COUNT - 1, false])
     expect([...steps].filter(([, { requests }]) => requests)).toEqual([
       ['1', { requests: 2, failures: 0 }],
     ])
@@ -59,7 +56,7 @@ it('the meter counts neither old counters nor a reset as traffic', async () => {
     protocol: 'tcp',
     backends: [],
   } as const
-  const services: LoadBalancerApiForMonitor['services'] = new Table()
+  const services: MonitorL4lb['services'] = new Table()
   services.update([[serviceKeyOf(service), service]])
   let rows: BackendTrafficCounters[] = []
   const statistics = async () => new Map([[serviceKeyOf(service), rows]])
@@ -86,17 +83,17 @@ describe('a traffic query to 1,100 nodes', () => {
     members.update(
       ids.map((id) => [id, { endpoint: { address: ip('10.0.0.1'), port: 1 } } as Member]),
     )
-    const all = new Map<NodeId | undefined, PeerRpcEndpoint>()
+    const all = new Map<NodeId | undefined, RpcEndpoint>()
     const sent = new Map<NodeId, number>()
     const [first] = ids.map((self) => {
-      const rpc = new PeerRpcEndpoint(members, clock, ({ node }, message) => {
+      const rpc = new RpcEndpoint(members, clock, ({ node }, message) => {
         sent.set(self, (sent.get(self) ?? 0) + 1)
         all.get(node)?.receive(self, [message])
       })
       if (!isDeaf(self)) all.set(self, rpc)
-      const survey = new ClusterTrafficAggregator(
+      const survey = new Aggregator(
         { self, rpc },
-        createSeededRandom(1),
+        seededRandom(1),
         async () => new Map([['web', { requests: 1 }]]),
       )
       rpc.handle((question) => survey.handleQuery(question))

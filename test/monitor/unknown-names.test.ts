@@ -2,8 +2,8 @@
 import { expect, it } from 'vitest'
 import { findWantedVip } from '../../src/dns/zones/short-names.ts'
 import { VIP_DNS_ZONE } from '../../src/model/vip.ts'
-import { UnknownNameTracker } from '../../src/monitor/health/unknown-names.ts'
-import { buildClusterOverview } from '../../src/monitor/monitor.ts'
+import { UnknownNames } from '../../src/monitor/health/unknown-names.ts'
+import { buildOverview } from '../../src/monitor/monitor.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { Scene } from './scene.ts'
 
@@ -18,7 +18,7 @@ it.each([
 })
 
 it('reports a name that keeps failing, and keeps it during a flood of others', () => {
-  const tracker = new UnknownNameTracker()
+  const tracker = new UnknownNames()
   const reports = [0, 1, 2, 3, 4].map((second) => {
     if (second > 1) for (let index = 0; index < 1000; index++) tracker.add(`a${index}`, 100)
     tracker.add('typo', 5)
@@ -34,7 +34,7 @@ it('suggests a similar name, and puts no shell syntax from a peer into the hint'
   scene.begin()
   const failing = ['wbe.marathon', '$(id)'].map((service) => ({ service, percent: 90, sinceMs: 0 }))
   scene.publishSummary(2, { failing })
-  const { causes, verdict } = await buildClusterOverview(scene.monitor)
+  const { causes, verdict } = await buildOverview(scene.monitor)
   expect(causes[0]?.evidence).toContain(`Did you mean web.marathon.${VIP_DNS_ZONE}?`)
   expect(causes[0]?.hint).toContain(`navstar connect wbe.marathon.${VIP_DNS_ZONE}`)
   expect(causes[1]?.hint).toContain('navstar connect NAME')

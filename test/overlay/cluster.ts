@@ -1,7 +1,7 @@
 /** Builders of nodes, networks and subnets for the overlay's tests. */
 import { createHash } from 'node:crypto'
 import { Table } from '../../src/base/table.ts'
-import type { ContainerInterfaceAddress } from '../../src/model/attachment.ts'
+import type { AttachedAddress } from '../../src/model/attachment.ts'
 import { type Cidr, parseCidr } from '../../src/model/cidr.ts'
 import {
   familyOf,
@@ -15,8 +15,8 @@ import { deriveVtepMac } from '../../src/model/mac.ts'
 import {
   type Network,
   type NetworkName,
+  type NetworkRange,
   type NodeSubnet,
-  type OverlayAddressRange,
   parseNetworkId,
   parseNetworkName,
   type SubnetKey,
@@ -24,7 +24,7 @@ import {
   subnetKeyOf,
 } from '../../src/model/network.ts'
 import { type NodeId, parseNodeId } from '../../src/model/node.ts'
-import { OverlayNetworkCatalog } from '../../src/overlay/networks/registry.ts'
+import { Catalog } from '../../src/overlay/networks/registry.ts'
 import type { OverlayPeer } from '../../src/overlay/peers/peer.ts'
 
 /** Returns a deterministic node id for an index. */
@@ -46,7 +46,7 @@ export function networkOf(name: string, ranges: readonly string[], generation = 
   return { id, name: parsed, ranges: ranges.map(rangeOf) }
 }
 
-function rangeOf(text: string): OverlayAddressRange {
+function rangeOf(text: string): NetworkRange {
   const [block = '', length] = text.split(' ')
   return { cidr: cidr(block), blockLength: Number(length) }
 }
@@ -62,10 +62,10 @@ export function cidr(text: string): Cidr {
 export const DCOS: Network = networkOf('dcos', ['9.0.0.0/8 24', 'fd01:b::/64 80'])
 
 /** Builds the network catalog that the store would contain for these networks. */
-export function documentOf(networks: readonly Network[]): OverlayNetworkCatalog {
+export function documentOf(networks: readonly Network[]): Catalog {
   return networks.reduce(
     (document, network) => document.with(network, network.id),
-    OverlayNetworkCatalog.parse(undefined),
+    Catalog.parse(undefined),
   )
 }
 
@@ -91,10 +91,7 @@ export function tableOfBlocks(leases: readonly NodeSubnet[]): Table<SubnetKey, N
 }
 
 /** Returns the addresses of the n-th container in a subnet, counting from 1. */
-export function attachedOf(
-  { subnets }: NodeSubnet,
-  number: number,
-): readonly ContainerInterfaceAddress[] {
+export function attachedOf({ subnets }: NodeSubnet, number: number): readonly AttachedAddress[] {
   return subnets.map(({ base, prefixLength }) => {
     const at = (offset: number) => ipFromBigint(ipToBigint(base) + BigInt(offset), familyOf(base))
     return { address: at(1 + number), gateway: at(1), prefixLength }

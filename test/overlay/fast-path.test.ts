@@ -4,7 +4,7 @@ import { type Cidr, parseCidr } from '../../src/model/cidr.ts'
 import type { Ip } from '../../src/model/ip.ts'
 import type { Mac } from '../../src/model/mac.ts'
 import type { Network, NetworkId, NetworkName } from '../../src/model/network.ts'
-import { parseNetworkDefinition, toNetworkDefinitionJson } from '../../src/overlay/config.ts'
+import { parseNetwork, toNetworkJson } from '../../src/overlay/config.ts'
 import {
   buildLocalEntries,
   buildPeerEntries,
@@ -101,10 +101,8 @@ test('auto leaves the fast path off if the operator has chosen a dataplane witho
 
 test('a network stores only its opt-out', () => {
   const roundTrip = (fastPath: unknown) => {
-    const result = parseNetworkDefinition({ name: 'web', subnets: ['9.0.0.0/8/24'], fastPath })
-    return result.kind === 'problems'
-      ? result.problems
-      : toNetworkDefinitionJson(result.definition).fastPath
+    const result = parseNetwork({ name: 'web', subnets: ['9.0.0.0/8/24'], fastPath })
+    return result.kind === 'problems' ? result.problems : toNetworkJson(result.definition).fastPath
   }
   expect([false, true, 'no'].map(roundTrip)).toEqual([
     false,

@@ -6,25 +6,25 @@ import { createPrivateKey } from 'node:crypto'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import type { ClusterSubkeyDeriver } from '../../src/model/node.ts'
+import type { SubkeyDeriver } from '../../src/model/node.ts'
 import {
   decodeKeyAdvertisement,
   deriveEspSecret,
   encodeKeyAdvertisement,
 } from '../../src/overlay/ipsec/keys.ts'
-import { OverlayNetworkCatalog } from '../../src/overlay/networks/registry.ts'
-import { decodeVtepGossipRecord, encodeVtepRecord } from '../../src/overlay/peers/peer.ts'
-import { SubnetAllocationStateFile } from '../../src/overlay/subnets/allocator.ts'
+import { Catalog } from '../../src/overlay/networks/registry.ts'
+import { decodeVtep, encodeVtep } from '../../src/overlay/peers/peer.ts'
+import { LeaseFile } from '../../src/overlay/subnets/allocator.ts'
 import {
-  buildSubnetOwnersStorePath,
+  CATALOG_PATH,
   encodeLease,
-  encodeSubnetOrVtepOwner,
-  NETWORK_DEFINITIONS_STORE_PATH,
+  encodeOwner,
+  LEASES_PATH,
   parseLease,
-  parseSubnetOrVtepOwner,
-  RELEASED_ALLOCATION_MARKER,
-  SUBNET_LEASES_DATABASE_PATH,
-  VTEP_OWNERS_DATABASE_PATH,
+  parseOwner,
+  RELEASED,
+  subnetsPathOf,
+  VTEPS_PATH,
 } from '../../src/overlay/subnets/schema.ts'
 import { testContext } from '../context.ts'
 import { DCOS, documentOf, nodeIdOf, peerOf, seenBlockOf } from './cluster.ts'
@@ -35,8 +35,8 @@ test('encodes and decodes the VTEP record', () => {
   const usage = { used: 3, leaked: 1, free: 250 }
   const peer = peerOf(5, [], { leases: [{ ...seenBlockOf(DCOS, 5), usage }] })
   const value = Buffer.from(json)
-  expect(encodeVtepRecord(peer)).toEqual({ kind: 2, schema: 1, key: 'node', value })
-  expect(decodeVtepGossipRecord({ node: peer.node, schema: 1, value })).toStrictEqual({ peer })
+  expect(encodeVtep(peer)).toEqual({ kind: 2, schema: 1, key: 'node', value })
+  expect(decodeVtep({ node: peer.node, schema: 1, value })).toStrictEqual({ peer })
 })
 
 test('encodes and decodes the key advertisement', () => {
@@ -54,12 +54,12 @@ test('encodes and decodes the key advertisement', () => {
 test('derives the ESP secret', () => {
   const der = Buffer.from(`302e020100300506032b656e04220420${'11'.repeat(32)}`, 'hex')
   const privateKey = createPrivateKey({ key: der, format: 'der', type: 'pkcs8' })
-  const derive: ClusterSubkeyDeriver['derive'] = ({ purpose, lengthBytes }) =>
+  const derive: SubkeyDeriver['derive'] = ({ purpose, lengthBytes }) =>
     Buffer.alloc(lengthBytes, purpose)
   const bytes = deriveEspSecret({
     own: { number: 1, hex: 'ab'.repeat(32), privateKey },
     theirs: { number: 2, hex: '09'.padEnd(64, '0') },
-    secret: { derive } as ClusterSubkeyDeriver,
+    secret: { derive } as SubkeyDeriver,
     sender: nodeIdOf(1),
     receiver: nodeIdOf(2),
     isSender: true,
@@ -70,16 +70,16 @@ test('derives the ESP secret', () => {
 })
 
 test('keeps the paths and claim values of the store', () => {
-  expect([
-    NETWORK_DEFINITIONS_STORE_PATH,
-    SUBNET_LEASES_DATABASE_PATH,
-    VTEP_OWNERS_DATABASE_PATH,
-    RELEASED_ALLOCATION_MARKER,
-  ]).toEqual(['networks', 'nodes', 'vteps', '{}'])
-  expect(buildSubnetOwnersStorePath(DCOS.id)).toBe(`subnets/${DCOS.id}`)
+  expect([CATALOG_PATH, LEASES_PATH, VTEPS_PATH, RELEASED]).toEqual([
+    'networks',
+    'nodes',
+    'vteps',
+    '{}',
+  ])
+  expect(subnetsPathOf(DCOS.id)).toBe(`subnets/${DCOS.id}`)
   const json = '{"node":"db4eb995b23ea8eff049b0bd460bb9f4"}'
-  expect(encodeSubnetOrVtepOwner(nodeIdOf(1))).toBe(json)
-  expect(parseSubnetOrVtepOwner(json)).toBe(nodeIdOf(1))
+  expect(encodeOwner(nodeIdOf(1))).toBe(json)
+  expect(parseOwner(json)).toBe(nodeIdOf(1))
 })
 
 test('encodes and decodes a lease', () => {
@@ -105,7 +105,7 @@ test('encodes and decodes the network catalog', () => {
     '{"networks":{"dcos":{"id":"477051318e2d74b3","subnets":["9.0.0.0/8/24","fd01:b::/64/80"],"mtu":1400,"isolated":true,"encrypted":true}},"former":{}}'
   const network = { ...DCOS, mtu: 1400, isIsolated: true, isEncrypted: true } as const
   expect(documentOf([network]).text).toBe(json)
-  expect([...OverlayNetworkCatalog.parse(json).networks.values()]).toEqual([network])
+  expect([...Catalog.parse(json).networks.values()]).toEqual([network])
 })
 
 test('reads and writes overlay-claims.json', () => {
@@ -114,7 +114,7 @@ test('reads and writes overlay-claims.json', () => {
   const ctx = testContext()
   const path = join(ctx.stateDirectory, 'overlay-claims.json')
   writeFileSync(path, `${json}\n`)
-  const file = new SubnetAllocationStateFile(ctx, { id: 'b', uptimeMs: () => ctx.clock.nowMs() })
+  const file = new LeaseFile(ctx, { id: 'b', uptimeMs: () => ctx.clock.nowMs() })
   file.save(file.saved)
   expect(readFileSync(path, 'utf8')).toBe(json)
 })

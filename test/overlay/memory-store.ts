@@ -1,8 +1,8 @@
 /** An in-memory key-value store for tests and the IPAM simulator. */
 import { NavstarError } from '../../src/base/errors.ts'
 import type { KeyValueStore, VersionedValue } from '../../src/overlay/store/store.ts'
-import { getParentPath, StoreWatchListeners } from '../../src/overlay/store/store.ts'
-import type { KeyValueStoreRequest } from '../../src/overlay/subnets/schema.ts'
+import { getParentPath, StoreListeners } from '../../src/overlay/store/store.ts'
+import type { StoreRequest } from '../../src/overlay/subnets/schema.ts'
 
 class Entry {
   value: string
@@ -67,7 +67,7 @@ export class MemoryTree {
   }
 
   /** Executes a request of the allocation engine. */
-  execute(request: KeyValueStoreRequest): VersionedValue | undefined {
+  execute(request: StoreRequest): VersionedValue | undefined {
     const { path } = request
     switch (request.kind) {
       case 'read':
@@ -104,7 +104,7 @@ export class MemoryTree {
 /** One node's client of a {@link MemoryTree}. */
 export class MemoryStore implements KeyValueStore {
   readonly #tree: MemoryTree
-  readonly #watches = new StoreWatchListeners()
+  readonly #watches = new StoreListeners()
   readonly #end: () => void
   #isReachable = true
 

@@ -9,10 +9,10 @@ import type { HostConstraints } from '../../src/overlay/context.ts'
 import type { OverlayPeer } from '../../src/overlay/peers/peer.ts'
 import {
   chooseRulePriorities,
-  formatTunnelConfigChange,
+  formatTunnelChange,
   type VxlanKernelApi,
 } from '../../src/overlay/vxlan/diff.ts'
-import { VxlanReconciler } from '../../src/overlay/vxlan/sync.ts'
+import { VxlanSync } from '../../src/overlay/vxlan/sync.ts'
 import { FakeRouteTables } from '../../testbed/fakes/routes.ts'
 import { DCOS, nodeIdOf, peerOf, tableOfBlocks, tableOfNetworks } from './cluster.ts'
 
@@ -29,7 +29,7 @@ async function startPlanning(
     new Table<NodeId, OverlayPeer>(),
   ]
   vteps.replace(new Map([[self.node, self]]))
-  const sync = new VxlanReconciler(kernel, OVERLAY_DEFAULTS, {
+  const sync = new VxlanSync(kernel, OVERLAY_DEFAULTS, {
     networks: tableOfNetworks([network]),
     ownSubnets: tableOfBlocks(self.leases),
     vteps,
@@ -42,7 +42,7 @@ async function startPlanning(
   sync.plan()
   return (...list) => {
     peers.replace(new Map(list.map((peer) => [peer.node, peer])))
-    return [...sync.plan()].map(formatTunnelConfigChange)
+    return [...sync.plan()].map(formatTunnelChange)
   }
 }
 

@@ -3,21 +3,15 @@
  * the names that have backends. Once the faults end, all daemons must assign the same VIP to each
  * name.
  */
-import type {
-  GossipEngineInput,
-  GossipEngineOutputAction,
-} from '../../src/gossip/engine/effects.ts'
-import { decodeVipAddressReservation, VipAllocator } from '../../src/l4lb/vips/allocator.ts'
-import {
-  LocalVipAddressReservations,
-  type SavedVipAddressReservations,
-} from '../../src/l4lb/vips/claims.ts'
+import type { Effect, EngineInput } from '../../src/gossip/engine/effects.ts'
+import { decodeVipClaim, VipAllocator } from '../../src/l4lb/vips/allocator.ts'
+import { LocalVipClaims, type SavedVipClaims } from '../../src/l4lb/vips/claims.ts'
 import type { Ip } from '../../src/model/ip.ts'
 import {
-  GOSSIP_RECORD_KINDS,
+  type ClusterRecord,
   type GossipRecordId,
-  type GossipRecordWithOrigin,
-  type LocalGossipRecordId,
+  type LocalRecordId,
+  RECORD_KINDS,
 } from '../../src/model/record.ts'
 import type { Host } from './host.ts'
 import type { Simulation, Watcher } from './simulation.ts'
@@ -33,7 +27,7 @@ const TURN_MS = 1
 /** The VIP allocation state of one daemon. */
 interface Allocation {
   readonly book: VipAllocator
-  readonly claims: LocalVipAddressReservations
+  readonly claims: LocalVipClaims
   /** The VIP name of each backend record in the cluster. */
   readonly backends: Map<GossipRecordId, string>
   isComplete: boolean
@@ -44,7 +38,7 @@ interface Allocation {
 export class Addresses implements Watcher {
   readonly #simulation: Simulation
   readonly #allocations = new Map<Host, Allocation>()
-  readonly #kept = new Map<Host, SavedVipAddressReservations>()
+  readonly #kept = new Map<Host, SavedVipClaims>()
 
   constructor(simulation: Simulation) {
     this.#simulation = simulation
@@ -53,10 +47,10 @@ export class Addresses implements Watcher {
   /** Adds or removes a host's backend for the name with this index. */
   change(host: Host, index: number): void {
     const name = NAMES[index % NAMES.length] ?? ''
-    const id = `${GOSSIP_RECORD_KINDS.backends}/${name}` as LocalGossipRecordId
+    const id = `${RECORD_KINDS.backends}/${name}` as LocalRecordId
     const isUp = !host.own.has(id)
     const record = {
-      kind: GOSSIP_RECORD_KINDS.backends,
+      kind: RECORD_KINDS.backends,
       schema: 1,
       key: name,
       value: new Uint8Array(4),
@@ -69,7 +63,7 @@ export class Addresses implements Watcher {
   onStarted(host: Host): void {
     if (host.node === undefined) return
     const book = new VipAllocator(RANGES)
-    const claims = new LocalVipAddressReservations({
+    const claims = new LocalVipClaims({
       self: host.node,
       addresses: book,
       coolDownMs: COOL_DOWN_MS,
@@ -85,14 +79,14 @@ export class Addresses implements Watcher {
       this.#schedule(host)
     })
     for (const { kind, key } of host.own.values()) {
-      if (kind === GOSSIP_RECORD_KINDS.backends) claims.count({ family: 4, name: key }, 1)
+      if (kind === RECORD_KINDS.backends) claims.count({ family: 4, name: key }, 1)
     }
   }
 
   /** Removes the old claims. They are published again once the peers' claims are known. */
   #dropOldClaims(host: Host): void {
     for (const [id, { kind }] of host.own) {
-      if (kind === GOSSIP_RECORD_KINDS.addressClaim) host.own.delete(id)
+      if (kind === RECORD_KINDS.addressClaim) host.own.delete(id)
     }
   }
 
@@ -102,11 +96,7 @@ export class Addresses implements Watcher {
     this.#allocations.delete(host)
   }
 
-  onHandled(
-    host: Host,
-    _input: GossipEngineInput,
-    effects: readonly GossipEngineOutputAction[],
-  ): void {
+  onHandled(host: Host, _input: EngineInput, effects: readonly Effect[]): void {
     const allocation = this.#allocations.get(host)
     if (allocation === undefined) return
     for (const effect of effects) {
@@ -122,16 +112,16 @@ export class Addresses implements Watcher {
   #hear(
     host: Host,
     { book, backends }: Allocation,
-    changes: readonly (readonly [GossipRecordId, GossipRecordWithOrigin | undefined])[],
+    changes: readonly (readonly [GossipRecordId, ClusterRecord | undefined])[],
   ): void {
     const before = new Set(backends.values())
     for (const [id, record] of changes) {
       const kind = Number(id.slice(33).split('/', 1)[0])
       const key = id.slice(33 + String(kind).length + 1)
-      if (kind === GOSSIP_RECORD_KINDS.addressClaim && id.slice(0, 32) !== host.node) {
+      if (kind === RECORD_KINDS.addressClaim && id.slice(0, 32) !== host.node) {
         this.#hearClaim(book, id, { key, record })
       }
-      if (kind !== GOSSIP_RECORD_KINDS.backends) continue
+      if (kind !== RECORD_KINDS.backends) continue
       if (record === undefined) backends.delete(id)
       else backends.set(id, key)
     }
@@ -152,11 +142,11 @@ export class Addresses implements Watcher {
   #hearClaim(
     book: VipAllocator,
     id: GossipRecordId,
-    { key, record }: { readonly key: string; readonly record: GossipRecordWithOrigin | undefined },
+    { key, record }: { readonly key: string; readonly record: ClusterRecord | undefined },
   ): void {
-    const node = id.slice(0, 32) as GossipRecordWithOrigin['node']
+    const node = id.slice(0, 32) as ClusterRecord['node']
     const [, , name = ''] = /^([46])\/(.+)$/.exec(key) ?? []
-    const claim = record && decodeVipAddressReservation(record).claim
+    const claim = record && decodeVipClaim(record).claim
     book.claim([{ family: 4, name, node, claim }])
   }
 
@@ -176,8 +166,7 @@ export class Addresses implements Watcher {
     claims.flush({ wallMs, isOwnComplete: host.isPublished })
     const records = new Map(claims.records())
     const stale = [...host.own].filter(
-      ([id, { kind }]) =>
-        kind === GOSSIP_RECORD_KINDS.addressClaim && records.get(id) === undefined,
+      ([id, { kind }]) => kind === RECORD_KINDS.addressClaim && records.get(id) === undefined,
     )
     const gone = stale.map(([id]) => [id, undefined] as const)
     const fresh = [...records].filter(([id, record]) => {

@@ -2,8 +2,8 @@
 import type { Random } from '../../src/base/random.ts'
 import type {
   AliveMessage,
+  DeltaMessage,
   EvictionMessage,
-  GossipRecordsDeltaMessage,
   Message,
   SuspectMessage,
   VersionedRecord,
@@ -76,7 +76,7 @@ export class Tamperer {
     return old === undefined || this.#random.next() < 0.8 ? [] : [old]
   }
 
-  #alterDelta(delta: GossipRecordsDeltaMessage): GossipRecordsDeltaMessage {
+  #alterDelta(delta: DeltaMessage): DeltaMessage {
     const { signedDigest, records } = delta
     switch (this.#below(7)) {
       case 0:

@@ -1,18 +1,12 @@
 import { describe, expect, it } from 'vitest'
-import type {
-  GossipEngineInput,
-  GossipEngineOutputAction,
-} from '../../src/gossip/engine/effects.ts'
+import type { Effect, EngineInput } from '../../src/gossip/engine/effects.ts'
 import { GossipEngine } from '../../src/gossip/engine/engine.ts'
 import type { OpenEngine } from './factories.ts'
 import { runScenario } from './run.ts'
 import type { Scenario } from './scenario.ts'
 import { SCENARIOS } from './scenarios.ts'
 
-type Tamper = (
-  effects: readonly GossipEngineOutputAction[],
-  engine: GossipEngine,
-) => readonly GossipEngineOutputAction[]
+type Tamper = (effects: readonly Effect[], engine: GossipEngine) => readonly Effect[]
 
 /** Returns engines whose effects are tampered with from the thousandth input on. */
 function tampered(tamper: Tamper): OpenEngine {
@@ -20,7 +14,7 @@ function tampered(tamper: Tamper): OpenEngine {
   return (options) => {
     const engine = new GossipEngine(options)
     const handle = engine.handle.bind(engine)
-    engine.handle = (input: GossipEngineInput, nowMs: number) => {
+    engine.handle = (input: EngineInput, nowMs: number) => {
       const effects = handle(input, nowMs)
       return ++count > 1000 ? tamper(effects, engine) : effects
     }
@@ -50,7 +44,7 @@ const eachRecord =
         : effect,
     )
 
-type Replicas = Extract<GossipEngineOutputAction, { kind: 'records' }>['changes']
+type Replicas = Extract<Effect, { kind: 'records' }>['changes']
 
 const eachMember =
   (alter: (member: Member) => Member): Tamper =>
@@ -67,11 +61,9 @@ const eachMember =
         : effect,
     )
 
-type Member = NonNullable<
-  Extract<GossipEngineOutputAction, { kind: 'members' }>['changes'][number][1]
->
+type Member = NonNullable<Extract<Effect, { kind: 'members' }>['changes'][number][1]>
 
-function forgottenOthers(engine: GossipEngine): readonly GossipEngineOutputAction[] {
+function forgottenOthers(engine: GossipEngine): readonly Effect[] {
   return [...engine.members()]
     .filter(({ isSelf }) => !isSelf)
     .map(({ id: node }) => ({ kind: 'event', event: { kind: 'forgotten', node } }))

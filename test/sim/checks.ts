@@ -3,14 +3,10 @@
  * changed.
  */
 
-import type {
-  GossipEngineEvent,
-  GossipEngineInput,
-  GossipEngineOutputAction,
-} from '../../src/gossip/engine/effects.ts'
+import type { Effect, EngineEvent, EngineInput } from '../../src/gossip/engine/effects.ts'
 import type { GossipEngine } from '../../src/gossip/engine/engine.ts'
-import type { GossipEngineSettings } from '../../src/gossip/engine/settings.ts'
-import { computeMessageSize } from '../../src/gossip/wire/codec.ts'
+import type { EngineSettings } from '../../src/gossip/engine/settings.ts'
+import { messageSize } from '../../src/gossip/wire/codec.ts'
 import type { Message, SignedMessage } from '../../src/gossip/wire/messages.ts'
 import type { Member, NodeId } from '../../src/model/node.ts'
 import type { Host } from './host.ts'
@@ -36,7 +32,7 @@ const FORGOTTEN_RETENTIONS = 7
 
 /** The counts of events and rejections, for the report. */
 export interface Tally {
-  readonly events: Map<GossipEngineEvent['kind'], number>
+  readonly events: Map<EngineEvent['kind'], number>
   readonly rejected: Map<string, number>
 }
 
@@ -55,7 +51,7 @@ export class Checks implements Watcher {
   readonly tally: Tally = { events: new Map(), rejected: new Map() }
   expects: Expectations = { isFaultless: false, isHonest: true }
   readonly #simulation: Simulation
-  readonly #settings: GossipEngineSettings
+  readonly #settings: EngineSettings
   readonly #names = new Map<NodeId, string>()
   /** Each daemon's highest incarnation and version per member, including forgotten members. */
   readonly #seen = new Map<Host, Map<NodeId, Seen>>()
@@ -88,11 +84,7 @@ export class Checks implements Watcher {
     this.#seen.set(host, new Map())
   }
 
-  onHandled(
-    host: Host,
-    _input: GossipEngineInput,
-    effects: readonly GossipEngineOutputAction[],
-  ): void {
+  onHandled(host: Host, _input: EngineInput, effects: readonly Effect[]): void {
     const { engine, node } = host
     if (engine === undefined || node === undefined) return
     this.#countStep(host)
@@ -117,12 +109,12 @@ export class Checks implements Watcher {
     if (++steps.count > limit) throw new Violation('bounds', `${host} does not come to rest`)
   }
 
-  #checkEffect(host: Host, effect: GossipEngineOutputAction): void {
+  #checkEffect(host: Host, effect: Effect): void {
     if (effect.kind === 'event') this.#checkEvent(host, effect.event)
     if (effect.kind !== 'send') return
     for (const message of effect.messages) this.#checkDeletions(host, message)
     if (effect.channel !== 'datagram') return
-    const sizeBytes = effect.messages.reduce((sum, message) => sum + computeMessageSize(message), 0)
+    const sizeBytes = effect.messages.reduce((sum, message) => sum + messageSize(message), 0)
     if (sizeBytes > this.#settings.datagramBytes) {
       const kinds = effect.messages.map(({ kind }) => kind)
       throw new Violation('bounds', `${host} sends a datagram of ${sizeBytes} bytes: ${kinds}`)
@@ -145,7 +137,7 @@ export class Checks implements Watcher {
     )
   }
 
-  #checkEvent(host: Host, event: GossipEngineEvent): void {
+  #checkEvent(host: Host, event: EngineEvent): void {
     const { events, rejected } = this.tally
     events.set(event.kind, (events.get(event.kind) ?? 0) + 1)
     if (event.kind === 'suspected') this.#checkSuspicion(host, event)
@@ -163,7 +155,7 @@ export class Checks implements Watcher {
     }
   }
 
-  #checkSuspicion(host: Host, event: Extract<GossipEngineEvent, { kind: 'suspected' }>): void {
+  #checkSuspicion(host: Host, event: Extract<EngineEvent, { kind: 'suspected' }>): void {
     if (this.expects.isFaultless) {
       throw new Violation(
         'accuracy',

@@ -1,6 +1,6 @@
 /** Passes simulated messages through the real codec. */
 
-import { computeMessageSize, decodeMessages, encodeMessages } from '../../src/gossip/wire/codec.ts'
+import { decodeMessages, encodeMessages, messageSize } from '../../src/gossip/wire/codec.ts'
 import type { Message } from '../../src/gossip/wire/messages.ts'
 import { Violation } from './violation.ts'
 
@@ -12,7 +12,7 @@ import { Violation } from './violation.ts'
 export function roundTrip(messages: readonly Message[], isHonest: boolean): readonly Message[] {
   if (!isHonest) return messages.flatMap(carryLie)
   const bytes = encodeMessages(messages)
-  const sizeBytes = messages.reduce((sum, message) => sum + computeMessageSize(message), 0)
+  const sizeBytes = messages.reduce((sum, message) => sum + messageSize(message), 0)
   if (bytes.length !== sizeBytes) {
     throw new Violation('bytes', `${messages.map(({ kind }) => kind)}: size is not what is written`)
   }

@@ -1,6 +1,6 @@
 /** Checks that all daemons agree with each other and with each node's view of itself. */
 import type { Member, NodeId } from '../../src/model/node.ts'
-import { buildGlobalGossipRecordId } from '../../src/model/record.ts'
+import { toRecordId } from '../../src/model/record.ts'
 import type { Checks } from './checks.ts'
 import type { Host, RunningHost } from './host.ts'
 import { differenceOf } from './views.ts'
@@ -57,7 +57,7 @@ function* compareToOwners(
   let count = 0
   for (const record of host.engine.records()) {
     count++
-    const id = buildGlobalGossipRecordId(record.node, `${record.kind}/${record.key}` as never)
+    const id = toRecordId(record.node, `${record.kind}/${record.key}` as never)
     if (view.recordsOf(record.node).get(id)?.version !== record.version) yield `did not show ${id}`
   }
   let shownCount = 0
@@ -83,7 +83,7 @@ function faultOfSelf(host: RunningHost): string | undefined {
   const rows = host.view.recordsOf(host.node)
   if (rows.size !== host.own.size) return `shows ${rows.size} own records of ${host.own.size}`
   for (const [id, record] of host.own) {
-    const row = rows.get(buildGlobalGossipRecordId(host.node, id))
+    const row = rows.get(toRecordId(host.node, id))
     if (row === undefined || Buffer.compare(row.value, record.value) !== 0) return `lacks own ${id}`
   }
   return undefined

@@ -1,11 +1,11 @@
 /** Delivers the engines' messages over simulated datagrams and streams. */
-import type { GossipEngineOutputAction } from '../../src/gossip/engine/effects.ts'
+import type { Effect } from '../../src/gossip/engine/effects.ts'
 import { roundTrip } from './codec-round-trip.ts'
 import type { Host } from './host.ts'
 import type { Simulation } from './simulation.ts'
 import { type Packet, Streams } from './streams.ts'
 
-export type SendEffect = Extract<GossipEngineOutputAction, { kind: 'send' }>
+export type SendEffect = Extract<Effect, { kind: 'send' }>
 
 /** Applies the network's loss, delay and partitions to each packet. */
 export class Delivery {

@@ -2,7 +2,7 @@
  * The eviction scenario: dead nodes are evicted while the remaining nodes restart, stall and are
  * partitioned. In the end every running node must list all running nodes and none that are gone.
  */
-import { computeSuspicionTimeoutMs } from '../../src/gossip/engine/swim/members.ts'
+import { suspicionTimeoutMs } from '../../src/gossip/engine/swim/members.ts'
 import type { EvictionMessage } from '../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import { below, between, oneOf, shuffled, someOf } from '../../testbed/random.ts'
@@ -120,7 +120,7 @@ function issueFalsely({ simulation, stage, checks }: Scene): void {
 function forgottenWithinMs({ simulation }: Scene): number {
   const nodes = simulation.hosts.length
   return (
-    computeSuspicionTimeoutMs(simulation.options.engineSettings, { reporters: 1, nodes }) +
+    suspicionTimeoutMs(simulation.options.engineSettings, { reporters: 1, nodes }) +
     EVICTED_WITHIN_MS
   )
 }

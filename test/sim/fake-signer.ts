@@ -5,7 +5,7 @@
 import { createHash } from 'node:crypto'
 import type {
   MessageSigner,
-  SignedGossipRecordsDigest,
+  SignedDigest,
   SignedMessage,
   UnsignedMessage,
 } from '../../src/gossip/wire/messages.ts'
@@ -59,7 +59,7 @@ function signatureOf(signedMessage: UnsignedMessage<SignedMessage>, key: Uint8Ar
     .update(key)
     .update(textOf(signedMessage as SignedMessage))
   if (signedMessage.kind === 'digest')
-    hash.update((signedMessage as unknown as SignedGossipRecordsDigest).digest)
+    hash.update((signedMessage as unknown as SignedDigest).digest)
   signature.set(hash.digest())
   return signature
 }

@@ -1,13 +1,13 @@
 /** A machine in the simulated cluster, which runs at most one daemon. */
 
-import type { GossipEngineInput } from '../../src/gossip/engine/effects.ts'
+import type { EngineInput } from '../../src/gossip/engine/effects.ts'
 import type { GossipEngine } from '../../src/gossip/engine/engine.ts'
-import type { SavedGossipMember } from '../../src/gossip/engine/saved-state.ts'
+import type { SavedMember } from '../../src/gossip/engine/saved-state.ts'
 import type { Timer } from '../../src/gossip/engine/timers.ts'
 import type { AliveMessage, MessageSigner } from '../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../src/model/endpoint.ts'
 import type { NodeId } from '../../src/model/node.ts'
-import type { LocalGossipRecord, LocalGossipRecordId } from '../../src/model/record.ts'
+import type { LocalRecord, LocalRecordId } from '../../src/model/record.ts'
 import { View } from './views.ts'
 
 /** The state that survives a crash. */
@@ -21,12 +21,12 @@ export interface Disk {
 }
 
 export interface Journal {
-  readonly entries: readonly SavedGossipMember[]
+  readonly entries: readonly SavedMember[]
   readonly savedMs: number
 }
 
 /** Changes of a host's own records. An undefined record is a deletion. */
-export type Changes = readonly (readonly [LocalGossipRecordId, LocalGossipRecord | undefined])[]
+export type Changes = readonly (readonly [LocalRecordId, LocalRecord | undefined])[]
 
 /** The state of a host. Only the simulation modifies it. */
 export class Host {
@@ -48,13 +48,13 @@ export class Host {
   /** The contents of the daemon's tables. */
   view: View = new View()
   /** The inputs that arrived while the daemon was stalled. */
-  inbox: GossipEngineInput[] = []
+  inbox: EngineInput[] = []
   inboxDatagrams = 0
   /** The due time of the next tick and its timer, which fires slightly late like a real one. */
   queuedDueMs: number = Number.POSITIVE_INFINITY
   tick: Timer | undefined
   /** The records that the host publishes. They survive restarts of the daemon. */
-  readonly own: Map<LocalGossipRecordId, LocalGossipRecord> = new Map()
+  readonly own: Map<LocalRecordId, LocalRecord> = new Map()
   /** True once the current run has published all of {@link own}. */
   isPublished = false
   /** True if the host tampers with its outgoing messages. */

@@ -1,9 +1,5 @@
 /** Records every signed message, as the ground truth against which all tables are checked. */
-import type {
-  AliveMessage,
-  SignedGossipRecordsDigest,
-  SignedMessage,
-} from '../../src/gossip/wire/messages.ts'
+import type { AliveMessage, SignedDigest, SignedMessage } from '../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import type { Host } from './host.ts'
 import { differenceOf, type RecordView } from './views.ts'
@@ -22,8 +18,8 @@ export class Oracle {
   /** The highest evicted incarnation of each node. */
   readonly #evictions = new Map<NodeId, number>()
   readonly #versions = new Map<NodeId, Map<number, Version>>()
-  readonly #newHeads: SignedGossipRecordsDigest[] = []
-  readonly #lastHeads = new Map<NodeId, SignedGossipRecordsDigest>()
+  readonly #newHeads: SignedDigest[] = []
+  readonly #lastHeads = new Map<NodeId, SignedDigest>()
   /** The times of each node's deletions, with a lower bound for each tombstone's version. */
   readonly #deletions = new Map<NodeId, { readonly version: number; readonly atMs: number }[]>()
 
@@ -71,11 +67,7 @@ export class Oracle {
     })
   }
 
-  #noteHead(
-    signedDigest: SignedGossipRecordsDigest,
-    own: RecordView | undefined,
-    host: Host,
-  ): void {
+  #noteHead(signedDigest: SignedDigest, own: RecordView | undefined, host: Host): void {
     const versions = this.#versions.get(signedDigest.node) ?? new Map<number, Version>()
     this.#versions.set(signedDigest.node, versions)
     const digest = Buffer.from(signedDigest.digest).toString('hex')
@@ -93,7 +85,7 @@ export class Oracle {
     )
   }
 
-  #noteDeletions(signedDigest: SignedGossipRecordsDigest, own: RecordView, atMs: number): void {
+  #noteDeletions(signedDigest: SignedDigest, own: RecordView, atMs: number): void {
     const { node } = signedDigest
     const last = this.#lastHeads.get(node)?.version ?? 0
     const before = this.recordsAt(node, last)

@@ -1,6 +1,6 @@
 /** Runs one scenario with one seed and reports whether all invariants held. */
-import { createSeededRandom } from '../../src/base/random.ts'
-import { GOSSIP_ENGINE_DEFAULTS } from '../../src/gossip/engine/settings.ts'
+import { seededRandom } from '../../src/base/random.ts'
+import { ENGINE_DEFAULTS } from '../../src/gossip/engine/settings.ts'
 import { Tamperer } from './byzantine.ts'
 import { Checks } from './checks.ts'
 import { disagreements, haveEqualDigests } from './convergence.ts'
@@ -41,10 +41,10 @@ export function runScenario(options: RunOptions): RunResult {
   const { scenario, seed, nodes } = options
   const simulation = new Simulation({
     ...options,
-    engineSettings: { ...GOSSIP_ENGINE_DEFAULTS, ...scenario.engine },
+    engineSettings: { ...ENGINE_DEFAULTS, ...scenario.engine },
     network: { ...LAN, ...scenario.network },
     isIdle: ({ index }) => seed % 3 > index % 2, // Depending on the seed: none, half or all.
-    tamperer: new Tamperer(createSeededRandom(seed ^ 0x5eed)),
+    tamperer: new Tamperer(seededRandom(seed ^ 0x5eed)),
   })
   const checks = new Checks(simulation)
   simulation.watchers.push(checks)

@@ -1,5 +1,5 @@
 /** The interface between a scenario and the code that runs it. */
-import type { GossipEngineSettings } from '../../src/gossip/engine/settings.ts'
+import type { EngineSettings } from '../../src/gossip/engine/settings.ts'
 import type { Checks } from './checks.ts'
 import type { Host } from './host.ts'
 import type { NetworkSettings } from './network.ts'
@@ -21,7 +21,7 @@ export interface Scene {
 /** A sequence of events after which the cluster must converge. */
 export interface Scenario {
   readonly summary: string
-  readonly engine?: Partial<GossipEngineSettings>
+  readonly engine?: Partial<EngineSettings>
   readonly network?: Partial<NetworkSettings>
   /** The time allowed for convergence after {@link play} returns. */
   readonly settleMs: number

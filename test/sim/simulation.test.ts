@@ -1,11 +1,7 @@
 import { expect, test } from 'vitest'
-import type {
-  GossipEngineInput,
-  GossipEngineOutputAction,
-  TransportChannel,
-} from '../../src/gossip/engine/effects.ts'
+import type { Channel, Effect, EngineInput } from '../../src/gossip/engine/effects.ts'
 import { GossipEngine } from '../../src/gossip/engine/engine.ts'
-import { GOSSIP_ENGINE_DEFAULTS } from '../../src/gossip/engine/settings.ts'
+import { ENGINE_DEFAULTS } from '../../src/gossip/engine/settings.ts'
 import { LAN, type NetworkSettings } from './network.ts'
 import { Simulation } from './simulation.ts'
 
@@ -13,15 +9,15 @@ const SEQUENCES = Array.from({ length: 200 }, (_, index) => index)
 
 /** An engine that records its inputs and sends the messages that a test queues. */
 class Recorder extends GossipEngine {
-  readonly inputs: GossipEngineInput[] = []
-  readonly waiting: GossipEngineOutputAction[] = []
+  readonly inputs: EngineInput[] = []
+  readonly waiting: Effect[] = []
   dueMs: number = Number.POSITIVE_INFINITY
 
   override get nextDueMs(): number {
     return this.dueMs
   }
 
-  override handle(input: GossipEngineInput): readonly GossipEngineOutputAction[] {
+  override handle(input: EngineInput): readonly Effect[] {
     this.inputs.push(input)
     if (input.kind === 'tick') this.dueMs = Number.POSITIVE_INFINITY
     return this.waiting.splice(0)
@@ -33,7 +29,7 @@ function openPair(network: Partial<NetworkSettings> = {}) {
   const engines: Recorder[] = []
   const simulation = new Simulation({
     seed: 1,
-    engineSettings: GOSSIP_ENGINE_DEFAULTS,
+    engineSettings: ENGINE_DEFAULTS,
     network: { ...LAN, ...network },
     openEngine: (options) => {
       const engine = new Recorder(options)
@@ -45,7 +41,7 @@ function openPair(network: Partial<NetworkSettings> = {}) {
   for (const host of [from, to]) simulation.start(host)
   const [sender, receiver] = engines
   if (sender === undefined || receiver === undefined) throw new Error('engines')
-  const send = (channel: TransportChannel, sequences: readonly number[]) => {
+  const send = (channel: Channel, sequences: readonly number[]) => {
     for (const sequence of sequences) {
       const ping = { kind: 'ping', sequence, digest: { high: 0, low: 0 } } as const
       sender.waiting.push({

@@ -5,13 +5,10 @@
  * The simulation omits the transport's handshake (one round trip at first contact) and the CPU
  * time of the daemons.
  */
-import { createSeededRandom, type Random } from '../../src/base/random.ts'
-import type {
-  GossipEngineInput,
-  GossipEngineOutputAction,
-} from '../../src/gossip/engine/effects.ts'
+import { type Random, seededRandom } from '../../src/base/random.ts'
+import type { Effect, EngineInput } from '../../src/gossip/engine/effects.ts'
 import { GossipEngine } from '../../src/gossip/engine/engine.ts'
-import type { GossipEngineSettings } from '../../src/gossip/engine/settings.ts'
+import type { EngineSettings } from '../../src/gossip/engine/settings.ts'
 import { type Timer, TimerQueue } from '../../src/gossip/engine/timers.ts'
 import type { AliveMessage, MessageSigner, SignedMessage } from '../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../src/model/endpoint.ts'
@@ -33,18 +30,14 @@ export interface Watcher {
   /** Called when a host signs a message. */
   onSigned?(host: Host, signedMessage: SignedMessage): void
   /** Called after an engine has handled an input. */
-  onHandled?(
-    host: Host,
-    input: GossipEngineInput,
-    effects: readonly GossipEngineOutputAction[],
-  ): void
+  onHandled?(host: Host, input: EngineInput, effects: readonly Effect[]): void
 }
 
 export interface SimulationOptions {
   /** Selects the hosts without traffic. By default all hosts have traffic. */
   readonly isIdle?: (host: Host) => boolean
   readonly seed: number
-  readonly engineSettings: GossipEngineSettings
+  readonly engineSettings: EngineSettings
   readonly network: NetworkSettings
   /** Defaults to the production engine. */
   readonly openEngine?: OpenEngine
@@ -77,7 +70,7 @@ export class Simulation {
 
   constructor(options: SimulationOptions) {
     this.options = options
-    this.random = createSeededRandom(options.seed)
+    this.random = seededRandom(options.seed)
     this.network = new Network(options.network, this.random)
     this.traffic = new Traffic()
     this.#post = new Delivery(this)
@@ -292,13 +285,13 @@ export class Simulation {
   }
 
   /** Delivers an input to a daemon, or queues it while the daemon is stalled. */
-  input(host: Host, input: GossipEngineInput): void {
+  input(host: Host, input: EngineInput): void {
     if (host.engine === undefined) return
     if (this.isPaused(host)) host.inbox.push(input)
     else this.#handle(host, host.engine, input)
   }
 
-  #handle(host: Host, engine: GossipEngine, input: GossipEngineInput): void {
+  #handle(host: Host, engine: GossipEngine, input: EngineInput): void {
     const effects = engine.handle(input, this.#nowMs + host.clockOffsetMs)
     for (const watcher of this.watchers) watcher.onHandled?.(host, input, effects)
     for (const effect of effects) {

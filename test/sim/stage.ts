@@ -1,7 +1,7 @@
 /** Starts clusters, and stops and restarts hosts as daemons and operators would. */
 import type { AliveMessage } from '../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../src/model/endpoint.ts'
-import { localGossipRecordIdOf } from '../../src/model/record.ts'
+import { localIdOf } from '../../src/model/record.ts'
 import { below, between } from '../../testbed/random.ts'
 import type { Host } from './host.ts'
 import type { Simulation } from './simulation.ts'
@@ -40,7 +40,7 @@ export class Stage {
       const host = this.simulation.addHost()
       for (let made = 0; made < recordsEach; made++) {
         const record = randomRecord(random, 8 + below(random, 200))
-        host.own.set(localGossipRecordIdOf(record), record)
+        host.own.set(localIdOf(record), record)
       }
       return host
     })

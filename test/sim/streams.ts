@@ -2,7 +2,7 @@
  * Simulates TCP connections: ordered and lossless, unless they break, which the sender is notified
  * of.
  */
-import type { MessageDestination } from '../../src/gossip/engine/effects.ts'
+import type { Recipient } from '../../src/gossip/engine/effects.ts'
 import type { Message } from '../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import type { Host } from './host.ts'
@@ -17,7 +17,7 @@ export interface Packet {
   readonly messages: readonly Message[]
   /** For a stream frame: its connection and the sender's intended destination. */
   readonly stream: Stream | undefined
-  readonly destination: MessageDestination
+  readonly destination: Recipient
 }
 
 /** One direction of one connection. */

@@ -1,8 +1,5 @@
 /** Prints one line per event for `--trace`. */
-import type {
-  GossipEngineInput,
-  GossipEngineOutputAction,
-} from '../../src/gossip/engine/effects.ts'
+import type { Effect, EngineInput } from '../../src/gossip/engine/effects.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import type { Host } from './host.ts'
 import type { Simulation, Watcher } from './simulation.ts'
@@ -33,17 +30,13 @@ export class Trace implements Watcher {
     this.say(`${host} stops`)
   }
 
-  onHandled(
-    host: Host,
-    input: GossipEngineInput,
-    effects: readonly GossipEngineOutputAction[],
-  ): void {
+  onHandled(host: Host, input: EngineInput, effects: readonly Effect[]): void {
     this.say(`${host} ${this.#textOf(input)}`)
     for (const effect of effects) this.say(`${host}   ${this.#textOf(effect)}`)
   }
 
   /** Formats an input or effect, with node names for ids and lengths for byte strings. */
-  #textOf({ kind, ...fields }: GossipEngineInput | GossipEngineOutputAction): string {
+  #textOf({ kind, ...fields }: EngineInput | Effect): string {
     const text = JSON.stringify(fields, (_, value: unknown) =>
       value instanceof Uint8Array ? `${value.length} bytes` : value,
     )

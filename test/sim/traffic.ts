@@ -1,7 +1,7 @@
 /** Counts the simulated traffic in bytes at the IP layer. */
-import type { TransportChannel } from '../../src/gossip/engine/effects.ts'
+import type { Channel } from '../../src/gossip/engine/effects.ts'
 import { PACKET_OVERHEAD_BYTES } from '../../src/gossip/transport/aead.ts'
-import { computeMessageSize } from '../../src/gossip/wire/codec.ts'
+import { messageSize } from '../../src/gossip/wire/codec.ts'
 import type { Message } from '../../src/gossip/wire/messages.ts'
 
 const IP_UDP_BYTES = 28
@@ -21,15 +21,15 @@ export class Traffic {
   }
 
   /** Counts one datagram or frame and returns the size of its messages. */
-  count(channel: TransportChannel, messages: readonly Message[]): number {
-    const sizeBytes = messages.reduce((sum, message) => sum + computeMessageSize(message), 0)
+  count(channel: Channel, messages: readonly Message[]): number {
+    const sizeBytes = messages.reduce((sum, message) => sum + messageSize(message), 0)
     this.packets++
     this.bytes += sizeBytes + PACKET_OVERHEAD_BYTES + framing(channel, sizeBytes)
     return sizeBytes
   }
 }
 
-function framing(channel: TransportChannel, sizeBytes: number): number {
+function framing(channel: Channel, sizeBytes: number): number {
   if (channel === 'datagram') return IP_UDP_BYTES
   const segments = Math.ceil(
     (sizeBytes + PACKET_OVERHEAD_BYTES + STREAM_FRAME_BYTES) / SEGMENT_BYTES,

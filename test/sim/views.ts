@@ -1,22 +1,22 @@
 /** Reconstructs each daemon's member and record tables from the effects of its engine. */
-import type { GossipEngineOutputAction } from '../../src/gossip/engine/effects.ts'
+import type { Effect } from '../../src/gossip/engine/effects.ts'
 import type { Member, NodeId } from '../../src/model/node.ts'
-import type { GossipRecordId, GossipRecordWithOrigin } from '../../src/model/record.ts'
+import type { ClusterRecord, GossipRecordId } from '../../src/model/record.ts'
 
 /** One owner's records in one daemon's table. */
-export type RecordView = ReadonlyMap<GossipRecordId, GossipRecordWithOrigin>
+export type RecordView = ReadonlyMap<GossipRecordId, ClusterRecord>
 
 /** The tables of one daemon. */
 export class View {
   readonly members: Map<NodeId, Member> = new Map()
-  readonly records: Map<NodeId, Map<GossipRecordId, GossipRecordWithOrigin>> = new Map()
+  readonly records: Map<NodeId, Map<GossipRecordId, ClusterRecord>> = new Map()
 
   recordsOf(owner: NodeId): RecordView {
     return this.records.get(owner) ?? NOTHING
   }
 
   /** Applies the effects and returns the owners whose rows changed. */
-  apply(effects: readonly GossipEngineOutputAction[]): ReadonlySet<NodeId> {
+  apply(effects: readonly Effect[]): ReadonlySet<NodeId> {
     let touched: Set<NodeId> | undefined
     for (const effect of effects) {
       if (effect.kind !== 'records' && effect.kind !== 'members') continue
@@ -39,13 +39,13 @@ export class View {
   }
 
   #applyRecords(
-    changes: readonly (readonly [GossipRecordId, GossipRecordWithOrigin | undefined])[],
+    changes: readonly (readonly [GossipRecordId, ClusterRecord | undefined])[],
     touched: Set<NodeId>,
   ): void {
     for (const [id, record] of changes) {
       const owner = id.slice(0, 32) as NodeId
       touched.add(owner)
-      const rows = this.records.get(owner) ?? new Map<GossipRecordId, GossipRecordWithOrigin>()
+      const rows = this.records.get(owner) ?? new Map<GossipRecordId, ClusterRecord>()
       this.records.set(owner, rows)
       if (record === undefined) rows.delete(id)
       else rows.set(id, record)

@@ -1,27 +1,18 @@
 /** Generates realistic records and random changes to them. */
 import type { Random } from '../../src/base/random.ts'
-import {
-  GOSSIP_RECORD_KINDS,
-  type LocalGossipRecord,
-  localGossipRecordIdOf,
-} from '../../src/model/record.ts'
+import { type LocalRecord, localIdOf, RECORD_KINDS } from '../../src/model/record.ts'
 import { below, oneOf } from '../../testbed/random.ts'
 import type { Changes, Host } from './host.ts'
 import type { Simulation } from './simulation.ts'
 
 /** Kind 99 stands for an unknown kind from a newer version. */
-const KINDS = [
-  GOSSIP_RECORD_KINDS.backends,
-  GOSSIP_RECORD_KINDS.names,
-  GOSSIP_RECORD_KINDS.addressClaim,
-  99,
-]
+const KINDS = [RECORD_KINDS.backends, RECORD_KINDS.names, RECORD_KINDS.addressClaim, 99]
 const KEYS_PER_KIND = 8
 /** Larger than one chunk of a delta. */
 const LARGE_BYTES = 90_000
 
 /** Returns a record with a random value. */
-export function randomRecord(random: Random, sizeBytes: number): LocalGossipRecord {
+export function randomRecord(random: Random, sizeBytes: number): LocalRecord {
   const kind = oneOf(random, KINDS)
   const key = `tcp/named:/web-${below(random, KEYS_PER_KIND)}@marathon:80`
   return { kind, schema: 1, key, value: randomBytes(random, sizeBytes) }
@@ -45,7 +36,7 @@ function drawChange(random: Random, host: Host): Changes[number] {
   if (ids.length > 2 && random.next() < 0.35) return [oneOf(random, ids), undefined]
   const isLarge = random.next() < 0.01
   const record = randomRecord(random, isLarge ? LARGE_BYTES : 8 + below(random, 300))
-  return [localGossipRecordIdOf(record), record]
+  return [localIdOf(record), record]
 }
 
 /** Makes each host change its records at random times until the end of the run. */

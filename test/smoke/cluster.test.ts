@@ -3,7 +3,7 @@
  * Every client runs on a different host than the backends that it has to reach.
  */
 import { afterAll, beforeEach, expect, test } from 'vitest'
-import type { NodeListResponse } from '../../src/api/routes/nodes.ts'
+import type { MembersView } from '../../src/api/routes/nodes.ts'
 import type { StatusView } from '../../src/api/routes/status-view.ts'
 import { Cluster } from '../../testbed/cluster/cluster.ts'
 import { backendAddresses, untilServed } from '../../testbed/cluster/convergence.ts'
@@ -44,7 +44,7 @@ async function resolve(host: string, name: string, type: 'A' | 'AAAA'): Promise<
 test('every node sees three live members', async () => {
   for (const host of cluster.hosts) {
     const states = async () => {
-      const { nodes }: NodeListResponse = JSON.parse(await host.waitFor('/v1/navstar/nodes'))
+      const { nodes }: MembersView = JSON.parse(await host.waitFor('/v1/navstar/nodes'))
       return nodes.map(({ state }) => state)
     }
     await expect.poll(states, POLLING).toEqual(['alive', 'alive', 'alive'])

@@ -14,7 +14,7 @@
 import { cp } from 'node:fs/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { errorMessageOf } from '../../src/base/errors.ts'
-import { createSeededRandom } from '../../src/base/random.ts'
+import { seededRandom } from '../../src/base/random.ts'
 import { Cluster, type ClusterOptions } from '../cluster/cluster.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
 import { failOnCrash } from '../host/supervised-process.ts'
@@ -128,7 +128,7 @@ class ChaosRun {
     const store = new ChaosStore({ home, cluster, zooKeeper, directory, startDaemon })
     const workload = new ChaosWorkload(cluster)
     const target: FaultTarget = {
-      random: createSeededRandom(seed),
+      random: seededRandom(seed),
       cluster,
       fabric: sandbox.fabric,
       workload,

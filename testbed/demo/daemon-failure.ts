@@ -1,5 +1,5 @@
 /** Demo scenario: a host's daemon is killed while another host keeps calling that host's backends. */
-import type { NodeListResponse } from '../../src/api/routes/nodes.ts'
+import type { MembersView } from '../../src/api/routes/nodes.ts'
 import { countByHost } from '../load/attempt.ts'
 import { ConnectionStream, isAnswered } from '../load/connection-stream.ts'
 import { monotonicMs } from '../load/monotonic.ts'
@@ -20,7 +20,7 @@ export async function showDaemonFailure({
     const killedMs = monotonicMs()
     await victim.killDaemon()
     await first.waitFor('/v1/navstar/nodes', (text) =>
-      (JSON.parse(text) as NodeListResponse).nodes.some(({ state }) => state === 'unmanaged'),
+      (JSON.parse(text) as MembersView).nodes.some(({ state }) => state === 'unmanaged'),
     )
     const usedMs = await untilAnsweredBy(stream, [victim], monotonicMs())
     await cluster.startDaemon(victim)

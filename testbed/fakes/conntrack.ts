@@ -9,7 +9,7 @@ import {
   type ConntrackEntry,
   type ConntrackFilter,
   type ConntrackTuple,
-  matchesConntrackFilter,
+  matchesFilter,
 } from '../../src/kernel/conntrack.ts'
 
 /** Returns the original and reply tuples, under both of which the kernel indexes an entry. */
@@ -33,9 +33,7 @@ export class FakeConntrack implements ConntrackApi {
   }
 
   async entries(flows: readonly ConntrackFilter[]): Promise<readonly ConntrackEntry[]> {
-    return this.#entries.filter((entry) =>
-      flows.some((flow) => matchesConntrackFilter(entry, flow)),
-    )
+    return this.#entries.filter((entry) => flows.some((flow) => matchesFilter(entry, flow)))
   }
 
   async unanswered(): Promise<readonly ConntrackEntry[]> {
@@ -48,16 +46,14 @@ export class FakeConntrack implements ConntrackApi {
   async delete(flows: readonly ConntrackFilter[]): Promise<number> {
     const before = this.#entries.length
     this.#entries = this.#entries.filter(
-      (entry) => !flows.some((flow) => matchesConntrackFilter(entry, flow)),
+      (entry) => !flows.some((flow) => matchesFilter(entry, flow)),
     )
     return before - this.#entries.length
   }
 
   async deleteUnanswered(flows: readonly ConntrackFilter[]): Promise<number> {
     const unanswered = await this.unanswered()
-    const gone = unanswered.filter((entry) =>
-      flows.some((flow) => matchesConntrackFilter(entry, flow)),
-    )
+    const gone = unanswered.filter((entry) => flows.some((flow) => matchesFilter(entry, flow)))
     this.#entries = this.#entries.filter((entry) => !gone.includes(entry))
     return gone.length
   }

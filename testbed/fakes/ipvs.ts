@@ -7,17 +7,17 @@
 import { NavstarError } from '../../src/base/errors.ts'
 import {
   formatIpvsEndpoint,
-  formatIpvsServiceKey,
   type IpvsApi,
   type IpvsEndpoint,
   type IpvsOperation,
   type IpvsService,
   type IpvsServiceKey,
   type IpvsStatistics,
+  ipvsServiceKey,
   type ObservedIpvsDestination,
   type ObservedIpvsService,
 } from '../../src/kernel/ipvs.ts'
-import type { KernelOperationOutcome } from '../../src/kernel/operation.ts'
+import type { KernelOutcome } from '../../src/kernel/operation.ts'
 import { type ErrnoName, toOperationResult } from './errno.ts'
 import { validateDestination, validateService } from './ipvs-validation.ts'
 
@@ -57,7 +57,7 @@ export class FakeIpvs implements IpvsApi {
     }))
   }
 
-  async apply(operations: readonly IpvsOperation[]): Promise<readonly KernelOperationOutcome[]> {
+  async apply(operations: readonly IpvsOperation[]): Promise<readonly KernelOutcome[]> {
     return operations.map((operation) => {
       const result = toOperationResult(this.#applyOne(operation))
       return result.applied ? result : { ...result, message: 'refused by the fake' }
@@ -87,7 +87,7 @@ export class FakeIpvs implements IpvsApi {
       Omit<ObservedIpvsDestination, 'statistics'> & { statistics: Partial<IpvsStatistics> }
     >,
   ): void {
-    const destinations = this.#services.get(formatIpvsServiceKey(key))?.destinations
+    const destinations = this.#services.get(ipvsServiceKey(key))?.destinations
     const name = formatIpvsEndpoint(endpoint)
     const before = destinations?.get(name)
     if (before === undefined) return
@@ -96,7 +96,7 @@ export class FakeIpvs implements IpvsApi {
   }
 
   #applyOne(operation: IpvsOperation): ErrnoName | undefined {
-    const key = formatIpvsServiceKey('service' in operation ? operation.service.key : operation.key)
+    const key = ipvsServiceKey('service' in operation ? operation.service.key : operation.key)
     const existing = this.#services.get(key)
     if (operation.kind === 'newService' && existing !== undefined) return 'EEXIST'
     if (operation.kind !== 'newService' && existing === undefined) return 'ESRCH'

@@ -3,12 +3,12 @@
  * the kernel's errno for invalid ones.
  */
 import {
-  computeSetKeySizeBytes,
-  type NftBaseChainHook,
   type NftExpression,
+  type NftHook,
   type NftOperation,
   type NftSetSpec,
   type NftTable,
+  setKeyBytes,
 } from '../../src/kernel/nftables.ts'
 import type { ErrnoName } from './errno.ts'
 import { splitHex } from './hex.ts'
@@ -16,7 +16,7 @@ import { splitHex } from './hex.ts'
 type Rule = NftTable['rules'][number]
 
 interface FakeChain {
-  readonly hook?: NftBaseChainHook
+  readonly hook?: NftHook
   readonly rules: Rule[]
 }
 
@@ -79,7 +79,7 @@ export class FakeNftTable {
     }
   }
 
-  #addChain(name: string, hook: NftBaseChainHook | undefined): ErrnoName | undefined {
+  #addChain(name: string, hook: NftHook | undefined): ErrnoName | undefined {
     const found = this.#chains.get(name)
     if (found === undefined) {
       this.#chains.set(name, { rules: [], ...(hook && { hook }) })
@@ -157,7 +157,7 @@ export class FakeNftTable {
     if (found === undefined || !hasMatchingLengths(found.spec, step, isAdding)) return 'EINVAL'
     const elements = new Map(found.elements)
     const values = isAdding ? valuesOf(step) : []
-    for (const [index, key] of splitHex(step.keys, computeSetKeySizeBytes(found.spec)).entries()) {
+    for (const [index, key] of splitHex(step.keys, setKeyBytes(found.spec)).entries()) {
       const error = isAdding
         ? this.#addElement(step.set, elements, { key, value: values[index] ?? '' })
         : deleteElement(elements, key)

@@ -5,14 +5,14 @@
  * Packets are not modelled, and expressions are checked only for the sets and chains they name.
  */
 import {
-  computeSetKeySizeBytes,
   type NftablesApi,
   type NftOperation,
   type NftSetDumpRequest,
   type NftTable,
-  type PackedNftSetElements,
+  type PackedElements,
+  setKeyBytes,
 } from '../../src/kernel/nftables.ts'
-import { type KernelOperationOutcome, readKernelAndWrapErrors } from '../../src/kernel/operation.ts'
+import { type KernelOutcome, readKernel } from '../../src/kernel/operation.ts'
 import { type ErrnoName, toOperationResult } from './errno.ts'
 import { packHex } from './hex.ts'
 import { FakeNftTable, type Step } from './nftables-table.ts'
@@ -40,13 +40,8 @@ export class FakeNftables implements NftablesApi {
     return this.#tables.get(name)?.list()
   }
 
-  elements({
-    table,
-    set,
-    keyLength,
-    valueLength,
-  }: NftSetDumpRequest): Promise<PackedNftSetElements> {
-    return readKernelAndWrapErrors(`elements of ${table} ${set}`, async () => {
+  elements({ table, set, keyLength, valueLength }: NftSetDumpRequest): Promise<PackedElements> {
+    return readKernel(`elements of ${table} ${set}`, async () => {
       const found = this.#tables.get(table)?.set(set)
       if (found === undefined) throw new Error('ENOENT (2)')
       const { spec, elements } = found
@@ -56,9 +51,7 @@ export class FakeNftables implements NftablesApi {
     })
   }
 
-  async transaction(
-    operations: readonly NftOperation[],
-  ): Promise<readonly KernelOperationOutcome[]> {
+  async transaction(operations: readonly NftOperation[]): Promise<readonly KernelOutcome[]> {
     operations.forEach(assertWhole)
     const tables = new Map([...this.#tables].map(([name, table]) => [name, table.clone()]))
     const errors = operations.map((operation) => this.#run(tables, operation))
@@ -88,7 +81,7 @@ function isStep(operation: NftOperation): operation is Step {
 function assertWhole(operation: NftOperation): void {
   if (operation.kind !== 'addElements' && operation.kind !== 'deleteElements') return
   const { keys, values, setSpec } = operation
-  const count = keys.length / computeSetKeySizeBytes(setSpec)
+  const count = keys.length / setKeyBytes(setSpec)
   const valueCount = values === undefined ? count : values.length / (setSpec.valueLength ?? 0)
   if (Number.isInteger(count) && valueCount === count) return
   throw Object.assign(new Error('no whole elements'), { code: 'INVALID_ARGUMENT' })

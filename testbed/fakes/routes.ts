@@ -1,6 +1,6 @@
 /** In-memory links, addresses, routes, rules and neighbours, with the kernel's rtnetlink errors. */
 
-import type { KernelOperationOutcome } from '../../src/kernel/operation.ts'
+import type { KernelOutcome } from '../../src/kernel/operation.ts'
 import type {
   Link,
   LinkAddress,
@@ -82,9 +82,7 @@ export class FakeRouteTables implements RtnetlinkApi {
     return neighbours.filter(({ linkIndex }) => links?.includes(linkIndex) ?? true)
   }
 
-  async applyRoutes(
-    operations: readonly RouteOperation[],
-  ): Promise<readonly KernelOperationOutcome[]> {
+  async applyRoutes(operations: readonly RouteOperation[]): Promise<readonly KernelOutcome[]> {
     return operations.map((operation) => {
       const outcome = this.#run(operation)
       if (typeof outcome === 'string') return toOperationResult(outcome)

@@ -2,30 +2,30 @@
  * In-memory IPsec SAs and SPs. The contract suite runs against both this fake and the kernel.
  * Packets are not modelled.
  */
-import type { KernelOperationOutcome } from '../../src/kernel/operation.ts'
+import type { KernelOutcome } from '../../src/kernel/operation.ts'
 import {
   type EspPolicy,
-  type EspSecurityAssociation,
+  type EspSa,
   formatPolicySelector,
   formatSaId,
   type IpsecXfrmApi,
-  type ObservedEspSecurityAssociation,
+  type ObservedEspSa,
   type XfrmOperation,
 } from '../../src/kernel/xfrm.ts'
 import { type ErrnoName, toOperationResult } from './errno.ts'
 
 export class FakeXfrm implements IpsecXfrmApi {
-  readonly #states = new Map<string, ObservedEspSecurityAssociation>()
+  readonly #states = new Map<string, ObservedEspSa>()
   readonly #policies = new Map<string, EspPolicy>()
   readonly #hasEsp: boolean
   /** Every SA that was ever added, in order. */
-  readonly made: EspSecurityAssociation[] = []
+  readonly made: EspSa[] = []
 
   constructor({ hasEsp = true }: { readonly hasEsp?: boolean } = {}) {
     this.#hasEsp = hasEsp
   }
 
-  async states(requestId: number): Promise<readonly ObservedEspSecurityAssociation[]> {
+  async states(requestId: number): Promise<readonly ObservedEspSa[]> {
     return [...this.#states.values()].filter((state) => state.requestId === requestId)
   }
 
@@ -33,7 +33,7 @@ export class FakeXfrm implements IpsecXfrmApi {
     return [...this.#policies.values()].filter((policy) => policy.port === port)
   }
 
-  async apply(operations: readonly XfrmOperation[]): Promise<readonly KernelOperationOutcome[]> {
+  async apply(operations: readonly XfrmOperation[]): Promise<readonly KernelOutcome[]> {
     return operations.map((operation) => toOperationResult(this.#applyOne(operation)))
   }
 

@@ -3,7 +3,7 @@ import { readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { writePackage } from '../../packaging/archives.ts'
 import { seal, writeTree } from '../../packaging/tree.ts'
-import { CNI_PLUGIN_PATH, DNS_SERVER_PATH, NATIVE_ADDON_PATH } from '../../src/base/paths.ts'
+import { ADDON_PATH, CNI_PLUGIN_PATH, DNS_SERVER_PATH } from '../../src/base/paths.ts'
 
 /** A text replacement in one file of a release that makes the release faulty. */
 export type Fault = readonly [file: string, text: string, replacement: string]
@@ -23,7 +23,7 @@ export async function makeTree(folder: string, version: string, fault?: Fault): 
   await writeFile(node, `#!/bin/sh\nexec '${process.execPath}' "$@"\n`, { mode: 0o755 })
   await writeTree(tree, version, {
     node,
-    addon: NATIVE_ADDON_PATH,
+    addon: ADDON_PATH,
     cni: CNI_PLUGIN_PATH,
     dns: DNS_SERVER_PATH,
   })

@@ -8,8 +8,8 @@ import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { execCommand } from '../../src/base/exec.ts'
-import { WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../../src/dns/config.ts'
-import { applyKeyRotationStep } from '../../src/gossip/gossip.ts'
+import { RESOLVER_IPS } from '../../src/dns/config.ts'
+import { rotateKeys } from '../../src/gossip/gossip.ts'
 import { Cluster } from '../cluster/cluster.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
 import { firstLine, navstarCommand, spawnOnHost } from '../host/host-process.ts'
@@ -67,7 +67,7 @@ export class DcosCluster {
   static async open(sandbox: Sandbox, options: DcosOptions): Promise<DcosCluster> {
     const cluster = await Cluster.open({ sandbox, hosts: 3, backendsPerHost: 0, dataplane: 'auto' })
     const dcos = new DcosCluster(cluster, sandbox.stateDirectory, options)
-    await applyKeyRotationStep(join(sandbox.stateDirectory, 'keys.json'), { kind: 'add' })
+    await rotateKeys(join(sandbox.stateDirectory, 'keys.json'), { kind: 'add' })
     for (const host of cluster.hosts) await addContainers(host)
     for (const agent of dcos.agents) await launchServerTask(agent)
     await dcos.#writeClusterFile()
@@ -124,7 +124,7 @@ export class DcosCluster {
       ...(this.hasIpvs && { 'gossip-probe-interval-ms': 2000 }),
       ...(host.ip === MASTER && {
         masters: `http://${MASTER}:5050`,
-        'dns-listen': [...WELL_KNOWN_DNS_LISTEN_ADDRESSES, MASTER, '127.0.0.1'],
+        'dns-listen': [...RESOLVER_IPS, MASTER, '127.0.0.1'],
         'dns-allow': ['10.99.0.0/24', '9.0.0.0/8'],
       }),
       ...changes,

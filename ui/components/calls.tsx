@@ -4,7 +4,7 @@ import type {
   CallerRow,
   CallTraffic,
   DependencyRow,
-  ServiceDetailsResponse,
+  ServiceReport,
 } from '../../src/model/cluster-view.ts'
 import { buildPageHref } from '../state/route.ts'
 import { formatNumber } from './format.ts'
@@ -53,7 +53,7 @@ const DEPENDENCY_COLUMNS: readonly TableColumn<DependencyRow>[] = [
 ]
 
 /** Shows who calls a service, and which services its backends call. */
-export function CallerAndDependencyCards({ view }: { view: ServiceDetailsResponse }): VNode {
+export function CallerAndDependencyCards({ view }: { view: ServiceReport }): VNode {
   const map = <a href={buildPageHref('map', { name: view.service.id })}>Show on the map</a>
   return (
     <>

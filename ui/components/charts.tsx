@@ -4,14 +4,14 @@
 import type { VNode } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import Plot from 'uplot'
-import type { TrafficHistoryResponse, TrafficStatistics } from '../../src/model/cluster-view.ts'
+import type { HistoryView, TrafficStats } from '../../src/model/cluster-view.ts'
 import { useLiveApiResource } from '../state/live.ts'
-import { appendQueryString } from '../state/route.ts'
+import { withQuery } from '../state/route.ts'
 import { theme } from '../state/theme.ts'
 import { formatMilliseconds, formatNumber, formatTime } from './format.ts'
 import { Card, ErrorNotice, NodesNotReportingWarning } from './layout.tsx'
 
-type Metric = keyof TrafficHistoryResponse & keyof TrafficStatistics
+type Metric = keyof HistoryView & keyof TrafficStats
 
 const HEIGHT_PX = 132
 /**
@@ -32,10 +32,10 @@ export function TrafficCharts({
   now,
 }: {
   name?: string
-  now: { traffic: TrafficStatistics; missing: TrafficHistoryResponse['missing'] } | undefined
+  now: { traffic: TrafficStats; missing: HistoryView['missing'] } | undefined
 }): VNode {
-  const { value: history, error } = useLiveApiResource<TrafficHistoryResponse>(
-    appendQueryString('cluster/history', { name }),
+  const { value: history, error } = useLiveApiResource<HistoryView>(
+    withQuery('cluster/history', { name }),
   )
   if (error) return <ErrorNotice problem={error} />
   const shown = { history, traffic: now?.traffic }
@@ -54,8 +54,8 @@ export function TrafficCharts({
 function Chart(props: {
   title: string
   metric: Metric
-  history: TrafficHistoryResponse | undefined
-  traffic: TrafficStatistics | undefined
+  history: HistoryView | undefined
+  traffic: TrafficStats | undefined
 }): VNode {
   const { title, metric, history, traffic } = props
   const box = useRef<HTMLDivElement>(null)
@@ -132,7 +132,7 @@ function ChartValue({
  * Converts the traffic history into the three arrays that uPlot draws: timestamps in Unix seconds,
  * the values of `metric`, and the median connect times.
  */
-function buildSeries(history: TrafficHistoryResponse, metric: Metric): Plot.AlignedData {
+function buildSeries(history: HistoryView, metric: Metric): Plot.AlignedData {
   const { attemptsPerSecond: steps, endMs, stepMs } = history
   const first = Math.min(
     steps.findIndex((step) => step !== null),

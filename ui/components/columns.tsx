@@ -1,10 +1,10 @@
 /** Column definitions that several pages share. */
-import type { ServiceRow, TrafficStatistics } from '../../src/model/cluster-view.ts'
+import type { ServiceRow, TrafficStats } from '../../src/model/cluster-view.ts'
 import { formatMilliseconds, formatNumber } from './format.ts'
 import { ServiceLink, StackedBar, StatusBadge } from './inline.tsx'
 import type { TableColumn } from './table.tsx'
 
-type TrafficColumn = TableColumn<{ readonly traffic: TrafficStatistics }>
+type TrafficColumn = TableColumn<{ readonly traffic: TrafficStats }>
 
 /** Columns for any row with traffic statistics: a service, a backend or a client. */
 export const TRAFFIC_COLUMNS: Readonly<

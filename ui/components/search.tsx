@@ -2,13 +2,9 @@
 import type { VNode } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
 import type { NetworksView } from '../../src/api/routes/networks.ts'
-import type {
-  ClusterNodesView,
-  ServiceListResponse,
-  TaskListResponse,
-} from '../../src/model/cluster-view.ts'
+import type { NodesView, ServicesView, TaskList } from '../../src/model/cluster-view.ts'
 import { useApiFetch } from '../state/api.ts'
-import { appendQueryString, buildPageHref } from '../state/route.ts'
+import { buildPageHref, withQuery } from '../state/route.ts'
 import { Dialog } from './dialog.tsx'
 import { formatCountWithNoun } from './format.ts'
 import { Icon, StatusBadge } from './inline.tsx'
@@ -110,7 +106,7 @@ function SearchDialog({ onClose }: { onClose: () => void }): VNode {
   )
 }
 
-function toTaskMatches(view: TaskListResponse | undefined, q: string): readonly Match[] {
+function toTaskMatches(view: TaskList | undefined, q: string): readonly Match[] {
   const { tasks = [], total = 0 } = view ?? {}
   const matches = tasks.map(({ id, name, host }) => {
     return { kind: 'Task', text: `${name} on ${host}`, href: buildPageHref('tasks', { q: id }) }
@@ -124,13 +120,13 @@ function toTaskMatches(view: TaskListResponse | undefined, q: string): readonly 
  * Returns the search results for the text `q`, or an empty list while its API requests are pending.
  */
 function useMatches(q: string): readonly Match[] {
-  const services = useApiFetch<ServiceListResponse>(
-    appendQueryString('cluster/services', { q, limit: MAX_MATCHES_PER_KIND }),
+  const services = useApiFetch<ServicesView>(
+    withQuery('cluster/services', { q, limit: MAX_MATCHES_PER_KIND }),
   )
-  const tasks = useApiFetch<TaskListResponse>(
-    appendQueryString('cluster/tasks', { q, limit: MAX_MATCHES_PER_KIND }),
+  const tasks = useApiFetch<TaskList>(
+    withQuery('cluster/tasks', { q, limit: MAX_MATCHES_PER_KIND }),
   )
-  const nodes = useApiFetch<ClusterNodesView>('cluster/nodes')
+  const nodes = useApiFetch<NodesView>('cluster/nodes')
   const networks = useApiFetch<NetworksView>('networks')
   if (![services, nodes, networks].every(({ value, error }) => value ?? error)) return []
   const total = services.value?.total ?? 0

@@ -7,7 +7,7 @@ import type { VNode } from 'preact'
 import type {
   ServiceMapEdge,
   ServiceMapNode,
-  ServiceMapResponse,
+  ServiceMapView,
 } from '../../src/model/cluster-view.ts'
 import { CALL_COLUMNS, describeCalls } from '../components/calls.tsx'
 import { formatCountWithNoun, formatNumber, quoteShellArgument } from '../components/format.ts'
@@ -20,15 +20,15 @@ import {
 } from '../components/layout.tsx'
 import { Table, type TableColumn } from '../components/table.tsx'
 import { useLiveApiResource } from '../state/live.ts'
-import { appendQueryString, buildPageHref, getRouteParameter } from '../state/route.ts'
+import { buildPageHref, getRouteParameter, withQuery } from '../state/route.ts'
 
 const MAX_EDGES = 40
 
 /** Shows who calls whom in the cluster, or around the service in the URL parameter `name`. */
 export function MapPage(): VNode {
   const name = getRouteParameter('name')
-  const result = useLiveApiResource<ServiceMapResponse>(
-    appendQueryString('cluster/map', { name, limit: MAX_EDGES }),
+  const result = useLiveApiResource<ServiceMapView>(
+    withQuery('cluster/map', { name, limit: MAX_EDGES }),
   )
   const view = result.value
   return (
@@ -47,12 +47,12 @@ export function MapPage(): VNode {
   )
 }
 
-function formatSummary({ total, failing, edges }: ServiceMapResponse): string {
+function formatSummary({ total, failing, edges }: ServiceMapView): string {
   const shown = edges.length < total ? `; showing ${edges.length}, failing ones first` : ''
   return `${formatCountWithNoun(total, 'pair')} of caller and service, ${formatNumber(failing)} failing${shown}`
 }
 
-function MapCards({ view: { nodes, edges } }: { view: ServiceMapResponse }): VNode {
+function MapCards({ view: { nodes, edges } }: { view: ServiceMapView }): VNode {
   const nameOf = (id: string) => nodes.find((node) => node.id === id)?.name ?? id
   const columns: readonly TableColumn<ServiceMapEdge>[] = [
     {
@@ -86,7 +86,7 @@ function MapCards({ view: { nodes, edges } }: { view: ServiceMapResponse }): VNo
 }
 
 /** One unit of the drawing's height is one row of the lists beside it. */
-function Graph({ nodes, edges }: Pick<ServiceMapResponse, 'nodes' | 'edges'>): VNode {
+function Graph({ nodes, edges }: Pick<ServiceMapView, 'nodes' | 'edges'>): VNode {
   const failing = edges.filter(({ isFailing }) => isFailing)
   const [callers = [], services = []] = (['from', 'to'] as const).map((end) => {
     const listed = nodes.filter(({ id }) => edges.some((edge) => edge[end] === id))

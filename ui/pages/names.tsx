@@ -6,7 +6,7 @@ import { formatMilliseconds, quoteShellArgument } from '../components/format.ts'
 import { Card, LoadingOrErrorPlaceholder, PageHeading } from '../components/layout.tsx'
 import { Table, type TableColumn } from '../components/table.tsx'
 import { useApiFetch } from '../state/api.ts'
-import { appendQueryString, buildPageHref, getRouteParameter } from '../state/route.ts'
+import { buildPageHref, getRouteParameter, withQuery } from '../state/route.ts'
 
 const TYPES = ['A', 'AAAA', 'SRV', 'TXT', 'PTR', 'CNAME', 'MX', 'NS', 'SOA']
 
@@ -46,7 +46,7 @@ export function DnsLookupPage(): VNode {
   const words = [name || 'NAME', type, node && '--node', node]
     .filter(Boolean)
     .map(quoteShellArgument)
-  const path = appendQueryString('dns/query', { name, type: type.toUpperCase(), node })
+  const path = withQuery('dns/query', { name, type: type.toUpperCase(), node })
   const resolve = (event: Event & { currentTarget: HTMLFormElement }) => {
     event.preventDefault()
     const fields = [...new FormData(event.currentTarget)].map(([key, text]) => [

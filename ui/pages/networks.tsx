@@ -1,9 +1,9 @@
 import type { VNode } from 'preact'
 import type {
-  NetworkDetailsView,
+  LeasesView,
+  NetworkDetails,
   NetworksView,
   NetworkView,
-  NodeWithSubnetLeases,
 } from '../../src/api/routes/networks.ts'
 import {
   formatNumber,
@@ -21,7 +21,7 @@ import {
 import { Table, type TableColumn } from '../components/table.tsx'
 import { TableFilterInput } from '../components/virtual-table.tsx'
 import { useLiveApiResource } from '../state/live.ts'
-import { appendQueryString, buildPageHref, getRouteParameter } from '../state/route.ts'
+import { buildPageHref, getRouteParameter, withQuery } from '../state/route.ts'
 import { TaskCard } from './tasks.tsx'
 
 const NETWORK_COLUMNS: readonly TableColumn<NetworkView>[] = [
@@ -36,9 +36,7 @@ const NETWORK_COLUMNS: readonly TableColumn<NetworkView>[] = [
   { title: 'Used', class: 'number', cell: ({ used }) => formatNumber(used) },
 ]
 
-const SUBNET_COLUMNS: readonly TableColumn<
-  NodeWithSubnetLeases & NodeWithSubnetLeases['leases'][number]
->[] = [
+const SUBNET_COLUMNS: readonly TableColumn<LeasesView & LeasesView['leases'][number]>[] = [
   { title: 'Subnet', cell: ({ subnets }) => subnets.join(', ') },
   {
     title: 'Route',
@@ -125,9 +123,7 @@ function formatPolicy({ isolated, allow = [], encrypted }: NetworkView): string 
 }
 
 function NodeSubnets({ name }: { name: string }): VNode {
-  const result = useLiveApiResource<NetworkDetailsView>(
-    appendQueryString('networks/show', { name }),
-  )
+  const result = useLiveApiResource<NetworkDetails>(withQuery('networks/show', { name }))
   const rows = result.value?.nodes
     .flatMap((node) => node.leases.map((lease) => ({ ...node, ...lease })))
     .filter(({ address, subnets }) =>

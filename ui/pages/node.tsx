@@ -1,11 +1,11 @@
 import type { VNode } from 'preact'
 import { useState } from 'preact/hooks'
-import type { UnappliedKernelChanges } from '../../src/api/routes/plan.ts'
+import type { KernelPlan } from '../../src/api/routes/plan.ts'
 import type {
   ClusterEvent,
-  ClusterNodesView,
   NodeProblem,
-  ServiceListResponse,
+  NodesView,
+  ServicesView,
 } from '../../src/model/cluster-view.ts'
 import { SERVICE_COLUMNS } from '../components/columns.tsx'
 import { DrainButton, DrainingBackendsAndHostsCard } from '../components/drains.tsx'
@@ -27,7 +27,7 @@ import { Table, type TableColumn } from '../components/table.tsx'
 import { EventTimeline } from '../components/timeline.tsx'
 import { useApiFetch } from '../state/api.ts'
 import { useLiveApiResource } from '../state/live.ts'
-import { appendQueryString, buildPageHref } from '../state/route.ts'
+import { buildPageHref, withQuery } from '../state/route.ts'
 
 const PROBLEM_COLUMNS: readonly TableColumn<NodeProblem>[] = [
   { title: 'Part', cell: ({ part }) => <span class="state warning">{part}</span> },
@@ -50,7 +50,7 @@ export function NodePage({
   host: string
   events: readonly ClusterEvent[]
 }): VNode {
-  const result = useLiveApiResource<ClusterNodesView>('cluster/nodes')
+  const result = useLiveApiResource<NodesView>('cluster/nodes')
   const node = result.value?.nodes.find((row) => row.host === host)
   const command = `nodes show ${quoteShellArgument(host)}`
   if (node === undefined) {
@@ -105,8 +105,8 @@ export function NodePage({
 }
 
 function Services({ host }: { host: string }): VNode {
-  const result = useLiveApiResource<ServiceListResponse>(
-    appendQueryString('cluster/services', { q: host, limit: 12 }),
+  const result = useLiveApiResource<ServicesView>(
+    withQuery('cluster/services', { q: host, limit: 12 }),
   )
   const view = result.value
   const all = view && (
@@ -137,10 +137,7 @@ function Services({ host }: { host: string }): VNode {
  */
 function Plan({ host }: { host: string }): VNode {
   const [refreshCount, setRefreshCount] = useState(0)
-  const result = useApiFetch<UnappliedKernelChanges>(
-    appendQueryString('plan', { node: host }),
-    refreshCount,
-  )
+  const result = useApiFetch<KernelPlan>(withQuery('plan', { node: host }), refreshCount)
   const plan = result.value
   const refreshButton = (
     <button type="button" class="button" onClick={() => setRefreshCount(refreshCount + 1)}>

@@ -1,5 +1,5 @@
 import type { VNode } from 'preact'
-import type { ClusterNodesView, NodeRow } from '../../src/model/cluster-view.ts'
+import type { NodeRow, NodesView } from '../../src/model/cluster-view.ts'
 import {
   formatCountWithNoun,
   formatNumber,
@@ -57,7 +57,7 @@ const NODE_COLUMNS: readonly TableColumn<NodeRow>[] = [
 
 /** The page that lists all nodes, starting with those that have problems. */
 export function NodesPage(): VNode {
-  const result = useLiveApiResource<ClusterNodesView>('cluster/nodes')
+  const result = useLiveApiResource<NodesView>('cluster/nodes')
   const q = getRouteParameter('q')
   const nodes = result.value && filterNodes(result.value.nodes, q)
   return (

@@ -1,9 +1,9 @@
 import type { VNode } from 'preact'
 import type {
-  ClusterOverviewResponse,
-  ServiceListResponse,
+  OverviewView,
   ServiceRow,
-  TrafficStatistics,
+  ServicesView,
+  TrafficStats,
 } from '../../src/model/cluster-view.ts'
 import { RootCauseList } from '../components/causes.tsx'
 import { TrafficCharts } from '../components/charts.tsx'
@@ -35,7 +35,7 @@ const DEGRADED_COLUMNS: readonly TableColumn<ServiceRow>[] = [
       sinceMs ? <SinceTimestampLabel atMs={sinceMs} /> : 'before this daemon started',
   },
 ]
-const BUSIEST_COLUMNS: readonly TableColumn<ServiceListResponse['services'][number]>[] = [
+const BUSIEST_COLUMNS: readonly TableColumn<ServicesView['services'][number]>[] = [
   SERVICE_COLUMNS.name,
   SERVICE_COLUMNS.health,
   TRAFFIC_COLUMNS.requests,
@@ -44,8 +44,8 @@ const BUSIEST_COLUMNS: readonly TableColumn<ServiceListResponse['services'][numb
 ]
 
 /** The landing page: degraded services and their likely causes, then the cluster's traffic. */
-export function OverviewPage({ view }: { view: ClusterOverviewResponse }): VNode {
-  const busiest = useLiveApiResource<ServiceListResponse>('cluster/services?sort=requests&limit=8')
+export function OverviewPage({ view }: { view: OverviewView }): VNode {
+  const busiest = useLiveApiResource<ServicesView>('cluster/services?sort=requests&limit=8')
   return (
     <>
       <PageHeading title={view.verdict.headline} command="status --cluster">
@@ -89,8 +89,8 @@ function ClusterStats({
   view,
   traffic,
 }: {
-  view: ClusterOverviewResponse
-  traffic: TrafficStatistics | undefined
+  view: OverviewView
+  traffic: TrafficStats | undefined
 }): VNode {
   const { services, backends, nodes } = view
   const { total, down, degraded } = services

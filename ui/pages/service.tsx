@@ -1,5 +1,5 @@
 import type { VNode } from 'preact'
-import type { BackendRow, ServiceDetailsResponse } from '../../src/model/cluster-view.ts'
+import type { BackendRow, ServiceReport } from '../../src/model/cluster-view.ts'
 import { CallerAndDependencyCards } from '../components/calls.tsx'
 import { RootCauseList } from '../components/causes.tsx'
 import { TrafficCharts } from '../components/charts.tsx'
@@ -23,7 +23,7 @@ import { EventTimeline } from '../components/timeline.tsx'
 import { useLiveApiResource } from '../state/live.ts'
 import { buildPageHref } from '../state/route.ts'
 
-const HOST_COLUMN: TableColumn<ServiceDetailsResponse['clients'][number]> = {
+const HOST_COLUMN: TableColumn<ServiceReport['clients'][number]> = {
   title: 'Host',
   cell: ({ host, zone }) => (
     <>
@@ -75,7 +75,7 @@ const STATE_ORDER = ['inactive', 'draining', 'active'] as const
 
 /** Shows one service with its traffic, its backends (inactive ones first) and its clients. */
 export function ServicePage({ name }: { name: string }): VNode {
-  const result = useLiveApiResource<ServiceDetailsResponse>(
+  const result = useLiveApiResource<ServiceReport>(
     `cluster/services/show?name=${encodeURIComponent(name)}`,
   )
   const command = `services show ${quoteShellArgument(name)}`

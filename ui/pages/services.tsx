@@ -1,6 +1,6 @@
 import type { VNode } from 'preact'
 import { useState } from 'preact/hooks'
-import type { ServiceListResponse } from '../../src/model/cluster-view.ts'
+import type { ServicesView } from '../../src/model/cluster-view.ts'
 import { SERVICE_COLUMNS, TRAFFIC_COLUMNS } from '../components/columns.tsx'
 import { formatCountWithNoun } from '../components/format.ts'
 import {
@@ -11,9 +11,9 @@ import {
 import type { TableColumn } from '../components/table.tsx'
 import { TableFilterInput, VirtualTable } from '../components/virtual-table.tsx'
 import { useLiveApiResource } from '../state/live.ts'
-import { appendQueryString, getRouteParameter } from '../state/route.ts'
+import { getRouteParameter, withQuery } from '../state/route.ts'
 
-const COLUMNS: readonly TableColumn<ServiceListResponse['services'][number]>[] = [
+const COLUMNS: readonly TableColumn<ServicesView['services'][number]>[] = [
   SERVICE_COLUMNS.name,
   SERVICE_COLUMNS.health,
   { title: 'Reason', class: 'desktop', cell: ({ reason }) => <span title={reason}>{reason}</span> },
@@ -36,8 +36,8 @@ export function ServicesPage(): VNode {
   const [offset, setOffset] = useState(0)
   const q = getRouteParameter('q').trim()
   const sort = getRouteParameter('sort') || 'health'
-  const result = useLiveApiResource<ServiceListResponse>(
-    appendQueryString('cluster/services', { q, sort, offset, limit: 3 * PAGE_ROWS }),
+  const result = useLiveApiResource<ServicesView>(
+    withQuery('cluster/services', { q, sort, offset, limit: 3 * PAGE_ROWS }),
   )
   const view = result.value
   const turnPage = (first: number) =>

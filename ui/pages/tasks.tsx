@@ -1,6 +1,6 @@
 /** Lists tasks and containers: those that match a search, or those of one overlay network. */
 import type { VNode } from 'preact'
-import type { TaskListResponse, TaskRow } from '../../src/model/cluster-view.ts'
+import type { TaskList, TaskRow } from '../../src/model/cluster-view.ts'
 import { formatNumber } from '../components/format.ts'
 import { NodeLink, ServiceLink, StatusBadge } from '../components/inline.tsx'
 import {
@@ -12,7 +12,7 @@ import {
 import { Table, type TableColumn } from '../components/table.tsx'
 import { TableFilterInput } from '../components/virtual-table.tsx'
 import { useLiveApiResource } from '../state/live.ts'
-import { appendQueryString, getRouteParameter } from '../state/route.ts'
+import { getRouteParameter, withQuery } from '../state/route.ts'
 
 const MAX_TASKS = 200
 const MAX_SERVICES_PER_TASK = 5
@@ -63,8 +63,8 @@ export function TasksPage(): VNode {
 
 /** Lists the tasks that match `filter`, which holds parameters of the API's task list. */
 export function TaskCard(props: { title: string; filter: Record<string, string> }): VNode {
-  const result = useLiveApiResource<TaskListResponse>(
-    appendQueryString('cluster/tasks', { ...props.filter, limit: MAX_TASKS }),
+  const result = useLiveApiResource<TaskList>(
+    withQuery('cluster/tasks', { ...props.filter, limit: MAX_TASKS }),
   )
   const view = result.value
   const count = view && view.tasks.length < view.total && (

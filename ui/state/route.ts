@@ -23,7 +23,7 @@ function readRoute(): Route {
 }
 
 /** Appends the non-empty parameters to `path` as a query string. */
-export function appendQueryString(path: string, query: Query): string {
+export function withQuery(path: string, query: Query): string {
   const pairs = Object.entries(query).map(([name, value]) => [name, String(value)])
   const text = new URLSearchParams(pairs.filter(([, value]) => value !== '')).toString()
   return text === '' ? path : `${path}?${text.replaceAll('%3A', ':')}`
@@ -31,7 +31,7 @@ export function appendQueryString(path: string, query: Query): string {
 
 /** Returns the `href` of a page. */
 export function buildPageHref(page: string, query: Query = {}): string {
-  return appendQueryString(`#/${page}`, query)
+  return withQuery(`#/${page}`, query)
 }
 
 /** Returns a query parameter of the current route, or an empty string if it is absent. */

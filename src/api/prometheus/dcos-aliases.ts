@@ -5,7 +5,7 @@
  * **Source:** dcos-net, `init_metrics/0` of each module
  */
 import type { Registry } from 'prom-client'
-import { collectMetricFamilies, type MetricFamily, type MetricSample } from '../../base/metrics.ts'
+import { collectFamilies, type MetricFamily, type MetricSample } from '../../base/metrics.ts'
 
 /**
  * Defines how a metric of dcos-net is computed by summing the time series of a navstar metric. A
@@ -30,7 +30,7 @@ interface DcosMetric {
  * outer key is a Prometheus registry of dcos-net, such as `dns`, and the inner key is a metric
  * name.
  */
-export const DCOS_METRIC_ALIASES: Readonly<Record<string, Readonly<Record<string, DcosMetric>>>> = {
+export const DCOS_ALIASES: Readonly<Record<string, Readonly<Record<string, DcosMetric>>>> = {
   default: {
     process_cpu_seconds_total: {
       from: 'process_cpu_seconds_total',
@@ -129,12 +129,12 @@ export const DCOS_METRIC_ALIASES: Readonly<Record<string, Readonly<Record<string
  * Computes the metric families of one of dcos-net's Prometheus registries, such as `l4lb`. Metrics
  * of disabled components are omitted.
  */
-export async function collectDcosMetricFamilies(
+export async function collectDcosMetrics(
   registry: Registry,
   dcosRegistry: string,
 ): Promise<MetricFamily[]> {
-  const metrics = Object.entries(DCOS_METRIC_ALIASES[dcosRegistry] ?? {})
-  const ours = await collectMetricFamilies(registry, (name) =>
+  const metrics = Object.entries(DCOS_ALIASES[dcosRegistry] ?? {})
+  const ours = await collectFamilies(registry, (name) =>
     metrics.some(([, { from }]) => from === name),
   )
   return metrics.flatMap(([name, metric]) => {

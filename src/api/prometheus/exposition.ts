@@ -7,13 +7,13 @@ import { setImmediate as yieldToEventLoop } from 'node:timers/promises'
 import type { Registry } from 'prom-client'
 import { NavstarError } from '../../base/errors.ts'
 import {
-  collectMetricFamilies,
+  collectFamilies,
   type MetricFamily,
   type MetricLabels,
   type MetricSample,
 } from '../../base/metrics.ts'
-import { type ApiRoutes, RawHttpResponse } from '../route.ts'
-import { collectDcosMetricFamilies, DCOS_METRIC_ALIASES } from './dcos-aliases.ts'
+import { type ApiRoutes, RawResponse } from '../route.ts'
+import { collectDcosMetrics, DCOS_ALIASES } from './dcos-aliases.ts'
 
 const TEXT = 'text/plain; version=0.0.4; charset=utf-8'
 const PROTOBUF =
@@ -25,34 +25,31 @@ const PROTOBUF =
 const YIELD_THRESHOLD_SAMPLES = 500
 
 /** Serves navstar's metrics at `/metrics`, and the dcos-net aliases under `/v1/metrics`. */
-export function createMetricsRoutes(registry: Registry): ApiRoutes {
+export function metricsRoutes(registry: Registry): ApiRoutes {
   const serveDcosRegistry = async (name: string) => {
-    if (!Object.hasOwn(DCOS_METRIC_ALIASES, name))
+    if (!Object.hasOwn(DCOS_ALIASES, name))
       throw new NavstarError('ADMIN_NOT_FOUND', { attempt: `find registry ${name}` })
-    return encodeScrape(await collectDcosMetricFamilies(registry, name))
+    return encodeScrape(await collectDcosMetrics(registry, name))
   }
   return {
     '/metrics': async (_query, _body, headers) =>
-      encodeScrape(await collectMetricFamilies(registry), headers?.accept),
+      encodeScrape(await collectFamilies(registry), headers?.accept),
     '/v1/metrics': () => serveDcosRegistry('default'),
     '/v1/metrics/{name}': (query) => serveDcosRegistry(query.get('name') ?? ''),
   }
 }
 
 /** Encodes a scrape in Prometheus' text format, unless the Accept header prefers protobuf. */
-async function encodeScrape(
-  families: readonly MetricFamily[],
-  accept = '',
-): Promise<RawHttpResponse> {
+async function encodeScrape(families: readonly MetricFamily[], accept = ''): Promise<RawResponse> {
   const isProtobuf =
     acceptQuality(accept, /vnd\.google\.protobuf.*encoding=delimited/) >
     acceptQuality(accept, /text\/plain/)
   const chunks: Buffer[] = []
   for (const family of families) {
     if (family.values.length >= YIELD_THRESHOLD_SAMPLES) await yieldToEventLoop()
-    chunks.push(isProtobuf ? encodeProtobuf(family) : encodePrometheusText(family))
+    chunks.push(isProtobuf ? encodeProtobuf(family) : encodeMetrics(family))
   }
-  return new RawHttpResponse(Buffer.concat(chunks), {
+  return new RawResponse(Buffer.concat(chunks), {
     'content-type': isProtobuf ? PROTOBUF : TEXT,
   })
 }
@@ -71,7 +68,7 @@ const labelTexts = new WeakMap<MetricLabels, string>()
  *
  * **Source:** prometheus/docs, `exposition_formats.md`
  */
-export function encodePrometheusText({ name, help, type, values }: MetricFamily): Buffer {
+export function encodeMetrics({ name, help, type, values }: MetricFamily): Buffer {
   let text = `# HELP ${name} ${escapeText(help)}\n# TYPE ${name} ${type}\n`
   for (const { metricName = name, labels, sharedLabels, value } of values) {
     const shared = sharedLabels ? formatLabels(sharedLabels) : ''

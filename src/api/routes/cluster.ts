@@ -6,13 +6,13 @@
 import { formatWallTime } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import {
-  buildClusterOverview,
+  buildOverview,
   buildServiceMap,
   type ClusterMonitor,
   describeService,
-  listDrainedHostsAndBackends,
+  listDrains,
   listServices,
-  queryTrafficHistory,
+  queryHistory,
   requestDrain,
   stripDomains,
 } from '../../monitor/monitor.ts'
@@ -35,23 +35,19 @@ const RELAYED_PATHS = [
  * Returns the routes for cluster-wide status (`/v1/navstar/cluster…`) and the dcos-net-compatible
  * node list (`/v1/nodes`). `zone` is the DNS domain under which VIP names are published.
  */
-export function createClusterRoutes(
-  monitor: ClusterMonitor,
-  zone: string,
-  domain?: string,
-): ApiRoutes {
+export function clusterRoutes(monitor: ClusterMonitor, zone: string, domain?: string): ApiRoutes {
   const nameOf = (query: URLSearchParams) => stripDomains(query.get('name') ?? '', [zone, domain])
   return {
     '/v1/navstar/cluster': async () => {
       await monitor.largePackets?.probeNow()
-      return buildClusterOverview(monitor)
+      return buildOverview(monitor)
     },
     '/v1/navstar/cluster/services': (query) => listServices(monitor, query),
     '/v1/navstar/cluster/services/show': (query) => describeService(monitor, nameOf(query), zone),
-    '/v1/navstar/cluster/history': (query) => queryTrafficHistory(monitor, nameOf(query)),
+    '/v1/navstar/cluster/history': (query) => queryHistory(monitor, nameOf(query)),
     '/v1/navstar/cluster/map': (query) => buildServiceMap(monitor, query),
     '/v1/navstar/cluster/nodes': async () => ({ nodes: (await monitor.assess()).nodes }),
-    '/v1/navstar/cluster/drains': () => listDrainedHostsAndBackends(monitor),
+    '/v1/navstar/cluster/drains': () => listDrains(monitor),
     'POST /v1/navstar/cluster/drains': (_query, body) => requestDrain(monitor, body),
     '/v1/nodes': () => dcosNodes(monitor),
   }
@@ -61,10 +57,7 @@ export function createClusterRoutes(
  * Returns API routes that forward a request with `?node=HOST` to that node, and otherwise serve it
  * locally.
  */
-export function createRequestForwardingApiRoutes(
-  monitor: ClusterMonitor,
-  localRoutes: ApiRoutes,
-): ApiRoutes {
+export function relayRoutes(monitor: ClusterMonitor, localRoutes: ApiRoutes): ApiRoutes {
   const relay = (path: string) => async (query: URLSearchParams) => {
     const name = query.get('node')
     if (name === null) return localRoutes[path]?.(query, undefined)
@@ -79,7 +72,7 @@ export function createRequestForwardingApiRoutes(
  *
  * @throws NavstarError `ADMIN_NOT_FOUND` if peers may not read the path
  */
-export async function serveApiRequestFromPeer(
+export async function serveRelayed(
   localRoutes: ApiRoutes,
   path: string,
   query: string,

@@ -18,8 +18,8 @@ import { cidrContains } from '../../model/cidr.ts'
 import type { ConnectReport, ConnectRequest } from '../../model/connect-view.ts'
 import type { NodeId } from '../../model/node.ts'
 import { askNodes, type ClusterMonitor } from '../../monitor/monitor.ts'
-import type { PacketExplanation } from '../../overlay/overlay.ts'
-import type { DaemonComponents } from '../components.ts'
+import type { PacketVerdict } from '../../overlay/overlay.ts'
+import type { Components } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 import { describeRule } from './explain-packet.ts'
 import { describeJoinProblem } from './nodes.ts'
@@ -29,10 +29,7 @@ import { rankNodesByTask } from './tasks.ts'
 const REMOTE_TEST_TIMEOUT_MS = 25_000
 
 /** Returns the routes, and registers the handlers for the requests and orders of peers. */
-export function createConnectRoutes(
-  components: DaemonComponents,
-  monitor: ClusterMonitor,
-): ApiRoutes {
+export function connectRoutes(components: Components, monitor: ClusterMonitor): ApiRoutes {
   const { gossip } = components
   const tester = new ConnectionTester(toConnectInputs(components, monitor))
   monitor.handle('find-client', async ({ name }) => tester.hasClient(String(name)))
@@ -88,7 +85,7 @@ function findNodeOrUndefined(monitor: ClusterMonitor, name: string): NodeId | un
 
 /** Of several clients with that name, one on this node is preferred. @throws NavstarError `TASK_UNKNOWN` */
 async function findNodeOfClient(
-  components: DaemonComponents,
+  components: Components,
   monitor: ClusterMonitor,
   name: string,
 ): Promise<NodeId> {
@@ -110,13 +107,13 @@ async function findNodeOfClient(
   })
 }
 
-function toConnectInputs(components: DaemonComponents, monitor: ClusterMonitor): ConnectInputs {
+function toConnectInputs(components: Components, monitor: ClusterMonitor): ConnectInputs {
   const { clock, config, gossip, l4lb, overlay } = components
   const resolvers = Object.values(listResolverEndpoints(config.dns)).flat()
   return {
     clock,
     self: gossip.self,
-    local: toLocalWorkloads(components),
+    local: toWorkloads(components),
     dns: { zone: config.dns.zone, domain: config.dns.domain },
     isOwnResolver: (address) => resolvers.some((each) => each.address === address),
     isVipAddress: (address) => config.l4lb.ranges.some((range) => cidrContains(range, address)),
@@ -154,14 +151,14 @@ function toConnectInputs(components: DaemonComponents, monitor: ClusterMonitor):
 }
 
 /** A node knows that its seeds do not answer only after some seconds. Until then, it is still joining. */
-function describeLoneNode(gossip: DaemonComponents['gossip']): string | undefined {
+function describeLoneNode(gossip: Components['gossip']): string | undefined {
   const problem = describeJoinProblem(gossip)
   if (problem !== undefined) return problem
   if (gossip.isIsolated()) return 'no other node answers'
   return gossip.records.snapshot.isComplete ? undefined : 'it has not finished joining the cluster'
 }
 
-function toPolicyVerdict(explanation: PacketExplanation, self: NodeId): PolicyVerdict {
+function toPolicyVerdict(explanation: PacketVerdict, self: NodeId): PolicyVerdict {
   const { passes, from, to } = explanation.destinations?.[0] ?? explanation
   return {
     passes,
@@ -174,11 +171,7 @@ function toPolicyVerdict(explanation: PacketExplanation, self: NodeId): PolicyVe
 }
 
 /** Returns this node's tasks, backends and containers. */
-export function toLocalWorkloads({
-  discovery,
-  l4lb,
-  overlay,
-}: DaemonComponents): ConnectInputs['local'] {
+export function toWorkloads({ discovery, l4lb, overlay }: Components): ConnectInputs['local'] {
   return {
     nodeIp: discovery.nodeIp,
     tasks: () => discovery.tasks.snapshot.rows.values(),

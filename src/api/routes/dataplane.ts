@@ -9,7 +9,7 @@ import { NavstarError } from '../../base/errors.ts'
 import { TtlCache } from '../../base/ttl-cache.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import {
-  DATAPLANE_PREFERENCE_ORDER,
+  DATAPLANE_ORDER,
   type DataplaneChoice,
   type DataplaneKind,
   type DataplaneSwitcher,
@@ -19,7 +19,7 @@ import {
 import type { ApiRoutes } from '../route.ts'
 
 /** The response of `/v1/navstar/dataplane`. */
-export interface DataplaneStatusResponse {
+export interface DataplaneView {
   /** The dataplane that handles new VIP connections: `ebpf`, `nftables` or `ipvs`. */
   readonly kind: string
   /**
@@ -58,7 +58,7 @@ const PROBE_TTL_MS = 5_000
  * Returns the routes that list the dataplanes and switch to a different one. The body of a switch
  * request is, for example, `{ "kind": "nftables" }`.
  */
-export function createDataplaneRoutes(
+export function dataplaneRoutes(
   clock: Clock,
   { l4lb }: DaemonConfig,
   dataplaneSwitch: DataplaneSwitcher,
@@ -66,8 +66,7 @@ export function createDataplaneRoutes(
   const cache = new TtlCache<ReturnType<typeof probeDataplanes>>(clock)
   const probe = () => cache.get('probes', PROBE_TTL_MS, () => probeDataplanes(l4lb))
   return {
-    '/v1/navstar/dataplane': async () =>
-      buildDataplaneStatusResponse(l4lb, await probe(), dataplaneSwitch),
+    '/v1/navstar/dataplane': async () => describeDataplane(l4lb, await probe(), dataplaneSwitch),
     'POST /v1/navstar/dataplane/switch': (_query, body) =>
       dataplaneSwitch.switchTo(parseSwitchRequest(body)),
   }
@@ -77,11 +76,11 @@ export function createDataplaneRoutes(
  * Builds the API response that lists all dataplanes and whether each works on this host. `inUse`
  * names the active dataplane, and previous ones that still carry established connections.
  */
-export async function buildDataplaneStatusResponse(
+export async function describeDataplane(
   options: DaemonConfig['l4lb'],
   probes: Parameters<typeof describeDataplanes>[0],
   inUse: { readonly choice: DataplaneChoice; readonly retired: readonly DataplaneKind[] },
-): Promise<DataplaneStatusResponse> {
+): Promise<DataplaneView> {
   const { choice, retired } = inUse
   const dataplanes = await describeDataplanes(probes, { options, nodeIp: () => undefined })
   return {
@@ -101,9 +100,9 @@ const switchRequestSchema = v.fallback(v.object({ kind: v.optional(v.unknown()) 
 
 function parseSwitchRequest(body: unknown): 'auto' | DataplaneKind {
   const { kind } = v.parse(switchRequestSchema, body)
-  const requested = (['auto', ...DATAPLANE_PREFERENCE_ORDER] as const).find((each) => each === kind)
+  const requested = (['auto', ...DATAPLANE_ORDER] as const).find((each) => each === kind)
   if (requested !== undefined) return requested
   const attempt = `switch to dataplane '${String(kind).slice(0, 40)}'`
-  const cause = `expected one of auto, ${DATAPLANE_PREFERENCE_ORDER.join(', ')}`
+  const cause = `expected one of auto, ${DATAPLANE_ORDER.join(', ')}`
   throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt, cause })
 }

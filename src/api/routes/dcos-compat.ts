@@ -15,8 +15,8 @@ import { familyOf } from '../../model/ip.ts'
 import { bridgeNameOf, type Network, type NodeSubnet } from '../../model/network.ts'
 import type { Protocol } from '../../model/port.ts'
 import type { OverlayOptions } from '../../overlay/config.ts'
-import type { DaemonComponents, OverlayNode, OverlayTopology } from '../components.ts'
-import { type ApiRoutes, RawHttpResponse } from '../route.ts'
+import type { Components, OverlayNode, OverlayTopology } from '../components.ts'
+import { type ApiRoutes, RawResponse } from '../route.ts'
 
 /** A VIP with its backends, as dcos-net's API returns it from `/v1/vips`. */
 export interface DcosVip {
@@ -28,7 +28,7 @@ export interface DcosVip {
 }
 
 /** A DNS record, as dcos-net's API returns it from `/v1/records`. */
-export interface DcosNetDnsRecord {
+export interface DcosRecord {
   readonly name: string
   /** The IP address, or `target:port` for an SRV record. */
   readonly host: string
@@ -42,7 +42,7 @@ export interface DcosHost {
 }
 
 /** An SRV lookup result, as dcos-net's API returns it from `/v1/services/NAME`. */
-export interface DcosNetSrvLookupResult {
+export interface DcosSrvResult {
   readonly service: string
   readonly host: string
   readonly port: number
@@ -53,13 +53,13 @@ export interface DcosNetSrvLookupResult {
 const ROWS_PER_YIELD = 500
 
 /** Returns the routes that emulate dcos-net's REST API, except for `/v1/nodes` and the metrics. */
-export function createDcosNetRoutes({
+export function dcosNetRoutes({
   config,
   settings = [],
   l4lb,
   dns,
   zones,
-}: Pick<DaemonComponents, 'config' | 'settings' | 'l4lb' | 'dns' | 'zones'>): ApiRoutes {
+}: Pick<Components, 'config' | 'settings' | 'l4lb' | 'dns' | 'zones'>): ApiRoutes {
   return {
     '/v1/vips': () => listVips(l4lb, config.dns.zone),
     '/v1/records': () => listDnsRecords(zones),
@@ -70,7 +70,7 @@ export function createDcosNetRoutes({
   }
 }
 
-function listVips({ backends }: DaemonComponents['l4lb'], zone: string): Promise<RawHttpResponse> {
+function listVips({ backends }: Components['l4lb'], zone: string): Promise<RawResponse> {
   const vipOf = ({ vip, vipPort }: BackendRecord) =>
     `${vip.kind === 'named' ? `${vip.name}.${zone}` : vip.address}:${vipPort}`
   return encodeList(
@@ -89,9 +89,9 @@ function listVips({ backends }: DaemonComponents['l4lb'], zone: string): Promise
   )
 }
 
-function listDnsRecords(zones: DaemonComponents['zones']): Promise<RawHttpResponse> {
+function listDnsRecords(zones: Components['zones']): Promise<RawResponse> {
   return encodeList(zones.entries.snapshot.rows.values(), (entry) =>
-    decodeDnsRecords(entry).flatMap((record): DcosNetDnsRecord[] => {
+    decodeDnsRecords(entry).flatMap((record): DcosRecord[] => {
       if (!('data' in record)) return []
       const { name, type: rtype, data } = record
       if (rtype === 'A' || rtype === 'AAAA') return [{ name, host: data, rtype }]
@@ -104,7 +104,7 @@ function listDnsRecords(zones: DaemonComponents['zones']): Promise<RawHttpRespon
 async function encodeList<Item>(
   items: Iterable<Item>,
   rowsOf: (item: Item) => readonly object[],
-): Promise<RawHttpResponse> {
+): Promise<RawResponse> {
   const lines: string[] = []
   for (const item of [...items]) {
     for (const row of rowsOf(item)) {
@@ -113,15 +113,15 @@ async function encodeList<Item>(
     }
   }
   const body = `[${lines.join(',\n')}]\n`
-  return new RawHttpResponse(body, { etag: `"${hash('sha256', body, 'base64')}"` })
+  return new RawResponse(body, { etag: `"${hash('sha256', body, 'base64')}"` })
 }
 
 async function resolveHosts(dns: DnsComponent, name: string): Promise<DcosHost[]> {
   return (await resolve(dns, name, 'A')).map(([host = '', ip = '']) => ({ host, ip }))
 }
 
-async function resolveServices(dns: DnsComponent, name: string): Promise<DcosNetSrvLookupResult[]> {
-  const rows: DcosNetSrvLookupResult[] = []
+async function resolveServices(dns: DnsComponent, name: string): Promise<DcosSrvResult[]> {
+  const rows: DcosSrvResult[] = []
   for (const [service = '', _priority, _weight, port, host = ''] of await resolve(
     dns,
     name,
@@ -149,11 +149,11 @@ async function resolve(dns: DnsComponent, name: string, type: string): Promise<s
  *
  * **Source:** DC/OS `dcos-mesos-modules` `overlay/messages.proto` (AgentInfo, State)
  */
-export function createDcosOverlayRoutes({
+export function dcosOverlayRoutes({
   topology: overlay,
   discovery: { nodeIp },
   config,
-}: Pick<DaemonComponents, 'topology' | 'discovery' | 'config'>): ApiRoutes {
+}: Pick<Components, 'topology' | 'discovery' | 'config'>): ApiRoutes {
   if (overlay === undefined) return {}
   const { vtepRange, vtepRange6 } = config.overlay
   const infoOf = (node: OverlayNode) => agentInfo(node, overlay, config.overlay)

@@ -6,15 +6,15 @@
 import { formatWallTime } from '../../base/clock.ts'
 import { errorMessageOf, type NavstarError, type UserFacingError } from '../../base/errors.ts'
 import type {
+  MasterStatus,
   MasterWatcher,
-  MesosMasterConnectionStatus,
+  SourceStatus,
   TaskSource,
-  TaskSourceStatus,
 } from '../../discovery/discovery.ts'
 import type { TaskSourceName } from '../../model/task.ts'
 
 /** The status of one connection to the Mesos masters. */
-export interface MesosConnectionStatus {
+export interface MesosConnection {
   /** `leader` is the lookup of the leading master, and `stream` is that master's event stream. */
   readonly source: 'leader' | 'stream'
   /**
@@ -44,17 +44,17 @@ export interface MesosConnectionStatus {
 }
 
 /** The Mesos section of `/v1/navstar/status`. */
-export interface MesosDiscoveryStatus {
-  readonly sources: readonly MesosConnectionStatus[]
+export interface MesosView {
+  readonly sources: readonly MesosConnection[]
   /** Objects in the Mesos agent's response that were invalid and therefore ignored. */
   readonly skipped: readonly { readonly owner: string; readonly detail: string }[]
 }
 
 /** @param masters undefined if no masters are configured */
-export function describeMesosStatus(
-  agent: { readonly skipped: MesosDiscoveryStatus['skipped'] },
+export function describeMesos(
+  agent: { readonly skipped: MesosView['skipped'] },
   masters: Pick<MasterWatcher, 'status'> | undefined,
-): MesosDiscoveryStatus {
+): MesosView {
   const skipped = agent.skipped.map(({ owner, detail }) => ({ owner, detail }))
   if (masters === undefined) return { sources: [], skipped }
   const { leader, stream } = masters.status()
@@ -65,7 +65,7 @@ function describeLeader({
   source: from,
   state,
   ...status
-}: MesosMasterConnectionStatus['leader']): MesosConnectionStatus {
+}: MasterStatus['leader']): MesosConnection {
   const { sinceWallMs, leaderSinceWallMs, problem, leader: known } = status
   const leader = known && { leader: stripScheme(known) }
   if (state === 'current' && leader !== undefined) {
@@ -78,10 +78,7 @@ function describeLeader({
   return { source: 'leader', from, state, since, ...leader, ...(problem && describeError(problem)) }
 }
 
-function describeStream({
-  leader,
-  ...status
-}: MesosMasterConnectionStatus['stream']): MesosConnectionStatus {
+function describeStream({ leader, ...status }: MasterStatus['stream']): MesosConnection {
   const from = leader === undefined ? 'no leader' : stripScheme(leader)
   const { state, staleSinceWallMs, wasCurrent, lastError } = status
   if (staleSinceWallMs === undefined) return { source: 'stream', from, state: 'current' }
@@ -116,23 +113,18 @@ function rootCauseMessage(error: NavstarError): string {
 }
 
 /** The status of a task source. */
-export interface TaskDiscoveryStatusJson {
+export interface DiscoveryView {
   readonly source: TaskSourceName
   /** The source's address or path, or `none` if it is disabled. */
   readonly from: string
-  readonly state: TaskSourceStatus['state']
+  readonly state: SourceStatus['state']
   readonly tasks: number
   /** The time since which the source has been unreadable, in ISO 8601 format. */
   readonly since?: string
   readonly problem?: UserFacingError
 }
 
-export function describeSource({
-  name,
-  origin,
-  status,
-  tasks,
-}: TaskSource): TaskDiscoveryStatusJson {
+export function describeSource({ name, origin, status, tasks }: TaskSource): DiscoveryView {
   return {
     source: name,
     from: origin,

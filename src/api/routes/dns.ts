@@ -6,7 +6,7 @@
 import { setImmediate as yieldToEventLoop } from 'node:timers/promises'
 import * as v from 'valibot'
 import { type DnsComponent, decodeDnsRecords } from '../../dns/dns.ts'
-import type { DaemonComponents } from '../components.ts'
+import type { Components } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** The DNS section of `/v1/navstar/status`. */
@@ -17,7 +17,7 @@ export interface DnsStatusView {
   readonly addresses: readonly { readonly address: string; readonly state: string }[]
 }
 
-export async function describeDnsStatus(dns: DnsComponent): Promise<DnsStatusView> {
+export async function describeDns(dns: DnsComponent): Promise<DnsStatusView> {
   return { isInSync: dns.status.isInSync, ...(await dns.inspect()) }
 }
 
@@ -25,7 +25,7 @@ export async function describeDnsStatus(dns: DnsComponent): Promise<DnsStatusVie
  * Returns the routes for a DNS lookup (`?name=web.marathon.mesos&type=A`) and for a cache flush
  * (body `{ "name": "example.com" }`).
  */
-export function createDnsRoutes({ dns }: { readonly dns: DnsComponent }): ApiRoutes {
+export function dnsRoutes({ dns }: { readonly dns: DnsComponent }): ApiRoutes {
   return {
     '/v1/navstar/dns/query': (query) =>
       dns.explain({ name: query.get('name') ?? '.', type: query.get('type') ?? '' }),
@@ -53,7 +53,7 @@ const ENTRIES_PER_YIELD = 1000
 
 /** Lists the address, alias and service records of navstar's own zones that match `word`. */
 export async function listOwnRecords(
-  zones: DaemonComponents['zones'],
+  zones: Components['zones'],
   word: string,
 ): Promise<DnsRecordsView> {
   const text = word.toLowerCase()

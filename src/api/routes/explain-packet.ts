@@ -9,7 +9,7 @@ import { type Ip, parseIp } from '../../model/ip.ts'
 import { allowsFastPath } from '../../model/network.ts'
 import { parsePort, parseProtocol } from '../../model/port.ts'
 import { formatEndpoint } from '../../model/vip.ts'
-import type { Overlay, PacketExplanation, PacketToExplain } from '../../overlay/overlay.ts'
+import type { Overlay, PacketQuery, PacketVerdict } from '../../overlay/overlay.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** An address, and the container, node or network to which it belongs. */
@@ -20,7 +20,7 @@ interface LocationView {
 }
 
 /** The response of `/v1/navstar/explain?from=9.0.1.2&to=9.1.3.4&port=80&protocol=tcp`. */
-export interface PacketExplanationView {
+export interface PacketView {
   readonly passes: boolean
   readonly from: LocationView
   readonly to: LocationView
@@ -29,8 +29,7 @@ export interface PacketExplanationView {
   readonly reason: string
   /** The VIP or port mapping that rewrites the packet's destination (DNAT), if there is one. */
   readonly by?: string
-  readonly destinations?: readonly (LocationView &
-    Pick<PacketExplanationView, 'passes' | 'reason'>)[]
+  readonly destinations?: readonly (LocationView & Pick<PacketView, 'passes' | 'reason'>)[]
   /** Whether this node forwards the flow on the fast path or the kernel path, and why. Absent if it does not pass. */
   readonly path?: string
   /** False until the kernel has the current firewall rules that isolate overlay networks. */
@@ -43,11 +42,11 @@ interface PacketRouteInputs {
   readonly l4lb: Pick<RunningBalancer, 'services'>
 }
 
-export function createExplainPacketRoutes(components: PacketRouteInputs): ApiRoutes {
+export function packetRoutes(components: PacketRouteInputs): ApiRoutes {
   return { '/v1/navstar/explain': (query) => explainPacket(components, parseQuery(query)) }
 }
 
-function explainPacket({ overlay, l4lb }: PacketRouteInputs, packet: PacketToExplain) {
+function explainPacket({ overlay, l4lb }: PacketRouteInputs, packet: PacketQuery) {
   const attempt = `explain a packet from ${packet.from} to ${packet.to}`
   if (overlay === undefined) {
     const cause = 'this node has no overlay networks'
@@ -65,7 +64,7 @@ function explainPacket({ overlay, l4lb }: PacketRouteInputs, packet: PacketToExp
 }
 
 function describePath(
-  { from, to, by }: PacketExplanation,
+  { from, to, by }: PacketVerdict,
   status: ReturnType<Overlay['fastPath']['status']>,
 ): string {
   const { state, reason, skippedContainers } = status
@@ -90,7 +89,7 @@ function findFastPathObstacle({ network, isBridge }: Location): string | undefin
   return `network ${network.name} ${network.isEncrypted ? 'is encrypted' : 'has fast-path no'}`
 }
 
-function toView(explanation: PacketExplanation, isInSync: boolean): PacketExplanationView {
+function toView(explanation: PacketVerdict, isInSync: boolean): PacketView {
   const { passes, rule, from, to, by, name, destinations } = explanation
   return {
     passes,
@@ -111,7 +110,7 @@ function toView(explanation: PacketExplanation, isInSync: boolean): PacketExplan
   }
 }
 
-type Location = PacketExplanation['from']
+type Location = PacketVerdict['from']
 
 function describeLocation({
   address,
@@ -138,7 +137,7 @@ export function describeRule({
   to,
   destinations,
   isMasqueraded,
-}: PacketExplanation): string {
+}: PacketVerdict): string {
   const last = destinations?.find((each) => each.rule === rule)?.to ?? to
   const [left, right] = [from.network, last.network]
   const isolated = [left, right].filter((network) => network?.isIsolated)
@@ -147,7 +146,7 @@ export function describeRule({
   const allowing = left?.allows?.includes(right?.name ?? left.name) ? left : right
   const other = allowing === left ? right : left
   const hidden = isMasqueraded ? '; the other end sees an address of the host' : ''
-  const reasons: Readonly<Record<PacketExplanation['rule'], string>> = {
+  const reasons: Readonly<Record<PacketVerdict['rule'], string>> = {
     'same-network': `both are in network ${left?.name}`,
     isolated: `${areIsolated} isolated, and neither network allows the other`,
     'allowed-pair': `network ${allowing?.name} allows ${other?.name}`,
@@ -160,7 +159,7 @@ export function describeRule({
   return reasons[rule] + hidden
 }
 
-function parseQuery(query: URLSearchParams): PacketToExplain {
+function parseQuery(query: URLSearchParams): PacketQuery {
   const port = query.get('port')
   const number = port === null ? undefined : parsePort(port)
   const protocol = parseProtocol(query.get('protocol') ?? 'tcp')

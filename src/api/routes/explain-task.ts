@@ -6,31 +6,27 @@
 
 import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
-import type { LocalMesosAgent, TaskSource } from '../../discovery/discovery.ts'
+import type { LocalAgent, TaskSource } from '../../discovery/discovery.ts'
 import type { Gossip } from '../../gossip/gossip.ts'
-import {
-  explainTaskPortBackendStatus,
-  type TaskPortVipExplanation,
-  type TenantAddressPolicy,
-} from '../../l4lb/l4lb.ts'
+import { type AddressPolicy, explainPort, type PortExplanation } from '../../l4lb/l4lb.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { Task, TaskKey } from '../../model/task.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import type { ApiRoutes } from '../route.ts'
-import { describeSource, type TaskDiscoveryStatusJson } from './discovery.ts'
+import { type DiscoveryView, describeSource } from './discovery.ts'
 
 /** A task on this node, as reported by the Mesos agent, Docker or the static services file. */
-export interface LocalTaskDescription
+export interface LocalTaskView
   extends Pick<Task, 'source' | 'name' | 'phase' | 'health' | 'runtime'> {
   readonly framework: string
   readonly nodeIp: string
   /** The IP addresses of the task's container, as opposed to the address of its host. */
   readonly addresses: readonly string[]
-  readonly ports: readonly TaskPortVipExplanation[]
+  readonly ports: readonly PortExplanation[]
 }
 
 /** A VIP backend that a node of the cluster publishes by gossip. */
-export interface GossipedVipBackend {
+export interface KnownBackend {
   /** The id of the node that publishes this backend. Absent if that is the local node. */
   readonly node?: string
   /** The IP address of the node that publishes this backend, e.g. `10.0.0.7`. */
@@ -49,17 +45,17 @@ export interface TaskExplanation {
   /** The task's unique key, `<framework id>/<task id>`. */
   readonly key: string
   /** The task's state on this node. Absent if the task does not run here. */
-  readonly agent?: LocalTaskDescription
+  readonly agent?: LocalTaskView
   /**
    * Descriptions of invalid data that the Mesos agent reported for this task. Such data is ignored.
    */
   readonly skipped: readonly string[]
-  readonly published: readonly GossipedVipBackend[]
+  readonly published: readonly KnownBackend[]
 }
 
 /** The response of `/v1/navstar/mesos/tasks?task=…`. */
 export interface ExplainTaskResponse {
-  readonly sources: readonly TaskDiscoveryStatusJson[]
+  readonly sources: readonly DiscoveryView[]
   /**
    * Suggestions for an ambiguous search. If the requested id or name is a prefix of several tasks,
    * this lists up to 10 of them as `<framework id>/<task id>`.
@@ -69,21 +65,21 @@ export interface ExplainTaskResponse {
 }
 
 /** The components that `navstar tasks show` reads to diagnose a task. */
-export interface ExplainTaskDependencies {
+export interface ExplainInputs {
   readonly sources: readonly TaskSource[]
   readonly tasks: Table<TaskKey, Task>
-  readonly mesos: Pick<LocalMesosAgent, 'skipped'>
+  readonly mesos: Pick<LocalAgent, 'skipped'>
   readonly gossip: Pick<Gossip, 'members'>
-  readonly rules: TenantAddressPolicy
+  readonly rules: AddressPolicy
   /** The VIP backends that all nodes publish by gossip. */
   readonly backends: Table<BackendRecordKey, BackendRecord>
 }
 
-export function createExplainTaskRoutes(components: ExplainTaskDependencies): ApiRoutes {
+export function explainRoutes(components: ExplainInputs): ApiRoutes {
   return {
     '/v1/navstar/mesos/tasks': (query) => {
       const task = query.get('task')
-      if (task !== null && task !== '') return explainTaskBackendStatus(task, components)
+      if (task !== null && task !== '') return explainTask(task, components)
       const cause = 'which task? Add ?task=ID'
       throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'explain a task', cause })
     },
@@ -95,10 +91,7 @@ export function createExplainTaskRoutes(components: ExplainTaskDependencies): Ap
  * `<framework id>/<task id>` or a task name, or a unique prefix of one of these. Names are known
  * only for the tasks on this node.
  */
-export function explainTaskBackendStatus(
-  query: string,
-  components: ExplainTaskDependencies,
-): ExplainTaskResponse {
+export function explainTask(query: string, components: ExplainInputs): ExplainTaskResponse {
   const known = [...knownTasks(components)]
   const exact = findKeys(known, (name) => name === query)
   const similar = exact.length > 0 ? [] : findKeys(known, (name) => name.startsWith(query))
@@ -117,7 +110,7 @@ const MAX_CANDIDATES = 10
  * Yields every task that runs on this node or is a VIP backend anywhere in the cluster, as
  * `<framework id>/<task id>` with its name or its backend's `address:port`. A task may appear more than once.
  */
-function* knownTasks({ tasks, mesos, backends }: ExplainTaskDependencies): Generator<TaskName> {
+function* knownTasks({ tasks, mesos, backends }: ExplainInputs): Generator<TaskName> {
   for (const { key, name } of tasks.snapshot.rows.values()) yield { key, name }
   for (const { owner: key } of mesos.skipped) yield { key }
   for (const record of backends.snapshot.rows.values())
@@ -143,7 +136,7 @@ function findKeys(
 
 function explain(
   key: TaskKey,
-  { tasks, mesos, gossip, backends, rules }: ExplainTaskDependencies,
+  { tasks, mesos, gossip, backends, rules }: ExplainInputs,
 ): TaskExplanation {
   const task = tasks.snapshot.rows.get(key)
   const skipped = mesos.skipped.filter(({ owner }) => owner === key)
@@ -156,16 +149,16 @@ function explain(
   }
 }
 
-function describeLocalTask(task: Task, rules: TenantAddressPolicy): LocalTaskDescription {
+function describeLocalTask(task: Task, rules: AddressPolicy): LocalTaskView {
   const { source, name, phase, health, runtime, nodeIp, addresses, namespace: framework } = task
-  const ports = explainTaskPortBackendStatus(task, rules)
+  const ports = explainPort(task, rules)
   return { source, name, framework, phase, health, runtime, nodeIp, addresses, ports }
 }
 
 function describePublishedBackend(
   { vip, vipPort, node, weight, ...endpoint }: BackendRecord,
-  { members }: ExplainTaskDependencies['gossip'],
-): GossipedVipBackend {
+  { members }: ExplainInputs['gossip'],
+): KnownBackend {
   const at = node && members.snapshot.rows.get(node)?.endpoint.address
   const target =
     vip.kind === 'named'

@@ -1,12 +1,10 @@
 /** The routes behind `navstar migrate`. They only read; the command itself changes the phase. */
 import { NavstarError } from '../../base/errors.ts'
 import { type MigrationView, NOTHING_TO_MIGRATE } from '../../model/migration.ts'
-import type { DaemonComponents } from '../components.ts'
+import type { Components } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 
-export function createMigrationRoutes({
-  migration,
-}: Pick<DaemonComponents, 'migration'>): ApiRoutes {
+export function migrationRoutes({ migration }: Pick<Components, 'migration'>): ApiRoutes {
   const requireMigration = () => {
     if (migration !== undefined) return migration
     throw new NavstarError('ADMIN_NOT_FOUND', {

@@ -11,17 +11,12 @@ import type { Gossip } from '../../gossip/gossip.ts'
 import { formatCidr } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet } from '../../model/network.ts'
-import { type NetworkDefinitionJson, toNetworkDefinitionJson } from '../../overlay/config.ts'
-import type {
-  FastPathStatus,
-  Overlay,
-  OverlayRepairSummary,
-  StoreStatus,
-} from '../../overlay/overlay.ts'
+import { type NetworkJson, toNetworkJson } from '../../overlay/config.ts'
+import type { FastPathStatus, Overlay, RepairSummary, StoreStatus } from '../../overlay/overlay.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** A network as `navstar networks list` shows it. */
-export interface NetworkView extends NetworkDefinitionJson {
+export interface NetworkView extends NetworkJson {
   /** An identifier of the overlay network that changes whenever its address ranges change. */
   readonly id: string
   /** The number of nodes that lease a subnet of this network. */
@@ -59,7 +54,7 @@ interface SubnetView {
 }
 
 /** A node that leases subnets of a network. */
-export interface NodeWithSubnetLeases {
+export interface LeasesView {
   readonly id: string
   readonly isSelf: boolean
   /** The node's underlay address. */
@@ -74,13 +69,13 @@ export interface NodeWithSubnetLeases {
 }
 
 /** The response of `/v1/navstar/networks/show?name=dcos`. */
-export interface NetworkDetailsView {
+export interface NetworkDetails {
   readonly network: NetworkView
-  readonly nodes: readonly NodeWithSubnetLeases[]
+  readonly nodes: readonly LeasesView[]
 }
 
 /** The overlay section of `/v1/navstar/status`. */
-export interface OverlayStatusView {
+export interface OverlayView {
   readonly networks: number
   /** The number of other nodes that take part in the overlay. */
   readonly nodes: number
@@ -88,20 +83,20 @@ export interface OverlayStatusView {
    * A summary of the overlay data that this daemon has restored after it was lost from the
    * cluster's database or from a local file. Absent if no repair was needed.
    */
-  readonly repairs?: OverlayRepairSummary | undefined
+  readonly repairs?: RepairSummary | undefined
   /** The state of the eBPF fast path. */
   readonly fastPath?: FastPathStatus | undefined
   /** The allocation store in use. */
   readonly store?: StoreStatus | undefined
 }
 
-export function describeOverlayStatus({
+export function describeOverlay({
   networks,
   peers,
   repairs,
   fastPath,
   store,
-}: OverlayStatusReader): OverlayStatusView {
+}: OverlayReader): OverlayView {
   return {
     networks: networks.table.snapshot.rows.size,
     nodes: peers.peers.snapshot.rows.size,
@@ -112,7 +107,7 @@ export function describeOverlayStatus({
 }
 
 /** The read-only parts of the overlay component that the API's network routes use. */
-export interface OverlayStatusReader extends Pick<Overlay, 'networks'> {
+export interface OverlayReader extends Pick<Overlay, 'networks'> {
   readonly repairs?: Pick<Overlay['repairs'], 'summary'>
   readonly fastPath?: Pick<Overlay['fastPath'], 'status'>
   readonly store?: Pick<Overlay['store'], 'status'>
@@ -140,14 +135,14 @@ interface NetworkRouteInputs {
   /** Returns this node's underlay address, or undefined until it is known. */
   readonly nodeIp: () => Ip | undefined
   /** Read access to overlay networks and leases. Undefined unless navstar manages the overlay. */
-  readonly overlay: OverlayStatusReader | undefined
+  readonly overlay: OverlayReader | undefined
 }
 
 /**
  * Returns the routes for overlay networks. The POST bodies are a network definition for `add`,
  * `{"name":…,"fields":{…}}` for `set`, and `{"name":…,"isForced":true}` for `remove`.
  */
-export function createOverlayNetworkRoutes(components: NetworkRouteInputs): ApiRoutes {
+export function networkRoutes(components: NetworkRouteInputs): ApiRoutes {
   const networks = () => requireOverlay(components).networks
   const viewOf = (network: Network) => networkView(network, listNetworkNodes(network, components))
   return {
@@ -157,7 +152,7 @@ export function createOverlayNetworkRoutes(components: NetworkRouteInputs): ApiR
       const problems = await listOverlayErrors(components.health)
       return { isComplete, networks: views.sort(byName), problems }
     },
-    '/v1/navstar/networks/show': (query): NetworkDetailsView => {
+    '/v1/navstar/networks/show': (query): NetworkDetails => {
       const name = query.get('name') ?? ''
       const network = networks().table.snapshot.rows.get(name as NetworkName)
       if (network === undefined)
@@ -177,7 +172,7 @@ export function createOverlayNetworkRoutes(components: NetworkRouteInputs): ApiR
   }
 }
 
-function requireOverlay({ overlay }: NetworkRouteInputs): OverlayStatusReader {
+function requireOverlay({ overlay }: NetworkRouteInputs): OverlayReader {
   if (overlay !== undefined) return overlay
   const hint = 'This node has no overlay networks: set --overlay-store.'
   throw new NavstarError('ADMIN_NOT_FOUND', { attempt: 'access overlay networks', hint })
@@ -194,17 +189,14 @@ function parseObject(body: unknown): Readonly<Record<string, unknown>> {
   throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'change a network', cause })
 }
 
-function networkView(network: Network, nodes: readonly NodeWithSubnetLeases[]): NetworkView {
+function networkView(network: Network, nodes: readonly LeasesView[]): NetworkView {
   const leases = nodes.flatMap((node) => node.leases)
   const used = leases.reduce((sum, lease) => sum + (lease.used ?? 0), 0)
-  return { ...toNetworkDefinitionJson(network), id: network.id, nodes: nodes.length, used }
+  return { ...toNetworkJson(network), id: network.id, nodes: nodes.length, used }
 }
 
 /** Lists the nodes that lease subnets of a network, starting with this node. */
-function listNetworkNodes(
-  network: Network,
-  components: NetworkRouteInputs,
-): readonly NodeWithSubnetLeases[] {
+function listNetworkNodes(network: Network, components: NetworkRouteInputs): readonly LeasesView[] {
   const overlay = requireOverlay(components)
   const { peers, tunnel } = overlay
   const nodes = [localLeases(components, overlay)]
@@ -219,7 +211,7 @@ function listNetworkNodes(
 }
 
 /** A node with the subnets that it leases in all overlay networks. */
-interface NodeLeases extends Omit<NodeWithSubnetLeases, 'leases'> {
+interface NodeLeases extends Omit<LeasesView, 'leases'> {
   readonly leases: readonly LeasedSubnet[]
 }
 
@@ -229,7 +221,7 @@ interface LeasedSubnet extends Pick<NodeSubnet, 'networkId' | 'subnets'> {
 
 function localLeases(
   { gossip: { self: id }, nodeIp }: NetworkRouteInputs,
-  { allocation, addresses, tunnel }: OverlayStatusReader,
+  { allocation, addresses, tunnel }: OverlayReader,
 ): NodeLeases {
   const usage = addresses.usage.snapshot.rows
   const vtep = allocation.vteps.snapshot.rows.get(id)

@@ -21,7 +21,7 @@ export interface NodeView
 }
 
 /** The response of `/v1/navstar/nodes`. */
-export interface NodeListResponse {
+export interface MembersView {
   readonly self: string
   /** The id of the cluster. Absent on a standalone node. */
   readonly clusterId?: string
@@ -35,7 +35,7 @@ export interface NodeListResponse {
 }
 
 /** The response of `POST /v1/navstar/nodes/forget`, whose body is `{ "node": "ID or prefix" }`. */
-export interface ForgetNodeResponse {
+export interface ForgetResult {
   readonly id: string
   readonly address: string
   /**
@@ -46,7 +46,7 @@ export interface ForgetNodeResponse {
 }
 
 /** The gossip section of `/v1/navstar/status`. */
-export interface GossipStatusResponse {
+export interface GossipView {
   readonly self: string
   readonly clusterId?: string
   /**
@@ -66,7 +66,7 @@ export interface GossipStatusResponse {
   readonly missingVersions: number
 }
 
-export function createMembershipRoutes(gossip: Gossip): ApiRoutes {
+export function nodeRoutes(gossip: Gossip): ApiRoutes {
   return {
     '/v1/navstar/nodes': () => nodesView(gossip),
     'POST /v1/navstar/leave': () => leave(gossip),
@@ -75,7 +75,7 @@ export function createMembershipRoutes(gossip: Gossip): ApiRoutes {
   }
 }
 
-export function describeGossipStatus(gossip: Gossip): GossipStatusResponse {
+export function describeGossip(gossip: Gossip): GossipView {
   const { self, clusterId, records, note } = gossip
   const listen = gossip.endpoint()
   const members = { alive: 0, unmanaged: 0, suspect: 0, dead: 0, left: 0 }
@@ -99,7 +99,7 @@ export function describeJoinProblem({ clusterId, joinBlocker }: Gossip): string 
   return clusterId === undefined ? undefined : joinBlocker
 }
 
-function nodesView(gossip: Gossip): NodeListResponse {
+function nodesView(gossip: Gossip): MembersView {
   const { self, clusterId, records } = gossip
   const nodes = gossip.currentMembers().map(nodeView)
   return {
@@ -125,7 +125,7 @@ async function leave(gossip: Gossip): Promise<{ readonly left: string }> {
   return { left: gossip.self }
 }
 
-function forget(gossip: Gossip, body: unknown): ForgetNodeResponse {
+function forget(gossip: Gossip, body: unknown): ForgetResult {
   const { member, isPending } = gossip.forget(parseForgetRequest(gossip, body))
   const { id, endpoint } = member
   return { id, address: formatEndpoint(endpoint), state: isPending ? 'pending' : 'forgotten' }

@@ -5,8 +5,8 @@
  */
 
 import type { UserFacingError } from '../../base/errors.ts'
-import { dryRunFromServices } from '../../l4lb/l4lb.ts'
-import type { DaemonComponents } from '../components.ts'
+import { dryRunServices } from '../../l4lb/l4lb.ts'
+import type { Components } from '../components.ts'
 import { listOverlayErrors } from './networks.ts'
 import { listVipProblems } from './vips.ts'
 
@@ -14,7 +14,7 @@ import { listVipProblems } from './vips.ts'
  * The output of `navstar host plan`: the desired load balancer state, and the operations that would
  * bring the kernel and `navstar-dns` up to date, as lines of text.
  */
-export interface UnappliedKernelChanges {
+export interface KernelPlan {
   readonly dataplane: { readonly kind: string; readonly reason: string }
   readonly desired: readonly string[]
   readonly operations: readonly string[]
@@ -22,17 +22,15 @@ export interface UnappliedKernelChanges {
 }
 
 type PlanInputs = Pick<
-  DaemonComponents,
+  Components,
   'config' | 'discovery' | 'l4lb' | 'overlay' | 'dns' | 'zones' | 'health'
 >
 
-export async function computeUnappliedKernelChanges(
-  components: PlanInputs,
-): Promise<UnappliedKernelChanges> {
+export async function planKernel(components: PlanInputs): Promise<KernelPlan> {
   const { config, discovery, l4lb, overlay, dns, zones, health } = components
   const { kind, reason } = l4lb.dataplaneSwitch.choice
   const services = new Map(l4lb.services.snapshot.rows)
-  const plan = await dryRunFromServices(kind, {
+  const plan = await dryRunServices(kind, {
     options: config.l4lb,
     nodeIp: discovery.nodeIp,
     services,
@@ -44,10 +42,10 @@ export async function computeUnappliedKernelChanges(
     dataplane: { kind, reason },
     ...plan,
     operations,
-    problems: problems.map(formatErrorCodeAndMessage),
+    problems: problems.map(formatCodedError),
   }
 }
 
-export function formatErrorCodeAndMessage({ code, message }: UserFacingError): string {
+export function formatCodedError({ code, message }: UserFacingError): string {
   return `${code}: ${message}`
 }

@@ -5,24 +5,24 @@
 
 import { NavstarError } from '../../base/errors.ts'
 import { PROBLEM_CODES, PROBLEMS } from '../../base/problem-codes.ts'
-import type { DaemonComponents } from '../components.ts'
+import type { Components } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /**
  * The response of `/v1/navstar/ready`: the readiness of each component, e.g. `{ "dataplane": true }`.
  */
-export type ReadinessByComponent = Readonly<Record<string, boolean>>
+export type ReadinessView = Readonly<Record<string, boolean>>
 
 const BLOCKING = PROBLEM_CODES.filter((code) => PROBLEMS[code].blocks !== undefined)
 
 /** Returns the readiness routes. `/readyz` fails with 503 and `NOT_READY`, and names the cause. */
-export function createReadinessRoutes({
+export function readyRoutes({
   health,
   topology,
-}: Pick<DaemonComponents, 'health' | 'topology'>): ApiRoutes {
+}: Pick<Components, 'health' | 'topology'>): ApiRoutes {
   const names = ['tasks', 'dataplane', 'zones', ...(topology ? ['overlay'] : [])]
   return {
-    '/v1/navstar/ready': async (): Promise<ReadinessByComponent> => {
+    '/v1/navstar/ready': async (): Promise<ReadinessView> => {
       const blocked = (await health.list(BLOCKING)).map(({ blocks }) => blocks)
       return Object.fromEntries(names.map((name) => [name, !blocked.includes(name)]))
     },

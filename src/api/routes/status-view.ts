@@ -4,10 +4,10 @@ import type { UserFacingError } from '../../base/errors.ts'
 import type { Problem } from '../../base/health.ts'
 import type { RangeConflict } from '../../model/cidr.ts'
 import type { MigrationStatus } from '../../model/migration.ts'
-import type { MesosDiscoveryStatus, TaskDiscoveryStatusJson } from './discovery.ts'
+import type { DiscoveryView, MesosView } from './discovery.ts'
 import type { DnsStatusView } from './dns.ts'
-import type { OverlayStatusView } from './networks.ts'
-import type { GossipStatusResponse } from './nodes.ts'
+import type { OverlayView } from './networks.ts'
+import type { GossipView } from './nodes.ts'
 
 /** The response of `/v1/navstar/status`. */
 export interface StatusView {
@@ -21,11 +21,11 @@ export interface StatusView {
     readonly drifts?: number
   }
   readonly vips: { readonly count: number }
-  readonly gossip: GossipStatusResponse
+  readonly gossip: GossipView
   /** Absent unless navstar allocates overlay networks on this node. */
-  readonly overlay?: OverlayStatusView
-  readonly mesos: MesosDiscoveryStatus
-  readonly sources: readonly TaskDiscoveryStatusJson[]
+  readonly overlay?: OverlayView
+  readonly mesos: MesosView
+  readonly sources: readonly DiscoveryView[]
   /**
    * The optional features that are not set up on this node. `overlay` means that overlay networks
    * are disabled. `resolver` means that the host does not use navstar as its DNS resolver.

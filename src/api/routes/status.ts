@@ -1,17 +1,17 @@
 import { isNavstarHostResolver } from '../../dns/dns.ts'
-import type { DaemonComponents } from '../components.ts'
-import { describeMesosStatus, describeSource } from './discovery.ts'
-import { describeDnsStatus } from './dns.ts'
-import { describeOverlayStatus } from './networks.ts'
-import { describeGossipStatus } from './nodes.ts'
+import type { Components } from '../components.ts'
+import { describeMesos, describeSource } from './discovery.ts'
+import { describeDns } from './dns.ts'
+import { describeOverlay } from './networks.ts'
+import { describeGossip } from './nodes.ts'
 import type { StatusView } from './status-view.ts'
 
-export async function describeNodeStatus(components: DaemonComponents): Promise<StatusView> {
+export async function describeStatus(components: Components): Promise<StatusView> {
   const { config, discovery, gossip, l4lb, overlay, dns, state, health } = components
   const { mesos, masters } = discovery
   const [problems, dnsStatus, migration, isResolver] = await Promise.all([
     health.list(),
-    describeDnsStatus(dns),
+    describeDns(dns),
     components.migration?.status(),
     isNavstarHostResolver(config.dns),
   ])
@@ -24,9 +24,9 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
     dataplane: { kind, reason },
     l4lb: { isInSync, failures, drifts },
     vips: { count: l4lb.services.snapshot.rows.size },
-    gossip: describeGossipStatus(gossip),
-    ...(overlay && { overlay: describeOverlayStatus(overlay) }),
-    mesos: describeMesosStatus(mesos, masters),
+    gossip: describeGossip(gossip),
+    ...(overlay && { overlay: describeOverlay(overlay) }),
+    mesos: describeMesos(mesos, masters),
     sources: discovery.sources.map(describeSource),
     missing: [
       ...(config.overlay.store === undefined ? (['overlay'] as const) : []),

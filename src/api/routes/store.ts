@@ -9,7 +9,7 @@ import type { HealthRegistry } from '../../base/health.ts'
 import type { Gossip } from '../../gossip/gossip.ts'
 import { parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
-import type { Overlay, StoreMoveResult, StoreStatus } from '../../overlay/overlay.ts'
+import type { MoveResult, Overlay, StoreStatus } from '../../overlay/overlay.ts'
 import type { ApiRoutes } from '../route.ts'
 import { listOverlayErrors } from './networks.ts'
 
@@ -30,7 +30,7 @@ interface StoreRouteInputs {
 const moveSchema = v.object({ target: v.pipe(v.string(), v.nonEmpty()) })
 
 /** Returns the store's routes. The body of `move` is `{"target":"NODE"}` or `{"target":"zk://…"}`. */
-export function createStoreRoutes(inputs: StoreRouteInputs): ApiRoutes {
+export function storeRoutes(inputs: StoreRouteInputs): ApiRoutes {
   return {
     '/v1/navstar/store': async (): Promise<StoreView> => {
       const overlay = requireOverlay(inputs)
@@ -39,7 +39,7 @@ export function createStoreRoutes(inputs: StoreRouteInputs): ApiRoutes {
       )
       return { ...overlay.store.status(), problems }
     },
-    'POST /v1/navstar/store/move': (_query, body): Promise<StoreMoveResult> => {
+    'POST /v1/navstar/store/move': (_query, body): Promise<MoveResult> => {
       const { store } = requireOverlay(inputs)
       if (!v.is(moveSchema, body)) throw toInvalidTarget()
       const { target } = body

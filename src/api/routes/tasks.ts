@@ -6,15 +6,15 @@
 import * as v from 'valibot'
 import { NavstarError } from '../../base/errors.ts'
 import { TtlCache } from '../../base/ttl-cache.ts'
-import { decodeDnsGossipPayload } from '../../dns/dns.ts'
-import type { AttachedContainerInterface } from '../../model/attachment.ts'
+import { decodePayload } from '../../dns/dns.ts'
+import type { Attachment } from '../../model/attachment.ts'
 import { cidrContains } from '../../model/cidr.ts'
-import type { TaskListResponse, TaskRow } from '../../model/cluster-view.ts'
+import type { TaskList, TaskRow } from '../../model/cluster-view.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
-import { GOSSIP_RECORD_KINDS } from '../../model/record.ts'
+import { RECORD_KINDS } from '../../model/record.ts'
 import { askNodes, type ClusterMonitor, serviceIdOfBackend } from '../../monitor/monitor.ts'
-import type { DaemonComponents } from '../components.ts'
+import type { Components } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 
 const LOCAL_TASKS_PATH = '/v1/navstar/tasks'
@@ -52,12 +52,12 @@ function sortAndCut(tasks: TaskRow[], limit: number): TaskRow[] {
   return tasks.sort((left, right) => (keyOf(left) < keyOf(right) ? -1 : 1)).slice(0, limit)
 }
 
-type LocalTaskInputs = Pick<DaemonComponents, 'discovery' | 'l4lb' | 'overlay' | 'topology'>
+type LocalTaskInputs = Pick<Components, 'discovery' | 'l4lb' | 'overlay' | 'topology'>
 
 /** Returns the route that lists this node's tasks. */
-export function createLocalTaskRoutes(components: LocalTaskInputs): ApiRoutes {
+export function taskRoutes(components: LocalTaskInputs): ApiRoutes {
   return {
-    [LOCAL_TASKS_PATH]: (query): TaskListResponse => {
+    [LOCAL_TASKS_PATH]: (query): TaskList => {
       const { text, network, limit } = parseFilter(query)
       const tasks = listLocalTasks(components).filter(
         ({ id, name, framework, addresses, networks }) =>
@@ -99,11 +99,7 @@ function findNetworks({ topology }: LocalTaskInputs, addresses: readonly Ip[]): 
   return [...new Set(own.map(({ network }) => network))]
 }
 
-function describeContainer(
-  id: string,
-  host: string,
-  interfaces: readonly AttachedContainerInterface[],
-): TaskRow {
+function describeContainer(id: string, host: string, interfaces: readonly Attachment[]): TaskRow {
   return {
     id,
     name: id,
@@ -144,15 +140,12 @@ const peerTasksSchema = v.object({
   ),
 })
 
-type GossipInputs = Pick<DaemonComponents, 'gossip' | 'l4lb'>
+type GossipInputs = Pick<Components, 'gossip' | 'l4lb'>
 
 /** Returns the route that lists the tasks of all nodes, or of the node that `?host=` names. */
-export function createClusterTaskRoutes(
-  components: GossipInputs,
-  monitor: ClusterMonitor,
-): ApiRoutes {
-  const cache = new TtlCache<Promise<TaskListResponse>>(monitor.clock)
-  const collect = async (query: URLSearchParams): Promise<TaskListResponse> => {
+export function clusterTaskRoutes(components: GossipInputs, monitor: ClusterMonitor): ApiRoutes {
+  const cache = new TtlCache<Promise<TaskList>>(monitor.clock)
+  const collect = async (query: URLSearchParams): Promise<TaskList> => {
     const { text, limit } = parseFilter(query)
     const host = query.get('host')
     const nodes =
@@ -190,7 +183,7 @@ export function rankNodesByTask(
     for (const { node, taskKey } of l4lb.backends.snapshot.rows.values())
       if (node !== undefined && matchesText(text, [taskKey])) ranked.add(node)
     for (const record of gossip.records.snapshot.rows.values()) {
-      const task = record.kind === GOSSIP_RECORD_KINDS.names && decodeDnsGossipPayload(record)
+      const task = record.kind === RECORD_KINDS.names && decodePayload(record)
       if (
         task &&
         task.kind === 'task' &&

@@ -4,14 +4,10 @@
  */
 
 import { NavstarError, type UserFacingError } from '../../base/errors.ts'
-import type {
-  BackendStatistics,
-  RunningBalancer,
-  ServiceProgrammingStatus,
-} from '../../l4lb/l4lb.ts'
+import type { BackendStats, RunningBalancer, SyncStatus } from '../../l4lb/l4lb.ts'
 import { formatEndpoint, formatVipOptions, type Service, serviceKeyOf } from '../../model/vip.ts'
 import { formatServiceId } from '../../monitor/monitor.ts'
-import type { DaemonComponents } from '../components.ts'
+import type { Components } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** A VIP as `navstar services list` shows it. */
@@ -53,7 +49,7 @@ export interface VipsView {
 }
 
 /** A backend in `navstar services show`. Counters that the dataplane does not keep are absent. */
-export interface VipBackendDescription extends Omit<BackendStatistics, 'address' | 'port'> {
+export interface VipBackendView extends Omit<BackendStats, 'address' | 'port'> {
   /** The backend's `address:port`. */
   readonly address: string
   /** `active` (receives new connections), `draining` or `inactive`. */
@@ -74,7 +70,7 @@ export interface VipDetails extends Omit<VipSummary, 'backends'> {
   readonly options: string
   /** The VIP's options that this node's dataplane cannot implement, each as `option: reason`. */
   readonly unsupported: readonly string[]
-  readonly backends: readonly VipBackendDescription[]
+  readonly backends: readonly VipBackendView[]
 }
 
 /** The response of `/v1/navstar/vips/show?name=…`. */
@@ -83,9 +79,9 @@ export interface VipDetailsView {
   readonly vips: readonly VipDetails[]
 }
 
-type VipRouteInputs = Pick<DaemonComponents, 'config' | 'l4lb' | 'zones' | 'clock'>
+type VipRouteInputs = Pick<Components, 'config' | 'l4lb' | 'zones' | 'clock'>
 
-export function createVipRoutes(components: VipRouteInputs): ApiRoutes {
+export function vipRoutes(components: VipRouteInputs): ApiRoutes {
   return {
     '/v1/navstar/vips': () => vipsView(components),
     '/v1/navstar/vips/show': (query) => detailsView(components, query.get('name') ?? ''),
@@ -99,7 +95,7 @@ export function createVipRoutes(components: VipRouteInputs): ApiRoutes {
 export function listVipProblems({
   l4lb,
   zones,
-}: Pick<DaemonComponents, 'l4lb' | 'zones'>): NavstarError[] {
+}: Pick<Components, 'l4lb' | 'zones'>): NavstarError[] {
   return [...l4lb.problems(), ...zones.problems(), ...l4lb.balancer.problems()]
 }
 
@@ -120,17 +116,14 @@ function vipsView({ l4lb, config, zones }: VipRouteInputs): VipsView {
   return { dataplane: l4lb.dataplane.kind, isComplete, vips: vips.sort(byName), problems }
 }
 
-function findServices(
-  l4lb: RunningBalancer,
-  matches: (service: Service) => boolean,
-): ServiceProgrammingStatus[] {
+function findServices(l4lb: RunningBalancer, matches: (service: Service) => boolean): SyncStatus[] {
   return [...l4lb.services.snapshot.rows].flatMap(([key, service]) =>
     matches(service) ? (l4lb.statusOf(key) ?? []) : [],
   )
 }
 
 function describeVip(
-  { service, isServed, error }: ServiceProgrammingStatus,
+  { service, isServed, error }: SyncStatus,
   zone: string,
 ): Omit<VipSummary, 'backends'> {
   const state = isServed ? 'served' : error === undefined ? 'pending' : 'failed'
@@ -169,8 +162,8 @@ async function detailsView(components: VipRouteInputs, query: string): Promise<V
 
 function describeVipDetails(
   { l4lb, config, clock }: VipRouteInputs,
-  status: ServiceProgrammingStatus,
-  counted: readonly BackendStatistics[],
+  status: SyncStatus,
+  counted: readonly BackendStats[],
 ): VipDetails {
   const { service } = status
   const byEndpoint = new Map(counted.map((row) => [formatEndpoint(row), row] as const))
@@ -208,9 +201,7 @@ const COUNTERS = [
   'connectTimes',
 ] as const
 
-function pickCounters(
-  row: BackendStatistics | undefined,
-): Omit<BackendStatistics, 'address' | 'port'> {
+function pickCounters(row: BackendStats | undefined): Omit<BackendStats, 'address' | 'port'> {
   const found = COUNTERS.filter((name) => row?.[name] !== undefined)
   return Object.fromEntries(found.map((name) => [name, row?.[name]]))
 }

@@ -7,48 +7,42 @@
 import { on } from 'node:events'
 import { flushCompileCache } from 'node:module'
 import { isDeepStrictEqual } from 'node:util'
-import type { DaemonComponents } from '../../api/components.ts'
+import type { Components } from '../../api/components.ts'
 import { systemClock } from '../../base/clock.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
-import {
-  createLog,
-  createStandardErrorStream,
-  type Log,
-  type LogFormat,
-  type LogLevel,
-} from '../../base/log.ts'
+import { createLog, type Log, type LogFormat, type LogLevel, openStderr } from '../../base/log.ts'
 import { VERSION } from '../../base/paths.ts'
 import { systemRandom } from '../../base/random.ts'
 import { Scope } from '../../base/scope.ts'
-import type { StateFileWriter } from '../../base/state-dir.ts'
+import type { StateWriter } from '../../base/state-dir.ts'
 import { openStateFile } from '../../base/state-files.ts'
 import { readSharedOptions } from '../../config/cluster.ts'
 import { composeConfig, type DaemonConfig } from '../../config/config.ts'
 import {
   type ConfigFile,
   type ConfigSources,
-  type EffectiveOptionValue,
   lastGoodConfigSchema,
-  listEffectiveOptionValues,
+  listOptions,
+  type OptionValue,
 } from '../../config/load.ts'
 import { startDaemon } from '../../daemon/daemon.ts'
 import { adjustHeapGrowth } from '../../daemon/heap-growth.ts'
-import { assertUsableKeyFile } from '../../gossip/gossip.ts'
+import { assertKeyFile } from '../../gossip/gossip.ts'
 import { notifySystemd } from '../../kernel/systemd.ts'
 import {
-  addDetectedNodeIp,
+  addDetectedIp,
   awaitStopSignal,
   type CliCommand,
   CONFIG_FLAGS,
-  combineConfigSources,
-  loadConfigSources,
+  combineSources,
+  loadSources,
   type ParsedArgs,
 } from '../command.ts'
 
 /** A validated configuration, and the file from which it was built. */
 interface Configuration {
   readonly config: DaemonConfig
-  readonly settings: readonly EffectiveOptionValue[]
+  readonly settings: readonly OptionValue[]
   readonly sharedOptions: Readonly<Record<string, string>>
   readonly file: ConfigFile | undefined
 }
@@ -87,10 +81,10 @@ class ConfigLoader {
    * @throws NavstarError `CONFIG_INVALID`, `IP_DETECT_FAILED`, `KEYRING_INVALID`
    */
   async read(): Promise<Configuration> {
-    const newest = await buildConfiguration(await loadConfigSources(this.#args))
+    const newest = await buildConfiguration(await loadSources(this.#args))
     // A reload stops the running components, so first rule out an error that would also keep the last
     // good configuration from starting again.
-    if (this.lastGood !== undefined) await assertUsableKeyFile(newest.config.gossip.keyFile)
+    if (this.lastGood !== undefined) await assertKeyFile(newest.config.gossip.keyFile)
     this.fallbackReason = undefined
     notifySystemd('STATUS=')
     return newest
@@ -100,12 +94,12 @@ class ConfigLoader {
    * Saves a configuration with which the daemon started successfully, as a fallback for later
    * starts.
    */
-  async saveLastGood(good: Configuration, state: StateFileWriter): Promise<void> {
+  async saveLastGood(good: Configuration, state: StateWriter): Promise<void> {
     this.lastGood = good
     await this.#openFile(state)?.save({ file: good.file })
   }
 
-  #openFile(state?: StateFileWriter) {
+  #openFile(state?: StateWriter) {
     const stateDirectory = this.#directory
     if (!stateDirectory) return undefined
     return openStateFile({ stateDirectory, state }, 'last-good-config.json', lastGoodConfigSchema)
@@ -134,7 +128,7 @@ class ConfigLoader {
       const saved = this.#openFile()?.take()
       if (saved === undefined || (current && isDeepStrictEqual(saved.file, current.file)))
         return undefined
-      return await buildConfiguration(combineConfigSources(this.#args, saved.file))
+      return await buildConfiguration(combineSources(this.#args, saved.file))
     } catch (error) {
       this.#log.warn('failed to load the last good configuration', { error })
       return undefined
@@ -143,16 +137,16 @@ class ConfigLoader {
 }
 
 async function buildConfiguration(sources: ConfigSources): Promise<Configuration> {
-  const all = await addDetectedNodeIp(sources)
+  const all = await addDetectedIp(sources)
   return {
     file: sources.file,
     config: composeConfig(all),
-    settings: listEffectiveOptionValues(all),
+    settings: listOptions(all),
     sharedOptions: readSharedOptions(all),
   }
 }
 
-export const runDaemonCommand: CliCommand = {
+export const agentCommand: CliCommand = {
   name: 'agent',
   summary: 'Run the daemon of this node',
   description: [
@@ -261,7 +255,7 @@ async function runDaemon(
 }
 
 function openDaemonLog(level: LogLevel, format: LogFormat): Log {
-  return createLog(level, createStandardErrorStream(format, process.env['JOURNAL_STREAM']))
+  return createLog(level, openStderr(format, process.env['JOURNAL_STREAM']))
 }
 
 /**
@@ -270,7 +264,7 @@ function openDaemonLog(level: LogLevel, format: LogFormat): Log {
  * update does not stop the keep-alives, because a restart would not fix it.
  */
 async function feedWatchdog(
-  { l4lb, clock }: Pick<DaemonComponents, 'l4lb' | 'clock'>,
+  { l4lb, clock }: Pick<Components, 'l4lb' | 'clock'>,
   timeoutMs: number,
   signal: AbortSignal,
 ): Promise<void> {
@@ -289,7 +283,7 @@ const BIND_POLL_MS = 20
  * @throws NavstarError `DNS_SERVER_FAILED` if an address could not be bound
  */
 async function awaitDnsListeners(
-  { dns, clock }: Pick<DaemonComponents, 'dns' | 'clock'>,
+  { dns, clock }: Pick<Components, 'dns' | 'clock'>,
   signal: AbortSignal,
 ): Promise<void> {
   for (;;) {

@@ -6,23 +6,23 @@
 
 import { Resolver } from 'node:dns/promises'
 import type { HealthView } from '../../api/routes/health.ts'
-import type { ReadinessByComponent } from '../../api/routes/ready.ts'
+import type { ReadinessView } from '../../api/routes/ready.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import type { VipSummary, VipsView } from '../../api/routes/vips.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { probeTcpPort } from '../../base/net.ts'
-import { escapeControlChars, formatCount, toSingleLine } from '../../base/text.ts'
+import { escapeControls, formatCount, toSingleLine } from '../../base/text.ts'
 import { evaluateCluster } from '../../model/cluster-health.ts'
-import type { ClusterOverviewResponse } from '../../model/cluster-view.ts'
+import type { OverviewView } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import {
   alignColumns,
   type CliCommand,
   callDaemonApi,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
 } from '../command.ts'
-import { CLUSTER_FLAG, READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
+import { CLUSTER_FLAG, runViewCommand, VIEW_FLAGS } from '../watch.ts'
 
 /**
  * The exit codes of a Nagios plugin.
@@ -41,7 +41,7 @@ interface ComponentVerdict extends Verdict {
   readonly name: string
 }
 
-export const healthCheckCommand: CliCommand = {
+export const checkCommand: CliCommand = {
   name: 'check',
   summary: 'Print the health on one line, with the exit codes of Nagios and dcos-check-runner',
   description: [
@@ -54,19 +54,19 @@ export const healthCheckCommand: CliCommand = {
     'problem is a warning. The result is unknown if the daemon does not respond or is still syncing.',
   ].join('\n'),
   operands: ['', 'PART'],
-  flags: [{ ...CLUSTER_FLAG, help: 'Check the whole cluster' }, ...READ_ONLY_COMMAND_FLAGS],
+  flags: [{ ...CLUSTER_FLAG, help: 'Check the whole cluster' }, ...VIEW_FLAGS],
   run: runCheck,
   report: ({ message }) => {
-    console.log(escapeControlChars(formatVerdict({ state: 'unknown', message })))
+    console.log(escapeControls(formatVerdict({ state: 'unknown', message })))
     return EXIT_CODES.unknown
   },
 }
 
 async function runCheck(args: ParsedArgs): Promise<number> {
   if (args.switches.has('watch'))
-    return runFetchAndPrintCommand(args, { fetch: () => fetchVerdict(args), format: formatVerdict })
+    return runViewCommand(args, { fetch: () => fetchVerdict(args), format: formatVerdict })
   const verdict = await fetchVerdict(args)
-  printTextOrJson(args, verdict, formatVerdict)
+  printView(args, verdict, formatVerdict)
   return EXIT_CODES[verdict.state]
 }
 
@@ -76,7 +76,7 @@ async function fetchVerdict(args: ParsedArgs): Promise<Verdict> {
   try {
     if (!isCluster)
       return combineVerdicts((await callDaemonApi<HealthView>(args, 'health')).parts, name)
-    const view = await callDaemonApi<ClusterOverviewResponse>(args, 'cluster')
+    const view = await callDaemonApi<OverviewView>(args, 'cluster')
     if (!view.isComplete) return { state: 'unknown', message: 'this node is still syncing' }
     return combineVerdicts(evaluateCluster(view), name)
   } catch (error) {
@@ -114,14 +114,14 @@ function formatVerdict({ state, message }: Verdict): string {
   return `NAVSTAR ${state.toUpperCase()}: ${toSingleLine(message).replaceAll('|', '/')}`
 }
 
-export const readinessCheckCommand: CliCommand = {
+export const readyCommand: CliCommand = {
   name: 'host ready',
   summary: 'Test this node as a client: connect to a VIP, resolve a name',
   description: [
     'Prints one line per check: the /readyz checks, then task sources, cluster, a VIP and a name, if any.',
     'Exits with 1 if one fails. An upgrade is rolled back if a check that passed before it now fails.',
   ].join('\n'),
-  flags: READ_ONLY_COMMAND_FLAGS,
+  flags: VIEW_FLAGS,
   run: runReady,
 }
 
@@ -144,7 +144,7 @@ const TIMEOUT_MS = 1000
 
 async function runReady(args: ParsedArgs): Promise<number> {
   const cells = ({ isOk, name, detail = '' }: Check) => [isOk ? 'ok' : 'failed', name, detail]
-  return runFetchAndPrintCommand(args, {
+  return runViewCommand(args, {
     fetch: () => runChecks(args),
     format: (checks) => alignColumns(checks.map(cells)).join('\n'),
     isHealthy: (checks) => checks.every(({ isOk }) => isOk),
@@ -153,7 +153,7 @@ async function runReady(args: ParsedArgs): Promise<number> {
 
 async function runChecks(args: ParsedArgs): Promise<readonly Check[]> {
   const [parts, { dns, gossip, mesos, sources, problems }, { vips }] = await Promise.all([
-    callDaemonApi<ReadinessByComponent>(args, 'ready'),
+    callDaemonApi<ReadinessView>(args, 'ready'),
     callDaemonApi<StatusView>(args, 'status'),
     callDaemonApi<VipsView>(args, 'vips'),
   ])

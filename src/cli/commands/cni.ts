@@ -4,7 +4,7 @@
  */
 import { NavstarError } from '../../base/errors.ts'
 import { CNI_PLUGIN_PATH } from '../../base/paths.ts'
-import { type CniPluginDirectories, installCniPlugin, uninstallCniPlugin } from '../../cni/cni.ts'
+import { type CniDirectories, installCni, uninstallCni } from '../../cni/cni.ts'
 import { type NetworkName, parseNetworkName } from '../../model/network.ts'
 import {
   type CliFlag,
@@ -13,11 +13,11 @@ import {
   JSON_FLAG,
   loadConfig,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
 } from '../command.ts'
 
 /** The default CNI configuration and plugin directories of podman and containerd. */
-export const DEFAULT_CNI_DIRECTORIES: CniPluginDirectories = {
+export const DEFAULT_CNI_DIRECTORIES: CniDirectories = {
   configDirectory: '/etc/cni/net.d',
   binaryDirectory: '/opt/cni/bin',
 }
@@ -79,15 +79,15 @@ async function run(args: ParsedArgs, verb: 'install' | 'uninstall'): Promise<num
     binaryDirectory: values['binary-directory'] ?? DEFAULT_CNI_DIRECTORIES.binaryDirectory,
   }
   const paths = await (verb === 'uninstall'
-    ? uninstallCniPlugin(directories)
-    : installCniPlugin({
+    ? uninstallCni(directories)
+    : installCni({
         ...directories,
         executable: CNI_PLUGIN_PATH,
         networks: parseNetworkNames(values['network'] ?? 'dcos'),
         format: switches.has('list') ? 'list' : 'single',
         options: (await loadConfig(args)).cni,
       }))
-  printTextOrJson(args, paths, (all) => all.join('\n'))
+  printView(args, paths, (all) => all.join('\n'))
   return 0
 }
 

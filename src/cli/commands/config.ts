@@ -7,28 +7,20 @@ import { NavstarError } from '../../base/errors.ts'
 import { silentLog } from '../../base/log.ts'
 import { suggestSpelling } from '../../base/suggest.ts'
 import { buildConfigSchema, composeConfig } from '../../config/config.ts'
-import {
-  DEFAULT_CONFIG_PATH,
-  type EffectiveOptionValue,
-  listEffectiveOptionValues,
-} from '../../config/load.ts'
+import { DEFAULT_CONFIG_PATH, listOptions, type OptionValue } from '../../config/load.ts'
 import { ALL_OPTIONS } from '../../config/options.ts'
-import {
-  checkServicesFile,
-  findLocalAgentUrl,
-  findSourceAddress,
-} from '../../discovery/discovery.ts'
-import { assertUsableKeyFile, checkConfiguredCertificate } from '../../gossip/gossip.ts'
+import { checkServicesFile, findAgentUrl, findSourceAddress } from '../../discovery/discovery.ts'
+import { assertKeyFile, checkConfiguredCertificate } from '../../gossip/gossip.ts'
 import {
   alignColumns,
   type CliFlag,
   type CliGroup,
   CONFIG_FLAGS,
   JSON_FLAG,
-  loadConfigSources,
-  loadConfigSourcesWithNodeIp,
+  loadNodeSources,
+  loadSources,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
 } from '../command.ts'
 
 const FLAGS = [JSON_FLAG, ...CONFIG_FLAGS]
@@ -86,11 +78,11 @@ async function show(args: ParsedArgs): Promise<number> {
   const [text] = args.operands
   const option = text === undefined ? undefined : findOption(text)
   const all = await detectSettings(args)
-  if (option === undefined) printTextOrJson(args, all, settingsText)
+  if (option === undefined) printView(args, all, settingsText)
   else {
     const { name, help } = option
     const setting = all.find((each) => each.name === name) ?? { name, value: '', source: 'not set' }
-    printTextOrJson(args, setting, () => `${settingsText([setting])}\n${help}`)
+    printView(args, setting, () => `${settingsText([setting])}\n${help}`)
   }
   return 0
 }
@@ -118,10 +110,10 @@ function findOption(text: string): CliFlag {
  */
 async function check(args: ParsedArgs, isOfThisHost: boolean): Promise<number> {
   try {
-    const sources = await loadConfigSources(args)
+    const sources = await loadSources(args)
     const { services, gossip } = composeConfig(sources)
     const { path } = sources.file ?? {}
-    if (isOfThisHost && process.getuid?.() === 0) await assertUsableKeyFile(gossip.keyFile)
+    if (isOfThisHost && process.getuid?.() === 0) await assertKeyFile(gossip.keyFile)
     const certificate = await checkConfiguredCertificate(gossip)
     if (certificate instanceof NavstarError) {
       console.log(`${certificate.message}\n${certificate.hint}`)
@@ -144,16 +136,15 @@ function describeProblem(error: unknown): string {
   throw error
 }
 
-async function detectSettings(args: ParsedArgs): Promise<readonly EffectiveOptionValue[]> {
-  const sources = await loadConfigSourcesWithNodeIp(args)
+async function detectSettings(args: ParsedArgs): Promise<readonly OptionValue[]> {
+  const sources = await loadNodeSources(args)
   const { nodeIp, mesos, gossip } = composeConfig(sources)
-  const agentUrl =
-    mesos.agentUrl === 'auto' ? await findLocalAgentUrl(mesos, silentLog) : mesos.agentUrl
+  const agentUrl = mesos.agentUrl === 'auto' ? await findAgentUrl(mesos, silentLog) : mesos.agentUrl
   const usesSourceAddress = nodeIp === undefined && agentUrl === undefined
   const ip = usesSourceAddress ? await findSourceAddress(gossip) : undefined
-  return listEffectiveOptionValues(ip === undefined ? sources : { ...sources, host: { ip } })
+  return listOptions(ip === undefined ? sources : { ...sources, host: { ip } })
 }
 
-function settingsText(settings: readonly EffectiveOptionValue[]): string {
+function settingsText(settings: readonly OptionValue[]): string {
   return alignColumns(settings.map(({ name, value, source }) => [name, value, source])).join('\n')
 }

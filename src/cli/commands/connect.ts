@@ -5,14 +5,14 @@
 import { NavstarError } from '../../base/errors.ts'
 import type { ConnectCause, ConnectReport, ConnectStep } from '../../model/connect-view.ts'
 import {
-  API_CLIENT_FLAGS,
   alignColumns,
+  CLIENT_FLAGS,
   type CliCommand,
   callDaemonApi,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
 } from '../command.ts'
-import { appendQueryString } from '../watch.ts'
+import { withQuery } from '../watch.ts'
 
 const TIMEOUT_MS = 40_000
 
@@ -33,11 +33,11 @@ export const connectCommand: CliCommand = {
       help: 'Connect from this task, container or node, anywhere in the cluster; needs root or the API token',
       defaultText: 'this host',
     },
-    ...API_CLIENT_FLAGS,
+    ...CLIENT_FLAGS,
   ],
   async run(args) {
     const report = await requestTest(args)
-    printTextOrJson(args, report, formatReport)
+    printView(args, report, formatReport)
     return report.isSuccess ? 0 : 1
   },
 }
@@ -51,7 +51,7 @@ async function requestTest(args: ParsedArgs): Promise<ConnectReport> {
   } catch (error) {
     const isDenied = error instanceof NavstarError && error.code === 'ADMIN_TOKEN_NEEDED'
     if (!isDenied || from !== undefined) throw error
-    return callDaemonApi(args, appendQueryString('connect', { target }), { timeoutMs: TIMEOUT_MS })
+    return callDaemonApi(args, withQuery('connect', { target }), { timeoutMs: TIMEOUT_MS })
   }
 }
 

@@ -6,8 +6,8 @@
 
 import { Registry } from 'prom-client'
 import { fetchApi } from '../../api/client.ts'
-import type { DataplaneStatusResponse } from '../../api/routes/dataplane.ts'
-import { formatErrorCodeAndMessage, type UnappliedKernelChanges } from '../../api/routes/plan.ts'
+import type { DataplaneView } from '../../api/routes/dataplane.ts'
+import { formatCodedError, type KernelPlan } from '../../api/routes/plan.ts'
 import { systemClock } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
@@ -21,41 +21,35 @@ import { startDiscovery } from '../../discovery/discovery.ts'
 import { readRangesInUse } from '../../host/host.ts'
 import { readOwnLinks } from '../../kernel/host-links.ts'
 import {
-  type DataplaneSwitchResult,
-  dryRunFromBackendRecords,
-  readAddressesForbiddenForVips,
+  dryRunBackends,
+  readReserved,
+  type SwitchResult,
   selectDataplane,
   watchTaskBackends,
 } from '../../l4lb/l4lb.ts'
 import {
-  API_CLIENT_FLAGS,
+  CLIENT_FLAGS,
   type CliCommand,
   type CliGroup,
   CONFIG_FLAGS,
   callDaemonApi,
   JSON_FLAG,
   loadApiAddress,
-  loadConfigWithNodeIp,
+  loadNodeConfig,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
   requireRoot,
 } from '../command.ts'
-import {
-  appendQueryString,
-  NODE_FLAG,
-  READ_ONLY_COMMAND_FLAGS,
-  runFetchAndPrintCommand,
-  WATCH_FLAG,
-} from '../watch.ts'
+import { NODE_FLAG, runViewCommand, VIEW_FLAGS, WATCH_FLAG, withQuery } from '../watch.ts'
 
 const showDataplaneCommand: CliCommand = {
   name: 'host dataplane show',
   summary: 'Show which dataplane serves VIPs and why',
   description: 'Queries the running daemon, which probes every dataplane.',
-  flags: READ_ONLY_COMMAND_FLAGS,
+  flags: VIEW_FLAGS,
   run: (args) =>
-    runFetchAndPrintCommand(args, {
-      fetch: () => callDaemonApi<DataplaneStatusResponse>(args, 'dataplane'),
+    runViewCommand(args, {
+      fetch: () => callDaemonApi<DataplaneView>(args, 'dataplane'),
       format: formatDataplanes,
     }),
 }
@@ -75,7 +69,7 @@ export const dataplaneGroup: CliGroup = {
         'the first dataplane that works.',
       ].join('\n'),
       operands: ['KIND'],
-      flags: API_CLIENT_FLAGS,
+      flags: CLIENT_FLAGS,
       run: switchDataplane,
     },
   ],
@@ -90,12 +84,12 @@ const SWITCH_TIMEOUT_MS = 120_000
 async function switchDataplane(args: ParsedArgs): Promise<number> {
   const [kind] = args.operands
   const options = { body: { kind }, timeoutMs: SWITCH_TIMEOUT_MS }
-  const result = await callDaemonApi<DataplaneSwitchResult>(args, 'dataplane/switch', options)
-  printTextOrJson(args, result, formatSwitchResult)
+  const result = await callDaemonApi<SwitchResult>(args, 'dataplane/switch', options)
+  printView(args, result, formatSwitchResult)
   return 0
 }
 
-function formatSwitchResult({ kind, before, reason }: DataplaneSwitchResult): string {
+function formatSwitchResult({ kind, before, reason }: SwitchResult): string {
   const done =
     kind === before
       ? `dataplane ${kind} is already active`
@@ -103,7 +97,7 @@ function formatSwitchResult({ kind, before, reason }: DataplaneSwitchResult): st
   return reason === undefined ? done : `${done}\nnote: ${reason}`
 }
 
-function formatDataplanes({ kind, reason, dataplanes }: DataplaneStatusResponse): string {
+function formatDataplanes({ kind, reason, dataplanes }: DataplaneView): string {
   const head = `dataplane ${kind}: ${reason}`
   return [head, ...dataplanes.flatMap(formatDataplane)].join('\n')
 }
@@ -120,7 +114,7 @@ function formatDataplane({
   isRetired,
   reason,
   unsupported,
-}: DataplaneStatusResponse['dataplanes'][number]) {
+}: DataplaneView['dataplanes'][number]) {
   const retired = isRetired ? '; takes no new connections, open ones continue' : ''
   return [
     `${kind}: ${STATES[state] ?? state}${retired}`,
@@ -129,7 +123,7 @@ function formatDataplane({
   ]
 }
 
-export const planKernelChangesCommand: CliCommand = {
+export const planCommand: CliCommand = {
   name: 'host plan',
   summary: 'Print the desired state, the kernel’s state and pending changes; change nothing',
   description: [
@@ -148,29 +142,27 @@ export const planKernelChangesCommand: CliCommand = {
 }
 
 async function runPlan(args: ParsedArgs): Promise<number> {
-  return runFetchAndPrintCommand(args, {
+  return runViewCommand(args, {
     fetch: () => loadPlan(args),
     format: formatPlan,
     isHealthy: ({ operations }) => operations.length === 0,
   })
 }
 
-async function loadPlan(args: ParsedArgs): Promise<UnappliedKernelChanges> {
+async function loadPlan(args: ParsedArgs): Promise<KernelPlan> {
   const { node } = args.values
-  if (node !== undefined) return callDaemonApi(args, appendQueryString('plan', { node }))
+  if (node !== undefined) return callDaemonApi(args, withQuery('plan', { node }))
   const asked = args.switches.has('local')
     ? undefined
     : await fetchDaemonPlan(await loadApiAddress(args))
-  return asked ?? computeLocalPlan(await loadConfigWithNodeIp(args))
+  return asked ?? computeLocalPlan(await loadNodeConfig(args))
 }
 
 /**
  * Returns the kernel changes that are not applied yet (`navstar host plan`). They come from the running
  * daemon or, if there is none, from a dry run in this process.
  */
-export async function loadUnappliedKernelChanges(
-  config: DaemonConfig,
-): Promise<UnappliedKernelChanges> {
+export async function loadKernelPlan(config: DaemonConfig): Promise<KernelPlan> {
   return (await fetchDaemonPlan(config.api.listen)) ?? computeLocalPlan(config)
 }
 
@@ -178,9 +170,9 @@ export async function loadUnappliedKernelChanges(
  * Asks the daemon for the kernel changes that it has not applied yet. Returns undefined if no
  * daemon is running.
  */
-async function fetchDaemonPlan(address: string): Promise<UnappliedKernelChanges | undefined> {
+async function fetchDaemonPlan(address: string): Promise<KernelPlan | undefined> {
   try {
-    return await fetchApi<UnappliedKernelChanges>(address, '/v1/navstar/plan')
+    return await fetchApi<KernelPlan>(address, '/v1/navstar/plan')
   } catch (error) {
     const isAbsent =
       error instanceof NavstarError && ['ADMIN_UNREACHABLE', 'ADMIN_NOT_FOUND'].includes(error.code)
@@ -189,7 +181,7 @@ async function fetchDaemonPlan(address: string): Promise<UnappliedKernelChanges 
   }
 }
 
-async function computeLocalPlan(config: DaemonConfig): Promise<UnappliedKernelChanges> {
+async function computeLocalPlan(config: DaemonConfig): Promise<KernelPlan> {
   requireRoot('read the kernel’s tables')
   const failed = Promise.withResolvers<never>()
   const scope = new Scope((error) => failed.reject(error))
@@ -212,7 +204,7 @@ const POLL_MS = 10
 async function dryRun(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
   config: DaemonConfig,
-): Promise<UnappliedKernelChanges> {
+): Promise<KernelPlan> {
   const { choice } = await selectDataplane(config.l4lb, config.gossip)
   const { kind, reason } = choice
   const { clock, random, log, scope } = ctx
@@ -232,19 +224,19 @@ async function dryRun(
     rangesInUse: await readRangesInUse(toHostOptions(config), nodeIp()),
   }
   const [{ port }, links] = [config.gossip.listen, await readOwnLinks(nodeIp())]
-  const { policy: rules } = await readAddressesForbiddenForVips(options, port, links)
+  const { policy: rules } = await readReserved(options, port, links)
   const taskBackends = watchTaskBackends(ctx, {}, { tasks, policy: rules })
-  const plan = await dryRunFromBackendRecords(kind, {
+  const plan = await dryRunBackends(kind, {
     options,
     rules,
     nodeIp,
     records: taskBackends.records.snapshot.rows.values(),
   })
-  const texts = [...taskBackends.problems(), ...plan.problems].map(formatErrorCodeAndMessage)
+  const texts = [...taskBackends.problems(), ...plan.problems].map(formatCodedError)
   return { dataplane: { kind, reason }, ...plan, problems: texts }
 }
 
-function formatPlan({ dataplane, desired, operations, problems }: UnappliedKernelChanges): string {
+function formatPlan({ dataplane, desired, operations, problems }: KernelPlan): string {
   return [
     `dataplane ${dataplane.kind}: ${dataplane.reason}`,
     '',

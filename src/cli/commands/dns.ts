@@ -3,20 +3,15 @@ import type { DnsRecordsView } from '../../api/routes/dns.ts'
 import { formatCount } from '../../base/text.ts'
 import type { NameExplanation } from '../../dns/dns.ts'
 import {
-  API_CLIENT_FLAGS,
   alignColumns,
+  CLIENT_FLAGS,
   type CliGroup,
   callDaemonApi,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
 } from '../command.ts'
 import { formatListedCount } from '../format.ts'
-import {
-  appendQueryString,
-  NODE_FLAG,
-  READ_ONLY_COMMAND_FLAGS,
-  runFetchAndPrintCommand,
-} from '../watch.ts'
+import { NODE_FLAG, runViewCommand, VIEW_FLAGS, withQuery } from '../watch.ts'
 
 export const dnsGroup: CliGroup = {
   name: 'dns',
@@ -27,14 +22,11 @@ export const dnsGroup: CliGroup = {
       summary: 'List the records of navstar’s own zones',
       description: 'WORD is part of a name, or an address.',
       operands: ['', 'WORD'],
-      flags: READ_ONLY_COMMAND_FLAGS,
+      flags: VIEW_FLAGS,
       run: (args) =>
-        runFetchAndPrintCommand(args, {
+        runViewCommand(args, {
           fetch: () =>
-            callDaemonApi<DnsRecordsView>(
-              args,
-              appendQueryString('dns/records', { q: args.operands[0] }),
-            ),
+            callDaemonApi<DnsRecordsView>(args, withQuery('dns/records', { q: args.operands[0] })),
           format: ({ total, records }) =>
             [
               formatListedCount(total, records.length, 'record'),
@@ -50,7 +42,7 @@ export const dnsGroup: CliGroup = {
         'not exist or no server answered. An address gets a reverse lookup.',
       ].join('\n'),
       operands: ['NAME', 'NAME TYPE'],
-      flags: [NODE_FLAG, ...READ_ONLY_COMMAND_FLAGS],
+      flags: [NODE_FLAG, ...VIEW_FLAGS],
       run: show,
     },
     {
@@ -58,7 +50,7 @@ export const dnsGroup: CliGroup = {
       summary: 'Remove a name and its subdomains from this node’s cache',
       description: 'The name . flushes everything.',
       operands: ['NAME'],
-      flags: API_CLIENT_FLAGS,
+      flags: CLIENT_FLAGS,
       run: flush,
     },
   ],
@@ -67,18 +59,18 @@ export const dnsGroup: CliGroup = {
 async function flush(args: ParsedArgs): Promise<number> {
   const [name] = args.operands
   const view = await callDaemonApi<{ flushed: number }>(args, 'dns/flush', { body: { name } })
-  printTextOrJson(args, view, ({ flushed }) => `flushed ${formatCount(flushed, 'cached answer')}`)
+  printView(args, view, ({ flushed }) => `flushed ${formatCount(flushed, 'cached answer')}`)
   return 0
 }
 
 function show(args: ParsedArgs): Promise<number> {
   const [name = '', type = ''] = args.operands
-  const path = appendQueryString('dns/query', {
+  const path = withQuery('dns/query', {
     name,
     type: type.toUpperCase(),
     node: args.values['node'],
   })
-  return runFetchAndPrintCommand(args, {
+  return runViewCommand(args, {
     fetch: () => callDaemonApi<NameExplanation>(args, path, { timeoutMs: 10_000 }),
     format: formatTrace,
     isHealthy: ({ rcode }) => rcode === 'NOERROR',

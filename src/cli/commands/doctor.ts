@@ -1,14 +1,14 @@
 /** `navstar doctor` runs the host checks in `src/doctor` and prints one line per result. */
 
-import type { DoctorCheckResult } from '../../doctor/check.ts'
-import { runDoctorChecks } from '../../doctor/doctor.ts'
+import type { DoctorResult } from '../../doctor/check.ts'
+import { runChecks } from '../../doctor/doctor.ts'
 import {
   type CliCommand,
   CONFIG_FLAGS,
   JSON_FLAG,
-  loadConfigWithNodeIp,
+  loadNodeConfig,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
 } from '../command.ts'
 
 export const doctorCommand: CliCommand = {
@@ -21,12 +21,12 @@ export const doctorCommand: CliCommand = {
 }
 
 async function run(args: ParsedArgs): Promise<number> {
-  const diagnoses = await runDoctorChecks(await loadConfigWithNodeIp(args))
-  printTextOrJson(args, diagnoses, (all) => all.map(diagnosisText).join('\n'))
+  const diagnoses = await runChecks(await loadNodeConfig(args))
+  printView(args, diagnoses, (all) => all.map(diagnosisText).join('\n'))
   return diagnoses.some(({ verdict }) => verdict === 'fail') ? 1 : 0
 }
 
-function diagnosisText({ check, verdict, found, hint }: DoctorCheckResult): string {
+function diagnosisText({ check, verdict, found, hint }: DoctorResult): string {
   const line = `${verdict.padEnd(4)}  ${check}: ${found}`
   return hint === undefined ? line : `${line}\n      hint: ${hint}`
 }

@@ -3,30 +3,25 @@
  * all nodes, and `undrain` allows them again. With `--wait`, the command polls the cluster-wide count of open connections.
  * Operators power off a host when that count is zero, so zero is reported only if it is certain.
  */
-import type { NodeListResponse } from '../../api/routes/nodes.ts'
+import type { MembersView } from '../../api/routes/nodes.ts'
 import { systemClock } from '../../base/clock.ts'
-import { escapeControlChars } from '../../base/text.ts'
+import { escapeControls } from '../../base/text.ts'
 import type { DrainRequest, DrainsView, MissingNode } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { parseIp } from '../../model/ip.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import {
-  API_CLIENT_FLAGS,
+  CLIENT_FLAGS,
   type CliCommand,
   type CliFlag,
   callDaemonApi,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
 } from '../command.ts'
 import { confirmIfRefused, YES_FLAG } from '../confirm.ts'
-import { formatNonReportingNodes, formatTable, formatTime } from '../format.ts'
+import { formatMissing, formatTable, formatTime } from '../format.ts'
 import { fetchNode } from '../names.ts'
-import {
-  type DaemonPollResult,
-  pollDaemon,
-  READ_ONLY_COMMAND_FLAGS,
-  runFetchAndPrintCommand,
-} from '../watch.ts'
+import { type PollResult, pollDaemon, runViewCommand, VIEW_FLAGS } from '../watch.ts'
 
 /**
  * `navstar nodes drain --wait` exits only after this many consecutive polls show that the drain has
@@ -50,9 +45,9 @@ function formatOpenCount(open: number | undefined, missing: readonly MissingNode
  *
  * @returns the last response, or undefined if the drain was cancelled
  */
-export async function waitUntilConnectionsDrained(
+export async function awaitDrained(
   target: string,
-  results: AsyncIterable<DaemonPollResult<DrainsView>>,
+  results: AsyncIterable<PollResult<DrainsView>>,
   report: (text: string) => void,
 ): Promise<DrainsView | undefined> {
   let last = ''
@@ -67,7 +62,7 @@ export async function waitUntilConnectionsDrained(
   return undefined
 }
 
-function describeProgress(target: string, result: DaemonPollResult<DrainsView>) {
+function describeProgress(target: string, result: PollResult<DrainsView>) {
   if ('error' in result) return { text: `open connections: -; ${result.error.message}` }
   const { drains, missing } = result.value
   const drain = drains.find((each) => each.target === target)
@@ -77,7 +72,7 @@ function describeProgress(target: string, result: DaemonPollResult<DrainsView>) 
   const notes =
     open === undefined && missing.length === 0
       ? ['not every node can count them']
-      : formatNonReportingNodes(missing)
+      : formatMissing(missing)
   const text = [`open connections: ${formatOpenCount(open, missing)}`, ...notes].join('; ')
   return { text, isFinal: open === 0 && missing.length === 0, drained: result.value }
 }
@@ -96,7 +91,7 @@ function formatIncompleteDrain({
 const DRAIN_FLAGS: readonly CliFlag[] = [
   { name: 'wait', help: 'Wait until no connection is open' },
   { ...YES_FLAG, help: 'Drain even if a service is left without backends' },
-  ...API_CLIENT_FLAGS,
+  ...CLIENT_FLAGS,
 ]
 
 const DRAIN_HELP = [
@@ -121,7 +116,7 @@ export const undrainNodeCommand: CliCommand = {
   name: 'nodes undrain',
   summary: 'Let a drained node take connections again',
   operands: ['NODE'],
-  flags: API_CLIENT_FLAGS,
+  flags: CLIENT_FLAGS,
   run: undrain,
 }
 
@@ -138,16 +133,15 @@ export const undrainBackendCommand: CliCommand = {
   name: 'services undrain',
   summary: 'Let a drained backend take connections again',
   operands: ['BACKEND'],
-  flags: API_CLIENT_FLAGS,
+  flags: CLIENT_FLAGS,
   run: undrain,
 }
 
-export const listDrainsCommand: CliCommand = {
+export const drainsCommand: CliCommand = {
   name: 'cluster drains',
   summary: 'List the drained nodes and backends, with their open connections',
-  flags: READ_ONLY_COMMAND_FLAGS,
-  run: (args) =>
-    runFetchAndPrintCommand(args, { fetch: () => fetchDrains(args), format: formatDrains }),
+  flags: VIEW_FLAGS,
+  run: (args) => runViewCommand(args, { fetch: () => fetchDrains(args), format: formatDrains }),
 }
 
 function fetchDrains(args: ParsedArgs): Promise<DrainsView> {
@@ -161,20 +155,20 @@ async function drain(args: ParsedArgs): Promise<number> {
   )
   const head = `${target} is draining; to cancel: navstar ${noun} undrain ${target.includes('[') ? `'${target}'` : target}`
   if (!args.switches.has('wait')) {
-    printTextOrJson(args, view, () => `${head}\n${formatDrains(view)}`)
+    printView(args, view, () => `${head}\n${formatDrains(view)}`)
     return view.drains.some((each) => each.target === target && each.stillActive) ? 1 : 0
   }
   const log = args.switches.has('json') ? console.error : console.log
   const report = (text: string) =>
-    log(escapeControlChars(`${formatTime(systemClock.wallMs())}  ${text}`))
+    log(escapeControls(`${formatTime(systemClock.wallMs())}  ${text}`))
   report(head)
-  const last = await waitUntilConnectionsDrained(
+  const last = await awaitDrained(
     target,
     pollDaemon(() => fetchDrains(args), systemClock),
     report,
   )
   if (last === undefined) return 1
-  printTextOrJson(args, last, () => `${target} is drained: no connection is open`)
+  printView(args, last, () => `${target} is drained: no connection is open`)
   return 0
 }
 
@@ -182,7 +176,7 @@ async function undrain(args: ParsedArgs): Promise<number> {
   const { target, id } = await resolveTarget(args)
   const { drains } = await fetchDrains(args)
   const view = await send(args, { target: id, isDrained: false })
-  printTextOrJson(args, view, () =>
+  printView(args, view, () =>
     drains.some((each) => each.target === target)
       ? `ended the drain of ${target}: it may get new connections again`
       : `${target} was not drained; nothing changed`,
@@ -209,7 +203,7 @@ async function resolveTarget(args: ParsedArgs): Promise<DrainTarget> {
   const endpoint = parseIp(name) === undefined ? parseEndpoint(name) : undefined
   if (endpoint !== undefined) {
     const target = formatEndpoint(endpoint)
-    const { nodes } = await callDaemonApi<NodeListResponse>(args, 'nodes')
+    const { nodes } = await callDaemonApi<MembersView>(args, 'nodes')
     if (!nodes.some(({ address }) => address === target))
       return { noun: 'services', target, id: target }
   }
@@ -229,6 +223,6 @@ function formatDrains({ drains, missing }: DrainsView): string {
   return [
     ...formatTable(['target', 'kind', 'since', 'open connections', 'ordered by'], rows),
     ...drains.flatMap(formatIncompleteDrain),
-    ...formatNonReportingNodes(missing),
+    ...formatMissing(missing),
   ].join('\n')
 }

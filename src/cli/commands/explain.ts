@@ -1,5 +1,5 @@
 /** `navstar networks explain` shows whether overlay policy lets a packet pass, and which rule matches. */
-import type { PacketExplanationView } from '../../api/routes/explain-packet.ts'
+import type { PacketView } from '../../api/routes/explain-packet.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { parseIp } from '../../model/ip.ts'
 import {
@@ -9,9 +9,9 @@ import {
   type ParsedArgs,
   printUsageError,
 } from '../command.ts'
-import { READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
+import { runViewCommand, VIEW_FLAGS } from '../watch.ts'
 
-export const explainPacketCommand: CliCommand = {
+export const packetCommand: CliCommand = {
   name: 'networks explain',
   summary: 'Show whether a packet passes between two addresses, without sending one',
   description: [
@@ -23,7 +23,7 @@ export const explainPacketCommand: CliCommand = {
     '  navstar networks explain 9.0.1.2 11.0.0.1:80 --udp',
   ].join('\n'),
   operands: ['FROM TO[:PORT]'],
-  flags: [{ name: 'udp', help: 'Explain a UDP packet instead of TCP' }, ...READ_ONLY_COMMAND_FLAGS],
+  flags: [{ name: 'udp', help: 'Explain a UDP packet instead of TCP' }, ...VIEW_FLAGS],
   run,
 }
 
@@ -42,15 +42,15 @@ async function run(args: ParsedArgs): Promise<number> {
     protocol: args.switches.has('udp') ? 'udp' : 'tcp',
     ...(to.port > 0 && { port: String(to.port) }),
   })
-  return runFetchAndPrintCommand(args, {
-    fetch: () => callDaemonApi<PacketExplanationView>(args, `explain?${query}`),
-    format: formatPacketExplanation,
+  return runViewCommand(args, {
+    fetch: () => callDaemonApi<PacketView>(args, `explain?${query}`),
+    format: formatPacket,
     isHealthy: ({ passes }) => passes,
   })
 }
 
 /** Formats whether the packet is allowed, followed by one row each for source and destination. */
-export function formatPacketExplanation(view: PacketExplanationView): string {
+export function formatPacket(view: PacketView): string {
   const { passes, from, to, reason, by, destinations = [], isInSync } = view
   const rows = [
     ['from', from.address, from.is],
@@ -65,6 +65,6 @@ export function formatPacketExplanation(view: PacketExplanationView): string {
   ].join('\n')
 }
 
-function verdict({ passes, reason }: Pick<PacketExplanationView, 'passes' | 'reason'>): string {
+function verdict({ passes, reason }: Pick<PacketView, 'passes' | 'reason'>): string {
   return `${passes ? 'passes' : 'does not pass'}: ${reason}`
 }

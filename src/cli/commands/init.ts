@@ -7,13 +7,13 @@ import { randomBytes } from 'node:crypto'
 import { NavstarError } from '../../base/errors.ts'
 import { toHostOptions } from '../../config/addresses.ts'
 import {
-  chooseAddressBlock,
-  divideAddressBlock,
+  chooseBlock,
+  divideBlock,
   MAX_BLOCK_PREFIX_LENGTH,
   type OptionTexts,
 } from '../../config/cluster.ts'
 import { composeConfig } from '../../config/config.ts'
-import { findAgentSystemdUnit, findSourceAddress } from '../../discovery/discovery.ts'
+import { findAgentUnit, findSourceAddress } from '../../discovery/discovery.ts'
 import { findHiddenDomain } from '../../dns/dns.ts'
 import { formatSeed } from '../../gossip/gossip.ts'
 import { readRangesInUse } from '../../host/host.ts'
@@ -21,14 +21,14 @@ import { readOwnLinks } from '../../kernel/host-links.ts'
 import { type Cidr, cidrsOverlap, NON_UNICAST_RANGES, parseCidr } from '../../model/cidr.ts'
 import { type Ip, isIpv4, parseIp } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
-import { addDetectedNodeIp, type CliCommand, type ParsedArgs, requireRoot } from '../command.ts'
+import { addDetectedIp, type CliCommand, type ParsedArgs, requireRoot } from '../command.ts'
 import { ENROLL_FLAGS, enroll, type HostState, readHostState } from '../enroll.ts'
 import { describeJoinCommand, issueToken, parseTokenFlags, TOKEN_FLAGS } from './tokens.ts'
 
 const DEFAULT_DOMAIN = 'navstar.internal'
 const NETWORK_NAME = 'navstar'
 
-export const initClusterCommand: CliCommand = {
+export const initCommand: CliCommand = {
   name: 'init',
   summary: 'Create a cluster on this host, and print the command that joins others',
   description: [
@@ -142,9 +142,7 @@ async function chooseNodeIp(
   { sources, status }: HostState,
   flag: string | undefined,
 ): Promise<{ readonly address: Ip; readonly isPinned: boolean }> {
-  const { nodeIp, gossip } = composeConfig(
-    await addDetectedNodeIp({ ...sources, flags: { ip: flag } }),
-  )
+  const { nodeIp, gossip } = composeConfig(await addDetectedIp({ ...sources, flags: { ip: flag } }))
   if (nodeIp !== undefined) return { address: nodeIp, isPinned: flag !== undefined }
   const detected = parseIp(status?.agentIp ?? '') ?? (await findSourceAddress(gossip))
   const candidates = await listCandidateAddresses()
@@ -190,10 +188,10 @@ async function chooseRanges({ config, status }: HostState, range?: Cidr): Promis
     ) ||
     (config.mesos.agentUrl ?? 'auto') !== 'auto' ||
     config.mesos.masters !== undefined ||
-    (await findAgentSystemdUnit()) !== undefined
+    (await findAgentUnit()) !== undefined
   if (hasMesos && range === undefined) return {}
   const inUse = [...(await readRangesInUse(toHostOptions(config))).snapshot.rows.values()]
-  const ranges = divideAddressBlock(chooseAddressBlock(inUse, range), NETWORK_NAME)
+  const ranges = divideBlock(chooseBlock(inUse, range), NETWORK_NAME)
   const kept = [
     ...(range === undefined && (status?.vips.count ?? 0) > 0 ? ['vip-range'] : []),
     ...(config.overlay.store === undefined ? [] : ['networks', 'vtep-range']),

@@ -5,12 +5,12 @@
 
 import { readFile } from 'node:fs/promises'
 import { text as readText } from 'node:stream/consumers'
-import type { NodeListResponse } from '../../api/routes/nodes.ts'
+import type { MembersView } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import { systemClock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { probeTcpPort } from '../../base/net.ts'
-import { formatCount, formatIsOrAre } from '../../base/text.ts'
+import { formatCount, formatToBe } from '../../base/text.ts'
 import {
   assertCompatibleOptions,
   type OptionTexts,
@@ -45,7 +45,7 @@ const PROBE_TIMEOUT_MS = 1000
 const MAX_PROBED_PEERS = 3
 const MAX_LEARNED_SEEDS = 8
 
-export const joinClusterCommand: CliCommand = {
+export const joinCommand: CliCommand = {
   name: 'join',
   summary: 'Add this host to a cluster, with a token from navstar init',
   description: [
@@ -92,7 +92,7 @@ async function run(args: ParsedArgs): Promise<number> {
   const { gossip } = await callDaemonApi<StatusView>(host.args, 'status')
   const remainder = exitCode === 0 ? '' : ' Repeat the command to finish the set-up.'
   console.log(
-    `\nJoined ${token.clusterId} as ${gossip.listen}; ${formatCount(gossip.members.alive, 'node')} ${formatIsOrAre(gossip.members.alive)} alive.${remainder}`,
+    `\nJoined ${token.clusterId} as ${gossip.listen}; ${formatCount(gossip.members.alive, 'node')} ${formatToBe(gossip.members.alive)} alive.${remainder}`,
   )
   return exitCode
 }
@@ -143,7 +143,7 @@ async function awaitPeers({ args, config }: HostState): Promise<void> {
   const { port } = config.gossip.listen
   const readGossip = async () => (await callDaemonApi<StatusView>(args, 'status')).gossip
   await waitFor('a peer', GOSSIP_TIMEOUT_MS, async () => {
-    const { nodes } = await callDaemonApi<NodeListResponse>(args, 'nodes')
+    const { nodes } = await callDaemonApi<MembersView>(args, 'nodes')
     const peers = nodes.filter(({ isSelf, state }) => !isSelf && state === 'alive')
     if (peers.some(({ records }) => records > 0)) return undefined
     // Replies to this host's UDP packets pass a stateful firewall, but records arrive over TCP.

@@ -9,26 +9,26 @@ import { parseSelectedOptions } from '../../config/config.ts'
 import { GOSSIP_OPTIONS } from '../../config/gossip-options.ts'
 import { GOSSIP_DEFAULTS, type GossipOptions } from '../../gossip/config.ts'
 import {
-  applyKeyRotationStep,
   type ClusterKeyIds,
   issueNodeCertificate,
-  type KeyRotationStep,
   loadNodeId,
+  type RotationStep,
   readKeyIds,
   revocationListPathOf,
   revokeNode,
+  rotateKeys,
 } from '../../gossip/gossip.ts'
 import { type NodeId, parseNodeId } from '../../model/node.ts'
 import {
-  API_CLIENT_FLAGS,
+  CLIENT_FLAGS,
   type CliCommand,
   type CliFlag,
   type CliGroup,
   CONFIG_FLAGS,
   JSON_FLAG,
-  loadConfigSources,
+  loadSources,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
 } from '../command.ts'
 import { fetchNode } from '../names.ts'
 
@@ -39,7 +39,7 @@ const KEY_FLAGS: readonly CliFlag[] = [
     help: 'The key file',
     defaultText: 'this host’s gossip-key-file',
   },
-  ...API_CLIENT_FLAGS,
+  ...CLIENT_FLAGS,
 ]
 
 const listKeysCommand: CliCommand = {
@@ -106,15 +106,15 @@ async function findKeyFile(args: ParsedArgs): Promise<string> {
  * and the configuration as a whole may be invalid until then.
  */
 async function loadGossipOptions(args: ParsedArgs): Promise<Partial<GossipOptions>> {
-  return parseSelectedOptions<GossipOptions>(GOSSIP_OPTIONS, await loadConfigSources(args))
+  return parseSelectedOptions<GossipOptions>(GOSSIP_OPTIONS, await loadSources(args))
 }
 
-async function rotate(args: ParsedArgs, step: KeyRotationStep): Promise<number> {
-  return printKeyIds(args, await applyKeyRotationStep(await findKeyFile(args), step))
+async function rotate(args: ParsedArgs, step: RotationStep): Promise<number> {
+  return printKeyIds(args, await rotateKeys(await findKeyFile(args), step))
 }
 
 function printKeyIds(args: ParsedArgs, ids: ClusterKeyIds): number {
-  printTextOrJson(args, ids, idsText)
+  printView(args, ids, idsText)
   return 0
 }
 
@@ -126,7 +126,7 @@ async function revoke(args: ParsedArgs): Promise<number> {
   await readKeyIds(keyFile)
   await revokeNode(keyFile, node)
   const file = revocationListPathOf(keyFile)
-  printTextOrJson(args, { node, file }, () => `revoked ${node}; copy ${file} to every node`)
+  printView(args, { node, file }, () => `revoked ${node}; copy ${file} to every node`)
   return 0
 }
 
@@ -134,7 +134,7 @@ function idsText({ used, all }: ClusterKeyIds): string {
   return all.map((id) => (id === used ? `${id}  in use` : id)).join('\n')
 }
 
-export const nodeIdentityCommand: CliCommand = {
+export const identityCommand: CliCommand = {
   name: 'host identity',
   summary: 'Print this node’s id, creating its key if needed',
   description: 'The cluster’s CA certifies this id; see navstar cluster certify.',
@@ -145,7 +145,7 @@ export const nodeIdentityCommand: CliCommand = {
   run: printIdentity,
 }
 
-export const certifyNodeCommand: CliCommand = {
+export const certifyCommand: CliCommand = {
   name: 'cluster certify',
   summary: 'Certify a node so that it can join a cluster with a CA',
   description: [
@@ -168,7 +168,7 @@ export const certifyNodeCommand: CliCommand = {
 async function printIdentity(args: ParsedArgs): Promise<number> {
   const { stateDirectory } = await loadGossipOptions(args)
   const node = await loadNodeId(stateDirectory ?? GOSSIP_DEFAULTS.stateDirectory)
-  printTextOrJson(args, { node }, () => node)
+  printView(args, { node }, () => node)
   return 0
 }
 
@@ -187,7 +187,7 @@ async function printCertificate(args: ParsedArgs): Promise<number> {
       'Nodes that use another CA reject this certificate. If the path is a mistake, delete the file.',
     )
   }
-  printTextOrJson(args, certified, ({ ca, certificate }) =>
+  printView(args, certified, ({ ca, certificate }) =>
     [`gossip-ca           ${ca}`, `gossip-certificate  ${certificate}`].join('\n'),
   )
   return 0

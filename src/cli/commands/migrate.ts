@@ -32,22 +32,22 @@ import {
   NOTHING_TO_MIGRATE,
 } from '../../model/migration.ts'
 import {
-  API_CLIENT_FLAGS,
   alignColumns,
+  CLIENT_FLAGS,
   type CliCommand,
   type CliFlag,
   type CliGroup,
   CONFIG_FLAGS,
   callDaemonApi,
   loadConfig,
-  loadConfigSources,
+  loadSources,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
   requireRoot,
 } from '../command.ts'
-import { requireConfirmation, YES_FLAG } from '../confirm.ts'
+import { requireConsent, YES_FLAG } from '../confirm.ts'
 import { reloadDaemon } from '../reload.ts'
-import { READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
+import { runViewCommand, VIEW_FLAGS } from '../watch.ts'
 
 const IGNORE_FLAG: CliFlag = {
   name: 'ignore',
@@ -66,9 +66,9 @@ const MAX_ROWS_PER_KIND = 20
 const statusCommand: CliCommand = {
   name: 'migrate status',
   summary: 'Show the phase of this node and of all others',
-  flags: READ_ONLY_COMMAND_FLAGS,
+  flags: VIEW_FLAGS,
   run: (args) =>
-    runFetchAndPrintCommand(args, {
+    runViewCommand(args, {
       fetch: async (): Promise<MigrationView | { readonly phase: 'none' }> =>
         (await readStatus(args)).migration ? readView(args) : { phase: 'none' },
       format: (view) => (view.phase === 'none' ? `${NOTHING_TO_MIGRATE}.` : formatView(view)),
@@ -92,10 +92,10 @@ export const migrateGroup: CliGroup = {
       name: 'migrate check',
       summary: 'Compare navstar’s VIPs, backends and names with those of dcos-net',
       description: 'Exits with 1 if a difference blocks the next phase.',
-      flags: [IGNORE_FLAG, ...API_CLIENT_FLAGS],
+      flags: [IGNORE_FLAG, ...CLIENT_FLAGS],
       run: async (args) => {
         const result = await check(args)
-        printTextOrJson(args, result, formatCheck)
+        printView(args, result, formatCheck)
         return result.differences.some(isBlocking) ? 1 : 0
       },
     },
@@ -132,7 +132,7 @@ function toStep(step: (args: ParsedArgs, view: MigrationView) => Promise<void>):
   return async (args) => {
     requireRoot('change the phase of the migration')
     await step(args, await readView(args))
-    printTextOrJson(args, await readView(args), formatView)
+    printView(args, await readView(args), formatView)
     return 0
   }
 }
@@ -149,7 +149,7 @@ async function serve(args: ParsedArgs, { phase }: MigrationView): Promise<void> 
     refuse('serve', 'this node does not observe yet', 'Run: navstar migrate observe')
   if (phase !== 'observe') return
   await requireCleanCheck(args, 'serve')
-  await requireConfirmation(args, 'Let navstar take the new connections of this node?')
+  await requireConsent(args, 'Let navstar take the new connections of this node?')
   await enterPhase(args, 'serve')
 }
 
@@ -165,7 +165,7 @@ async function finish(args: ParsedArgs, view: MigrationView): Promise<void> {
   const { stateDirectory } = (await loadConfig(args)).gossip
   const isResumed = readMigrationState(stateDirectory)?.phase === 'finished'
   if (!isResumed) await requireCleanCheck(args, 'finish')
-  await requireConfirmation(args, 'Take over DNS, and stop dcos-net once all nodes have done so?')
+  await requireConsent(args, 'Take over DNS, and stop dcos-net once all nodes have done so?')
   // In the second round, this shows that the daemon can still reload before dcos-net is stopped.
   if (!isResumed) await enterPhase(args, 'handover')
   if (listPeersBefore(await readView(args), 'handover').length > 0) return
@@ -185,7 +185,7 @@ async function finish(args: ParsedArgs, view: MigrationView): Promise<void> {
 async function undo(args: ParsedArgs, { phase, peers }: MigrationView): Promise<void> {
   const previous = MIGRATION_PHASES[MIGRATION_PHASES.indexOf(phase) - 1]
   if (previous === undefined) return
-  await requireConfirmation(args, `Take this node back from ${phase} to ${previous}?`)
+  await requireConsent(args, `Take this node back from ${phase} to ${previous}?`)
   if (phase === 'finished') await enterPhase(args, previous)
   await startDcosNet().catch((cause: unknown) => {
     throw new NavstarError('MIGRATION_INCOMPLETE', { attempt: 'start dcos-net', cause })
@@ -277,7 +277,7 @@ async function check(
 
 /** A step reloads the daemon, so its check must see the configuration that will then be in use. */
 async function applyEditedConfig(args: ParsedArgs): Promise<void> {
-  const { file } = await loadConfigSources(args)
+  const { file } = await loadSources(args)
   const { lastReloadMs = 0 } = await readStatus(args)
   if (file !== undefined && (await stat(file.path)).ctimeMs >= lastReloadMs)
     await reloadDaemon(args)
@@ -294,7 +294,7 @@ async function requireCleanCheck(args: ParsedArgs, attempt: string): Promise<voi
 function assertClean(args: ParsedArgs, attempt: string, result: MigrationCheck): void {
   const blocking = result.differences.filter(isBlocking)
   if (blocking.length === 0) return
-  printTextOrJson(args, result, formatCheck)
+  printView(args, result, formatCheck)
   const hint =
     'Nothing was changed. Remove the differences, or accept them with --ignore and their kinds or subjects.'
   refuse(attempt, `the check found ${formatCount(blocking.length, 'difference')}`, hint)

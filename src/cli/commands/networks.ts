@@ -4,32 +4,27 @@
  */
 
 import type {
-  NetworkDetailsView,
+  LeasesView,
+  NetworkDetails,
   NetworksView,
   NetworkView,
-  NodeWithSubnetLeases,
 } from '../../api/routes/networks.ts'
-import type { TaskListResponse } from '../../model/cluster-view.ts'
+import type { TaskList } from '../../model/cluster-view.ts'
 import {
-  API_CLIENT_FLAGS,
   alignColumns,
+  CLIENT_FLAGS,
   type CliCommand,
   type CliFlag,
   type CliGroup,
   callDaemonApi,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
 } from '../command.ts'
 import { confirmIfRefused, YES_FLAG } from '../confirm.ts'
-import {
-  formatNonReportingNodes,
-  formatProblems,
-  formatTable,
-  formatTitledSection,
-} from '../format.ts'
+import { formatMissing, formatProblems, formatSection, formatTable } from '../format.ts'
 import { fetchNetworkName } from '../names.ts'
-import { appendQueryString, READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
-import { explainPacketCommand } from './explain.ts'
+import { runViewCommand, VIEW_FLAGS, withQuery } from '../watch.ts'
+import { packetCommand } from './explain.ts'
 
 const DEFINITION_FLAGS: readonly CliFlag[] = [
   {
@@ -50,16 +45,16 @@ const DEFINITION_FLAGS: readonly CliFlag[] = [
     placeholder: 'yes|no',
     help: 'With no, the network’s traffic passes the hosts’ firewalls like any other',
   },
-  ...API_CLIENT_FLAGS,
+  ...CLIENT_FLAGS,
 ]
 
 const listNetworksCommand: CliCommand = {
   name: 'networks list',
   summary: 'List all networks',
   description: 'Exits with 1 if they have a problem.',
-  flags: READ_ONLY_COMMAND_FLAGS,
+  flags: VIEW_FLAGS,
   run: (args) =>
-    runFetchAndPrintCommand(args, {
+    runViewCommand(args, {
       fetch: () => callDaemonApi<NetworksView>(args, 'networks'),
       format: networksText,
       isHealthy: ({ problems }) => problems.length === 0,
@@ -80,7 +75,7 @@ export const networksGroup: CliGroup = {
       name: 'networks show',
       summary: 'Show which nodes own which addresses, and how many are used',
       operands: ['NETWORK'],
-      flags: READ_ONLY_COMMAND_FLAGS,
+      flags: VIEW_FLAGS,
       run: show,
     },
     {
@@ -111,10 +106,10 @@ export const networksGroup: CliGroup = {
       summary: 'Remove a network',
       description: 'Asks first if containers use it, because they are disconnected.',
       operands: ['NETWORK'],
-      flags: [YES_FLAG, ...API_CLIENT_FLAGS],
+      flags: [YES_FLAG, ...CLIENT_FLAGS],
       run: remove,
     },
-    explainPacketCommand,
+    packetCommand,
   ],
 }
 
@@ -135,23 +130,20 @@ function post(args: ParsedArgs, verb: string, body: object): Promise<NetworkView
 async function show(args: ParsedArgs): Promise<number> {
   const fetch = async () => {
     const name = await fetchNetworkName(args, args.operands[0] ?? '')
-    const view = await callDaemonApi<NetworkDetailsView>(
-      args,
-      appendQueryString('networks/show', { name }),
-    )
-    const path = appendQueryString('cluster/tasks', { network: name })
+    const view = await callDaemonApi<NetworkDetails>(args, withQuery('networks/show', { name }))
+    const path = withQuery('cluster/tasks', { network: name })
     return {
       ...view,
-      containers: await callDaemonApi<TaskListResponse>(args, path),
+      containers: await callDaemonApi<TaskList>(args, path),
     }
   }
-  return runFetchAndPrintCommand(args, {
+  return runViewCommand(args, {
     fetch,
     format: (view) => [detailsText(view), ...formatContainers(view.containers)].join('\n'),
   })
 }
 
-function formatContainers(view: TaskListResponse): string[] {
+function formatContainers(view: TaskList): string[] {
   const rows = view.tasks.map(({ name, host, addresses, id }) => [
     name,
     host,
@@ -159,10 +151,10 @@ function formatContainers(view: TaskListResponse): string[] {
     id,
   ])
   const rest = view.total > rows.length ? [`and ${view.total - rows.length} more`] : []
-  return formatTitledSection('Containers', [
+  return formatSection('Containers', [
     ...formatTable(['name', 'host', 'addresses', 'id'], rows),
     ...rest,
-    ...formatNonReportingNodes(view.missing),
+    ...formatMissing(view.missing),
   ])
 }
 
@@ -171,14 +163,14 @@ async function add(args: ParsedArgs): Promise<number> {
   const fields = Object.entries({ name, ...parseFields(args) }).filter(([, each]) => each !== null)
   const view = await post(args, 'add', Object.fromEntries(fields))
   const text = `network ${name} is added; all nodes will apply this shortly (${view.id})`
-  printTextOrJson(args, view, () => text)
+  printView(args, view, () => text)
   return 0
 }
 
 async function set(args: ParsedArgs): Promise<number> {
   const name = await fetchNetworkName(args, args.operands[0] ?? '')
   const view = await post(args, 'set', { name, fields: parseFields(args) })
-  printTextOrJson(args, view, () => `network ${name} is changed`)
+  printView(args, view, () => `network ${name} is changed`)
   return 0
 }
 
@@ -187,7 +179,7 @@ async function remove(args: ParsedArgs): Promise<number> {
   const view = await confirmIfRefused(args, 'NETWORK_IN_USE', (isForced) =>
     post(args, 'remove', { name, isForced }),
   )
-  printTextOrJson(args, view, () => `network ${name} is removed; all nodes will apply this shortly`)
+  printView(args, view, () => `network ${name} is removed; all nodes will apply this shortly`)
   return 0
 }
 
@@ -229,7 +221,7 @@ function networksText({ isComplete, networks, problems }: NetworksView): string 
 }
 
 /** Formats the output of `navstar networks show`: a heading, then one row per leased subnet. */
-function detailsText({ network, nodes }: NetworkDetailsView): string {
+function detailsText({ network, nodes }: NetworkDetails): string {
   const head = `network ${network.name}  ${network.subnets.join(' ')}  ${optionsText(network)}`
   const headings = [
     '  node',
@@ -249,7 +241,7 @@ function detailsText({ network, nodes }: NetworkDetailsView): string {
   return [head.trimEnd(), ...lines].join('\n')
 }
 
-function nodeRows(node: NodeWithSubnetLeases): string[][] {
+function nodeRows(node: LeasesView): string[][] {
   return node.leases.map(({ subnets, used, leaked, free }) => [
     `${node.isSelf ? '*' : ' '} ${node.id.slice(0, 8)}`,
     node.address ?? '-',

@@ -3,41 +3,36 @@
  * gossip state of a member with what that member publishes about itself.
  */
 
-import type { ForgetNodeResponse, NodeListResponse, NodeView } from '../../api/routes/nodes.ts'
+import type { ForgetResult, MembersView, NodeView } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import type { StoreView } from '../../api/routes/store.ts'
 import { toNavstarError, type UserFacingError } from '../../base/errors.ts'
 import { formatCount } from '../../base/text.ts'
 import { resolveNodeName, shortenNodeId } from '../../cluster/node-names.ts'
-import type { ClusterNodesView, NodeRow } from '../../model/cluster-view.ts'
+import type { NodeRow, NodesView } from '../../model/cluster-view.ts'
 import { parseNodeId } from '../../model/node.ts'
 import {
-  API_CLIENT_FLAGS,
   alignColumns,
+  CLIENT_FLAGS,
   type CliCommand,
   type CliGroup,
   callDaemonApi,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
 } from '../command.ts'
-import { requireConfirmation, YES_FLAG } from '../confirm.ts'
-import { formatSinceSuffix, formatTable, formatTime, formatTitledSection } from '../format.ts'
+import { requireConsent, YES_FLAG } from '../confirm.ts'
+import { formatSection, formatSince, formatTable, formatTime } from '../format.ts'
 import { fetchNode } from '../names.ts'
-import {
-  appendQueryString,
-  CLUSTER_FLAG,
-  READ_ONLY_COMMAND_FLAGS,
-  runFetchAndPrintCommand,
-} from '../watch.ts'
+import { CLUSTER_FLAG, runViewCommand, VIEW_FLAGS, withQuery } from '../watch.ts'
 import { drainNodeCommand, undrainNodeCommand } from './drain.ts'
-import { formatNodeStatus, isNodeHealthy } from './status.ts'
+import { formatStatus, isNodeHealthy } from './status.ts'
 
 const listNodesCommand: CliCommand = {
   name: 'nodes list',
   summary: 'List the nodes with their state and problems, the worst first',
   description:
     'This node is marked with *. Exits with 1 if a node is unreachable or has a problem.',
-  flags: READ_ONLY_COMMAND_FLAGS,
+  flags: VIEW_FLAGS,
   run: (args) => list(args, ({ nodes }) => nodes.every(isWell)),
 }
 
@@ -49,7 +44,7 @@ const leaveClusterCommand: CliCommand = {
     'afterwards; starting it again rejoins the cluster. To restart or upgrade, just stop the daemon instead.',
     'If this node has the allocation store, first move it: navstar cluster store move NODE',
   ].join('\n'),
-  flags: [YES_FLAG, ...API_CLIENT_FLAGS],
+  flags: [YES_FLAG, ...CLIENT_FLAGS],
   run: leave,
 }
 
@@ -61,7 +56,7 @@ export const nodesGroup: CliGroup = {
   // Scripts rely on `navstar nodes list` succeeding while a peer is down, unless they give `--cluster`.
   defaultCommand: {
     ...listNodesCommand,
-    flags: [CLUSTER_FLAG, ...READ_ONLY_COMMAND_FLAGS],
+    flags: [CLUSTER_FLAG, ...VIEW_FLAGS],
     run: (args) =>
       args.switches.has('cluster')
         ? listNodesCommand.run(args)
@@ -74,9 +69,9 @@ export const nodesGroup: CliGroup = {
       summary: 'Show a node, by default this one, with the state of its components',
       description: 'Exits with 1 if the node is unreachable or has a problem.',
       operands: ['', 'NODE'],
-      flags: READ_ONLY_COMMAND_FLAGS,
+      flags: VIEW_FLAGS,
       run: (args) =>
-        runFetchAndPrintCommand(args, {
+        runViewCommand(args, {
           fetch: () => fetchDetails(args),
           format: detailsText,
           isHealthy: ({ node, status }) =>
@@ -96,7 +91,7 @@ export const nodesGroup: CliGroup = {
         'list. Use that only if navstar status reports such nodes and they are permanently gone.',
       ].join('\n'),
       operands: ['NODE'],
-      flags: API_CLIENT_FLAGS,
+      flags: CLIENT_FLAGS,
       run: (args) => (args.operands[0] === 'unknown' ? forgetUnknown(args) : forget(args)),
     },
     leaveClusterCommand,
@@ -106,7 +101,7 @@ export const nodesGroup: CliGroup = {
 /** A member. The gossip fields are absent if it was removed between the two requests. */
 type Node = NodeRow & Partial<NodeView>
 
-interface NodeList extends Omit<NodeListResponse, 'nodes'> {
+interface NodeList extends Omit<MembersView, 'nodes'> {
   readonly nodes: readonly Node[]
 }
 
@@ -123,15 +118,15 @@ function isWell({ state, problems }: Node): boolean {
 
 async function fetchNodes(args: ParsedArgs): Promise<NodeList> {
   const [gossip, { nodes }] = await Promise.all([
-    callDaemonApi<NodeListResponse>(args, 'nodes'),
-    callDaemonApi<ClusterNodesView>(args, 'cluster/nodes'),
+    callDaemonApi<MembersView>(args, 'nodes'),
+    callDaemonApi<NodesView>(args, 'cluster/nodes'),
   ])
   const members = new Map(gossip.nodes.map((member) => [member.id, member]))
   return { ...gossip, nodes: nodes.map((row) => ({ ...members.get(row.id), ...row })) }
 }
 
 function list(args: ParsedArgs, isHealthy: (view: NodeList) => boolean): Promise<number> {
-  return runFetchAndPrintCommand(args, {
+  return runViewCommand(args, {
     fetch: () => fetchNodes(args),
     format: listText,
     isHealthy,
@@ -141,7 +136,7 @@ function list(args: ParsedArgs, isHealthy: (view: NodeList) => boolean): Promise
 async function fetchDetails(args: ParsedArgs): Promise<NodeDetails> {
   const { self, nodes } = await fetchNodes(args)
   const node = resolveNodeName(nodes, args.operands[0] ?? self)
-  const path = appendQueryString('status', { node: node.isSelf ? undefined : node.id })
+  const path = withQuery('status', { node: node.isSelf ? undefined : node.id })
   try {
     return { node, status: await callDaemonApi<StatusView>(args, path) }
   } catch (error) {
@@ -152,8 +147,8 @@ async function fetchDetails(args: ParsedArgs): Promise<NodeDetails> {
 async function forget(args: ParsedArgs): Promise<number> {
   const [name = ''] = args.operands
   const node = parseNodeId(name) ?? (await fetchNode(args, name, 'lost')).id
-  const view = await callDaemonApi<ForgetNodeResponse>(args, 'nodes/forget', { body: { node } })
-  printTextOrJson(args, view, forgottenText)
+  const view = await callDaemonApi<ForgetResult>(args, 'nodes/forget', { body: { node } })
+  printView(args, view, forgottenText)
   return 0
 }
 
@@ -161,7 +156,7 @@ async function forgetUnknown(args: ParsedArgs): Promise<number> {
   const view = await callDaemonApi<{ isForgotten: boolean }>(args, 'nodes/forget-unknown', {
     body: {},
   })
-  printTextOrJson(args, view, ({ isForgotten }) =>
+  printView(args, view, ({ isForgotten }) =>
     isForgotten ? 'the unknown nodes are forgotten' : 'this host has no entries of unknown nodes',
   )
   return 0
@@ -176,13 +171,13 @@ async function leave(args: ParsedArgs): Promise<number> {
     )
   if (!args.switches.has('yes'))
     console.error('The other nodes will drop everything that runs here.')
-  await requireConfirmation(args, 'Leave the cluster?')
+  await requireConsent(args, 'Leave the cluster?')
   const view = await callDaemonApi<{ readonly left: string }>(args, 'leave', { body: {} })
-  printTextOrJson(args, view, ({ left }) => `node ${left} has left; stop the daemon now`)
+  printView(args, view, ({ left }) => `node ${left} has left; stop the daemon now`)
   return 0
 }
 
-function forgottenText({ id, address, state }: ForgetNodeResponse): string {
+function forgottenText({ id, address, state }: ForgetResult): string {
   const name = `node ${shortenNodeId(id)} at ${address}`
   if (state === 'forgotten') return `${name} is forgotten; all nodes will apply this shortly`
   return `${name} is suspect: it is forgotten once it is dead, unless it responds first`
@@ -214,11 +209,11 @@ function listText({ clusterId, isIsolated, isComplete, nodes, evictions = [] }: 
     `${where}${note}`,
     ...formatTable(headings, nodes.map(nodeCells)),
     ...evictions.map(evictionText),
-    ...formatTitledSection('Problems', formatTable(['node', 'part', 'since', 'problem'], problems)),
+    ...formatSection('Problems', formatTable(['node', 'part', 'since', 'problem'], problems)),
   ].join('\n')
 }
 
-function evictionText(eviction: NonNullable<NodeListResponse['evictions']>[number]): string {
+function evictionText(eviction: NonNullable<MembersView['evictions']>[number]): string {
   const name = (id: string, address = 'node') => `${address} (${shortenNodeId(id)})`
   const { node, address, issuer, issuerAddress, atMs } = eviction
   const outcome =
@@ -244,7 +239,7 @@ function formatState(node: Node): string {
   const { state, sinceMs, isEvicted, isDrained, replicatedVersion = 0, knownVersion = 0 } = node
   const unsynced = `${replicatedVersion === 0 ? 'all' : 'some'} records unsynced`
   return [
-    `${state}${formatSinceSuffix(sinceMs)}`,
+    `${state}${formatSince(sinceMs)}`,
     isEvicted && 'evicted',
     isDrained && 'drained',
     state !== 'left' && knownVersion > replicatedVersion && unsynced,
@@ -270,12 +265,12 @@ function detailsText({ node, status, error }: NodeDetails): string {
     ...alignColumns(
       facts.flatMap(([name, value]) => (value === undefined ? [] : [[name, String(value)]])),
     ),
-    ...formatTitledSection('Problems', formatTable(['part', 'since', 'problem'], problems)),
-    ...formatTitledSection(
+    ...formatSection('Problems', formatTable(['part', 'since', 'problem'], problems)),
+    ...formatSection(
       node.isSelf ? 'Components' : `Components (run commands without --node on ${host})`,
       status === undefined
         ? [`unknown: ${error?.message}`]
-        : formatNodeStatus(status, node.isSelf ? undefined : host).split('\n'),
+        : formatStatus(status, node.isSelf ? undefined : host).split('\n'),
     ),
   ].join('\n')
 }

@@ -12,17 +12,17 @@ import { silentLog } from '../../base/log.ts'
 import { Scope } from '../../base/scope.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import { lockStateDirectory } from '../../daemon/state-lock.ts'
-import { findLeftoverDnsResources, isNavstarHostResolver } from '../../dns/dns.ts'
-import { findNavstarFirewallChains } from '../../firewall/firewall.ts'
+import { findDnsObjects, isNavstarHostResolver } from '../../dns/dns.ts'
+import { findFirewallObjects } from '../../firewall/firewall.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
-import { findOwnedNftTable, type OwnedKernelObject } from '../../kernel/owned.ts'
-import { findLoadBalancerKernelObjects } from '../../l4lb/l4lb.ts'
-import { detectDcosNet, FLOW_TABLE_NAME } from '../../migration/migration.ts'
-import { findFastPathPins, findOverlayKernelObjects } from '../../overlay/overlay.ts'
+import { findOwnedTable, type OwnedObject } from '../../kernel/owned.ts'
+import { findL4lbObjects } from '../../l4lb/l4lb.ts'
+import { detectDcosNet, FLOW_TABLE } from '../../migration/migration.ts'
+import { findFastPathPins, findOverlayObjects } from '../../overlay/overlay.ts'
 import {
   type CliCommand,
   CONFIG_FLAGS,
-  loadBestEffortConfig,
+  loadLenientConfig,
   type ParsedArgs,
   printErrors,
   requireRoot,
@@ -37,7 +37,7 @@ const OPTION_NAMES = [
   'config',
 ]
 
-export const resetKernelStateCommand: CliCommand = {
+export const resetCommand: CliCommand = {
   name: 'host reset',
   summary: 'Remove all of navstar’s kernel objects from this host',
   description: [
@@ -53,7 +53,7 @@ export const resetKernelStateCommand: CliCommand = {
 
 async function run(args: ParsedArgs): Promise<number> {
   requireRoot('read the kernel’s tables')
-  const { config, sources } = await loadBestEffortConfig(args)
+  const { config, sources } = await loadLenientConfig(args)
   if (sources.file === undefined) console.error('No configuration file was read; using defaults.')
   return previewThenApply(args, (isWriting) => reset(config, isWriting))
 }
@@ -64,7 +64,7 @@ async function reset(config: DaemonConfig, isWriting: boolean): Promise<number> 
     if (isWriting) await excludeDaemon(config, scope)
     // Output is printed at the end, so that a closed pipe cannot abort the reset halfway.
     const lines: string[] = []
-    const failures = await forEachNavstarKernelObject(config, async ({ name, remove }) => {
+    const failures = await forEachOwned(config, async ({ name, remove }) => {
       if (isWriting) await remove()
       lines.push(`${isWriting ? 'removed' : 'would remove'} ${name}`)
     })
@@ -108,19 +108,19 @@ async function excludeDaemon({ gossip, api }: DaemonConfig, scope: Scope): Promi
  * @returns the errors from enumerating and from visiting the objects
  * @throws NavstarError `NATIVE_MISSING`
  */
-export async function forEachNavstarKernelObject(
+export async function forEachOwned(
   config: DaemonConfig,
-  visit: (owned: OwnedKernelObject) => Promise<void>,
+  visit: (owned: OwnedObject) => Promise<void>,
 ): Promise<readonly NavstarError[]> {
   const failures: NavstarError[] = []
   const host = await openNamespace()
   const searches = [
-    findNavstarFirewallChains(host),
+    findFirewallObjects(host),
     findFastPathPins(config.l4lb.pinDirectory),
-    ...(await findLoadBalancerKernelObjects(host, config.l4lb)),
-    findOwnedNftTable(host, FLOW_TABLE_NAME),
-    ...findOverlayKernelObjects(host),
-    ...findLeftoverDnsResources(host, config.gossip.stateDirectory, systemClock),
+    ...(await findL4lbObjects(host, config.l4lb)),
+    findOwnedTable(host, FLOW_TABLE),
+    ...findOverlayObjects(host),
+    ...findDnsObjects(host, config.gossip.stateDirectory, systemClock),
   ]
   for (const search of searches) {
     try {

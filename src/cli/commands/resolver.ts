@@ -6,24 +6,24 @@ import { readFile } from 'node:fs/promises'
 import { fetchApi } from '../../api/client.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import type { DaemonConfig } from '../../config/config.ts'
-import { type DockerResolverUsers, readDockerResolverUsers } from '../../discovery/discovery.ts'
-import { WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../../dns/config.ts'
+import { type ResolverUsers, readResolverUsers } from '../../discovery/discovery.ts'
+import { RESOLVER_IPS } from '../../dns/config.ts'
 import {
-  doesDockerdBypassNavstar,
   FINISH_UNDO_COMMAND,
+  type FileChange,
   findLookupFailure,
-  isHostResolverManaged,
+  isDockerdBypassing,
   isNavstarHostResolver,
+  isTakenOver,
   listResolverEndpoints,
   parseResolvConf,
-  planHostResolverChanges,
   planInterimResolvConf,
-  pointHostResolverAtNavstar,
-  type ResolverFileChange,
+  planTakeover,
   readTakeoverWallMs,
-  repairDnsServerWithoutDaemon,
-  repairHostResolverConfig,
-  uninstallNavstarAsHostResolver,
+  repairDnsServer,
+  repairTakeover,
+  takeOver,
+  undoTakeover,
 } from '../../dns/dns.ts'
 import { restoreResolverAcceptRules } from '../../firewall/firewall.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
@@ -31,8 +31,8 @@ import {
   type CliCommand,
   type CliGroup,
   CONFIG_FLAGS,
-  loadBestEffortConfig,
   loadConfig,
+  loadLenientConfig,
   type ParsedArgs,
   requireRoot,
 } from '../command.ts'
@@ -94,7 +94,7 @@ export const resolverGroup: CliGroup = {
 }
 
 async function install(config: DaemonConfig): Promise<number> {
-  const { answering, changes, verified } = await pointHostResolverAtNavstar(config)
+  const { answering, changes, verified } = await takeOver(config)
   return printLines(
     ...changes.map(describeAppliedChange),
     `This host uses navstar at ${answering.join(', ')}.`,
@@ -106,7 +106,7 @@ async function install(config: DaemonConfig): Promise<number> {
 async function uninstall(config: DaemonConfig): Promise<number> {
   requireRoot('restore the resolver')
   const containers = await describeContainersAfterRemoval(config)
-  const { answering, changes } = await uninstallNavstarAsHostResolver(config.dns)
+  const { answering, changes } = await undoTakeover(config.dns)
   return printLines(
     ...changes.map(describeAppliedChange),
     answering.length > 0
@@ -118,20 +118,20 @@ async function uninstall(config: DaemonConfig): Promise<number> {
 
 async function check({ dns }: DaemonConfig): Promise<number> {
   const isPointed = await isNavstarHostResolver(dns)
-  const answering = isPointed ? (await planHostResolverChanges(dns)).answering : []
+  const answering = isPointed ? (await planTakeover(dns)).answering : []
   const failure =
     answering.length > 0 ? await findLookupFailure(answering) : 'its DNS server does not respond'
   const usage = failure === undefined ? 'uses navstar' : `uses navstar, but ${failure}`
   printLines(`This host ${isPointed ? usage : 'does not use navstar'}.`)
-  if (isPointed && (await doesDockerdBypassNavstar())) printLines(...DOCKERD_RESTART_ADVICE)
+  if (isPointed && (await isDockerdBypassing())) printLines(...DOCKERD_RESTART_ADVICE)
   return failure === undefined ? 0 : 1
 }
 
 async function show({ dns }: DaemonConfig): Promise<number> {
-  const { answering, changes } = await planHostResolverChanges(dns)
+  const { answering, changes } = await planTakeover(dns)
   const head = answering.length > 0 ? [] : ['navstar is not responding. If it did:', '']
   if (changes.length === 0) return printLines('Nothing to change: this host uses navstar.')
-  return printLines(...head, ...changes.map(formatResolverFileChange))
+  return printLines(...head, ...changes.map(formatFileChange))
 }
 
 /**
@@ -140,15 +140,14 @@ async function show({ dns }: DaemonConfig): Promise<number> {
  * configuration file is tolerated, because the daemon may still be running with an older one.
  */
 async function repair(args: ParsedArgs): Promise<number> {
-  if (!isHostResolverManaged()) return 0
+  if (!isTakenOver()) return 0
   requireRoot('repair the resolver')
-  const { config } = await loadBestEffortConfig(args)
+  const { config } = await loadLenientConfig(args)
   // If this repair fails, the next step still falls back to the host's own resolvers.
   await repairWithoutDaemon(config).catch((error) =>
     console.error(`warning: ${errorMessageOf(error)}`),
   )
-  for (const change of await repairHostResolverConfig(config))
-    console.log(describeAppliedChange(change))
+  for (const change of await repairTakeover(config)) console.log(describeAppliedChange(change))
   return 0
 }
 
@@ -159,7 +158,7 @@ async function repairWithoutDaemon({ api, dns, gossip }: DaemonConfig): Promise<
     ({ code }: NodeJS.ErrnoException) => code === 'ADMIN_UNREACHABLE',
   )
   if (!isDaemonDown) return
-  const server = await repairDnsServerWithoutDaemon(dns, gossip.stateDirectory)
+  const server = await repairDnsServer(dns, gossip.stateDirectory)
   if (server === undefined) return
   if (server.isTableRestored) console.log('restored table inet navstar-dns')
   for (const firewall of await restoreResolverAcceptRules(listResolverEndpoints(dns).untracked))
@@ -167,7 +166,7 @@ async function repairWithoutDaemon({ api, dns, gossip }: DaemonConfig): Promise<
 }
 
 /** Returns the line that reports a change to a resolver file. */
-export function describeAppliedChange({ path, text }: ResolverFileChange): string {
+export function describeAppliedChange({ path, text }: FileChange): string {
   return `${text === undefined ? 'reverted' : 'wrote'} ${path}`
 }
 
@@ -179,7 +178,7 @@ function printLines(...lines: readonly string[]): number {
 /**
  * Formats a planned change to a resolver file such as resolv.conf: its path, then its new content.
  */
-export function formatResolverFileChange({ path, text = '' }: ResolverFileChange): string {
+export function formatFileChange({ path, text = '' }: FileChange): string {
   return `${path}:\n${text.replaceAll(/^(?=.)/gm, '    ')}`
 }
 
@@ -210,7 +209,7 @@ export function describeContainersAfterSetup(
     const stale = containers.filter((each) => !users.includes(each)).map(({ name }) => name)
     const advice = 'These containers need a restart to resolve navstar’s names:'
     return [
-      ...((await doesDockerdBypassNavstar()) ? DOCKERD_RESTART_ADVICE : []),
+      ...((await isDockerdBypassing()) ? DOCKERD_RESTART_ADVICE : []),
       ...(stale.length > 0 ? [advice, `  docker restart ${stale.join(' ')}`] : []),
       ...detachedNetworks.map(
         ({ name, driver }) =>
@@ -235,10 +234,10 @@ export async function describeContainersAfterRemoval(
 
 async function describeDocker(
   { docker }: ContainerAdviceConfig,
-  describe: (users: DockerResolverUsers) => Promise<readonly string[]>,
+  describe: (users: ResolverUsers) => Promise<readonly string[]>,
 ): Promise<readonly string[]> {
   try {
-    return docker === undefined ? [] : await describe(await readDockerResolverUsers(docker))
+    return docker === undefined ? [] : await describe(await readResolverUsers(docker))
   } catch (error) {
     if (['ENOENT', 'ECONNREFUSED'].includes((error as NodeJS.ErrnoException).code ?? '')) return []
     return [`warning: cannot list the containers that need a restart: ${errorMessageOf(error)}`]
@@ -247,11 +246,11 @@ async function describeDocker(
 
 async function findContainersUsingNavstar(
   { dns }: ContainerAdviceConfig,
-  containers: DockerResolverUsers['containers'],
-): Promise<DockerResolverUsers['containers']> {
+  containers: ResolverUsers['containers'],
+): Promise<ResolverUsers['containers']> {
   const takeoverWallMs = (await readTakeoverWallMs()) ?? Number.POSITIVE_INFINITY
   const listen = dns.listen.flatMap((text) => parseEndpoint(text, 0)?.address ?? [])
-  const own = [...WELL_KNOWN_DNS_LISTEN_ADDRESSES, ...listen]
+  const own = [...RESOLVER_IPS, ...listen]
   const users = []
   for (const container of containers) {
     const text = await readFile(container.resolvConfPath, 'utf8').catch(() => '')

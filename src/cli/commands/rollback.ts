@@ -1,7 +1,7 @@
 /** `navstar host rollback` runs the package's installer to restore the previous version. */
 import { spawnSync } from 'node:child_process'
 import { join } from 'node:path'
-import { CURRENT_RELEASE_SYMLINK } from '../../base/paths.ts'
+import { RELEASE_LINK } from '../../base/paths.ts'
 import { type CliCommand, requireRoot } from '../command.ts'
 
 export const rollbackCommand: CliCommand = {
@@ -14,7 +14,7 @@ export const rollbackCommand: CliCommand = {
   flags: [],
   run: async () => {
     requireRoot('roll back')
-    const installer = join(CURRENT_RELEASE_SYMLINK, 'install')
+    const installer = join(RELEASE_LINK, 'install')
     return spawnSync('sh', [installer, '--rollback'], { stdio: 'inherit' }).status ?? 1
   },
 }

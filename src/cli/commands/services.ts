@@ -8,9 +8,9 @@ import { NavstarError } from '../../base/errors.ts'
 import { formatCount } from '../../base/text.ts'
 import type {
   BackendRow,
-  ServiceDetailsResponse,
-  ServiceListResponse,
-  TrafficHistoryResponse,
+  HistoryView,
+  ServiceReport,
+  ServicesView,
 } from '../../model/cluster-view.ts'
 import {
   alignColumns,
@@ -20,30 +20,25 @@ import {
   type ParsedArgs,
 } from '../command.ts'
 import {
-  findMaxSampleValue,
+  findPeak,
   formatBackendCounts,
-  formatClusterEvents,
-  formatNonReportingNodes,
+  formatCauses,
+  formatEvents,
+  formatMissing,
   formatNumber,
   formatProblems,
-  formatRootCauses,
-  formatSinceSuffix,
+  formatSection,
+  formatSince,
   formatSparkline,
   formatTable,
-  formatTitledSection,
-  formatTrafficSummary,
-  formatTrafficTableCells,
-  TRAFFIC_COLUMN_HEADINGS,
+  formatTraffic,
+  TRAFFIC_HEADINGS,
+  trafficCells,
 } from '../format.ts'
 import { formatCalls } from '../format-calls.ts'
-import {
-  appendQueryString,
-  NODE_FLAG,
-  READ_ONLY_COMMAND_FLAGS,
-  runFetchAndPrintCommand,
-} from '../watch.ts'
+import { NODE_FLAG, runViewCommand, VIEW_FLAGS, withQuery } from '../watch.ts'
 import { drainBackendCommand, undrainBackendCommand } from './drain.ts'
-import { formatVipDetails, formatVipFaults } from './vip-details.ts'
+import { formatFaults, formatVip } from './vip-details.ts'
 
 /**
  * The number of 10-second samples per sparkline bar. One hour then takes 45 bars, which fit into 80
@@ -53,7 +48,7 @@ const STEPS_PER_BAR = 8
 
 const FLAGS = [
   { ...NODE_FLAG, help: 'Compare with the kernel of another node, instead of this one' },
-  ...READ_ONLY_COMMAND_FLAGS,
+  ...VIEW_FLAGS,
 ]
 
 const listServicesCommand: CliCommand = {
@@ -66,7 +61,7 @@ const listServicesCommand: CliCommand = {
   operands: ['', 'WORD'],
   flags: FLAGS,
   run: (args) =>
-    runFetchAndPrintCommand(args, {
+    runViewCommand(args, {
       fetch: () => fetchList(args),
       format: (view) => listText(view, args.operands[0]),
       isHealthy: ({ services, kernel }) =>
@@ -84,7 +79,7 @@ const showServiceCommand: CliCommand = {
   operands: ['SERVICE'],
   flags: FLAGS,
   run: (args) =>
-    runFetchAndPrintCommand(args, {
+    runViewCommand(args, {
       fetch: () => fetchService(args),
       format: serviceText,
       isHealthy: ({ service, kernel }) => service.health === 'healthy' && isServed(kernel),
@@ -107,13 +102,13 @@ export const servicesGroup: CliGroup = {
   commands: [listServicesCommand, showServiceCommand, drainBackendCommand, undrainBackendCommand],
 }
 
-interface ServiceList extends ServiceListResponse {
+interface ServiceList extends ServicesView {
   /** The listed services in the kernel of one node. */
   readonly kernel: VipsView
 }
 
-interface ServiceDetails extends ServiceDetailsResponse {
-  readonly history: TrafficHistoryResponse
+interface ServiceDetails extends ServiceReport {
+  readonly history: HistoryView
   /** The service in the kernel of one node. Absent if that node has no VIP for it. */
   readonly kernel?: VipDetailsView | undefined
 }
@@ -125,11 +120,8 @@ function isServed(kernel: VipsView | VipDetailsView | undefined): boolean {
 async function fetchList(args: ParsedArgs): Promise<ServiceList> {
   const [q] = args.operands
   const [list, kernel] = await Promise.all([
-    callDaemonApi<ServiceListResponse>(
-      args,
-      appendQueryString('cluster/services', { q, sort: 'health' }),
-    ),
-    callDaemonApi<VipsView>(args, appendQueryString('vips', { node: args.values['node'] })),
+    callDaemonApi<ServicesView>(args, withQuery('cluster/services', { q, sort: 'health' })),
+    callDaemonApi<VipsView>(args, withQuery('vips', { node: args.values['node'] })),
   ])
   const ids = new Set(list.services.map(({ id }) => id))
   const vips = kernel.vips.filter(({ service = '' }) => q === undefined || ids.has(service))
@@ -146,30 +138,27 @@ function listText(
   )
   const rows = services.map((row) => [
     ...formatServiceCells(row).toSpliced(1, 0, vips.get(row.id)?.[0]?.address ?? '-'),
-    `${row.reason ?? ''}${formatSinceSuffix(row.sinceMs)}`,
+    `${row.reason ?? ''}${formatSince(row.sinceMs)}`,
   ])
   const note = kernel.isComplete
     ? ''
     : ' (still syncing: a source of tasks or the cluster has not responded yet)'
   return [
     `${formatServiceTotal(total, word)}${note}`,
-    ...formatNonReportingNodes(missing),
+    ...formatMissing(missing),
     ...formatTable([...SERVICE_HEADINGS.toSpliced(1, 0, 'address'), 'reason'], rows),
-    ...formatTitledSection(
-      `In the kernel (${kernel.dataplane})`,
-      kernel.vips.flatMap(formatVipFaults),
-    ),
+    ...formatSection(`In the kernel (${kernel.dataplane})`, kernel.vips.flatMap(formatFaults)),
     ...formatProblems(kernel.problems),
   ].join('\n')
 }
 
 async function fetchService(args: ParsedArgs): Promise<ServiceDetails> {
   const get = <View>(path: string, name?: string, node?: string) =>
-    callDaemonApi<View>(args, appendQueryString(path, { name, node }))
-  const view = await get<ServiceDetailsResponse>('cluster/services/show', args.operands[0])
+    callDaemonApi<View>(args, withQuery(path, { name, node }))
+  const view = await get<ServiceReport>('cluster/services/show', args.operands[0])
   const { id } = view.service
   const [history, kernel] = await Promise.all([
-    get<TrafficHistoryResponse>('cluster/history', id),
+    get<HistoryView>('cluster/history', id),
     get<VipDetailsView>('vips/show', id, args.values['node']).catch((error: unknown) => {
       if (error instanceof NavstarError && error.code === 'VIP_UNKNOWN') return undefined
       throw error
@@ -185,64 +174,55 @@ function serviceText({ history, kernel, ...view }: ServiceDetails): string {
     row.host,
     row.zone ?? '-',
     row.state,
-    ...formatTrafficTableCells(row.traffic),
+    ...trafficCells(row.traffic),
     formatReason(row),
   ])
   const clients = view.clients.map(({ host, zone = '-', traffic }) => [
     host,
     zone,
-    ...formatTrafficTableCells(traffic),
+    ...trafficCells(traffic),
   ])
   return [
     ...headLines(view),
-    ...formatNonReportingNodes([...view.missing, ...history.missing]),
-    ...formatRootCauses(view.causes),
-    ...formatTitledSection(
+    ...formatMissing([...view.missing, ...history.missing]),
+    ...formatCauses(view.causes),
+    ...formatSection(
       'Backends',
       formatTable(
-        ['backend', 'task', 'host', 'zone', 'state', ...TRAFFIC_COLUMN_HEADINGS, 'reason'],
+        ['backend', 'task', 'host', 'zone', 'state', ...TRAFFIC_HEADINGS, 'reason'],
         backends,
       ),
     ),
     ...formatCalls(view),
-    ...formatTitledSection(
-      'Clients',
-      formatTable(['host', 'zone', ...TRAFFIC_COLUMN_HEADINGS], clients),
-    ),
-    ...formatTitledSection(
+    ...formatSection('Clients', formatTable(['host', 'zone', ...TRAFFIC_HEADINGS], clients)),
+    ...formatSection(
       'In the kernel',
       kernel === undefined
         ? ['the node has no VIP for this service']
-        : formatVipDetails(kernel).split('\n'),
+        : formatVip(kernel).split('\n'),
     ),
-    ...formatTitledSection('Last hour', historyLines(history)),
-    ...formatTitledSection('Timeline', formatClusterEvents(view.events, view.service.id)),
+    ...formatSection('Last hour', historyLines(history)),
+    ...formatSection('Timeline', formatEvents(view.events, view.service.id)),
   ].join('\n')
 }
 
-function headLines({
-  service,
-  name = '',
-  addresses,
-  options,
-  traffic,
-}: ServiceDetailsResponse): string[] {
+function headLines({ service, name = '', addresses, options, traffic }: ServiceReport): string[] {
   const { id, health, reason, sinceMs, backends } = service
   const rows = [
     ['name', name],
     ['addresses', addresses.join(', ')],
     ['options', options],
     ['backends', formatBackendCounts(backends)],
-    ['traffic', formatTrafficSummary(traffic)],
+    ['traffic', formatTraffic(traffic)],
   ]
   return [
-    `${id} is ${health}${reason === undefined ? '' : `: ${reason}`}${formatSinceSuffix(sinceMs)}`,
+    `${id} is ${health}${reason === undefined ? '' : `: ${reason}`}${formatSince(sinceMs)}`,
     ...alignColumns(rows.filter(([, text]) => text !== '')),
   ]
 }
 
 function formatReason({ reason, sinceMs }: BackendRow): string {
-  return `${reason}${formatSinceSuffix(sinceMs)}`
+  return `${reason}${formatSince(sinceMs)}`
 }
 
 function historyLines({
@@ -250,7 +230,7 @@ function historyLines({
   failuresPerSecond,
   p50Ms,
   p99Ms,
-}: TrafficHistoryResponse): string[] {
+}: HistoryView): string[] {
   const series = {
     'att/s': attemptsPerSecond,
     'fail/s': failuresPerSecond,
@@ -261,7 +241,7 @@ function historyLines({
     Object.entries(series).map(([head, values]) => [
       head,
       formatSparkline(values, STEPS_PER_BAR),
-      `peak ${formatNumber(findMaxSampleValue(values))}`,
+      `peak ${formatNumber(findPeak(values))}`,
     ]),
   )
 }
@@ -271,7 +251,7 @@ export const SERVICE_HEADINGS: readonly string[] = [
   'service',
   'health',
   'active',
-  ...TRAFFIC_COLUMN_HEADINGS,
+  ...TRAFFIC_HEADINGS,
 ]
 
 export function formatServiceTotal(total: number, word: string | undefined): string {
@@ -283,7 +263,7 @@ export function formatServiceCells({
   health,
   backends,
   traffic,
-}: ServiceListResponse['services'][number]): string[] {
+}: ServicesView['services'][number]): string[] {
   const total = backends.active + backends.draining + backends.inactive
-  return [id, health, `${backends.active}/${total}`, ...formatTrafficTableCells(traffic)]
+  return [id, health, `${backends.active}/${total}`, ...trafficCells(traffic)]
 }

@@ -6,23 +6,23 @@
 import { existsSync } from 'node:fs'
 import { rm } from 'node:fs/promises'
 import { fetchApi } from '../../api/client.ts'
-import type { NetworkDetailsView, NetworksView } from '../../api/routes/networks.ts'
+import type { NetworkDetails, NetworksView } from '../../api/routes/networks.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import { systemClock } from '../../base/clock.ts'
 import { errorMessageOf, NavstarError, toNavstarError } from '../../base/errors.ts'
 import { replaceFile } from '../../base/files.ts'
 import { DOCKER_IPAM_SOCKET, dockerIpamDriverNameOf } from '../../cni/config.ts'
 import type { DaemonConfig } from '../../config/config.ts'
-import { DOCKER_API_SOCKET, PODMAN_API_SOCKET } from '../../discovery/config.ts'
+import { DOCKER_SOCKET, PODMAN_SOCKET } from '../../discovery/config.ts'
 import {
-  applyDockerNetworkChange,
-  type DockerNetworkChange,
+  applyNetworkChange,
   dockerNetworksMarkerPath,
   type EngineSnapshot,
   isEngineDown,
+  type NetworkChange,
   type OverlayBridge,
   planDockerNetworks,
-  readEngineSnapshot,
+  readEngine,
   readOverlayBridges,
 } from '../../discovery/discovery.ts'
 import { parseCidr } from '../../model/cidr.ts'
@@ -75,7 +75,7 @@ export async function setUpDocker(
 /** Returns undefined if Docker is not running, or if the socket is Podman's. */
 async function readDocker(socketPath: string): Promise<EngineSnapshot | undefined> {
   try {
-    const engine = await readEngineSnapshot(socketPath)
+    const engine = await readEngine(socketPath)
     return engine.facts.isPodman ? undefined : engine
   } catch (cause) {
     if (isEngineDown(cause)) return undefined
@@ -90,8 +90,8 @@ function describeAbsence(socketPath: string, isWriting: boolean): string {
 }
 
 function describePodman(dockerHost: string): readonly string[] {
-  const isInstalled = dockerHost === DOCKER_API_SOCKET && existsSync('/usr/bin/podman')
-  if (!isInstalled || existsSync(PODMAN_API_SOCKET)) return []
+  const isInstalled = dockerHost === DOCKER_SOCKET && existsSync('/usr/bin/podman')
+  if (!isInstalled || existsSync(PODMAN_SOCKET)) return []
   return ['Podman: to give its containers VIPs, run: systemctl enable --now podman.socket']
 }
 
@@ -100,14 +100,14 @@ async function applyAll(
   config: DaemonConfig,
   first: EngineSnapshot,
   driver: string,
-): Promise<readonly DockerNetworkChange[]> {
+): Promise<readonly NetworkChange[]> {
   const bridges = await waitForBridges(config, first.connection.signal)
   for (let attempt = 1; ; attempt++) {
     const engine = (await readDocker(first.connection.socketPath)) ?? first
     const changes = planDockerNetworks(engine, bridges, driver)
     const errors: unknown[] = []
     for (const change of changes)
-      await applyDockerNetworkChange(engine, change).catch((error) => errors.push(error))
+      await applyNetworkChange(engine, change).catch((error) => errors.push(error))
     if (errors.length === 0) return changes
     if (attempt === MAX_ATTEMPTS) throw errors[0]
     await systemClock.sleep(attempt * 500, { signal: engine.connection.signal })
@@ -143,7 +143,7 @@ async function fetchBridges({ api }: DaemonConfig): Promise<readonly OverlayBrid
     .flatMap(({ name }) => parseNetworkNames(name))
     .map(async (network) => {
       const path = `/v1/navstar/networks/show?name=${network}`
-      const { nodes } = await fetchApi<NetworkDetailsView>(api.listen, path)
+      const { nodes } = await fetchApi<NetworkDetails>(api.listen, path)
       const leases = nodes.find(({ isSelf }) => isSelf)?.leases ?? []
       const subnets = leases.map((lease) => lease.subnets.flatMap((text) => parseCidr(text) ?? []))
       return { network, subnets }
@@ -151,7 +151,7 @@ async function fetchBridges({ api }: DaemonConfig): Promise<readonly OverlayBrid
   return readOverlayBridges(await Promise.all(own))
 }
 
-function describeChange(change: DockerNetworkChange, isDone: boolean): string {
+function describeChange(change: NetworkChange, isDone: boolean): string {
   const network = `network ${change.name}`
   switch (change.kind) {
     case 'keep':
@@ -191,7 +191,7 @@ export async function undoDocker(config: DaemonConfig): Promise<readonly string[
     return wasEnabled ? [...lines, warning] : lines
   }
   for (const change of planDockerNetworks(engine, [], '')) {
-    const line = await applyDockerNetworkChange(engine, change).then(
+    const line = await applyNetworkChange(engine, change).then(
       () => describeChange(change, true),
       (error) => `warning: ${errorMessageOf(error)}. ${toNavstarError(error, 'undo').hint}`,
     )

@@ -17,31 +17,22 @@ import { execCommand } from '../../base/exec.ts'
 import { readJsonFile, replaceFile } from '../../base/files.ts'
 import { createLog } from '../../base/log.ts'
 import { CNI_PLUGIN_PATH } from '../../base/paths.ts'
-import {
-  type CniPluginDirectories,
-  installCniPlugin,
-  listCniPluginPaths,
-  uninstallCniPlugin,
-} from '../../cni/cni.ts'
+import { type CniDirectories, installCni, listCniPaths, uninstallCni } from '../../cni/cni.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import {
-  AGENT_SYSTEMD_UNIT_NAMES,
-  findAgentSystemdUnit,
-  readMesosAgentConfigFiles,
+  AGENT_UNITS,
+  findAgentUnit,
+  readAgentFiles,
   readNomadCniDirectories,
 } from '../../discovery/discovery.ts'
-import {
-  planHostResolverChanges,
-  pointHostResolverAtNavstar,
-  restoreHostResolverConfig,
-} from '../../dns/dns.ts'
+import { planTakeover, restoreResolver, takeOver } from '../../dns/dns.ts'
 import { assertNoDcosNet } from '../../migration/migration.ts'
 import type { NetworkName } from '../../model/network.ts'
 import {
   type CliCommand,
   CONFIG_FLAGS,
-  loadBestEffortConfig,
   loadConfig,
+  loadLenientConfig,
   type ParsedArgs,
   printErrors,
   requireRoot,
@@ -52,7 +43,7 @@ import {
   describeAppliedChange,
   describeContainersAfterRemoval,
   describeContainersAfterSetup,
-  formatResolverFileChange,
+  formatFileChange,
 } from './resolver.ts'
 import { setUpDocker, undoDocker } from './setup-docker.ts'
 
@@ -71,7 +62,7 @@ const installRecordSchema = v.array(
  * The CNI directories to use if the Mesos agent has none configured. The configuration directory is
  * separate from podman's, because Mesos would try to load podman's files too.
  */
-const FALLBACK_DIRECTORIES: CniPluginDirectories = {
+const FALLBACK_DIRECTORIES: CniDirectories = {
   ...DEFAULT_CNI_DIRECTORIES,
   configDirectory: '/etc/navstar/cni',
 }
@@ -104,14 +95,10 @@ async function setUpCni(
   const dropIn = unit && missing && dropInPath(unit)
   if (isWriting) {
     await recordInstall(directories)
-    await installCniPlugin(installation)
+    await installCni(installation)
     if (dropIn) await writeDropIn(dropIn, missing)
   }
-  const paths = [
-    INSTALL_RECORD_PATH,
-    ...listCniPluginPaths(installation),
-    ...(dropIn ? [dropIn] : []),
-  ]
+  const paths = [INSTALL_RECORD_PATH, ...listCniPaths(installation), ...(dropIn ? [dropIn] : [])]
   const advice = dropIn
     ? `The drop-in sets ${missing}.\nIf the agent started without it, run: systemctl restart ${unit}`
     : `Add this to the agent’s environment, and restart it: ${missing}`
@@ -123,7 +110,7 @@ async function setUpCni(
 }
 
 /** The defaults of Nomad's `cni_config_dir` and `cni_path`. */
-const NOMAD_DIRECTORIES: CniPluginDirectories = {
+const NOMAD_DIRECTORIES: CniDirectories = {
   ...DEFAULT_CNI_DIRECTORIES,
   configDirectory: '/opt/cni/config',
 }
@@ -144,9 +131,9 @@ async function setUpNomadCni(config: DaemonConfig, isWriting: boolean): Promise<
   const installation = { ...directories, ...plugin, networks }
   if (isWriting) {
     await recordInstall(directories)
-    await installCniPlugin(installation)
+    await installCni(installation)
   }
-  const paths = [INSTALL_RECORD_PATH, ...listCniPluginPaths(installation)]
+  const paths = [INSTALL_RECORD_PATH, ...listCniPaths(installation)]
   return [
     `CNI: network modes ${networks.map((name) => `cni/${name}`).join(', ')} for Nomad.`,
     ...(reported ? [] : ['Nomad cannot be read, so its default directories are assumed.']),
@@ -162,12 +149,12 @@ async function setUpNomadCni(config: DaemonConfig, isWriting: boolean): Promise<
 function cniUndoSteps(args: ParsedArgs): (() => Promise<readonly string[]>)[] {
   const steps = [
     async () =>
-      uninstallCniPlugin({
+      uninstallCni({
         ...FALLBACK_DIRECTORIES,
         ...(await findAgentDirectories(args)).configured,
       }),
-    () => uninstallCniPlugin(DEFAULT_CNI_DIRECTORIES),
-    ...AGENT_SYSTEMD_UNIT_NAMES.map((unit) => () => removeDropIn(dropInPath(unit))),
+    () => uninstallCni(DEFAULT_CNI_DIRECTORIES),
+    ...AGENT_UNITS.map((unit) => () => removeDropIn(dropInPath(unit))),
     uninstallRecorded,
   ]
   return steps.map((step) => async () => (await step()).map((path) => `removed ${path}`))
@@ -180,7 +167,7 @@ function cniUndoSteps(args: ParsedArgs): (() => Promise<readonly string[]>)[] {
  * If both configured directories equal navstar's defaults, an earlier drop-in is assumed to have
  * set them. Both variables are then returned, so that rewriting the drop-in does not lose them.
  */
-function missingVariables(configured: Partial<CniPluginDirectories>): string {
+function missingVariables(configured: Partial<CniDirectories>): string {
   const { configDirectory, binaryDirectory } = isDeepStrictEqual(configured, FALLBACK_DIRECTORIES)
     ? {}
     : configured
@@ -199,9 +186,9 @@ function missingVariables(configured: Partial<CniPluginDirectories>): string {
  * flags or from the agent's settings.
  */
 async function findAgentDirectories({ values }: ParsedArgs) {
-  const unit = await findAgentSystemdUnit()
+  const unit = await findAgentUnit()
   const settings = {
-    ...(await readMesosAgentConfigFiles('/', createLog('debug'))),
+    ...(await readAgentFiles('/', createLog('debug'))),
     ...unit?.settings,
   }
   const configs = values['config-directory'] ?? settings['MESOS_NETWORK_CNI_CONFIG_DIR']
@@ -209,7 +196,7 @@ async function findAgentDirectories({ values }: ParsedArgs) {
   // plugin in the first one.
   const binaries =
     values['binary-directory'] ?? settings['MESOS_NETWORK_CNI_PLUGINS_DIR']?.split(':')[0]
-  const configured: Partial<CniPluginDirectories> = {
+  const configured: Partial<CniDirectories> = {
     ...(configs && { configDirectory: resolve(configs) }),
     ...(binaries && { binaryDirectory: resolve(binaries) }),
   }
@@ -230,7 +217,7 @@ async function fetchNetworkNames({ api }: DaemonConfig): Promise<readonly Networ
   })
 }
 
-async function readInstallRecord(): Promise<readonly CniPluginDirectories[]> {
+async function readInstallRecord(): Promise<readonly CniDirectories[]> {
   const file = await readJsonFile(INSTALL_RECORD_PATH, installRecordSchema)
   // Fail if the file exists but cannot be read or parsed. If this user cannot even check whether it
   // exists, because its directory is inaccessible, treat it as missing.
@@ -239,7 +226,7 @@ async function readInstallRecord(): Promise<readonly CniPluginDirectories[]> {
   return file ?? []
 }
 
-async function recordInstall(directories: CniPluginDirectories): Promise<void> {
+async function recordInstall(directories: CniDirectories): Promise<void> {
   const existing = (await readInstallRecord()).filter(
     (each) => !isDeepStrictEqual(each, directories),
   )
@@ -250,7 +237,7 @@ async function uninstallRecorded(): Promise<readonly string[]> {
   if (!existsSync(INSTALL_RECORD_PATH)) return []
   const removed: string[] = []
   for (const directories of await readInstallRecord())
-    removed.push(...(await uninstallCniPlugin(directories)))
+    removed.push(...(await uninstallCni(directories)))
   await rm(INSTALL_RECORD_PATH)
   return [...removed, INSTALL_RECORD_PATH]
 }
@@ -305,7 +292,7 @@ const OPTION_NAMES = [
   'config',
 ]
 
-export const hostSetupCommand: CliCommand = {
+export const setupCommand: CliCommand = {
   name: 'setup',
   summary: 'Point this host’s resolver, Docker, Nomad and Mesos at navstar, or undo that',
   description: [
@@ -343,7 +330,7 @@ async function runSetup(args: ParsedArgs): Promise<number> {
   const { switches } = args
   if (switches.has('undo')) {
     requireRoot('undo the set-up')
-    const { config } = await loadBestEffortConfig(args)
+    const { config } = await loadLenientConfig(args)
     return runSteps([() => undoResolver(config), ...cniUndoSteps(args), () => undoDocker(config)])
   }
   await assertNoDcosNet('navstar setup')
@@ -379,15 +366,15 @@ async function runSteps(steps: readonly (() => Promise<readonly string[]>)[]): P
 
 async function setUpResolver(config: DaemonConfig, isWriting: boolean): Promise<readonly string[]> {
   if (config.dns.listen.length === 0) return ['Resolver: skipped, dns-listen is none.']
-  const written = isWriting ? await pointHostResolverAtNavstar(config) : undefined
-  const { answering, changes } = written ?? (await planHostResolverChanges(config.dns))
+  const written = isWriting ? await takeOver(config) : undefined
+  const { answering, changes } = written ?? (await planTakeover(config.dns))
   const usage = isWriting || changes.length === 0 ? 'uses' : 'would use'
   return [
     answering.length > 0
       ? `Resolver: this host ${usage} navstar at ${answering.join(', ')}.`
       : 'Resolver: navstar is not responding; start it first.',
     ...changes.map((each) =>
-      isWriting ? describeAppliedChange(each) : `would write ${formatResolverFileChange(each)}`,
+      isWriting ? describeAppliedChange(each) : `would write ${formatFileChange(each)}`,
     ),
     ...(written ? [written.verified] : []),
     ...(await describeContainersAfterSetup(config)),
@@ -396,6 +383,6 @@ async function setUpResolver(config: DaemonConfig, isWriting: boolean): Promise<
 
 async function undoResolver(config: DaemonConfig): Promise<readonly string[]> {
   const containers = await describeContainersAfterRemoval(config)
-  const changes = await restoreHostResolverConfig()
+  const changes = await restoreResolver()
   return [...changes.map(describeAppliedChange), ...containers]
 }

@@ -3,43 +3,37 @@
  * of the whole cluster and the likely causes of problems.
  */
 
-import type { MesosConnectionStatus } from '../../api/routes/discovery.ts'
-import type { OverlayStatusView } from '../../api/routes/networks.ts'
-import type { GossipStatusResponse } from '../../api/routes/nodes.ts'
+import type { MesosConnection } from '../../api/routes/discovery.ts'
+import type { OverlayView } from '../../api/routes/networks.ts'
+import type { GossipView } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import { describeProblem, type Problem } from '../../base/health.ts'
 import { toRemoteHint } from '../../base/problem-codes.ts'
 import { formatCount } from '../../base/text.ts'
 import { isClusterHealthy } from '../../model/cluster-health.ts'
-import type { ClusterOverviewResponse } from '../../model/cluster-view.ts'
+import type { OverviewView } from '../../model/cluster-view.ts'
 import { describeMigration, isPassivePhase } from '../../model/migration.ts'
 import { alignColumns, type CliCommand, callDaemonApi, type ParsedArgs } from '../command.ts'
 import {
   formatBackendCounts,
-  formatClusterEvents,
-  formatRootCauses,
+  formatCauses,
+  formatEvents,
+  formatSection,
   formatTable,
   formatTime,
-  formatTitledSection,
 } from '../format.ts'
-import {
-  appendQueryString,
-  CLUSTER_FLAG,
-  NODE_FLAG,
-  READ_ONLY_COMMAND_FLAGS,
-  runFetchAndPrintCommand,
-} from '../watch.ts'
+import { CLUSTER_FLAG, NODE_FLAG, runViewCommand, VIEW_FLAGS, withQuery } from '../watch.ts'
 
 /**
  * Formats one line of `navstar status` for the lookup of the
  * leading master, or for the master's event stream. If the source is failing, the line gives the error,
  * its start time, the effect on traffic and the recommended action.
  */
-export function formatMesosSourceStatus(view: MesosConnectionStatus): string {
+export function formatMesos(view: MesosConnection): string {
   return view.source === 'leader' ? leaderText(view) : streamText(view)
 }
 
-function leaderText(view: MesosConnectionStatus): string {
+function leaderText(view: MesosConnection): string {
   const { from, state, since, leader, problem } = view
   if (state === 'current') return `${leader} (reported by ${from})`
   if (state === 'missing') {
@@ -63,7 +57,7 @@ const LEADER_ADVICE: Readonly<Record<string, string>> = {
 const STREAM_IMPACT =
   'VIPs do not need it, each node polls its own agent; updates take up to one poll longer.'
 
-function streamText(view: MesosConnectionStatus): string {
+function streamText(view: MesosConnection): string {
   const { from, state, since, problem, isReceiving } = view
   if (state === 'current') return from
   if (isReceiving) {
@@ -76,7 +70,7 @@ function streamText(view: MesosConnectionStatus): string {
 }
 
 /** Describes the failure of a Mesos agent or master, with its start time and underlying error. */
-function describeFault({ from, since, problem, reason }: MesosConnectionStatus): string {
+function describeFault({ from, since, problem, reason }: MesosConnection): string {
   const verb =
     problem === undefined ? 'has not responded yet' : (FAULT_TEXTS[problem.code] ?? 'fails')
   return `${from} ${verb} since ${since}${reason === undefined ? '' : ` (${reason})`}`
@@ -98,7 +92,7 @@ const FAULT_TEXTS: Readonly<Record<string, string>> = {
 }
 
 /** Returns the recommended action for a Mesos error. The default is the error's own hint. */
-function adviceFor({ problem }: MesosConnectionStatus, ifUnreachable: string): string {
+function adviceFor({ problem }: MesosConnection, ifUnreachable: string): string {
   if (problem === undefined) return 'A request is pending.'
   switch (problem.code) {
     case 'MESOS_UNREACHABLE':
@@ -126,16 +120,16 @@ export const statusCommand: CliCommand = {
     '--cluster shows the likely causes of trouble with their evidence, the degraded services and recent changes.',
     'It exits with 1 if a problem is known.',
   ].join('\n'),
-  flags: [CLUSTER_FLAG, NODE_FLAG, ...READ_ONLY_COMMAND_FLAGS],
+  flags: [CLUSTER_FLAG, NODE_FLAG, ...VIEW_FLAGS],
   run,
 }
 
 async function run(args: ParsedArgs): Promise<number> {
   if (args.switches.has('cluster')) return showOverview(args)
-  const path = appendQueryString('status', { node: args.values['node'] })
-  return runFetchAndPrintCommand(args, {
+  const path = withQuery('status', { node: args.values['node'] })
+  return runViewCommand(args, {
     fetch: () => callDaemonApi<StatusView>(args, path),
-    format: (view) => formatNodeStatus(view, args.values['node']),
+    format: (view) => formatStatus(view, args.values['node']),
     isHealthy: isNodeHealthy,
   })
 }
@@ -150,7 +144,7 @@ export function isNodeHealthy({ problems }: StatusView): boolean {
  *
  * @param node the node's address or id, unless the command runs on that node
  */
-export function formatNodeStatus(view: StatusView, node?: string): string {
+export function formatStatus(view: StatusView, node?: string): string {
   // The rows of the task sources already explain their problems.
   const sources = new Set<string>(
     [...view.mesos.sources, ...view.sources].flatMap(({ source, state }) =>
@@ -247,7 +241,7 @@ function sourceRows({ mesos, sources }: StatusView): string[][] {
     ...mesos.sources.map((view) => [
       view.source === 'stream' ? 'event-stream' : view.source,
       view.state,
-      formatMesosSourceStatus(view),
+      formatMesos(view),
     ]),
   ].filter(([, state]) => state !== 'absent')
   const file = sources.find(({ source, from }) => source === 'services' && from !== 'none')?.from
@@ -270,7 +264,7 @@ function taskSourceText({
   return `${from}: ${tasks} ${source === 'docker' ? `container${plural} with VIP labels or overlay addresses` : `backend${plural}`}`
 }
 
-function overlayCells({ networks, nodes, repairs, fastPath }: OverlayStatusView): string[] {
+function overlayCells({ networks, nodes, repairs, fastPath }: OverlayView): string[] {
   const repaired = repairs
     ? `; ${repairs.count} repairs, last at ${repairs.lastAt}: ${repairs.last}`
     : ''
@@ -292,7 +286,7 @@ function dnsCells({ dns, missing }: StatusView): string[] {
   return ['dns', 'current', `listening on ${addresses}${advice}`]
 }
 
-function gossipText(view: GossipStatusResponse): string {
+function gossipText(view: GossipView): string {
   const { clusterId, members, missingVersions, reason } = view
   const states = Object.entries(members).filter(([state, count]) => state === 'alive' || count > 0)
   const counts = states.map(([state, count]) => `${count} ${state}`).join(', ')
@@ -303,14 +297,14 @@ function gossipText(view: GossipStatusResponse): string {
 
 /** Implements `navstar status --cluster`, and returns the exit code. */
 function showOverview(args: ParsedArgs): Promise<number> {
-  return runFetchAndPrintCommand(args, {
-    fetch: () => callDaemonApi<ClusterOverviewResponse>(args, 'cluster'),
+  return runViewCommand(args, {
+    fetch: () => callDaemonApi<OverviewView>(args, 'cluster'),
     format: overviewText,
     isHealthy: isClusterHealthy,
   })
 }
 
-function overviewText(view: ClusterOverviewResponse): string {
+function overviewText(view: OverviewView): string {
   const { clusterId, host, isComplete, services, nodes, degraded } = view
   const where =
     clusterId === undefined
@@ -334,11 +328,11 @@ function overviewText(view: ClusterOverviewResponse): string {
       ],
       ['backends', formatBackendCounts(view.backends)],
     ]),
-    ...formatRootCauses(view.causes),
-    ...formatTitledSection('Degraded services', [
+    ...formatCauses(view.causes),
+    ...formatSection('Degraded services', [
       ...formatTable(['service', 'health', 'since', 'reason'], rows),
       ...(more > 0 ? [`and ${more} more: see navstar services list`] : []),
     ]),
-    ...formatTitledSection('Recent changes', formatClusterEvents(view.events)),
+    ...formatSection('Recent changes', formatEvents(view.events)),
   ].join('\n')
 }

@@ -2,26 +2,26 @@
 
 import { text } from 'node:stream/consumers'
 import type { StoreView } from '../../api/routes/store.ts'
-import type { StoreMoveResult } from '../../overlay/overlay.ts'
+import type { MoveResult } from '../../overlay/overlay.ts'
 import {
-  API_CLIENT_FLAGS,
   alignColumns,
+  CLIENT_FLAGS,
   type CliCommand,
   type CliGroup,
   callDaemonApi,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
 } from '../command.ts'
 import { formatProblems } from '../format.ts'
-import { READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
+import { runViewCommand, VIEW_FLAGS } from '../watch.ts'
 
 const showStoreCommand: CliCommand = {
   name: 'cluster store show',
   summary: 'Show where the allocation store is',
   description: 'Exits with 1 if it does not answer, or if nodes use different stores.',
-  flags: READ_ONLY_COMMAND_FLAGS,
+  flags: VIEW_FLAGS,
   run: (args) =>
-    runFetchAndPrintCommand(args, {
+    runViewCommand(args, {
       fetch: () => callDaemonApi<StoreView>(args, 'store'),
       format: formatStore,
       isHealthy: ({ problems }) => problems.length === 0,
@@ -45,7 +45,7 @@ export const storeGroup: CliGroup = {
         'option overlay-store on all nodes, also on those that join later.',
       ].join('\n'),
       operands: ['TARGET'],
-      flags: API_CLIENT_FLAGS,
+      flags: CLIENT_FLAGS,
       run: move,
     },
   ],
@@ -58,11 +58,7 @@ async function move(args: ParsedArgs): Promise<number> {
   const [operand = ''] = args.operands
   const target = operand === '-' ? (await text(process.stdin)).trim() : operand
   const request = { body: { target }, timeoutMs: MOVE_TIMEOUT_MS }
-  printTextOrJson(
-    args,
-    await callDaemonApi<StoreMoveResult>(args, 'store/move', request),
-    formatMove,
-  )
+  printView(args, await callDaemonApi<MoveResult>(args, 'store/move', request), formatMove)
   return 0
 }
 
@@ -82,7 +78,7 @@ function formatStore(view: StoreView): string {
   return [...alignColumns(rows), ...formatProblems(problems)].join('\n')
 }
 
-function formatMove({ location, outcome, pendingNodes }: StoreMoveResult): string {
+function formatMove({ location, outcome, pendingNodes }: MoveResult): string {
   if (outcome === 'unchanged') return `the store is already at ${location}`
   const method =
     outcome === 'copied'

@@ -14,19 +14,19 @@ import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { execCommand } from '../../base/exec.ts'
 import { VERSION } from '../../base/paths.ts'
 import type { DaemonConfig } from '../../config/config.ts'
-import { listEffectiveOptionValues, listRawOptionValues } from '../../config/load.ts'
-import { REDACTED_SECRET_PLACEHOLDER } from '../../config/option.ts'
-import { runDoctorChecks } from '../../doctor/doctor.ts'
+import { listOptions, listRawOptions } from '../../config/load.ts'
+import { REDACTED } from '../../config/option.ts'
+import { runChecks } from '../../doctor/doctor.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import {
   type CliCommand,
   CONFIG_FLAGS,
-  type ConfigWithInvalidOptionsDefaulted,
-  loadBestEffortConfig,
+  type LenientConfig,
+  loadLenientConfig,
   type ParsedArgs,
 } from '../command.ts'
-import { loadUnappliedKernelChanges } from './dataplane.ts'
-import { forEachNavstarKernelObject } from './reset.ts'
+import { loadKernelPlan } from './dataplane.ts'
+import { forEachOwned } from './reset.ts'
 
 /**
  * Passwords shorter than this are redacted only where they appear as `USER:PASSWORD`. A short
@@ -39,12 +39,9 @@ const MIN_PASSWORD_LENGTH = 8
  *
  * @throws Error if a secret file cannot be read
  */
-export async function collectSecretsToRedact({
-  sources,
-  config,
-}: ConfigWithInvalidOptionsDefaulted): Promise<readonly string[]> {
+export async function listSecrets({ sources, config }: LenientConfig): Promise<readonly string[]> {
   const read = (...names: string[]) =>
-    Promise.all(listRawOptionValues(sources, names).map(readSecretValue))
+    Promise.all(listRawOptions(sources, names).map(readSecretValue))
   const logins = [
     ...(await read(
       'mesos-credential',
@@ -54,7 +51,7 @@ export async function collectSecretsToRedact({
       'admin-read-token',
     )),
     await readSecretValue(resolve(config.api.tokenPath)),
-    ...listRawOptionValues(sources, ['mesos', 'nomad', 'masters', 'overlay-store']).map(
+    ...listRawOptions(sources, ['mesos', 'nomad', 'masters', 'overlay-store']).map(
       (url) => /\/\/(.*)@/s.exec(url)?.[1] ?? '',
     ),
   ].filter((login) => login !== '')
@@ -77,12 +74,9 @@ async function readSecretValue(text: string): Promise<string> {
 function redactSecrets(text: string, secrets: readonly string[]): string {
   return secrets
     .toSorted((one, other) => other.length - one.length)
-    .reduce((rest, secret) => rest.replaceAll(secret, REDACTED_SECRET_PLACEHOLDER), text)
-    .replaceAll(
-      /-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*-----/gs,
-      REDACTED_SECRET_PLACEHOLDER,
-    )
-    .replaceAll(/:\/\/[^\s"]*@/g, `://${REDACTED_SECRET_PLACEHOLDER}@`)
+    .reduce((rest, secret) => rest.replaceAll(secret, REDACTED), text)
+    .replaceAll(/-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*-----/gs, REDACTED)
+    .replaceAll(/:\/\/[^\s"]*@/g, `://${REDACTED}@`)
 }
 
 const API_PATHS = ['status', 'health', 'vips', 'nodes', 'dataplane']
@@ -104,7 +98,7 @@ interface Contents {
   readonly missing: string[]
 }
 
-async function collectContents(lenient: ConfigWithInvalidOptionsDefaulted): Promise<Contents> {
+async function collectContents(lenient: LenientConfig): Promise<Contents> {
   const { config, sources, problems } = lenient
   const contents: Contents = { files: new Map(), missing: [] }
   const add = (path: string, read: () => unknown) => collect(contents, path, read)
@@ -115,7 +109,7 @@ async function collectContents(lenient: ConfigWithInvalidOptionsDefaulted): Prom
   // contain a secret. For the same reason, configuration errors show only the file and line.
   const file = sources.file && { ...sources.file, mode: 0o600 }
   await Promise.all([
-    add('config.json', () => listEffectiveOptionValues({ ...sources, file })),
+    add('config.json', () => listOptions({ ...sources, file })),
     add('config-problems.json', () => problems.map((problem) => problem.split(': ')[0])),
     add('host.json', () => ({
       hostname: hostname(),
@@ -140,8 +134,8 @@ async function collectContents(lenient: ConfigWithInvalidOptionsDefaulted): Prom
   await add('kernel/navstar.json', () => readKernelObjects(config, contents.missing))
   // Collect the output of `navstar host plan` and `navstar doctor` sequentially. Both test the kernel's
   // support for each dataplane, and those tests should not run concurrently.
-  await add('plan.json', () => loadUnappliedKernelChanges(config))
-  await add('doctor.json', () => runDoctorChecks(config))
+  await add('plan.json', () => loadKernelPlan(config))
+  await add('doctor.json', () => runChecks(config))
   return contents
 }
 
@@ -194,7 +188,7 @@ async function readNetwork(): Promise<object> {
 
 async function readKernelObjects(config: DaemonConfig, missing: string[]): Promise<object[]> {
   const found: object[] = []
-  const failures = await forEachNavstarKernelObject(config, async ({ name, read }) => {
+  const failures = await forEachOwned(config, async ({ name, read }) => {
     found.push({ name, content: await read?.() })
   })
   missing.push(...failures.map(({ message }) => `kernel/navstar.json: ${message}`))
@@ -232,7 +226,7 @@ function buildTarHeader(path: string, sizeBytes: number, modified: Date): Buffer
   return header
 }
 
-export const supportBundleCommand: CliCommand = {
+export const bundleCommand: CliCommand = {
   name: 'host support-bundle',
   summary: 'Pack configuration, state, logs and kernel tables into one file, without secrets',
   description: [
@@ -255,9 +249,9 @@ async function runSupportBundle(args: ParsedArgs): Promise<number> {
   const now = new Date()
   const name = `navstar-${hostname()}-${now.toISOString().replaceAll(/[-:]|\.\d+/g, '')}`
   const { output = `${name}.tar.gz` } = args.values
-  const lenient = await loadBestEffortConfig(args)
+  const lenient = await loadLenientConfig(args)
   try {
-    const secrets = await collectSecretsToRedact(lenient)
+    const secrets = await listSecrets(lenient)
     const { files, missing } = await collectContents(lenient)
     const gaps = missing.toSorted().map((line) => `not collected: ${line}\n`)
     const packed = [...files.set('missing.txt', gaps.join(''))].map(

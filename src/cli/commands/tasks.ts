@@ -5,23 +5,18 @@
 
 import type {
   ExplainTaskResponse,
-  GossipedVipBackend,
-  LocalTaskDescription,
+  KnownBackend,
+  LocalTaskView,
   TaskExplanation,
 } from '../../api/routes/explain-task.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import { suggestName } from '../../base/suggest.ts'
-import type { MissingNode, TaskListResponse, TaskRow } from '../../model/cluster-view.ts'
+import type { MissingNode, TaskList, TaskRow } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { type CliCommand, type CliGroup, callDaemonApi, type ParsedArgs } from '../command.ts'
-import { formatListedCount, formatNonReportingNodes, formatTable } from '../format.ts'
+import { formatListedCount, formatMissing, formatTable } from '../format.ts'
 import { fetchNetworkName } from '../names.ts'
-import {
-  appendQueryString,
-  NODE_FLAG,
-  READ_ONLY_COMMAND_FLAGS,
-  runFetchAndPrintCommand,
-} from '../watch.ts'
+import { NODE_FLAG, runViewCommand, VIEW_FLAGS, withQuery } from '../watch.ts'
 
 const showTaskCommand: CliCommand = {
   name: 'tasks show',
@@ -31,9 +26,9 @@ const showTaskCommand: CliCommand = {
     'prefix of an id or name. Backends in the services file are tasks too. Exits with 1 if it is unknown.',
   ].join('\n'),
   operands: ['TASK'],
-  flags: READ_ONLY_COMMAND_FLAGS,
+  flags: VIEW_FLAGS,
   run: (args) =>
-    runFetchAndPrintCommand(args, {
+    runViewCommand(args, {
       fetch: () => fetchDetails(args),
       format: (view) => detailsText(args.operands[0] ?? '', view),
       isHealthy: ({ tasks, rows }) => tasks.length + rows.length > 0,
@@ -48,10 +43,10 @@ const listTasksCommand: CliCommand = {
   flags: [
     { ...NODE_FLAG, help: 'Only those on this node' },
     { name: 'network', placeholder: 'NETWORK', help: 'Only those in this overlay network' },
-    ...READ_ONLY_COMMAND_FLAGS,
+    ...VIEW_FLAGS,
   ],
   run: (args) =>
-    runFetchAndPrintCommand(args, {
+    runViewCommand(args, {
       fetch: async () => {
         const { node: host, network: text } = args.values
         const network = text && (await fetchNetworkName(args, text))
@@ -88,8 +83,8 @@ interface TaskDetails extends ExplainTaskResponse {
 function fetchTasks(
   args: ParsedArgs,
   filter: Record<string, string | undefined>,
-): Promise<TaskListResponse> {
-  return callDaemonApi(args, appendQueryString('cluster/tasks', filter))
+): Promise<TaskList> {
+  return callDaemonApi(args, withQuery('cluster/tasks', filter))
 }
 
 /** Finds the tasks that `text` names exactly, or else by a prefix. */
@@ -107,7 +102,7 @@ function selectTasks(tasks: readonly TaskRow[], text: string): TaskRow[] {
 async function fetchDetails(args: ParsedArgs): Promise<TaskDetails> {
   const [text = ''] = args.operands
   const explain = (task: string, node?: string) =>
-    callDaemonApi<ExplainTaskResponse>(args, appendQueryString('mesos/tasks', { task, node }))
+    callDaemonApi<ExplainTaskResponse>(args, withQuery('mesos/tasks', { task, node }))
   // This node knows the keys and addresses of all backends, and the entries of its services file.
   const local = await explain(text)
   const key = local.tasks.length === 1 && /[/:]/.test(text) ? local.tasks[0]?.key : undefined
@@ -146,9 +141,7 @@ function detailsText(query: string, { rows, answers, missing, suggestion }: Task
   return [
     ...tableLines(rows),
     ...missingLines(missing),
-    ...answers.map(
-      (each) => `${rows.length > 0 ? '\n' : ''}${formatTaskExplanations(query, each)}`,
-    ),
+    ...answers.map((each) => `${rows.length > 0 ? '\n' : ''}${formatTasks(query, each)}`),
     ...(rows.length > MAX_EXPLAINED
       ? [`Only the first ${MAX_EXPLAINED} are explained; give an id.`]
       : []),
@@ -168,14 +161,14 @@ function tableLines(tasks: readonly TaskRow[]): string[] {
 }
 
 function missingLines(missing: readonly MissingNode[]): string[] {
-  return formatNonReportingNodes(missing, 'no answer')
+  return formatMissing(missing, 'no answer')
 }
 
 /**
  * Formats the output of `navstar tasks show`. If no task matches `query` exactly, it lists the
  * tasks that start with `query`, or states that it is unknown.
  */
-export function formatTaskExplanations(query: string, view: ExplainTaskResponse): string {
+export function formatTasks(query: string, view: ExplainTaskResponse): string {
   const { tasks, candidates } = view
   if (tasks.length > 0) return tasks.flatMap((task) => formatTask(task, view)).join('\n')
   if (candidates.length > 0) {
@@ -214,7 +207,7 @@ function staleLines({ sources }: ExplainTaskResponse): string[] {
 /** The display text for each lifecycle phase of a task. */
 const PHASES = { running: 'running', killing: 'being killed', other: 'not running' } as const
 
-function headLine(task: LocalTaskDescription, { sources }: ExplainTaskResponse): string {
+function headLine(task: LocalTaskView, { sources }: ExplainTaskResponse): string {
   const { source, name, framework, phase, health, nodeIp, addresses } = task
   const { from, since } = sources.find((each) => each.source === source) ?? {}
   const own = addresses.length === 0 ? 'no address' : addresses.join(', ')
@@ -224,7 +217,7 @@ function headLine(task: LocalTaskDescription, { sources }: ExplainTaskResponse):
   return `  ${source} on ${nodeIp}: ${name} of ${framework}, ${how}, ${own}${age}`
 }
 
-function portLines({ ports }: LocalTaskDescription): string[] {
+function portLines({ ports }: LocalTaskView): string[] {
   if (ports.length === 0) return ['    no ports or VIP labels']
   return ports.map(({ port, vip, verdict, reason, endpoints }) => {
     const label = vip === undefined ? '' : ` for VIP ${vip}`
@@ -234,7 +227,7 @@ function portLines({ ports }: LocalTaskDescription): string[] {
   })
 }
 
-function publishedLine({ node, vip, endpoint, weight }: GossipedVipBackend): string {
+function publishedLine({ node, vip, endpoint, weight }: KnownBackend): string {
   const publisher = node === undefined ? 'its node' : `node ${node.slice(0, 8)}`
   return `  ${publisher} publishes: ${endpoint} for ${vip}, weight ${weight}`
 }

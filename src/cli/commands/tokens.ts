@@ -17,15 +17,15 @@ import {
 } from '../../gossip/gossip.ts'
 import type { HostPort } from '../../model/endpoint.ts'
 import {
-  API_CLIENT_FLAGS,
   alignColumns,
+  CLIENT_FLAGS,
   type CliCommand,
   type CliFlag,
   type CliGroup,
   callDaemonApi,
   loadConfig,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
   requireRoot,
 } from '../command.ts'
 import { readStatus } from '../enroll.ts'
@@ -55,7 +55,7 @@ export const TOKEN_FLAGS: readonly CliFlag[] = [
 const listTokensCommand: CliCommand = {
   name: 'cluster tokens list',
   summary: 'List the tokens that this node has created',
-  flags: API_CLIENT_FLAGS,
+  flags: CLIENT_FLAGS,
   run: list,
 }
 
@@ -72,7 +72,7 @@ export const tokensGroup: CliGroup = {
         'Any member can create a token. It admits any number of hosts until it expires or is revoked, and only',
         'while that member is running.',
       ].join('\n'),
-      flags: [...TOKEN_FLAGS, ...API_CLIENT_FLAGS],
+      flags: [...TOKEN_FLAGS, ...CLIENT_FLAGS],
       run: create,
     },
     {
@@ -81,7 +81,7 @@ export const tokensGroup: CliGroup = {
       description:
         'ID is the token’s id, or the whole token. Hosts that have joined are not affected.',
       operands: ['ID'],
-      flags: API_CLIENT_FLAGS,
+      flags: CLIENT_FLAGS,
       run: revoke,
     },
   ],
@@ -143,7 +143,7 @@ async function create(args: ParsedArgs): Promise<number> {
   requireRoot('create a token')
   const token = await issueToken(args, request)
   const view = { id: token.id, token: formatJoinToken(token) }
-  printTextOrJson(args, view, () => describeJoinCommand(token, request))
+  printView(args, view, () => describeJoinCommand(token, request))
   return 0
 }
 
@@ -165,7 +165,7 @@ async function revoke(args: ParsedArgs): Promise<number> {
       hint: `Run this on ${issuer}: navstar cluster tokens revoke ${id}`,
     })
   }
-  printTextOrJson(args, { revoked: id }, () => `revoked token ${id}`)
+  printView(args, { revoked: id }, () => `revoked token ${id}`)
   return 0
 }
 
@@ -177,7 +177,7 @@ async function list(args: ParsedArgs): Promise<number> {
     expires: new Date(token.expiresMs).toISOString(),
   }))
   const rows = tokens.map(({ id, state, expires }) => [id, state, expires])
-  printTextOrJson(args, { tokens }, () =>
+  printView(args, { tokens }, () =>
     tokens.length === 0
       ? 'This node has no join tokens. To create one: navstar cluster tokens create'
       : alignColumns([['id', 'state', 'expires'], ...rows]).join('\n'),

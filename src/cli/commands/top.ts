@@ -1,14 +1,14 @@
 /** `navstar top` shows the services with the most traffic or failures, and refreshes each second. */
-import type { ServiceListResponse } from '../../model/cluster-view.ts'
+import type { ServicesView } from '../../model/cluster-view.ts'
 import { type CliCommand, callDaemonApi, type ParsedArgs, printUsageError } from '../command.ts'
-import { formatNonReportingNodes, formatTable, formatTrafficSummary } from '../format.ts'
+import { formatMissing, formatTable, formatTraffic } from '../format.ts'
 import {
-  appendQueryString,
-  getTerminalSize,
-  isInteractiveTerminal,
-  READ_ONLY_COMMAND_FLAGS,
-  runFetchAndPrintCommand,
-  truncateWithEllipsis,
+  ellipsize,
+  isInteractive,
+  runViewCommand,
+  terminalSize,
+  VIEW_FLAGS,
+  withQuery,
 } from '../watch.ts'
 import { formatServiceCells, formatServiceTotal, SERVICE_HEADINGS } from './services.ts'
 
@@ -17,7 +17,7 @@ const SORTS = ['attempts', 'failures', 'p99', 'health', 'name']
 const ROWS_WITHOUT_SCREEN = 20
 const MIN_NAME_WIDTH = 16
 
-export const topServicesCommand: CliCommand = {
+export const topCommand: CliCommand = {
   name: 'top',
   summary: 'Watch the busiest, slowest or most failing services of the cluster',
   description: [
@@ -28,7 +28,7 @@ export const topServicesCommand: CliCommand = {
   operands: ['', 'WORD'],
   flags: [
     { name: 'sort', placeholder: SORTS.join('|'), help: 'The sort order', defaultText: 'attempts' },
-    ...READ_ONLY_COMMAND_FLAGS,
+    ...VIEW_FLAGS,
   ],
   run: top,
 }
@@ -38,23 +38,23 @@ async function top(args: ParsedArgs): Promise<number> {
   let { sort = 'attempts' } = args.values
   if (sort === 'requests') sort = 'attempts' // Accept the sort order's former name.
   if (!SORTS.includes(sort)) return printUsageError(`--sort takes one of ${SORTS.join(', ')}.`)
-  const isLive = isInteractiveTerminal() && !args.switches.has('json')
+  const isLive = isInteractive() && !args.switches.has('json')
   const switches = isLive ? new Set(['watch']) : args.switches
-  return runFetchAndPrintCommand(
+  return runViewCommand(
     { ...args, switches },
     {
       fetch: () => {
-        const limit = String(isLive ? getTerminalSize().height : ROWS_WITHOUT_SCREEN)
-        return callDaemonApi<ServiceListResponse>(
+        const limit = String(isLive ? terminalSize().height : ROWS_WITHOUT_SCREEN)
+        return callDaemonApi<ServicesView>(
           args,
-          appendQueryString('cluster/services', { q: word, sort, limit }),
+          withQuery('cluster/services', { q: word, sort, limit }),
         )
       },
       format: (view) =>
         topText(
           view,
           `${formatServiceTotal(view.total, word)}, by ${sort}`,
-          isLive ? getTerminalSize() : {},
+          isLive ? terminalSize() : {},
         ),
       keys: {
         help: `sort: ${SORTS.map((name) => `${name[0]} ${name}`).join(', ')}`,
@@ -68,7 +68,7 @@ async function top(args: ParsedArgs): Promise<number> {
 
 /** Formats the table of `navstar top`. Service names are truncated to fit the terminal's width. */
 function topText(
-  view: ServiceListResponse,
+  view: ServicesView,
   title: string,
   { width = Infinity, height = Infinity },
 ): string {
@@ -76,13 +76,9 @@ function topText(
   const withNames = (nameWidth: number) =>
     formatTable(
       SERVICE_HEADINGS,
-      rows.map(([name = '', ...cells]) => [truncateWithEllipsis(name, nameWidth), ...cells]),
+      rows.map(([name = '', ...cells]) => [ellipsize(name, nameWidth), ...cells]),
     )
   const spare = Math.max(0, width - (withNames(MIN_NAME_WIDTH)[0]?.length ?? 0))
-  const head = [
-    title,
-    `all: ${formatTrafficSummary(view.traffic)}`,
-    ...formatNonReportingNodes(view.missing),
-  ]
+  const head = [title, `all: ${formatTraffic(view.traffic)}`, ...formatMissing(view.missing)]
   return [...head, '', ...withNames(MIN_NAME_WIDTH + spare)].slice(0, height).join('\n')
 }

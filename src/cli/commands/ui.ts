@@ -2,34 +2,33 @@
  * `navstar ui` prints the URL of the web UI. If the API token is available to this user, it is
  * added as the URL fragment, which browsers do not send to the server.
  */
-import { findDaemonUnixSocket, locateApi } from '../../api/client.ts'
+import { findApiSocket, locateApi } from '../../api/client.ts'
 import {
-  API_CLIENT_FLAGS,
+  CLIENT_FLAGS,
   type CliCommand,
   loadApiAddress,
   loadApiToken,
   type ParsedArgs,
-  printTextOrJson,
+  printView,
 } from '../command.ts'
 
-export const printWebUiUrlCommand: CliCommand = {
+export const uiCommand: CliCommand = {
   name: 'ui',
   summary: 'Print the address of the UI',
   description: [
     'For root the address includes the token, which allows changes such as a drain: do not share it.',
     'From another machine, first run: ssh -L 62080:127.0.0.1:62080 HOST',
   ].join('\n'),
-  flags: API_CLIENT_FLAGS,
+  flags: CLIENT_FLAGS,
   run,
 }
 
 async function run(args: ParsedArgs): Promise<number> {
   const address = await locateApi(await loadApiAddress(args))
   const token =
-    (await findDaemonUnixSocket(address))?.token ??
-    (await loadApiToken(args).catch(() => undefined))
+    (await findApiSocket(address))?.token ?? (await loadApiToken(args).catch(() => undefined))
   const fragment = token === undefined ? '' : `#token=${encodeURIComponent(token)}`
-  printTextOrJson(args, { url: `http://${address}/${fragment}` }, ({ url }) => url)
+  printView(args, { url: `http://${address}/${fragment}` }, ({ url }) => url)
   if (token === undefined) console.error('This address is read-only. For changes: sudo navstar ui')
   return 0
 }

@@ -1,6 +1,6 @@
 /** Formats the VIPs of a service as one node has programmed them, with the kernel's counters. */
 import type {
-  VipBackendDescription,
+  VipBackendView,
   VipDetails,
   VipDetailsView,
   VipSummary,
@@ -19,7 +19,7 @@ function formatVipHeading(vip: Omit<VipSummary, 'backends'>, dataplane?: string)
 }
 
 /** Returns a line if the node does not serve a VIP, and one for each backend that only it can reach. */
-export function formatVipFaults(vip: VipSummary): string[] {
+export function formatFaults(vip: VipSummary): string[] {
   const local = vip.backends.filter(({ isHostLocal }) => isHostLocal)
   return [
     ...(vip.state === 'served' ? [] : [formatVipHeading(vip)]),
@@ -28,7 +28,7 @@ export function formatVipFaults(vip: VipSummary): string[] {
 }
 
 /** Formats each VIP as a heading, followed by one row per backend. */
-export function formatVipDetails({ dataplane, vips }: VipDetailsView): string {
+export function formatVip({ dataplane, vips }: VipDetailsView): string {
   return vips.flatMap((vip) => [...headLines(vip, dataplane), ...backendLines(vip)]).join('\n')
 }
 
@@ -66,7 +66,7 @@ function backendLines({ backends }: VipDetails): string[] {
 
 interface CounterColumn {
   readonly head: string
-  readonly of: (backend: VipBackendDescription) => string | undefined
+  readonly of: (backend: VipBackendView) => string | undefined
 }
 
 const COUNTERS: readonly CounterColumn[] = [
@@ -76,15 +76,15 @@ const COUNTERS: readonly CounterColumn[] = [
   { head: 'retransmits', of: ({ retransmits }) => retransmits?.toString() },
   { head: 'sent', of: ({ bytesToBackend }) => bytesText(bytesToBackend) },
   { head: 'received', of: ({ bytesFromBackend }) => bytesText(bytesFromBackend) },
-  { head: 'connect p50', of: ({ connectTimes }) => formatLatencyPercentile(connectTimes, 0.5) },
-  { head: 'p99', of: ({ connectTimes }) => formatLatencyPercentile(connectTimes, 0.99) },
+  { head: 'connect p50', of: ({ connectTimes }) => formatLatency(connectTimes, 0.5) },
+  { head: 'p99', of: ({ connectTimes }) => formatLatency(connectTimes, 0.99) },
 ]
 
 /**
  * Formats a latency percentile as the upper bound of the histogram bucket that contains it. Bucket
  * n ends at 2ⁿ µs.
  */
-export function formatLatencyPercentile(
+export function formatLatency(
   counts: readonly number[] | undefined,
   share: number,
 ): string | undefined {

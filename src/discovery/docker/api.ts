@@ -9,7 +9,7 @@ import type { IncomingMessage } from 'node:http'
 import { text } from 'node:stream/consumers'
 import * as v from 'valibot'
 import { openResponse } from '../../base/http.ts'
-import { DOCKER_API_SOCKET, PODMAN_API_SOCKET } from '../config.ts'
+import { DOCKER_SOCKET, PODMAN_SOCKET } from '../config.ts'
 
 /** The path of an engine's API socket, and a signal that aborts all requests to it. */
 export interface EngineConnection {
@@ -19,7 +19,7 @@ export interface EngineConnection {
 
 /** Returns the sockets to read for a value of `docker-host`. The default includes Podman's. */
 export function listEngineSockets(dockerHost: string): readonly string[] {
-  return dockerHost === DOCKER_API_SOCKET ? [dockerHost, PODMAN_API_SOCKET] : [dockerHost]
+  return dockerHost === DOCKER_SOCKET ? [dockerHost, PODMAN_SOCKET] : [dockerHost]
 }
 
 /** True if a request failed because no engine listens on the socket. */
@@ -138,9 +138,9 @@ export type DockerLabels = v.InferOutput<typeof stringsSchema>
 /** The fields of `docker inspect` that discovery uses. */
 export type DockerContainer = v.InferOutput<typeof containerSchema>
 /** A row of `docker ps`. */
-export type DockerContainerSummary = v.InferOutput<typeof containerSummarySchema>
+export type ContainerSummary = v.InferOutput<typeof containerSummarySchema>
 export type DockerNetwork = v.InferOutput<typeof networkSchema>
-export type DockerPortBinding = v.InferOutput<typeof bindingSchema>
+export type DockerPort = v.InferOutput<typeof bindingSchema>
 export type DockerEvent = v.InferOutput<typeof eventSchema>
 
 /** The properties of an engine that change only when it restarts. */
@@ -163,7 +163,7 @@ export async function readEngineFacts(engine: EngineConnection): Promise<EngineF
 }
 
 /** Lists the running containers. */
-export function listContainers(engine: EngineConnection): Promise<DockerContainerSummary[]> {
+export function listContainers(engine: EngineConnection): Promise<ContainerSummary[]> {
   return getJson(engine, '/containers/json', v.array(containerSummarySchema))
 }
 
@@ -249,7 +249,7 @@ const EVENT_FILTERS = JSON.stringify({
 })
 
 /** Subscribes to container and network events. They queue in the socket until they are read. */
-export async function subscribeToEvents(
+export async function watchEvents(
   engine: EngineConnection,
   sinceWallMs: number,
 ): Promise<AsyncIterable<DockerEvent>> {

@@ -26,7 +26,7 @@ const REPLY_RULE_PRIORITY = 9999
  * @param ranges the address ranges of all overlay networks and of the VTEPs, from which hosts send
  * @throws NavstarError if the namespace cannot be read
  */
-export async function routeOverlayInContainer(
+export async function routeOverlay(
   pid: number,
   overlayAddresses: readonly Ip[],
   ranges: readonly Cidr[],

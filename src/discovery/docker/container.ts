@@ -24,17 +24,17 @@ import {
   taskKeyOf,
 } from '../../model/task.ts'
 import { parseVipLabels, splitVipLabel } from '../../model/vip-label.ts'
-import type { DockerContainer, DockerLabels, DockerNetwork, DockerPortBinding } from './api.ts'
+import type { DockerContainer, DockerLabels, DockerNetwork, DockerPort } from './api.ts'
 
 const FRAMEWORK = 'docker'
-export const BRIDGE_NAME_OPTION = 'com.docker.network.bridge.name'
+export const BRIDGE_OPTION = 'com.docker.network.bridge.name'
 export const NOMAD_ALLOCATION_LABEL = 'com.hashicorp.nomad.alloc_id'
 const ICC_OPTION = 'com.docker.network.bridge.enable_icc'
 /** Compose sets this label on the containers of `compose run`, which inherit their service's labels. */
 const ONE_OFF_LABEL = 'com.docker.compose.oneoff'
 
 /** The state of the engine and the host that determines how a container is reached. */
-export interface ContainerSurroundings {
+export interface ContainerHost {
   /** The engine's networks by name, or none if the host cannot reach them. */
   readonly networks: ReadonlyMap<string, DockerNetwork>
   /** The subnets of the host's bridges for containers and virtual machines. */
@@ -51,7 +51,7 @@ export function hasVipLabels(labels: DockerLabels | null | undefined): boolean {
 
 /** True for a Docker network on an overlay bridge, and for a Podman network that uses `navstar-cni`. */
 export function isOverlayNetwork(network: DockerNetwork | undefined): boolean {
-  const bridge = network?.Options?.[BRIDGE_NAME_OPTION] ?? ''
+  const bridge = network?.Options?.[BRIDGE_OPTION] ?? ''
   return network?.Driver === 'navstar-cni' || OVERLAY_LINK_NAME.test(bridge)
 }
 
@@ -90,7 +90,7 @@ export function isRunning({ State }: DockerContainer): boolean {
 export function containerToTask(
   container: DockerContainer,
   isStopping: boolean,
-  surroundings: ContainerSurroundings,
+  surroundings: ContainerHost,
 ): ReportedTask | undefined {
   const { Id, Name, State, Config } = container
   // Skip containers that Mesos launched. Mesos sets `MESOS_CONTAINER_NAME` in each of them.
@@ -146,13 +146,13 @@ interface ContainerNetwork {
    */
   readonly mappedAddresses: readonly Ip[]
   readonly exposed: ReadonlySet<string>
-  readonly published: ReadonlyMap<string, readonly DockerPortBinding[]>
+  readonly published: ReadonlyMap<string, readonly DockerPort[]>
   readonly hostLocalSubnets: readonly Cidr[]
 }
 
 export function classifyAddresses(
   endpoints: DockerContainer['NetworkSettings']['Networks'],
-  { networks, isProxyOff }: ContainerSurroundings,
+  { networks, isProxyOff }: ContainerHost,
 ): Pick<ContainerNetwork, 'overlayAddresses' | 'bridgeAddresses' | 'mappedAddresses'> {
   // Docker takes the default route from the external network with the highest priority, and then by name.
   const interfaces = Object.entries(endpoints ?? {})
@@ -179,7 +179,7 @@ export function classifyAddresses(
 
 function describeNetwork(
   container: DockerContainer,
-  surroundings: ContainerSurroundings,
+  surroundings: ContainerHost,
 ): ContainerNetwork {
   const { hostLocalSubnets, networkOwner = container } = surroundings
   const { HostConfig, NetworkSettings } = networkOwner
@@ -286,7 +286,7 @@ function locatePort(
  * because Docker may use a different host port for IPv6.
  */
 function pickBinding(
-  bindings: readonly DockerPortBinding[],
+  bindings: readonly DockerPort[],
   hostLocalSubnets: readonly Cidr[],
 ): Pick<PortTarget, 'hostIp' | 'hostPort'> | undefined {
   const usable = bindings.flatMap(({ HostIp, HostPort }) => {

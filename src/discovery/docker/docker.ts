@@ -7,9 +7,9 @@ import { existsSync, realpathSync, statSync } from 'node:fs'
 import { pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
+import { syncRows, Table } from '../../base/table.ts'
 import type { HostLink } from '../../kernel/host-links.ts'
-import { DOCKER_API_SOCKET, PODMAN_API_SOCKET } from '../config.ts'
+import { DOCKER_SOCKET, PODMAN_SOCKET } from '../config.ts'
 import { type SourcePast, TaskSource } from '../source.ts'
 import { type DockerContainer, inspectContainer, isEngineDown, listEngineSockets } from './api.ts'
 import { type ContainerTask, EngineMirror, type EngineSnapshot } from './engine.ts'
@@ -17,7 +17,7 @@ import {
   hasProcessEnded,
   identifyContainerProcess,
   identifyProcessInFile,
-  type ProcessIdentity,
+  type ProcessId,
 } from './processes.ts'
 import type { PortTarget } from './published-ports.ts'
 
@@ -33,7 +33,7 @@ const SHORT_ID_LENGTH = 12
 const DOCKERD_PID_FILE = '/run/docker.pid'
 
 /** The tasks of the container engines, and the state of Docker for the upkeep of its networks. */
-export class ContainerTaskSource extends TaskSource {
+export class DockerSource extends TaskSource {
   connectedSockets: readonly string[] = []
   /** Called after each comparison with an engine's state. */
   onCompared: ((snapshot: EngineSnapshot) => void) | undefined
@@ -81,7 +81,7 @@ interface EngineState {
 /**
  * Watches the containers until `ctx.scope` closes. An undefined `dockerHost` disables this source.
  */
-export function startDockerDiscovery(
+export function watchDocker(
   ctx: DockerContext,
   dockerHost: string | undefined,
   {
@@ -89,8 +89,8 @@ export function startDockerDiscovery(
     isExpected = () => false,
     readLinks = async () => [],
   }: SourcePast & Partial<Pick<FollowerDependencies, 'readLinks'>> = {},
-): ContainerTaskSource {
-  const source = new ContainerTaskSource(ctx, 'docker', dockerHost)
+): DockerSource {
+  const source = new DockerSource(ctx, 'docker', dockerHost)
   if (dockerHost === undefined) return source.disable()
   const sockets = listEngineSockets(dockerHost)
   const socketOf = ({ engine = '' }: ContainerTask) =>
@@ -102,7 +102,7 @@ export function startDockerDiscovery(
   const publish = (): void => {
     if (engines.some(({ isConnected }) => isConnected === undefined)) return
     const ports = source.mirrors.flatMap(({ publishedPorts }) => publishedPorts)
-    replaceRowsSkippingUnchanged(source.publishedPorts, new Map(ports))
+    syncRows(source.publishedPorts, new Map(ports))
     source.replace(engines.flatMap(({ tasks }) => tasks))
     const connected = engines.filter(({ isConnected }) => isConnected)
     source.connectedSockets = connected.map(({ socketPath }) => socketPath)
@@ -123,7 +123,7 @@ export function startDockerDiscovery(
 }
 
 interface FollowerDependencies {
-  readonly source: ContainerTaskSource
+  readonly source: DockerSource
   /** Merges the states of all engines into the source. */
   readonly publish: () => void
   readonly isExpected: () => boolean
@@ -137,7 +137,7 @@ class EngineFollower {
   readonly #deps: FollowerDependencies
   readonly #mirror: EngineMirror
   /** The dockerd that served the latest connection, if its pid file names it. */
-  #dockerd: ProcessIdentity | undefined
+  #dockerd: ProcessId | undefined
   /** Identifies the socket file of the latest connection. systemd keeps it while Docker is stopped. */
   #socketVersion: string | undefined
   #disconnectedMs = Number.NEGATIVE_INFINITY
@@ -150,7 +150,7 @@ class EngineFollower {
       onTasks: (inspected, problem, unreadIds) => {
         const saved = state.tasks.filter(({ id }) => unreadIds.some((each) => each.startsWith(id)))
         const tasks = [...inspected, ...saved]
-        if (!state.isConnected && state.socketPath === DOCKER_API_SOCKET) {
+        if (!state.isConnected && state.socketPath === DOCKER_SOCKET) {
           this.#dockerd = identifyProcessInFile(DOCKERD_PID_FILE)
           this.#socketVersion = readFileVersion(state.socketPath)
         }
@@ -196,7 +196,7 @@ class EngineFollower {
     const { socketPath } = this.#state
     if (!existsSync(socketPath)) return false
     try {
-      return socketPath !== DOCKER_API_SOCKET || realpathSync(socketPath) !== PODMAN_API_SOCKET
+      return socketPath !== DOCKER_SOCKET || realpathSync(socketPath) !== PODMAN_SOCKET
     } catch {
       return false // The socket has just been removed.
     }

@@ -10,7 +10,7 @@
  * paused during its health check. Inspections therefore run side by side, and an event that states
  * the new state takes effect at once.
  */
-import { AsyncWakeupSignal, timeToNextPeriodMs } from '../../base/clock.ts'
+import { timeToNextPeriodMs, Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { type HostLink, listSubnets } from '../../kernel/host-links.ts'
@@ -20,8 +20,8 @@ import { type Cidr, parseCidr } from '../../model/cidr.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
 import type { ReportedTask } from '../../model/task.ts'
 import {
+  type ContainerSummary,
   type DockerContainer,
-  type DockerContainerSummary,
   type DockerEvent,
   type DockerNetwork,
   type EngineConnection,
@@ -30,11 +30,11 @@ import {
   listContainers,
   listNetworks,
   readEngineFacts,
-  subscribeToEvents,
+  watchEvents,
 } from './api.ts'
 import {
-  BRIDGE_NAME_OPTION,
-  type ContainerSurroundings,
+  BRIDGE_OPTION,
+  type ContainerHost,
   containerToTask,
   hasVipLabels,
   isOverlayNetwork,
@@ -42,14 +42,14 @@ import {
   isStopSignal,
   networkOwnerOf,
 } from './container.ts'
-import { hasProcessEnded, identifyContainerProcess, type ProcessIdentity } from './processes.ts'
+import { hasProcessEnded, identifyContainerProcess, type ProcessId } from './processes.ts'
 import { listPublishedPorts, type PortTarget } from './published-ports.ts'
 
 /** A container as a task. The extra fields are saved with it, for use while its engine is down. */
 export interface ContainerTask extends ReportedTask {
   /** The engine's socket. */
   readonly engine?: string
-  readonly process?: ProcessIdentity
+  readonly process?: ProcessId
 }
 
 /** A running engine, as of its latest comparison. */
@@ -78,7 +78,7 @@ export interface EngineListeners {
 interface MirroredContainer {
   readonly container: DockerContainer
   readonly isStopping: boolean
-  readonly process: ProcessIdentity | undefined
+  readonly process: ProcessId | undefined
   /** The container's row in the list when it was inspected. Undefined after an event. */
   readonly fingerprint: string | undefined
 }
@@ -97,7 +97,7 @@ interface Session {
   readonly connection: EngineConnection
   readonly facts: EngineFacts
   readonly inspections: Map<string, Inspection>
-  readonly comparisonWakeup: AsyncWakeupSignal
+  readonly comparisonWakeup: Wakeup
   /** False until the first comparison has ended. No tasks are reported before that. */
   isLoaded: boolean
 }
@@ -117,7 +117,7 @@ export class EngineMirror {
   #hostLocalSubnets: readonly Cidr[] = []
   #isProxyOff = false
   #session: Session | undefined
-  #listed: readonly DockerContainerSummary[] = []
+  #listed: readonly ContainerSummary[] = []
 
   constructor(
     ctx: Pick<DaemonContext, 'clock'>,
@@ -145,7 +145,7 @@ export class EngineMirror {
     return this.#listed.flatMap((summary) => listPublishedPorts(summary, this.#surroundings))
   }
 
-  get #surroundings(): ContainerSurroundings {
+  get #surroundings(): ContainerHost {
     return {
       networks: this.#networks,
       hostLocalSubnets: this.#hostLocalSubnets,
@@ -156,8 +156,8 @@ export class EngineMirror {
   /** Follows the engine until the connection fails or is aborted. */
   async follow(connection: EngineConnection): Promise<never> {
     const facts = await readEngineFacts(connection)
-    const events = await subscribeToEvents(connection, this.#ctx.clock.wallMs())
-    const comparisonWakeup = new AsyncWakeupSignal()
+    const events = await watchEvents(connection, this.#ctx.clock.wallMs())
+    const comparisonWakeup = new Wakeup()
     const session = { connection, facts, inspections: new Map(), comparisonWakeup, isLoaded: false }
     this.#session = session
     const read = async (): Promise<never> => {
@@ -371,10 +371,10 @@ function applyEvent(known: MirroredContainer, { Action, Actor }: DockerEvent): M
 
 /** Selects the containers that can be tasks, and those whose network such a container shares. */
 function selectRelevant(
-  summaries: readonly DockerContainerSummary[],
+  summaries: readonly ContainerSummary[],
   networks: ReadonlyMap<string, DockerNetwork>,
-): ReadonlyMap<string, DockerContainerSummary> {
-  const relevant = new Map<string, DockerContainerSummary>()
+): ReadonlyMap<string, ContainerSummary> {
+  const relevant = new Map<string, ContainerSummary>()
   for (const summary of summaries) {
     const reference = networkOwnerOf(summary.HostConfig?.NetworkMode)
     const owner = reference && summaries.find(({ Id, Names }) => refersTo(reference, Id, Names))
@@ -392,7 +392,7 @@ function refersTo(reference: string, id: string, names?: readonly string[] | nul
 }
 
 /** Summarises a container's row. A restart shows in it as a new endpoint id. */
-function fingerprintOf({ Names, State, Status, NetworkSettings }: DockerContainerSummary): string {
+function fingerprintOf({ Names, State, Status, NetworkSettings }: ContainerSummary): string {
   const health = /\(.*\)/.exec(Status ?? '')?.[0]
   return JSON.stringify([Names, State, health, NetworkSettings])
 }
@@ -405,7 +405,7 @@ function isProxyOff(networks: readonly DockerNetwork[]): boolean {
   return networks
     .filter((each) => each.Driver === 'bridge' && !isOverlayNetwork(each))
     .some(({ Id, Options }) =>
-      routesLoopbackAddresses(Options?.[BRIDGE_NAME_OPTION] ?? `br-${Id.slice(0, 12)}`),
+      routesLoopbackAddresses(Options?.[BRIDGE_OPTION] ?? `br-${Id.slice(0, 12)}`),
     )
 }
 
@@ -424,7 +424,7 @@ function listHostLocalSubnets(networks: readonly DockerNetwork[], links: readonl
   const external = links.filter(({ isExternal }) => isExternal).map(({ name }) => name)
   const ofEngine = networks
     .filter((each) => each.Driver === 'bridge' && !isOverlayNetwork(each))
-    .filter(({ Options }) => !external.includes(Options?.[BRIDGE_NAME_OPTION] ?? ''))
+    .filter(({ Options }) => !external.includes(Options?.[BRIDGE_OPTION] ?? ''))
     .flatMap(
       ({ IPAM }) => IPAM?.Config?.flatMap(({ Subnet }) => parseCidr(Subnet ?? '') ?? []) ?? [],
     )

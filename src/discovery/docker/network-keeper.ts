@@ -9,17 +9,17 @@
  */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
-import { AsyncWakeupSignal } from '../../base/clock.ts'
+import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { isUsablePrefix } from '../../kernel/procfs.ts'
 import {
-  type AttachedContainerInterface,
-  type ContainerInterfaceKey,
+  type Attachment,
+  type AttachmentKey,
+  attachmentKeyOf,
   type ContainerIpam,
-  containerInterfaceKeyOf,
 } from '../../model/attachment.ts'
 import type { Cidr } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
@@ -31,11 +31,11 @@ import {
   type SubnetKey,
 } from '../../model/network.ts'
 import { listNetworks as listDockerNetworks } from './api.ts'
-import { routeOverlayInContainer } from './container-routes.ts'
-import type { ContainerTaskSource } from './docker.ts'
+import { routeOverlay } from './container-routes.ts'
+import type { DockerSource } from './docker.ts'
 import type { EngineSnapshot } from './engine.ts'
 import {
-  applyDockerNetworkChange,
+  applyNetworkChange,
   listDockerEndpointAddresses,
   type OverlayBridge,
   planDockerNetworks,
@@ -63,13 +63,13 @@ export async function readOverlayBridges(
   }
 }
 
-export interface DockerNetworkDependencies {
-  readonly docker: Pick<ContainerTaskSource, 'onCompared' | 'requestComparison'>
+export interface KeeperInputs {
+  readonly docker: Pick<DockerSource, 'onCompared' | 'requestComparison'>
   readonly networks: Table<NetworkName, Network>
   readonly ownSubnets: Table<SubnetKey, NodeSubnet>
   readonly vtepRanges: readonly Cidr[]
   readonly addresses: Pick<ContainerIpam, 'detach'> & {
-    readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface>
+    readonly attachments: Table<AttachmentKey, Attachment>
   }
 }
 
@@ -81,24 +81,24 @@ const MIN_CHANGE_INTERVAL_MS = 1000
 type KeeperContext = Pick<DaemonContext, 'clock' | 'log' | 'health' | 'scope' | 'stateDirectory'>
 
 /** Maintains the Docker networks and their address leases until the scope closes. */
-export class DockerNetworkKeeper {
+export class NetworkKeeper {
   readonly #ctx: KeeperContext
-  readonly #deps: DockerNetworkDependencies
+  readonly #deps: KeeperInputs
   readonly #driver: string
   /** The time at which this daemon granted each lease. The leases of earlier daemons are absent. */
-  readonly #grantedMs = new WeakMap<AttachedContainerInterface, number>()
+  readonly #grantedMs = new WeakMap<Attachment, number>()
   #latest: EngineSnapshot | undefined
   #problems: readonly NavstarError[] = []
 
   /** @param driver the name of navstar's IPAM driver, or undefined if it is disabled */
-  constructor(ctx: KeeperContext, driver: string | undefined, deps: DockerNetworkDependencies) {
+  constructor(ctx: KeeperContext, driver: string | undefined, deps: KeeperInputs) {
     const { clock, scope } = ctx
     const { docker, networks, ownSubnets, addresses } = deps
     this.#ctx = { ...ctx, log: ctx.log.child('docker') }
     this.#deps = deps
     this.#driver = driver ?? ''
     if (driver === undefined) return
-    const wakeup = new AsyncWakeupSignal()
+    const wakeup = new Wakeup()
     docker.onCompared = (snapshot) => {
       if (snapshot.facts.isPodman) return
       this.#latest = snapshot
@@ -159,7 +159,7 @@ export class DockerNetworkKeeper {
     const ranges = [...overlayRanges.map(({ cidr }) => cidr), ...vtepRanges]
     for (const { pid, addresses } of multihomed) {
       // The container may have just stopped. Otherwise the next comparison tries again.
-      await routeOverlayInContainer(pid, addresses, ranges).catch((error: unknown) =>
+      await routeOverlay(pid, addresses, ranges).catch((error: unknown) =>
         this.#ctx.log.debug('failed to add routes in a container', { pid, error }),
       )
     }
@@ -187,7 +187,7 @@ export class DockerNetworkKeeper {
     for (const change of plan(current)) {
       const { kind, name } = change
       if (!isEnabled()) return
-      await applyDockerNetworkChange(engine, change).then(
+      await applyNetworkChange(engine, change).then(
         () => log.info('changed a Docker network', { network: name, change: kind }),
         note,
       )
@@ -207,16 +207,16 @@ export class DockerNetworkKeeper {
   }
 
   /** Lists Docker's leases, except those whose endpoints Docker may still be creating. */
-  #listSettledLeases(): readonly AttachedContainerInterface[] {
+  #listSettledLeases(): readonly Attachment[] {
     const cutoffMs = this.#ctx.clock.nowMs() - NEW_ENDPOINT_GRACE_MS
     return [...this.#deps.addresses.attachments.snapshot.rows.values()].filter(
       (lease) => lease.runtime === 'docker' && (this.#grantedMs.get(lease) ?? cutoffMs) <= cutoffMs,
     )
   }
 
-  async #release(lease: AttachedContainerInterface): Promise<void> {
+  async #release(lease: Attachment): Promise<void> {
     const { addresses } = this.#deps
-    const attachment = containerInterfaceKeyOf(lease)
+    const attachment = attachmentKeyOf(lease)
     // Docker may have requested the address again in the meantime.
     if (addresses.attachments.snapshot.rows.get(attachment) !== lease) return
     await addresses.detach(lease)
@@ -225,10 +225,7 @@ export class DockerNetworkKeeper {
 }
 
 /** True if a port of the network's bridge leads to an interface with the lease's MAC address. */
-export async function isOnBridge({
-  network,
-  containerId,
-}: AttachedContainerInterface): Promise<boolean> {
+export async function isOnBridge({ network, containerId }: Attachment): Promise<boolean> {
   const host = await openNamespace()
   try {
     const links = await host.routes.links()

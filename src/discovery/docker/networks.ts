@@ -20,7 +20,7 @@ import {
   reconnectStoppedContainers,
   removeNetwork,
 } from './api.ts'
-import { BRIDGE_NAME_OPTION } from './container.ts'
+import { BRIDGE_OPTION } from './container.ts'
 import type { EngineSnapshot } from './engine.ts'
 
 const OWNER_LABEL = 'navstar.managed'
@@ -39,7 +39,7 @@ export interface OverlayBridge {
 }
 
 /** The state of one Docker network, and the change that it needs. */
-export type DockerNetworkChange = { readonly name: string } & (
+export type NetworkChange = { readonly name: string } & (
   | { readonly kind: 'keep' }
   /** The node has no subnet or no bridge yet. Docker would delete a bridge that it has created. */
   | { readonly kind: 'wait' }
@@ -58,7 +58,7 @@ export type DockerNetworkChange = { readonly name: string } & (
 )
 
 /** Reads an engine once, for a command that runs without the daemon's connection. */
-export async function readEngineSnapshot(socketPath: string): Promise<EngineSnapshot> {
+export async function readEngine(socketPath: string): Promise<EngineSnapshot> {
   const connection = { socketPath, signal: new AbortController().signal }
   const facts = await readEngineFacts(connection)
   return { connection, facts, networks: await listNetworks(connection), multihomed: [] }
@@ -74,7 +74,7 @@ export function planDockerNetworks(
   { facts, networks }: Pick<EngineSnapshot, 'facts' | 'networks'>,
   bridges: readonly OverlayBridge[],
   driver: string,
-): readonly DockerNetworkChange[] {
+): readonly NetworkChange[] {
   const surplus = networks.filter(
     (each) => isOwn(each) && !bridges.some(({ network }) => network === each.Name),
   )
@@ -93,7 +93,7 @@ function planNetwork(
   bridge: OverlayBridge,
   networks: readonly DockerNetwork[],
   settings: EngineSettings,
-): DockerNetworkChange {
+): NetworkChange {
   const { network: name, mtu } = bridge
   const [prefixes] = bridge.subnets
   if (prefixes === undefined || mtu === undefined) return { kind: 'wait', name }
@@ -106,7 +106,7 @@ function planNetwork(
     request: buildRequest({ name, prefixes, mtu }, settings),
   }
   const existing =
-    networks.find(({ Options }) => Options?.[BRIDGE_NAME_OPTION] === bridgeNameOf(name)) ??
+    networks.find(({ Options }) => Options?.[BRIDGE_OPTION] === bridgeNameOf(name)) ??
     networks.find(({ Name }) => Name === name)
   if (existing === undefined) return { kind: 'create', name, ...creation }
   const reason = findDefect(existing, bridge, settings)
@@ -130,7 +130,7 @@ function findDefect(
   { network, subnets, mtu = 0 }: OverlayBridge,
   { facts, driver }: EngineSettings,
 ): string | undefined {
-  if (Options?.[BRIDGE_NAME_OPTION] !== bridgeNameOf(network) || IPAM?.Driver !== driver)
+  if (Options?.[BRIDGE_OPTION] !== bridgeNameOf(network) || IPAM?.Driver !== driver)
     return 'it does not use navstar’s bridge and IPAM driver'
   const actual = (IPAM.Config ?? []).flatMap(({ Subnet }) => parseCidr(Subnet ?? '') ?? [])
   const leased = new Set(subnets.flat().map(formatCidr))
@@ -165,7 +165,7 @@ function buildRequest(
       Config: prefixes.map((prefix) => ({ Subnet: formatCidr(prefix) })),
     },
     Options: {
-      [BRIDGE_NAME_OPTION]: bridgeNameOf(name),
+      [BRIDGE_OPTION]: bridgeNameOf(name),
       [MTU_OPTION]: String(mtu),
       // navstar masquerades only the traffic that leaves the overlay.
       'com.docker.network.bridge.enable_ip_masquerade': 'false',
@@ -178,9 +178,9 @@ function buildRequest(
 }
 
 /** @throws NavstarError `DOCKER_NETWORK_FAILED`, also for a conflict and for a network in use */
-export async function applyDockerNetworkChange(
+export async function applyNetworkChange(
   { connection }: Pick<EngineSnapshot, 'connection'>,
-  change: DockerNetworkChange,
+  change: NetworkChange,
 ): Promise<void> {
   if (change.kind === 'conflict') throw change.error
   const attempt = `${change.kind} Docker network ${change.name}`

@@ -10,7 +10,7 @@
 import { readFileSync } from 'node:fs'
 
 /** Identifies a process within one boot. The start time distinguishes processes with the same id. */
-export interface ProcessIdentity {
+export interface ProcessId {
   readonly pid: number
   readonly startTicks: string
 }
@@ -22,10 +22,7 @@ const START_TIME_FIELD = 19
  * Identifies a container's main process. Returns undefined unless the process with that id provably
  * is the container's, because the engine may run in another PID namespace.
  */
-export function identifyContainerProcess(
-  containerId: string,
-  pid: number,
-): ProcessIdentity | undefined {
+export function identifyContainerProcess(containerId: string, pid: number): ProcessId | undefined {
   try {
     // Without cgroups, the container's id still appears in the paths of its bind mounts.
     const isOfContainer = ['cgroup', 'mountinfo'].some((file) =>
@@ -39,7 +36,7 @@ export function identifyContainerProcess(
 }
 
 /** Identifies the process that a file such as /run/docker.pid names, if it runs. */
-export function identifyProcessInFile(path: string): ProcessIdentity | undefined {
+export function identifyProcessInFile(path: string): ProcessId | undefined {
   try {
     const pid = Number(readFileSync(path, 'latin1'))
     const startTicks = readStartTicks(pid)
@@ -50,7 +47,7 @@ export function identifyProcessInFile(path: string): ProcessIdentity | undefined
 }
 
 /** True only on positive evidence. An unknown or unreadable process counts as running. */
-export function hasProcessEnded(identity: ProcessIdentity | undefined): boolean {
+export function hasProcessEnded(identity: ProcessId | undefined): boolean {
   try {
     return identity !== undefined && readStartTicks(identity.pid) !== identity.startTicks
   } catch (error) {

@@ -6,12 +6,8 @@
  */
 import { toPort } from '../../model/port.ts'
 import type { ReportedPort, ReportedTask } from '../../model/task.ts'
-import type { DockerContainerSummary } from './api.ts'
-import {
-  type ContainerSurroundings,
-  classifyAddresses,
-  NOMAD_ALLOCATION_LABEL,
-} from './container.ts'
+import type { ContainerSummary } from './api.ts'
+import { type ContainerHost, classifyAddresses, NOMAD_ALLOCATION_LABEL } from './container.ts'
 
 export type PortTarget = Required<Pick<ReportedPort, 'localAddresses' | 'localPort'>>
 
@@ -24,8 +20,8 @@ function keyOf(owner: string | undefined, protocol: string, hostPort: unknown): 
 }
 
 export function listPublishedPorts(
-  { Labels, NetworkSettings, Ports }: DockerContainerSummary,
-  surroundings: ContainerSurroundings,
+  { Labels, NetworkSettings, Ports }: ContainerSummary,
+  surroundings: ContainerHost,
 ): (readonly [string, PortTarget])[] {
   const endpoints = NetworkSettings?.Networks
   const localAddresses = classifyAddresses(endpoints, surroundings).mappedAddresses

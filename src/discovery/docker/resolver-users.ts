@@ -17,7 +17,7 @@ const resolverSettingsSchema = v.object({
 })
 
 /** The Docker objects that a change of the host's resolv.conf affects. */
-export interface DockerResolverUsers {
+export interface ResolverUsers {
   /** The running containers that have a network and took their name servers from the host. */
   readonly containers: readonly {
     readonly name: string
@@ -30,9 +30,9 @@ export interface DockerResolverUsers {
 }
 
 /** Asks Docker for the containers and networks that depend on the host's resolv.conf. */
-export async function readDockerResolverUsers(socketPath: string): Promise<DockerResolverUsers> {
+export async function readResolverUsers(socketPath: string): Promise<ResolverUsers> {
   const docker = { socketPath, signal: new AbortController().signal }
-  const containers: DockerResolverUsers['containers'][number][] = []
+  const containers: ResolverUsers['containers'][number][] = []
   for (const { Id } of await listContainers(docker)) {
     const found = await findJson(docker, `/containers/${Id}/json`, resolverSettingsSchema)
     if (!found || found.HostConfig.NetworkMode === 'none' || found.HostConfig.Dns.length > 0)

@@ -9,14 +9,9 @@
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
-import {
-  AsyncWakeupSignal,
-  raceWithAbort,
-  sleepUntilNextPeriod,
-  withDeadline,
-} from '../../base/clock.ts'
+import { raceWithAbort, sleepUntilNextPeriod, Wakeup, withDeadline } from '../../base/clock.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
-import { readOptionalFile, replaceFile, watchFileContents } from '../../base/files.ts'
+import { readOptionalFile, replaceFile, watchContents } from '../../base/files.ts'
 import { readStatus } from '../../base/http.ts'
 import type { Log } from '../../base/log.ts'
 import { probeTcpPort } from '../../base/net.ts'
@@ -27,12 +22,12 @@ import {
   type UnresolvedBackend,
 } from '../../model/task.ts'
 import { formatEndpoint } from '../../model/vip.ts'
-import { type DiscoveryContext, TaskSource } from '../source.ts'
-import { BackendHostNames, type BackendHostOptions } from './host-names.ts'
+import { type SourceContext, TaskSource } from '../source.ts'
+import { type BackendHostOptions, HostNames } from './host-names.ts'
 import {
   type ListedEntry,
   parseServicesFile,
-  ServicesFileParser,
+  ServicesParser,
   type StaticBackend,
 } from './parser.ts'
 
@@ -46,7 +41,7 @@ const SOURCE = 'services'
 const CHECK_INTERVAL_MS = 2000
 const RESOLVE_INTERVAL_MS = 5000
 
-export class ServicesFileSource extends TaskSource {
+export class FileSource extends TaskSource {
   /** True if the file could not be read at start-up, and no saved copy was available either. */
   isCopyMissing = false
   /** Lists the backends whose host name does not resolve. */
@@ -64,21 +59,17 @@ export class ServicesFileSource extends TaskSource {
  * backend as a task. An undefined `path` disables this.
  */
 export function watchServicesFile(
-  ctx: DiscoveryContext,
+  ctx: SourceContext,
   path: string | undefined,
   hostOptions: BackendHostOptions,
-): ServicesFileSource {
+): FileSource {
   const { clock, scope } = ctx
   const log = ctx.log.child('services')
-  const source = new ServicesFileSource(ctx, SOURCE, path)
+  const source = new FileSource(ctx, SOURCE, path)
   if (path === undefined) return source.disable()
-  const tasks = new ServicesFileTasks(source, new ServicesFileHealthChecker(log))
-  const [outdated, published, named] = [
-    new AsyncWakeupSignal(),
-    new AsyncWakeupSignal(),
-    new AsyncWakeupSignal(),
-  ]
-  const hosts = new BackendHostNames(ctx, hostOptions, () => outdated.wake())
+  const tasks = new FileTasks(source, new HealthChecker(log))
+  const [outdated, published, named] = [new Wakeup(), new Wakeup(), new Wakeup()]
+  const hosts = new HostNames(ctx, hostOptions, () => outdated.wake())
   let version: FileVersion | undefined
   source.listUnresolved = () => listUnresolved(version?.entries ?? [], hosts)
   scope.run(async (signal) => {
@@ -137,10 +128,7 @@ function listHostNames(entries: readonly ListedEntry[]): ReadonlySet<string> {
   return names
 }
 
-function listUnresolved(
-  entries: readonly ListedEntry[],
-  hosts: BackendHostNames,
-): UnresolvedBackend[] {
+function listUnresolved(entries: readonly ListedEntry[], hosts: HostNames): UnresolvedBackend[] {
   if (hosts.problem() === undefined) return []
   return entries.flat().flatMap((backend) => {
     if (!('hostName' in backend)) return []
@@ -159,7 +147,7 @@ function listUnresolved(
  */
 function resolveEntry(
   entry: ListedEntry,
-  hosts: BackendHostNames,
+  hosts: HostNames,
   known: WeakMap<ListedEntry, Entry>,
 ): Entry {
   if (entry.every((backend) => 'address' in backend)) return entry
@@ -175,13 +163,13 @@ function resolveEntry(
 }
 
 /** Keeps the task table equal to the entries of the services file and the health of their backends. */
-export class ServicesFileTasks {
+export class FileTasks {
   readonly #source: TaskSource
-  readonly #checks: ServicesFileHealthChecker
+  readonly #checks: HealthChecker
   /** The published entries by name, port and protocol. Several entries can define the same service. */
   #services: ReadonlyMap<string, readonly Entry[]> = new Map()
 
-  constructor(source: TaskSource, checks: ServicesFileHealthChecker) {
+  constructor(source: TaskSource, checks: HealthChecker) {
     this.#source = source
     this.#checks = checks
   }
@@ -259,15 +247,15 @@ interface FileVersion {
 
 /** Yields a version each time the services file changes, and saves a backup of each valid one. */
 async function* readVersions(
-  { stateDirectory, state, clock, scope }: DiscoveryContext,
+  { stateDirectory, state, clock, scope }: SourceContext,
   path: string,
   log: Log,
 ): AsyncGenerator<FileVersion> {
   const copy = join(stateDirectory, LAST_VALID_COPY)
-  const parser = new ServicesFileParser()
+  const parser = new ServicesParser()
   let entries: readonly ListedEntry[] | undefined
   let isCopyMissing = !existsSync(copy)
-  for await (const text of watchFileContents(path, clock, scope.signal)) {
+  for await (const text of watchContents(path, clock, scope.signal)) {
     try {
       if (text instanceof Error) throw text
       entries = text ? await parser.parse(text, path) : []
@@ -293,7 +281,7 @@ async function readLastValidCopy(
 ): Promise<readonly ListedEntry[] | undefined> {
   try {
     const text = await readOptionalFile(copy)
-    return text ? await new ServicesFileParser().parse(text, copy) : undefined
+    return text ? await new ServicesParser().parse(text, copy) : undefined
   } catch (error) {
     log.warn('failed to read the saved copy of the services file', { error })
     return undefined
@@ -309,7 +297,7 @@ const MAX_IN_FLIGHT = 128
 const MAX_FAILURES = 2
 
 /** Runs the health checks that the services file defines, and counts consecutive failures. */
-export class ServicesFileHealthChecker {
+export class HealthChecker {
   readonly #log: Log
   /** The number of consecutive failed health checks, by task id. */
   readonly #failures = new Map<string, number>()

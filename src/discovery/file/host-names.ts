@@ -8,13 +8,13 @@
 import { lookup } from 'node:dns/promises'
 import * as v from 'valibot'
 import { NavstarError } from '../../base/errors.ts'
-import { createParsedStringSchema } from '../../base/schema.ts'
+import { parsedString } from '../../base/schema.ts'
 import { openStateFile, type StateFile } from '../../base/state-files.ts'
 import { type Cidr, cidrContains, isHostDependentAddress } from '../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily, parseIp } from '../../model/ip.ts'
-import type { DiscoveryContext } from '../source.ts'
+import type { SourceContext } from '../source.ts'
 
-const savedSchema = v.array(v.tuple([v.string(), v.array(createParsedStringSchema(parseIp))]))
+const savedSchema = v.array(v.tuple([v.string(), v.array(parsedString(parseIp))]))
 /** Limits the backends that one DNS answer can create. */
 const MAX_ADDRESSES_PER_FAMILY = 64
 
@@ -71,10 +71,10 @@ class LookupQueue {
   }
 }
 
-type HostNamesContext = Pick<DiscoveryContext, 'scope' | 'state' | 'stateDirectory'>
+type HostNamesContext = Pick<SourceContext, 'scope' | 'state' | 'stateDirectory'>
 
 /** The addresses of the host names that the services file uses. */
-export class BackendHostNames {
+export class HostNames {
   readonly #file: StateFile<[string, Ip[]][]>
   readonly #options: BackendHostOptions
   readonly #onChange: () => void

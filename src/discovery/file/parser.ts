@@ -10,7 +10,7 @@ import { parseEndpoint, parseHostName } from '../../model/endpoint.ts'
 import { type Ip, isLoopback, isWildcard, parseIp } from '../../model/ip.ts'
 import { type Port, type Protocol, parsePort, parseProtocol, toPort } from '../../model/port.ts'
 import { VIP_OPTION_SYNTAX } from '../../model/vip-options.ts'
-import { parseYamlListItem, splitYamlList } from './yaml-list.ts'
+import { parseYamlItem, splitYamlList } from './yaml-list.ts'
 
 /** One backend of a service in the services file. */
 export interface StaticBackend {
@@ -70,11 +70,11 @@ const SERVICE_KEYS = [...Object.keys(EXPECTED), ...OPTION_KEYS.keys()]
  * @throws Error that lists every problem on its own line, with its position in the file
  */
 export async function parseServicesFile(text: string, path: string): Promise<ListedEntry> {
-  return (await new ServicesFileParser().parse(text, path)).flat()
+  return (await new ServicesParser().parse(text, path)).flat()
 }
 
 /** Parses successive versions of a services file, and reuses the entries whose text is unchanged. */
-export class ServicesFileParser {
+export class ServicesParser {
   #known: ReadonlyMap<string, { readonly text: string; readonly entry: ListedEntry }> = new Map()
 
   /** @throws Error as {@link parseServicesFile} does */
@@ -97,7 +97,7 @@ export class ServicesFileParser {
       if (parsed === undefined) {
         // The text is copied, because a substring would keep this version of the file in memory.
         const copy = Buffer.from(item).toString()
-        parsed = { text: copy, entry: parseService(await parseYamlListItem(copy), report) }
+        parsed = { text: copy, entry: parseService(await parseYamlItem(copy), report) }
         if (!isValid) return undefined
       }
       known.set(parsed.text, parsed)

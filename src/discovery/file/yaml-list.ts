@@ -49,7 +49,7 @@ function splitJsonList(text: string, key: string): readonly string[] | undefined
 }
 
 /** Parses one result of {@link splitYamlList}. Returns undefined unless it is valid on its own. */
-export async function parseYamlListItem(text: string): Promise<unknown> {
+export async function parseYamlItem(text: string): Promise<unknown> {
   const { document, syntaxErrors } = await parseYaml(text, '')
   try {
     const items: unknown = syntaxErrors.length === 0 && document.toJS()

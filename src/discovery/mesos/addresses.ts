@@ -15,7 +15,7 @@ interface MasterAddresses {
  * progress. A master that is known only by host name is left out, because a DNS record needs an
  * address.
  */
-export function getMesosMasterAddresses(watcher: MasterWatcher): MasterAddresses | undefined {
+export function listMasterIps(watcher: MasterWatcher): MasterAddresses | undefined {
   const { state, leader, masters, problem, leaderSinceWallMs } = watcher.status().leader
   if (state === 'searching' && (problem === undefined || masters.length === 0)) return undefined
   // DC/OS masters find ZooKeeper as `zk-1.zk`, so that name must resolve before any master runs.

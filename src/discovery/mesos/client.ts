@@ -7,11 +7,11 @@ import { NavstarError } from '../../base/errors.ts'
 import { type HttpResponse, ResponseTooLargeError, sendRequest } from '../../base/http.ts'
 import { http } from '../../base/net.ts'
 import type { Closeable } from '../../base/scope.ts'
-import { connectToTrustedListener, UntrustedListenerError } from '../../kernel/listeners.ts'
+import { connectTrusted, UntrustedListenerError } from '../../kernel/listeners.ts'
 import type { MesosCredential, MesosOptions } from '../config.ts'
 
 /** An HTTP response from Mesos. The body is still compressed if the server compressed it. */
-export interface MesosResponse extends HttpStatusAndBodyExcerpt {
+export interface MesosResponse extends ResponseHead {
   readonly contentType: string
   readonly contentEncoding: string
   readonly body: Buffer
@@ -21,7 +21,7 @@ export interface MesosResponse extends HttpStatusAndBodyExcerpt {
  * A function that calls the local Mesos agent's operator API. It rejects unless the HTTP status is
  * 200.
  */
-export type MesosAgentApiCaller = (
+export type AgentCaller = (
   type: 'GET_STATE' | 'GET_AGENT' | 'GET_FLAGS',
   options: { readonly signal: AbortSignal },
 ) => Promise<MesosResponse>
@@ -59,7 +59,7 @@ export class MesosClient implements Closeable {
     if (agentUids !== undefined) {
       this.#http.createConnection = ({ host, port }, done) => {
         const server = { host: host ?? '', port: Number(port), connectTimeoutMs: options.timeoutMs }
-        connectToTrustedListener(server, agentUids).then(
+        connectTrusted(server, agentUids).then(
           (socket) => done?.(null, socket.setNoDelay()),
           (error: Error) => done?.(error, undefined as never),
         )
@@ -130,7 +130,7 @@ export class MesosClient implements Closeable {
     try {
       const send = (url: URL, authorization: object) =>
         this.#send(url, { body, headers: { ...HEADERS, ...authorization } }, timeout.signal)
-      return await sendFollowingRedirects({ initialUrl, credential, attempt, send })
+      return await followRedirects({ initialUrl, credential, attempt, send })
     } catch (error) {
       signal.throwIfAborted()
       if (!timeout.signal.aborted) throw error
@@ -155,7 +155,7 @@ export class MesosClient implements Closeable {
     } catch (error) {
       signal.throwIfAborted()
       if (error instanceof ResponseTooLargeError) throw tooLarge(maxBytes)
-      throw new NavstarError(classifyRequestError(error), {
+      throw new NavstarError(classifyError(error), {
         attempt: `request ${formatWithoutCredentials(url)}`,
         cause: error,
         ...(error instanceof UntrustedListenerError && { hint: UNTRUSTED_AGENT_HINT }),
@@ -189,7 +189,7 @@ function formatWithoutCredentials({ origin, pathname }: URL): string {
 const MAX_REDIRECTS = 5
 
 /** The status of an HTTP response and the fields needed to handle a redirect or an error. */
-export interface HttpStatusAndBodyExcerpt {
+export interface ResponseHead {
   readonly status: number
   readonly location: string | undefined
   /** The start of the response text, for error messages. */
@@ -199,7 +199,7 @@ export interface HttpStatusAndBodyExcerpt {
 /**
  * An HTTP request to Mesos that may be redirected, for example from a standby master to the leader.
  */
-export interface RedirectableMesosRequest<A extends HttpStatusAndBodyExcerpt> {
+export interface MesosRequest<A extends ResponseHead> {
   readonly initialUrl: URL
   readonly credential: MesosCredential | undefined
   /** Describes the request in errors, e.g. `GET_STATE at http://…`. */
@@ -220,8 +220,8 @@ export interface RedirectableMesosRequest<A extends HttpStatusAndBodyExcerpt> {
  * @throws NavstarError MESOS_FORBIDDEN (401, 403), MESOS_UNAVAILABLE (503), MESOS_RESPONSE_INVALID
  *   (any other status), MESOS_REDIRECT_LOOP
  */
-export async function sendFollowingRedirects<A extends HttpStatusAndBodyExcerpt>(
-  request: RedirectableMesosRequest<A>,
+export async function followRedirects<A extends ResponseHead>(
+  request: MesosRequest<A>,
 ): Promise<A & { readonly url: URL }> {
   const { initialUrl, credential, attempt, send } = request
   let url = initialUrl
@@ -245,8 +245,8 @@ export async function sendFollowingRedirects<A extends HttpStatusAndBodyExcerpt>
 }
 
 function toStatusError(
-  { status, excerpt }: HttpStatusAndBodyExcerpt,
-  { attempt, hint }: Pick<RedirectableMesosRequest<HttpStatusAndBodyExcerpt>, 'attempt' | 'hint'>,
+  { status, excerpt }: ResponseHead,
+  { attempt, hint }: Pick<MesosRequest<ResponseHead>, 'attempt' | 'hint'>,
 ): NavstarError {
   const cause = new Error(`HTTP status ${status}${excerpt && `: ${excerpt}`}`)
   if (status === 401 || status === 403) {
@@ -307,10 +307,7 @@ const gunzipAsync = promisify(gunzip)
  * @throws NavstarError MESOS_RESPONSE_INVALID for an unexpected content type or encoding, corrupt
  *   gzip or invalid UTF-8; MESOS_RESPONSE_TOO_LARGE above `maxBytes`
  */
-export async function decodeResponseText(
-  response: MesosResponse,
-  maxBytes: number,
-): Promise<string> {
+export async function decodeBody(response: MesosResponse, maxBytes: number): Promise<string> {
   const [mediaType = ''] = response.contentType.split(';')
   if (mediaType.trim().toLowerCase() !== 'application/json') {
     throw invalid(new Error(`the content type is ${JSON.stringify(response.contentType)}`))
@@ -342,10 +339,7 @@ function invalid(cause: unknown): NavstarError {
 }
 
 /** The error codes for a Mesos request that failed without a valid HTTP response. */
-export type MesosRequestErrorCode =
-  | 'MESOS_RESPONSE_INVALID'
-  | 'MESOS_UNREACHABLE'
-  | 'MESOS_UNTRUSTED'
+export type MesosErrorCode = 'MESOS_RESPONSE_INVALID' | 'MESOS_UNREACHABLE' | 'MESOS_UNTRUSTED'
 
 /**
  * Error codes of OpenSSL's certificate verification (X509_V_ERR_…) and Node.js' host name check.
@@ -370,7 +364,7 @@ const UNTRUSTED: ReadonlySet<string> = new Set([
  *
  * **Source:** Node.js TLS, X509 certificate error codes; `HPE_…` are those of its HTTP parser
  */
-export function classifyRequestError(error: unknown): MesosRequestErrorCode {
+export function classifyError(error: unknown): MesosErrorCode {
   const { code } = error as NodeJS.ErrnoException
   if (code === undefined) return 'MESOS_UNREACHABLE'
   if (code.startsWith('HPE_')) return 'MESOS_RESPONSE_INVALID'

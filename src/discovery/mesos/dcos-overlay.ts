@@ -13,7 +13,7 @@ import { isDeepStrictEqual } from 'node:util'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { runLoop } from '../../base/health.ts'
-import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
+import { type BackoffPolicy, nextBackoffMs } from '../../base/random.ts'
 import { Table } from '../../base/table.ts'
 import { addressBitsOf, type Cidr, cidrContains, formatCidr, parseCidr } from '../../model/cidr.ts'
 import { familyOf, type Ip, ipToBigint, isIpv4, parseIp } from '../../model/ip.ts'
@@ -22,21 +22,21 @@ import {
   type Network,
   type NetworkId,
   type NetworkName,
-  type NodeOverlayAllocation,
+  type NetworkRange,
+  type NodeAllocation,
   type NodeSubnet,
-  type OverlayAddressRange,
   parseNetworkName,
   type Vtep,
 } from '../../model/network.ts'
 import type { MesosOptions } from '../config.ts'
-import { decodeResponseText, MesosClient } from './client.ts'
+import { decodeBody, MesosClient } from './client.ts'
 import {
+  FieldError,
   getNumberAt,
   getObjectsAt,
-  getRequiredStringAt,
   getStringAt,
-  InvalidJsonFieldError,
   type JsonObject,
+  requireString,
   toJsonObject,
 } from './json.ts'
 
@@ -60,13 +60,13 @@ const BACKOFF: BackoffPolicy = { baseMs: 1_000, maxMs: INTERVAL_MS }
  * Polls the DC/OS overlay module of the local Mesos agent. The returned table has one row, with
  * this node's subnets and VTEP, as soon as DC/OS has allocated them.
  */
-export function pollAgentOverlayModule(
+export function pollAgentOverlay(
   ctx: PollContext,
   options: MesosOptions,
   agentUrl: () => string | undefined,
-): Table<Ip, NodeOverlayAllocation> {
+): Table<Ip, NodeAllocation> {
   const url = () => URL.parse('/overlay-agent/overlay', agentUrl()) ?? undefined
-  return pollModule(ctx, options, url, (json, skip) => [parseNodeOverlayAllocation(json, skip)])
+  return pollModule(ctx, options, url, (json, skip) => [parseAgentOverlay(json, skip)])
 }
 
 /**
@@ -75,16 +75,16 @@ export function pollAgentOverlayModule(
  *
  * @param leader returns the leader's URL, e.g. `http://10.0.0.1:5050`
  */
-export function pollMasterOverlayModule(
+export function pollMasterOverlay(
   ctx: PollContext,
   options: MesosOptions,
   leader: () => string | undefined,
-): Table<Ip, NodeOverlayAllocation> {
+): Table<Ip, NodeAllocation> {
   const url = () => {
     const master = leader()
     return master === undefined ? undefined : new URL('/overlay-master/state', master)
   }
-  return pollModule(ctx, options, url, parseClusterOverlayAllocations)
+  return pollModule(ctx, options, url, parseMasterOverlay)
 }
 
 /**
@@ -95,11 +95,11 @@ function pollModule(
   { clock, random, log: parentLog, scope, health }: PollContext,
   options: MesosOptions,
   urlNow: () => URL | undefined,
-  read: (json: unknown, skip: DcosOverlayParseErrorCallback) => readonly NodeOverlayAllocation[],
-): Table<Ip, NodeOverlayAllocation> {
+  read: (json: unknown, skip: OnParseError) => readonly NodeAllocation[],
+): Table<Ip, NodeAllocation> {
   const log = parentLog.child('overlay')
   const client = scope.own(new MesosClient(options, clock))
-  const table = new Table<Ip, NodeOverlayAllocation>()
+  const table = new Table<Ip, NodeAllocation>()
   let lastDigest = ''
   const poll = async (signal: AbortSignal) => {
     const url = urlNow()
@@ -107,7 +107,7 @@ function pollModule(
     const response = await client.get(url, { signal })
     const digest = hash('sha256', response.body)
     if (digest === lastDigest) return
-    const text = await decodeResponseText(response, options.maxStateBytes)
+    const text = await decodeBody(response, options.maxStateBytes)
     const nodes = orInvalid(() =>
       read(JSON.parse(text), (subject, problem) => {
         log.warn('skipped invalid entry in overlay module response', { subject, problem })
@@ -125,11 +125,11 @@ function pollModule(
     const intervalMs = table.snapshot.isComplete ? INTERVAL_MS : STARTUP_INTERVAL_MS
     const waitMs =
       failures > 0
-        ? computeBackoffMs(BACKOFF, failures, random)
+        ? nextBackoffMs(BACKOFF, failures, random)
         : intervalMs * (0.9 + random.next() / 5)
     return clock.sleep(waitMs, { signal })
   }
-  const subject = read === parseClusterOverlayAllocations ? 'master' : 'agent'
+  const subject = read === parseMasterOverlay ? 'master' : 'agent'
   runLoop({ clock, scope, health }, { code: 'OVERLAY_MODULE_FAILED', subject, pause }, poll)
   return table
 }
@@ -138,10 +138,7 @@ function pollModule(
  * After a restart, a module reports a network only once it has registered and configured it again, while
  * the containers keep running. DC/OS never removes a network, so the earlier allocation stays in use.
  */
-function keepNetworks(
-  before: NodeOverlayAllocation | undefined,
-  now: NodeOverlayAllocation,
-): NodeOverlayAllocation {
+function keepNetworks(before: NodeAllocation | undefined, now: NodeAllocation): NodeAllocation {
   if (before === undefined || now.leases.length >= before.leases.length) return now
   const isKnown = (block: NodeSubnet) =>
     before.leases.some((each) => isDeepStrictEqual(each, block))
@@ -152,7 +149,7 @@ function orInvalid<T>(read: () => T): T {
   try {
     return read()
   } catch (cause) {
-    if (!(cause instanceof InvalidJsonFieldError || cause instanceof SyntaxError)) throw cause
+    if (!(cause instanceof FieldError || cause instanceof SyntaxError)) throw cause
     const attempt = 'parse the overlay module’s allocations'
     throw new NavstarError('MESOS_RESPONSE_INVALID', { attempt, cause })
   }
@@ -162,22 +159,19 @@ function orInvalid<T>(read: () => T): T {
  * Called for each invalid node or network in a response of DC/OS' overlay module. `subject` names
  * the skipped item, e.g. `10.0.0.1 dcos` for network `dcos` on node 10.0.0.1.
  */
-export type DcosOverlayParseErrorCallback = (subject: string, problem: string) => void
+export type OnParseError = (subject: string, problem: string) => void
 
 /**
  * Parses one node's overlay subnets and VTEP from a DC/OS AgentInfo message. Invalid networks are
  * skipped.
  *
- * @throws InvalidJsonFieldError if the message has no valid node IP
+ * @throws FieldError if the message has no valid node IP
  */
-export function parseNodeOverlayAllocation(
-  json: unknown,
-  skip: DcosOverlayParseErrorCallback,
-): NodeOverlayAllocation {
+export function parseAgentOverlay(json: unknown, skip: OnParseError): NodeAllocation {
   const info = toJsonObject(json, 'AgentInfo')
   // The address may include a port, as in `10.0.0.1:5051`.
-  const nodeIp = parseIp(getRequiredStringAt(info, ['ip']).replace(/^([\d.]+):\d+$/, '$1'))
-  if (nodeIp === undefined) throw new InvalidJsonFieldError('ip', 'an IP address')
+  const nodeIp = parseIp(requireString(info, ['ip']).replace(/^([\d.]+):\d+$/, '$1'))
+  if (nodeIp === undefined) throw new FieldError('ip', 'an IP address')
   const overlays = getObjectsAt(info, ['overlays']).flatMap(
     (entry) => orSkip(() => parseOverlay(entry), `${nodeIp} ${readOverlayName(entry)}`, skip) ?? [],
   )
@@ -194,25 +188,17 @@ export function parseNodeOverlayAllocation(
  * Parses every node's overlay subnets and VTEP from the response of DC/OS' `/overlay-master/state`.
  * Invalid nodes are skipped.
  */
-export function parseClusterOverlayAllocations(
-  json: unknown,
-  skip: DcosOverlayParseErrorCallback,
-): readonly NodeOverlayAllocation[] {
+export function parseMasterOverlay(json: unknown, skip: OnParseError): readonly NodeAllocation[] {
   return getObjectsAt(toJsonObject(json, 'State'), ['agents']).flatMap(
-    (agent, index) =>
-      orSkip(() => parseNodeOverlayAllocation(agent, skip), `agents[${index}]`, skip) ?? [],
+    (agent, index) => orSkip(() => parseAgentOverlay(agent, skip), `agents[${index}]`, skip) ?? [],
   )
 }
 
-function orSkip<T>(
-  read: () => T,
-  subject: string,
-  skip: DcosOverlayParseErrorCallback,
-): T | undefined {
+function orSkip<T>(read: () => T, subject: string, skip: OnParseError): T | undefined {
   try {
     return read()
   } catch (error) {
-    if (!(error instanceof InvalidJsonFieldError)) throw error
+    if (!(error instanceof FieldError)) throw error
     skip(subject, error.message)
     return undefined
   }
@@ -240,7 +226,7 @@ const CONFIGURED = 'STATUS_OK'
  * Parses one element of the `overlays` array in a DC/OS AgentInfo message.
  *
  * @returns undefined if the node has not configured the network successfully or has no subnet in it
- * @throws InvalidJsonFieldError if the entry is malformed
+ * @throws FieldError if the entry is malformed
  */
 function parseOverlay(entry: JsonObject): ModuleOverlay | undefined {
   if (getStringAt(entry, ['state', 'status']) !== CONFIGURED) return undefined
@@ -250,9 +236,9 @@ function parseOverlay(entry: JsonObject): ModuleOverlay | undefined {
   ].filter((pair) => pair !== undefined)
   const [first] = pairs
   if (first === undefined) return undefined
-  const nameText = getRequiredStringAt(entry, ['info', 'name'])
+  const nameText = requireString(entry, ['info', 'name'])
   const name = parseNetworkName(nameText)
-  if (name === undefined) throw new InvalidJsonFieldError('info.name', 'the name of a network')
+  if (name === undefined) throw new FieldError('info.name', 'the name of a network')
   const mtu = getNumberAt(entry, ['backend', 'vxlan', 'vtep_mtu'])
   const ranges = pairs.map(({ range }) => range)
   const id = deriveNetworkId(name, ranges)
@@ -270,7 +256,7 @@ function parseOverlay(entry: JsonObject): ModuleOverlay | undefined {
 }
 
 /** Derives an id from a network's name and address ranges. DC/OS overlay networks have no id. */
-function deriveNetworkId(name: NetworkName, ranges: readonly OverlayAddressRange[]): NetworkId {
+function deriveNetworkId(name: NetworkName, ranges: readonly NetworkRange[]): NetworkId {
   const text = [name, ...ranges.map(({ cidr }) => formatCidr(cidr))].join(' ')
   return hash('sha256', text).slice(0, 16) as NetworkId
 }
@@ -280,7 +266,7 @@ function deriveNetworkId(name: NetworkName, ranges: readonly OverlayAddressRange
  * same address family.
  */
 interface RangePair {
-  readonly range: OverlayAddressRange
+  readonly range: NetworkRange
   readonly subnet: Cidr
 }
 
@@ -297,7 +283,7 @@ function parseRangePair(
   }
   const subnet = requireCidr(own, fields.subnet)
   const isPart = subnet.prefixLength === range.blockLength && cidrContains(range.cidr, subnet.base)
-  if (!isPart) throw new InvalidJsonFieldError(fields.subnet, `a subnet of ${whole}`)
+  if (!isPart) throw new FieldError(fields.subnet, `a subnet of ${whole}`)
   return { range, subnet }
 }
 
@@ -310,16 +296,12 @@ function computeSubnetIndex({ range, subnet }: RangePair): number {
 
 function parseVtep(entry: JsonObject): Vtep {
   const at = (field: string) => ['backend', 'vxlan', field]
-  const address = parseInterfaceAddress(getRequiredStringAt(entry, at('vtep_ip')))
+  const address = parseInterfaceAddress(requireString(entry, at('vtep_ip')))
   if (address === undefined || !isIpv4(address)) {
-    throw new InvalidJsonFieldError(
-      'backend.vxlan.vtep_ip',
-      'an IPv4 address with its prefix length',
-    )
+    throw new FieldError('backend.vxlan.vtep_ip', 'an IPv4 address with its prefix length')
   }
-  const mac = parseMac(getRequiredStringAt(entry, at('vtep_mac')))
-  if (mac === undefined)
-    throw new InvalidJsonFieldError('backend.vxlan.vtep_mac', 'an Ethernet address')
+  const mac = parseMac(requireString(entry, at('vtep_mac')))
+  if (mac === undefined) throw new FieldError('backend.vxlan.vtep_mac', 'an Ethernet address')
   const address6 = parseInterfaceAddress(getStringAt(entry, at('vtep_ip6')) ?? '')
   return { address, mac, ...(address6 !== undefined && !isIpv4(address6) && { address6 }) }
 }
@@ -331,6 +313,6 @@ function parseInterfaceAddress(text: string): ReturnType<typeof parseIp> {
 
 function requireCidr(text: string, field: string): Cidr {
   const cidr = parseCidr(text)
-  if (cidr === undefined) throw new InvalidJsonFieldError(field, 'a CIDR block')
+  if (cidr === undefined) throw new FieldError(field, 'a CIDR block')
   return cidr
 }

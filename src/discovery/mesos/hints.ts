@@ -9,21 +9,21 @@
 import type { DaemonContext } from '../../base/context.ts'
 import type { Table } from '../../base/table.ts'
 import type { NodeId } from '../../model/node.ts'
-import type { GossipRecordId, GossipRecordWithOrigin } from '../../model/record.ts'
-import { indexNodesByMesosAgentId } from './agent/agent-ids.ts'
+import type { ClusterRecord, GossipRecordId } from '../../model/record.ts'
+import { indexByAgentId } from './agent/agent-ids.ts'
 import type { AgentEvent } from './master/events.ts'
-import type { LocalMesosAgent, MasterWatcher } from './mesos.ts'
+import type { LocalAgent, MasterWatcher } from './mesos.ts'
 
 /** The poller of the local Mesos agent, and the Mesos master's event stream. */
 interface MesosEvents {
   readonly masters: MasterWatcher | undefined
   readonly onAgentEvent: (listener: (event: AgentEvent) => void) => void
-  readonly mesos: Pick<LocalMesosAgent, 'pollSoon' | 'agentGone'>
+  readonly mesos: Pick<LocalAgent, 'pollSoon' | 'agentGone'>
 }
 
 interface Gossip {
   readonly self: NodeId
-  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+  readonly records: Table<GossipRecordId, ClusterRecord>
   hint(node: NodeId): void
   agentGone(node: NodeId, agent: string): void
   onHint(listener: () => void): () => void
@@ -34,7 +34,7 @@ interface Gossip {
  * Forwards each Mesos master event about an agent to the node that runs that agent. When this node
  * receives such a notification, it polls its own Mesos agent immediately.
  */
-export function forwardMesosAgentEvents(
+export function forwardHints(
   { scope }: Pick<DaemonContext, 'scope'>,
   { mesos, masters, onAgentEvent }: MesosEvents,
   gossip: Gossip,
@@ -42,7 +42,7 @@ export function forwardMesosAgentEvents(
   scope.defer(gossip.onHint(() => mesos.pollSoon()))
   scope.defer(gossip.onAgentGone((agent, from) => mesos.agentGone({ agent, by: `node ${from}` })))
   if (masters === undefined) return
-  const findNodes = indexNodesByMesosAgentId(gossip.records, scope)
+  const findNodes = indexByAgentId(gossip.records, scope)
   onAgentEvent(({ agentId: agent, isGone }) => {
     for (const node of findNodes(agent)) {
       if (node === gossip.self) {

@@ -9,32 +9,28 @@ import { sleepUntilNextPeriod } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
-import type { NodeOverlayAllocation } from '../../model/network.ts'
+import type { NodeAllocation } from '../../model/network.ts'
 import { DEFAULT_AGENT_URL, type MesosOptions } from '../config.ts'
 import { leaderMetrics, masterMetrics } from '../metrics.ts'
 import type { SourcePast } from '../source.ts'
-import { findLocalAgentUrl } from './agent/locate.ts'
+import { findAgentUrl } from './agent/locate.ts'
 import { AgentPoller } from './agent/poller.ts'
-import { type MesosAgentApiCaller, MesosClient } from './client.ts'
-import { pollAgentOverlayModule, pollMasterOverlayModule } from './dcos-overlay.ts'
-import {
-  DEFAULT_LEADER_DETECTION_TIMING,
-  detectLeader,
-  formatMastersOption,
-} from './master/detector.ts'
-import { MasterEventStream, type MasterEventStreamStatus } from './master/event-stream.ts'
+import { type AgentCaller, MesosClient } from './client.ts'
+import { pollAgentOverlay, pollMasterOverlay } from './dcos-overlay.ts'
+import { detectLeader, formatMasters, LEADER_TIMING } from './master/detector.ts'
+import { MasterStream, type StreamStatus } from './master/event-stream.ts'
 import type { AgentEvent } from './master/events.ts'
-import { LeadingMasterTracker, type MesosLeaderDetectionStatus } from './master/leader.ts'
-import { openZooKeeperReader } from './master/zookeeper.ts'
+import { type LeaderStatus, LeaderTracker } from './master/leader.ts'
+import { openZnodeReader } from './master/zookeeper.ts'
 
 type MesosContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry' | 'scope'>
 
 /** This node's view of its Mesos agent. */
-export type LocalMesosAgent = AgentPoller
+export type LocalAgent = AgentPoller
 
 interface AgentDependencies extends SourcePast {
   /** The function that finds the local Mesos agent's URL. Tests substitute a fake. */
-  readonly find?: typeof findLocalAgentUrl
+  readonly find?: typeof findAgentUrl
 }
 
 const AGENT_SEARCH_INTERVAL_MS = 3000
@@ -43,11 +39,11 @@ const AGENT_SEARCH_INTERVAL_MS = 3000
  * Polls the local Mesos agent until `ctx.scope` closes. With `--mesos auto`, it first detects the
  * agent's URL.
  */
-export function startMesosAgentPolling(
+export function watchAgent(
   ctx: MesosContext,
   options: MesosOptions,
-  { savedTasks, isExpected, find = findLocalAgentUrl }: AgentDependencies = {},
-): LocalMesosAgent {
+  { savedTasks, isExpected, find = findAgentUrl }: AgentDependencies = {},
+): LocalAgent {
   const { clock, scope } = ctx
   const log = ctx.log.child('mesos')
   const isAuto = options.agentUrl === 'auto'
@@ -64,7 +60,7 @@ export function startMesosAgentPolling(
     return found !== undefined
   }
   const client = scope.own(new MesosClient(options, clock))
-  const call: MesosAgentApiCaller = async (type, callOptions) => {
+  const call: AgentCaller = async (type, callOptions) => {
     // If the last poll failed, search for the Mesos agent again. It may have restarted on a
     // different address.
     if (isAuto && type === 'GET_AGENT' && poller.status.state === 'stale') await search()
@@ -94,14 +90,14 @@ export function startMesosAgentPolling(
 }
 
 /** The status of leader detection and of the subscription to the leading master's events. */
-export interface MesosMasterConnectionStatus {
-  readonly leader: MesosLeaderDetectionStatus
-  readonly stream: MasterEventStreamStatus
+export interface MasterStatus {
+  readonly leader: LeaderStatus
+  readonly stream: StreamStatus
 }
 
 /** Tracks the leading Mesos master and its event stream. */
 export interface MasterWatcher {
-  status(): MesosMasterConnectionStatus
+  status(): MasterStatus
 }
 
 /**
@@ -109,14 +105,14 @@ export interface MasterWatcher {
  * uses an event only as a signal to poll the affected Mesos agent early. Returns undefined if no
  * masters are configured.
  */
-export function watchLeadingMesosMaster(
+export function watchLeader(
   { clock, random, log, registry, scope }: MesosContext,
   options: MesosOptions,
   onAgentEvent: (event: AgentEvent) => void,
 ): MasterWatcher | undefined {
   const { masters, credential, caPem, agentUrl } = options
   if (masters === undefined) return undefined
-  const leader = new LeadingMasterTracker(formatMastersOption(masters), {
+  const leader = new LeaderTracker(formatMasters(masters), {
     clock,
     log: log.child('mesos-leader'),
     metrics: leaderMetrics(registry),
@@ -131,12 +127,12 @@ export function watchLeadingMesosMaster(
       ...(credential && { credential }),
       ...(caPem !== undefined && { caPem }),
       isTls,
-      timing: DEFAULT_LEADER_DETECTION_TIMING,
-      openSession: openZooKeeperReader,
+      timing: LEADER_TIMING,
+      openSession: openZnodeReader,
       signal,
     }),
   )
-  const stream = new MasterEventStream({ clock, random, log: log.child('mesos-master') }, options, {
+  const stream = new MasterStream({ clock, random, log: log.child('mesos-master') }, options, {
     leader,
     metrics: masterMetrics(registry),
     onAgentEvent,
@@ -150,7 +146,7 @@ export function watchLeadingMesosMaster(
  * read from the local agent or master. `all` holds those of every node, read from the leading master.
  * Each is absent if its source is not configured.
  */
-export function pollDcosOverlayAllocations(
+export function pollDcosOverlay(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'scope'>,
   options: MesosOptions,
   {
@@ -158,13 +154,13 @@ export function pollDcosOverlayAllocations(
     masters,
     nodeIp,
   }: {
-    mesos: Pick<LocalMesosAgent, 'url'>
+    mesos: Pick<LocalAgent, 'url'>
     masters: MasterWatcher | undefined
     nodeIp: () => Ip | undefined
   },
 ): {
-  readonly own?: Table<Ip, NodeOverlayAllocation>
-  readonly all?: Table<Ip, NodeOverlayAllocation>
+  readonly own?: Table<Ip, NodeAllocation>
+  readonly all?: Table<Ip, NodeAllocation>
 } {
   const leader = () => masters?.status().leader.leader
   // A master has a VTEP too. It runs the agent's module in its own process.
@@ -172,8 +168,8 @@ export function pollDcosOverlayAllocations(
     masters?.status().leader.masters.find((url) => new URL(url).hostname === nodeIp())
   return {
     ...((options.agentUrl !== undefined || masters) && {
-      own: pollAgentOverlayModule(ctx, options, () => mesos.url ?? localMaster()),
+      own: pollAgentOverlay(ctx, options, () => mesos.url ?? localMaster()),
     }),
-    ...(masters && { all: pollMasterOverlayModule(ctx, options, leader) }),
+    ...(masters && { all: pollMasterOverlay(ctx, options, leader) }),
   }
 }

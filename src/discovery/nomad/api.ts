@@ -6,11 +6,11 @@ import * as v from 'valibot'
 import { NavstarError } from '../../base/errors.ts'
 import { sendRequest } from '../../base/http.ts'
 import { http, probeTcpPort } from '../../base/net.ts'
-import { connectToTrustedListener, UntrustedListenerError } from '../../kernel/listeners.ts'
+import { connectTrusted, UntrustedListenerError } from '../../kernel/listeners.ts'
 import { isHostDependentAddress } from '../../model/cidr.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
 import { formatEndpoint } from '../../model/vip.ts'
-import { DEFAULT_NOMAD_PORT, type NomadOptions } from '../config.ts'
+import { NOMAD_PORT, type NomadOptions } from '../config.ts'
 
 const CONNECT_MS = 2000
 const TIMEOUT_MS = 10_000
@@ -143,7 +143,7 @@ export class NomadApi {
     const { caPem: ca, certificatePem: cert, keyPem: key, agentUids } = this.#options
     const [host, isTls] = [hostname.replace(/^\[|\]$/g, ''), protocol === 'https:']
     const server = { host, port: Number(port || (isTls ? 443 : 80)), connectTimeoutMs: CONNECT_MS }
-    const socket = (await connectToTrustedListener(server, agentUids)).setNoDelay()
+    const socket = (await connectTrusted(server, agentUids)).setNoDelay()
     if (!isTls) return socket
     // Node.js holds back all data until the certificate has been verified.
     return connectTls({
@@ -179,7 +179,7 @@ export async function listNomadUrls({ url, caPem }: NomadOptions): Promise<reado
     .flatMap(({ address }) => parseIp(address) ?? [])
     .filter((address) => !isHostDependentAddress(address))
   const urls = ['127.0.0.1' as Ip, ...own].map(async (address) => {
-    const endpoint = { address, port: DEFAULT_NOMAD_PORT }
+    const endpoint = { address, port: NOMAD_PORT }
     if ((await probeTcpPort(endpoint, CONNECT_MS)) !== 'connected') return []
     return `${caPem === undefined ? 'http' : 'https'}://${formatEndpoint(endpoint)}`
   })

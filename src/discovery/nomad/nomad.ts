@@ -9,7 +9,7 @@
  */
 import { existsSync } from 'node:fs'
 import * as v from 'valibot'
-import { AsyncWakeupSignal, pollUntil, sleepUntilNextPeriod } from '../../base/clock.ts'
+import { pollUntil, sleepUntilNextPeriod, Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
 import { UntrustedListenerError } from '../../kernel/listeners.ts'
@@ -70,7 +70,7 @@ interface PolledChecks {
 }
 
 /** The tasks of the local Nomad client. They are kept up to date until `ctx.scope` closes. */
-export class NomadTaskSource extends TaskSource {
+export class NomadSource extends TaskSource {
   readonly #ctx: NomadContext
   readonly #options: NomadOptions
   readonly #history: SourcePast
@@ -79,7 +79,7 @@ export class NomadTaskSource extends TaskSource {
   /** The allocations that still exist but cannot be read. Their tasks stay as they are. */
   #unreadable: ReadonlyMap<string, NavstarError> = new Map()
   readonly #checks = new Map<string, PolledChecks>()
-  readonly #listed = new AsyncWakeupSignal()
+  readonly #listed = new Wakeup()
   #listError: NavstarError | undefined
   #checkError: NavstarError | undefined
   #ignoredListener = ''

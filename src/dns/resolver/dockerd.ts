@@ -10,26 +10,24 @@
 import { existsSync } from 'node:fs'
 import { lstat } from 'node:fs/promises'
 import { isLoopback } from '../../model/ip.ts'
-import { RESOLV_CONF_MANAGED_MARKER_PATH, RESOLVED_DROP_IN_PATH } from './drop-ins.ts'
+import { MARKER_PATH, RESOLVED_DROP_IN_PATH } from './drop-ins.ts'
 import {
   buildInterimResolvConf,
-  getResolvConfBackupPath,
+  getBackupPath,
   isWrittenByNavstar,
   parseResolvConf,
   RESOLV_CONF_PATH,
   readOriginalResolvConf,
-  readTextOrEmpty,
-  SYSTEMD_RESOLVED_UPSTREAMS_PATH,
+  tryReadText,
+  UPSTREAMS_PATH,
 } from './resolv-conf.ts'
 
 const PID_FILE_PATH = '/run/docker.pid'
 
 /** Returns true if containers on Docker's default bridge cannot use navstar until dockerd restarts. */
-export async function doesDockerdBypassNavstar(): Promise<boolean> {
+export async function isDockerdBypassing(): Promise<boolean> {
   const startWallMs = await readDockerdStartOnResolvedHost()
-  return (
-    startWallMs !== undefined && startWallMs <= (await readChangeWallMs(getResolvConfBackupPath()))
-  )
+  return startWallMs !== undefined && startWallMs <= (await readChangeWallMs(getBackupPath()))
 }
 
 /**
@@ -38,11 +36,11 @@ export async function doesDockerdBypassNavstar(): Promise<boolean> {
  */
 export async function planInterimResolvConf(): Promise<string | undefined> {
   const startWallMs = await readDockerdStartOnResolvedHost()
-  if (startWallMs === undefined || !isWrittenByNavstar(await readTextOrEmpty(RESOLV_CONF_PATH)))
+  if (startWallMs === undefined || !isWrittenByNavstar(await tryReadText(RESOLV_CONF_PATH)))
     return undefined
-  const files = [getResolvConfBackupPath(), RESOLV_CONF_MANAGED_MARKER_PATH]
+  const files = [getBackupPath(), MARKER_PATH]
   if (startWallMs <= Math.min(...(await Promise.all(files.map(readChangeWallMs))))) return undefined
-  const upstreams = parseResolvConf(await readTextOrEmpty(SYSTEMD_RESOLVED_UPSTREAMS_PATH))
+  const upstreams = parseResolvConf(await tryReadText(UPSTREAMS_PATH))
     .map(({ address }) => address)
     .filter((address) => !isLoopback(address))
   if (upstreams.length === 0) return undefined
@@ -51,12 +49,12 @@ export async function planInterimResolvConf(): Promise<string | undefined> {
 }
 
 /** Replaces the interim resolv.conf with the original. It works without navstar. */
-export const FINISH_UNDO_COMMAND: string = `mv ${getResolvConfBackupPath()} ${RESOLV_CONF_PATH} && rm ${RESOLVED_DROP_IN_PATH} && systemctl restart docker`
+export const FINISH_UNDO_COMMAND: string = `mv ${getBackupPath()} ${RESOLV_CONF_PATH} && rm ${RESOLVED_DROP_IN_PATH} && systemctl restart docker`
 
 /** Returns when dockerd started, if it runs and the host's own resolv.conf lists only 127.0.0.53. */
 async function readDockerdStartOnResolvedHost(): Promise<number | undefined> {
   const servers = parseResolvConf(await readOriginalResolvConf()).map(({ address }) => address)
-  const pid = Number(await readTextOrEmpty(PID_FILE_PATH))
+  const pid = Number(await tryReadText(PID_FILE_PATH))
   if (servers.join() !== '127.0.0.53' || !existsSync(`/proc/${pid}`)) return undefined
   return readChangeWallMs(PID_FILE_PATH)
 }

@@ -4,16 +4,12 @@
  * from overwriting it. A file is rewritten whenever its text differs from the text here.
  */
 import { existsSync } from 'node:fs'
-import {
-  belongsToSystemdResolved,
-  getResolvConfBackupPath,
-  SYSTEMD_RESOLVED_DROP_IN_NAME,
-} from './resolv-conf.ts'
-import { RESOLVED_LINK_NAME } from './resolved.ts'
+import { DROP_IN_NAME, getBackupPath, isFromResolved } from './resolv-conf.ts'
+import { RESOLVED_LINK } from './resolved.ts'
 import { PROBE_LINK_PREFIX } from './verify.ts'
 
 /** A configuration file that navstar installs for another program. */
-export interface ResolverDropInFile {
+export interface ResolverDropIn {
   readonly path: string
   /** @param original the resolv.conf that the host would have without navstar */
   isNeeded(original: string): boolean
@@ -22,7 +18,7 @@ export interface ResolverDropInFile {
   text(): string
 }
 
-export const RESOLVED_DROP_IN_PATH: string = `/etc/systemd/resolved.conf.d/${SYSTEMD_RESOLVED_DROP_IN_NAME}`
+export const RESOLVED_DROP_IN_PATH: string = `/etc/systemd/resolved.conf.d/${DROP_IN_NAME}`
 
 /**
  * Stops systemd-resolved from taking its global servers from navstar's resolv.conf, which would form
@@ -31,9 +27,9 @@ export const RESOLVED_DROP_IN_PATH: string = `/etc/systemd/resolved.conf.d/${SYS
  *
  * **Source:** resolved.conf(5), systemd-resolved.service(8)
  */
-const RESOLVED: ResolverDropInFile = {
+const RESOLVED: ResolverDropIn = {
   path: RESOLVED_DROP_IN_PATH,
-  isNeeded: belongsToSystemdResolved,
+  isNeeded: isFromResolved,
   service: 'systemd-resolved',
   text: () => lines('[Resolve]', 'Domains=~navstar.invalid'),
 }
@@ -46,7 +42,7 @@ const RESOLVED: ResolverDropInFile = {
  *
  * **Source:** NetworkManager.conf(5), rc-manager
  */
-const NETWORK_MANAGER: ResolverDropInFile = {
+const NETWORK_MANAGER: ResolverDropIn = {
   path: '/etc/NetworkManager/conf.d/zz-navstar.conf',
   isNeeded: () => existsSync('/run/NetworkManager') && !existsSync('/run/resolvconf'),
   service: 'NetworkManager',
@@ -54,8 +50,8 @@ const NETWORK_MANAGER: ResolverDropInFile = {
     lines(
       '[main]',
       'rc-manager=unmanaged',
-      `[device-${RESOLVED_LINK_NAME}]`,
-      `match-device=interface-name:${RESOLVED_LINK_NAME},interface-name:${PROBE_LINK_PREFIX}*`,
+      `[device-${RESOLVED_LINK}]`,
+      `match-device=interface-name:${RESOLVED_LINK},interface-name:${PROBE_LINK_PREFIX}*`,
       'managed=0',
     ),
 }
@@ -67,7 +63,7 @@ const NETWORK_MANAGER: ResolverDropInFile = {
  *
  * **Source:** dhclient-script(8)
  */
-const DHCLIENT: ResolverDropInFile = {
+const DHCLIENT: ResolverDropIn = {
   path: '/etc/dhcp/dhclient-enter-hooks.d/zz-navstar',
   isNeeded: () => existsSync('/etc/dhcp/dhclient-enter-hooks.d'),
   text: () =>
@@ -82,8 +78,8 @@ const DHCLIENT: ResolverDropInFile = {
       '        case $server in fe80:*) server=$server%$interface ;; esac',
       '        echo "nameserver $server"',
       '      done',
-      `    } >${getResolvConfBackupPath()}.new`,
-      `    mv ${getResolvConfBackupPath()}.new ${getResolvConfBackupPath()}`,
+      `    } >${getBackupPath()}.new`,
+      `    mv ${getBackupPath()}.new ${getBackupPath()}`,
       '  }',
       'fi',
     ),
@@ -93,10 +89,10 @@ const DHCLIENT: ResolverDropInFile = {
  * A marker file that records that the operator has made navstar the host's DNS resolver. It remains
  * even if another program overwrites resolv.conf.
  */
-export const RESOLV_CONF_MANAGED_MARKER_PATH = '/etc/resolv.conf.by-navstar'
+export const MARKER_PATH = '/etc/resolv.conf.by-navstar'
 
-const MARKER: ResolverDropInFile = {
-  path: RESOLV_CONF_MANAGED_MARKER_PATH,
+const MARKER: ResolverDropIn = {
+  path: MARKER_PATH,
   isNeeded: () => true,
   text: () => lines('# While this file exists, navstar repairs /etc/resolv.conf.'),
 }
@@ -105,12 +101,7 @@ const MARKER: ResolverDropInFile = {
  * The files that make navstar the host's resolver, in the order in which they are written.
  * resolv.conf is written last.
  */
-export const RESOLVER_DROP_IN_FILES: readonly ResolverDropInFile[] = [
-  RESOLVED,
-  NETWORK_MANAGER,
-  DHCLIENT,
-  MARKER,
-]
+export const DROP_INS: readonly ResolverDropIn[] = [RESOLVED, NETWORK_MANAGER, DHCLIENT, MARKER]
 
 function lines(...all: readonly string[]): string {
   return ['# Written by navstar. To remove it: navstar host resolver uninstall', ...all, ''].join(

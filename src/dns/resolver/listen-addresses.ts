@@ -8,31 +8,19 @@
  */
 
 import type { DaemonContext } from '../../base/context.ts'
-import { KernelOrDnsTableCache, type KernelOrDnsTableRow } from '../../base/entry-cache.ts'
+import { type CacheEntry, EntryCache } from '../../base/entry-cache.ts'
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
-import { createReconciler, type ReconcileTarget } from '../../base/reconciler.ts'
+import { createReconciler, type Reconcilable } from '../../base/reconciler.ts'
 import {
   buildUplinkElements,
   type HostLink,
   mayChangeLinks,
   readLinks,
 } from '../../kernel/host-links.ts'
-import { type NetworkNamespaceHandle, openNamespace } from '../../kernel/namespace.ts'
-import {
-  ManagedNftTable,
-  type NftTableChange,
-  readNftSetElements,
-} from '../../kernel/nftables-table.ts'
-import {
-  assertKernelOperationsSucceeded,
-  type KernelEvent,
-  type KernelOperationOutcome,
-} from '../../kernel/operation.ts'
-import {
-  findOwnedNftTable,
-  findOwnedRoutes,
-  type OwnedKernelObjectIterable,
-} from '../../kernel/owned.ts'
+import { type NetNamespace, openNamespace } from '../../kernel/namespace.ts'
+import { ManagedNftTable, type NftTableChange, readElements } from '../../kernel/nftables-table.ts'
+import { assertApplied, type KernelEvent, type KernelOutcome } from '../../kernel/operation.ts'
+import { findOwnedRoutes, findOwnedTable, type OwnedObjects } from '../../kernel/owned.ts'
 import {
   acceptsLocalRoutes,
   LOOPBACK_INDEX,
@@ -45,12 +33,7 @@ import { familyOf, type Ip, isWildcard } from '../../model/ip.ts'
 import { isDcosNetExpected } from '../../model/migration.ts'
 import type { Port } from '../../model/port.ts'
 import { formatEndpoint, type ServiceAddress } from '../../model/vip.ts'
-import {
-  DNS_DEFAULTS,
-  DNS_PORT,
-  type DnsOptions,
-  WELL_KNOWN_DNS_LISTEN_ADDRESSES,
-} from '../config.ts'
+import { DNS_DEFAULTS, DNS_PORT, type DnsOptions, RESOLVER_IPS } from '../config.ts'
 import type { DnsListenerStatus } from '../server/client.ts'
 import {
   ALL_PROTOCOLS,
@@ -74,7 +57,7 @@ const SCOPE_HOST = 254
 const SCOPE_UNIVERSE = 0
 
 /** A kernel route, together with a string form for comparing desired and actual routes. */
-type RouteEntry = KernelOrDnsTableRow & { readonly route: Route }
+type RouteEntry = CacheEntry & { readonly route: Route }
 
 type AddressOperation =
   | { readonly kind: 'routes'; readonly operations: readonly RouteOperation[] }
@@ -84,14 +67,14 @@ type AddressOperation =
  * Maintains the local routes for the DNS listen addresses, and the nftables table with their
  * `notrack` rules and client filter.
  */
-class AddressSync implements ReconcileTarget<AddressOperation> {
-  readonly #kernel: Pick<NetworkNamespaceHandle, 'routes' | 'nftables'>
+class AddressSync implements Reconcilable<AddressOperation> {
+  readonly #kernel: Pick<NetNamespace, 'routes' | 'nftables'>
   readonly #needsRoutes: boolean
   /** True if navstar takes the queries from a running dcos-net. */
   readonly #takesQueries: boolean
   /** It stays stale on a kernel without nf_tables. */
   readonly #table: ManagedNftTable
-  readonly #nodeIp: DnsListenAddressOptions['nodeIp']
+  readonly #nodeIp: ListenOptions['nodeIp']
   #routes: readonly Route[] = []
   #links: readonly HostLink[] = []
   /**
@@ -100,15 +83,15 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
   readonly #foreignRoutes = new Set<string>()
 
   constructor(
-    kernel: Pick<NetworkNamespaceHandle, 'routes' | 'nftables'>,
-    options: DnsListenAddressOptions,
+    kernel: Pick<NetNamespace, 'routes' | 'nftables'>,
+    options: ListenOptions,
     isRedirected = false,
   ) {
     const listen = options.listen.flatMap((text) => parseEndpoint(text, DNS_PORT) ?? [])
     this.#kernel = kernel
     this.#nodeIp = options.nodeIp
     this.#needsRoutes = listen
-      .flatMap(({ address }) => expandWildcardAddress(address))
+      .flatMap(({ address }) => expandWildcard(address))
       .some(isResolverAddress)
     this.#takesQueries = options.migration === 'handover'
     const declaration = buildResolverTable({
@@ -129,7 +112,7 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
   }
 
   plan(): readonly AddressOperation[] {
-    const entries = new KernelOrDnsTableCache<'host', readonly Ip[], RouteEntry>((all) =>
+    const entries = new EntryCache<'host', readonly Ip[], RouteEntry>((all) =>
       all.map(buildRouteEntry),
     )
     entries.loadObserved(this.#routes.map((route) => ({ ...toRouteEntry(route), owner: 'host' })))
@@ -160,7 +143,7 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
         else {
           const results = await routes.applyRoutes(operation.operations)
           const remaining = this.#ignoreExistingRoutes(operation.operations, results)
-          assertKernelOperationsSucceeded(attempt, remaining)
+          assertApplied(attempt, remaining)
         }
       } catch (error) {
         errors.push(toNavstarError(error, attempt))
@@ -188,8 +171,8 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
    */
   #ignoreExistingRoutes(
     steps: readonly RouteOperation[],
-    results: readonly KernelOperationOutcome[],
-  ): readonly KernelOperationOutcome[] {
+    results: readonly KernelOutcome[],
+  ): readonly KernelOutcome[] {
     return results.filter(({ name }, index) => {
       const step = steps[index]
       if (name !== 'EEXIST' || step?.kind !== 'addRoute') return true
@@ -206,7 +189,7 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
   #missing(): readonly Ip[] {
     const assigned = this.#links.flatMap((link) => link.addresses)
     const has = assigned.map(({ address }) => address)
-    return WELL_KNOWN_DNS_LISTEN_ADDRESSES.filter(
+    return RESOLVER_IPS.filter(
       (address) =>
         !has.includes(address) &&
         !this.#foreignRoutes.has(destinationOf(address)) &&
@@ -237,8 +220,7 @@ function toRouteEntry(route: Route): RouteEntry {
   return { table: 'route', key: `${destination} ${table}`, value: `${type} ${linkIndex}`, route }
 }
 
-export interface DnsListenAddressOptions
-  extends Pick<DnsOptions, 'listen' | 'allowed' | 'migration'> {
+export interface ListenOptions extends Pick<DnsOptions, 'listen' | 'allowed' | 'migration'> {
   readonly nodeIp?: () => Ip | undefined
   /** The path of the host's network namespace. Defaults to the namespace of this process. */
   readonly namespace?: string
@@ -284,7 +266,7 @@ const MAX_BACKOFF_MS = 30_000
  */
 export async function maintainResolverAddresses(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'scope'>,
-  options: DnsListenAddressOptions,
+  options: ListenOptions,
 ): Promise<readonly string[]> {
   if (options.migration === 'blocked') return []
   const { scope } = ctx
@@ -339,12 +321,12 @@ export async function removeResolverAddresses(): Promise<void> {
  * @throws NavstarError `KERNEL_OPERATION_FAILED`, `KERNEL_READ_FAILED`
  */
 export async function restoreResolverTable(
-  options: DnsListenAddressOptions,
+  options: ListenOptions,
   running: readonly DnsListenerStatus[],
 ): Promise<boolean> {
   const kernel = await openNamespace()
   try {
-    for await (const _table of findOwnedNftTable(kernel, TABLE_NAME)) return false
+    for await (const _table of findOwnedTable(kernel, TABLE_NAME)) return false
     const isRedirected = running.some(({ address }) => address !== toAdvertisedAddress(address))
     const target = new AddressSync(kernel, options, isRedirected)
     await target.observe()
@@ -360,19 +342,17 @@ export async function restoreResolverTable(
 /**
  * Finds the local routes and the nftables table of the DNS listen addresses, for `navstar host reset`.
  */
-export function findDnsListenerRoutesAndRules(
-  host: NetworkNamespaceHandle,
-): OwnedKernelObjectIterable[] {
-  return [findOwnedRoutes(host, ROUTE_PROTOCOL), findOwnedNftTable(host, TABLE_NAME)]
+export function findListenerObjects(host: NetNamespace): OwnedObjects[] {
+  return [findOwnedRoutes(host, ROUTE_PROTOCOL), findOwnedTable(host, TABLE_NAME)]
 }
 
 /**
  * Expands `0.0.0.0` or `::` to navstar's well-known DNS addresses of that family. Any other address
  * is returned unchanged.
  */
-export function expandWildcardAddress(address: Ip): readonly Ip[] {
+export function expandWildcard(address: Ip): readonly Ip[] {
   if (!isWildcard(address)) return [address]
-  return WELL_KNOWN_DNS_LISTEN_ADDRESSES.filter((own) => familyOf(own) === familyOf(address))
+  return RESOLVER_IPS.filter((own) => familyOf(own) === familyOf(address))
 }
 
 /** Lists the endpoints at which containers can reach the resolver, by whether conntrack sees them. */
@@ -383,7 +363,7 @@ export function listResolverEndpoints({
     .flatMap((text) => parseEndpoint(text, DNS_PORT) ?? [])
     .filter(isReachableFromOtherHosts)
     .flatMap(({ address, port }) =>
-      expandWildcardAddress(address).map((each) => ({ address: each, port: port as Port })),
+      expandWildcard(address).map((each) => ({ address: each, port: port as Port })),
     )
     .flatMap((endpoint) => (['udp', 'tcp'] as const).map((protocol) => ({ ...endpoint, protocol })))
   return {
@@ -394,7 +374,7 @@ export function listResolverEndpoints({
 
 /** Returns true for the well-known addresses on which every node serves DNS. */
 export function isResolverAddress(address: Ip): boolean {
-  return WELL_KNOWN_DNS_LISTEN_ADDRESSES.includes(address)
+  return RESOLVER_IPS.includes(address)
 }
 
 /**
@@ -403,7 +383,7 @@ export function isResolverAddress(address: Ip): boolean {
  */
 function isRelevantEvent({ kind, subject }: KernelEvent): boolean {
   if (kind === 'route' || kind === 'address') {
-    return WELL_KNOWN_DNS_LISTEN_ADDRESSES.some((address) => subject.startsWith(`${address}/`))
+    return RESOLVER_IPS.some((address) => subject.startsWith(`${address}/`))
   }
   return kind !== 'link' || subject === 'lo'
 }
@@ -412,7 +392,7 @@ function isRelevantEvent({ kind, subject }: KernelEvent): boolean {
 export async function readDnsMigrationPhase(): Promise<'serve' | 'handover' | undefined> {
   const kernel = await openNamespace()
   const table = { name: TABLE_NAME, sets: HANDOVER_SETS }
-  return readNftSetElements(kernel.nftables, table)
+  return readElements(kernel.nftables, table)
     .then(
       (sets) => (sets.get('taken')?.size ? 'handover' : 'serve'),
       () => undefined,

@@ -12,7 +12,7 @@ import { hash } from 'node:crypto'
 import { Resolver } from 'node:dns/promises'
 import { readdir } from 'node:fs/promises'
 import { hostname } from 'node:os'
-import { readTextOrEmptySync } from '../../base/files.ts'
+import { tryReadTextSync } from '../../base/files.ts'
 import { findListeners } from '../../kernel/listeners.ts'
 import { type Endpoint, isSameEndpoint, parseEndpoint } from '../../model/endpoint.ts'
 import { type Ip, isLoopback, isWildcard } from '../../model/ip.ts'
@@ -52,7 +52,7 @@ export function formatNameserver(server: Nameserver): string {
 }
 
 function findIpv6LinkIndex(link: string): number | undefined {
-  const rows = readTextOrEmptySync('/proc/self/net/if_inet6').split('\n')
+  const rows = tryReadTextSync('/proc/self/net/if_inet6').split('\n')
   const [, hexIndex] = rows.map((row) => row.split(/\s+/)).find((row) => row[5] === link) ?? []
   return hexIndex === undefined ? undefined : Number.parseInt(hexIndex, 16)
 }
@@ -68,7 +68,7 @@ function findIpv6LinkIndex(link: string): number | undefined {
  * domains or options since, those are kept. A checksum in the first line reveals such an edit.
  */
 export function buildResolvConf(original: string, servers: readonly Ip[], current = ''): string {
-  const stub = parseResolvConf(original).find(({ address }) => isSystemdResolvedStub(address))
+  const stub = parseResolvConf(original).find(({ address }) => isResolvedStub(address))
   const named = [...(stub ? [stub.address] : []), ...servers].slice(0, MAX_NAMESERVERS)
   const [, recorded] = CHECKSUM_PATTERN.exec(current) ?? []
   const isEdited = recorded !== undefined && recorded !== checksumOfSettings(current)
@@ -159,8 +159,8 @@ export function deriveUpstreamTimeoutMs(text: string): number | undefined {
 }
 
 /** Returns true if this resolv.conf leads to systemd-resolved, or was written by it. */
-export function belongsToSystemdResolved(text: string): boolean {
-  const hasStub = parseResolvConf(text).some(({ address }) => isSystemdResolvedStub(address))
+export function isFromResolved(text: string): boolean {
+  const hasStub = parseResolvConf(text).some(({ address }) => isResolvedStub(address))
   return hasStub || /^#.*managed by man:systemd-resolved/.test(text)
 }
 
@@ -181,14 +181,14 @@ function findDirectives(text: string, keyword: string): readonly (readonly strin
 export const RESOLV_CONF_PATH = '/etc/resolv.conf'
 
 /** The file in which systemd-resolved lists its own upstreams. */
-export const SYSTEMD_RESOLVED_UPSTREAMS_PATH = '/run/systemd/resolve/resolv.conf'
+export const UPSTREAMS_PATH = '/run/systemd/resolve/resolv.conf'
 /** NetworkManager keeps this file current even when it does not manage /etc/resolv.conf. */
 const NETWORK_MANAGER_CONF = '/run/NetworkManager/no-stub-resolv.conf'
 /** The same, but with the local server, such as dnsmasq, that NetworkManager is set up to use. */
 const NETWORK_MANAGER_STUB_CONF = '/run/NetworkManager/resolv.conf'
 
 /** The file name of navstar's systemd-resolved drop-in. It sorts last, so it takes precedence. */
-export const SYSTEMD_RESOLVED_DROP_IN_NAME = 'zz-navstar.conf'
+export const DROP_IN_NAME = 'zz-navstar.conf'
 const RESOLVED_CONF = '/etc/systemd/resolved.conf'
 
 /** The per-link settings from `resolvectl` or NetworkManager, and from systemd-networkd. */
@@ -201,7 +201,7 @@ const STUBS: readonly string[] = ['127.0.0.53', '127.0.0.54']
  * Returns the path of the backup of resolv.conf. It holds the original file or symlink, or a newer
  * version that the dhclient hook wrote.
  */
-export function getResolvConfBackupPath(path: string = RESOLV_CONF_PATH): string {
+export function getBackupPath(path: string = RESOLV_CONF_PATH): string {
   return `${path}.before-navstar`
 }
 
@@ -231,7 +231,7 @@ export async function readHostResolvers({
   const isOwn = (server: Endpoint) =>
     isResolverAddress(server.address) || own.some((listener) => isSameEndpoint(listener, server))
   const named = parseResolvConf(original)
-  const hasStub = named.some(({ address }) => isSystemdResolvedStub(address))
+  const hasStub = named.some(({ address }) => isResolvedStub(address))
   let candidates = named
   if (named.length === 0 && !own.some(({ address }) => isWildcard(address)))
     candidates = await findDefaultNameserver()
@@ -253,7 +253,7 @@ async function readUnprotectedResolvedUpstreams(): Promise<readonly Nameserver[]
     LINK_STATE_FOLDERS.map((folder) => readFolder(folder, () => true)),
   )
   if (isResolvedProtected([await readResolvedConfig(), ...links].join('\n'))) return []
-  const upstreams = parseResolvConf(await readTextOrEmpty(SYSTEMD_RESOLVED_UPSTREAMS_PATH))
+  const upstreams = parseResolvConf(await tryReadText(UPSTREAMS_PATH))
   return upstreams.slice(0, MAX_NAMESERVERS)
 }
 
@@ -272,15 +272,11 @@ async function findDefaultNameserver(): Promise<readonly Nameserver[]> {
 
 /** Returns the resolv.conf that the host would have without navstar, or '' if there is none. */
 export async function readOriginalResolvConf(path: string = RESOLV_CONF_PATH): Promise<string> {
-  const text = await readTextOrEmpty(path)
-  const original = isWrittenByNavstar(text)
-    ? await readTextOrEmpty(getResolvConfBackupPath(path))
-    : text
+  const text = await tryReadText(path)
+  const original = isWrittenByNavstar(text) ? await tryReadText(getBackupPath(path)) : text
   if (!original.startsWith('# Generated by NetworkManager')) return original
   const hasStub = parseResolvConf(original).some(({ address }) => isLoopback(address))
-  return (
-    (await readTextOrEmpty(hasStub ? NETWORK_MANAGER_STUB_CONF : NETWORK_MANAGER_CONF)) || original
-  )
+  return (await tryReadText(hasStub ? NETWORK_MANAGER_STUB_CONF : NETWORK_MANAGER_CONF)) || original
 }
 
 const SOA_LOOKUP_OPTIONS = { timeout: 1000, tries: 1 } as const
@@ -298,38 +294,37 @@ export async function findHiddenDomain(domain: string): Promise<string | undefin
 }
 
 /** Returns true for the address of a stub listener of systemd-resolved. */
-export function isSystemdResolvedStub(address: Ip): boolean {
+export function isResolvedStub(address: Ip): boolean {
   return STUBS.includes(address)
 }
 
 /** Returns the operator's configuration files for systemd-resolved, joined in their order. */
 async function readResolvedConfig(): Promise<string> {
-  const isDropIn = (name: string) =>
-    name.endsWith('.conf') && name !== SYSTEMD_RESOLVED_DROP_IN_NAME
+  const isDropIn = (name: string) => name.endsWith('.conf') && name !== DROP_IN_NAME
   const dropIns = ['/usr/lib', '/run', '/etc'].map((top) =>
     readFolder(`${top}/systemd/resolved.conf.d`, isDropIn),
   )
-  return (await Promise.all([readTextOrEmpty(RESOLVED_CONF), ...dropIns])).join('\n')
+  return (await Promise.all([tryReadText(RESOLVED_CONF), ...dropIns])).join('\n')
 }
 
 /** Returns the joined contents of the wanted files in a folder, sorted by name. */
 async function readFolder(folder: string, isWanted: (name: string) => boolean): Promise<string> {
   const names = (await readdir(folder).catch(() => [])).filter(isWanted).sort()
-  return names.map((name) => readTextOrEmptySync(`${folder}/${name}`)).join('\n')
+  return names.map((name) => tryReadTextSync(`${folder}/${name}`)).join('\n')
 }
 
 /** Returns '' for a missing or unreadable file, which the C library also treats as empty. */
-export async function readTextOrEmpty(path: string): Promise<string> {
-  return readTextOrEmptySync(path) // An asynchronous read would wake the daemon four times.
+export async function tryReadText(path: string): Promise<string> {
+  return tryReadTextSync(path) // An asynchronous read would wake the daemon four times.
 }
 
 /** Returns the address of every resolver that the host uses or used before navstar, by any path. */
-export async function listHostResolverAddresses({
+export async function listHostResolvers({
   resolvConfPath: path = RESOLV_CONF_PATH,
 }: {
   readonly resolvConfPath?: string
 }): Promise<readonly Ip[]> {
-  const files = [path, getResolvConfBackupPath(path), SYSTEMD_RESOLVED_UPSTREAMS_PATH]
-  const texts = await Promise.all(files.map((file) => readTextOrEmpty(file).catch(() => '')))
+  const files = [path, getBackupPath(path), UPSTREAMS_PATH]
+  const texts = await Promise.all(files.map((file) => tryReadText(file).catch(() => '')))
   return texts.flatMap(parseResolvConf).map(({ address }) => address)
 }

@@ -10,16 +10,16 @@
 import { systemClock } from '../../base/clock.ts'
 import { execCommand } from '../../base/exec.ts'
 import { findListeners } from '../../kernel/listeners.ts'
-import { type NetworkNamespaceHandle, openNamespace } from '../../kernel/namespace.ts'
-import { assertKernelOperationsSucceeded } from '../../kernel/operation.ts'
+import { type NetNamespace, openNamespace } from '../../kernel/namespace.ts'
+import { assertApplied } from '../../kernel/operation.ts'
 import type { RouteOperation } from '../../kernel/routes.ts'
 import { addressBitsOf } from '../../model/cidr.ts'
 import { familyOf, type Ip, isIpv4, isLoopback } from '../../model/ip.ts'
 import { DNS_PORT } from '../config.ts'
-import { isSystemdResolvedStub, readTextOrEmpty } from './resolv-conf.ts'
+import { isResolvedStub, tryReadText } from './resolv-conf.ts'
 
 /** The link through which systemd-resolved reaches navstar. */
-export const RESOLVED_LINK_NAME = 'navstar-dns'
+export const RESOLVED_LINK = 'navstar-dns'
 
 /** The link's address if navstar listens on loopback. systemd-resolved ignores a link without one. */
 const PLACEHOLDER_ADDRESS = '198.51.100.3' as Ip
@@ -32,7 +32,7 @@ const RETRY = { attempts: 10, pauseMs: 100 } as const
 /** Returns true if the stub listener of systemd-resolved is running. */
 export async function isResolvedListening(): Promise<boolean> {
   const listeners = await findListeners('udp', DNS_PORT)
-  return listeners.some(({ address }) => isSystemdResolvedStub(address))
+  return listeners.some(({ address }) => isResolvedStub(address))
 }
 
 /** Returns true if LLMNR is in use on this host. **Source:** RFC 4795 §2 (port 5355) */
@@ -42,16 +42,16 @@ export async function isLlmnrEnabled(): Promise<boolean> {
 
 /** Returns true if the link for systemd-resolved exists. It needs no privileges. */
 async function hasResolvedLink(): Promise<boolean> {
-  return (await readTextOrEmpty('/proc/self/net/dev')).includes(`${RESOLVED_LINK_NAME}:`)
+  return (await tryReadText('/proc/self/net/dev')).includes(`${RESOLVED_LINK}:`)
 }
 
 /**
  * Returns true if the link exists and still has its server and routing domains, which `resolvectl
  * revert` removes. If systemd-resolved cannot be asked, the link alone decides.
  */
-export async function isResolvedRoutingToNavstar(): Promise<boolean> {
+export async function isResolvedRouted(): Promise<boolean> {
   if (!(await hasResolvedLink())) return false
-  const status = await readResolvedStatus(RESOLVED_LINK_NAME)
+  const status = await readResolvedStatus(RESOLVED_LINK)
   return status === undefined || (status.includes('DNS Servers:') && status.includes('~spartan'))
 }
 
@@ -72,7 +72,7 @@ async function readResolvedStatus(...links: readonly string[]): Promise<string |
  * Makes systemd-resolved send the queries for `domains` to one of `servers`, and try single-label
  * names in `searchDomains`. It can be repeated.
  */
-export async function routeDomainsInResolved(
+export async function routeDomains(
   servers: readonly Ip[],
   domains: readonly string[],
   searchDomains: readonly string[],
@@ -88,7 +88,7 @@ export async function routeDomainsInResolved(
     ['dns', server],
   ]
   for (const [verb = '', ...values] of settings)
-    await runResolvectl([verb, RESOLVED_LINK_NAME, ...values])
+    await runResolvectl([verb, RESOLVED_LINK, ...values])
 }
 
 /** Removes the link, and with it the routing domains in systemd-resolved. */
@@ -120,9 +120,7 @@ async function addLink(address: Ip): Promise<void> {
   const host = await openNamespace()
   try {
     if ((await findLinkIndex(host)) === undefined)
-      await applyOperations(host, [
-        { kind: 'addLink', name: RESOLVED_LINK_NAME, linkKind: 'bridge' },
-      ])
+      await applyOperations(host, [{ kind: 'addLink', name: RESOLVED_LINK, linkKind: 'bridge' }])
     const linkIndex = (await findLinkIndex(host)) ?? 0
     const hasAddress = (await host.routes.addresses()).some(
       (each) => each.linkIndex === linkIndex && each.address === address,
@@ -138,14 +136,14 @@ async function addLink(address: Ip): Promise<void> {
   }
 }
 
-async function findLinkIndex(host: NetworkNamespaceHandle): Promise<number | undefined> {
-  return (await host.routes.links()).find(({ name }) => name === RESOLVED_LINK_NAME)?.index
+async function findLinkIndex(host: NetNamespace): Promise<number | undefined> {
+  return (await host.routes.links()).find(({ name }) => name === RESOLVED_LINK)?.index
 }
 
 async function applyOperations(
-  host: NetworkNamespaceHandle,
+  host: NetNamespace,
   operations: readonly RouteOperation[],
 ): Promise<void> {
-  const attempt = `change the link ${RESOLVED_LINK_NAME}`
-  assertKernelOperationsSucceeded(attempt, await host.routes.applyRoutes(operations))
+  const attempt = `change the link ${RESOLVED_LINK}`
+  assertApplied(attempt, await host.routes.applyRoutes(operations))
 }

@@ -17,31 +17,31 @@
  * gets a query, and each TCP connection stays with the server that accepted it.
  */
 
-import { matchContainerLinks, UPLINKS_NFT_SET } from '../../kernel/host-links.ts'
+import { matchContainerLinks, UPLINKS_SET } from '../../kernel/host-links.ts'
 import {
   ACCEPT,
-  buildAddressLoadExpression,
-  buildFlowSetSpec,
   COUNT_AND_DROP,
-  FIRST_NFT_REGISTER,
+  FIRST_REGISTER,
   filterHook,
+  flowSetSpec,
   gotoChain,
   loadFlow,
+  loadIp,
   lookupInSet,
-  matchAddressRange,
+  matchCidr,
   matchFamily,
-  matchInterfaceName,
-  matchRareAddressRange,
-  matchTransportProtocol,
+  matchIfname,
+  matchProtocol,
+  matchRareRange,
   NFT_DATA_TYPES,
   type NftChain,
   type NftRule,
 } from '../../kernel/nftables-expr.ts'
-import type { NftSetContents, NftTableDeclaration } from '../../kernel/nftables-table.ts'
+import type { NftSetContents, NftTableSpec } from '../../kernel/nftables-table.ts'
 import { addressBitsOf, type Cidr } from '../../model/cidr.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, isWildcard } from '../../model/ip.ts'
-import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../config.ts'
+import { DNS_PORT, RESOLVER_IPS } from '../config.ts'
 
 /**
  * A netfilter hook priority that runs before connection tracking.
@@ -77,18 +77,18 @@ function portToHex(port: number): string {
 
 function matchPort(port: number, offset: PortOffset = DESTINATION_PORT_OFFSET): NftRule {
   return [
-    { expr: 'payload', base: 'transport', offset, length: 2, dreg: FIRST_NFT_REGISTER },
-    { expr: 'cmp', op: 'eq', sreg: FIRST_NFT_REGISTER, bytes: portToHex(port) },
+    { expr: 'payload', base: 'transport', offset, length: 2, dreg: FIRST_REGISTER },
+    { expr: 'cmp', op: 'eq', sreg: FIRST_REGISTER, bytes: portToHex(port) },
   ]
 }
 
 /** Returns the rules that change a port of TCP and UDP packets. */
 function buildPortRewriteRules(offset: PortOffset, from: number, to: number): NftRule[] {
   return (['11', '06'] as const).map((protocol) => [
-    ...matchTransportProtocol(protocol),
+    ...matchProtocol(protocol),
     ...matchPort(from, offset),
-    { expr: 'immediate', dreg: FIRST_NFT_REGISTER, bytes: portToHex(to) },
-    { expr: 'setport', offset, sreg: FIRST_NFT_REGISTER },
+    { expr: 'immediate', dreg: FIRST_REGISTER, bytes: portToHex(to) },
+    { expr: 'setport', offset, sreg: FIRST_REGISTER },
   ])
 }
 
@@ -111,7 +111,7 @@ export const ALL_PROTOCOLS: NftSetContents = new Map([
 ])
 
 /** Returns the table's chains and sets. It has no chains if the host needs no table. */
-export function buildResolverTable(settings: TableSettings): NftTableDeclaration {
+export function buildResolverTable(settings: TableSettings): NftTableSpec {
   const { listen, hasWellKnownAddress, isRedirected, isNextToDcosNet } = settings
   const filtered = isRedirected
     ? [...listen, ...listen.map(withSubstitutePort)]
@@ -120,15 +120,15 @@ export function buildResolverTable(settings: TableSettings): NftTableDeclaration
     ...(hasWellKnownAddress || isRedirected ? buildRawChains(settings) : []),
     ...(filtered.length > 0 ? buildClientFilterChains(filtered, settings) : []),
   ]
-  const sets = { uplinks: UPLINKS_NFT_SET, ...(isNextToDcosNet && HANDOVER_SETS) }
+  const sets = { uplinks: UPLINKS_SET, ...(isNextToDcosNet && HANDOVER_SETS) }
   return { name: TABLE_NAME, sets, chains }
 }
 
 /** `sessions4` and `sessions6` list the TCP connections of `navstar-dns`. */
-export const HANDOVER_SETS: NftTableDeclaration['sets'] = {
+export const HANDOVER_SETS: NftTableSpec['sets'] = {
   taken: { keyLength: 1, keyType: NFT_DATA_TYPES.protocol },
-  sessions4: { ...buildFlowSetSpec(4), isDynamic: true, sizeHint: 262_144 },
-  sessions6: { ...buildFlowSetSpec(6), isDynamic: true, sizeHint: 262_144 },
+  sessions4: { ...flowSetSpec(4), isDynamic: true, sizeHint: 262_144 },
+  sessions6: { ...flowSetSpec(6), isDynamic: true, sizeHint: 262_144 },
 }
 /** Exceeds the time after which the server closes an idle connection. */
 const SESSION_TIMEOUT_MS = 60_000
@@ -138,7 +138,7 @@ const TCP_SYN = '02'
 function buildSessionRules(action: (set: string) => NftRule): NftRule[] {
   return ([4, 6] as const).map((family) => [
     ...matchFamily(family),
-    ...matchTransportProtocol('06'),
+    ...matchProtocol('06'),
     ...loadFlow(family, ['source', 'destination']),
     ...action(`sessions${family}`),
   ])
@@ -146,13 +146,13 @@ function buildSessionRules(action: (set: string) => NftRule): NftRule[] {
 
 /** Returns the rules that leave a packet to dcos-net, unless navstar takes its query or connection. */
 function buildHandoverRules(): NftRule[] {
-  const register = FIRST_NFT_REGISTER
+  const register = FIRST_REGISTER
   const isNotTaken: NftRule = [
     { expr: 'meta', key: 'l4proto', dreg: register },
     { ...lookupInSet('taken'), isInverted: true },
   ]
   const isMidstream: NftRule = [
-    ...matchTransportProtocol('06'),
+    ...matchProtocol('06'),
     { expr: 'payload', base: 'transport', offset: 13, length: 1, dreg: register },
     { expr: 'bitwise', sreg: register, dreg: register, mask: TCP_SYN, xor: '00' },
     { expr: 'cmp', op: 'eq', sreg: register, bytes: '00' },
@@ -167,8 +167,7 @@ function buildHandoverRules(): NftRule[] {
 function buildRawChains({ listen, isRedirected }: TableSettings): NftChain[] {
   const fromOtherAddresses = listen
     .filter(
-      ({ address, port }) =>
-        isRedirected && port === DNS_PORT && !WELL_KNOWN_DNS_LISTEN_ADDRESSES.includes(address),
+      ({ address, port }) => isRedirected && port === DNS_PORT && !RESOLVER_IPS.includes(address),
     )
     .map(
       ({ address }): NftRule => [
@@ -184,7 +183,7 @@ function buildRawChains({ listen, isRedirected }: TableSettings): NftChain[] {
       (['source', 'destination'] as const).map((end): NftRule => {
         const isResponse = isRedirected && hook === 'output' && end === 'source'
         const rest = isResponse ? [gotoChain('responses')] : []
-        return [...matchRareAddressRange(end, block), { expr: 'notrack' }, ...rest]
+        return [...matchRareRange(end, block), { expr: 'notrack' }, ...rest]
       }),
     ).concat(hook === 'output' ? fromOtherAddresses : []),
   }))
@@ -200,7 +199,7 @@ function buildClientFilterChains(
   const accept = isRedirected ? gotoChain('queries') : ACCEPT
   const rewrite = buildPortRewriteRules(DESTINATION_PORT_OFFSET, DNS_PORT, SUBSTITUTE_PORT)
   const rememberSession = buildSessionRules((set) => [
-    { expr: 'dynset', op: 'update', set, sreg: FIRST_NFT_REGISTER, timeoutMs: SESSION_TIMEOUT_MS },
+    { expr: 'dynset', op: 'update', set, sreg: FIRST_REGISTER, timeoutMs: SESSION_TIMEOUT_MS },
   ])
   const queries = isNextToDcosNet ? [...rememberSession, ...rewrite] : rewrite
   // Every packet to the host passes the base chain, so it compares only the port.
@@ -209,13 +208,13 @@ function buildClientFilterChains(
   const toListeners = listen.flatMap(({ address, port }) => {
     return (['06', '11'] as const).map((protocol) => [
       ...matchRange('destination', toListenRange(address)),
-      ...matchTransportProtocol(protocol),
+      ...matchProtocol(protocol),
       ...matchPort(port),
       gotoChain('clients'),
     ])
   })
   const clients = [
-    [...matchInterfaceName('iifname', 'lo'), accept],
+    [...matchIfname('iifname', 'lo'), accept],
     ...matchContainerLinks([accept]),
     ...allowed.map((range) => [...matchRange('source', range), accept]),
     COUNT_AND_DROP,
@@ -238,11 +237,7 @@ function buildClientFilterChains(
 function matchRange(end: 'source' | 'destination', range: Cidr): NftRule {
   const family = familyOf(range.base)
   if (range.prefixLength === 0) return matchFamily(family)
-  return [
-    ...matchFamily(family),
-    buildAddressLoadExpression(family, end),
-    ...matchAddressRange(range),
-  ]
+  return [...matchFamily(family), loadIp(family, end), ...matchCidr(range)]
 }
 
 function toListenRange(address: Ip): Cidr {

@@ -19,33 +19,29 @@ import { formatEndpoint } from '../../model/vip.ts'
 import { DNS_PORT, type DnsOptions } from '../config.ts'
 import { searchDomainOf } from '../zones/short-names.ts'
 import { listServedDomains } from '../zones/zones.ts'
-import { doesDockerdBypassNavstar, planInterimResolvConf } from './dockerd.ts'
+import { isDockerdBypassing, planInterimResolvConf } from './dockerd.ts'
+import { DROP_INS, MARKER_PATH, RESOLVED_DROP_IN_PATH } from './drop-ins.ts'
+import { expandWildcard, removeResolverAddresses } from './listen-addresses.ts'
 import {
-  RESOLV_CONF_MANAGED_MARKER_PATH,
-  RESOLVED_DROP_IN_PATH,
-  RESOLVER_DROP_IN_FILES,
-} from './drop-ins.ts'
-import { expandWildcardAddress, removeResolverAddresses } from './listen-addresses.ts'
-import {
-  belongsToSystemdResolved,
   buildResolvConf,
-  getResolvConfBackupPath,
-  isSystemdResolvedStub,
+  getBackupPath,
+  isFromResolved,
+  isResolvedStub,
   isWrittenByNavstar,
   MAX_NAMESERVERS,
   parseResolvConf,
   preferServerInDocker,
   RESOLV_CONF_PATH,
   readOriginalResolvConf,
-  readTextOrEmpty,
-  SYSTEMD_RESOLVED_UPSTREAMS_PATH,
+  tryReadText,
+  UPSTREAMS_PATH,
 } from './resolv-conf.ts'
 import {
   isLlmnrEnabled,
   isResolvedListening,
-  isResolvedRoutingToNavstar,
+  isResolvedRouted,
   removeResolvedLink,
-  routeDomainsInResolved,
+  routeDomains,
   suppressesFallbackServers,
 } from './resolved.ts'
 import {
@@ -67,19 +63,19 @@ type TakeoverOptions = Pick<DnsOptions, 'listen' | 'domain'>
 export const PACKAGED_SERVER_DIRECTORY = '/var/lib/navstar-dns'
 
 /** The planned or completed changes to the host's resolver configuration. */
-export interface HostResolverChanges {
+export interface TakeoverPlan {
   /**
    * navstar's DNS addresses that responded to a test query, limited to the three that resolv.conf
    * can hold.
    */
   readonly answering: readonly Ip[]
-  readonly changes: readonly ResolverFileChange[]
+  readonly changes: readonly FileChange[]
 }
 
 /**
  * Returns the file changes that would make navstar this host's DNS resolver, without applying them.
  */
-export async function planHostResolverChanges(dns: TakeoverOptions): Promise<HostResolverChanges> {
+export async function planTakeover(dns: TakeoverOptions): Promise<TakeoverPlan> {
   const answering = await probeNameservers(dns)
   const servers = answering.length > 0 ? answering : listNameservers(dns).slice(0, MAX_NAMESERVERS)
   return { answering, changes: await planTakeoverChanges(servers, dns) }
@@ -92,13 +88,13 @@ export async function planHostResolverChanges(dns: TakeoverOptions): Promise<Hos
  * @returns the changes, and lines on what was verified
  * @throws NavstarError `DNS_TIMEOUT`, `HOST_RESOLVER_REFUSED`, `HOST_RESOLVER_UNVERIFIED`
  */
-export async function pointHostResolverAtNavstar(
+export async function takeOver(
   config: TakeoverConfig,
-): Promise<HostResolverChanges & { readonly verified: string }> {
+): Promise<TakeoverPlan & { readonly verified: string }> {
   const { dns, gossip } = config
   const answering = await probeNameservers(dns)
   if (answering.length === 0) {
-    await restoreHostResolverConfig()
+    await restoreResolver()
     throw new NavstarError('DNS_TIMEOUT', { attempt: `ask ${dns.listen.join(', ')}` })
   }
   const ownDirectory = dns.serviceDirectory ?? join(gossip.stateDirectory, 'dns')
@@ -124,7 +120,7 @@ export async function pointHostResolverAtNavstar(
         attempt: 'verify the result',
         cause: [cause, ...warnings].join('; '),
       })
-    const skipReason = (await doesDockerdBypassNavstar())
+    const skipReason = (await isDockerdBypassing())
       ? 'Docker’s default bridge bypasses navstar until dockerd restarts'
       : containerSkipReason
     const verified = [
@@ -136,7 +132,7 @@ export async function pointHostResolverAtNavstar(
     ].join('\n')
     return { answering, changes, verified }
   } catch (error) {
-    await restoreHostResolverConfig()
+    await restoreResolver()
     throw error
   }
 }
@@ -148,7 +144,7 @@ const FALLBACK_WARNING =
 
 /** Describes the lookup of navstar's names that fails on this host or from a container's position. */
 export async function findLookupFailure(servers: readonly Ip[]): Promise<string | undefined> {
-  const isCopiedByContainers = isWrittenByNavstar(await readTextOrEmpty(RESOLV_CONF_PATH))
+  const isCopiedByContainers = isWrittenByNavstar(await tryReadText(RESOLV_CONF_PATH))
   return (
     await verifyResolution(isCopiedByContainers ? servers : [], { resolvable: [], missing: [] })
   ).failure
@@ -159,8 +155,8 @@ async function findLoopThroughResolved(
   original: string,
   servers: readonly Ip[],
 ): Promise<string | undefined> {
-  if (!belongsToSystemdResolved(original)) return undefined
-  const upstreams = parseResolvConf(await readTextOrEmpty(SYSTEMD_RESOLVED_UPSTREAMS_PATH))
+  if (!isFromResolved(original)) return undefined
+  const upstreams = parseResolvConf(await tryReadText(UPSTREAMS_PATH))
   if (!upstreams.some(({ address }) => servers.includes(address))) return undefined
   return 'systemd-resolved sends all queries to navstar, which sends them back'
 }
@@ -175,27 +171,24 @@ async function routeOwnDomains(
   { dns, gossip }: TakeoverConfig,
   servers: readonly Ip[],
 ): Promise<void> {
-  if (!belongsToSystemdResolved(await readOriginalResolvConf()) && !(await isResolvedListening()))
-    return
+  if (!isFromResolved(await readOriginalResolvConf()) && !(await isResolvedListening())) return
   const forwarded = (dns.upstreams ?? []).map(({ below }) => below).filter((each) => each !== '.')
   const own = dns.domain === undefined ? [] : [dns.domain]
   const domains = new Set([...listServedDomains(gossip.clusterId), ...own, ...forwarded])
-  await routeDomainsInResolved(servers, [...domains], own.map(searchDomainOf)).catch(
-    (cause: unknown) => {
-      const attempt = 'route the zones of navstar in systemd-resolved'
-      throw new NavstarError('HOST_RESOLVER_REFUSED', { attempt, cause })
-    },
-  )
+  await routeDomains(servers, [...domains], own.map(searchDomainOf)).catch((cause: unknown) => {
+    const attempt = 'route the zones of navstar in systemd-resolved'
+    throw new NavstarError('HOST_RESOLVER_REFUSED', { attempt, cause })
+  })
 }
 
 /** Returns the wall time at which navstar became the host's resolver, or undefined if it is not. */
 export async function readTakeoverWallMs(): Promise<number | undefined> {
-  return (await stat(RESOLV_CONF_MANAGED_MARKER_PATH).catch(() => undefined))?.mtimeMs
+  return (await stat(MARKER_PATH).catch(() => undefined))?.mtimeMs
 }
 
 /** Returns true if the operator has made navstar the host's resolver. */
-export function isHostResolverManaged(): boolean {
-  return existsSync(RESOLV_CONF_MANAGED_MARKER_PATH)
+export function isTakenOver(): boolean {
+  return existsSync(MARKER_PATH)
 }
 
 /**
@@ -205,11 +198,9 @@ export function isHostResolverManaged(): boolean {
  * @returns the changes that were made
  * @throws NavstarError `HOST_RESOLVER_REFUSED`
  */
-export async function repairHostResolverConfig(
-  config: TakeoverConfig,
-): Promise<readonly ResolverFileChange[]> {
-  if (!isHostResolverManaged()) return []
-  const text = await readTextOrEmpty(RESOLV_CONF_PATH)
+export async function repairTakeover(config: TakeoverConfig): Promise<readonly FileChange[]> {
+  if (!isTakenOver()) return []
+  const text = await tryReadText(RESOLV_CONF_PATH)
   // First test the name servers that navstar wrote to resolv.conf; if one responds, they are
   // kept. They can differ from the configured addresses, for example if the configuration file
   // has become invalid since the daemon started.
@@ -217,20 +208,20 @@ export async function repairHostResolverConfig(
     ? parseResolvConf(text.replace(/^ .*/gm, '')).slice(0, MAX_NAMESERVERS)
     : []
   const written = {
-    listen: named.filter(({ address }) => !isSystemdResolvedStub(address)).map(formatEndpoint),
+    listen: named.filter(({ address }) => !isResolvedStub(address)).map(formatEndpoint),
   }
   const isAnswered = (await probeNameservers(written)).length > 0
   const servers = isAnswered ? listNameservers(written) : await probeNameservers(config.dns)
   // Check again that navstar should still be the host's resolver. The test queries can take
   // seconds, and the operator may have run `navstar host resolver uninstall` in the meantime.
-  if (!isHostResolverManaged()) return []
+  if (!isTakenOver()) return []
   if (servers.length > 0) await routeOwnDomains(config, servers)
   // Plan only now, because systemd-resolved adds navstar's search domain to the original file.
   const changes =
     servers.length > 0
       ? await planTakeoverChanges(servers, config.dns)
-      : (await planUndoChanges()).filter(({ path }) => path !== RESOLV_CONF_MANAGED_MARKER_PATH)
-  if (!isHostResolverManaged()) return []
+      : (await planUndoChanges()).filter(({ path }) => path !== MARKER_PATH)
+  if (!isTakenOver()) return []
   await applyChanges(changes)
   if (servers.length === 0) await removeResolvedLink()
   return changes
@@ -241,7 +232,7 @@ export async function repairHostResolverConfig(
  *
  * @throws NavstarError `HOST_RESOLVER_REFUSED`
  */
-export async function restoreHostResolverConfig(): Promise<readonly ResolverFileChange[]> {
+export async function restoreResolver(): Promise<readonly FileChange[]> {
   const changes = await planUndoChanges()
   await applyChanges(changes)
   await removeResolvedLink()
@@ -254,10 +245,8 @@ export async function restoreHostResolverConfig(): Promise<readonly ResolverFile
  *
  * @throws NavstarError `HOST_RESOLVER_REFUSED`, `KERNEL_OPERATION_FAILED`, `KERNEL_READ_FAILED`
  */
-export async function uninstallNavstarAsHostResolver(
-  dns: TakeoverOptions,
-): Promise<HostResolverChanges> {
-  const changes = await restoreHostResolverConfig()
+export async function undoTakeover(dns: TakeoverOptions): Promise<TakeoverPlan> {
+  const changes = await restoreResolver()
   const answering = await probeNameservers(dns)
   if (answering.length === 0) await removeResolverAddresses()
   return { answering, changes }
@@ -267,13 +256,11 @@ export async function uninstallNavstarAsHostResolver(
 export async function isNavstarHostResolver(dns: TakeoverOptions): Promise<boolean> {
   const servers = listNameservers(dns)
   const isOurs = (address: Ip) => servers.includes(address)
-  const named = parseResolvConf(await readTextOrEmpty(RESOLV_CONF_PATH)).map(
-    ({ address }) => address,
-  )
-  if (!named.some(isSystemdResolvedStub)) return named.length > 0 && named.every(isOurs)
-  if (await isResolvedRoutingToNavstar()) return true
+  const named = parseResolvConf(await tryReadText(RESOLV_CONF_PATH)).map(({ address }) => address)
+  if (!named.some(isResolvedStub)) return named.length > 0 && named.every(isOurs)
+  if (await isResolvedRouted()) return true
   // The operator may have made navstar systemd-resolved's only upstream.
-  const [first] = parseResolvConf(await readTextOrEmpty(SYSTEMD_RESOLVED_UPSTREAMS_PATH))
+  const [first] = parseResolvConf(await tryReadText(UPSTREAMS_PATH))
   return first !== undefined && isOurs(first.address)
 }
 
@@ -282,7 +269,7 @@ function listNameservers({ listen }: TakeoverOptions): readonly Ip[] {
   return listen
     .flatMap((text) => parseEndpoint(text, DNS_PORT) ?? [])
     .filter(({ port }) => port === DNS_PORT)
-    .flatMap(({ address }) => expandWildcardAddress(address))
+    .flatMap(({ address }) => expandWildcard(address))
 }
 
 async function probeNameservers(dns: TakeoverOptions): Promise<readonly Ip[]> {
@@ -292,7 +279,7 @@ async function probeNameservers(dns: TakeoverOptions): Promise<readonly Ip[]> {
 }
 
 /** A change to a file. If `text` is absent, the file is removed or restored from its backup. */
-export interface ResolverFileChange {
+export interface FileChange {
   readonly path: string
   readonly text?: string
 }
@@ -303,22 +290,23 @@ const FILE_MODE = 0o644
 async function planTakeoverChanges(
   servers: readonly Ip[],
   { domain }: TakeoverOptions,
-): Promise<readonly ResolverFileChange[]> {
+): Promise<readonly FileChange[]> {
   const original = await readOriginalResolvConf()
-  const plain = buildResolvConf(original, servers, await readTextOrEmpty(RESOLV_CONF_PATH))
+  const plain = buildResolvConf(original, servers, await tryReadText(RESOLV_CONF_PATH))
   const [preferred] = domain !== undefined && (await isLlmnrEnabled()) ? servers : []
   const wanted = [
-    ...RESOLVER_DROP_IN_FILES.filter(({ isNeeded }) => isNeeded(original)).map(
-      ({ path, text }) => ({ path, text: text() }),
-    ),
+    ...DROP_INS.filter(({ isNeeded }) => isNeeded(original)).map(({ path, text }) => ({
+      path,
+      text: text(),
+    })),
     {
       path: RESOLV_CONF_PATH,
       text: preferred === undefined ? plain : preferServerInDocker(plain, preferred),
     },
   ]
-  const texts = await Promise.all(wanted.map(({ path }) => readTextOrEmpty(path)))
+  const texts = await Promise.all(wanted.map(({ path }) => tryReadText(path)))
   // If resolv.conf bypasses systemd-resolved, that service may depend on the file for its servers.
-  const isObsolete = !belongsToSystemdResolved(original) && existsSync(RESOLVED_DROP_IN_PATH)
+  const isObsolete = !isFromResolved(original) && existsSync(RESOLVED_DROP_IN_PATH)
   return [
     ...(isObsolete ? [{ path: RESOLVED_DROP_IN_PATH }] : []),
     ...wanted.filter(({ text }, index) => text !== texts[index]),
@@ -333,23 +321,22 @@ async function planTakeoverChanges(
  *
  * If dockerd needs an interim resolv.conf, the backup and the drop-in for systemd-resolved remain.
  */
-async function planUndoChanges(): Promise<readonly ResolverFileChange[]> {
+async function planUndoChanges(): Promise<readonly FileChange[]> {
   const isOurs =
-    isWrittenByNavstar(await readTextOrEmpty(RESOLV_CONF_PATH)) ||
-    (await exists(getResolvConfBackupPath()))
-  const dropIns = RESOLVER_DROP_IN_FILES.map(({ path }) => path).filter((path) => existsSync(path))
-  const mark = dropIns.filter((path) => path === RESOLV_CONF_MANAGED_MARKER_PATH)
+    isWrittenByNavstar(await tryReadText(RESOLV_CONF_PATH)) || (await exists(getBackupPath()))
+  const dropIns = DROP_INS.map(({ path }) => path).filter((path) => existsSync(path))
+  const mark = dropIns.filter((path) => path === MARKER_PATH)
   const paths = [...new Set([...mark, ...(isOurs ? [RESOLV_CONF_PATH] : []), ...dropIns])]
   const interim = await planInterimResolvConf()
   if (interim === undefined) return paths.map((path) => ({ path }))
-  const isWritten = interim === (await readTextOrEmpty(RESOLV_CONF_PATH))
+  const isWritten = interim === (await tryReadText(RESOLV_CONF_PATH))
   return paths
     .filter((path) => path !== RESOLVED_DROP_IN_PATH && !(isWritten && path === RESOLV_CONF_PATH))
     .map((path) => (path === RESOLV_CONF_PATH ? { path, text: interim } : { path }))
 }
 
 /** Applies the changes in order. @throws NavstarError `HOST_RESOLVER_REFUSED` */
-async function applyChanges(changes: readonly ResolverFileChange[]): Promise<void> {
+async function applyChanges(changes: readonly FileChange[]): Promise<void> {
   for (const { path, text } of changes) {
     try {
       if (path === RESOLV_CONF_PATH)
@@ -367,12 +354,12 @@ async function changeDropIn(path: string, text: string | undefined): Promise<voi
     await mkdir(dirname(path), { recursive: true })
     await replaceFile(path, text, FILE_MODE)
   }
-  const service = RESOLVER_DROP_IN_FILES.find((each) => each.path === path)?.service
+  const service = DROP_INS.find((each) => each.path === path)?.service
   if (service !== undefined) await execCommand('systemctl', ['try-reload-or-restart', service])
 }
 
 async function writeResolvConf(text: string): Promise<void> {
-  if (!isWrittenByNavstar(await readTextOrEmpty(RESOLV_CONF_PATH))) await backUpResolvConf()
+  if (!isWrittenByNavstar(await tryReadText(RESOLV_CONF_PATH))) await backUpResolvConf()
   await replaceFile(RESOLV_CONF_PATH, text, FILE_MODE).catch(overwriteIfMounted(text))
 }
 
@@ -381,21 +368,20 @@ async function writeResolvConf(text: string): Promise<void> {
  * timestamps. A bind-mounted file is copied instead.
  */
 async function backUpResolvConf(): Promise<void> {
-  if (!(await exists(RESOLV_CONF_PATH))) return rm(getResolvConfBackupPath(), { force: true })
-  const draft = `${getResolvConfBackupPath()}.new`
+  if (!(await exists(RESOLV_CONF_PATH))) return rm(getBackupPath(), { force: true })
+  const draft = `${getBackupPath()}.new`
   await rm(draft, { force: true })
   await link(RESOLV_CONF_PATH, draft).catch(() => copyFile(RESOLV_CONF_PATH, draft))
-  await rename(draft, getResolvConfBackupPath())
+  await rename(draft, getBackupPath())
 }
 
 async function restoreResolvConf(): Promise<void> {
   // Another program has written a newer resolv.conf, which makes the backup obsolete.
-  if (!isWrittenByNavstar(await readTextOrEmpty(RESOLV_CONF_PATH)))
-    return rm(getResolvConfBackupPath())
-  if (!(await exists(getResolvConfBackupPath()))) return rm(RESOLV_CONF_PATH) // The host had no resolv.conf.
-  const text = await readTextOrEmpty(getResolvConfBackupPath())
-  await rename(getResolvConfBackupPath(), RESOLV_CONF_PATH).catch(overwriteIfMounted(text))
-  await rm(getResolvConfBackupPath(), { force: true })
+  if (!isWrittenByNavstar(await tryReadText(RESOLV_CONF_PATH))) return rm(getBackupPath())
+  if (!(await exists(getBackupPath()))) return rm(RESOLV_CONF_PATH) // The host had no resolv.conf.
+  const text = await tryReadText(getBackupPath())
+  await rename(getBackupPath(), RESOLV_CONF_PATH).catch(overwriteIfMounted(text))
+  await rm(getBackupPath(), { force: true })
 }
 
 /**

@@ -8,7 +8,7 @@ import { systemClock } from '../../base/clock.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import { execCommand } from '../../base/exec.ts'
 import { type Ip, isIpv4, isLoopback } from '../../model/ip.ts'
-import { type DnsServerStatus, sendDnsControlRequest } from '../server/client.ts'
+import { type DnsServerStatus, sendControl } from '../server/client.ts'
 import { findSearchDomains } from './resolv-conf.ts'
 
 const PROBE = { timeout: 1_000, maxTimeout: 1_000, tries: 3 } as const
@@ -51,7 +51,7 @@ export async function findForeignServer(
     let count = 0
     for (const directory of directories) {
       const signal = AbortSignal.timeout(RETRY.timeoutMs)
-      const request = sendDnsControlRequest<DnsServerStatus>(directory, 'status', signal)
+      const request = sendControl<DnsServerStatus>(directory, 'status', signal)
       count += (await request.catch(() => undefined))?.zones[PROBE_ZONE]?.queries ?? 0
     }
     return count

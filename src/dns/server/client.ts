@@ -6,15 +6,15 @@
 import { addAbortListener } from 'node:events'
 import { createConnection } from 'node:net'
 import { join } from 'node:path'
-import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
+import type { CacheEntry } from '../../base/entry-cache.ts'
 
 /** A request on the control socket. **Source:** `native/dns/src/control.rs` */
-export type DnsControlRequest =
+export type ControlRequest =
   | 'read'
   | 'status'
   | { readonly watch: number }
   | { readonly watchFailures: readonly string[] }
-  | { readonly apply: readonly DnsConfigUpdate[] }
+  | { readonly apply: readonly DnsUpdate[] }
   | { readonly query: DnsQuestion }
   | { readonly flush: string }
 
@@ -29,13 +29,13 @@ export interface DnsQuestion {
  * Sets one configuration item of `navstar-dns`, such as an RRset or a forwarding rule. If `value`
  * is absent, the item is removed.
  */
-export type DnsConfigUpdate = Omit<KernelOrDnsTableRow, 'value'> & { readonly value?: string }
+export type DnsUpdate = Omit<CacheEntry, 'value'> & { readonly value?: string }
 
 /**
  * One JSON line of a reply on the control socket. The request determines which fields are present.
  */
-export interface DnsControlReply {
-  readonly entries?: readonly KernelOrDnsTableRow[]
+export interface ControlReply {
+  readonly entries?: readonly CacheEntry[]
   /** The revision number of the `navstar-dns` configuration. It increases with every change. */
   readonly revision?: number
   /**
@@ -105,14 +105,14 @@ export interface DnsListenerStatus {
 
 /**
  * Sends a control request to `navstar-dns` and returns its one-line reply. Throws the same errors
- * as {@link streamControlReplies}.
+ * as {@link streamControl}.
  */
-export async function sendDnsControlRequest<Answer = DnsControlReply>(
+export async function sendControl<Answer = ControlReply>(
   directory: string,
-  request: DnsControlRequest,
+  request: ControlRequest,
   signal?: AbortSignal,
 ): Promise<Answer> {
-  for await (const reply of streamControlReplies(directory, request, signal)) return reply as Answer
+  for await (const reply of streamControl(directory, request, signal)) return reply as Answer
   throw new Error('navstar-dns closed the connection without a reply')
 }
 
@@ -123,11 +123,11 @@ export async function sendDnsControlRequest<Answer = DnsControlReply>(
  * @throws Error the socket's error (ENOENT and ECONNREFUSED mean that no server is running), the
  * server's error message, or the signal's reason
  */
-export async function* streamControlReplies(
+export async function* streamControl(
   directory: string,
-  request: DnsControlRequest,
+  request: ControlRequest,
   signal?: AbortSignal,
-): AsyncGenerator<DnsControlReply> {
+): AsyncGenerator<ControlReply> {
   const path = join(directory, 'dns.sock')
   const socket = createConnection(path).setEncoding('utf8')
   // Handle the abort here instead of passing `signal` to `createConnection`. Node.js would leave
@@ -139,7 +139,7 @@ export async function* streamControlReplies(
     const lines = `${rest}${chunk}`.split('\n')
     rest = lines.pop() ?? ''
     for (const line of lines) {
-      const reply: DnsControlReply = JSON.parse(line)
+      const reply: ControlReply = JSON.parse(line)
       if (reply.error !== undefined) throw new Error(reply.error)
       yield reply
     }
@@ -150,6 +150,6 @@ export async function* streamControlReplies(
  * Formats the outcome of a query to an upstream DNS server for display. `navstar-dns` reports a
  * timeout as `silent`, which is shown as `timeout`.
  */
-export function formatUpstreamQueryOutcome(outcome: string): string {
+export function formatOutcome(outcome: string): string {
   return outcome === 'silent' ? 'timeout' : outcome
 }

@@ -8,8 +8,8 @@
  * server's RRsets. An address that the server already had is removed only after the daemon has seen
  * that address published and then withdrawn.
  */
-import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
-import { PackedStringMap } from '../../base/packed-map.ts'
+import type { CacheEntry } from '../../base/entry-cache.ts'
+import { PackedMap } from '../../base/packed-map.ts'
 import { type Ip, ipFromBigint } from '../../model/ip.ts'
 
 /**
@@ -24,10 +24,10 @@ const CLUSTER_ENTRY = /^zone |^record .* (A|AAAA|SRV|PTR)$/
  * from the daemon's desired DNS data. They are preserved because the daemon's data may still be
  * incomplete. Keys have the form `record web.marathon.mesos A`.
  */
-export class DnsEntriesFromPreviousRun {
+export class InheritedEntries {
   /** True once the first attempt to join the cluster has ended. */
   isSettled = false
-  readonly #values = new PackedStringMap()
+  readonly #values = new PackedMap()
 
   /**
    * Remembers a zone or RRset that was read from `navstar-dns` and differs from the daemon's
@@ -65,7 +65,7 @@ export class DnsEntriesFromPreviousRun {
    * `desired` with the data that the server had before this daemon started, because `desired` may
    * be outdated until the peers' records have arrived.
    */
-  merge(key: string, desired: KernelOrDnsTableRow | undefined): KernelOrDnsTableRow | undefined {
+  merge(key: string, desired: CacheEntry | undefined): CacheEntry | undefined {
     const inherited = this.#values.get(key)
     if (inherited === undefined) return desired
     const table = key.slice(0, key.indexOf(' '))

@@ -11,7 +11,7 @@ import { basename, join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { DNS_SERVER_PATH } from '../../base/paths.ts'
-import type { OwnedKernelObjectIterable } from '../../kernel/owned.ts'
+import type { OwnedObjects } from '../../kernel/owned.ts'
 import type { DnsServerStatus } from './client.ts'
 
 /**
@@ -53,7 +53,7 @@ export async function spawnDnsServer(directory: string): Promise<void> {
  */
 export async function replaceDnsServer(directory: string, clock: Clock): Promise<void> {
   if (existsSync(join(directory, 'dns.sock'))) return spawnDnsServer(directory)
-  for await (const server of findNavstarDnsServerProcesses(directory, clock)) await server.remove()
+  for await (const server of findDnsServers(directory, clock)) await server.remove()
   await spawnDnsServer(directory)
 }
 
@@ -72,7 +72,7 @@ export function stopDnsServer({ pid }: Pick<DnsServerStatus, 'pid'>): void {
  *
  * @throws NavstarError `DNS_SERVER_FAILED`, always
  */
-export async function rejectBecauseDnsServiceIsDown(directory: string): Promise<void> {
+export async function rejectAsDown(directory: string): Promise<void> {
   const hint = 'See systemctl status navstar-dns.'
   throw new NavstarError('DNS_SERVER_FAILED', { attempt: `reach it in ${directory}`, hint })
 }
@@ -87,10 +87,7 @@ const STOP_TIMEOUT_MS = 10_000
  * The PIDs are read from `/proc`. Asking the DNS server's control socket would be unsafe: a
  * compromised navstar daemon could fake the reply, and so get any process killed.
  */
-export async function* findNavstarDnsServerProcesses(
-  directory: string,
-  clock: Clock,
-): OwnedKernelObjectIterable {
+export async function* findDnsServers(directory: string, clock: Clock): OwnedObjects {
   let pids = await findServerPids(directory)
   if (pids.length === 0) return
   const name = `navstar-dns (process ${pids.join(', ')})`

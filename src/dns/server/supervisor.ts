@@ -11,16 +11,16 @@
 import { join } from 'node:path'
 import { sleepUntilNextPeriod } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
+import type { CacheEntry } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { runLoop } from '../../base/health.ts'
 import { createReconciler, type ReconcileStatus } from '../../base/reconciler.ts'
-import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
+import { syncRows, Table } from '../../base/table.ts'
 import { type Endpoint, parseEndpoint } from '../../model/endpoint.ts'
 import type { Ip } from '../../model/ip.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import { DNS_PORT, type DnsOptions } from '../config.ts'
-import { flushDnsCacheForName, type NameExplanation, traceDnsQuery } from '../explain.ts'
+import { flushDnsName, type NameExplanation, traceDnsQuery } from '../explain.ts'
 import { dnsMetrics } from '../metrics.ts'
 import { toAdvertisedAddress } from '../resolver/listen-addresses.ts'
 import {
@@ -33,7 +33,7 @@ import {
   RESOLV_CONF_PATH,
   readHostResolvers,
   readOriginalResolvConf,
-  readTextOrEmpty,
+  tryReadText,
 } from '../resolver/resolv-conf.ts'
 import { findWantedVip, listVipSpellings, toSearchEntry, VIP_ZONES } from '../zones/short-names.ts'
 import { areStandaloneAliases } from '../zones/zones.ts'
@@ -41,10 +41,10 @@ import {
   type DnsListenerStatus,
   type DnsQuestion,
   type DnsServerStatus,
-  sendDnsControlRequest,
+  sendControl,
 } from './client.ts'
-import { rejectBecauseDnsServiceIsDown, replaceDnsServer, stopDnsServer } from './process.ts'
-import { DnsConfigReconciler, type DnsConfigTable } from './sync.ts'
+import { rejectAsDown, replaceDnsServer, stopDnsServer } from './process.ts'
+import { type DnsConfigTable, DnsSync } from './sync.ts'
 
 interface ServerHealth {
   /** The state of each listen address. Empty while no server is running. */
@@ -61,7 +61,7 @@ export interface DnsServer {
   preview(): Promise<readonly string[]>
   /** Resolves a DNS name and reports how the answer was found; see {@link traceDnsQuery}. */
   explain(question: DnsQuestion): Promise<NameExplanation>
-  /** Removes a name and its subdomains from the DNS cache; see {@link flushDnsCacheForName}. */
+  /** Removes a name and its subdomains from the DNS cache; see {@link flushDnsName}. */
   flush(name: string): Promise<number>
   /**
    * Waits up to a minute until a client fails to resolve one of these VIP names, such as
@@ -130,11 +130,11 @@ export async function superviseDnsServer(
   const log = ctx.log.child('dns')
   const isService = options.serviceDirectory !== undefined
   const directory = options.serviceDirectory ?? join(ctx.stateDirectory, 'dns')
-  const settings = new Table<string, KernelOrDnsTableRow>()
-  const sync = new DnsConfigReconciler(
+  const settings = new Table<string, CacheEntry>()
+  const sync = new DnsSync(
     directory,
     [zoneEntries, settings],
-    isService ? rejectBecauseDnsServiceIsDown : () => replaceDnsServer(directory, clock),
+    isService ? rejectAsDown : () => replaceDnsServer(directory, clock),
   )
   const reconciler = createReconciler({ ...ctx, log }, sync, {
     audit: AUDIT,
@@ -142,8 +142,7 @@ export async function superviseDnsServer(
     code: 'DNS_SYNC_FAILED',
     driftMessage: 'navstar-dns was restarted or changed externally',
   })
-  const readStatus = () =>
-    sendDnsControlRequest<DnsServerStatus>(directory, 'status').catch(() => undefined)
+  const readStatus = () => sendControl<DnsServerStatus>(directory, 'status').catch(() => undefined)
   const readHealth = async (): Promise<ServerHealth> => {
     const status = await readStatus()
     if (status === undefined) return { addresses: [] }
@@ -163,19 +162,18 @@ export async function superviseDnsServer(
     },
     preview: () => (options.listen.length === 0 ? Promise.resolve([]) : sync.preview()),
     explain: (question) => traceDnsQuery(directory, question),
-    flush: (name) => flushDnsCacheForName(directory, name),
+    flush: (name) => flushDnsName(directory, name),
     watchFailedLookups: async (vips, signal) => {
       const names = new Map(vips.map((vip) => [vip, listVipSpellings(vip, options.domain)]))
       const request = {
         watchFailures: [...VIP_ZONES.map((zone) => `*.${zone}`), ...[...names.values()].flat()],
       }
-      const { failures = {} } = await sendDnsControlRequest(directory, request, signal)
+      const { failures = {} } = await sendControl(directory, request, signal)
       const counts = new Map(Object.entries(failures))
       // One lookup can try several spellings, because of the client's search domains.
       const countOf = (all: readonly string[]) =>
         Math.max(...all.map((name) => counts.get(name) ?? 0))
-      const searched =
-        counts.size > 0 ? findSearchDomains(await readTextOrEmpty(RESOLV_CONF_PATH)) : []
+      const searched = counts.size > 0 ? findSearchDomains(await tryReadText(RESOLV_CONF_PATH)) : []
       const unknown = [...counts].flatMap(([name, count]) => {
         const vip = findWantedVip(name, searched)
         return vip === undefined ? [] : [[vip, count] as const]
@@ -184,7 +182,7 @@ export async function superviseDnsServer(
     },
   }
   if (options.migration === 'blocked') return server
-  if (options.listen.length === 0 && isWrittenByNavstar(await readTextOrEmpty(RESOLV_CONF_PATH))) {
+  if (options.listen.length === 0 && isWrittenByNavstar(await tryReadText(RESOLV_CONF_PATH))) {
     const hint = 'run navstar host resolver uninstall'
     log.warn('resolv.conf points to navstar, but DNS has no listen address', { hint })
   }
@@ -228,26 +226,26 @@ export async function superviseDnsServer(
 async function maintainSettings(
   ctx: Pick<DaemonContext, 'clock' | 'scope' | 'health'>,
   options: DnsOptions,
-  settings: Table<string, KernelOrDnsTableRow>,
+  settings: Table<string, CacheEntry>,
 ): Promise<void> {
   const rules = Map.groupBy(options.upstreams ?? [], ({ below }) => below)
   const isStatic = hasStaticUpstreams(options)
-  const readOptionalEntries = async (): Promise<readonly KernelOrDnsTableRow[]> => {
+  const readOptionalEntries = async (): Promise<readonly CacheEntry[]> => {
     const original = await readOriginalResolvConf(options.resolvConfPath)
     const timeoutMs = deriveUpstreamTimeoutMs(original)
     const { domain } = options
-    const entries: KernelOrDnsTableRow[] = []
+    const entries: CacheEntry[] = []
     if (timeoutMs !== undefined)
       entries.push({ table: 'timeout', key: 'upstream', value: String(timeoutMs) })
     if (domain !== undefined) {
-      const current = await readTextOrEmpty(options.resolvConfPath ?? RESOLV_CONF_PATH)
+      const current = await tryReadText(options.resolvConfPath ?? RESOLV_CONF_PATH)
       entries.push(toSearchEntry(domain, listEffectiveSearchDomains([current, original])))
     }
     return entries
   }
   const update = async (): Promise<void> => {
     const resolvers = isStatic ? undefined : await readHostResolvers(options)
-    const entries: readonly KernelOrDnsTableRow[] = [
+    const entries: readonly CacheEntry[] = [
       ...options.listen.map((text) => {
         return { table: 'listen', key: formatEndpoint(parseDnsEndpoint(text)), value: '' }
       }),
@@ -260,10 +258,7 @@ async function maintainSettings(
       ...(resolvers ? toHostResolverEntries(resolvers).filter(({ value }) => value !== '') : []),
       ...(await readOptionalEntries()),
     ]
-    replaceRowsSkippingUnchanged(
-      settings,
-      new Map(entries.map((entry) => [`${entry.table} ${entry.key}`, entry])),
-    )
+    syncRows(settings, new Map(entries.map((entry) => [`${entry.table} ${entry.key}`, entry])))
   }
   await update()
   runLoop(
@@ -282,7 +277,7 @@ function toHostResolverEntries({
   servers,
   bypassServers = [],
   isTcpOnly,
-}: HostResolvers): readonly KernelOrDnsTableRow[] {
+}: HostResolvers): readonly CacheEntry[] {
   return [
     toRuleEntry(ROOT_ZONE, { servers, isTcpOnly: isTcpOnly && servers.length > 0 }),
     toRuleEntry(RESOLVED_BYPASS_SUFFIX, {
@@ -302,10 +297,10 @@ export async function sendHostResolvers(options: DnsOptions, directory: string):
   const apply = toHostResolverEntries(resolvers).map(({ value, ...rule }) =>
     value === '' ? rule : { ...rule, value },
   )
-  await sendDnsControlRequest(directory, { apply }, AbortSignal.timeout(MAX_BACKOFF_MS))
+  await sendControl(directory, { apply }, AbortSignal.timeout(MAX_BACKOFF_MS))
 }
 
-function toRuleEntry(suffix: string, { servers, isTcpOnly }: HostResolvers): KernelOrDnsTableRow {
+function toRuleEntry(suffix: string, { servers, isTcpOnly }: HostResolvers): CacheEntry {
   const value = `${servers.map(formatNameserver).join(',')}${isTcpOnly ? ' tcp' : ''}`
   return { table: 'rule', key: suffix, value }
 }

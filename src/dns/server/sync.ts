@@ -7,14 +7,14 @@
  * A large cluster has hundreds of thousands of entries, so the daemon keeps no copy of the server's
  * configuration. It compares the entries while they are read, and remembers only the differences.
  */
-import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
+import type { CacheEntry } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { PackedStringMap, StringFingerprintSet } from '../../base/packed-map.ts'
-import type { ReconcileTarget } from '../../base/reconciler.ts'
+import { FingerprintSet, PackedMap } from '../../base/packed-map.ts'
+import type { Reconcilable } from '../../base/reconciler.ts'
 import { writeInBatches } from '../../base/time-slice.ts'
 import type { Ip } from '../../model/ip.ts'
-import { type DnsConfigUpdate, sendDnsControlRequest, streamControlReplies } from './client.ts'
-import { DnsEntriesFromPreviousRun } from './inherited-entries.ts'
+import { type DnsUpdate, sendControl, streamControl } from './client.ts'
+import { InheritedEntries } from './inherited-entries.ts'
 
 /** Limits each request to `navstar-dns` to 2,000 configuration changes. */
 const BATCHES = { sizeOf: () => 1, batchSize: 2000 } as const
@@ -41,7 +41,7 @@ const WRITE_ORDER: readonly string[] = [
 ]
 
 /** Sets or removes one key, such as `record web.marathon.mesos A`, in `navstar-dns`. */
-export interface DnsServerConfigChange {
+export interface DnsChange {
   readonly kind: 'put' | 'remove'
   readonly key: string
 }
@@ -55,9 +55,9 @@ export interface DnsConfigTable {
   readonly snapshot: {
     readonly rows: {
       has(key: string): boolean
-      get(key: string): KernelOrDnsTableRow | undefined
+      get(key: string): CacheEntry | undefined
       keys(): Iterable<string>
-      values(): Iterable<KernelOrDnsTableRow>
+      values(): Iterable<CacheEntry>
     }
     /** False until the initial load of this DNS configuration table has finished. */
     readonly isComplete: boolean
@@ -73,15 +73,15 @@ export interface DnsConfigTable {
  * The desired configuration of `navstar-dns`, split into several tables. No key appears in more
  * than one table.
  */
-export type DesiredDnsConfig = readonly DnsConfigTable[]
+export type DesiredDns = readonly DnsConfigTable[]
 
 /**
  * Reads the configuration of `navstar-dns`, compares it with the desired one, and applies the
  * difference.
  */
-export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChange> {
+export class DnsSync implements Reconcilable<DnsChange> {
   readonly #directory: string
-  readonly #desired: DesiredDnsConfig
+  readonly #desired: DesiredDns
   readonly #start: (directory: string) => Promise<void>
   /** The keys of the DNS configuration entries whose value in `navstar-dns` may be out of date. */
   #dirtyKeys = new Set<string>()
@@ -91,8 +91,8 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChang
    * loaded. If the daemon has not read an entry's value, the map holds {@link UNKNOWN_VALUE}
    * instead.
    */
-  readonly #surplus = new PackedStringMap()
-  readonly #inherited = new DnsEntriesFromPreviousRun()
+  readonly #surplus = new PackedMap()
+  readonly #inherited = new InheritedEntries()
   /** True once the daemon has read the entire current configuration from `navstar-dns`. */
   #hasRead = false
   #revision = 0
@@ -100,11 +100,7 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChang
   readonly inheritedAliases: Set<string> = new Set()
 
   /** @param start starts `navstar-dns`; it is called if no server answers on the control socket */
-  constructor(
-    directory: string,
-    wanted: DesiredDnsConfig,
-    start: (directory: string) => Promise<void>,
-  ) {
+  constructor(directory: string, wanted: DesiredDns, start: (directory: string) => Promise<void>) {
     this.#start = start
     this.#directory = directory
     this.#desired = wanted
@@ -151,13 +147,13 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChang
     })
   }
 
-  plan(): readonly DnsServerConfigChange[] {
+  plan(): readonly DnsChange[] {
     const isComplete = this.#isComplete()
     if (isComplete) {
       this.markDirty(this.#inherited.keys())
       this.#inherited.clear()
     }
-    const operations: DnsServerConfigChange[] = []
+    const operations: DnsChange[] = []
     for (const key of this.#dirtyKeys) {
       const operation = this.#planKey(key)
       if (operation !== undefined) operations.push(operation)
@@ -172,7 +168,7 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChang
     return operations
   }
 
-  #planKey(key: string): DnsServerConfigChange | undefined {
+  #planKey(key: string): DnsChange | undefined {
     const served = this.#surplus.get(key)
     // Fast path: a desired key must always be written if no existing value of the DNS server is
     // known for it. That decision does not require building the RRset.
@@ -192,14 +188,14 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChang
     return this.#desired.every(({ snapshot }) => snapshot.isComplete)
   }
 
-  #entryToServe(key: string): KernelOrDnsTableRow | undefined {
+  #entryToServe(key: string): CacheEntry | undefined {
     return this.#inherited.merge(key, this.#desiredEntry(key))
   }
 
-  async apply(operations: readonly DnsServerConfigChange[]): Promise<readonly NavstarError[]> {
+  async apply(operations: readonly DnsChange[]): Promise<readonly NavstarError[]> {
     const errors: NavstarError[] = []
     await writeInBatches(this.#toUpdates(operations), BATCHES, async (apply) => {
-      const { results = [], revision = 0 } = await sendDnsControlRequest(this.#directory, { apply })
+      const { results = [], revision = 0 } = await sendControl(this.#directory, { apply })
       this.#revision = revision
       for (const [index, cause] of results.entries()) {
         if (cause === null) continue
@@ -217,9 +213,9 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChang
    * looked up before the first RRset. A zone that finishes loading during this round is therefore
    * sent in the next round, together with its remaining records.
    */
-  *#toUpdates(operations: readonly DnsServerConfigChange[]): Generator<DnsConfigUpdate> {
+  *#toUpdates(operations: readonly DnsChange[]): Generator<DnsUpdate> {
     const byTable = Map.groupBy(operations, ({ key }) => key.slice(0, key.indexOf(' ')))
-    const keysOf = (wanted: DnsServerConfigChange['kind'], table: string) =>
+    const keysOf = (wanted: DnsChange['kind'], table: string) =>
       (byTable.get(table) ?? []).filter(({ kind }) => kind === wanted).map(({ key }) => key)
     const settings = WRITE_ORDER.filter((table) => table !== 'record')
       .flatMap((table) => keysOf('put', table))
@@ -239,7 +235,7 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChang
    * server is not running, its whole configuration is listed.
    */
   async preview(): Promise<readonly string[]> {
-    const fresh = new DnsConfigReconciler(this.#directory, this.#desired, this.#start)
+    const fresh = new DnsSync(this.#directory, this.#desired, this.#start)
     // The temporary reconciler `fresh` must learn of changes to the desired configuration that
     // happen while it reads from the DNS server. It gets no notifications otherwise, so subscribe
     // it here.
@@ -263,16 +259,14 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChang
     // Errors are ignored here, because the next read of the configuration reports them. Older
     // versions of `navstar-dns` reject the `watch` request, so the daemon falls back to polling
     // them.
-    await sendDnsControlRequest(this.#directory, { watch: this.#revision }, signal).catch(
-      () => undefined,
-    )
+    await sendControl(this.#directory, { watch: this.#revision }, signal).catch(() => undefined)
   }
 
   async audit(): Promise<boolean> {
-    return (await sendDnsControlRequest(this.#directory, 'status')).revision === this.#revision
+    return (await sendControl(this.#directory, 'status')).revision === this.#revision
   }
 
-  #desiredEntry(key: string): KernelOrDnsTableRow | undefined {
+  #desiredEntry(key: string): CacheEntry | undefined {
     for (const { snapshot } of this.#desired) {
       const entry = snapshot.rows.get(key)
       if (entry !== undefined) return entry
@@ -287,8 +281,8 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChang
   async #compareAll(): Promise<void> {
     this.#dirtyKeys = new Set()
     this.#surplus.clear()
-    const matching = new StringFingerprintSet()
-    for await (const { entries = [], revision } of streamControlReplies(this.#directory, 'read')) {
+    const matching = new FingerprintSet()
+    for await (const { entries = [], revision } of streamControl(this.#directory, 'read')) {
       for (const entry of entries) this.#compare(entry, matching)
       this.#revision = revision ?? this.#revision
     }
@@ -298,7 +292,7 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChang
     this.#hasRead = true
   }
 
-  #compare(served: KernelOrDnsTableRow, matching: StringFingerprintSet): void {
+  #compare(served: CacheEntry, matching: FingerprintSet): void {
     const key = `${served.table} ${served.key}`
     const entry = this.#desiredEntry(key)
     if (!this.#hasRead && served.table === 'alias') this.inheritedAliases.add(served.key)

@@ -22,12 +22,11 @@
 import { FieldReader, FieldWriter } from '../../base/bytes.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import { type Port, protocolFromNumber, protocolToNumber } from '../../model/port.ts'
-import { GOSSIP_RECORD_KINDS, type LocalGossipRecord } from '../../model/record.ts'
+import { type LocalRecord, RECORD_KINDS } from '../../model/record.ts'
 import type { ReportedPort, Task } from '../../model/task.ts'
 
 /** The fields of a task from which its DNS records are built. */
-export interface TaskDnsGossipPayload
-  extends Pick<Task, 'namespace' | 'name' | 'nodeIp' | 'addresses'> {
+export interface TaskPayload extends Pick<Task, 'namespace' | 'name' | 'nodeIp' | 'addresses'> {
   readonly kind: 'task'
   readonly ports: readonly ReportedPort[]
   readonly isUnhealthy: boolean
@@ -46,7 +45,7 @@ export interface TaskDnsGossipPayload
 }
 
 /** The fields of a node from which its DNS records are built. */
-export interface NodeFieldsForDnsRecords {
+export interface NodeFields {
   readonly kind: 'node'
   readonly address: Ip
   readonly hostName: string
@@ -57,7 +56,7 @@ export interface NodeFieldsForDnsRecords {
 }
 
 /** The addresses of the Mesos masters and their leader, as one node reports them for use in DNS. */
-export interface MesosMasterAddressReport {
+export interface MasterReport {
   readonly kind: 'masters'
   /**
    * The Unix time in milliseconds at which the reporting node learned which Mesos master leads. If
@@ -75,10 +74,7 @@ export interface MesosMasterAddressReport {
  * The decoded content of a gossip record from which every node generates DNS records. It describes
  * a task, a node or the Mesos masters.
  */
-export type DnsGossipPayload =
-  | TaskDnsGossipPayload
-  | NodeFieldsForDnsRecords
-  | MesosMasterAddressReport
+export type DnsPayload = TaskPayload | NodeFields | MasterReport
 
 /**
  * The version of the gossip record format that this node writes, and the only one that it accepts.
@@ -94,13 +90,12 @@ const MAX_VALUE_BYTES = 65_536
  *
  * @param key `node`, `masters`, or a key that starts with `task/` and is unique on the node
  */
-export function encodeDnsGossipPayload(key: string, source: DnsGossipPayload): LocalGossipRecord {
+export function encodePayload(key: string, source: DnsPayload): LocalRecord {
   const writer = new FieldWriter()
   switch (source.kind) {
     case 'task':
       writeTask(writer, source)
-      if (writer.sizeBytes > MAX_VALUE_BYTES)
-        return encodeDnsGossipPayload(key, { ...source, ports: [] })
+      if (writer.sizeBytes > MAX_VALUE_BYTES) return encodePayload(key, { ...source, ports: [] })
       break
     case 'node':
       writeAddresses(writer, [source.address])
@@ -117,10 +112,10 @@ export function encodeDnsGossipPayload(key: string, source: DnsGossipPayload): L
       writeAddresses(writer, source.addresses)
       break
   }
-  return { kind: GOSSIP_RECORD_KINDS.names, schema: SCHEMA, key, value: writer.finish() }
+  return { kind: RECORD_KINDS.names, schema: SCHEMA, key, value: writer.finish() }
 }
 
-function writeTask(writer: FieldWriter, task: TaskDnsGossipPayload): void {
+function writeTask(writer: FieldWriter, task: TaskPayload): void {
   writer.u8(task.isUnhealthy ? 1 : 0)
   for (const text of [task.suffix, task.namespace, task.name]) writer.shortText(text)
   writeAddresses(writer, [task.nodeIp, ...task.addresses])
@@ -154,9 +149,9 @@ function writeList<T>(writer: FieldWriter, all: readonly T[], write: (item: T) =
  * Decodes the DNS data in a gossip record. Returns undefined for an unknown key or format version,
  * or for a malformed value. Never throws.
  */
-export function decodeDnsGossipPayload(
-  record: Pick<LocalGossipRecord, 'key' | 'schema' | 'value'>,
-): DnsGossipPayload | undefined {
+export function decodePayload(
+  record: Pick<LocalRecord, 'key' | 'schema' | 'value'>,
+): DnsPayload | undefined {
   if (record === lastDecoded?.record) return lastDecoded.payload
   const reader = new FieldReader(record.value)
   const source = readNameSource(reader, record.key)
@@ -166,14 +161,12 @@ export function decodeDnsGossipPayload(
 }
 
 /**
- * The last result of {@link decodeDnsGossipPayload}. A new gossip record is decoded several times
+ * The last result of {@link decodePayload}. A new gossip record is decoded several times
  * in a row: to validate it, to check its ports, and to build its DNS records.
  */
-let lastDecoded:
-  | { readonly record: object; readonly payload: DnsGossipPayload | undefined }
-  | undefined
+let lastDecoded: { readonly record: object; readonly payload: DnsPayload | undefined } | undefined
 
-function readNameSource(reader: FieldReader, key: string): DnsGossipPayload | undefined {
+function readNameSource(reader: FieldReader, key: string): DnsPayload | undefined {
   if (key === 'node') return readNode(reader)
   if (key !== 'masters') return key.startsWith('task/') ? readTask(reader) : undefined
   const sinceMs = reader.u53()
@@ -182,7 +175,7 @@ function readNameSource(reader: FieldReader, key: string): DnsGossipPayload | un
   return { kind: 'masters', sinceMs, ...(leaderPort && { leaderPort }), addresses }
 }
 
-function readNode(reader: FieldReader): NodeFieldsForDnsRecords | undefined {
+function readNode(reader: FieldReader): NodeFields | undefined {
   const [address] = readAddresses(reader)
   const hostName = reader.shortText()
   const agentPort = reader.port()
@@ -194,13 +187,13 @@ function readNode(reader: FieldReader): NodeFieldsForDnsRecords | undefined {
   return address && { kind: 'node', address, hostName, ...(agentPort && { agentPort }), schedulers }
 }
 
-function readTask(reader: FieldReader): TaskDnsGossipPayload | undefined {
+function readTask(reader: FieldReader): TaskPayload | undefined {
   const isUnhealthy = (reader.u8() & 1) === 1
   const [suffix, namespace, name] = [reader.shortText(), reader.shortText(), reader.shortText()]
   const [nodeIp, ...addresses] = readAddresses(reader)
   const ports = readList(reader, () => readPort(reader))
   if (nodeIp === undefined) return undefined
-  const task: TaskDnsGossipPayload = {
+  const task: TaskPayload = {
     kind: 'task',
     isUnhealthy,
     suffix,

@@ -12,29 +12,29 @@ import {
   LAST_RANK_MS,
   type NameClaim,
   type NameSeniority,
-  openNameSeniority,
+  openSeniority,
 } from '../../cluster/name-seniority.ts'
 import { isHostDependentAddress } from '../../model/cidr.ts'
 import { toDnsLabel } from '../../model/dns-name.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 import {
-  GOSSIP_RECORD_KINDS,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
+  type LocalRecord,
+  type LocalRecordId,
+  localIdOf,
+  RECORD_KINDS,
 } from '../../model/record.ts'
 import type { Task, TaskKey } from '../../model/task.ts'
 import { sourceOfTaskKey, type VipBinding } from '../../model/task.ts'
 import {
-  type DnsGossipPayload,
-  decodeDnsGossipPayload,
-  encodeDnsGossipPayload,
-  type MesosMasterAddressReport,
-  type NodeFieldsForDnsRecords,
-  type TaskDnsGossipPayload,
+  type DnsPayload,
+  decodePayload,
+  encodePayload,
+  type MasterReport,
+  type NodeFields,
+  type TaskPayload,
 } from './codec.ts'
-import type { GossipTablesForDns } from './registry.ts'
+import type { DnsGossip } from './registry.ts'
 import { listDatedTaskClaims } from './task-records.ts'
 
 /** Decides which addresses a task may report as its own. */
@@ -46,7 +46,7 @@ interface TaskAddressPolicy {
 }
 
 /** The local data from which this node's DNS records are generated. */
-export interface LocalDnsRecordSources {
+export interface NameSources {
   readonly tasks: Table<TaskKey, Task>
   readonly addressPolicy: TaskAddressPolicy
   /** Returns this node's address, or undefined until it is known. The address can change. */
@@ -57,7 +57,7 @@ export interface LocalDnsRecordSources {
   /** Returns the port of the local Mesos agent, or undefined if there is no agent. */
   readonly agentPort: () => Port | undefined
   /** Returns the current masters, or undefined if this node does not know them. */
-  readonly masters: () => MesosMasterAddressReport | undefined
+  readonly masters: () => MasterReport | undefined
 }
 
 const POLL_MS = 1000
@@ -65,23 +65,23 @@ const POLL_MS = 1000
 /** Restores the times of this node's claims on task names, and keeps them saved in `task-names.json`. */
 export function openTaskNameSeniority(
   ctx: Pick<DaemonContext, 'clock' | 'scope' | 'state' | 'stateDirectory'>,
-  gossip: GossipTablesForDns['gossip'],
+  gossip: DnsGossip['gossip'],
   domain?: string,
 ): NameSeniority {
-  const kind = GOSSIP_RECORD_KINDS.names
-  return openNameSeniority(ctx, 'task-names.json', {
+  const kind = RECORD_KINDS.names
+  return openSeniority(ctx, 'task-names.json', {
     gossip,
     kind,
     claimsIn: (record) => claimsIn(record, domain),
   })
 }
 
-function claimsIn(record: LocalGossipRecord, domain: string | undefined) {
-  const payload = decodeDnsGossipPayload(record)
+function claimsIn(record: LocalRecord, domain: string | undefined) {
+  const payload = decodePayload(record)
   return payload?.kind === 'task' ? listDatedTaskClaims(payload, domain) : []
 }
 
-type NamedTask = readonly [TaskKey, TaskDnsGossipPayload | undefined]
+type NamedTask = readonly [TaskKey, TaskPayload | undefined]
 
 /** Tracks the DNS names that each local task claims, and adds the times of the claims to its record. */
 class TaskNameClaims {
@@ -101,7 +101,7 @@ class TaskNameClaims {
     for (const [key, task] of tasks) {
       // Encoding cuts long names and lists, so derive the claims from the bytes that peers receive.
       if (task !== undefined)
-        this.#byTask.set(key, claimsIn(encodeDnsGossipPayload('task/', task), this.#domain))
+        this.#byTask.set(key, claimsIn(encodePayload('task/', task), this.#domain))
       else this.#byTask.delete(key)
     }
     this.#seniority.update(tasks.flatMap(claimsOf), removed, areTasksKnown)
@@ -128,11 +128,11 @@ class TaskNameClaims {
  */
 export function publishDnsRecords(
   { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
-  sources: LocalDnsRecordSources,
+  sources: NameSources,
   seniority?: NameSeniority,
-): Table<LocalGossipRecordId, LocalGossipRecord> {
+): Table<LocalRecordId, LocalRecord> {
   const { tasks, addressPolicy } = sources
-  const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
+  const records = new Table<LocalRecordId, LocalRecord>()
   const slots = new RecordKeyPool()
   const split = new NamespaceSplitter()
   const claims = seniority && new TaskNameClaims(seniority, sources.domain)
@@ -147,7 +147,7 @@ export function publishDnsRecords(
     const undated = [...keys].flatMap((key) => split.update(key, rows.get(key), addressPolicy))
     const named = claims?.date(undated, isComplete) ?? undated
     const removed = named.filter(([, task]) => task === undefined)
-    const updates: (readonly [string, DnsGossipPayload | undefined])[] = [
+    const updates: (readonly [string, DnsPayload | undefined])[] = [
       ...removed.flatMap(([key]) => slots.free(key)).map((slot) => [slot, undefined] as const),
       ...named.flatMap(([key, task]) => (task ? [[slots.take(key), task] as const] : [])),
       ['node', buildNodeSource(sources)],
@@ -182,12 +182,12 @@ export function publishDnsRecords(
  * update is published.
  */
 function toRecordChange(
-  { snapshot }: Table<LocalGossipRecordId, LocalGossipRecord>,
+  { snapshot }: Table<LocalRecordId, LocalRecord>,
   key: string,
-  source: DnsGossipPayload | undefined,
-): readonly [LocalGossipRecordId, LocalGossipRecord | undefined] {
-  const id = localGossipRecordIdOf({ kind: GOSSIP_RECORD_KINDS.names, key })
-  const record = source && encodeDnsGossipPayload(key, source)
+  source: DnsPayload | undefined,
+): readonly [LocalRecordId, LocalRecord | undefined] {
+  const id = localIdOf({ kind: RECORD_KINDS.names, key })
+  const record = source && encodePayload(key, source)
   const before = snapshot.rows.get(id)
   const isSame = record && before && Buffer.compare(record.value, before.value) === 0
   return [id, isSame ? before : record]
@@ -264,11 +264,11 @@ class RecordKeyPool {
   }
 }
 
-function buildNodeSource(sources: LocalDnsRecordSources): NodeFieldsForDnsRecords | undefined {
+function buildNodeSource(sources: NameSources): NodeFields | undefined {
   const { tasks, hostName } = sources
   const [address, agentPort] = [sources.nodeIp(), sources.agentPort()]
   if (address === undefined) return undefined
-  const schedulers = new Map<string, NodeFieldsForDnsRecords['schedulers'][number]>()
+  const schedulers = new Map<string, NodeFields['schedulers'][number]>()
   for (const { namespace, mesos: { schedulerIp } = {} } of tasks.snapshot.rows.values()) {
     if (schedulerIp !== undefined)
       schedulers.set(`${schedulerIp} ${namespace}`, { address: schedulerIp, namespace })
@@ -295,7 +295,7 @@ function buildTaskSource(
   task: Task,
   namespace: string,
   policy: TaskAddressPolicy,
-): TaskDnsGossipPayload | undefined {
+): TaskPayload | undefined {
   if (task.phase !== 'running' || task.isNameless || task.source === 'services') return undefined
   const isOwn = namespace === task.namespace
   if (isOwn && isNamedLikeMovedVip(task)) return undefined

@@ -2,23 +2,19 @@
  * Builds DNS records in the form that `navstar-dns` accepts: a key such as `web.marathon.mesos A`,
  * and the RDATA in base64.
  *
- * {@link DnsNameConflictResolver} picks one winner when different services map to the same DNS
+ * {@link NameArbiter} picks one winner when different services map to the same DNS
  * name. `rrsets.ts` merges the winners' records into RRsets.
  */
 
 import { type Answer, decode, encode } from 'dns-packet'
-import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
-import {
-  compareNameClaims,
-  LAST_RANK_MS,
-  type PublishedNameClaims,
-} from '../../cluster/name-seniority.ts'
+import type { CacheEntry } from '../../base/entry-cache.ts'
+import { compareClaims, LAST_RANK_MS, type NameClaims } from '../../cluster/name-seniority.ts'
 import { type Ip, ipToBigint, isIpv4, writeIp } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 import { VIP_DNS_ZONE } from '../../model/vip.ts'
 
 /** One DNS resource record. */
-export interface DnsResourceRecord {
+export interface ResourceRecord {
   /** The owner name and record type, e.g. `web.marathon.mesos A`. */
   readonly key: string
   readonly data: string
@@ -65,7 +61,7 @@ const TYPE_AT = 12 + 1
  * Converts an RRset from the text format that is sent to `navstar-dns` into DNS answer records.
  * Returns an empty list for anything other than an A, AAAA or SRV RRset.
  */
-export function decodeDnsRecords({ table, key, value }: KernelOrDnsTableRow): readonly Answer[] {
+export function decodeDnsRecords({ table, key, value }: CacheEntry): readonly Answer[] {
   const [name = '', type = ''] = key.split(' ')
   const code = TYPE_CODES[type]
   if (table !== 'record' || code === undefined) return []
@@ -86,7 +82,7 @@ const scratch = Buffer.alloc(1024)
 export function buildAddressRecords(
   name: string,
   addresses: readonly Ip[],
-): readonly DnsResourceRecord[] {
+): readonly ResourceRecord[] {
   if (!isValidName(name)) return []
   return addresses.map((address) => ({
     key: isIpv4(address) ? `${name} A` : `${name} AAAA`,
@@ -114,7 +110,7 @@ export function buildSrvRecords(
   names: readonly string[],
   port: Port,
   target: string,
-): readonly DnsResourceRecord[] {
+): readonly ResourceRecord[] {
   if (!isValidName(target)) return []
   scratch.writeUInt16BE(1, 0) // Priority
   scratch.writeUInt16BE(1, 2) // Weight
@@ -144,10 +140,10 @@ function writeName(name: string, start: number): number {
 }
 
 /** Returns the PTR record of an address, or none if the target is too long for DNS. */
-export function buildPtrRecords(address: Ip, target: string): readonly DnsResourceRecord[] {
+export function buildPtrRecords(address: Ip, target: string): readonly ResourceRecord[] {
   if (!isValidName(target)) return []
   const data = scratch.toString('base64', 0, writeName(target, 0))
-  return [{ key: `${toReverseDnsName(address)} PTR`, data }]
+  return [{ key: `${toReverseName(address)} PTR`, data }]
 }
 
 /** Returns a CNAME record with a rank, or none if either name is too long for DNS. */
@@ -155,13 +151,13 @@ export function buildCnameRecords(
   name: string,
   target: string,
   rank: number,
-): readonly DnsResourceRecord[] {
+): readonly ResourceRecord[] {
   if (!isValidName(name) || !isValidName(target)) return []
   return [{ key: `${name} CNAME`, data: scratch.toString('base64', 0, writeName(target, 0)), rank }]
 }
 
 /** `10.0.0.1` → `1.0.0.10.in-addr.arpa`. **Source:** RFC 1035 §3.5, RFC 3596 §2.5 */
-export function toReverseDnsName(address: Ip): string {
+export function toReverseName(address: Ip): string {
   if (isIpv4(address)) {
     writeIp(address, scratch, 0)
     return [scratch[3], scratch[2], scratch[1], scratch[0], 'in-addr.arpa'].join('.')
@@ -189,13 +185,13 @@ export interface DnsNameClaim {
   readonly sinceMs?: number
   /** A claim of a dead node loses to every claim of a live node. */
   readonly isOfDeadNode?: true
-  readonly records: readonly DnsResourceRecord[]
+  readonly records: readonly ResourceRecord[]
 }
 
 /** A collection of the DNS records to serve. `put` adds records, and `drop` removes them. */
 interface DnsRecordSink {
-  put(records: readonly DnsResourceRecord[]): void
-  drop(records: readonly DnsResourceRecord[]): void
+  put(records: readonly ResourceRecord[]): void
+  drop(records: readonly ResourceRecord[]): void
 }
 
 interface Claimant<Source> {
@@ -215,7 +211,7 @@ interface Claimant<Source> {
  * senior claimant gets the name (`base/name-seniority.ts`). Tasks of the same service do not
  * conflict, and can share one name.
  */
-export class DnsNameConflictResolver<Source> implements PublishedNameClaims {
+export class NameArbiter<Source> implements NameClaims {
   /** Called when the claims on a name change while it is contested, and when the contest ends. */
   onContestChanged: ((subject: string) => void) | undefined
   readonly #sets: DnsRecordSink
@@ -362,7 +358,7 @@ export class DnsNameConflictResolver<Source> implements PublishedNameClaims {
     for (const each of claimants) this.#sinceMsOf(subject, each)
     return claimants.toSorted(
       (left, right) =>
-        Number(left.isOfDeadNode) - Number(right.isOfDeadNode) || compareNameClaims(left, right),
+        Number(left.isOfDeadNode) - Number(right.isOfDeadNode) || compareClaims(left, right),
     )
   }
 
@@ -384,7 +380,7 @@ export class DnsNameConflictResolver<Source> implements PublishedNameClaims {
     return earliestMs
   }
 
-  #recordsOf(subject: string, claimant: Claimant<Source>): readonly DnsResourceRecord[] {
+  #recordsOf(subject: string, claimant: Claimant<Source>): readonly ResourceRecord[] {
     return claimant.sources.flatMap(
       (source) => this.#findClaim(source, subject, claimant)?.records ?? [],
     )

@@ -14,40 +14,40 @@
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
-import { TimeSlicedWorkQueue } from '../../base/time-slice.ts'
-import { ForeignRecordGuard } from '../../cluster/foreign-records.ts'
+import { WorkQueue } from '../../base/time-slice.ts'
+import { RecordGuard } from '../../cluster/foreign-records.ts'
 import { formatTransportEndpoint } from '../../model/endpoint.ts'
 import { LARGE_TASK_QUOTA_SHARE, LARGE_TASK_SIZE } from '../../model/limits.ts'
 import {
   type BackendProbeVerdict,
   type Member,
-  type MemberRecordVisibility,
-  memberRecordVisibilityOf,
   type NodeId,
+  type Visibility,
+  visibilityOf,
 } from '../../model/node.ts'
 import {
-  buildGlobalGossipRecordId,
-  GOSSIP_RECORD_KINDS,
+  type ClusterRecord,
   type GossipRecordId,
-  type GossipRecordWithOrigin,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  parseGossipRecordId,
+  type LocalRecord,
+  type LocalRecordId,
+  parseRecordId,
+  RECORD_KINDS,
+  toRecordId,
 } from '../../model/record.ts'
-import { type DnsGossipPayload, decodeDnsGossipPayload } from './codec.ts'
+import { type DnsPayload, decodePayload } from './codec.ts'
 import { DownloadBuffer } from './download-buffer.ts'
-import type { DnsNameConflictResolver } from './records.ts'
+import type { NameArbiter } from './records.ts'
 
 /** The tables with the gossip records that carry the DNS data of all nodes. */
-export interface GossipTablesForDns {
+export interface DnsGossip {
   /**
    * This node's own gossip records, read directly so that local changes reach DNS without delay.
    */
-  readonly ownRecords: Table<LocalGossipRecordId, LocalGossipRecord>
+  readonly ownRecords: Table<LocalRecordId, LocalRecord>
   readonly gossip: {
     readonly self: NodeId
     /** The gossip records of all nodes, including this one. */
-    readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+    readonly records: Table<GossipRecordId, ClusterRecord>
     readonly members: Table<NodeId, Member>
   }
 }
@@ -57,14 +57,14 @@ export interface GossipTablesForDns {
  * whether the DNS records count as healthy, suspect, dead or hidden. It depends on the health of
  * the publishing node and, if the record describes a task, on the health of the task's ports.
  */
-export interface GossipRecordForDns {
+export interface NameRecord {
   readonly node: NodeId
   /**
    * The gossip record, still encoded. It is decoded on each use, because keeping it decoded would
    * take 60 MB more for 100,000 tasks.
    */
-  readonly record: LocalGossipRecord
-  readonly view: MemberRecordVisibility
+  readonly record: LocalRecord
+  readonly view: Visibility
 }
 
 /**
@@ -78,14 +78,14 @@ const SOURCES_PER_SLICE = 20
 const DOWNLOADED_SOURCES_PER_SLICE = 50
 
 /** Adds and withdraws DNS records as gossip records and the states of cluster members change. */
-export class GossipedDnsRecordWatcher {
-  readonly #sources: GossipTablesForDns
-  readonly #claims: Pick<DnsNameConflictResolver<GossipRecordForDns>, 'put' | 'drop'>
+export class NameRegistry {
+  readonly #sources: DnsGossip
+  readonly #claims: Pick<NameArbiter<NameRecord>, 'put' | 'drop'>
   readonly #onChange: (isComplete: boolean) => void
   /**
    * The gossip records with DNS data, by node. Records of dead nodes are kept in case they return.
    */
-  readonly #published = new Map<NodeId, Map<GossipRecordId, GossipRecordForDns>>()
+  readonly #published = new Map<NodeId, Map<GossipRecordId, NameRecord>>()
   /**
    * The nodes that have published DNS records which are currently not served, for example because a
    * task's ports were found closed.
@@ -95,20 +95,20 @@ export class GossipedDnsRecordWatcher {
    * A queue of nodes that became alive, suspect or dead, and whose DNS records must be updated to
    * match.
    */
-  readonly #backlog = new TimeSlicedWorkQueue<NodeId>(
+  readonly #backlog = new WorkQueue<NodeId>(
     (node) => this.#applyVisibility(node),
     () => this.#notify(),
     SOURCES_PER_SLICE,
   )
   readonly #download: DownloadBuffer
   /** The downloaded records that have not been applied yet, in one list per task name. */
-  readonly #downloaded = new TimeSlicedWorkQueue<readonly GossipRecordId[]>(
+  readonly #downloaded = new WorkQueue<readonly GossipRecordId[]>(
     (ids) => this.#applyDownloaded(ids),
     () => this.#notify(),
     DOWNLOADED_SOURCES_PER_SLICE,
   )
   #hasAllPeerRecords = false
-  readonly #guard: ForeignRecordGuard
+  readonly #guard: RecordGuard
   readonly #quota = new DnsItemQuota()
   readonly #unsubscribes: readonly (() => void)[]
 
@@ -118,14 +118,14 @@ export class GossipedDnsRecordWatcher {
    */
   constructor(
     { clock, log }: Pick<DaemonContext, 'clock' | 'log'>,
-    sources: GossipTablesForDns,
-    claims: Pick<DnsNameConflictResolver<GossipRecordForDns>, 'put' | 'drop'>,
+    sources: DnsGossip,
+    claims: Pick<NameArbiter<NameRecord>, 'put' | 'drop'>,
     onChange: (isComplete: boolean) => void,
   ) {
     const { ownRecords, gossip } = sources
     this.#sources = sources
     this.#claims = claims
-    this.#guard = ForeignRecordGuard.logging(log.child('dns'))
+    this.#guard = RecordGuard.logging(log.child('dns'))
     this.#onChange = onChange
     this.#download = new DownloadBuffer(clock, (held) => this.#downloaded.add(held.values()))
     this.#unsubscribes = [
@@ -155,14 +155,10 @@ export class GossipedDnsRecordWatcher {
     this.#onChange(areInputsComplete && this.#hasAllPeerRecords && this.#downloaded.isEmpty)
   }
 
-  #applyOwnRecords(ids: Iterable<LocalGossipRecordId>): void {
+  #applyOwnRecords(ids: Iterable<LocalRecordId>): void {
     const { ownRecords, gossip } = this.#sources
     for (const id of ids)
-      this.#read(
-        gossip.self,
-        buildGlobalGossipRecordId(gossip.self, id),
-        ownRecords.snapshot.rows.get(id),
-      )
+      this.#read(gossip.self, toRecordId(gossip.self, id), ownRecords.snapshot.rows.get(id))
     this.#notify()
   }
 
@@ -199,15 +195,15 @@ export class GossipedDnsRecordWatcher {
 
   /** True if the id is that of a peer's record with DNS data. */
   #isOfPeer(id: GossipRecordId): boolean {
-    const { node, kind } = parseGossipRecordId(id)
-    return kind === GOSSIP_RECORD_KINDS.names && node !== this.#sources.gossip.self
+    const { node, kind } = parseRecordId(id)
+    return kind === RECORD_KINDS.names && node !== this.#sources.gossip.self
   }
 
   #readPeerRecord(id: GossipRecordId): void {
     const record = this.#sources.gossip.records.snapshot.rows.get(id)
     // Prefer the record's own node id string to save memory. All records of a node share that
     // string, whereas parsing `id` creates a new copy.
-    this.#read((record ?? parseGossipRecordId(id)).node, id, record)
+    this.#read((record ?? parseRecordId(id)).node, id, record)
   }
 
   /**
@@ -232,7 +228,7 @@ export class GossipedDnsRecordWatcher {
     }
   }
 
-  #viewOf(node: NodeId, record: LocalGossipRecord): MemberRecordVisibility {
+  #viewOf(node: NodeId, record: LocalRecord): Visibility {
     const { self, members } = this.#sources.gossip
     if (node === self) return 'shown'
     const member = members.snapshot.rows.get(node)
@@ -240,15 +236,15 @@ export class GossipedDnsRecordWatcher {
     const ofPorts = verdicts ? listTaskPortVerdicts(record, verdicts) : []
     const isTaskGone =
       ofPorts.length > 0 && ofPorts.every((each) => each === 'closed' || each === 'dead')
-    if (!isTaskGone) return memberRecordVisibilityOf(member)
+    if (!isTaskGone) return visibilityOf(member)
     return ofPorts.includes('closed') ? 'hidden' : 'dead'
   }
 
-  #read(node: NodeId, id: GossipRecordId, record: LocalGossipRecord | undefined): void {
+  #read(node: NodeId, id: GossipRecordId, record: LocalRecord | undefined): void {
     const before = this.#published.get(node)?.get(id)?.record
-    if (before !== undefined) this.#quota.release(node, decodeDnsGossipPayload(before))
+    if (before !== undefined) this.#quota.release(node, decodePayload(before))
     const payload = this.#guard.decode(id, record, (each) => {
-      const decoded = decodeDnsGossipPayload(each)
+      const decoded = decodePayload(each)
       if (this.#quota.admit(node, decoded)) return decoded
       const cause = 'that node publishes too many tasks, ports and VIP labels'
       throw new NavstarError('QUOTA_EXCEEDED', {
@@ -259,9 +255,9 @@ export class GossipedDnsRecordWatcher {
     this.#replace(id, record && payload && { node, record, view: this.#viewOf(node, record) })
   }
 
-  #replace(id: GossipRecordId, published: GossipRecordForDns | undefined): void {
-    const { node } = published ?? parseGossipRecordId(id)
-    const all = this.#published.get(node) ?? new Map<GossipRecordId, GossipRecordForDns>()
+  #replace(id: GossipRecordId, published: NameRecord | undefined): void {
+    const { node } = published ?? parseRecordId(id)
+    const all = this.#published.get(node) ?? new Map<GossipRecordId, NameRecord>()
     const before = all.get(id)
     if (before !== undefined) this.#claims.drop(before)
     if (published === undefined) all.delete(id)
@@ -283,7 +279,7 @@ class DnsItemQuota {
   readonly #ofLargeTasks = new Map<NodeId, number>()
 
   /** Counts a record's items and returns true, or returns false if they do not fit. */
-  admit(node: NodeId, payload: DnsGossipPayload | undefined): boolean {
+  admit(node: NodeId, payload: DnsPayload | undefined): boolean {
     this.#count(node, payload, 1)
     const fits =
       (this.#ofAllTasks.get(node) ?? 0) <= MAX_NAMED_ITEMS_PER_NODE &&
@@ -292,11 +288,11 @@ class DnsItemQuota {
     return fits
   }
 
-  release(node: NodeId, payload: DnsGossipPayload | undefined): void {
+  release(node: NodeId, payload: DnsPayload | undefined): void {
     this.#count(node, payload, -1)
   }
 
-  #count(node: NodeId, payload: DnsGossipPayload | undefined, change: 1 | -1): void {
+  #count(node: NodeId, payload: DnsPayload | undefined, change: 1 | -1): void {
     const items = countItems(payload)
     const isLarge = items > LARGE_TASK_SIZE
     for (const counts of isLarge ? [this.#ofAllTasks, this.#ofLargeTasks] : [this.#ofAllTasks]) {
@@ -308,7 +304,7 @@ class DnsItemQuota {
 }
 
 /** Returns the number of items in a record that count against `MAX_NAMED_ITEMS_PER_NODE`. */
-function countItems(payload: DnsGossipPayload | undefined): number {
+function countItems(payload: DnsPayload | undefined): number {
   if (payload === undefined) return 0
   if (payload.kind !== 'task') return 1
   const { addresses, ports } = payload
@@ -316,8 +312,8 @@ function countItems(payload: DnsGossipPayload | undefined): number {
 }
 
 /** Returns the name of the task that a record describes, or an empty string for other records. */
-function taskNameOf(record: LocalGossipRecord | undefined): string {
-  const payload = record && decodeDnsGossipPayload(record)
+function taskNameOf(record: LocalRecord | undefined): string {
+  const payload = record && decodePayload(record)
   return payload?.kind === 'task' ? payload.name : ''
 }
 
@@ -328,10 +324,10 @@ function taskNameOf(record: LocalGossipRecord | undefined): string {
  * @param verdicts the verdicts about the backends of the task's node, by `tcp/10.0.0.1:8080`
  */
 function listTaskPortVerdicts(
-  record: LocalGossipRecord,
+  record: LocalRecord,
   verdicts: ReadonlyMap<string, BackendProbeVerdict>,
 ): readonly (BackendProbeVerdict | undefined)[] {
-  const task = decodeDnsGossipPayload(record)
+  const task = decodePayload(record)
   if (task?.kind !== 'task') return []
   const { nodeIp, addresses } = task
   const withVips = task.ports.filter(({ vips }) => vips.length > 0)

@@ -3,14 +3,14 @@
  * type). Records are reference-counted, because several tasks can contribute the same record.
  *
  * A cluster with 100,000 tasks has more than 400,000 RRsets, so they are stored as text in a
- * {@link PackedStringMap}. Objects exist only for the RRsets that are being modified or read.
+ * {@link PackedMap}. Objects exist only for the RRsets that are being modified or read.
  */
 
-import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
-import { PackedStringMap } from '../../base/packed-map.ts'
+import type { CacheEntry } from '../../base/entry-cache.ts'
+import { PackedMap } from '../../base/packed-map.ts'
 import { DNS_TTL_SECONDS } from '../../model/dns-name.ts'
 import type { DnsConfigTable } from '../server/sync.ts'
-import type { DnsResourceRecord } from './records.ts'
+import type { ResourceRecord } from './records.ts'
 
 /**
  * Counts how many tasks or nodes contribute each record of an RRset, keyed by the record's RDATA in
@@ -39,12 +39,12 @@ const MAX_MODIFIED_SETS = 512
  * The RRsets, zones and aliases for `navstar-dns`, with keys such as `record web.marathon.mesos A`.
  * A change rebuilds only the RRsets that it affects.
  */
-export class DnsResourceRecordSetTable implements DnsConfigTable {
+export class RrSetTable implements DnsConfigTable {
   /**
    * The RRsets by name and type. Each is stored as one comma-separated string of its records; see
    * {@link packCounts}.
    */
-  readonly #packed = new PackedStringMap()
+  readonly #packed = new PackedMap()
   /** The RRsets with more than {@link MAX_PACKED_RECORDS} records. */
   readonly #large = new Map<string, Counts>()
   /**
@@ -55,7 +55,7 @@ export class DnsResourceRecordSetTable implements DnsConfigTable {
    * The DNS server's configuration entries for zones and domain aliases. DNS records are stored
    * separately.
    */
-  readonly #definitions = new Map<string, KernelOrDnsTableRow>()
+  readonly #definitions = new Map<string, CacheEntry>()
   readonly #listeners = new Set<(change: { readonly keys: Iterable<string> }) => void>()
   #isComplete = false
 
@@ -69,7 +69,7 @@ export class DnsResourceRecordSetTable implements DnsConfigTable {
     return this.#large.has(key) || this.#packed.has(key)
   }
 
-  get(row: string): KernelOrDnsTableRow | undefined {
+  get(row: string): CacheEntry | undefined {
     if (!row.startsWith(RECORD_PREFIX)) return this.#definitions.get(row)
     const key = row.slice(RECORD_PREFIX.length)
     const large = this.#large.get(key)
@@ -85,7 +85,7 @@ export class DnsResourceRecordSetTable implements DnsConfigTable {
       for (const key of sets.keys()) yield RECORD_PREFIX + key
   }
 
-  *values(): Generator<KernelOrDnsTableRow> {
+  *values(): Generator<CacheEntry> {
     for (const row of this.keys()) {
       const entry = this.get(row)
       if (entry !== undefined) yield entry
@@ -98,13 +98,13 @@ export class DnsResourceRecordSetTable implements DnsConfigTable {
   }
 
   /** Adds DNS records. The caller must call {@link flush} before it yields to the event loop. */
-  put(records: readonly DnsResourceRecord[]): void {
+  put(records: readonly ResourceRecord[]): void {
     for (const record of records) this.#count(record, 1)
     if (this.#modified.size > MAX_MODIFIED_SETS) this.flush([], this.#isComplete)
   }
 
   /** Withdraws DNS records that were added with {@link put}. */
-  drop(records: readonly DnsResourceRecord[]): void {
+  drop(records: readonly ResourceRecord[]): void {
     for (const record of records) this.#count(record, -1)
   }
 
@@ -113,7 +113,7 @@ export class DnsResourceRecordSetTable implements DnsConfigTable {
    * `navstar-dns`. `definitions` lists DNS zones and domain aliases to include in the same
    * notification.
    */
-  flush(definitions: readonly KernelOrDnsTableRow[], isComplete: boolean): void {
+  flush(definitions: readonly CacheEntry[], isComplete: boolean): void {
     const keys: string[] = []
     for (const [key, { before, counts }] of this.#modified) {
       if (this.#store(key, counts, before)) keys.push(RECORD_PREFIX + key)
@@ -131,7 +131,7 @@ export class DnsResourceRecordSetTable implements DnsConfigTable {
     for (const listener of this.#listeners) listener({ keys })
   }
 
-  #count({ key, data, isLastResort, rank }: DnsResourceRecord, change: 1 | -1): void {
+  #count({ key, data, isLastResort, rank }: ResourceRecord, change: 1 | -1): void {
     const { counts } = this.#modified.get(key) ?? this.#unpack(key)
     const ranked = rank ? `${data}~${rank}` : data
     const text = isLastResort ? `-${ranked}` : ranked

@@ -3,12 +3,12 @@
  * else of the task named `db`, in the framework that has used that name for the longest time.
  * `navstar-dns` also answers the single label `db` with it, unless that would hide an outside name.
  */
-import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
+import type { CacheEntry } from '../../base/entry-cache.ts'
 import { LAST_RANK_MS } from '../../cluster/name-seniority.ts'
 import {
   buildCnameRecords,
   type DnsNameClaim,
-  type DnsResourceRecord,
+  type ResourceRecord,
   VIP_DNS_ZONE,
 } from './records.ts'
 
@@ -59,7 +59,7 @@ export function buildShortNameClaims(
 }
 
 /** Returns the CNAMEs `db.docker.<domain>` and `db.<domain>` for the VIP `db.docker`. */
-export function buildVipAliases(vip: string, domain: string): readonly DnsResourceRecord[] {
+export function buildVipAliases(vip: string, domain: string): readonly ResourceRecord[] {
   const target = `${vip}.${VIP_DNS_ZONE}`
   const [label, framework, ...more] = vip.split('.')
   const rank = framework === 'services' ? RANKS.servicesFile : RANKS.vipWithoutTasks
@@ -109,7 +109,7 @@ export function searchDomainOf(domain: string): string {
 }
 
 /** Returns the entry that enables short names in `navstar-dns`. **Source:** `native/dns/src/short_names.rs` */
-export function toSearchEntry(domain: string, hostDomains: readonly string[]): KernelOrDnsTableRow {
+export function toSearchEntry(domain: string, hostDomains: readonly string[]): CacheEntry {
   const own = [domain, searchDomainOf(domain)]
   const isValid = (name: string) => /^[\w-]{1,63}(\.[\w-]{1,63})*$/.test(name) && name.length < 190
   const outside = hostDomains.filter((name) => !own.includes(name) && isValid(name))

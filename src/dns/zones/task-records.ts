@@ -15,21 +15,17 @@ import type { NodeId } from '../../model/node.ts'
 import type { Port } from '../../model/port.ts'
 import type { ReportedPort } from '../../model/task.ts'
 import { splitVipLabel } from '../../model/vip-label.ts'
-import type {
-  MesosMasterAddressReport,
-  NodeFieldsForDnsRecords,
-  TaskDnsGossipPayload,
-} from './codec.ts'
+import type { MasterReport, NodeFields, TaskPayload } from './codec.ts'
 import {
   buildAddressRecords,
   buildPtrRecords,
   buildSrvRecords,
   DCOS_ZONE,
   type DnsNameClaim,
-  type DnsResourceRecord,
   MESOS_ZONE,
+  type ResourceRecord,
   THIS_NODE_ZONE,
-  toReverseDnsName,
+  toReverseName,
   VIP_DNS_ZONE,
 } from './records.ts'
 import { buildShortNameClaims, type ShortNameCandidate } from './short-names.ts'
@@ -42,8 +38,8 @@ import { buildShortNameClaims, type ShortNameCandidate } from './short-names.ts'
  * bridge address, and the node that sorts first wins.
  * @param domain the cluster's domain, without which the task gets no short names
  */
-export function buildTaskDnsNames(
-  task: TaskDnsGossipPayload,
+export function buildTaskNames(
+  task: TaskPayload,
   node: string,
   domain?: string,
 ): readonly DnsNameClaim[] {
@@ -74,7 +70,7 @@ export function buildTaskDnsNames(
     ...vips,
     ...shortNames,
     ...containers.map((address) => ({
-      subject: toReverseDnsName(address),
+      subject: toReverseName(address),
       claimant: node,
       records: buildPtrRecords(address, containerName(own)),
     })),
@@ -82,18 +78,15 @@ export function buildTaskDnsNames(
 }
 
 /** Lists the claims of a task that are decided by seniority, in the order of `claimTimesMs`. */
-export function listDatedTaskClaims(
-  task: TaskDnsGossipPayload,
-  domain?: string,
-): readonly DatedNameClaim[] {
-  return buildTaskDnsNames(task, '', domain).flatMap(({ subject: name, claimant, sinceMs }) =>
+export function listDatedTaskClaims(task: TaskPayload, domain?: string): readonly DatedNameClaim[] {
+  return buildTaskNames(task, '', domain).flatMap(({ subject: name, claimant, sinceMs }) =>
     sinceMs === undefined ? [] : [{ name, claimant, sinceMs }],
   )
 }
 
 /** Lists the names of a task's VIPs and then its own name, as far as they are single labels. */
 function listShortNames(
-  { namespace, addresses, ports }: TaskDnsGossipPayload,
+  { namespace, addresses, ports }: TaskPayload,
   own: string,
   vips: readonly DnsNameClaim[],
 ): readonly ShortNameCandidate[] {
@@ -116,7 +109,7 @@ function containerName(own: string): string {
   return `${own}.containerip.${DCOS_ZONE}`
 }
 
-function directoryRecords(task: TaskDnsGossipPayload, own: string): readonly DnsResourceRecord[] {
+function directoryRecords(task: TaskPayload, own: string): readonly ResourceRecord[] {
   const { nodeIp, addresses, ports } = task
   const isMapped = ports.some(({ hostPort }) => hostPort !== undefined)
   return [
@@ -176,10 +169,7 @@ function rankOfServiceName(name: string): number {
   return INSTANCE_LABEL.test(name) ? 1 : 0
 }
 
-function withRank(
-  records: readonly DnsResourceRecord[],
-  rank: number,
-): readonly DnsResourceRecord[] {
+function withRank(records: readonly ResourceRecord[], rank: number): readonly ResourceRecord[] {
   return rank === 0 ? records : records.map(({ key, data }) => ({ key, data, rank }))
 }
 
@@ -188,7 +178,7 @@ function withRank(
  * to the Mesos agent. If the agent has no IPv6 address, the AAAA records point to the container,
  * unless its ports are mapped and therefore differ from the agent's.
  */
-function mesosRecords(task: TaskDnsGossipPayload, label: string): readonly DnsResourceRecord[] {
+function mesosRecords(task: TaskPayload, label: string): readonly ResourceRecord[] {
   const { name, nodeIp, addresses, ports } = task
   const isDirect = familyOf(nodeIp) === 4 && ports.every(({ hostPort }) => hostPort === undefined)
   const targets = [nodeIp, ...addresses.filter((each) => isDirect && familyOf(each) === 6)]
@@ -200,7 +190,7 @@ function mesosRecords(task: TaskDnsGossipPayload, label: string): readonly DnsRe
     framework: toDnsName(task.namespace),
   }
   const { labels, unique, framework } = names
-  const records: DnsResourceRecord[] = []
+  const records: ResourceRecord[] = []
   const baseRank = FRAMEWORK_BELOW_SLAVE.test(framework) ? RANK_BELOW_SLAVE : 0
   for (const each of [...labels, unique]) {
     const rank = baseRank + (each === unique ? 0 : rankOfServiceName(each))
@@ -218,10 +208,10 @@ function mesosRecords(task: TaskDnsGossipPayload, label: string): readonly DnsRe
  * if the port is not exposed on the Mesos agent's address.
  */
 function portRecords(
-  { namespace, nodeIp, addresses }: TaskDnsGossipPayload,
+  { namespace, nodeIp, addresses }: TaskPayload,
   { protocol, port, hostPort, name = '' }: ReportedPort,
   { labels, unique, framework }: MesosNames,
-): readonly DnsResourceRecord[] {
+): readonly ResourceRecord[] {
   const isOnHost = addresses.length === 0 || addresses.includes(nodeIp)
   const agentPort = hostPort ?? (isOnHost ? port : undefined)
   const portLabel = toDnsLabel(name)
@@ -246,8 +236,8 @@ function buildVipClaims({
   namespace,
   ports,
   claimTimesMs = [],
-}: TaskDnsGossipPayload): readonly DnsNameClaim[] {
-  const claims = new Map<string, DnsNameClaim & { readonly records: DnsResourceRecord[] }>()
+}: TaskPayload): readonly DnsNameClaim[] {
+  const claims = new Map<string, DnsNameClaim & { readonly records: ResourceRecord[] }>()
   for (const { protocol, name = '', vips } of ports) {
     for (const label of vips) {
       const { host, address, port } = splitVipLabel(label)
@@ -286,8 +276,8 @@ const RESERVED_FRAMEWORK_NAMES = /^(|slave|leader|master\d*)$/
 /**
  * Returns the DNS records of a node, of its Mesos agent, and of the schedulers of its frameworks.
  */
-export function buildNodeDnsNameClaims(
-  { address, hostName, agentPort, schedulers }: NodeFieldsForDnsRecords,
+export function buildNodeNames(
+  { address, hostName, agentPort, schedulers }: NodeFields,
   { node, isSelf }: { readonly node: NodeId; readonly isSelf: boolean },
 ): readonly DnsNameClaim[] {
   const label = toDnsLabel(hostName)
@@ -324,8 +314,8 @@ const MAX_CLOCK_SKEW_MS = 60_000
  * Several nodes can send such reports; DNS serves the one with the most recent leader change. A
  * report from the future ranks last, because it would otherwise outlast every later leader change.
  */
-export function buildMesosMasterDnsNames(
-  masters: MesosMasterAddressReport,
+export function buildMasterNames(
+  masters: MasterReport,
   receivedWallMs: number,
 ): readonly DnsNameClaim[] {
   const { sinceMs, leaderPort, addresses } = masters
@@ -351,10 +341,7 @@ export function buildMesosMasterDnsNames(
   return [{ subject: 'masters', claimant, records }]
 }
 
-function leaderRecords(
-  { addresses }: MesosMasterAddressReport,
-  port: Port,
-): readonly DnsResourceRecord[] {
+function leaderRecords({ addresses }: MasterReport, port: Port): readonly ResourceRecord[] {
   const leader = addresses.slice(0, 1)
   return [
     ...[DCOS_ZONE, MESOS_ZONE].flatMap((origin) => buildAddressRecords(`leader.${origin}`, leader)),

@@ -8,7 +8,7 @@
  */
 
 import type { DaemonContext } from '../../base/context.ts'
-import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
+import type { CacheEntry } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { summarizeCauses } from '../../base/health.ts'
 import type { Table } from '../../base/table.ts'
@@ -19,32 +19,24 @@ import type { Ip } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Cname } from '../config.ts'
 import type { DnsConfigTable } from '../server/sync.ts'
-import { decodeDnsGossipPayload } from './codec.ts'
+import { decodePayload } from './codec.ts'
 import {
   buildAddressRecords,
   buildPtrRecords,
   DCOS_ZONE,
   type DnsNameClaim,
-  DnsNameConflictResolver,
-  type DnsResourceRecord,
   encodeRdata,
   MESOS_ZONE,
+  NameArbiter,
+  type ResourceRecord,
   THIS_NODE_ZONE,
   THISDCOS_DIRECTORY_ZONE,
   VIP_DNS_ZONE,
 } from './records.ts'
-import {
-  GossipedDnsRecordWatcher,
-  type GossipRecordForDns,
-  type GossipTablesForDns,
-} from './registry.ts'
-import { DnsResourceRecordSetTable } from './rrsets.ts'
+import { type DnsGossip, type NameRecord, NameRegistry } from './registry.ts'
+import { RrSetTable } from './rrsets.ts'
 import { buildVipAliases, searchDomainOf } from './short-names.ts'
-import {
-  buildMesosMasterDnsNames,
-  buildNodeDnsNameClaims,
-  buildTaskDnsNames,
-} from './task-records.ts'
+import { buildMasterNames, buildNodeNames, buildTaskNames } from './task-records.ts'
 
 export interface DnsZoneOptions {
   readonly cnames: readonly Cname[]
@@ -60,7 +52,7 @@ export interface DnsZoneOptions {
 }
 
 /** The gossip records and VIPs from which the DNS zones are built. */
-export interface DnsZoneSources extends GossipTablesForDns {
+export interface DnsZoneSources extends DnsGossip {
   /** The DNS names and addresses of the VIPs that this node serves. */
   readonly vips: Table<string, VipDnsName>
   /** The times of this node's claims on task names, which depend on the claims of all nodes. */
@@ -81,14 +73,14 @@ export interface DnsZones {
 }
 
 /** Builds the DNS zones and keeps them up to date until `ctx.scope` closes. */
-export function maintainDnsZones(
+export function maintainZones(
   { clock, log, scope, health }: Pick<DaemonContext, 'clock' | 'log' | 'scope' | 'health'>,
   { cnames, clusterId, domain, hasMesosDns }: DnsZoneOptions,
   { gossip, ownRecords, vips, seniority }: DnsZoneSources,
 ): DnsZones {
   const { self } = gossip
-  const sets = new DnsResourceRecordSetTable()
-  const claims = new DnsNameConflictResolver<GossipRecordForDns>(sets, (published) =>
+  const sets = new RrSetTable()
+  const claims = new NameArbiter<NameRecord>(sets, (published) =>
     buildClaims(published, { self, clock, domain }),
   )
   claims.onContestChanged = (subject) => seniority?.review(subject)
@@ -100,7 +92,7 @@ export function maintainDnsZones(
   const publish = (): void => {
     collisions = undefined
     const areVipsKnown = areTasksKnown && vips.snapshot.isComplete
-    const zones = buildZoneDefinitions(areTasksKnown, areVipsKnown, domain).filter(
+    const zones = buildZones(areTasksKnown, areVipsKnown, domain).filter(
       ({ key }) => !hasMesosDns || key !== MESOS_ZONE,
     )
     sets.flush([...aliases, ...zones], areVipsKnown)
@@ -118,7 +110,7 @@ export function maintainDnsZones(
   applyVips(vips.snapshot.rows.keys())
   scope.defer(vips.onChange(({ keys }) => applyVips(keys)))
   const registry = scope.own(
-    new GossipedDnsRecordWatcher({ clock, log }, { gossip, ownRecords }, claims, (isComplete) => {
+    new NameRegistry({ clock, log }, { gossip, ownRecords }, claims, (isComplete) => {
       areTasksKnown = isComplete
       if (isComplete) seniority?.compareWith(claims)
       publish()
@@ -141,7 +133,7 @@ export function maintainDnsZones(
 function vipRecords(
   vip: VipDnsName | undefined,
   domain: string | undefined,
-): readonly DnsResourceRecord[] {
+): readonly ResourceRecord[] {
   if (vip === undefined) return []
   const name = `${vip.name}.${VIP_DNS_ZONE}`
   return [
@@ -155,16 +147,16 @@ function vipRecords(
  * The wall time at which each report of the masters arrived. The claims of a record are rebuilt when
  * it is removed, and must then be the same as before.
  */
-const mastersReceivedMs = new WeakMap<GossipRecordForDns, number>()
+const mastersReceivedMs = new WeakMap<NameRecord, number>()
 
-function receivedWallMsOf(published: GossipRecordForDns, clock: DaemonContext['clock']): number {
+function receivedWallMsOf(published: NameRecord, clock: DaemonContext['clock']): number {
   const receivedMs = mastersReceivedMs.get(published) ?? clock.wallMs()
   mastersReceivedMs.set(published, receivedMs)
   return receivedMs
 }
 
 function buildClaims(
-  published: GossipRecordForDns,
+  published: NameRecord,
   {
     self,
     clock,
@@ -172,23 +164,23 @@ function buildClaims(
   }: { self: NodeId; clock: DaemonContext['clock']; domain: string | undefined },
 ): readonly DnsNameClaim[] {
   const { record, node, view } = published
-  const source = view === 'hidden' ? undefined : decodeDnsGossipPayload(record)
+  const source = view === 'hidden' ? undefined : decodePayload(record)
   switch (source?.kind) {
     case 'task': {
       // Containers on different nodes can have the same private IP, but only one of them gets the
       // PTR record for that IP. The container on the node with the lowest id wins. For a local
       // task, pass an empty node id, which sorts first, so that the local container always wins.
-      const claims = buildTaskDnsNames(source, node === self ? '' : node, domain)
+      const claims = buildTaskNames(source, node === self ? '' : node, domain)
       if (view === 'dead') return claims.map(asClaimOfDeadNode)
       return view === 'suspect' || source.isUnhealthy ? claims.map(asLastResort) : claims
     }
     case 'node': {
       if (view === 'dead') return []
-      const claims = buildNodeDnsNameClaims(source, { node, isSelf: node === self })
+      const claims = buildNodeNames(source, { node, isSelf: node === self })
       return view === 'suspect' ? claims.map(asLastResort) : claims
     }
     case 'masters': {
-      const claims = buildMesosMasterDnsNames(source, receivedWallMsOf(published, clock))
+      const claims = buildMasterNames(source, receivedWallMsOf(published, clock))
       return view === 'dead' ? claims.map(asClaimOfDeadNode) : claims
     }
     case undefined:
@@ -212,9 +204,7 @@ function asLastResort(claim: DnsNameClaim): DnsNameClaim {
  * Returns an error for each DNS name that different tasks compete for. Collisions between VIP names
  * are reported by the load balancer.
  */
-function findCollisions(
-  claims: DnsNameConflictResolver<GossipRecordForDns>,
-): readonly NavstarError[] {
+function findCollisions(claims: NameArbiter<NameRecord>): readonly NavstarError[] {
   return [...claims.conflicts()].flatMap(([subject, [winner, ...losers]]) => {
     if (!subject.startsWith('task ') || losers.length === 0) return []
     const attempt = `name ${formatList(losers)} ${subject.slice(5)}`
@@ -249,12 +239,12 @@ const SOA = encodeRdata('SOA', {
  * Returns the zone definitions for `navstar-dns`. Each has the value `<TTL> <SOA>
  * complete|filling`, where `filling` means that the zone is still being loaded.
  */
-export function buildZoneDefinitions(
+export function buildZones(
   isClusterKnown: boolean,
   areVipsKnown: boolean,
   domain?: string,
-): readonly KernelOrDnsTableRow[] {
-  const zone = (key: string, isComplete: boolean): KernelOrDnsTableRow => {
+): readonly CacheEntry[] {
+  const zone = (key: string, isComplete: boolean): CacheEntry => {
     const value = `${DNS_TTL_SECONDS} ${SOA} ${isComplete ? 'complete' : 'filling'}`
     return { table: 'zone', key, value }
   }
@@ -275,7 +265,7 @@ export function buildZoneDefinitions(
  *
  * **Source:** dcos-net `dcos_dns_router.erl` (find_upstream), `dcos_dns_mesos_dns.erl`
  */
-function aliasEntries(clusterId: string | undefined): readonly KernelOrDnsTableRow[] {
+function aliasEntries(clusterId: string | undefined): readonly CacheEntry[] {
   const id = toDnsLabel(clusterId ?? '')
   const roots = ['thisdcos.global', ...(id === '' ? [] : [`${id}.dcos.directory`])]
   const aliases = [
@@ -302,7 +292,7 @@ export function listServedDomains(clusterId: string | undefined): readonly strin
 }
 
 /** Returns the DNS records that never change. **Source:** dcos-net `dcos_dns_sup.erl` */
-function fixedRecords(cnames: readonly Cname[]): readonly DnsResourceRecord[] {
+function fixedRecords(cnames: readonly Cname[]): readonly ResourceRecord[] {
   const ns = encodeRdata('NS', 'ns.spartan')
   return [
     ...[...FIXED_ZONES, ...CLUSTER_ZONES, VIP_DNS_ZONE].map((zone) => ({

@@ -8,7 +8,7 @@ import { existsSync } from 'node:fs'
 import { readFile, rm } from 'node:fs/promises'
 import * as v from 'valibot'
 import { NavstarError } from '../../base/errors.ts'
-import type { OwnedKernelObjectIterable } from '../../kernel/owned.ts'
+import type { OwnedObjects } from '../../kernel/owned.ts'
 import {
   CONFIG_PATH,
   call,
@@ -129,7 +129,7 @@ export function listPolicyFiles(): readonly string[] {
 }
 
 /** Finds the policies for `navstar host reset`, also while firewalld is stopped. */
-export async function* findPolicies(): OwnedKernelObjectIterable {
+export async function* findPolicies(): OwnedObjects {
   const paths = listPolicyFiles()
   if (paths.length === 0) return
   const name = 'navstar’s policies and zone in firewalld'

@@ -11,9 +11,9 @@ import { text } from 'node:stream/consumers'
 import { isDeepStrictEqual } from 'node:util'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { createReconciler, type ReconcileTarget } from '../../base/reconciler.ts'
+import { createReconciler, type Reconcilable } from '../../base/reconciler.ts'
 import { type HostLink, isContainerLink, listSubnets } from '../../kernel/host-links.ts'
-import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
+import type { NetNamespace } from '../../kernel/namespace.ts'
 import type { NftablesApi } from '../../kernel/nftables.ts'
 import { hasNftables } from '../../kernel/owned.ts'
 import { addressBitsOf, type Cidr, formatCidr, subtractCidrs } from '../../model/cidr.ts'
@@ -43,7 +43,7 @@ const PAUSE_MS = 200
 /** @param beforeWrite makes the client filter check links; no rule is written if it rejects */
 export async function startFirewalldSync(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'scope'>,
-  kernel: Pick<NetworkNamespaceHandle, 'nftables' | 'watchTables'>,
+  kernel: Pick<NetNamespace, 'nftables' | 'watchTables'>,
   inputs: FirewallInputs,
   beforeWrite: () => Promise<void>,
 ): Promise<void> {
@@ -74,7 +74,7 @@ export async function startFirewalldSync(
   await first?.catch(() => undefined) // The loop reports the failure.
 }
 
-class FirewalldSync implements ReconcileTarget<PolicyRules> {
+class FirewalldSync implements Reconcilable<PolicyRules> {
   isStrict = false
   readonly #nftables: NftablesApi
   readonly #desired: () => PolicyRules

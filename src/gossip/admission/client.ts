@@ -13,7 +13,7 @@ import {
   ADMISSION_TIMEOUT_MS,
   type AdmissionRequest,
   type AdmissionVerdict,
-  type ClusterCredentials,
+  type Credentials,
   credentialsSchema,
   digestOfClusterId,
   REQUEST_PREFIX,
@@ -80,7 +80,7 @@ export async function diagnoseSeed(
 }
 
 /** The result of redeeming a join token. */
-export interface Admission extends ClusterCredentials {
+export interface Admission extends Credentials {
   /** The address from which this host reached the issuer. */
   readonly localAddress: Ip | undefined
 }

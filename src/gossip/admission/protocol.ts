@@ -48,7 +48,7 @@ export const credentialsSchema = v.object({
 })
 
 /** The secrets and settings that a new node needs. */
-export type ClusterCredentials = v.InferOutput<typeof credentialsSchema>
+export type Credentials = v.InferOutput<typeof credentialsSchema>
 
 /**
  * One cipher suite with forward secrecy. TLS 1.3 is excluded, because there a server may ignore the

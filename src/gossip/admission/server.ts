@@ -13,7 +13,7 @@ import { parseKeyFile } from '../identity/keyring.ts'
 import {
   type AdmissionRequest,
   type AdmissionVerdict,
-  type ClusterCredentials,
+  type Credentials,
   digestOfClusterId,
   REQUEST_PREFIX,
   readLine,
@@ -28,7 +28,7 @@ const REFUSAL_LOG_INTERVAL_MS = 10_000
 /** Serves admission requests. The gossip transport limits their number and duration. */
 export class AdmissionServer {
   /** The options to pass to a new node. */
-  sharedOptions: ClusterCredentials['options'] = {}
+  sharedOptions: Credentials['options'] = {}
   readonly #ctx: Pick<DaemonContext, 'clock' | 'log'>
   readonly #options: GossipOptions
   readonly #identity: Pick<NodeIdentity, 'keys' | 'revoked'>
@@ -87,7 +87,7 @@ export class AdmissionServer {
     const keys = await readFile(keyFile, 'utf8')
     parseKeyFile(keys, keyFile)
     const revoked = [...this.#identity.revoked.nodes.snapshot.rows.keys()]
-    const credentials: ClusterCredentials = { keys, revoked, options: this.sharedOptions }
+    const credentials: Credentials = { keys, revoked, options: this.sharedOptions }
     const { createServer } = await import('node:tls')
     const server = createServer({ ...TLS_OPTIONS, pskCallback: () => Buffer.from(secret, 'hex') })
     const channel = await new Promise<Socket>((resolve, reject) => {

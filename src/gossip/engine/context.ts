@@ -1,21 +1,21 @@
 /**
- * The state and services that all modules of one gossip engine share. `GossipEngineSharedState`
+ * The state and services that all modules of one gossip engine share. `EngineContext`
  * performs no I/O: the time is passed to each call of `GossipEngine.handle`, random numbers come
  * from a seeded generator, and outgoing messages are queued in the outbox.
  */
-import { createSeededRandom, type Random } from '../../base/random.ts'
+import { type Random, seededRandom } from '../../base/random.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { MemberState, NodeId } from '../../model/node.ts'
-import type { GossipRecordId, GossipRecordWithOrigin } from '../../model/record.ts'
+import type { ClusterRecord, GossipRecordId } from '../../model/record.ts'
 import type { MessageSigner } from '../wire/messages.ts'
-import type { GossipEngineEvent, GossipEngineOutputAction, MessageDestination } from './effects.ts'
+import type { Effect, EngineEvent, Recipient } from './effects.ts'
 import { MessageOutbox } from './outbox.ts'
-import { HashRingNeighbours } from './rings.ts'
-import { GOSSIP_ENGINE_DEFAULTS, type GossipEngineSettings } from './settings.ts'
+import { RingNeighbours } from './rings.ts'
+import { ENGINE_DEFAULTS, type EngineSettings } from './settings.ts'
 import { MemberList } from './swim/members.ts'
 import { TimerQueue } from './timers.ts'
 
-export interface GossipEngineOptions {
+export interface EngineOptions {
   readonly signer: MessageSigner
   /** The endpoint that this node advertises to its peers. */
   readonly endpoint: Endpoint
@@ -31,7 +31,7 @@ export interface GossipEngineOptions {
   readonly firstVersion: number
   /** The seed of the engine's random source. */
   readonly seed: number
-  readonly settings?: GossipEngineSettings
+  readonly settings?: EngineSettings
   /**
    * Returns true if a node's host is still running although its navstar daemon no longer responds.
    * A dead member is normally removed from the member list after a retention period. A node whose
@@ -48,15 +48,15 @@ export interface GossipEngineOptions {
 }
 
 /** The node id, settings, timers, outbox and member list that all gossip engine modules share. */
-export class GossipEngineSharedState {
+export class EngineContext {
   readonly self: NodeId
   readonly signer: MessageSigner
-  readonly settings: GossipEngineSettings
+  readonly settings: EngineSettings
   readonly random: Random
   readonly isHostUp: (node: NodeId) => boolean
   readonly hasUnknownPeers: () => boolean
   readonly isRevoked: (node: NodeId) => boolean
-  readonly step: GossipEngineOutputCollector = new GossipEngineOutputCollector()
+  readonly step: Outbox = new Outbox()
   readonly timers: TimerQueue = new TimerQueue(() => this.step.nowMs)
   readonly outbox: MessageOutbox
   readonly membership: MemberList
@@ -64,19 +64,19 @@ export class GossipEngineSharedState {
    * This node's neighbours in the gossip topology, chosen among the alive and suspect members. The
    * failure detector picks its regular ping targets from them.
    */
-  readonly probeTargets: HashRingNeighbours
+  readonly probeTargets: RingNeighbours
   /** This node's alive neighbours in the gossip topology, to which it sends broadcasts. */
-  readonly peers: HashRingNeighbours
+  readonly peers: RingNeighbours
 
-  constructor(options: GossipEngineOptions) {
-    const { signer, seed, settings = GOSSIP_ENGINE_DEFAULTS } = options
+  constructor(options: EngineOptions) {
+    const { signer, seed, settings = ENGINE_DEFAULTS } = options
     this.self = signer.node
     this.signer = signer
     this.settings = settings
     this.isHostUp = options.isHostUp ?? (() => false)
     this.hasUnknownPeers = options.hasUnknownPeers ?? (() => false)
     this.isRevoked = (node) => node !== signer.node && options.isRevoked?.(node) === true
-    this.random = createSeededRandom(seed)
+    this.random = seededRandom(seed)
     this.outbox = new MessageOutbox(settings, this.timers)
     this.membership = new MemberList((node) => this.step.touch(node), settings.maxReporters)
     this.probeTargets = this.#createRings('alive', 'suspect')
@@ -95,7 +95,7 @@ export class GossipEngineSharedState {
   }
 
   /** Returns a member's node id and gossip endpoint, or undefined for an unknown node. */
-  destinationOf(node: NodeId): MessageDestination | undefined {
+  destinationOf(node: NodeId): Recipient | undefined {
     const aliveMessage = this.membership.aliveMessageOf(node)
     return aliveMessage && { node, endpoint: aliveMessage.endpoint }
   }
@@ -112,9 +112,9 @@ export class GossipEngineSharedState {
     }
   }
 
-  #createRings(...states: readonly MemberState[]): HashRingNeighbours {
+  #createRings(...states: readonly MemberState[]): RingNeighbours {
     const { self, membership } = this
-    return new HashRingNeighbours(self, {
+    return new RingNeighbours(self, {
       nodes: () => membership.nodes(),
       isEligible: (node) => states.some((state) => state === membership.stateOf(node)),
     })
@@ -140,11 +140,11 @@ export class GossipEngineSharedState {
  * Collects the outputs (effects) of one `GossipEngine.handle` call, such as messages to send and
  * changed records. It also holds the time that was passed to that call.
  */
-export class GossipEngineOutputCollector {
+export class Outbox {
   #nowMs = 0
-  #effects: GossipEngineOutputAction[] = []
+  #effects: Effect[] = []
   #members = new Set<NodeId>()
-  #records: (readonly [GossipRecordId, GossipRecordWithOrigin | undefined])[] = []
+  #records: (readonly [GossipRecordId, ClusterRecord | undefined])[] = []
 
   /** The monotonic time that was passed to the current `GossipEngine.handle` call. */
   get nowMs(): number {
@@ -155,11 +155,11 @@ export class GossipEngineOutputCollector {
     this.#nowMs = nowMs
   }
 
-  emit(event: GossipEngineEvent): void {
+  emit(event: EngineEvent): void {
     this.#effects.push({ kind: 'event', event })
   }
 
-  effect(effect: GossipEngineOutputAction): void {
+  effect(effect: Effect): void {
     this.#effects.push(effect)
   }
 
@@ -177,7 +177,7 @@ export class GossipEngineOutputCollector {
    * Notes a changed gossip record, to be returned by `GossipEngine.handle`. An undefined `record`
    * means that it was deleted.
    */
-  changeRecord(id: GossipRecordId, record: GossipRecordWithOrigin | undefined): void {
+  changeRecord(id: GossipRecordId, record: ClusterRecord | undefined): void {
     this.#records.push([id, record])
   }
 
@@ -190,7 +190,7 @@ export class GossipEngineOutputCollector {
    * Returns and clears the outputs collected during one `GossipEngine.handle` call. Changes to
    * records come first, then changes to members, then all other outputs.
    */
-  end(memberEffect: GossipEngineOutputAction | undefined): readonly GossipEngineOutputAction[] {
+  end(memberEffect: Effect | undefined): readonly Effect[] {
     const effects = this.#effects
     if (memberEffect !== undefined) effects.unshift(memberEffect)
     if (this.#records.length > 0) effects.unshift({ kind: 'records', changes: this.#records })

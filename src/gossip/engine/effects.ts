@@ -1,15 +1,15 @@
 /**
  * The inputs and outputs of the gossip engine. The engine performs no I/O: it consumes
- * `GossipEngineInput` values and returns `GossipEngineOutputAction` values, which the daemon or the
+ * `EngineInput` values and returns `Effect` values, which the daemon or the
  * simulator then carries out.
  */
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { Member, NodeId } from '../../model/node.ts'
 import type {
+  ClusterRecord,
   GossipRecordId,
-  GossipRecordWithOrigin,
-  LocalGossipRecord,
-  LocalGossipRecordId,
+  LocalRecord,
+  LocalRecordId,
 } from '../../model/record.ts'
 import type { AliveMessage, Message, MessageKind } from '../wire/messages.ts'
 
@@ -17,15 +17,15 @@ import type { AliveMessage, Message, MessageKind } from '../wire/messages.ts'
  * The recipient of a message. `node` is absent when this node contacts an address in order to join
  * the cluster, and does not know the node id at that address yet.
  */
-export interface MessageDestination {
+export interface Recipient {
   readonly node?: NodeId
   readonly endpoint: Endpoint
 }
 
 /** How a message is sent: `datagram` is UDP (small, unreliable) and `stream` is TCP (ordered). */
-export type TransportChannel = 'datagram' | 'stream'
+export type Channel = 'datagram' | 'stream'
 
-export type GossipEngineInput =
+export type EngineInput =
   /**
    * Starts gossiping. To join the cluster, the node contacts the configured `seeds` and the
    * `members` that it saved before its last restart.
@@ -58,7 +58,7 @@ export type GossipEngineInput =
    */
   | {
       readonly kind: 'publish'
-      readonly changes: Iterable<readonly [LocalGossipRecordId, LocalGossipRecord | undefined]>
+      readonly changes: Iterable<readonly [LocalRecordId, LocalRecord | undefined]>
       readonly isComplete: boolean
       /**
        * The record kinds that this node is still loading after a restart. Records of these kinds
@@ -82,14 +82,14 @@ export type GossipEngineInput =
   /** The revocation list has changed. Revoked members are removed, whatever their state. */
   | { readonly kind: 'revocations-changed' }
   /** A TCP connection to a peer failed or broke, so messages sent over it may be lost. */
-  | { readonly kind: 'unreachable'; readonly to: MessageDestination }
+  | { readonly kind: 'unreachable'; readonly to: Recipient }
   /** This node's advertised endpoint changed. */
   | { readonly kind: 'moved'; readonly endpoint: Endpoint }
   /** This node leaves the cluster permanently. */
   | { readonly kind: 'leave' }
 
 /** A notification from the gossip protocol, such as a member joining, for metrics and logs. */
-export type GossipEngineEvent =
+export type EngineEvent =
   | { readonly kind: 'probe-sent'; readonly node: NodeId; readonly isIndirect: boolean }
   | { readonly kind: 'probe-answered'; readonly node: NodeId; readonly rttMs: number }
   /** A node has answered neither direct nor indirect pings so far, and may soon be suspect. */
@@ -153,12 +153,12 @@ export type GossipEngineEvent =
   | {
       readonly kind: 'rejected'
       readonly from: NodeId
-      readonly reason: MessageRejectionReason
+      readonly reason: RejectReason
       readonly message: MessageKind
     }
 
 /** The reason for rejecting a peer's message. The values are metric labels. */
-export type MessageRejectionReason =
+export type RejectReason =
   | 'bad-signature'
   | 'wrong-digest'
   | 'unknown-node'
@@ -173,17 +173,17 @@ export type MessageRejectionReason =
  * An output of the I/O-free gossip engine that the daemon must carry out, such as sending a
  * message.
  */
-export type GossipEngineOutputAction =
+export type Effect =
   | {
       readonly kind: 'send'
-      readonly to: MessageDestination
-      readonly channel: TransportChannel
+      readonly to: Recipient
+      readonly channel: Channel
       readonly messages: readonly Message[]
     }
   /** Replicated records changed. An undefined value means that the record was deleted. */
   | {
       readonly kind: 'records'
-      readonly changes: readonly (readonly [GossipRecordId, GossipRecordWithOrigin | undefined])[]
+      readonly changes: readonly (readonly [GossipRecordId, ClusterRecord | undefined])[]
     }
   | {
       readonly kind: 'members'
@@ -196,4 +196,4 @@ export type GossipEngineOutputAction =
   | { readonly kind: 'settled' }
   /** This node has fetched the cluster's current members and records after startup. */
   | { readonly kind: 'complete' }
-  | { readonly kind: 'event'; readonly event: GossipEngineEvent }
+  | { readonly kind: 'event'; readonly event: EngineEvent }

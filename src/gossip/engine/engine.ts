@@ -6,39 +6,35 @@
  * protocol's guarantees.
  */
 import type { Member, NodeId } from '../../model/node.ts'
-import type { GossipRecordWithOrigin } from '../../model/record.ts'
-import type { AliveMessage, MemberListDigest, Message } from '../wire/messages.ts'
-import { type GossipEngineOptions, GossipEngineSharedState } from './context.ts'
-import type { GossipEngineInput, GossipEngineOutputAction } from './effects.ts'
-import { MesosEventForwarder } from './hints.ts'
-import { AntiEntropyProtocol } from './replication/anti-entropy.ts'
-import { BroadcastTreeLinks, NeighbourBroadcaster } from './replication/broadcast.ts'
-import { LocalRecordPublisher } from './replication/local-records.ts'
-import { PlumtreeProtocol } from './replication/plumtree.ts'
-import { MissingRecordFetcher, RecordReplicaStore } from './replication/replicas.ts'
-import {
-  exportGossipMemberForSaving,
-  restoreSavedGossipMember,
-  type SavedGossipMember,
-} from './saved-state.ts'
-import { MemberEvictionProtocol } from './swim/evictions.ts'
-import { IndirectPingRelay, SwimFailureDetector } from './swim/failure-detector.ts'
+import type { ClusterRecord } from '../../model/record.ts'
+import type { AliveMessage, MemberDigest, Message } from '../wire/messages.ts'
+import { EngineContext, type EngineOptions } from './context.ts'
+import type { Effect, EngineInput } from './effects.ts'
+import { HintForwarder } from './hints.ts'
+import { AntiEntropy } from './replication/anti-entropy.ts'
+import { Broadcaster, TreeLinks } from './replication/broadcast.ts'
+import { LocalRecords } from './replication/local-records.ts'
+import { Plumtree } from './replication/plumtree.ts'
+import { RecordFetcher, ReplicaStore } from './replication/replicas.ts'
+import { restoreMember, type SavedMember, toSavedMember } from './saved-state.ts'
+import { Evictions } from './swim/evictions.ts'
+import { FailureDetector, PingRelay } from './swim/failure-detector.ts'
 import { JoinProtocol } from './swim/join.ts'
-import { LocalHealthMultiplier } from './swim/lifeguard.ts'
-import { LocalMemberAnnouncer, SwimMemberStatusExchange } from './swim/local-member.ts'
+import { LocalHealth } from './swim/lifeguard.ts'
+import { LocalMember, StatusExchange } from './swim/local-member.ts'
 import { ProbeSchedule } from './swim/probe-schedule.ts'
-import { MembershipUpdateHandler } from './swim/updates.ts'
-import { RemovedMemberRejoinTracker, SuspectAndEvictMessageVerifier } from './swim/verifier.ts'
+import { MemberUpdates } from './swim/updates.ts'
+import { RejoinTracker, ReportVerifier } from './swim/verifier.ts'
 
 /** The protocol state of one node. It uses no I/O, no system clock and no global random source. */
 export class GossipEngine {
-  readonly #ctx: GossipEngineSharedState
-  readonly #modules: GossipProtocolModules
+  readonly #ctx: EngineContext
+  readonly #modules: Protocols
   #wasIsolated = false
 
-  constructor(options: GossipEngineOptions) {
-    this.#ctx = new GossipEngineSharedState(options)
-    this.#modules = createGossipProtocolModules(this.#ctx, options)
+  constructor(options: EngineOptions) {
+    this.#ctx = new EngineContext(options)
+    this.#modules = createProtocols(this.#ctx, options)
   }
 
   /**
@@ -63,7 +59,7 @@ export class GossipEngine {
     return this.#ctx.isIsolated
   }
 
-  get digest(): MemberListDigest {
+  get digest(): MemberDigest {
     return this.#ctx.membership.digests.root
   }
 
@@ -98,7 +94,7 @@ export class GossipEngine {
   }
 
   /** Returns the key-value records that all members have published, except deleted ones. */
-  records(): Iterable<GossipRecordWithOrigin> {
+  records(): Iterable<ClusterRecord> {
     return this.#modules.replicas.live()
   }
 
@@ -123,17 +119,17 @@ export class GossipEngine {
    * Returns the gossip state of one node, to be saved to disk. Of that node's records, only changes
    * newer than `savedVersion` are included. Pass 0 to include all records.
    */
-  exportNode(node: NodeId, savedVersion: number): SavedGossipMember {
-    return exportGossipMemberForSaving(this.#ctx, this.#modules, node, savedVersion)
+  exportNode(node: NodeId, savedVersion: number): SavedMember {
+    return toSavedMember(this.#ctx, this.#modules, node, savedVersion)
   }
 
   /**
    * Loads the state that an earlier run exported. Call it before the `start` input, whose effects
    * then include the restored members and records.
    */
-  restore(entries: Iterable<SavedGossipMember>, nowMs: number): void {
+  restore(entries: Iterable<SavedMember>, nowMs: number): void {
     this.#ctx.step.begin(nowMs)
-    for (const entry of entries) restoreSavedGossipMember(this.#ctx, this.#modules, entry)
+    for (const entry of entries) restoreMember(this.#ctx, this.#modules, entry)
     this.#ctx.step.discardEvents()
   }
 
@@ -157,7 +153,7 @@ export class GossipEngine {
    * @param nowMs a monotonic time
    * @returns the effects, such as messages to send, which the caller must perform in order
    */
-  handle(input: GossipEngineInput, nowMs: number): readonly GossipEngineOutputAction[] {
+  handle(input: EngineInput, nowMs: number): readonly Effect[] {
     const { step, timers } = this.#ctx
     step.begin(nowMs)
     this.#handleStall(nowMs - timers.nextDueMs)
@@ -166,7 +162,7 @@ export class GossipEngine {
     return this.#finish()
   }
 
-  #applyInput(input: GossipEngineInput): void {
+  #applyInput(input: EngineInput): void {
     switch (input.kind) {
       case 'start':
         this.#start(input)
@@ -214,7 +210,7 @@ export class GossipEngine {
     seeds,
     members,
     mayHaveUnknownPeers = false,
-  }: Extract<GossipEngineInput, { kind: 'start' }>): void {
+  }: Extract<EngineInput, { kind: 'start' }>): void {
     this.#removeRevoked()
     this.#modules.localMember.start()
     for (const member of members) this.#modules.updates.onAlive(this.#ctx.self, member)
@@ -257,7 +253,7 @@ export class GossipEngine {
     this.#modules.joining.restart()
   }
 
-  #finish(): readonly GossipEngineOutputAction[] {
+  #finish(): readonly Effect[] {
     const { step, outbox } = this.#ctx
     this.#modules.evictions.evictPredecessors(this.#modules.localRecords.hasPublishedAll)
     this.#ctx.updateRings()
@@ -279,8 +275,8 @@ export class GossipEngine {
 
 /** Routes one message from a peer to the modules that handle its kind. */
 export function dispatchMessage(
-  modules: GossipProtocolModules,
-  { from, endpoint }: Extract<GossipEngineInput, { kind: 'received' }>,
+  modules: Protocols,
+  { from, endpoint }: Extract<EngineInput, { kind: 'received' }>,
   message: Message,
 ): void {
   const {
@@ -382,39 +378,36 @@ const MAX_MISSING_WHILE_FORWARDING = 64
 /**
  * The parts of the gossip protocol, such as the failure detector and anti-entropy, as one object.
  */
-export type GossipProtocolModules = ReturnType<typeof createGossipProtocolModules>
+export type Protocols = ReturnType<typeof createProtocols>
 
 /**
  * Creates and connects the parts of the gossip protocol. Circular dependencies between them use
  * callbacks, which are not called until all parts exist.
  */
-export function createGossipProtocolModules(
-  ctx: GossipEngineSharedState,
-  options: GossipEngineOptions,
-) {
-  const health = new LocalHealthMultiplier()
-  const links = new BroadcastTreeLinks(ctx.peers)
-  const broadcaster = new NeighbourBroadcaster(ctx, { links })
+export function createProtocols(ctx: EngineContext, options: EngineOptions) {
+  const health = new LocalHealth()
+  const links = new TreeLinks(ctx.peers)
+  const broadcaster = new Broadcaster(ctx, { links })
 
-  const prober: SwimFailureDetector = new SwimFailureDetector(ctx, {
+  const prober: FailureDetector = new FailureDetector(ctx, {
     health,
     links,
     isIdle: () => schedule.isIdle,
     onProbeFailed: (node) => updates.suspect(node),
   })
-  const relay = new IndirectPingRelay(ctx, { prober })
+  const relay = new PingRelay(ctx, { prober })
   const schedule = new ProbeSchedule(ctx, { prober, health })
 
-  const replicas = new RecordReplicaStore(ctx)
-  const localRecords: LocalRecordPublisher = new LocalRecordPublisher(ctx, options.firstVersion, {
+  const replicas = new ReplicaStore(ctx)
+  const localRecords: LocalRecords = new LocalRecords(ctx, options.firstVersion, {
     replicas,
     broadcaster,
     hasJoined: () => joining.mayPublish,
   })
-  const missing = new MissingRecordFetcher(ctx, { replicas, links })
+  const missing = new RecordFetcher(ctx, { replicas, links })
   const isCatchingUp = (): boolean =>
     !joining.isComplete && missing.size > MAX_MISSING_WHILE_FORWARDING
-  const plumtree = new PlumtreeProtocol(ctx, {
+  const plumtree = new Plumtree(ctx, {
     isCatchingUp,
     links,
     broadcaster,
@@ -423,12 +416,12 @@ export function createGossipProtocolModules(
     missing,
   })
 
-  const localMember = new LocalMemberAnnouncer(ctx, options, { health, broadcaster })
-  const memberRequests = new SwimMemberStatusExchange(ctx, { localMember })
-  const forgottenMembers = new RemovedMemberRejoinTracker(ctx)
-  const verifier = new SuspectAndEvictMessageVerifier(ctx, { memberRequests, forgottenMembers })
+  const localMember = new LocalMember(ctx, options, { health, broadcaster })
+  const memberRequests = new StatusExchange(ctx, { localMember })
+  const forgottenMembers = new RejoinTracker(ctx)
+  const verifier = new ReportVerifier(ctx, { memberRequests, forgottenMembers })
   const forget = (node: NodeId): void => modules.forget(node)
-  const evictions: MemberEvictionProtocol = new MemberEvictionProtocol(ctx, {
+  const evictions: Evictions = new Evictions(ctx, {
     verifier,
     broadcaster,
     localMember,
@@ -437,12 +430,12 @@ export function createGossipProtocolModules(
     forget,
     isUnconfirmed: (node) => joining.isUnconfirmed(node),
   })
-  const antiEntropy: AntiEntropyProtocol = new AntiEntropyProtocol(ctx, {
+  const antiEntropy: AntiEntropy = new AntiEntropy(ctx, {
     evictions,
     missing,
     isComplete: () => joining.isComplete,
   })
-  const updates = new MembershipUpdateHandler(ctx, {
+  const updates = new MemberUpdates(ctx, {
     verifier,
     broadcaster,
     localMember,
@@ -460,7 +453,7 @@ export function createGossipProtocolModules(
     missing,
     localRecords,
   })
-  const hints = new MesosEventForwarder(ctx)
+  const hints = new HintForwarder(ctx)
 
   const rejoinBlockMs = FORGOTTEN_RETENTIONS * ctx.settings.retentionMs
   const modules = {

@@ -3,14 +3,14 @@
  * its Mesos agent immediately. Losing one is harmless.
  */
 import type { NodeId } from '../../model/node.ts'
-import type { GossipEngineSharedState } from './context.ts'
-import type { MessageDestination } from './effects.ts'
+import type { EngineContext } from './context.ts'
+import type { Recipient } from './effects.ts'
 
 /** The minimum interval between two hints (prompts to poll the Mesos agent) to the same node. */
-export const MESOS_POLL_REQUEST_COOLDOWN_MS = 5
+export const HINT_COOLDOWN_MS = 5
 
-export class MesosEventForwarder {
-  readonly #ctx: GossipEngineSharedState
+export class HintForwarder {
+  readonly #ctx: EngineContext
   /**
    * Rate-limits the messages that ask a node to poll its Mesos agent. A node has an entry here for
    * a short time after each such message. `isPending` is true if another message must be sent when
@@ -18,7 +18,7 @@ export class MesosEventForwarder {
    */
   readonly #cooldowns = new Map<NodeId, { isPending: boolean }>()
 
-  constructor(ctx: GossipEngineSharedState) {
+  constructor(ctx: EngineContext) {
     this.#ctx = ctx
   }
 
@@ -38,7 +38,7 @@ export class MesosEventForwarder {
     outbox.urgent(to, { kind: 'hint' })
     const cooldown = { isPending: false }
     this.#cooldowns.set(node, cooldown)
-    timers.after(MESOS_POLL_REQUEST_COOLDOWN_MS, () => {
+    timers.after(HINT_COOLDOWN_MS, () => {
       this.#cooldowns.delete(node)
       if (cooldown.isPending) this.send(node)
     })
@@ -54,7 +54,7 @@ export class MesosEventForwarder {
     else step.emit({ kind: 'rejected', from, reason: 'unknown-node', message: 'hint' })
   }
 
-  #aliveMembers(node: NodeId): MessageDestination | undefined {
+  #aliveMembers(node: NodeId): Recipient | undefined {
     const { self, membership } = this.#ctx
     if (node === self || membership.stateOf(node) !== 'alive') return undefined
     return this.#ctx.destinationOf(node)

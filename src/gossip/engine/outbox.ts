@@ -5,14 +5,14 @@
  */
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
-import { computeMessageSize } from '../wire/codec.ts'
+import { messageSize } from '../wire/codec.ts'
 import type { Message } from '../wire/messages.ts'
-import type { GossipEngineOutputAction, MessageDestination, TransportChannel } from './effects.ts'
-import type { GossipEngineSettings } from './settings.ts'
+import type { Channel, Effect, Recipient } from './effects.ts'
+import type { EngineSettings } from './settings.ts'
 import type { Timer, TimerQueue } from './timers.ts'
 
 interface PeerQueue {
-  readonly to: MessageDestination
+  readonly to: Recipient
   readonly urgent: Message[]
   readonly deferred: Message[]
   readonly bulk: Message[]
@@ -32,18 +32,18 @@ const MAX_DEFERRED = 4096
 /** The per-peer queues of outgoing messages. */
 export class MessageOutbox {
   readonly #queues = new Map<string, PeerQueue>()
-  readonly #settings: GossipEngineSettings
+  readonly #settings: EngineSettings
   readonly #timers: TimerQueue
   #flushTimer: Timer | undefined
   #isUrgent = false
 
-  constructor(settings: GossipEngineSettings, timers: TimerQueue) {
+  constructor(settings: EngineSettings, timers: TimerQueue) {
     this.#settings = settings
     this.#timers = timers
   }
 
   /** Sends messages over UDP as soon as the gossip engine has handled its current input. */
-  urgent(to: MessageDestination, ...messages: readonly Message[]): void {
+  urgent(to: Recipient, ...messages: readonly Message[]): void {
     this.#queueFor(to).urgent.push(...messages)
     this.#isUrgent = true
   }
@@ -52,7 +52,7 @@ export class MessageOutbox {
    * Queues a message that is not urgent, so that it can share a packet with other messages to the
    * same peer. It is sent after at most `flushMs` milliseconds.
    */
-  deferred(to: MessageDestination, message: Message): void {
+  deferred(to: Recipient, message: Message): void {
     const { deferred } = this.#queueFor(to)
     deferred.push(message)
     if (deferred.length > MAX_DEFERRED) deferred.shift()
@@ -66,7 +66,7 @@ export class MessageOutbox {
   }
 
   /** Sends messages in order over TCP once the gossip engine has handled its current input. */
-  bulk(to: MessageDestination, ...messages: readonly Message[]): void {
+  bulk(to: Recipient, ...messages: readonly Message[]): void {
     this.#queueFor(to).bulk.push(...messages)
     this.#isUrgent = true
   }
@@ -75,7 +75,7 @@ export class MessageOutbox {
    * Packs the messages that are due into packets, and passes each packet to the `effect` callback
    * for sending.
    */
-  flush(effect: (effect: GossipEngineOutputAction) => void): void {
+  flush(effect: (effect: Effect) => void): void {
     if (!this.#isUrgent) return
     this.#isUrgent = false
     for (const [key, queue] of this.#queues) {
@@ -85,10 +85,7 @@ export class MessageOutbox {
     }
   }
 
-  #send(
-    { to, urgent, deferred, bulk }: PeerQueue,
-    effect: (effect: GossipEngineOutputAction) => void,
-  ): void {
+  #send({ to, urgent, deferred, bulk }: PeerQueue, effect: (effect: Effect) => void): void {
     const { datagramBytes, chunkBytes } = this.#settings
     const datagram = [...urgent, ...deferred].map(withSize)
     const fits = datagram.filter(({ bytes }) => bytes <= datagramBytes)
@@ -96,13 +93,13 @@ export class MessageOutbox {
     const packets = packMessages(fits, datagramBytes)
     const overflow = packets.length > MAX_BURST ? packets.splice(1).flat() : []
     const frames = packMessages([...oversized, ...overflow, ...bulk.map(withSize)], chunkBytes)
-    const send = (channel: TransportChannel, packet: readonly SizedMessage[]) =>
+    const send = (channel: Channel, packet: readonly SizedMessage[]) =>
       effect({ kind: 'send', to, channel, messages: packet.map(({ message }) => message) })
     for (const packet of packets) send('datagram', packet)
     for (const frame of frames) send('stream', frame)
   }
 
-  #queueFor(to: MessageDestination): PeerQueue {
+  #queueFor(to: Recipient): PeerQueue {
     const key = to.node ?? keyOf(to.endpoint)
     const known = this.#queues.get(key)
     if (known !== undefined) return known
@@ -127,7 +124,7 @@ interface SizedMessage {
 }
 
 function withSize(message: Message): SizedMessage {
-  return { message, bytes: computeMessageSize(message) }
+  return { message, bytes: messageSize(message) }
 }
 
 /**

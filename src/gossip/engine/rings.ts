@@ -7,7 +7,7 @@
  * **Source:** Rapid (Suresh et al., USENIX ATC 2018) §4.1
  */
 import type { NodeId } from '../../model/node.ts'
-import { NEIGHBOUR_HASH_RING_COUNT } from '../wire/messages.ts'
+import { RING_COUNT } from '../wire/messages.ts'
 
 const RING_SIZE = 2 ** 32
 
@@ -22,7 +22,7 @@ interface Neighbours {
  * This node's neighbours in the gossip topology: the nodes before and after it in each of four
  * circular orderings (rings) of the node ids.
  */
-export class HashRingNeighbours {
+export class RingNeighbours {
   readonly #self: NodeId
   readonly #isEligible: (node: NodeId) => boolean
   readonly #nodes: () => Iterable<NodeId>
@@ -44,7 +44,7 @@ export class HashRingNeighbours {
     this.#self = self
     this.#nodes = nodes
     this.#isEligible = isEligible
-    this.#rings = Array.from({ length: NEIGHBOUR_HASH_RING_COUNT }, noNeighbours)
+    this.#rings = Array.from({ length: RING_COUNT }, noNeighbours)
   }
 
   /**

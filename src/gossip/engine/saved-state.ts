@@ -4,23 +4,23 @@
  * sends no message. `../identity/cluster-journal.ts` stores the data on disk.
  */
 import type { NodeId } from '../../model/node.ts'
-import type { AliveMessage, GossipRecordsDeltaMessage, SuspectMessage } from '../wire/messages.ts'
-import type { GossipEngineSharedState } from './context.ts'
-import type { RecordReplicaStore } from './replication/replicas.ts'
-import type { MemberEvictionProtocol } from './swim/evictions.ts'
-import type { MembershipUpdateHandler } from './swim/updates.ts'
+import type { AliveMessage, DeltaMessage, SuspectMessage } from '../wire/messages.ts'
+import type { EngineContext } from './context.ts'
+import type { ReplicaStore } from './replication/replicas.ts'
+import type { Evictions } from './swim/evictions.ts'
+import type { MemberUpdates } from './swim/updates.ts'
 
 /**
  * The gossip state of one cluster member, as saved to disk. If several entries describe the same
  * member, later entries update earlier ones.
  */
-export interface SavedGossipMember {
+export interface SavedMember {
   readonly node: NodeId
   /**
    * The node's SWIM alive message, the suspect messages about it, and the changes to its records,
    * in that order. The list is empty if the node was removed from the member list.
    */
-  readonly messages: readonly (AliveMessage | SuspectMessage | GossipRecordsDeltaMessage)[]
+  readonly messages: readonly (AliveMessage | SuspectMessage | DeltaMessage)[]
   readonly isDead: boolean
   /**
    * The node's SWIM incarnation number at the time of its removal from the member list, or 0 if it
@@ -35,9 +35,9 @@ export interface SavedGossipMember {
 }
 
 interface SavedStateModules {
-  readonly replicas: RecordReplicaStore
-  readonly evictions: MemberEvictionProtocol
-  readonly updates: MembershipUpdateHandler
+  readonly replicas: ReplicaStore
+  readonly evictions: Evictions
+  readonly updates: MemberUpdates
   forget(node: NodeId): void
   blockRejoin(node: NodeId, incarnation: number): void
 }
@@ -46,12 +46,12 @@ interface SavedStateModules {
  * Returns one node's membership state and gossip records, for saving to disk. Only records that
  * changed after the version `savedVersion` are included; pass 0 to get all records.
  */
-export function exportGossipMemberForSaving(
-  { membership }: GossipEngineSharedState,
+export function toSavedMember(
+  { membership }: EngineContext,
   { replicas, evictions }: SavedStateModules,
   node: NodeId,
   savedVersion: number,
-): SavedGossipMember {
+): SavedMember {
   const aliveMessage = membership.aliveMessageOf(node)
   const suspicion = membership.suspicionOf(node)
   const request = { node, storedVersion: savedVersion, isStaged: false }
@@ -70,10 +70,10 @@ export function exportGossipMemberForSaving(
  * Restores the gossip state of one node from the data saved on disk. Call it before the gossip
  * engine starts.
  */
-export function restoreSavedGossipMember(
-  { membership, self, step }: GossipEngineSharedState,
+export function restoreMember(
+  { membership, self, step }: EngineContext,
   modules: SavedStateModules,
-  { node, messages, isDead, removedIncarnation, evictedIncarnation }: SavedGossipMember,
+  { node, messages, isDead, removedIncarnation, evictedIncarnation }: SavedMember,
 ): void {
   const { replicas, evictions, updates } = modules
   if (messages.length === 0 && membership.aliveMessageOf(node) !== undefined) modules.forget(node)

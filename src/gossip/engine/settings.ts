@@ -2,7 +2,7 @@
  * The timeouts and size limits of the gossip protocol. `docs/design/gossip.md` explains the
  * defaults.
  */
-export interface GossipEngineSettings {
+export interface EngineSettings {
   /**
    * How often each node is pinged to detect its failure, on average. Up to four peers share this
    * work, so each of them pings less often.
@@ -80,7 +80,7 @@ export interface GossipEngineSettings {
   readonly joinTimeoutMs: number
 }
 
-export const GOSSIP_ENGINE_DEFAULTS: GossipEngineSettings = Object.freeze({
+export const ENGINE_DEFAULTS: EngineSettings = Object.freeze({
   probeIntervalMs: 150,
   idleProbeIntervalMs: 1500,
   randomProbeIntervalMs: 1000,

@@ -10,47 +10,43 @@
 import { isDeepStrictEqual } from 'node:util'
 import type { DaemonContext } from '../../base/context.ts'
 import { Table } from '../../base/table.ts'
-import { ForeignRecordGuard } from '../../cluster/foreign-records.ts'
+import { RecordGuard } from '../../cluster/foreign-records.ts'
 import { isExternalBackend } from '../../model/backend.ts'
 import { formatTransportEndpoint } from '../../model/endpoint.ts'
 import { type Member, type NodeId, parseNodeId } from '../../model/node.ts'
 import {
-  GOSSIP_RECORD_KINDS,
+  type ClusterRecord,
   type GossipRecordId,
-  type GossipRecordWithOrigin,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
-  parseGossipRecordId,
+  type LocalRecord,
+  type LocalRecordId,
+  localIdOf,
+  parseRecordId,
+  RECORD_KINDS,
 } from '../../model/record.ts'
-import { HostProbeScheduleAndResults, type ProbedBackend } from './host-watch.ts'
-import {
-  MemberTableWithHostProbes,
-  type OwnHostProbeVerdict,
-  PEER_RESTART_GRACE_PERIOD_MS,
-} from './member-view.ts'
-import type { BackendProbeResult, HostProbeTransport } from './probe.ts'
+import { HostWatch, type ProbedBackend } from './host-watch.ts'
+import { MemberView, type OwnVerdict, RESTART_GRACE_MS } from './member-view.ts'
+import type { BackendProbeResult, ProbeTransport } from './probe.ts'
 import {
   decodeHostProbeReport,
   decodeProberAnnouncement,
   encodeHostProbeRecord,
-  HOST_PROBER_GOSSIP_RECORD_KEY,
-  type HostProbeReport,
-  type HostProbingSupportAnnouncement,
   MAX_PROBED_BACKENDS,
+  PROBER_KEY,
+  type ProbeReport,
+  type ProberAnnouncement,
 } from './records.ts'
 
-export interface HostProberDependencies {
+export interface ProberInputs {
   readonly self: NodeId
   /**
    * The cluster members, with their state according to the SWIM failure detector alone. SWIM tests
    * only each member's daemon; the results of probing the member's host are not included.
    */
   readonly swimMembers: Table<NodeId, Member>
-  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+  readonly records: Table<GossipRecordId, ClusterRecord>
   /** Returns true while no peer's daemon responds to this node's gossip. */
   readonly isIsolated: () => boolean
-  readonly network: HostProbeTransport
+  readonly network: ProbeTransport
 }
 
 const INTERVAL_MS = 1000
@@ -92,29 +88,26 @@ export class HostProber {
    * The gossip records that this node publishes about probing. One announces that the node can
    * probe hosts, and each further record holds the probe results for one host.
    */
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
+  readonly records: Table<LocalRecordId, LocalRecord> = new Table()
   /** Returns the backends that a node has published. The load balancer supplies this function. */
   backendsOf: (node: NodeId) => readonly ProbedBackend[] = () => []
   readonly #ctx: Pick<DaemonContext, 'clock' | 'scope'>
-  readonly #dependencies: HostProberDependencies
-  readonly #guard: ForeignRecordGuard
-  readonly #view: MemberTableWithHostProbes
-  readonly #watches = new Map<NodeId, HostProbeScheduleAndResults>()
-  readonly #published = new Map<NodeId, HostProbeReport>()
+  readonly #dependencies: ProberInputs
+  readonly #guard: RecordGuard
+  readonly #view: MemberView
+  readonly #watches = new Map<NodeId, HostWatch>()
+  readonly #published = new Map<NodeId, ProbeReport>()
   #probing = 0
   #nextStartMs = 0
   #reviewedMs = Number.NEGATIVE_INFINITY
   #timer: { readonly dueMs: number; cancel(): void } | undefined
 
-  constructor(
-    ctx: Pick<DaemonContext, 'clock' | 'log' | 'scope'>,
-    dependencies: HostProberDependencies,
-  ) {
+  constructor(ctx: Pick<DaemonContext, 'clock' | 'log' | 'scope'>, dependencies: ProberInputs) {
     const { swimMembers, records, isIsolated } = dependencies
     this.#ctx = ctx
-    this.#guard = ForeignRecordGuard.logging(ctx.log)
+    this.#guard = RecordGuard.logging(ctx.log)
     this.#dependencies = dependencies
-    this.#view = new MemberTableWithHostProbes(swimMembers, isIsolated)
+    this.#view = new MemberView(swimMembers, isIsolated)
     this.#announce({})
     const onMembersChanged = (nodes: Iterable<NodeId>) => {
       for (const node of nodes) this.#view.touch(node)
@@ -194,15 +187,15 @@ export class HostProber {
     }
   }
 
-  #announce(announcement: HostProbingSupportAnnouncement): void {
-    const record = encodeHostProbeRecord(HOST_PROBER_GOSSIP_RECORD_KEY, announcement)
-    this.records.update([[localGossipRecordIdOf(record), record]])
+  #announce(announcement: ProberAnnouncement): void {
+    const record = encodeHostProbeRecord(PROBER_KEY, announcement)
+    this.records.update([[localIdOf(record), record]])
   }
 
   #onRecordsChanged(ids: Iterable<GossipRecordId>): void {
     const { records } = this.#dependencies
     for (const id of ids) {
-      if (parseGossipRecordId(id).kind === GOSSIP_RECORD_KINDS.hostProbe)
+      if (parseRecordId(id).kind === RECORD_KINDS.hostProbe)
         this.#readRecord(id, records.snapshot.rows.get(id))
     }
     this.#onPeersChanged()
@@ -212,10 +205,10 @@ export class HostProber {
     }
   }
 
-  #readRecord(id: GossipRecordId, record: GossipRecordWithOrigin | undefined): void {
-    const { node, key } = parseGossipRecordId(id)
+  #readRecord(id: GossipRecordId, record: ClusterRecord | undefined): void {
+    const { node, key } = parseRecordId(id)
     const isOwn = node === this.#dependencies.self
-    if (key === HOST_PROBER_GOSSIP_RECORD_KEY && !isOwn)
+    if (key === PROBER_KEY && !isOwn)
       this.#view.setAnnouncement(node, this.#guard.decode(id, record, decodeProberAnnouncement))
     const subject = parseNodeId(key)
     if (subject === undefined) return
@@ -228,13 +221,13 @@ export class HostProber {
    * Restores the list of a host's backends that are gone. The list comes from a
    * probe report that this node published before it restarted.
    */
-  #resume(node: NodeId, report: HostProbeReport): void {
+  #resume(node: NodeId, report: ProbeReport): void {
     const member = this.#dependencies.swimMembers.snapshot.rows.get(node)
     if (member?.incarnation !== report.incarnation || report.gone.length === 0) return
     const watch = this.#watch(node)
     if (watch === undefined) return
     watch.adoptGone(report.gone)
-    watch.holdUntilMs = this.#ctx.clock.nowMs() + PEER_RESTART_GRACE_PERIOD_MS
+    watch.holdUntilMs = this.#ctx.clock.nowMs() + RESTART_GRACE_MS
     this.#publish(node, watch.toReport())
   }
 
@@ -252,11 +245,10 @@ export class HostProber {
     this.#reviewAt(this.#view.nextFlushMs)
   }
 
-  #watch(node: NodeId): HostProbeScheduleAndResults | undefined {
+  #watch(node: NodeId): HostWatch | undefined {
     const member = this.#dependencies.swimMembers.snapshot.rows.get(node)
     if (member === undefined || member.isSelf) return undefined
-    const watch =
-      this.#watches.get(node) ?? new HostProbeScheduleAndResults(member, this.#ctx.clock.nowMs())
+    const watch = this.#watches.get(node) ?? new HostWatch(member, this.#ctx.clock.nowMs())
     this.#watches.set(node, watch)
     return watch
   }
@@ -296,7 +288,7 @@ export class HostProber {
    * Publishes this node's probe results for a host by gossip, or withdraws them if they are no
    * longer needed. Returns true if the host must still be probed.
    */
-  #update(node: NodeId, watch: HostProbeScheduleAndResults): boolean {
+  #update(node: NodeId, watch: HostWatch): boolean {
     const member = this.#dependencies.swimMembers.snapshot.rows.get(node)
     if (member === undefined || member.state === 'left') return false
     const nowMs = this.#ctx.clock.nowMs()
@@ -324,10 +316,9 @@ export class HostProber {
    * nodes are assigned to probe each such host, and they always publish. Any other node publishes
    * only until a report from an assigned node covers its results.
    */
-  #keepsReporting(member: Member, watch: HostProbeScheduleAndResults): boolean {
+  #keepsReporting(member: Member, watch: HostWatch): boolean {
     const nowMs = this.#ctx.clock.nowMs()
-    if (watch.gone.size > 0 && watch.isAssigned)
-      watch.holdUntilMs = nowMs + PEER_RESTART_GRACE_PERIOD_MS
+    if (watch.gone.size > 0 && watch.isAssigned) watch.holdUntilMs = nowMs + RESTART_GRACE_MS
     if (watch.isAssigned) {
       watch.adoptGone(this.#view.goneBackendsOf(member))
       return true
@@ -343,7 +334,7 @@ export class HostProber {
    * Returns the up-to-date probe results for a host from the peers that are assigned to probe that
    * host's backends.
    */
-  #listAssignedPeerReports({ id, incarnation }: Member): readonly HostProbeReport[] {
+  #listAssignedPeerReports({ id, incarnation }: Member): readonly ProbeReport[] {
     return this.#view
       .reportsOn(id)
       .filter(({ reporter, isCurrent }) => isCurrent && reporter !== this.#dependencies.self)
@@ -351,12 +342,12 @@ export class HostProber {
       .filter((report) => report.isAssigned && report.incarnation === incarnation)
   }
 
-  #publish(node: NodeId, report: HostProbeReport | undefined): void {
+  #publish(node: NodeId, report: ProbeReport | undefined): void {
     if (isDeepStrictEqual(this.#published.get(node), report)) return
     if (report === undefined) this.#published.delete(node)
     else this.#published.set(node, report)
     this.#view.setReport(this.#dependencies.self, node, report)
-    const id = localGossipRecordIdOf({ kind: GOSSIP_RECORD_KINDS.hostProbe, key: node })
+    const id = localIdOf({ kind: RECORD_KINDS.hostProbe, key: node })
     this.records.update([[id, report && encodeHostProbeRecord(node, report)]])
   }
 
@@ -375,7 +366,7 @@ export class HostProber {
     }
   }
 
-  async #probe(node: NodeId, watch: HostProbeScheduleAndResults): Promise<void> {
+  async #probe(node: NodeId, watch: HostWatch): Promise<void> {
     const { isUrgent: isFirst } = watch
     const { clock } = this.#ctx
     const { swimMembers, network } = this.#dependencies
@@ -420,7 +411,7 @@ export class HostProber {
 
   async #probeBackends(
     member: Member,
-    watch: HostProbeScheduleAndResults,
+    watch: HostWatch,
     backends: readonly ProbedBackend[],
   ): Promise<void> {
     const { network, swimMembers } = this.#dependencies
@@ -449,10 +440,7 @@ export class HostProber {
 }
 
 /** Returns how this node must treat a host because of its own probes, or undefined to follow peers. */
-function judgeOwnProbes(
-  watch: HostProbeScheduleAndResults,
-  nowMs: number,
-): OwnHostProbeVerdict | undefined {
+function judgeOwnProbes(watch: HostWatch, nowMs: number): OwnVerdict | undefined {
   if (watch.isReachable !== false)
     return watch.isReachable && watch.isVerifying ? 'shown' : undefined
   return nowMs - watch.unreachableSinceMs >= LOCALLY_DEAD_MS ? 'dead' : 'suspect'
@@ -466,7 +454,7 @@ function computeProbeTimeoutMs({ rttMs = 0 }: Member, isFirstProbe: boolean): nu
  * Returns the time until a host's next probe. It is 0 if the host missed a probe but is not yet
  * considered unreachable.
  */
-function computeProbeIntervalMs(watch: HostProbeScheduleAndResults, nowMs: number): number {
+function computeProbeIntervalMs(watch: HostWatch, nowMs: number): number {
   if (watch.isReachable !== false) return watch.misses > 0 ? 0 : INTERVAL_MS
   return nowMs - watch.unreachableSinceMs > DEAD_BACKOFF_AFTER_MS ? DEAD_INTERVAL_MS : INTERVAL_MS
 }

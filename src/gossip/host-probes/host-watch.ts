@@ -7,7 +7,7 @@ import { type BackendRecord, isExternalBackend } from '../../model/backend.ts'
 import { formatTransportEndpoint } from '../../model/endpoint.ts'
 import type { Member } from '../../model/node.ts'
 import type { BackendProbeResult } from './probe.ts'
-import { type HostProbeReport, MAX_PROBED_BACKENDS } from './records.ts'
+import { MAX_PROBED_BACKENDS, type ProbeReport } from './records.ts'
 
 /** The fields of a published backend that decide how it is probed. */
 export type ProbedBackend = Pick<
@@ -29,7 +29,7 @@ interface LatestBackendProbe {
  * The results of this node's probes of one remote host and of the backends on that host. Backends
  * are identified by keys such as `tcp/10.0.0.1:8080`.
  */
-export class HostProbeScheduleAndResults {
+export class HostWatch {
   /** When the host is probed next. Infinity while a probe is in progress. */
   dueMs: number
   /**
@@ -202,7 +202,7 @@ export class HostProbeScheduleAndResults {
    * Returns the results of probing this host and its backends, as a report to publish by gossip.
    * Returns undefined if the probes have given no result yet.
    */
-  toReport(): HostProbeReport | undefined {
+  toReport(): ProbeReport | undefined {
     const { isReachable, isAssigned, gone } = this
     if (isReachable === undefined && gone.size === 0) return undefined
     const listWithResult = (...results: readonly BackendProbeResult[]) =>

@@ -14,21 +14,16 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import { Table } from '../../base/table.ts'
-import type {
-  BackendProbeVerdict,
-  Member,
-  MemberRecordVisibility,
-  NodeId,
-} from '../../model/node.ts'
-import type { HostProbeReport, HostProbingSupportAnnouncement } from './records.ts'
+import type { BackendProbeVerdict, Member, NodeId, Visibility } from '../../model/node.ts'
+import type { ProbeReport, ProberAnnouncement } from './records.ts'
 
 /**
  * One node's report on whether it can reach a probed host. It includes the id of the reporting
  * node, and whether that node's daemon is still running.
  */
-export interface HostProbeReportWithReporter {
+export interface PeerReport {
   readonly reporter: NodeId
-  readonly report: HostProbeReport
+  readonly report: ProbeReport
   /**
    * True if the node that published the report still runs its daemon. Otherwise the report is no
    * longer updated.
@@ -41,7 +36,7 @@ export interface HostProbeReportWithReporter {
  * It is `suspect` if the host does not answer, and `dead` if that lasts. It is `shown` if the host
  * answers this node although the peers report it as unreachable.
  */
-export type OwnHostProbeVerdict = Exclude<MemberRecordVisibility, 'hidden'>
+export type OwnVerdict = Exclude<Visibility, 'hidden'>
 
 /**
  * Probe results from the time when a host's daemon was down. They still apply for a short time
@@ -61,7 +56,7 @@ interface CarriedVerdict extends Pick<HostVerdict, 'visibility' | 'backendVerdic
  * for this long, or until the daemon publishes new gossip records. Its old records are not trusted
  * alone, because they may list tasks that ended while the daemon was down.
  */
-export const PEER_RESTART_GRACE_PERIOD_MS = 3000
+export const RESTART_GRACE_MS = 3000
 
 /** The two probing nodes whose ids precede that of the node `self`, in circular order. */
 interface Predecessors {
@@ -79,7 +74,7 @@ function isAfterSecond(node: NodeId, { self, second }: Predecessors): boolean {
  * Maintains the table of cluster members by combining SWIM's member list with the results of host
  * probes. A member is `unmanaged` if its daemon does not respond but its host still answers probes.
  */
-export class MemberTableWithHostProbes {
+export class MemberView {
   readonly members: Table<NodeId, Member> = new Table()
   /**
    * The cluster members whose navstar daemon is presumably not running. The daemon is either
@@ -88,12 +83,12 @@ export class MemberTableWithHostProbes {
   readonly daemonless: Set<NodeId> = new Set()
   readonly #swim: Table<NodeId, Member>
   readonly #isIsolated: () => boolean
-  readonly #announcements = new Map<NodeId, HostProbingSupportAnnouncement>()
+  readonly #announcements = new Map<NodeId, ProberAnnouncement>()
   /** The host probe reports, by probed node and then by reporting node. */
-  readonly #reports = new Map<NodeId, Map<NodeId, HostProbeReport>>()
+  readonly #reports = new Map<NodeId, Map<NodeId, ProbeReport>>()
   /** Maps each node that has published host probe reports to the nodes that it probed. */
   readonly #subjects = new Map<NodeId, Set<NodeId>>()
-  readonly #ownVerdicts = new Map<NodeId, OwnHostProbeVerdict>()
+  readonly #ownVerdicts = new Map<NodeId, OwnVerdict>()
   readonly #carried = new Map<NodeId, CarriedVerdict>()
   /**
    * The nodes whose entry in the `members` table may be outdated. The next call of {@link flush}
@@ -144,7 +139,7 @@ export class MemberTableWithHostProbes {
   }
 
   /** Returns all nodes' reports about one host. */
-  reportsOn(node: NodeId): readonly HostProbeReportWithReporter[] {
+  reportsOn(node: NodeId): readonly PeerReport[] {
     return [...(this.#reports.get(node) ?? [])].map(([reporter, report]) => {
       return { reporter, report, isCurrent: this.#hasDaemon(reporter) }
     })
@@ -156,7 +151,7 @@ export class MemberTableWithHostProbes {
    * These probe results stay valid after the daemon restarts, until it publishes new gossip
    * records. Its old records would otherwise put these backends back into use.
    */
-  goneBackendsOf({ id, incarnation, replicatedVersion }: Member): HostProbeReport['gone'] {
+  goneBackendsOf({ id, incarnation, replicatedVersion }: Member): ProbeReport['gone'] {
     const applicable = this.reportsOn(id).filter(
       ({ report, isCurrent }) =>
         (this.daemonless.has(id) && report.incarnation === incarnation) ||
@@ -183,14 +178,14 @@ export class MemberTableWithHostProbes {
     for (const subject of this.#subjects.get(node) ?? []) this.#dirty.add(subject)
   }
 
-  setAnnouncement(node: NodeId, announcement: HostProbingSupportAnnouncement | undefined): void {
+  setAnnouncement(node: NodeId, announcement: ProberAnnouncement | undefined): void {
     if (announcement === undefined) this.#announcements.delete(node)
     else this.#announcements.set(node, announcement)
     this.touch(node)
   }
 
-  setReport(reporter: NodeId, subject: NodeId, report: HostProbeReport | undefined): void {
-    const reports = this.#reports.get(subject) ?? new Map<NodeId, HostProbeReport>()
+  setReport(reporter: NodeId, subject: NodeId, report: ProbeReport | undefined): void {
+    const reports = this.#reports.get(subject) ?? new Map<NodeId, ProbeReport>()
     const subjects = this.#subjects.get(reporter) ?? new Set<NodeId>()
     if (report === undefined) {
       reports.delete(reporter)
@@ -207,7 +202,7 @@ export class MemberTableWithHostProbes {
   }
 
   /** Stores the result of this node's own probes of a host. Passing undefined removes it. */
-  setOwnVerdict(node: NodeId, verdict: OwnHostProbeVerdict | undefined): void {
+  setOwnVerdict(node: NodeId, verdict: OwnVerdict | undefined): void {
     if (this.#ownVerdicts.get(node) === verdict) return
     if (verdict === undefined) this.#ownVerdicts.delete(node)
     else this.#ownVerdicts.set(node, verdict)
@@ -275,7 +270,7 @@ export class MemberTableWithHostProbes {
     if (!wasUnreachable && backendVerdicts === undefined) return
     const visibility = wasUnreachable ? 'suspect' : undefined
     const verdict = { visibility, ...(backendVerdicts && { backendVerdicts }) } as const
-    const untilMs = nowMs + PEER_RESTART_GRACE_PERIOD_MS
+    const untilMs = nowMs + RESTART_GRACE_MS
     this.#carried.set(id, { ...verdict, version: replicatedVersion, untilMs })
   }
 
@@ -327,7 +322,7 @@ export class MemberTableWithHostProbes {
     }
   }
 
-  #judgeHost(member: Member, all: readonly HostProbeReportWithReporter[]): HostVerdict {
+  #judgeHost(member: Member, all: readonly PeerReport[]): HostVerdict {
     const relevant = all.filter(({ report }) => report.incarnation === member.incarnation)
     const current = relevant.filter(({ isCurrent }) => isCurrent)
     // Prefer probe results from nodes whose daemon still responds. If there are none, use the older
@@ -349,16 +344,14 @@ export class MemberTableWithHostProbes {
 }
 
 interface HostVerdict extends Pick<Member, 'state' | 'backendVerdicts'> {
-  readonly visibility?: MemberRecordVisibility | undefined
+  readonly visibility?: Visibility | undefined
 }
 
 /**
  * Returns the backends that all probing nodes report as failing. If any node can connect to a
  * backend, the backend is not listed, because the other nodes may have a network problem.
  */
-function findFailingBackends(
-  reports: readonly HostProbeReport[],
-): Map<string, BackendProbeVerdict> {
+function findFailingBackends(reports: readonly ProbeReport[]): Map<string, BackendProbeVerdict> {
   const lists = reports
     .filter(({ isAssigned, isReachable }) => isAssigned && isReachable)
     .map(({ failing }) => new Set(failing))

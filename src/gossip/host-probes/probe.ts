@@ -14,7 +14,7 @@ import type { Endpoint, TransportEndpoint } from '../../model/endpoint.ts'
 export type BackendProbeResult = 'accepted' | 'refused' | 'unanswered' | 'unknown'
 
 /** The network operations of the host prober. Tests replace them. */
-export interface HostProbeTransport {
+export interface ProbeTransport {
   /**
    * Tests whether a host is up by sending TCP SYNs to it. Returns true on any answer, and undefined
    * if no probe could be sent.
@@ -47,7 +47,7 @@ const FALLBACK_BACKENDS = 4
 const FALLBACK_DELAY_FRACTION = 0.2
 
 /** The implementation of host and backend probes that uses real TCP sockets. */
-export const tcpHostProbeTransport: HostProbeTransport = {
+export const tcpProbes: ProbeTransport = {
   async probeHost(gossip, backends, timeoutMs) {
     const ports = [gossip, { address: gossip.address, port: UNUSED_TCP_PORT }]
     const ofHost = isAnyAnswered(ports, timeoutMs)

@@ -1,16 +1,16 @@
 /**
  * The gossip records with which nodes share the results of host probes (record kind `hostProbe`).
  * Their values are JSON. The record with the empty key describes the publishing node itself. Any
- * other key is the id of a probed node, and the value is a {@link HostProbeReport}.
+ * other key is the id of a probed node, and the value is a {@link ProbeReport}.
  */
 import * as v from 'valibot'
-import { nonNegativeIntegerSchema, parseJson } from '../../base/schema.ts'
-import { GOSSIP_RECORD_KINDS, type LocalGossipRecord } from '../../model/record.ts'
+import { countSchema, parseJson } from '../../base/schema.ts'
+import { type LocalRecord, RECORD_KINDS } from '../../model/record.ts'
 
 /**
  * The key of the gossip record in which a node announces that it takes part in probing other hosts.
  */
-export const HOST_PROBER_GOSSIP_RECORD_KEY = ''
+export const PROBER_KEY = ''
 
 /** The maximum number of backends that are probed on one host, which limits a report's size. */
 export const MAX_PROBED_BACKENDS = 4096
@@ -20,14 +20,14 @@ const proberSchema = v.object({
    * Announces that the daemon is shutting down while its host keeps running. The value is the
    * daemon's SWIM incarnation number, so the announcement stops applying after a restart.
    */
-  stoppedIncarnation: v.optional(nonNegativeIntegerSchema),
+  stoppedIncarnation: v.optional(countSchema),
 })
 
 /**
  * A gossip record with which a node announces that it can probe other hosts for reachability. A
  * node is assigned no host until this record has arrived.
  */
-export type HostProbingSupportAnnouncement = v.InferOutput<typeof proberSchema>
+export type ProberAnnouncement = v.InferOutput<typeof proberSchema>
 
 const endpointSchema = v.pipe(v.string(), v.maxLength(64))
 const endpointsSchema = v.pipe(v.array(endpointSchema), v.maxLength(MAX_PROBED_BACKENDS))
@@ -37,9 +37,9 @@ const reportSchema = v.object({
    * The probed node's SWIM incarnation number. A node increases it when its daemon restarts or
    * refutes a suspicion.
    */
-  incarnation: nonNegativeIntegerSchema,
+  incarnation: countSchema,
   /** The latest version of the probed node's gossip records that the reporting node has seen. */
-  version: nonNegativeIntegerSchema,
+  version: countSchema,
   /** True if the probed host or one of its backends answered a TCP SYN, even with a reset. */
   isReachable: v.boolean(),
   /**
@@ -66,24 +66,22 @@ const reportSchema = v.object({
  * The results of one node's probes of another host and its backends. A host is probed when its
  * navstar daemon stops responding.
  */
-export type HostProbeReport = v.InferOutput<typeof reportSchema>
+export type ProbeReport = v.InferOutput<typeof reportSchema>
 
 export function encodeHostProbeRecord(
   key: string,
-  content: HostProbingSupportAnnouncement | HostProbeReport,
-): LocalGossipRecord {
+  content: ProberAnnouncement | ProbeReport,
+): LocalRecord {
   const value = Buffer.from(JSON.stringify(content))
-  return { kind: GOSSIP_RECORD_KINDS.hostProbe, schema: 1, key, value }
+  return { kind: RECORD_KINDS.hostProbe, schema: 1, key, value }
 }
 
 /** Returns undefined if the record is malformed. */
-export function decodeProberAnnouncement(
-  record: LocalGossipRecord,
-): HostProbingSupportAnnouncement | undefined {
+export function decodeProberAnnouncement(record: LocalRecord): ProberAnnouncement | undefined {
   return parseJson(proberSchema, record.value)
 }
 
 /** Returns undefined if the record is malformed. */
-export function decodeHostProbeReport(record: LocalGossipRecord): HostProbeReport | undefined {
+export function decodeHostProbeReport(record: LocalRecord): ProbeReport | undefined {
   return parseJson(reportSchema, record.value)
 }

@@ -4,14 +4,14 @@ import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { Member, NodeId } from '../../model/node.ts'
-import type { GossipEngineEvent } from '../engine/effects.ts'
+import type { EngineEvent } from '../engine/effects.ts'
 import type { AliveMessage } from '../wire/messages.ts'
 
 /** Rejections are logged at most once per this interval, so that peers cannot flood the log. */
 const LOG_INTERVAL_MS = 60_000
 const MAX_REMOVED_ENDPOINTS = 8
 
-type Rejection = Extract<GossipEngineEvent, { kind: 'uncertified' }>
+type Rejection = Extract<EngineEvent, { kind: 'uncertified' }>
 
 /** Logs certificate faults, and keeps those that affect this node for its status. */
 export class CertificateProblems {

@@ -20,9 +20,9 @@ import {
   signCertificate,
   verifyEd25519,
 } from './signer.ts'
-import { IDENTITY_FILE, loadOrCreateIdentityKey } from './state.ts'
+import { ensureNodeKey, IDENTITY_FILE } from './state.ts'
 
-export interface IssueCertificateOptions {
+export interface IssueOptions {
   /** The path of the CA's private key in PEM format. A missing file is created with a new key. */
   readonly caKeyFile: string
   readonly clusterId: string
@@ -33,7 +33,7 @@ export interface IssueCertificateOptions {
  * The CA's public key and one node's certificate, in base64, as an operator passes them to the
  * daemon.
  */
-export interface Base64CaKeyAndCertificate {
+export interface EncodedGrant {
   /** The value of `--gossip-ca`, which is the same on all nodes. */
   readonly ca: string
   /** The value of `--gossip-certificate`, which is valid for this node only. */
@@ -43,9 +43,7 @@ export interface Base64CaKeyAndCertificate {
 }
 
 /** Issues a certificate for a node. @throws NavstarError `IDENTITY_KEY_INVALID` */
-export async function issueNodeCertificate(
-  request: IssueCertificateOptions,
-): Promise<Base64CaKeyAndCertificate> {
+export async function issueNodeCertificate(request: IssueOptions): Promise<EncodedGrant> {
   const { caKeyFile: path, clusterId, node } = request
   const isNewCa = await createFileIfAbsent(path, generateNodeKeyPair().privateKeyPem)
   const caPrivateKey = await readFile(path, 'utf8')
@@ -60,7 +58,7 @@ export async function issueNodeCertificate(
  */
 export async function loadNodeId(stateDirectory: string): Promise<NodeId> {
   try {
-    const privateKey = await loadOrCreateIdentityKey(stateDirectory, silentLog)
+    const privateKey = await ensureNodeKey(stateDirectory, silentLog)
     return createMessageSigner({ privateKey, clusterId: '' }).node
   } catch (cause) {
     if (cause instanceof NavstarError) throw cause
@@ -73,7 +71,7 @@ function base64(bytes: Uint8Array): string {
 }
 
 /** The decoded CA key and node certificate. Both are absent in a cluster without a CA. */
-export interface DecodedCaKeyAndCertificate {
+export interface CertificateGrant {
   /** The CAs' Ed25519 public keys, 32 bytes each. There are two while a CA is being replaced. */
   readonly caKeys?: readonly Uint8Array[]
   /** The CA's signature over the cluster id and node id, 64 bytes. */
@@ -81,9 +79,7 @@ export interface DecodedCaKeyAndCertificate {
 }
 
 /** Reads the CA key and certificate named in the options. @throws NavstarError `CONFIG_INVALID` */
-export async function readCaKeyAndCertificate(
-  options: GossipOptions,
-): Promise<DecodedCaKeyAndCertificate> {
+export async function readGrant(options: GossipOptions): Promise<CertificateGrant> {
   const { caKey, certificate } = options
   if (caKey === undefined || certificate === undefined) return {}
   return {
@@ -96,7 +92,7 @@ export async function readCaKeyAndCertificate(
 
 /** Returns an error if CAs are configured and none of them issued the certificate for this node. */
 export function verifyOwnCertificate(
-  { caKeys, certificate }: DecodedCaKeyAndCertificate,
+  { caKeys, certificate }: CertificateGrant,
   node: NodeId,
   clusterId: string,
 ): NavstarError | undefined {
@@ -121,7 +117,7 @@ export async function checkConfiguredCertificate(
   try {
     const privateKey = await readFile(join(stateDirectory, IDENTITY_FILE), 'utf8')
     const { node } = createMessageSigner({ privateKey, clusterId })
-    return verifyOwnCertificate(await readCaKeyAndCertificate(options), node, clusterId) ?? 'valid'
+    return verifyOwnCertificate(await readGrant(options), node, clusterId) ?? 'valid'
   } catch (error) {
     if (error instanceof NavstarError) return error
     if ((error as NodeJS.ErrnoException).code !== 'ENOENT') return 'unchecked'

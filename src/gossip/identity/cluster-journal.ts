@@ -15,13 +15,13 @@ import { constants } from 'node:fs'
 import { type FileHandle, open, readFile, rename, rm, stat, utimes } from 'node:fs/promises'
 import { join } from 'node:path'
 import { crc32 } from 'node:zlib'
-import { type BinaryFormatCodec, encodeWithLayout, FieldReader } from '../../base/bytes.ts'
-import { AsyncWakeupSignal } from '../../base/clock.ts'
+import { encodeLayout, FieldReader, type FormatCodec } from '../../base/bytes.ts'
+import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { GossipEngine } from '../engine/engine.ts'
-import type { SavedGossipMember } from '../engine/saved-state.ts'
-import { GOSSIP_ENGINE_DEFAULTS } from '../engine/settings.ts'
+import type { SavedMember } from '../engine/saved-state.ts'
+import { ENGINE_DEFAULTS } from '../engine/settings.ts'
 import { decodeMessages, encodeMessages } from '../wire/codec.ts'
 
 const JOURNAL_FILE = 'cluster.journal'
@@ -57,13 +57,13 @@ const TOUCH_INTERVAL_MS = 6 * 3_600_000
 
 type JournalContext = Pick<DaemonContext, 'clock' | 'scope' | 'state'>
 type JournalEngine = Pick<GossipEngine, 'exportNode' | 'savedNodes' | 'member'>
-type NodeFields = Omit<SavedGossipMember, 'messages'>
+type NodeFields = Omit<SavedMember, 'messages'>
 
 /**
  * The fixed fields at the start of each node's entry in the file `cluster.journal`. They are
  * followed by the gossip messages that describe the node, in wire format.
  */
-const NODE_FIELDS: BinaryFormatCodec<NodeFields> = (to, value) => ({
+const NODE_FIELDS: FormatCodec<NodeFields> = (to, value) => ({
   node: to.node(value.node),
   isDead: to.flag(value.isDead),
   removedIncarnation: to.u53(value.removedIncarnation),
@@ -74,7 +74,7 @@ const NODE_FIELDS: BinaryFormatCodec<NodeFields> = (to, value) => ({
  * Saves the member list and all nodes' gossip records across daemon restarts, in the file
  * `cluster.journal`. It reads the file at start-up, and appends each later change.
  */
-export class GossipStateJournalFile {
+export class ClusterJournal {
   /**
    * True if the cluster state that was loaded from disk covers the whole cluster. This requires
    * that the daemon knew all nodes before it restarted, and that the file was read to its end.
@@ -92,7 +92,7 @@ export class GossipStateJournalFile {
    */
   readonly #versions = new Map<NodeId, number>()
   readonly #changedNodes = new Set<NodeId>()
-  readonly #wakeup = new AsyncWakeupSignal()
+  readonly #wakeup = new Wakeup()
   #sizeBytes = 0
   /**
    * An estimate of the obsolete bytes in the file. It is the total size of the entries that update
@@ -122,16 +122,14 @@ export class GossipStateJournalFile {
    * only when the caller iterates over it. A file from another cluster or in another format yields
    * no entries.
    */
-  async read(): Promise<Iterable<SavedGossipMember>> {
+  async read(): Promise<Iterable<SavedMember>> {
     const { clock, state } = this.#ctx
     try {
       const [bytes, { mtimeMs }] = await Promise.all([readFile(this.#path), stat(this.#path)])
       // Ignore a file that is older than gossip's retention period (24 hours). It may list members
       // that the peers have since removed and forgotten, so no peer could tell this node to remove
       // them.
-      return clock.wallMs() - mtimeMs > GOSSIP_ENGINE_DEFAULTS.retentionMs
-        ? []
-        : this.#decode(bytes)
+      return clock.wallMs() - mtimeMs > ENGINE_DEFAULTS.retentionMs ? [] : this.#decode(bytes)
     } catch (error) {
       if ((error as NodeJS.ErrnoException).code !== 'ENOENT') state.reportLoss(JOURNAL_FILE, error)
       return []
@@ -176,7 +174,7 @@ export class GossipStateJournalFile {
     this.#wakeup.wake()
   }
 
-  *#decode(bytes: Buffer): Generator<SavedGossipMember> {
+  *#decode(bytes: Buffer): Generator<SavedMember> {
     let offset = 0
     let savedCaEntryId: NodeId | undefined
     for (let payload = readFrame(bytes, 0); payload; payload = readFrame(bytes, offset)) {
@@ -209,7 +207,7 @@ export class GossipStateJournalFile {
    * Updates two statistics for an entry that was read from or written to the file: the latest saved
    * version of the node's records, and the number of obsolete bytes. Returns the entry unchanged.
    */
-  #account(entry: SavedGossipMember, sizeBytes: number): SavedGossipMember {
+  #account(entry: SavedMember, sizeBytes: number): SavedMember {
     const { node, messages } = entry
     const before = this.#versions.get(node)
     const delta = messages.find((message) => message.kind === 'delta')
@@ -286,7 +284,7 @@ export class GossipStateJournalFile {
   }
 }
 
-function isCaEntry({ node, messages }: SavedGossipMember): boolean {
+function isCaEntry({ node, messages }: SavedMember): boolean {
   return messages.length === 0 && node.startsWith(CA_ENTRY_PREFIX)
 }
 
@@ -315,11 +313,11 @@ function readFrame(bytes: Buffer, offset: number): Buffer | undefined {
   return isWhole && crc32(payload) === bytes.readUInt32BE(offset + 4) ? payload : undefined
 }
 
-function encodeNodeState(entry: SavedGossipMember): Uint8Array {
-  return Buffer.concat([encodeWithLayout(NODE_FIELDS, entry), encodeMessages(entry.messages)])
+function encodeNodeState(entry: SavedMember): Uint8Array {
+  return Buffer.concat([encodeLayout(NODE_FIELDS, entry), encodeMessages(entry.messages)])
 }
 
-function decodeNodeState(payload: Buffer): SavedGossipMember {
+function decodeNodeState(payload: Buffer): SavedMember {
   // Copy the payload before decoding it. Decoded keys and signatures point into their source
   // buffer, and would otherwise keep the whole file's content in memory.
   const bytes = new Uint8Array(payload)

@@ -7,25 +7,21 @@
  * host that merely changed its address, or was restored from a backup, keeps its identity.
  */
 import { networkInterfaces } from 'node:os'
-import { AsyncWakeupSignal } from '../../base/clock.ts'
+import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { GossipOptions } from '../config.ts'
-import type { TransportMetricsListener } from '../transport/context.ts'
+import type { TransportMetrics } from '../transport/context.ts'
 import { GossipTransport } from '../transport/transport.ts'
 import type { MessageSigner } from '../wire/messages.ts'
-import { readCaKeyAndCertificate, verifyOwnCertificate } from './certificates.ts'
-import { type KeyRing, type KeyRingAndDerivedSecrets, loadClusterKeys } from './keyring.ts'
+import { readGrant, verifyOwnCertificate } from './certificates.ts'
+import { type ClusterKeys, type KeyRing, loadClusterKeys } from './keyring.ts'
 import { type RevocationList, watchRevocationList } from './revocations.ts'
 import { createMessageSigner, generateNodeKeyPair, type SignatureVerifier } from './signer.ts'
-import {
-  type IncarnationAndRecordVersionFile,
-  openStateDirectory,
-  type PersistedGossipState,
-} from './state.ts'
+import { type CounterFile, openStateDirectory, type SavedState } from './state.ts'
 
 type IdentityContext = Pick<
   DaemonContext,
@@ -34,9 +30,9 @@ type IdentityContext = Pick<
 
 /** The node's saved state, signing key and cluster keys, which it needs before it can gossip. */
 export interface NodeIdentity {
-  readonly state: PersistedGossipState
+  readonly state: SavedState
   readonly signer: MessageSigner
-  readonly keys: KeyRingAndDerivedSecrets
+  readonly keys: ClusterKeys
   /** The nodes on the revocation list. */
   readonly revoked: RevocationList
   /** Set if none of the configured CAs issued this node's certificate for its id. */
@@ -76,7 +72,7 @@ export async function loadIdentity(
   const state = await openStateDirectory(ctx, stateDirectory, options.clusterId)
   const keys = await loadClusterKeys(ctx, keyFile)
   const revoked = await watchRevocationList(ctx, options)
-  const credentials = await readCaKeyAndCertificate(options)
+  const credentials = await readGrant(options)
   const identityWithKey = (privateKey: string): NodeIdentity => {
     const signer = createMessageSigner({ privateKey, clusterId, verifySignature, ...credentials })
     const certificateError = verifyOwnCertificate(credentials, signer.node, clusterId)
@@ -124,7 +120,7 @@ const CLONE_CHECK_PENDING =
  * @returns whether the node may start gossiping
  * @throws NavstarError `NODE_CLONED`
  */
-export async function retryDuplicateNodeIdentityCheck(
+export async function retryCloneCheck(
   ctx: IdentityContext,
   options: GossipOptions,
   identity: NodeIdentity,
@@ -175,10 +171,7 @@ async function checkForClone(
  * Returns true if this host's IP address differs from the one saved by the daemon's previous run.
  * That can mean that the disk was cloned from another host.
  */
-function hasMoved(
-  { address: last, isUsed }: IncarnationAndRecordVersionFile,
-  address: Ip | undefined,
-): boolean {
+function hasMoved({ address: last, isUsed }: CounterFile, address: Ip | undefined): boolean {
   if (last === undefined) return isUsed
   if (address !== undefined) return address !== last
   return !hostAddresses().includes(last)
@@ -225,7 +218,7 @@ const PEER_TIMEOUT_MS = 3000
  */
 const ORIGINAL_TIMEOUT_MS = 1000
 
-const NO_METRICS: TransportMetricsListener = {
+const NO_METRICS: TransportMetrics = {
   sent: () => undefined,
   received: () => undefined,
   rejected: () => undefined,
@@ -242,7 +235,7 @@ async function queryForOriginal(
   { node, members, keys }: CloneCheck,
   address: Ip | undefined,
 ): Promise<CloneCheckResult> {
-  const wakeup = new AsyncWakeupSignal()
+  const wakeup = new Wakeup()
   /**
    * The address of the node with this host's node id, according to a peer's member list. That
    * address is queried too, because an answer from it with the same node id proves that this host

@@ -10,15 +10,15 @@ import { pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
 import {
-  checkSecretFileMode,
-  createFileChangeDetector,
+  checkFileMode,
+  createChangeDetector,
   createFileIfAbsent,
   replaceFile,
 } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
 import { parseJson } from '../../base/schema.ts'
 import { Table } from '../../base/table.ts'
-import type { ClusterSubkeyDeriver } from '../../model/node.ts'
+import type { SubkeyDeriver } from '../../model/node.ts'
 
 const KEY_BYTES = 32
 
@@ -155,7 +155,7 @@ const MAX_FILE_BYTES = 65_536
 
 type KeyFileContext = Pick<DaemonContext, 'clock' | 'log' | 'health' | 'scope'>
 
-export interface KeyFileWatchOptions {
+export interface KeyFileOptions {
   readonly path: string
   /** Called with the initial keys and after every change of the file. */
   readonly onKeys?: (keys: KeyRingSnapshot) => void
@@ -177,7 +177,7 @@ interface KeyFileContent {
  */
 export async function watchKeyFile(
   { clock, log, scope, health }: KeyFileContext,
-  options: KeyFileWatchOptions,
+  options: KeyFileOptions,
 ): Promise<KeyRing> {
   const { path } = options
   const ring = new FileKeyRing(log, options, await readPrivateContent(path))
@@ -187,7 +187,7 @@ export async function watchKeyFile(
     () => ring.isBroken && `${path} is unusable; the previous keys stay in use`,
   )
   scope.run(async (signal) => {
-    const hasChanged = createFileChangeDetector(path)
+    const hasChanged = createChangeDetector(path)
     while (!signal.aborted) {
       await pollUntil(() => hasChanged() || ring.isBroken, { clock, periodMs: POLL_MS, signal })
       await ring.refresh()
@@ -197,7 +197,7 @@ export async function watchKeyFile(
 }
 
 /** Verifies that a daemon could start with this key file. @throws NavstarError `KEYRING_INVALID` */
-export async function assertUsableKeyFile(path: string | undefined): Promise<void> {
+export async function assertKeyFile(path: string | undefined): Promise<void> {
   if (path !== undefined) parseKeyFile((await readPrivateContent(path)).text, path)
 }
 
@@ -215,14 +215,14 @@ async function readKeyFile(path: string): Promise<KeyRingSnapshot> {
 
 class FileKeyRing implements KeyRing {
   readonly #log: Log
-  readonly #options: KeyFileWatchOptions
+  readonly #options: KeyFileOptions
   #keys: KeyRingSnapshot
   #text: string
   #exposure: string | undefined
   /** The current error message, stored so that each error is logged only once. */
   #lastError: string | undefined
 
-  constructor(log: Log, options: KeyFileWatchOptions, content: KeyFileContent) {
+  constructor(log: Log, options: KeyFileOptions, content: KeyFileContent) {
     this.#log = log
     this.#options = options
     this.#keys = parseKeyFile(content.text, options.path)
@@ -280,14 +280,14 @@ async function readContent(path: string): Promise<KeyFileContent> {
     await using file = await open(path, 'r')
     const { mode, size } = await file.stat()
     if (size > MAX_FILE_BYTES) throw new Error(`it has ${size} bytes`)
-    return { text: await file.readFile('utf8'), exposure: checkSecretFileMode(path, mode) }
+    return { text: await file.readFile('utf8'), exposure: checkFileMode(path, mode) }
   } catch (cause) {
     throw new NavstarError('KEYRING_INVALID', { attempt: `read key file ${path}`, cause })
   }
 }
 
 /** One step of a key rotation. Each step must reach every node before the next one starts. */
-export type KeyRotationStep =
+export type RotationStep =
   /** Adds a newly generated key, and creates the key file if it is missing. */
   | { readonly kind: 'add' }
   /** Selects the key with this id for encrypting outgoing packets. */
@@ -311,10 +311,7 @@ export async function readKeyIds(path: string): Promise<ClusterKeyIds> {
  *
  * @throws NavstarError `KEYRING_INVALID`
  */
-export async function applyKeyRotationStep(
-  path: string,
-  change: KeyRotationStep,
-): Promise<ClusterKeyIds> {
+export async function rotateKeys(path: string, change: RotationStep): Promise<ClusterKeyIds> {
   if (change.kind === 'add') {
     const key = createClusterKey(randomBytes(KEY_BYTES))
     const first = createKeyRingSnapshot([key], key)
@@ -352,22 +349,22 @@ function refused(path: string, cause: string): NavstarError {
  * The shared keys from the key file, kept up to date. Gossip encrypts with `ring`. Other components
  * derive their own keys from `secrets`. A node that is not in a cluster has neither.
  */
-export interface KeyRingAndDerivedSecrets {
+export interface ClusterKeys {
   readonly ring: KeyRing | undefined
-  readonly secrets: Table<string, ClusterSubkeyDeriver>
+  readonly secrets: Table<string, SubkeyDeriver>
 }
 
 /** Reads and watches the key file, if one is set. @throws NavstarError `KEYRING_INVALID` */
 export async function loadClusterKeys(
   ctx: KeyFileContext,
   path: string | undefined,
-): Promise<KeyRingAndDerivedSecrets> {
-  const secrets = new Table<string, ClusterSubkeyDeriver>()
+): Promise<ClusterKeys> {
+  const secrets = new Table<string, SubkeyDeriver>()
   if (path === undefined) {
     secrets.replace(new Map())
     return { ring: undefined, secrets }
   }
-  const onKeys = (keys: KeyRingSnapshot) => secrets.replace(createKeyDerivationHandles(keys))
+  const onKeys = (keys: KeyRingSnapshot) => secrets.replace(createDerivers(keys))
   return { ring: await watchKeyFile(ctx, { path, onKeys }), secrets }
 }
 
@@ -375,11 +372,8 @@ export async function loadClusterKeys(
  * Returns one HKDF function per cluster key, so that other components can derive secrets without
  * access to the key itself.
  */
-export function createKeyDerivationHandles({
-  keys,
-  sending,
-}: KeyRingSnapshot): Map<string, ClusterSubkeyDeriver> {
-  const secrets = keys.map((key): [string, ClusterSubkeyDeriver] => [
+export function createDerivers({ keys, sending }: KeyRingSnapshot): Map<string, SubkeyDeriver> {
+  const secrets = keys.map((key): [string, SubkeyDeriver] => [
     key.id,
     {
       id: key.id,

@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { pollUntil, sleepUntilNextPeriod } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { createFileChangeDetector, readOptionalFile, replaceFile } from '../../base/files.ts'
+import { createChangeDetector, readOptionalFile, replaceFile } from '../../base/files.ts'
 import { Table } from '../../base/table.ts'
 import { type NodeId, parseNodeId } from '../../model/node.ts'
 
@@ -84,7 +84,7 @@ export async function watchRevocationList(
   await load()
   health.watch('CREDENTIALS_UNUSABLE', () => revoked.problem)
   scope.run(async (signal) => {
-    const hasChanged = createFileChangeDetector(path)
+    const hasChanged = createChangeDetector(path)
     while (!signal.aborted) {
       if (revoked.problem) await sleepUntilNextPeriod(clock, POLL_MS, signal)
       else await pollUntil(hasChanged, { clock, periodMs: POLL_MS, signal })

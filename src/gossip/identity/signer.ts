@@ -19,9 +19,9 @@ import { NavstarError } from '../../base/errors.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
   encodeCertificatePayload,
-  encodeMessageForSigning,
   PUBLIC_KEY_BYTES,
   SIGNATURE_BYTES,
+  signedBytes,
 } from '../wire/codec.ts'
 import type {
   AliveMessage,
@@ -39,7 +39,7 @@ export interface NodeKeyPair {
   readonly privateKeyPem: string
 }
 
-export interface MessageSignerOptions {
+export interface SignerOptions {
   /** An Ed25519 key, as PEM (PKCS #8) or as a key object. */
   readonly privateKey: string | KeyObject
   readonly clusterId: string
@@ -91,7 +91,7 @@ export function signCertificate(request: CertificateRequest): Uint8Array {
  *
  * @throws NavstarError `IDENTITY_KEY_INVALID`
  */
-export function createMessageSigner(options: MessageSignerOptions): MessageSigner {
+export function createMessageSigner(options: SignerOptions): MessageSigner {
   const { clusterId, certificate = NO_CERTIFICATE, caKeys = [] } = options
   const privateKey = parsePrivateKey(options.privateKey, 'read the private key of this node')
   const publicKey = exportPublicKey(createPublicKey(privateKey))
@@ -107,7 +107,7 @@ export function createMessageSigner(options: MessageSignerOptions): MessageSigne
   function isAuthentic(signedMessage: SignedMessage, authorKey: Uint8Array): boolean {
     try {
       if (deriveNodeId(authorKey) !== authorOf(signedMessage)) return false
-      const content = encodeMessageForSigning(signedMessage, clusterId)
+      const content = signedBytes(signedMessage, clusterId)
       if (!isSigned(content, signedMessage.signature, authorKey)) return false
       return signedMessage.kind !== 'alive' || isEqual(signedMessage.publicKey, authorKey)
     } catch {
@@ -122,7 +122,7 @@ export function createMessageSigner(options: MessageSignerOptions): MessageSigne
     certificate,
     sign: <S extends SignedMessage>(signedMessage: UnsignedMessage<S>): S => {
       const signature = signBytes(
-        encodeMessageForSigning(signedMessage as UnsignedMessage<SignedMessage>, clusterId),
+        signedBytes(signedMessage as UnsignedMessage<SignedMessage>, clusterId),
         privateKey,
       )
       return { ...signedMessage, signature } as unknown as S

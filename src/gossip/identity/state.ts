@@ -12,13 +12,13 @@ import { sleepUntilNextPeriod } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import {
-  checkSecretFileMode,
+  checkFileMode,
   createFileIfAbsent,
   readOptionalFile,
   replaceFile,
 } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
-import { nonNegativeIntegerSchema } from '../../base/schema.ts'
+import { countSchema } from '../../base/schema.ts'
 import { openStateFile, type StateContext, type StateFile } from '../../base/state-files.ts'
 import type { GossipEngine } from '../engine/engine.ts'
 import { decodeMessages, encodeMessages } from '../wire/codec.ts'
@@ -26,9 +26,9 @@ import type { AliveMessage } from '../wire/messages.ts'
 import { generateNodeKeyPair } from './signer.ts'
 
 /** The gossip state that survives a restart. */
-export interface PersistedGossipState {
+export interface SavedState {
   readonly privateKeyPem: string
-  readonly counters: IncarnationAndRecordVersionFile
+  readonly counters: CounterFile
   readonly members: MemberCache
   /**
    * Overwrites this node's private key. The host gets a new node id, which is a hash of the public
@@ -58,15 +58,15 @@ export async function openStateDirectory(
   ctx: KeyContext,
   path: string,
   clusterId: string | undefined,
-): Promise<PersistedGossipState> {
+): Promise<SavedState> {
   await setAsideDamagedKey(ctx, path)
-  const privateKeyPem = await loadOrCreateIdentityKey(path, ctx.log).catch((error) => {
+  const privateKeyPem = await ensureNodeKey(path, ctx.log).catch((error) => {
     if (error instanceof NavstarError) throw error
     if (clusterId !== undefined && NOT_A_DIRECTORY.includes(error.code))
       throw new NavstarError('GOSSIP_STATE_UNUSABLE', { attempt: `use ${path}`, cause: error })
     return generateUnsavedIdentity(ctx, path)
   })
-  const counters = new IncarnationAndRecordVersionFile({ ...ctx, stateDirectory: path })
+  const counters = new CounterFile({ ...ctx, stateDirectory: path })
   const members = new MemberCache({ ...ctx, stateDirectory: path }, clusterId)
   const replaceIdentity = (pem: string) =>
     ctx.state.write(IDENTITY_FILE, () => replaceFile(join(path, IDENTITY_FILE), pem))
@@ -78,7 +78,7 @@ export async function openStateDirectory(
  *
  * @throws a file system error, or NavstarError `GOSSIP_STATE_UNUSABLE`
  */
-export async function loadOrCreateIdentityKey(directory: string, log: Log): Promise<string> {
+export async function ensureNodeKey(directory: string, log: Log): Promise<string> {
   const path = join(directory, IDENTITY_FILE)
   let pem = await readOptionalFile(path)
   if (pem === undefined) {
@@ -86,7 +86,7 @@ export async function loadOrCreateIdentityKey(directory: string, log: Log): Prom
     pem = await readFile(path, 'utf8')
     log.info('generated an identity key for this node', { path })
   }
-  const exposure = checkSecretFileMode(path, (await stat(path)).mode)
+  const exposure = checkFileMode(path, (await stat(path)).mode)
   if (exposure !== undefined)
     throw new NavstarError('GOSSIP_STATE_UNUSABLE', { attempt: `read ${path}`, cause: exposure })
   const cause = findKeyDefect(pem)
@@ -142,7 +142,7 @@ async function storeIdentity(directory: string, privateKeyPem: string): Promise<
  * The two counters of a node that must never go back, even across restarts. `incarnation` orders
  * its SWIM alive messages, and `version` orders the changes to its gossip records.
  */
-export interface IncarnationAndRecordVersion {
+export interface Counters {
   readonly incarnation: number
   readonly version: number
 }
@@ -150,13 +150,13 @@ export interface IncarnationAndRecordVersion {
 const COUNTERS_FILE = 'counters.json'
 
 const countersSchema = v.object({
-  incarnation: nonNegativeIntegerSchema,
-  version: nonNegativeIntegerSchema,
+  incarnation: countSchema,
+  version: countSchema,
   address: v.fallback(v.optional(v.string()), undefined),
   seedAddress: v.fallback(v.optional(v.string()), undefined),
 })
 
-interface Reserved extends IncarnationAndRecordVersion {
+interface Reserved extends Counters {
   readonly address?: string | undefined
   readonly seedAddress?: string | undefined
 }
@@ -166,7 +166,7 @@ interface Reserved extends IncarnationAndRecordVersion {
  * saved to disk. This avoids a write for every increment: the file is rewritten only when a counter
  * exceeds its saved value.
  */
-const STRIDE: IncarnationAndRecordVersion = { incarnation: 64, version: 65_536 }
+const STRIDE: Counters = { incarnation: 64, version: 65_536 }
 
 /**
  * The upper limit, in the year 2106, for the Unix time in seconds from which this node's SWIM
@@ -187,7 +187,7 @@ const VERSIONS_PER_SECOND = 2 ** 20
  * stores the node's last IP address. A different address at startup may mean that the disk was
  * cloned.
  */
-export class IncarnationAndRecordVersionFile {
+export class CounterFile {
   readonly #file: StateFile<Reserved>
   #reserved: Reserved
 
@@ -227,7 +227,7 @@ export class IncarnationAndRecordVersionFile {
    * Returns the SWIM incarnation number and record version with which this node starts. Both are
    * higher than any used before, and are saved to disk.
    */
-  first(wallMs: number): IncarnationAndRecordVersion {
+  first(wallMs: number): Counters {
     const seconds = Math.min(Math.max(1, Math.floor(wallMs / 1000)), LAST_SECOND)
     const first = {
       incarnation: Math.max(seconds, this.#reserved.incarnation + 1),
@@ -242,7 +242,7 @@ export class IncarnationAndRecordVersionFile {
    * values. Call this before sending either number to a peer, so that the node never reuses a
    * number after a crash.
    */
-  reserve({ incarnation, version }: IncarnationAndRecordVersion): void {
+  reserve({ incarnation, version }: Counters): void {
     const reserved = this.#reserved
     if (incarnation <= reserved.incarnation && version <= reserved.version) return
     this.#reserved = {

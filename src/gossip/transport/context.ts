@@ -1,6 +1,6 @@
 /**
  * The options and services that the UDP and TCP channels share. Both pass authenticated packets to
- * `SharedGossipTransportContext.deliver`, which decodes them, and invalid ones to `reject`, which counts
+ * `TransportContext.deliver`, which decodes them, and invalid ones to `reject`, which counts
  * them and logs a rate-limited warning if they suggest a misconfigured peer.
  */
 import type { Socket } from 'node:net'
@@ -11,12 +11,12 @@ import type { Random } from '../../base/random.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
-import type { MessageDestination, TransportChannel } from '../engine/effects.ts'
+import type { Channel, Recipient } from '../engine/effects.ts'
 import type { KeyRing } from '../identity/keyring.ts'
-import { computeMessageSize, decodeMessages } from '../wire/codec.ts'
+import { decodeMessages, messageSize } from '../wire/codec.ts'
 import type { Message, MessageKind } from '../wire/messages.ts'
 import { type DecryptedPacket, PacketCipher } from './aead.ts'
-import { encodeChallenge, type HandshakeChallenge, OutgoingEncryptionSession } from './handshake.ts'
+import { encodeChallenge, type HandshakeChallenge, SendSession } from './handshake.ts'
 
 export interface TransportOptions {
   /** The endpoint to bind. Port 0 selects a port that is free for both UDP and TCP. */
@@ -34,16 +34,16 @@ export interface TransportOptions {
     readonly from: NodeId
     readonly endpoint: Endpoint
     readonly messages: readonly Message[]
-    readonly channel: TransportChannel
+    readonly channel: Channel
   }): void
   /**
    * Called when messages to `to` may have been lost. The call can happen synchronously inside
    * {@link GossipTransport.send}.
    */
-  onUnreachable(to: MessageDestination): void
+  onUnreachable(to: Recipient): void
   /** Takes over a TCP connection whose first bytes, `start`, begin an admission request. */
   onAdmissionRequest?(socket: Socket, start: Buffer): void
-  readonly events: TransportMetricsListener
+  readonly events: TransportMetrics
 }
 
 /** The minimum interval between two warnings with the same reason. */
@@ -61,7 +61,7 @@ const EXPLANATIONS: Partial<Record<PacketRejectionReason, string>> = {
 }
 
 /** The options, cipher and packet handlers that a transport's UDP and TCP channels share. */
-export class SharedGossipTransportContext {
+export class TransportContext {
   readonly clock: Clock
   readonly random: Random
   readonly log: Log
@@ -74,7 +74,7 @@ export class SharedGossipTransportContext {
    * that a peer must echo, to prove that its packets are not replayed. Challenges to all peers
    * share this session, because a replayed challenge is harmless.
    */
-  #session: OutgoingEncryptionSession | undefined
+  #session: SendSession | undefined
   readonly #warnings = new Map<PacketRejectionReason, { untilMs: number; heldBack: number }>()
 
   constructor(
@@ -96,21 +96,16 @@ export class SharedGossipTransportContext {
     const { keys } = this.options
     const nowMs = this.clock.nowMs()
     if (this.#session?.key.id !== keys.sending.id)
-      this.#session = new OutgoingEncryptionSession(keys.sending, this.sealer, nowMs)
+      this.#session = new SendSession(keys.sending, this.sealer, nowMs)
     return this.#session.seal('challenge', encodeChallenge(challenge), nowMs)
   }
 
   /** Decodes and delivers an authenticated packet. An error in the handler is only logged. */
-  deliver(
-    { sender, content }: DecryptedPacket,
-    endpoint: Endpoint,
-    channel: TransportChannel,
-  ): void {
+  deliver({ sender, content }: DecryptedPacket, endpoint: Endpoint, channel: Channel): void {
     const { events, onReceived } = this.options
     const { messages, unreadable } = decodeMessages(content)
     for (let count = 0; count < unreadable; count++) events.rejected('unreadable')
-    for (const message of messages)
-      events.received(message.kind, channel, computeMessageSize(message))
+    for (const message of messages) events.received(message.kind, channel, messageSize(message))
     if (messages.length === 0) return
     try {
       onReceived({ from: sender, endpoint, messages, channel })
@@ -188,11 +183,11 @@ type SendDrop =
  * Callbacks that count sent, received and dropped messages. They run for every message, so they
  * must be cheap.
  */
-export interface TransportMetricsListener {
+export interface TransportMetrics {
   rejected(reason: PacketRejectionReason): void
   dropped(reason: SendDrop): void
   /** Counts a sent message. `bytes` excludes the packet overhead. */
-  sent(kind: MessageKind, channel: TransportChannel, bytes: number): void
+  sent(kind: MessageKind, channel: Channel, bytes: number): void
   /** Counts a received message. `bytes` excludes the packet overhead. */
-  received(kind: MessageKind, channel: TransportChannel, bytes: number): void
+  received(kind: MessageKind, channel: Channel, bytes: number): void
 }

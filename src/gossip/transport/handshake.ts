@@ -4,7 +4,7 @@
  * in that same session. An attacker that replays captured packets cannot do so.
  */
 import { randomBytes, timingSafeEqual } from 'node:crypto'
-import type { MessageDestination } from '../engine/effects.ts'
+import type { Recipient } from '../engine/effects.ts'
 import type { ClusterKey } from '../identity/keyring.ts'
 import { deriveSessionKey, type PacketCipher, type PacketType, SESSION_ID_BYTES } from './aead.ts'
 
@@ -65,7 +65,7 @@ export function decodeChallengeResponse(content: Buffer): HandshakeChallengeResp
 }
 
 /** Compares a response with the challenge's random bytes in constant time. */
-export function isHandshakeChallengeResponseValid(
+export function isResponseValid(
   { random }: HandshakeChallengeResponse,
   challenge: Uint8Array,
 ): boolean {
@@ -91,7 +91,7 @@ const FRESH_MS = 2000
  * The sender's state for encrypting packets: a random session id, an AES key derived from it, and a
  * packet counter that serves as the nonce.
  */
-export class OutgoingEncryptionSession {
+export class SendSession {
   readonly key: ClusterKey
   readonly id: Uint8Array
   readonly #sealer: PacketCipher
@@ -146,9 +146,9 @@ export class OutgoingEncryptionSession {
 }
 
 /** An outgoing UDP encryption session and the peer to which it sends. */
-export interface OutgoingSessionWithDestination {
-  readonly to: MessageDestination
-  readonly session: OutgoingEncryptionSession
+export interface RoutedSession {
+  readonly to: Recipient
+  readonly session: SendSession
 }
 
 /**
@@ -156,25 +156,21 @@ export interface OutgoingSessionWithDestination {
  * an attacker cannot replay a captured packet to a different node. That node would require a
  * handshake for the packet's session, and the handshake would fail.
  */
-export class OutgoingSessionTable {
-  readonly #byDestination = new Map<string, OutgoingSessionWithDestination>()
-  readonly #byId = new Map<string, OutgoingSessionWithDestination>()
+export class SendSessions {
+  readonly #byDestination = new Map<string, RoutedSession>()
+  readonly #byId = new Map<string, RoutedSession>()
   /**
    * The encryption sessions that use a previous cluster key. They are kept after a key rotation, so
    * that handshakes that have already begun can finish.
    */
-  readonly #retired = new Map<string, OutgoingSessionWithDestination>()
+  readonly #retired = new Map<string, RoutedSession>()
 
   /**
    * Returns the encryption session for a destination. Creates a new one if there is none, or if the
    * existing one uses a key other than `key`.
    */
-  to(
-    to: MessageDestination,
-    key: ClusterKey,
-    create: () => OutgoingEncryptionSession,
-  ): OutgoingEncryptionSession {
-    const name = formatDestinationAsMapKey(to)
+  to(to: Recipient, key: ClusterKey, create: () => SendSession): SendSession {
+    const name = destinationKey(to)
     const known = this.#byDestination.get(name)
     this.#byDestination.delete(name)
     if (known?.session.key.id === key.id) {
@@ -190,11 +186,11 @@ export class OutgoingSessionTable {
   }
 
   /** Looks up an outgoing session by its id, including sessions replaced by a key rotation. */
-  find(id: Uint8Array): OutgoingSessionWithDestination | undefined {
+  find(id: Uint8Array): RoutedSession | undefined {
     return this.#byId.get(textOf(id)) ?? this.#retired.get(textOf(id))
   }
 
-  #retire(addressed: OutgoingSessionWithDestination): void {
+  #retire(addressed: RoutedSession): void {
     const id = textOf(addressed.session.id)
     this.#byId.delete(id)
     this.#retired.set(id, addressed)
@@ -215,10 +211,7 @@ function firstOf(map: ReadonlyMap<string, unknown>): string {
 }
 
 /** Formats a destination for use as a map key. */
-export function formatDestinationAsMapKey({
-  node,
-  endpoint: { address, port },
-}: MessageDestination): string {
+export function destinationKey({ node, endpoint: { address, port } }: Recipient): string {
   return `${address} ${port} ${node ?? ''}`
 }
 

@@ -50,7 +50,7 @@ export interface ReceivedPacket {
 }
 
 /** The state of one incoming UDP session: its key, replay window and handshake progress. */
-export interface IncomingUdpSession {
+export interface ReceiveSession {
   readonly id: string
   readonly node: NodeId
   readonly subkey: KeyObject
@@ -69,11 +69,11 @@ export interface IncomingUdpSession {
 }
 
 /** The table of all incoming sessions, authenticated or not. */
-export class IncomingUdpSessionTable {
-  readonly #authenticated = new Map<string, IncomingUdpSession>()
-  readonly #authenticatedByNode = new Map<NodeId, IncomingUdpSession[]>()
+export class ReceiveSessions {
+  readonly #authenticated = new Map<string, ReceiveSession>()
+  readonly #authenticatedByNode = new Map<NodeId, ReceiveSession[]>()
   /** The sessions that have not completed the handshake, oldest first. */
-  readonly #pending = new Map<string, IncomingUdpSession>()
+  readonly #pending = new Map<string, ReceiveSession>()
   #waitingBytes = 0
   /** The number of buffered packets discarded since the last call of {@link expire}. */
   #lost = 0
@@ -92,7 +92,7 @@ export class IncomingUdpSessionTable {
   }
 
   /** Returns a session, or undefined if it is unknown or has expired. */
-  find(id: string, nowMs: number): IncomingUdpSession | undefined {
+  find(id: string, nowMs: number): ReceiveSession | undefined {
     const authenticated = this.#authenticated.get(id)
     if (authenticated !== undefined) {
       if (nowMs - authenticated.usedMs < SESSION_IDLE_TIMEOUT_MS) return authenticated
@@ -111,8 +111,8 @@ export class IncomingUdpSessionTable {
   open(
     id: string,
     { subkey, node, nowMs }: { subkey: KeyObject; node: NodeId; nowMs: number },
-  ): IncomingUdpSession {
-    const session: IncomingUdpSession = {
+  ): ReceiveSession {
+    const session: ReceiveSession = {
       id,
       node,
       subkey,
@@ -133,7 +133,7 @@ export class IncomingUdpSessionTable {
    * Buffers a packet until its sender completes the anti-replay handshake. Returns false if the
    * buffer is full.
    */
-  buffer(session: IncomingUdpSession, packet: ReceivedPacket): boolean {
+  buffer(session: ReceiveSession, packet: ReceivedPacket): boolean {
     const bytes = packet.opened.content.length
     if (session.waiting.length >= MAX_WAITING_PACKETS) return false
     if (this.#waitingBytes + bytes > MAX_WAITING_BYTES) return false
@@ -148,7 +148,7 @@ export class IncomingUdpSessionTable {
    * `freshFrom` are dropped, because an attacker may have replayed them.
    */
   authenticate(
-    session: IncomingUdpSession,
+    session: ReceiveSession,
     { freshFrom, nowMs }: { freshFrom: number; nowMs: number },
   ): readonly ReceivedPacket[] {
     const waiting = this.#release(session)
@@ -183,7 +183,7 @@ export class IncomingUdpSessionTable {
     return lost
   }
 
-  #discard(session: IncomingUdpSession | undefined): void {
+  #discard(session: ReceiveSession | undefined): void {
     if (session !== undefined) this.#lost += this.#release(session).length
   }
 
@@ -191,7 +191,7 @@ export class IncomingUdpSessionTable {
    * Removes a UDP session from the list of sessions that await their handshake. Returns the packets
    * that were buffered during the wait.
    */
-  #release(session: IncomingUdpSession): readonly ReceivedPacket[] {
+  #release(session: ReceiveSession): readonly ReceivedPacket[] {
     const { waiting } = session
     this.#pending.delete(session.id)
     session.waiting = []
@@ -199,7 +199,7 @@ export class IncomingUdpSessionTable {
     return waiting
   }
 
-  #forget(session: IncomingUdpSession | undefined): void {
+  #forget(session: ReceiveSession | undefined): void {
     if (session === undefined) return
     this.#authenticated.delete(session.id)
     const remaining =
@@ -209,15 +209,13 @@ export class IncomingUdpSessionTable {
   }
 }
 
-function oldestOf(
-  sessions: ReadonlyMap<string, IncomingUdpSession>,
-): IncomingUdpSession | undefined {
+function oldestOf(sessions: ReadonlyMap<string, ReceiveSession>): ReceiveSession | undefined {
   for (const session of sessions.values()) return session
   return undefined
 }
 
-function leastUsedOf(sessions: Iterable<IncomingUdpSession>): IncomingUdpSession | undefined {
-  let least: IncomingUdpSession | undefined
+function leastUsedOf(sessions: Iterable<ReceiveSession>): ReceiveSession | undefined {
+  let least: ReceiveSession | undefined
   for (const session of sessions)
     if (least === undefined || session.usedMs < least.usedMs) least = session
   return least

@@ -5,19 +5,19 @@
  * the next connection attempt is delayed by a backoff.
  */
 import { connect, type Socket } from 'node:net'
-import { computeBackoffMs } from '../../base/random.ts'
+import { nextBackoffMs } from '../../base/random.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf } from '../../model/ip.ts'
-import type { MessageDestination } from '../engine/effects.ts'
+import type { Recipient } from '../engine/effects.ts'
 import { deriveSessionKey, type PacketType, parsePacketHeader, readSessionId } from './aead.ts'
-import type { SharedGossipTransportContext } from './context.ts'
+import type { TransportContext } from './context.ts'
 import { encodeFrameLength, FrameReader, MAX_HANDSHAKE_BYTES } from './framing.ts'
 import {
   decodeChallenge,
+  destinationKey,
   encodeChallengeResponse,
-  formatDestinationAsMapKey,
   type HandshakeChallenge,
-  OutgoingEncryptionSession,
+  SendSession,
 } from './handshake.ts'
 
 /**
@@ -54,8 +54,8 @@ export interface SendQueueByteBudget {
 
 /** The send queue and the current TCP connection to one peer. */
 export class OutgoingTcpStream {
-  readonly #to: MessageDestination
-  readonly #context: SharedGossipTransportContext
+  readonly #to: Recipient
+  readonly #context: TransportContext
   readonly #queue: FrameQueue
   #connection: OutgoingConnection | undefined
   /** No new connection is attempted before this time. */
@@ -68,11 +68,7 @@ export class OutgoingTcpStream {
    */
   #isLossy = false
 
-  constructor(
-    to: MessageDestination,
-    context: SharedGossipTransportContext,
-    shared: SendQueueByteBudget,
-  ) {
+  constructor(to: Recipient, context: TransportContext, shared: SendQueueByteBudget) {
     this.#to = to
     this.#context = context
     this.#queue = new FrameQueue(shared)
@@ -193,7 +189,7 @@ export class OutgoingTcpStream {
   #fail(): void {
     const { clock, random } = this.#context
     const { events } = this.#context.options
-    this.#backoffUntilMs = clock.nowMs() + computeBackoffMs(BACKOFF, this.#failures++, random)
+    this.#backoffUntilMs = clock.nowMs() + nextBackoffMs(BACKOFF, this.#failures++, random)
     this.destroy()
     events.dropped('unreachable')
     this.#context.options.onUnreachable(this.#to)
@@ -257,11 +253,11 @@ const MAX_TOTAL_BYTES = 33_554_432
 
 /** The outgoing TCP connections and their send queues, one per peer. */
 export class OutgoingTcpStreamPool {
-  readonly #context: SharedGossipTransportContext
+  readonly #context: TransportContext
   readonly #streams = new Map<string, OutgoingTcpStream>()
   readonly #shared: SendQueueByteBudget = { bytes: 0, maxBytes: MAX_TOTAL_BYTES }
 
-  constructor(context: SharedGossipTransportContext) {
+  constructor(context: TransportContext) {
     this.#context = context
   }
 
@@ -275,8 +271,8 @@ export class OutgoingTcpStreamPool {
   }
 
   /** Queues one frame for a peer, and opens a TCP connection to it if necessary. */
-  send(to: MessageDestination, content: Uint8Array): void {
-    const key = formatDestinationAsMapKey(to)
+  send(to: Recipient, content: Uint8Array): void {
+    const key = destinationKey(to)
     const known = this.#streams.get(key)
     if (known !== undefined) {
       known.send(content)
@@ -333,26 +329,22 @@ export interface OutgoingConnectionCallbacks {
 /** One outgoing TCP connection to a peer, with its own session key and anti-replay handshake. */
 export class OutgoingConnection {
   readonly #socket: Socket
-  readonly #to: MessageDestination
-  readonly #context: SharedGossipTransportContext
+  readonly #to: Recipient
+  readonly #context: TransportContext
   readonly #events: OutgoingConnectionCallbacks
-  readonly #session: OutgoingEncryptionSession
+  readonly #session: SendSession
   readonly #frames = new FrameReader()
   #state: OutgoingConnectionState = 'connecting'
   #sinceMs: number
 
-  constructor(
-    to: MessageDestination,
-    context: SharedGossipTransportContext,
-    events: OutgoingConnectionCallbacks,
-  ) {
+  constructor(to: Recipient, context: TransportContext, events: OutgoingConnectionCallbacks) {
     const { clock } = context
     const { keys } = context.options
     this.#to = to
     this.#context = context
     this.#events = events
     this.#sinceMs = clock.nowMs()
-    this.#session = new OutgoingEncryptionSession(keys.sending, context.sealer, this.#sinceMs)
+    this.#session = new SendSession(keys.sending, context.sealer, this.#sinceMs)
     this.#socket = connectTo(to.endpoint, context.listen)
     this.#socket.on('error', () => undefined)
     this.#socket.once('connect', () => {

@@ -14,13 +14,9 @@ import { type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import { ADMISSION_TIMEOUT_MS, REQUEST_PREFIX } from '../admission/protocol.ts'
 import { type DecryptedPacket, deriveSessionKey, parsePacketHeader, readSessionId } from './aead.ts'
-import type { PacketRejectionReason, SharedGossipTransportContext } from './context.ts'
+import type { PacketRejectionReason, TransportContext } from './context.ts'
 import { encodeFrameLength, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES } from './framing.ts'
-import {
-  decodeChallengeResponse,
-  generateHandshakeNonce,
-  isHandshakeChallengeResponseValid,
-} from './handshake.ts'
+import { decodeChallengeResponse, generateHandshakeNonce, isResponseValid } from './handshake.ts'
 
 /** A connection that does not complete the handshake within this time is closed. */
 const HANDSHAKE_TIMEOUT_MS = 2000
@@ -40,17 +36,17 @@ interface StreamSession {
 }
 
 interface IncomingStreamDependencies {
-  readonly scheduler: RoundRobinFrameProcessor
+  readonly scheduler: FrameScheduler
   readonly onAuthenticated: (sender: NodeId) => void
   readonly onClosed: () => void
 }
 
 /** One accepted connection: it performs the handshake and then delivers frames in order. */
-export class IncomingTcpConnection implements ConnectionWithBufferedFrames {
+export class IncomingTcpConnection implements FrameSource {
   readonly address: Ip
   readonly #socket: Socket
-  readonly #context: SharedGossipTransportContext
-  readonly #scheduler: RoundRobinFrameProcessor
+  readonly #context: TransportContext
+  readonly #scheduler: FrameScheduler
   readonly #onAuthenticated: (sender: NodeId) => void
   readonly #frames = new FrameReader()
   #session: StreamSession | undefined
@@ -63,7 +59,7 @@ export class IncomingTcpConnection implements ConnectionWithBufferedFrames {
   #sinceMs: number
 
   constructor(
-    context: SharedGossipTransportContext,
+    context: TransportContext,
     socket: Socket,
     address: Ip,
     { scheduler, onAuthenticated, onClosed }: IncomingStreamDependencies,
@@ -193,8 +189,7 @@ export class IncomingTcpConnection implements ConnectionWithBufferedFrames {
     { challenge, sender }: StreamSession,
   ): PacketRejectionReason | undefined {
     const response = decodeChallengeResponse(content)
-    if (response === undefined || !isHandshakeChallengeResponseValid(response, challenge))
-      return 'stray'
+    if (response === undefined || !isResponseValid(response, challenge)) return 'stray'
     this.#isAuthenticated = true
     this.#sinceMs = this.#context.clock.nowMs()
     this.#onAuthenticated(sender)
@@ -221,16 +216,12 @@ const MAX_STREAMS_PER_NODE = 2
 /** Accepts connections and enforces the connection limits. */
 export class TcpConnectionAcceptor {
   readonly #server: Server
-  readonly #context: SharedGossipTransportContext
-  readonly #scheduler: RoundRobinFrameProcessor
+  readonly #context: TransportContext
+  readonly #scheduler: FrameScheduler
   readonly #pending = new Set<IncomingTcpConnection>()
   readonly #authenticated = new Map<IncomingTcpConnection, NodeId>()
 
-  constructor(
-    server: Server,
-    context: SharedGossipTransportContext,
-    scheduler: RoundRobinFrameProcessor,
-  ) {
+  constructor(server: Server, context: TransportContext, scheduler: FrameScheduler) {
     this.#server = server
     this.#context = context
     this.#scheduler = scheduler
@@ -313,7 +304,7 @@ const BUDGET_BYTES = 262_144
 const BUDGET_MS = 5
 
 /** A TCP connection that may have complete frames in its receive buffer. */
-export interface ConnectionWithBufferedFrames {
+export interface FrameSource {
   /** Processes one frame and returns its size, or 0 if no complete frame is buffered. */
   handleFrame(): number
 }
@@ -322,10 +313,10 @@ export interface ConnectionWithBufferedFrames {
  * Processes the received frames of all TCP connections round-robin. It yields to the event loop
  * regularly, so that a large transfer does not delay UDP packets and timers.
  */
-export class RoundRobinFrameProcessor {
+export class FrameScheduler {
   readonly #clock: Clock
   readonly #scope: Scope
-  readonly #ready = new Set<ConnectionWithBufferedFrames>()
+  readonly #ready = new Set<FrameSource>()
   #isRunning = false
 
   constructor(clock: Clock, scope: Scope) {
@@ -337,7 +328,7 @@ export class RoundRobinFrameProcessor {
    * Queues a TCP connection so that its received frames get processed. Returns true if all of its
    * frames were processed immediately, and false if some must wait.
    */
-  add(source: ConnectionWithBufferedFrames): boolean {
+  add(source: FrameSource): boolean {
     this.#ready.add(source)
     if (!this.#isRunning) {
       this.#isRunning = true
@@ -346,7 +337,7 @@ export class RoundRobinFrameProcessor {
     return !this.#ready.has(source)
   }
 
-  remove(source: ConnectionWithBufferedFrames): void {
+  remove(source: FrameSource): void {
     this.#ready.delete(source)
   }
 

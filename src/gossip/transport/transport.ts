@@ -7,20 +7,20 @@
 import { createSocket, type Socket } from 'node:dgram'
 import { createServer, type Server } from 'node:net'
 import { setImmediate as nextIteration } from 'node:timers/promises'
-import { AsyncWakeupSignal, type Clock, nextPeriodBoundaryMs } from '../../base/clock.ts'
+import { type Clock, nextPeriodMs, Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { Scope } from '../../base/scope.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, isIpv4 } from '../../model/ip.ts'
-import type { MessageDestination, TransportChannel } from '../engine/effects.ts'
-import { computeMessageSize, encodeMessages } from '../wire/codec.ts'
+import type { Channel, Recipient } from '../engine/effects.ts'
+import { encodeMessages, messageSize } from '../wire/codec.ts'
 import type { Message } from '../wire/messages.ts'
 import { PACKET_OVERHEAD_BYTES } from './aead.ts'
-import { SharedGossipTransportContext, type TransportOptions } from './context.ts'
+import { TransportContext, type TransportOptions } from './context.ts'
 import { MAX_BATCHED_FRAME_BYTES, MAX_FRAME_CONTENT_BYTES } from './framing.ts'
 import { OutgoingTcpStreamPool } from './tcp-client.ts'
-import { RoundRobinFrameProcessor, TcpConnectionAcceptor } from './tcp-server.ts'
+import { FrameScheduler, TcpConnectionAcceptor } from './tcp-server.ts'
 import { DatagramChannel } from './udp.ts'
 
 /** The interval at which the timeouts of streams, frames and handshakes are checked. */
@@ -37,7 +37,7 @@ export class GossipTransport {
   readonly #datagrams: DatagramChannel
   readonly #incoming: TcpConnectionAcceptor
   readonly #outgoing: OutgoingTcpStreamPool
-  readonly #sending = new AsyncWakeupSignal()
+  readonly #sending = new Wakeup()
 
   private constructor(
     ctx: Pick<DaemonContext, 'clock' | 'random' | 'log'>,
@@ -48,12 +48,12 @@ export class GossipTransport {
     this.endpoint = endpoint
     const { log, clock } = ctx
     this.#scope = new Scope((error) => log.error('gossip transport task failed', { error }))
-    const context = new SharedGossipTransportContext(ctx, options, endpoint)
+    const context = new TransportContext(ctx, options, endpoint)
     this.#datagrams = new DatagramChannel(datagrams, context)
     this.#incoming = new TcpConnectionAcceptor(
       streams,
       context,
-      new RoundRobinFrameProcessor(clock, this.#scope),
+      new FrameScheduler(clock, this.#scope),
     )
     this.#outgoing = new OutgoingTcpStreamPool(context)
     this.#scope.run((signal) => this.#expire(clock, signal))
@@ -70,10 +70,10 @@ export class GossipTransport {
   /**
    * Sends messages without blocking. UDP loss goes unnoticed; TCP failures call `onUnreachable`.
    */
-  send(to: MessageDestination, channel: TransportChannel, messages: readonly Message[]): void {
+  send(to: Recipient, channel: Channel, messages: readonly Message[]): void {
     const { events, datagramBytes } = this.#options
     if (messages.length === 0 || this.#scope.signal.aborted) return
-    const sizes = messages.map(computeMessageSize)
+    const sizes = messages.map(messageSize)
     const sizeBytes = sizes.reduce((sum, size) => sum + size, PACKET_OVERHEAD_BYTES)
     const usedChannel = channel === 'datagram' && sizeBytes <= datagramBytes ? 'datagram' : 'stream'
     messages.forEach(({ kind }, index) => {
@@ -90,7 +90,7 @@ export class GossipTransport {
   }
 
   /** Packs messages into frames in order. Small messages share a frame. */
-  #stream(to: MessageDestination, messages: readonly Message[], sizes: readonly number[]): void {
+  #stream(to: Recipient, messages: readonly Message[], sizes: readonly number[]): void {
     let frame: Message[] = []
     let frameBytes = 0
     const flush = () => {
@@ -114,7 +114,7 @@ export class GossipTransport {
 
   async #expire(clock: Clock, signal: AbortSignal): Promise<void> {
     while (!signal.aborted) {
-      const tickMs = nextPeriodBoundaryMs(clock, EXPIRE_MS)
+      const tickMs = nextPeriodMs(clock, EXPIRE_MS)
       const limit = { clock, timeoutMs: tickMs - clock.nowMs() }
       if (this.#outgoing.isFlushed) await this.#sending.wait({ signal, limit })
       if (clock.nowMs() < tickMs) await clock.sleep(SENDING_EXPIRE_MS, { signal })

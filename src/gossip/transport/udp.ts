@@ -7,7 +7,7 @@ import type { RemoteInfo, Socket } from 'node:dgram'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
-import type { MessageDestination } from '../engine/effects.ts'
+import type { Recipient } from '../engine/effects.ts'
 import type { KeyRing } from '../identity/keyring.ts'
 import {
   type DecryptedPacket,
@@ -17,22 +17,18 @@ import {
   parsePacketHeader,
   readSessionId,
 } from './aead.ts'
-import type { PacketRejectionReason, SharedGossipTransportContext } from './context.ts'
+import type { PacketRejectionReason, TransportContext } from './context.ts'
 import {
   decodeChallenge,
   decodeChallengeResponse,
   encodeChallengeResponse,
   generateHandshakeNonce,
   type HandshakeChallenge,
-  isHandshakeChallengeResponseValid,
-  OutgoingEncryptionSession,
-  OutgoingSessionTable,
+  isResponseValid,
+  SendSession,
+  SendSessions,
 } from './handshake.ts'
-import {
-  type IncomingUdpSession,
-  IncomingUdpSessionTable,
-  type ReceivedPacket,
-} from './sessions.ts'
+import { type ReceivedPacket, type ReceiveSession, ReceiveSessions } from './sessions.ts'
 
 /** The maximum number of datagrams queued for a full socket. Further ones are dropped. */
 export const MAX_QUEUED_DATAGRAMS = 1024
@@ -40,12 +36,12 @@ export const MAX_QUEUED_DATAGRAMS = 1024
 /** Sends and receives encrypted datagrams on one UDP socket. */
 export class DatagramChannel {
   readonly #socket: Socket
-  readonly #context: SharedGossipTransportContext
-  readonly #sending = new OutgoingSessionTable()
+  readonly #context: TransportContext
+  readonly #sending = new SendSessions()
   readonly #receiver: PacketReceiver
   #isOpen = true
 
-  constructor(socket: Socket, context: SharedGossipTransportContext) {
+  constructor(socket: Socket, context: TransportContext) {
     this.#socket = socket
     this.#context = context
     this.#receiver = new PacketReceiver({
@@ -60,16 +56,12 @@ export class DatagramChannel {
   }
 
   /** Sends encoded messages in one datagram, or drops it if the queue is full. Never blocks. */
-  send(to: MessageDestination, messages: Uint8Array): void {
+  send(to: Recipient, messages: Uint8Array): void {
     const { sealer, clock, options } = this.#context
     const { keys } = options
     const nowMs = clock.nowMs()
     const key = keys.sending
-    const session = this.#sending.to(
-      to,
-      key,
-      () => new OutgoingEncryptionSession(key, sealer, nowMs),
-    )
+    const session = this.#sending.to(to, key, () => new SendSession(key, sealer, nowMs))
     this.#sendPacket(session.seal('messages', messages, nowMs), to.endpoint)
   }
 
@@ -95,7 +87,7 @@ export class DatagramChannel {
     this.#act(this.#receiver.receive(packet, address, this.#context.clock.nowMs()), address)
   }
 
-  #act(verdict: ReceivedDatagramAction, address: Ip): void {
+  #act(verdict: DatagramAction, address: Ip): void {
     const context = this.#context
     switch (verdict.kind) {
       case 'deliver':
@@ -123,7 +115,7 @@ export class DatagramChannel {
    * attacker that redirects the session's packets to a different node therefore cannot get the
    * handshake completed there.
    */
-  #respond({ by, challenge }: ReceivedDatagramAction & { readonly kind: 'respond' }): boolean {
+  #respond({ by, challenge }: DatagramAction & { readonly kind: 'respond' }): boolean {
     const addressed = this.#sending.find(challenge.session)
     if (addressed === undefined) return false
     const { to, session } = addressed
@@ -137,7 +129,7 @@ export class DatagramChannel {
     return true
   }
 
-  #sendPacket(packet: Buffer, { address, port }: MessageDestination['endpoint']): void {
+  #sendPacket(packet: Buffer, { address, port }: Recipient['endpoint']): void {
     const { options, listen } = this.#context
     const { events } = options
     if (!this.#isOpen) return
@@ -155,7 +147,7 @@ export class DatagramChannel {
 const CHALLENGE_INTERVAL_MS = 100
 
 /** The action that the UDP channel must take for a received datagram. */
-export type ReceivedDatagramAction =
+export type DatagramAction =
   | { readonly kind: 'deliver'; readonly packets: readonly ReceivedPacket[] }
   /**
    * Send an anti-replay challenge of random bytes to the address `to`. The peer there must echo the
@@ -187,7 +179,7 @@ interface Arrival {
   readonly nowMs: number
 }
 
-const NOTHING: ReceivedDatagramAction = { kind: 'nothing' }
+const NOTHING: DatagramAction = { kind: 'nothing' }
 
 /**
  * Validates and decrypts incoming datagrams, with the cheap checks first. To prevent replay
@@ -196,7 +188,7 @@ const NOTHING: ReceivedDatagramAction = { kind: 'nothing' }
  */
 export class PacketReceiver {
   readonly #options: PacketReceiverOptions
-  readonly #sessions = new IncomingUdpSessionTable()
+  readonly #sessions = new ReceiveSessions()
 
   constructor(options: PacketReceiverOptions) {
     this.#options = options
@@ -205,7 +197,7 @@ export class PacketReceiver {
   /**
    * Validates and decrypts a datagram from the source `address`, and returns the action to take.
    */
-  receive(packet: Buffer, address: Endpoint['address'], nowMs: number): ReceivedDatagramAction {
+  receive(packet: Buffer, address: Endpoint['address'], nowMs: number): DatagramAction {
     const header = parsePacketHeader(packet)
     if (typeof header === 'string') return rejected(header)
     if (header.type === 'open-stream') return rejected('junk')
@@ -234,7 +226,7 @@ export class PacketReceiver {
     return this.#sessions.expire(nowMs)
   }
 
-  #receiveInSession(session: IncomingUdpSession, arrival: Arrival): ReceivedDatagramAction {
+  #receiveInSession(session: ReceiveSession, arrival: Arrival): DatagramAction {
     const { header, opened, from, nowMs } = arrival
     if (opened.sender !== session.node) return rejected('forged')
     if (!session.isAuthenticated) {
@@ -249,9 +241,9 @@ export class PacketReceiver {
   }
 
   #buffer(
-    session: IncomingUdpSession,
+    session: ReceiveSession,
     { header, opened, packet, from, nowMs }: Arrival,
-  ): ReceivedDatagramAction {
+  ): DatagramAction {
     session.window.take(header.counter)
     if (!this.#sessions.buffer(session, { opened, from, counter: header.counter }))
       return rejected('overflow')
@@ -262,26 +254,23 @@ export class PacketReceiver {
     return { kind: 'challenge', to: from, challenge }
   }
 
-  #authenticate(
-    session: IncomingUdpSession,
-    { header, opened, nowMs }: Arrival,
-  ): ReceivedDatagramAction {
+  #authenticate(session: ReceiveSession, { header, opened, nowMs }: Arrival): DatagramAction {
     const response = decodeChallengeResponse(opened.content)
     if (response === undefined || session.challenge === undefined) return rejected('stray')
-    if (!isHandshakeChallengeResponseValid(response, session.challenge)) return rejected('stray')
+    if (!isResponseValid(response, session.challenge)) return rejected('stray')
     session.window.take(header.counter)
     const packets = this.#sessions.authenticate(session, { freshFrom: response.freshFrom, nowMs })
     return packets.length > 0 ? { kind: 'deliver', packets } : NOTHING
   }
 }
 
-function handleChallenge({ opened }: Arrival): ReceivedDatagramAction {
+function handleChallenge({ opened }: Arrival): DatagramAction {
   const challenge = decodeChallenge(opened.content)
   return challenge === undefined
     ? rejected('junk')
     : { kind: 'respond', by: opened.sender, challenge }
 }
 
-function rejected(reason: PacketRejectionReason): ReceivedDatagramAction {
+function rejected(reason: PacketRejectionReason): DatagramAction {
   return { kind: 'rejected', reason }
 }

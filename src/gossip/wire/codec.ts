@@ -9,30 +9,30 @@
 
 import { hash } from 'node:crypto'
 import {
-  type BinaryFieldCodec,
-  type BinaryFormatCodec,
-  encodeWithLayout,
+  encodedSize,
+  encodeLayout,
+  type FieldCodec,
   FieldReader,
   FieldWriter,
-  measureEncodedSize,
+  type FormatCodec,
 } from '../../base/bytes.ts'
 import type { NodeId } from '../../model/node.ts'
 import { MAX_RECORD_KEY_BYTES, MAX_RECORD_VALUE_BYTES } from '../../model/record.ts'
 import type {
   AliveMessage,
-  AntiEntropyMemberSummary,
-  AntiEntropyRangesMessage,
+  DeltaRequest,
   EvictionMessage,
-  MemberListDigest,
+  MemberDigest,
+  MemberSummary,
   Message,
   MessageKind,
-  RecordsSinceVersionRequest,
-  RecordVersionAdvertisement,
-  SignedGossipRecordsDigest,
+  SignedDigest,
   SignedMessage,
   SuspectMessage,
+  SyncRanges,
   UnsignedMessage,
   VersionedRecord,
+  VersionNotice,
 } from './messages.ts'
 
 /** The maximum size of the body of an RPC request or response. */
@@ -49,7 +49,7 @@ const MAX_BUCKET_BITS = 16
 const SHA256_BYTES = 32
 const RANGE_COUNT = 16
 
-type Layouts = { readonly [K in MessageKind]: BinaryFormatCodec<Extract<Message, { kind: K }>> }
+type Layouts = { readonly [K in MessageKind]: FormatCodec<Extract<Message, { kind: K }>> }
 
 /**
  * For each kind of signed gossip message, the binary layout of the fields that the signature
@@ -57,7 +57,7 @@ type Layouts = { readonly [K in MessageKind]: BinaryFormatCodec<Extract<Message,
  * never change.
  */
 const SIGNED: {
-  readonly [S in SignedMessage as S['kind']]: BinaryFormatCodec<UnsignedMessage<S>>
+  readonly [S in SignedMessage as S['kind']]: FormatCodec<UnsignedMessage<S>>
 } = {
   alive: (to, value) => ({
     kind: 'alive',
@@ -98,17 +98,17 @@ const SIGNED: {
   }),
 }
 
-const aliveMessage: BinaryFormatCodec<AliveMessage> = (to, value) => ({
+const aliveMessage: FormatCodec<AliveMessage> = (to, value) => ({
   ...SIGNED.alive(to, value),
   signature: to.bytes(value.signature, SIGNATURE_BYTES),
 })
 
-const signedDigest: BinaryFormatCodec<SignedGossipRecordsDigest> = (to, value) => ({
+const signedDigest: FormatCodec<SignedDigest> = (to, value) => ({
   ...SIGNED.digest(to, value),
   signature: to.bytes(value.signature, SIGNATURE_BYTES),
 })
 
-const record: BinaryFormatCodec<VersionedRecord> = (to, value) => {
+const record: FormatCodec<VersionedRecord> = (to, value) => {
   const kind = to.u16(value.kind)
   const schema = to.u16(value.schema)
   const isDeleted = to.flag(value.isDeleted)
@@ -122,39 +122,30 @@ const record: BinaryFormatCodec<VersionedRecord> = (to, value) => {
   }
 }
 
-const nodeId: BinaryFormatCodec<NodeId> = (to, value) => to.node(value)
-const digest: BinaryFormatCodec<MemberListDigest> = (to, value) => to.digest(value)
-const digestsOf = (to: BinaryFieldCodec, values: readonly MemberListDigest[]) =>
+const nodeId: FormatCodec<NodeId> = (to, value) => to.node(value)
+const digest: FormatCodec<MemberDigest> = (to, value) => to.digest(value)
+const digestsOf = (to: FieldCodec, values: readonly MemberDigest[]) =>
   to.times(RANGE_COUNT, digest, values)
 
-const haveEntry: BinaryFormatCodec<RecordVersionAdvertisement['entries'][number]> = (
-  to,
-  { node, version },
-) => ({
+const haveEntry: FormatCodec<VersionNotice['entries'][number]> = (to, { node, version }) => ({
   node: to.node(node),
   version: to.u53(version),
 })
 
-const wantEntry: BinaryFormatCodec<RecordsSinceVersionRequest> = (
-  to,
-  { node, storedVersion, isStaged },
-) => ({
+const wantEntry: FormatCodec<DeltaRequest> = (to, { node, storedVersion, isStaged }) => ({
   node: to.node(node),
   storedVersion: to.u53(storedVersion),
   isStaged: to.flag(isStaged),
 })
 
-const range: BinaryFormatCodec<AntiEntropyRangesMessage['ranges'][number]> = (
-  to,
-  { digit, digests },
-) => ({
+const range: FormatCodec<SyncRanges['ranges'][number]> = (to, { digit, digests }) => ({
   digit: to.u8(digit, RANGE_COUNT - 1),
   digests: digestsOf(to, digests),
 })
 
-const rangeNumber: BinaryFormatCodec<number> = (to, value) => to.u8(value)
+const rangeNumber: FormatCodec<number> = (to, value) => to.u8(value)
 
-const row: BinaryFormatCodec<AntiEntropyMemberSummary> = (
+const row: FormatCodec<MemberSummary> = (
   to,
   { node, incarnation, isSuspected, storedVersion },
 ) => ({
@@ -256,14 +247,14 @@ const LAYOUTS: Layouts = {
 }
 
 /** Encodes a gossip record for the wire. The same bytes go into the hash that its node signs. */
-export function encodeVersionedRecord(value: VersionedRecord): Uint8Array {
-  return encodeWithLayout(record, value)
+export function encodeRecord(value: VersionedRecord): Uint8Array {
+  return encodeLayout(record, value)
 }
 
 const recordScratch = new FieldWriter()
 
 /** Returns the SHA-256 of a gossip record's wire encoding, as a Latin-1 string. */
-export function hashVersionedRecord(value: VersionedRecord): string {
+export function hashRecord(value: VersionedRecord): string {
   return hash('sha256', recordScratch.overwrite(record, value), 'binary')
 }
 
@@ -271,15 +262,15 @@ export function hashVersionedRecord(value: VersionedRecord): string {
  * Returns the bytes that a signature covers: `navstar <kind> 1`, the cluster id and all fields
  * before the signature. The prefix makes a signature invalid for any other kind or cluster.
  */
-export function encodeMessageForSigning(
+export function signedBytes(
   signedMessage: UnsignedMessage<SignedMessage>,
   clusterId: string,
 ): Uint8Array {
   const { kind } = signedMessage
-  return encodeWithLayout((to, value) => {
+  return encodeLayout((to, value) => {
     to.text(`navstar ${kind} 1`, 0)
     to.text(clusterId, 0)
-    return (SIGNED[kind] as BinaryFormatCodec<UnsignedMessage<SignedMessage>>)(to, value)
+    return (SIGNED[kind] as FormatCodec<UnsignedMessage<SignedMessage>>)(to, value)
   }, signedMessage)
 }
 
@@ -287,7 +278,7 @@ export function encodeMessageForSigning(
  * Returns the bytes that the CA signs for a node: a fixed label, the cluster id and the node id.
  */
 export function encodeCertificatePayload(node: NodeId, clusterId: string): Uint8Array {
-  return encodeWithLayout((to, value) => {
+  return encodeLayout((to, value) => {
     to.text('navstar certificate 1', 0)
     to.text(clusterId, 0)
     return to.node(value)
@@ -303,8 +294,8 @@ export const MESSAGE_KINDS: readonly MessageKind[] = Object.keys(LAYOUTS) as Mes
 const NUMBERS = new Map(MESSAGE_KINDS.map((kind, index) => [kind, index + 1]))
 
 /** Returns the encoded size of a message in bytes, including its header. */
-export function computeMessageSize(message: Message): number {
-  return MESSAGE_HEADER_BYTES + measureEncodedSize(layoutOf(message.kind), message)
+export function messageSize(message: Message): number {
+  return MESSAGE_HEADER_BYTES + encodedSize(layoutOf(message.kind), message)
 }
 
 /**
@@ -313,7 +304,7 @@ export function computeMessageSize(message: Message): number {
  * @throws RangeError when a number or a count does not fit its field, which is a bug
  */
 export function encodeMessages(messages: readonly Message[]): Uint8Array {
-  const sizes = messages.map(computeMessageSize)
+  const sizes = messages.map(messageSize)
   const writer = new FieldWriter(sizes.reduce((sum, size) => sum + size, 0))
   messages.forEach((message, index) => {
     writer.u8(NUMBERS.get(message.kind) ?? 0)
@@ -350,6 +341,6 @@ export function decodeMessages(bytes: Uint8Array): DecodedMessages {
   return { messages, unreadable }
 }
 
-function layoutOf(kind: MessageKind): BinaryFormatCodec<Message> {
-  return LAYOUTS[kind] as BinaryFormatCodec<Message>
+function layoutOf(kind: MessageKind): FormatCodec<Message> {
+  return LAYOUTS[kind] as FormatCodec<Message>
 }

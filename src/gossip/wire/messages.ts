@@ -16,7 +16,7 @@ import type { NodeId } from '../../model/node.ts'
 export const PROTOCOL_VERSION = 1
 
 /** A 64-bit hash of all or part of a member list, as two unsigned 32-bit halves. */
-export interface MemberListDigest {
+export interface MemberDigest {
   readonly high: number
   readonly low: number
 }
@@ -25,7 +25,7 @@ export interface MemberListDigest {
 export interface Ping {
   readonly kind: 'ping'
   readonly sequence: number
-  readonly digest: MemberListDigest
+  readonly digest: MemberDigest
   /**
    * Set if the sender's host has no traffic other than gossip, so peers may ping it less often.
    * Older navstar versions never set this field.
@@ -39,14 +39,14 @@ export interface SwimPingAck extends Omit<Ping, 'kind'> {
 }
 
 /** Requests that the receiver ping `subject` on the sender's behalf (SWIM's ping-req). */
-export interface IndirectPingRequest {
+export interface PingRequest {
   readonly kind: 'ping-request'
   readonly sequence: number
   readonly subject: NodeId
 }
 
 /** The result of an indirect ping: an ack, or a nack if the target did not respond in time. */
-export interface IndirectPingResult {
+export interface PingResult {
   readonly kind: 'ping-report'
   readonly sequence: number
   readonly isAcked: boolean
@@ -56,9 +56,9 @@ export interface IndirectPingResult {
  * An update of one node's gossip records. Each node numbers its changes with an increasing version.
  * This message carries the changes after version `from`, up to and including version `through`.
  */
-export interface GossipRecordsDeltaMessage {
+export interface DeltaMessage {
   readonly kind: 'delta'
-  readonly signedDigest: SignedGossipRecordsDigest
+  readonly signedDigest: SignedDigest
   /**
    * The base version of this update. The receiver must already have the node's records up to this
    * version. 0 means a full update, which contains all of the node's records.
@@ -78,13 +78,13 @@ export interface GossipRecordsDeltaMessage {
  * Announces, for some nodes, the newest version of their records that the sender has. A receiver
  * with an older version can then request the changes. This is Plumtree's IHAVE message.
  */
-export interface RecordVersionAdvertisement {
+export interface VersionNotice {
   readonly kind: 'have'
   readonly entries: readonly { readonly node: NodeId; readonly version: number }[]
 }
 
 /** A request for one node's records that are newer than the version that the requester has. */
-export interface RecordsSinceVersionRequest {
+export interface DeltaRequest {
   readonly node: NodeId
   readonly storedVersion: number
   /**
@@ -99,14 +99,14 @@ export interface RecordsSinceVersionRequest {
  * Requests record changes that the sender has missed. If `isGraft` is true, it also asks the
  * receiver to push all future changes to the sender (Plumtree's GRAFT).
  */
-export interface MissingGossipRecordsRequest {
+export interface RecordRequest {
   readonly kind: 'want'
   readonly isGraft: boolean
-  readonly entries: readonly RecordsSinceVersionRequest[]
+  readonly entries: readonly DeltaRequest[]
 }
 
 /** Requests the latest SWIM alive and suspect messages about the listed nodes. */
-export interface SwimMemberStateRequest {
+export interface StateRequest {
   readonly kind: 'want-members'
   readonly nodes: readonly NodeId[]
 }
@@ -115,9 +115,9 @@ export interface SwimMemberStateRequest {
  * The first message of a comparison of two member lists (anti-entropy). The sender groups its
  * members by the first hex digit of their node ids, and sends a hash of each of the 16 groups.
  */
-export interface AntiEntropyStartMessage {
+export interface SyncStart {
   readonly kind: 'sync-open'
-  readonly digests: readonly MemberListDigest[]
+  readonly digests: readonly MemberDigest[]
 }
 
 /**
@@ -125,11 +125,11 @@ export interface AntiEntropyStartMessage {
  * message has one hash per group of members, grouped by the first hex digit of the node id. For
  * each group that differs, this message has 16 finer hashes, one per second hex digit.
  */
-export interface AntiEntropyRangesMessage {
+export interface SyncRanges {
   readonly kind: 'sync-ranges'
   readonly ranges: readonly {
     readonly digit: number
-    readonly digests: readonly MemberListDigest[]
+    readonly digests: readonly MemberDigest[]
   }[]
 }
 
@@ -137,7 +137,7 @@ export interface AntiEntropyRangesMessage {
  * A summary of one member's state. Two nodes exchange these summaries to find differences between
  * their member lists (anti-entropy).
  */
-export interface AntiEntropyMemberSummary {
+export interface MemberSummary {
   readonly node: NodeId
   readonly incarnation: number
   readonly isSuspected: boolean
@@ -148,10 +148,10 @@ export interface AntiEntropyMemberSummary {
  * The third message of a comparison of two member lists (anti-entropy). It lists the sender's view
  * of each member in the groups whose hashes still differ.
  */
-export interface AntiEntropyMembersMessage {
+export interface SyncMembers {
   readonly kind: 'sync-rows'
   readonly ranges: readonly number[]
-  readonly rows: readonly AntiEntropyMemberSummary[]
+  readonly rows: readonly MemberSummary[]
 }
 
 /**
@@ -165,7 +165,7 @@ export interface JoinResponse {
 /**
  * Asks whether another host already uses the sender's node id, as happens after a disk is cloned.
  */
-export interface DuplicateNodeIdQuery {
+export interface CloneQuery {
   readonly kind: 'clone-query'
   readonly node: NodeId
 }
@@ -181,22 +181,22 @@ export interface RpcMessage<Kind> {
 export type Message =
   | Ping
   | SwimPingAck
-  | IndirectPingRequest
-  | IndirectPingResult
+  | PingRequest
+  | PingResult
   | AliveMessage
   | SuspectMessage
-  | GossipRecordsDeltaMessage
-  | RecordVersionAdvertisement
-  | MissingGossipRecordsRequest
-  | SwimMemberStateRequest
+  | DeltaMessage
+  | VersionNotice
+  | RecordRequest
+  | StateRequest
   /**
    * Plumtree's PRUNE: the sender received a broadcast twice, and asks the receiver to stop pushing
    * broadcasts to it.
    */
   | { readonly kind: 'prune' }
-  | AntiEntropyStartMessage
-  | AntiEntropyRangesMessage
-  | AntiEntropyMembersMessage
+  | SyncStart
+  | SyncRanges
+  | SyncMembers
   /**
    * Ends a comparison of two member lists (anti-entropy). `isPartial` is set if the sender has not
    * finished fetching the cluster's members and records since it started. Older navstar versions
@@ -209,7 +209,7 @@ export type Message =
   /** Prompts the receiver to poll its Mesos agent, because a master reported a task change. */
   | { readonly kind: 'hint' }
   | EvictionMessage
-  | DuplicateNodeIdQuery
+  | CloneQuery
   | RpcMessage<'request'>
   | RpcMessage<'response'>
 
@@ -219,7 +219,7 @@ export type MessageKind = Message['kind']
  * The number of hash rings in which all nodes are arranged. A node's gossip neighbours are the
  * nodes before and after it in each ring (`../engine/rings.ts`).
  */
-export const NEIGHBOUR_HASH_RING_COUNT = 4
+export const RING_COUNT = 4
 
 /**
  * SWIM's alive message, in which a node announces its address and public key. A message with a
@@ -271,7 +271,7 @@ export interface EvictionMessage {
  * A hash of all gossip records of one node, signed by that node after each change. A receiver uses
  * it to verify that its copy of the records is authentic and complete.
  */
-export interface SignedGossipRecordsDigest {
+export interface SignedDigest {
   readonly kind: 'digest'
   readonly node: NodeId
   readonly version: number
@@ -308,7 +308,7 @@ export type SignedMessage =
   | AliveMessage
   | SuspectMessage
   | EvictionMessage
-  | SignedGossipRecordsDigest
+  | SignedDigest
   | SignedOrder
 
 /** A signed message without its signature. */

@@ -31,22 +31,22 @@ import {
 } from '../../model/backend.ts'
 import { isHostDependentAddress } from '../../model/cidr.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
-import { type LocalityZone, type NodeId, parseLocalityZone } from '../../model/node.ts'
+import { type LocalityZone, type NodeId, parseZone } from '../../model/node.ts'
 import { parseProtocol } from '../../model/port.ts'
 import {
-  GOSSIP_RECORD_KINDS,
-  type GossipRecordWithOrigin,
-  type LocalGossipRecord,
+  type ClusterRecord,
+  type LocalRecord,
   MAX_RECORD_KEY_BYTES,
   MAX_RECORD_VALUE_BYTES,
+  RECORD_KINDS,
 } from '../../model/record.ts'
 import type { TaskKey } from '../../model/task.ts'
 import {
-  BACKEND_DRAIN_REASONS,
-  BALANCING_ALGORITHMS,
+  ALGORITHMS,
+  DRAIN_REASONS,
   type DrainPolicy,
   formatVipOptions,
-  LOCALITY_PREFERENCES,
+  LOCALITIES,
   type VipOptions,
 } from '../../model/vip.ts'
 import { parseVipLabel } from '../../model/vip-binding.ts'
@@ -55,7 +55,7 @@ import { parseVipLabel } from '../../model/vip-binding.ts'
 const BACKEND_SET_SCHEMA = 1
 
 /** The most backends in one gossip record. Additional backends are neither encoded nor decoded. */
-export const MAX_BACKENDS_PER_GOSSIP_RECORD = 15_000
+export const MAX_RECORD_BACKENDS = 15_000
 const MAX_TASK_KEY_BYTES = 768
 
 const FLAGS = { ipv6: 1, nodeIp: 2 } as const
@@ -70,11 +70,11 @@ const DRAIN_SHIFT = 4
  * @returns no record if the VIP's gossip key is too long, and an error in `problem` if any data had
  * to be omitted
  */
-export function encodeBackendsAsGossipRecord(
+export function encodeBackends(
   backends: readonly BackendRecord[],
   labelSinceMs?: number,
 ): {
-  readonly record?: LocalGossipRecord
+  readonly record?: LocalRecord
   readonly problem?: NavstarError
 } {
   const ordered = backends.toSorted(byTaskAndKey)
@@ -95,7 +95,7 @@ export function encodeBackendsAsGossipRecord(
   })
   const optionNumbers = new Map(entries.map(([text], number) => [text, number] as const))
   const omitted = writeBackends(writer, ordered, { nodeIp, optionNumbers })
-  const { backends: kind } = GOSSIP_RECORD_KINDS
+  const { backends: kind } = RECORD_KINDS
   const record = { kind, schema: BACKEND_SET_SCHEMA, key, value: writer.finish() }
   const omittedOptions = distinct.length - entries.length
   if (omitted + omittedOptions === 0) return { record }
@@ -122,11 +122,7 @@ function writeBackends(
   let written = 0
   for (const backend of backends) {
     const taskKey = Buffer.from(backend.taskKey)
-    if (
-      written === MAX_BACKENDS_PER_GOSSIP_RECORD ||
-      writer.sizeBytes > MAX_RECORD_VALUE_BYTES - 1024
-    )
-      break
+    if (written === MAX_RECORD_BACKENDS || writer.sizeBytes > MAX_RECORD_VALUE_BYTES - 1024) break
     // Peers would reject such a backend, and report the whole record as invalid.
     if (taskKey.length > MAX_TASK_KEY_BYTES || isHostDependentAddress(backend.address)) continue
     const lengthAt = writer.sizeBytes
@@ -152,7 +148,7 @@ function writeEndpoints(writer: FieldWriter, backend: BackendRecord, nodeIp: Ip)
   let flags = familyOf(address) === 6 ? FLAGS.ipv6 : 0
   if (backend.nodeIp !== nodeIp) flags |= FLAGS.nodeIp
   if (backend.drainReason !== undefined) {
-    flags |= (BACKEND_DRAIN_REASONS.indexOf(backend.drainReason) + 1) << DRAIN_SHIFT
+    flags |= (DRAIN_REASONS.indexOf(backend.drainReason) + 1) << DRAIN_SHIFT
   }
   writer.u8(flags)
   writer.u16(weight)
@@ -175,11 +171,11 @@ function writeTaskKey(writer: FieldWriter, key: Uint8Array, previous: Uint8Array
 }
 
 /** A backend that a peer has published by gossip, with the id of that peer. */
-export type PeerBackendRecord = BackendRecord & { readonly node: NodeId }
+export type PeerBackend = BackendRecord & { readonly node: NodeId }
 
 /** The usable backends from a peer's gossip record, and an error if any part of it was invalid. */
-export interface DecodedPeerBackends {
-  readonly backends: readonly PeerBackendRecord[]
+export interface DecodedBackends {
+  readonly backends: readonly PeerBackend[]
   readonly problem?: NavstarError
 }
 
@@ -190,15 +186,12 @@ export interface DecodedPeerBackends {
  *
  * @param maxBackends the most backends to decode; further ones are reported as unusable
  */
-export function decodeBackendsFromGossipRecord(
-  record: Pick<GossipRecordWithOrigin, 'node' | 'key' | 'schema' | 'value'>,
-  maxBackends: number = MAX_BACKENDS_PER_GOSSIP_RECORD,
-): DecodedPeerBackends {
+export function parseBackends(
+  record: Pick<ClusterRecord, 'node' | 'key' | 'schema' | 'value'>,
+  maxBackends: number = MAX_RECORD_BACKENDS,
+): DecodedBackends {
   const identity = parseVipKey(record.key)
-  const reject = (
-    cause: string,
-    backends: readonly PeerBackendRecord[] = [],
-  ): DecodedPeerBackends => {
+  const reject = (cause: string, backends: readonly PeerBackend[] = []): DecodedBackends => {
     const attempt = `read the backends of ${record.key.slice(0, 120)} on ${record.node}`
     return { backends, problem: new NavstarError('RECORD_INVALID', { attempt, cause }) }
   }
@@ -212,12 +205,12 @@ export function decodeBackendsFromGossipRecord(
   return skipped === 0 ? { backends } : reject(`${skipped} cannot be used`, backends)
 }
 
-interface SetContext extends VipPortAndProtocol, SetHeader {
+interface SetContext extends VipPort, SetHeader {
   readonly node: NodeId
 }
 
 function readBackends(reader: FieldReader, context: SetContext, maxBackends: number) {
-  const backends = new Map<string, PeerBackendRecord>()
+  const backends = new Map<string, PeerBackend>()
   let previous: Uint8Array = new Uint8Array()
   let skipped = 0
   while (reader.remainingBytes > 0 && backends.size + skipped < maxBackends) {
@@ -242,7 +235,7 @@ function readEndpoints(part: FieldReader) {
   const address = part.ip((flags & FLAGS.ipv6) === 0 ? 4 : 6)
   const port = part.port()
   const nodeIp = (flags & FLAGS.nodeIp) === 0 ? undefined : part.ip16()
-  const drainReason = BACKEND_DRAIN_REASONS[((flags >> DRAIN_SHIFT) & 3) - 1]
+  const drainReason = DRAIN_REASONS[((flags >> DRAIN_SHIFT) & 3) - 1]
   return { weight, address, port, nodeIp, drainReason }
 }
 
@@ -268,7 +261,7 @@ function buildBackend(
   { weight, address, port, nodeIp, options, drainReason }: DecodedFields,
   taskKey: Uint8Array,
   context: SetContext,
-): PeerBackendRecord | undefined {
+): PeerBackend | undefined {
   const { vip, vipPort, protocol, node, zone } = context
   const isSameFamily = vip.kind === 'named' || familyOf(vip.address) === familyOf(address)
   const isUsable = isSameFamily && isUtf8(taskKey) && !isHostDependentAddress(address)
@@ -277,8 +270,8 @@ function buildBackend(
   const ownKey = backendRecordKeyOf({ vip, vipPort, protocol, address, port, taskKey: task })
   // Name each field instead of using object spread, which keeps the object small in memory. A large
   // cluster has very many of these objects.
-  const record: PeerBackendRecord = {
-    key: derivePeerBackendKey(node, ownKey),
+  const record: PeerBackend = {
+    key: peerBackendKey(node, ownKey),
     vip,
     vipPort,
     protocol,
@@ -302,7 +295,7 @@ function buildBackend(
  * Returns a cluster-wide unique key for a peer's backend. The key is a hash of the peer's node id
  * and the peer's own key for the backend. A hash needs less memory than the two strings joined.
  */
-export function derivePeerBackendKey(node: NodeId, ownKey: BackendRecordKey): BackendRecordKey {
+export function peerBackendKey(node: NodeId, ownKey: BackendRecordKey): BackendRecordKey {
   const digest = { outputLength: 18, outputEncoding: 'base64url' } as const
   return hash('shake128', `${node}/${ownKey}`, digest) as BackendRecordKey
 }
@@ -366,13 +359,13 @@ function readHeader(reader: FieldReader): SetHeader | undefined {
   const nodeIp = header.ip16()
   if (header.hasFailed) return undefined
   const options = readOptionTable(header)
-  const zone = parseLocalityZone(Buffer.from(header.view(header.u8())).toString('latin1'))
+  const zone = parseZone(Buffer.from(header.view(header.u8())).toString('latin1'))
   const labelSinceMs = header.u53()
   return { nodeIp, options, zone, labelSinceMs: header.hasFailed ? undefined : labelSinceMs }
 }
 
 /** Returns the time since which the label of a list of backends claims its DNS name. */
-export function decodeLabelSinceMs({ value }: Pick<LocalGossipRecord, 'value'>): number {
+export function decodeLabelSinceMs({ value }: Pick<LocalRecord, 'value'>): number {
   return readHeader(new FieldReader(value))?.labelSinceMs ?? LAST_RANK_MS
 }
 
@@ -406,10 +399,10 @@ function writeOptionTable(writer: FieldWriter, entries: SetHeader['options']): v
   writer.u8(ENTRY_BYTES)
   for (const entry of entries) {
     const options = entry ?? {}
-    writer.u8(encodeEnum(BALANCING_ALGORITHMS, options.algorithm))
+    writer.u8(encodeEnum(ALGORITHMS, options.algorithm))
     writer.u32(options.affinitySeconds ?? 0)
     writer.u32(encodeDrain(options.drain))
-    writer.u8(encodeEnum(LOCALITY_PREFERENCES, options.locality))
+    writer.u8(encodeEnum(LOCALITIES, options.locality))
     writer.u32(options.connectionLimit ?? 0)
     writer.u32(options.slowStartSeconds ?? 0)
   }
@@ -433,10 +426,10 @@ function readOptionTable(header: FieldReader): SetHeader['options'] {
  * Returns undefined if no option is set.
  */
 function readEntry(entry: FieldReader): VipOptions | undefined {
-  const algorithm = BALANCING_ALGORITHMS[entry.u8() - 1]
+  const algorithm = ALGORITHMS[entry.u8() - 1]
   const affinitySeconds = entry.u32()
   const drain = decodeDrain(entry.u32())
-  const locality = LOCALITY_PREFERENCES[entry.u8() - 1]
+  const locality = LOCALITIES[entry.u8() - 1]
   const connectionLimit = entry.u32()
   const slowStartSeconds = entry.u32()
   const options: VipOptions = {
@@ -466,13 +459,13 @@ function decodeDrain(number: number): DrainPolicy | undefined {
 }
 
 /** The VIP, port and protocol that a list of backends serves. */
-export type VipPortAndProtocol = Pick<BackendRecord, 'vip' | 'vipPort' | 'protocol'>
+export type VipPort = Pick<BackendRecord, 'vip' | 'vipPort' | 'protocol'>
 
 /**
  * Parses a gossip record key such as `tcp/named:/web@marathon:80` or `udp/address:10.1.2.3:53`.
  * Returns undefined if the key is malformed or not in canonical form.
  */
-export function parseVipKey(text: string): VipPortAndProtocol | undefined {
+export function parseVipKey(text: string): VipPort | undefined {
   const match = /^(tcp|udp)\/(named|address):(.*):(\d{1,5})$/su.exec(text)
   const protocol = parseProtocol(match?.[1] ?? '')
   const [, , kind, target = '', port = ''] = match ?? []

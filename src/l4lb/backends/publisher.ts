@@ -8,7 +8,7 @@
  * survive a restart.
  */
 
-import { AsyncWakeupSignal, timeToNextPeriodMs } from '../../base/clock.ts'
+import { timeToNextPeriodMs, Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -22,25 +22,25 @@ import {
 } from '../../model/backend.ts'
 import { familyOf } from '../../model/ip.ts'
 import {
-  GOSSIP_RECORD_KINDS,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
+  type LocalRecord,
+  type LocalRecordId,
+  localIdOf,
+  RECORD_KINDS,
 } from '../../model/record.ts'
 import type { L4lbOptions } from '../config.ts'
 import { l4lbMetrics } from '../metrics.ts'
-import { decodeVipAddressReservation, type VipAllocator } from '../vips/allocator.ts'
-import { type ClaimFile, LocalVipAddressReservations } from '../vips/claims.ts'
+import { decodeVipClaim, type VipAllocator } from '../vips/allocator.ts'
+import { type ClaimFile, LocalVipClaims } from '../vips/claims.ts'
 import { toNameClaim } from '../vips/name-owners.ts'
-import { encodeBackendsAsGossipRecord } from './codec.ts'
-import type { GossipApiForLoadBalancer } from './registry.ts'
+import { encodeBackends } from './codec.ts'
+import type { L4lbGossip } from './registry.ts'
 
 type PublisherContext = Pick<DaemonContext, 'clock' | 'log' | 'registry' | 'scope'>
 type PublisherOptions = Pick<L4lbOptions, 'addressCoolDownMs'>
 
-export interface BackendPublisherDependencies {
+export interface PublisherInputs {
   readonly localBackends: Table<BackendRecordKey, BackendRecord>
-  readonly gossip: Pick<GossipApiForLoadBalancer, 'self' | 'records' | 'whenJoinSettled'>
+  readonly gossip: Pick<L4lbGossip, 'self' | 'records' | 'whenJoinSettled'>
   readonly allocator: VipAllocator
   readonly file: Pick<ClaimFile, 'take' | 'saveSoon'>
   /** The times of the labels' claims on their DNS names. Without it, backends are published undated. */
@@ -56,17 +56,17 @@ export class BackendPublisher {
    * that it reserves for named VIPs. `isComplete` on this table becomes true once the local
    * backends and the peers' gossip records have been loaded.
    */
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
+  readonly records: Table<LocalRecordId, LocalRecord> = new Table()
   readonly #ctx: PublisherContext
-  readonly #localBackends: BackendPublisherDependencies['localBackends']
-  readonly #gossip: BackendPublisherDependencies['gossip']
-  readonly #file: BackendPublisherDependencies['file']
+  readonly #localBackends: PublisherInputs['localBackends']
+  readonly #gossip: PublisherInputs['gossip']
+  readonly #file: PublisherInputs['file']
   readonly #log: Log
   /** This node's backends as of the previous change notification, used to compute differences. */
   #lastBackends: ReadonlyMap<BackendRecordKey, BackendRecord> = new Map()
   readonly #sets: LocalBackendSets
-  readonly #claims: LocalVipAddressReservations
-  readonly #wakeup = new AsyncWakeupSignal()
+  readonly #claims: LocalVipClaims
+  readonly #wakeup = new Wakeup()
   readonly #unsubscribers: readonly (() => void)[]
   #isJoinSettled = false
   #isReady = false
@@ -74,7 +74,7 @@ export class BackendPublisher {
   private constructor(
     ctx: PublisherContext,
     options: PublisherOptions,
-    { localBackends, gossip, allocator, file, seniority }: BackendPublisherDependencies,
+    { localBackends, gossip, allocator, file, seniority }: PublisherInputs,
   ) {
     const metrics = l4lbMetrics(ctx.registry)
     this.#ctx = ctx
@@ -83,7 +83,7 @@ export class BackendPublisher {
     this.#file = file
     this.#sets = new LocalBackendSets(seniority)
     this.#log = ctx.log.child('l4lb')
-    this.#claims = new LocalVipAddressReservations({
+    this.#claims = new LocalVipClaims({
       self: gossip.self,
       addresses: allocator,
       coolDownMs: options.addressCoolDownMs,
@@ -116,7 +116,7 @@ export class BackendPublisher {
   static start(
     ctx: PublisherContext,
     options: PublisherOptions,
-    dependencies: BackendPublisherDependencies,
+    dependencies: PublisherInputs,
   ): BackendPublisher {
     const claims = new Map(dependencies.file.take())
     const publisher = new BackendPublisher(ctx, options, dependencies)
@@ -192,17 +192,17 @@ export class BackendPublisher {
  * Returns the VIP addresses that this node has reserved, according to the gossip records that it
  * published earlier. They are used if the local file of these reservations has been lost.
  */
-function findOwnClaims({ self, records }: BackendPublisherDependencies['gossip']) {
+function findOwnClaims({ self, records }: PublisherInputs['gossip']) {
   return [...records.snapshot.rows.values()].flatMap((record) => {
-    if (record.node !== self || record.kind !== GOSSIP_RECORD_KINDS.addressClaim) return []
-    const { claim } = decodeVipAddressReservation(record)
+    if (record.node !== self || record.kind !== RECORD_KINDS.addressClaim) return []
+    const { claim } = decodeVipClaim(record)
     return claim === undefined ? [] : [[record.key, claim] as const]
   })
 }
 
 interface LocalSet {
   readonly backends: Map<BackendRecordKey, BackendRecord>
-  record?: LocalGossipRecord | undefined
+  record?: LocalRecord | undefined
   problem?: NavstarError | undefined
 }
 
@@ -212,9 +212,9 @@ class LocalBackendSets {
   readonly #changed = new Set<VipKey>()
   /** For each DNS name, the keys of its VIPs in `#sets`. */
   readonly #keysByName = new Map<string, readonly VipKey[]>()
-  readonly #seniority: BackendPublisherDependencies['seniority']
+  readonly #seniority: PublisherInputs['seniority']
 
-  constructor(seniority: BackendPublisherDependencies['seniority']) {
+  constructor(seniority: PublisherInputs['seniority']) {
     this.#seniority = seniority
   }
 
@@ -252,7 +252,7 @@ class LocalBackendSets {
    * bytes are the same as before, the old record object is returned, so that gossip does not send
    * it again.
    */
-  flush(): readonly (readonly [LocalGossipRecordId, LocalGossipRecord | undefined])[] {
+  flush(): readonly (readonly [LocalRecordId, LocalRecord | undefined])[] {
     const vips = [...this.#changed]
     this.#changed.clear()
     return vips.map((vip) => {
@@ -260,15 +260,12 @@ class LocalBackendSets {
       const backends = [...set.backends.values()]
       const claim = backends[0] && toNameClaim(backends[0].vip)
       const sinceMs = claim && this.#seniority?.sinceMsOf(claim)
-      const { record, problem } = encodeBackendsAsGossipRecord(backends, sinceMs)
+      const { record, problem } = encodeBackends(backends, sinceMs)
       const isSame = record && set.record && Buffer.compare(record.value, set.record.value) === 0
       if (!isSame) set.record = record
       set.problem = problem
       if (set.backends.size === 0) this.#sets.delete(vip)
-      return [
-        localGossipRecordIdOf({ kind: GOSSIP_RECORD_KINDS.backends, key: vip }),
-        set.record,
-      ] as const
+      return [localIdOf({ kind: RECORD_KINDS.backends, key: vip }), set.record] as const
     })
   }
 }

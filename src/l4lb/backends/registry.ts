@@ -15,8 +15,8 @@ import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import { Table, type TableChange } from '../../base/table.ts'
-import { TimeSlicedWorkQueue } from '../../base/time-slice.ts'
-import { ForeignRecordGuard } from '../../cluster/foreign-records.ts'
+import { WorkQueue } from '../../base/time-slice.ts'
+import { RecordGuard } from '../../cluster/foreign-records.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import { formatTransportEndpoint } from '../../model/endpoint.ts'
 import type { Ip } from '../../model/ip.ts'
@@ -24,34 +24,30 @@ import { MAX_BACKENDS_PER_NODE, MAX_VIPS_PER_NODE } from '../../model/limits.ts'
 import {
   type BackendReachability,
   type Member,
-  memberRecordVisibilityOf,
   type NodeId,
+  visibilityOf,
 } from '../../model/node.ts'
 import {
-  GOSSIP_RECORD_KINDS,
+  type ClusterRecord,
   type GossipRecordId,
-  type GossipRecordWithOrigin,
-  parseGossipRecordId,
+  parseRecordId,
+  RECORD_KINDS,
 } from '../../model/record.ts'
 import { isSameVipOptions, type Vip } from '../../model/vip.ts'
 import { type L4lbMetrics, l4lbMetrics } from '../metrics.ts'
 import {
-  decodeVipAddressReservation,
-  parseVipReservationKey,
-  type VipAddressReservationChange,
+  decodeVipClaim,
+  parseClaimKey,
   type VipAllocator,
+  type VipClaimChange,
 } from '../vips/allocator.ts'
-import {
-  decodeBackendsFromGossipRecord,
-  MAX_BACKENDS_PER_GOSSIP_RECORD,
-  type PeerBackendRecord,
-} from './codec.ts'
+import { MAX_RECORD_BACKENDS, type PeerBackend, parseBackends } from './codec.ts'
 
 /** The part of the gossip component that the load balancer reads. */
-export interface GossipApiForLoadBalancer {
+export interface L4lbGossip {
   readonly self: NodeId
   /** The gossip records of all nodes, including this node. */
-  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+  readonly records: Table<GossipRecordId, ClusterRecord>
   /** The cluster's members. Gossip records from a node that is not listed here are ignored. */
   readonly members: Table<NodeId, Member>
   /** True while all peers appear suspect or dead, which suggests that this node is partitioned. */
@@ -60,10 +56,10 @@ export interface GossipApiForLoadBalancer {
   readonly whenJoinSettled?: Promise<void>
 }
 
-export interface BackendRegistryDependencies {
+export interface RegistryInputs {
   /** The backends of this node's own tasks. They are read directly, without waiting for gossip. */
   readonly localBackends: Table<BackendRecordKey, BackendRecord>
-  readonly gossip: GossipApiForLoadBalancer
+  readonly gossip: L4lbGossip
   /** Assigns IP addresses to named VIPs, taking into account the addresses that peers reserve. */
   readonly allocator: VipAllocator
 }
@@ -84,8 +80,8 @@ export class BackendRegistry {
    */
   readonly records: Table<BackendRecordKey, BackendRecord> = new Table()
   readonly #allocator: VipAllocator
-  readonly #localBackends: BackendRegistryDependencies['localBackends']
-  readonly #gossip: GossipApiForLoadBalancer
+  readonly #localBackends: RegistryInputs['localBackends']
+  readonly #gossip: L4lbGossip
   readonly #log: Log
   readonly #metrics: L4lbMetrics
   readonly #sets = new RemoteBackendIndex()
@@ -93,7 +89,7 @@ export class BackendRegistry {
    * A queue of nodes whose gossip state changed, for example from alive to dead, and whose backends
    * have not been updated accordingly yet.
    */
-  readonly #backlog = new TimeSlicedWorkQueue<NodeId>(
+  readonly #backlog = new WorkQueue<NodeId>(
     (node) => this.#catchUpNode(node),
     () => this.#publish(),
     BACKENDS_PER_SLICE,
@@ -108,20 +104,20 @@ export class BackendRegistry {
    * last updated. The next update applies that change to their backends.
    */
   readonly #changingNodes = new Set<NodeId>()
-  readonly #guard: ForeignRecordGuard
+  readonly #guard: RecordGuard
   readonly #unsubscribers: readonly (() => void)[]
   readonly #nameListeners = new Set<(names: ReadonlySet<string>) => void>()
   #isIsolated = false
 
   constructor(
     ctx: Pick<DaemonContext, 'log' | 'registry'>,
-    { localBackends, gossip, allocator }: BackendRegistryDependencies,
+    { localBackends, gossip, allocator }: RegistryInputs,
   ) {
     this.#allocator = allocator
     this.#localBackends = localBackends
     this.#gossip = gossip
     this.#log = ctx.log.child('l4lb')
-    this.#guard = ForeignRecordGuard.logging(this.#log)
+    this.#guard = RecordGuard.logging(this.#log)
     this.#metrics = l4lbMetrics(ctx.registry)
     this.#onMembersChanged([], new Map())
     this.#onRecordsChanged(gossip.records.snapshot.rows.keys())
@@ -147,7 +143,7 @@ export class BackendRegistry {
   }
 
   /** Returns the lists of backends that peers have published for the labels of a VIP's DNS name. */
-  peerSetsOfName(name: string): readonly NonEmptyPeerBackendList[] {
+  peerSetsOfName(name: string): readonly PeerBackends[] {
     return this.#sets.ofName(name)
   }
 
@@ -196,17 +192,17 @@ export class BackendRegistry {
   #onRecordsChanged(ids: Iterable<GossipRecordId>): void {
     const gossip = this.#gossip
     const { rows } = gossip.records.snapshot
-    const claims: VipAddressReservationChange[] = []
+    const claims: VipClaimChange[] = []
     const names = new Set<string>()
     for (const id of ids) {
-      const { node, kind, key } = parseGossipRecordId(id)
+      const { node, kind, key } = parseRecordId(id)
       if (node === gossip.self) continue
       const record = rows.get(id)
-      if (kind === GOSSIP_RECORD_KINDS.backends) this.#replaceSet(id, record, names)
-      if (kind !== GOSSIP_RECORD_KINDS.addressClaim) continue
-      const decoded = this.#guard.decode(id, record, decodeVipAddressReservation)
+      if (kind === RECORD_KINDS.backends) this.#replaceSet(id, record, names)
+      if (kind !== RECORD_KINDS.addressClaim) continue
+      const decoded = this.#guard.decode(id, record, decodeVipClaim)
       if (decoded?.problem) this.#metrics.recordsRefused.inc({ kind: 'addressClaim' })
-      const subject = parseVipReservationKey(key)
+      const subject = parseClaimKey(key)
       if (subject !== undefined)
         claims.push({ ...subject, node: record?.node ?? node, claim: decoded?.claim })
     }
@@ -216,12 +212,8 @@ export class BackendRegistry {
   }
 
   /** Replaces the backends that one peer has published for one port of a VIP, and adds the VIP's DNS name to `names`. */
-  #replaceSet(
-    id: GossipRecordId,
-    record: GossipRecordWithOrigin | undefined,
-    names: Set<string>,
-  ): void {
-    const { node } = record ?? parseGossipRecordId(id)
+  #replaceSet(id: GossipRecordId, record: ClusterRecord | undefined, names: Set<string>): void {
+    const { node } = record ?? parseRecordId(id)
     const old = this.#sets.ofNode(node).get(id)
     const known = new Map(old?.map((each) => [each.key, each] as const))
     const decoded = this.#guard.decode(id, record, (each) => this.#decodeWithinQuota(each, old))
@@ -246,14 +238,13 @@ export class BackendRegistry {
    * @param old the backends from the previous version of the record
    * @throws NavstarError `QUOTA_EXCEEDED` if the record's node has too many VIPs or backends
    */
-  #decodeWithinQuota(record: GossipRecordWithOrigin, old: readonly PeerBackendRecord[] = []) {
+  #decodeWithinQuota(record: ClusterRecord, old: readonly PeerBackend[] = []) {
     const { node } = record
     const room =
       PEER_QUOTA_TOLERANCE * MAX_BACKENDS_PER_NODE - this.#sets.countOf(node) + old.length
     const hasVipRoom =
       old.length > 0 || this.#sets.ofNode(node).size < PEER_QUOTA_TOLERANCE * MAX_VIPS_PER_NODE
-    if (room > 0 && hasVipRoom)
-      return decodeBackendsFromGossipRecord(record, Math.min(room, MAX_BACKENDS_PER_GOSSIP_RECORD))
+    if (room > 0 && hasVipRoom) return parseBackends(record, Math.min(room, MAX_RECORD_BACKENDS))
     const attempt = `read the backends of ${record.key.slice(0, 120)} on ${node}`
     const cause = `that node publishes too many ${hasVipRoom ? 'backends' : 'VIPs'}`
     throw new NavstarError('QUOTA_EXCEEDED', { attempt, cause })
@@ -282,9 +273,9 @@ export class BackendRegistry {
    * the backend is usable. `hidden` means that the backend must be left out of the table of all
    * backends.
    */
-  #reachabilityOf(backend: PeerBackendRecord): BackendReachability | 'hidden' | undefined {
+  #reachabilityOf(backend: PeerBackend): BackendReachability | 'hidden' | undefined {
     const member = this.#gossip.members.snapshot.rows.get(backend.node)
-    const visibility = memberRecordVisibilityOf(member)
+    const visibility = visibilityOf(member)
     if (visibility === 'hidden') return visibility
     const verdict = member?.backendVerdicts?.get(formatTransportEndpoint(backend))
     if (verdict === 'answering') return undefined
@@ -297,7 +288,7 @@ export class BackendRegistry {
    * True if the cluster-wide backend table already shows the current reachability of each of these
    * backends. The backends belong to one peer.
    */
-  #isCaughtUp(backends: NonEmptyPeerBackendList): boolean {
+  #isCaughtUp(backends: PeerBackends): boolean {
     return backends.every((backend) => {
       const { key } = backend
       const row = (this.#changes.has(key) ? this.#changes : this.records.snapshot.rows).get(key)
@@ -328,7 +319,7 @@ export class BackendRegistry {
     return count
   }
 
-  #stage(backends: readonly PeerBackendRecord[]): void {
+  #stage(backends: readonly PeerBackend[]): void {
     for (const backend of backends) {
       const reachability = this.#reachabilityOf(backend)
       if (reachability === 'hidden') this.#changes.set(backend.key, undefined)
@@ -359,7 +350,7 @@ export class BackendRegistry {
  */
 function hasSameReachability(before: Member | undefined, after: Member | undefined): boolean {
   return (
-    memberRecordVisibilityOf(before) === memberRecordVisibilityOf(after) &&
+    visibilityOf(before) === visibilityOf(after) &&
     isDeepStrictEqual(before?.backendVerdicts, after?.backendVerdicts)
   )
 }
@@ -378,18 +369,18 @@ function isSame(one: BackendRecord, other: BackendRecord): boolean {
 }
 
 /** The non-empty list of backends that one peer has published for one port of a VIP. */
-export type NonEmptyPeerBackendList = readonly [PeerBackendRecord, ...PeerBackendRecord[]]
+export type PeerBackends = readonly [PeerBackend, ...PeerBackend[]]
 
-function isNonEmpty(backends: readonly PeerBackendRecord[]): backends is NonEmptyPeerBackendList {
+function isNonEmpty(backends: readonly PeerBackend[]): backends is PeerBackends {
   return backends.length > 0
 }
 
-const NONE: ReadonlyMap<GossipRecordId, NonEmptyPeerBackendList> = new Map()
+const NONE: ReadonlyMap<GossipRecordId, PeerBackends> = new Map()
 
 /** Indexes the backends that peers have published, by node and by VIP. */
 class RemoteBackendIndex {
-  readonly #byNode = new Map<NodeId, Map<GossipRecordId, NonEmptyPeerBackendList>>()
-  readonly #byVip = new Map<string, readonly NonEmptyPeerBackendList[]>()
+  readonly #byNode = new Map<NodeId, Map<GossipRecordId, PeerBackends>>()
+  readonly #byVip = new Map<string, readonly PeerBackends[]>()
   readonly #counts = new Map<NodeId, number>()
 
   /** Returns the number of backends that a node has published. */
@@ -397,7 +388,7 @@ class RemoteBackendIndex {
     return this.#counts.get(node) ?? 0
   }
 
-  ofNode(node: NodeId): ReadonlyMap<GossipRecordId, NonEmptyPeerBackendList> {
+  ofNode(node: NodeId): ReadonlyMap<GossipRecordId, PeerBackends> {
     return this.#byNode.get(node) ?? NONE
   }
 
@@ -405,11 +396,11 @@ class RemoteBackendIndex {
    * Returns the backends that peers have published for any port of a VIP. Named VIPs with the same
    * DNS name, such as those from the labels `/web` and `web`, count as one VIP here.
    */
-  ofVip(vip: Vip): readonly NonEmptyPeerBackendList[] {
+  ofVip(vip: Vip): readonly PeerBackends[] {
     return this.ofName(nameOf(vip))
   }
 
-  ofName(name: string): readonly NonEmptyPeerBackendList[] {
+  ofName(name: string): readonly PeerBackends[] {
     return this.#byVip.get(name) ?? []
   }
 
@@ -418,7 +409,7 @@ class RemoteBackendIndex {
    * their own VIP object and node address, the copies share those of backends that are already
    * stored.
    */
-  intern(node: NodeId, backends: readonly PeerBackendRecord[]): readonly PeerBackendRecord[] {
+  intern(node: NodeId, backends: readonly PeerBackend[]): readonly PeerBackend[] {
     const own = backends[0]?.vip
     if (own === undefined) return backends
     const ofVip = this.ofVip(own)[0]?.[0].vip
@@ -431,7 +422,7 @@ class RemoteBackendIndex {
     })
   }
 
-  add(id: GossipRecordId, set: NonEmptyPeerBackendList): void {
+  add(id: GossipRecordId, set: PeerBackends): void {
     const [{ node, vip }] = set
     this.#counts.set(node, this.countOf(node) + set.length)
     this.#byNode.set(node, (this.#byNode.get(node) ?? new Map()).set(id, set))
@@ -442,7 +433,7 @@ class RemoteBackendIndex {
    * Removes the backends of one gossip record from this index. `set` must be the same array that
    * was passed to `add` with this record `id`.
    */
-  delete(id: GossipRecordId, set: NonEmptyPeerBackendList): void {
+  delete(id: GossipRecordId, set: PeerBackends): void {
     const [{ node, vip }] = set
     const ofNode = this.#byNode.get(node)
     const ofVip = this.ofVip(vip)
@@ -461,7 +452,7 @@ function nameOf(vip: Vip): string {
 }
 
 /** The backend records that changed. A removed record appears with `isPresent` set to false. */
-export type BackendRecordChanges = Iterable<readonly [record: BackendRecord, isPresent: boolean]>
+export type BackendChanges = Iterable<readonly [record: BackendRecord, isPresent: boolean]>
 
 /** Converts a change notification from the backend table to a list of changed backend records. */
 export function* toBackendRecordChanges({

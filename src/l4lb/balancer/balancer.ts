@@ -1,13 +1,13 @@
 /**
  * Turns backend records into services in the kernel, and publishes the DNS names of those services.
  *
- * `DesiredServiceCalculator` groups the records into services, `BackendWeightCalculator` adjusts
+ * `DesiredState` groups the records into services, `WeightCalculator` adjusts
  * their weights for health, locality and slow start, and a reconciler programs the result into the
  * dataplane. A DNS name is published only after its service is programmed, so DNS never returns a
  * VIP that does not work.
  */
 
-import { AsyncWakeupSignal, pollUntil } from '../../base/clock.ts'
+import { pollUntil, Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -24,22 +24,22 @@ import type { VipDnsName } from '../../model/dns-name.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import type { LocalityZone, NodeId } from '../../model/node.ts'
 import { formatEndpoint, type Service, type ServiceKey } from '../../model/vip.ts'
-import { type BackendRecordChanges, toBackendRecordChanges } from '../backends/registry.ts'
+import { type BackendChanges, toBackendRecordChanges } from '../backends/registry.ts'
 import type { L4lbOptions } from '../config.ts'
 import type { Dataplane, DataplaneOperation } from '../dataplane/dataplane.ts'
 import { DeadConnectionReaper } from '../health/dead-connections.ts'
-import type { BackendFailureGossip } from '../health/failure-reports.ts'
+import type { FailureReports } from '../health/failure-reports.ts'
 import { HealthMonitor, isBackendHostReachable } from '../health/monitor.ts'
-import type { EjectedBackendState } from '../health/outlier-detector.ts'
+import type { Ejection } from '../health/outlier-detector.ts'
 import { type L4lbMetrics, l4lbMetrics } from '../metrics.ts'
-import type { TenantAddressPolicy } from '../vips/address-policy.ts'
-import type { VipAddressQuarantine } from '../vips/address-quarantine.ts'
+import type { AddressPolicy } from '../vips/address-policy.ts'
+import type { VipQuarantine } from '../vips/address-quarantine.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
 import type { VipNameOwners } from '../vips/name-owners.ts'
-import { DesiredServiceCalculator, type ServiceRecalculationOptions } from './desired-state.ts'
-import type { StartupKernelBackendMerger } from './inherited-services.ts'
-import { DataplaneServiceSynchronizer } from './sync.ts'
-import { type BackendStatus, BackendWeightCalculator, listBackendStatuses } from './weights.ts'
+import { DesiredState, type UpdateOptions } from './desired-state.ts'
+import type { InheritedServices } from './inherited-services.ts'
+import { ServiceSync } from './sync.ts'
+import { type BackendStatus, listBackendStatuses, WeightCalculator } from './weights.ts'
 
 type BalancerContext = Pick<
   DaemonContext,
@@ -47,10 +47,10 @@ type BalancerContext = Pick<
 >
 type BalancerOptions = Pick<L4lbOptions, 'addressDrainMs' | 'zone'>
 
-export interface BalancerDependencies {
+export interface BalancerInputs {
   readonly dataplane: Dataplane
   readonly allocator: VipAllocator
-  readonly policy: TenantAddressPolicy
+  readonly policy: AddressPolicy
   /** The backend records of all nodes. */
   readonly records: Table<BackendRecordKey, BackendRecord>
   /**
@@ -65,12 +65,12 @@ export interface BalancerDependencies {
    * failure may mean that the whole peer is down.
    */
   readonly onRemoteFailure?: (node: NodeId) => void
-  readonly failureReports?: Pick<BackendFailureGossip, 'reportedByPeers' | 'publish' | 'onChange'>
-  readonly quarantine?: VipAddressQuarantine
+  readonly failureReports?: Pick<FailureReports, 'reportedByPeers' | 'publish' | 'onChange'>
+  readonly quarantine?: VipQuarantine
   readonly nameOwners?: Pick<VipNameOwners, 'labelTimesOf' | 'onChange'>
   readonly startup?: {
     /** The services that an earlier daemon left in the kernel. */
-    readonly inherited: StartupKernelBackendMerger
+    readonly inherited: InheritedServices
     /** Resolves once the first attempt to join the cluster has ended. */
     readonly whenJoinSettled: Promise<void> | undefined
     readonly areLocalTasksKnown: () => boolean
@@ -80,7 +80,7 @@ export interface BalancerDependencies {
 }
 
 /** A service as it should be in the kernel, and whether programming it succeeded. */
-export interface ServiceProgrammingStatus {
+export interface SyncStatus {
   readonly service: Service
   readonly isServed: boolean
   readonly error?: NavstarError
@@ -99,7 +99,7 @@ const MIN_SLOW_START_STEP_MS = 250
 export function startBalancer(
   ctx: BalancerContext,
   options: BalancerOptions,
-  dependencies: BalancerDependencies,
+  dependencies: BalancerInputs,
 ): Balancer {
   const { scope, clock, health } = ctx
   const balancer = scope.own(new Balancer(ctx, options, dependencies))
@@ -127,21 +127,21 @@ export class Balancer {
   readonly #clock: DaemonContext['clock']
   readonly #zone: LocalityZone | undefined
   readonly #hasIpv6 = kernelHasIpv6()
-  readonly #records: BalancerDependencies['records']
-  readonly #readNodeIp: BalancerDependencies['nodeIp']
-  readonly #namePublisher = new VipDnsNamePublisher()
-  readonly #desired: DesiredServiceCalculator
-  readonly #sync: DataplaneServiceSynchronizer
+  readonly #records: BalancerInputs['records']
+  readonly #readNodeIp: BalancerInputs['nodeIp']
+  readonly #namePublisher = new VipNames()
+  readonly #desired: DesiredState
+  readonly #sync: ServiceSync
   readonly #reconciler: Reconciler<DataplaneOperation>
   readonly #unsubscribers: readonly (() => void)[]
-  readonly #timer = new AsyncWakeupSignal()
-  readonly #weights = new BackendWeightCalculator()
+  readonly #timer = new Wakeup()
+  readonly #weights = new WeightCalculator()
   readonly #health: HealthMonitor
-  readonly #startup: BalancerDependencies['startup']
+  readonly #startup: BalancerInputs['startup']
   #isJoinSettled = false
   #nodeIp: Ip | undefined
 
-  constructor(ctx: BalancerContext, options: BalancerOptions, dependencies: BalancerDependencies) {
+  constructor(ctx: BalancerContext, options: BalancerOptions, dependencies: BalancerInputs) {
     const { dataplane, allocator, policy, records, failureReports, onRemoteFailure } = dependencies
     const { clock, health } = ctx
     const { services } = this
@@ -152,7 +152,7 @@ export class Balancer {
     this.#records = records
     this.#readNodeIp = dependencies.nodeIp
     this.dataplane = dataplane
-    this.#desired = new DesiredServiceCalculator(
+    this.#desired = new DesiredState(
       allocator,
       policy,
       options.addressDrainMs,
@@ -160,7 +160,7 @@ export class Balancer {
     )
     this.#desired.nameOwners = dependencies.nameOwners
     this.#startup = dependencies.startup
-    this.#sync = new DataplaneServiceSynchronizer(
+    this.#sync = new ServiceSync(
       { clock, log },
       {
         dataplane,
@@ -225,7 +225,7 @@ export class Balancer {
    * as `tcp/10.0.0.1:8080`. `isCutOff` is true if most backends fail, which suggests a local fault.
    */
   get health(): {
-    readonly ejected: ReadonlyMap<string, EjectedBackendState>
+    readonly ejected: ReadonlyMap<string, Ejection>
     readonly isCutOff: boolean
   } {
     return this.#health.detector
@@ -284,7 +284,7 @@ export class Balancer {
   }
 
   /** Returns a service's status, or undefined if no backend record belongs to the service. */
-  statusOf(key: ServiceKey): ServiceProgrammingStatus | undefined {
+  statusOf(key: ServiceKey): SyncStatus | undefined {
     const service = this.services.snapshot.rows.get(key)
     if (service === undefined) return undefined
     const error = this.#sync.failed.get(key)
@@ -309,18 +309,12 @@ export class Balancer {
     if (!this.#records.snapshot.isComplete) this.#timer.wake()
   }
 
-  #applyChanges(
-    changes: BackendRecordChanges,
-    inputs: Omit<ServiceRecalculationOptions, 'nodeIp'> = {},
-  ): void {
+  #applyChanges(changes: BackendChanges, inputs: Omit<UpdateOptions, 'nodeIp'> = {}): void {
     this.#update(changes, inputs)
     if (this.#nextTimerInMs() < Number.POSITIVE_INFINITY) this.#timer.wake()
   }
 
-  #update(
-    changes: BackendRecordChanges,
-    inputs: Omit<ServiceRecalculationOptions, 'nodeIp'>,
-  ): void {
+  #update(changes: BackendChanges, inputs: Omit<UpdateOptions, 'nodeIp'>): void {
     const { isComplete } = this.#records.snapshot
     const nodeIp = this.#readNodeIp()
     // The kernel routes to VIPs contain this node's IP, so they must be checked when it changes.
@@ -430,7 +424,7 @@ function reconcilerSettings(
 /**
  * Maintains the DNS names of VIPs. A name is listed once its service is programmed in the kernel.
  */
-export class VipDnsNamePublisher {
+export class VipNames {
   readonly names: Table<string, VipDnsName> = new Table()
   readonly #services = new Map<ServiceKey, Service>()
   /** Maps each VIP's DNS name to the keys of its services, usually only one or two. */

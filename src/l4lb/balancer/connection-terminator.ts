@@ -16,12 +16,12 @@ import type { Log } from '../../base/log.ts'
 import {
   type Backend,
   formatEndpoint,
-  hasBackendAcceptingConnections,
+  hasActiveBackend,
   parseServiceKey,
   type Service,
   type ServiceKey,
 } from '../../model/vip.ts'
-import type { Dataplane, ServiceKeyAndBackend } from '../dataplane/dataplane.ts'
+import type { Dataplane, ServiceBackend } from '../dataplane/dataplane.ts'
 
 type TerminatingDataplane = Pick<Dataplane, 'terminateConnections' | 'terminateStaleFlows'>
 
@@ -44,7 +44,7 @@ const MAX_ATTEMPTS = 10
  * backends that no longer exist.
  */
 interface Termination {
-  readonly of: ServiceKeyAndBackend | ServiceKey
+  readonly of: ServiceBackend | ServiceKey
   readonly dueMs: number
   readonly isRepeated?: true
   readonly failures: number
@@ -240,7 +240,7 @@ function withPublishedPorts(backends: readonly Backend[]): readonly Backend[] {
   return [...backends, ...ports.filter((each) => !listed.has(formatEndpoint(each)))]
 }
 
-type ListedBackend = ServiceKeyAndBackend & { readonly isDraining: boolean }
+type ListedBackend = ServiceBackend & { readonly isDraining: boolean }
 
 function listBackends(key: ServiceKey, service: Service | undefined): readonly ListedBackend[] {
   const backends = withPublishedPorts(service?.backends ?? [])
@@ -258,17 +258,14 @@ function listBackends(key: ServiceKey, service: Service | undefined): readonly L
  */
 function mayHaveStaleFlows(before: Service | undefined, after: Service | undefined): boolean {
   const isAddedOrDeleted = before === undefined || after === undefined
-  return (
-    isAddedOrDeleted ||
-    (!hasBackendAcceptingConnections(before) && hasBackendAcceptingConnections(after))
-  )
+  return isAddedOrDeleted || (!hasActiveBackend(before) && hasActiveBackend(after))
 }
 
 function findRemovedBackends(
   key: ServiceKey,
   before: Service | undefined,
   after: Service | undefined,
-): readonly ServiceKeyAndBackend[] {
+): readonly ServiceBackend[] {
   if (before === undefined) return []
   const present = new Set(listBackends(key, after).map(formatKey))
   const gone = listBackends(key, before).filter((entry) => !present.has(formatKey(entry)))

@@ -2,7 +2,7 @@
  * Computes the desired services from the backend records and the addresses allocated to named VIPs.
  * It performs no I/O.
  *
- * `buildServicesFromBackendRecords` computes the services from scratch. `DesiredServiceCalculator`
+ * `buildServices` computes the services from scratch. `DesiredState`
  * produces the same result incrementally, recomputing only the VIPs that changed. It also resolves
  * collisions between VIPs, and keeps serving a named VIP's old address for a while after its
  * address changes.
@@ -26,12 +26,12 @@ import {
   type VipOptionName,
   type VipOptions,
 } from '../../model/vip.ts'
-import type { BackendRecordChanges } from '../backends/registry.ts'
-import { removeServicesInHostNetworks, type VipAddressRules } from '../vips/address-policy.ts'
-import type { VipAddressQuarantine } from '../vips/address-quarantine.ts'
+import type { BackendChanges } from '../backends/registry.ts'
+import { removeServicesInHostNetworks, type VipRules } from '../vips/address-policy.ts'
+import type { VipQuarantine } from '../vips/address-quarantine.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
 import { resolveNameCollision, type VipNameOwners } from '../vips/name-owners.ts'
-import { PreviousVipAddresses } from '../vips/previous-addresses.ts'
+import { PreviousVips } from '../vips/previous-addresses.ts'
 
 /** Identifies a VIP with all of its ports: `address:10.1.2.3` or `named:web.marathon`. */
 type GroupKey = string
@@ -54,10 +54,10 @@ interface Candidate {
 }
 
 /** Maps the key of each changed service to its new value, or to undefined if it was deleted. */
-export type ChangedServicesByKey = ReadonlyMap<ServiceKey, Service | undefined>
+export type ServiceChanges = ReadonlyMap<ServiceKey, Service | undefined>
 
 /** The inputs for recalculating the desired services, in addition to the changed backends. */
-export interface ServiceRecalculationOptions extends NodeAddressAndZone {
+export interface UpdateOptions extends Locality {
   /** The current time on the monotonic clock. */
   readonly nowMs?: number
   /** True once the backends of all nodes are known. */
@@ -74,13 +74,13 @@ export interface ServiceRecalculationOptions extends NodeAddressAndZone {
 }
 
 /** Keeps the desired services up to date as backends and the addresses of named VIPs change. */
-export class DesiredServiceCalculator {
+export class DesiredState {
   /** Ranks the labels that map to one DNS name. Without it, the label that sorts first wins. */
   nameOwners: Pick<VipNameOwners, 'labelTimesOf'> | undefined
   readonly #allocator: VipAllocator
-  readonly #policy: VipAddressRules
-  readonly #previous: PreviousVipAddresses
-  readonly #quarantine: VipAddressQuarantine | undefined
+  readonly #policy: VipRules
+  readonly #previous: PreviousVips
+  readonly #quarantine: VipQuarantine | undefined
   /**
    * The named VIPs that are waiting for their IP address. The address previously belonged to
    * another VIP name, and cannot be reused while cached DNS answers for that name may still contain
@@ -94,7 +94,7 @@ export class DesiredServiceCalculator {
    * that is already allocated to a named VIP.
    */
   readonly #candidates = new Map<ServiceKey, readonly Candidate[]>()
-  #location: NodeAddressAndZone = { nodeIp: undefined }
+  #location: Locality = { nodeIp: undefined }
 
   /**
    * @param drainMs how long a named VIP is still served at its old address after an address change
@@ -102,14 +102,14 @@ export class DesiredServiceCalculator {
    */
   constructor(
     addresses: VipAllocator,
-    rules: VipAddressRules,
+    rules: VipRules,
     drainMs: number = 0,
-    quarantine?: VipAddressQuarantine,
+    quarantine?: VipQuarantine,
   ) {
     this.#quarantine = quarantine
     this.#allocator = addresses
     this.#policy = rules
-    this.#previous = new PreviousVipAddresses(drainMs)
+    this.#previous = new PreviousVips(drainMs)
   }
 
   /**
@@ -150,7 +150,7 @@ export class DesiredServiceCalculator {
    * Returns the services that changed as a result.
    */
   update(
-    changes: BackendRecordChanges,
+    changes: BackendChanges,
     {
       nodeIp,
       zone,
@@ -160,8 +160,8 @@ export class DesiredServiceCalculator {
       isPolicyChanged,
       isEverythingStale,
       isComplete = true,
-    }: ServiceRecalculationOptions,
-  ): ChangedServicesByKey {
+    }: UpdateOptions,
+  ): ServiceChanges {
     const isStale = isEverythingStale || nodeIp !== this.#location.nodeIp
     const touched = new Set(isStale ? this.#groups.keys() : [])
     this.#location = { nodeIp, zone, hasIpv6 }
@@ -228,7 +228,7 @@ export class DesiredServiceCalculator {
     return [...served, ...released]
   }
 
-  #put(key: GroupKey, changes: BackendRecordChanges): void {
+  #put(key: GroupKey, changes: BackendChanges): void {
     const group = this.#groups.get(key) ?? {
       records: [],
       services: NONE,
@@ -348,17 +348,13 @@ export class DesiredServiceCalculator {
    * also built for its old addresses, except those that another VIP now needs.
    */
   #buildServices(key: GroupKey, accepted: readonly BackendRecord[]): Map<ServiceKey, Service> {
-    const addressOf: VipAddressLookup = (name, family) => this.#allocator.addressOf(name, family)
-    const services = buildServicesFromBackendRecords(accepted, addressOf, this.#location)
+    const addressOf: VipLookup = (name, family) => this.#allocator.addressOf(name, family)
+    const services = buildServices(accepted, addressOf, this.#location)
     for (const address of extractNames([key]).flatMap((name) => this.#previous.of(name))) {
       if (this.#allocator.isNeeded(address)) continue
-      const atPrevious: VipAddressLookup = (_, family) =>
+      const atPrevious: VipLookup = (_, family) =>
         family === familyOf(address) ? address : undefined
-      for (const [each, service] of buildServicesFromBackendRecords(
-        accepted,
-        atPrevious,
-        this.#location,
-      )) {
+      for (const [each, service] of buildServices(accepted, atPrevious, this.#location)) {
         services.set(each, { ...service, isPrevious: true })
       }
     }
@@ -411,7 +407,7 @@ function findCollisions(key: ServiceKey, candidates: readonly Candidate[]): Navs
 }
 
 /** This node's address and zone, which determine how close a backend is. */
-export interface NodeAddressAndZone {
+export interface Locality {
   /** This node's IP address. Backends on this node are reached directly, without port mapping. */
   readonly nodeIp: Ip | undefined
   readonly zone?: LocalityZone | undefined
@@ -420,7 +416,7 @@ export interface NodeAddressAndZone {
 }
 
 /** Looks up a named VIP's IPv4 or IPv6 address. Returns undefined if none is allocated. */
-export type VipAddressLookup = (name: string, family: IpFamily) => Ip | undefined
+export type VipLookup = (name: string, family: IpFamily) => Ip | undefined
 
 /**
  * Groups backends into load-balanced services by VIP, port and protocol. Each service's backends
@@ -431,10 +427,10 @@ export type VipAddressLookup = (name: string, family: IpFamily) => Ip | undefine
  * Both rules apply only if the service has a healthier backend. A task that is being killed gets
  * new connections only if the service has no active backend at all.
  */
-export function buildServicesFromBackendRecords(
+export function buildServices(
   records: Iterable<BackendRecord>,
-  addressOf: VipAddressLookup,
-  location: NodeAddressAndZone,
+  addressOf: VipLookup,
+  location: Locality,
 ): Map<ServiceKey, Service> {
   const services = new Map<ServiceKey, Service>()
   const byAddress = Map.groupBy(records, ({ vip, address }) =>
@@ -455,7 +451,7 @@ export function buildServicesFromBackendRecords(
 /** Builds a service's name, backends and options. */
 function buildServiceFields(
   records: readonly BackendRecord[],
-  location: NodeAddressAndZone,
+  location: Locality,
 ): Omit<Service, keyof ServiceAddress> {
   const vip = records[0]?.vip
   const usable = selectUsableRecords(records)
@@ -493,7 +489,7 @@ function selectUsableRecords(records: readonly BackendRecord[]): readonly Backen
  */
 function buildBackends(
   records: readonly BackendRecord[],
-  location: NodeAddressAndZone,
+  location: Locality,
   isLocal: boolean,
 ): Backend[] {
   const hasTrustedBackend = records.some(({ weight, reachability }) => weight > 0 && !reachability)
@@ -536,7 +532,7 @@ function effectiveWeight(
 
 const ON_SUSPECT_NODE = { weight: 0, drainReason: 'suspect' } as const
 
-function proximityOf(record: BackendRecord, { nodeIp, zone }: NodeAddressAndZone): Backend['near'] {
+function proximityOf(record: BackendRecord, { nodeIp, zone }: Locality): Backend['near'] {
   if (record.nodeIp === nodeIp) return 'node'
   return record.zone !== undefined && record.zone === zone ? 'zone' : undefined
 }

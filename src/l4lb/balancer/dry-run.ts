@@ -7,22 +7,18 @@ import { kernelHasIpv6 } from '../../kernel/procfs.ts'
 import type { BackendRecord } from '../../model/backend.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import type { DataplaneKind } from '../dataplane/dataplane.ts'
-import {
-  formatDataplaneOperation,
-  formatServiceBackendsAndOptions,
-  planDataplaneOperations,
-} from '../dataplane/diff.ts'
-import { type OpenDataplaneOptions, openDataplaneReadOnly } from '../dataplane/open.ts'
-import type { TenantAddressPolicy } from '../vips/address-policy.ts'
+import { diffServices, formatOperation, formatService } from '../dataplane/diff.ts'
+import { type OpenOptions, openReadOnly } from '../dataplane/open.ts'
+import type { AddressPolicy } from '../vips/address-policy.ts'
 import { cidrToVipRange } from '../vips/address-space.ts'
 import { VipAllocator } from '../vips/allocator.ts'
-import { DesiredServiceCalculator } from './desired-state.ts'
+import { DesiredState } from './desired-state.ts'
 
 /**
  * The output of `navstar host plan`: the desired load-balanced services, and the kernel changes that
  * would be needed to program them. Each is one line of text.
  */
-export interface DataplaneDryRunResult {
+export interface DryRunResult {
   readonly desired: readonly string[]
   readonly operations: readonly string[]
 }
@@ -31,25 +27,22 @@ export interface DataplaneDryRunResult {
  * Builds load-balanced services from a list of backends, and returns the operations needed to
  * program them into the kernel. Nothing is applied.
  */
-export async function dryRunFromBackendRecords(
+export async function dryRunBackends(
   kind: DataplaneKind,
-  inputs: OpenDataplaneOptions & {
+  inputs: OpenOptions & {
     readonly records: Iterable<BackendRecord>
-    readonly rules: TenantAddressPolicy
+    readonly rules: AddressPolicy
   },
-): Promise<DataplaneDryRunResult & { readonly problems: readonly NavstarError[] }> {
+): Promise<DryRunResult & { readonly problems: readonly NavstarError[] }> {
   const { options, nodeIp, records, rules } = inputs
-  const desired = new DesiredServiceCalculator(
-    new VipAllocator(options.ranges.map(cidrToVipRange)),
-    rules,
-  )
+  const desired = new DesiredState(new VipAllocator(options.ranges.map(cidrToVipRange)), rules)
   const changes = desired.update(
     [...records].map((record) => [record, true]),
     { nodeIp: nodeIp(), hasIpv6: kernelHasIpv6() },
   )
   const services = new Map<ServiceKey, Service>()
   for (const [key, service] of changes) if (service !== undefined) services.set(key, service)
-  const plan = await dryRunFromServices(kind, { options, nodeIp, services })
+  const plan = await dryRunServices(kind, { options, nodeIp, services })
   return { ...plan, problems: desired.problems }
 }
 
@@ -57,25 +50,23 @@ export async function dryRunFromBackendRecords(
  * Returns the operations that would bring the kernel in line with the given load-balanced services,
  * without applying them.
  */
-export async function dryRunFromServices(
+export async function dryRunServices(
   kind: DataplaneKind,
-  inputs: OpenDataplaneOptions & { readonly services: ReadonlyMap<ServiceKey, Service> },
-): Promise<DataplaneDryRunResult> {
+  inputs: OpenOptions & { readonly services: ReadonlyMap<ServiceKey, Service> },
+): Promise<DryRunResult> {
   const { services } = inputs
-  const dataplane = await openDataplaneReadOnly(kind, inputs)
+  const dataplane = await openReadOnly(kind, inputs)
   try {
     const defects = await dataplane.observe()
-    const operations = planDataplaneOperations({
+    const operations = diffServices({
       desired: services,
       programmed: dataplane.programmed,
       defects,
       mayPrune: true,
     })
     return {
-      desired: [...services].map(
-        ([key, service]) => `${key}: ${formatServiceBackendsAndOptions(service)}`,
-      ),
-      operations: operations.map(formatDataplaneOperation),
+      desired: [...services].map(([key, service]) => `${key}: ${formatService(service)}`),
+      operations: operations.map(formatOperation),
     }
   } finally {
     await dataplane.close()

@@ -16,13 +16,13 @@ import {
   type Backend,
   compareEndpoints,
   formatEndpoint,
-  hasBackendAcceptingConnections,
+  hasActiveBackend,
   parseServiceKey,
   type Service,
   type ServiceKey,
 } from '../../model/vip.ts'
 import type { Dataplane } from '../dataplane/dataplane.ts'
-import type { ChangedServicesByKey } from './desired-state.ts'
+import type { ServiceChanges } from './desired-state.ts'
 
 /** Describes how much of the cluster's state the daemon has loaded since it started. */
 export interface StartupMilestones {
@@ -35,10 +35,10 @@ export interface StartupMilestones {
 }
 
 /** Returns true if a backend runs on this host, directly or in a container. */
-export type IsLocalBackendPredicate = (backend: Pick<Backend, 'address' | 'port'>) => boolean
+export type IsLocalBackend = (backend: Pick<Backend, 'address' | 'port'>) => boolean
 
 /** Merges the backends found in the kernel at start-up into the desired services. */
-export class StartupKernelBackendMerger {
+export class InheritedServices {
   /**
    * The backends that were in the kernel at start-up and that no node has announced since, by
    * service.
@@ -68,14 +68,14 @@ export class StartupKernelBackendMerger {
   #wasSettled = false
   #wereLocalTasksKnown = false
   #isFinished = false
-  readonly #isLocal: IsLocalBackendPredicate
+  readonly #isLocal: IsLocalBackend
   /** True if the kernel had any service at start-up. */
   readonly hadServices: boolean
 
   constructor(
     inKernel: Iterable<readonly [ServiceKey, readonly Backend[]]>,
     localBackends: readonly BackendRecord[],
-    isLocal: IsLocalBackendPredicate,
+    isLocal: IsLocalBackend,
   ) {
     this.#unexplained = new Map(inKernel)
     this.#isLocal = isLocal
@@ -116,7 +116,7 @@ export class StartupKernelBackendMerger {
    * two differ only during start-up, when the backends that the previous daemon left in the kernel
    * are merged in.
    */
-  merge(changes: ChangedServicesByKey, progress: StartupMilestones): ChangedServicesByKey {
+  merge(changes: ServiceChanges, progress: StartupMilestones): ServiceChanges {
     if (this.#isFinished) return changes
     const { isSettled, isComplete, areLocalTasksKnown } = progress
     const hasAdvanced =
@@ -159,7 +159,7 @@ export class StartupKernelBackendMerger {
   #withoutPeerBackends(service: Service | undefined): Service | undefined {
     if (service === undefined || service.backends.every(this.#isLocal)) return service
     const local = { ...service, backends: service.backends.filter(this.#isLocal) }
-    return hasBackendAcceptingConnections(local) ? local : undefined
+    return hasActiveBackend(local) ? local : undefined
   }
 
   #mergeService(
@@ -189,7 +189,7 @@ export class StartupKernelBackendMerger {
     // A service that only the kernel has cannot be deleted before all records are known. Without
     // backends, it refuses connections.
     const isOrphaned = template.backends.length === 0 && desired === undefined
-    return hasBackendAcceptingConnections(service) || isOrphaned
+    return hasActiveBackend(service) || isOrphaned
       ? service
       : (desired ?? (isSettled ? undefined : template))
   }

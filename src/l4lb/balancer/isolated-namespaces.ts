@@ -15,7 +15,7 @@ import { readdir, readFile, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { createFileChangeDetector } from '../../base/files.ts'
+import { createChangeDetector } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
 import { createReconciler } from '../../base/reconciler.ts'
 import type { Table } from '../../base/table.ts'
@@ -24,9 +24,9 @@ import { isPassivePhase } from '../../model/migration.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import type { L4lbOptions } from '../config.ts'
 import type { Dataplane, DataplaneKind } from '../dataplane/dataplane.ts'
-import { DrainingNftablesDataplane } from '../dataplane/nftables/retire.ts'
-import { openDataplaneInNamespace } from '../dataplane/open.ts'
-import { DataplaneServiceSynchronizer } from './sync.ts'
+import { DrainingNftables } from '../dataplane/nftables/retire.ts'
+import { openIsolated } from '../dataplane/open.ts'
+import { ServiceSync } from './sync.ts'
 
 type NamespaceOptions = Pick<L4lbOptions, 'namespaceDirectory' | 'ranges'> &
   Partial<Pick<L4lbOptions, 'bpfNamespaces' | 'migration'>>
@@ -52,7 +52,7 @@ const AUDIT = { minIntervalMs: 5_000, maxIntervalMs: 60_000, maxShare: 0.002 } a
 const MAX_BACKOFF_MS = 30_000
 
 /** Programs the VIPs into each container network namespace that `namespaceDirectory` lists. */
-export class ContainerNamespaceVipBalancer {
+export class IsolatedBalancer {
   readonly #ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health'>
   readonly #options: NamespaceOptions
   readonly #host: HostBalancer
@@ -86,7 +86,7 @@ export class ContainerNamespaceVipBalancer {
     if (this.#options.migration === 'observe') await this.#retireTables()
     if (isPassivePhase(this.#options.migration)) return
     const { clock } = this.#ctx
-    const hasChanged = createFileChangeDetector(this.#options.namespaceDirectory)
+    const hasChanged = createChangeDetector(this.#options.namespaceDirectory)
     // Each container has a file in the directory, containing the path of its network namespace.
     // Rescan periodically while any such file exists. The directory's modification time is not
     // enough: it stays the same when a file is rewritten or a namespace is deleted.
@@ -110,9 +110,9 @@ export class ContainerNamespaceVipBalancer {
 
   /** Leaves the containers' new connections to dcos-net, if an earlier daemon has served them. */
   async #retireTables(): Promise<void> {
-    for (const { path } of await listContainerNetworkNamespaces(this.#options.namespaceDirectory)) {
+    for (const { path } of await listIsolatedNamespaces(this.#options.namespaceDirectory)) {
       try {
-        const table = new DrainingNftablesDataplane(await openNamespace(path), () => [])
+        const table = new DrainingNftables(await openNamespace(path), () => [])
         await table.retire().finally(() => table.close())
       } catch (error) {
         this.#log.warn('failed to retire the table of an isolated namespace', { path, error })
@@ -150,14 +150,14 @@ export class ContainerNamespaceVipBalancer {
     const kind = this.#kind()
     if (kind === undefined) return new Map()
     this.#hasFiles = (await listFiles(options.namespaceDirectory)).length > 0
-    const named = await listContainerNetworkNamespaces(options.namespaceDirectory)
+    const named = await listIsolatedNamespaces(options.namespaceDirectory)
     return new Map(named.map(({ identity, path }) => [`${identity} ${kind}`, { path, kind }]))
   }
 
   async #serve(identity: string, { path, kind }: DesiredNamespace): Promise<boolean> {
     const { log } = this.#ctx
     try {
-      const dataplane = await openDataplaneInNamespace(path, kind, {
+      const dataplane = await openIsolated(path, kind, {
         ranges: this.#options.ranges,
         log,
       })
@@ -175,7 +175,7 @@ export class ContainerNamespaceVipBalancer {
     const { clock, random, health } = this.#ctx
     const { services } = this.#host
     const log = this.#log
-    const target = new DataplaneServiceSynchronizer({ clock, log }, { dataplane, services })
+    const target = new ServiceSync({ clock, log }, { dataplane, services })
     const reconciler = createReconciler({ clock, random, health, log }, target, {
       audit: AUDIT,
       maxBackoffMs: MAX_BACKOFF_MS,
@@ -199,7 +199,7 @@ export class ContainerNamespaceVipBalancer {
  * Lists containers' network namespaces. Each file in the directory contains the path of one
  * namespace; paths that no longer exist are skipped.
  */
-export async function listContainerNetworkNamespaces(
+export async function listIsolatedNamespaces(
   directory: string,
 ): Promise<readonly { readonly identity: string; readonly path: string }[]> {
   const named = []

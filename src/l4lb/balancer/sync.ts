@@ -8,19 +8,15 @@
  */
 import type { DaemonContext } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
-import type { Reconciler, ReconcileTarget } from '../../base/reconciler.ts'
+import type { Reconcilable, Reconciler } from '../../base/reconciler.ts'
 import type { Table } from '../../base/table.ts'
-import { forEachInTimeSlices } from '../../base/time-slice.ts'
+import { forEachYielding } from '../../base/time-slice.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
-import {
-  type Dataplane,
-  type DataplaneOperation,
-  isPutOrRemoveServiceOperation,
-} from '../dataplane/dataplane.ts'
-import { planDataplaneOperations } from '../dataplane/diff.ts'
+import { type Dataplane, type DataplaneOperation, isServiceChange } from '../dataplane/dataplane.ts'
+import { diffServices } from '../dataplane/diff.ts'
 import { ConnectionTerminator } from './connection-terminator.ts'
 
-export interface ServiceSynchronizerDependencies {
+export interface SyncInputs {
   readonly dataplane: Omit<
     Dataplane,
     | 'kind'
@@ -44,12 +40,12 @@ export interface ServiceSynchronizerDependencies {
 }
 
 /** Plans and applies the operations that make one dataplane match the desired services. */
-export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOperation> {
+export class ServiceSync implements Reconcilable<DataplaneOperation> {
   hasLostObjects = false
-  readonly #dataplane: ServiceSynchronizerDependencies['dataplane']
-  readonly #services: ServiceSynchronizerDependencies['services']
-  readonly #checkNodeIp: ServiceSynchronizerDependencies['checkNodeIp']
-  readonly #onServed: ServiceSynchronizerDependencies['onServed']
+  readonly #dataplane: SyncInputs['dataplane']
+  readonly #services: SyncInputs['services']
+  readonly #checkNodeIp: SyncInputs['checkNodeIp']
+  readonly #onServed: SyncInputs['onServed']
   readonly #terminator: ConnectionTerminator
   #defects: readonly string[] = []
   /**
@@ -79,7 +75,7 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
 
   constructor(
     ctx: Pick<DaemonContext, 'clock' | 'log'>,
-    { dataplane, services, checkNodeIp, onServed }: ServiceSynchronizerDependencies,
+    { dataplane, services, checkNodeIp, onServed }: SyncInputs,
   ) {
     this.#dataplane = dataplane
     this.#services = services
@@ -133,7 +129,7 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
     // Once the desired services are fully loaded, compare all of them with the kernel, so that
     // stale services are removed.
     const keys = isComplete && !this.#wasComplete ? undefined : this.#dirty
-    const operations = planDataplaneOperations({
+    const operations = diffServices({
       desired: rows,
       programmed: this.#dataplane.programmed,
       defects: this.#defects,
@@ -141,7 +137,7 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
       mayPrune: isComplete,
       withdrawn: this.#withdrawn,
     })
-    const pending = new Set(operations.filter(isPutOrRemoveServiceOperation).map(({ key }) => key))
+    const pending = new Set(operations.filter(isServiceChange).map(({ key }) => key))
     const compared = new Set([...this.#unreported, ...(keys === undefined ? rows.keys() : [])])
     this.#pending = pending
     this.#upToDate = [...compared].filter((key) => !pending.has(key))
@@ -171,7 +167,7 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
       }
     }
     this.#pending = new Set()
-    await forEachInTimeSlices(served, (key) => this.#markProgrammed(key))
+    await forEachYielding(served, (key) => this.#markProgrammed(key))
     this.#report(served)
     return errors
   }

@@ -17,17 +17,17 @@ import {
   type ServiceKey,
 } from '../../model/vip.ts'
 import {
-  type BackendEndpointKey,
-  formatBackendEndpointKey,
+  type EndpointKey,
   type OutlierDetector,
-  parseBackendEndpointKey,
+  parseEndpointKey,
+  toEndpointKey,
 } from '../health/outlier-detector.ts'
-import type { ChangedServicesByKey } from './desired-state.ts'
+import type { ServiceChanges } from './desired-state.ts'
 
 /**
  * A service before and after its backend weights were adjusted for health, locality and slow start.
  */
-export interface ServiceWithAdjustedWeights {
+export interface WeightedService {
   /** The service with its original backend weights, as built from the backend records. */
   readonly desired: Service
   /**
@@ -40,18 +40,18 @@ export interface ServiceWithAdjustedWeights {
    * getting connections, because the rest would be overloaded.
    */
   readonly isInPanicMode: boolean
-  readonly transitionsMs: BackendActivationChangeTimes
+  readonly transitionsMs: ActivationTimes
 }
 
 /** Adjusts the backend weights of all services for failed backends, locality and slow start. */
-export class BackendWeightCalculator {
-  readonly #services = new Map<ServiceKey, ServiceWithAdjustedWeights>()
+export class WeightCalculator {
+  readonly #services = new Map<ServiceKey, WeightedService>()
   /** The services that have a backend in slow start. */
   readonly #inSlowStart = new Set<ServiceKey>()
-  #failing: ReadonlySet<BackendEndpointKey> = new Set()
+  #failing: ReadonlySet<EndpointKey> = new Set()
   #isInitialSyncDone = false
 
-  get(key: ServiceKey): ServiceWithAdjustedWeights | undefined {
+  get(key: ServiceKey): WeightedService | undefined {
     return this.#services.get(key)
   }
 
@@ -63,7 +63,7 @@ export class BackendWeightCalculator {
     this.#isInitialSyncDone = true
   }
 
-  update(changes: ChangedServicesByKey, nowMs: number): ChangedServicesByKey {
+  update(changes: ServiceChanges, nowMs: number): ServiceChanges {
     const weighted = new Map<ServiceKey, Service | undefined>()
     for (const [key, desired] of changes) {
       if (desired === undefined) {
@@ -76,18 +76,17 @@ export class BackendWeightCalculator {
   }
 
   /** Replaces the set of ejected backends, and returns the services whose weights change. */
-  setFailing(failing: ReadonlySet<BackendEndpointKey>, nowMs: number): ChangedServicesByKey {
+  setFailing(failing: ReadonlySet<EndpointKey>, nowMs: number): ServiceChanges {
     const before = this.#failing
     const changed = new Set(
       [...before, ...failing].filter((key) => before.has(key) !== failing.has(key)),
     )
     this.#failing = failing
     if (changed.size === 0) return new Map()
-    const addresses = new Set([...changed].map((key) => parseBackendEndpointKey(key)?.address))
+    const addresses = new Set([...changed].map((key) => parseEndpointKey(key)?.address))
     const isTouched = ({ protocol, backends }: Service) =>
       backends.some(
-        (each) =>
-          addresses.has(each.address) && changed.has(formatBackendEndpointKey(protocol, each)),
+        (each) => addresses.has(each.address) && changed.has(toEndpointKey(protocol, each)),
       )
     const touched = [...this.#services].filter(([, { desired }]) => isTouched(desired))
     return this.#recalculate(
@@ -97,7 +96,7 @@ export class BackendWeightCalculator {
   }
 
   /** Raises the weights of backends in slow start, and returns the services that changed. */
-  tick(nowMs: number): ChangedServicesByKey {
+  tick(nowMs: number): ServiceChanges {
     return this.#recalculate([...this.#inSlowStart], nowMs)
   }
 
@@ -113,7 +112,7 @@ export class BackendWeightCalculator {
     return Math.min(...times)
   }
 
-  #recalculate(keys: Iterable<ServiceKey>, nowMs: number): ChangedServicesByKey {
+  #recalculate(keys: Iterable<ServiceKey>, nowMs: number): ServiceChanges {
     const changes = new Map<ServiceKey, Service | undefined>()
     for (const key of keys) {
       const before = this.#services.get(key)
@@ -129,8 +128,7 @@ export class BackendWeightCalculator {
 
   #calculate(key: ServiceKey, desired: Service, nowMs: number): Service {
     const isFailing = (backend: Backend) =>
-      this.#failing.size > 0 &&
-      this.#failing.has(formatBackendEndpointKey(desired.protocol, backend))
+      this.#failing.size > 0 && this.#failing.has(toEndpointKey(desired.protocol, backend))
     const { service: healthy, isInPanicMode } = ejectFailing(desired, isFailing)
     const near = preferNear(healthy)
     const transitionsMs = this.#updateTransitionTimes(key, near, nowMs)
@@ -141,11 +139,7 @@ export class BackendWeightCalculator {
     return weighted
   }
 
-  #updateTransitionTimes(
-    key: ServiceKey,
-    { backends }: Service,
-    nowMs: number,
-  ): BackendActivationChangeTimes {
+  #updateTransitionTimes(key: ServiceKey, { backends }: Service, nowMs: number): ActivationTimes {
     if (!this.#isInitialSyncDone) return NO_TRANSITIONS
     const { weighted, transitionsMs = NO_TRANSITIONS } = this.#services.get(key) ?? {}
     const earlier = new Map(
@@ -160,7 +154,7 @@ export class BackendWeightCalculator {
   }
 }
 
-const NO_TRANSITIONS: BackendActivationChangeTimes = []
+const NO_TRANSITIONS: ActivationTimes = []
 
 /**
  * If more than this fraction of a service's active backends fail, the failing backends keep
@@ -210,7 +204,7 @@ function zeroWeights(service: Service, isOut: (backend: Backend) => boolean): Se
  * The time at which each backend of a service last became active or inactive, in the order of the
  * service's backend list. An element is undefined if its backend is unchanged since start-up.
  */
-export type BackendActivationChangeTimes = readonly (number | undefined)[]
+export type ActivationTimes = readonly (number | undefined)[]
 
 /**
  * Slow start raises a new backend's weight in this many increments. To keep weights integers, the
@@ -222,11 +216,7 @@ const SLOW_START_STEPS = 8
  * Raises a new backend's weight gradually from one eighth to its full value. Returns `service`
  * unchanged if no backend is in slow start.
  */
-function applySlowStart(
-  service: Service,
-  transitionsMs: BackendActivationChangeTimes,
-  nowMs: number,
-): Service {
+function applySlowStart(service: Service, transitionsMs: ActivationTimes, nowMs: number): Service {
   const { backends, options } = service
   if (options?.slowStartSeconds === undefined || transitionsMs.length === 0) return service
   const durationMs = options.slowStartSeconds * 1000
@@ -262,7 +252,7 @@ export interface BackendStatus extends Pick<Backend, 'address' | 'port'> {
 
 /** Returns the status of each backend, in the order of the service's backend list. */
 export function listBackendStatuses(
-  service: ServiceWithAdjustedWeights,
+  service: WeightedService,
   { ejected, reported }: Pick<OutlierDetector, 'ejected' | 'reported'>,
 ): readonly BackendStatus[] {
   const { desired, weighted, isInPanicMode, transitionsMs } = service
@@ -273,7 +263,7 @@ export function listBackendStatuses(
   return desired.backends.map((backend, at) => {
     const { address, port } = backend
     const weight = weights[at] ?? 0
-    const key = formatBackendEndpointKey(desired.protocol, backend)
+    const key = toEndpointKey(desired.protocol, backend)
     const ejection = ejected.get(key)
     const sinceMs = ejection?.sinceMs ?? transitionsMs[at]
     const status = (state: BackendStatus['state'], reason: string): BackendStatus => {

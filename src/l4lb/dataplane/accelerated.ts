@@ -11,19 +11,19 @@
 
 import { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
-import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
+import { SerialQueue } from '../../base/state-dir.ts'
 import type { CallerCounters } from '../../model/caller.ts'
 import type { RejectedDestination } from '../../model/vip.ts'
 import { type Backend, formatEndpoint, type Service, type ServiceKey } from '../../model/vip.ts'
 import type {
-  BackendStatistics,
-  BackendStatisticsByService,
+  ApplyOutcome,
+  BackendStats,
   Dataplane,
   DataplaneOperation,
-  DataplaneOperationOutcome,
-  ExternalKernelChange,
-  ServiceKeyAndBackend,
-  ServicesProgrammedInKernel,
+  KernelDrift,
+  ObservedServices,
+  ServiceBackend,
+  ServiceStats,
   UnsupportedVipOption,
 } from './dataplane.ts'
 import type { EbpfDataplane, NftTableState } from './ebpf/ebpf.ts'
@@ -50,7 +50,7 @@ export interface AcceleratedHostApi {
   close(): void
 }
 
-export interface AcceleratedDataplaneOptions {
+export interface AcceleratedOptions {
   /** True if the hooks translate only in the host's network namespace. */
   readonly isHostOnly: boolean
   readonly log: Log
@@ -69,12 +69,12 @@ const AUDITS_PER_TABLE_AUDIT = 16
 export class AcceleratedDataplane implements Dataplane {
   readonly kind = 'ebpf'
   readonly isAuditConcurrent = true
-  readonly programmed: ServicesProgrammedInKernel = combineProgrammed(() => this.#parts())
+  readonly programmed: ObservedServices = combineProgrammed(() => this.#parts())
   readonly #hooks: EbpfDataplane
   readonly #host: AcceleratedHostApi
-  readonly #options: AcceleratedDataplaneOptions
+  readonly #options: AcceleratedOptions
   /** Serializes all work on the table. Unlike the maps, it cannot be audited during a write. */
-  readonly #tableQueue = new SequentialAsyncTaskQueue()
+  readonly #tableQueue = new SerialQueue()
   #table: NftablesPart | undefined
   /** Set while the table is needed but the kernel cannot provide it. */
   #tableProblem: NavstarError | undefined
@@ -95,14 +95,10 @@ export class AcceleratedDataplane implements Dataplane {
   #audits = 0
   /** True if an audit has started since the last observation. */
   #isAudited = false
-  #onChange: ((change: ExternalKernelChange) => void) | undefined
+  #onChange: ((change: KernelDrift) => void) | undefined
   #onTraffic: (() => void) | undefined
 
-  constructor(
-    hooks: EbpfDataplane,
-    host: AcceleratedHostApi,
-    options: AcceleratedDataplaneOptions,
-  ) {
+  constructor(hooks: EbpfDataplane, host: AcceleratedHostApi, options: AcceleratedOptions) {
     this.#hooks = hooks
     this.#host = host
     this.#options = options
@@ -132,7 +128,7 @@ export class AcceleratedDataplane implements Dataplane {
     return [...new Map(options.map((option) => [option.name, option])).values()]
   }
 
-  async statistics(): Promise<BackendStatisticsByService> {
+  async statistics(): Promise<ServiceStats> {
     return mergeByService(await this.#inParts((part) => part.statistics()), sumByBackend)
   }
 
@@ -140,7 +136,7 @@ export class AcceleratedDataplane implements Dataplane {
    * Returns a separate row for each path. The hooks count every outcome of a handshake, whereas
    * the table only reveals unanswered and refused ones, so the rows are judged by different rules.
    */
-  async healthCounters(): Promise<BackendStatisticsByService> {
+  async healthCounters(): Promise<ServiceStats> {
     this.#isScanningConntrack = this.#hasTableTraffic
     this.#hasTableTraffic = false
     return mergeByService(await this.#inParts((part) => part.healthCounters()), (rows) => rows)
@@ -167,9 +163,7 @@ export class AcceleratedDataplane implements Dataplane {
   }
 
   /** Writes to both parts concurrently. An operation fails if it fails in either part. */
-  async apply(
-    operations: readonly DataplaneOperation[],
-  ): Promise<readonly DataplaneOperationOutcome[]> {
+  async apply(operations: readonly DataplaneOperation[]): Promise<readonly ApplyOutcome[]> {
     const wereMapsKnown = this.#areMapsKnown
     this.#areMapsKnown = false
     const writes = [
@@ -184,19 +178,17 @@ export class AcceleratedDataplane implements Dataplane {
     return operations.map((operation) => failures.get(operation) ?? { operation })
   }
 
-  async connectedBackends(
-    backends: readonly ServiceKeyAndBackend[],
-  ): Promise<readonly ServiceKeyAndBackend[]> {
+  async connectedBackends(backends: readonly ServiceBackend[]): Promise<readonly ServiceBackend[]> {
     const found = new Set((await this.#inParts((part) => part.connectedBackends(backends))).flat())
     return backends.filter((backend) => found.has(backend))
   }
 
-  async openConnections(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]> {
+  async openConnections(backends: readonly ServiceBackend[]): Promise<readonly number[]> {
     const counts = await this.#inParts((part) => part.openConnections(backends))
     return backends.map((_, index) => counts.reduce((sum, part) => sum + (part[index] ?? 0), 0))
   }
 
-  async terminateConnections(backends: readonly ServiceKeyAndBackend[]): Promise<void> {
+  async terminateConnections(backends: readonly ServiceBackend[]): Promise<void> {
     await this.#inParts((part) => part.terminateConnections(backends))
   }
 
@@ -218,7 +210,7 @@ export class AcceleratedDataplane implements Dataplane {
     return findings.every(Boolean)
   }
 
-  onChange(listener: (change: ExternalKernelChange) => void): void {
+  onChange(listener: (change: KernelDrift) => void): void {
     const isWatching = this.#onChange !== undefined
     this.#onChange = listener
     if (isWatching) return
@@ -321,7 +313,7 @@ export class AcceleratedDataplane implements Dataplane {
     })
   }
 
-  #notify(change: ExternalKernelChange): void {
+  #notify(change: KernelDrift): void {
     if (!change.isOwn) this.#hasHostChanged = true
     this.#onChange?.(change)
   }
@@ -330,7 +322,7 @@ export class AcceleratedDataplane implements Dataplane {
   async #applyTo(
     part: Dataplane,
     operations: readonly DataplaneOperation[],
-  ): Promise<readonly DataplaneOperationOutcome[]> {
+  ): Promise<readonly ApplyOutcome[]> {
     const isDefective = this.#defective.has(part)
     const outcomes = await part.apply(
       isDefective ? operations : operations.filter(({ kind }) => kind !== 'repair'),
@@ -340,9 +332,7 @@ export class AcceleratedDataplane implements Dataplane {
     return outcomes
   }
 
-  async #applyToTable(
-    operations: readonly DataplaneOperation[],
-  ): Promise<readonly DataplaneOperationOutcome[]> {
+  async #applyToTable(operations: readonly DataplaneOperation[]): Promise<readonly ApplyOutcome[]> {
     const table = this.#table?.dataplane
     const puts = this.#isTableLate ? operations.filter((each) => each.kind === 'put') : []
     this.#isTableLate = false
@@ -442,7 +432,7 @@ function hasAllServices(successor: Dataplane, predecessor: Dataplane): boolean {
 }
 
 /** A service is present if any part has it, and up to date if it is up to date in every part. */
-function combineProgrammed(parts: () => readonly Dataplane[]): ServicesProgrammedInKernel {
+function combineProgrammed(parts: () => readonly Dataplane[]): ObservedServices {
   const caches = () => parts().map(({ programmed }) => programmed)
   return {
     keys: () => new Set(caches().flatMap((cache) => [...cache.keys()])),
@@ -455,9 +445,9 @@ function combineProgrammed(parts: () => readonly Dataplane[]): ServicesProgramme
 
 /** Merges the parts' counters. `combine` receives the rows of a service that both parts counted. */
 function mergeByService(
-  [first = new Map(), second]: readonly BackendStatisticsByService[],
-  combine: (rows: readonly BackendStatistics[]) => readonly BackendStatistics[],
-): BackendStatisticsByService {
+  [first = new Map(), second]: readonly ServiceStats[],
+  combine: (rows: readonly BackendStats[]) => readonly BackendStats[],
+): ServiceStats {
   if (!second?.size) return first
   const merged = new Map(first)
   for (const [key, rows] of second) {
@@ -470,8 +460,8 @@ function mergeByService(
 /** The counters that both parts have. All other counters exist in one part only. */
 const SHARED_COUNTERS = ['connections', 'failures', 'pendingConnections'] as const
 
-function sumByBackend(rows: readonly BackendStatistics[]): readonly BackendStatistics[] {
-  const sums = new Map<string, BackendStatistics>()
+function sumByBackend(rows: readonly BackendStats[]): readonly BackendStats[] {
+  const sums = new Map<string, BackendStats>()
   for (const row of rows) {
     const known = sums.get(formatEndpoint(row))
     const sum = { ...known, ...row }

@@ -6,20 +6,16 @@ import { existsSync } from 'node:fs'
 import { readdir, rm, rmdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { openPinnedMap } from '../../kernel/bpf.ts'
-import { formatIpvsServiceKey } from '../../kernel/ipvs.ts'
-import { type NetworkNamespaceHandle, openNamespace } from '../../kernel/namespace.ts'
-import { assertKernelOperationsSucceeded, runKernelWrite } from '../../kernel/operation.ts'
-import {
-  findOwnedNftTable,
-  findOwnedRoutes,
-  type OwnedKernelObjectIterable,
-} from '../../kernel/owned.ts'
-import { listContainerNetworkNamespaces } from '../balancer/isolated-namespaces.ts'
+import { ipvsServiceKey } from '../../kernel/ipvs.ts'
+import { type NetNamespace, openNamespace } from '../../kernel/namespace.ts'
+import { assertApplied, runKernelWrite } from '../../kernel/operation.ts'
+import { findOwnedRoutes, findOwnedTable, type OwnedObjects } from '../../kernel/owned.ts'
+import { listIsolatedNamespaces } from '../balancer/isolated-namespaces.ts'
 import type { L4lbOptions } from '../config.ts'
-import { listBpfPinVersionDirectories } from './ebpf/retire.ts'
+import { listPinDirectories } from './ebpf/retire.ts'
 import { listOwnIpvsServices } from './ipvs/entries.ts'
 import { IPVS_ROUTE_PROTOCOL as IPVS_ROUTES } from './ipvs/host-setup.ts'
-import { IPVS_NFT_TABLE_NAME } from './ipvs/nft-rules.ts'
+import { IPVS_TABLE } from './ipvs/nft-rules.ts'
 import { NFTABLES_ROUTE_PROTOCOL as NFTABLES_ROUTES } from './nftables/host-setup.ts'
 import { NFT_TABLE_NAME } from './nftables/ruleset.ts'
 
@@ -33,11 +29,11 @@ const DUMPED_MAPS = ['vips', 'slots', 'members']
  * Lists the BPF pins, nftables tables, IPVS services and routes that the load balancer created.
  * This includes those inside the network namespaces of containers that have no route to the host.
  */
-export async function findLoadBalancerKernelObjects(
-  host: NetworkNamespaceHandle,
+export async function findL4lbObjects(
+  host: NetNamespace,
   options: L4lbOptions,
-): Promise<OwnedKernelObjectIterable[]> {
-  const containers = await listContainerNetworkNamespaces(options.namespaceDirectory)
+): Promise<OwnedObjects[]> {
+  const containers = await listIsolatedNamespaces(options.namespaceDirectory)
   return [
     pins(options.pinDirectory),
     ...findPacketDataplaneObjects(host),
@@ -45,15 +41,15 @@ export async function findLoadBalancerKernelObjects(
   ]
 }
 
-function findPacketDataplaneObjects(kernel: NetworkNamespaceHandle): OwnedKernelObjectIterable[] {
+function findPacketDataplaneObjects(kernel: NetNamespace): OwnedObjects[] {
   return [
     findIpvsServices(kernel),
     ...[NFTABLES_ROUTES, IPVS_ROUTES].map((protocol) => findOwnedRoutes(kernel, protocol)),
-    ...[NFT_TABLE_NAME, IPVS_NFT_TABLE_NAME].map((table) => findOwnedNftTable(kernel, table)),
+    ...[NFT_TABLE_NAME, IPVS_TABLE].map((table) => findOwnedTable(kernel, table)),
   ]
 }
 
-async function* findInContainer(path: string): OwnedKernelObjectIterable {
+async function* findInContainer(path: string): OwnedObjects {
   const kernel = await openNamespace(path)
   try {
     for (const scan of findPacketDataplaneObjects(kernel)) {
@@ -64,16 +60,13 @@ async function* findInContainer(path: string): OwnedKernelObjectIterable {
   }
 }
 
-async function* findIpvsServices({ ipvs }: NetworkNamespaceHandle): OwnedKernelObjectIterable {
+async function* findIpvsServices({ ipvs }: NetNamespace): OwnedObjects {
   if ((await ipvs.version()) === undefined) return
   for (const service of await listOwnIpvsServices(ipvs)) {
     const { key } = service
-    const name = `IPVS service ${formatIpvsServiceKey(key)}`
+    const name = `IPVS service ${ipvsServiceKey(key)}`
     const remove = async () =>
-      assertKernelOperationsSucceeded(
-        `remove ${name}`,
-        await ipvs.apply([{ kind: 'deleteService', key }]),
-      )
+      assertApplied(`remove ${name}`, await ipvs.apply([{ kind: 'deleteService', key }]))
     yield { name, read: () => service, remove }
   }
 }
@@ -82,8 +75,8 @@ async function* findIpvsServices({ ipvs }: NetworkNamespaceHandle): OwnedKernelO
  * Lists navstar's BPF pins for removal. Unpinning a BPF link also detaches its program from the
  * cgroup. The directory is removed only if it is empty, because it may contain third-party pins.
  */
-async function* pins(directory: string): OwnedKernelObjectIterable {
-  for (const version of await listBpfPinVersionDirectories(directory)) {
+async function* pins(directory: string): OwnedObjects {
+  for (const version of await listPinDirectories(directory)) {
     const path = join(directory, version)
     const unpin = async () => {
       await rm(path, { recursive: true })

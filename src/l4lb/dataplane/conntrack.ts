@@ -10,13 +10,13 @@ import type { SysctlApi } from '../../kernel/sysctls.ts'
 import { toPort } from '../../model/port.ts'
 import {
   formatEndpoint,
-  hasBackendAcceptingConnections,
+  hasActiveBackend,
   parseServiceKey,
   type Service,
   type ServiceKey,
   serviceKeyOf,
 } from '../../model/vip.ts'
-import type { BackendStatistics, ServiceKeyAndBackend } from './dataplane.ts'
+import type { BackendStats, ServiceBackend } from './dataplane.ts'
 
 /**
  * Conntrack forgets a half-closed connection after 60 s by default, and a later answer is then not
@@ -41,17 +41,14 @@ export async function raiseHalfCloseTimeout(sysctls: SysctlApi): Promise<void> {
 }
 
 /** Builds a conntrack filter that matches the connections through a VIP to one backend. */
-export function buildBackendConntrackFilter({
-  key,
-  backend,
-}: ServiceKeyAndBackend): ConntrackFilter {
+export function backendFilter({ key, backend }: ServiceBackend): ConntrackFilter {
   const { protocol, address, port } = parseServiceKey(key)
   return { protocol, originalDestination: { address, port }, replySource: backend }
 }
 
 /** Counts the conntrack entries that lead to each backend, in the order of `backends`. */
-export function countConntrackEntriesPerBackend(
-  backends: readonly ServiceKeyAndBackend[],
+export function countFlows(
+  backends: readonly ServiceBackend[],
   entries: readonly ConntrackEntry[],
 ): readonly number[] {
   const byBackend = Map.groupBy(entries, ({ protocol, original, reply }) => {
@@ -105,10 +102,7 @@ function isStale(
   const service = byVip.get(`${protocol}/${address}/${port}`)
   const replySource = formatConntrackEndpoint(reply.source)
   if (service === undefined) return false
-  if (
-    replySource === formatConntrackEndpoint(original.destination) &&
-    !hasBackendAcceptingConnections(service)
-  )
+  if (replySource === formatConntrackEndpoint(original.destination) && !hasActiveBackend(service))
     return false
   return service.backends.every((backend) => formatEndpoint(backend) !== replySource)
 }
@@ -134,10 +128,7 @@ const TIMEOUT_SECONDS = 7_500
  * @returns the number of created entries
  * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`
  */
-export async function addOpenConnectionsToConntrack(
-  services: Iterable<Service>,
-  path?: string,
-): Promise<number> {
+export async function trackSockets(services: Iterable<Service>, path?: string): Promise<number> {
   const endpoints = new Map(
     [...services]
       .filter(({ protocol }) => protocol === 'tcp')
@@ -157,7 +148,7 @@ export async function addOpenConnectionsToConntrack(
  * The number of DNATed TCP connections that have not seen a reply yet, by service and by backend
  * endpoint, such as `10.0.0.1:8080`.
  */
-export type UnansweredConnectionCounts = ReadonlyMap<ServiceKey, ReadonlyMap<string, number>>
+export type UnansweredCounts = ReadonlyMap<ServiceKey, ReadonlyMap<string, number>>
 
 /**
  * A poll skips the expensive conntrack dump if the number of conntrack entries is unchanged. Every
@@ -172,9 +163,9 @@ const READS_PER_FORCED_DUMP = 8
  * therefore skipped while the table's size is unchanged and the previous dump found no unanswered
  * connection.
  */
-export class UnansweredConnectionReader {
+export class UnansweredReader {
   readonly #conntrack: Pick<ConntrackApi, 'count' | 'unanswered'>
-  #pending: UnansweredConnectionCounts = new Map()
+  #pending: UnansweredCounts = new Map()
   #count: number | undefined
   #reads = 0
 
@@ -192,7 +183,7 @@ export class UnansweredConnectionReader {
    *
    * @throws NavstarError `KERNEL_READ_FAILED`
    */
-  async read(): Promise<UnansweredConnectionCounts> {
+  async read(): Promise<UnansweredCounts> {
     const count = await this.#conntrack.count()
     const isQuiet = count !== undefined && count === this.#count && this.#pending.size === 0
     if (isQuiet && ++this.#reads % READS_PER_FORCED_DUMP !== 0) return this.#pending
@@ -202,7 +193,7 @@ export class UnansweredConnectionReader {
   }
 }
 
-function countPending(entries: readonly ConntrackEntry[]): UnansweredConnectionCounts {
+function countPending(entries: readonly ConntrackEntry[]): UnansweredCounts {
   const all = new Map<ServiceKey, Map<string, number>>()
   for (const { protocol, original, reply } of entries) {
     const { address } = original.destination
@@ -217,10 +208,10 @@ function countPending(entries: readonly ConntrackEntry[]): UnansweredConnectionC
 }
 
 /** Returns the backends' statistics with each backend's number of unanswered TCP connections. */
-export function addUnansweredConnectionCounts(
-  backends: readonly BackendStatistics[],
+export function addUnanswered(
+  backends: readonly BackendStats[],
   counts: ReadonlyMap<string, number> | undefined,
-): readonly BackendStatistics[] {
+): readonly BackendStats[] {
   if (counts === undefined) return backends
   return backends.map((each) => {
     return { ...each, pendingConnections: counts.get(formatEndpoint(each)) ?? 0 }

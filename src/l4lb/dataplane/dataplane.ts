@@ -6,7 +6,7 @@
  * `onChange` then detect changes by other programs. The programmed state lives in the kernel, so
  * traffic keeps flowing while the daemon is down.
  */
-import type { KernelOrDnsTableCache } from '../../base/entry-cache.ts'
+import type { EntryCache } from '../../base/entry-cache.ts'
 import type { NavstarError } from '../../base/errors.ts'
 import type { CallerCounters } from '../../model/caller.ts'
 import type {
@@ -36,28 +36,26 @@ export type DataplaneOperation =
   | { readonly kind: 'sweep'; readonly entries: number }
 
 /** An operation that creates, updates or removes one service. */
-export type PutOrRemoveServiceOperation = Extract<DataplaneOperation, { readonly key: ServiceKey }>
+export type ServiceChange = Extract<DataplaneOperation, { readonly key: ServiceKey }>
 
-export function isPutOrRemoveServiceOperation(
-  operation: DataplaneOperation,
-): operation is PutOrRemoveServiceOperation {
+export function isServiceChange(operation: DataplaneOperation): operation is ServiceChange {
   return 'key' in operation
 }
 
 /** The result of one dataplane operation. It succeeded if `error` is absent. */
-export interface DataplaneOperationOutcome {
+export interface ApplyOutcome {
   readonly operation: DataplaneOperation
   readonly error?: NavstarError
 }
 
 /** The daemon's cached view of the load-balanced services that are programmed in the kernel. */
-export type ServicesProgrammedInKernel = Pick<
-  KernelOrDnsTableCache<ServiceKey, Service>,
+export type ObservedServices = Pick<
+  EntryCache<ServiceKey, Service>,
   'keys' | 'objects' | 'has' | 'isUpToDate' | 'orphans'
 >
 
 /** A kernel change that this daemon did not make. */
-export interface ExternalKernelChange {
+export interface KernelDrift {
   /** The changed object, such as `nftables navstar` or `link eth1`. */
   readonly subject: string
   /**
@@ -79,7 +77,7 @@ export interface UnsupportedVipOption {
  * absent if the dataplane does not count it. A backend that this node has never used may have no
  * statistics at all.
  */
-export interface BackendStatistics extends Pick<Backend, 'address' | 'port'> {
+export interface BackendStats extends Pick<Backend, 'address' | 'port'> {
   /** The total number of TCP connections or UDP flows that were started. */
   readonly connections?: number
   readonly activeConnections?: number
@@ -112,31 +110,31 @@ export interface BackendStatistics extends Pick<Backend, 'address' | 'port'> {
 }
 
 /** A backend's address and port, with the key of the service (VIP, port, protocol) that uses it. */
-export interface ServiceKeyAndBackend {
+export interface ServiceBackend {
   readonly key: ServiceKey
   readonly backend: Pick<Backend, 'address' | 'port'>
 }
 
 /** The counters of each service's backends. */
-export type BackendStatisticsByService = ReadonlyMap<ServiceKey, readonly BackendStatistics[]>
+export type ServiceStats = ReadonlyMap<ServiceKey, readonly BackendStats[]>
 
 /** A kernel mechanism that balances VIP traffic: eBPF, nftables or IPVS. */
 export interface Dataplane {
   readonly kind: DataplaneKind
-  readonly programmed: ServicesProgrammedInKernel
+  readonly programmed: ObservedServices
   /** Returns the options of this service that the dataplane ignores. */
   unsupported(service: Service): readonly UnsupportedVipOption[]
   /** Returns an error for each kind of client that the dataplane cannot serve on this host. */
   problems?(): readonly NavstarError[]
   /** Reads the kernel's counters. @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED` */
-  statistics(): Promise<BackendStatisticsByService>
+  statistics(): Promise<ServiceStats>
   /**
    * Reads only the counters that reveal failing backends, such as refused and unanswered
    * connections. Called several times per second.
    *
    * @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED`
    */
-  healthCounters(): Promise<BackendStatisticsByService>
+  healthCounters(): Promise<ServiceStats>
   /**
    * Reads the counters per client and VIP. Absent if the dataplane cannot tell clients apart. Idle
    * counters may be deleted only during this call, so it must be repeated until it returns none.
@@ -167,26 +165,24 @@ export interface Dataplane {
    */
   observedBackends?(key: ServiceKey): readonly Backend[]
   /** Applies operations and returns an outcome for each. A failure does not stop the rest. */
-  apply(operations: readonly DataplaneOperation[]): Promise<readonly DataplaneOperationOutcome[]>
+  apply(operations: readonly DataplaneOperation[]): Promise<readonly ApplyOutcome[]>
   /**
    * Returns those of `backends` that have an open TCP connection through this dataplane.
    *
    * @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED`
    */
-  connectedBackends(
-    backends: readonly ServiceKeyAndBackend[],
-  ): Promise<readonly ServiceKeyAndBackend[]>
+  connectedBackends(backends: readonly ServiceBackend[]): Promise<readonly ServiceBackend[]>
   /**
    * Counts the open TCP connections to each backend.
    *
    * @throws NavstarError as {@link connectedBackends}
    */
-  openConnections(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]>
+  openConnections(backends: readonly ServiceBackend[]): Promise<readonly number[]>
   /**
    * Terminates the connections to these backends. The client and the backend, if still running, get
    * a socket error either immediately or when they next send.
    */
-  terminateConnections(backends: readonly ServiceKeyAndBackend[]): Promise<void>
+  terminateConnections(backends: readonly ServiceBackend[]): Promise<void>
   /**
    * Terminates the flows of these services that do not lead to a current backend. Such a flow
    * either uses a removed backend, or is a UDP flow that started before the service had any
@@ -209,7 +205,7 @@ export interface Dataplane {
    */
   readonly isAuditRare?: boolean
   /** Calls the listener after another program changes kernel state that the dataplane reads. */
-  onChange(listener: (change: ExternalKernelChange) => void): void
+  onChange(listener: (change: KernelDrift) => void): void
   /**
    * Registers a listener for TCP activity. While clients keep opening connections to VIPs, or
    * keep being refused, it is called four or five times per second. The IPVS dataplane does not implement this method.

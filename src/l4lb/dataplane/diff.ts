@@ -3,11 +3,11 @@
  * and formats them for `navstar host plan` and the log. This file performs no I/O.
  */
 import { type Backend, formatEndpoint, type Service, type ServiceKey } from '../../model/vip.ts'
-import type { DataplaneOperation, ServicesProgrammedInKernel } from './dataplane.ts'
+import type { DataplaneOperation, ObservedServices } from './dataplane.ts'
 
 interface DiffInput {
   readonly desired: { get(key: ServiceKey): Service | undefined; keys(): Iterable<ServiceKey> }
-  readonly programmed: ServicesProgrammedInKernel
+  readonly programmed: ObservedServices
   /** Descriptions of missing or altered programs, chains or routes, which need a repair. */
   readonly defects: readonly string[]
   /** Limits the diff to these changed services. If absent, all services are compared. */
@@ -26,7 +26,7 @@ interface DiffInput {
  * repair the infrastructure, write new or changed services, remove unwanted services, and delete
  * orphaned kernel entries.
  */
-export function planDataplaneOperations({
+export function diffServices({
   desired,
   programmed: held,
   defects,
@@ -58,14 +58,14 @@ export function planDataplaneOperations({
 }
 
 /** Formats an operation as one line for `navstar host plan` and the log. */
-export function formatDataplaneOperation(operation: DataplaneOperation): string {
+export function formatOperation(operation: DataplaneOperation): string {
   switch (operation.kind) {
     case 'repair':
       return `repair ${operation.defects.join('; ')}`
     case 'put': {
       const { key, service } = operation
       const name = service.name === undefined ? '' : ` (${service.name})`
-      return `put    ${key}${name}: ${formatServiceBackendsAndOptions(service)}`
+      return `put    ${key}${name}: ${formatService(service)}`
     }
     case 'remove':
       return `remove ${operation.key}`
@@ -80,7 +80,7 @@ export function formatDataplaneOperation(operation: DataplaneOperation): string 
  * Formats the backends, sorted by endpoint, followed by the options. For example:
  * `10.0.0.1:80, 10.0.0.2:80 ×3, 10.0.0.3:80 draining; algorithm=rr`.
  */
-export function formatServiceBackendsAndOptions({ backends, options = {} }: Service): string {
+export function formatService({ backends, options = {} }: Service): string {
   const backendText = backends.map(formatBackend).sort().join(', ') || 'no backends'
   const optionTexts = Object.entries(options).map(([name, value]) => `${name}=${value}`)
   return optionTexts.length === 0 ? backendText : `${backendText}; ${optionTexts.join(', ')}`

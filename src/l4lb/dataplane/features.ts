@@ -6,18 +6,14 @@
 import type { Ip } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 import {
-  BALANCING_ALGORITHMS,
+  ALGORITHMS,
   type Service,
   VIP_OPTION_NAMES,
   type VipOptionName,
   type VipOptions,
 } from '../../model/vip.ts'
 import type { Dataplane, DataplaneKind } from './dataplane.ts'
-import {
-  type DataplaneHostSupport,
-  type OpenDataplaneOptions,
-  openDataplaneReadOnly,
-} from './open.ts'
+import { type HostSupport, type OpenOptions, openReadOnly } from './open.ts'
 
 /**
  * A sample value for each VIP option, used to ask a dataplane whether it supports the option.
@@ -45,7 +41,7 @@ const OTHER_LIMITATIONS: Readonly<Record<DataplaneKind, readonly string[]>> = {
 function listUnsupportedFeatures(dataplane: Pick<Dataplane, 'kind' | 'unsupported'>): string[] {
   const isMissing = (options: VipOptions) =>
     dataplane.unsupported(buildSampleService(options)).length > 0
-  const algorithms = BALANCING_ALGORITHMS.filter((algorithm) => isMissing({ algorithm }))
+  const algorithms = ALGORITHMS.filter((algorithm) => isMissing({ algorithm }))
   const options = VIP_OPTION_NAMES.filter(
     (name): name is Exclude<VipOptionName, 'algorithm'> => name !== 'algorithm',
   ).filter((name) => isMissing({ [name]: SAMPLES[name] }))
@@ -63,7 +59,7 @@ function buildSampleService(options: VipOptions): Service {
 /**
  * Whether a dataplane (eBPF, nftables or IPVS) works on this host, and the features that it lacks.
  */
-export interface DataplaneHostSupportAndLimitations extends DataplaneHostSupport {
+export interface DataplaneFeatures extends HostSupport {
   /** The features that the dataplane does not support, such as `algorithms rr, maglev`. */
   readonly unsupported: readonly string[]
 }
@@ -73,13 +69,13 @@ export interface DataplaneHostSupportAndLimitations extends DataplaneHostSupport
  * that the dataplane does not support. It changes nothing in the kernel.
  */
 export function describeDataplanes(
-  probes: readonly DataplaneHostSupport[],
-  options: OpenDataplaneOptions,
-): Promise<readonly DataplaneHostSupportAndLimitations[]> {
+  probes: readonly HostSupport[],
+  options: OpenOptions,
+): Promise<readonly DataplaneFeatures[]> {
   return Promise.all(
     probes.map(async (probe) => {
       if (!probe.isUsable) return { ...probe, unsupported: [] }
-      const dataplane = await openDataplaneReadOnly(probe.kind, options)
+      const dataplane = await openReadOnly(probe.kind, options)
       try {
         return { ...probe, unsupported: listUnsupportedFeatures(dataplane) }
       } finally {

@@ -3,31 +3,31 @@
  *
  * {@link DataplaneSwitcher} handles `navstar host dataplane switch`: it opens the requested dataplane,
  * programs the services into it and saves the choice for the next start. {@link
- * DrainingDataplaneCleaner} stops the replaced dataplane from taking new connections. It removes
+ * RetiredDataplanes} stops the replaced dataplane from taking new connections. It removes
  * that dataplane's kernel state after an hour, or later if open connections still need it.
  */
-import { AsyncWakeupSignal, type Clock, pollUntil } from '../../base/clock.ts'
+import { type Clock, pollUntil, Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
-import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
+import { SerialQueue } from '../../base/state-dir.ts'
 import type { Ip } from '../../model/ip.ts'
 import { isPassivePhase } from '../../model/migration.ts'
 import type { Service } from '../../model/vip.ts'
 import type { Balancer } from '../balancer/balancer.ts'
 import type { L4lbOptions } from '../config.ts'
 import { l4lbMetrics } from '../metrics.ts'
-import { addOpenConnectionsToConntrack } from './conntrack.ts'
+import { trackSockets } from './conntrack.ts'
 import { type DataplaneKind, type DrainingDataplane, listManagedMechanisms } from './dataplane.ts'
 import {
   chooseDataplane,
-  countConnectionsOfDataplanes,
+  countConnections,
   type DataplaneChoice,
   openDataplane,
-  openDrainingDataplane,
+  openDraining,
   probeDataplanes,
 } from './open.ts'
-import type { StartupDataplaneSelection } from './select.ts'
+import type { StartupChoice } from './select.ts'
 import { deleteStaleUdpFlows } from './standby.ts'
 import type { SwitchableDataplane } from './switch.ts'
 
@@ -42,15 +42,15 @@ type SwitcherContext = Pick<
  * The components and data that a {@link DataplaneSwitcher} needs to switch between eBPF, nftables
  * and IPVS.
  */
-export interface DataplaneSwitcherDependencies {
+export interface SwitcherInputs {
   readonly dataplane: SwitchableDataplane
-  readonly selection: StartupDataplaneSelection
+  readonly selection: StartupChoice
   readonly nodeIp: () => Ip | undefined
   readonly balancer: Pick<Balancer, 'services' | 'applied'>
 }
 
 /** The result of a dataplane switch. */
-export interface DataplaneSwitchResult {
+export interface SwitchResult {
   readonly kind: DataplaneKind
   /** The dataplane that was active before the switch. It equals `kind` if nothing had to change. */
   readonly before: DataplaneKind
@@ -64,17 +64,13 @@ export interface DataplaneSwitchResult {
 export class DataplaneSwitcher {
   readonly #ctx: SwitcherContext
   readonly #options: L4lbOptions
-  readonly #dependencies: DataplaneSwitcherDependencies
+  readonly #dependencies: SwitcherInputs
   readonly #log: Log
-  readonly #retired: DrainingDataplaneCleaner
-  readonly #serial = new SequentialAsyncTaskQueue()
+  readonly #retired: RetiredDataplanes
+  readonly #serial = new SerialQueue()
   #choice: DataplaneChoice
 
-  constructor(
-    ctx: SwitcherContext,
-    options: L4lbOptions,
-    dependencies: DataplaneSwitcherDependencies,
-  ) {
+  constructor(ctx: SwitcherContext, options: L4lbOptions, dependencies: SwitcherInputs) {
     const { dataplane, selection, balancer } = dependencies
     const services = () => this.#services()
     const beforeDetaching = () => this.#trackOpenConnections()
@@ -84,14 +80,14 @@ export class DataplaneSwitcher {
     this.#dependencies = dependencies
     this.#choice = selection.choice
     this.#log = ctx.log.child('l4lb')
-    this.#retired = new DrainingDataplaneCleaner(
+    this.#retired = new RetiredDataplanes(
       { ...ctx, log: this.#log },
       {
         active: () => (isStandby ? undefined : dataplane.kind),
         isReady: async () => isStandby || hasProgrammedAllServices(balancer),
         kinds: selection.probes.filter(({ isUsable }) => isUsable).map(({ kind }) => kind),
         open: async (kind) => {
-          const retired = await openDrainingDataplane(kind, { options, beforeDetaching, services })
+          const retired = await openDraining(kind, { options, beforeDetaching, services })
           // On standby, no active dataplane ends the UDP flows of the retired table.
           if (isStandby && this.retired.includes(kind))
             retired.handOverStaleFlows ??= () => deleteStaleUdpFlows(balancer.services.snapshot)
@@ -106,7 +102,7 @@ export class DataplaneSwitcher {
     dataplane.countAfterSwitch = (backends) =>
       this.retired.length === 0
         ? undefined
-        : countConnectionsOfDataplanes([dataplane.kind, ...this.retired], backends, options)
+        : countConnections([dataplane.kind, ...this.retired], backends, options)
     dataplane.onUdpTermination = () => {
       if (this.retired.some((kind) => isStandby || kind === 'ebpf')) this.#retired.wake()
     }
@@ -139,11 +135,11 @@ export class DataplaneSwitcher {
    * @throws NavstarError `DATAPLANE_UNAVAILABLE`, `DATAPLANE_SWITCH_FAILED`; the previous dataplane
    *   stays active
    */
-  switchTo(wanted: 'auto' | DataplaneKind): Promise<DataplaneSwitchResult> {
+  switchTo(wanted: 'auto' | DataplaneKind): Promise<SwitchResult> {
     return this.#serial.run(() => this.#switchTo(wanted))
   }
 
-  async #switchTo(wanted: 'auto' | DataplaneKind): Promise<DataplaneSwitchResult> {
+  async #switchTo(wanted: 'auto' | DataplaneKind): Promise<SwitchResult> {
     const { dataplane, selection } = this.#dependencies
     const { registry } = this.#ctx
     const options = this.#options
@@ -206,7 +202,7 @@ export class DataplaneSwitcher {
    */
   async #trackOpenConnections(): Promise<void> {
     try {
-      await addOpenConnectionsToConntrack(this.#services())
+      await trackSockets(this.#services())
     } catch (error) {
       this.#log.warn(
         'failed to add open connections to conntrack, new ones may collide with their ports',
@@ -278,9 +274,7 @@ export class DataplaneSwitcher {
  * Waits for a reconcile round and returns true if it succeeded with all services known. Sampling
  * the balancer's status would not do, because a busy balancer nearly always has a round pending.
  */
-async function hasProgrammedAllServices(
-  balancer: DataplaneSwitcherDependencies['balancer'],
-): Promise<boolean> {
+async function hasProgrammedAllServices(balancer: SwitcherInputs['balancer']): Promise<boolean> {
   if (!balancer.services.snapshot.isComplete) return false
   // The reconciler logs its own errors and retries.
   return balancer.applied().then(
@@ -317,7 +311,7 @@ const READY_POLL_MS = 500
  * Drains dataplanes that another dataplane has replaced: stops them from taking new connections,
  * and later removes their kernel state. Its methods must not be called concurrently.
  */
-export class DrainingDataplaneCleaner {
+export class RetiredDataplanes {
   readonly #clock: Clock
   readonly #log: Log
   readonly #health: DaemonContext['health']
@@ -327,7 +321,7 @@ export class DrainingDataplaneCleaner {
    * found it draining. The state is removed an hour later at the earliest.
    */
   readonly #retiredAtMs = new Map<DataplaneKind, number>()
-  readonly #wakeup = new AsyncWakeupSignal()
+  readonly #wakeup = new Wakeup()
 
   constructor(
     ctx: Pick<DaemonContext, 'clock' | 'log' | 'health'>,

@@ -7,54 +7,40 @@ import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { type Log, silentLog } from '../../base/log.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { findBpfMount, findCgroupRoot } from '../../kernel/procfs.ts'
-import { isForwardingEnabled } from '../../kernel/sysctls.ts'
+import { readForwarding } from '../../kernel/sysctls.ts'
 import { type Ip, isIpv4 } from '../../model/ip.ts'
 import { isDcosNetExpected, isPassivePhase } from '../../model/migration.ts'
 import type { Service } from '../../model/vip.ts'
 import type { L4lbOptions } from '../config.ts'
 import { AcceleratedDataplane, type AcceleratedHostApi } from './accelerated.ts'
-import {
-  addOpenConnectionsToConntrack,
-  buildBackendConntrackFilter,
-  countConntrackEntriesPerBackend,
-} from './conntrack.ts'
-import type {
-  Dataplane,
-  DataplaneKind,
-  DrainingDataplane,
-  ServiceKeyAndBackend,
-} from './dataplane.ts'
+import { backendFilter, countFlows, trackSockets } from './conntrack.ts'
+import type { Dataplane, DataplaneKind, DrainingDataplane, ServiceBackend } from './dataplane.ts'
 import { EbpfDataplane } from './ebpf/ebpf.ts'
-import {
-  assertEbpfDataplaneSupported,
-  type EbpfLoadOptions,
-  loadEbpfKernelApi,
-  openReadOnlyEbpfKernelApi,
-} from './ebpf/loader.ts'
-import { countSocketHookConnections, DrainingEbpfDataplane } from './ebpf/retire.ts'
+import { type EbpfLoadOptions, loadEbpf, openEbpfReadOnly, probeEbpf } from './ebpf/loader.ts'
+import { countSocketHookConnections, DrainingEbpf } from './ebpf/retire.ts'
 import { countConnectionsPerBackend } from './ipvs/connections.ts'
 import { listOwnIpvsServices } from './ipvs/entries.ts'
 import { IpvsDataplane } from './ipvs/ipvs.ts'
 import { probeIpvs } from './ipvs/probe.ts'
-import { DrainingIpvsDataplane } from './ipvs/retire.ts'
-import { NftablesDataplane, type NftablesDataplaneOptions } from './nftables/nftables.ts'
-import { assertNftablesDataplaneSupported } from './nftables/probe.ts'
-import { DrainingNftablesDataplane } from './nftables/retire.ts'
+import { DrainingIpvs } from './ipvs/retire.ts'
+import { NftablesDataplane, type NftOptions } from './nftables/nftables.ts'
+import { probeNftables } from './nftables/probe.ts'
+import { DrainingNftables } from './nftables/retire.ts'
 import { NFT_TABLE_NAME } from './nftables/ruleset.ts'
 import { StandbyDataplane } from './standby.ts'
 
 /** The configuration and collaborators for opening a dataplane. */
-export interface OpenDataplaneOptions {
+export interface OpenOptions {
   readonly options: L4lbOptions
   readonly nodeIp: () => Ip | undefined
   readonly log?: Log
 }
 
 /** Probes every dataplane and returns the results in order of preference. */
-export async function probeDataplanes(options: L4lbOptions): Promise<DataplaneHostSupport[]> {
+export async function probeDataplanes(options: L4lbOptions): Promise<HostSupport[]> {
   return probeEach({
-    ebpf: async () => assertEbpfDataplaneSupported(await resolveCgroup(options)),
-    nftables: () => assertNftablesDataplaneSupported(),
+    ebpf: async () => probeEbpf(await resolveCgroup(options)),
+    nftables: () => probeNftables(),
     ipvs: () => probeIpvs(),
   })
 }
@@ -66,7 +52,7 @@ export async function probeDataplanes(options: L4lbOptions): Promise<DataplaneHo
  */
 export async function openDataplane(
   kind: DataplaneKind,
-  { options, nodeIp, log }: OpenDataplaneOptions,
+  { options, nodeIp, log }: OpenOptions,
 ): Promise<Dataplane> {
   if (isPassivePhase(options.migration)) return new StandbyDataplane(kind)
   const [ranges, { rangesInUse }] = [listClaimedRanges(options), options]
@@ -78,11 +64,7 @@ export async function openDataplane(
   }
   const hooks = await resolveHookOptions(options)
   await preparePinDirectory(options.pinDirectory)
-  return openAcceleratedDataplane(
-    hooks,
-    { ranges, rangesInUse, nodeIp },
-    { log: log?.child('ebpf') },
-  )
+  return openAccelerated(hooks, { ranges, rangesInUse, nodeIp }, { log: log?.child('ebpf') })
 }
 
 /**
@@ -98,28 +80,28 @@ function listClaimedRanges({ ranges, migration }: L4lbOptions): L4lbOptions['ran
  *
  * @throws NavstarError `BPF_LOAD_FAILED`
  */
-export async function openAcceleratedDataplane(
+export async function openAccelerated(
   hookOptions: EbpfLoadOptions,
-  options: NftablesDataplaneOptions,
+  options: NftOptions,
   { log = silentLog, isReadOnly = false }: { log?: Log | undefined; isReadOnly?: boolean } = {},
 ): Promise<Dataplane> {
   const { namespace: path, isHostOnly = false } = hookOptions
-  const kernel = await (isReadOnly ? openReadOnlyEbpfKernelApi : loadEbpfKernelApi)(hookOptions)
+  const kernel = await (isReadOnly ? openEbpfReadOnly : loadEbpf)(hookOptions)
   const namespace = await openNamespace(path)
   const host: AcceleratedHostApi = {
-    isForwarding: () => isForwardingEnabled(namespace),
+    isForwarding: () => readForwarding(namespace),
     watchForwarding: (listener) => namespace.watchNetconf(listener),
     // The read fails on a kernel without nf_tables.
     hasTable: () => namespace.nftables.table(NFT_TABLE_NAME).then(Boolean, () => false),
     openTable: async () => {
-      if (!(await host.hasTable())) await assertNftablesDataplaneSupported(path)
+      if (!(await host.hasTable())) await probeNftables(path)
       const own = await openNamespace(path, undefined, { hasConntrackThread: true })
       return {
         dataplane: new NftablesDataplane(own, options),
-        sweep: (services) => new DrainingNftablesDataplane(own, () => services).sweep(),
+        sweep: (services) => new DrainingNftables(own, () => services).sweep(),
       }
     },
-    trackOpenConnections: (services) => addOpenConnectionsToConntrack(services, path),
+    trackOpenConnections: (services) => trackSockets(services, path),
     close: () => namespace.close(),
   }
   const hooks = new EbpfDataplane(kernel, { ...options, log })
@@ -141,7 +123,7 @@ async function resolveHookOptions(options: L4lbOptions): Promise<EbpfLoadOptions
  *
  * @throws NavstarError `DATAPLANE_UNAVAILABLE` while the container has no global address
  */
-export async function openDataplaneInNamespace(
+export async function openIsolated(
   path: string,
   kind: Exclude<DataplaneKind, 'ebpf'>,
   { ranges, log }: Pick<L4lbOptions, 'ranges'> & { readonly log: Log },
@@ -175,22 +157,22 @@ const SCOPE_UNIVERSE = 0
  * Opens an eBPF, nftables or IPVS load balancer read-only, in order to inspect the state that a
  * daemon has programmed. Nothing is created in the kernel.
  */
-export async function openDataplaneReadOnly(
+export async function openReadOnly(
   kind: DataplaneKind,
-  { options, nodeIp }: OpenDataplaneOptions,
+  { options, nodeIp }: OpenOptions,
 ): Promise<Dataplane> {
   const settings = { ranges: listClaimedRanges(options), rangesInUse: options.rangesInUse, nodeIp }
   if (kind === 'nftables') return new NftablesDataplane(await openNamespace(), settings)
   if (kind === 'ipvs') return new IpvsDataplane(await openNamespace(), settings)
   const hooks = await resolveHookOptions(options)
-  return openAcceleratedDataplane(hooks, settings, { isReadOnly: true })
+  return openAccelerated(hooks, settings, { isReadOnly: true })
 }
 
 /**
  * The options for draining and removing the previous kernel load balancer after a switch, for
  * example from eBPF to nftables.
  */
-export interface OpenDrainingDataplaneOptions {
+export interface DrainingOptions {
   readonly options: L4lbOptions
   /**
    * Called when another dataplane replaces eBPF, just before the eBPF programs stop balancing new
@@ -205,14 +187,14 @@ export interface OpenDrainingDataplaneOptions {
 }
 
 /** Opens a dataplane that is no longer the active one, to drain and remove its kernel state. */
-export async function openDrainingDataplane(
+export async function openDraining(
   kind: DataplaneKind,
-  { options, beforeDetaching, services }: OpenDrainingDataplaneOptions,
+  { options, beforeDetaching, services }: DrainingOptions,
 ): Promise<DrainingDataplane> {
-  if (kind === 'nftables') return new DrainingNftablesDataplane(await openNamespace(), services)
-  if (kind === 'ipvs') return new DrainingIpvsDataplane(await openNamespace())
+  if (kind === 'nftables') return new DrainingNftables(await openNamespace(), services)
+  if (kind === 'ipvs') return new DrainingIpvs(await openNamespace())
   const paths = { cgroup: await resolveCgroup(options), pinDirectory: options.pinDirectory }
-  return new DrainingEbpfDataplane(paths, { beforeDetaching, services })
+  return new DrainingEbpf(paths, { beforeDetaching, services })
 }
 
 /**
@@ -220,9 +202,9 @@ export async function openDrainingDataplane(
  *
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
-export async function countConnectionsOfDataplanes(
+export async function countConnections(
   kinds: readonly DataplaneKind[],
-  backends: readonly ServiceKeyAndBackend[],
+  backends: readonly ServiceBackend[],
   { pinDirectory }: L4lbOptions,
 ): Promise<readonly number[]> {
   const hooks = kinds.includes('ebpf')
@@ -230,8 +212,8 @@ export async function countConnectionsOfDataplanes(
     : []
   const namespace = await openNamespace()
   try {
-    const entries = await namespace.conntrack.entries(backends.map(buildBackendConntrackFilter))
-    const nat = countConntrackEntriesPerBackend(
+    const entries = await namespace.conntrack.entries(backends.map(backendFilter))
+    const nat = countFlows(
       backends,
       entries.filter(({ isOver }) => !isOver),
     )
@@ -269,7 +251,7 @@ async function preparePinDirectory(path: string): Promise<void> {
 }
 
 /** Whether a dataplane works on this host. */
-export interface DataplaneHostSupport {
+export interface HostSupport {
   readonly kind: DataplaneKind
   readonly isUsable: boolean
   /** Why the dataplane is unusable, or how it balances traffic if it is usable. */
@@ -286,13 +268,13 @@ type Probe = () => Promise<string>
  * The dataplanes in order of preference. eBPF is first because it has the lowest cost. IPVS is
  * last, so `auto` selects it only if no other dataplane works.
  */
-export const DATAPLANE_PREFERENCE_ORDER: readonly DataplaneKind[] = ['ebpf', 'nftables', 'ipvs']
+export const DATAPLANE_ORDER: readonly DataplaneKind[] = ['ebpf', 'nftables', 'ipvs']
 
 async function probeEach(
   candidates: Readonly<Record<DataplaneKind, Probe>>,
-): Promise<DataplaneHostSupport[]> {
-  const probes: DataplaneHostSupport[] = []
-  for (const kind of DATAPLANE_PREFERENCE_ORDER) {
+): Promise<HostSupport[]> {
+  const probes: HostSupport[] = []
+  for (const kind of DATAPLANE_ORDER) {
     try {
       probes.push({ kind, isUsable: true, reason: await candidates[kind]() })
     } catch (error) {
@@ -303,7 +285,7 @@ async function probeEach(
 }
 
 /** The dataplane that the operator requested, in the configuration or with a runtime switch. */
-export interface OperatorDataplanePreference {
+export interface DataplaneOverride {
   /**
    * The configured dataplane. `auto` selects the one last chosen with `navstar host dataplane switch`,
    * or else the first usable one.
@@ -314,7 +296,7 @@ export interface OperatorDataplanePreference {
 }
 
 /** The chosen dataplane and the reason for the choice. */
-export interface DataplaneChoice extends DataplaneHostSupport {
+export interface DataplaneChoice extends HostSupport {
   /** Why this dataplane was chosen, such as `first usable dataplane`. */
   readonly selectionReason: string
   /**
@@ -331,8 +313,8 @@ export interface DataplaneChoice extends DataplaneHostSupport {
  * @throws NavstarError `DATAPLANE_UNAVAILABLE`, with the reason why each candidate is unusable
  */
 export function chooseDataplane(
-  probes: readonly DataplaneHostSupport[],
-  { configured, switched }: OperatorDataplanePreference,
+  probes: readonly HostSupport[],
+  { configured, switched }: DataplaneOverride,
 ): DataplaneChoice {
   const usable = probes.filter(({ isUsable }) => isUsable)
   const [first] = usable
@@ -358,7 +340,7 @@ export function chooseDataplane(
   return { ...forced, selectionReason, note }
 }
 
-function unavailableError(probes: readonly DataplaneHostSupport[], wanted: string): NavstarError {
+function unavailableError(probes: readonly HostSupport[], wanted: string): NavstarError {
   const cause = probes.map(({ kind, reason }) => `${kind}: ${reason}`).join('; ')
   return new NavstarError('DATAPLANE_UNAVAILABLE', {
     attempt: `choose a dataplane (${wanted})`,

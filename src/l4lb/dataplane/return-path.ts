@@ -22,20 +22,20 @@ import type { NftExpression, NftSetSpec } from '../../kernel/nftables.ts'
 import {
   ACCEPT,
   addressToHex,
-  buildAddressLoadExpression,
   concatNftTypes,
-  FIRST_NFT_REGISTER,
+  FIRST_REGISTER,
+  loadIp,
   lookupInSet,
   matchFamily,
   NFT_DATA_TYPES,
-  NFT_FAMILY_CONSTANTS,
+  NFT_FAMILIES,
   type NftRule,
   uint32ToHex,
 } from '../../kernel/nftables-expr.ts'
-import type { NftElementsBySet, NftSetContents } from '../../kernel/nftables-table.ts'
+import type { NftElements, NftSetContents } from '../../kernel/nftables-table.ts'
 import {
   type LinkAddress,
-  NAVSTAR_ROUTE_PROTOCOLS,
+  OWN_PROTOCOLS,
   type Route,
   type RtnetlinkApi,
 } from '../../kernel/routes.ts'
@@ -47,26 +47,26 @@ import {
 } from '../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../model/ip.ts'
 
-const R0 = FIRST_NFT_REGISTER
+const R0 = FIRST_REGISTER
 const FAMILIES = [4, 6] as const
 const SCOPE_UNIVERSE = 0
 
 /** The VIP ranges, and the parts of them that this host uses for other purposes. */
-export interface VipRangesOnHost {
+export interface HostRanges {
   /** The ranges from which VIPs are allocated. Connections to unused addresses are rejected. */
   readonly ranges: readonly Cidr[]
   readonly rangesInUse?: Table<string, RangeInUse> | undefined
 }
 
 /** Returns the prefixes that a dataplane routes to itself and in which it rejects unused addresses. */
-export function listClaimedVipPrefixes({ ranges, rangesInUse }: VipRangesOnHost): readonly Cidr[] {
+export function listClaimedVipPrefixes({ ranges, rangesInUse }: HostRanges): readonly Cidr[] {
   const inUse = [...(rangesInUse?.snapshot.rows.values() ?? [])]
   return ranges.flatMap((range) => listUnusedPrefixes(range, inUse))
 }
 
 /** Calls `listener` when the host's use of the VIP ranges changes. Returns an unsubscribe function. */
 export function onVipRangeUseChange(
-  { ranges, rangesInUse }: VipRangesOnHost,
+  { ranges, rangesInUse }: HostRanges,
   listener: () => void,
 ): () => void {
   const unsubscribe = rangesInUse?.onChange(({ keys }) => {
@@ -91,7 +91,7 @@ export async function readHostTopology(
 ): Promise<HostTopology> {
   const links = await readLinks(kernel, nodeIp)
   const addresses = links.flatMap((link) => link.addresses)
-  return { links, addresses, routes: await kernel.routesExcept(NAVSTAR_ROUTE_PROTOCOLS), nodeIp }
+  return { links, addresses, routes: await kernel.routesExcept(OWN_PROTOCOLS), nodeIp }
 }
 
 const LINK_SET: NftSetSpec = { keyLength: 4, keyType: NFT_DATA_TYPES.interface }
@@ -105,7 +105,7 @@ const LINK_SET: NftSetSpec = { keyLength: 4, keyType: NFT_DATA_TYPES.interface }
  * - `sources4` has the pairs of source address and outgoing link that need no masquerading.
  * - `snat4` maps a link to the node IP, if the host sends from that address instead of the link's.
  */
-export const RETURN_PATH_NFT_SETS: Readonly<Record<string, NftSetSpec>> = {
+export const RETURN_SETS: Readonly<Record<string, NftSetSpec>> = {
   hairpin: {
     keyLength: 8,
     keyType: concatNftTypes(NFT_DATA_TYPES.interface, NFT_DATA_TYPES.interface),
@@ -114,7 +114,7 @@ export const RETURN_PATH_NFT_SETS: Readonly<Record<string, NftSetSpec>> = {
   routed: LINK_SET,
   ...Object.fromEntries(
     FAMILIES.flatMap((family) => {
-      const { addressBytes, addressType } = NFT_FAMILY_CONSTANTS[family]
+      const { addressBytes, addressType } = NFT_FAMILIES[family]
       const keyType = concatNftTypes(addressType, NFT_DATA_TYPES.interface)
       const toAddress = { isMap: true, valueLength: addressBytes, valueType: addressType }
       return [
@@ -126,13 +126,13 @@ export const RETURN_PATH_NFT_SETS: Readonly<Record<string, NftSetSpec>> = {
 }
 
 /** Matches the connections to some VIPs of one IP version. */
-export interface VipConnectionMatch {
+export interface VipFlowMatch {
   readonly family: IpFamily
   readonly match: readonly NftExpression[]
 }
 
 /** Returns the rules for a NAT chain on the postrouting hook, which sees only first packets. */
-export function buildReturnPathRules(vips: readonly VipConnectionMatch[]): NftRule[] {
+export function buildReturnPathRules(vips: readonly VipFlowMatch[]): NftRule[] {
   const loadOutputLink = (dreg: number): NftExpression => ({ expr: 'meta', key: 'oif', dreg })
   const loadInputLink: NftExpression = { expr: 'meta', key: 'iif', dreg: R0 }
   const needsReturnPath: NftRule = [
@@ -149,8 +149,8 @@ export function buildReturnPathRules(vips: readonly VipConnectionMatch[]): NftRu
   return [
     ...FAMILIES.map((family) => [
       ...matchFamily(family),
-      buildAddressLoadExpression(family, 'source'),
-      loadOutputLink(R0 + NFT_FAMILY_CONSTANTS[family].addressBytes / 4),
+      loadIp(family, 'source'),
+      loadOutputLink(R0 + NFT_FAMILIES[family].addressBytes / 4),
       lookupInSet(`sources${family}`),
       ACCEPT,
     ]),
@@ -162,7 +162,7 @@ export function buildReturnPathRules(vips: readonly VipConnectionMatch[]): NftRu
         {
           expr: 'nat',
           type: 'snat',
-          family: NFT_FAMILY_CONSTANTS[family].dnat,
+          family: NFT_FAMILIES[family].dnat,
           addressRegister: R0,
         },
       ],
@@ -178,8 +178,8 @@ export function buildReturnPathRules(vips: readonly VipConnectionMatch[]): NftRu
   ]
 }
 
-/** Computes the elements of {@link RETURN_PATH_NFT_SETS}. */
-export function buildReturnPathElements(host: HostTopology): NftElementsBySet {
+/** Computes the elements of {@link RETURN_SETS}. */
+export function buildReturnPathElements(host: HostTopology): NftElements {
   const external = host.links.filter((link) => !isInternal(link))
   const toKey = ({ index }: HostLink) => uint32ToHex(index)
   const internal = host.links.filter(isInternal)

@@ -6,12 +6,12 @@ import { findBpfMount } from '../../kernel/procfs.ts'
 import { lastAddressOf } from '../../model/cidr.ts'
 import type { L4lbOptions } from '../config.ts'
 import type { DataplaneKind } from './dataplane.ts'
-import { listBpfPinVersionDirectories } from './ebpf/retire.ts'
+import { listPinDirectories } from './ebpf/retire.ts'
 import {
   chooseDataplane,
-  DATAPLANE_PREFERENCE_ORDER,
+  DATAPLANE_ORDER,
   type DataplaneChoice,
-  type DataplaneHostSupport,
+  type HostSupport,
   probeDataplanes,
 } from './open.ts'
 
@@ -19,9 +19,9 @@ import {
  * The dataplane (eBPF, nftables or IPVS) chosen at start-up, the usability of each alternative, and
  * the file in which an operator's choice is saved.
  */
-export interface StartupDataplaneSelection {
+export interface StartupChoice {
   readonly choice: DataplaneChoice
-  readonly probes: readonly DataplaneHostSupport[]
+  readonly probes: readonly HostSupport[]
   /** The state file that keeps the result of `navstar host dataplane switch` across restarts. */
   readonly override: StateFile<DataplaneKind>
   readonly attachedPrograms: AttachedBpfProgramsFile
@@ -31,8 +31,8 @@ export interface StartupDataplaneSelection {
 export async function selectDataplane(
   options: L4lbOptions,
   ctx: StateContext,
-): Promise<StartupDataplaneSelection> {
-  const override = openStateFile(ctx, 'dataplane.json', v.picklist(DATAPLANE_PREFERENCE_ORDER))
+): Promise<StartupChoice> {
+  const override = openStateFile(ctx, 'dataplane.json', v.picklist(DATAPLANE_ORDER))
   const probes = await probeDataplanes(options)
   const switched = override.take()
   const choice = options.migration
@@ -46,7 +46,7 @@ export async function selectDataplane(
  * that matches one of its connections, including recently closed ones. That breaks a connection which
  * eBPF has sent to the same backend from the same port, whereas conntrack repairs it for nftables.
  */
-function chooseInFrontOfIpvs(probes: readonly DataplaneHostSupport[]): DataplaneChoice {
+function chooseInFrontOfIpvs(probes: readonly HostSupport[]): DataplaneChoice {
   const choice = chooseDataplane(probes, { configured: 'auto', switched: 'nftables' })
   const { kind, isUsable, reason } = choice
   return { kind, isUsable, reason, selectionReason: 'the host has IPVS services of dcos-net' }
@@ -77,7 +77,7 @@ class AttachedBpfProgramsFile {
    * @throws NavstarError `DATAPLANE_UNAVAILABLE`
    */
   async assertReachable(
-    { choice, probes }: Pick<StartupDataplaneSelection, 'choice' | 'probes'>,
+    { choice, probes }: Pick<StartupChoice, 'choice' | 'probes'>,
     { pinDirectory, ranges }: L4lbOptions,
   ): Promise<void> {
     if (choice.kind === 'ebpf') return
@@ -85,7 +85,7 @@ class AttachedBpfProgramsFile {
     let obstacle = probes.find(({ kind, isUsable }) => kind === 'ebpf' && !isUsable)?.reason
     if (mount === undefined || !pinDirectory.startsWith(`${mount}/`))
       obstacle = `${pinDirectory} is not on a BPF file system`
-    else if ((await listBpfPinVersionDirectories(pinDirectory)).length === 0) return
+    else if ((await listPinDirectories(pinDirectory)).length === 0) return
     if (obstacle === undefined) return
     if (this.#file.status !== 'valid' && !(await areOwnSocketsTranslated(ranges))) return
     throw new NavstarError('DATAPLANE_UNAVAILABLE', {

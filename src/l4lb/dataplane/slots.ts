@@ -11,18 +11,18 @@ import { type Backend, formatEndpoint } from '../../model/vip.ts'
  * repeated according to their weights. Larger weights are scaled down to fit. The limit is exceeded
  * only if there are more backends than this, because each needs one entry.
  */
-export const MAX_WEIGHTED_BACKEND_TABLE_SIZE = 1024
+export const MAX_SLOTS = 1024
 
 /**
  * Builds a backend selection table that repeats each backend as often as its weight, after dividing
  * all weights by their greatest common divisor. A backend with weight 0 is omitted, and every other
  * backend appears at least once.
  */
-export function buildWeightedBackendTable(backends: readonly Backend[]): Backend[] {
+export function buildSlots(backends: readonly Backend[]): Backend[] {
   const active = backends.filter((backend) => backend.weight > 0)
   const divisor = active.reduce((common, { weight }) => greatestCommonDivisor(common, weight), 0)
   const total = active.reduce((sum, { weight }) => sum + weight / divisor, 0)
-  const limit = Math.max(MAX_WEIGHTED_BACKEND_TABLE_SIZE, active.length)
+  const limit = Math.max(MAX_SLOTS, active.length)
   const scale = total > limit ? (limit - active.length) / total : 1
   // Copy the array to save memory: the result of `filter` has spare capacity, and the copy has
   // none.
@@ -44,7 +44,7 @@ const MIN_MAGLEV_SLOTS = 64
 const MAX_MAGLEV_SLOTS = 16_384
 
 /** Returns the number of slots in a Maglev table for this many backends: a power of two. */
-export function computeMaglevTableSize(backends: number): number {
+export function maglevSize(backends: number): number {
   let size = MIN_MAGLEV_SLOTS
   while (size < backends * MAGLEV_SLOTS_PER_BACKEND && size < MAX_MAGLEV_SLOTS) size *= 2
   while (size < backends) size *= 2
@@ -67,9 +67,9 @@ export function computeMaglevTableSize(backends: number): number {
  * @param backends must have positive weights and be sorted by endpoint, so that every node builds
  *   the same table
  */
-export function buildMaglevTable(backends: readonly Backend[]): Backend[] {
+export function buildMaglev(backends: readonly Backend[]): Backend[] {
   if (backends.length === 0) return []
-  const size = computeMaglevTableSize(backends.length)
+  const size = maglevSize(backends.length)
   const maxWeight = Math.max(...backends.map(({ weight }) => weight))
   const permutations = backends.map((backend) => createPermutation(backend, size, maxWeight))
   const table: (Backend | undefined)[] = Array.from({ length: size })

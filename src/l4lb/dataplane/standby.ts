@@ -5,19 +5,15 @@
 import type { TableSnapshot } from '../../base/table.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
-import {
-  buildBackendConntrackFilter,
-  countConntrackEntriesPerBackend,
-  deleteStaleFlows,
-} from './conntrack.ts'
+import { backendFilter, countFlows, deleteStaleFlows } from './conntrack.ts'
 import type {
-  BackendStatisticsByService,
+  ApplyOutcome,
   Dataplane,
   DataplaneKind,
   DataplaneOperation,
-  DataplaneOperationOutcome,
-  ServiceKeyAndBackend,
-  ServicesProgrammedInKernel,
+  ObservedServices,
+  ServiceBackend,
+  ServiceStats,
 } from './dataplane.ts'
 
 export class StandbyDataplane implements Dataplane {
@@ -25,7 +21,7 @@ export class StandbyDataplane implements Dataplane {
   readonly kind: DataplaneKind
   readonly isAuditRare = true
   readonly #services = new Map<ServiceKey, Service>()
-  readonly programmed: ServicesProgrammedInKernel = {
+  readonly programmed: ObservedServices = {
     keys: () => this.#services.keys(),
     objects: () => this.#services.values(),
     has: (key) => this.#services.has(key),
@@ -33,7 +29,7 @@ export class StandbyDataplane implements Dataplane {
     orphans: () => [],
   }
   readonly unsupported = () => []
-  readonly statistics = async (): Promise<BackendStatisticsByService> => new Map()
+  readonly statistics = async (): Promise<ServiceStats> => new Map()
   readonly healthCounters = this.statistics
   readonly rejections = async () => []
   readonly observe = async () => []
@@ -48,7 +44,7 @@ export class StandbyDataplane implements Dataplane {
     this.kind = kind
   }
 
-  async apply(operations: readonly DataplaneOperation[]): Promise<DataplaneOperationOutcome[]> {
+  async apply(operations: readonly DataplaneOperation[]): Promise<ApplyOutcome[]> {
     for (const operation of operations) {
       if (operation.kind === 'put') this.#services.set(operation.key, operation.service)
       if (operation.kind === 'remove') this.#services.delete(operation.key)
@@ -57,11 +53,11 @@ export class StandbyDataplane implements Dataplane {
   }
 
   /** Counts the connections of dcos-net, so that a drain does not look complete. */
-  async openConnections(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]> {
+  async openConnections(backends: readonly ServiceBackend[]): Promise<readonly number[]> {
     const kernel = await openNamespace()
-    const filters = backends.map(buildBackendConntrackFilter)
+    const filters = backends.map(backendFilter)
     const entries = await kernel.conntrack.entries(filters).finally(() => kernel.close())
-    return countConntrackEntriesPerBackend(
+    return countFlows(
       backends,
       entries.filter(({ isOver }) => !isOver),
     )

@@ -9,26 +9,26 @@
 
 import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
+import { SerialQueue } from '../../base/state-dir.ts'
 import type { TableSnapshot } from '../../base/table.ts'
 import type { CallerCounters } from '../../model/caller.ts'
 import type { RejectedDestination, Service, ServiceKey } from '../../model/vip.ts'
 import {
-  type BackendStatisticsByService,
+  type ApplyOutcome,
   type Dataplane,
   type DataplaneKind,
   type DataplaneOperation,
-  type DataplaneOperationOutcome,
-  type ExternalKernelChange,
+  type KernelDrift,
   listManagedMechanisms,
-  type ServiceKeyAndBackend,
-  type ServicesProgrammedInKernel,
+  type ObservedServices,
+  type ServiceBackend,
+  type ServiceStats,
   type UnsupportedVipOption,
 } from './dataplane.ts'
-import { planDataplaneOperations } from './diff.ts'
+import { diffServices } from './diff.ts'
 
 /** The arguments of {@link SwitchableDataplane.switchTo}. */
-export interface DataplaneSwitchRequest {
+export interface SwitchRequest {
   /** The dataplane to switch to, already opened. It is closed if the switch fails. */
   readonly next: Dataplane
   /**
@@ -68,16 +68,16 @@ export class SwitchableDataplane implements Dataplane {
    * undefined if no replaced dataplane has kernel state.
    */
   countAfterSwitch:
-    | ((backends: readonly ServiceKeyAndBackend[]) => Promise<readonly number[]> | undefined)
+    | ((backends: readonly ServiceBackend[]) => Promise<readonly number[]> | undefined)
     | undefined
   #active: Dataplane
   readonly #clock: Clock
   /**
    * Runs kernel writes and dataplane switches one at a time, so that no switch happens mid-write.
    */
-  readonly #changes = new SequentialAsyncTaskQueue()
-  readonly #switches = new SequentialAsyncTaskQueue()
-  #listener: ((change: ExternalKernelChange) => void) | undefined
+  readonly #changes = new SerialQueue()
+  readonly #switches = new SerialQueue()
+  #listener: ((change: KernelDrift) => void) | undefined
   #onTraffic: (() => void) | undefined
 
   constructor(dataplane: Dataplane, clock: Clock) {
@@ -89,7 +89,7 @@ export class SwitchableDataplane implements Dataplane {
     return this.#active.kind
   }
 
-  get programmed(): ServicesProgrammedInKernel {
+  get programmed(): ObservedServices {
     return this.#active.programmed
   }
 
@@ -105,7 +105,7 @@ export class SwitchableDataplane implements Dataplane {
     return this.#active.isScanningConntrack === true
   }
 
-  statistics(): Promise<BackendStatisticsByService> {
+  statistics(): Promise<ServiceStats> {
     return this.#active.statistics()
   }
 
@@ -113,7 +113,7 @@ export class SwitchableDataplane implements Dataplane {
     return this.#active.rejections()
   }
 
-  healthCounters(): Promise<BackendStatisticsByService> {
+  healthCounters(): Promise<ServiceStats> {
     return this.#active.healthCounters()
   }
 
@@ -125,21 +125,19 @@ export class SwitchableDataplane implements Dataplane {
     return this.#changes.run(() => this.#active.observe())
   }
 
-  apply(operations: readonly DataplaneOperation[]): Promise<readonly DataplaneOperationOutcome[]> {
+  apply(operations: readonly DataplaneOperation[]): Promise<readonly ApplyOutcome[]> {
     return this.#changes.run(() => this.#active.apply(operations))
   }
 
-  openConnections(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]> {
+  openConnections(backends: readonly ServiceBackend[]): Promise<readonly number[]> {
     return this.countAfterSwitch?.(backends) ?? this.#active.openConnections(backends)
   }
 
-  connectedBackends(
-    backends: readonly ServiceKeyAndBackend[],
-  ): Promise<readonly ServiceKeyAndBackend[]> {
+  connectedBackends(backends: readonly ServiceBackend[]): Promise<readonly ServiceBackend[]> {
     return this.#active.connectedBackends(backends)
   }
 
-  terminateConnections(backends: readonly ServiceKeyAndBackend[]): Promise<void> {
+  terminateConnections(backends: readonly ServiceBackend[]): Promise<void> {
     if (backends.some(({ key }) => key.startsWith('udp'))) this.onUdpTermination?.()
     return this.#changes.run(() => this.#active.terminateConnections(backends))
   }
@@ -165,7 +163,7 @@ export class SwitchableDataplane implements Dataplane {
     return this.#switches.run(async () => dataplane !== this.#active || dataplane.audit())
   }
 
-  onChange(listener: (change: ExternalKernelChange) => void): void {
+  onChange(listener: (change: KernelDrift) => void): void {
     this.#listener = listener
     this.#listenTo(this.#active)
   }
@@ -189,7 +187,7 @@ export class SwitchableDataplane implements Dataplane {
    * If stopping the old dataplane fails, that error is rethrown, and both dataplanes take
    * connections.
    */
-  switchTo(request: DataplaneSwitchRequest): Promise<void> {
+  switchTo(request: SwitchRequest): Promise<void> {
     return this.#switches.run(async () => {
       const old = await this.#changes.run(() => this.#handOver(request))
       try {
@@ -204,7 +202,7 @@ export class SwitchableDataplane implements Dataplane {
   /**
    * Programs and activates the dataplane `next`, and returns the dataplane that was active before.
    */
-  async #handOver({ next, desired, retire }: DataplaneSwitchRequest): Promise<Dataplane> {
+  async #handOver({ next, desired, retire }: SwitchRequest): Promise<Dataplane> {
     const old = this.#active
     this.#listenTo(next)
     try {
@@ -249,7 +247,7 @@ async function programAndVerify(
   if (!isComplete) throw new Error('the desired services are not completely known yet')
   for (let round = 0; ; round++) {
     const defects = await dataplane.observe()
-    const operations = planDataplaneOperations({
+    const operations = diffServices({
       desired: rows,
       programmed: dataplane.programmed,
       defects,

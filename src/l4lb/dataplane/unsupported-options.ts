@@ -1,6 +1,6 @@
 /** Compares the options of a VIP with the options that a dataplane supports. */
 import {
-  type BalancingAlgorithm,
+  type Algorithm,
   VIP_OPTION_NAMES,
   type VipOptionName,
   type VipOptions,
@@ -9,7 +9,7 @@ import type { UnsupportedVipOption } from './dataplane.ts'
 
 /** The algorithms and VIP options that a dataplane implements. */
 export interface SupportedVipOptions {
-  readonly algorithms: readonly BalancingAlgorithm[]
+  readonly algorithms: readonly Algorithm[]
   /** The supported options other than `algorithm`. */
   readonly optionNames: readonly VipOptionName[]
 }

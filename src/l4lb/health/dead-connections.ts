@@ -7,23 +7,18 @@
  * address responds at all, even with a reset, the connections are left to finish.
  */
 import type { Clock } from '../../base/clock.ts'
-import { AsyncWakeupSignal } from '../../base/clock.ts'
+import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { Log } from '../../base/log.ts'
 import type { Table } from '../../base/table.ts'
-import {
-  formatEndpoint,
-  hasSameBackendEndpoints,
-  type Service,
-  type ServiceKey,
-} from '../../model/vip.ts'
-import type { Dataplane, ServiceKeyAndBackend } from '../dataplane/dataplane.ts'
+import { formatEndpoint, hasSameBackends, type Service, type ServiceKey } from '../../model/vip.ts'
+import type { Dataplane, ServiceBackend } from '../dataplane/dataplane.ts'
 
-export interface DeadConnectionReaperDependencies {
+export interface ReaperInputs {
   readonly services: Table<ServiceKey, Service>
   readonly dataplane: Pick<Dataplane, 'connectedBackends' | 'terminateConnections'>
   /** Resolves to true on any response from the endpoint, including a refused connection. */
-  readonly isReachable: (endpoint: ServiceKeyAndBackend['backend']) => Promise<boolean>
+  readonly isReachable: (endpoint: ServiceBackend['backend']) => Promise<boolean>
 }
 
 /**
@@ -45,7 +40,7 @@ const EARLY_MS = 750
 const MAX_TIMEOUTS = 2
 
 interface RemovedBackend {
-  readonly member: ServiceKeyAndBackend
+  readonly member: ServiceBackend
   dueMs: number
   intervalMs: number
   timeouts: number
@@ -59,16 +54,16 @@ export class DeadConnectionReaper {
   readonly #clock: Clock
   readonly #log: Log
   readonly #health: DaemonContext['health']
-  readonly #dataplane: DeadConnectionReaperDependencies['dataplane']
-  readonly #isReachable: DeadConnectionReaperDependencies['isReachable']
+  readonly #dataplane: ReaperInputs['dataplane']
+  readonly #isReachable: ReaperInputs['isReachable']
   readonly #removed = new Map<string, RemovedBackend>()
-  readonly #wakeup = new AsyncWakeupSignal()
+  readonly #wakeup = new Wakeup()
   readonly #unsubscribe: () => void
   #services: Table<ServiceKey, Service>['snapshot']
 
   constructor(
     ctx: Pick<DaemonContext, 'clock' | 'log' | 'health'>,
-    { services, dataplane, isReachable }: DeadConnectionReaperDependencies,
+    { services, dataplane, isReachable }: ReaperInputs,
   ) {
     this.#clock = ctx.clock
     this.#log = ctx.log
@@ -107,7 +102,7 @@ export class DeadConnectionReaper {
     // tracked. This speeds up the daemon's start, when every service is new.
     if (before === undefined && this.#removed.size === 0) return
     if (before?.protocol !== 'tcp' && after?.protocol !== 'tcp') return
-    if (before && after && hasSameBackendEndpoints(before, after)) return
+    if (before && after && hasSameBackends(before, after)) return
     const present = new Set(after?.backends.map(formatEndpoint))
     for (const endpoint of present) this.#removed.delete(`${key} ${endpoint}`)
     for (const { address, port } of before?.backends ?? []) {
@@ -149,7 +144,7 @@ export class DeadConnectionReaper {
    * Probes one IP address, which all of the given removed backends share. After repeated timeouts,
    * the connections to those backends are terminated.
    */
-  async #probe(members: readonly ServiceKeyAndBackend[]): Promise<void> {
+  async #probe(members: readonly ServiceBackend[]): Promise<void> {
     const [first] = members
     if (first === undefined) return
     const isResponding = await this.#isReachable(first.backend)
@@ -171,6 +166,6 @@ export class DeadConnectionReaper {
   }
 }
 
-function formatKey({ key, backend }: ServiceKeyAndBackend): string {
+function formatKey({ key, backend }: ServiceBackend): string {
   return `${key} ${formatEndpoint(backend)}`
 }

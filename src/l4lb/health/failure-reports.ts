@@ -6,40 +6,40 @@
 
 import { type Log, silentLog } from '../../base/log.ts'
 import { Table } from '../../base/table.ts'
-import { ForeignRecordGuard } from '../../cluster/foreign-records.ts'
+import { RecordGuard } from '../../cluster/foreign-records.ts'
 import { parseTransportEndpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
-  GOSSIP_RECORD_KINDS,
   type GossipRecordId,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
-  parseGossipRecordId,
+  type LocalRecord,
+  type LocalRecordId,
+  localIdOf,
+  parseRecordId,
+  RECORD_KINDS,
 } from '../../model/record.ts'
-import type { GossipApiForLoadBalancer } from '../backends/registry.ts'
-import type { BackendEndpointKey } from './outlier-detector.ts'
+import type { L4lbGossip } from '../backends/registry.ts'
+import type { EndpointKey } from './outlier-detector.ts'
 
-type Gossip = Pick<GossipApiForLoadBalancer, 'self' | 'records' | 'members'>
+type Gossip = Pick<L4lbGossip, 'self' | 'records' | 'members'>
 
 const SCHEMA = 1
 const NO_VALUE = new Uint8Array()
 
 /** Gossips which backends fail for this node, and tracks which backends fail for its peers. */
-export class BackendFailureGossip {
+export class FailureReports {
   /**
    * One gossip record per backend that fails for this node. The key names the backend, and the
    * value is empty.
    */
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
+  readonly records: Table<LocalRecordId, LocalRecord> = new Table()
   readonly #gossip: Gossip
-  readonly #guard: ForeignRecordGuard
-  readonly #reporters = new Map<BackendEndpointKey, Set<NodeId>>()
+  readonly #guard: RecordGuard
+  readonly #reporters = new Map<EndpointKey, Set<NodeId>>()
   readonly #unsubscribe: () => void
   #listener: (() => void) | undefined
 
   constructor(gossip: Gossip, log: Log = silentLog) {
-    this.#guard = ForeignRecordGuard.logging(log)
+    this.#guard = RecordGuard.logging(log)
     const { records } = gossip
     this.#gossip = gossip
     // Start with an empty list of failing backends. Gossip then withdraws any failures that this
@@ -50,7 +50,7 @@ export class BackendFailureGossip {
   }
 
   /** Returns the backends that at least one live peer reports as failing. */
-  reportedByPeers(): ReadonlySet<BackendEndpointKey> {
+  reportedByPeers(): ReadonlySet<EndpointKey> {
     const { rows } = this.#gossip.members.snapshot
     const isAlive = (node: NodeId) => rows.get(node)?.state === 'alive'
     const reported = [...this.#reporters].filter(([, nodes]) => [...nodes].some(isAlive))
@@ -63,20 +63,20 @@ export class BackendFailureGossip {
   }
 
   /** Reports the given backends to peers as failing, and withdraws this node's other reports. */
-  publish(failing: ReadonlySet<BackendEndpointKey>): void {
-    const changes = new Map<LocalGossipRecordId, LocalGossipRecord | undefined>()
+  publish(failing: ReadonlySet<EndpointKey>): void {
+    const changes = new Map<LocalRecordId, LocalRecord | undefined>()
     const { rows } = this.records.snapshot
     for (const [id, { key }] of rows) {
-      if (!failing.has(key as BackendEndpointKey)) changes.set(id, undefined)
+      if (!failing.has(key as EndpointKey)) changes.set(id, undefined)
     }
     for (const key of failing) {
       const record = {
-        kind: GOSSIP_RECORD_KINDS.failureReport,
+        kind: RECORD_KINDS.failureReport,
         schema: SCHEMA,
         key,
         value: NO_VALUE,
       }
-      const id = localGossipRecordIdOf(record)
+      const id = localIdOf(record)
       if (!rows.has(id)) changes.set(id, record)
     }
     if (changes.size > 0) this.records.update(changes)
@@ -89,9 +89,9 @@ export class BackendFailureGossip {
   #onRecordsChanged(ids: Iterable<GossipRecordId>): void {
     const { self, records } = this.#gossip
     for (const id of ids) {
-      const { node, kind, key } = parseGossipRecordId(id)
-      if (kind !== GOSSIP_RECORD_KINDS.failureReport || node === self) continue
-      const backend = key as BackendEndpointKey
+      const { node, kind, key } = parseRecordId(id)
+      if (kind !== RECORD_KINDS.failureReport || node === self) continue
+      const backend = key as EndpointKey
       const nodes = this.#reporters.get(backend) ?? new Set()
       const record = records.snapshot.rows.get(id)
       if (this.#guard.decode(id, record, () => parseTransportEndpoint(key))) nodes.add(node)

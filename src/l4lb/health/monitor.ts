@@ -7,7 +7,7 @@
  * respond. If no connection attempt is pending and the dataplane can signal new traffic, they are
  * polled only every 10 s.
  */
-import { AsyncWakeupSignal, type Clock, timeToNextPeriodMs } from '../../base/clock.ts'
+import { type Clock, timeToNextPeriodMs, Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { Log } from '../../base/log.ts'
 import { isHostReachable, probeTcpPort } from '../../base/net.ts'
@@ -16,22 +16,18 @@ import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
 import { type Backend, formatEndpoint, parseServiceKey } from '../../model/vip.ts'
-import type {
-  BackendStatistics,
-  BackendStatisticsByService,
-  Dataplane,
-} from '../dataplane/dataplane.ts'
-import type { BackendFailureGossip } from './failure-reports.ts'
+import type { BackendStats, Dataplane, ServiceStats } from '../dataplane/dataplane.ts'
+import type { FailureReports } from './failure-reports.ts'
 import {
-  type BackendConnectionCounters,
-  type BackendEndpointKey,
-  formatBackendEndpointKey,
+  type EndpointKey,
+  type HealthCounters,
   isHandshakeOverdue,
   OutlierDetector,
-  parseBackendEndpointKey,
+  parseEndpointKey,
+  toEndpointKey,
 } from './outlier-detector.ts'
 
-export interface HealthMonitorDependencies {
+export interface HealthInputs {
   readonly dataplane: Pick<
     Dataplane,
     'kind' | 'healthCounters' | 'statistics' | 'isScanningConntrack' | 'onTraffic'
@@ -43,15 +39,15 @@ export interface HealthMonitorDependencies {
   readonly records: Table<BackendRecordKey, BackendRecord>
   /** Exchanges reports of failing backends with peers, by gossip. */
   readonly failureReports?:
-    | Pick<BackendFailureGossip, 'reportedByPeers' | 'publish' | 'onChange'>
+    | Pick<FailureReports, 'reportedByPeers' | 'publish' | 'onChange'>
     | undefined
   /** Resolves to true if the backend responds. The default opens a TCP connection. */
-  readonly probe?: (key: BackendEndpointKey) => Promise<boolean>
+  readonly probe?: (key: EndpointKey) => Promise<boolean>
   /**
    * Called whenever health checks take a backend out of rotation or put it back. The argument lists
    * all backends that are currently out of rotation.
    */
-  readonly onChange: (failing: ReadonlySet<BackendEndpointKey>) => void
+  readonly onChange: (failing: ReadonlySet<EndpointKey>) => void
   /** Called when a backend on a peer fails health checks, because the whole peer may be down. */
   readonly onRemoteFailure?: ((node: NodeId) => void) | undefined
 }
@@ -92,22 +88,19 @@ export class HealthMonitor {
   readonly #clock: Clock
   readonly #log: Log
   readonly #health: DaemonContext['health']
-  readonly #dataplane: HealthMonitorDependencies['dataplane']
-  readonly #records: HealthMonitorDependencies['records']
-  readonly #failureReports: HealthMonitorDependencies['failureReports']
-  readonly #probeEndpoint: (key: BackendEndpointKey) => Promise<boolean>
-  readonly #onChange: HealthMonitorDependencies['onChange']
-  readonly #onRemoteFailure: HealthMonitorDependencies['onRemoteFailure']
-  readonly #probing = new Set<BackendEndpointKey>()
-  readonly #wakeup = new AsyncWakeupSignal()
+  readonly #dataplane: HealthInputs['dataplane']
+  readonly #records: HealthInputs['records']
+  readonly #failureReports: HealthInputs['failureReports']
+  readonly #probeEndpoint: (key: EndpointKey) => Promise<boolean>
+  readonly #onChange: HealthInputs['onChange']
+  readonly #onRemoteFailure: HealthInputs['onRemoteFailure']
+  readonly #probing = new Set<EndpointKey>()
+  readonly #wakeup = new Wakeup()
   /** Returns true if the kernel's latest counters show connections from this node to a backend. */
-  #isInUse: (key: BackendEndpointKey) => boolean = () => false
+  #isInUse: (key: EndpointKey) => boolean = () => false
   #intervalMs = INTERVAL_MS
 
-  constructor(
-    ctx: Pick<DaemonContext, 'clock' | 'log' | 'health'>,
-    dependencies: HealthMonitorDependencies,
-  ) {
+  constructor(ctx: Pick<DaemonContext, 'clock' | 'log' | 'health'>, dependencies: HealthInputs) {
     this.#clock = ctx.clock
     this.#log = ctx.log
     this.#health = ctx.health
@@ -201,7 +194,7 @@ export class HealthMonitor {
    * Sends a test connection to each given backend that was taken out of rotation, to see whether it
    * has recovered. Backends that no longer exist are forgotten.
    */
-  #probeEjected(due: readonly BackendEndpointKey[]): void {
+  #probeEjected(due: readonly EndpointKey[]): void {
     const records = this.#findRecords(due)
     for (const key of due) {
       if (records.has(key)) void this.#probeOne(key)
@@ -211,10 +204,7 @@ export class HealthMonitor {
   }
 
   /** Returns the delay until the next read of the backend counters. New traffic can shorten it. */
-  #intervalAfter(
-    all: ReadonlyMap<BackendEndpointKey, BackendConnectionCounters>,
-    hasUnanswered: boolean,
-  ): number {
+  #intervalAfter(all: ReadonlyMap<EndpointKey, HealthCounters>, hasUnanswered: boolean): number {
     const { ejected, reported } = this.detector
     const reportsTraffic = this.#dataplane.kind !== 'ipvs'
     let isIdle = reportsTraffic && !hasUnanswered && ejected.size === 0 && reported.size === 0
@@ -225,7 +215,7 @@ export class HealthMonitor {
     return isIdle ? IDLE_INTERVAL_MS : INTERVAL_MS
   }
 
-  async #probeOne(key: BackendEndpointKey): Promise<void> {
+  async #probeOne(key: EndpointKey): Promise<void> {
     if (this.#probing.has(key)) return
     this.#probing.add(key)
     // A local error, such as running out of sockets, must not change the backend's state.
@@ -238,7 +228,7 @@ export class HealthMonitor {
     this.#notify()
   }
 
-  #onEjected(out: readonly BackendEndpointKey[]): void {
+  #onEjected(out: readonly EndpointKey[]): void {
     for (const key of out) {
       const { reason = '' } = this.detector.ejected.get(key) ?? {}
       this.#log.warn('backend ejected', { backend: key, reason })
@@ -261,7 +251,7 @@ export class HealthMonitor {
    * trying to use. Without this check, every node would keep probing that backend for as long as
    * its host stays in the member list.
    */
-  #isWorthProbing({ reachability }: BackendRecord, key: BackendEndpointKey): boolean {
+  #isWorthProbing({ reachability }: BackendRecord, key: EndpointKey): boolean {
     return reachability === undefined || reachability === 'suspect' || this.#isInUse(key)
   }
 
@@ -274,16 +264,14 @@ export class HealthMonitor {
    * `endpoints`. Backends that are known to be unreachable are omitted, unless a client on this
    * node is trying to use them.
    */
-  #findRecords(
-    endpoints: readonly BackendEndpointKey[],
-  ): ReadonlyMap<BackendEndpointKey, BackendRecord[]> {
-    const found = new Map<BackendEndpointKey, BackendRecord[]>()
+  #findRecords(endpoints: readonly EndpointKey[]): ReadonlyMap<EndpointKey, BackendRecord[]> {
+    const found = new Map<EndpointKey, BackendRecord[]>()
     if (endpoints.length === 0) return found
     const wanted = new Set(endpoints)
-    const addresses = new Set(endpoints.map((key) => parseBackendEndpointKey(key)?.address))
+    const addresses = new Set(endpoints.map((key) => parseEndpointKey(key)?.address))
     for (const record of this.#records.snapshot.rows.values()) {
       if (!addresses.has(record.address)) continue
-      const key = formatBackendEndpointKey(record.protocol, record)
+      const key = toEndpointKey(record.protocol, record)
       if (wanted.has(key) && this.#isWorthProbing(record, key))
         found.set(key, [...(found.get(key) ?? []), record])
     }
@@ -293,29 +281,25 @@ export class HealthMonitor {
 
 /** The counters of each backend, summed over all services that use it. */
 interface Sums {
-  readonly counters: Map<BackendEndpointKey, BackendConnectionCounters>
+  readonly counters: Map<EndpointKey, HealthCounters>
   /**
    * The number of unfinished TCP handshakes per backend. It is filled only for nftables and IPVS,
    * which provide no counts of failed connections.
    */
-  readonly pending: Map<BackendEndpointKey, number>
-  readonly refusing: Set<BackendEndpointKey>
+  readonly pending: Map<EndpointKey, number>
+  readonly refusing: Set<EndpointKey>
 }
 
-function sumByBackend(statistics: BackendStatisticsByService): Sums {
+function sumByBackend(statistics: ServiceStats): Sums {
   const sums: Sums = { counters: new Map(), pending: new Map(), refusing: new Set() }
   for (const [service, backends] of statistics) {
     const { protocol } = parseServiceKey(service)
-    for (const backend of backends) add(sums, formatBackendEndpointKey(protocol, backend), backend)
+    for (const backend of backends) add(sums, toEndpointKey(protocol, backend), backend)
   }
   return sums
 }
 
-function add(
-  { counters, pending, refusing }: Sums,
-  key: BackendEndpointKey,
-  row: BackendStatistics,
-): void {
+function add({ counters, pending, refusing }: Sums, key: EndpointKey, row: BackendStats): void {
   const { connectTimes, failures, pendingConnections = 0 } = row
   if (row.isRefusing) refusing.add(key)
   if (failures === undefined) {
@@ -351,8 +335,8 @@ const TIMEOUT_MS = 300
 const REACH_TIMEOUT_MS = 1_500
 
 /** Returns true if the backend accepts a TCP connection. UDP backends always pass. */
-export async function probeEndpoint(key: BackendEndpointKey): Promise<boolean> {
-  const endpoint = parseBackendEndpointKey(key)
+export async function probeEndpoint(key: EndpointKey): Promise<boolean> {
+  const endpoint = parseEndpointKey(key)
   if (endpoint === undefined || !key.startsWith('tcp/')) return true
   return acceptsTcpConnection(endpoint)
 }

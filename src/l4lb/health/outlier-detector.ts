@@ -13,22 +13,22 @@ import type { Protocol } from '../../model/port.ts'
 import { type Backend, formatEndpoint } from '../../model/vip.ts'
 
 /** Identifies a backend independently of its VIPs, as in `tcp/10.0.0.1:8080`. */
-export type BackendEndpointKey = Brand<string, 'EndpointKey'>
+export type EndpointKey = Brand<string, 'EndpointKey'>
 
-export function formatBackendEndpointKey(
+export function toEndpointKey(
   protocol: Protocol,
   endpoint: Pick<Backend, 'address' | 'port'>,
-): BackendEndpointKey {
-  return `${protocol}/${formatEndpoint(endpoint)}` as BackendEndpointKey
+): EndpointKey {
+  return `${protocol}/${formatEndpoint(endpoint)}` as EndpointKey
 }
 
 /** Parses a key such as `tcp/10.0.0.1:8080`. Returns undefined if it is malformed. */
-export function parseBackendEndpointKey(key: BackendEndpointKey): Endpoint | undefined {
+export function parseEndpointKey(key: EndpointKey): Endpoint | undefined {
   return parseEndpoint(key.slice(key.indexOf('/') + 1))
 }
 
 /** Details on why and since when a failing backend gets no new connections from this node. */
-export interface EjectedBackendState {
+export interface Ejection {
   readonly sinceMs: number
   /** Why the backend was ejected, for example `4 of the last 4 connections got no answer`. */
   readonly reason: string
@@ -54,33 +54,33 @@ const MAX_PROBE_INTERVAL_MS = 2_000
 export class OutlierDetector {
   /** The number of backends that clients have used. nftables and IPVS leave no history to count. */
   backendsInUse = 0
-  readonly #histories = new Map<BackendEndpointKey, BackendConnectionHistory>()
-  readonly #ejected = new Map<BackendEndpointKey, EjectedBackendState>()
+  readonly #histories = new Map<EndpointKey, HealthHistory>()
+  readonly #ejected = new Map<EndpointKey, Ejection>()
   /**
    * The number of unfinished TCP handshakes per backend. It is filled only for nftables and IPVS,
    * which provide no counts of failed connections.
    */
-  #pending: ReadonlyMap<BackendEndpointKey, number> = new Map()
+  #pending: ReadonlyMap<EndpointKey, number> = new Map()
   /**
    * For each backend, the number of unfinished TCP handshakes to ignore when judging its health.
    * These handshakes were already pending when a test connection to the backend last succeeded.
    * Conntrack keeps listing abandoned handshakes for two minutes.
    */
-  readonly #hungBefore = new Map<BackendEndpointKey, number>()
+  readonly #hungBefore = new Map<EndpointKey, number>()
   /**
    * The backends that this node found failing by itself: client connections hung or were refused,
    * and a test connection then failed too.
    */
-  readonly #failedLocally = new Set<BackendEndpointKey>()
-  #refusing: ReadonlySet<BackendEndpointKey> = new Set()
-  #reported: ReadonlySet<BackendEndpointKey> = new Set()
+  readonly #failedLocally = new Set<EndpointKey>()
+  #refusing: ReadonlySet<EndpointKey> = new Set()
+  #reported: ReadonlySet<EndpointKey> = new Set()
 
-  get ejected(): ReadonlyMap<BackendEndpointKey, EjectedBackendState> {
+  get ejected(): ReadonlyMap<EndpointKey, Ejection> {
     return this.#ejected
   }
 
   /** The backends that peers report as failing. */
-  get reported(): ReadonlySet<BackendEndpointKey> {
+  get reported(): ReadonlySet<EndpointKey> {
     return this.#reported
   }
 
@@ -96,11 +96,11 @@ export class OutlierDetector {
    * to them failed. The result is empty while most backends fail, because the fault is then
    * probably on this node.
    */
-  locallyFailed(): ReadonlySet<BackendEndpointKey> {
+  locallyFailed(): ReadonlySet<EndpointKey> {
     return new Set(this.isCutOff ? [] : this.#localEjections())
   }
 
-  #localEjections(): readonly BackendEndpointKey[] {
+  #localEjections(): readonly EndpointKey[] {
     return [...this.#ejected.keys()].filter((key) => this.hasLocalEvidence(key))
   }
 
@@ -111,7 +111,7 @@ export class OutlierDetector {
    *
    * @returns the newly reported backends that are still in rotation; the caller should probe them
    */
-  setPeerReports(reported: ReadonlySet<BackendEndpointKey>): readonly BackendEndpointKey[] {
+  setPeerReports(reported: ReadonlySet<EndpointKey>): readonly EndpointKey[] {
     const fresh = [...reported].filter((key) => !this.#reported.has(key) && !this.#ejected.has(key))
     this.#reported = reported
     for (const key of this.#ejected.keys()) {
@@ -129,9 +129,9 @@ export class OutlierDetector {
    * @returns the backends that the caller should probe
    */
   recordUnanswered(
-    pending: ReadonlyMap<BackendEndpointKey, number>,
-    refusing: Iterable<BackendEndpointKey>,
-  ): readonly BackendEndpointKey[] {
+    pending: ReadonlyMap<EndpointKey, number>,
+    refusing: Iterable<EndpointKey>,
+  ): readonly EndpointKey[] {
     this.#pending = pending
     this.#refusing = new Set(refusing)
     for (const [key, before] of this.#hungBefore) {
@@ -148,11 +148,7 @@ export class OutlierDetector {
    * Records whether a backend answered a health probe. Returns `out` if this result takes the
    * backend out of load balancing, and `back` if it puts the backend back in.
    */
-  recordProbe(
-    key: BackendEndpointKey,
-    isAnswered: boolean,
-    nowMs: number,
-  ): 'out' | 'back' | undefined {
+  recordProbe(key: EndpointKey, isAnswered: boolean, nowMs: number): 'out' | 'back' | undefined {
     const ejection = this.#ejected.get(key)
     if (isAnswered) {
       const pending = this.#pending.get(key) ?? 0
@@ -179,12 +175,9 @@ export class OutlierDetector {
    * taken out of rotation because their connections fail. Backends missing from `all` are
    * forgotten.
    */
-  observe(
-    all: ReadonlyMap<BackendEndpointKey, BackendConnectionCounters>,
-    nowMs: number,
-  ): readonly BackendEndpointKey[] {
+  observe(all: ReadonlyMap<EndpointKey, HealthCounters>, nowMs: number): readonly EndpointKey[] {
     for (const key of this.#histories.keys()) if (!all.has(key)) this.forget(key)
-    const failing: BackendEndpointKey[] = []
+    const failing: EndpointKey[] = []
     for (const [key, counters] of all) {
       const before = this.#histories.get(key)
       const history = before
@@ -199,19 +192,19 @@ export class OutlierDetector {
     return failing
   }
 
-  dueProbes(nowMs: number): readonly BackendEndpointKey[] {
+  dueProbes(nowMs: number): readonly EndpointKey[] {
     return [...this.#ejected]
       .filter(([, { nextProbeMs }]) => nextProbeMs <= nowMs)
       .map(([key]) => key)
   }
 
-  forget(key: BackendEndpointKey): void {
+  forget(key: EndpointKey): void {
     this.#histories.delete(key)
     this.#ejected.delete(key)
     this.#failedLocally.delete(key)
   }
 
-  #explainFailedProbe(key: BackendEndpointKey): string {
+  #explainFailedProbe(key: EndpointKey): string {
     const pending = this.#pending.get(key) ?? 0
     if (pending === 0 && this.#reported.has(key))
       return 'it answers neither this node nor its peers'
@@ -220,13 +213,13 @@ export class OutlierDetector {
     return this.#refusing.has(key) ? 'it refuses connections' : 'it does not answer this node'
   }
 
-  #eject(key: BackendEndpointKey, reason: string, nowMs: number): void {
+  #eject(key: EndpointKey, reason: string, nowMs: number): void {
     const nextProbeMs = nowMs + FIRST_PROBE_MS
     this.#ejected.set(key, { sinceMs: nowMs, reason, probes: 0, nextProbeMs })
   }
 
   /** True if this node has itself seen the backend fail, rather than only a peer reporting it. */
-  hasLocalEvidence(key: BackendEndpointKey): boolean {
+  hasLocalEvidence(key: EndpointKey): boolean {
     return this.#histories.has(key) || this.#failedLocally.has(key)
   }
 }
@@ -236,7 +229,7 @@ function explainFailures({
   failureScore,
   stalledMs,
   counters,
-}: BackendConnectionHistory): string {
+}: HealthHistory): string {
   if (stalledMs > 0) return explainPending(counters.pending)
   return `${Math.round(failureScore)} of the last ${Math.round(successScore + failureScore)} connections got no answer`
 }
@@ -246,7 +239,7 @@ function explainPending(pending: number): string {
 }
 
 /** The kernel's current counters for one backend. */
-export interface BackendConnectionCounters {
+export interface HealthCounters {
   /** The total number of established connections. */
   readonly connections: number
   /** The total number of connections that were refused or timed out. */
@@ -265,8 +258,8 @@ export interface BackendConnectionCounters {
  * The recent history of one backend. The success and failure counts decay exponentially, so recent
  * connections weigh most and the counts never need a reset.
  */
-export interface BackendConnectionHistory {
-  readonly counters: BackendConnectionCounters
+export interface HealthHistory {
+  readonly counters: HealthCounters
   readonly atMs: number
   readonly successScore: number
   readonly failureScore: number
@@ -287,12 +280,12 @@ const HALF_LIFE_MS = 1_000
 const STUCK_MS = 250
 
 /** Resets a backend's success and failure counts after it has passed a probe. */
-function resetHistory({ counters, atMs }: BackendConnectionHistory): BackendConnectionHistory {
+function resetHistory({ counters, atMs }: HealthHistory): HealthHistory {
   return { ...startHistory(counters, atMs), hungBefore: counters.pending }
 }
 
 /** Creates a backend's connection history, with the kernel's current counters as the baseline. */
-function startHistory(counters: BackendConnectionCounters, atMs: number): BackendConnectionHistory {
+function startHistory(counters: HealthCounters, atMs: number): HealthHistory {
   return { counters, atMs, successScore: 0, failureScore: 0, stalledMs: 0, hungBefore: 0 }
 }
 
@@ -302,10 +295,10 @@ function startHistory(counters: BackendConnectionCounters, atMs: number): Backen
  * failed would take over a second.
  */
 function updateHistory(
-  before: BackendConnectionHistory,
-  counters: BackendConnectionCounters,
+  before: HealthHistory,
+  counters: HealthCounters,
   atMs: number,
-): BackendConnectionHistory {
+): HealthHistory {
   const isReset =
     counters.connections < before.counters.connections ||
     counters.failures < before.counters.failures
@@ -348,7 +341,7 @@ const LATE_MS = 20
  * @param needed the minimum number of recent failures for the first condition
  */
 function isFailing(
-  { successScore, failureScore, stalledMs, counters }: BackendConnectionHistory,
+  { successScore, failureScore, stalledMs, counters }: HealthHistory,
   needed: number,
 ): boolean {
   const { quietMs = 0 } = counters
@@ -360,6 +353,6 @@ function isFailing(
  * True if a backend has pending TCP handshakes and has been silent for 20 to 400 ms. It may be
  * failing, so its connection counters should be polled faster.
  */
-export function isHandshakeOverdue({ pending, quietMs = 0 }: BackendConnectionCounters): boolean {
+export function isHandshakeOverdue({ pending, quietMs = 0 }: HealthCounters): boolean {
   return pending > 0 && quietMs >= LATE_MS && quietMs < 2 * STALL_MS
 }

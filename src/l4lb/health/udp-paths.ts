@@ -3,7 +3,7 @@
  * that this node cannot reach shows up as unanswered handshakes, but UDP gives no such signal. In a
  * large cluster, gossip would also take long to ping that particular host by chance.
  */
-import { AsyncWakeupSignal } from '../../base/clock.ts'
+import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { Table } from '../../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
@@ -11,7 +11,7 @@ import type { NodeId } from '../../model/node.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import type { Dataplane } from '../dataplane/dataplane.ts'
 
-export interface UdpBackendReachabilityDependencies {
+export interface UdpPathInputs {
   readonly services: Table<ServiceKey, Service>
   /** The backends of all nodes. */
   readonly records: Table<BackendRecordKey, BackendRecord>
@@ -32,14 +32,14 @@ const MAX_SHARE = 0.002
  * Pings the hosts of the UDP backends that this node uses, in turn, until the signal aborts. The
  * pings pause while no UDP service has a second backend to fail over to.
  */
-export async function pingUdpBackendHosts(
+export async function pingUdpHosts(
   { clock, health }: Pick<DaemonContext, 'clock' | 'health'>,
-  dependencies: UdpBackendReachabilityDependencies,
+  dependencies: UdpPathInputs,
   signal: AbortSignal,
 ): Promise<void> {
   const { services, ping } = dependencies
   const withChoice = new Set<ServiceKey>()
-  const wakeup = new AsyncWakeupSignal()
+  const wakeup = new Wakeup()
   const follow = (keys: Iterable<ServiceKey>) => {
     for (const key of keys) {
       const service = services.snapshot.rows.get(key)
@@ -75,7 +75,7 @@ export async function pingUdpBackendHosts(
  * given services are considered.
  */
 async function findHostsInUse(
-  { dataplane, records }: UdpBackendReachabilityDependencies,
+  { dataplane, records }: UdpPathInputs,
   services: ReadonlySet<ServiceKey>,
 ): Promise<readonly NodeId[]> {
   const statistics = await dataplane.statistics()

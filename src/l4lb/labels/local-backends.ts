@@ -28,7 +28,7 @@ import {
 import type { LocalityZone } from '../../model/node.ts'
 import type { Task, TaskKey, TaskPort, VipBinding, VipLabel } from '../../model/task.ts'
 import { type DrainReason, formatEndpoint, type VipOptions } from '../../model/vip.ts'
-import type { TenantAddressPolicy } from '../vips/address-policy.ts'
+import type { AddressPolicy } from '../vips/address-policy.ts'
 
 /** The backend records of one task, and an error for each label or option that is unusable. */
 export interface TaskBackends {
@@ -43,13 +43,13 @@ export interface TaskBackends {
 type Endpoint = Pick<BackendRecord, 'address' | 'port' | 'local' | 'isHostLocal'>
 
 /** This node's availability zone, and the policy for the IP addresses allowed in VIP labels. */
-export interface NodeZoneAndVipPolicy {
+export interface BackendPolicy {
   readonly zone?: LocalityZone | undefined
-  readonly rules: Pick<TenantAddressPolicy, 'refusalOf' | 'backendRefusalOf'>
+  readonly rules: Pick<AddressPolicy, 'refusalOf' | 'backendRefusalOf'>
 }
 
 /** Returns the backend records of a task. A task has none unless it is running or being killed. */
-export function buildTaskBackends(task: Task, { zone, rules }: NodeZoneAndVipPolicy): TaskBackends {
+export function buildTaskBackends(task: Task, { zone, rules }: BackendPolicy): TaskBackends {
   if (task.phase === 'other') return { records: [], problems: [] }
   const records = new Map<string, BackendRecord>()
   const problems = (task.exceededLimits ?? []).map((cause) => quotaExceeded(task, cause))
@@ -95,7 +95,7 @@ function quotaExceeded({ id }: Task, cause: string): NavstarError {
 function assertAddressAllowed(
   label: string,
   { vip, port }: VipLabel,
-  rules: NodeZoneAndVipPolicy['rules'],
+  rules: BackendPolicy['rules'],
 ): void {
   const cause = vip.kind === 'address' ? rules.refusalOf(vip.address, port) : undefined
   if (cause === undefined) return
@@ -109,7 +109,7 @@ function assertAddressAllowed(
 function checkBackendAddresses(
   task: Task,
   { address, local }: Endpoint,
-  rules: NodeZoneAndVipPolicy['rules'],
+  rules: BackendPolicy['rules'],
 ): NavstarError | undefined {
   if (task.source === 'services') return undefined
   for (const each of local === undefined ? [address] : [address, local.address]) {
@@ -227,7 +227,7 @@ class NodeBackendQuota {
 }
 
 /** Keeps this node's backend records up to date as its tasks and the address policy change. */
-export class LocalTaskBackendTracker {
+export class LocalBackends {
   /**
    * The backends of this node's tasks. `isComplete` on this table is true once all tasks are
    * loaded.
@@ -235,7 +235,7 @@ export class LocalTaskBackendTracker {
   readonly records: Table<BackendRecordKey, BackendRecord> = new Table()
   readonly #log: Log
   readonly #tasks: Table<TaskKey, Task>
-  readonly #node: NodeZoneAndVipPolicy
+  readonly #node: BackendPolicy
   readonly #byTask = new Map<TaskKey, TaskBackends>()
   readonly #withProblems = new Set<TaskKey>()
   readonly #quota = new NodeBackendQuota()
@@ -245,11 +245,8 @@ export class LocalTaskBackendTracker {
 
   constructor(
     ctx: Pick<DaemonContext, 'log'>,
-    { zone }: Pick<NodeZoneAndVipPolicy, 'zone'>,
-    {
-      tasks,
-      policy,
-    }: { readonly tasks: Table<TaskKey, Task>; readonly policy: TenantAddressPolicy },
+    { zone }: Pick<BackendPolicy, 'zone'>,
+    { tasks, policy }: { readonly tasks: Table<TaskKey, Task>; readonly policy: AddressPolicy },
   ) {
     this.#log = ctx.log
     this.#tasks = tasks
@@ -371,7 +368,7 @@ export class LocalTaskBackendTracker {
 }
 
 /** Explains to an operator whether a task's port is a backend of a VIP, and why. */
-export interface TaskPortVipExplanation {
+export interface PortExplanation {
   /** The port as text, for example `tcp 80 (host port 31000, http)`. */
   readonly port: string
   /** The value of the port's VIP label, for example `/web:80`. */
@@ -384,11 +381,8 @@ export interface TaskPortVipExplanation {
 }
 
 /** Explains whether each port of a task is a backend, with one result per port and VIP label. */
-export function explainTaskPortBackendStatus(
-  task: Task,
-  rules: NodeZoneAndVipPolicy['rules'],
-): readonly TaskPortVipExplanation[] {
-  return task.ports.flatMap((port): TaskPortVipExplanation[] => {
+export function explainPort(task: Task, rules: BackendPolicy['rules']): readonly PortExplanation[] {
+  return task.ports.flatMap((port): PortExplanation[] => {
     const text = formatPort(port)
     const reason = 'it has no VIP label'
     if (port.vips.length === 0) return [{ port: text, verdict: 'none', reason, endpoints: [] }]
@@ -405,8 +399,8 @@ const HOST_LOCAL_NOTE =
 
 function explainLabel(
   task: Task,
-  rules: NodeZoneAndVipPolicy['rules'],
-): Pick<TaskPortVipExplanation, 'verdict' | 'reason' | 'endpoints'> {
+  rules: BackendPolicy['rules'],
+): Pick<PortExplanation, 'verdict' | 'reason' | 'endpoints'> {
   if (task.phase === 'other') {
     return { verdict: 'none', reason: 'the agent does not report it as running', endpoints: [] }
   }

@@ -13,7 +13,7 @@ import { networkInterfaces } from 'node:os'
 import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import { findListeners } from '../../kernel/listeners.ts'
-import { type PortMapping, portMappingHostAddressOf } from '../../model/attachment.ts'
+import { mappingAddressOf, type PortMapping } from '../../model/attachment.ts'
 import {
   addressBitsOf,
   type Cidr,
@@ -24,7 +24,7 @@ import {
   NON_UNICAST_RANGES,
   PRIVATE_RANGES,
   type RangeInUse,
-  type UnavailableIpRange,
+  type ReservedRange,
 } from '../../model/cidr.ts'
 import { familyOf, type Ip, ipToBigint, isWildcard, parseIp } from '../../model/ip.ts'
 import type { Protocol } from '../../model/port.ts'
@@ -36,34 +36,33 @@ import { onVipRangeUseChange } from '../dataplane/return-path.ts'
  * The address ranges that VIPs must not use, keyed by CIDR such as `10.0.0.7/32`. Each value
  * describes the range's owner, such as `node 10.0.0.7`.
  */
-export type RangesForbiddenForVipsTable = Table<string, UnavailableIpRange>
+export type ReservedRanges = Table<string, ReservedRange>
 
 /** The configuration of the policy. `allowed` is the option `vip-allow`. */
-export interface TenantPolicyOptions
-  extends Pick<L4lbOptions, 'ranges' | 'rangesInUse' | 'allowed'> {
+export interface PolicyOptions extends Pick<L4lbOptions, 'ranges' | 'rangesInUse' | 'allowed'> {
   readonly gossipPort?: number
   /** The ports that navstar needs on the host, even while it does not listen on them. */
   readonly ownPorts?: Readonly<Record<Protocol, readonly number[]>>
 }
 
 /** Checks literal VIPs, backend addresses and port mappings against the reserved ranges. */
-export class TenantAddressPolicy {
-  readonly #options: TenantPolicyOptions
+export class AddressPolicy {
+  readonly #options: PolicyOptions
   readonly #allowedRanges: readonly Cidr[]
-  readonly #reserved: RangesForbiddenForVipsTable
+  readonly #reserved: ReservedRanges
   /**
    * A cached list of the subnets that VIPs must not use. Checking an address requires a linear
    * search of this list. Single forbidden addresses (/32 and /128) are left out to keep it short,
    * because they can be looked up directly.
    */
-  #wide: { readonly revision: number; readonly ranges: readonly UnavailableIpRange[] }
+  #wide: { readonly revision: number; readonly ranges: readonly ReservedRange[] }
   /** A cached list of the host's networks that overlap a VIP range. */
   #conflicts: { readonly revision: number; readonly networks: readonly RangeInUse[] } = {
     revision: -1,
     networks: [],
   }
 
-  constructor(options: TenantPolicyOptions, reserved: RangesForbiddenForVipsTable) {
+  constructor(options: PolicyOptions, reserved: ReservedRanges) {
     this.#options = options
     this.#allowedRanges = options.allowed.filter((each) => typeof each !== 'string')
     this.#reserved = reserved
@@ -76,7 +75,7 @@ export class TenantAddressPolicy {
     // same IP address, so that node could not join.
     if (port !== undefined && port === this.#options.gossipPort)
       return `nodes gossip on port ${port}`
-    const has = ({ cidr }: UnavailableIpRange) => cidrContains(cidr, address)
+    const has = ({ cidr }: ReservedRange) => cidrContains(cidr, address)
     const unusable = NON_UNICAST_RANGES.find(has)
     if (unusable !== undefined) return `${formatCidr(unusable.cidr)} is for ${unusable.name}`
     const owners = this.#ownersOf(address)
@@ -131,7 +130,7 @@ export class TenantAddressPolicy {
     const network = owners.find((range) => isNodeGatewayIn(range, address))
     if (network !== undefined && !isAddressOfThisHost(address))
       return `it is the gateway of another node in ${network.name}`
-    const isUplink = ({ use, cidr }: UnavailableIpRange) =>
+    const isUplink = ({ use, cidr }: ReservedRange) =>
       use === 'uplink' || (use !== undefined && cidrContains(cidr, nodeIp))
     // A container of this host may itself be a resolver, a gateway or a master.
     if (
@@ -155,7 +154,7 @@ export class TenantAddressPolicy {
   async portMappingRefusalOf(mapping: PortMapping): Promise<string | undefined> {
     const { protocol, hostPort } = mapping
     if (this.#options.ownPorts?.[protocol].includes(hostPort)) return 'navstar uses that port'
-    const address = portMappingHostAddressOf(mapping)
+    const address = mappingAddressOf(mapping)
     // A mapping on a foreign address captures the traffic to it, as a literal VIP does.
     const refusal = address && !isAddressOfThisHost(address) ? this.refusalOf(address) : undefined
     if (refusal !== undefined) return `${address} is not an address of this host, and ${refusal}`
@@ -202,18 +201,18 @@ export class TenantAddressPolicy {
     return `set vip-allow: [${list.join(', ')}] in config.yaml (or --vip-allow ${list.join(',')}) on all nodes and restart them`
   }
 
-  #describeLinkRefusal({ name }: UnavailableIpRange, address: Ip): string {
+  #describeLinkRefusal({ name }: ReservedRange, address: Ip): string {
     return `it is in ${name}; if no other machine uses it, ${this.#describeHowToAllow(address)}`
   }
 
   /** Returns the reserved ranges that contain an address, starting with the address itself. */
-  #ownersOf(address: Ip): readonly UnavailableIpRange[] {
+  #ownersOf(address: Ip): readonly ReservedRange[] {
     const exact = this.#reserved.snapshot.rows.get(formatHostRange(address))
     const subnets = this.#reservedSubnets().filter(({ cidr }) => cidrContains(cidr, address))
     return exact === undefined ? subnets : [exact, ...subnets]
   }
 
-  #reservedSubnets(): readonly UnavailableIpRange[] {
+  #reservedSubnets(): readonly ReservedRange[] {
     const { revision, rows } = this.#reserved.snapshot
     if (revision !== this.#wide.revision) {
       const wide = [...rows].filter(([key]) => !isHostRange(key))
@@ -223,9 +222,9 @@ export class TenantAddressPolicy {
   }
 }
 
-/** The checks of {@link TenantAddressPolicy} that decide whether a VIP is served. */
-export type VipAddressRules = Pick<TenantAddressPolicy, 'refusalOf'> &
-  Partial<Pick<TenantAddressPolicy, 'rangeConflictOf'>>
+/** The checks of {@link AddressPolicy} that decide whether a VIP is served. */
+export type VipRules = Pick<AddressPolicy, 'refusalOf'> &
+  Partial<Pick<AddressPolicy, 'rangeConflictOf'>>
 
 /**
  * Removes a VIP's services at addresses that lie in a network of this host, and returns an error for
@@ -233,7 +232,7 @@ export type VipAddressRules = Pick<TenantAddressPolicy, 'refusalOf'> &
  */
 export function removeServicesInHostNetworks(
   services: Map<ServiceKey, Service>,
-  rules: VipAddressRules,
+  rules: VipRules,
 ): readonly NavstarError[] {
   const errors: NavstarError[] = []
   for (const [key, { address, name }] of services) {
@@ -248,7 +247,7 @@ export function removeServicesInHostNetworks(
 }
 
 /** Returns true for the first host address of a node's subnet, which is on that node's bridge. */
-function isNodeGatewayIn({ nodePrefixLength }: UnavailableIpRange, address: Ip): boolean {
+function isNodeGatewayIn({ nodePrefixLength }: ReservedRange, address: Ip): boolean {
   if (nodePrefixLength === undefined) return false
   const hostBits = addressBitsOf(familyOf(address)) - nodePrefixLength
   return BigInt.asUintN(hostBits, ipToBigint(address)) === 1n

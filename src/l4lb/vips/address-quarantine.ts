@@ -1,5 +1,5 @@
 import * as v from 'valibot'
-import { createParsedStringSchema } from '../../base/schema.ts'
+import { parsedString } from '../../base/schema.ts'
 import { openStateFile, type StateContext } from '../../base/state-files.ts'
 import { DNS_TTL_SECONDS } from '../../model/dns-name.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
@@ -9,14 +9,14 @@ import { type Ip, parseIp } from '../../model/ip.ts'
  * can expire. It is the DNS TTL, plus 2 s for the change to reach the kernel and then the DNS
  * server.
  */
-export const ADDRESS_QUARANTINE_MS: number = DNS_TTL_SECONDS * 1000 + 2000
+export const QUARANTINE_MS: number = DNS_TTL_SECONDS * 1000 + 2000
 
 /**
  * Keeps an IP address from being reused for another service while DNS caches may still map the old
  * VIP name to it. For that purpose, this class tracks the VIP name that last used each address on
  * this node. It performs no I/O.
  */
-export class VipAddressQuarantine {
+export class VipQuarantine {
   readonly #owners: Map<Ip, string>
   /**
    * The time at which each quarantined VIP address may be reused by another VIP, earliest first.
@@ -88,7 +88,7 @@ export class VipAddressQuarantine {
    * addresses.
    */
   startPeriods(nowMs: number): void {
-    for (const address of this.#released) this.#endsMs.set(address, nowMs + ADDRESS_QUARANTINE_MS)
+    for (const address of this.#released) this.#endsMs.set(address, nowMs + QUARANTINE_MS)
     this.#released.clear()
   }
 
@@ -106,7 +106,7 @@ export class VipAddressQuarantine {
   }
 }
 
-const fileSchema = v.array(v.tuple([createParsedStringSchema(parseIp), v.string()]))
+const fileSchema = v.array(v.tuple([parsedString(parseIp), v.string()]))
 
 /**
  * Loads from disk which VIP name last used each IP address. Saves changes to that mapping until
@@ -114,14 +114,14 @@ const fileSchema = v.array(v.tuple([createParsedStringSchema(parseIp), v.string(
  *
  * @param readServedNames reads the same mapping from the DNS server, if the file is lost
  */
-export async function openVipAddressQuarantine(
+export async function openQuarantine(
   ctx: StateContext,
   readServedNames?: () => Promise<ReadonlyMap<Ip, string>>,
-): Promise<VipAddressQuarantine> {
+): Promise<VipQuarantine> {
   const file = openStateFile(ctx, 'vip-owners.json', fileSchema)
   const owners = file.take() ?? [...((await readServedNames?.()) ?? [])]
   const save = () => file.saveSoon(() => [...quarantine.owners])
-  const quarantine: VipAddressQuarantine = new VipAddressQuarantine(owners, save)
+  const quarantine: VipQuarantine = new VipQuarantine(owners, save)
   if (file.status === 'damaged' || owners.length > 0) save()
   return quarantine
 }

@@ -17,28 +17,25 @@ export function cidrToVipRange(cidr: Cidr): VipRange {
 }
 
 /** A VIP range as its first address and its size. Addresses are offsets from `base`. */
-export interface VipRangeStartAndSize {
+export interface NumericRange {
   readonly family: IpFamily
   readonly base: bigint
   readonly size: bigint
 }
 
-export function toNumericVipRange({ first, last }: VipRange): VipRangeStartAndSize {
+export function toNumericRange({ first, last }: VipRange): NumericRange {
   const base = ipToBigint(first)
   return { family: familyOf(first), base, size: ipToBigint(last) - base + 1n }
 }
 
-export function vipRangeOffsetToAddress(
-  offset: bigint,
-  { base, family }: VipRangeStartAndSize,
-): Ip {
+export function addressAtOffset(offset: bigint, { base, family }: NumericRange): Ip {
   return ipFromBigint(base + offset, family)
 }
 
 /** Returns an address's offset from the start of the VIP range, or undefined if it is outside. */
-export function addressToVipRangeOffset(
+export function offsetInRange(
   address: Ip,
-  { base, family, size }: VipRangeStartAndSize,
+  { base, family, size }: NumericRange,
 ): bigint | undefined {
   if (familyOf(address) !== family) return undefined
   const offset = ipToBigint(address) - base
@@ -52,7 +49,7 @@ export function addressToVipRangeOffset(
  *
  * **Source:** dcos-net `apps/dcos_l4lb/src/dcos_l4lb_lashup_vip_listener.erl`
  */
-export function hashVipNameToOffset(name: string, { family, size }: VipRangeStartAndSize): bigint {
+export function hashToOffset(name: string, { family, size }: NumericRange): bigint {
   const modulus = size - 1n
   if (modulus === 0n) return 0n
   if (family === 4) return BigInt(erlangPhash2(Buffer.from(name), Number(modulus)))

@@ -22,31 +22,27 @@ import { NavstarError } from '../../base/errors.ts'
 import { toDnsName } from '../../model/dns-name.ts'
 import { familyOf, type Ip, type IpFamily, isIpv4 } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
+import { type ClusterRecord, type LocalRecord, RECORD_KINDS } from '../../model/record.ts'
 import {
-  GOSSIP_RECORD_KINDS,
-  type GossipRecordWithOrigin,
-  type LocalGossipRecord,
-} from '../../model/record.ts'
-import {
-  addressToVipRangeOffset,
-  hashVipNameToOffset,
-  toNumericVipRange,
+  addressAtOffset,
+  hashToOffset,
+  type NumericRange,
+  offsetInRange,
+  toNumericRange,
   type VipRange,
-  type VipRangeStartAndSize,
-  vipRangeOffsetToAddress,
 } from './address-space.ts'
 
 /**
  * A change in the address that a node reserves for a named VIP. `claim` is undefined if the node
  * has withdrawn its reservation.
  */
-export interface VipAddressReservationChange extends VipNameAndFamily {
+export interface VipClaimChange extends VipClaimKey {
   readonly node: NodeId
-  readonly claim: VipAddressReservation | undefined
+  readonly claim: VipClaim | undefined
 }
 
 /** Indicates that a named VIP now needs, or no longer needs, an IPv4 or IPv6 address. */
-export interface VipAddressRequestOrRelease extends VipNameAndFamily {
+export interface VipDemand extends VipClaimKey {
   readonly isWanted: boolean
 }
 
@@ -57,23 +53,20 @@ export interface VipAddressRequestOrRelease extends VipNameAndFamily {
  * - `claims`: a node reserved or released an address.
  * - `names`: a VIP gained its first backend or lost its last backend.
  */
-export type VipAddressChangeListener = (
-  names: ReadonlySet<string>,
-  cause: 'claims' | 'names',
-) => void
+export type VipListener = (names: ReadonlySet<string>, cause: 'claims' | 'names') => void
 
 /**
  * Allocates IPv4 and IPv6 addresses to named VIPs. The allocation is deterministic, so nodes with
  * the same inputs agree.
  */
 export class VipAllocator {
-  readonly #allocators: ReadonlyMap<IpFamily, SingleFamilyVipAllocator>
-  readonly #listeners = new Set<VipAddressChangeListener>()
+  readonly #allocators: ReadonlyMap<IpFamily, FamilyAllocator>
+  readonly #listeners = new Set<VipListener>()
 
   /** @param ranges at most one VIP range per address family; other families get no addresses */
   constructor(ranges: readonly VipRange[]) {
     this.#allocators = new Map(
-      ranges.map((range) => [familyOf(range.first), new SingleFamilyVipAllocator(range)]),
+      ranges.map((range) => [familyOf(range.first), new FamilyAllocator(range)]),
     )
   }
 
@@ -102,12 +95,12 @@ export class VipAllocator {
    * Several nodes can reserve an IP address for the same named VIP. Returns the oldest of these
    * reservations, ignoring any made by the node `except`.
    */
-  claimOf({ name, family }: VipNameAndFamily, except?: NodeId): VipAddressReservation | undefined {
+  claimOf({ name, family }: VipClaimKey, except?: NodeId): VipClaim | undefined {
     return this.#allocators.get(family)?.claimOf(name, except)
   }
 
   /** True if the address reserved for this named VIP is also reserved for another VIP. */
-  hasConflict({ name, family }: VipNameAndFamily): boolean {
+  hasConflict({ name, family }: VipClaimKey): boolean {
     return this.#allocators.get(family)?.hasConflict(name) ?? false
   }
 
@@ -117,7 +110,7 @@ export class VipAllocator {
   }
 
   /** Applies changed address reservations, and returns the names of VIPs whose address changed. */
-  claim(changes: Iterable<VipAddressReservationChange>): ReadonlySet<string> {
+  claim(changes: Iterable<VipClaimChange>): ReadonlySet<string> {
     for (const { family, name, node, claim } of changes) {
       this.#allocators.get(family)?.claim(name, node, claim)
     }
@@ -125,7 +118,7 @@ export class VipAllocator {
   }
 
   /** Updates which named VIPs need an address, and returns the VIP names whose address changed. */
-  want(changes: Iterable<VipAddressRequestOrRelease>): ReadonlySet<string> {
+  want(changes: Iterable<VipDemand>): ReadonlySet<string> {
     for (const { family, name, isWanted } of changes) {
       this.#allocators.get(family)?.want(name, isWanted)
     }
@@ -133,7 +126,7 @@ export class VipAllocator {
   }
 
   /** Calls the listener when a named VIP's address changes. Returns an unsubscribe function. */
-  onMoved(listener: VipAddressChangeListener): () => void {
+  onMoved(listener: VipListener): () => void {
     this.#listeners.add(listener)
     return () => this.#listeners.delete(listener)
   }
@@ -174,8 +167,8 @@ interface Allocation {
  * priority keeps it and the other moves on. The result does not depend on the order of attempts
  * (Gale and Shapley, "College admissions and the stability of marriage", 1962).
  */
-export class SingleFamilyVipAllocator {
-  readonly #space: VipRangeStartAndSize
+export class FamilyAllocator {
+  readonly #space: NumericRange
   /** For each VIP name, the addresses that nodes have reserved for it, oldest reservation first. */
   readonly #bids = new Map<string, readonly Bid[]>()
   readonly #wanted = new Set<string>()
@@ -199,7 +192,7 @@ export class SingleFamilyVipAllocator {
   readonly #before = new Map<string, Ip | undefined>()
 
   constructor(range: VipRange) {
-    this.#space = toNumericVipRange(range)
+    this.#space = toNumericRange(range)
   }
 
   addressOf(name: string): Ip | undefined {
@@ -222,9 +215,9 @@ export class SingleFamilyVipAllocator {
    * Sets or withdraws a node's reservation of an address for a named VIP. It takes effect when
    * {@link settle} is called. An address outside the VIP range is ignored.
    */
-  claim(name: string, node: NodeId, claim: VipAddressReservation | undefined): void {
+  claim(name: string, node: NodeId, claim: VipClaim | undefined): void {
     const before = this.#bids.get(name) ?? []
-    const claimed = claim && addressToVipRangeOffset(claim.address, this.#space)
+    const claimed = claim && offsetInRange(claim.address, this.#space)
     // Nearly all reservations of a name are for one address, so they share one bigint in memory.
     const offset = claimed === before[0]?.offset ? before[0]?.offset : claimed
     const own =
@@ -243,7 +236,7 @@ export class SingleFamilyVipAllocator {
 
   /** True if the address is allocated to a named VIP that has backends. */
   isNeeded(address: Ip): boolean {
-    const offset = addressToVipRangeOffset(address, this.#space)
+    const offset = offsetInRange(address, this.#space)
     const name = offset === undefined ? undefined : this.#occupants.get(offset)
     return name !== undefined && this.#wanted.has(name)
   }
@@ -252,11 +245,11 @@ export class SingleFamilyVipAllocator {
    * Several nodes can reserve an IP address for the same named VIP. Returns the oldest of these
    * reservations, ignoring any made by the node `except`.
    */
-  claimOf(name: string, except?: NodeId): VipAddressReservation | undefined {
+  claimOf(name: string, except?: NodeId): VipClaim | undefined {
     const bid = this.#bids.get(name)?.find(({ node }) => node !== except)
     return (
       bid && {
-        address: vipRangeOffsetToAddress(bid.offset, this.#space),
+        address: addressAtOffset(bid.offset, this.#space),
         claimedAtMs: bid.claimedAtMs,
       }
     )
@@ -326,7 +319,7 @@ export class SingleFamilyVipAllocator {
     if (bid === undefined && !this.#wanted.has(name)) return
     if (bid !== undefined && this.#take(name, bid.offset, true)) return
     const { size } = this.#space
-    const candidate = hashVipNameToOffset(name, this.#space)
+    const candidate = hashToOffset(name, this.#space)
     let probe = 0n
     while (probe < size && !this.#take(name, (candidate + probe) % size, false)) probe++
     if (probe > 0n || bid !== undefined) this.#displaced.set(name, candidate)
@@ -347,7 +340,7 @@ export class SingleFamilyVipAllocator {
     this.#occupants.set(offset, name)
     this.#allocations.set(name, {
       offset,
-      address: vipRangeOffsetToAddress(offset, this.#space),
+      address: addressAtOffset(offset, this.#space),
       isClaimed,
     })
     return true
@@ -380,7 +373,7 @@ const MAX_NAME_LENGTH = 255
  * A node's reservation of an IP address for a named VIP. The property names are part of the format
  * of `address-claims.json`.
  */
-export interface VipAddressReservation {
+export interface VipClaim {
   readonly address: Ip
   /**
    * When this VIP's address was first reserved by any node, in milliseconds since 1970. If two VIPs
@@ -392,7 +385,7 @@ export interface VipAddressReservation {
 }
 
 /** Identifies a named VIP in one address family, IPv4 or IPv6. */
-export interface VipNameAndFamily {
+export interface VipClaimKey {
   readonly family: IpFamily
   /** The VIP's DNS name without the zone suffix, for example `web.marathon`. */
   readonly name: string
@@ -401,7 +394,7 @@ export interface VipNameAndFamily {
 /**
  * Formats the gossip key of a VIP's address reservation as IP version and name: `4/web.marathon`.
  */
-export function formatVipReservationKey({ family, name }: VipNameAndFamily): string {
+export function formatClaimKey({ family, name }: VipClaimKey): string {
   return `${family}/${name}`
 }
 
@@ -409,7 +402,7 @@ export function formatVipReservationKey({ family, name }: VipNameAndFamily): str
  * Parses a gossip key such as `4/web.marathon`. Returns undefined if the IP version or the VIP name
  * is invalid.
  */
-export function parseVipReservationKey(key: string): VipNameAndFamily | undefined {
+export function parseClaimKey(key: string): VipClaimKey | undefined {
   const [, family, name = ''] = /^([46])\/(.+)$/su.exec(key) ?? []
   if (family === undefined || name.length > MAX_NAME_LENGTH) return undefined
   if (toDnsName(name) !== name) return undefined
@@ -421,26 +414,24 @@ export function parseVipReservationKey(key: string): VipNameAndFamily | undefine
  * address, the reservation time (8 bytes) and the release time (8 bytes, 0 while in use). Newer
  * versions may append fields.
  *
- * @param key the result of {@link formatVipReservationKey}
+ * @param key the result of {@link formatClaimKey}
  */
-export function encodeVipAddressReservation(
-  key: string,
-  claim: VipAddressReservation,
-): LocalGossipRecord {
+export function encodeVipClaim(key: string, claim: VipClaim): LocalRecord {
   const writer = new FieldWriter()
   writer.u8(isIpv4(claim.address) ? 4 : 16)
   writer.ip(claim.address)
   writer.u53(Math.floor(claim.claimedAtMs))
   writer.u53(Math.floor(claim.releasedAtMs ?? 0))
-  const { addressClaim: kind } = GOSSIP_RECORD_KINDS
+  const { addressClaim: kind } = RECORD_KINDS
   return { kind, schema: ADDRESS_CLAIM_SCHEMA, key, value: writer.finish() }
 }
 
 /** Decodes a peer's VIP address reservation. Invalid input is reported in `problem`, not thrown. */
-export function decodeVipAddressReservation(
-  record: Pick<GossipRecordWithOrigin, 'node' | 'key' | 'schema' | 'value'>,
-): { readonly claim?: VipAddressReservation; readonly problem?: NavstarError } {
-  const subject = parseVipReservationKey(record.key)
+export function decodeVipClaim(record: Pick<ClusterRecord, 'node' | 'key' | 'schema' | 'value'>): {
+  readonly claim?: VipClaim
+  readonly problem?: NavstarError
+} {
+  const subject = parseClaimKey(record.key)
   const reader = new FieldReader(record.value)
   const address = reader.ip(reader.u8() === 4 ? 4 : 6)
   const claimedAtMs = reader.u53()

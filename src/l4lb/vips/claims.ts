@@ -10,26 +10,26 @@
  */
 
 import * as v from 'valibot'
-import { createParsedStringSchema, nonNegativeIntegerSchema } from '../../base/schema.ts'
+import { countSchema, parsedString } from '../../base/schema.ts'
 import { openStateFile, type StateContext, type StateFile } from '../../base/state-files.ts'
 import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
-  GOSSIP_RECORD_KINDS,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
+  type LocalRecord,
+  type LocalRecordId,
+  localIdOf,
+  RECORD_KINDS,
 } from '../../model/record.ts'
 import {
-  encodeVipAddressReservation,
-  formatVipReservationKey,
-  parseVipReservationKey,
-  type VipAddressReservation,
+  encodeVipClaim,
+  formatClaimKey,
+  parseClaimKey,
   type VipAllocator,
-  type VipNameAndFamily,
+  type VipClaim,
+  type VipClaimKey,
 } from './allocator.ts'
 
-export interface LocalVipAddressReservationsOptions {
+export interface ClaimOptions {
   readonly self: NodeId
   readonly addresses: VipAllocator
   readonly coolDownMs: number
@@ -41,7 +41,7 @@ export interface LocalVipAddressReservationsOptions {
  * The current time and start-up state, which decide whether this node may release an IP address
  * that it has reserved for a named VIP.
  */
-export interface VipReservationReleaseConditions {
+export interface ReleaseConditions {
   /** The current wall-clock time, in milliseconds since 1970. */
   readonly wallMs: number
   /** True once all local backends are known. Until then, no reserved VIP address is released. */
@@ -51,17 +51,17 @@ export interface VipReservationReleaseConditions {
 type ClaimKey = string
 
 /** The addresses reserved for named VIPs, keyed by IP version and name: `4/web.marathon`. */
-export type SavedVipAddressReservations = ReadonlyMap<ClaimKey, VipAddressReservation>
+export type SavedVipClaims = ReadonlyMap<ClaimKey, VipClaim>
 
-type ClaimChange = readonly [ClaimKey, VipAddressReservation | undefined]
+type ClaimChange = readonly [ClaimKey, VipClaim | undefined]
 
 /** Decides which addresses this node reserves for named VIPs. It performs no I/O. */
-export class LocalVipAddressReservations {
+export class LocalVipClaims {
   readonly #self: NodeId
   readonly #allocator: VipAllocator
   readonly #coolDownMs: number
-  readonly #onMoved: LocalVipAddressReservationsOptions['onMoved']
-  readonly #claims = new Map<ClaimKey, VipAddressReservation>()
+  readonly #onMoved: ClaimOptions['onMoved']
+  readonly #claims = new Map<ClaimKey, VipClaim>()
   readonly #useCounts = new Map<ClaimKey, number>()
   /**
    * The named VIPs whose backends or IP address have changed. The next call of {@link flush}
@@ -69,14 +69,14 @@ export class LocalVipAddressReservations {
    */
   readonly #touched = new Set<ClaimKey>()
 
-  constructor({ self, addresses, coolDownMs, onMoved }: LocalVipAddressReservationsOptions) {
+  constructor({ self, addresses, coolDownMs, onMoved }: ClaimOptions) {
     this.#self = self
     this.#allocator = addresses
     this.#coolDownMs = coolDownMs
     this.#onMoved = onMoved
   }
 
-  get claims(): SavedVipAddressReservations {
+  get claims(): SavedVipClaims {
     return this.#claims
   }
 
@@ -94,7 +94,7 @@ export class LocalVipAddressReservations {
    * Restores the IP addresses that this node had reserved for named VIPs before a restart, and
    * passes them to the address allocator.
    */
-  restore(saved: SavedVipAddressReservations): void {
+  restore(saved: SavedVipClaims): void {
     this.#apply([...saved])
   }
 
@@ -102,8 +102,8 @@ export class LocalVipAddressReservations {
    * Counts the IPv4 or IPv6 backends that a named VIP has on this node. `change` is 1 if a backend
    * was added, and -1 if one was removed.
    */
-  count({ family, name }: VipNameAndFamily, change: 1 | -1): void {
-    const key = formatVipReservationKey({ family, name })
+  count({ family, name }: VipClaimKey, change: 1 | -1): void {
+    const key = formatClaimKey({ family, name })
     const count = (this.#useCounts.get(key) ?? 0) + change
     if (count > 0) this.#useCounts.set(key, count)
     else this.#useCounts.delete(key)
@@ -112,8 +112,8 @@ export class LocalVipAddressReservations {
 
   markMoved(names: Iterable<string>): void {
     for (const name of names) {
-      this.#touch(formatVipReservationKey({ family: 4, name }))
-      this.#touch(formatVipReservationKey({ family: 6, name }))
+      this.#touch(formatClaimKey({ family: 4, name }))
+      this.#touch(formatClaimKey({ family: 6, name }))
     }
   }
 
@@ -138,9 +138,7 @@ export class LocalVipAddressReservations {
    * Updates the IP addresses that this node reserves for named VIPs. Returns the resulting changes
    * to the gossip records that announce these reservations.
    */
-  flush(
-    moment: VipReservationReleaseConditions,
-  ): readonly (readonly [LocalGossipRecordId, LocalGossipRecord | undefined])[] {
+  flush(moment: ReleaseConditions): readonly (readonly [LocalRecordId, LocalRecord | undefined])[] {
     for (const [key] of this.#idle()) this.#touched.add(key)
     const changes = [...this.#touched].flatMap((key): ClaimChange[] => {
       const before = this.#claims.get(key)
@@ -152,17 +150,17 @@ export class LocalVipAddressReservations {
     return changes.map(toRecordChange)
   }
 
-  records(): readonly (readonly [LocalGossipRecordId, LocalGossipRecord | undefined])[] {
+  records(): readonly (readonly [LocalRecordId, LocalRecord | undefined])[] {
     return [...this.#claims].map(toRecordChange)
   }
 
   #desired(
-    subject: VipNameAndFamily,
-    before: VipAddressReservation | undefined,
-    { wallMs, isOwnComplete }: VipReservationReleaseConditions,
-  ): VipAddressReservation | undefined {
+    subject: VipClaimKey,
+    before: VipClaim | undefined,
+    { wallMs, isOwnComplete }: ReleaseConditions,
+  ): VipClaim | undefined {
     const allocated = this.#allocator.addressOf(subject.name, subject.family)
-    if (this.#useCounts.has(formatVipReservationKey(subject))) {
+    if (this.#useCounts.has(formatClaimKey(subject))) {
       if (allocated === undefined) return before
       const first = this.#allocator.claimOf(subject)?.claimedAtMs ?? wallMs
       return this.#inUse(subject.name, before, {
@@ -187,11 +185,7 @@ export class LocalVipAddressReservations {
    * backends. That is `after`, unless nothing has changed. In that case the existing object
    * `before` is returned, so that gossip does not send the reservation again.
    */
-  #inUse(
-    name: string,
-    before: VipAddressReservation | undefined,
-    after: VipAddressReservation,
-  ): VipAddressReservation {
+  #inUse(name: string, before: VipClaim | undefined, after: VipClaim): VipClaim {
     if (before === undefined) return after
     const { address: from, claimedAtMs, releasedAtMs } = before
     if (from !== after.address) this.#onMoved({ name, from, to: after.address })
@@ -200,7 +194,7 @@ export class LocalVipAddressReservations {
   }
 
   /** Returns this node's address reservations for VIPs that no longer have a local backend. */
-  #idle(): readonly (readonly [ClaimKey, VipAddressReservation])[] {
+  #idle(): readonly (readonly [ClaimKey, VipClaim])[] {
     return [...this.#claims].filter(([, { releasedAtMs }]) => releasedAtMs !== undefined)
   }
 
@@ -218,33 +212,33 @@ export class LocalVipAddressReservations {
   }
 }
 
-function splitClaimKey(key: ClaimKey): VipNameAndFamily {
+function splitClaimKey(key: ClaimKey): VipClaimKey {
   return { family: key.startsWith('4') ? 4 : 6, name: key.slice(2) }
 }
 
 function toRecordChange([key, claim]: ClaimChange): readonly [
-  LocalGossipRecordId,
-  LocalGossipRecord | undefined,
+  LocalRecordId,
+  LocalRecord | undefined,
 ] {
-  const id = localGossipRecordIdOf({ kind: GOSSIP_RECORD_KINDS.addressClaim, key })
-  return [id, claim && encodeVipAddressReservation(key, claim)]
+  const id = localIdOf({ kind: RECORD_KINDS.addressClaim, key })
+  return [id, claim && encodeVipClaim(key, claim)]
 }
 
 const savedClaimSchema = v.object({
-  address: createParsedStringSchema(parseIp),
-  claimedAtMs: nonNegativeIntegerSchema,
-  releasedAtMs: v.exactOptional(nonNegativeIntegerSchema),
+  address: parsedString(parseIp),
+  claimedAtMs: countSchema,
+  releasedAtMs: v.exactOptional(countSchema),
 })
 
 const fileSchema = v.array(
   v.pipe(
     v.tuple([v.string(), savedClaimSchema]),
-    v.check(([key, { address }]) => familyOf(address) === parseVipReservationKey(key)?.family),
+    v.check(([key, { address }]) => familyOf(address) === parseClaimKey(key)?.family),
   ),
 )
 
 /** Holds pairs such as `["4/web.marathon", {"address": "11.0.0.37", "claimedAtMs": 1700000000000}]`. */
-export type ClaimFile = StateFile<readonly (readonly [string, VipAddressReservation])[]>
+export type ClaimFile = StateFile<readonly (readonly [string, VipClaim])[]>
 
 export function openClaimFile(ctx: StateContext): ClaimFile {
   return openStateFile(ctx, 'address-claims.json', fileSchema)

@@ -7,7 +7,7 @@ import { Resolver } from 'node:dns'
 import { readFile } from 'node:fs/promises'
 import { Table } from '../../base/table.ts'
 import { DCOS_LINKS, type HostLink, isContainerLink, listSubnets } from '../../kernel/host-links.ts'
-import type { UnavailableIpRange } from '../../model/cidr.ts'
+import type { ReservedRange } from '../../model/cidr.ts'
 import {
   addressBitsOf,
   cidrContains,
@@ -24,16 +24,12 @@ import {
   ipToBigint,
   parseIp,
 } from '../../model/ip.ts'
-import {
-  type RangesForbiddenForVipsTable,
-  TenantAddressPolicy,
-  type TenantPolicyOptions,
-} from './address-policy.ts'
+import { AddressPolicy, type PolicyOptions, type ReservedRanges } from './address-policy.ts'
 
 /** The address ranges that VIP labels must not use, and the policy that enforces them. */
-export interface ForbiddenVipRangesAndPolicy {
-  readonly ranges: RangesForbiddenForVipsTable
-  readonly policy: TenantAddressPolicy
+export interface ReservedState {
+  readonly ranges: ReservedRanges
+  readonly policy: AddressPolicy
 }
 
 /**
@@ -41,43 +37,39 @@ export interface ForbiddenVipRangesAndPolicy {
  * DNS resolvers. Returns them as `ranges`, together with a policy object that rejects VIPs at those
  * addresses. The daemon later adds the addresses of other nodes to `ranges`.
  */
-export async function readAddressesForbiddenForVips(
-  options: TenantPolicyOptions,
+export async function readReserved(
+  options: PolicyOptions,
   gossipPort: number,
   links: Iterable<HostLink>,
-): Promise<ForbiddenVipRangesAndPolicy> {
-  const ranges: RangesForbiddenForVipsTable = new Table()
-  ranges.replace(indexUnavailableIpRangesByCidr(await readHostReservedRanges(links)))
+): Promise<ReservedState> {
+  const ranges: ReservedRanges = new Table()
+  ranges.replace(indexReserved(await readHostReservedRanges(links)))
   const policyOptions = { ...options, gossipPort }
-  return { ranges, policy: new TenantAddressPolicy(policyOptions, ranges) }
+  return { ranges, policy: new AddressPolicy(policyOptions, ranges) }
 }
 
 /** Returns this host's addresses, the subnets of its links, its gateways, resolvers and metadata servers. */
 export async function readHostReservedRanges(
   all: Iterable<HostLink>,
-): Promise<readonly UnavailableIpRange[]> {
+): Promise<readonly ReservedRange[]> {
   // navstar serves the same VIPs as dcos-net.
   const links = [...all].filter(({ name, isUp }) => isUp && name !== DCOS_LINKS.vips)
   const gateways = await readGateways()
   return [
     ...links.flatMap(describeSubnets),
-    ...METADATA_SERVERS.flatMap((text) =>
-      parseAddressForbiddenForVips('a cloud metadata server', text),
-    ),
-    ...new Resolver()
-      .getServers()
-      .flatMap((text) => parseAddressForbiddenForVips('a resolver', text)),
-    ...gateways.map((address) => addressToUnavailableIpRange('a gateway', address)),
+    ...METADATA_SERVERS.flatMap((text) => parseReserved('a cloud metadata server', text)),
+    ...new Resolver().getServers().flatMap((text) => parseReserved('a resolver', text)),
+    ...gateways.map((address) => toReservedRange('a gateway', address)),
     ...links.flatMap(({ name, addresses }) =>
       addresses.flatMap(({ address, prefixLength }) => [
         ...findBroadcast(`${address}/${prefixLength}`),
-        addressToUnavailableIpRange(`${name} of this host`, address),
+        toReservedRange(`${name} of this host`, address),
       ]),
     ),
   ]
 }
 
-function describeSubnets(link: HostLink): readonly UnavailableIpRange[] {
+function describeSubnets(link: HostLink): readonly ReservedRange[] {
   return listSubnets(link).map((cidr) =>
     link.role === 'container'
       ? { name: `the containers on ${link.name}`, cidr, use: 'containers' }
@@ -107,32 +99,27 @@ export function createLocalAddressTest(
 /**
  * Returns the broadcast address of an IPv4 subnet. A /31 has none. **Source:** RFC 919 §7, RFC 3021
  */
-function findBroadcast(subnet: string): readonly UnavailableIpRange[] {
+function findBroadcast(subnet: string): readonly ReservedRange[] {
   const cidr = parseCidr(subnet)
   if (cidr === undefined || familyOf(cidr.base) === 6 || cidr.prefixLength > 30) return []
   const last = ipToBigint(cidr.base) | ((1n << BigInt(32 - cidr.prefixLength)) - 1n)
-  return [addressToUnavailableIpRange(`broadcasts in ${formatCidr(cidr)}`, ipFromBigint(last, 4))]
+  return [toReservedRange(`broadcasts in ${formatCidr(cidr)}`, ipFromBigint(last, 4))]
 }
 
 /** Returns a map of reserved address ranges, keyed by their CIDR notation. */
-export function indexUnavailableIpRangesByCidr(
-  ranges: readonly UnavailableIpRange[],
-): Map<string, UnavailableIpRange> {
+export function indexReserved(ranges: readonly ReservedRange[]): Map<string, ReservedRange> {
   return new Map(ranges.map((range) => [formatCidr(range.cidr), range]))
 }
 
 /** Returns a /32 or /128 range. `name` describes the owner of the address in error messages. */
-export function addressToUnavailableIpRange(name: string, address: Ip): UnavailableIpRange {
+export function toReservedRange(name: string, address: Ip): ReservedRange {
   return { name, cidr: { base: address, prefixLength: addressBitsOf(familyOf(address)) } }
 }
 
 /** Parses `10.0.0.1` or `10.0.0.1:53` into a single-address range. Other text yields no range. */
-export function parseAddressForbiddenForVips(
-  name: string,
-  text: string,
-): readonly UnavailableIpRange[] {
+export function parseReserved(name: string, text: string): readonly ReservedRange[] {
   const address = parseIp(text) ?? parseEndpoint(text)?.address
-  return address === undefined ? [] : [addressToUnavailableIpRange(name, address)]
+  return address === undefined ? [] : [toReservedRange(name, address)]
 }
 
 /**

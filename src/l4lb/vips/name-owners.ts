@@ -10,22 +10,18 @@ import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import { formatList } from '../../base/text.ts'
 import {
-  compareNameClaims,
+  compareClaims,
   type NameClaim,
+  type NameClaims,
   type NameSeniority,
-  openNameSeniority,
-  type PublishedNameClaims,
+  openSeniority,
 } from '../../cluster/name-seniority.ts'
 import { type BackendRecord, type BackendRecordKey, vipKeyOf } from '../../model/backend.ts'
-import { memberRecordVisibilityOf } from '../../model/node.ts'
-import {
-  buildGlobalGossipRecordId,
-  GOSSIP_RECORD_KINDS,
-  localGossipRecordIdOf,
-} from '../../model/record.ts'
+import { visibilityOf } from '../../model/node.ts'
+import { localIdOf, RECORD_KINDS, toRecordId } from '../../model/record.ts'
 import type { Vip } from '../../model/vip.ts'
 import { decodeLabelSinceMs, parseVipKey } from '../backends/codec.ts'
-import type { BackendRegistry, GossipApiForLoadBalancer } from '../backends/registry.ts'
+import type { BackendRegistry, L4lbGossip } from '../backends/registry.ts'
 
 /** Returns a named VIP's claim on its DNS name. A VIP with a fixed address makes none. */
 export function toNameClaim(vip: Vip): NameClaim | undefined {
@@ -60,7 +56,7 @@ export function resolveNameCollision(
   const times = owners?.labelTimesOf(name)
   const [owner, ...losers] = listLabels(running.length > 0 ? running : records)
     .map((claimant) => ({ claimant, sinceMs: times?.get(claimant) }))
-    .sort(compareNameClaims)
+    .sort(compareClaims)
     .map(({ claimant }) => claimant)
   const accepted = records.filter(({ vip }) => claimantOf(vip) === owner)
   if (losers.length === 0) return { accepted, problems: [] }
@@ -72,11 +68,11 @@ export function resolveNameCollision(
 /** Restores the times of this node's claims on VIP names, and keeps them saved in `vip-names.json`. */
 export function openVipNameSeniority(
   ctx: Pick<DaemonContext, 'clock' | 'scope' | 'state' | 'stateDirectory'>,
-  gossip: Pick<GossipApiForLoadBalancer, 'self' | 'records'>,
+  gossip: Pick<L4lbGossip, 'self' | 'records'>,
 ): NameSeniority {
-  return openNameSeniority(ctx, 'vip-names.json', {
+  return openSeniority(ctx, 'vip-names.json', {
     gossip,
-    kind: GOSSIP_RECORD_KINDS.backends,
+    kind: RECORD_KINDS.backends,
     claimsIn: (record) => {
       const vip = parseVipKey(record.key)?.vip
       const claim = vip && toNameClaim(vip)
@@ -89,11 +85,11 @@ interface VipNameOwnersDependencies {
   readonly seniority: NameSeniority
   readonly localBackends: Table<BackendRecordKey, BackendRecord>
   readonly registry: Pick<BackendRegistry, 'peerSetsOfName' | 'onPeerNamesChanged'>
-  readonly gossip: Pick<GossipApiForLoadBalancer, 'records' | 'members'>
+  readonly gossip: Pick<L4lbGossip, 'records' | 'members'>
 }
 
 /** Combines the claims on VIP names of this node's backends with those that peers publish. */
-export class VipNameOwners implements PublishedNameClaims {
+export class VipNameOwners implements NameClaims {
   readonly #dependencies: VipNameOwnersDependencies
   readonly #unsubscribers: readonly (() => void)[]
 
@@ -147,11 +143,11 @@ export class VipNameOwners implements PublishedNameClaims {
     const { rows } = this.#dependencies.gossip.records.snapshot
     const times = new Map<string, number>()
     for (const backend of this.#firstBackendsOf(name)) {
-      const id = localGossipRecordIdOf({
-        kind: GOSSIP_RECORD_KINDS.backends,
+      const id = localIdOf({
+        kind: RECORD_KINDS.backends,
         key: vipKeyOf(backend),
       })
-      const record = rows.get(buildGlobalGossipRecordId(backend.node, id))
+      const record = rows.get(toRecordId(backend.node, id))
       if (record === undefined) continue
       const [claimant, sinceMs] = [claimantOf(backend.vip), decodeLabelSinceMs(record)]
       times.set(claimant, Math.min(sinceMs, times.get(claimant) ?? sinceMs))
@@ -170,6 +166,6 @@ export class VipNameOwners implements PublishedNameClaims {
     return registry
       .peerSetsOfName(name)
       .map(([first]) => first)
-      .filter(({ node }) => memberRecordVisibilityOf(rows.get(node)) !== 'hidden')
+      .filter(({ node }) => visibilityOf(rows.get(node)) !== 'hidden')
   }
 }

@@ -10,7 +10,7 @@ interface PreviousAddress {
 }
 
 /** Stores each old VIP address, with the name of the VIP that last used it, until it expires. */
-export class PreviousVipAddresses {
+export class PreviousVips {
   readonly #keepMs: number
   /** The old VIP addresses in insertion order, which is also the order in which they expire. */
   readonly #byAddress = new Map<Ip, PreviousAddress>()

@@ -5,22 +5,22 @@
  */
 
 import { lookup } from 'node:dns/promises'
-import { AsyncWakeupSignal, timeToNextPeriodMs } from '../../base/clock.ts'
+import { timeToNextPeriodMs, Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { runLoop } from '../../base/health.ts'
-import { replaceRowsSkippingUnchanged, type Table } from '../../base/table.ts'
+import { syncRows, type Table } from '../../base/table.ts'
 import type { HostLink } from '../../kernel/host-links.ts'
-import type { UnavailableIpRange } from '../../model/cidr.ts'
+import type { ReservedRange } from '../../model/cidr.ts'
 import { type Cidr, MESOS_MASTER_NAME } from '../../model/cidr.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
 import type { Network, NetworkName } from '../../model/network.ts'
 import type { Member, NodeId } from '../../model/node.ts'
-import type { RangesForbiddenForVipsTable } from './address-policy.ts'
+import type { ReservedRanges } from './address-policy.ts'
 import {
-  addressToUnavailableIpRange,
-  indexUnavailableIpRangesByCidr,
-  parseAddressForbiddenForVips,
+  indexReserved,
+  parseReserved,
   readHostReservedRanges,
+  toReservedRange,
 } from './host-addresses.ts'
 
 interface ClusterSources {
@@ -50,16 +50,16 @@ const MIN_UPDATE_INTERVAL_MS = 1_000
 const DNS_LOOKUP_INTERVAL_MS = 300_000
 
 /** Keeps `reserved`, the address ranges that no VIP may use, up to date until the scope closes. */
-export function watchAddressesForbiddenForVips(
+export function watchReserved(
   ctx: Pick<DaemonContext, 'clock' | 'scope' | 'health'>,
-  reserved: RangesForbiddenForVipsTable,
+  reserved: ReservedRanges,
   sources: ClusterSources,
 ): void {
   const { clock, scope } = ctx
   const { members, masters, networks, links } = sources
-  const wakeup = new AsyncWakeupSignal()
+  const wakeup = new Wakeup()
   const nodes = new Map<string, Ip>()
-  let lookedUp: readonly UnavailableIpRange[] = []
+  let lookedUp: readonly ReservedRange[] = []
   scope.defer(
     members.onChange(({ snapshot, keys }) => {
       for (const id of keys) {
@@ -85,7 +85,7 @@ export function watchAddressesForbiddenForVips(
       ...lookedUp,
       ...clusterRanges(sources),
     ]
-    replaceRowsSkippingUnchanged(reserved, indexUnavailableIpRangesByCidr(ranges))
+    syncRows(reserved, indexReserved(ranges))
   })
   runLoop(
     ctx,
@@ -103,7 +103,7 @@ export function watchAddressesForbiddenForVips(
  * and the addresses of DNS resolvers, servers and nodes. Servers that are known only by host name
  * are omitted, because this function performs no DNS lookup.
  */
-function clusterRanges(sources: ClusterSources): readonly UnavailableIpRange[] {
+function clusterRanges(sources: ClusterSources): readonly ReservedRange[] {
   const { networks, vtepRanges: tunnels, resolvers } = sources
   const members = [...sources.members.snapshot.rows.values()]
   const masters = new Set([...sources.masters.snapshot.rows.values()].flat())
@@ -116,14 +116,12 @@ function clusterRanges(sources: ClusterSources): readonly UnavailableIpRange[] {
     })),
   )
   return [
-    ...[...masters].map((address) => addressToUnavailableIpRange(MESOS_MASTER_NAME, address)),
+    ...[...masters].map((address) => toReservedRange(MESOS_MASTER_NAME, address)),
     ...containers,
     ...(networks ? tunnels.map((cidr) => ({ name: 'the tunnels between nodes', cidr })) : []),
-    ...resolvers.flatMap((text) => parseAddressForbiddenForVips('a resolver', text)),
-    ...sources.listServers().flatMap(({ name, host }) => parseAddressForbiddenForVips(name, host)),
-    ...members.map(({ endpoint: { address } }) =>
-      addressToUnavailableIpRange(`node ${address}`, address),
-    ),
+    ...resolvers.flatMap((text) => parseReserved('a resolver', text)),
+    ...sources.listServers().flatMap(({ name, host }) => parseReserved(name, host)),
+    ...members.map(({ endpoint: { address } }) => toReservedRange(`node ${address}`, address)),
   ]
 }
 
@@ -138,7 +136,7 @@ interface Server {
  * excluded from use as VIPs. Returns an empty list if the lookup fails. The error is not reported
  * here, because the server's client reports it when connecting.
  */
-async function lookupServer({ name, host }: Server): Promise<readonly UnavailableIpRange[]> {
+async function lookupServer({ name, host }: Server): Promise<readonly ReservedRange[]> {
   const found = await lookup(host, { all: true }).catch(() => [])
-  return found.flatMap(({ address }) => parseAddressForbiddenForVips(name, address))
+  return found.flatMap(({ address }) => parseReserved(name, address))
 }

@@ -6,37 +6,37 @@
  */
 
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
-import { forEachInTimeSlices } from '../../base/time-slice.ts'
-import { type BackendRecord, hostAddressOfBackend, isExternalBackend } from '../../model/backend.ts'
+import { forEachYielding } from '../../base/time-slice.ts'
+import { type BackendRecord, backendHostOf, isExternalBackend } from '../../model/backend.ts'
 import type { NodeRow, RootCause, ServiceRow } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
-import { type MemberState, memberRecordVisibilityOf, type NodeId } from '../../model/node.ts'
+import { type MemberState, type NodeId, visibilityOf } from '../../model/node.ts'
 import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
-import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from '../inputs.ts'
+import type { MonitorGossip, MonitorL4lb } from '../inputs.ts'
 import { serviceIdOfBackend } from '../service-id.ts'
-import type { ClusterNodeAndServiceIndex, ServiceBackendSet } from './inventory.ts'
+import type { Inventory, ServiceBackendSet } from './inventory.ts'
 import { explainMissingServices } from './missing-services.ts'
-import { type FailingServiceProber, OUTAGE_MIN_FAILED_CONNECTION_PERCENT } from './probes.ts'
+import { OUTAGE_PERCENT, type ServiceProber } from './probes.ts'
 import { DEAD_HOST_RETENTION_MS, findRootCauses } from './root-cause.ts'
 import {
-  type BackendWithHealth,
+  type BackendState,
   describeLostService,
   evaluateServiceHealth,
-  mergeAddressFamilies,
+  mergeFamilies,
 } from './service-health.ts'
 import { isWholeHostDrained } from './timeline.ts'
 
 interface AssessmentInputs {
-  readonly inventory: ClusterNodeAndServiceIndex
-  readonly prober: FailingServiceProber
-  readonly peers: GossipApiForMonitor
-  readonly l4lb: LoadBalancerApiForMonitor
+  readonly inventory: Inventory
+  readonly prober: ServiceProber
+  readonly peers: MonitorGossip
+  readonly l4lb: MonitorL4lb
 }
 
 const STATE_RANK = { active: 0, draining: 1, inactive: 2 }
 
 /** The health of the whole cluster at one moment. */
-export interface ClusterHealthAssessment extends Pick<HealthEvaluator, 'recordsOf' | 'backendsOf'> {
+export interface Assessment extends Pick<HealthEvaluator, 'recordsOf' | 'backendsOf'> {
   /** All services, sorted by health (worst first) and then by name. */
   readonly services: readonly ServiceRow[]
   /** All nodes, sorted by address, but with unreachable nodes and those with problems first. */
@@ -49,17 +49,14 @@ export interface ClusterHealthAssessment extends Pick<HealthEvaluator, 'recordsO
  * Evaluates the health of all services and nodes. It yields to the event loop as it works, so a
  * change during the evaluation may be reflected in only part of the result.
  */
-export async function assessClusterHealth(
-  inputs: AssessmentInputs,
-  nowMs: number,
-): Promise<ClusterHealthAssessment> {
+export async function assessHealth(inputs: AssessmentInputs, nowMs: number): Promise<Assessment> {
   const isIsolated = inputs.peers.isIsolated()
   const nodes = await buildNodeRows(inputs)
   const evaluator = new HealthEvaluator(inputs, nowMs)
-  const backends: BackendWithHealth[] = []
+  const backends: BackendState[] = []
   const services = await evaluator.services(backends)
-  const failing: BackendWithHealth[] = []
-  await forEachInTimeSlices(backends, (backend) => {
+  const failing: BackendState[] = []
+  await forEachYielding(backends, (backend) => {
     if (backend.fault !== undefined) failing.push(backend)
   })
   if (failing.length > 0) await nextEventLoopTurn()
@@ -91,11 +88,7 @@ class HealthEvaluator {
     this.#nowMs = nowMs
     const confirmed = inventory.serviceReports().filter(({ service, host, percent }) => {
       const isOfOther = host !== inventory.hostOf() || inventory.nodes.size === 1
-      return (
-        isOfOther &&
-        percent >= OUTAGE_MIN_FAILED_CONNECTION_PERCENT &&
-        inputs.prober.failed.has(service)
-      )
+      return isOfOther && percent >= OUTAGE_PERCENT && inputs.prober.failed.has(service)
     })
     confirmed.sort((left, right) => right.sinceMs - left.sinceMs)
     this.#outages = new Map(confirmed.map((each) => [each.service, each]))
@@ -120,7 +113,7 @@ class HealthEvaluator {
    * Returns a service's backends with their health. If several nodes publish the same address and
    * port, the healthiest state is used.
    */
-  backendsOf(id: string): BackendWithHealth[] {
+  backendsOf(id: string): BackendState[] {
     const all = this.recordsOf(id).map((record) => this.#evaluate(id, record))
     all.sort((left, right) => STATE_RANK[right.state] - STATE_RANK[left.state])
     return [...new Map(all.map((each) => [each.address, each])).values()]
@@ -130,7 +123,7 @@ class HealthEvaluator {
    * Returns the health of each service. It also appends the backends of all unhealthy services to
    * `troubled`, as input for root cause analysis.
    */
-  async services(troubled: BackendWithHealth[]): Promise<ServiceRow[]> {
+  async services(troubled: BackendState[]): Promise<ServiceRow[]> {
     const { inventory } = this.#inputs
     const reports = Map.groupBy(inventory.serviceReports(), ({ service }) => service)
     const reported = new Set(
@@ -146,7 +139,7 @@ class HealthEvaluator {
       if (backends.length === 0) return undefined // The service was deleted during the assessment.
       const row = evaluateServiceHealth(id, backends, reports.get(id) ?? [])
       if (row.health !== 'healthy')
-        for (const backend of mergeAddressFamilies(backends)) troubled.push(backend)
+        for (const backend of mergeFamilies(backends)) troubled.push(backend)
       return row
     }
     const rows: Record<ServiceRow['health'], ServiceRow[]> = { down: [], degraded: [], healthy: [] }
@@ -154,17 +147,17 @@ class HealthEvaluator {
       const lost = inventory.lost.byId.get(id)
       if (lost !== undefined) rows.down.push(describeLostService(id, lost, own))
     }
-    await forEachInTimeSlices([...inventory.services.keys()].sort(), (id) => {
+    await forEachYielding([...inventory.services.keys()].sort(), (id) => {
       const row = rowOf(id)
       if (row !== undefined) rows[row.health].push(row)
     })
     return [...rows.down, ...rows.degraded, ...rows.healthy]
   }
 
-  #evaluate(service: string, record: BackendRecord): BackendWithHealth {
+  #evaluate(service: string, record: BackendRecord): BackendState {
     const { inventory } = this.#inputs
     const { taskKey } = record
-    const host = hostAddressOfBackend(record)
+    const host = backendHostOf(record)
     const node = inventory.nodeRunning(record)
     const zone = isExternalBackend(record)
       ? node && inventory.summaries.get(node)?.zone
@@ -192,11 +185,7 @@ class HealthEvaluator {
     }
     const isAnswering = isExternalBackend(record) && record.reachability === undefined
     const { state = 'alive', sinceMs, host } = inventory.nodes.get(node) ?? {}
-    if (
-      memberRecordVisibilityOf(peers.members.snapshot.rows.get(node)) !== 'shown' &&
-      host &&
-      !isAnswering
-    ) {
+    if (visibilityOf(peers.members.snapshot.rows.get(node)) !== 'shown' && host && !isAnswering) {
       const reason = UNREACHABLE_REASONS[state]
       return { state: 'inactive', reason, sinceMs, fault: 'unreachable', host }
     }
@@ -247,7 +236,7 @@ class HealthEvaluator {
   }
 }
 
-type Verdict = Pick<BackendWithHealth, 'state' | 'reason'> & Partial<BackendWithHealth>
+type Verdict = Pick<BackendState, 'state' | 'reason'> & Partial<BackendState>
 
 /**
  * For each gossip state of a host, the message that tells operators why a backend on that host is
@@ -285,14 +274,13 @@ function countHealthyEndpoints(
 /** Counts distinct backends. The IPv4 and IPv6 address of a task's port count as one. */
 function countBackends(records: readonly BackendRecord[]): number {
   const distinct = new Map(records.map((each) => [formatEndpoint(each), each])).values()
-  return new Set(
-    [...distinct].map((each) => `${hostAddressOfBackend(each)} ${each.taskKey} ${each.port}`),
-  ).size
+  return new Set([...distinct].map((each) => `${backendHostOf(each)} ${each.taskKey} ${each.port}`))
+    .size
 }
 
 async function buildNodeRows({ inventory, peers }: AssessmentInputs): Promise<NodeRow[]> {
   const rows: NodeRow[] = []
-  await forEachInTimeSlices([...inventory.nodes], ([id, node]) => {
+  await forEachYielding([...inventory.nodes], ([id, node]) => {
     const summary = inventory.summaries.get(id)
     const { hostname, zone, version, dataplane, problems = [] } = summary ?? {}
     rows.push({
@@ -308,7 +296,7 @@ async function buildNodeRows({ inventory, peers }: AssessmentInputs): Promise<No
       backends: inventory.countBackendsOf(id),
     })
   })
-  const keys = new Map(rows.map((row) => [row, `${rankOf(row)} ${toAddressSortKey(row.host)}`]))
+  const keys = new Map(rows.map((row) => [row, `${rankOf(row)} ${toSortKey(row.host)}`]))
   return rows.sort((left, right) => ((keys.get(left) ?? '') < (keys.get(right) ?? '') ? -1 : 1))
 }
 
@@ -318,6 +306,6 @@ function rankOf({ state, problems }: NodeRow): number {
 }
 
 /** Pads the numbers in an address, so that 10.0.0.9 sorts before 10.0.0.10. */
-export function toAddressSortKey(address: string): string {
+export function toSortKey(address: string): string {
   return address.replaceAll(/\d+/g, (digits) => digits.padStart(5, '0'))
 }

@@ -5,15 +5,15 @@
  * traffic or failures last, and otherwise not at all (ADR 35).
  */
 
-import { AsyncWakeupSignal, type Clock } from '../../base/clock.ts'
+import { type Clock, Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { formatEndpoint, type RejectedDestination, serviceKeyOf } from '../../model/vip.ts'
-import type { ClientFailureSources, LoadBalancerApiForMonitor } from '../inputs.ts'
-import type { GossipedNodeStatus } from '../node-summary.ts'
+import type { FailureSources, MonitorL4lb } from '../inputs.ts'
+import type { NodeSummary } from '../node-summary.ts'
 import { formatServiceId } from '../service-id.ts'
-import { ClientFailureTracker, type Outcomes } from './failure-tracker.ts'
+import { FailureTracker, type Outcomes } from './failure-tracker.ts'
 import type { LostServices } from './lost-services.ts'
-import { UnknownNameTracker } from './unknown-names.ts'
+import { UnknownNames } from './unknown-names.ts'
 
 const SAMPLE_MS = 1000
 /** The maximum fraction of time spent on samples, which are slow with many backends in use. */
@@ -25,21 +25,21 @@ const MAX_ABSENT_COUNTERS = 1000
 const MAX_DNS_RETRY_MS = 60_000
 
 interface WatcherDependencies {
-  readonly l4lb: LoadBalancerApiForMonitor
-  readonly sources: ClientFailureSources
+  readonly l4lb: MonitorL4lb
+  readonly sources: FailureSources
   readonly lost: LostServices
   /** Receives the failing destinations after each sample. */
-  readonly onSample: (failing: GossipedNodeStatus['failing']) => void
+  readonly onSample: (failing: NodeSummary['failing']) => void
 }
 
 /** Samples the failures of this node's clients. */
-export class ClientFailureWatcher {
+export class FailureWatcher {
   readonly #clock: Clock
   readonly #health: DaemonContext['health']
   readonly #inputs: WatcherDependencies
-  readonly #tracker = new ClientFailureTracker()
-  readonly #unknownNames = new UnknownNameTracker()
-  readonly #wakeup = new AsyncWakeupSignal()
+  readonly #tracker = new FailureTracker()
+  readonly #unknownNames = new UnknownNames()
+  readonly #wakeup = new Wakeup()
   /** The previous value of each kernel counter. Undefined until the first sample. */
   #totals: ReadonlyMap<string, number> | undefined
   /** The VIP name at each address. It is built at most once per sample, when it is needed. */
@@ -105,7 +105,7 @@ export class ClientFailureWatcher {
   }
 
   #addBackends(
-    statistics: Awaited<ReturnType<ClientFailureSources['statistics']>>,
+    statistics: Awaited<ReturnType<FailureSources['statistics']>>,
     increaseOf: (counter: string, total: number) => number,
   ): void {
     const { l4lb } = this.#inputs

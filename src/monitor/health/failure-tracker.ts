@@ -4,7 +4,7 @@
  * twice the pause between its last failures has passed without another one. An outage therefore ends
  * within seconds for a busy client, and does not flap for one that retries slowly.
  */
-import type { GossipedNodeStatus } from '../node-summary.ts'
+import type { NodeSummary } from '../node-summary.ts'
 
 /** The connections to one destination since the previous sample. */
 export interface Outcomes {
@@ -37,7 +37,7 @@ const HALF_LIFE_MS = 2000
 const MAX_EPISODES = 10_000
 
 /** Tracks one episode of failures per destination. */
-export class ClientFailureTracker {
+export class FailureTracker {
   readonly #episodes = new Map<string, Episode>()
   readonly #limits: { readonly maxEpisodes: number; readonly minSamples: number }
   #lastMs = 0
@@ -52,7 +52,7 @@ export class ClientFailureTracker {
   }
 
   /** Adds a sample, keyed by service id, and returns the destinations that fail, oldest first. */
-  update(sample: ReadonlyMap<string, Outcomes>, nowMs: number): GossipedNodeStatus['failing'] {
+  update(sample: ReadonlyMap<string, Outcomes>, nowMs: number): NodeSummary['failing'] {
     const decay = 2 ** (-Math.max(0, nowMs - this.#lastMs) / HALF_LIFE_MS)
     const { maxEpisodes, minSamples } = this.#limits
     this.#lastMs = nowMs

@@ -8,37 +8,27 @@
 import type { Clock } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { TableChange } from '../../base/table.ts'
-import { ForeignRecordGuard } from '../../cluster/foreign-records.ts'
+import { RecordGuard } from '../../cluster/foreign-records.ts'
 import {
   type BackendRecord,
   type BackendRecordKey,
-  hostAddressOfBackend,
+  backendHostOf,
   isExternalBackend,
 } from '../../model/backend.ts'
 import type { ClusterEvent } from '../../model/cluster-view.ts'
 import { parseTransportEndpoint } from '../../model/endpoint.ts'
 import type { MemberState, NodeId } from '../../model/node.ts'
-import {
-  GOSSIP_RECORD_KINDS,
-  type GossipRecordId,
-  parseGossipRecordId,
-} from '../../model/record.ts'
+import { type GossipRecordId, parseRecordId, RECORD_KINDS } from '../../model/record.ts'
 import { formatEndpoint } from '../../model/vip.ts'
-import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from '../inputs.ts'
-import { decodeGossipedNodeStatus, type GossipedNodeStatus } from '../node-summary.ts'
+import type { MonitorGossip, MonitorL4lb } from '../inputs.ts'
+import { decodeSummary, type NodeSummary } from '../node-summary.ts'
 import { serviceIdOfBackend } from '../service-id.ts'
 import { LostServices } from './lost-services.ts'
-import type { ServiceFailureReport } from './service-health.ts'
-import {
-  buildBackendChangeEvent,
-  buildMemberChangeEvent,
-  buildNodeStatusChangeEvents,
-  ClusterEventTimeline,
-  describeRecovery,
-} from './timeline.ts'
+import type { FailureReport } from './service-health.ts'
+import { backendEvent, describeRecovery, memberEvent, statusEvents, Timeline } from './timeline.ts'
 
 /** A gossip member's address and state. */
-export interface NodeAddressAndLiveness {
+export interface KnownNode {
   readonly host: string
   readonly state: MemberState
   /**
@@ -68,9 +58,9 @@ const MAX_EVENTS_AT_ONCE = 200
 const FLAP_MS = 10_000
 
 /** Keeps an up-to-date index of the cluster's nodes, services and reported backend failures. */
-export class ClusterNodeAndServiceIndex {
-  readonly nodes: Map<NodeId, NodeAddressAndLiveness> = new Map()
-  readonly summaries: Map<NodeId, GossipedNodeStatus> = new Map()
+export class Inventory {
+  readonly nodes: Map<NodeId, KnownNode> = new Map()
+  readonly summaries: Map<NodeId, NodeSummary> = new Map()
   readonly services: Map<string, ServiceBackendSet> = new Map()
   /**
    * The backends that nodes report as failing, keyed as in `tcp/10.0.0.1:8080`. Each value has the
@@ -88,15 +78,15 @@ export class ClusterNodeAndServiceIndex {
     BackendRecord,
     { readonly addedMs: number | undefined; readonly changedMs: number }
   > = new WeakMap()
-  readonly timeline: ClusterEventTimeline = new ClusterEventTimeline()
+  readonly timeline: Timeline = new Timeline()
   readonly lost: LostServices = new LostServices()
   readonly startMs: number
-  readonly #peers: GossipApiForMonitor
-  readonly #registry: LoadBalancerApiForMonitor['registry']
+  readonly #peers: MonitorGossip
+  readonly #registry: MonitorL4lb['registry']
   readonly #clock: Clock
   /** Caches {@link countBackendsOf}, together with the number of records that were counted. */
   readonly #backendCounts = new Map<NodeId, readonly [records: number, backends: number]>()
-  readonly #guard: ForeignRecordGuard
+  readonly #guard: RecordGuard
   readonly #unsubscribers: readonly (() => void)[]
   /**
    * False until the cluster's state has been loaded at start-up. Until then, changes are neither
@@ -107,15 +97,11 @@ export class ClusterNodeAndServiceIndex {
   #nodesByAddress: Map<string, NodeId> | undefined
 
   constructor(
-    peers: GossipApiForMonitor,
-    {
-      backends,
-      registry,
-      services,
-    }: Pick<LoadBalancerApiForMonitor, 'backends' | 'registry' | 'services'>,
+    peers: MonitorGossip,
+    { backends, registry, services }: Pick<MonitorL4lb, 'backends' | 'registry' | 'services'>,
     { clock, log }: Pick<DaemonContext, 'clock' | 'log'>,
   ) {
-    this.#guard = ForeignRecordGuard.logging(log)
+    this.#guard = RecordGuard.logging(log)
     this.#registry = registry
     this.#peers = peers
     this.#clock = clock
@@ -158,7 +144,7 @@ export class ClusterNodeAndServiceIndex {
   /**
    * Returns the reports in which live nodes state that their connections to a service are failing.
    */
-  serviceReports(): ServiceFailureReport[] {
+  serviceReports(): FailureReport[] {
     return [...this.nodes].flatMap(([id, { host, state }]) => {
       const failing = state === 'alive' ? this.summaries.get(id)?.failing : undefined
       return failing?.map((each) => ({ ...each, host })) ?? []
@@ -171,7 +157,7 @@ export class ClusterNodeAndServiceIndex {
     const [counted, known = 0] = this.#backendCounts.get(node) ?? [0]
     if (counted === records) return known
     const keyOf = (each: BackendRecord) =>
-      `${serviceIdOfBackend(each)} ${hostAddressOfBackend(each)} ${each.taskKey} ${each.port}`
+      `${serviceIdOfBackend(each)} ${backendHostOf(each)} ${each.taskKey} ${each.port}`
     const { size } = new Set(this.#registry.publishedBy(node).map(keyOf))
     this.#backendCounts.set(node, [records, size])
     return size
@@ -200,33 +186,29 @@ export class ClusterNodeAndServiceIndex {
       const sinceMs = isObservedChange ? this.#clock.wallMs() : before?.sinceMs
       const host = endpoint.address
       this.nodes.set(id, { host, state, sinceMs: state === 'alive' ? undefined : sinceMs })
-      if (state !== before?.state)
-        this.#addEvent(buildMemberChangeEvent(host, before?.state, state))
+      if (state !== before?.state) this.#addEvent(memberEvent(host, before?.state, state))
     }
   }
 
   #onRecordsChanged(ids: Iterable<GossipRecordId>): void {
     for (const id of ids) {
-      const { node, kind, key } = parseGossipRecordId(id)
+      const { node, kind, key } = parseRecordId(id)
       const record = this.#peers.records.snapshot.rows.get(id)
-      if (kind === GOSSIP_RECORD_KINDS.failureReport && parseTransportEndpoint(key) !== undefined)
+      if (kind === RECORD_KINDS.failureReport && parseTransportEndpoint(key) !== undefined)
         this.#updateFailureReport(key, node, record !== undefined)
-      if (kind !== GOSSIP_RECORD_KINDS.summary || key !== '') continue
+      if (kind !== RECORD_KINDS.summary || key !== '') continue
       const nowMs = this.#clock.wallMs()
-      const summary = this.#guard.decode(id, record, (each) =>
-        decodeGossipedNodeStatus(each, nowMs),
-      )
+      const summary = this.#guard.decode(id, record, (each) => decodeSummary(each, nowMs))
       this.#updateSummary(node, summary)
     }
   }
 
-  #updateSummary(node: NodeId, summary: GossipedNodeStatus | undefined): void {
+  #updateSummary(node: NodeId, summary: NodeSummary | undefined): void {
     const before = this.summaries.get(node)
     if (summary === undefined) this.summaries.delete(node)
     else this.summaries.set(node, summary)
     if (before === undefined || summary === undefined) return
-    for (const event of buildNodeStatusChangeEvents(this.hostOf(node), before, summary))
-      this.#addEvent(event)
+    for (const event of statusEvents(this.hostOf(node), before, summary)) this.#addEvent(event)
   }
 
   #updateFailureReport(key: string, node: NodeId, isReported: boolean): void {
@@ -279,16 +261,14 @@ export class ClusterNodeAndServiceIndex {
       const service = serviceIdOfBackend(record)
       this.#replaceBackend(service, old, now)
       const event =
-        eventBudget > 0 && !this.#isCausedByNodeState(record)
-          ? buildBackendChangeEvent(old, now)
-          : undefined
+        eventBudget > 0 && !this.#isCausedByNodeState(record) ? backendEvent(old, now) : undefined
       this.#updateTimes(old, now, event !== undefined)
       if (event === undefined) continue
       eventBudget--
       this.#addEvent({
         ...event,
         service,
-        host: hostAddressOfBackend(record),
+        host: backendHostOf(record),
         backend: formatEndpoint(record),
       })
       changedServices.add(service)

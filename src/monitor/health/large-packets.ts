@@ -24,14 +24,14 @@ interface ProberDependencies {
   /** Returns the other nodes that are alive. */
   readonly peers: () => readonly NodeId[]
   readonly hostOf: (node: NodeId) => string
-  /** Asks a peer for the result of its {@link LargePacketProber.ownPacketBytes}. */
+  /** Asks a peer for the result of its {@link MtuProber.ownPacketBytes}. */
   readonly askPacketBytes: (node: NodeId) => Promise<unknown>
-  /** Called when {@link LargePacketProber.problem} has changed. */
+  /** Called when {@link MtuProber.problem} has changed. */
   readonly onChange: () => Promise<void>
 }
 
 /** Tests whether full-sized packets reach this node's peers. */
-export class LargePacketProber {
+export class MtuProber {
   readonly #clock: Clock
   readonly #inputs: ProberDependencies
   /** The size in bytes of the packets that each peer does not answer. */

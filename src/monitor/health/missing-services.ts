@@ -4,14 +4,14 @@ import { formatList } from '../../base/text.ts'
 import type { RootCause } from '../../model/cluster-view.ts'
 import { VIP_DNS_ZONE } from '../../model/vip.ts'
 import { isNameReport } from '../service-id.ts'
-import type { ClusterNodeAndServiceIndex } from './inventory.ts'
-import { listStartTimesAscending, type ServiceFailureReport } from './service-health.ts'
+import type { Inventory } from './inventory.ts'
+import { type FailureReport, listStartTimes } from './service-health.ts'
 
 /** Further destinations are not explained, because each one takes a search through all services. */
 const MAX_CAUSES = 20
 
 /** Returns one cause per destination: a service that lost its tasks, a wrong name or port, or an unused address. */
-export function explainMissingServices(inventory: ClusterNodeAndServiceIndex): RootCause[] {
+export function explainMissingServices(inventory: Inventory): RootCause[] {
   const reports = inventory
     .serviceReports()
     .filter(({ service }) => service !== '' && !inventory.services.has(service))
@@ -39,7 +39,7 @@ export function explainMissingServices(inventory: ClusterNodeAndServiceIndex): R
     return {
       kind: 'clients',
       title: `Clients call ${id}, ${others.length > 0 ? 'which is the wrong port' : 'where no service exists'}`,
-      sinceMs: listStartTimesAscending(own)[0],
+      sinceMs: listStartTimes(own)[0],
       evidence: [clients, ...(others.length > 0 ? [`That VIP serves ${formatList(others)}.`] : [])],
       hint: 'Correct the address in these clients, or start the service.',
       services: others,
@@ -49,9 +49,9 @@ export function explainMissingServices(inventory: ClusterNodeAndServiceIndex): R
 }
 
 function explainUnknownName(
-  { services }: ClusterNodeAndServiceIndex,
+  { services }: Inventory,
   name: string,
-  reports: readonly ServiceFailureReport[],
+  reports: readonly FailureReport[],
 ): RootCause {
   const hosts = reports.map(({ host }) => host)
   const similar = suggestName(
@@ -64,7 +64,7 @@ function explainUnknownName(
   return {
     kind: 'clients',
     title: `Clients look up ${name}.${VIP_DNS_ZONE}, which does not exist`,
-    sinceMs: listStartTimesAscending(reports)[0],
+    sinceMs: listStartTimes(reports)[0],
     evidence: [
       `Clients on ${formatList(hosts)} keep getting NXDOMAIN.`,
       ...(similar ? [advice] : []),

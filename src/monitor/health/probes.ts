@@ -2,14 +2,14 @@
  * Probes a service when another host reports that nearly all of its connections to it fail. The
  * result distinguishes an outage of the service from a network problem of the reporting host.
  */
-import type { LoadBalancerApiForMonitor } from '../inputs.ts'
-import type { ClusterNodeAndServiceIndex } from './inventory.ts'
+import type { MonitorL4lb } from '../inputs.ts'
+import type { Inventory } from './inventory.ts'
 
 /**
  * If a host reports that at least this percentage of its connections to a service fail, this node
  * tries to connect to the service's backends to confirm the outage.
  */
-export const OUTAGE_MIN_FAILED_CONNECTION_PERCENT = 90
+export const OUTAGE_PERCENT = 90
 const MAX_SERVICES = 20
 const MAX_BACKENDS = 3
 
@@ -17,13 +17,13 @@ const MAX_BACKENDS = 3
  * Confirms reported outages by opening TCP connections to the services' backends. Each round tests
  * up to 20 services, and up to three backends per service.
  */
-export class FailingServiceProber {
+export class ServiceProber {
   /** The ids of the services for which all TCP test connections failed in the latest round. */
   failed: ReadonlySet<string> = new Set()
-  readonly #inventory: ClusterNodeAndServiceIndex
-  readonly #l4lb: LoadBalancerApiForMonitor
+  readonly #inventory: Inventory
+  readonly #l4lb: MonitorL4lb
 
-  constructor(inventory: ClusterNodeAndServiceIndex, l4lb: LoadBalancerApiForMonitor) {
+  constructor(inventory: Inventory, l4lb: MonitorL4lb) {
     this.#inventory = inventory
     this.#l4lb = l4lb
   }
@@ -35,7 +35,7 @@ export class FailingServiceProber {
   async probe(): Promise<void> {
     const severe = this.#inventory
       .serviceReports()
-      .filter(({ percent }) => percent >= OUTAGE_MIN_FAILED_CONNECTION_PERCENT)
+      .filter(({ percent }) => percent >= OUTAGE_PERCENT)
     const ids = [...new Set(severe.map(({ service }) => service))].slice(0, MAX_SERVICES)
     const failures = await Promise.all(ids.map((id) => this.#fails(id)))
     this.failed = new Set(ids.filter((_, index) => failures[index]))

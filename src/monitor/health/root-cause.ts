@@ -9,24 +9,24 @@
  */
 
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
-import { PROBLEMS, type ProblemDefinition, toRemoteHint } from '../../base/problem-codes.ts'
-import { formatCount, formatIsOrAre, formatList } from '../../base/text.ts'
+import { PROBLEMS, type ProblemSpec, toRemoteHint } from '../../base/problem-codes.ts'
+import { formatCount, formatList, formatToBe } from '../../base/text.ts'
 import type { NodeRow, RootCause } from '../../model/cluster-view.ts'
-import { type BackendWithHealth, listStartTimesAscending } from './service-health.ts'
+import { type BackendState, listStartTimes } from './service-health.ts'
 
 /** The state of the cluster's nodes and backends, as input to the root cause analysis. */
-export interface RootCauseAnalysisInput {
+export interface CauseInputs {
   readonly nowMs: number
   /** True if this node cannot reach any peer. */
   readonly isIsolated: boolean
   readonly nodes: readonly NodeRow[]
   /** All backends of the services that are not healthy. */
-  readonly backends: readonly BackendWithHealth[]
+  readonly backends: readonly BackendState[]
   /**
    * The backends that are failing: their host is unreachable, their health check fails, or clients
    * cannot connect to them.
    */
-  readonly failing: readonly BackendWithHealth[]
+  readonly failing: readonly BackendState[]
 }
 
 /**
@@ -46,13 +46,13 @@ const MAX_SEPARATE_HOSTS = 3
 
 /** A likely root cause, with the backend failures that it explains. */
 interface Finding extends Omit<RootCause, 'services'> {
-  readonly explained: readonly BackendWithHealth[]
+  readonly explained: readonly BackendState[]
 }
 
-type Rule = (failing: readonly BackendWithHealth[], facts: RootCauseAnalysisInput) => Finding[]
+type Rule = (failing: readonly BackendState[], facts: CauseInputs) => Finding[]
 
 /** Returns the likely causes of backend failures, starting with the one that explains the most. */
-export async function findRootCauses(facts: RootCauseAnalysisInput): Promise<RootCause[]> {
+export async function findRootCauses(facts: CauseInputs): Promise<RootCause[]> {
   // This node counts as cut off from the network only if it reaches neither the daemon nor the host
   // of any peer. If a host still answers probes, the network works: the daemon there is down, or
   // the gossip port is blocked.
@@ -86,12 +86,12 @@ export async function findRootCauses(facts: RootCauseAnalysisInput): Promise<Roo
   return [...causes, ...describeUnmanagedHosts(facts.nodes), ...others]
 }
 
-function describePartition({ nodes }: RootCauseAnalysisInput): RootCause {
+function describePartition({ nodes }: CauseInputs): RootCause {
   const unreachable = nodes.filter(isUnreachable)
   return {
     kind: 'node',
     title: 'This node is partitioned from the cluster',
-    sinceMs: listStartTimesAscending(unreachable).at(-1),
+    sinceMs: listStartTimes(unreachable).at(-1),
     evidence: [
       `It cannot reach any of the ${unreachable.length} other nodes.`,
       'It keeps the last backends of every service, and its view of the cluster may be stale.',
@@ -106,10 +106,7 @@ function describePartition({ nodes }: RootCauseAnalysisInput): RootCause {
  * Returns root causes for unreachable hosts. If most hosts of a zone are unreachable, the zone is
  * reported as one cause.
  */
-function findUnreachableHosts(
-  failing: readonly BackendWithHealth[],
-  facts: RootCauseAnalysisInput,
-): Finding[] {
+function findUnreachableHosts(failing: readonly BackendState[], facts: CauseInputs): Finding[] {
   const { nodes, nowMs } = facts
   const lost = Map.groupBy(
     failing.filter(({ fault }) => fault === 'unreachable'),
@@ -130,19 +127,19 @@ function findUnreachableHosts(
   return [...zones, ...groups].map((group) => {
     const hosts = group.map(({ host }) => host)
     const explained = hosts.flatMap((host) => lost.get(host) ?? [])
-    const [subject, verb] = [describeHosts(hosts, nodes), formatIsOrAre(hosts.length)]
+    const [subject, verb] = [describeHosts(hosts, nodes), formatToBe(hosts.length)]
     const isZone = zones.includes(group)
     return {
       kind: isZone ? 'zone' : 'host',
       hosts,
       explained,
-      sinceMs: listStartTimesAscending(group)[0],
+      sinceMs: listStartTimes(group)[0],
       title:
         explained.length > 0
           ? `${describeShare(explained, facts)} on ${subject}, which ${verb} unreachable`
           : `No response from ${subject}`,
       evidence: [
-        `Gossip gets no answer from ${formatList(hosts)}; ${formatCount(alive.length, 'other node')} ${formatIsOrAre(alive.length)} alive.`,
+        `Gossip gets no answer from ${formatList(hosts)}; ${formatCount(alive.length, 'other node')} ${formatToBe(alive.length)} alive.`,
         explained.length > 0 ? describeImpact(explained) : 'No service depends on it.',
       ],
       hint: isZone
@@ -153,10 +150,7 @@ function findUnreachableHosts(
 }
 
 /** Attributes failed connections to a problem of the backend's node, or of the nodes of all its clients. */
-function findDroppingNodes(
-  failing: readonly BackendWithHealth[],
-  { nodes }: RootCauseAnalysisInput,
-): Finding[] {
+function findDroppingNodes(failing: readonly BackendState[], { nodes }: CauseInputs): Finding[] {
   return problemCauses(nodes, true).map((cause) => {
     const hosts = new Set(cause.hosts)
     const explained = failing.filter(
@@ -173,8 +167,8 @@ function findDroppingNodes(
  * client host or only for the clients in one zone.
  */
 function findPartitionedClients(
-  failing: readonly BackendWithHealth[],
-  { nodes }: RootCauseAnalysisInput,
+  failing: readonly BackendState[],
+  { nodes }: CauseInputs,
 ): Finding[] {
   const zoneOf = new Map(nodes.map(({ host, zone }) => [host, zone]))
   const hasZones = new Set(zoneOf.values()).size > 1
@@ -200,7 +194,7 @@ function findPartitionedClients(
       kind: 'clients',
       hosts,
       explained,
-      sinceMs: listStartTimesAscending(explained)[0],
+      sinceMs: listStartTimes(explained)[0],
       title: `Only clients on ${describeHosts(hosts, nodes)} fail`,
       evidence: [
         `They cannot reach ${explained.length} backends on ${servers.length} hosts, which no other host reports.`,
@@ -216,10 +210,7 @@ function findPartitionedClients(
  * Finds hosts that respond to gossip but appear to be faulty. A host qualifies if at least a third
  * of its backends fail, and several of the affected services have no failures on any other host.
  */
-function findFaultyHosts(
-  failing: readonly BackendWithHealth[],
-  facts: RootCauseAnalysisInput,
-): Finding[] {
+function findFaultyHosts(failing: readonly BackendState[], facts: CauseInputs): Finding[] {
   const totals = new Map(facts.nodes.map(({ host, backends }) => [host, backends]))
   if (failing.length === 0) return []
   const byService = Map.groupBy(failing, ({ service }) => service)
@@ -235,7 +226,7 @@ function findFaultyHosts(
       kind: 'host',
       hosts: [host],
       explained,
-      sinceMs: listStartTimesAscending(explained)[0],
+      sinceMs: listStartTimes(explained)[0],
       title: `${describeShare(explained, facts)} on host ${host}`,
       evidence: [
         `The host is running, but ${explained.length} of its ${total} backends fail.`,
@@ -252,8 +243,8 @@ function findFaultyHosts(
  * added backends fail, and most of its failing backends are new.
  */
 function findBadDeployments(
-  failing: readonly BackendWithHealth[],
-  { backends }: RootCauseAnalysisInput,
+  failing: readonly BackendState[],
+  { backends }: CauseInputs,
 ): Finding[] {
   const byService = Map.groupBy(backends, ({ service }) => service)
   return [...Map.groupBy(failing, ({ service }) => service)].flatMap(([service, bad]) => {
@@ -287,16 +278,13 @@ function findBadDeployments(
   })
 }
 
-function describeShare(
-  { length }: readonly BackendWithHealth[],
-  { failing }: RootCauseAnalysisInput,
-): string {
+function describeShare({ length }: readonly BackendState[], { failing }: CauseInputs): string {
   const total = failing.length
-  if (length < total) return `${length} of ${total} failing backends ${formatIsOrAre(length)}`
+  if (length < total) return `${length} of ${total} failing backends ${formatToBe(length)}`
   return total === 1 ? 'The only failing backend is' : `All ${total} failing backends are`
 }
 
-function describeImpact(backends: readonly BackendWithHealth[]): string {
+function describeImpact(backends: readonly BackendState[]): string {
   return `It affects ${formatList(servicesOf(backends))}.`
 }
 
@@ -304,7 +292,7 @@ function describeImpact(backends: readonly BackendWithHealth[]): string {
  * Describes up to two failing backends as evidence for a root cause, one line each. The two
  * backends have different failure reasons.
  */
-function describeReasons(backends: readonly BackendWithHealth[]): string[] {
+function describeReasons(backends: readonly BackendState[]): string[] {
   const byReason = new Map(backends.map(({ reason, address }) => [reason, address]))
   return [...byReason].slice(0, 2).map(([reason, address]) => `Backend ${address}: ${reason}.`)
 }
@@ -321,7 +309,7 @@ function describeUnmanagedHosts(nodes: readonly NodeRow[]): RootCause[] {
     {
       kind: 'node',
       title: `The daemon does not respond on ${describeHosts(hosts, nodes)}`,
-      sinceMs: listStartTimesAscending(unmanaged)[0],
+      sinceMs: listStartTimes(unmanaged)[0],
       evidence: [
         `TCP probes are still answered by ${formatList(hosts)}, so the tasks there stay in service.`,
         'New tasks there are not published, and clients there see no changes.',
@@ -335,13 +323,13 @@ function describeUnmanagedHosts(nodes: readonly NodeRow[]): RootCause[] {
 
 const isUnmanaged = ({ state }: NodeRow) => state === 'unmanaged'
 const isUnreachable = ({ state }: NodeRow) => state === 'suspect' || state === 'dead'
-const servicesOf = (all: readonly BackendWithHealth[]) =>
+const servicesOf = (all: readonly BackendState[]) =>
   removeDuplicates(all.map(({ service }) => service))
-const hostsOf = (all: readonly BackendWithHealth[]) => removeDuplicates(all.map(({ host }) => host))
+const hostsOf = (all: readonly BackendState[]) => removeDuplicates(all.map(({ host }) => host))
 
-const DEFINITIONS: ReadonlyMap<string, ProblemDefinition> = new Map(Object.entries(PROBLEMS))
+const DEFINITIONS: ReadonlyMap<string, ProblemSpec> = new Map(Object.entries(PROBLEMS))
 /** Stands for the problems that only a newer version knows. */
-const OTHER: ProblemDefinition = { summary: 'There is a problem', hint: 'Run `navstar status`.' }
+const OTHER: ProblemSpec = { summary: 'There is a problem', hint: 'Run `navstar status`.' }
 
 /** Returns one root cause for each kind of problem that live nodes report, and that drops traffic or does not. */
 function problemCauses(nodes: readonly NodeRow[], dropsTraffic: boolean): RootCause[] {
@@ -358,7 +346,7 @@ function problemCauses(nodes: readonly NodeRow[], dropsTraffic: boolean): RootCa
       kind,
       hosts,
       services: [],
-      sinceMs: listStartTimesAscending(problems)[0],
+      sinceMs: listStartTimes(problems)[0],
       title: `${summary} on ${describeHosts(hosts, nodes)}`,
       evidence: byMessage.map(
         ([message, members]) => `${formatList(members.map(({ host }) => host))}: ${message}.`,

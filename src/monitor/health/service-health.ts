@@ -3,12 +3,12 @@
  * backend takes connections, degraded if some backends or connections fail, and otherwise healthy.
  */
 
-import { formatCount, formatIsOrAre, formatList } from '../../base/text.ts'
+import { formatCount, formatList, formatToBe } from '../../base/text.ts'
 import type { BackendRow, ServiceRow } from '../../model/cluster-view.ts'
 import type { LostService } from './lost-services.ts'
 
 /** A backend with its state and, if it is failing, the kind of failure. */
-export interface BackendWithHealth extends Omit<BackendRow, 'traffic'> {
+export interface BackendState extends Omit<BackendRow, 'traffic'> {
   readonly service: string
   /**
    * Why the backend is failing. `unreachable`: its node is down or partitioned. `unhealthy`: its
@@ -27,7 +27,7 @@ export interface BackendWithHealth extends Omit<BackendRow, 'traffic'> {
 }
 
 /** A host's report that at least `percent` of its connections to a service fail. */
-export interface ServiceFailureReport {
+export interface FailureReport {
   readonly service: string
   readonly host: string
   readonly percent: number
@@ -38,8 +38,8 @@ export interface ServiceFailureReport {
 /** Returns a service's health. For an unhealthy service, the result includes why and since when. */
 export function evaluateServiceHealth(
   id: string,
-  all: readonly BackendWithHealth[],
-  reports: readonly ServiceFailureReport[],
+  all: readonly BackendState[],
+  reports: readonly FailureReport[],
 ): ServiceRow {
   const backends = { active: 0, draining: 0, inactive: 0 }
   for (const state of listTaskStates(all)) backends[state]++
@@ -47,20 +47,20 @@ export function evaluateServiceHealth(
   if (backends.active === 0 && !all.some(({ isLastResort }) => isLastResort)) {
     const reasons = [...new Set(all.map(({ reason }) => reason))].slice(0, 2).join('; ')
     const reason = `no backend takes connections (${reasons})`
-    return { id, backends, health: 'down', reason, sinceMs: listStartTimesAscending(all).at(-1) }
+    return { id, backends, health: 'down', reason, sinceMs: listStartTimes(all).at(-1) }
   }
   const failing = all.filter(({ fault }) => fault !== undefined)
   const partly = listTaskStates(failing).length - backends.inactive
   const ofAll = `of ${formatCount(total, 'backend')}`
   const reasons = [
     ...(backends.inactive > 0
-      ? [`${backends.inactive} ${ofAll} ${formatIsOrAre(backends.inactive)} inactive`]
+      ? [`${backends.inactive} ${ofAll} ${formatToBe(backends.inactive)} inactive`]
       : []),
     ...(partly > 0 ? [`some clients cannot reach ${partly} ${ofAll}`] : []),
     ...(reports.length > 0 ? [formatReports(reports)] : []),
   ]
   if (reasons.length === 0) return { id, backends, health: 'healthy' }
-  const [sinceMs] = listStartTimesAscending([...failing, ...reports])
+  const [sinceMs] = listStartTimes([...failing, ...reports])
   return { id, backends, health: 'degraded', reason: reasons.join('; '), sinceMs }
 }
 
@@ -68,7 +68,7 @@ export function evaluateServiceHealth(
  * Returns one state per backend, where the IPv4 and IPv6 address of a task's port count as one. The
  * worse state counts, because a family that no client uses always appears to work.
  */
-function listTaskStates(all: readonly BackendWithHealth[]): BackendRow['state'][] {
+function listTaskStates(all: readonly BackendState[]): BackendRow['state'][] {
   const byTask = Map.groupBy(all, taskPortOf)
   const worstFirst = ['inactive', 'draining'] as const
   return [...byTask.values()].map(
@@ -77,12 +77,12 @@ function listTaskStates(all: readonly BackendWithHealth[]): BackendRow['state'][
 }
 
 /** Keeps one backend for the IPv4 and IPv6 address of a task's port. A failing one is preferred. */
-export function mergeAddressFamilies(all: readonly BackendWithHealth[]): BackendWithHealth[] {
+export function mergeFamilies(all: readonly BackendState[]): BackendState[] {
   const byTask = Map.groupBy(all, taskPortOf)
   return [...byTask.values()].flatMap((own) => own.find(({ fault }) => fault) ?? own.slice(0, 1))
 }
 
-function taskPortOf({ host, task, address }: BackendWithHealth): string {
+function taskPortOf({ host, task, address }: BackendState): string {
   return `${host} ${task} ${address.split(':').at(-1)}`
 }
 
@@ -90,7 +90,7 @@ function taskPortOf({ host, task, address }: BackendWithHealth): string {
 export function describeLostService(
   id: string,
   { tasks, sinceMs }: LostService,
-  reports: readonly ServiceFailureReport[],
+  reports: readonly FailureReport[],
 ): ServiceRow {
   const refused = reports.reduce((sum, { failures = 0 }) => sum + failures, 0)
   return {
@@ -104,14 +104,14 @@ export function describeLostService(
   }
 }
 
-function formatReports(reports: readonly ServiceFailureReport[]): string {
+function formatReports(reports: readonly FailureReport[]): string {
   const minPercent = Math.min(...reports.map(({ percent }) => percent))
   const hosts = reports.length === 1 ? `host ${reports[0]?.host}` : `${reports.length} hosts`
   return `at least ${minPercent} % of the connections from ${hosts} fail`
 }
 
 /** Returns the `sinceMs` timestamps of the given items, earliest first, skipping undefined ones. */
-export function listStartTimesAscending(
+export function listStartTimes(
   items: readonly { readonly sinceMs?: number | undefined }[],
 ): number[] {
   return items.flatMap(({ sinceMs }) => sinceMs ?? []).sort((left, right) => left - right)

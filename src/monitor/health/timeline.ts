@@ -6,14 +6,14 @@ import type { BackendRecord } from '../../model/backend.ts'
 import type { ClusterEvent } from '../../model/cluster-view.ts'
 import type { MemberState } from '../../model/node.ts'
 import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
-import { type GossipedNodeStatus, isSameProblem, WHOLE_HOST_DRAIN_TARGET } from '../node-summary.ts'
+import { isSameProblem, type NodeSummary, WHOLE_HOST } from '../node-summary.ts'
 
 /** When the timeline is full, the oldest event is dropped. */
 const MAX_EVENTS = 1_000
 const MAX_SHOWN = 50
 
 /** The most recent events that this daemon has observed. */
-export class ClusterEventTimeline {
+export class Timeline {
   readonly #events: ClusterEvent[] = []
 
   add(event: ClusterEvent): void {
@@ -50,7 +50,7 @@ const STATE_TEXTS = {
 }
 
 /** Returns a timeline event for a change of a node's membership state, such as alive to dead. */
-export function buildMemberChangeEvent(
+export function memberEvent(
   host: string,
   before: MemberState | undefined,
   now: MemberState,
@@ -63,7 +63,7 @@ export function buildMemberChangeEvent(
  * Returns a timeline event for a backend that was added or removed, or whose weight or reason for
  * draining changed. Returns undefined for any other change.
  */
-export function buildBackendChangeEvent(
+export function backendEvent(
   old: BackendRecord | undefined,
   now: BackendRecord | undefined,
 ): Change | undefined {
@@ -82,13 +82,9 @@ export function buildBackendChangeEvent(
  * Compares a node's previous and current gossiped status, and returns a timeline event for each
  * change, such as a new problem, a drain or an upgrade.
  */
-export function buildNodeStatusChangeEvents(
-  host: string,
-  before: GossipedNodeStatus,
-  now: GossipedNodeStatus,
-): Change[] {
+export function statusEvents(host: string, before: NodeSummary, now: NodeSummary): Change[] {
   const event = (text: string, isWarning = false): Change => ({ text, host, isWarning })
-  const onlyIn = (one: GossipedNodeStatus, other: GossipedNodeStatus) =>
+  const onlyIn = (one: NodeSummary, other: NodeSummary) =>
     one.problems.filter((problem) => !other.problems.some((each) => isSameProblem(each, problem)))
   const fresh = now.failing.filter(
     ({ service }) => !before.failing.some((each) => each.service === service),
@@ -104,7 +100,7 @@ export function buildNodeStatusChangeEvents(
   if (now.repair && now.repair.atMs !== before.repair?.atMs)
     events.push(event(`repaired on host ${host}: ${now.repair.message}`))
   if (isWholeHostDrained(now) !== isWholeHostDrained(before)) {
-    const { origin } = now.drains.find(({ target }) => target === WHOLE_HOST_DRAIN_TARGET) ?? {}
+    const { origin } = now.drains.find(({ target }) => target === WHOLE_HOST) ?? {}
     const state = isWholeHostDrained(now) ? 'drained' : 'no longer drained'
     events.push(event(`host ${host} is ${state}${origin === undefined ? '' : ` by ${origin}`}`))
   }
@@ -116,6 +112,6 @@ export function buildNodeStatusChangeEvents(
 }
 
 /** True if an operator has drained the whole host. */
-export function isWholeHostDrained(summary: GossipedNodeStatus | undefined): boolean {
-  return summary?.drains.some(({ target }) => target === WHOLE_HOST_DRAIN_TARGET) === true
+export function isWholeHostDrained(summary: NodeSummary | undefined): boolean {
+  return summary?.drains.some(({ target }) => target === WHOLE_HOST) === true
 }

@@ -6,9 +6,9 @@
 import { toNavstarError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { type NodeId, parseNodeId } from '../../model/node.ts'
-import type { GossipApiForMonitor } from '../inputs.ts'
-import { asArrayOrEmpty, asObjectOrEmpty, toSanitizedText } from '../json.ts'
-import { addPeerTrafficCounts, type TrafficCountsByKey } from './counts.ts'
+import type { MonitorGossip } from '../inputs.ts'
+import { coerceArray, coerceObject, sanitizeText } from '../json.ts'
+import { addPeerCounts, type CounterMap } from './counts.ts'
 
 const FAN_OUT = 32
 /** The RPC timeout allowed for each hop over which a traffic query is relayed. */
@@ -25,14 +25,14 @@ export interface TrafficQuery {
 
 /** The summed traffic counters, and the nodes that supplied none, each with the reason. */
 interface AggregationResult {
-  readonly tally: TrafficCountsByKey
+  readonly tally: CounterMap
   readonly missing: Map<NodeId, string>
 }
 
 /** Collects and sums the traffic counters of all nodes, and relays such queries for peers. */
-export class ClusterTrafficAggregator {
-  readonly #peers: Pick<GossipApiForMonitor, 'self' | 'rpc'>
-  readonly #count: (topic: TrafficQuery) => Promise<TrafficCountsByKey>
+export class Aggregator {
+  readonly #peers: Pick<MonitorGossip, 'self' | 'rpc'>
+  readonly #count: (topic: TrafficQuery) => Promise<CounterMap>
   /**
    * A traffic query goes to one node in each group of peers, which relays it to the rest of the
    * group. This index selects that node. It is incremented after a failure, so that the next query
@@ -42,9 +42,9 @@ export class ClusterTrafficAggregator {
 
   /** @param count returns this node's own traffic counters for a query */
   constructor(
-    peers: Pick<GossipApiForMonitor, 'self' | 'rpc'>,
+    peers: Pick<MonitorGossip, 'self' | 'rpc'>,
     random: Random,
-    count: (topic: TrafficQuery) => Promise<TrafficCountsByKey>,
+    count: (topic: TrafficQuery) => Promise<CounterMap>,
   ) {
     this.#peers = peers
     this.#count = count
@@ -60,7 +60,7 @@ export class ClusterTrafficAggregator {
     const groups = Map.groupBy(others, (_, index) => index % FAN_OUT).values()
     const requests = [...groups].map((group) => this.#queryGroup(topic, group, result))
     try {
-      addPeerTrafficCounts(result.tally, [...(await this.#count(topic))])
+      addPeerCounts(result.tally, [...(await this.#count(topic))])
     } catch (error) {
       result.missing.set(this.#peers.self, whyMissing(error))
     }
@@ -73,8 +73,8 @@ export class ClusterTrafficAggregator {
    * of the request and the response are part of the wire format.
    */
   async handleQuery(request: unknown): Promise<unknown> {
-    const { topic, subject, others } = asObjectOrEmpty(request)
-    const nodes = new Set(asArrayOrEmpty(others).flatMap((id) => parseNodeId(String(id)) ?? []))
+    const { topic, subject, others } = coerceObject(request)
+    const nodes = new Set(coerceArray(others).flatMap((id) => parseNodeId(String(id)) ?? []))
     const found = await this.query({ topic: String(topic), subject: String(subject) }, [...nodes])
     return { tally: [...found.tally], missing: [...found.missing] }
   }
@@ -90,11 +90,11 @@ export class ClusterTrafficAggregator {
     try {
       const request = { kind: 'survey', ...topic, others }
       const answer = await this.#peers.rpc.call(relay, request, hopsTo(group.length) * HOP_MS)
-      const { tally, missing } = asObjectOrEmpty(answer)
-      addPeerTrafficCounts(result.tally, tally)
-      for (const [id, reason] of asArrayOrEmpty(missing).map(asArrayOrEmpty)) {
+      const { tally, missing } = coerceObject(answer)
+      addPeerCounts(result.tally, tally)
+      for (const [id, reason] of coerceArray(missing).map(coerceArray)) {
         const node = group.find((each) => each === id)
-        if (node !== undefined) result.missing.set(node, toSanitizedText(reason) ?? '')
+        if (node !== undefined) result.missing.set(node, sanitizeText(reason) ?? '')
       }
     } catch (error) {
       this.#relayIndex++

@@ -11,21 +11,16 @@ import type {
   CallTraffic,
   DependencyRow,
   ServiceMapNode,
-  ServiceMapResponse,
+  ServiceMapView,
   ServiceRow,
 } from '../../model/cluster-view.ts'
 import type { TaskKey } from '../../model/task.ts'
-import type { LoadBalancerApiForMonitor } from '../inputs.ts'
-import { asArrayOrEmpty, toSanitizedText } from '../json.ts'
+import type { MonitorL4lb } from '../inputs.ts'
+import { coerceArray, sanitizeText } from '../json.ts'
 import { serviceIdOfBackend } from '../service-id.ts'
 import type { TrafficQuery } from './aggregate.ts'
 import type { Call } from './callers.ts'
-import {
-  addTrafficCounts,
-  roundToThousandths,
-  type TrafficCounts,
-  type TrafficCountsByKey,
-} from './counts.ts'
+import { addCounts, type CounterMap, roundToThousandths, type TrafficCounts } from './counts.ts'
 
 /** A node responds with at most this many keys, failing and busy ones first. */
 const MAX_KEYS_PER_NODE = 250
@@ -40,23 +35,23 @@ const CALLER_KINDS = ['task', 'container', 'address', 'host'] as const
 export interface LocalCalls {
   readonly calls: readonly Call[]
   readonly host: string
-  readonly backends: LoadBalancerApiForMonitor['backends']
+  readonly backends: MonitorL4lb['backends']
 }
 
 /** Answers the topics `callers` and `map`. The subject is a service id, and may be empty for `map`. */
 export function countLocalCalls(
   { calls, host, backends }: LocalCalls,
   { topic, subject }: TrafficQuery,
-): TrafficCountsByKey {
+): CounterMap {
   const backed = calls.length === 0 ? undefined : indexBackedServices(backends)
-  const totals: TrafficCountsByKey = new Map()
+  const totals: CounterMap = new Map()
   const keysOf = topic === 'callers' ? listDetailKeys : listMapKeys
   for (const { caller, service, counts } of calls) {
     const name = caller.kind === 'host' ? host : caller.name.slice(0, MAX_NAME_LENGTH)
     const task = caller.task?.slice(0, MAX_NAME_LENGTH) ?? ''
     const backs = (caller.taskKey && backed?.get(caller.taskKey)) || new Set<string>()
     for (const key of keysOf({ kind: caller.kind, name, task, host, backs }, service, subject))
-      addTrafficCounts(totals, JSON.stringify(key), counts)
+      addCounts(totals, JSON.stringify(key), counts)
   }
   const ranked = [...totals].map(([key, counts]) => ({ key, counts, ...toCallTraffic(counts) }))
   const kept = ranked.sort(byImportance).slice(0, MAX_KEYS_PER_NODE)
@@ -96,8 +91,8 @@ function indexBackedServices(backends: LocalCalls['backends']): Map<TaskKey, Set
 }
 
 /** Builds the callers and dependencies of `service` from the cluster's totals of the topic `callers`. */
-export function toCallersAndDependencies(
-  totals: TrafficCountsByKey,
+export function toServiceCalls(
+  totals: CounterMap,
   service: ServiceRow,
   services: readonly ServiceRow[],
 ): { callers: CallerRow[]; dependencies: DependencyRow[] } {
@@ -122,10 +117,10 @@ export function toCallersAndDependencies(
 
 /** Builds the service map from the cluster's totals of the topic `map`. */
 export function toServiceMap(
-  totals: TrafficCountsByKey,
+  totals: CounterMap,
   services: readonly ServiceRow[],
   limit: number,
-): Omit<ServiceMapResponse, 'missing'> {
+): Omit<ServiceMapView, 'missing'> {
   const healthOf = indexHealth(services)
   const toNode = (kind: ServiceMapNode['kind'], name: string): ServiceMapNode => {
     const health = kind === 'service' ? healthOf.get(name) : undefined
@@ -155,7 +150,7 @@ function indexHealth(services: readonly ServiceRow[]): Map<string, ServiceRow['h
 /** Keys come from peers. A malformed one yields no fields. */
 function parseKey(key: string): readonly (string | undefined)[] {
   try {
-    return asArrayOrEmpty(JSON.parse(key)).map(toSanitizedText)
+    return coerceArray(JSON.parse(key)).map(sanitizeText)
   } catch {
     return []
   }

@@ -10,10 +10,10 @@
  */
 import type { CallerCounters } from '../../model/caller.ts'
 import type { ServiceKey } from '../../model/vip.ts'
-import type { LoadBalancerApiForMonitor } from '../inputs.ts'
-import { formatServiceId, TOTAL_TRAFFIC_SERVICE_ID } from '../service-id.ts'
+import type { MonitorL4lb } from '../inputs.ts'
+import { formatServiceId, TOTAL_ID } from '../service-id.ts'
 import { type Caller, createAttribution, HOST_CALLER, type LocalWorkloads } from './attribution.ts'
-import { roundToThousandths, type TrafficCounts, type TrafficCountsByKey } from './counts.ts'
+import { type CounterMap, roundToThousandths, type TrafficCounts } from './counts.ts'
 
 const RETENTION_MS = 3_600_000
 const MAX_ROWS = 8_192
@@ -45,7 +45,7 @@ interface Increase {
 
 /** Counts connections per caller and service. */
 export class CallerTable {
-  readonly #l4lb: Pick<LoadBalancerApiForMonitor, 'services' | 'dataplane'>
+  readonly #l4lb: Pick<MonitorL4lb, 'services' | 'dataplane'>
   readonly #workloads: () => LocalWorkloads
   readonly #lostIds: ReadonlyMap<ServiceKey, string>
   readonly #rows = new Map<string, Row>()
@@ -65,7 +65,7 @@ export class CallerTable {
 
   /** @param lostIds the service ids of the VIPs that have lost their last backend */
   constructor(
-    l4lb: Pick<LoadBalancerApiForMonitor, 'services' | 'dataplane'>,
+    l4lb: Pick<MonitorL4lb, 'services' | 'dataplane'>,
     workloads: () => LocalWorkloads,
     lostIds: ReadonlyMap<ServiceKey, string> = new Map(),
   ) {
@@ -80,11 +80,11 @@ export class CallerTable {
    * @param traffic the rates of each service in this interval, as the backends counted them
    * @throws NavstarError if the kernel's counters cannot be read
    */
-  async step(traffic: TrafficCountsByKey, nowMs: number): Promise<void> {
+  async step(traffic: CounterMap, nowMs: number): Promise<void> {
     this.#seconds = Math.max(1, (nowMs - this.#sampledMs) / 1000)
     this.#sampledMs = nowMs
     this.#removeExpired()
-    const { requests, failures } = traffic.get(TOTAL_TRAFFIC_SERVICE_ID) ?? {}
+    const { requests, failures } = traffic.get(TOTAL_ID) ?? {}
     if (!requests && !failures && this.#counters?.size === 0) return
     const before = this.#counters
     const counters = (await this.#l4lb.dataplane.callers?.(nowMs)) ?? []
@@ -132,10 +132,10 @@ export class CallerTable {
     return this.#ids.get(key) ?? this.#lostIds.get(key)
   }
 
-  #chargeHost(traffic: TrafficCountsByKey, charged: ReadonlyMap<string, Increase>): void {
+  #chargeHost(traffic: CounterMap, charged: ReadonlyMap<string, Increase>): void {
     const lead = new Map<string, Increase>()
     for (const service of new Set([...traffic.keys(), ...charged.keys()])) {
-      if (service === TOTAL_TRAFFIC_SERVICE_ID) continue
+      if (service === TOTAL_ID) continue
       const { requests = 0, failures } = traffic.get(service) ?? {}
       const now = charged.get(service) ?? { attempts: 0, failures: 0 }
       const known = sumOf(now, this.#lead.get(service))

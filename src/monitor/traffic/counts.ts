@@ -2,8 +2,8 @@
  * Represents traffic as counters that can be summed over backends and nodes. Connect times stay
  * histograms until they are displayed, because percentiles cannot be added.
  */
-import type { TrafficStatistics } from '../../model/cluster-view.ts'
-import { asArrayOrEmpty, asNonNegativeNumber, asObjectOrEmpty } from '../json.ts'
+import type { TrafficStats } from '../../model/cluster-view.ts'
+import { asNonNegativeNumber, coerceArray, coerceObject } from '../json.ts'
 
 /**
  * Connection rates and counts. A field is absent if the dataplane does not measure it. The property
@@ -28,14 +28,10 @@ export interface TrafficCounts {
  * Traffic counters grouped by a key. Depending on the query, the key is a service id, a backend
  * address, the id of a client node, or the age of a sample in the traffic history.
  */
-export type TrafficCountsByKey = Map<string, TrafficCounts>
+export type CounterMap = Map<string, TrafficCounts>
 
 /** Adds traffic counts to the total under `key`, and creates that total if it does not exist. */
-export function addTrafficCounts(
-  totals: TrafficCountsByKey,
-  key: string,
-  counts: TrafficCounts,
-): void {
+export function addCounts(totals: CounterMap, key: string, counts: TrafficCounts): void {
   const known = totals.get(key)
   totals.set(key, known === undefined ? counts : sumOf(known, counts))
 }
@@ -59,12 +55,12 @@ function plus(left: number | undefined, right: number | undefined): number | und
 }
 
 /** Adds the traffic counters in a peer's response to `totals`. Malformed values are ignored. */
-export function addPeerTrafficCounts(totals: TrafficCountsByKey, entries: unknown): void {
-  for (const [key, counts] of asArrayOrEmpty(entries).map(asArrayOrEmpty)) {
+export function addPeerCounts(totals: CounterMap, entries: unknown): void {
+  for (const [key, counts] of coerceArray(entries).map(coerceArray)) {
     if (typeof key !== 'string') continue
-    const { requests, failures, open, total, times } = asObjectOrEmpty(counts)
-    const buckets = Object.entries(asObjectOrEmpty(times)).filter(([power]) => Number(power) < 40)
-    addTrafficCounts(totals, key, {
+    const { requests, failures, open, total, times } = coerceObject(counts)
+    const buckets = Object.entries(coerceObject(times)).filter(([power]) => Number(power) < 40)
+    addCounts(totals, key, {
       requests: asNonNegativeNumber(requests),
       failures: asNonNegativeNumber(failures),
       open: asNonNegativeNumber(open),
@@ -80,10 +76,7 @@ export function addPeerTrafficCounts(totals: TrafficCountsByKey, entries: unknow
  * Estimates a quantile of the TCP connect time from its histogram. A result of n means 2ⁿ µs.
  * Returns undefined if the histogram is empty.
  */
-export function estimateConnectTimeQuantile(
-  { times = {} }: TrafficCounts,
-  share: number,
-): number | undefined {
+export function estimateQuantile({ times = {} }: TrafficCounts, share: number): number | undefined {
   const buckets = Object.entries(times).sort(([left], [right]) => Number(left) - Number(right))
   let rest = share * buckets.reduce((sum, [, rate]) => sum + rate, 0)
   for (const [power, rate] of buckets) {
@@ -98,16 +91,12 @@ export function estimateConnectTimeQuantile(
  * argument becomes 0. An undefined counter stays undefined, because the dataplane does not measure
  * it.
  */
-export function buildZeroedTrafficCounts({
-  requests,
-  failures,
-  open,
-}: TrafficCounts = {}): TrafficCounts {
+export function zeroCounts({ requests, failures, open }: TrafficCounts = {}): TrafficCounts {
   return { requests: requests && 0, failures: failures && 0, open: open && 0 }
 }
 
 /** Converts traffic counters to the rates and connect time percentiles that the API returns. */
-export function toApiTrafficStatistics(counts: TrafficCounts = {}): TrafficStatistics {
+export function toTrafficStats(counts: TrafficCounts = {}): TrafficStats {
   const { requests, failures, open } = counts
   const isKnown = requests !== undefined && failures !== undefined
   return {
@@ -117,8 +106,8 @@ export function toApiTrafficStatistics(counts: TrafficCounts = {}): TrafficStati
       : undefined,
     failuresPerSecond: failures && roundToThousandths(failures),
     openConnections: open,
-    p50Ms: toMilliseconds(estimateConnectTimeQuantile(counts, 0.5)),
-    p99Ms: toMilliseconds(estimateConnectTimeQuantile(counts, 0.99)),
+    p50Ms: toMilliseconds(estimateQuantile(counts, 0.5)),
+    p99Ms: toMilliseconds(estimateQuantile(counts, 0.99)),
   }
 }
 

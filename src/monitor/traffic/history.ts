@@ -4,16 +4,16 @@
  * logarithms: connection attempts (±1 %), failures (±3 %), and median and p99 connect time (±9 %).
  */
 import {
-  estimateConnectTimeQuantile,
+  type CounterMap,
+  estimateQuantile,
   roundToThousandths,
   type TrafficCounts,
-  type TrafficCountsByKey,
 } from './counts.ts'
 
 /** The interval between two traffic samples. */
-export const TRAFFIC_SAMPLE_INTERVAL_MS = 10_000
+export const SAMPLE_INTERVAL_MS = 10_000
 /** The number of traffic samples kept per service: one hour, at one sample every 10 s. */
-export const TRAFFIC_HISTORY_SAMPLE_COUNT = 360
+export const SAMPLE_COUNT = 360
 
 /**
  * The maximum number of services for which traffic history is stored. A service's history is
@@ -43,13 +43,13 @@ export class TrafficHistory {
    * @param idle all-zero counters, which are reported for every other service; undefined if the
    * measurement failed
    */
-  add(used: TrafficCountsByKey, idle: TrafficCounts | undefined): void {
+  add(used: CounterMap, idle: TrafficCounts | undefined): void {
     this.#step++
-    if (this.#idle.unshift(idle) > TRAFFIC_HISTORY_SAMPLE_COUNT) this.#idle.pop()
+    if (this.#idle.unshift(idle) > SAMPLE_COUNT) this.#idle.pop()
     for (const [id, { requests, failures }] of used) if (requests || failures) this.#use(id)
     for (const [id, { slot, usedAt }] of this.#rings) {
-      this.#ringAt(slot)[this.#step % TRAFFIC_HISTORY_SAMPLE_COUNT] = pack(used.get(id))
-      if (this.#step - usedAt < TRAFFIC_HISTORY_SAMPLE_COUNT) continue
+      this.#ringAt(slot)[this.#step % SAMPLE_COUNT] = pack(used.get(id))
+      if (this.#step - usedAt < SAMPLE_COUNT) continue
       // This service has been idle for an hour, so its ring buffer can be reused for another one.
       this.#rings.delete(id)
       this.#freeSlots.push(slot)
@@ -57,13 +57,13 @@ export class TrafficHistory {
   }
 
   /** Returns a service's traffic samples, keyed by age in 10 s intervals. `0` is the newest. */
-  of(id: string): TrafficCountsByKey {
-    const totals: TrafficCountsByKey = new Map()
+  of(id: string): CounterMap {
+    const totals: CounterMap = new Map()
     const slot = this.#rings.get(id)?.slot
     if (slot === undefined && this.#rings.size >= MAX_SERVICES) return totals
     const ring = slot === undefined ? undefined : this.#ringAt(slot)
     for (const [age, idle] of this.#idle.entries()) {
-      const packed = ring?.[(this.#step - age) % TRAFFIC_HISTORY_SAMPLE_COUNT]
+      const packed = ring?.[(this.#step - age) % SAMPLE_COUNT]
       if (idle !== undefined) totals.set(String(age), packed ? unpack(packed, idle) : idle)
     }
     return totals
@@ -78,9 +78,9 @@ export class TrafficHistory {
 
   #ringAt(slot: number): Uint32Array {
     const index = Math.floor(slot / SERVICES_PER_BLOCK)
-    this.#blocks[index] ??= new Uint32Array(SERVICES_PER_BLOCK * TRAFFIC_HISTORY_SAMPLE_COUNT)
-    const start = (slot % SERVICES_PER_BLOCK) * TRAFFIC_HISTORY_SAMPLE_COUNT
-    return this.#blocks[index].subarray(start, start + TRAFFIC_HISTORY_SAMPLE_COUNT)
+    this.#blocks[index] ??= new Uint32Array(SERVICES_PER_BLOCK * SAMPLE_COUNT)
+    const start = (slot % SERVICES_PER_BLOCK) * SAMPLE_COUNT
+    return this.#blocks[index].subarray(start, start + SAMPLE_COUNT)
   }
 }
 
@@ -92,7 +92,7 @@ function pack(counts: TrafficCounts = {}): number {
   const { requests = 0, failures = 0 } = counts
   if (requests === 0 && failures === 0) return 0
   const time = (share: number) =>
-    Math.max(0, Math.round((estimateConnectTimeQuantile(counts, share) ?? 0) * 4))
+    Math.max(0, Math.round((estimateQuantile(counts, share) ?? 0) * 4))
   return (
     (encodeRate(requests, 10) << 22) |
     (encodeRate(failures, 8) << 14) |
@@ -120,7 +120,7 @@ function unpack(packed: number, idle: TrafficCounts): TrafficCounts {
  * largest count is therefore e¹⁶, about 8.9 million.
  */
 const MAX_LOGARITHM = 16
-const STEP_SECONDS = TRAFFIC_SAMPLE_INTERVAL_MS / 1000
+const STEP_SECONDS = SAMPLE_INTERVAL_MS / 1000
 
 function encodeRate(perSecond: number, bits: number): number {
   const share = Math.min(1, Math.log1p(perSecond * STEP_SECONDS) / MAX_LOGARITHM)

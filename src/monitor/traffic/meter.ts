@@ -10,18 +10,18 @@ import { isExternalBackend } from '../../model/backend.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { formatEndpoint, serviceKeyOf } from '../../model/vip.ts'
 import { findBackendsByEndpoint, findBackendsOfDrainedHost } from '../drains.ts'
-import type { ClusterNodeAndServiceIndex } from '../health/inventory.ts'
-import type { BackendTrafficCounters, LoadBalancerApiForMonitor } from '../inputs.ts'
-import { formatServiceId, serviceIdOfBackend, TOTAL_TRAFFIC_SERVICE_ID } from '../service-id.ts'
+import type { Inventory } from '../health/inventory.ts'
+import type { BackendTrafficCounters, MonitorL4lb } from '../inputs.ts'
+import { formatServiceId, serviceIdOfBackend, TOTAL_ID } from '../service-id.ts'
 import type { TrafficQuery } from './aggregate.ts'
 import {
-  addTrafficCounts,
-  buildZeroedTrafficCounts,
+  addCounts,
+  type CounterMap,
   roundToThousandths,
   type TrafficCounts,
-  type TrafficCountsByKey,
+  zeroCounts,
 } from './counts.ts'
-import { TRAFFIC_HISTORY_SAMPLE_COUNT, TrafficHistory } from './history.ts'
+import { SAMPLE_COUNT, TrafficHistory } from './history.ts'
 
 interface Snapshot {
   readonly atMs: number
@@ -53,14 +53,14 @@ const MAX_REMOVED_BACKENDS = 1_000
 /** Computes traffic rates from the kernel's counters, every 10 s and on demand. */
 export class TrafficMeter {
   readonly history: TrafficHistory = new TrafficHistory()
-  readonly #l4lb: Pick<LoadBalancerApiForMonitor, 'services' | 'dataplane'>
+  readonly #l4lb: Pick<MonitorL4lb, 'services' | 'dataplane'>
   readonly #clock: Clock
   readonly #cache: TtlCache<Promise<readonly BackendTraffic[]>>
   /** The last two periodic readings of the kernel's counters, oldest first. */
   #snapshots: readonly Snapshot[] = []
   #idleSteps = Number.POSITIVE_INFINITY
 
-  constructor(l4lb: Pick<LoadBalancerApiForMonitor, 'services' | 'dataplane'>, clock: Clock) {
+  constructor(l4lb: Pick<MonitorL4lb, 'services' | 'dataplane'>, clock: Clock) {
     this.#l4lb = l4lb
     this.#clock = clock
     this.#cache = new TtlCache(clock)
@@ -68,7 +68,7 @@ export class TrafficMeter {
 
   /** True if this node's clients have used a VIP in the last hour. */
   get hasTraffic(): boolean {
-    return this.#idleSteps < TRAFFIC_HISTORY_SAMPLE_COUNT
+    return this.#idleSteps < SAMPLE_COUNT
   }
 
   /**
@@ -77,9 +77,9 @@ export class TrafficMeter {
    *
    * @throws NavstarError if the kernel's counters cannot be read
    */
-  async step(): Promise<TrafficCountsByKey> {
+  async step(): Promise<CounterMap> {
     const before = this.#snapshots.at(-1)
-    let totals: TrafficCountsByKey = new Map()
+    let totals: CounterMap = new Map()
     try {
       const now = await this.#read()
       if (before !== undefined) totals = byService(trafficBetween(before, now))
@@ -90,14 +90,9 @@ export class TrafficMeter {
       this.#snapshots = [before ?? now, now]
       return totals
     } finally {
-      this.#idleSteps = totals.get(TOTAL_TRAFFIC_SERVICE_ID)?.requests ? 0 : this.#idleSteps + 1
+      this.#idleSteps = totals.get(TOTAL_ID)?.requests ? 0 : this.#idleSteps + 1
       this.#cache.sweep()
-      this.history.add(
-        totals,
-        totals.has(TOTAL_TRAFFIC_SERVICE_ID)
-          ? buildZeroedTrafficCounts(totals.get(TOTAL_TRAFFIC_SERVICE_ID))
-          : undefined,
-      )
+      this.history.add(totals, totals.has(TOTAL_ID) ? zeroCounts(totals.get(TOTAL_ID)) : undefined)
     }
   }
 
@@ -133,14 +128,14 @@ export class TrafficMeter {
 }
 
 /**
- * Sums the traffic by service, with the total under {@link TOTAL_TRAFFIC_SERVICE_ID}. Idle services
+ * Sums the traffic by service, with the total under {@link TOTAL_ID}. Idle services
  * are omitted.
  */
-function byService(traffic: readonly BackendTraffic[]): TrafficCountsByKey {
-  const totals: TrafficCountsByKey = new Map([[TOTAL_TRAFFIC_SERVICE_ID, { requests: 0 }]])
+function byService(traffic: readonly BackendTraffic[]): CounterMap {
+  const totals: CounterMap = new Map([[TOTAL_ID, { requests: 0 }]])
   for (const { service, counts } of traffic) {
-    addTrafficCounts(totals, TOTAL_TRAFFIC_SERVICE_ID, counts)
-    if (isUsed(counts)) addTrafficCounts(totals, service, counts)
+    addCounts(totals, TOTAL_ID, counts)
+    if (isUsed(counts)) addCounts(totals, service, counts)
   }
   return totals
 }
@@ -181,8 +176,8 @@ function countsBetween(
 interface TrafficSources {
   readonly self: string
   readonly meter: TrafficMeter
-  readonly inventory: ClusterNodeAndServiceIndex
-  readonly l4lb: LoadBalancerApiForMonitor
+  readonly inventory: Inventory
+  readonly l4lb: MonitorL4lb
 }
 
 /**
@@ -200,7 +195,7 @@ interface TrafficSources {
 export async function countLocalTraffic(
   sources: TrafficSources,
   { topic, subject }: TrafficQuery,
-): Promise<TrafficCountsByKey> {
+): Promise<CounterMap> {
   if (topic === 'services') return byService(await sources.meter.current())
   if (topic === 'service') return countService(sources, subject)
   if (topic === 'history') return sources.meter.history.of(subject)
@@ -211,8 +206,8 @@ export async function countLocalTraffic(
 async function countService(
   { self, meter, inventory }: TrafficSources,
   id: string,
-): Promise<TrafficCountsByKey> {
-  const totals: TrafficCountsByKey = new Map([[TOTAL_TRAFFIC_SERVICE_ID, { requests: 0 }]])
+): Promise<CounterMap> {
+  const totals: CounterMap = new Map([[TOTAL_ID, { requests: 0 }]])
   // A local container with a port mapping has two addresses. This node connects to the container's
   // own address, while peers use the host's address and mapped port. Report its traffic under the
   // latter, so that the counters of all nodes add up.
@@ -222,11 +217,10 @@ async function countService(
   }
   for (const { service, backend, counts } of await meter.current()) {
     if (service !== id) continue
-    if (!isUsed(counts))
-      addTrafficCounts(totals, TOTAL_TRAFFIC_SERVICE_ID, buildZeroedTrafficCounts(counts))
+    if (!isUsed(counts)) addCounts(totals, TOTAL_ID, zeroCounts(counts))
     else
-      for (const key of [TOTAL_TRAFFIC_SERVICE_ID, self, mapped.get(backend) ?? backend])
-        addTrafficCounts(totals, key, counts)
+      for (const key of [TOTAL_ID, self, mapped.get(backend) ?? backend])
+        addCounts(totals, key, counts)
   }
   return totals
 }
@@ -234,7 +228,7 @@ async function countService(
 async function countOpen(
   { l4lb, inventory }: TrafficSources,
   targets: readonly string[],
-): Promise<TrafficCountsByKey> {
+): Promise<CounterMap> {
   const attempt = 'count open connections'
   if (!l4lb.backends.snapshot.isComplete) throw new NavstarError('NOT_READY', { attempt })
   // Count connections to all TCP backends, not only those marked as drained. The news that a
@@ -263,8 +257,8 @@ async function countOpen(
     })
   })
   const counts = members.length === 0 ? [] : await l4lb.dataplane.openConnections(members)
-  const totals: TrafficCountsByKey = new Map(targets.map((target) => [target, { open: 0 }]))
+  const totals: CounterMap = new Map(targets.map((target) => [target, { open: 0 }]))
   for (const [index, { target }] of members.entries())
-    addTrafficCounts(totals, target, { open: counts[index] })
+    addCounts(totals, target, { open: counts[index] })
   return totals
 }

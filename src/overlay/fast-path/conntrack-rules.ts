@@ -3,22 +3,22 @@
  * connections. The sets `accelerated4` and `accelerated6` hold the ranges that may use the fast path.
  */
 import {
-  buildAddressLoadExpression,
   CT_STATUS,
-  FIRST_NFT_REGISTER,
+  FIRST_REGISTER,
   gotoChain,
+  loadIp,
   lookupInSet,
   matchAnyCtBit,
   matchFamily,
-  matchTransportProtocol,
-  NFT_FAMILY_CONSTANTS,
+  matchProtocol,
+  NFT_FAMILIES,
   type NftChain,
   type NftRule,
   prefilterHeader,
 } from '../../kernel/nftables-expr.ts'
 import type { IpFamily } from '../../model/ip.ts'
 
-const AFTER_ADDRESS = FIRST_NFT_REGISTER + 4
+const AFTER_ADDRESS = FIRST_REGISTER + 4
 const TCP_FLAGS_OFFSET = 13
 /** The ports 1024 to 32767. **Source:** `FIRST_CLIENT_PORT` in `native/bpf/src/overlay_flow.h` */
 const TRANSLATED_PORTS = { first: '0400', last: '7fff' } as const
@@ -52,15 +52,11 @@ export const FAST_PATH_CHAINS: readonly NftChain[] = [
  * a firewall that drops invalid packets lets them pass.
  */
 export function buildUnknownConnectionRules(family: IpFamily): NftRule[] {
-  const icmp = matchTransportProtocol(family === 4 ? '01' : '3a')
+  const icmp = matchProtocol(family === 4 ? '01' : '3a')
   return [
     [...matchSource(family, 'accelerated'), ...icmp, { expr: 'notrack' }],
     [...matchSource(family, 'tunnels'), ...icmp, { expr: 'notrack' }],
-    [
-      ...matchSource(family, 'accelerated'),
-      ...matchTransportProtocol('06'),
-      gotoChain('connection-ends'),
-    ],
+    [...matchSource(family, 'accelerated'), ...matchProtocol('06'), gotoChain('connection-ends')],
   ]
 }
 
@@ -68,42 +64,42 @@ export function buildUnknownConnectionRules(family: IpFamily): NftRule[] {
 function matchSource(family: IpFamily, set: 'accelerated' | 'tunnels'): NftRule {
   return [
     ...matchFamily(family),
-    buildAddressLoadExpression(family, 'destination'),
+    loadIp(family, 'destination'),
     lookupInSet(`accelerated${family}`),
-    buildAddressLoadExpression(family, 'source'),
+    loadIp(family, 'source'),
     lookupInSet(`${set}${family}`),
   ]
 }
 
 function buildPortRules(family: IpFamily): NftRule[] {
-  const key = NFT_FAMILY_CONSTANTS[family].originalDaddr
+  const key = NFT_FAMILIES[family].originalDaddr
   // IPVS translates a connection without setting its NAT status.
   const isBalancedByIpvs: NftRule = [
-    { expr: 'ct', key, direction: 'original', dreg: FIRST_NFT_REGISTER },
+    { expr: 'ct', key, direction: 'original', dreg: FIRST_REGISTER },
     { ...lookupInSet(`accelerated${family}`), isInverted: true },
   ]
   return [matchAnyCtBit('status', CT_STATUS.destinationNat), isBalancedByIpvs].map((match) => [
     ...matchSource(family, 'accelerated'),
-    ...matchTransportProtocol('06'),
+    ...matchProtocol('06'),
     ...match,
     // Servers such as NFS trust privileged ports, so those stay as they are.
-    { expr: 'payload', base: 'transport', offset: 0, length: 2, dreg: FIRST_NFT_REGISTER },
+    { expr: 'payload', base: 'transport', offset: 0, length: 2, dreg: FIRST_REGISTER },
     {
       expr: 'bitwise',
-      sreg: FIRST_NFT_REGISTER,
-      dreg: FIRST_NFT_REGISTER,
+      sreg: FIRST_REGISTER,
+      dreg: FIRST_REGISTER,
       mask: 'fc00',
       xor: '0000',
     },
-    { expr: 'cmp', op: 'neq', sreg: FIRST_NFT_REGISTER, bytes: '0000' },
-    buildAddressLoadExpression(family, 'source'),
+    { expr: 'cmp', op: 'neq', sreg: FIRST_REGISTER, bytes: '0000' },
+    loadIp(family, 'source'),
     { expr: 'immediate', dreg: AFTER_ADDRESS, bytes: TRANSLATED_PORTS.first },
     { expr: 'immediate', dreg: AFTER_ADDRESS + 1, bytes: TRANSLATED_PORTS.last },
     {
       expr: 'nat',
       type: 'snat',
       family: family === 4 ? 'ip' : 'ip6',
-      addressRegister: FIRST_NFT_REGISTER,
+      addressRegister: FIRST_REGISTER,
       portRegister: AFTER_ADDRESS,
       lastPortRegister: AFTER_ADDRESS + 1,
     },

@@ -5,7 +5,7 @@
  *
  * **Source:** the structs in `native/bpf/src/overlay_flow.h`
  */
-import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
+import type { CacheEntry } from '../../base/entry-cache.ts'
 import { addressToHex, uint32ToHex } from '../../kernel/nftables-expr.ts'
 import type { Link } from '../../kernel/routes.ts'
 import { type Cidr, cidrContains, cidrsOverlap, toHostPrefix } from '../../model/cidr.ts'
@@ -13,7 +13,7 @@ import { familyOf, type Ip, isIpv4 } from '../../model/ip.ts'
 import { bridgeNameOf, type Network, type NodeSubnet } from '../../model/network.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import type { PortBinding } from '../policy/port-security-rules.ts'
-import { PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices.ts'
+import { PLAIN_VXLAN } from '../vxlan/devices.ts'
 
 /** The labels of the map `counters`, in the order of `enum counter` in `overlay.bpf.c`. */
 export const PACKET_COUNTERS = [
@@ -58,7 +58,7 @@ export interface Hook {
 }
 
 function findVtep(links: readonly Link[]): Link | undefined {
-  return links.find(({ name }) => name === PLAINTEXT_VXLAN_DEVICE.name)
+  return links.find(({ name }) => name === PLAIN_VXLAN.name)
 }
 
 /** Returns the VXLAN device if the fast path may send packets past it. */
@@ -138,7 +138,7 @@ export function encodeSettings(host: FastPathHost): string {
 export function buildLocalEntries(
   networks: readonly Network[],
   containers: readonly AcceleratedContainer[],
-): readonly KernelOrDnsTableRow[] {
+): readonly CacheEntry[] {
   const endpoints = containers.flatMap(({ addresses, network, index, mac, mtu }) => {
     const value = `${network.id}${uint32ToHex(index)}00000000${mac.replaceAll(':', '')}${uint16ToHex(mtu)}`
     return addresses.map((address) => toEndpointRow(encodeKey(toHostPrefix(address)), value))
@@ -155,7 +155,7 @@ export function buildLocalEntries(
 export function buildPeerEntries(
   { leases, nodeIp, mac }: OverlayPeer,
   { networks, hostRanges }: AcceleratedNetworks,
-): readonly KernelOrDnsTableRow[] {
+): readonly CacheEntry[] {
   return leases.flatMap(({ networkId, subnets }) => {
     const { ranges = [], mtu = 0xffff } = networks.find(({ id }) => id === networkId) ?? {}
     const value = `${networkId}00000000${encodeNodeIp(nodeIp)}${mac.replaceAll(':', '')}${uint16ToHex(mtu)}`
@@ -168,7 +168,7 @@ export function buildPeerEntries(
 }
 
 /** True if an entry that was read from the kernel has the form of {@link buildPeerEntries}. */
-export function isPeerEntry({ table, value }: KernelOrDnsTableRow): boolean {
+export function isPeerEntry({ table, value }: CacheEntry): boolean {
   return table === 'endpoints' && /^.{16}0{8}/.test(value)
 }
 
@@ -177,7 +177,7 @@ function mayCommunicate(left: Network, right: Network): boolean {
   return Boolean(left.allows?.includes(right.name) || right.allows?.includes(left.name))
 }
 
-function toEndpointRow(key: string, value: string): KernelOrDnsTableRow {
+function toEndpointRow(key: string, value: string): CacheEntry {
   return { table: 'endpoints', key, value }
 }
 

@@ -8,19 +8,19 @@ import { readdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { NavstarError } from '../../base/errors.ts'
 import { createReconciler, type Reconciler } from '../../base/reconciler.ts'
-import { OVERLAY_PIN_SUBDIRECTORY, probeBpfFeatures } from '../../kernel/bpf.ts'
+import { OVERLAY_PINS, probeBpfFeatures } from '../../kernel/bpf.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { runKernelWrite } from '../../kernel/operation.ts'
-import type { OwnedKernelObjectIterable } from '../../kernel/owned.ts'
+import type { OwnedObjects } from '../../kernel/owned.ts'
 import { anyPrefixOverlaps } from '../../model/cidr.ts'
 import type { OverlayOptions } from '../config.ts'
-import { type DaemonContextWithoutPersistence, onNodeIpChange } from '../context.ts'
+import { type OverlayContext, onNodeIpChange } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import { PACKET_COUNTERS } from './entries.ts'
 import {
   type FastPathInputs,
   type FastPathOperation,
-  FastPathReconciler,
+  FastPathSync,
   removePins,
   SAMPLED_PEERS,
 } from './sync.ts'
@@ -68,7 +68,7 @@ export async function findFastPathObstacle({
 
 /** Starts maintaining the fast path, or removes that of an earlier daemon if it is not to be used. */
 export async function startFastPath(
-  ctx: DaemonContextWithoutPersistence,
+  ctx: OverlayContext,
   options: FastPathOptions,
   inputs: FastPathInputs,
 ): Promise<FastPath> {
@@ -86,8 +86,8 @@ export async function startFastPath(
     return { status: () => ({ state, containers: 0, reason }) }
   }
   const kernel = scope.own(await openNamespace())
-  const directory = join(options.pinDirectory, OVERLAY_PIN_SUBDIRECTORY)
-  const target = scope.own(new FastPathReconciler(kernel, inputs, directory))
+  const directory = join(options.pinDirectory, OVERLAY_PINS)
+  const target = scope.own(new FastPathSync(kernel, inputs, directory))
   const loop: Reconciler<FastPathOperation> = createReconciler({ ...ctx, log }, target, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
@@ -118,9 +118,9 @@ export async function startFastPath(
 }
 
 function followInputs(
-  ctx: DaemonContextWithoutPersistence,
+  ctx: OverlayContext,
   { networks, ownSubnets, bindings, peers, host, nodeIp }: FastPathInputs,
-  { target, loop }: { target: FastPathReconciler; loop: Reconciler<FastPathOperation> },
+  { target, loop }: { target: FastPathSync; loop: Reconciler<FastPathOperation> },
 ): void {
   const { scope } = ctx
   const compareAll = (): void => {
@@ -151,8 +151,8 @@ function followInputs(
 }
 
 /** Yields the fast path's pins. Removing them detaches its programs, and the kernel path takes over. */
-export async function* findFastPathPins(pinDirectory: string): OwnedKernelObjectIterable {
-  const path = join(pinDirectory, OVERLAY_PIN_SUBDIRECTORY)
+export async function* findFastPathPins(pinDirectory: string): OwnedObjects {
+  const path = join(pinDirectory, OVERLAY_PINS)
   if (!existsSync(path)) return
   yield {
     name: `BPF maps and programs pinned in ${path}`,

@@ -9,21 +9,21 @@
 import { existsSync } from 'node:fs'
 import { readdir, rm, rmdir } from 'node:fs/promises'
 import { join } from 'node:path'
-import { KernelOrDnsTableCache, type KernelOrDnsTableRow } from '../../base/entry-cache.ts'
+import { type CacheEntry, EntryCache } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
-import type { ReconcileTarget } from '../../base/reconciler.ts'
+import type { Reconcilable } from '../../base/reconciler.ts'
 import type { Table } from '../../base/table.ts'
 import { areBpfLinksAttached, loadBpfObject, watchBpfDrift } from '../../kernel/bpf.ts'
-import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
+import type { NetNamespace } from '../../kernel/namespace.ts'
 import { uint32ToHex } from '../../kernel/nftables-expr.ts'
 import { findUsedParts } from '../../model/cidr.ts'
 import { familyOf, type Ip, isIpv4 } from '../../model/ip.ts'
 import { allowsFastPath } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
-import type { OverlayNetworkAndPeerTables } from '../context.ts'
+import type { OverlayTables } from '../context.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import type { PortBinding } from '../policy/port-security-rules.ts'
-import { PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices.ts'
+import { PLAIN_VXLAN } from '../vxlan/devices.ts'
 import {
   type AcceleratedNetworks,
   buildLocalEntries,
@@ -40,19 +40,19 @@ import {
 } from './entries.ts'
 
 /** The tables from which the fast path's maps are computed. */
-export interface FastPathInputs extends Omit<OverlayNetworkAndPeerTables, 'vteps'> {
+export interface FastPathInputs extends Omit<OverlayTables, 'vteps'> {
   /** The addresses that port security has bound to each bridge port, by the port's name. */
   readonly bindings: Table<string, PortBinding>
 }
 
 export type FastPathOperation =
-  | { readonly kind: 'put' | 'delete'; readonly row: KernelOrDnsTableRow }
+  | { readonly kind: 'put' | 'delete'; readonly row: CacheEntry }
   | { readonly kind: 'settings'; readonly value: string }
   | { readonly kind: 'attach'; readonly hook: Hook }
   | { readonly kind: 'detach'; readonly pin: string }
 
 type EntryOwner =
-  | { readonly rows: readonly KernelOrDnsTableRow[] }
+  | { readonly rows: readonly CacheEntry[] }
   | { readonly peer: OverlayPeer; readonly scope: AcceleratedNetworks }
 
 /** The key and value sizes of the maps that hold entries. */
@@ -78,12 +78,12 @@ export const SAMPLED_PEERS = 16
 const DRIFT_INTERVAL_MS = 1_000
 const PORT_RANGE_SYSCTL = 'ipv4/ip_local_port_range'
 
-export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
+export class FastPathSync implements Reconcilable<FastPathOperation> {
   /** The number of containers that the fast path serves. */
   containerCount = 0
   /** Called when another program has changed the maps or links. The next audit then fails. */
   onDrift: (() => void) | undefined
-  readonly #kernel: NetworkNamespaceHandle
+  readonly #kernel: NetNamespace
   readonly #inputs: FastPathInputs
   readonly #directory: string
   readonly #dirtyPeers = new Set<NodeId>()
@@ -101,7 +101,7 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
   #generation = 0
   #settings: string | undefined
 
-  constructor(kernel: NetworkNamespaceHandle, inputs: FastPathInputs, directory: string) {
+  constructor(kernel: NetNamespace, inputs: FastPathInputs, directory: string) {
     this.#kernel = kernel
     this.#inputs = inputs
     this.#directory = directory
@@ -282,7 +282,7 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
       routes.paths(sample.filter(isIpv4)),
       sysctls.read([PORT_RANGE_SYSCTL]),
       // The offload is off if the NIC corrupts the checksums of tunnelled packets.
-      this.#kernel.checksumOffload(PLAINTEXT_VXLAN_DEVICE.name).catch(() => false),
+      this.#kernel.checksumOffload(PLAIN_VXLAN.name).catch(() => false),
     ])
     const nodeLink = addresses.find(({ address }) => address === nodeIp)?.linkIndex
     const used = new Set([nodeLink, ...paths.flatMap(({ linkIndexes }) => linkIndexes)])
@@ -380,8 +380,8 @@ export async function removePins(directory: string): Promise<void> {
   for (const parent of ['..', '../..']) await rmdir(join(directory, parent)).catch(() => undefined)
 }
 
-function createEntryCache(): KernelOrDnsTableCache<NodeId | 'local', EntryOwner> {
-  return new KernelOrDnsTableCache((owner) =>
+function createEntryCache(): EntryCache<NodeId | 'local', EntryOwner> {
+  return new EntryCache((owner) =>
     'rows' in owner ? owner.rows : buildPeerEntries(owner.peer, owner.scope),
   )
 }
@@ -393,7 +393,7 @@ function pinOf({ program, linkIndex }: Hook): string {
 function toOperations({
   puts,
   drops,
-}: Record<'puts' | 'drops', readonly KernelOrDnsTableRow[]>): readonly FastPathOperation[] {
+}: Record<'puts' | 'drops', readonly CacheEntry[]>): readonly FastPathOperation[] {
   return [
     ...drops.map((row) => ({ kind: 'delete', row }) as const),
     ...puts.map((row) => ({ kind: 'put', row }) as const),
@@ -403,7 +403,7 @@ function toOperations({
 async function readRows(
   map: BpfMap,
   table: keyof typeof ENTRY_BYTES,
-): Promise<readonly KernelOrDnsTableRow[]> {
+): Promise<readonly CacheEntry[]> {
   const dump = await map.dump()
   const [keys, values] = [Buffer.from(dump.keys), Buffer.from(dump.values)]
   const [keyBytes, valueBytes] = ENTRY_BYTES[table]
@@ -419,7 +419,7 @@ const ENOENT = 2
 async function writeRows(
   map: BpfMap,
   kind: 'put' | 'delete',
-  rows: readonly KernelOrDnsTableRow[],
+  rows: readonly CacheEntry[],
 ): Promise<void> {
   const pack = (field: 'key' | 'value') =>
     Buffer.from(rows.map((row) => row[field]).join(''), 'hex')

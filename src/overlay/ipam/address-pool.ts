@@ -5,22 +5,22 @@
  */
 import { NavstarError } from '../../base/errors.ts'
 import {
-  type ContainerInterfaceAddress,
-  type ContainerInterfaceKey,
-  type ContainerNetworkAttachRequest,
-  containerInterfaceKeyOf,
+  type AttachedAddress,
+  type AttachmentKey,
+  type AttachRequest,
+  attachmentKeyOf,
 } from '../../model/attachment.ts'
 import { addressBitsOf, type Cidr, cidrContains, formatCidr } from '../../model/cidr.ts'
 import { familyOf, type Ip, ipFromBigint, ipToBigint } from '../../model/ip.ts'
 import type { NodeSubnet } from '../../model/network.ts'
-import type { SubnetAddressUsage } from '../subnets/demand.ts'
+import type { SubnetUsage } from '../subnets/demand.ts'
 
 /**
  * Tracks which addresses of one subnet are free for containers. The network, gateway and broadcast
  * addresses are never assigned. Addresses that have never been used are assigned first, followed by
  * those that were released longest ago.
  */
-export class SubnetAddressPool {
+export class AddressPool {
   subnet: NodeSubnet
   readonly #end: number
   /**
@@ -69,7 +69,7 @@ export class SubnetAddressPool {
   }
 
   /** True if the subnet belongs to the request's network, and the request names no other subnet. */
-  canServe({ network, subnet }: ContainerNetworkAttachRequest): boolean {
+  canServe({ network, subnet }: AttachRequest): boolean {
     const isNamed = subnet === undefined || this.subnet.subnets.map(formatCidr).includes(subnet)
     return this.subnet.network === network && isNamed
   }
@@ -104,7 +104,7 @@ export class SubnetAddressPool {
    * Counts the subnet's used, leaked, recently released and free addresses. `dead` lists addresses
    * whose containers no longer exist, which count as leaked.
    */
-  usage(cooldownCutoffMs: number, dead: readonly Ip[] = []): SubnetAddressUsage {
+  usage(cooldownCutoffMs: number, dead: readonly Ip[] = []): SubnetUsage {
     let resting = 0
     for (const atMs of this.#released.values()) if (atMs > cooldownCutoffMs) resting++
     const used = this.#used.size
@@ -148,10 +148,7 @@ function hostNumberLimit({ subnets }: Pick<NodeSubnet, 'subnets'>): number {
 /**
  * Returns the address at offset `number` in a subnet, with the subnet's prefix length and gateway.
  */
-export function buildContainerAddressAtOffset(
-  cidr: Cidr,
-  number: bigint,
-): ContainerInterfaceAddress {
+export function addressInSubnet(cidr: Cidr, number: bigint): AttachedAddress {
   const { prefixLength } = cidr
   return { address: addressAt(cidr, number), prefixLength, gateway: addressAt(cidr, 1n) }
 }
@@ -176,17 +173,17 @@ function addressAt({ base }: Cidr, number: bigint): Ip {
  * A callback that describes the owner of an address outside this node's subnets, for an error
  * message, e.g. `it belongs to node 10.0.0.3`.
  */
-export type DescribeAddressOwnerCallback = (address: Ip) => string | undefined
+export type DescribeOwner = (address: Ip) => string | undefined
 
 /**
  * Describes which addresses on this node are free, in use or recently released, so that an address
  * can be chosen for a new container.
  */
-export interface ContainerAddressAvailability {
+export interface Availability {
   /** This node's subnets of the requested network from which new containers may get addresses. */
-  readonly pools: readonly SubnetAddressPool[]
-  readonly holders: ReadonlyMap<Ip, ContainerInterfaceKey>
-  readonly describeOwner: DescribeAddressOwnerCallback | undefined
+  readonly pools: readonly AddressPool[]
+  readonly holders: ReadonlyMap<Ip, AttachmentKey>
+  readonly describeOwner: DescribeOwner | undefined
   /**
    * A released address may be reused only if it was released at or before this time, given as host
    * uptime in milliseconds.
@@ -202,13 +199,13 @@ export interface ContainerAddressAvailability {
  * @throws NavstarError `ADDRESSES_EXHAUSTED`, `ADDRESS_TAKEN`, `ADDRESS_OUTSIDE`, or
  *   `ALLOCATION_UNCONFIRMED` if the node has no subnet yet
  */
-export function chooseContainerAddresses(
-  request: ContainerNetworkAttachRequest,
-  choice: ContainerAddressAvailability,
-): readonly ContainerInterfaceAddress[] {
+export function chooseAddresses(
+  request: AttachRequest,
+  choice: Availability,
+): readonly AttachedAddress[] {
   if (choice.pools.length === 0) {
     const cause = 'this node has no subnet of the network yet'
-    const attempt = `attach ${containerInterfaceKeyOf(request)}`
+    const attempt = `attach ${attachmentKeyOf(request)}`
     throw new NavstarError('ALLOCATION_UNCONFIRMED', { attempt, cause })
   }
   const requested = request.addresses.map((address) =>
@@ -225,7 +222,7 @@ export function chooseContainerAddresses(
     if (match !== undefined) return match.attached
     if (other === undefined)
       throw exhaustedError(request, 'no address of the other IP family is free')
-    return buildContainerAddressAtOffset(cidr, BigInt(other))
+    return addressInSubnet(cidr, BigInt(other))
   })
 }
 
@@ -233,32 +230,29 @@ export function chooseContainerAddresses(
  * Chooses a container's addresses automatically. It prefers the fullest subnet, so that the
  * remaining subnets can become empty and be released.
  */
-function chooseAny(
-  request: ContainerNetworkAttachRequest,
-  choice: ContainerAddressAvailability,
-): readonly ContainerInterfaceAddress[] {
+function chooseAny(request: AttachRequest, choice: Availability): readonly AttachedAddress[] {
   const pools = choice.pools.toSorted((left, right) => right.usedCount - left.usedCount)
   for (const pool of pools) {
     const number = pool.next(choice.cooldownCutoffMs)
     if (number === undefined) continue
-    return pool.subnet.subnets.map((cidr) => buildContainerAddressAtOffset(cidr, BigInt(number)))
+    return pool.subnet.subnets.map((cidr) => addressInSubnet(cidr, BigInt(number)))
   }
   throw exhaustedError(request, 'all addresses are in use or were released recently')
 }
 
 interface RequestedAddress {
-  readonly pool: SubnetAddressPool
+  readonly pool: AddressPool
   readonly number: bigint
-  readonly attached: ContainerInterfaceAddress
+  readonly attached: AttachedAddress
 }
 
 function resolveRequestedAddress(
   address: Ip,
-  request: ContainerNetworkAttachRequest,
-  choice: ContainerAddressAvailability,
+  request: AttachRequest,
+  choice: Availability,
 ): RequestedAddress {
   const { pools, holders, describeOwner } = choice
-  const key = containerInterfaceKeyOf(request)
+  const key = attachmentKeyOf(request)
   const attempt = `attach ${key} as ${address}`
   for (const pool of pools) {
     const cidr = pool.subnet.subnets.find((each) => cidrContains(each, address))
@@ -272,7 +266,7 @@ function resolveRequestedAddress(
       throw new NavstarError('ADDRESS_TAKEN', { attempt, cause })
     }
     const number = hostNumberOf(cidr, address)
-    return { pool, number, attached: buildContainerAddressAtOffset(cidr, number) }
+    return { pool, number, attached: addressInSubnet(cidr, number) }
   }
   const own = pools.flatMap(({ subnet }) => subnet.subnets).map(formatCidr)
   const location = describeOwner?.(address) ?? 'it is not in any node’s subnet'
@@ -280,7 +274,7 @@ function resolveRequestedAddress(
   throw new NavstarError('ADDRESS_OUTSIDE', { attempt, cause })
 }
 
-function exhaustedError(request: ContainerNetworkAttachRequest, cause: string): NavstarError {
-  const attempt = `attach ${containerInterfaceKeyOf(request)}`
+function exhaustedError(request: AttachRequest, cause: string): NavstarError {
+  const attempt = `attach ${attachmentKeyOf(request)}`
   return new NavstarError('ADDRESSES_EXHAUSTED', { attempt, cause })
 }

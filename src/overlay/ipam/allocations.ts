@@ -1,41 +1,37 @@
 /**
- * Records which IP addresses are assigned to which container interface. `ContainerAddressAllocator`
- * chooses the addresses, and `ContainerInterfaceDatabase` stores them in SQLite. Each change is
+ * Records which IP addresses are assigned to which container interface. `IpAllocator`
+ * chooses the addresses, and `AttachmentDb` stores them in SQLite. Each change is
  * written to the database before it takes effect in memory, so a crash cannot cause a duplicate
  * address.
  */
 
 import { DatabaseSync, type StatementSync } from 'node:sqlite'
 import { NavstarError } from '../../base/errors.ts'
-import { replaceRowsSkippingUnchanged, type Table } from '../../base/table.ts'
+import { syncRows, type Table } from '../../base/table.ts'
 import {
-  type AttachedContainerInterface,
-  type ContainerInterfaceAddress,
-  type ContainerInterfaceKey,
-  type ContainerNetworkAttachRequest,
-  containerInterfaceKeyOf,
+  type AttachedAddress,
+  type Attachment,
+  type AttachmentKey,
+  type AttachRequest,
+  attachmentKeyOf,
+  mappingAddressOf,
   type PortMapping,
-  portMappingHostAddressOf,
 } from '../../model/attachment.ts'
 import { type Cidr, cidrContains, cidrsOverlap } from '../../model/cidr.ts'
-import { type Ip, writeIpAs16Bytes } from '../../model/ip.ts'
+import { type Ip, writeIp16 } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 import type { Network, NetworkId, NetworkName, NodeSubnet, SubnetKey } from '../../model/network.ts'
-import type { HostBootIdAndUptime } from '../context.ts'
-import type { DiscoveredContainerInterface, OverlayStateInKernel } from '../recovery.ts'
-import type { SubnetAddressUsage } from '../subnets/demand.ts'
-import {
-  chooseContainerAddresses,
-  type DescribeAddressOwnerCallback,
-  SubnetAddressPool,
-} from './address-pool.ts'
+import type { BootClock } from '../context.ts'
+import type { FoundAttachment, KernelOverlay } from '../recovery.ts'
+import type { SubnetUsage } from '../subnets/demand.ts'
+import { AddressPool, chooseAddresses, type DescribeOwner } from './address-pool.ts'
 
 /**
  * A container interface and its addresses, as stored in the database. It is serialized as JSON, so
  * its field names must not change.
  */
-export interface StoredContainerInterface {
-  readonly attachment: AttachedContainerInterface
+export interface StoredAttachment {
+  readonly attachment: Attachment
   /**
    * The id that the network had when the container was attached. A network that is recreated under
    * the same name gets a new id.
@@ -51,33 +47,30 @@ export interface StoredContainerInterface {
 }
 
 /**
- * The database and settings of {@link ContainerAddressAllocator}, and the tables in which it
+ * The database and settings of {@link IpAllocator}, and the tables in which it
  * publishes the assigned addresses and the address counts per subnet.
  */
-export interface ContainerAddressAllocatorOptions {
-  readonly file: Pick<
-    ContainerInterfaceDatabase,
-    'records' | 'released' | 'put' | 'remove' | 'close'
-  >
-  readonly boot: HostBootIdAndUptime
+export interface AllocatorOptions {
+  readonly file: Pick<AttachmentDb, 'records' | 'released' | 'put' | 'remove' | 'close'>
+  readonly boot: BootClock
   /** How long a released address is excluded from automatic assignment. */
   readonly cooldownMs: number
-  readonly describeOwner?: DescribeAddressOwnerCallback
+  readonly describeOwner?: DescribeOwner
   /** Returns the inode of the namespace at a path, or undefined if there is none. */
   readonly findNamespace: (path: string) => number | undefined
-  readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface>
-  readonly usage: Table<SubnetKey, SubnetAddressUsage>
+  readonly attachments: Table<AttachmentKey, Attachment>
+  readonly usage: Table<SubnetKey, SubnetUsage>
 }
 
 /** The IP addresses and host ports assigned to the container interfaces on this node. */
-export class ContainerAddressAllocator {
-  readonly #options: ContainerAddressAllocatorOptions
-  readonly #records = new Map<ContainerInterfaceKey, StoredContainerInterface>()
-  readonly #holders = new Map<Ip, ContainerInterfaceKey>()
+export class IpAllocator {
+  readonly #options: AllocatorOptions
+  readonly #records = new Map<AttachmentKey, StoredAttachment>()
+  readonly #holders = new Map<Ip, AttachmentKey>()
   /** The host uptime in milliseconds at which each address was released, oldest first. */
   readonly #released = new Map<Ip, number>()
-  readonly #pools = new Map<SubnetKey, SubnetAddressPool>()
-  #dead: ReadonlySet<ContainerInterfaceKey> = new Set()
+  readonly #pools = new Map<SubnetKey, AddressPool>()
+  #dead: ReadonlySet<AttachmentKey> = new Set()
   /**
    * The subnets in which a running container's IP addresses could not be determined. These subnets
    * are treated as full, because any of their addresses might be in use.
@@ -90,7 +83,7 @@ export class ContainerAddressAllocator {
    *
    * @throws Error if the database is unreadable
    */
-  constructor(options: ContainerAddressAllocatorOptions) {
+  constructor(options: AllocatorOptions) {
     this.#options = options
     const { file, boot, attachments } = options
     for (const { address, boot: released, uptimeMs } of file.released()) {
@@ -118,9 +111,9 @@ export class ContainerAddressAllocator {
    * @param networks the known overlay networks; each record stores the id of its network
    */
   recover(
-    { bridges, containers }: OverlayStateInKernel,
+    { bridges, containers }: KernelOverlay,
     networks: ReadonlyMap<NetworkName, Network>,
-  ): readonly AttachedContainerInterface[] {
+  ): readonly Attachment[] {
     const recovered = this.reserve(containers, networks)
     const seen = new Set(containers.flatMap(({ attached }) => attached.map((each) => each.address)))
     const unseen = [...this.#records.values()].filter(
@@ -146,7 +139,7 @@ export class ContainerAddressAllocator {
       .filter((subnet) => isFirst || this.#uncertain.some((old) => cidrsOverlap(old, subnet)))
     for (const { attachment } of unseen.filter(isRecovered)) {
       const isGone = !incomplete.some(({ network }) => network === attachment.network)
-      if (isGone) this.#tryWrite(() => this.detach(containerInterfaceKeyOf(attachment)))
+      if (isGone) this.#tryWrite(() => this.detach(attachmentKeyOf(attachment)))
     }
     this.refreshUsage()
     return recovered
@@ -157,33 +150,30 @@ export class ContainerAddressAllocator {
    * database. Returns the database entries that were added.
    */
   reserve(
-    containers: readonly DiscoveredContainerInterface[],
+    containers: readonly FoundAttachment[],
     networks: ReadonlyMap<NetworkName, Network>,
-  ): readonly AttachedContainerInterface[] {
+  ): readonly Attachment[] {
     return containers.flatMap((container) =>
       this.#recoverContainer(container, networks.get(container.network)?.id ?? UNKNOWN_NETWORK_ID),
     )
   }
 
-  #recoverContainer(
-    container: DiscoveredContainerInterface,
-    networkId: NetworkId,
-  ): readonly AttachedContainerInterface[] {
+  #recoverContainer(container: FoundAttachment, networkId: NetworkId): readonly Attachment[] {
     const { file, boot, attachments } = this.#options
     const { network, mac, portMappings } = container
     // An outdated database may still assign this container's IP addresses to another container that
     // has stopped. Delete such entries first.
     for (const { address } of container.attached) {
-      const holder = this.#records.get(this.#holders.get(address) ?? ('' as ContainerInterfaceKey))
+      const holder = this.#records.get(this.#holders.get(address) ?? ('' as AttachmentKey))
       if (holder === undefined || this.#isAlive(holder)) continue
-      this.#tryWrite(() => file.remove(containerInterfaceKeyOf(holder.attachment), boot.id, 0))
+      this.#tryWrite(() => file.remove(attachmentKeyOf(holder.attachment), boot.id, 0))
       this.#forget(holder, boot.uptimeMs())
     }
     const attached = container.attached.filter(({ address }) => !this.#holders.has(address))
     if (attached.length === 0) return []
     const id = { network, containerId: `recovered-${attached[0]?.address}`, interfaceName: 'eth0' }
     const isWhole = attached.length === container.attached.length
-    const attachment: AttachedContainerInterface = {
+    const attachment: Attachment = {
       ...id,
       runtime: 'recovered',
       addresses: [],
@@ -194,7 +184,7 @@ export class ContainerAddressAllocator {
     const record = { attachment, networkId, boot: boot.id }
     this.#tryWrite(() => file.put(record, boot.uptimeMs()))
     this.#put(record, boot.uptimeMs())
-    attachments.update([[containerInterfaceKeyOf(id), attachment]])
+    attachments.update([[attachmentKeyOf(id), attachment]])
     return [attachment]
   }
 
@@ -216,14 +206,14 @@ export class ContainerAddressAllocator {
    * leaked. If the runtime supplied no namespace path for an interface, it is returned only after
    * the host has rebooted.
    */
-  findDead(): ReadonlyMap<ContainerInterfaceKey, StoredContainerInterface> {
+  findDead(): ReadonlyMap<AttachmentKey, StoredAttachment> {
     const dead = new Map([...this.#records].filter(([, record]) => !this.#isAlive(record)))
     this.#dead = new Set(dead.keys())
     return dead
   }
 
   /** Returns the container interfaces whose overlay network has been removed or recreated. */
-  findOrphans(networks: Iterable<Network>): readonly ContainerInterfaceKey[] {
+  findOrphans(networks: Iterable<Network>): readonly AttachmentKey[] {
     const ids = new Set([...networks].map(({ id }) => id))
     const orphans = [...this.#records].filter(
       ([, record]) => !ids.has(record.networkId) && !isRecovered(record),
@@ -236,7 +226,7 @@ export class ContainerAddressAllocator {
     for (const [key, subnet] of ownSubnets) {
       const pool = this.#pools.get(key)
       if (pool !== undefined) pool.subnet = subnet
-      else this.#pools.set(key, new SubnetAddressPool(subnet, this.#holders.keys(), this.#released))
+      else this.#pools.set(key, new AddressPool(subnet, this.#holders.keys(), this.#released))
     }
     this.refreshUsage()
   }
@@ -244,7 +234,7 @@ export class ContainerAddressAllocator {
   /**
    * Checks that an address is available for a new container in the network, without assigning it.
    *
-   * @throws NavstarError like {@link ContainerAddressAllocator.attach}
+   * @throws NavstarError like {@link IpAllocator.attach}
    */
   assertFree(network: NetworkName, isFresh: boolean): void {
     const id = { network, containerId: '', interfaceName: '', runtime: 'cni' } as const
@@ -260,7 +250,7 @@ export class ContainerAddressAllocator {
    * @throws NavstarError `ADDRESSES_EXHAUSTED`, `ADDRESS_TAKEN`, `ADDRESS_OUTSIDE`, `PORT_TAKEN`,
    * `ALLOCATION_UNCONFIRMED`, `ATTACHMENTS_WRITE_FAILED`
    */
-  attach(request: ContainerNetworkAttachRequest, isFresh: boolean): AttachedContainerInterface {
+  attach(request: AttachRequest, isFresh: boolean): Attachment {
     const { file, boot, attachments, findNamespace } = this.#options
     const planned = this.#plan(request, isFresh)
     const namespaceInode = request.namespacePath && findNamespace(request.namespacePath)
@@ -268,7 +258,7 @@ export class ContainerAddressAllocator {
     const uptimeMs = boot.uptimeMs()
     file.put(record, uptimeMs)
     this.#put(record, uptimeMs)
-    const key = containerInterfaceKeyOf(request)
+    const key = attachmentKeyOf(request)
     this.#dead = new Set([...this.#dead].filter((dead) => dead !== key))
     attachments.update([[key, record.attachment]])
     this.refreshUsage()
@@ -280,7 +270,7 @@ export class ContainerAddressAllocator {
    *
    * @throws NavstarError `ATTACHMENTS_WRITE_FAILED`
    */
-  detach(key: ContainerInterfaceKey): boolean {
+  detach(key: AttachmentKey): boolean {
     const record = this.#records.get(key)
     if (record === undefined) return false
     const { file, boot } = this.#options
@@ -291,14 +281,14 @@ export class ContainerAddressAllocator {
     return true
   }
 
-  #forget({ attachment }: StoredContainerInterface, uptimeMs: number): void {
-    const key = containerInterfaceKeyOf(attachment)
+  #forget({ attachment }: StoredAttachment, uptimeMs: number): void {
+    const key = attachmentKeyOf(attachment)
     this.#records.delete(key)
     for (const { address } of attachment.attached) this.#release(address, uptimeMs)
     this.#options.attachments.update([[key, undefined]])
   }
 
-  #isUncertain({ subnet }: SubnetAddressPool): boolean {
+  #isUncertain({ subnet }: AddressPool): boolean {
     return subnet.subnets.some((cidr) => this.#uncertain.some((each) => cidrsOverlap(each, cidr)))
   }
 
@@ -316,7 +306,7 @@ export class ContainerAddressAllocator {
       const full = { ...counts, used: counts.used + counts.free, free: 0 }
       return [key, this.#isUncertain(pool) ? full : counts] as const
     })
-    replaceRowsSkippingUnchanged(usage, new Map(rows))
+    syncRows(usage, new Map(rows))
   }
 
   close(): void {
@@ -328,10 +318,10 @@ export class ContainerAddressAllocator {
    * if they are still valid.
    */
   #plan(
-    request: ContainerNetworkAttachRequest,
+    request: AttachRequest,
     isFresh: boolean,
-  ): Pick<StoredContainerInterface, 'attachment' | 'networkId'> {
-    const key = containerInterfaceKeyOf(request)
+  ): Pick<StoredAttachment, 'attachment' | 'networkId'> {
+    const key = attachmentKeyOf(request)
     for (const mapping of request.portMappings) this.#assertPortFree(mapping, key)
     const before = this.#records.get(key)
     if (before !== undefined && this.#canKeepAddresses(before, request, isFresh)) {
@@ -345,14 +335,14 @@ export class ContainerAddressAllocator {
     )
     const cooldownCutoffMs = boot.uptimeMs() - cooldownMs
     const choice = { pools, holders: this.#holders, describeOwner, cooldownCutoffMs }
-    const attached = chooseContainerAddresses(request, choice)
+    const attached = chooseAddresses(request, choice)
     const networkId = pools[0]?.subnet.networkId
     if (networkId === undefined) throw new Error('addresses without a subnet')
     return { attachment: { ...request, attached, mac: deriveMac(attached) }, networkId }
   }
 
   /** Throws `PORT_TAKEN` if the requested host port is already mapped to another container. */
-  #assertPortFree(mapping: PortMapping, key: ContainerInterfaceKey): void {
+  #assertPortFree(mapping: PortMapping, key: AttachmentKey): void {
     const port = `${mapping.protocol}/${mapping.hostPort}`
     for (const [other, { attachment }] of this.#records) {
       if (other === key || !attachment.portMappings.some((existing) => overlaps(existing, mapping)))
@@ -372,8 +362,8 @@ export class ContainerAddressAllocator {
    *   recently (`isFresh`).
    */
   #canKeepAddresses(
-    { attachment, boot, networkId }: StoredContainerInterface,
-    request: ContainerNetworkAttachRequest,
+    { attachment, boot, networkId }: StoredAttachment,
+    request: AttachRequest,
     isFresh: boolean,
   ): boolean {
     const addresses = attachment.attached.map(({ address }) => address)
@@ -387,15 +377,15 @@ export class ContainerAddressAllocator {
     )
   }
 
-  #isAlive({ attachment, boot, namespaceInode }: StoredContainerInterface): boolean {
+  #isAlive({ attachment, boot, namespaceInode }: StoredAttachment): boolean {
     const { namespacePath } = attachment
     if (namespacePath === undefined || namespacePath === '') return boot === this.#options.boot.id
     const inode = this.#options.findNamespace(namespacePath)
     return inode !== undefined && (namespaceInode === undefined || namespaceInode === inode)
   }
 
-  #put(record: StoredContainerInterface, uptimeMs: number): void {
-    const key = containerInterfaceKeyOf(record.attachment)
+  #put(record: StoredAttachment, uptimeMs: number): void {
+    const key = attachmentKeyOf(record.attachment)
     const assigned = new Set(record.attachment.attached.map(({ address }) => address))
     for (const { address } of this.#records.get(key)?.attachment.attached ?? []) {
       if (!assigned.has(address)) this.#release(address, uptimeMs)
@@ -423,13 +413,13 @@ export class ContainerAddressAllocator {
  */
 const UNKNOWN_NETWORK_ID = '0000000000000000' as NetworkId
 
-function isRecovered({ attachment }: StoredContainerInterface): boolean {
+function isRecovered({ attachment }: StoredAttachment): boolean {
   return attachment.runtime === 'recovered'
 }
 
 function overlaps(left: PortMapping, right: PortMapping): boolean {
   const isSamePort = left.protocol === right.protocol && left.hostPort === right.hostPort
-  const [one, other] = [portMappingHostAddressOf(left), portMappingHostAddressOf(right)]
+  const [one, other] = [mappingAddressOf(left), mappingAddressOf(right)]
   return isSamePort && (one === undefined || other === undefined || one === other)
 }
 
@@ -437,9 +427,9 @@ function overlaps(left: PortMapping, right: PortMapping): boolean {
  * Derives a container's MAC address from its first IP address. If that IP address is later given to
  * another container, the MAC stays the same, so ARP and NDP caches remain correct.
  */
-function deriveMac(attached: readonly ContainerInterfaceAddress[]): Mac {
+function deriveMac(attached: readonly AttachedAddress[]): Mac {
   const bytes = new Uint8Array(16)
-  for (const { address } of attached.slice(0, 1)) writeIpAs16Bytes(address, bytes, 0)
+  for (const { address } of attached.slice(0, 1)) writeIp16(address, bytes, 0)
   return `02:6e:${Buffer.from(bytes.subarray(12))
     .toString('hex')
     .replaceAll(/..(?=.)/g, '$&:')}` as Mac
@@ -481,7 +471,7 @@ const SCHEMA = `
  * acceptable, because a power loss also stops every container (`docs/guides/overlay.md`,
  * Addresses).
  */
-export class ContainerInterfaceDatabase {
+export class AttachmentDb {
   readonly #database: DatabaseSync
   readonly #putRecord: StatementSync
   readonly #removeRecord: StatementSync
@@ -505,9 +495,9 @@ export class ContainerInterfaceDatabase {
     )
   }
 
-  records(): readonly StoredContainerInterface[] {
+  records(): readonly StoredAttachment[] {
     const rows = this.#database.prepare('SELECT record FROM attachments').all()
-    return rows.map(({ record }) => JSON.parse(String(record)) as StoredContainerInterface)
+    return rows.map(({ record }) => JSON.parse(String(record)) as StoredAttachment)
   }
 
   /** Returns the addresses that have been released, oldest first. */
@@ -526,8 +516,8 @@ export class ContainerInterfaceDatabase {
    *
    * @throws NavstarError `ATTACHMENTS_WRITE_FAILED`
    */
-  put(record: StoredContainerInterface, uptimeMs: number): void {
-    const key = containerInterfaceKeyOf(record.attachment)
+  put(record: StoredAttachment, uptimeMs: number): void {
+    const key = attachmentKeyOf(record.attachment)
     this.#change(`record ${key}`, () => {
       this.#release.run(key, record.boot, uptimeMs)
       this.#putRecord.run(key, JSON.stringify(record))
@@ -543,7 +533,7 @@ export class ContainerInterfaceDatabase {
    *
    * @throws NavstarError `ATTACHMENTS_WRITE_FAILED`
    */
-  remove(key: ContainerInterfaceKey, boot: string, uptimeMs: number): void {
+  remove(key: AttachmentKey, boot: string, uptimeMs: number): void {
     this.#change(`release ${key}`, () => {
       this.#release.run(key, boot, uptimeMs)
       this.#removeRecord.run(key)

@@ -1,6 +1,6 @@
 /**
  * IP address management (IPAM) for this node's containers. This file performs the I/O around
- * `ContainerAddressAllocator`: it opens the database, retries requests while the node waits for a
+ * `IpAllocator`: it opens the database, retries requests while the node waits for a
  * subnet, and periodically releases addresses whose container or network no longer exists.
  * At start-up it compares the database with the containers in the kernel, so that a lost or damaged
  * database cannot cause a duplicate address.
@@ -17,30 +17,26 @@ import { Table } from '../../base/table.ts'
 import { isUsablePrefix } from '../../kernel/procfs.ts'
 import type { ContainerIpam } from '../../model/attachment.ts'
 import {
-  type AttachedContainerInterface,
-  type ContainerInterfaceId,
-  type ContainerInterfaceKey,
-  type ContainerNetworkAttachRequest,
-  containerInterfaceKeyOf,
+  type Attachment,
+  type AttachmentId,
+  type AttachmentKey,
+  type AttachRequest,
+  attachmentKeyOf,
   type PortMapping,
 } from '../../model/attachment.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey } from '../../model/network.ts'
-import {
-  DeletionGracePeriodTracker,
-  type HostBootIdAndUptime,
-  type OverlayStorageRepairLog,
-} from '../context.ts'
+import { type BootClock, GracePeriod, type RepairLog } from '../context.ts'
 import { type OverlayMetrics, overlayMetrics } from '../metrics.ts'
-import type { OverlayStateInKernel } from '../recovery.ts'
-import { isDatabaseDamaged, moveDamagedDatabaseAside } from '../store/sqlite.ts'
-import type { SubnetAddressUsage } from '../subnets/demand.ts'
-import type { DescribeAddressOwnerCallback } from './address-pool.ts'
-import { ContainerAddressAllocator, ContainerInterfaceDatabase } from './allocations.ts'
+import type { KernelOverlay } from '../recovery.ts'
+import { isDatabaseDamaged, moveAside } from '../store/sqlite.ts'
+import type { SubnetUsage } from '../subnets/demand.ts'
+import type { DescribeOwner } from './address-pool.ts'
+import { AttachmentDb, IpAllocator } from './allocations.ts'
 
 type IpamContext = Omit<DaemonContext, 'random' | 'state'>
 
 /** The tables and callbacks that connect {@link Ipam} to the rest of the overlay. */
-export interface IpamDependencies {
+export interface IpamSources {
   readonly networks: Table<NetworkName, Network>
   /** The subnets leased to this node. */
   readonly ownSubnets: Table<SubnetKey, NodeSubnet>
@@ -49,24 +45,24 @@ export interface IpamDependencies {
    */
   readonly isFresh: () => boolean
   /** The table in which IPAM publishes the number of used and free addresses of each subnet. */
-  readonly usage: Table<SubnetKey, SubnetAddressUsage>
+  readonly usage: Table<SubnetKey, SubnetUsage>
   /**
    * Resolves once the container's port mappings are installed in the kernel. If it rejects, the
    * address assignment is rolled back.
    */
-  readonly waitUntilProgrammed: (attachment: AttachedContainerInterface) => Promise<void>
+  readonly waitUntilProgrammed: (attachment: Attachment) => Promise<void>
   /** Returns the reason why a container may not have a port mapping, or undefined if it may. */
   readonly portMappingRefusalOf: (mapping: PortMapping) => Promise<string | undefined>
-  readonly describeOwner: DescribeAddressOwnerCallback
-  readonly boot: HostBootIdAndUptime
+  readonly describeOwner: DescribeOwner
+  readonly boot: BootClock
   /**
    * The overlay bridges, and the container interfaces attached to them, that the daemon found in
    * the kernel at startup.
    */
-  readonly kernel: OverlayStateInKernel
+  readonly kernel: KernelOverlay
   /** Reads the bridges and containers from the kernel again. */
-  readonly observeKernel: () => Promise<OverlayStateInKernel>
-  readonly repairs: OverlayStorageRepairLog
+  readonly observeKernel: () => Promise<KernelOverlay>
+  readonly repairs: RepairLog
 }
 
 /**
@@ -99,17 +95,17 @@ export class Ipam implements ContainerIpam {
    * The container interfaces on this node with their IP addresses. The table is marked as fully
    * loaded once the saved address assignments have been read from disk.
    */
-  readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface> = new Table()
-  readonly usage: Table<SubnetKey, SubnetAddressUsage>
+  readonly attachments: Table<AttachmentKey, Attachment> = new Table()
+  readonly usage: Table<SubnetKey, SubnetUsage>
   readonly #ctx: IpamContext
-  readonly #deps: IpamDependencies
+  readonly #deps: IpamSources
   readonly #log: Log
   readonly #metrics: OverlayMetrics
-  readonly #leakGrace = new DeletionGracePeriodTracker<ContainerInterfaceKey>(LEAK_GRACE_MS)
-  #allocations: ContainerAddressAllocator | undefined
+  readonly #leakGrace = new GracePeriod<AttachmentKey>(LEAK_GRACE_MS)
+  #allocations: IpAllocator | undefined
   #problem: NavstarError | undefined
 
-  constructor(ctx: IpamContext, deps: IpamDependencies) {
+  constructor(ctx: IpamContext, deps: IpamSources) {
     const { clock, scope } = ctx
     const { ownSubnets, networks, usage } = deps
     this.#ctx = ctx
@@ -140,7 +136,7 @@ export class Ipam implements ContainerIpam {
     )
   }
 
-  async attach(request: ContainerNetworkAttachRequest): Promise<AttachedContainerInterface> {
+  async attach(request: AttachRequest): Promise<Attachment> {
     await this.#assertPortsAllowed(request)
     // Check again which containers are running, because the requested port or IP address may still
     // be reserved for a stopped container. This affects containers that navstar found by scanning
@@ -157,8 +153,8 @@ export class Ipam implements ContainerIpam {
     }
   }
 
-  async detach(id: ContainerInterfaceId): Promise<boolean> {
-    const key = containerInterfaceKeyOf(id)
+  async detach(id: AttachmentId): Promise<boolean> {
+    const key = attachmentKeyOf(id)
     try {
       return this.#open().detach(key)
     } catch (error) {
@@ -173,7 +169,7 @@ export class Ipam implements ContainerIpam {
     }
   }
 
-  attachmentsOf(network: NetworkName): readonly AttachedContainerInterface[] {
+  attachmentsOf(network: NetworkName): readonly Attachment[] {
     this.#open()
     const attachments = [...this.attachments.snapshot.rows.values()]
     return attachments.filter((attachment) => attachment.network === network)
@@ -184,9 +180,7 @@ export class Ipam implements ContainerIpam {
     this.#open().assertFree(network, this.#deps.isFresh())
   }
 
-  async #attachWithRetry(
-    request: ContainerNetworkAttachRequest,
-  ): Promise<AttachedContainerInterface> {
+  async #attachWithRetry(request: AttachRequest): Promise<Attachment> {
     const { clock, scope } = this.#ctx
     const { isFresh } = this.#deps
     const deadlineMs = clock.nowMs() + ATTACH_TIMEOUT_MS
@@ -195,15 +189,15 @@ export class Ipam implements ContainerIpam {
         this.#assertKnown(request.network)
         return this.#open().attach(request, isFresh())
       } catch (thrown) {
-        const error = toNavstarError(thrown, `attach ${containerInterfaceKeyOf(request)}`)
+        const error = toNavstarError(thrown, `attach ${attachmentKeyOf(request)}`)
         if (!RETRYABLE_CODES.has(error.code) || clock.nowMs() >= deadlineMs) throw error
       }
       await clock.sleep(RETRY_MS, { signal: scope.signal })
     }
   }
 
-  async #assertPortsAllowed(request: ContainerNetworkAttachRequest): Promise<void> {
-    const key = containerInterfaceKeyOf(request)
+  async #assertPortsAllowed(request: AttachRequest): Promise<void> {
+    const key = attachmentKeyOf(request)
     const granted = this.attachments.snapshot.rows.get(key)?.portMappings ?? []
     for (const mapping of request.portMappings) {
       // A runtime may listen on a mapped port itself to reserve it, and later repeat its request.
@@ -235,12 +229,12 @@ export class Ipam implements ContainerIpam {
   }
 
   /** Opens the database unless it is already open. @throws NavstarError `ATTACHMENTS_UNREADABLE` */
-  #open(): ContainerAddressAllocator {
+  #open(): IpAllocator {
     if (this.#allocations !== undefined) return this.#allocations
     const { boot, describeOwner, usage } = this.#deps
     const path = join(this.#ctx.stateDirectory, 'attachments.sqlite')
     try {
-      const allocations = new ContainerAddressAllocator({
+      const allocations = new IpAllocator({
         file: this.#openDatabase(path),
         boot,
         cooldownMs: ADDRESS_COOLDOWN_MS,
@@ -269,22 +263,22 @@ export class Ipam implements ContainerIpam {
   }
 
   /** Opens the database, and replaces it with an empty one if its content is damaged. */
-  #openDatabase(path: string): ContainerInterfaceDatabase {
-    let database: ContainerInterfaceDatabase | undefined
+  #openDatabase(path: string): AttachmentDb {
+    let database: AttachmentDb | undefined
     try {
-      database = new ContainerInterfaceDatabase(path)
+      database = new AttachmentDb(path)
       database.records()
       return database
     } catch (error) {
       database?.close()
       if (!isDatabaseDamaged(error)) throw error
-      moveDamagedDatabaseAside(path)
+      moveAside(path)
       this.#deps.repairs.add('file', `${path} was damaged and has been rebuilt from the kernel`)
-      return new ContainerInterfaceDatabase(path)
+      return new AttachmentDb(path)
     }
   }
 
-  #recover(allocations: ContainerAddressAllocator, kernel: OverlayStateInKernel): void {
+  #recover(allocations: IpAllocator, kernel: KernelOverlay): void {
     const recovered = allocations.recover(kernel, this.#deps.networks.snapshot.rows)
     for (const { attached } of recovered) {
       const addresses = attached.map(({ address }) => address).join(' and ')
@@ -308,7 +302,7 @@ export class Ipam implements ContainerIpam {
    * each subnet.
    */
   #collectGarbage(): void {
-    let allocations: ContainerAddressAllocator
+    let allocations: IpAllocator
     try {
       allocations = this.#open()
     } catch {
@@ -338,7 +332,7 @@ export class Ipam implements ContainerIpam {
     this.#allocations.reserve(remaining, rows)
   }
 
-  #release(allocations: ContainerAddressAllocator, unused: readonly ContainerInterfaceKey[]): void {
+  #release(allocations: IpAllocator, unused: readonly AttachmentKey[]): void {
     for (const attachment of unused) {
       try {
         allocations.detach(attachment)

@@ -12,11 +12,11 @@
 import { NavstarError } from '../../base/errors.ts'
 import {
   type EspPolicy,
-  type EspSecurityAssociation,
+  type EspSa,
   formatPolicySelector,
   formatSaId,
   type IpsecXfrmApi,
-  type ObservedEspSecurityAssociation,
+  type ObservedEspSa,
   type XfrmOperation,
 } from '../../kernel/xfrm.ts'
 import { familyOf } from '../../model/ip.ts'
@@ -26,7 +26,7 @@ import {
   type EspSecretCache,
   encodeSpi,
   type InboundIpsecPublicKey,
-  type IpsecKeysAndPeers,
+  type IpsecInputs,
   type IpsecPeer,
   XFRM_POLICY_PRIORITIES,
   XFRM_REQUEST_ID,
@@ -70,15 +70,11 @@ export class XfrmUpdatePlan {
    * yet, so traffic to that peer still uses the previous SA.
    */
   isWaiting = false
-  readonly #inputs: IpsecKeysAndPeers
-  readonly #programmed: InstalledXfrmStateCache
+  readonly #inputs: IpsecInputs
+  readonly #programmed: SaCache
   readonly #secretCache: EspSecretCache
 
-  constructor(
-    inputs: IpsecKeysAndPeers,
-    programmed: InstalledXfrmStateCache,
-    secretCache: EspSecretCache,
-  ) {
+  constructor(inputs: IpsecInputs, programmed: SaCache, secretCache: EspSecretCache) {
     this.#inputs = inputs
     this.#programmed = programmed
     this.#secretCache = secretCache
@@ -160,11 +156,7 @@ export class XfrmUpdatePlan {
     else this.#needPolicy({ ...policy, requestId: XFRM_REQUEST_ID, spi })
   }
 
-  #spiTo(
-    peer: IpsecPeer,
-    policy: EspPolicy,
-    target: EspSecurityAssociation | undefined,
-  ): number | undefined {
+  #spiTo(peer: IpsecPeer, policy: EspPolicy, target: EspSa | undefined): number | undefined {
     const { states, policies } = this.#programmed
     const spi = policies.get(formatPolicySelector(policy))?.spi
     const key = formatSaId({ destination: peer.ip, spi: spi ?? 0 })
@@ -192,7 +184,7 @@ export class XfrmUpdatePlan {
     return !hasKey || this.#bestOffer(advertisement.offers) === undefined
   }
 
-  #outboundState(peer: IpsecPeer): EspSecurityAssociation | undefined {
+  #outboundState(peer: IpsecPeer): EspSa | undefined {
     const { self, sending: own, secrets } = this.#inputs
     const theirs = this.#bestOffer(peer.advertisement?.offers ?? [])
     const secret = theirs && secrets.get(theirs.secretId)
@@ -216,11 +208,7 @@ export class XfrmUpdatePlan {
     return usable.findLast(({ secretId }) => secrets.get(secretId)?.isUsed) ?? usable.at(-1)
   }
 
-  #state(
-    addresses: Pick<EspSecurityAssociation, 'source' | 'destination'>,
-    spi: number,
-    secret: Uint8Array,
-  ): EspSecurityAssociation {
+  #state(addresses: Pick<EspSa, 'source' | 'destination'>, spi: number, secret: Uint8Array): EspSa {
     return { ...addresses, spi, secret, requestId: XFRM_REQUEST_ID, port: this.#inputs.port }
   }
 
@@ -229,7 +217,7 @@ export class XfrmUpdatePlan {
    * Returns false if the SA was installed earlier and has disappeared. Such an SA is not
    * reinstalled, because AES-GCM would then reuse nonces.
    */
-  #needState(state: EspSecurityAssociation): boolean {
+  #needState(state: EspSa): boolean {
     const key = formatSaId(state)
     this.wanted.add(key)
     const programmed = this.#programmed.states.get(key)
@@ -253,7 +241,7 @@ export class XfrmUpdatePlan {
  * policy is up to date.
  */
 export function computeIpsecPolicyUpdate(
-  { policies }: InstalledXfrmStateCache,
+  { policies }: SaCache,
   policy: EspPolicy,
 ): XfrmOperation[] {
   const programmed = policies.get(formatPolicySelector(policy))
@@ -265,7 +253,7 @@ export function computeIpsecPolicyUpdate(
   return isSame ? [] : [{ kind: 'replacePolicy', policy }]
 }
 
-function isSameState(programmed: EspSecurityAssociation, state: EspSecurityAssociation): boolean {
+function isSameState(programmed: EspSa, state: EspSa): boolean {
   const isSecretHidden = programmed.secret.every((byte) => byte === 0)
   return (
     programmed.source === state.source &&
@@ -280,11 +268,11 @@ const OUR_PRIORITIES: readonly number[] = Object.values(XFRM_POLICY_PRIORITIES)
  * An in-memory copy of navstar's IPsec SAs and policies. It is loaded from the kernel and then
  * updated after every applied operation.
  */
-export class InstalledXfrmStateCache {
+export class SaCache {
   /**
    * The installed IPsec SAs, indexed by their kernel identifier (destination and SPI) in text form.
    */
-  states: Map<string, ObservedEspSecurityAssociation> = new Map()
+  states: Map<string, ObservedEspSa> = new Map()
   policies: Map<string, EspPolicy> = new Map()
   readonly #xfrm: IpsecXfrmApi
   readonly #port: number

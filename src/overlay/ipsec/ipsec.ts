@@ -8,25 +8,25 @@
 import { pollUntil } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import {
+  type AuditSchedule,
   createReconciler,
-  type DriftAuditSchedule,
   type Reconciler,
   type ReconcileStatus,
 } from '../../base/reconciler.ts'
-import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
+import { syncRows, Table } from '../../base/table.ts'
 import type { IpsecXfrmApi, XfrmOperation } from '../../kernel/xfrm.ts'
 import type { Network, NetworkName } from '../../model/network.ts'
-import type { ClusterSubkeyDeriver } from '../../model/node.ts'
+import type { SubkeyDeriver } from '../../model/node.ts'
 import {
-  GOSSIP_RECORD_KINDS,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
+  type LocalRecord,
+  type LocalRecordId,
+  localIdOf,
+  RECORD_KINDS,
 } from '../../model/record.ts'
-import type { DaemonContextWithoutPersistence, OverlayNetworkAndPeerTables } from '../context.ts'
+import type { OverlayContext, OverlayTables } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
-import type { GossipMemberAndRecordTables } from '../peers/conflicts.ts'
-import { ENCRYPTED_VXLAN_DEVICE } from '../vxlan/devices.ts'
+import type { PeerGossip } from '../peers/conflicts.ts'
+import { ENCRYPTED_VXLAN } from '../vxlan/devices.ts'
 import type { IpsecEndpoint } from './keys.ts'
 import {
   encodeKeyAdvertisement,
@@ -34,22 +34,22 @@ import {
   KEY_ADVERTISEMENT_VERSION,
   vtepAddressToSpiSenderBits,
 } from './keys.ts'
-import { IpsecPeerTracker } from './peers.ts'
-import { IpsecNetworkReadinessTracker, IpsecReconciler, type IpsecRekeyDelays } from './sync.ts'
+import { IpsecPeers } from './peers.ts'
+import { IpsecReadiness, type IpsecRekeyDelays, IpsecSync } from './sync.ts'
 
 /**
  * The cluster members, their gossip records with IPsec public keys, and the pre-shared cluster
  * keys.
  */
-export interface IpsecPeerAndKeyTables extends GossipMemberAndRecordTables {
+export interface IpsecTables extends PeerGossip {
   /** The cluster's pre-shared keys, by key id. */
-  readonly secrets: Table<string, ClusterSubkeyDeriver>
+  readonly secrets: Table<string, SubkeyDeriver>
 }
 
-interface IpsecDependencies extends Omit<OverlayNetworkAndPeerTables, 'ownSubnets'> {
+interface IpsecDependencies extends Omit<OverlayTables, 'ownSubnets'> {
   /** The kernel's IPsec (xfrm) API, opened in the network namespace that has the VXLAN devices. */
   readonly xfrm: IpsecXfrmApi
-  readonly gossip: IpsecPeerAndKeyTables
+  readonly gossip: IpsecTables
 }
 
 /**
@@ -74,7 +74,7 @@ export interface IpsecSubsystem {
    */
   readonly networks: Table<NetworkName, Network>
   /** The gossip record that contains this node's IPsec public keys. */
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
+  readonly records: Table<LocalRecordId, LocalRecord>
   /**
    * Reports whether the kernel's IPsec configuration matches the desired one. `isInSync` is false
    * during a rekey, and while unused SAs are waiting to be deleted.
@@ -82,7 +82,7 @@ export interface IpsecSubsystem {
   status(): ReconcileStatus
 }
 
-const AUDIT: DriftAuditSchedule = { minIntervalMs: 1000, maxIntervalMs: 10_000, maxShare: 0.02 }
+const AUDIT: AuditSchedule = { minIntervalMs: 1000, maxIntervalMs: 10_000, maxShare: 0.02 }
 const MAX_BACKOFF_MS = 10_000
 
 /**
@@ -92,7 +92,7 @@ const MAX_BACKOFF_MS = 10_000
  * @param timing overridden by tests to shorten the delays
  */
 export function startIpsec(
-  ctx: DaemonContextWithoutPersistence,
+  ctx: OverlayContext,
   { xfrm, gossip, nodeIp, networks, vteps, peers: vtepPeers }: IpsecDependencies,
   timing = TIMING,
 ): IpsecSubsystem {
@@ -100,12 +100,12 @@ export function startIpsec(
   const { secrets } = gossip
   const log = ctx.log.child('encryption')
   const metrics = overlayMetrics(ctx.registry)
-  const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
-  const peers = new IpsecPeerTracker(gossip, vtepPeers, log)
-  const gate = new IpsecNetworkReadinessTracker(networks, () => sync.decision)
-  const sync = new IpsecReconciler(
+  const records = new Table<LocalRecordId, LocalRecord>()
+  const peers = new IpsecPeers(gossip, vtepPeers, log)
+  const gate = new IpsecReadiness(networks, () => sync.decision)
+  const sync = new IpsecSync(
     ctx,
-    { port: ENCRYPTED_VXLAN_DEVICE.port, timing },
+    { port: ENCRYPTED_VXLAN.port, timing },
     {
       xfrm,
       secrets,
@@ -179,7 +179,7 @@ function findOwnEndpoint({
 }
 
 const RECORD = {
-  kind: GOSSIP_RECORD_KINDS.encryption,
+  kind: RECORD_KINDS.encryption,
   key: '',
   schema: KEY_ADVERTISEMENT_VERSION,
 } as const
@@ -189,17 +189,14 @@ const RECORD = {
  * the keys from before the daemon restarted.
  */
 function publish(
-  records: Table<LocalGossipRecordId, LocalGossipRecord>,
+  records: Table<LocalRecordId, LocalRecord>,
   advertisement: IpsecKeyAdvertisement | undefined,
 ): void {
   const record = advertisement && { ...RECORD, value: encodeKeyAdvertisement(advertisement) }
-  replaceRowsSkippingUnchanged(
-    records,
-    new Map(record && [[localGossipRecordIdOf(record), record]]),
-  )
+  syncRows(records, new Map(record && [[localIdOf(record), record]]))
 }
 
-function listProblems({ missingFeature, blockedPeers }: IpsecReconciler): readonly NavstarError[] {
+function listProblems({ missingFeature, blockedPeers }: IpsecSync): readonly NavstarError[] {
   const attempt = 'encrypt networks'
   if (missingFeature !== undefined)
     return [new NavstarError('ENCRYPTION_UNSUPPORTED', { attempt, cause: missingFeature })]

@@ -17,7 +17,7 @@ import {
   randomInt,
 } from 'node:crypto'
 import { type Ip, type Ipv4, ipToBigint } from '../../model/ip.ts'
-import type { ClusterSubkeyDeriver, NodeId } from '../../model/node.ts'
+import type { NodeId, SubkeyDeriver } from '../../model/node.ts'
 
 /** An X25519 public key that a node publishes by gossip. */
 export interface IpsecPublicKey {
@@ -62,7 +62,7 @@ export interface EspKeyDerivationParameters {
    */
   readonly theirs: IpsecPublicKey
   /** A pre-shared cluster key that both nodes have. */
-  readonly secret: ClusterSubkeyDeriver
+  readonly secret: SubkeyDeriver
   readonly sender: NodeId
   readonly receiver: NodeId
   readonly isSender: boolean
@@ -381,7 +381,7 @@ export interface IpsecPeer extends IpsecEndpoint {
 }
 
 /** All inputs from which the desired IPsec SAs and policies are computed. */
-export interface IpsecKeysAndPeers {
+export interface IpsecInputs {
   readonly self: IpsecEndpoint
   readonly port: number
   readonly sending: LocalX25519KeyPair
@@ -391,7 +391,7 @@ export interface IpsecKeysAndPeers {
    */
   readonly peerHasSendingKey: (node: NodeId) => boolean
   readonly offers: readonly InboundIpsecKeyPair[]
-  readonly secrets: ReadonlyMap<string, ClusterSubkeyDeriver>
+  readonly secrets: ReadonlyMap<string, SubkeyDeriver>
   readonly peers: readonly IpsecPeer[]
 }
 

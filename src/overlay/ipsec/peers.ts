@@ -6,14 +6,10 @@
 
 import type { Log } from '../../base/log.ts'
 import type { Table } from '../../base/table.ts'
-import { ForeignRecordGuard } from '../../cluster/foreign-records.ts'
+import { RecordGuard } from '../../cluster/foreign-records.ts'
 import type { NodeId } from '../../model/node.ts'
-import {
-  GOSSIP_RECORD_KINDS,
-  type GossipRecordId,
-  parseGossipRecordId,
-} from '../../model/record.ts'
-import type { GossipMemberAndRecordTables } from '../peers/conflicts.ts'
+import { type GossipRecordId, parseRecordId, RECORD_KINDS } from '../../model/record.ts'
+import type { PeerGossip } from '../peers/conflicts.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import {
   decodeKeyAdvertisement,
@@ -27,17 +23,17 @@ import {
  * Either can disappear briefly, for example while the peer's daemon restarts. A peer and its
  * security associations are therefore removed only when both are gone.
  */
-export class IpsecPeerTracker {
-  readonly #gossip: GossipMemberAndRecordTables
+export class IpsecPeers {
+  readonly #gossip: PeerGossip
   readonly #peers: Table<NodeId, OverlayPeer>
-  readonly #guard: ForeignRecordGuard
+  readonly #guard: RecordGuard
   readonly #vteps = new Map<NodeId, OverlayPeer>()
   readonly #advertisements = new Map<NodeId, IpsecKeyAdvertisement>()
 
-  constructor(gossip: GossipMemberAndRecordTables, peers: Table<NodeId, OverlayPeer>, log: Log) {
+  constructor(gossip: PeerGossip, peers: Table<NodeId, OverlayPeer>, log: Log) {
     this.#gossip = gossip
     this.#peers = peers
-    this.#guard = ForeignRecordGuard.logging(log)
+    this.#guard = RecordGuard.logging(log)
     this.onPeersChanged(peers.snapshot.rows.keys())
     this.onRecordsChanged(gossip.records.snapshot.rows.keys())
   }
@@ -74,8 +70,8 @@ export class IpsecPeerTracker {
   onRecordsChanged(ids: Iterable<GossipRecordId>): boolean {
     let isConcerned = false
     for (const id of ids) {
-      const { node, kind } = parseGossipRecordId(id)
-      if (kind !== GOSSIP_RECORD_KINDS.encryption || node === this.#gossip.self) continue
+      const { node, kind } = parseRecordId(id)
+      if (kind !== RECORD_KINDS.encryption || node === this.#gossip.self) continue
       isConcerned = true
       const record = this.#gossip.records.snapshot.rows.get(id)
       const advertisement = this.#guard.decode(id, record, ({ value }) =>
@@ -88,7 +84,7 @@ export class IpsecPeerTracker {
   }
 
   #forgetIfGone(node: NodeId): void {
-    const id = `${node}/${GOSSIP_RECORD_KINDS.encryption}/` as GossipRecordId
+    const id = `${node}/${RECORD_KINDS.encryption}/` as GossipRecordId
     if (this.#peers.snapshot.rows.has(node) || this.#gossip.records.snapshot.rows.has(id)) return
     this.#vteps.delete(node)
     this.#advertisements.delete(node)
@@ -102,7 +98,7 @@ export class IpsecPeerTracker {
  * Keys spread by gossip, which has no acknowledgements. A peer is assumed to have the key once it
  * has been alive for `propagationMs` since the key was published.
  */
-export class PublicKeyPropagationTracker {
+export class KeyPropagation {
   readonly #propagationMs: number
   readonly #aliveSinceMs = new Map<NodeId, number>()
   readonly #peersWithKey = new Set<NodeId>()

@@ -9,17 +9,17 @@
 import type { Clock } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
-import type { ReconcileTarget } from '../../base/reconciler.ts'
-import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
-import { findEspSupportError } from '../../kernel/esp-probe.ts'
+import type { Reconcilable } from '../../base/reconciler.ts'
+import { syncRows, Table } from '../../base/table.ts'
+import { probeEsp } from '../../kernel/esp-probe.ts'
 import { formatPolicySelector, type IpsecXfrmApi, type XfrmOperation } from '../../kernel/xfrm.ts'
 import type { Network, NetworkId, NetworkName } from '../../model/network.ts'
-import type { ClusterSubkeyDeriver, NodeId } from '../../model/node.ts'
-import { DeletionGracePeriodTracker } from '../context.ts'
+import type { NodeId, SubkeyDeriver } from '../../model/node.ts'
+import { GracePeriod } from '../context.ts'
 import {
   buildPlaintextDropPolicies,
   computeIpsecPolicyUpdate,
-  InstalledXfrmStateCache,
+  SaCache,
   XfrmUpdatePlan,
 } from './desired-state.ts'
 import {
@@ -32,7 +32,7 @@ import {
   LocalIpsecKeys,
   XFRM_POLICY_PRIORITIES,
 } from './keys.ts'
-import { PublicKeyPropagationTracker } from './peers.ts'
+import { KeyPropagation } from './peers.ts'
 
 /** The delays that prevent packet loss while keys change. */
 export interface IpsecRekeyDelays {
@@ -56,7 +56,7 @@ interface IpsecSyncOptions {
 
 interface IpsecSyncDependencies {
   readonly xfrm: IpsecXfrmApi
-  readonly secrets: Table<string, ClusterSubkeyDeriver>
+  readonly secrets: Table<string, SubkeyDeriver>
   /** Returns this node as an IPsec endpoint, or undefined until it has an IP address and a VTEP. */
   readonly self: () => IpsecEndpoint | undefined
   readonly peers: () => readonly IpsecPeer[]
@@ -78,7 +78,7 @@ const NOT_TRIED = 'not tried yet'
 /**
  * Keeps the kernel's IPsec SAs and policies consistent with the keys of this node and its peers.
  */
-export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
+export class IpsecSync implements Reconcilable<XfrmOperation> {
   /** The peers to which encrypted traffic is dropped, because they share no key with this node. */
   blockedPeers: readonly NodeId[] = []
   /**
@@ -89,11 +89,11 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
   readonly #clock: Clock
   readonly #options: IpsecSyncOptions
   readonly #deps: IpsecSyncDependencies
-  readonly #programmed: InstalledXfrmStateCache
+  readonly #programmed: SaCache
   readonly #secretCache = new EspSecretCache()
-  readonly #grace: DeletionGracePeriodTracker<string>
+  readonly #grace: GracePeriod<string>
   #keys = new LocalIpsecKeys()
-  #propagation: PublicKeyPropagationTracker
+  #propagation: KeyPropagation
   #missingFeature: string | undefined = NOT_TRIED
 
   constructor(
@@ -104,9 +104,9 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
     this.#clock = clock
     this.#options = options
     this.#deps = deps
-    this.#programmed = new InstalledXfrmStateCache(deps.xfrm, options.port)
-    this.#grace = new DeletionGracePeriodTracker(options.timing.graceMs)
-    this.#propagation = new PublicKeyPropagationTracker(options.timing.propagationMs)
+    this.#programmed = new SaCache(deps.xfrm, options.port)
+    this.#grace = new GracePeriod(options.timing.graceMs)
+    this.#propagation = new KeyPropagation(options.timing.propagationMs)
   }
 
   /**
@@ -121,7 +121,7 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
    * Whether encrypted networks may be set up: `pass` once the IPsec policies that drop plaintext
    * are installed, `stop` if the kernel lacks ESP support, and `undecided` otherwise.
    */
-  get decision(): EncryptedNetworkTrafficVerdict {
+  get decision(): IpsecVerdict {
     if (this.#missingFeature !== undefined)
       return this.#missingFeature === NOT_TRIED ? 'undecided' : 'stop'
     const guards = buildPlaintextDropPolicies(this.#options.port).map(formatPolicySelector)
@@ -131,7 +131,7 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
   async observe(): Promise<void> {
     const isNeeded = this.#deps.isNeeded()
     if (isNeeded && this.#missingFeature !== undefined)
-      this.#missingFeature = await findEspSupportError(this.#deps.xfrm)
+      this.#missingFeature = await probeEsp(this.#deps.xfrm)
     if (isNeeded && this.#missingFeature !== undefined) return
     try {
       await this.#programmed.observe()
@@ -240,7 +240,7 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
     if (!this.#deps.isComplete()) return []
     this.#deps.publish(undefined)
     this.#keys = new LocalIpsecKeys()
-    this.#propagation = new PublicKeyPropagationTracker(this.#options.timing.propagationMs)
+    this.#propagation = new KeyPropagation(this.#options.timing.propagationMs)
     this.blockedPeers = []
     const operations = this.#removals(new Set())
     this.isPending = operations.length > 0 || this.#grace.isWaiting
@@ -277,22 +277,22 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
  * Whether encrypted networks may carry traffic: `pass` if IPsec protects them, `stop` if the kernel
  * lacks ESP support, and `undecided` while IPsec is being set up.
  */
-export type EncryptedNetworkTrafficVerdict = 'pass' | 'stop' | 'undecided'
+export type IpsecVerdict = 'pass' | 'stop' | 'undecided'
 
 /**
  * Tracks which overlay networks this node may set up. Unencrypted networks are always allowed. An
  * encrypted network is allowed only once IPsec policies prevent it from sending plaintext.
  */
-export class IpsecNetworkReadinessTracker {
+export class IpsecReadiness {
   /**
    * The networks that may be set up on this node. Once an encrypted network is listed, it stays
    * listed even if IPsec fails later, because removing its bridge would disconnect its containers.
    */
   readonly allowedNetworks: Table<NetworkName, Network> = new Table()
   readonly #networks: Table<NetworkName, Network>
-  readonly #decide: () => EncryptedNetworkTrafficVerdict
+  readonly #decide: () => IpsecVerdict
 
-  constructor(networks: Table<NetworkName, Network>, decide: () => EncryptedNetworkTrafficVerdict) {
+  constructor(networks: Table<NetworkName, Network>, decide: () => IpsecVerdict) {
     this.#networks = networks
     this.#decide = decide
   }
@@ -325,6 +325,6 @@ export class IpsecNetworkReadinessTracker {
     const passing = new Map([...rows].filter(([, network]) => isPassing(network)))
     const isDecided =
       !this.isNeeded || decision !== 'undecided' || this.allowedNetworks.snapshot.isComplete
-    replaceRowsSkippingUnchanged(this.allowedNetworks, passing, isComplete && isDecided)
+    syncRows(this.allowedNetworks, passing, isComplete && isDecided)
   }
 }

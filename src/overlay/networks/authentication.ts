@@ -11,13 +11,13 @@ import { createHmac, timingSafeEqual } from 'node:crypto'
 import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
-import type { ClusterSubkeyDeriver } from '../../model/node.ts'
-import type { OverlayNetworkCatalog } from './registry.ts'
+import type { SubkeyDeriver } from '../../model/node.ts'
+import type { Catalog } from './registry.ts'
 
 /** The cluster keys, and the facts from gossip that decide on a catalog without a valid tag. */
-export interface CatalogTrustSources {
+export interface CatalogTrust {
   /** The cluster keys by id. A standalone node has none, and trusts its store. */
-  readonly secrets: Table<string, ClusterSubkeyDeriver>
+  readonly secrets: Table<string, SubkeyDeriver>
   /** The tags depend on the cluster id, because several clusters may share a key. */
   readonly clusterId: string | undefined
   /** True if this node has the current member list and is not cut off from the other members. */
@@ -34,21 +34,21 @@ const MAX_FOREIGN_TAGS = 16
 /** Verifies and tags the network catalog. */
 export class CatalogAuthenticator {
   readonly #clock: Clock
-  readonly #sources: CatalogTrustSources
+  readonly #sources: CatalogTrust
   #graceEndsMs: number | undefined
 
-  constructor(clock: Clock, sources: CatalogTrustSources) {
+  constructor(clock: Clock, sources: CatalogTrust) {
     this.#clock = clock
     this.#sources = sources
   }
 
   /** Returns true if the catalog has a valid tag for one of the cluster keys. */
-  isTagged(catalog: OverlayNetworkCatalog): boolean {
+  isTagged(catalog: Catalog): boolean {
     return this.#keys.some((key) => this.#hasValidTag(catalog, key))
   }
 
   /** Returns true if the stored catalog has a valid tag or equals this node's copy. */
-  isAuthentic(stored: OverlayNetworkCatalog, own: OverlayNetworkCatalog): boolean {
+  isAuthentic(stored: Catalog, own: Catalog): boolean {
     const isAuthentic =
       this.#keys.length === 0 ||
       stored.authenticatedText === own.authenticatedText ||
@@ -63,7 +63,7 @@ export class CatalogAuthenticator {
    *
    * @throws NavstarError `NETWORKS_UNAUTHENTICATED` while this node may do neither
    */
-  decideOnUnauthenticated(own: OverlayNetworkCatalog): 'adopt' | 'overwrite' {
+  decideOnUnauthenticated(own: Catalog): 'adopt' | 'overwrite' {
     const sources = this.#sources
     const nowMs = this.#clock.nowMs()
     const mayAct = sources.isMemberListCurrent() && !(own.isNew && sources.hasOverlayPeers())
@@ -79,7 +79,7 @@ export class CatalogAuthenticator {
    * valid tag. Tags of other keys are kept, so that nodes with different key files do not keep
    * rewriting the catalog.
    */
-  withTags(catalog: OverlayNetworkCatalog): OverlayNetworkCatalog {
+  withTags(catalog: Catalog): Catalog {
     const keys = this.#keys
     if (keys.every((key) => !key.isUsed || this.#hasValidTag(catalog, key))) return catalog
     const foreignTags = Object.entries(catalog.tags).filter(
@@ -91,18 +91,18 @@ export class CatalogAuthenticator {
     )
   }
 
-  #hasValidTag(catalog: OverlayNetworkCatalog, key: ClusterSubkeyDeriver): boolean {
+  #hasValidTag(catalog: Catalog, key: SubkeyDeriver): boolean {
     const tag = catalog.tags[key.id]
     return isTag(tag) && timingSafeEqual(Buffer.from(tag, 'hex'), this.#computeTag(catalog, key))
   }
 
-  #computeTag(catalog: OverlayNetworkCatalog, key: ClusterSubkeyDeriver): Buffer {
+  #computeTag(catalog: Catalog, key: SubkeyDeriver): Buffer {
     const salt = Buffer.from(this.#sources.clusterId ?? '')
     const secret = key.derive({ purpose: 'network catalog', salt, lengthBytes: 32 })
     return createHmac('sha256', secret).update(catalog.authenticatedText).digest()
   }
 
-  get #keys(): readonly ClusterSubkeyDeriver[] {
+  get #keys(): readonly SubkeyDeriver[] {
     return [...this.#sources.secrets.snapshot.rows.values()]
   }
 }

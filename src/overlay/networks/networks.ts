@@ -12,41 +12,36 @@
 import { hash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
 import * as v from 'valibot'
-import { AsyncWakeupSignal } from '../../base/clock.ts'
+import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
-import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
-import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
+import { type BackoffPolicy, nextBackoffMs } from '../../base/random.ts'
+import { SerialQueue } from '../../base/state-dir.ts'
 import { openStateFile, type StateFile } from '../../base/state-files.ts'
-import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
-import type { UnavailableIpRange } from '../../model/cidr.ts'
+import { syncRows, Table } from '../../base/table.ts'
+import type { ReservedRange } from '../../model/cidr.ts'
 import {
   type Network,
-  type NetworkDefinition,
   type NetworkId,
   type NetworkName,
+  type NetworkSpec,
   type NodeSubnet,
   subnetCidrsOf,
 } from '../../model/network.ts'
 import { formatNetworkRange } from '../config.ts'
-import type { OverlayStorageRepairLog } from '../context.ts'
+import type { RepairLog } from '../context.ts'
 import type { KeyValueStore } from '../store/store.ts'
+import { CATALOG_PATH, RELEASED, SUBNETS_PATH, subnetsPathOf } from '../subnets/schema.ts'
+import { CatalogAuthenticator, type CatalogTrust } from './authentication.ts'
 import {
-  buildSubnetOwnersStorePath,
-  NETWORK_DEFINITIONS_STORE_PATH,
-  RELEASED_ALLOCATION_MARKER,
-  SUBNET_OWNERS_STORE_PATH,
-} from '../subnets/schema.ts'
-import { CatalogAuthenticator, type CatalogTrustSources } from './authentication.ts'
-import {
-  type AddOrUpdateNetworkOptions,
   addConfiguredNetworks,
   addNetwork,
+  Catalog,
+  type CatalogRules,
   DEFAULT_NETWORKS,
-  findNetworkOverlaps,
+  findOverlaps,
   getNetwork,
-  OverlayNetworkCatalog,
-  parseNetworkDefinitionOrThrow,
+  requireNetworkSpec,
   updateNetwork,
 } from './registry.ts'
 
@@ -54,18 +49,18 @@ import {
  * The shared database that stores the network definitions, and callbacks that report which address
  * ranges are reserved and which containers use a network.
  */
-export interface NetworkRegistryDependencies {
+export interface CatalogInputs {
   readonly store: KeyValueStore
   /** Returns true for the embedded store, during whose outages a node works from its own copy. */
   readonly isStoreEmbedded?: () => boolean
   /** Returns true if the saved definitions count as current while the store does not answer. */
   readonly mayBridgeOutage?: () => boolean
-  readonly trust: CatalogTrustSources
+  readonly trust: CatalogTrust
   /**
    * Returns the address ranges that no overlay network may overlap, such as the VIP range and the
    * host's own subnets. It is called whenever a network is added or changed.
    */
-  readonly reserved: () => readonly UnavailableIpRange[]
+  readonly reserved: () => readonly ReservedRange[]
   /**
    * Lists the number of containers in a network on each node, e.g. `3 containers on node 3f9a01c2`.
    */
@@ -76,19 +71,19 @@ export interface NetworkRegistryDependencies {
   readonly peersLoaded: Promise<void>
   /** The networks whose bridge on this host had containers when the daemon started. */
   readonly bridgesInUse: readonly NetworkName[]
-  readonly repairs: OverlayStorageRepairLog
+  readonly repairs: RepairLog
 }
 
 /** The cluster's overlay networks, with the operations to add, change and remove them. */
-export class OverlayNetworkRegistry {
+export class NetworkRegistry {
   /**
    * The overlay networks, by name. Until the cluster's database (ZooKeeper or SQLite) has been
    * read, the table is marked as still loading, and holds any networks that were cached on disk.
    */
   readonly table: Table<NetworkName, Network> = new Table()
   readonly #ctx: DaemonContext
-  readonly #deps: NetworkRegistryDependencies
-  readonly #shared: NetworkDefinitionsReplica
+  readonly #deps: CatalogInputs
+  readonly #shared: CatalogReplica
   /**
    * The daemon's configuration can list overlay networks to create. This field holds one error for
    * each that could not be created, or that already exists in the cluster with different settings.
@@ -100,21 +95,17 @@ export class OverlayNetworkRegistry {
    */
   #lost: readonly NetworkName[] = []
 
-  private constructor(ctx: DaemonContext, deps: NetworkRegistryDependencies) {
+  private constructor(ctx: DaemonContext, deps: CatalogInputs) {
     this.#ctx = ctx
     this.#deps = deps
-    this.#shared = new NetworkDefinitionsReplica(ctx, deps, (document, isCurrent) => {
+    this.#shared = new CatalogReplica(ctx, deps, (document, isCurrent) => {
       // A network may have containers on this host but be missing from the cluster's network
       // definitions. In that case, keep the table of networks marked as still loading, which
       // prevents deletions from the kernel. The network's bridge then stays connected until an
       // operator adds or removes the network.
       const isChecked = isCurrent && !this.table.snapshot.isComplete
       this.#lost = isChecked ? deps.bridgesInUse.filter((name) => !document.hasRecordOf(name)) : []
-      replaceRowsSkippingUnchanged(
-        this.table,
-        document.networks,
-        isCurrent && this.#lost.length === 0,
-      )
+      syncRows(this.table, document.networks, isCurrent && this.#lost.length === 0)
     })
   }
 
@@ -127,10 +118,10 @@ export class OverlayNetworkRegistry {
    */
   static async start(
     ctx: DaemonContext,
-    configured: readonly NetworkDefinition[] | undefined,
-    deps: NetworkRegistryDependencies,
-  ): Promise<OverlayNetworkRegistry> {
-    const networks = new OverlayNetworkRegistry(ctx, deps)
+    configured: readonly NetworkSpec[] | undefined,
+    deps: CatalogInputs,
+  ): Promise<NetworkRegistry> {
+    const networks = new NetworkRegistry(ctx, deps)
     const shared = networks.#shared
     shared.restore()
     const isOutage = (error?: NavstarError) => error?.code === 'STORE_UNREACHABLE'
@@ -157,7 +148,7 @@ export class OverlayNetworkRegistry {
     const { document, problem } = this.#shared
     const reserved = this.#deps.reserved()
     const conflicts = [...document.networks.values()].flatMap((network) =>
-      findNetworkOverlaps(network, [], reserved),
+      findOverlaps(network, [], reserved),
     )
     const reasons = [...document.unusable].map(([name, reason]) => `network ${name}: ${reason}`)
     const attempt = 'use it on this node'
@@ -186,7 +177,7 @@ export class OverlayNetworkRegistry {
    */
   async add(json: unknown): Promise<Network> {
     const attempt = 'add a network'
-    const definition = parseNetworkDefinitionOrThrow(json, attempt)
+    const definition = requireNetworkSpec(json, attempt)
     const document = await this.#shared.change((current) =>
       addNetwork(current, definition, this.#rules(current)),
     )
@@ -200,7 +191,7 @@ export class OverlayNetworkRegistry {
    * a change recreates the network's bridge, which would disconnect them.
    *
    * @throws NavstarError `NETWORK_UNKNOWN`, `NETWORK_IN_USE`, and the errors of {@link
-   *   OverlayNetworkRegistry.add}
+   *   NetworkRegistry.add}
    */
   async set(name: string, fields: Readonly<Record<string, unknown>>): Promise<Network> {
     const attempt = `change network ${name}`
@@ -219,7 +210,7 @@ export class OverlayNetworkRegistry {
    * Removes an overlay network. If containers still use it, the call fails unless `isForced` is
    * true.
    *
-   * @throws NavstarError like {@link OverlayNetworkRegistry.set}
+   * @throws NavstarError like {@link NetworkRegistry.set}
    */
   async remove(name: string, { isForced }: { readonly isForced: boolean }): Promise<void> {
     const attempt = `remove network ${name}`
@@ -237,10 +228,7 @@ export class OverlayNetworkRegistry {
    * Adds the overlay networks that are listed in the daemon's configuration but missing from the
    * cluster's database.
    */
-  #addConfigured(
-    found: OverlayNetworkCatalog,
-    configured: readonly NetworkDefinition[] | undefined,
-  ): OverlayNetworkCatalog {
+  #addConfigured(found: Catalog, configured: readonly NetworkSpec[] | undefined): Catalog {
     // The database looks new, but it may only have lost its data. That is the case if peers already
     // advertise subnets. Then add only the default networks that a peer still uses, because an
     // operator has removed or redefined the rest.
@@ -266,18 +254,18 @@ export class OverlayNetworkRegistry {
    * Finds the id that peers use for an overlay network, by searching the subnets that they
    * advertise by gossip. A subnet matches if its network name and addresses fit `definition`.
    */
-  #findAdvertisedId(definition: NetworkDefinition): NetworkId | undefined {
+  #findAdvertisedId(definition: NetworkSpec): NetworkId | undefined {
     const isOfNetwork = ({ network, index, subnets }: NodeSubnet) =>
       network === definition.name && isDeepStrictEqual(subnets, subnetCidrsOf(definition, index))
     return this.#deps.peerSubnets().find(isOfNetwork)?.networkId
   }
 
-  #rules(document: OverlayNetworkCatalog, isConfigured = false): AddOrUpdateNetworkOptions {
+  #rules(document: Catalog, isConfigured = false): CatalogRules {
     // If the database has lost an overlay network and the network is added again, reuse the id that
     // peers still advertise for it. The nodes' subnet reservations refer to that id, and so stay
     // valid.
     const isDerived = isConfigured && this.#deps.isStoreEmbedded?.() === true
-    const newId = (definition: NetworkDefinition) => {
+    const newId = (definition: NetworkSpec) => {
       const id =
         this.#findAdvertisedId(definition) ?? (isDerived ? deriveId(definition) : undefined)
       return id === undefined || document.hasRecordOfId(id) ? this.#generateId() : id
@@ -296,7 +284,7 @@ export class OverlayNetworkRegistry {
  * that returns with an empty disk may create the network again before it finds its peers. With the
  * same id, the two definitions merge without disconnecting a container.
  */
-function deriveId({ name, ranges }: NetworkDefinition): NetworkId {
+function deriveId({ name, ranges }: NetworkSpec): NetworkId {
   return hash('sha256', `${name} ${ranges.map(formatNetworkRange)}`).slice(0, 16) as NetworkId
 }
 
@@ -313,14 +301,14 @@ const MAX_ATTEMPTS = 50
  * A function that returns a modified copy of the network definitions, or its argument if nothing
  * changes. It is called again after a compare-and-set conflict.
  */
-export type NetworkCatalogUpdater = (document: OverlayNetworkCatalog) => OverlayNetworkCatalog
+export type CatalogUpdater = (document: Catalog) => Catalog
 
 /**
  * This node's copy of all network definitions, kept in sync with the shared store and cached on
  * disk.
  */
-export class NetworkDefinitionsReplica {
-  document: OverlayNetworkCatalog = OverlayNetworkCatalog.parse(undefined)
+export class CatalogReplica {
+  document: Catalog = Catalog.parse(undefined)
   /**
    * The last error from the shared store. While it is set, this node's copy of the network
    * definitions may be out of date.
@@ -328,15 +316,15 @@ export class NetworkDefinitionsReplica {
   problem: NavstarError | undefined
   readonly #ctx: DaemonContext
   readonly #store: KeyValueStore
-  readonly #deps: NetworkRegistryDependencies
-  readonly #onChange: (document: OverlayNetworkCatalog, isCurrent: boolean) => void
-  readonly #file: StateFile<OverlayNetworkCatalog>
+  readonly #deps: CatalogInputs
+  readonly #onChange: (document: Catalog, isCurrent: boolean) => void
+  readonly #file: StateFile<Catalog>
   readonly #authenticator: CatalogAuthenticator
   /**
    * Serializes requests to the shared database, so that a late response cannot overwrite newer
    * network definitions.
    */
-  readonly #serial = new SequentialAsyncTaskQueue()
+  readonly #serial = new SerialQueue()
 
   /**
    * `onChange` is called with each new version of the network definitions. Its `isCurrent` argument
@@ -344,8 +332,8 @@ export class NetworkDefinitionsReplica {
    */
   constructor(
     ctx: DaemonContext,
-    deps: NetworkRegistryDependencies,
-    onChange: (document: OverlayNetworkCatalog, isCurrent: boolean) => void,
+    deps: CatalogInputs,
+    onChange: (document: Catalog, isCurrent: boolean) => void,
   ) {
     this.#ctx = ctx
     this.#store = deps.store
@@ -354,7 +342,7 @@ export class NetworkDefinitionsReplica {
     this.#authenticator = new CatalogAuthenticator(ctx.clock, deps.trust)
     const schema = v.pipe(
       v.looseObject({}),
-      v.transform((json) => OverlayNetworkCatalog.parse(JSON.stringify(json))),
+      v.transform((json) => Catalog.parse(JSON.stringify(json))),
     )
     this.#file = openStateFile(ctx, 'networks.json', schema)
   }
@@ -375,9 +363,9 @@ export class NetworkDefinitionsReplica {
    * @param first a function that edits the definitions; it is applied once, as soon as the database
    * responds
    */
-  async watch(signal: AbortSignal, first: NetworkCatalogUpdater): Promise<void> {
+  async watch(signal: AbortSignal, first: CatalogUpdater): Promise<void> {
     const { clock, random, log } = this.#ctx
-    const wakeup = new AsyncWakeupSignal()
+    const wakeup = new Wakeup()
     signal.addEventListener(
       'abort',
       this.#store.watch('', () => wakeup.wake()),
@@ -397,14 +385,14 @@ export class NetworkDefinitionsReplica {
         this.problem = toNavstarError(error, 'watch the networks')
         if (this.problem.code === 'STORE_UNREACHABLE') this.#useCopyDuringOutage()
       }
-      const timeoutMs = failures > 0 ? computeBackoffMs(BACKOFF, failures - 1, random) : AUDIT_MS
+      const timeoutMs = failures > 0 ? nextBackoffMs(BACKOFF, failures - 1, random) : AUDIT_MS
       await wakeup.wait({ signal, limit: { clock, timeoutMs } }).catch(() => undefined)
     }
   }
 
   /** A standalone node has no key, and recognizes its catalog by the ids of the networks. */
   isOwnCatalog(text: string): boolean {
-    const stored = OverlayNetworkCatalog.parse(text)
+    const stored = Catalog.parse(text)
     const hasKnownNetwork = [...stored.ids].some((id) => this.document.hasRecordOfId(id))
     return hasKnownNetwork || this.#authenticator.isTagged(stored)
   }
@@ -428,32 +416,31 @@ export class NetworkDefinitionsReplica {
    * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`, `NETWORKS_UNREADABLE`,
    *   `NETWORKS_UNAUTHENTICATED`, and any error from `edit`
    */
-  async change(edit: NetworkCatalogUpdater): Promise<OverlayNetworkCatalog> {
+  async change(edit: CatalogUpdater): Promise<Catalog> {
     const document = await this.#serial.run(() => this.#change(edit))
     // Delete the subnet reservations of removed networks. This reads every reservation in the
     // database, so only the node that edited the networks does it. If the deletion fails or is
-    // incomplete, `LeaseGarbageCollector` retries later.
-    await deleteSubnetsOfRemovedNetworks(this.#store).catch((error) =>
+    // incomplete, `LeaseCollector` retries later.
+    await deleteOrphanSubnets(this.#store).catch((error) =>
       this.#ctx.log.warn('failed to delete claims of removed networks, will retry', { error }),
     )
     return document
   }
 
-  async #change(edit: NetworkCatalogUpdater): Promise<OverlayNetworkCatalog> {
+  async #change(edit: CatalogUpdater): Promise<Catalog> {
     const store = this.#store
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
-      const stored = await store.read(NETWORK_DEFINITIONS_STORE_PATH)
+      const stored = await store.read(CATALOG_PATH)
       const parsed = stored && this.#parseStored(stored.value)
-      const found = parsed ?? OverlayNetworkCatalog.parse(undefined)
+      const found = parsed ?? Catalog.parse(undefined)
       if (found.isNew && this.document.isNew) await this.#deps.peersLoaded
       const current = parsed === undefined ? this.document : await this.#merge(found)
       const edited = edit(current).revisedSince(current, Math.floor(this.#ctx.clock.wallMs()))
       const next = this.#authenticator.withTags(edited)
       const written =
         stored === undefined
-          ? await store.create(NETWORK_DEFINITIONS_STORE_PATH, next.text)
-          : next === found ||
-            (await store.replace(NETWORK_DEFINITIONS_STORE_PATH, next.text, stored.version))
+          ? await store.create(CATALOG_PATH, next.text)
+          : next === found || (await store.replace(CATALOG_PATH, next.text, stored.version))
       if (written === undefined) continue
       this.#reportRepair(found, current)
       if (next.text !== this.document.text) this.document = next
@@ -472,9 +459,9 @@ export class NetworkDefinitionsReplica {
    *
    * @throws NavstarError `NETWORKS_UNREADABLE`
    */
-  #parseStored(text: string): OverlayNetworkCatalog | undefined {
+  #parseStored(text: string): Catalog | undefined {
     try {
-      return OverlayNetworkCatalog.parse(text)
+      return Catalog.parse(text)
     } catch (error) {
       if (!this.#authenticator.isTagged(this.document)) throw error
       this.#ctx.log.error('overwriting unreadable network definitions', { error })
@@ -487,7 +474,7 @@ export class NetworkDefinitionsReplica {
    *
    * @throws NavstarError `NETWORKS_UNAUTHENTICATED`
    */
-  async #merge(stored: OverlayNetworkCatalog): Promise<OverlayNetworkCatalog> {
+  async #merge(stored: Catalog): Promise<Catalog> {
     const { log, clock } = this.#ctx
     const [authenticator, own] = [this.#authenticator, this.document]
     if (authenticator.isAuthentic(stored, own)) {
@@ -513,7 +500,7 @@ export class NetworkDefinitionsReplica {
    * cached copy. Another node may have created a conflicting network after the loss. Of two
    * conflicting networks, the one that more nodes use is kept.
    */
-  async #repair(stored: OverlayNetworkCatalog): Promise<OverlayNetworkCatalog> {
+  async #repair(stored: Catalog): Promise<Catalog> {
     const { peersLoaded, peerSubnets, describeUsers } = this.#deps
     const rivals = new Set<NetworkId>()
     const merged = stored.repairedFrom(this.document, (_, rival) => {
@@ -524,7 +511,7 @@ export class NetworkDefinitionsReplica {
     await peersLoaded
     const claimCounts = new Map<NetworkId, number>()
     for (const id of rivals)
-      claimCounts.set(id, (await this.#store.readAll(buildSubnetOwnersStorePath(id))).size)
+      claimCounts.set(id, (await this.#store.readAll(subnetsPathOf(id))).size)
     return stored.repairedFrom(this.document, (own, rival) => {
       const subnetCount = 1 + peerSubnets().filter(({ networkId }) => networkId === own.id).length
       const bySubnets = subnetCount - (claimCounts.get(rival.id) ?? 0)
@@ -532,7 +519,7 @@ export class NetworkDefinitionsReplica {
     })
   }
 
-  #reportRepair(stored: OverlayNetworkCatalog, repaired: OverlayNetworkCatalog): void {
+  #reportRepair(stored: Catalog, repaired: Catalog): void {
     const names = new Set([...stored.networks.keys(), ...repaired.networks.keys()])
     const changed = [...names].filter(
       (name) => !isDeepStrictEqual(stored.networks.get(name), repaired.networks.get(name)),
@@ -552,24 +539,23 @@ export class NetworkDefinitionsReplica {
  * @returns the number of removed networks in which a node still holds a subnet
  * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`, `NETWORKS_UNREADABLE`
  */
-export async function deleteSubnetsOfRemovedNetworks(store: KeyValueStore): Promise<number> {
+export async function deleteOrphanSubnets(store: KeyValueStore): Promise<number> {
   // Read the subnet reservations first and the network definitions second. In the opposite order, a
   // network created between the two reads would have subnets but no definition, and would be
   // mistaken for a removed network.
-  const pools = await store.readAll(SUBNET_OWNERS_STORE_PATH)
-  const stored = await store.read(NETWORK_DEFINITIONS_STORE_PATH)
+  const pools = await store.readAll(SUBNETS_PATH)
+  const stored = await store.read(CATALOG_PATH)
   if (stored === undefined) return 0
-  const document = OverlayNetworkCatalog.parse(stored.value)
+  const document = Catalog.parse(stored.value)
   const held = new Set<string>()
   for (const [id, { version }] of pools) {
     if (document.ids.has(id)) continue
-    const path = `${SUBNET_OWNERS_STORE_PATH}/${id}`
+    const path = `${SUBNETS_PATH}/${id}`
     const claims = [...(await store.readAll(path)).values()]
-    if (claims.some(({ value }) => value !== RELEASED_ALLOCATION_MARKER)) held.add(id)
+    if (claims.some(({ value }) => value !== RELEASED)) held.add(id)
     else await store.remove(path, version)
   }
   const next = document.withFormer(held)
-  if (next !== document)
-    await store.replace(NETWORK_DEFINITIONS_STORE_PATH, next.text, stored.version)
+  if (next !== document) await store.replace(CATALOG_PATH, next.text, stored.version)
   return held.size
 }

@@ -25,22 +25,17 @@ import {
   formatCidr,
   NON_UNICAST_RANGES,
   parseCidr,
-  type UnavailableIpRange,
+  type ReservedRange,
 } from '../../model/cidr.ts'
 import {
   type Network,
-  type NetworkDefinition,
   type NetworkId,
   type NetworkName,
+  type NetworkSpec,
   OVERLAY_LINK_NAME,
   parseNetworkId,
 } from '../../model/network.ts'
-import {
-  formatNetworkRange,
-  parseNetworkDefinition,
-  parseNetworkDefinitions,
-  toNetworkDefinitionJson,
-} from '../config.ts'
+import { formatNetworkRange, parseNetwork, parseNetworks, toNetworkJson } from '../config.ts'
 
 type Fields = Readonly<Record<string, unknown>>
 
@@ -65,7 +60,7 @@ const MAX_TOMBSTONES = 1000
 const MAX_UNAUTHENTICATED_REVISION = 2 ** 48
 
 /** An immutable set of all overlay network definitions. Each edit returns a new instance. */
-export class OverlayNetworkCatalog {
+export class Catalog {
   readonly #fields: Fields
   readonly networks: ReadonlyMap<NetworkName, Network>
   /**
@@ -103,11 +98,11 @@ export class OverlayNetworkCatalog {
    *
    * @throws NavstarError `NETWORKS_UNREADABLE`
    */
-  static parse(text: string | undefined): OverlayNetworkCatalog {
+  static parse(text: string | undefined): Catalog {
     try {
       const fields: unknown = text === undefined ? {} : JSON.parse(text)
       if (asObject(fields) === EMPTY) throw new Error('expected a JSON object')
-      return new OverlayNetworkCatalog(asObject(fields))
+      return new Catalog(asObject(fields))
     } catch (cause) {
       throw new NavstarError('NETWORKS_UNREADABLE', { attempt: 'read all networks', cause })
     }
@@ -134,8 +129,8 @@ export class OverlayNetworkCatalog {
     return asObject(this.#fields['tags'])
   }
 
-  withTags(tags: Fields): OverlayNetworkCatalog {
-    return new OverlayNetworkCatalog({ ...this.#fields, tags })
+  withTags(tags: Fields): Catalog {
+    return new Catalog({ ...this.#fields, tags })
   }
 
   /** The time at which a node without a copy adopted this catalog unverified, or 0 if none did. */
@@ -143,12 +138,12 @@ export class OverlayNetworkCatalog {
     return Math.max(Number(this.#fields['adoptedMs']) || 0, 0)
   }
 
-  withAdoptedMs(adoptedMs: number): OverlayNetworkCatalog {
-    return new OverlayNetworkCatalog({ ...this.#fields, adoptedMs: adoptedMs || undefined })
+  withAdoptedMs(adoptedMs: number): Catalog {
+    return new Catalog({ ...this.#fields, adoptedMs: adoptedMs || undefined })
   }
 
   /** Lowers the revisions that are implausibly high. */
-  withBoundedRevisions(): OverlayNetworkCatalog {
+  withBoundedRevisions(): Catalog {
     const revisions = this.#revisions
     for (const [id, { name, revision }] of revisions) {
       revisions.set(id, {
@@ -160,8 +155,8 @@ export class OverlayNetworkCatalog {
   }
 
   /** Returns a copy of the network definitions in which the given network is added or replaced. */
-  with(definition: NetworkDefinition, id: NetworkId): OverlayNetworkCatalog {
-    const { name, ...json } = toNetworkDefinitionJson(definition)
+  with(definition: NetworkSpec, id: NetworkId): Catalog {
+    const { name, ...json } = toNetworkJson(definition)
     const before = asObject(this.#entries[name])
     const kept = Object.entries(before).filter(([key]) => !KNOWN_FIELDS.includes(key))
     const gone = before['id'] === id ? [] : [before]
@@ -175,7 +170,7 @@ export class OverlayNetworkCatalog {
    * Returns a copy without the named network. The name is also removed from the `allow` lists of
    * the remaining networks.
    */
-  without(name: string): OverlayNetworkCatalog {
+  without(name: string): Catalog {
     const others = Object.entries(this.#entries).filter(([key]) => key !== name)
     return this.#withNetworks(
       [asObject(this.#entries[name])],
@@ -189,11 +184,11 @@ export class OverlayNetworkCatalog {
    *
    * @param held the ids of the removed networks in which a node still holds a subnet
    */
-  withFormer(held: ReadonlySet<string>): OverlayNetworkCatalog {
+  withFormer(held: ReadonlySet<string>): Catalog {
     const former = Object.entries(asObject(this.#fields['former']))
     const left = former.filter(([id]) => held.has(id))
     if (left.length === former.length) return this
-    return new OverlayNetworkCatalog({ ...this.#fields, former: Object.fromEntries(left) })
+    return new Catalog({ ...this.#fields, former: Object.fromEntries(left) })
   }
 
   /** Returns true if the id belongs to an existing network or has a tombstone. */
@@ -210,7 +205,7 @@ export class OverlayNetworkCatalog {
    * Returns a copy of this list of overlay networks, with a deletion marker (tombstone) added for
    * the network `name`. It is used to remove a network that is already missing from the list.
    */
-  withTombstone(name: string, id: NetworkId, wallMs: number): OverlayNetworkCatalog {
+  withTombstone(name: string, id: NetworkId, wallMs: number): Catalog {
     return this.#withRevisions(this.#revisions.set(id, { name, revision: wallMs }))
   }
 
@@ -218,7 +213,7 @@ export class OverlayNetworkCatalog {
    * Returns a copy of these network definitions with updated revision numbers. Each network that
    * was added, changed or removed since `before` gets a new revision number.
    */
-  revisedSince(before: OverlayNetworkCatalog, wallMs: number): OverlayNetworkCatalog {
+  revisedSince(before: Catalog, wallMs: number): Catalog {
     const revisions = this.#revisions
     const [old, now] = [before.#entriesById, this.#entriesById]
     for (const [id, [name]] of [...old, ...now]) {
@@ -244,10 +239,7 @@ export class OverlayNetworkCatalog {
    * overlapping ranges. It returns true to keep the one from `own`. The other network is marked as
    * deleted.
    */
-  repairedFrom(
-    own: OverlayNetworkCatalog,
-    prefersOwn: (own: Network, stored: Network) => boolean,
-  ): OverlayNetworkCatalog {
+  repairedFrom(own: Catalog, prefersOwn: (own: Network, stored: Network) => boolean): Catalog {
     const revisions = this.#revisions
     const [entries, ownEntries] = [this.#entriesById, own.#entriesById]
     for (const [id, change] of own.#revisions) {
@@ -261,7 +253,7 @@ export class OverlayNetworkCatalog {
     if (isDeepStrictEqual(entries, this.#entriesById)) return this.#withRevisions(revisions)
     const gone = [...this.#entriesById].filter(([id]) => !entries.has(id))
     const former = { ...asObject(own.#fields['former']), ...asObject(this.#fields['former']) }
-    return new OverlayNetworkCatalog({ ...this.#fields, former })
+    return new Catalog({ ...this.#fields, former })
       .#withNetworks(
         gone.map(([, [, entry]]) => entry),
         Object.fromEntries(entries.values()),
@@ -276,7 +268,7 @@ export class OverlayNetworkCatalog {
    */
   #restore(
     entries: Map<string, readonly [name: string, entry: Fields]>,
-    { own, id }: { readonly own: OverlayNetworkCatalog; readonly id: string },
+    { own, id }: { readonly own: Catalog; readonly id: string },
     prefersOwn: (own: Network, stored: Network) => boolean,
   ): void {
     const entry = own.#entriesById.get(id)
@@ -307,12 +299,12 @@ export class OverlayNetworkCatalog {
     )
   }
 
-  #withRevisions(revisions: Map<string, NetworkRevision>): OverlayNetworkCatalog {
+  #withRevisions(revisions: Map<string, NetworkRevision>): Catalog {
     const tombstones = [...revisions].filter(([id]) => !this.ids.has(id))
     tombstones.sort(([a, left], [b, right]) => right.revision - left.revision || (a < b ? -1 : 1))
     for (const [id] of tombstones.slice(MAX_TOMBSTONES)) revisions.delete(id)
     if (isDeepStrictEqual(revisions, this.#revisions)) return this
-    return new OverlayNetworkCatalog({ ...this.#fields, revisions: Object.fromEntries(revisions) })
+    return new Catalog({ ...this.#fields, revisions: Object.fromEntries(revisions) })
   }
 
   get #entriesById(): Map<string, readonly [name: string, entry: Fields]> {
@@ -326,10 +318,10 @@ export class OverlayNetworkCatalog {
     return asObject(this.#fields['networks'])
   }
 
-  #withNetworks(gone: readonly Fields[], networks: Fields): OverlayNetworkCatalog {
+  #withNetworks(gone: readonly Fields[], networks: Fields): Catalog {
     const former = gone.filter(({ id }) => id !== undefined).map(({ id, subnets }) => [id, subnets])
     const all = { ...asObject(this.#fields['former']), ...Object.fromEntries(former) }
-    return new OverlayNetworkCatalog({ ...this.#fields, networks, former: all })
+    return new Catalog({ ...this.#fields, networks, former: all })
   }
 }
 
@@ -353,7 +345,7 @@ function parseFormer([id, subnets]: readonly [string, unknown]): [string, readon
 function parseEntry(name: string, entry: unknown): Network | string {
   const fields = asObject(entry)
   const id = typeof fields['id'] === 'string' ? parseNetworkId(fields['id']) : undefined
-  const parsed = parseNetworkDefinition({ ...fields, name }, false)
+  const parsed = parseNetwork({ ...fields, name }, false)
   if (parsed.kind === 'problems') return parsed.problems.join('; ')
   return id === undefined ? 'it has no id' : { id, ...parsed.definition }
 }
@@ -378,10 +370,10 @@ function asObject(value: unknown): Fields {
  * The inputs for adding or changing a network: the address ranges that it must not overlap, and a
  * generator of network ids.
  */
-export interface AddOrUpdateNetworkOptions {
-  readonly reserved: readonly UnavailableIpRange[]
+export interface CatalogRules {
+  readonly reserved: readonly ReservedRange[]
   /** Generates the id of a new overlay network. */
-  readonly newId: (definition: NetworkDefinition) => NetworkId
+  readonly newId: (definition: NetworkSpec) => NetworkId
 }
 
 /**
@@ -391,7 +383,7 @@ export interface AddOrUpdateNetworkOptions {
  *
  * **Source:** dcos `gen/calc.py` (dcos_overlay_network)
  */
-export const DEFAULT_NETWORKS: readonly NetworkDefinition[] = parseNetworkDefinitions([
+export const DEFAULT_NETWORKS: readonly NetworkSpec[] = parseNetworks([
   { name: 'dcos', subnets: ['9.0.0.0/8/24'] },
   { name: 'dcos6', subnets: ['246.0.0.0/8/24', 'fd01:b::/64/80'] },
 ])
@@ -403,10 +395,10 @@ export const DEFAULT_NETWORKS: readonly NetworkDefinition[] = parseNetworkDefini
  * @throws NavstarError `NETWORK_INVALID`, `NETWORK_EXISTS`
  */
 export function addNetwork(
-  document: OverlayNetworkCatalog,
-  definition: NetworkDefinition,
-  rules: AddOrUpdateNetworkOptions,
-): OverlayNetworkCatalog {
+  document: Catalog,
+  definition: NetworkSpec,
+  rules: CatalogRules,
+): Catalog {
   const attempt = `add network ${definition.name}`
   const existing = document.networks.get(definition.name)
   if (existing !== undefined && matchesDefinition(existing, definition)) return document
@@ -414,7 +406,7 @@ export function addNetwork(
     throw new NavstarError('NETWORK_EXISTS', { attempt })
   assertNoOverlaps(
     attempt,
-    findNetworkOverlaps(definition, [...document.networks.values()], rules.reserved),
+    findOverlaps(definition, [...document.networks.values()], rules.reserved),
   )
   return document.with(definition, rules.newId(definition))
 }
@@ -427,17 +419,17 @@ export function addNetwork(
  * @param onProblem receives an error for each network that differs or cannot be added
  */
 export function addConfiguredNetworks(
-  document: OverlayNetworkCatalog,
-  configured: readonly NetworkDefinition[],
-  rules: AddOrUpdateNetworkOptions,
+  document: Catalog,
+  configured: readonly NetworkSpec[],
+  rules: CatalogRules,
   onProblem: (problem: NavstarError) => void,
-): OverlayNetworkCatalog {
+): Catalog {
   return configured.reduce((completed, definition) => {
     const attempt = `have network ${definition.name} as configured`
     const existing = completed.networks.get(definition.name)
     if (existing !== undefined) {
-      const actual = toNetworkDefinitionJson(existing)
-      if (!isDeepStrictEqual(actual, { ...actual, ...toNetworkDefinitionJson(definition) })) {
+      const actual = toNetworkJson(existing)
+      if (!isDeepStrictEqual(actual, { ...actual, ...toNetworkJson(definition) })) {
         const cause = `it is ${JSON.stringify(actual)}`
         onProblem(new NavstarError('NETWORK_CONFIG_MISMATCH', { attempt, cause }))
       }
@@ -459,30 +451,26 @@ export function addConfiguredNetworks(
  * @throws NavstarError `NETWORK_INVALID`, `NETWORK_UNKNOWN`
  */
 export function updateNetwork(
-  document: OverlayNetworkCatalog,
+  document: Catalog,
   { name, ...fields }: { readonly name: string; readonly [field: string]: unknown },
-  rules: AddOrUpdateNetworkOptions,
-): OverlayNetworkCatalog {
+  rules: CatalogRules,
+): Catalog {
   const attempt = `change network ${name}`
   const existing = getNetwork(document, name, attempt)
-  const merged = Object.entries({ ...toNetworkDefinitionJson(existing), ...fields })
+  const merged = Object.entries({ ...toNetworkJson(existing), ...fields })
   const json = Object.fromEntries(merged.filter(([, value]) => value !== null))
-  const definition = parseNetworkDefinitionOrThrow(json, attempt)
+  const definition = requireNetworkSpec(json, attempt)
   if (matchesDefinition(existing, definition)) return document
   assertNoOverlaps(
     attempt,
-    findNetworkOverlaps(definition, [...document.networks.values()], rules.reserved),
+    findOverlaps(definition, [...document.networks.values()], rules.reserved),
   )
   const hasSameRanges = isDeepStrictEqual(existing.ranges, definition.ranges)
   return document.with(definition, hasSameRanges ? existing.id : rules.newId(definition))
 }
 
 /** Looks up a network by name. @throws NavstarError `NETWORK_UNKNOWN` */
-export function getNetwork(
-  document: OverlayNetworkCatalog,
-  name: string,
-  attempt: string,
-): Network {
+export function getNetwork(document: Catalog, name: string, attempt: string): Network {
   const network = [...document.networks.values()].find((each) => each.name === name)
   if (network === undefined) throw new NavstarError('NETWORK_UNKNOWN', { attempt })
   return network
@@ -493,14 +481,14 @@ export function getNetwork(
  *
  * @throws NavstarError `NETWORK_INVALID`, listing all errors
  */
-export function parseNetworkDefinitionOrThrow(json: unknown, attempt: string): NetworkDefinition {
-  const parsed = parseNetworkDefinition(json)
+export function requireNetworkSpec(json: unknown, attempt: string): NetworkSpec {
+  const parsed = parseNetwork(json)
   if (parsed.kind === 'definition') return parsed.definition
   throw new NavstarError('NETWORK_INVALID', { attempt, cause: parsed.problems.join('; ') })
 }
 
-function matchesDefinition(network: Network, definition: NetworkDefinition): boolean {
-  return isDeepStrictEqual(toNetworkDefinitionJson(network), toNetworkDefinitionJson(definition))
+function matchesDefinition(network: Network, definition: NetworkSpec): boolean {
+  return isDeepStrictEqual(toNetworkJson(network), toNetworkJson(definition))
 }
 
 function assertNoOverlaps(attempt: string, conflicts: readonly string[]): void {
@@ -509,7 +497,7 @@ function assertNoOverlaps(attempt: string, conflicts: readonly string[]): void {
 }
 
 /** Returns the subnets of this host's interfaces, except those of overlay networks. */
-export function listHostSubnets(): readonly UnavailableIpRange[] {
+export function listHostSubnets(): readonly ReservedRange[] {
   const links = Object.entries(networkInterfaces()).filter(
     ([link]) => !OVERLAY_LINK_NAME.test(link),
   )
@@ -526,13 +514,13 @@ export function listHostSubnets(): readonly UnavailableIpRange[] {
  *
  * @param networks all existing networks; the one with the same name is skipped
  */
-export function findNetworkOverlaps(
-  network: NetworkDefinition,
-  networks: readonly NetworkDefinition[],
-  reserved: readonly UnavailableIpRange[],
+export function findOverlaps(
+  network: NetworkSpec,
+  networks: readonly NetworkSpec[],
+  reserved: readonly ReservedRange[],
 ): readonly string[] {
   const others = networks.filter(({ name }) => name !== network.name)
-  const taken: readonly UnavailableIpRange[] = [
+  const taken: readonly ReservedRange[] = [
     ...others.flatMap(({ name, ranges }) =>
       ranges.map(({ cidr }) => ({ name: `network ${name}`, cidr })),
     ),

@@ -10,36 +10,36 @@ import { isDeepStrictEqual } from 'node:util'
 import { NavstarError } from '../../base/errors.ts'
 import type { Scope } from '../../base/scope.ts'
 import { Table } from '../../base/table.ts'
-import { ForeignRecordGuard } from '../../cluster/foreign-records.ts'
+import { RecordGuard } from '../../cluster/foreign-records.ts'
 import type { Ip } from '../../model/ip.ts'
 import { deriveVtepMac, type Mac } from '../../model/mac.ts'
 import { type Network, type NetworkName, type SubnetKey, subnetKeyOf } from '../../model/network.ts'
 import type { Member, NodeId } from '../../model/node.ts'
 import {
-  GOSSIP_RECORD_KINDS,
+  type ClusterRecord,
   type GossipRecordId,
-  type GossipRecordWithOrigin,
-  parseGossipRecordId,
+  parseRecordId,
+  RECORD_KINDS,
 } from '../../model/record.ts'
-import type { PeerSubnetOrVtepAdvertisement } from '../subnets/schema.ts'
+import type { PeerClaim } from '../subnets/schema.ts'
 import {
   ADDRESS_PREFIX,
+  type AddressPlan,
   type Candidate,
   ConflictResolver,
   findResourceAtNodeIp,
   isPlannedSubnet,
   type LostConflict,
-  type OverlayAddressPlan,
   SUBNET_PREFIX,
 } from './ownership.ts'
-import { type DecodedVtepRecord, decodeVtepGossipRecord, type OverlayPeer } from './peer.ts'
+import { type DecodedVtep, decodeVtep, type OverlayPeer } from './peer.ts'
 
 /**
  * This node's id, the list of cluster members, and the records that all nodes publish by gossip.
  */
-export interface GossipMemberAndRecordTables {
+export interface PeerGossip {
   readonly self: NodeId
-  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+  readonly records: Table<GossipRecordId, ClusterRecord>
   readonly members: Table<NodeId, Member>
 }
 
@@ -47,7 +47,7 @@ export interface GossipMemberAndRecordTables {
  * This host's node IP and VTEP MAC. They are used to recognize gossip records that this host
  * published under an earlier node id.
  */
-export interface OwnIpAndVtepMac {
+export interface OwnVtep {
   readonly nodeIp: () => Ip | undefined
   /** The MAC of the VXLAN device that was in the kernel when the daemon started. */
   readonly inheritedMac: Mac | undefined
@@ -66,24 +66,24 @@ export interface ServerAddresses {
  * leaves the cluster or is removed from the gossip membership. A node that has stopped responding
  * to gossip stays listed, because its containers may still be running.
  */
-export class OverlayPeerTracker {
+export class PeerTracker {
   /**
    * The VTEPs and subnets of all other nodes. The table is marked as fully loaded once gossip has
    * received the records of the cluster.
    */
   readonly peers: Table<NodeId, OverlayPeer> = new Table()
-  readonly #sources: GossipMemberAndRecordTables
+  readonly #sources: PeerGossip
   readonly #onProblem: (problem: NavstarError) => void
   readonly #advertised = new Map<NodeId, OverlayPeer>()
   readonly #resolver = new ConflictResolver()
-  readonly #guard: ForeignRecordGuard
+  readonly #guard: RecordGuard
   readonly #conflicts = new Map<NodeId, NavstarError>()
   readonly #listeners = new Set<() => void>()
   readonly #conflictListeners = new Set<() => void>()
   readonly #scope: Scope
-  #plan: OverlayAddressPlan = { networks: [], vtepRanges: [] }
+  #plan: AddressPlan = { networks: [], vtepRanges: [] }
   #servers: ServerAddresses | undefined
-  readonly #host: OwnIpAndVtepMac | undefined
+  readonly #host: OwnVtep | undefined
   /**
    * The VTEP and subnets that this host last advertised under each of its previous node ids. A
    * previous id is recognized by having this host's IP address. Its entry stays after the id has
@@ -93,17 +93,17 @@ export class OverlayPeerTracker {
 
   /** Watches the gossip records and the membership for changes until shutdown. */
   constructor(
-    sources: GossipMemberAndRecordTables,
+    sources: PeerGossip,
     scope: Scope,
     onProblem: (problem: NavstarError) => void,
-    host?: OwnIpAndVtepMac,
+    host?: OwnVtep,
   ) {
     this.#host = host
     this.#scope = scope
     const { records, members } = sources
     this.#sources = sources
     this.#onProblem = onProblem
-    this.#guard = new ForeignRecordGuard(onProblem)
+    this.#guard = new RecordGuard(onProblem)
     this.#applyRecords(records.snapshot.rows.keys())
     scope.defer(records.onChange(({ keys }) => this.#applyRecords(keys)))
     scope.defer(members.onChange(({ keys }) => this.#updateCandidates(keys)))
@@ -124,10 +124,7 @@ export class OverlayPeerTracker {
   }
 
   /** Checks all advertisements against the networks, now and whenever their ranges change. */
-  checkAgainst(
-    networks: Table<NetworkName, Network>,
-    plan: Omit<OverlayAddressPlan, 'networks'>,
-  ): void {
+  checkAgainst(networks: Table<NetworkName, Network>, plan: Omit<AddressPlan, 'networks'>): void {
     const idsOf = (all: readonly Network[]) => all.map(({ id }) => id).join()
     const recheck = (): void => {
       const before = this.#plan
@@ -167,7 +164,7 @@ export class OverlayPeerTracker {
   }
 
   /** Decodes again only the records for which the new address plan can give a different result. */
-  #reapplyRecords(before: OverlayAddressPlan): void {
+  #reapplyRecords(before: AddressPlan): void {
     const plan = this.#plan
     const isAffected = ({ nodeIp, leases }: OverlayPeer) =>
       plan.hasIndependentFamilies !== before.hasIndependentFamilies ||
@@ -176,7 +173,7 @@ export class OverlayPeerTracker {
     const nodes = new Set([...this.#advertised.values()].filter(isAffected).map(({ node }) => node))
     if (nodes.size === 0) return
     const ids = [...this.#sources.records.snapshot.rows.keys()]
-    this.#applyRecords(ids.filter((id) => nodes.has(parseGossipRecordId(id).node)))
+    this.#applyRecords(ids.filter((id) => nodes.has(parseRecordId(id).node)))
   }
 
   /** Records or forgets the owner of a contested resource according to the store. */
@@ -223,12 +220,12 @@ export class OverlayPeerTracker {
    * Lists the nodes on other hosts that advertise this subnet as their own. If several nodes
    * advertise it, all of them are listed.
    */
-  advertisersOfSubnet(key: SubnetKey): readonly PeerSubnetOrVtepAdvertisement[] {
+  advertisersOfSubnet(key: SubnetKey): readonly PeerClaim[] {
     return this.#advertisersOf(SUBNET_PREFIX + key, (subnet) => subnetKeyOf(subnet) === key)
   }
 
   /** Lists the remote nodes that advertise `address` by gossip as their VTEP address. */
-  advertisersOfAddress(address: Ip): readonly PeerSubnetOrVtepAdvertisement[] {
+  advertisersOfAddress(address: Ip): readonly PeerClaim[] {
     return this.#advertisersOf(ADDRESS_PREFIX + address, () => true)
   }
 
@@ -236,7 +233,7 @@ export class OverlayPeerTracker {
    * Lists the nodes that advertise the given MAC address for their VTEP. Nodes on this host are
    * excluded.
    */
-  advertisersOfMac(mac: Mac): readonly PeerSubnetOrVtepAdvertisement[] {
+  advertisersOfMac(mac: Mac): readonly PeerClaim[] {
     return this.#advertisersOf(`MAC ${mac}`, () => true)
   }
 
@@ -275,7 +272,7 @@ export class OverlayPeerTracker {
   #advertisersOf(
     resource: string,
     isConcerned: (subnet: OverlayPeer['leases'][number]) => boolean,
-  ): readonly PeerSubnetOrVtepAdvertisement[] {
+  ): readonly PeerClaim[] {
     const nodeIp = this.#host?.nodeIp()
     return this.#resolver.holdersOf(resource).flatMap((node) => {
       const peer = this.#advertised.get(node)
@@ -289,11 +286,11 @@ export class OverlayPeerTracker {
     const { self, records } = this.#sources
     const changed = new Set<NodeId>()
     for (const id of ids) {
-      const { node, kind } = parseGossipRecordId(id)
-      if (kind !== GOSSIP_RECORD_KINDS.vtep || node === self) continue
+      const { node, kind } = parseRecordId(id)
+      if (kind !== RECORD_KINDS.vtep || node === self) continue
       const record = records.snapshot.rows.get(id)
       const peer = this.#guard.decode(id, record, (each) =>
-        this.#withoutUnplannedSubnets(decodeVtepGossipRecord(each)),
+        this.#withoutUnplannedSubnets(decodeVtep(each)),
       )?.peer
       if (peer === undefined) this.#advertised.delete(node)
       else this.#advertised.set(node, peer)
@@ -304,7 +301,7 @@ export class OverlayPeerTracker {
     if (changed.size > 0) for (const listener of this.#listeners) listener()
   }
 
-  #withoutUnplannedSubnets(decoded: DecodedVtepRecord): DecodedVtepRecord {
+  #withoutUnplannedSubnets(decoded: DecodedVtep): DecodedVtep {
     const { peer } = decoded
     const leases = peer?.leases.filter((subnet) => isPlannedSubnet(subnet, this.#plan)) ?? []
     if (peer === undefined || leases.length === peer.leases.length) return decoded

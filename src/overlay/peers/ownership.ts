@@ -1,8 +1,8 @@
 import { isDeepStrictEqual } from 'node:util'
 import * as v from 'valibot'
-import { AsyncWakeupSignal } from '../../base/clock.ts'
+import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
+import { type BackoffPolicy, nextBackoffMs } from '../../base/random.ts'
 import { openStateFile } from '../../base/state-files.ts'
 import { addressBitsOf, type Cidr, cidrContains, formatCidr } from '../../model/cidr.ts'
 import { familyOf, type Ip, ipToBigint, parseIp } from '../../model/ip.ts'
@@ -10,26 +10,22 @@ import { deriveVtepMac } from '../../model/mac.ts'
 import {
   countSubnets,
   type Network,
+  type NetworkRange,
   type NodeSubnet,
-  type OverlayAddressRange,
   subnetCidrsOf,
   subnetKeyOf,
 } from '../../model/network.ts'
 import { MEMBER_STATES, type MemberState, type NodeId } from '../../model/node.ts'
-import { type VtepAddressRanges, widenVtepRangeIfDefault } from '../config.ts'
+import { type VtepRanges, widenVtepRange } from '../config.ts'
 import type { KeyValueStore } from '../store/store.ts'
-import {
-  parseSubnetOrVtepOwner,
-  SUBNET_OWNERS_STORE_PATH,
-  VTEP_OWNERS_DATABASE_PATH,
-} from '../subnets/schema.ts'
+import { parseOwner, SUBNETS_PATH, VTEPS_PATH } from '../subnets/schema.ts'
 import type { OverlayPeer } from './peer.ts'
 
 export const SUBNET_PREFIX = 'subnet '
 export const ADDRESS_PREFIX = 'address '
 
 /** The address ranges of the overlay, against which advertisements are checked. */
-export interface OverlayAddressPlan {
+export interface AddressPlan {
   readonly networks: readonly Network[]
   readonly vtepRanges: readonly Cidr[]
   /** True if a node's IPv4 and IPv6 subnets can have different indexes, as in DC/OS. */
@@ -40,7 +36,7 @@ export interface OverlayAddressPlan {
  * Returns true if an advertised subnet is the one that its index denotes, and not a part or a
  * superset of any. A subnet of an unknown network passes, because it gets no route.
  */
-export function isPlannedSubnet(subnet: NodeSubnet, plan: OverlayAddressPlan): boolean {
+export function isPlannedSubnet(subnet: NodeSubnet, plan: AddressPlan): boolean {
   const network = plan.networks.find(({ id }) => id === subnet.networkId)
   if (network === undefined) return true
   if (network.name !== subnet.network) return false
@@ -56,7 +52,7 @@ export function isPlannedSubnet(subnet: NodeSubnet, plan: OverlayAddressPlan): b
   })
 }
 
-function subnetIndexOf(address: Ip, { cidr, blockLength }: OverlayAddressRange): number {
+function subnetIndexOf(address: Ip, { cidr, blockLength }: NetworkRange): number {
   const hostBits = BigInt(addressBitsOf(familyOf(address)) - blockLength)
   return Number((ipToBigint(address) - ipToBigint(cidr.base)) >> hostBits)
 }
@@ -65,7 +61,7 @@ function subnetIndexOf(address: Ip, { cidr, blockLength }: OverlayAddressRange):
  * Returns the subnet or VTEP address that contains a node IP, if any. Containers get a host route to
  * each node IP, which would divert a part of that subnet.
  */
-export function findResourceAtNodeIp(nodeIp: Ip, plan: OverlayAddressPlan): string | undefined {
+export function findResourceAtNodeIp(nodeIp: Ip, plan: AddressPlan): string | undefined {
   for (const { id: networkId, ranges } of plan.networks) {
     const range = ranges.find(({ cidr }) => cidrContains(cidr, nodeIp))
     if (range)
@@ -277,9 +273,9 @@ const MIN_ROUND_INTERVAL_MS = 1000
  * owners are saved, so that a daemon that restarts during a conflict keeps its routes. A failed read
  * or a missing claim leaves the last known owner in place.
  */
-export async function arbitrateConflictsByStore(
+export async function arbitrateByStore(
   ctx: DaemonContext,
-  ranges: VtepAddressRanges,
+  ranges: VtepRanges,
   { store, tracker }: { readonly store: KeyValueStore; readonly tracker: ArbitratedConflicts },
 ): Promise<void> {
   const { clock, random, scope } = ctx
@@ -291,7 +287,7 @@ export async function arbitrateConflictsByStore(
   let idleRounds = 0
   const readOwner = async (resource: string): Promise<void> => {
     const claim = await store.read(claimPathOf(resource, ranges) ?? '').catch(() => undefined)
-    const owner = claim && parseSubnetOrVtepOwner(claim.value)?.slice(0, 32)
+    const owner = claim && parseOwner(claim.value)?.slice(0, 32)
     if (owner === undefined || owner === owners.get(resource)) return
     owners.set(resource, owner)
     tracker.setOwner(resource, owner)
@@ -309,7 +305,7 @@ export async function arbitrateConflictsByStore(
     await file.save(owners.size > 0 ? [...owners] : undefined)
     if (batch.length > 0) await clock.sleep(MIN_ROUND_INTERVAL_MS, { signal })
   }
-  const wakeup = new AsyncWakeupSignal()
+  const wakeup = new Wakeup()
   scope.defer(
     tracker.onConflict(() => {
       idleRounds = 0
@@ -320,22 +316,22 @@ export async function arbitrateConflictsByStore(
     while (!signal.aborted) {
       await runRound(signal)
       if (queue.length > 0) continue
-      const limit = { clock, timeoutMs: computeBackoffMs(RECHECK, idleRounds++, random) }
+      const limit = { clock, timeoutMs: nextBackoffMs(RECHECK, idleRounds++, random) }
       await wakeup.wait(tracker.contested.size + owners.size === 0 ? { signal } : { signal, limit })
     }
   })
 }
 
 /** Returns the path of a resource's claim in the store, or undefined if the store has none. */
-function claimPathOf(resource: string, ranges: VtepAddressRanges): string | undefined {
+function claimPathOf(resource: string, ranges: VtepRanges): string | undefined {
   if (resource.startsWith(SUBNET_PREFIX))
-    return `${SUBNET_OWNERS_STORE_PATH}/${resource.slice(SUBNET_PREFIX.length)}`
+    return `${SUBNETS_PATH}/${resource.slice(SUBNET_PREFIX.length)}`
   const address = resource.startsWith(ADDRESS_PREFIX)
     ? parseIp(resource.slice(ADDRESS_PREFIX.length))
     : undefined
   if (address === undefined) return undefined
-  const range = [widenVtepRangeIfDefault(ranges), ranges.vtepRange6].find((cidr) =>
+  const range = [widenVtepRange(ranges), ranges.vtepRange6].find((cidr) =>
     cidrContains(cidr, address),
   )
-  return range && `${VTEP_OWNERS_DATABASE_PATH}/${ipToBigint(address) - ipToBigint(range.base)}`
+  return range && `${VTEPS_PATH}/${ipToBigint(address) - ipToBigint(range.base)}`
 }

@@ -10,7 +10,7 @@
  */
 import * as v from 'valibot'
 import { NavstarError } from '../../base/errors.ts'
-import { createParsedStringSchema, nonNegativeIntegerSchema, parseJson } from '../../base/schema.ts'
+import { countSchema, parsedString, parseJson } from '../../base/schema.ts'
 import { cidrContains, formatCidr, parseCidr } from '../../model/cidr.ts'
 import { familyOf, type Ip, isIpv4, parseIp } from '../../model/ip.ts'
 import { type Mac, parseMac } from '../../model/mac.ts'
@@ -21,19 +21,15 @@ import {
   parseNetworkName,
   type TunnelPeer,
 } from '../../model/network.ts'
-import {
-  GOSSIP_RECORD_KINDS,
-  type GossipRecordWithOrigin,
-  type LocalGossipRecord,
-} from '../../model/record.ts'
-import type { SubnetAddressUsage } from '../subnets/demand.ts'
+import { type ClusterRecord, type LocalRecord, RECORD_KINDS } from '../../model/record.ts'
+import type { SubnetUsage } from '../subnets/demand.ts'
 
 /**
  * A peer's subnet with its counts of used and free addresses, which are up to a minute old and may
  * be absent.
  */
 interface PeerSubnet extends NodeSubnet {
-  readonly usage?: Pick<SubnetAddressUsage, 'used' | 'leaked' | 'free'>
+  readonly usage?: Pick<SubnetUsage, 'used' | 'leaked' | 'free'>
 }
 
 /** Another node of the overlay, with its VTEP and the subnets leased to it. */
@@ -67,7 +63,7 @@ export function describeAddressOwner(
  *
  * @param own the number of this node's containers in the network
  */
-export function describeContainersUsingNetwork(
+export function describeUsage(
   network: Pick<Network, 'id'>,
   own: number,
   peers: Iterable<OverlayPeer>,
@@ -98,36 +94,36 @@ const KEY = 'node'
 const MAX_SUBNETS = 4096
 
 const vtepSchema = v.object({
-  nodeIp: createParsedStringSchema(parseUnicastIp),
-  address: createParsedStringSchema((text) => {
+  nodeIp: parsedString(parseUnicastIp),
+  address: parsedString((text) => {
     const ip = parseUnicastIp(text)
     return ip !== undefined && isIpv4(ip) ? ip : undefined
   }),
-  address6: v.fallback(v.optional(createParsedStringSchema(parseUnicastIp)), undefined),
-  mac: v.pipe(createParsedStringSchema(parseMac), v.check(isUnicast)),
+  address6: v.fallback(v.optional(parsedString(parseUnicastIp)), undefined),
+  mac: v.pipe(parsedString(parseMac), v.check(isUnicast)),
   leases: v.fallback(v.array(v.unknown()), []),
 })
 
 /** The schema of one subnet in a peer's gossip record. Malformed address counts are ignored. */
 const subnetSchema = v.object({
-  network: createParsedStringSchema(parseNetworkName),
-  id: createParsedStringSchema(parseNetworkId),
-  index: nonNegativeIntegerSchema,
-  version: nonNegativeIntegerSchema,
-  subnets: v.pipe(v.array(createParsedStringSchema(parseCidr)), v.minLength(1), v.maxLength(2)),
-  used: v.fallback(v.optional(nonNegativeIntegerSchema), undefined),
-  free: v.fallback(v.optional(nonNegativeIntegerSchema), undefined),
-  leaked: v.fallback(nonNegativeIntegerSchema, 0),
+  network: parsedString(parseNetworkName),
+  id: parsedString(parseNetworkId),
+  index: countSchema,
+  version: countSchema,
+  subnets: v.pipe(v.array(parsedString(parseCidr)), v.minLength(1), v.maxLength(2)),
+  used: v.fallback(v.optional(countSchema), undefined),
+  free: v.fallback(v.optional(countSchema), undefined),
+  leaked: v.fallback(countSchema, 0),
 })
 
 /** Encodes a node's VTEP and subnets as a gossip record. */
-export function encodeVtepRecord({
+export function encodeVtep({
   nodeIp,
   address,
   address6,
   mac,
   leases,
-}: Omit<OverlayPeer, 'node'>): LocalGossipRecord {
+}: Omit<OverlayPeer, 'node'>): LocalRecord {
   const content = {
     nodeIp,
     address,
@@ -143,14 +139,14 @@ export function encodeVtepRecord({
     })),
   }
   const value = Buffer.from(JSON.stringify(content))
-  return { kind: GOSSIP_RECORD_KINDS.vtep, schema: PEER_SCHEMA, key: KEY, value }
+  return { kind: RECORD_KINDS.vtep, schema: PEER_SCHEMA, key: KEY, value }
 }
 
 /**
  * The result of decoding the gossip record in which a node advertises its VTEP and subnets. If some
  * subnets are invalid, `peer` holds the valid data and `problem` reports the error.
  */
-export interface DecodedVtepRecord {
+export interface DecodedVtep {
   /** The decoded VTEP and subnets. Absent if the gossip record has no usable VTEP. */
   readonly peer?: OverlayPeer
   /** A `RECORD_INVALID` error if all or part of the record was rejected. */
@@ -161,11 +157,11 @@ export interface DecodedVtepRecord {
  * Decodes the gossip record in which a node advertises its VTEP and subnets. Errors are returned in
  * the result, not thrown.
  */
-export function decodeVtepGossipRecord({
+export function decodeVtep({
   node,
   schema,
   value,
-}: Pick<GossipRecordWithOrigin, 'node' | 'schema' | 'value'>): DecodedVtepRecord {
+}: Pick<ClusterRecord, 'node' | 'schema' | 'value'>): DecodedVtep {
   const invalid = (cause: string): NavstarError =>
     new NavstarError('RECORD_INVALID', { attempt: `decode the VTEP record of ${node}`, cause })
   if (schema !== PEER_SCHEMA) return { problem: invalid(`unsupported format version ${schema}`) }

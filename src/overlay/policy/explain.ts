@@ -11,13 +11,13 @@ import type { Network } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Protocol } from '../../model/port.ts'
 import type { Service } from '../../model/vip.ts'
-import type { NetworkPolicySnapshot } from './model.ts'
+import type { PolicySnapshot } from './model.ts'
 
 /**
  * The addresses, port and protocol of a hypothetical packet. An operator supplies them to find out
  * whether the overlay would let the packet pass.
  */
-export interface PacketToExplain {
+export interface PacketQuery {
   readonly from: Ip
   readonly to: Ip
   /** The packet's destination port. If absent, VIPs and port mappings are not considered. */
@@ -80,7 +80,7 @@ type Rule =
   | 'no-backend'
 
 /** The predicted outcome of a packet. The API returns it as JSON. */
-export interface PacketExplanation {
+export interface PacketVerdict {
   readonly from: AddressLocation
   readonly to: AddressLocation
   readonly rule: Rule
@@ -94,7 +94,7 @@ export interface PacketExplanation {
    */
   readonly by?: 'vip' | 'port-map'
   readonly name?: string
-  readonly destinations?: readonly (PacketExplanation & { readonly port: number })[]
+  readonly destinations?: readonly (PacketVerdict & { readonly port: number })[]
 }
 
 /**
@@ -102,11 +102,11 @@ export interface PacketExplanation {
  *
  * @param services all VIPs of the cluster with their backends
  */
-export function explainPacketVerdict(
-  facts: NetworkPolicySnapshot,
+export function explainPacket(
+  facts: PolicySnapshot,
   services: Iterable<Service>,
-  query: PacketToExplain,
-): PacketExplanation {
+  query: PacketQuery,
+): PacketVerdict {
   const { from, to, port, protocol } = query
   const between = evaluate(locate(facts, from), locate(facts, to))
   if (port === undefined) return between
@@ -137,10 +137,10 @@ export function explainPacketVerdict(
 const NO_BACKEND = { rule: 'no-backend', passes: false } as const
 
 function explainTranslated(
-  facts: NetworkPolicySnapshot,
-  { from, to }: PacketExplanation,
+  facts: PolicySnapshot,
+  { from, to }: PacketVerdict,
   endpoints: readonly Endpoint[],
-): PacketExplanation {
+): PacketVerdict {
   const destinations = endpoints.map(({ address, port }) => ({
     ...evaluate(from, locate(facts, address)),
     port,
@@ -155,7 +155,7 @@ function explainTranslated(
  * Predicts whether a packet from one address to another passes and whether it is masqueraded. VIPs
  * and port mappings are not considered.
  */
-function evaluate(from: AddressLocation, to: AddressLocation): PacketExplanation {
+function evaluate(from: AddressLocation, to: AddressLocation): PacketVerdict {
   const rule = ruleBetween(from, to)
   const isMasqueraded = rule === 'masquerade'
   return { from, to, rule, passes: rule !== 'isolated', ...(isMasqueraded && { isMasqueraded }) }
@@ -173,7 +173,7 @@ function ruleBetween(from: AddressLocation, to: AddressLocation): Rule {
   return left === undefined ? 'none' : 'masquerade'
 }
 
-function locate(facts: NetworkPolicySnapshot, address: Ip): AddressLocation {
+function locate(facts: PolicySnapshot, address: Ip): AddressLocation {
   const network = facts.networks.find(({ ranges }) =>
     ranges.some(({ cidr }) => cidrContains(cidr, address)),
   )
@@ -196,20 +196,20 @@ function locate(facts: NetworkPolicySnapshot, address: Ip): AddressLocation {
 }
 
 function nodeAt(
-  { hostAddresses, peers }: NetworkPolicySnapshot,
+  { hostAddresses, peers }: PolicySnapshot,
   address: Ip,
 ): 'here' | NodeId | undefined {
   if (hostAddresses.includes(address)) return 'here'
-  const isOf = ({ nodeIp, address: vtep, address6 }: NetworkPolicySnapshot['peers'][number]) =>
+  const isOf = ({ nodeIp, address: vtep, address6 }: PolicySnapshot['peers'][number]) =>
     [nodeIp, vtep, address6].includes(address)
   return peers.find(isOf)?.node
 }
 
 function findSubnetOwner(
-  { ownSubnets, peers }: NetworkPolicySnapshot,
+  { ownSubnets, peers }: PolicySnapshot,
   address: Ip,
 ): 'here' | NodeId | undefined {
-  const isIn = ({ subnets }: NetworkPolicySnapshot['ownSubnets'][number]) =>
+  const isIn = ({ subnets }: PolicySnapshot['ownSubnets'][number]) =>
     subnets.some((subnet) => cidrContains(subnet, address))
   return ownSubnets.some(isIn) ? 'here' : peers.find((peer) => peer.leases.some(isIn))?.node
 }

@@ -6,7 +6,7 @@
  * forwarding disabled, and it is also the record of that fact: it outlives the daemon, but not a
  * reboot. Only uplinks count as external. Packets from containers and VPNs cost at most one lookup.
  */
-import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
+import type { NetNamespace } from '../../kernel/namespace.ts'
 import type { NftExpression } from '../../kernel/nftables.ts'
 import {
   ACCEPT,
@@ -14,36 +14,36 @@ import {
   CT_STATE,
   CT_STATUS,
   concatNftTypes,
-  FIRST_NFT_REGISTER,
+  FIRST_REGISTER,
   filterHook,
   gotoChain,
-  INTERFACE_NAME_BYTES,
-  interfaceNameToHex,
+  IFNAME_BYTES,
+  ifnameToHex,
   lookupInSet,
   matchAnyCtBit,
-  matchInterfaceName,
+  matchIfname,
   NFT_DATA_TYPES,
-  NFT_FAMILY_CONSTANTS,
+  NFT_FAMILIES,
 } from '../../kernel/nftables-expr.ts'
 import {
   ManagedNftTable,
   type NftSetContents,
   type NftTableChange,
-  type NftTableDeclaration,
-  readNftSetElements,
+  type NftTableSpec,
+  readElements,
 } from '../../kernel/nftables-table.ts'
 import type { Link } from '../../kernel/routes.ts'
 import type { IpFamily } from '../../model/ip.ts'
-import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices.ts'
+import { ENCRYPTED_VXLAN, PLAIN_VXLAN } from '../vxlan/devices.ts'
 
 /** The name of the nftables table that restricts forwarding between external links. */
-export const FORWARDING_NFT_TABLE_NAME = 'navstar-forwarding'
+export const FORWARDING_TABLE = 'navstar-forwarding'
 
 /** The sysctl that enables forwarding for each IP family. */
 export const FORWARDING_SYSCTLS = { 4: 'ipv4/ip_forward', 6: 'ipv6/conf/all/forwarding' } as const
 
 const { interfaceName, family: familyType } = NFT_DATA_TYPES
-const AFTER_NAME = FIRST_NFT_REGISTER + INTERFACE_NAME_BYTES / 4
+const AFTER_NAME = FIRST_REGISTER + IFNAME_BYTES / 4
 
 /** The sets that record the host's state before navstar changed it. */
 const RECORD_SETS = {
@@ -51,23 +51,23 @@ const RECORD_SETS = {
   families: { keyLength: 1, keyType: familyType },
   // The links on which the operator had enabled forwarding individually.
   routed: {
-    keyLength: INTERFACE_NAME_BYTES + 4,
+    keyLength: IFNAME_BYTES + 4,
     keyType: concatNftTypes(interfaceName, familyType),
   },
 }
 
-function load(key: string, dreg = FIRST_NFT_REGISTER): NftExpression {
+function load(key: string, dreg = FIRST_REGISTER): NftExpression {
   return { expr: 'meta', key, dreg }
 }
 
-const STRUCTURE: NftTableDeclaration = {
-  name: FORWARDING_NFT_TABLE_NAME,
+const STRUCTURE: NftTableSpec = {
+  name: FORWARDING_TABLE,
   sets: {
     ...RECORD_SETS,
-    external: { keyLength: INTERFACE_NAME_BYTES, keyType: interfaceName },
+    external: { keyLength: IFNAME_BYTES, keyType: interfaceName },
     // With `br_netfilter`, frames that stay on one bridge also pass the forward hook.
     bridged: {
-      keyLength: 2 * INTERFACE_NAME_BYTES,
+      keyLength: 2 * IFNAME_BYTES,
       keyType: concatNftTypes(interfaceName, interfaceName),
     },
   },
@@ -87,8 +87,8 @@ const STRUCTURE: NftTableDeclaration = {
         [load('iifname'), load('nfproto', AFTER_NAME), lookupInSet('routed'), ACCEPT],
         [load('iifname'), load('oifname', AFTER_NAME), lookupInSet('bridged'), ACCEPT],
         [load('oifname'), lookupInSet('external'), ...COUNT_AND_DROP],
-        ...[PLAINTEXT_VXLAN_DEVICE, ENCRYPTED_VXLAN_DEVICE].map(({ name }) => [
-          ...matchInterfaceName('oifname', name),
+        ...[PLAIN_VXLAN, ENCRYPTED_VXLAN].map(({ name }) => [
+          ...matchIfname('oifname', name),
           ...COUNT_AND_DROP,
         ]),
       ],
@@ -98,19 +98,19 @@ const STRUCTURE: NftTableDeclaration = {
 
 /** Records the IP families for which navstar enabled forwarding, and maintains their table. */
 export class ForwardingGuard {
-  readonly #kernel: Pick<NetworkNamespaceHandle, 'nftables' | 'sysctls'>
+  readonly #kernel: Pick<NetNamespace, 'nftables' | 'sysctls'>
   /** Copies of the recording sets, from which a flushed ruleset is restored. */
   readonly #record = { families: new Map<string, string>(), routed: new Map<string, string>() }
   readonly #table: ManagedNftTable
 
-  constructor(kernel: Pick<NetworkNamespaceHandle, 'nftables' | 'sysctls'>) {
+  constructor(kernel: Pick<NetNamespace, 'nftables' | 'sysctls'>) {
     this.#kernel = kernel
     this.#table = new ManagedNftTable(kernel.nftables, STRUCTURE)
   }
 
   /** True if the host would not forward this IP family without navstar. */
   isGuarding(family: IpFamily): boolean {
-    return this.#record.families.has(NFT_FAMILY_CONSTANTS[family].nfproto)
+    return this.#record.families.has(NFT_FAMILIES[family].nfproto)
   }
 
   /** Reads the table, including the record of an earlier daemon. */
@@ -119,7 +119,7 @@ export class ForwardingGuard {
     await this.#table.read()
     if (!this.#table.exists) return
     // A damaged table may still have its record. If not, it is replaced or deleted.
-    const found = await readNftSetElements(nftables, { ...STRUCTURE, sets: RECORD_SETS }).catch(
+    const found = await readElements(nftables, { ...STRUCTURE, sets: RECORD_SETS }).catch(
       () => this.#table.elements,
     )
     for (const [set, copy] of Object.entries(this.#record))
@@ -136,16 +136,16 @@ export class ForwardingGuard {
     // The global value is read again, last, because enabling it also changes every link.
     const values = await sysctls.read([...external.map(sysctlOf), global])
     if (values.get(global) !== '0') return
-    const { nfproto } = NFT_FAMILY_CONSTANTS[family]
+    const { nfproto } = NFT_FAMILIES[family]
     this.#record.families.set(nfproto, '')
     for (const link of external.filter((each) => values.get(sysctlOf(each)) === '1'))
-      this.#record.routed.set(`${interfaceNameToHex(link.name)}${nfproto}000000`, '')
+      this.#record.routed.set(`${ifnameToHex(link.name)}${nfproto}000000`, '')
   }
 
   /** Returns the change that the table needs for these external links. */
   plan(external: readonly Link[]): readonly NftTableChange[] {
     const namesOf = (links: readonly Link[], copies: number): NftSetContents =>
-      new Map(links.map(({ name }) => [interfaceNameToHex(name).repeat(copies), '']))
+      new Map(links.map(({ name }) => [ifnameToHex(name).repeat(copies), '']))
     const bridges = external.filter(({ kind }) => kind === 'bridge')
     const wanted = new Map<string, NftSetContents>([
       ...Object.entries(structuredClone(this.#record)),

@@ -8,10 +8,10 @@ import type { Table } from '../../base/table.ts'
 import { buildUplinkElements, type HostLink } from '../../kernel/host-links.ts'
 import type { NftSetContents } from '../../kernel/nftables-table.ts'
 import {
-  type AttachedContainerInterface,
-  type ContainerInterfaceKey,
+  type Attachment,
+  type AttachmentKey,
+  mappingAddressOf,
   type PortMapping,
-  portMappingHostAddressOf,
 } from '../../model/attachment.ts'
 import { type Cidr, cidrContains, parseCidr, type RangeInUse } from '../../model/cidr.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
@@ -19,7 +19,7 @@ import { familyOf, type Ip } from '../../model/ip.ts'
 import type { Network, NodeSubnet } from '../../model/network.ts'
 import type { Protocol } from '../../model/port.ts'
 import { formatEndpoint } from '../../model/vip.ts'
-import type { OverlayNetworkAndPeerTables } from '../context.ts'
+import type { OverlayTables } from '../context.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import { listOtherLinks } from './tunnel-rules.ts'
 
@@ -27,8 +27,8 @@ import { listOtherLinks } from './tunnel-rules.ts'
  * The overlay state and address ranges that determine the isolation, masquerading and port mapping
  * rules.
  */
-export interface OverlayFirewallInputTables extends Omit<OverlayNetworkAndPeerTables, 'vteps'> {
-  readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface>
+export interface PolicyInputs extends Omit<OverlayTables, 'vteps'> {
+  readonly attachments: Table<AttachmentKey, Attachment>
   /** The VTEP ranges, e.g. 44.128.0.0/20 and fd01:a::/64. */
   readonly vtepRanges: readonly Cidr[]
   /**
@@ -43,7 +43,7 @@ export interface OverlayFirewallInputTables extends Omit<OverlayNetworkAndPeerTa
 }
 
 /** A snapshot of the overlay state and host addresses that determine the nftables rules. */
-export interface NetworkPolicySnapshot {
+export interface PolicySnapshot {
   readonly networks: readonly Network[]
   readonly ownSubnets: readonly NodeSubnet[]
   readonly vtepRanges: readonly Cidr[]
@@ -70,8 +70,8 @@ export interface NetworkPolicySnapshot {
   readonly rangesInUse?: readonly RangeInUse[]
   readonly reserved: readonly Cidr[]
   readonly hasFastPath?: boolean
-  readonly attachments: readonly AttachedContainerInterface[]
-  readonly ports: readonly PortMappingWithHostAddress[]
+  readonly attachments: readonly Attachment[]
+  readonly ports: readonly HostMapping[]
   /** One error for each port mapping that conflicts with a mapping of another container. */
   readonly problems: readonly NavstarError[]
 }
@@ -81,10 +81,10 @@ export interface NetworkPolicySnapshot {
  * networks, subnets and container interfaces are fully loaded; the kernel must not be changed
  * before that.
  */
-export function takeNetworkPolicySnapshot(
-  inputs: OverlayFirewallInputTables,
+export function snapshotPolicy(
+  inputs: PolicyInputs,
   links: readonly HostLink[],
-): NetworkPolicySnapshot | undefined {
+): PolicySnapshot | undefined {
   const { vtepRanges, reserved, hasFastPath = false } = inputs
   const networks = inputs.networks.snapshot
   const ownSubnets = inputs.ownSubnets.snapshot
@@ -103,7 +103,7 @@ export function takeNetworkPolicySnapshot(
       real.some(({ cidr }) => cidrContains(cidr, address)) ||
       [...reserved, ...UNMAPPED].every((range) => !cidrContains(range, address)),
   )
-  const { maps, problems } = expandPortMappingsPerHostAddress(attachments.rows.values(), mapped)
+  const { maps, problems } = expandMappings(attachments.rows.values(), mapped)
   return {
     networks: [...networks.rows.values()],
     ownSubnets: [...ownSubnets.rows.values()],
@@ -132,11 +132,11 @@ export function takeNetworkPolicySnapshot(
 const UNMAPPED = ['fe80::/10', '::1/128'].map(parseCidr).filter((range) => range !== undefined)
 
 /** A container's port mapping, bound to one specific address of the host. */
-export interface PortMappingWithHostAddress {
+export interface HostMapping {
   readonly protocol: Protocol
   readonly host: Endpoint
   readonly container: Endpoint
-  readonly attachment: AttachedContainerInterface
+  readonly attachment: Attachment
 }
 
 /**
@@ -146,14 +146,14 @@ export interface PortMappingWithHostAddress {
  *
  * @param hostAddresses the host's addresses, including loopback
  */
-export function expandPortMappingsPerHostAddress(
-  attachments: Iterable<AttachedContainerInterface>,
+export function expandMappings(
+  attachments: Iterable<Attachment>,
   hostAddresses: readonly Ip[],
 ): {
-  readonly maps: readonly PortMappingWithHostAddress[]
+  readonly maps: readonly HostMapping[]
   readonly problems: readonly NavstarError[]
 } {
-  const maps = new Map<string, PortMappingWithHostAddress>()
+  const maps = new Map<string, HostMapping>()
   const problems: NavstarError[] = []
   for (const attachment of attachments) {
     for (const mapping of attachment.portMappings) {
@@ -167,12 +167,12 @@ export function expandPortMappingsPerHostAddress(
 }
 
 function expandPortMapping(
-  attachment: AttachedContainerInterface,
+  attachment: Attachment,
   mapping: PortMapping,
   hostAddresses: readonly Ip[],
-): PortMappingWithHostAddress[] {
+): HostMapping[] {
   const { protocol, hostPort, containerPort } = mapping
-  const only = portMappingHostAddressOf(mapping)
+  const only = mappingAddressOf(mapping)
   const addresses = only === undefined ? hostAddresses : [only]
   return addresses.flatMap((address) => {
     const target = attachment.attached.find((each) => familyOf(each.address) === familyOf(address))
@@ -183,14 +183,14 @@ function expandPortMapping(
   })
 }
 
-function keyOf({ protocol, host }: Pick<PortMappingWithHostAddress, 'protocol' | 'host'>): string {
+function keyOf({ protocol, host }: Pick<HostMapping, 'protocol' | 'host'>): string {
   return `${protocol} ${formatEndpoint(host)}`
 }
 
 function portTakenError(
-  { containerId }: AttachedContainerInterface,
+  { containerId }: Attachment,
   { protocol, hostPort }: PortMapping,
-  { attachment: holder }: PortMappingWithHostAddress,
+  { attachment: holder }: HostMapping,
 ): NavstarError {
   const attempt = `map ${protocol} port ${hostPort} of the host to container ${containerId}`
   return new NavstarError('PORT_TAKEN', {

@@ -7,21 +7,21 @@
 import { createReconciler, type Reconciler, type ReconcileStatus } from '../../base/reconciler.ts'
 import { mayChangeLinks } from '../../kernel/host-links.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
-import { readNftRejections } from '../../kernel/nftables-rejections.ts'
+import { readRejections } from '../../kernel/nftables-rejections.ts'
 import type { RejectedDestination, Service } from '../../model/vip.ts'
-import { type DaemonContextWithoutPersistence, onNodeIpChange } from '../context.ts'
+import { type OverlayContext, onNodeIpChange } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
-import { explainPacketVerdict, type PacketExplanation, type PacketToExplain } from './explain.ts'
-import { FORWARDING_NFT_TABLE_NAME } from './forwarding.ts'
-import type { OverlayFirewallInputTables } from './model.ts'
-import { POLICY_NFT_TABLE_NAME } from './ruleset.ts'
-import { type NetworkPolicyOperation, NetworkPolicyReconciler } from './sync.ts'
+import { explainPacket, type PacketQuery, type PacketVerdict } from './explain.ts'
+import { FORWARDING_TABLE } from './forwarding.ts'
+import type { PolicyInputs } from './model.ts'
+import { POLICY_TABLE } from './ruleset.ts'
+import { type PolicyChange, PolicySync } from './sync.ts'
 
 /**
  * The running subsystem that maintains the nftables rules for isolation, masquerading and port
  * mappings.
  */
-export interface OverlayPolicyEnforcer {
+export interface PolicyEnforcer {
   status(): ReconcileStatus
   /** Reads the counters of the packets that isolation has rejected, by destination before NAT. */
   rejections(): Promise<readonly RejectedDestination[]>
@@ -38,7 +38,7 @@ export interface OverlayPolicyEnforcer {
    *
    * @param services the VIPs with their backends
    */
-  explain(query: PacketToExplain, services: Iterable<Service>): PacketExplanation | undefined
+  explain(query: PacketQuery, services: Iterable<Service>): PacketVerdict | undefined
 }
 
 /**
@@ -55,22 +55,22 @@ const MAX_BACKOFF_MS = 10_000
  *
  * @param namespacePath the host's network namespace; defaults to that of the process
  */
-export async function startOverlayPolicyEnforcer(
-  ctx: DaemonContextWithoutPersistence,
-  inputs: OverlayFirewallInputTables,
+export async function enforcePolicy(
+  ctx: OverlayContext,
+  inputs: PolicyInputs,
   namespacePath?: string,
-): Promise<OverlayPolicyEnforcer> {
+): Promise<PolicyEnforcer> {
   const { health, scope } = ctx
   const { networks, ownSubnets, peers, attachments } = inputs
   const log = ctx.log.child('policy')
-  const kernel = scope.own(await openNamespace(namespacePath, POLICY_NFT_TABLE_NAME))
-  const sync = new NetworkPolicyReconciler(kernel, inputs, () => loop.invalidate('setting'))
+  const kernel = scope.own(await openNamespace(namespacePath, POLICY_TABLE))
+  const sync = new PolicySync(kernel, inputs, () => loop.invalidate('setting'))
   const metrics = overlayMetrics(ctx.registry)
   metrics.gauges.portMaps = () => {
     const { ports = [], problems = [] } = sync.facts ?? {}
     return { mapped: ports.length, refused: problems.length }
   }
-  const loop: Reconciler<NetworkPolicyOperation> = createReconciler({ ...ctx, log }, sync, {
+  const loop: Reconciler<PolicyChange> = createReconciler({ ...ctx, log }, sync, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     metrics: metrics.policy,
@@ -124,7 +124,7 @@ export async function startOverlayPolicyEnforcer(
       loop.invalidate(`${kind} ${subject}`)
     } else if (mayChangeLinks(event)) loop.refresh()
   })
-  kernel.watchTables([FORWARDING_NFT_TABLE_NAME], ({ kind, subject }) => {
+  kernel.watchTables([FORWARDING_TABLE], ({ kind, subject }) => {
     sync.invalidateTable()
     loop.invalidate(`${kind} ${subject}`)
   })
@@ -134,12 +134,12 @@ export async function startOverlayPolicyEnforcer(
     status: () => loop.status,
     rejections: async () =>
       sync.facts?.networks.some(({ isIsolated }) => isIsolated)
-        ? readNftRejections(kernel.nftables, POLICY_NFT_TABLE_NAME, 'isolation')
+        ? readRejections(kernel.nftables, POLICY_TABLE, 'isolation')
         : [],
     applied: () => loop.waitUntilApplied(),
     explain: (query, services) => {
       const { facts } = sync
-      return facts && explainPacketVerdict(facts, services, query)
+      return facts && explainPacket(facts, services, query)
     },
   }
 }

@@ -16,18 +16,18 @@ import {
   addressToHex,
   COUNT_AND_DROP,
   concatNftTypes,
-  FIRST_NFT_REGISTER,
+  FIRST_REGISTER,
   filterHook,
   gotoChain,
-  INTERFACE_NAME_BYTES,
-  interfaceNameToHex,
+  IFNAME_BYTES,
+  ifnameToHex,
   lookupInSet,
-  matchTransportProtocol,
+  matchProtocol,
   NFT_DATA_TYPES,
   type NftRule,
   uint32ToHex,
 } from '../../kernel/nftables-expr.ts'
-import type { NftElementsBySet, NftTableDeclaration } from '../../kernel/nftables-table.ts'
+import type { NftElements, NftTableSpec } from '../../kernel/nftables-table.ts'
 import { familyOf, type Ip, readIp } from '../../model/ip.ts'
 import { linkLocalOf, type Mac } from '../../model/mac.ts'
 
@@ -40,7 +40,7 @@ export interface PortBinding {
   readonly addresses: readonly Ip[]
 }
 
-const R0 = FIRST_NFT_REGISTER
+const R0 = FIRST_REGISTER
 
 /** Runs before `br_netfilter` (0), which would pass a forged packet to conntrack. */
 const PRIORITY = -300
@@ -93,11 +93,11 @@ const LINK_LOCAL_GROUP = '0180c20000'
 const IS_IPV6 = matchField(ETHERNET.type, ETHER_TYPES.ipv6)
 
 /** The chains and sets of the port security table. */
-export const PORT_SECURITY_NFT_TABLE: NftTableDeclaration = {
+export const PORT_SECURITY_TABLE: NftTableSpec = {
   name: 'bridge navstar-ports',
   sets: {
     ports: { keyLength: 4, keyType: NFT_DATA_TYPES.interface },
-    'future-ports': { keyLength: INTERFACE_NAME_BYTES, keyType: NFT_DATA_TYPES.interfaceName },
+    'future-ports': { keyLength: IFNAME_BYTES, keyType: NFT_DATA_TYPES.interfaceName },
     macs: defineSetByPort(8, NFT_DATA_TYPES.mac),
     addresses4: defineSetByPort(4, NFT_DATA_TYPES.ipv4),
     addresses6: defineSetByPort(16, NFT_DATA_TYPES.ipv6),
@@ -161,7 +161,7 @@ function frameRules(): NftRule[] {
       ...matchOwn(IPV4_SOURCE, 'addresses4'),
       ACCEPT,
     ],
-    [...ownIpv6, ...matchTransportProtocol('3a'), gotoChain('icmpv6')],
+    [...ownIpv6, ...matchProtocol('3a'), gotoChain('icmpv6')],
     [...ownIpv6, ACCEPT],
     [
       ...matchField(ETHERNET.type, ETHER_TYPES.arp),
@@ -184,7 +184,7 @@ function icmpv6Rules(): NftRule[] {
   const matchType = (type: string, hopLimit = 'ff') => [
     ...IS_IPV6,
     ...matchField(IPV6.hopLimit, hopLimit),
-    ...matchTransportProtocol('3a'),
+    ...matchProtocol('3a'),
     ...matchField(ICMPV6.type, type),
   ]
   const acceptWithOwnMac = (message: NftRule, option: string): NftRule[] => [
@@ -230,13 +230,13 @@ function matchOwn(field: Field, set: 'macs' | 'addresses4' | 'addresses6'): NftE
 function loadPortAnd([base, offset, length]: Field): NftExpression[] {
   return [
     { expr: 'meta', key: 'iifname', dreg: R0 },
-    { expr: 'payload', base, offset, length, dreg: R0 + INTERFACE_NAME_BYTES / 4 },
+    { expr: 'payload', base, offset, length, dreg: R0 + IFNAME_BYTES / 4 },
   ]
 }
 
 function defineSetByPort(paddedBytes: number, type: number): NftSetSpec {
   const keyType = concatNftTypes(NFT_DATA_TYPES.interfaceName, type)
-  return { keyLength: INTERFACE_NAME_BYTES + paddedBytes, keyType }
+  return { keyLength: IFNAME_BYTES + paddedBytes, keyType }
 }
 
 /** The key is a port's ifindex, its MAC address (padded to eight bytes) and one of its IP addresses. */
@@ -246,11 +246,11 @@ function defineSenderSet(addressBytes: number, type: number): NftSetSpec {
 }
 
 /** Computes the set elements for these ports. Each may also use its IPv6 link-local address. */
-export function buildPortSecurityElements(bindings: readonly PortBinding[]): NftElementsBySet {
+export function buildPortSecurityElements(bindings: readonly PortBinding[]): NftElements {
   const sets = new Map<string, Map<string, string>>()
   const add = (set: string, key: string) => sets.set(set, (sets.get(set) ?? new Map()).set(key, ''))
   for (const { name, index, mac, addresses } of bindings) {
-    const port = interfaceNameToHex(name)
+    const port = ifnameToHex(name)
     if (index === undefined) add('future-ports', port)
     else add('ports', uint32ToHex(index))
     const paddedMac = `${mac.replaceAll(':', '')}0000`
@@ -266,11 +266,11 @@ export function buildPortSecurityElements(bindings: readonly PortBinding[]): Nft
 
 /** Reads a port's binding back from the set elements. Returns undefined if the port has none. */
 export function findPortBinding(
-  elements: NftElementsBySet,
+  elements: NftElements,
   { name, index }: { readonly name: string; readonly index: number },
 ): PortBinding | undefined {
   if (!elements.get('ports')?.has(uint32ToHex(index))) return undefined
-  const port = interfaceNameToHex(name)
+  const port = ifnameToHex(name)
   const valuesIn = (set: string) =>
     [...(elements.get(set)?.keys() ?? [])]
       .filter((key) => key.startsWith(port))

@@ -9,32 +9,28 @@
  * such as an operator's tap device, are not restricted.
  */
 import type { NavstarError } from '../../base/errors.ts'
-import { createReconciler, type ReconcileTarget } from '../../base/reconciler.ts'
-import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
-import { type NetworkNamespaceHandle, openNamespace } from '../../kernel/namespace.ts'
+import { createReconciler, type Reconcilable } from '../../base/reconciler.ts'
+import { syncRows, Table } from '../../base/table.ts'
+import { type NetNamespace, openNamespace } from '../../kernel/namespace.ts'
 import {
   ManagedNftTable,
-  type NftElementsBySet,
+  type NftElements,
   type NftTableChange,
 } from '../../kernel/nftables-table.ts'
-import { assertKernelOperationsSucceeded } from '../../kernel/operation.ts'
+import { assertApplied } from '../../kernel/operation.ts'
 import type { Link, LinkOperation } from '../../kernel/routes.ts'
-import {
-  type AttachedContainerInterface,
-  type ContainerInterfaceKey,
-  hostVethNameOf,
-} from '../../model/attachment.ts'
+import { type Attachment, type AttachmentKey, hostVethNameOf } from '../../model/attachment.ts'
 import { type Mac, parseMac } from '../../model/mac.ts'
 import { bridgeNameOf } from '../../model/network.ts'
-import type { DaemonContextWithoutPersistence } from '../context.ts'
+import type { OverlayContext } from '../context.ts'
 import {
   buildPortSecurityElements,
   findPortBinding,
-  PORT_SECURITY_NFT_TABLE,
+  PORT_SECURITY_TABLE,
   type PortBinding,
 } from './port-security-rules.ts'
 
-type AttachmentTable = Table<ContainerInterfaceKey, AttachedContainerInterface>
+type AttachmentTable = Table<AttachmentKey, Attachment>
 
 /** The running subsystem that stops containers from sending with the addresses of other senders. */
 export interface PortSecurity {
@@ -63,7 +59,7 @@ export async function startPortSecurity(
     scope,
     log,
     health,
-  }: Pick<DaemonContextWithoutPersistence, 'clock' | 'random' | 'scope' | 'log' | 'health'>,
+  }: Pick<OverlayContext, 'clock' | 'random' | 'scope' | 'log' | 'health'>,
   attachments: AttachmentTable,
   namespacePath?: string,
 ): Promise<PortSecurity> {
@@ -76,7 +72,7 @@ export async function startPortSecurity(
     code: 'PORT_SECURITY_SYNC_FAILED',
   })
   scope.defer(attachments.onChange(() => loop.refresh()))
-  kernel.watchTables([PORT_SECURITY_NFT_TABLE.name], ({ kind, subject }) => {
+  kernel.watchTables([PORT_SECURITY_TABLE.name], ({ kind, subject }) => {
     target.invalidateTable()
     loop.invalidate(`${kind} ${subject}`)
   })
@@ -102,19 +98,19 @@ const FORWARD_LLDP = 1 << 0x0e
 
 type PortSecurityOperation = NftTableChange | Extract<LinkOperation, { kind: 'setLink' }>
 
-class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
+class PortSecurityReconciler implements Reconcilable<PortSecurityOperation> {
   readonly bindings = new Table<string, PortBinding>()
-  readonly #kernel: NetworkNamespaceHandle
+  readonly #kernel: NetNamespace
   readonly #attachments: AttachmentTable
   readonly #table: ManagedNftTable
   #links: readonly Link[] = []
   /** The bindings of the ports that `navstar-cni` has not named, by ifindex. */
   #foreignPorts = new Map<number, PortBinding>()
 
-  constructor(kernel: NetworkNamespaceHandle, attachments: AttachmentTable) {
+  constructor(kernel: NetNamespace, attachments: AttachmentTable) {
     this.#kernel = kernel
     this.#attachments = attachments
-    this.#table = new ManagedNftTable(kernel.nftables, PORT_SECURITY_NFT_TABLE)
+    this.#table = new ManagedNftTable(kernel.nftables, PORT_SECURITY_TABLE)
   }
 
   invalidateTable(): void {
@@ -136,7 +132,7 @@ class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
       return toBinding(attachment, { name, index: indexes.get(name), mac: attachment.mac })
     })
     const all = [...bindings, ...this.#foreignPorts.values()]
-    replaceRowsSkippingUnchanged(this.bindings, new Map(all.map((each) => [each.name, each])), true)
+    syncRows(this.bindings, new Map(all.map((each) => [each.name, each])), true)
     // Creating and deleting a table is slow, so an empty table stays as long as a bridge exists.
     const isNeeded = all.length > 0 || (this.#table.exists && this.#bridges().size > 0)
     const elements = isNeeded ? buildPortSecurityElements(all) : undefined
@@ -159,10 +155,7 @@ class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
     const { routes } = this.#kernel
     for (const update of updates) {
       if (update.kind === 'setLink') {
-        assertKernelOperationsSucceeded(
-          'configure a bridge or its port',
-          await routes.applyRoutes([update]),
-        )
+        assertApplied('configure a bridge or its port', await routes.applyRoutes([update]))
         this.#links = await routes.links()
       } else await this.#table.commit(update)
     }
@@ -182,7 +175,7 @@ class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
     return new Map(bridges.map(({ index, name }) => [index, name]))
   }
 
-  async #bindForeignPorts(programmed: NftElementsBySet): Promise<void> {
+  async #bindForeignPorts(programmed: NftElements): Promise<void> {
     const attachments = [...this.#attachments.snapshot.rows.values()]
     const ownNames = new Set(attachments.filter(isFromCni).map(portNameOf))
     const bridges = this.#bridges()
@@ -211,11 +204,11 @@ class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
 
   /** Returns the containers that have no port yet, by the name of their bridge and their MAC. */
   async #findUnboundContainers(
-    attachments: readonly AttachedContainerInterface[],
-  ): Promise<Map<string, AttachedContainerInterface>> {
+    attachments: readonly Attachment[],
+  ): Promise<Map<string, Attachment>> {
     const names = new Set(this.#links.map(({ name }) => name))
     const taken = new Set([...this.#foreignPorts.values()].flatMap(({ addresses }) => addresses))
-    const candidates = new Map<string, AttachedContainerInterface>()
+    const candidates = new Map<string, Attachment>()
     for (const attachment of attachments) {
       const hasOwnPort = isFromCni(attachment) && names.has(portNameOf(attachment))
       if (hasOwnPort || attachment.attached.some(({ address }) => taken.has(address))) continue
@@ -227,34 +220,31 @@ class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
   }
 }
 
-const portNames = new WeakMap<AttachedContainerInterface, string>()
+const portNames = new WeakMap<Attachment, string>()
 
 /** Caches {@link hostVethNameOf}, because every round needs the names of all ports. */
-function portNameOf(attachment: AttachedContainerInterface): string {
+function portNameOf(attachment: Attachment): string {
   const name = portNames.get(attachment) ?? hostVethNameOf(attachment)
   portNames.set(attachment, name)
   return name
 }
 
-function isFromCni({ runtime }: AttachedContainerInterface): boolean {
+function isFromCni({ runtime }: Attachment): boolean {
   return runtime === 'cni' || runtime === 'mesos'
 }
 
-function toBinding(
-  { attached }: AttachedContainerInterface,
-  port: Omit<PortBinding, 'addresses'>,
-): PortBinding {
+function toBinding({ attached }: Attachment, port: Omit<PortBinding, 'addresses'>): PortBinding {
   return { ...port, addresses: attached.map(({ address }) => address) }
 }
 
 /** Returns the MAC address of a container's interface that `navstar-cni` has not created. */
-async function findContainerMac(attachment: AttachedContainerInterface): Promise<Mac | undefined> {
+async function findContainerMac(attachment: Attachment): Promise<Mac | undefined> {
   const { runtime, containerId, namespacePath, interfaceName } = attachment
   if (runtime === 'recovered') return attachment.mac
   // The Docker IPAM driver derives the container id from the MAC: `docker-0242ac110002`.
   if (runtime === 'docker') return parseMac(containerId.slice(-12).replaceAll(/..(?=.)/g, '$&:'))
   if (!namespacePath) return undefined
-  let namespace: NetworkNamespaceHandle | undefined
+  let namespace: NetNamespace | undefined
   try {
     namespace = await openNamespace(namespacePath)
     return (await namespace.routes.links()).find(({ name }) => name === interfaceName)?.mac

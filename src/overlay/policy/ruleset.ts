@@ -25,61 +25,57 @@
  */
 
 import { matchContainerLinks } from '../../kernel/host-links.ts'
-import type { NftBaseChainHook, NftExpression, NftSetSpec } from '../../kernel/nftables.ts'
+import type { NftExpression, NftHook, NftSetSpec } from '../../kernel/nftables.ts'
 import {
   ACCEPT,
   addressToHex,
-  buildAddressLoadExpression,
-  buildDestinationLookupKeyExpressions,
-  buildDnatExpression,
-  buildOriginalDestinationLoadExpressions,
+  buildDnat,
   COUNT_AND_DROP,
   CT_STATE,
   CT_STATUS,
   concatNftTypes,
-  FIRST_NFT_REGISTER,
+  FIRST_REGISTER,
   filterHook,
   gotoChain,
-  ICMPX_REJECT_CODES,
-  INTERFACE_NAME_BYTES,
-  interfaceNameToHex,
+  IFNAME_BYTES,
+  ifnameToHex,
   jumpToChain,
-  LOOPBACK_IFINDEX_HEX,
+  LOOPBACK_HEX,
+  loadIp,
+  loadOriginalDestination,
+  loadServiceKey,
   lookupInSet,
-  matchAddressRange,
   matchAnyCtBit,
+  matchCidr,
   matchFamily,
-  matchInputInterfacePrefix,
-  matchRareAddressRange,
-  matchTransportProtocol,
+  matchIifPrefix,
+  matchProtocol,
+  matchRareRange,
   NFT_DATA_TYPES,
-  NFT_FAMILY_CONSTANTS,
+  NFT_FAMILIES,
   type NftChain,
   type NftRule,
   prefilterHeader,
+  REJECT_CODES,
 } from '../../kernel/nftables-expr.ts'
-import { buildRejectionCountingRule, REJECTION_NFT_SETS } from '../../kernel/nftables-rejections.ts'
-import type {
-  NftElementsBySet,
-  NftSetContents,
-  NftTableDeclaration,
-} from '../../kernel/nftables-table.ts'
+import { REJECTION_SETS, rejectionCounterRule } from '../../kernel/nftables-rejections.ts'
+import type { NftElements, NftSetContents, NftTableSpec } from '../../kernel/nftables-table.ts'
 import { type Cidr, findUsedParts, lastAddressOf, subtractCidrs } from '../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily, type Ipv4 } from '../../model/ip.ts'
 import { allowsFastPath, bridgeNameOf, type Network } from '../../model/network.ts'
 import { protocolToNumber } from '../../model/port.ts'
 import { buildUnknownConnectionRules, FAST_PATH_CHAINS } from '../fast-path/conntrack-rules.ts'
-import { PLAINTEXT_VXLAN_DEVICE, selectVxlanDevice } from '../vxlan/devices.ts'
-import type { NetworkPolicySnapshot, PortMappingWithHostAddress } from './model.ts'
-import { buildTunnelChains, buildTunnelHookRules, TUNNEL_NFT_SETS } from './tunnel-rules.ts'
+import { PLAIN_VXLAN, selectDevice } from '../vxlan/devices.ts'
+import type { HostMapping, PolicySnapshot } from './model.ts'
+import { buildTunnelChains, buildTunnelHookRules, TUNNEL_SETS } from './tunnel-rules.ts'
 
 /**
  * The name of the nftables table that holds the overlay's isolation, masquerading and port mapping
  * rules. Only navstar may change it.
  */
-export const POLICY_NFT_TABLE_NAME = 'navstar-overlay'
+export const POLICY_TABLE = 'navstar-overlay'
 
-const R0 = FIRST_NFT_REGISTER
+const R0 = FIRST_REGISTER
 
 /** `raw` precedes conntrack and destination NAT. `afterNat` follows source NAT and IPVS (about 100). */
 const PRIORITY = {
@@ -95,20 +91,20 @@ const PRIORITY = {
  * Returns the chains, rules and set definitions of the overlay's nftables table. The elements of
  * the sets are computed separately.
  */
-export function buildOverlayNftTable(): NftTableDeclaration {
+export function buildPolicyTable(): NftTableSpec {
   const sets = {
     'isolated-bridges': {
-      keyLength: INTERFACE_NAME_BYTES + 4,
+      keyLength: IFNAME_BYTES + 4,
       keyType: concatNftTypes(NFT_DATA_TYPES.interfaceName, NFT_DATA_TYPES.family),
     },
     ...defineSets(4),
     ...defineSets(6),
-    ...TUNNEL_NFT_SETS,
-    ...REJECTION_NFT_SETS,
+    ...TUNNEL_SETS,
+    ...REJECTION_SETS,
   }
   const tunnel = buildTunnelHookRules()
   return {
-    name: POLICY_NFT_TABLE_NAME,
+    name: POLICY_TABLE,
     sets,
     // In a large cluster, new nodes are added to their sets without a look at the chains.
     specializedSets: Object.keys(sets).filter((set) => !/^(nodes|rejected)/.test(set)),
@@ -154,7 +150,7 @@ export function buildOverlayNftTable(): NftTableDeclaration {
 
 /** Returns the definitions of the nftables sets for one IP family. */
 function defineSets(family: IpFamily): Record<string, NftSetSpec> {
-  const { addressBytes: length, addressType: type } = NFT_FAMILY_CONSTANTS[family]
+  const { addressBytes: length, addressType: type } = NFT_FAMILIES[family]
   const intervals = { keyLength: length, keyType: type, isInterval: true } as const
   const pairs = {
     keyLength: 2 * length,
@@ -180,9 +176,9 @@ function defineSets(family: IpFamily): Record<string, NftSetSpec> {
     [`accelerated${family}`]: intervals,
     [`allowed${family}`]: pairs,
     [`sources${family}`]: {
-      keyLength: INTERFACE_NAME_BYTES + length,
+      keyLength: IFNAME_BYTES + length,
       keyType: concatNftTypes(NFT_DATA_TYPES.interfaceName, type),
-      keyFieldLengths: [INTERFACE_NAME_BYTES, length],
+      keyFieldLengths: [IFNAME_BYTES, length],
       isInterval: true,
     },
     [`tunnels${family}`]: intervals,
@@ -214,10 +210,10 @@ function verdictChain(family: IpFamily): NftChain {
         lookupInSet(`allowed${family}`),
         { expr: 'verdict', code: 'return' },
       ],
-      buildRejectionCountingRule(family, 'original'),
+      rejectionCounterRule(family, 'original'),
       restoreDestinationRule(family),
-      [...matchTransportProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
-      [{ expr: 'reject', type: 'icmpx', code: ICMPX_REJECT_CODES.prohibited }],
+      [...matchProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
+      [{ expr: 'reject', type: 'icmpx', code: REJECT_CODES.prohibited }],
     ],
   }
 }
@@ -228,10 +224,10 @@ function verdictChain(family: IpFamily): NftChain {
  * it would come from the backend's address instead of the VIP or the mapped port.
  */
 function restoreDestinationRule(family: IpFamily): NftRule {
-  const { addressBytes, originalDaddr } = NFT_FAMILY_CONSTANTS[family]
+  const { addressBytes, originalDaddr } = NFT_FAMILIES[family]
   return [
     ...matchFamily(family),
-    ...matchTransportProtocol('06'),
+    ...matchProtocol('06'),
     ...matchAnyCtBit('status', CT_STATUS.destinationNat),
     { expr: 'ct', key: 'direction', dreg: R0 },
     { expr: 'cmp', op: 'eq', sreg: R0, bytes: '00' },
@@ -244,7 +240,7 @@ function restoreDestinationRule(family: IpFamily): NftRule {
 
 const IS_RESET: NftRule = [
   ...prefilterHeader('transport', 12, '00040000', '00040000'),
-  ...matchTransportProtocol('06'),
+  ...matchProtocol('06'),
 ]
 
 const IS_INVALID: NftRule = matchAnyCtBit('state', CT_STATE.invalid)
@@ -259,12 +255,12 @@ const IS_INVALID: NftRule = matchAnyCtBit('state', CT_STATE.invalid)
  */
 const INVALID_RESET_RULE: NftRule = [
   ...IS_INVALID,
-  ...matchTransportProtocol('06'),
+  ...matchProtocol('06'),
   { expr: 'payload', base: 'transport', offset: 13, length: 1, dreg: R0 },
   { expr: 'bitwise', sreg: R0, dreg: R0, mask: '10', xor: '00' },
   { expr: 'cmp', op: 'eq', sreg: R0, bytes: '00' },
   { expr: 'meta', key: 'oif', dreg: R0 },
-  { expr: 'cmp', op: 'neq', sreg: R0, bytes: LOOPBACK_IFINDEX_HEX },
+  { expr: 'cmp', op: 'neq', sreg: R0, bytes: LOOPBACK_HEX },
   ...COUNT_AND_DROP,
 ]
 
@@ -277,7 +273,7 @@ function invalidPacketRules(family: IpFamily): NftRule[] {
 function acceptOutsideOverlayRule(family: IpFamily): NftRule {
   return [
     ...matchFamily(family),
-    buildAddressLoadExpression(family, 'destination'),
+    loadIp(family, 'destination'),
     { ...lookupInSet(`networks${family}`), isInverted: true },
     ACCEPT,
   ]
@@ -285,10 +281,7 @@ function acceptOutsideOverlayRule(family: IpFamily): NftRule {
 
 /** These rules and the anti-spoofing rules see only packets to an overlay network. */
 function isolationRules(family: IpFamily): NftRule[] {
-  const [source, destination] = [
-    buildAddressLoadExpression(family, 'source'),
-    buildAddressLoadExpression(family, 'destination'),
-  ]
+  const [source, destination] = [loadIp(family, 'source'), loadIp(family, 'destination')]
   const [isolated, networks] = [lookupInSet(`isolated${family}`), lookupInSet(`networks${family}`)]
   const end = gotoChain(`judge${family}`)
   return [
@@ -303,13 +296,13 @@ function isolationRules(family: IpFamily): NftRule[] {
  * its source is outside the address range of the bridge on which it arrived.
  */
 function antiSpoofingRules(family: IpFamily): NftRule[] {
-  const behindName = R0 + INTERFACE_NAME_BYTES / 4
+  const behindName = R0 + IFNAME_BYTES / 4
   const isForged: NftRule = [
-    buildAddressLoadExpression(family, 'source', behindName),
+    loadIp(family, 'source', behindName),
     { ...lookupInSet(`sources${family}`), isInverted: true },
     { expr: 'verdict', code: 'drop' },
   ]
-  const to = [...matchFamily(family), buildAddressLoadExpression(family, 'destination')]
+  const to = [...matchFamily(family), loadIp(family, 'destination')]
   const byIsolated: NftRule = [
     { expr: 'meta', key: 'iifname', dreg: R0 },
     { expr: 'meta', key: 'nfproto', dreg: behindName },
@@ -322,15 +315,15 @@ function antiSpoofingRules(family: IpFamily): NftRule[] {
 }
 
 /** Matches packets that arrive on an overlay bridge, whose name starts with `m-`. */
-const FROM_BRIDGE: NftRule = matchInputInterfacePrefix('m-')
+const FROM_BRIDGE: NftRule = matchIifPrefix('m-')
 
 const PORT_RULES: readonly NftRule[] = ([4, 6] as const).map((family) => {
-  const { key, next } = buildDestinationLookupKeyExpressions(family)
-  return [...key, lookupInSet(`ports${family}`, next), buildDnatExpression(family, next)]
+  const { key, next } = loadServiceKey(family)
+  return [...key, lookupInSet(`ports${family}`, next), buildDnat(family, next)]
 })
 
 function masqueradeRules(family: IpFamily): NftRule[] {
-  const { key, next } = buildOriginalDestinationLoadExpressions(family)
+  const { key, next } = loadOriginalDestination(family)
   const own: NftRule = [
     ...key,
     lookupInSet(`ports${family}`, next),
@@ -349,7 +342,7 @@ function masqueradeRules(family: IpFamily): NftRule[] {
 /** Returns one match for each kind of packet whose destination has no route back to its source. */
 function matchMasqueradedPackets(family: IpFamily): NftRule[] {
   const match = (end: 'source' | 'destination', set: string, isInverted = false): NftRule => [
-    buildAddressLoadExpression(family, end),
+    loadIp(family, end),
     { ...lookupInSet(`${set}${family}`), ...(isInverted && { isInverted }) },
   ]
   const toTunnel: NftRule = [
@@ -374,10 +367,10 @@ function matchMasqueradedPackets(family: IpFamily): NftRule[] {
 function fromLoopback(): NftRule {
   return [
     ...matchFamily(4),
-    buildAddressLoadExpression(4, 'source'),
-    ...matchAddressRange(LOOPBACK),
+    loadIp(4, 'source'),
+    ...matchCidr(LOOPBACK),
     { expr: 'meta', key: 'oif', dreg: R0 },
-    { expr: 'cmp', op: 'neq', sreg: R0, bytes: LOOPBACK_IFINDEX_HEX },
+    { expr: 'cmp', op: 'neq', sreg: R0, bytes: LOOPBACK_HEX },
   ]
 }
 
@@ -386,25 +379,22 @@ function fromLoopback(): NftRule {
  * `route_localnet` on the bridges, which would otherwise expose those services.
  */
 function loopbackRule(): NftRule {
-  const toLoopback = matchRareAddressRange('destination', LOOPBACK)
+  const toLoopback = matchRareRange('destination', LOOPBACK)
   return [...toLoopback, ...FROM_BRIDGE, { expr: 'verdict', code: 'drop' }]
 }
 
 const LOOPBACK: Cidr = { base: '127.0.0.0' as Ipv4, prefixLength: 8 }
 
 function loadPair(family: IpFamily): NftExpression[] {
-  const next = R0 + NFT_FAMILY_CONSTANTS[family].addressBytes / 4
-  return [
-    buildAddressLoadExpression(family, 'source'),
-    buildAddressLoadExpression(family, 'destination', next),
-  ]
+  const next = R0 + NFT_FAMILIES[family].addressBytes / 4
+  return [loadIp(family, 'source'), loadIp(family, 'destination', next)]
 }
 
-function filter(hook: NftBaseChainHook['hook'], priority: number, rules: NftRule[]): NftChain {
+function filter(hook: NftHook['hook'], priority: number, rules: NftRule[]): NftChain {
   return { name: hook, hook: filterHook(hook, priority), rules }
 }
 
-function nat(hook: NftBaseChainHook['hook'], priority: number): NftBaseChainHook {
+function nat(hook: NftHook['hook'], priority: number): NftHook {
   return { type: 'nat', hook, priority, policy: 'accept' }
 }
 
@@ -415,15 +405,11 @@ function nat(hook: NftBaseChainHook['hook'], priority: number): NftBaseChainHook
  * @param programmed the set elements that are currently in the kernel. While the list of peers is
  * still loading, the node IPs in these sets are copied to the result, so that they are not deleted.
  */
-export function buildOverlayNftSetElements(
-  facts: NetworkPolicySnapshot,
-  programmed: NftElementsBySet,
-): NftElementsBySet {
+export function buildPolicySets(facts: PolicySnapshot, programmed: NftElements): NftElements {
   const isolated = facts.networks.filter(({ isIsolated }) => isIsolated)
   const bridges = isolated.flatMap(({ name }) =>
     ([4, 6] as const).map(
-      (each) =>
-        `${interfaceNameToHex(bridgeNameOf(name))}${NFT_FAMILY_CONSTANTS[each].nfproto}000000`,
+      (each) => `${ifnameToHex(bridgeNameOf(name))}${NFT_FAMILIES[each].nfproto}000000`,
     ),
   )
   const retained = facts.hasAllNodes
@@ -431,7 +417,7 @@ export function buildOverlayNftSetElements(
     : [...programmed].filter(([set]) => set.startsWith('nodes'))
   const elements = [...buildElements(4, facts, programmed), ...buildElements(6, facts, programmed)]
   const known = new Map(retained)
-  const devices = [PLAINTEXT_VXLAN_DEVICE, ...facts.networks.map(selectVxlanDevice)]
+  const devices = [PLAIN_VXLAN, ...facts.networks.map(selectDevice)]
   const ports = toSetElements(devices.map(({ port }) => port.toString(16).padStart(4, '0')))
   const isUntracked = facts.isTunnelUntracked ?? Boolean(programmed.get('untracked-ports')?.size)
   return new Map([
@@ -445,15 +431,15 @@ export function buildOverlayNftSetElements(
 }
 
 /** Returns the elements of the sets `nodes4` and `nodes6` for these node IPs. */
-export function buildNodeElements(nodeIps: readonly Ip[]): NftElementsBySet {
+export function buildNodeElements(nodeIps: readonly Ip[]): NftElements {
   const byFamily = Map.groupBy(nodeIps, (address) => `nodes${familyOf(address)}`)
   return new Map([...byFamily].map(([set, all]) => [set, toSetElements(all.map(addressToHex))]))
 }
 
 function buildElements(
   family: IpFamily,
-  facts: NetworkPolicySnapshot,
-  programmed: NftElementsBySet,
+  facts: PolicySnapshot,
+  programmed: NftElements,
 ): [string, NftSetContents][] {
   const isOwn = (address: Ip) => familyOf(address) === family
   const networks = disjointSpans(facts.networks, family)
@@ -493,8 +479,8 @@ function buildElements(
  */
 function excludeHostParts(
   range: Cidr,
-  facts: NetworkPolicySnapshot,
-  programmed: NftElementsBySet,
+  facts: PolicySnapshot,
+  programmed: NftElements,
 ): readonly Span[] {
   const current = facts.hasAllNodes
     ? []
@@ -564,7 +550,7 @@ function allowedPairs(spans: readonly NetworkSpan[]): string[] {
   })
 }
 
-function portElement({ protocol, host, container }: PortMappingWithHostAddress): [string, string] {
+function portElement({ protocol, host, container }: HostMapping): [string, string] {
   const number = protocolToNumber(protocol).toString(16).padStart(2, '0')
   const key = `${addressToHex(host.address)}${number}000000${portHex(host.port)}`
   return [key, addressToHex(container.address) + portHex(container.port)]
@@ -592,7 +578,7 @@ function pairHex(left: Span, right: Span): string {
  * addresses that are valid on that bridge.
  */
 function sourceHex({ network, first, last }: NetworkSpan): string {
-  const bridge = interfaceNameToHex(bridgeNameOf(network.name))
+  const bridge = ifnameToHex(bridgeNameOf(network.name))
   return bridge + first + bridge + last
 }
 

@@ -4,17 +4,17 @@
  * has made stale.
  */
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
-import type { ReconcileTarget } from '../../base/reconciler.ts'
+import type { Reconcilable } from '../../base/reconciler.ts'
 import type { ConntrackFilter } from '../../kernel/conntrack.ts'
 import { type HostLink, readLinks } from '../../kernel/host-links.ts'
-import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
-import { addressToHex, NFT_FAMILY_CONSTANTS } from '../../kernel/nftables-expr.ts'
+import type { NetNamespace } from '../../kernel/namespace.ts'
+import { addressToHex, NFT_FAMILIES } from '../../kernel/nftables-expr.ts'
 import {
   ManagedNftTable,
-  type NftElementsBySet,
+  type NftElements,
   type NftSetContents,
   type NftTableChange,
-  planNftElementAdditions,
+  planAdditions,
 } from '../../kernel/nftables-table.ts'
 import type { Link, RtnetlinkApi } from '../../kernel/routes.ts'
 import type { SysctlApi } from '../../kernel/sysctls.ts'
@@ -22,26 +22,22 @@ import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, type IpFamily, readIp } from '../../model/ip.ts'
 import { bridgeNameOf, type Network } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
-import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices.ts'
+import { ENCRYPTED_VXLAN, PLAIN_VXLAN } from '../vxlan/devices.ts'
 import { FORWARDING_SYSCTLS, ForwardingGuard } from './forwarding.ts'
-import {
-  type NetworkPolicySnapshot,
-  type OverlayFirewallInputTables,
-  takeNetworkPolicySnapshot,
-} from './model.ts'
-import { buildNodeElements, buildOverlayNftSetElements, buildOverlayNftTable } from './ruleset.ts'
+import { type PolicyInputs, type PolicySnapshot, snapshotPolicy } from './model.ts'
+import { buildNodeElements, buildPolicySets, buildPolicyTable } from './ruleset.ts'
 
 /**
  * One change to the kernel: an nftables update, a sysctl write or a conntrack flush. The `kind`
  * values are also metric labels.
  */
-export type NetworkPolicyOperation =
+export type PolicyChange =
   | NftTableChange
   | { readonly kind: 'forwarding'; readonly change: NftTableChange }
-  | { readonly kind: 'setting'; readonly setting: MismatchedSysctl }
+  | { readonly kind: 'setting'; readonly setting: SysctlDrift }
   | { readonly kind: 'endFlows'; readonly flows: readonly ConntrackFilter[] }
 
-const STRUCTURE = buildOverlayNftTable()
+const STRUCTURE = buildPolicyTable()
 
 const SETTINGS_INTERVAL_MS = 600
 
@@ -60,9 +56,9 @@ const MAX_PAUSE_MS = 3000
  * Keeps the overlay's nftables table and the required sysctls correct. It also deletes stale UDP
  * conntrack entries after a container's port mapping has changed.
  */
-export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOperation> {
-  readonly #kernel: NetworkNamespaceHandle
-  readonly #inputs: OverlayFirewallInputTables
+export class PolicySync implements Reconcilable<PolicyChange> {
+  readonly #kernel: NetNamespace
+  readonly #inputs: PolicyInputs
   readonly #onSetting: () => void
   readonly #guard: ForwardingGuard
   #uplinks: readonly Link[] = []
@@ -78,13 +74,13 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
    * The nodes to which the VXLAN devices had tunnels when the nftables table was found missing or
    * outdated, as after an upgrade. Their packets stay accepted until the peers are fully loaded.
    */
-  #inheritedNodes: NftElementsBySet = new Map()
+  #inheritedNodes: NftElements = new Map()
   /** The new node IPs that {@link admitNodes} has not written yet. */
   readonly #nodesToAdmit: Ip[] = []
   #isAdmitting = false
   #advertised: ReadonlySet<number> = new Set()
-  #wrongSettings: readonly MismatchedSysctl[] = []
-  #facts: NetworkPolicySnapshot | undefined
+  #wrongSettings: readonly SysctlDrift[] = []
+  #facts: PolicySnapshot | undefined
   /**
    * The inputs from which the cached snapshot `#facts` was computed: networks, subnets, containers,
    * peers and host addresses. The snapshot is recomputed when one of them changes.
@@ -94,14 +90,10 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
    * The desired overlay policy that was last found to match the kernel's nftables table. The
    * comparison is skipped until the desired policy changes.
    */
-  #settled: NetworkPolicySnapshot | undefined
+  #settled: PolicySnapshot | undefined
 
   /** `onSetting` is called repeatedly while a required sysctl has the wrong value. */
-  constructor(
-    kernel: NetworkNamespaceHandle,
-    inputs: OverlayFirewallInputTables,
-    onSetting: () => void,
-  ) {
+  constructor(kernel: NetNamespace, inputs: PolicyInputs, onSetting: () => void) {
     this.#onSetting = onSetting
     this.#kernel = kernel
     this.#inputs = inputs
@@ -113,7 +105,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
    * The current snapshot of networks, subnets, containers and peers. It is undefined while they are
    * loading, and the kernel must not be changed during that time.
    */
-  get facts(): NetworkPolicySnapshot | undefined {
+  get facts(): PolicySnapshot | undefined {
     const { networks, ownSubnets, attachments, peers } = this.#inputs
     const snapshots = [networks, ownSubnets, attachments, peers].map(({ snapshot }) => snapshot)
     const { rangesInUse, trackingNeeds } = this.#inputs.host ?? {}
@@ -126,7 +118,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
     ]
     if (sources.some((source, index) => source !== this.#sources[index])) {
       this.#sources = sources
-      this.#facts = this.#links && takeNetworkPolicySnapshot(this.#inputs, this.#links)
+      this.#facts = this.#links && snapshotPolicy(this.#inputs, this.#links)
     }
     return this.#facts
   }
@@ -157,7 +149,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
     await this.#readSettings()
   }
 
-  plan(): readonly NetworkPolicyOperation[] {
+  plan(): readonly PolicyChange[] {
     const { facts } = this
     if (facts === undefined) return []
     // Forwarding is restricted before it is enabled.
@@ -171,10 +163,10 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
     // need conntrack.
     const isNeeded = facts.networks.length > 0
     const elements = isNeeded
-      ? addStaleUdpFlowNftSets(buildOverlayNftSetElements(facts, programmed), programmed)
+      ? addStaleFlows(buildPolicySets(facts, programmed), programmed)
       : undefined
     const changes = this.#table.plan(elements)
-    const flows = buildStaleFlowConntrackFilters(elements ?? new Map())
+    const flows = staleFlowFilters(elements ?? new Map())
     if (changes.length === 0 && flows.length === 0) this.#settled = facts
     return [
       ...changes,
@@ -215,13 +207,13 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
       const elements = buildNodeElements(this.#nodesToAdmit.splice(0))
       // The next round adds the same elements again, and reports the error if that fails too.
       await this.#kernel.nftables
-        .transaction(planNftElementAdditions(STRUCTURE, elements))
+        .transaction(planAdditions(STRUCTURE, elements))
         .catch(() => undefined)
     }
     this.#isAdmitting = false
   }
 
-  async apply(operations: readonly NetworkPolicyOperation[]): Promise<readonly NavstarError[]> {
+  async apply(operations: readonly PolicyChange[]): Promise<readonly NavstarError[]> {
     const errors: NavstarError[] = []
     for (const operation of operations) {
       try {
@@ -252,7 +244,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
     return this.#wrongSettings.length === 0
   }
 
-  async #run(operation: NetworkPolicyOperation): Promise<void> {
+  async #run(operation: PolicyChange): Promise<void> {
     const { sysctls, conntrack } = this.#kernel
     switch (operation.kind) {
       case 'table': {
@@ -327,7 +319,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
 
 /** Returns the remote addresses in the FDB entries of navstar's VXLAN devices. */
 async function listTunnelPeers(routes: RtnetlinkApi, links: readonly Link[]): Promise<Ip[]> {
-  const names = [PLAINTEXT_VXLAN_DEVICE.name, ENCRYPTED_VXLAN_DEVICE.name]
+  const names = [PLAIN_VXLAN.name, ENCRYPTED_VXLAN.name]
   const devices = links.filter(({ name }) => names.includes(name)).map(({ index }) => index)
   const entries = devices.length > 0 ? await routes.neighbours(devices) : []
   return entries.flatMap(({ isForwarding, address }) => (isForwarding && address ? [address] : []))
@@ -391,7 +383,7 @@ function hasFamily(network: Network, family: IpFamily): boolean {
 }
 
 /** A sysctl whose current value, `found`, differs from the required one. */
-export interface MismatchedSysctl extends RequiredSysctl {
+export interface SysctlDrift extends RequiredSysctl {
   readonly found: string
 }
 
@@ -403,7 +395,7 @@ export interface MismatchedSysctl extends RequiredSysctl {
 async function findMismatchedSysctls(
   sysctls: SysctlApi,
   desired: readonly RequiredSysctl[],
-): Promise<MismatchedSysctl[]> {
+): Promise<SysctlDrift[]> {
   const texts = await sysctls.read(desired.map(({ name }) => name))
   return desired.flatMap((setting) => {
     const found = texts.get(setting.name)
@@ -422,10 +414,7 @@ const UDP = '11'
  * the old destination. No rule uses the two sets. They keep the list in the kernel, so that a
  * daemon that crashes before deleting the entries can do so after its restart.
  */
-export function addStaleUdpFlowNftSets(
-  wanted: NftElementsBySet,
-  programmed: NftElementsBySet,
-): NftElementsBySet {
+export function addStaleFlows(wanted: NftElements, programmed: NftElements): NftElements {
   const ended = ([4, 6] as const).map((family): [string, NftSetContents] => [
     `ended${family}`,
     new Map(staleFlowKeys(family, wanted, programmed).map((key) => [key, ''])),
@@ -438,11 +427,7 @@ export function addStaleUdpFlowNftSets(
  * changed. Each flow is returned as an nftables set key that contains the host address, the host
  * port and that old destination.
  */
-function staleFlowKeys(
-  family: IpFamily,
-  wanted: NftElementsBySet,
-  programmed: NftElementsBySet,
-): string[] {
+function staleFlowKeys(family: IpFamily, wanted: NftElements, programmed: NftElements): string[] {
   const ports = wanted.get(`ports${family}`) ?? NONE
   const before = programmed.get(`ports${family}`) ?? NONE
   const changed = [...new Set([...before.keys(), ...ports.keys()])].filter(
@@ -454,7 +439,7 @@ function staleFlowKeys(
     return container === undefined ? [toHost] : [port + container, toHost]
   })
   const undone = [...(programmed.get(`ended${family}`) ?? NONE).keys()]
-  const portLength = 2 * (NFT_FAMILY_CONSTANTS[family].addressBytes + 8)
+  const portLength = 2 * (NFT_FAMILIES[family].addressBytes + 8)
   const leadsThere = (key: string) => ports.get(key.slice(0, portLength)) === key.slice(portLength)
   return [...left, ...undone].filter((key) => !leadsThere(key))
 }
@@ -463,11 +448,11 @@ function staleFlowKeys(
  * Builds the conntrack filters for deleting stale UDP flows. The flows are listed in the nftables
  * sets `ended4` (IPv4) and `ended6` (IPv6).
  */
-export function buildStaleFlowConntrackFilters(elements: NftElementsBySet): ConntrackFilter[] {
+export function staleFlowFilters(elements: NftElements): ConntrackFilter[] {
   return ([4, 6] as const).flatMap((family) =>
     [...(elements.get(`ended${family}`) ?? NONE).keys()].map((key) => {
       const bytes = Buffer.from(key, 'hex')
-      const { addressBytes } = NFT_FAMILY_CONSTANTS[family]
+      const { addressBytes } = NFT_FAMILIES[family]
       return {
         protocol: 'udp',
         originalDestination: endpointAt(bytes, [0, addressBytes + 4], family),
@@ -478,7 +463,7 @@ export function buildStaleFlowConntrackFilters(elements: NftElementsBySet): Conn
 }
 
 function isUdp(key: string, family: IpFamily): boolean {
-  return key.startsWith(UDP, 2 * NFT_FAMILY_CONSTANTS[family].addressBytes)
+  return key.startsWith(UDP, 2 * NFT_FAMILIES[family].addressBytes)
 }
 
 /**
@@ -486,7 +471,7 @@ function isUdp(key: string, family: IpFamily): boolean {
  * The result is the destination of a UDP flow that was sent to the mapped port but was not DNATed.
  */
 function untranslated(key: string, family: IpFamily): string {
-  const end = 2 * NFT_FAMILY_CONSTANTS[family].addressBytes
+  const end = 2 * NFT_FAMILIES[family].addressBytes
   return key.slice(0, end) + key.slice(end + 8)
 }
 
@@ -495,6 +480,6 @@ function endpointAt(
   [address, port]: readonly [number, number],
   family: IpFamily,
 ): Endpoint {
-  const { addressBytes } = NFT_FAMILY_CONSTANTS[family]
+  const { addressBytes } = NFT_FAMILIES[family]
   return { address: readIp(bytes, address, addressBytes), port: bytes.readUInt16BE(port) }
 }

@@ -19,26 +19,26 @@ import {
   type HostLink,
   listSubnets,
   matchContainerLinks,
-  UPLINKS_NFT_SET,
+  UPLINKS_SET,
 } from '../../kernel/host-links.ts'
 import type { NftExpression, NftSetSpec } from '../../kernel/nftables.ts'
 import {
   ACCEPT,
-  buildAddressLoadExpression,
   COUNT_AND_DROP,
   CT_STATUS,
-  FIRST_NFT_REGISTER,
+  FIRST_REGISTER,
   gotoChain,
-  interfaceNameToHex,
+  ifnameToHex,
   jumpToChain,
+  loadIp,
   lookupInSet,
   matchAnyCtBit,
   matchFamily,
-  matchInputInterfacePrefix,
-  matchInterfaceName,
-  matchTransportProtocol,
+  matchIfname,
+  matchIifPrefix,
+  matchProtocol,
   NFT_DATA_TYPES,
-  NFT_FAMILY_CONSTANTS,
+  NFT_FAMILIES,
   type NftChain,
   type NftRule,
   prefilterHeader,
@@ -46,10 +46,10 @@ import {
 } from '../../kernel/nftables-expr.ts'
 import { cidrContains } from '../../model/cidr.ts'
 import type { Ip, IpFamily } from '../../model/ip.ts'
-import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices.ts'
+import { ENCRYPTED_VXLAN, PLAIN_VXLAN } from '../vxlan/devices.ts'
 
-const R0 = FIRST_NFT_REGISTER
-const UDP = matchTransportProtocol('11')
+const R0 = FIRST_REGISTER
+const UDP = matchProtocol('11')
 
 /** Tests for the protocol field of IPv4, and for the version field of IPv6. */
 const MAY_BE_UDP = {
@@ -61,14 +61,14 @@ const MAY_BE_UDP = {
  * The sets of the tunnel rules, besides `nodes4` and `nodes6`. `local…` holds this node's end of
  * the tunnels, and `encrypted…` the address ranges of encrypted networks.
  */
-export const TUNNEL_NFT_SETS: Readonly<Record<string, NftSetSpec>> = {
+export const TUNNEL_SETS: Readonly<Record<string, NftSetSpec>> = {
   'tunnel-ports': { keyLength: 2, keyType: NFT_DATA_TYPES.port },
   'untracked-ports': { keyLength: 2, keyType: NFT_DATA_TYPES.port },
-  uplinks: UPLINKS_NFT_SET,
-  'other-links': UPLINKS_NFT_SET,
+  uplinks: UPLINKS_SET,
+  'other-links': UPLINKS_SET,
   ...Object.fromEntries(
     forBothFamilies((family) => {
-      const { addressBytes: keyLength, addressType: keyType } = NFT_FAMILY_CONSTANTS[family]
+      const { addressBytes: keyLength, addressType: keyType } = NFT_FAMILIES[family]
       return [
         [`local${family}`, { keyLength, keyType }],
         [`encrypted${family}`, { keyLength, keyType, isInterval: true }],
@@ -90,7 +90,7 @@ export function listOtherLinks(links: readonly HostLink[], nodeIp: Ip | undefine
     listSubnets(link).some((each) => cidrContains(each, nodeIp))
   return external
     .filter((link) => !link.masterIndex && !hasNodeIp(link) && !isInSubnet(link))
-    .map(({ name }) => interfaceNameToHex(name))
+    .map(({ name }) => ifnameToHex(name))
 }
 
 /**
@@ -194,9 +194,9 @@ function arrivalNotrackRules(): NftRule[] {
 /** A packet from an encrypted network is genuine only if it is local or has arrived in ESP. */
 function encryptedAddressRules(): NftRule[] {
   return [
-    [...matchInputInterfacePrefix('m-'), ACCEPT],
-    [...matchInterfaceName('iifname', ENCRYPTED_VXLAN_DEVICE.name), ACCEPT],
-    [...matchInterfaceName('iifname', 'lo'), ACCEPT],
+    [...matchIifPrefix('m-'), ACCEPT],
+    [...matchIfname('iifname', ENCRYPTED_VXLAN.name), ACCEPT],
+    [...matchIfname('iifname', 'lo'), ACCEPT],
     COUNT_AND_DROP,
   ]
 }
@@ -205,9 +205,8 @@ function encryptedAddressRules(): NftRule[] {
 function senderRules(destinations: 'local' | 'nodes'): NftRule[] {
   const outsideTunnels: NftRule = [
     { expr: 'meta', key: 'iifname', dreg: R0 },
-    ...[PLAINTEXT_VXLAN_DEVICE, ENCRYPTED_VXLAN_DEVICE].map(
-      ({ name }) =>
-        ({ expr: 'cmp', op: 'neq', sreg: R0, bytes: interfaceNameToHex(name) }) as const,
+    ...[PLAIN_VXLAN, ENCRYPTED_VXLAN].map(
+      ({ name }) => ({ expr: 'cmp', op: 'neq', sreg: R0, bytes: ifnameToHex(name) }) as const,
     ),
   ]
   return [
@@ -235,7 +234,7 @@ function masqueradedTunnelPortRule(family: IpFamily): NftRule {
 
 function plaintextRules(link: 'iifname' | 'oifname', family: IpFamily): NftRule[] {
   return (['source', 'destination'] as const).map((end) => [
-    ...matchInterfaceName(link, PLAINTEXT_VXLAN_DEVICE.name),
+    ...matchIfname(link, PLAIN_VXLAN.name),
     ...matchAddress(family, end, 'encrypted'),
     ...COUNT_AND_DROP,
   ])
@@ -254,17 +253,13 @@ function matchAddress(
   end: 'source' | 'destination',
   set: AddressSet,
 ): NftExpression[] {
-  return [
-    ...matchFamily(family),
-    buildAddressLoadExpression(family, end),
-    lookupInSet(`${set}${family}`),
-  ]
+  return [...matchFamily(family), loadIp(family, end), lookupInSet(`${set}${family}`)]
 }
 
 function matchEnds(family: IpFamily, source: AddressSet, destination: AddressSet): NftExpression[] {
   return [
     ...matchAddress(family, 'source', source),
-    buildAddressLoadExpression(family, 'destination'),
+    loadIp(family, 'destination'),
     lookupInSet(`${destination}${family}`),
   ]
 }

@@ -6,17 +6,13 @@
  * ensemble has many spellings. A file or ZooKeeper store therefore holds a random id, which each
  * node publishes by gossip. For an embedded store, the id of the placement serves this purpose.
  */
-import { AsyncWakeupSignal, type Clock } from '../../base/clock.ts'
+import { type Clock, Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
+import { type BackoffPolicy, nextBackoffMs } from '../../base/random.ts'
 import type { Table } from '../../base/table.ts'
 import type { Member, NodeId } from '../../model/node.ts'
-import {
-  GOSSIP_RECORD_KINDS,
-  type GossipRecordId,
-  type GossipRecordWithOrigin,
-} from '../../model/record.ts'
+import { type ClusterRecord, type GossipRecordId, RECORD_KINDS } from '../../model/record.ts'
 import { generateStoreId, holderOf, type StoreAdvertisement } from './placement.ts'
 import type { KeyValueStore } from './store.ts'
 
@@ -40,7 +36,7 @@ export async function followStoreId(
   { replacesId, onId }: { readonly replacesId: boolean; readonly onId: (id: string) => void },
   signal: AbortSignal,
 ): Promise<void> {
-  const wakeup = new AsyncWakeupSignal()
+  const wakeup = new Wakeup()
   store.watch('', () => wakeup.wake())
   let isOutdated = replacesId
   const readId = async (): Promise<string | undefined> => {
@@ -53,7 +49,7 @@ export async function followStoreId(
     // The network registry reports a store that fails.
     const id = await readId().catch(() => undefined)
     if (id === undefined) {
-      const timeoutMs = computeBackoffMs(RETRY, failures++, random)
+      const timeoutMs = nextBackoffMs(RETRY, failures++, random)
       await wakeup.wait({ signal, limit: { clock, timeoutMs } })
       continue
     }
@@ -67,7 +63,7 @@ export async function followStoreId(
 interface AgreementSources {
   readonly self: NodeId
   readonly members: Table<NodeId, Member>
-  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+  readonly records: Table<GossipRecordId, ClusterRecord>
   readonly advertisements: ReadonlyMap<NodeId, StoreAdvertisement>
 }
 
@@ -136,7 +132,7 @@ export class StoreAgreement {
     const { members, records, advertisements } = this.#sources
     if (advertisements.size === members.snapshot.rows.size) return []
     const hasVtep = (id: NodeId) =>
-      records.snapshot.rows.has(`${id}/${GOSSIP_RECORD_KINDS.vtep}/node` as GossipRecordId)
+      records.snapshot.rows.has(`${id}/${RECORD_KINDS.vtep}/node` as GossipRecordId)
     const location = 'the store in its own configuration, and cannot follow a move'
     return [...members.snapshot.rows.values()]
       .filter(

@@ -12,21 +12,17 @@ import * as v from 'valibot'
 import { pollUntil, withDeadline } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
-import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
+import { syncRows, Table } from '../../base/table.ts'
 import type { Member, NodeId, Order, OrderHandler } from '../../model/node.ts'
-import {
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
-} from '../../model/record.ts'
+import { type LocalRecord, type LocalRecordId, localIdOf } from '../../model/record.ts'
 import { parseZooKeeperUrl } from '../../zookeeper/url.ts'
-import type { SubnetDatabaseLocation } from '../config.ts'
+import type { StoreLocation } from '../config.ts'
 import { type DissentingNode, followStoreId, StoreAgreement } from './agreement.ts'
-import { overwriteStoreContent, readStoreContent, type StoreContent } from './copy.ts'
+import { dumpStore, restoreStore, type StoreContent } from './copy.ts'
 import { type DirectoryGossip, StoreDirectory } from './directory.ts'
-import { EmbeddedStoreClient, type HolderView } from './embedded-client.ts'
+import { type HolderView, StoreClient } from './embedded-client.ts'
 import { SESSION_ORDER, STORE_RPC } from './embedded-protocol.ts'
-import { EmbeddedStoreServer } from './embedded-server.ts'
+import { StoreServer } from './embedded-server.ts'
 import {
   encodeStoreRecord,
   formatStoreLocation,
@@ -38,7 +34,7 @@ import {
   type StorePlacement,
 } from './placement.ts'
 import { SqliteStore } from './sqlite.ts'
-import { type KeyValueStore, StoreWatchListeners, type VersionedValue } from './store.ts'
+import { type KeyValueStore, StoreListeners, type VersionedValue } from './store.ts'
 import { ZooKeeperStore } from './zookeeper.ts'
 
 /** The parts of gossip that the store uses. */
@@ -81,7 +77,7 @@ export interface StoreStatus {
 }
 
 /** The outcome of a move. */
-export interface StoreMoveResult {
+export interface MoveResult {
   readonly location: string
   /**
    * `copied` if the old store was read, `rebuilt` if the nodes write their data to an empty store,
@@ -94,9 +90,9 @@ export interface StoreMoveResult {
 
 /** The store in use and the state that belongs to it. A new placement replaces all of it. */
 interface Backend {
-  readonly location: SubnetDatabaseLocation
+  readonly location: StoreLocation
   readonly store: KeyValueStore
-  readonly server: EmbeddedStoreServer | undefined
+  readonly server: StoreServer | undefined
   readonly closed: AbortController
   readonly watchedPaths: Set<string>
   id: string | undefined
@@ -118,23 +114,19 @@ type MoveReply = v.InferOutput<typeof moveReplySchema>
 /** The cluster's allocation store, wherever it currently is. */
 export class ClusterStore implements KeyValueStore {
   /** This node's gossip record about the store. */
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
+  readonly records: Table<LocalRecordId, LocalRecord> = new Table()
   readonly #ctx: DaemonContext
-  readonly #configured: SubnetDatabaseLocation
+  readonly #configured: StoreLocation
   readonly #deps: ClusterStoreDependencies
   readonly #directory: StoreDirectory
   readonly #agreement: StoreAgreement
-  readonly #watches = new StoreWatchListeners()
+  readonly #watches = new StoreListeners()
   #backend: Backend
   #hasJoinSettled = false
   /** The id of the placement that a move on this node is preparing. */
   #preparedId: string | undefined
 
-  constructor(
-    ctx: DaemonContext,
-    configured: SubnetDatabaseLocation,
-    deps: ClusterStoreDependencies,
-  ) {
+  constructor(ctx: DaemonContext, configured: StoreLocation, deps: ClusterStoreDependencies) {
     const { gossip } = deps
     const { self, members, records, orders, rpc } = gossip
     this.#ctx = { ...ctx, log: ctx.log.child('overlay') }
@@ -162,7 +154,7 @@ export class ClusterStore implements KeyValueStore {
   }
 
   /** The current location. A ZooKeeper location includes credentials. */
-  get location(): SubnetDatabaseLocation {
+  get location(): StoreLocation {
     return this.#backend.location
   }
 
@@ -225,7 +217,7 @@ export class ClusterStore implements KeyValueStore {
    */
   async move(
     target: { readonly node: NodeId } | { readonly zooKeeper: string },
-  ): Promise<StoreMoveResult> {
+  ): Promise<MoveResult> {
     try {
       const { placement, outcome } = await ('node' in target
         ? this.#orderMove(target.node)
@@ -257,9 +249,9 @@ export class ClusterStore implements KeyValueStore {
     }
   }
 
-  get #client(): EmbeddedStoreClient | undefined {
+  get #client(): StoreClient | undefined {
     const { store } = this.#backend
-    return store instanceof EmbeddedStoreClient ? store : undefined
+    return store instanceof StoreClient ? store : undefined
   }
 
   #open(isNew: boolean): Backend {
@@ -273,7 +265,7 @@ export class ClusterStore implements KeyValueStore {
       const isHolder = placement !== undefined && holderOf(placement)?.node === self
       const server = isHolder ? this.#startServer(placement, isNew) : undefined
       const holder = () => this.#viewHolder({ server })
-      const store = new EmbeddedStoreClient(this.#ctx, { rpc, orders, holder })
+      const store = new StoreClient(this.#ctx, { rpc, orders, holder })
       return { ...common, store, server, id: placement?.id ?? location.host }
     }
     const store =
@@ -293,10 +285,10 @@ export class ClusterStore implements KeyValueStore {
     return backend
   }
 
-  #startServer({ id }: StorePlacement, isNew: boolean): EmbeddedStoreServer {
+  #startServer({ id }: StorePlacement, isNew: boolean): StoreServer {
     const { self, members } = this.#deps.gossip
     const hasStarted = () => this.#hasJoinSettled && members.snapshot.rows.has(self)
-    return new EmbeddedStoreServer(this.#ctx, {
+    return new StoreServer(this.#ctx, {
       path: this.#databasePathOf(id),
       isNew,
       listUsers: () => (hasStarted() ? this.#listUsers() : undefined),
@@ -341,7 +333,7 @@ export class ClusterStore implements KeyValueStore {
     queueMicrotask(() => {
       const record = encodeStoreRecord(own)
       if (this.#ctx.scope.signal.aborted) return
-      replaceRowsSkippingUnchanged(this.records, new Map([[localGossipRecordIdOf(record), record]]))
+      syncRows(this.records, new Map([[localIdOf(record), record]]))
     })
   }
 
@@ -389,7 +381,7 @@ export class ClusterStore implements KeyValueStore {
     )
   }
 
-  #requireServer(): EmbeddedStoreServer {
+  #requireServer(): StoreServer {
     const { server } = this.#backend
     if (server !== undefined) return server
     const cause = 'the node does not hold the store'
@@ -452,9 +444,7 @@ export class ClusterStore implements KeyValueStore {
       const store = new ZooKeeperStore({ url: parsed.place, clock, random })
       const { isOwnCatalog } = this.#deps
       const currentId = this.location.kind === 'zookeeper' ? this.#backend.id : undefined
-      await overwriteStoreContent(store, content, { isOwnCatalog, currentId }).finally(() =>
-        store.close(),
-      )
+      await restoreStore(store, content, { isOwnCatalog, currentId }).finally(() => store.close())
     })
   }
 
@@ -469,7 +459,7 @@ export class ClusterStore implements KeyValueStore {
     try {
       await this.#deps.gossip.whenJoinSettled
       const before = this.#directory.placement
-      const content = await readStoreContent(this.#backend.server?.database ?? this).catch(
+      const content = await dumpStore(this.#backend.server?.database ?? this).catch(
         (error: unknown) => {
           this.#ctx.log.warn('the old store is lost; the nodes will rebuild it', { error })
           return undefined

@@ -4,24 +4,14 @@
  * difference back (`docs/design/adr/0021-store-repair.md`).
  */
 import { NavstarError } from '../../base/errors.ts'
-import {
-  NETWORK_DEFINITIONS_STORE_PATH,
-  SUBNET_LEASES_DATABASE_PATH,
-  SUBNET_OWNERS_STORE_PATH,
-  VTEP_OWNERS_DATABASE_PATH,
-} from '../subnets/schema.ts'
+import { CATALOG_PATH, LEASES_PATH, SUBNETS_PATH, VTEPS_PATH } from '../subnets/schema.ts'
 import { STORE_ID_PATH } from './agreement.ts'
 import type { KeyValueStore, VersionedValue } from './store.ts'
 
 /** The values of a store by path. A parent precedes its children. */
 export type StoreContent = ReadonlyMap<string, VersionedValue>
 
-const COPIED_PATHS: readonly string[] = [
-  NETWORK_DEFINITIONS_STORE_PATH,
-  SUBNET_OWNERS_STORE_PATH,
-  VTEP_OWNERS_DATABASE_PATH,
-  SUBNET_LEASES_DATABASE_PATH,
-]
+const COPIED_PATHS: readonly string[] = [CATALOG_PATH, SUBNETS_PATH, VTEPS_PATH, LEASES_PATH]
 /** The number of concurrent writes to ZooKeeper. */
 const BATCH = 200
 
@@ -31,7 +21,7 @@ const BATCH = 200
  *
  * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`
  */
-export async function readStoreContent(store: KeyValueStore): Promise<StoreContent> {
+export async function dumpStore(store: KeyValueStore): Promise<StoreContent> {
   const content = new Map(
     [...(await store.readAll(''))].filter(([path]) => COPIED_PATHS.includes(path)),
   )
@@ -40,9 +30,9 @@ export async function readStoreContent(store: KeyValueStore): Promise<StoreConte
     for (const [name, stored] of children) content.set(`${parent}/${name}`, stored)
     return children.map(([name]) => `${parent}/${name}`)
   }
-  for (const pool of await addChildren(SUBNET_OWNERS_STORE_PATH)) await addChildren(pool)
-  await addChildren(VTEP_OWNERS_DATABASE_PATH)
-  await addChildren(SUBNET_LEASES_DATABASE_PATH)
+  for (const pool of await addChildren(SUBNETS_PATH)) await addChildren(pool)
+  await addChildren(VTEPS_PATH)
+  await addChildren(LEASES_PATH)
   return content
 }
 
@@ -60,7 +50,7 @@ interface OverwriteGuards {
  * @throws NavstarError `STORE_MOVE_FAILED` if the store has other data; `STORE_UNREACHABLE`,
  *   `STORE_FORBIDDEN`
  */
-export async function overwriteStoreContent(
+export async function restoreStore(
   store: KeyValueStore,
   content: StoreContent,
   { isOwnCatalog, currentId }: OverwriteGuards,
@@ -69,17 +59,17 @@ export async function overwriteStoreContent(
   // Only the URL changes, for example its credentials or its list of servers.
   if (currentId !== undefined && existing.get(STORE_ID_PATH)?.value === currentId)
     return assertWritable(store)
-  const catalog = existing.get(NETWORK_DEFINITIONS_STORE_PATH)
+  const catalog = existing.get(CATALOG_PATH)
   const outdated = [...existing].filter(([path]) => COPIED_PATHS.includes(path))
   if (outdated.length > 0 && (catalog === undefined || !isOwnCatalog(catalog.value))) {
     const cause = 'the path holds data that is not known to be this cluster’s; choose an empty path'
     throw new NavstarError('STORE_MOVE_FAILED', { attempt: 'copy the store to ZooKeeper', cause })
   }
   // The catalog is removed last and written first, so that an interrupted copy can be repeated.
-  const isCatalog = ([path]: readonly [string, unknown]) => path === NETWORK_DEFINITIONS_STORE_PATH
+  const isCatalog = ([path]: readonly [string, unknown]) => path === CATALOG_PATH
   for (const [path, { version }] of outdated.filter((entry) => !isCatalog(entry)))
     await store.remove(path, version)
-  if (catalog !== undefined) await store.remove(NETWORK_DEFINITIONS_STORE_PATH, catalog.version)
+  if (catalog !== undefined) await store.remove(CATALOG_PATH, catalog.version)
   await assertWritable(store)
   const entries = [...content].sort(
     (left, right) => Number(isCatalog(right)) - Number(isCatalog(left)),

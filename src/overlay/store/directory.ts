@@ -11,19 +11,15 @@ import { networkInterfaces } from 'node:os'
 import * as v from 'valibot'
 import { raceWithAbort } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { computeBackoffMs } from '../../base/random.ts'
+import { nextBackoffMs } from '../../base/random.ts'
 import { openStateFile, type StateFile } from '../../base/state-files.ts'
 import type { Table } from '../../base/table.ts'
-import { ForeignRecordGuard } from '../../cluster/foreign-records.ts'
+import { RecordGuard } from '../../cluster/foreign-records.ts'
 import { isSameEndpoint } from '../../model/endpoint.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
 import type { Member, NodeId } from '../../model/node.ts'
-import {
-  GOSSIP_RECORD_KINDS,
-  type GossipRecordId,
-  type GossipRecordWithOrigin,
-} from '../../model/record.ts'
-import type { SubnetDatabaseLocation } from '../config.ts'
+import { type ClusterRecord, type GossipRecordId, RECORD_KINDS } from '../../model/record.ts'
+import type { StoreLocation } from '../config.ts'
 import {
   decodeStoreRecord,
   formatStoreLocation,
@@ -42,7 +38,7 @@ export interface DirectoryGossip {
   /** Undefined on a standalone node. */
   readonly clusterId: string | undefined
   readonly members: Table<NodeId, Member>
-  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
+  readonly records: Table<GossipRecordId, ClusterRecord>
 }
 
 interface DirectoryListeners {
@@ -58,7 +54,7 @@ const fileSchema = v.object({
   placement: placementSchema,
 })
 const NODE_ID_LENGTH = 32
-const RECORD_ID_SUFFIX = `/${GOSSIP_RECORD_KINDS.store}/`
+const RECORD_ID_SUFFIX = `/${RECORD_KINDS.store}/`
 const RESOLVE_RETRY = { baseMs: 500, maxMs: 10_000 }
 
 /** The store's current placement, and the advertisements of all members. */
@@ -69,9 +65,9 @@ export class StoreDirectory {
   readonly advertisements: Map<NodeId, StoreAdvertisement> = new Map()
   readonly #ctx: DaemonContext
   readonly #file: StateFile<v.InferOutput<typeof fileSchema>>
-  readonly #configured: SubnetDatabaseLocation
+  readonly #configured: StoreLocation
   readonly #gossip: DirectoryGossip
-  readonly #guard: ForeignRecordGuard
+  readonly #guard: RecordGuard
   #listeners: DirectoryListeners | undefined
   #lastDecoded: { readonly value: Buffer; readonly result: StoreAdvertisement } | undefined
   /** The addresses to which `ADDRESS` of the configured `node://ADDRESS` resolves. */
@@ -79,11 +75,11 @@ export class StoreDirectory {
   #isConfiguredLocal = false
   #saved: Promise<unknown> = Promise.resolve()
 
-  constructor(ctx: DaemonContext, configured: SubnetDatabaseLocation, gossip: DirectoryGossip) {
+  constructor(ctx: DaemonContext, configured: StoreLocation, gossip: DirectoryGossip) {
     this.#ctx = ctx
     this.#configured = configured
     this.#gossip = gossip
-    this.#guard = ForeignRecordGuard.logging(ctx.log)
+    this.#guard = RecordGuard.logging(ctx.log)
     this.#file = openStateFile(ctx, 'store.json', fileSchema)
     const saved = this.#file.take()
     if (saved === undefined || saved.clusterId !== gossip.clusterId) return
@@ -134,7 +130,7 @@ export class StoreDirectory {
   }
 
   /** Nearly all nodes publish the same bytes, so the last result is reused. */
-  #decode(record: GossipRecordWithOrigin): StoreAdvertisement | undefined {
+  #decode(record: ClusterRecord): StoreAdvertisement | undefined {
     if (this.#lastDecoded?.value.equals(record.value)) return this.#lastDecoded.result
     const result = decodeStoreRecord(record)
     if (result !== undefined) this.#lastDecoded = { value: Buffer.from(record.value), result }
@@ -219,7 +215,7 @@ export class StoreDirectory {
       this.#isConfiguredLocal = isLocalHost(host, this.#configuredAddresses)
       this.#adoptNewest(this.advertisements.keys())
       this.#claimIfEntitled()
-      await clock.sleep(computeBackoffMs(RESOLVE_RETRY, attempt, random), { signal })
+      await clock.sleep(nextBackoffMs(RESOLVE_RETRY, attempt, random), { signal })
     }
   }
 }

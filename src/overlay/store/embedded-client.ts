@@ -5,25 +5,25 @@
  * Watches cost the holder nothing per client: its gossip record has a change counter for each
  * watched path. The listeners are also called when the store becomes available or unavailable.
  */
-import { AsyncWakeupSignal, raceWithAbort, withDeadline } from '../../base/clock.ts'
+import { raceWithAbort, Wakeup, withDeadline } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
-import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
+import { type BackoffPolicy, nextBackoffMs } from '../../base/random.ts'
 import { parseJson } from '../../base/schema.ts'
-import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
+import { SerialQueue } from '../../base/state-dir.ts'
 import type { MemberState, NodeId, Order } from '../../model/node.ts'
 import {
-  type EmbeddedStoreRequest,
-  type EmbeddedStoreResponse,
+  type EmbeddedRequest,
+  type EmbeddedResponse,
   responseSchema,
   SESSION_ORDER,
   type SessionKey,
   SessionKeyExchange,
   STORE_RPC,
 } from './embedded-protocol.ts'
-import type { EmbeddedStoreServer } from './embedded-server.ts'
+import type { StoreServer } from './embedded-server.ts'
 import type { StoreService } from './placement.ts'
-import { type KeyValueStore, StoreWatchListeners, type VersionedValue } from './store.ts'
+import { type KeyValueStore, StoreListeners, type VersionedValue } from './store.ts'
 
 /** The holder of the store, as gossip currently shows it. */
 export interface HolderView {
@@ -34,13 +34,13 @@ export interface HolderView {
   readonly state: MemberState | undefined
   readonly service: StoreService | undefined
   /** Set if this node is the holder. */
-  readonly server: EmbeddedStoreServer | undefined
+  readonly server: StoreServer | undefined
 }
 
 interface EmbeddedClientDependencies {
   readonly rpc: { call(node: NodeId, request: unknown, timeoutMs: number): Promise<unknown> }
   readonly orders: { send(node: NodeId, order: Order, timeoutMs: number): Promise<unknown> }
-  /** Call {@link EmbeddedStoreClient.refresh} whenever the result may have changed. */
+  /** Call {@link StoreClient.refresh} whenever the result may have changed. */
   readonly holder: () => HolderView
 }
 
@@ -70,13 +70,13 @@ const HINT =
   'Existing nodes keep assigning addresses; new nodes, further subnets and network changes wait. Bring the store’s node and its peers back, or run navstar cluster store move NODE.'
 
 /** A key-value store on one node of the cluster. */
-export class EmbeddedStoreClient implements KeyValueStore {
+export class StoreClient implements KeyValueStore {
   readonly #ctx: Pick<DaemonContext, 'clock' | 'random' | 'log'>
   readonly #deps: EmbeddedClientDependencies
-  readonly #watches = new StoreWatchListeners()
-  readonly #queue = new SequentialAsyncTaskQueue()
+  readonly #watches = new StoreListeners()
+  readonly #queue = new SerialQueue()
   readonly #closed = new AbortController()
-  readonly #reconnect = new AsyncWakeupSignal()
+  readonly #reconnect = new Wakeup()
   #refreshed = Promise.withResolvers<void>()
   #session: Session | undefined
   #sessionFailure = 'no session is open yet'
@@ -201,7 +201,7 @@ export class EmbeddedStoreClient implements KeyValueStore {
     return this.#session === undefined ? this.#sessionFailure : undefined
   }
 
-  async #request(request: EmbeddedStoreRequest): Promise<EmbeddedStoreResponse> {
+  async #request(request: EmbeddedRequest): Promise<EmbeddedResponse> {
     try {
       const response = await this.#queue.run(async () => {
         await this.#waitUntilAvailable()
@@ -236,7 +236,7 @@ export class EmbeddedStoreClient implements KeyValueStore {
   }
 
   /** Sends a request in the current session, and ends the session if that fails. */
-  async #send(request: EmbeddedStoreRequest): Promise<EmbeddedStoreResponse> {
+  async #send(request: EmbeddedRequest): Promise<EmbeddedResponse> {
     const session = this.#session
     if (session === undefined) throw new Error(this.#sessionFailure)
     const sequence = ++session.sequence
@@ -254,7 +254,7 @@ export class EmbeddedStoreClient implements KeyValueStore {
         this.#sessionFailure = errorMessageOf(error)
         this.refresh()
         const { clock, random } = this.#ctx
-        const delayMs = computeBackoffMs(RECONNECT, this.#attempts, random)
+        const delayMs = nextBackoffMs(RECONNECT, this.#attempts, random)
         clock.sleep(delayMs, { signal: this.#closed.signal }).then(
           () => this.#reconnect.wake(),
           () => undefined, // The client has been closed.
@@ -275,7 +275,7 @@ export class EmbeddedStoreClient implements KeyValueStore {
         continue
       }
       await this.#openSession(node, service.key)
-      const timeoutMs = computeBackoffMs(RECONNECT, this.#attempts++, random)
+      const timeoutMs = nextBackoffMs(RECONNECT, this.#attempts++, random)
       await this.#reconnect.wait({ signal, limit: { clock, timeoutMs } })
       signal.throwIfAborted()
     }

@@ -17,24 +17,24 @@ import {
   timingSafeEqual,
 } from 'node:crypto'
 import * as v from 'valibot'
-import { nonNegativeIntegerSchema } from '../../base/schema.ts'
-import type { KeyValueStoreRequest } from '../subnets/schema.ts'
+import { countSchema } from '../../base/schema.ts'
+import type { StoreRequest } from '../subnets/schema.ts'
 
 export const SESSION_ORDER = 'store-session'
 export const STORE_RPC = 'store'
 
 /** A request to the embedded store. `list` returns the children whose names sort after `after`. */
-export type EmbeddedStoreRequest =
-  | KeyValueStoreRequest
+export type EmbeddedRequest =
+  | StoreRequest
   | { readonly kind: 'list'; readonly path: string; readonly after: string }
   | { readonly kind: 'watch'; readonly path: string }
 
 const path = v.pipe(v.string(), v.maxLength(200), v.regex(/^([\w.-]+(\/[\w.-]+){0,7})?$/))
 const childPath = v.pipe(path, v.nonEmpty())
 const value = v.pipe(v.string(), v.maxLength(900_000))
-const version = nonNegativeIntegerSchema
+const version = countSchema
 
-export const requestSchema: v.GenericSchema<unknown, EmbeddedStoreRequest> = v.variant('kind', [
+export const requestSchema: v.GenericSchema<unknown, EmbeddedRequest> = v.variant('kind', [
   v.object({ kind: v.literal('read'), path }),
   v.object({ kind: v.literal('list'), path, after: v.string() }),
   v.object({ kind: v.literal('watch'), path }),
@@ -44,7 +44,7 @@ export const requestSchema: v.GenericSchema<unknown, EmbeddedStoreRequest> = v.v
 ])
 
 /** The response to any request. Each kind of request sets only the fields that apply to it. */
-export interface EmbeddedStoreResponse {
+export interface EmbeddedResponse {
   /** The result of `read`. */
   readonly stored?: { readonly value: string; readonly version: number } | undefined
   /** The new version after `create` or `replace`, or the last one after `remove`. Absent on a conflict. */
@@ -56,7 +56,7 @@ export interface EmbeddedStoreResponse {
   readonly failure?: string | undefined
 }
 
-export const responseSchema: v.GenericSchema<unknown, EmbeddedStoreResponse> = v.object({
+export const responseSchema: v.GenericSchema<unknown, EmbeddedResponse> = v.object({
   stored: v.optional(v.object({ value, version })),
   version: v.optional(version),
   children: v.optional(v.array(v.tuple([v.string(), value, version]))),
@@ -72,7 +72,7 @@ export interface TaggedMessage {
 }
 
 const taggedSchema = v.object({
-  sequence: nonNegativeIntegerSchema,
+  sequence: countSchema,
   body: v.string(),
   tag: v.pipe(v.string(), v.regex(/^[0-9a-f]{64}$/)),
 })

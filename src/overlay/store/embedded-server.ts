@@ -11,8 +11,8 @@ import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { parseJson } from '../../base/schema.ts'
 import type { Member, NodeId } from '../../model/node.ts'
 import {
-  type EmbeddedStoreRequest,
-  type EmbeddedStoreResponse,
+  type EmbeddedRequest,
+  type EmbeddedResponse,
   requestSchema,
   type SessionKey,
   SessionKeyExchange,
@@ -28,7 +28,7 @@ interface EmbeddedServerDependencies {
   readonly isNew: boolean
   /** Lists the other members that use this store, or returns undefined until gossip has started. */
   readonly listUsers: () => readonly Member[] | undefined
-  /** Called when {@link EmbeddedStoreServer.service} has changed. */
+  /** Called when {@link StoreServer.service} has changed. */
   readonly onChange: () => void
 }
 
@@ -44,7 +44,7 @@ const ROW_BYTES = 256
 const RECOUNT_DELAY_MS = 50
 
 /** The store's database, its peers' sessions and its fence. */
-export class EmbeddedStoreServer {
+export class StoreServer {
   readonly #ctx: Pick<DaemonContext, 'clock' | 'log'>
   readonly #deps: EmbeddedServerDependencies
   /** Direct access bypasses the fence. It is meant for copying the store during a move. */
@@ -117,7 +117,7 @@ export class EmbeddedStoreServer {
   }
 
   /** Executes a request of a peer, or of this node if `peer` is undefined. It never throws. */
-  async execute(request: EmbeddedStoreRequest, peer?: NodeId): Promise<EmbeddedStoreResponse> {
+  async execute(request: EmbeddedRequest, peer?: NodeId): Promise<EmbeddedResponse> {
     if (request.kind === 'watch') return this.#watch(request.path)
     if (this.fence !== undefined) return { failure: `the store is fenced: ${this.fence}` }
     try {
@@ -143,9 +143,9 @@ export class EmbeddedStoreServer {
   }
 
   async #apply(
-    request: Exclude<EmbeddedStoreRequest, { kind: 'watch' }>,
+    request: Exclude<EmbeddedRequest, { kind: 'watch' }>,
     peer: NodeId | undefined,
-  ): Promise<EmbeddedStoreResponse> {
+  ): Promise<EmbeddedResponse> {
     const { database } = this
     const { path } = request
     if (request.kind === 'read') return { stored: await database.read(path) }
@@ -167,7 +167,7 @@ export class EmbeddedStoreServer {
     return { version: written?.version }
   }
 
-  async #list(path: string, after: string): Promise<EmbeddedStoreResponse> {
+  async #list(path: string, after: string): Promise<EmbeddedResponse> {
     const all = [...(await this.database.readAll(path))].filter(([name]) => name > after)
     all.sort(([left], [right]) => (left < right ? -1 : 1))
     const children: [string, string, number][] = []
@@ -180,7 +180,7 @@ export class EmbeddedStoreServer {
     return { children, hasMore: children.length < all.length }
   }
 
-  #watch(path: string): EmbeddedStoreResponse {
+  #watch(path: string): EmbeddedResponse {
     if (this.#changes.has(path)) return {}
     if (this.#changes.size >= MAX_WATCHED_PATHS) return { failure: 'too many paths are watched' }
     const countChange = () => {

@@ -14,13 +14,13 @@
  */
 import { randomBytes } from 'node:crypto'
 import * as v from 'valibot'
-import { createParsedStringSchema, nonNegativeIntegerSchema, parseJson } from '../../base/schema.ts'
+import { countSchema, parsedString, parseJson } from '../../base/schema.ts'
 import { formatHostPort } from '../../model/endpoint.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
 import { type NodeId, parseNodeId } from '../../model/node.ts'
-import { GOSSIP_RECORD_KINDS, type LocalGossipRecord } from '../../model/record.ts'
+import { type LocalRecord, RECORD_KINDS } from '../../model/record.ts'
 import { parseZooKeeperUrl, type ZooKeeperUrl } from '../../zookeeper/url.ts'
-import type { SubnetDatabaseLocation } from '../config.ts'
+import type { StoreLocation } from '../config.ts'
 
 /** The node that holds an embedded store, and its address at the time when it got the store. */
 export interface StoreHolder {
@@ -71,13 +71,13 @@ const boundedString = (length: number) => v.pipe(v.string(), v.maxLength(length)
 
 export const placementSchema: v.GenericSchema<unknown, StorePlacement> = v.looseObject({
   id: v.pipe(v.string(), v.regex(/^[0-9a-f]{16}$/)),
-  moves: nonNegativeIntegerSchema,
-  generation: nonNegativeIntegerSchema,
+  moves: countSchema,
+  generation: countSchema,
   origin: v.optional(boundedString(253)),
   target: v.union([
     v.looseObject({
-      node: createParsedStringSchema(parseNodeId),
-      address: createParsedStringSchema(parseIp),
+      node: parsedString(parseNodeId),
+      address: parsedString(parseIp),
     }),
     v.looseObject({
       node: v.optional(v.never()),
@@ -98,7 +98,7 @@ const advertisementSchema = v.object({
     v.object({
       key: boundedString(43),
       isServing: v.boolean(),
-      changes: v.record(v.string(), nonNegativeIntegerSchema),
+      changes: v.record(v.string(), countSchema),
     }),
   ),
 })
@@ -107,14 +107,14 @@ const advertisementSchema = v.object({
 const MAX_RECORD_BYTES = 8192
 const MAX_BRACKETS = 64
 
-export function encodeStoreRecord(advertisement: StoreAdvertisement): LocalGossipRecord {
+export function encodeStoreRecord(advertisement: StoreAdvertisement): LocalRecord {
   const location = advertisement.location.slice(0, MAX_LOCATION_LENGTH)
   const value = Buffer.from(JSON.stringify({ ...advertisement, location }))
-  return { kind: GOSSIP_RECORD_KINDS.store, schema: RECORD_SCHEMA, key: '', value }
+  return { kind: RECORD_KINDS.store, schema: RECORD_SCHEMA, key: '', value }
 }
 
 /** Returns undefined if the record is invalid. */
-export function decodeStoreRecord(record: LocalGossipRecord): StoreAdvertisement | undefined {
+export function decodeStoreRecord(record: LocalRecord): StoreAdvertisement | undefined {
   if (record.schema !== RECORD_SCHEMA || record.value.length > MAX_RECORD_BYTES) return undefined
   const advertisement = parseJson(advertisementSchema, record.value)
   // Unknown fields of a placement are passed on, so their size and their nesting are bounded too.
@@ -154,7 +154,7 @@ export function holderOf(placement: StorePlacement | undefined): StoreHolder | u
 }
 
 /** Returns the location that a placement names, in the form of the option `overlay-store`. */
-export function locationOf({ target }: StorePlacement): SubnetDatabaseLocation {
+export function locationOf({ target }: StorePlacement): StoreLocation {
   if ('node' in target) return { kind: 'node', host: target.address }
   // `placementSchema` has validated the URL.
   const { place } = parseZooKeeperUrl(target.zooKeeper) as { readonly place: ZooKeeperUrl }
@@ -162,7 +162,7 @@ export function locationOf({ target }: StorePlacement): SubnetDatabaseLocation {
 }
 
 /** Formats a location as a path or URL, without credentials. */
-export function formatStoreLocation(location: SubnetDatabaseLocation): string {
+export function formatStoreLocation(location: StoreLocation): string {
   if (location.kind === 'file') return location.path
   if (location.kind === 'zookeeper')
     return `zk://${location.servers.map(formatHostPort).join()}${location.path}`

@@ -20,7 +20,7 @@ import { DatabaseSync } from 'node:sqlite'
 import { type Clock, timeToNextPeriodMs } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { KeyValueStore, VersionedValue } from './store.ts'
-import { getParentPath, StoreWatchListeners } from './store.ts'
+import { getParentPath, StoreListeners } from './store.ts'
 
 /** The SQL schema. A future incompatible schema must use different table names. */
 const SCHEMA = `
@@ -87,7 +87,7 @@ export function isDatabaseDamaged(error: unknown): boolean {
 }
 
 /** Renames a damaged SQLite file and its journal to `….damaged`, so that a new one is created. */
-export function moveDamagedDatabaseAside(path: string): void {
+export function moveAside(path: string): void {
   for (const file of [`${path}-wal`, `${path}-shm`, path])
     if (existsSync(file)) renameSync(file, `${file}.damaged`)
 }
@@ -105,7 +105,7 @@ interface OpenFile {
 export class SqliteStore implements KeyValueStore {
   readonly #path: string
   readonly #clock: Clock
-  readonly #watches = new StoreWatchListeners()
+  readonly #watches = new StoreListeners()
   readonly #closed = new AbortController()
   #open: OpenFile | undefined
   /** The inode of the file that was last opened, even if opening it failed. */
@@ -308,8 +308,7 @@ export class SqliteStore implements KeyValueStore {
   #discardFile(): void {
     try {
       this.#closeFile()
-      if (statSync(this.#path, { bigint: true }).ino === this.#lastInode)
-        moveDamagedDatabaseAside(this.#path)
+      if (statSync(this.#path, { bigint: true }).ino === this.#lastInode) moveAside(this.#path)
     } catch {
       // Ignore a failure to rename the damaged database file. The current database request still
       // fails with its own error, and the next request retries the rename.

@@ -50,7 +50,7 @@ export interface KeyValueStore extends Closeable {
  * Holds the callbacks that watch each path of a key-value store. Both the SQLite and the ZooKeeper
  * store use it.
  */
-export class StoreWatchListeners {
+export class StoreListeners {
   readonly #listeners = new Map<string, Set<() => void>>()
 
   get paths(): readonly string[] {

@@ -7,7 +7,7 @@ import type { ACL } from 'node-zookeeper-client'
 import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
-import { ZooKeeperConnection, type ZooKeeperConnectionTiming } from '../../zookeeper/client.ts'
+import { ZooKeeperConnection, type ZooKeeperTiming } from '../../zookeeper/client.ts'
 import {
   createZnode,
   isWorldWritable,
@@ -18,16 +18,11 @@ import {
   syncWithLeader,
   watchZnode,
   writeZnode,
-  type ZnodeContentAndVersion,
+  type Znode,
   type ZooKeeperSession,
 } from '../../zookeeper/session.ts'
 import type { ZooKeeperUrl } from '../../zookeeper/url.ts'
-import {
-  getParentPath,
-  type KeyValueStore,
-  StoreWatchListeners,
-  type VersionedValue,
-} from './store.ts'
+import { getParentPath, type KeyValueStore, StoreListeners, type VersionedValue } from './store.ts'
 
 export interface ZooKeeperStoreOptions {
   /**
@@ -43,7 +38,7 @@ export interface ZooKeeperStoreOptions {
 /**
  * The timeouts and reconnect backoff of a ZooKeeper connection, plus a timeout for each request.
  */
-export interface ZooKeeperStoreTiming extends ZooKeeperConnectionTiming {
+export interface ZooKeeperStoreTiming extends ZooKeeperTiming {
   readonly requestTimeoutMs: number
 }
 
@@ -64,7 +59,7 @@ export class ZooKeeperStore implements KeyValueStore {
   readonly #options: ZooKeeperStoreOptions
   readonly #timing: ZooKeeperStoreTiming
   readonly #connection: ZooKeeperConnection
-  readonly #watches = new StoreWatchListeners()
+  readonly #watches = new StoreListeners()
   readonly #armed = new Map<string, ZooKeeperWatch>()
   readonly #url: ZooKeeperUrl
 
@@ -229,7 +224,7 @@ async function aclsFor({ digest }: ZooKeeperUrl): Promise<readonly ACL[]> {
   return [new ACL(Permission.ALL, new Id('auth', '')), new ACL(Permission.READ, anyone)]
 }
 
-function toVersionedValue({ content, version }: ZnodeContentAndVersion): VersionedValue {
+function toVersionedValue({ content, version }: Znode): VersionedValue {
   return { value: content.toString(), version }
 }
 

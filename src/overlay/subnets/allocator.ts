@@ -1,6 +1,6 @@
 /**
  * Allocates this node's subnets and VTEP address in the shared store (ZooKeeper or SQLite).
- * `SubnetAllocator` performs the I/O for the state machine `SubnetAllocationEngine`: it sends
+ * `SubnetAllocator` performs the I/O for the state machine `LeaseEngine`: it sends
  * requests to the store, runs timers, saves the allocations to disk and exposes them to the rest of
  * the overlay.
  */
@@ -10,9 +10,9 @@ import type { Clock } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
-import { computeBackoffMs, type Random } from '../../base/random.ts'
+import { nextBackoffMs, type Random } from '../../base/random.ts'
 import { openStateFile, type StateContext, type StateFile } from '../../base/state-files.ts'
-import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
+import { syncRows, Table } from '../../base/table.ts'
 import { addressBitsOf, type Cidr, cidrContains, type RangeInUse } from '../../model/cidr.ts'
 import { familyOf, type Ipv4, type Ipv6, ipFromBigint, ipToBigint } from '../../model/ip.ts'
 import { deriveVtepMac, type Mac } from '../../model/mac.ts'
@@ -25,30 +25,30 @@ import {
   type Vtep,
 } from '../../model/network.ts'
 import type { Member, NodeId } from '../../model/node.ts'
-import { type OverlayOptions, type VtepAddressRanges, widenVtepRangeIfDefault } from '../config.ts'
-import type { HostBootIdAndUptime, OverlayStorageRepairLog } from '../context.ts'
+import { type OverlayOptions, type VtepRanges, widenVtepRange } from '../config.ts'
+import type { BootClock, RepairLog } from '../context.ts'
 import { type OverlayMetrics, overlayMetrics } from '../metrics.ts'
-import type { OverlayPeerTracker } from '../peers/conflicts.ts'
-import type { OverlayStateInKernel } from '../recovery.ts'
+import type { PeerTracker } from '../peers/conflicts.ts'
+import type { KernelOverlay } from '../recovery.ts'
 import type { KeyValueStore } from '../store/store.ts'
-import type { SubnetAddressUsage } from './demand.ts'
-import { convertAllocationsToSubnets, SubnetAllocationEngine } from './engine.ts'
-import { LeaseGarbageCollector } from './lease-gc.ts'
+import type { SubnetUsage } from './demand.ts'
+import { LeaseEngine, toSubnets } from './engine.ts'
+import { LeaseCollector } from './lease-gc.ts'
 import {
-  buildSubnetOwnersStorePath,
-  executeKeyValueStoreRequest,
-  type KernelConfiguredSubnetOrVtep,
-  type KeyValueStoreRequest,
-  type KeyValueStoreResponse,
-  type MonotonicAndWallTime,
+  executeRequest,
+  type Instant,
+  type KernelClaim,
+  type LeaseAction,
+  type LeaseEvent,
+  type PoolPosition,
   parseLease,
-  RELEASED_ALLOCATION_MARKER,
-  type SavedSubnetAndVtepLease,
-  SUBNET_OWNERS_STORE_PATH,
-  type SubnetAllocatorAction,
-  type SubnetAllocatorEvent,
-  type SubnetOrVtepPoolPosition,
-  VTEP_OWNERS_DATABASE_PATH,
+  RELEASED,
+  type SavedLease,
+  type StoreRequest,
+  type StoreResponse,
+  SUBNETS_PATH,
+  subnetsPathOf,
+  VTEPS_PATH,
 } from './schema.ts'
 import type { IndexRange } from './search.ts'
 
@@ -75,17 +75,17 @@ interface AllocatorDependencies {
    * The used and free addresses of each subnet, which determine when to lease another subnet or
    * release an empty one.
    */
-  readonly usage: Table<SubnetKey, SubnetAddressUsage>
+  readonly usage: Table<SubnetKey, SubnetUsage>
   /** The address ranges that this host uses for other purposes. */
   readonly rangesInUse?: Table<string, RangeInUse> | undefined
-  readonly boot: HostBootIdAndUptime
+  readonly boot: BootClock
   /**
    * The VTEP and the subnets that were already configured in the Linux kernel when the daemon
    * started.
    */
-  readonly kernel: OverlayStateInKernel
+  readonly kernel: KernelOverlay
   readonly peers: Pick<
-    OverlayPeerTracker,
+    PeerTracker,
     | 'advertisersOfSubnet'
     | 'advertisersOfAddress'
     | 'advertisersOfMac'
@@ -97,7 +97,7 @@ interface AllocatorDependencies {
    * or after a timeout.
    */
   readonly peersLoaded: Promise<void>
-  readonly repairs: OverlayStorageRepairLog
+  readonly repairs: RepairLog
 }
 
 const RETRY = { baseMs: 100, maxMs: 15_000 } as const
@@ -128,8 +128,8 @@ export class SubnetAllocator {
   readonly #ctx: DaemonContext
   readonly #options: OverlayOptions
   readonly #deps: AllocatorDependencies
-  readonly #engine: SubnetAllocationEngine
-  readonly #file: SubnetAllocationStateFile
+  readonly #engine: LeaseEngine
+  readonly #file: LeaseFile
   /** False while `overlay-claims.json` on disk does not reflect this node's current allocations. */
   #isSaved = true
   readonly #log: Log
@@ -155,9 +155,9 @@ export class SubnetAllocator {
     this.#log = ctx.log.child('overlay')
     this.#metrics = overlayMetrics(ctx.registry)
     this.#metrics.gauges.areClaimsConfirmed = () => this.isFresh()
-    this.#file = new SubnetAllocationStateFile(ctx, boot)
+    this.#file = new LeaseFile(ctx, boot)
     const { saved } = this.#file
-    this.#engine = new SubnetAllocationEngine({
+    this.#engine = new LeaseEngine({
       node: self,
       instanceId:
         saved === undefined
@@ -184,7 +184,7 @@ export class SubnetAllocator {
     // changed or repaired.
     scope.defer(store.watch('', () => this.#handle({ kind: 'verify' })))
     void peersLoaded.then(() => {
-      const advertisersOf = (id: SubnetOrVtepPoolPosition) => this.#findAdvertisers(id)
+      const advertisersOf = (id: PoolPosition) => this.#findAdvertisers(id)
       const isPredecessor = (node: string) => peers.isPredecessor(node as NodeId)
       this.#handle({ kind: 'peers', peers: { advertisersOf, isPredecessor } })
     })
@@ -195,7 +195,7 @@ export class SubnetAllocator {
     this.#onNetworksChanged()
     this.#tick()
     ctx.health.watch('ALLOCATION_FAILED', () => this.problems())
-    new LeaseGarbageCollector(ctx, options, { self, members, store, networks }).start()
+    new LeaseCollector(ctx, options, { self, members, store, networks }).start()
   }
 
   /**
@@ -249,11 +249,11 @@ export class SubnetAllocator {
     return mac && peers.advertisersOfMac(mac).length === 0 ? mac : deriveVtepMac(gossip.self)
   }
 
-  #findAdvertisers({ pool, index }: SubnetOrVtepPoolPosition) {
+  #findAdvertisers({ pool, index }: PoolPosition) {
     const { peers } = this.#deps
-    if (pool === VTEP_OWNERS_DATABASE_PATH)
+    if (pool === VTEPS_PATH)
       return peers.advertisersOfAddress(buildVtep(this.#mac, index, this.#options).address)
-    const networkId = pool.slice(SUBNET_OWNERS_STORE_PATH.length + 1)
+    const networkId = pool.slice(SUBNETS_PATH.length + 1)
     return peers.advertisersOfSubnet(`${networkId}/${index}` as SubnetKey)
   }
 
@@ -272,7 +272,7 @@ export class SubnetAllocator {
     })
   }
 
-  #handle(input: SubnetAllocatorEvent): void {
+  #handle(input: LeaseEvent): void {
     if (this.#ctx.scope.signal.aborted) return
     const effects = this.#engine.handle(input, this.#now())
     this.#publish()
@@ -288,21 +288,21 @@ export class SubnetAllocator {
     const { self } = this.#deps.gossip
     const held = this.#engine.claimedIndexes()
     const isComplete = this.ownSubnets.snapshot.isComplete || this.#engine.isSettled
-    const subnets = convertAllocationsToSubnets(held, networks.snapshot.rows.values())
-    replaceRowsSkippingUnchanged(this.ownSubnets, subnets, isComplete)
+    const subnets = toSubnets(held, networks.snapshot.rows.values())
+    syncRows(this.ownSubnets, subnets, isComplete)
     // Do not advertise this node's VTEP until all subnets that were found in the kernel at startup
     // are confirmed. The advertisement also lists the node's subnets, and peers would delete their
     // routes to any subnet that is missing from it.
     const isWhole = this.#hasResumed ? !this.#engine.isRecovering : subnets.size === held.length - 1
-    const vtep = held.find(({ pool }) => pool === VTEP_OWNERS_DATABASE_PATH)
+    const vtep = held.find(({ pool }) => pool === VTEPS_PATH)
     if (isWhole || isComplete) {
       const rows = new Map(vtep && [[self, buildVtep(this.#mac, vtep.index, this.#options)]])
-      replaceRowsSkippingUnchanged(this.vteps, rows, isComplete)
+      syncRows(this.vteps, rows, isComplete)
     }
     for (const { pool } of held) this.#full.delete(pool)
   }
 
-  #perform(effect: SubnetAllocatorAction): void {
+  #perform(effect: LeaseAction): void {
     switch (effect.kind) {
       case 'save':
         this.#save(effect.saved)
@@ -349,14 +349,14 @@ export class SubnetAllocator {
     )
   }
 
-  #save(saved: SavedSubnetAndVtepLease | undefined): void {
+  #save(saved: SavedLease | undefined): void {
     this.#isSaved = false
     this.#file.save(saved, () => {
       this.#isSaved = true
     })
   }
 
-  async #send(request: KeyValueStoreRequest): Promise<KeyValueStoreResponse> {
+  async #send(request: StoreRequest): Promise<StoreResponse> {
     const { random } = this.#ctx
     const { store, gossip } = this.#deps
     // Postpone the request in two cases:
@@ -365,27 +365,27 @@ export class SubnetAllocator {
     // - The request releases a subnet or VTEP address, but the local state file
     //   (`overlay-claims.json`) is out of date. After a restart, the daemon would otherwise restore
     //   the released allocation from that file.
-    const isRelease = request.kind === 'replace' && request.value === RELEASED_ALLOCATION_MARKER
+    const isRelease = request.kind === 'replace' && request.value === RELEASED
     const isEarly = isRelease && !this.#isSaved
     if (isEarly) return { kind: 'failed', retryMs: DEFERRED_RETRY_MS }
     if (gossip.isCloneCheckPending) return this.#unanswered(DEFERRED_RETRY_MS)
     try {
-      const claim = await executeKeyValueStoreRequest(request, store)
+      const claim = await executeRequest(request, store)
       this.#failures = 0
       return { kind: 'done', claim }
     } catch (thrown) {
       const error = toNavstarError(thrown, `${request.kind} ${request.path}`)
       this.#metrics.storeFailures.inc()
       this.#log.debug('store request failed', { error })
-      return this.#unanswered(computeBackoffMs(RETRY, this.#failures++, random))
+      return this.#unanswered(nextBackoffMs(RETRY, this.#failures++, random))
     }
   }
 
-  #unanswered(retryMs: number): KeyValueStoreResponse {
+  #unanswered(retryMs: number): StoreResponse {
     return { kind: 'failed', retryMs, isOutage: this.#deps.mayBridgeOutage?.() === true }
   }
 
-  #now(): MonotonicAndWallTime {
+  #now(): Instant {
     const { clock } = this.#ctx
     return { nowMs: clock.nowMs(), wallMs: clock.wallMs() }
   }
@@ -396,25 +396,25 @@ export class SubnetAllocator {
  * identified by its position in its address range, e.g. index 5 for `9.0.5.0/24` in `9.0.0.0/8`.
  */
 function listKernelAllocations(
-  { vtep, bridges }: OverlayStateInKernel,
+  { vtep, bridges }: KernelOverlay,
   networks: readonly Network[],
   options: OverlayOptions,
-): readonly KernelConfiguredSubnetOrVtep[] {
+): readonly KernelClaim[] {
   const subnets = bridges.flatMap(({ network: name, subnets: onBridge, portCount }) => {
     const network = networks.find((each) => each.name === name)
     if (network === undefined) return []
-    const pool = buildSubnetOwnersStorePath(network.id)
+    const pool = subnetsPathOf(network.id)
     const indexes = onBridge.flatMap((subnet) => findSubnetIndex(network, subnet) ?? [])
     // A node with containers in a subnet can win it back from another owner in the database. A
     // cloned VM also finds containers there, so the subnet counts as in use only if the VTEP in the
     // kernel belongs to this host.
     return indexes.map((index) => ({ pool, index, isUsed: portCount > 0 && vtep !== undefined }))
   })
-  const range = widenVtepRangeIfDefault(options)
+  const range = widenVtepRange(options)
   if (vtep === undefined || !cidrContains(range, vtep.address)) return subnets
   const index = Number(ipToBigint(vtep.address) - ipToBigint(range.base))
   const isUsed = subnets.some((subnet) => subnet.isUsed)
-  return [{ pool: VTEP_OWNERS_DATABASE_PATH, index, isUsed }, ...subnets]
+  return [{ pool: VTEPS_PATH, index, isUsed }, ...subnets]
 }
 
 function findSubnetIndex(network: Network, { base, prefixLength }: Cidr): number | undefined {
@@ -447,16 +447,16 @@ const claimsFileSchema = v.object({
  * Saves this node's subnet and VTEP allocations in `overlay-claims.json`, so that a restarted
  * daemon can keep using them while the store is unreachable. After a reboot, its lease is void.
  */
-export class SubnetAllocationStateFile {
+export class LeaseFile {
   /** The previous run's allocations, unless the host has rebooted since. */
-  readonly saved: SavedSubnetAndVtepLease | undefined
+  readonly saved: SavedLease | undefined
   /** The subnets and the VTEP address that were last saved, in any boot. */
-  readonly held: SavedSubnetAndVtepLease['held']
+  readonly held: SavedLease['held']
   readonly #file: StateFile<v.InferOutput<typeof claimsFileSchema>>
-  readonly #boot: HostBootIdAndUptime
+  readonly #boot: BootClock
   readonly #clock: Clock
 
-  constructor(ctx: StateContext & { readonly clock: Clock }, boot: HostBootIdAndUptime) {
+  constructor(ctx: StateContext & { readonly clock: Clock }, boot: BootClock) {
     this.#file = openStateFile(ctx, 'overlay-claims.json', claimsFileSchema)
     this.#boot = boot
     this.#clock = ctx.clock
@@ -465,16 +465,13 @@ export class SubnetAllocationStateFile {
     if (found?.boot === boot.id) this.saved = shiftClock(found, ctx.clock.nowMs() - boot.uptimeMs())
   }
 
-  save(saved: SavedSubnetAndVtepLease | undefined, onSaved?: () => void): void {
+  save(saved: SavedLease | undefined, onSaved?: () => void): void {
     const shifted = saved && shiftClock(saved, this.#boot.uptimeMs() - this.#clock.nowMs())
     this.#file.saveSync(shifted && { boot: this.#boot.id, ...shifted }, onSaved)
   }
 }
 
-function shiftClock(
-  { lease, held }: SavedSubnetAndVtepLease,
-  byMs: number,
-): SavedSubnetAndVtepLease {
+function shiftClock({ lease, held }: SavedLease, byMs: number): SavedLease {
   const { nowMs, wallMs } = lease.since
   return { lease: { ...lease, since: { nowMs: nowMs + byMs, wallMs } }, held }
 }
@@ -483,7 +480,7 @@ function shiftClock(
  * Returns the IP addresses and MAC of a node's VTEP. `index` is the offset within the VTEP address
  * ranges and starts at 1.
  */
-function buildVtep(mac: Mac, index: number, ranges: VtepAddressRanges): Vtep {
+function buildVtep(mac: Mac, index: number, ranges: VtepRanges): Vtep {
   return {
     address: addressAt(ranges.vtepRange, index) as Ipv4,
     address6: addressAt(ranges.vtepRange6, index) as Ipv6,
@@ -496,9 +493,9 @@ function buildVtep(mac: Mac, index: number, ranges: VtepAddressRanges): Vtep {
  * The default /20 range is extended to a /18 for large clusters. The configured range is listed
  * first, because older navstar versions and DC/OS nodes have no route to the additional addresses.
  */
-function listVtepIndexes(ranges: VtepAddressRanges): readonly IndexRange[] {
+function listVtepIndexes(ranges: VtepRanges): readonly IndexRange[] {
   const size = 2 ** (32 - ranges.vtepRange.prefixLength)
-  const length = 2 ** (ranges.vtepRange.prefixLength - widenVtepRangeIfDefault(ranges).prefixLength)
+  const length = 2 ** (ranges.vtepRange.prefixLength - widenVtepRange(ranges).prefixLength)
   return Array.from({ length }, (_, part) => ({ first: part * size + 1, count: size - 2 }))
 }
 

@@ -10,7 +10,7 @@
  * The counts of used and free addresses in a subnet. For a dual-stack network they refer to the IP
  * family with fewer addresses.
  */
-export interface SubnetAddressUsage {
+export interface SubnetUsage {
   readonly used: number
   /**
    * The number of used addresses whose container no longer exists, but which the runtime has not
@@ -29,16 +29,16 @@ export interface SubnetAddressUsage {
  * One of this node's subnets, and its numbers of used and free addresses. `path` is the subnet's
  * key in the cluster's database. `usage` is undefined until the addresses have been counted.
  */
-export interface SubnetWithAddressUsage {
+export interface UsedSubnet {
   readonly path: string
-  readonly usage: SubnetAddressUsage | undefined
+  readonly usage: SubnetUsage | undefined
 }
 
 /** A node leases another subnet when less than 1/SPARE_SHARE of its addresses are free. */
 const SPARE_SHARE = 8
 
 /** Returns true if the node's subnets of one network are so full that it needs another. */
-export function areSubnetsNearlyFull(subnets: readonly SubnetWithAddressUsage[]): boolean {
+export function areNearlyFull(subnets: readonly UsedSubnet[]): boolean {
   const { free, size, isKnown } = sumUsage(subnets)
   return isKnown && free * SPARE_SHARE < size
 }
@@ -47,9 +47,7 @@ export function areSubnetsNearlyFull(subnets: readonly SubnetWithAddressUsage[])
  * Finds an empty subnet that this node can release. A subnet qualifies only if at least a quarter
  * of the addresses in the node's other subnets are free.
  */
-function findSurplus(
-  subnets: readonly SubnetWithAddressUsage[],
-): SubnetWithAddressUsage | undefined {
+function findSurplus(subnets: readonly UsedSubnet[]): UsedSubnet | undefined {
   return subnets.find((subnet) => {
     const { usage } = subnet
     if (usage === undefined || usage.used + usage.resting > 0) return false
@@ -58,7 +56,7 @@ function findSurplus(
   })
 }
 
-function sumUsage(subnets: readonly SubnetWithAddressUsage[]) {
+function sumUsage(subnets: readonly UsedSubnet[]) {
   const usages = subnets.map(({ usage }) => usage ?? { used: 0, resting: 0, free: 0 })
   const free = usages.reduce((sum, usage) => sum + usage.free, 0)
   const size = usages.reduce((sum, { used, resting }) => sum + used + resting, free)
@@ -69,7 +67,7 @@ function sumUsage(subnets: readonly SubnetWithAddressUsage[]) {
  * Finds subnets that this node can give back. A subnet qualifies once it has been empty and
  * unneeded for a grace period. Subnets are selected one at a time.
  */
-export class SurplusSubnetTracker {
+export class SurplusTracker {
   readonly #graceMs: number
   #candidate: { readonly path: string; readonly sinceMs: number } | undefined
 
@@ -87,10 +85,7 @@ export class SurplusSubnetTracker {
    *
    * @param networks this node's subnets, grouped by network
    */
-  findReleasable(
-    networks: readonly (readonly SubnetWithAddressUsage[])[],
-    nowMs: number,
-  ): string | undefined {
+  findReleasable(networks: readonly (readonly UsedSubnet[])[], nowMs: number): string | undefined {
     const paths = networks.flatMap((subnets) => findSurplus(subnets)?.path ?? [])
     const path = paths.find((each) => each === this.#candidate?.path)
     if (path !== undefined && nowMs < this.dueMs) return undefined

@@ -30,39 +30,30 @@ import {
   subnetKeyOf,
 } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
-import { OverlayNetworkCatalog } from '../networks/registry.ts'
+import { Catalog } from '../networks/registry.ts'
+import { areNearlyFull, type SubnetUsage, SurplusTracker, type UsedSubnet } from './demand.ts'
+import { type Claim, Claims, LocalLease } from './lease.ts'
 import {
-  areSubnetsNearlyFull,
-  type SubnetAddressUsage,
-  type SubnetWithAddressUsage,
-  SurplusSubnetTracker,
-} from './demand.ts'
-import {
-  LocalSubnetLeaseTracker,
-  SubnetAndVtepReservations,
-  type SubnetOrVtepReservation,
-} from './lease.ts'
-import {
-  buildSubnetOwnersStorePath,
-  computeElapsedMs,
-  type KernelConfiguredSubnetOrVtep,
-  type KeyValueStoreRequest,
-  type KeyValueStoreResponse,
-  type MonotonicAndWallTime,
-  NETWORK_DEFINITIONS_STORE_PATH,
-  type PeerSubnetAndVtepAdvertisements,
+  CATALOG_PATH,
+  elapsedMsBetween,
+  type Instant,
+  type KernelClaim,
+  LEASES_PATH,
+  type LeaseAction,
+  type LeaseEvent,
+  type PeerClaims,
   parseLease,
-  parseSubnetOrVtepOwner,
-  type SavedSubnetAndVtepLease,
-  type SavedSubnetOrVtepAllocation,
-  SUBNET_LEASES_DATABASE_PATH,
-  SUBNET_OWNERS_STORE_PATH,
-  type SubnetAllocatorAction,
-  type SubnetAllocatorEvent,
-  type TimestampedKeyValueRequest,
-  VTEP_OWNERS_DATABASE_PATH,
+  parseOwner,
+  type SavedClaim,
+  type SavedLease,
+  type StoreRequest,
+  type StoreResponse,
+  SUBNETS_PATH,
+  subnetsPathOf,
+  type TimedRequest,
+  VTEPS_PATH,
 } from './schema.ts'
-import { FreeSubnetOrVtepFinder, type IndexRange } from './search.ts'
+import { ClaimSearch, type IndexRange } from './search.ts'
 
 /**
  * The maximum interval at which this node renews the lease on its subnets in the cluster's
@@ -84,7 +75,7 @@ const CONFLICT_CHECK_MS = 5000
  * The settings for allocating this node's subnets and VTEP address: the node's id, the lease
  * duration, the delay before releasing an empty subnet, and the available VTEP addresses.
  */
-export interface SubnetAllocationSettings {
+export interface LeaseSettings {
   readonly node: NodeId
   readonly instanceId: string
   readonly leaseMs: number
@@ -98,7 +89,7 @@ export interface SubnetAllocationSettings {
 }
 
 /** A subnet or VTEP address that this node has reserved in the shared store. */
-export interface AllocatedSubnetOrVtep extends SavedSubnetOrVtepAllocation {
+export interface HeldClaim extends SavedClaim {
   /**
    * True if the cluster's database has confirmed that this node still owns the subnet. Only then
    * may new containers get addresses from it.
@@ -110,30 +101,30 @@ export interface AllocatedSubnetOrVtep extends SavedSubnetOrVtepAllocation {
  * Decides which request this node sends to the shared store next, in order to acquire, renew or
  * release its subnets and VTEP address.
  */
-export class SubnetAllocationEngine {
-  readonly #settings: SubnetAllocationSettings
+export class LeaseEngine {
+  readonly #settings: LeaseSettings
   readonly #renewMs: number
-  readonly #lease: LocalSubnetLeaseTracker
-  readonly #claims: SubnetAndVtepReservations
-  readonly #surplus: SurplusSubnetTracker
-  readonly #pools = new Map<string, FreeSubnetOrVtepFinder>()
+  readonly #lease: LocalLease
+  readonly #claims: Claims
+  readonly #surplus: SurplusTracker
+  readonly #pools = new Map<string, ClaimSearch>()
   #areNetworksKnown = false
   #networksByPool: ReadonlyMap<string, Network> = new Map()
   #rangesInUse: readonly RangeInUse[] = []
   /** For each subnet pool, the parts of its network that this host uses for other purposes. */
   readonly #usedParts = new Map<string, readonly RangeInUse[]>()
-  #peers: PeerSubnetAndVtepAdvertisements | undefined
+  #peers: PeerClaims | undefined
   #isVerificationDue = false
-  #renewedAt: MonotonicAndWallTime | undefined
+  #renewedAt: Instant | undefined
   #conflictCheckMs = Number.POSITIVE_INFINITY
   /**
    * True if this node's subnet lease may have expired at some point. The subnets that are
    * configured in this host's kernel may then have been given to other nodes.
    */
   #wasExpired = false
-  #usage: ReadonlyMap<SubnetKey, SubnetAddressUsage> = new Map()
-  #saved: SavedSubnetAndVtepLease | undefined
-  #pending: TimestampedKeyValueRequest | undefined
+  #usage: ReadonlyMap<SubnetKey, SubnetUsage> = new Map()
+  #saved: SavedLease | undefined
+  #pending: TimedRequest | undefined
   /**
    * After a failed request to the cluster's database, no further request is sent before this time.
    */
@@ -141,52 +132,43 @@ export class SubnetAllocationEngine {
   #nowMs = 0
   /** True if the last request failed, and the node may work without the store meanwhile. */
   #isOutage = false
-  #heldBeforeReboot: readonly SavedSubnetOrVtepAllocation[] = []
+  #heldBeforeReboot: readonly SavedClaim[] = []
 
-  constructor(settings: SubnetAllocationSettings) {
+  constructor(settings: LeaseSettings) {
     const { node, instanceId, leaseMs, surplusGraceMs, vtepIndexes } = settings
     this.#settings = settings
     this.#renewMs = Math.min(MAX_RENEW_MS, leaseMs / 12)
-    this.#lease = new LocalSubnetLeaseTracker(
-      `${SUBNET_LEASES_DATABASE_PATH}/${node}`,
-      instanceId,
-      this.#renewMs,
-    )
-    this.#claims = new SubnetAndVtepReservations(node)
-    this.#surplus = new SurplusSubnetTracker(surplusGraceMs)
-    this.#pools.set(
-      VTEP_OWNERS_DATABASE_PATH,
-      new FreeSubnetOrVtepFinder(VTEP_OWNERS_DATABASE_PATH, vtepIndexes, node),
-    )
+    this.#lease = new LocalLease(`${LEASES_PATH}/${node}`, instanceId, this.#renewMs)
+    this.#claims = new Claims(node)
+    this.#surplus = new SurplusTracker(surplusGraceMs)
+    this.#pools.set(VTEPS_PATH, new ClaimSearch(VTEPS_PATH, vtepIndexes, node))
   }
 
-  claimedIndexes(): readonly AllocatedSubnetOrVtep[] {
+  claimedIndexes(): readonly HeldClaim[] {
     return this.#claims.all.flatMap((claim) => {
       const { pool, index, version } = claim
       return version === undefined ? [] : [{ pool, index, version, isOpen: this.#isOpen(claim) }]
     })
   }
 
-  #isOpen(claim: SubnetOrVtepReservation): boolean {
+  #isOpen(claim: Claim): boolean {
     const isConfirmed = this.#isConfirmed(claim)
     if (!this.isBridgingOutage) return isConfirmed
     return (isConfirmed && claim.isProtected) || this.#peers?.advertisersOf(claim).length === 0
   }
 
-  #isConfirmed(claim: SubnetOrVtepReservation): boolean {
+  #isConfirmed(claim: Claim): boolean {
     return this.#lease.confirmed !== undefined && claim.isConfirmedIn(this.#lease.term)
   }
 
   /** True while the store is unreachable and this node works with the subnets that it has. */
   get isBridgingOutage(): boolean {
     if (!this.#isOutage || this.isSuperseded || this.#peers === undefined) return false
-    return this.#claims
-      .inPool(VTEP_OWNERS_DATABASE_PATH)
-      .some(({ version }) => version !== undefined)
+    return this.#claims.inPool(VTEPS_PATH).some(({ version }) => version !== undefined)
   }
 
   /** Takes the allocations from before a reboot back into use, except those that a peer advertises. */
-  #resumeAfterReboot(peers: PeerSubnetAndVtepAdvertisements): void {
+  #resumeAfterReboot(peers: PeerClaims): void {
     const free = this.#heldBeforeReboot.filter((each) => peers.advertisersOf(each).length === 0)
     this.#heldBeforeReboot = []
     if (free.every(({ pool }) => isSubnetPool(pool))) return
@@ -199,10 +181,10 @@ export class SubnetAllocationEngine {
    * container addresses. It stops assigning when 75% of the lease duration has passed without a
    * renewal. That leaves a margin before other nodes may take over its subnets.
    */
-  isFresh(at: MonotonicAndWallTime): boolean {
+  isFresh(at: Instant): boolean {
     if (this.isBridgingOutage) return true
     const since = this.#lease.confirmed?.since
-    return since !== undefined && computeElapsedMs(since, at) < this.#settings.leaseMs * 0.75
+    return since !== undefined && elapsedMsBetween(since, at) < this.#settings.leaseMs * 0.75
   }
 
   /**
@@ -215,8 +197,7 @@ export class SubnetAllocationEngine {
     if (!hasLease || !this.#areNetworksKnown) return false
     // A new subnet cannot be confirmed during an outage, and the other subnets must not wait for it.
     if (this.isBridgingOutage) return !this.isRecovering
-    const isPending = ({ version, isToBeFreed }: SubnetOrVtepReservation) =>
-      version === undefined && !isToBeFreed
+    const isPending = ({ version, isToBeFreed }: Claim) => version === undefined && !isToBeFreed
     return !this.#claims.all.some(isPending)
   }
 
@@ -245,7 +226,7 @@ export class SubnetAllocationEngine {
     )
   }
 
-  handle(input: SubnetAllocatorEvent, at: MonotonicAndWallTime): readonly SubnetAllocatorAction[] {
+  handle(input: LeaseEvent, at: Instant): readonly LeaseAction[] {
     this.#nowMs = at.nowMs
     this.#updateProtection(at)
     this.#apply(input)
@@ -265,9 +246,9 @@ export class SubnetAllocationEngine {
    * node's lease is certainly valid. It is cleared on all reservations once the lease may have
    * expired.
    */
-  #updateProtection(at: MonotonicAndWallTime): void {
+  #updateProtection(at: Instant): void {
     if (this.#lease.confirmed !== undefined) this.#renewedAt = this.#lease.confirmed.since
-    const ageMs = this.#renewedAt === undefined ? 0 : computeElapsedMs(this.#renewedAt, at)
+    const ageMs = this.#renewedAt === undefined ? 0 : elapsedMsBetween(this.#renewedAt, at)
     const mayHaveExpired = this.isSuperseded || ageMs >= this.#settings.leaseMs * 0.75
     this.#wasExpired ||= mayHaveExpired
     for (const claim of this.#claims.all) {
@@ -281,7 +262,7 @@ export class SubnetAllocationEngine {
    * address. While a conflict persists, the owners are periodically reread from the cluster's
    * database.
    */
-  #resolveConflicts(peers: PeerSubnetAndVtepAdvertisements): void {
+  #resolveConflicts(peers: PeerClaims): void {
     for (const claim of this.#claims.all)
       if (!claim.isToBeFreed) this.#resolveConflict(claim, peers)
     const hasConflict = this.#claims.all.some(
@@ -302,7 +283,7 @@ export class SubnetAllocationEngine {
    * An advertisement alone never makes this node release a confirmed claim, because any member can
    * advertise anything. The node with the containers must take the claim over in the database.
    */
-  #resolveConflict(claim: SubnetOrVtepReservation, peers: PeerSubnetAndVtepAdvertisements): void {
+  #resolveConflict(claim: Claim, peers: PeerClaims): void {
     const { rival, version, inKernel } = claim
     const advertisers = peers.advertisersOf(claim)
     const isUsedHere = this.#isUsed(claim)
@@ -320,13 +301,13 @@ export class SubnetAllocationEngine {
    * Returns true if containers may be using the given subnet. For a VTEP address, returns true if
    * containers may be using any of this node's subnets.
    */
-  #isUsed(claim: SubnetOrVtepReservation): boolean {
+  #isUsed(claim: Claim): boolean {
     if (claim.version === undefined) return claim.inKernel?.isUsed === true
     if (isSubnetPool(claim.pool)) return this.#usageOf(claim.path)?.used !== 0
     return this.#claims.all.some((each) => isSubnetPool(each.pool) && this.#isUsed(each))
   }
 
-  #takeRepairs(): readonly SubnetAllocatorAction[] {
+  #takeRepairs(): readonly LeaseAction[] {
     const { term } = this.#lease
     const repaired = this.#claims.all.filter(
       (claim) => claim.needsRepair && claim.isConfirmedIn(term),
@@ -339,7 +320,7 @@ export class SubnetAllocationEngine {
    * Starts reserving for this node the subnets and the VTEP address that were already configured in
    * the kernel when the daemon started.
    */
-  #resume(inKernel: readonly KernelConfiguredSubnetOrVtep[]): void {
+  #resume(inKernel: readonly KernelClaim[]): void {
     for (const { pool, index, isUsed } of inKernel) {
       const claim = this.#claims.add({ pool, index })
       claim.inKernel = { isUsed }
@@ -347,7 +328,7 @@ export class SubnetAllocationEngine {
     }
   }
 
-  #apply(input: SubnetAllocatorEvent): void {
+  #apply(input: LeaseEvent): void {
     switch (input.kind) {
       case 'tick': {
         this.#usage = input.usage
@@ -388,7 +369,7 @@ export class SubnetAllocationEngine {
         return
       case 'listed': {
         const taken = [...input.claims].filter(([, { value }]) => {
-          const owner = parseSubnetOrVtepOwner(value)
+          const owner = parseOwner(value)
           const isOurs = owner === this.#settings.node || this.#peers?.isPredecessor(owner ?? '')
           return owner !== undefined && !isOurs
         })
@@ -405,7 +386,7 @@ export class SubnetAllocationEngine {
    * Processes a response from the shared database. The response is ignored unless it belongs to the
    * one request that is currently pending.
    */
-  #onResponse(request: KeyValueStoreRequest, response: KeyValueStoreResponse): void {
+  #onResponse(request: StoreRequest, response: StoreResponse): void {
     const pending = this.#pending
     if (request !== pending?.request) return
     this.#pending = undefined
@@ -420,37 +401,35 @@ export class SubnetAllocationEngine {
       this.#lease.onResponse(pending, response.claim)
       this.#wasExpired ||= parseLease(response.claim?.value ?? '').isExpired
       if (this.isSuperseded) this.#backoffUntilMs = this.#nowMs + 2 * this.#renewMs
-    } else if (request.path === NETWORK_DEFINITIONS_STORE_PATH)
-      this.#checkNetworks(response.claim?.value)
+    } else if (request.path === CATALOG_PATH) this.#checkNetworks(response.claim?.value)
     else this.#claims.onResponse(request, response.claim, this.#lease.term)
   }
 
   #checkNetworks(networks: string | undefined): void {
     try {
-      this.#claims.checkNetworks(OverlayNetworkCatalog.parse(networks).ids)
+      this.#claims.checkNetworks(Catalog.parse(networks).ids)
     } catch {
       this.#backoffUntilMs = this.#nowMs + UNREADABLE_MS
-      this.#claims.postpone(NETWORK_DEFINITIONS_STORE_PATH)
+      this.#claims.postpone(CATALOG_PATH)
     }
   }
 
-  #used(pool: string): readonly SubnetWithAddressUsage[] {
+  #used(pool: string): readonly UsedSubnet[] {
     return this.#claims.inPool(pool).map(({ path }) => ({ path, usage: this.#usageOf(path) }))
   }
 
-  #usageOf(path: string): SubnetAddressUsage | undefined {
-    return this.#usage.get(path.slice(SUBNET_OWNERS_STORE_PATH.length + 1) as SubnetKey)
+  #usageOf(path: string): SubnetUsage | undefined {
+    return this.#usage.get(path.slice(SUBNETS_PATH.length + 1) as SubnetKey)
   }
 
   #setNetworks(networks: readonly Network[]): void {
-    const byPool = new Map(networks.map((each) => [buildSubnetOwnersStorePath(each.id), each]))
+    const byPool = new Map(networks.map((each) => [subnetsPathOf(each.id), each]))
     for (const path of this.#pools.keys()) {
       if (isSubnetPool(path) && !byPool.has(path)) this.#pools.delete(path)
     }
     for (const [path, network] of byPool) {
       const indexes = [{ first: 0, count: countSubnets(network) }]
-      const pool =
-        this.#pools.get(path) ?? new FreeSubnetOrVtepFinder(path, indexes, this.#settings.node)
+      const pool = this.#pools.get(path) ?? new ClaimSearch(path, indexes, this.#settings.node)
       // Allocate no new subnets in a network that overlaps still-leased subnets of a deleted or
       // redefined network. Subnets that are already allocated are kept.
       pool.isClosed = network.awaits !== undefined
@@ -478,7 +457,7 @@ export class SubnetAllocationEngine {
    * Starts acquiring the subnets and VTEP address that this node lacks, and starts releasing
    * subnets whose network no longer exists.
    */
-  #updateClaims(): readonly SubnetAllocatorAction[] {
+  #updateClaims(): readonly LeaseAction[] {
     // Allocate nothing until the overlay networks are known, not even the VTEP address. The event
     // that delivers the networks also reports which subnets and VTEP address are already configured
     // in the kernel.
@@ -486,21 +465,17 @@ export class SubnetAllocationEngine {
     for (const claim of this.#claims.all) if (!this.#pools.has(claim.pool)) claim.isToBeFreed = true
     // A node needs only one VTEP address, but an outdated database record can list a second one.
     // Keep the address that is configured in the kernel, and release the rest.
-    const vteps = this.#claims.inPool(VTEP_OWNERS_DATABASE_PATH)
+    const vteps = this.#claims.inPool(VTEPS_PATH)
     const kept = vteps.find(({ inKernel }) => inKernel !== undefined) ?? vteps[0]
     for (const claim of vteps) if (claim !== kept) claim.isToBeFreed = true
     const peers = this.#peers
     return peers ? [...this.#pools.values()].flatMap((pool) => this.#claimFrom(pool, peers)) : []
   }
 
-  #claimFrom(
-    pool: FreeSubnetOrVtepFinder,
-    peers: PeerSubnetAndVtepAdvertisements,
-  ): readonly SubnetAllocatorAction[] {
+  #claimFrom(pool: ClaimSearch, peers: PeerClaims): readonly LeaseAction[] {
     const claims = this.#claims.inPool(pool.path)
     const isMissing =
-      claims.length === 0 ||
-      (isSubnetPool(pool.path) && areSubnetsNearlyFull(this.#used(pool.path)))
+      claims.length === 0 || (isSubnetPool(pool.path) && areNearlyFull(this.#used(pool.path)))
     if (!isMissing) {
       // This node needs no further subnet or VTEP address from this pool, so reset the search for a
       // free one. Wait until the database has confirmed all reservations, though. If one failed
@@ -528,7 +503,7 @@ export class SubnetAllocationEngine {
    * A subnet is removed from the file before it is released in the cluster's database. A restarted
    * daemon therefore never loads a subnet that it has already released.
    */
-  #save(): readonly SubnetAllocatorAction[] {
+  #save(): readonly LeaseAction[] {
     const lease = this.#lease.confirmed
     const confirmed = this.#claims.all.filter((claim) => this.#isConfirmed(claim))
     const held = confirmed.map(({ pool, index, version = 0 }) => ({ pool, index, version }))
@@ -538,7 +513,7 @@ export class SubnetAllocationEngine {
     return [{ kind: 'save', saved }]
   }
 
-  #nextRequest(at: MonotonicAndWallTime): readonly SubnetAllocatorAction[] {
+  #nextRequest(at: Instant): readonly LeaseAction[] {
     if (this.#pending !== undefined || at.nowMs < this.#backoffUntilMs) return []
     // Recheck this node's lease, subnets and VTEP address against the database. Start only while no
     // request is in flight, so that a late response from an earlier database session is not
@@ -560,20 +535,18 @@ export class SubnetAllocationEngine {
 }
 
 function isSubnetPool(pool: string): boolean {
-  return pool !== VTEP_OWNERS_DATABASE_PATH
+  return pool !== VTEPS_PATH
 }
 
 /**
  * Converts this node's allocations to subnets with their CIDR prefixes. The VTEP allocation and
  * subnets of unknown networks are skipped.
  */
-export function convertAllocationsToSubnets(
-  held: readonly AllocatedSubnetOrVtep[],
+export function toSubnets(
+  held: readonly HeldClaim[],
   networks: Iterable<Network>,
 ): ReadonlyMap<SubnetKey, NodeSubnet> {
-  const byPool = new Map(
-    [...networks].map((network) => [buildSubnetOwnersStorePath(network.id), network]),
-  )
+  const byPool = new Map([...networks].map((network) => [subnetsPathOf(network.id), network]))
   const ownSubnets = held.flatMap(({ pool, index, version, isOpen }): NodeSubnet[] => {
     const network = byPool.get(pool)
     if (network === undefined) return []

@@ -13,25 +13,25 @@
  * keep any subnet or address that has not been released yet.
  */
 
-import { AsyncWakeupSignal } from '../../base/clock.ts'
+import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { runLoop } from '../../base/health.ts'
 import type { Log } from '../../base/log.ts'
-import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
+import { type BackoffPolicy, nextBackoffMs } from '../../base/random.ts'
 import type { Table } from '../../base/table.ts'
 import type { Network, NetworkName } from '../../model/network.ts'
 import type { Member, NodeId } from '../../model/node.ts'
 import type { OverlayOptions } from '../config.ts'
-import { deleteSubnetsOfRemovedNetworks } from '../networks/networks.ts'
+import { deleteOrphanSubnets } from '../networks/networks.ts'
 import type { KeyValueStore, VersionedValue } from '../store/store.ts'
 import {
   encodeLease,
-  executeKeyValueStoreRequest,
-  type KeyValueStoreRequest,
+  executeRequest,
+  LEASES_PATH,
   parseLease,
-  parseSubnetOrVtepOwner,
-  RELEASED_ALLOCATION_MARKER,
-  SUBNET_LEASES_DATABASE_PATH,
+  parseOwner,
+  RELEASED,
+  type StoreRequest,
 } from './schema.ts'
 
 /**
@@ -60,17 +60,17 @@ interface CollectorDependencies {
  * records of removed networks. Every node runs this class, but it is active only on the three
  * running nodes with the lowest node ids.
  */
-export class LeaseGarbageCollector {
+export class LeaseCollector {
   readonly #ctx: DaemonContext
   readonly #deps: CollectorDependencies
   readonly #log: Log
-  readonly #expiry: LeaseExpiryDetector
+  readonly #expiry: LeaseExpiry
 
   constructor(ctx: DaemonContext, { leaseMs }: OverlayOptions, deps: CollectorDependencies) {
     this.#ctx = ctx
     this.#deps = deps
     this.#log = ctx.log.child('overlay')
-    this.#expiry = new LeaseExpiryDetector(deps.self, leaseMs)
+    this.#expiry = new LeaseExpiry(deps.self, leaseMs)
   }
 
   start(): void {
@@ -95,7 +95,7 @@ export class LeaseGarbageCollector {
   #sweepNetworks(): void {
     const { clock, random, scope } = this.#ctx
     const { store, networks } = this.#deps
-    const wakeup = new AsyncWakeupSignal()
+    const wakeup = new Wakeup()
     let tries = 0
     scope.defer(
       networks.onChange(() => {
@@ -104,13 +104,13 @@ export class LeaseGarbageCollector {
       }),
     )
     const pause = (signal: AbortSignal, failures: number) => {
-      const timeoutMs = failures > 0 ? RETRY_MS : computeBackoffMs(SWEEP_WAIT, tries++, random)
+      const timeoutMs = failures > 0 ? RETRY_MS : nextBackoffMs(SWEEP_WAIT, tries++, random)
       return wakeup.wait({ signal, limit: { clock, timeoutMs } })
     }
     runLoop(
       this.#ctx,
       { code: 'LEASE_CLEANUP_FAILED', subject: 'removed networks', pause, isDeferred: true },
-      () => this.#isCollector() && deleteSubnetsOfRemovedNetworks(store),
+      () => this.#isCollector() && deleteOrphanSubnets(store),
     )
   }
 
@@ -128,7 +128,7 @@ export class LeaseGarbageCollector {
 
   async #expireLeases(): Promise<void> {
     const { store, members } = this.#deps
-    const leases = await store.readAll(SUBNET_LEASES_DATABASE_PATH)
+    const leases = await store.readAll(LEASES_PATH)
     const isReachable = (node: NodeId) => {
       const state = members.snapshot.rows.get(node)?.state
       return state === 'alive' || state === 'unmanaged' || state === 'suspect'
@@ -137,10 +137,10 @@ export class LeaseGarbageCollector {
     for (const transaction of transactions) await this.#execute(transaction)
   }
 
-  async #execute(transaction: ExpiredLeaseCleanupSteps): Promise<void> {
+  async #execute(transaction: CleanupSteps): Promise<void> {
     for (let step = transaction.next(); step.done !== true; ) {
       const { value: request } = step
-      const stored = await executeKeyValueStoreRequest(request, this.#deps.store)
+      const stored = await executeRequest(request, this.#deps.store)
       if (request.kind !== 'read')
         this.#log.info('released a claim of a lost node', { path: request.path })
       step = transaction.next(stored)
@@ -152,7 +152,7 @@ export class LeaseGarbageCollector {
  * The subnet leases of all nodes, and a function that reports whether a node is reachable. A lease
  * expires only if it is not renewed and its node is unreachable.
  */
-export interface SubnetLeasesAndReachabilityCheck {
+export interface LeaseView {
   /** The subnet lease of each node as read from the cluster's database, by node id. */
   readonly leases: ReadonlyMap<string, VersionedValue>
   /** Returns true if gossip lists the node as alive or suspect. */
@@ -164,11 +164,7 @@ export interface SubnetLeasesAndReachabilityCheck {
  * each yielded request and passes the response back in. The requests are not a transaction, and the
  * generator stops early if the lease's node returns.
  */
-export type ExpiredLeaseCleanupSteps = Generator<
-  KeyValueStoreRequest,
-  void,
-  VersionedValue | undefined
->
+export type CleanupSteps = Generator<StoreRequest, void, VersionedValue | undefined>
 
 /**
  * The subnet lease of an unreachable node, and the time since which that lease has not been
@@ -183,7 +179,7 @@ interface ObservedLease {
  * Detects subnet leases that their nodes have stopped renewing. It measures on the local clock how
  * long each lease has stayed unchanged, so the nodes' clocks need not be synchronized.
  */
-export class LeaseExpiryDetector {
+export class LeaseExpiry {
   readonly #self: NodeId
   readonly #leaseMs: number
   readonly #seen = new Map<string, ObservedLease>()
@@ -203,10 +199,7 @@ export class LeaseExpiryDetector {
    * the database requests that mark such a lease as expired, or that release its subnets if it is
    * already marked. `nowMs` must come from a monotonic clock.
    */
-  scan(
-    { leases, isReachable }: SubnetLeasesAndReachabilityCheck,
-    nowMs: number,
-  ): readonly ExpiredLeaseCleanupSteps[] {
+  scan({ leases, isReachable }: LeaseView, nowMs: number): readonly CleanupSteps[] {
     // If this node has not read the subnet leases for several scan intervals, restart the expiry
     // timer of every lease. The cause may have been a database outage, during which other nodes
     // could not renew their leases either.
@@ -233,27 +226,27 @@ export class LeaseExpiryDetector {
  * Marks an unreachable node's subnet lease as expired in the cluster's database. If that node
  * returns, its next renewal fails the compare-and-set, and it rechecks which subnets it still owns.
  */
-function* markExpired(node: NodeId, { value, version }: VersionedValue): ExpiredLeaseCleanupSteps {
+function* markExpired(node: NodeId, { value, version }: VersionedValue): CleanupSteps {
   const expired = encodeLease({ ...parseLease(value), isExpired: true })
-  yield { kind: 'replace', path: `${SUBNET_LEASES_DATABASE_PATH}/${node}`, value: expired, version }
+  yield { kind: 'replace', path: `${LEASES_PATH}/${node}`, value: expired, version }
 }
 
 /** Releases every subnet and VTEP address that an expired lease lists, then removes the lease. */
-function* freeClaims(node: NodeId, lease: VersionedValue): ExpiredLeaseCleanupSteps {
-  const leasePath = `${SUBNET_LEASES_DATABASE_PATH}/${node}`
+function* freeClaims(node: NodeId, lease: VersionedValue): CleanupSteps {
+  const leasePath = `${LEASES_PATH}/${node}`
   const { holds, frees } = parseLease(lease.value)
   for (const [pool, numbers] of [...holds, ...frees]) {
     for (const number of numbers) {
       const path = `${pool}/${number}`
       const claim = yield { kind: 'read', path }
-      if (claim === undefined || parseSubnetOrVtepOwner(claim.value) !== node) continue
+      if (claim === undefined || parseOwner(claim.value) !== node) continue
       // Reread the expired lease before each release of a subnet or VTEP address. A changed lease
       // means that its owner is running again, so stop.
       //
       // The owner could also return just after this check. If it then reserves the subnet again,
       // the compare-and-set below fails, and the owner keeps the subnet.
       if (!isSame(lease, yield { kind: 'read', path: leasePath })) return
-      yield { kind: 'replace', path, value: RELEASED_ALLOCATION_MARKER, version: claim.version }
+      yield { kind: 'replace', path, value: RELEASED, version: claim.version }
     }
   }
   yield { kind: 'remove', path: leasePath, version: lease.version }

@@ -11,21 +11,21 @@
 import type { NodeId } from '../../model/node.ts'
 import type { VersionedValue } from '../store/store.ts'
 import {
-  computeElapsedMs,
+  CATALOG_PATH,
+  elapsedMsBetween,
   encodeLease,
-  encodeSubnetOrVtepOwner,
-  type KeyValueStoreRequest,
-  type LastSubnetLeaseRenewal,
-  type MonotonicAndWallTime,
-  NETWORK_DEFINITIONS_STORE_PATH,
-  type NodeSubnetLease,
+  encodeOwner,
+  type Instant,
+  type NodeLease,
+  type PoolPosition,
   parseLease,
-  parseSubnetOrVtepOwner,
-  RELEASED_ALLOCATION_MARKER,
-  SUBNET_OWNERS_STORE_PATH,
-  type SubnetOrVtepPoolPosition,
-  type TimestampedKeyValueRequest,
-  VTEP_OWNERS_DATABASE_PATH,
+  parseOwner,
+  RELEASED,
+  type Renewal,
+  type StoreRequest,
+  SUBNETS_PATH,
+  type TimedRequest,
+  VTEPS_PATH,
 } from './schema.ts'
 
 /**
@@ -33,15 +33,15 @@ import {
  * those being released. Each is stored as an index into its address range, e.g. 5 for 9.0.5.0/24 in
  * 9.0.0.0/8.
  */
-export type SubnetsAndVtepsInLease = Pick<NodeSubnetLease, 'holds' | 'frees'>
+export type LeaseContents = Pick<NodeLease, 'holds' | 'frees'>
 
-const NOTHING: SubnetsAndVtepsInLease = { holds: new Map(), frees: new Map() }
+const NOTHING: LeaseContents = { holds: new Map(), frees: new Map() }
 
 /**
  * Tracks this node's lease, the record in the cluster's database that keeps its subnets and VTEP
  * address reserved. It produces the database requests that create and renew the lease.
  */
-export class LocalSubnetLeaseTracker {
+export class LocalLease {
   readonly path: string
   /**
    * A counter that increases each time this node finds that another host has modified or deleted
@@ -53,7 +53,7 @@ export class LocalSubnetLeaseTracker {
    * This node's last successful write of its subnet lease to the cluster's database. Undefined
    * before the first write, or if another host has modified the lease since.
    */
-  confirmed: LastSubnetLeaseRenewal | undefined
+  confirmed: Renewal | undefined
   /**
    * True once this node has loaded its subnet lease, either from the cluster's database or from the
    * local file `overlay-claims.json`.
@@ -66,13 +66,13 @@ export class LocalSubnetLeaseTracker {
    * A write of this node's lease that failed with an error, but that the database may still have
    * applied.
    */
-  #uncertainWrite: TimestampedKeyValueRequest | undefined
+  #uncertainWrite: TimedRequest | undefined
   /**
    * This node's subnet lease as it was last written by another host with the same node id, such as
    * a cloned VM.
    */
   #cloneLease: VersionedValue | undefined
-  #found: SubnetsAndVtepsInLease = NOTHING
+  #found: LeaseContents = NOTHING
 
   /**
    * `instanceId` is a random id that changes at each boot. It distinguishes this host's writes from
@@ -101,7 +101,7 @@ export class LocalSubnetLeaseTracker {
    * the database or from disk. The caller resumes using them. Only the first call after a load
    * returns them; later calls return empty lists.
    */
-  takeFound(): SubnetsAndVtepsInLease {
+  takeFound(): LeaseContents {
     const found = this.#found
     this.#found = NOTHING
     return found
@@ -116,7 +116,7 @@ export class LocalSubnetLeaseTracker {
   }
 
   /** Resumes a lease that was saved to disk before the daemon restarted. */
-  restore(confirmed: LastSubnetLeaseRenewal): void {
+  restore(confirmed: Renewal): void {
     this.#confirm(confirmed)
     // The daemon may have stopped while it was releasing subnets. Only the saved lease lists those
     // subnets, so parse it to recover them.
@@ -128,10 +128,7 @@ export class LocalSubnetLeaseTracker {
    * a record that lists the node's subnets and VTEP address. Returns undefined if that list already
    * matches `claims` and no renewal is due.
    */
-  next(
-    claims: Iterable<SubnetOrVtepReservation>,
-    at: MonotonicAndWallTime,
-  ): KeyValueStoreRequest | undefined {
+  next(claims: Iterable<Claim>, at: Instant): StoreRequest | undefined {
     const { path, confirmed } = this
     if (this.#known === 'unknown') return { kind: 'read', path }
     const value = encodeLease({
@@ -143,7 +140,7 @@ export class LocalSubnetLeaseTracker {
     const isCurrent =
       value === this.#known.value &&
       confirmed &&
-      computeElapsedMs(confirmed.since, at) < this.#renewMs
+      elapsedMsBetween(confirmed.since, at) < this.#renewMs
     if (isCurrent) return undefined
     return { kind: 'replace', path, value, version: this.#known.version }
   }
@@ -152,7 +149,7 @@ export class LocalSubnetLeaseTracker {
    * Handles a failed database request for this node's lease. A failed write may still have been
    * applied, so the lease must be reread.
    */
-  onFailure(sent: TimestampedKeyValueRequest): void {
+  onFailure(sent: TimedRequest): void {
     if (sent.request.kind !== 'read') this.#uncertainWrite = sent
     this.#known = 'unknown'
   }
@@ -161,10 +158,7 @@ export class LocalSubnetLeaseTracker {
    * Handles the database's response to a read or write of this node's lease. `stored` is undefined
    * if the lease does not exist or a compare-and-set failed.
    */
-  onResponse(
-    { request, sentAt }: TimestampedKeyValueRequest,
-    stored: VersionedValue | undefined,
-  ): void {
+  onResponse({ request, sentAt }: TimedRequest, stored: VersionedValue | undefined): void {
     if (request.kind === 'read') this.#read(stored)
     else if (stored === undefined) this.#known = 'unknown'
     else this.#confirm({ claim: stored, since: sentAt })
@@ -209,7 +203,7 @@ export class LocalSubnetLeaseTracker {
     return wasHeldHere && !isExpired && instanceId !== this.#instanceId
   }
 
-  #confirm(confirmed: LastSubnetLeaseRenewal): void {
+  #confirm(confirmed: Renewal): void {
     this.#uncertainWrite = undefined
     this.isRead = true
     this.#known = confirmed.claim
@@ -217,7 +211,7 @@ export class LocalSubnetLeaseTracker {
   }
 }
 
-function toLeaseContent(claims: Iterable<SubnetOrVtepReservation>): SubnetsAndVtepsInLease {
+function toLeaseContent(claims: Iterable<Claim>): LeaseContents {
   const all = [...claims]
   const numbersOf = (isToBeFreed: boolean) => {
     const listed = all.filter((claim) => claim.isToBeFreed === isToBeFreed)
@@ -231,7 +225,7 @@ function toLeaseContent(claims: Iterable<SubnetOrVtepReservation>): SubnetsAndVt
  * Returns true if a database record is the result of the given write request. The record must have
  * the value that the request writes, and the version number that the write would produce.
  */
-function isResultOf(request: KeyValueStoreRequest, stored: VersionedValue): boolean {
+function isResultOf(request: StoreRequest, stored: VersionedValue): boolean {
   if (!('value' in request) || request.value !== stored.value) return false
   return stored.version === (request.kind === 'replace' ? request.version + 1 : 0)
 }
@@ -251,7 +245,7 @@ function isSame(left: VersionedValue | undefined, right: VersionedValue | undefi
  * After confirming a subnet, the node checks that the overlay network still exists. This keeps a
  * removed network from gaining new subnets.
  */
-export class SubnetOrVtepReservation implements SubnetOrVtepPoolPosition {
+export class Claim implements PoolPosition {
   readonly pool: string
   readonly index: number
   readonly path: string
@@ -303,16 +297,16 @@ export class SubnetOrVtepReservation implements SubnetOrVtepPoolPosition {
   /**
    * Set once the database has confirmed that this node owns the subnet or VTEP address. `version`
    * is the version of the ownership record, for compare-and-set writes. `term` is the value of
-   * {@link LocalSubnetLeaseTracker.term} at the time of the write. If that counter has increased
+   * {@link LocalLease.term} at the time of the write. If that counter has increased
    * since, ownership must be confirmed again.
    */
   #accepted: { readonly version: number; readonly term: number } | undefined
 
-  constructor({ pool, index }: SubnetOrVtepPoolPosition, node: NodeId) {
+  constructor({ pool, index }: PoolPosition, node: NodeId) {
     this.pool = pool
     this.index = index
     this.path = `${pool}/${index}`
-    this.#own = encodeSubnetOrVtepOwner(node)
+    this.#own = encodeOwner(node)
   }
 
   /**
@@ -343,7 +337,7 @@ export class SubnetOrVtepReservation implements SubnetOrVtepPoolPosition {
     if (typeof this.#known !== 'object') return this.#known === 'absent' && this.isToBeFreed
     const { value } = this.#known
     if (value === this.#own) return false
-    return this.isToBeFreed || (value !== RELEASED_ALLOCATION_MARKER && !this.isTakingOver)
+    return this.isToBeFreed || (value !== RELEASED && !this.isTakingOver)
   }
 
   /**
@@ -353,7 +347,7 @@ export class SubnetOrVtepReservation implements SubnetOrVtepPoolPosition {
    */
   get rival(): { readonly node: string; readonly isOlder: boolean } | undefined {
     if (typeof this.#known !== 'object' || this.#known.value === this.#own) return undefined
-    const node = parseSubnetOrVtepOwner(this.#known.value)
+    const node = parseOwner(this.#known.value)
     const isOlder = this.#known.version < (this.#accepted?.version ?? 0)
     return node === undefined ? undefined : { node, isOlder }
   }
@@ -380,13 +374,13 @@ export class SubnetOrVtepReservation implements SubnetOrVtepPoolPosition {
     this.#accepted = { version, term }
   }
 
-  next(term: number): KeyValueStoreRequest | undefined {
+  next(term: number): StoreRequest | undefined {
     const { path, isToBeFreed } = this
     if (this.isGone || this.needsNetworkCheck) return undefined
     if (this.isConfirmedIn(term))
       return this.#known === 'unknown' ? { kind: 'read', path } : undefined
     if (this.isNetworkGone && !isToBeFreed) return undefined
-    const value = isToBeFreed ? RELEASED_ALLOCATION_MARKER : this.#own
+    const value = isToBeFreed ? RELEASED : this.#own
     if (typeof this.#known === 'object') {
       return { kind: 'replace', path, value, version: this.#known.version }
     }
@@ -407,14 +401,10 @@ export class SubnetOrVtepReservation implements SubnetOrVtepPoolPosition {
    * VTEP address.
    *
    * @param term a counter that increases whenever another host has modified or deleted this node's
-   * lease ({@link LocalSubnetLeaseTracker.term}). It is saved with a successful reservation, which
+   * lease ({@link LocalLease.term}). It is saved with a successful reservation, which
    * must be confirmed again if the counter changes.
    */
-  onResponse(
-    request: KeyValueStoreRequest,
-    stored: VersionedValue | undefined,
-    term: number,
-  ): void {
+  onResponse(request: StoreRequest, stored: VersionedValue | undefined, term: number): void {
     this.#known = stored ?? (request.kind === 'read' ? 'absent' : 'unknown')
     this.isTakingOver = false
     const accepted = this.#accepted
@@ -426,7 +416,7 @@ export class SubnetOrVtepReservation implements SubnetOrVtepPoolPosition {
     if (stored === undefined || this.isToBeFreed || request.kind === 'read') return
     if (request.kind === 'create' && this.inKernel !== undefined) this.needsRepair = true
     this.#written = { version: stored.version, term }
-    if (this.pool === VTEP_OWNERS_DATABASE_PATH) this.#accept()
+    if (this.pool === VTEPS_PATH) this.#accept()
   }
 
   /**
@@ -435,7 +425,7 @@ export class SubnetOrVtepReservation implements SubnetOrVtepPoolPosition {
    * not confirmed.
    */
   checkNetwork(networks: ReadonlySet<string>): void {
-    if (networks.has(this.pool.slice(SUBNET_OWNERS_STORE_PATH.length + 1))) {
+    if (networks.has(this.pool.slice(SUBNETS_PATH.length + 1))) {
       this.#accept()
       return
     }
@@ -457,9 +447,9 @@ export class SubnetOrVtepReservation implements SubnetOrVtepPoolPosition {
  * All subnets and VTEP addresses that this node holds, is acquiring or is releasing in the shared
  * store.
  */
-export class SubnetAndVtepReservations {
+export class Claims {
   readonly #node: NodeId
-  readonly #byPath = new Map<string, SubnetOrVtepReservation>()
+  readonly #byPath = new Map<string, Claim>()
   /**
    * The database paths of the subnets and VTEP addresses whose last request failed. Requests for
    * all other paths are sent first, so that one repeated failure cannot block them.
@@ -470,11 +460,11 @@ export class SubnetAndVtepReservations {
     this.#node = node
   }
 
-  get all(): readonly SubnetOrVtepReservation[] {
+  get all(): readonly Claim[] {
     return [...this.#byPath.values()]
   }
 
-  get(path: string): SubnetOrVtepReservation | undefined {
+  get(path: string): Claim | undefined {
     return this.#byPath.get(path)
   }
 
@@ -483,7 +473,7 @@ export class SubnetAndVtepReservations {
    *
    * @param pool `subnets/<network id>` for the subnets of one network, or `vteps` for VTEP addresses
    */
-  inPool(pool: string): readonly SubnetOrVtepReservation[] {
+  inPool(pool: string): readonly Claim[] {
     return this.all.filter((claim) => claim.pool === pool && !claim.isToBeFreed)
   }
 
@@ -491,8 +481,8 @@ export class SubnetAndVtepReservations {
    * Starts acquiring a subnet or VTEP address, unless it is already tracked. Returns the object
    * that tracks it.
    */
-  add(id: SubnetOrVtepPoolPosition): SubnetOrVtepReservation {
-    const claim = new SubnetOrVtepReservation(id, this.#node)
+  add(id: PoolPosition): Claim {
+    const claim = new Claim(id, this.#node)
     const known = this.#byPath.get(claim.path) ?? claim
     this.#byPath.set(claim.path, known)
     return known
@@ -502,7 +492,7 @@ export class SubnetAndVtepReservations {
    * Restores this node's reservations of subnets and VTEP addresses after a daemon restart. They
    * are taken from the node's lease record in the cluster's database.
    */
-  adopt({ holds, frees }: SubnetsAndVtepsInLease): void {
+  adopt({ holds, frees }: LeaseContents): void {
     for (const [pool, indexes] of holds) for (const index of indexes) this.add({ pool, index })
     for (const [pool, indexes] of frees) {
       for (const index of indexes) {
@@ -520,7 +510,7 @@ export class SubnetAndVtepReservations {
    * @returns the subnets and addresses that another node took over while this node was still using
    * them
    */
-  dropGone(pendingPath: string | undefined): readonly SubnetOrVtepPoolPosition[] {
+  dropGone(pendingPath: string | undefined): readonly PoolPosition[] {
     const gone = this.all.filter(({ isGone, path }) => isGone && path !== pendingPath)
     for (const { path } of gone) this.#byPath.delete(path)
     return gone.filter(({ version, inKernel, isToBeFreed }) => {
@@ -540,11 +530,7 @@ export class SubnetAndVtepReservations {
    * Passes a response from the database to the reservation of the subnet or VTEP address that the
    * request was for.
    */
-  onResponse(
-    request: KeyValueStoreRequest,
-    stored: VersionedValue | undefined,
-    term: number,
-  ): void {
+  onResponse(request: StoreRequest, stored: VersionedValue | undefined, term: number): void {
     this.#postponed.clear()
     this.#byPath.get(request.path)?.onResponse(request, stored, term)
   }
@@ -563,13 +549,13 @@ export class SubnetAndVtepReservations {
    * node, or undefined if none is needed. Before calling this, the caller must write all of those
    * subnets and addresses to the node's lease record.
    */
-  next(term: number): KeyValueStoreRequest | undefined {
-    const requests: KeyValueStoreRequest[] = this.all.flatMap((claim) => claim.next(term) ?? [])
+  next(term: number): StoreRequest | undefined {
+    const requests: StoreRequest[] = this.all.flatMap((claim) => claim.next(term) ?? [])
     // A newly reserved subnet becomes usable only after the node has reread the network definitions
     // and found that its network still exists. Send that read first, so that it does not wait
     // behind a long search for a free subnet in another network.
     if (this.all.some(({ needsNetworkCheck: isUnjudged }) => isUnjudged)) {
-      requests.unshift({ kind: 'read', path: NETWORK_DEFINITIONS_STORE_PATH })
+      requests.unshift({ kind: 'read', path: CATALOG_PATH })
     }
     const next = requests.find(({ path }) => !this.#postponed.has(path))
     if (next === undefined) this.#postponed.clear()

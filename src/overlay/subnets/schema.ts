@@ -17,49 +17,49 @@ import type { RangeInUse } from '../../model/cidr.ts'
 import type { Network, NetworkId, SubnetKey } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { KeyValueStore, VersionedValue } from '../store/store.ts'
-import type { SubnetAddressUsage } from './demand.ts'
+import type { SubnetUsage } from './demand.ts'
 
 /** The path, in the cluster's database, of the JSON value that defines all overlay networks. */
-export const NETWORK_DEFINITIONS_STORE_PATH = 'networks'
+export const CATALOG_PATH = 'networks'
 /**
  * The path in the cluster's database under which each node keeps the lease on its subnets and VTEP
  * address.
  */
-export const SUBNET_LEASES_DATABASE_PATH = 'nodes'
+export const LEASES_PATH = 'nodes'
 /** The path in the cluster's database under which the owner of each VTEP address is recorded. */
-export const VTEP_OWNERS_DATABASE_PATH = 'vteps'
+export const VTEPS_PATH = 'vteps'
 
 /**
  * The path in the cluster's database under which the owner of each subnet is recorded, as
  * `subnets/<network id>/<subnet index>`.
  */
-export const SUBNET_OWNERS_STORE_PATH = 'subnets'
+export const SUBNETS_PATH = 'subnets'
 
 /** The store's root and its children. */
-export const TOP_LEVEL_STORE_PATHS: readonly string[] = [
+export const ROOT_PATHS: readonly string[] = [
   '',
-  NETWORK_DEFINITIONS_STORE_PATH,
-  SUBNET_LEASES_DATABASE_PATH,
-  VTEP_OWNERS_DATABASE_PATH,
-  SUBNET_OWNERS_STORE_PATH,
+  CATALOG_PATH,
+  LEASES_PATH,
+  VTEPS_PATH,
+  SUBNETS_PATH,
 ]
 
 /**
  * Returns the database path `subnets/<network id>`. Each record below that path names the node that
  * owns one subnet of the overlay network.
  */
-export function buildSubnetOwnersStorePath(network: NetworkId): string {
-  return `${SUBNET_OWNERS_STORE_PATH}/${network}`
+export function subnetsPathOf(network: NetworkId): string {
+  return `${SUBNETS_PATH}/${network}`
 }
 
 /**
  * The value that replaces the owner's node id in the cluster's database when a subnet or VTEP
  * address is released.
  */
-export const RELEASED_ALLOCATION_MARKER = '{}'
+export const RELEASED = '{}'
 
 /** Encodes the stored value that marks a node as the owner of a subnet or VTEP address. */
-export function encodeSubnetOrVtepOwner(node: NodeId): string {
+export function encodeOwner(node: NodeId): string {
   return JSON.stringify({ node })
 }
 
@@ -69,8 +69,8 @@ const claimSchema = v.object({ node: v.string() })
  * Returns the id of the node that owns a subnet or VTEP address, or undefined if it is released. An
  * unparsable value is returned as is, so that it counts as owned by an unknown node.
  */
-export function parseSubnetOrVtepOwner(value: string): string | undefined {
-  if (value === RELEASED_ALLOCATION_MARKER) return undefined
+export function parseOwner(value: string): string | undefined {
+  if (value === RELEASED) return undefined
   return parseJson(claimSchema, value)?.node ?? value
 }
 
@@ -85,7 +85,7 @@ type IndexesByPool = ReadonlyMap<string, readonly number[]>
  * A node's lease. The subnets and VTEP address that it lists stay allocated to the node for as long
  * as the node renews it.
  */
-export interface NodeSubnetLease {
+export interface NodeLease {
   /**
    * A random id that changes each time the host boots. If a node finds an unexpected id in its own
    * lease, another host, such as a cloned VM, is using the same node id.
@@ -110,7 +110,7 @@ export interface NodeSubnetLease {
  * Encodes a node's subnet lease as JSON. Equal leases always produce the same string, so the
  * encoded forms can be compared directly.
  */
-export function encodeLease({ instanceId, holds, frees, isExpired }: NodeSubnetLease): string {
+export function encodeLease({ instanceId, holds, frees, isExpired }: NodeLease): string {
   return JSON.stringify({
     life: instanceId,
     holds: sorted(holds),
@@ -140,7 +140,7 @@ const leaseSchema = v.object({
 })
 
 /** Parses a lease. It never fails: malformed fields and indexes are dropped. */
-export function parseLease(value: string): NodeSubnetLease {
+export function parseLease(value: string): NodeLease {
   const json = parseJson(leaseSchema, value) ?? v.parse(leaseSchema, {})
   return {
     instanceId: json.life,
@@ -155,7 +155,7 @@ export function parseLease(value: string): NodeSubnetLease {
  * subnets and VTEP addresses. `replace` and `remove` succeed only if the stored value still has the
  * given version.
  */
-export type KeyValueStoreRequest =
+export type StoreRequest =
   | { readonly kind: 'read'; readonly path: string }
   | { readonly kind: 'create'; readonly path: string; readonly value: string }
   | {
@@ -172,8 +172,8 @@ export type KeyValueStoreRequest =
  *
  * @throws NavstarError like {@link KeyValueStore}
  */
-export async function executeKeyValueStoreRequest(
-  request: KeyValueStoreRequest,
+export async function executeRequest(
+  request: StoreRequest,
   store: KeyValueStore,
 ): Promise<VersionedValue | undefined> {
   switch (request.kind) {
@@ -193,7 +193,7 @@ export async function executeKeyValueStoreRequest(
  * The outcome of a request to the cluster's key-value store. If it is `failed`, a write may or may
  * not have been applied.
  */
-export type KeyValueStoreResponse =
+export type StoreResponse =
   | { readonly kind: 'done'; readonly claim: VersionedValue | undefined }
   | {
       readonly kind: 'failed'
@@ -203,7 +203,7 @@ export type KeyValueStoreResponse =
     }
 
 /** A point in time on both the monotonic clock (`nowMs`) and the wall clock, which can jump. */
-export interface MonotonicAndWallTime {
+export interface Instant {
   readonly nowMs: number
   /** Milliseconds since the Unix epoch. */
   readonly wallMs: number
@@ -214,10 +214,7 @@ export interface MonotonicAndWallTime {
  * clock, whichever shows more. The wall clock is needed because the monotonic clock stops while a
  * machine is suspended.
  */
-export function computeElapsedMs(
-  since: MonotonicAndWallTime,
-  { nowMs, wallMs }: MonotonicAndWallTime,
-): number {
+export function elapsedMsBetween(since: Instant, { nowMs, wallMs }: Instant): number {
   return Math.max(nowMs - since.nowMs, wallMs - since.wallMs)
 }
 
@@ -225,30 +222,30 @@ export function computeElapsedMs(
  * A request to the cluster's key-value store, with the time at which it was sent. For a lease
  * renewal, the lease duration is counted from that time.
  */
-export interface TimestampedKeyValueRequest {
-  readonly request: KeyValueStoreRequest
-  readonly sentAt: MonotonicAndWallTime
+export interface TimedRequest {
+  readonly request: StoreRequest
+  readonly sentAt: Instant
 }
 
 /**
  * This node's last successful write of its subnet lease: the value written and the time. It is
  * saved in `overlay-claims.json`, so its field names must not change.
  */
-export interface LastSubnetLeaseRenewal {
+export interface Renewal {
   readonly claim: VersionedValue
   /**
    * The time at which this node sent its last lease renewal. The lease duration is counted from
    * sending, not from the response, so that this node never considers its lease valid for longer
    * than other nodes do.
    */
-  readonly since: MonotonicAndWallTime
+  readonly since: Instant
 }
 
 /**
  * Identifies a subnet or VTEP address by its address range (`pool`) and its position in that range
  * (`index`).
  */
-export interface SubnetOrVtepPoolPosition {
+export interface PoolPosition {
   /**
    * The path in the cluster's database that stands for the address range: `vteps` for VTEP
    * addresses, or `subnets/<network id>` for the subnets of an overlay network.
@@ -258,7 +255,7 @@ export interface SubnetOrVtepPoolPosition {
 }
 
 /** A subnet or VTEP address that this node owns, as saved in `overlay-claims.json`. */
-export interface SavedSubnetOrVtepAllocation extends SubnetOrVtepPoolPosition {
+export interface SavedClaim extends PoolPosition {
   readonly version: number
 }
 
@@ -266,13 +263,13 @@ export interface SavedSubnetOrVtepAllocation extends SubnetOrVtepPoolPosition {
  * The copy on local disk of this node's lease, subnets and VTEP address. A restarted daemon can use
  * this copy without contacting the cluster's database, unless the host has rebooted.
  */
-export interface SavedSubnetAndVtepLease {
-  readonly lease: LastSubnetLeaseRenewal
-  readonly held: readonly SavedSubnetOrVtepAllocation[]
+export interface SavedLease {
+  readonly lease: Renewal
+  readonly held: readonly SavedClaim[]
 }
 
 /** Another node's gossip advertisement of a subnet or VTEP address. */
-export interface PeerSubnetOrVtepAdvertisement {
+export interface PeerClaim {
   readonly node: string
   /**
    * True if the advertised subnet has containers in it. For a VTEP address, true if any subnet of
@@ -285,12 +282,12 @@ export interface PeerSubnetOrVtepAdvertisement {
  * Looks up the subnets and VTEP addresses that other nodes announce by gossip. A node uses these
  * announcements to detect outdated ownership records in the cluster's database.
  */
-export interface PeerSubnetAndVtepAdvertisements {
+export interface PeerClaims {
   /**
    * Lists the nodes on other hosts that announce by gossip that they own the given subnet or VTEP
    * address.
    */
-  advertisersOf(id: SubnetOrVtepPoolPosition): readonly PeerSubnetOrVtepAdvertisement[]
+  advertisersOf(id: PoolPosition): readonly PeerClaim[]
   /**
    * Returns true if `node` is a former node id of this host, or the id of an unresponsive machine
    * that previously had this host's IP address.
@@ -299,30 +296,30 @@ export interface PeerSubnetAndVtepAdvertisements {
 }
 
 /** A subnet or VTEP address that is configured in this host's kernel. */
-export interface KernelConfiguredSubnetOrVtep extends SubnetOrVtepPoolPosition {
+export interface KernelClaim extends PoolPosition {
   /** True if containers on this host depend on the subnet or VTEP address. */
   readonly isUsed: boolean
 }
 
 /** An event that the subnet allocation state machine processes. */
-export type SubnetAllocatorEvent =
+export type LeaseEvent =
   /** The address ranges that this host uses for other purposes. No new subnet may overlap them. */
   | { readonly kind: 'host'; readonly rangesInUse: readonly RangeInUse[] }
   /**
    * A timer fired or the address usage of a subnet changed. The event carries the current usage of
    * all subnets.
    */
-  | { readonly kind: 'tick'; readonly usage: ReadonlyMap<SubnetKey, SubnetAddressUsage> }
+  | { readonly kind: 'tick'; readonly usage: ReadonlyMap<SubnetKey, SubnetUsage> }
   /**
    * This event carries the allocations that were saved to disk before the daemon restarted. It must
    * precede all other events.
    */
-  | { readonly kind: 'restored'; readonly saved: SavedSubnetAndVtepLease }
+  | { readonly kind: 'restored'; readonly saved: SavedLease }
   /**
    * This event carries the allocations that were saved before the host rebooted. They are used only
    * if the embedded store is down before it has answered once.
    */
-  | { readonly kind: 'rebooted'; readonly held: readonly SavedSubnetOrVtepAllocation[] }
+  | { readonly kind: 'rebooted'; readonly held: readonly SavedClaim[] }
   /**
    * This event carries the current list of all overlay networks. In the first such event,
    * `inKernel` also lists the subnets and the VTEP address that are already configured in the
@@ -331,13 +328,13 @@ export type SubnetAllocatorEvent =
   | {
       readonly kind: 'networks'
       readonly networks: readonly Network[]
-      readonly inKernel?: readonly KernelConfiguredSubnetOrVtep[]
+      readonly inKernel?: readonly KernelClaim[]
     }
   /**
    * This event signals that the node has waited long enough to learn its peers' subnets by gossip.
    * No subnet or VTEP address is reserved or verified before this event.
    */
-  | { readonly kind: 'peers'; readonly peers: PeerSubnetAndVtepAdvertisements }
+  | { readonly kind: 'peers'; readonly peers: PeerClaims }
   /**
    * This node must check again that the cluster's database still holds its lease and subnets. The
    * database may have been replaced, for example before a new ZooKeeper session began.
@@ -355,26 +352,26 @@ export type SubnetAllocatorEvent =
     }
   | {
       readonly kind: 'response'
-      readonly request: KeyValueStoreRequest
-      readonly response: KeyValueStoreResponse
+      readonly request: StoreRequest
+      readonly response: StoreResponse
     }
 
 /**
  * An action that the subnet allocation state machine asks its caller to perform. Actions must be
  * performed in order.
  */
-export type SubnetAllocatorAction =
+export type LeaseAction =
   /**
    * This action saves the node's subnets and VTEP address in `overlay-claims.json`, or deletes that
    * file if `saved` is undefined. It must finish before the next action starts.
    */
-  | { readonly kind: 'save'; readonly saved: SavedSubnetAndVtepLease | undefined }
+  | { readonly kind: 'save'; readonly saved: SavedLease | undefined }
   /**
    * This action sends a request to the shared database. Only one request is in flight at a time.
    */
-  | { readonly kind: 'request'; readonly request: KeyValueStoreRequest }
+  | { readonly kind: 'request'; readonly request: StoreRequest }
   /** This action reports that a subnet or VTEP address of this node now belongs to another node. */
-  | { readonly kind: 'lost'; readonly number: SubnetOrVtepPoolPosition }
+  | { readonly kind: 'lost'; readonly number: PoolPosition }
   /**
    * This action reads from the database which subnets of one network, or which VTEP addresses, are
    * reserved. The read is retried until it succeeds, and its result arrives as a `listed` event.

@@ -26,7 +26,7 @@ export interface IndexRange {
 /**
  * Searches for an unallocated subnet in one overlay network, or for an unallocated VTEP address.
  */
-export class FreeSubnetOrVtepFinder {
+export class ClaimSearch {
   /**
    * The path in the cluster's database under which nodes reserve these subnets or VTEP addresses,
    * e.g. `vteps`.

@@ -27,30 +27,30 @@ import {
   type NodeSubnet,
   type Vtep,
 } from '../../model/network.ts'
-import { type VtepAddressRanges, widenVtepRangeIfDefault } from '../config.ts'
+import { type VtepRanges, widenVtepRange } from '../config.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import {
-  CONTAINER_TO_NODE_ROUTING_TABLE,
   computeTunnelMtu,
-  ENCRYPTED_TRAFFIC_ROUTING_TABLE,
-  ENCRYPTED_VXLAN_DEVICE,
+  ENCRYPTED_TABLE,
+  ENCRYPTED_VXLAN,
   MAIN_ROUTING_TABLE,
-  PLAINTEXT_VXLAN_DEVICE,
-  ROUTING_RULE_PRIORITY,
-  selectVxlanDevice,
+  NODE_TABLE,
+  PLAIN_VXLAN,
+  RULE_PRIORITY,
+  selectDevice,
   type VxlanDevice,
 } from './devices.ts'
-import type { RouteSpec, RoutingEntrySpec } from './entries.ts'
+import type { RouteSpec, RoutingSpec } from './entries.ts'
 
 /**
  * This node's networks, subnets and addresses, from which the desired tunnel configuration is
  * computed.
  */
-export interface LocalNodeTunnelConfig {
+export interface TunnelConfig {
   readonly networks: ReadonlyMap<NetworkName, Network>
   readonly ownSubnets: readonly NodeSubnet[]
   readonly vtep: Vtep
-  readonly ranges: VtepAddressRanges
+  readonly ranges: VtepRanges
   readonly nodeIp: Ip
   /** False on a kernel without IPv6, which gets only the IPv4 entries. */
   readonly hasIpv6?: boolean
@@ -91,7 +91,7 @@ export interface DesiredLink {
 const MIN_IPV6_MTU = 1280
 
 /** Returns the VXLAN devices, and a bridge for each network in which this node has a subnet. */
-export function buildDesiredLinks(node: LocalNodeTunnelConfig): readonly DesiredLink[] {
+export function buildLinks(node: TunnelConfig): readonly DesiredLink[] {
   const { networks, ownSubnets, vtep, nodeIp, underlay, devices } = node
   const leasedNetworks = new Set(ownSubnets.map(({ networkId }) => networkId))
   // Linux removes IPv6 from a link whose MTU is too small. A link with IPv6 addresses therefore keeps
@@ -111,7 +111,7 @@ export function buildDesiredLinks(node: LocalNodeTunnelConfig): readonly Desired
     .filter(({ id }) => leasedNetworks.has(id))
     .map((network): DesiredLink => {
       const hasIpv6 = network.ranges.some(({ cidr }) => !isIpv4(cidr.base))
-      const maxMtu = mtuOf(selectVxlanDevice(network), hasIpv6)
+      const maxMtu = mtuOf(selectDevice(network), hasIpv6)
       const mtu = Math.min(network.mtu ?? maxMtu, maxMtu)
       // Without a fixed MAC, the gateway's MAC would change as ports join and leave the bridge.
       return { name: bridgeNameOf(network.name), kind: 'bridge', mac: vtep.mac, mtu }
@@ -123,7 +123,7 @@ export function buildDesiredLinks(node: LocalNodeTunnelConfig): readonly Desired
  * Returns the addresses, routing rules and routes that this node needs regardless of its peers:
  * VTEP and gateway addresses, and the rules and routes of each network.
  */
-export function buildLocalRoutingEntries(node: LocalNodeTunnelConfig): readonly RoutingEntrySpec[] {
+export function buildLocalRoutes(node: TunnelConfig): readonly RoutingSpec[] {
   return [
     ...node.devices.flatMap((device) => vtepAddresses(device, node)),
     ...node.ownSubnets.flatMap((subnet) => gatewayAddresses(subnet, node)),
@@ -133,7 +133,7 @@ export function buildLocalRoutingEntries(node: LocalNodeTunnelConfig): readonly 
   ].filter((entry) => isSupported(entry, node))
 }
 
-function isSupported(entry: RoutingEntrySpec, { hasIpv6 = true }: LocalNodeTunnelConfig): boolean {
+function isSupported(entry: RoutingSpec, { hasIpv6 = true }: TunnelConfig): boolean {
   if (hasIpv6 || entry.kind === 'forwarding') return true
   if (entry.kind === 'rule') return entry.family === 4
   return !(entry.kind === 'route' ? entry.destination : entry.address).includes(':')
@@ -146,9 +146,9 @@ function isSupported(entry: RoutingEntrySpec, { hasIpv6 = true }: LocalNodeTunne
  */
 function vtepAddresses(
   device: VxlanDevice,
-  { vtep, ranges }: LocalNodeTunnelConfig,
-): readonly RoutingEntrySpec[] {
-  const isPlaintext = device === PLAINTEXT_VXLAN_DEVICE
+  { vtep, ranges }: TunnelConfig,
+): readonly RoutingSpec[] {
+  const isPlaintext = device === PLAIN_VXLAN
   const { address, address6 } = vtep
   return [address, ...(address6 === undefined ? [] : [address6])].map((each) => {
     const [range, whole] = isIpv4(each) ? [ranges.vtepRange, 32] : [ranges.vtepRange6, 128]
@@ -161,10 +161,7 @@ function vtepAddresses(
  * Returns the gateway addresses to assign to an overlay network's bridge. The containers' gateway
  * is the first host address of each subnet.
  */
-function gatewayAddresses(
-  subnet: NodeSubnet,
-  { networks }: LocalNodeTunnelConfig,
-): readonly RoutingEntrySpec[] {
+function gatewayAddresses(subnet: NodeSubnet, { networks }: TunnelConfig): readonly RoutingSpec[] {
   if (networks.get(subnet.network)?.id !== subnet.networkId) return []
   return subnet.subnets.map(({ base, prefixLength }) => {
     const address = ipFromBigint(ipToBigint(base) + 1n, familyOf(base))
@@ -179,14 +176,11 @@ function gatewayAddresses(
  */
 function networkEntries(
   network: Network,
-  { rulePriorities, rangesInUse = [] }: LocalNodeTunnelConfig,
-): readonly RoutingEntrySpec[] {
-  const table =
-    selectVxlanDevice(network) === PLAINTEXT_VXLAN_DEVICE
-      ? CONTAINER_TO_NODE_ROUTING_TABLE
-      : ENCRYPTED_TRAFFIC_ROUTING_TABLE
-  const priority = rulePriorities?.source ?? ROUTING_RULE_PRIORITY
-  return network.ranges.flatMap(({ cidr }): readonly RoutingEntrySpec[] => [
+  { rulePriorities, rangesInUse = [] }: TunnelConfig,
+): readonly RoutingSpec[] {
+  const table = selectDevice(network) === PLAIN_VXLAN ? NODE_TABLE : ENCRYPTED_TABLE
+  const priority = rulePriorities?.source ?? RULE_PRIORITY
+  return network.ranges.flatMap(({ cidr }): readonly RoutingSpec[] => [
     { kind: 'rule', family: familyOf(cidr.base), source: formatCidr(cidr), table, priority },
     ...listUnusedPrefixes(cidr, rangesInUse).map(
       (prefix) =>
@@ -199,11 +193,11 @@ function networkEntries(
  * Returns the rules that select the main table for packets to containers and VTEPs. Without them, a
  * host's rule such as `from 10.0.0.1 lookup 100` would send those packets to its default gateway.
  */
-function destinationRules(node: LocalNodeTunnelConfig): readonly RoutingEntrySpec[] {
+function destinationRules(node: TunnelConfig): readonly RoutingSpec[] {
   const { networks, ranges, rulePriorities, rangesInUse = [] } = node
-  const priority = rulePriorities?.destination ?? ROUTING_RULE_PRIORITY
+  const priority = rulePriorities?.destination ?? RULE_PRIORITY
   const containers = [...networks.values()].flatMap((each) => each.ranges.map(({ cidr }) => cidr))
-  const vteps = containers.length > 0 ? [widenVtepRangeIfDefault(ranges), ranges.vtepRange6] : []
+  const vteps = containers.length > 0 ? [widenVtepRange(ranges), ranges.vtepRange6] : []
   return [...containers, ...vteps].flatMap((range) => {
     const used = findUsedParts(range, rangesInUse).map(({ cidr }) => cidr)
     const unused = subtractCidrs(range, used)
@@ -224,8 +218,8 @@ function destinationRules(node: LocalNodeTunnelConfig): readonly RoutingEntrySpe
  */
 function internalRules(
   network: Network,
-  { rulePriorities, rangesInUse = [] }: LocalNodeTunnelConfig,
-): readonly RoutingEntrySpec[] {
+  { rulePriorities, rangesInUse = [] }: TunnelConfig,
+): readonly RoutingSpec[] {
   const priority = rulePriorities?.internal
   if (priority === undefined || network.isEncrypted) return []
   return network.ranges
@@ -244,10 +238,7 @@ function internalRules(
  * Returns true if the peer's underlay address has the same IP family as this node's, which VXLAN
  * requires.
  */
-export function hasSameUnderlayFamily(
-  peer: OverlayPeer,
-  { nodeIp }: LocalNodeTunnelConfig,
-): boolean {
+export function hasSameUnderlayFamily(peer: OverlayPeer, { nodeIp }: TunnelConfig): boolean {
   return familyOf(peer.nodeIp) === familyOf(nodeIp)
 }
 
@@ -257,19 +248,16 @@ export function hasSameUnderlayFamily(
  * Packets from an encrypted network are routed through the IPsec-protected VXLAN device, even if
  * their destination network is unencrypted.
  */
-export function buildPeerRoutingEntries(
-  peer: OverlayPeer,
-  here: LocalNodeTunnelConfig,
-): readonly RoutingEntrySpec[] {
+export function buildPeerRoutes(peer: OverlayPeer, here: TunnelConfig): readonly RoutingSpec[] {
   if (!hasSameUnderlayFamily(peer, here)) return []
   const { plaintext, encrypted } = groupSubnetsByDevice(peer, here)
   const node = peer.hasUnverifiedNodeIp ? [] : [toHostPrefix(peer.nodeIp)]
   const vtep = needsHostRoute(peer, here) ? [toHostPrefix(peer.address)] : []
   return here.devices.flatMap((device) => {
-    const isPlaintext = device === PLAINTEXT_VXLAN_DEVICE
+    const isPlaintext = device === PLAIN_VXLAN
     const [table, others] = isPlaintext
-      ? [CONTAINER_TO_NODE_ROUTING_TABLE, []]
-      : [ENCRYPTED_TRAFFIC_ROUTING_TABLE, [...listVtepPrefixes(peer, here), ...plaintext]]
+      ? [NODE_TABLE, []]
+      : [ENCRYPTED_TABLE, [...listVtepPrefixes(peer, here), ...plaintext]]
     return [
       ...vtepEntries(peer, device),
       ...routes(
@@ -289,10 +277,10 @@ export function buildPeerRoutingEntries(
  */
 function listVtepPrefixes(
   { address, address6 }: OverlayPeer,
-  { ranges }: LocalNodeTunnelConfig,
+  { ranges }: TunnelConfig,
 ): readonly Cidr[] {
   return [
-    ...(cidrContains(widenVtepRangeIfDefault(ranges), address) ? [address] : []),
+    ...(cidrContains(widenVtepRange(ranges), address) ? [address] : []),
     ...(address6 !== undefined && cidrContains(ranges.vtepRange6, address6) ? [address6] : []),
   ].map(toHostPrefix)
 }
@@ -301,13 +289,10 @@ function listVtepPrefixes(
  * Returns true if a peer's VTEP address is valid, but not covered by the connected route of the
  * VXLAN device. This happens in clusters that have outgrown the default range of 4,094 addresses.
  */
-function needsHostRoute(
-  { address }: OverlayPeer,
-  { vtep, ranges }: LocalNodeTunnelConfig,
-): boolean {
+function needsHostRoute({ address }: OverlayPeer, { vtep, ranges }: TunnelConfig): boolean {
   const hostBits = BigInt(32 - ranges.vtepRange.prefixLength)
   if (ipToBigint(address) >> hostBits === ipToBigint(vtep.address) >> hostBits) return false
-  return cidrContains(widenVtepRangeIfDefault(ranges), address)
+  return cidrContains(widenVtepRange(ranges), address)
 }
 
 /**
@@ -316,14 +301,13 @@ function needsHostRoute(
  * lies outside that network's address range. It is also skipped if its route would cut the host off
  * from one of its links.
  */
-function groupSubnetsByDevice({ leases }: OverlayPeer, here: LocalNodeTunnelConfig) {
+function groupSubnetsByDevice({ leases }: OverlayPeer, here: TunnelConfig) {
   const { networks } = here
   const subnets = { plaintext: [] as Cidr[], encrypted: [] as Cidr[] }
   for (const { network: name, networkId, subnets: advertised } of leases) {
     const network = networks.get(name)
     if (network === undefined || network.id !== networkId) continue
-    const side =
-      selectVxlanDevice(network) === PLAINTEXT_VXLAN_DEVICE ? subnets.plaintext : subnets.encrypted
+    const side = selectDevice(network) === PLAIN_VXLAN ? subnets.plaintext : subnets.encrypted
     side.push(
       ...advertised.filter(
         (subnet) => isWithin(subnet, network) && !wouldCaptureLink(subnet, here),
@@ -339,7 +323,7 @@ function groupSubnetsByDevice({ leases }: OverlayPeer, here: LocalNodeTunnelConf
  */
 function wouldCaptureLink(
   subnet: Cidr,
-  { rangesInUse = [], existingRoutes }: LocalNodeTunnelConfig,
+  { rangesInUse = [], existingRoutes }: TunnelConfig,
 ): boolean {
   return rangesInUse.some(({ kind, cidr }) => {
     if ((kind !== 'uplink' && kind !== 'bridge') || !cidrsOverlap(cidr, subnet)) return false
@@ -378,11 +362,11 @@ function blockListOf(network: Network): BlockList {
  * prefix is on the other VXLAN device.
  */
 function gatewaysOf({ address, address6, mac }: OverlayPeer, device: VxlanDevice): readonly Ip[] {
-  if (device === ENCRYPTED_VXLAN_DEVICE) return [address, linkLocalOf(mac)]
+  if (device === ENCRYPTED_VXLAN) return [address, linkLocalOf(mac)]
   return address6 === undefined ? [address] : [address, address6]
 }
 
-function vtepEntries(peer: OverlayPeer, device: VxlanDevice): readonly RoutingEntrySpec[] {
+function vtepEntries(peer: OverlayPeer, device: VxlanDevice): readonly RoutingSpec[] {
   const { mac, nodeIp } = peer
   const { name: link } = device
   return [

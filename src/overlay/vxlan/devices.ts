@@ -18,7 +18,7 @@ export interface VxlanDevice {
 }
 
 /** The VXLAN device that carries the traffic of all unencrypted networks. */
-export const PLAINTEXT_VXLAN_DEVICE: VxlanDevice = {
+export const PLAIN_VXLAN: VxlanDevice = {
   name: 'vtep1024',
   vni: 1024,
   port: PLAINTEXT_VXLAN_PORT,
@@ -28,42 +28,42 @@ export const PLAINTEXT_VXLAN_DEVICE: VxlanDevice = {
  * The VXLAN device that carries traffic from or to encrypted networks. The IPsec policies match its
  * UDP port.
  */
-export const ENCRYPTED_VXLAN_DEVICE: VxlanDevice = { name: 'vtep1025', vni: 1025, port: 64_001 }
+export const ENCRYPTED_VXLAN: VxlanDevice = { name: 'vtep1025', vni: 1025, port: 64_001 }
 
 /** Returns the VXLAN device that carries packets to a network. */
-export function selectVxlanDevice({ isEncrypted }: Pick<Network, 'isEncrypted'>): VxlanDevice {
-  return isEncrypted ? ENCRYPTED_VXLAN_DEVICE : PLAINTEXT_VXLAN_DEVICE
+export function selectDevice({ isEncrypted }: Pick<Network, 'isEncrypted'>): VxlanDevice {
+  return isEncrypted ? ENCRYPTED_VXLAN : PLAIN_VXLAN
 }
 
 /**
  * The routing protocol number (`proto` in `ip route`) that marks routes and rules as belonging to
  * navstar's overlay. navstar's load balancer uses 117 and 118.
  */
-export const OVERLAY_ROUTE_PROTOCOL_ID = 119
+export const OVERLAY_PROTOCOL = 119
 
 /**
  * The routing table for packets from containers to the IP addresses of other nodes. It sends them
  * through the VXLAN tunnel without NAT, so that the receiving node sees the container's address.
  */
-export const CONTAINER_TO_NODE_ROUTING_TABLE = 42
+export const NODE_TABLE = 42
 
 /**
  * The routing table for packets from containers in encrypted overlay networks. It sends them to
  * other nodes through the VXLAN device that IPsec protects.
  */
-export const ENCRYPTED_TRAFFIC_ROUTING_TABLE = 43
+export const ENCRYPTED_TABLE = 43
 
 /** The kernel's main routing table (`RT_TABLE_MAIN`). */
 export const MAIN_ROUTING_TABLE = 254
 
 /** The priority of the overlay's routing rules (`ip rule`), unless the host has earlier rules. */
-export const ROUTING_RULE_PRIORITY = 9999
+export const RULE_PRIORITY = 9999
 
 /**
  * The metric of the `unreachable` route that covers an overlay network's whole address range. It is
  * high, so that any other route for the same prefix takes precedence.
  */
-export const REJECT_ROUTE_METRIC = 65_535
+export const REJECT_METRIC = 65_535
 
 /** The size of the inner Ethernet, VXLAN and UDP headers. **Source:** RFC 7348 §5 */
 const VXLAN_BYTES = 14 + 8 + 8
@@ -84,6 +84,6 @@ export function computeTunnelMtu(
   nodeIp: Ip,
   device: VxlanDevice,
 ): number {
-  const esp = device === ENCRYPTED_VXLAN_DEVICE ? ESP_BYTES : 0
+  const esp = device === ENCRYPTED_VXLAN ? ESP_BYTES : 0
   return (underlayMtu ?? ETHERNET_MTU) - IP_BYTES[familyOf(nodeIp)] - VXLAN_BYTES - esp
 }

@@ -1,42 +1,42 @@
 /**
  * Reads the links, addresses, routes, rules, neighbours and FDB entries of the VXLAN tunnels from
  * the kernel, and computes the changes that bring them to the desired state. It also decides which
- * netlink events require a new read. Only `readTunnelsFromKernel` performs I/O.
+ * netlink events require a new read. Only `readTunnels` performs I/O.
  */
 import type { TableRowDiff } from '../../base/entry-cache.ts'
-import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
+import type { NetNamespace } from '../../kernel/namespace.ts'
 import type { KernelEvent } from '../../kernel/operation.ts'
 import type { Link, RoutingRule, VxlanParameters } from '../../kernel/routes.ts'
 import { cidrContains, parseCidr } from '../../model/cidr.ts'
 import { type Ip, isIpv4 } from '../../model/ip.ts'
-import { NAVSTAR_INTERFACE_ALIAS } from '../../model/network.ts'
+import { LINK_ALIAS } from '../../model/network.ts'
 import type { DesiredLink } from './desired-state.ts'
 import {
-  CONTAINER_TO_NODE_ROUTING_TABLE,
   computeTunnelMtu,
-  ENCRYPTED_TRAFFIC_ROUTING_TABLE,
-  ENCRYPTED_VXLAN_DEVICE,
+  ENCRYPTED_TABLE,
+  ENCRYPTED_VXLAN,
   ETHERNET_MTU,
   MAIN_ROUTING_TABLE,
-  OVERLAY_ROUTE_PROTOCOL_ID,
-  PLAINTEXT_VXLAN_DEVICE,
-  ROUTING_RULE_PRIORITY,
+  NODE_TABLE,
+  OVERLAY_PROTOCOL,
+  PLAIN_VXLAN,
+  RULE_PRIORITY,
 } from './devices.ts'
 import {
+  addressToEntry,
   formatRoutingEntry,
-  type IfindexByLinkName,
-  linkAddressToEntryForDiffing,
-  neighbourToEntryForDiffing,
-  type RoutingEntryForDiffing,
-  routeToEntryForDiffing,
-  routingRulesToEntriesForDiffing,
+  type LinkIndexes,
+  neighbourToEntry,
+  type RoutingEntry,
+  routeToEntry,
+  rulesToEntries,
 } from './entries.ts'
 
 /**
  * One change to a link, address, route, rule, neighbour or FDB entry of the VXLAN tunnels. The
  * `kind` values are also used as Prometheus metric labels.
  */
-export type TunnelConfigChange =
+export type TunnelChange =
   /**
    * Creates a VXLAN device or bridge. If a link with the same name but the wrong type or settings
    * exists, `replaces` holds its ifindex, and it is deleted first.
@@ -56,12 +56,12 @@ export type TunnelConfigChange =
   /** Adds an address, route, rule, neighbour or FDB entry, or replaces the existing one. */
   | {
       readonly kind: 'put'
-      readonly entry: RoutingEntryForDiffing & { readonly before?: RoutingEntryForDiffing }
+      readonly entry: RoutingEntry & { readonly before?: RoutingEntry }
     }
-  | { readonly kind: 'remove'; readonly entry: RoutingEntryForDiffing }
+  | { readonly kind: 'remove'; readonly entry: RoutingEntry }
 
 /** Describes an operation in one line, for previews and error messages. */
-export function formatTunnelConfigChange(operation: TunnelConfigChange): string {
+export function formatTunnelChange(operation: TunnelChange): string {
   switch (operation.kind) {
     case 'makeLink':
       return `make link ${formatLink(operation.link)}`
@@ -88,16 +88,16 @@ function formatLink({ name, kind, mtu, mac, vxlan }: DesiredLink): string {
  * Computes the operations that create or correct VXLAN devices and bridges. With `mayPrune`, it
  * also deletes navstar's links that are no longer needed.
  */
-export function computeLinkChanges(
+export function diffLinks(
   desired: readonly DesiredLink[],
   observed: ReadonlyMap<string, ObservedLink>,
   mayPrune: boolean,
-): readonly TunnelConfigChange[] {
+): readonly TunnelChange[] {
   const names = new Set(desired.map(({ name }) => name))
   const surplus = [...observed.values()].filter(
-    ({ name, alias }) => mayPrune && alias === NAVSTAR_INTERFACE_ALIAS && !names.has(name),
+    ({ name, alias }) => mayPrune && alias === LINK_ALIAS && !names.has(name),
   )
-  const changes = desired.flatMap((link): readonly TunnelConfigChange[] => {
+  const changes = desired.flatMap((link): readonly TunnelChange[] => {
     const actual = observed.get(link.name)
     if (actual === undefined) return [{ kind: 'makeLink', link }]
     const { index, kind } = actual
@@ -133,7 +133,7 @@ function differences(link: DesiredLink, actual: ObservedLink): readonly string[]
     actual.isUp ? undefined : 'link down',
     actual.mtu === link.mtu ? undefined : `mtu ${actual.mtu}`,
     actual.mac === link.mac ? undefined : `MAC ${actual.mac}`,
-    actual.alias === NAVSTAR_INTERFACE_ALIAS ? undefined : 'no navstar alias',
+    actual.alias === LINK_ALIAS ? undefined : 'no navstar alias',
     actual.vxlan?.isLearning ? 'learning on' : undefined,
     link.vxlan?.local && !actual.vxlan?.local ? 'no local address' : undefined,
     actual.isIpv6Off ? 'IPv6 off' : undefined,
@@ -144,10 +144,10 @@ function differences(link: DesiredLink, actual: ObservedLink): readonly string[]
  * Converts a diff of addresses, routes, rules and neighbours to kernel operations. Deletions are
  * included only if `mayPrune` is true.
  */
-export function convertRoutingDiffToChanges(
-  { puts, drops }: TableRowDiff<RoutingEntryForDiffing>,
+export function toRouteChanges(
+  { puts, drops }: TableRowDiff<RoutingEntry>,
   mayPrune: boolean,
-): readonly TunnelConfigChange[] {
+): readonly TunnelChange[] {
   return [
     ...puts.map((entry) => ({ kind: 'put', entry }) as const),
     ...(mayPrune ? drops.map((entry) => ({ kind: 'remove', entry }) as const) : []),
@@ -155,7 +155,7 @@ export function convertRoutingDiffToChanges(
 }
 
 /** The part of a network namespace's API that the VXLAN reconciler uses. */
-export type VxlanKernelApi = Pick<NetworkNamespaceHandle, 'routes' | 'sysctls' | 'watch' | 'close'>
+export type VxlanKernelApi = Pick<NetNamespace, 'routes' | 'sysctls' | 'watch' | 'close'>
 
 /** A network interface as read from the kernel, plus whether its `disable_ipv6` sysctl is set. */
 export interface ObservedLink extends Link {
@@ -163,13 +163,13 @@ export interface ObservedLink extends Link {
 }
 
 /** A snapshot of the tunnels' state in the kernel. */
-export interface KernelTunnelSnapshot {
+export interface TunnelSnapshot {
   /**
    * The overlay's network interfaces, by name: VXLAN devices, bridges (`m-*`), and any other
    * interface whose alias is `navstar`.
    */
   readonly links: ReadonlyMap<string, ObservedLink>
-  readonly entries: readonly RoutingEntryForDiffing[]
+  readonly entries: readonly RoutingEntry[]
   /**
    * True if this snapshot includes routes, rules and neighbours, and false if it has only links and
    * addresses.
@@ -201,9 +201,9 @@ const DEFAULT_ROUTING_TABLE = 253
 export function chooseRulePriorities(rules: readonly RoutingRule[]): RulePriorities {
   const standard = [LOCAL_ROUTING_TABLE, MAIN_ROUTING_TABLE, DEFAULT_ROUTING_TABLE]
   const foreign = rules.filter(
-    ({ protocol, table }) => protocol !== OVERLAY_ROUTE_PROTOCOL_ID && !standard.includes(table),
+    ({ protocol, table }) => protocol !== OVERLAY_PROTOCOL && !standard.includes(table),
   )
-  const first = Math.min(ROUTING_RULE_PRIORITY + 1, ...foreign.map(({ priority }) => priority))
+  const first = Math.min(RULE_PRIORITY + 1, ...foreign.map(({ priority }) => priority))
   const source = Math.max(0, first - 1)
   const localRules = rules.filter(({ table }) => table === LOCAL_ROUTING_TABLE)
   const local = Math.max(0, ...localRules.map(({ priority }) => priority))
@@ -213,11 +213,11 @@ export function chooseRulePriorities(rules: readonly RoutingRule[]): RulePriorit
 
 /** Returns true if the interface name is that of one of the overlay's two VXLAN devices. */
 function isTunnelDevice(name: string): boolean {
-  return name === PLAINTEXT_VXLAN_DEVICE.name || name === ENCRYPTED_VXLAN_DEVICE.name
+  return name === PLAIN_VXLAN.name || name === ENCRYPTED_VXLAN.name
 }
 
 /** Returns the path of a link's `disable_ipv6` sysctl, relative to `/proc/sys/net`. */
-export function buildDisableIpv6SysctlPath(link: string): string {
+export function disableIpv6Sysctl(link: string): string {
   return `ipv6/conf/${link.replaceAll('.', '/')}/disable_ipv6`
 }
 
@@ -226,22 +226,22 @@ export function buildDisableIpv6SysctlPath(link: string): string {
  *
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
-export async function readTunnelsFromKernel(
+export async function readTunnels(
   { routes, sysctls }: VxlanKernelApi,
   { nodeIp, peerIps }: { readonly nodeIp: Ip | undefined; readonly peerIps: readonly Ip[] },
   isFullDump: boolean,
-): Promise<KernelTunnelSnapshot> {
+): Promise<TunnelSnapshot> {
   const [all, addresses, rules] = await Promise.all([
     routes.links(),
     routes.addresses(),
     routes.rules(),
   ])
   const ours = all.filter(({ name, alias }) => {
-    return alias === NAVSTAR_INTERFACE_ALIAS || isTunnelDevice(name) || name.startsWith('m-')
+    return alias === LINK_ALIAS || isTunnelDevice(name) || name.startsWith('m-')
   })
-  const settings = await sysctls.read(ours.map(({ name }) => buildDisableIpv6SysctlPath(name)))
+  const settings = await sysctls.read(ours.map(({ name }) => disableIpv6Sysctl(name)))
   const links = ours.map((link): readonly [string, ObservedLink] => {
-    const isIpv6Off = settings.get(buildDisableIpv6SysctlPath(link.name)) === '1'
+    const isIpv6Off = settings.get(disableIpv6Sysctl(link.name)) === '1'
     return [link.name, { ...link, isIpv6Off }]
   })
   const underlayIndex = addresses.find(({ address }) => address === nodeIp)?.linkIndex
@@ -249,9 +249,9 @@ export async function readTunnelsFromKernel(
   const own = new Map(ours.map(({ index, name }) => [index, name]))
   const found = addresses.flatMap((address) => {
     const link = own.get(address.linkIndex)
-    return link === undefined ? [] : (linkAddressToEntryForDiffing(address, link) ?? [])
+    return link === undefined ? [] : (addressToEntry(address, link) ?? [])
   })
-  const ownRules = rules.filter(({ protocol }) => protocol === OVERLAY_ROUTE_PROTOCOL_ID)
+  const ownRules = rules.filter(({ protocol }) => protocol === OVERLAY_PROTOCOL)
   const more = isFullDump ? await readTables(routes, names, ownRules) : []
   const underlay = all.find(({ index }) => index === underlayIndex)
   const carriers = all.filter(
@@ -283,7 +283,7 @@ async function readPath(
     nodeIp,
     peerIps,
   }: { underlay: Link | undefined; nodeIp: Ip | undefined; peerIps: readonly Ip[] },
-): Promise<KernelTunnelSnapshot['path']> {
+): Promise<TunnelSnapshot['path']> {
   const paths = peerIps.length > 0 ? await routes.paths(peerIps, underlay && nodeIp) : []
   const select = (indexes: readonly (number | undefined)[]) =>
     carriers.filter(({ index }) => indexes.includes(index))
@@ -301,12 +301,12 @@ async function readPath(
  * loading, because a peer behind a narrow link may still be missing.
  */
 export function choosePathMtu(
-  { path, links }: KernelTunnelSnapshot,
+  { path, links }: TunnelSnapshot,
   nodeIp: Ip,
   hasAllPeers: boolean,
 ): number {
-  const device = links.get(PLAINTEXT_VXLAN_DEVICE.name)
-  const overhead = ETHERNET_MTU - computeTunnelMtu(ETHERNET_MTU, nodeIp, PLAINTEXT_VXLAN_DEVICE)
+  const device = links.get(PLAIN_VXLAN.name)
+  const overhead = ETHERNET_MTU - computeTunnelMtu(ETHERNET_MTU, nodeIp, PLAIN_VXLAN)
   const current = device && device.mtu + overhead
   if (path.mtu === undefined) return current ?? ETHERNET_MTU
   return hasAllPeers ? path.mtu : Math.min(path.mtu, current ?? path.mtu)
@@ -316,25 +316,21 @@ async function readTables(
   routes: VxlanKernelApi['routes'],
   names: ReadonlyMap<number, string>,
   rules: readonly RoutingRule[],
-): Promise<readonly RoutingEntryForDiffing[]> {
+): Promise<readonly RoutingEntry[]> {
   const devices = [...names].filter(([, name]) => isTunnelDevice(name)).map(([index]) => index)
   const [actual, neighbours] = await Promise.all([
-    routes.routes(OVERLAY_ROUTE_PROTOCOL_ID),
+    routes.routes(OVERLAY_PROTOCOL),
     devices.length === 0 ? [] : routes.neighbours(devices),
   ])
   return [
-    ...actual.map((route) => routeToEntryForDiffing(route, names)),
-    ...routingRulesToEntriesForDiffing(rules),
-    ...neighbours.flatMap(
-      (each) => neighbourToEntryForDiffing(each, names.get(each.linkIndex) ?? '') ?? [],
-    ),
+    ...actual.map((route) => routeToEntry(route, names)),
+    ...rulesToEntries(rules),
+    ...neighbours.flatMap((each) => neighbourToEntry(each, names.get(each.linkIndex) ?? '') ?? []),
   ]
 }
 
 /** Maps each link's name to its ifindex. */
-export function mapLinkNamesToIfindex(
-  links: Iterable<Pick<Link, 'name' | 'index'>>,
-): IfindexByLinkName {
+export function indexLinks(links: Iterable<Pick<Link, 'name' | 'index'>>): LinkIndexes {
   return new Map([...links].map(({ name, index }) => [name, index]))
 }
 
@@ -348,7 +344,7 @@ interface ExpectedState {
    * map's values are their expected attributes, formatted as text.
    */
   readonly known: ReadonlyMap<string, string>
-  readonly indices: IfindexByLinkName
+  readonly indices: LinkIndexes
   /** The names of the link that has the node's IP address, and of the links to the peers. */
   readonly underlay: readonly (string | undefined)[]
 }
@@ -361,14 +357,10 @@ interface ExpectedState {
  * - `underlay`: the same as `links`, but used when the host's own links, addresses, routes or rules
  *   changed. Such an event is not reported as an external change to the tunnels.
  */
-export type KernelStateToReread = 'tables' | 'links' | 'underlay'
+export type Invalidation = 'tables' | 'links' | 'underlay'
 
-const DEVICES = [PLAINTEXT_VXLAN_DEVICE, ENCRYPTED_VXLAN_DEVICE]
-const TABLES = [
-  MAIN_ROUTING_TABLE,
-  CONTAINER_TO_NODE_ROUTING_TABLE,
-  ENCRYPTED_TRAFFIC_ROUTING_TABLE,
-]
+const DEVICES = [PLAIN_VXLAN, ENCRYPTED_VXLAN]
+const TABLES = [MAIN_ROUTING_TABLE, NODE_TABLE, ENCRYPTED_TABLE]
 
 /**
  * Decides whether a netlink event requires rereading the tunnel configuration from the kernel, and
@@ -379,7 +371,7 @@ export function findInvalidation(
   event: KernelEvent,
   expected: ExpectedState,
   peerIps: readonly Ip[],
-): KernelStateToReread | undefined {
+): Invalidation | undefined {
   const { kind, subject } = event
   switch (kind) {
     case 'overflow':
@@ -400,10 +392,7 @@ export function findInvalidation(
   }
 }
 
-function classifyLinkEvent(
-  name: string,
-  { underlay }: ExpectedState,
-): KernelStateToReread | undefined {
+function classifyLinkEvent(name: string, { underlay }: ExpectedState): Invalidation | undefined {
   if (isTunnelDevice(name)) return 'tables'
   if (underlay.includes(name)) return 'underlay'
   return name.startsWith('m-') ? 'links' : undefined
@@ -426,7 +415,7 @@ function isRouteToPeer(destination: string, peerIps: readonly Ip[]): boolean {
 
 function isOurRule(subject: string): boolean {
   const [priority, table = 0] = subject.split(' ').map(Number)
-  return priority === ROUTING_RULE_PRIORITY || TABLES.includes(table)
+  return priority === RULE_PRIORITY || TABLES.includes(table)
 }
 
 /**

@@ -4,7 +4,7 @@
  * be compared as strings. Entries refer to links by name, because a desired link may not have an
  * ifindex yet. This file also converts entries to and from rtnetlink objects.
  */
-import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
+import type { CacheEntry } from '../../base/entry-cache.ts'
 import type {
   LinkAddress,
   Neighbour,
@@ -15,15 +15,15 @@ import type {
 import type { Ip, IpFamily } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 import {
-  ENCRYPTED_TRAFFIC_ROUTING_TABLE,
+  ENCRYPTED_TABLE,
   MAIN_ROUTING_TABLE,
-  OVERLAY_ROUTE_PROTOCOL_ID,
-  REJECT_ROUTE_METRIC,
-  ROUTING_RULE_PRIORITY,
+  OVERLAY_PROTOCOL,
+  REJECT_METRIC,
+  RULE_PRIORITY,
 } from './devices.ts'
 
 /** Describes one address, route, routing rule, neighbour or FDB entry. */
-export type RoutingEntrySpec =
+export type RoutingSpec =
   | {
       readonly kind: 'address'
       readonly link: string
@@ -60,12 +60,12 @@ export interface RouteSpec {
  * An address, route, rule, neighbour or FDB entry in text form, so that desired and actual state
  * can be compared. `key` identifies the kernel object, and `value` holds its attributes.
  */
-export interface RoutingEntryForDiffing extends KernelOrDnsTableRow {
+export interface RoutingEntry extends CacheEntry {
   /**
    * The attributes with which to create this address, route, rule, neighbour or FDB entry. It is
    * set for desired entries, and absent for entries that were read from the kernel.
    */
-  readonly spec?: RoutingEntrySpec
+  readonly spec?: RoutingSpec
   /**
    * The netlink request that deletes this object. Present only if the object was read from the
    * kernel.
@@ -78,13 +78,13 @@ export interface RoutingEntryForDiffing extends KernelOrDnsTableRow {
  * example, a route gets the key `route 9.0.5.0/24 table 254` and the value `via 44.128.0.5 dev
  * vtep1024`.
  */
-export function specToEntryForDiffing(spec: RoutingEntrySpec): RoutingEntryForDiffing {
+export function specToEntry(spec: RoutingSpec): RoutingEntry {
   const [key, value] = toKeyAndValue(spec)
   return { table: spec.kind, key, value, spec }
 }
 
 /** Formats an address, route, rule, neighbour or FDB entry as one line of text. */
-export function formatRoutingEntry({ key, value }: KernelOrDnsTableRow): string {
+export function formatRoutingEntry({ key, value }: CacheEntry): string {
   return `${key} ${value}`.trimEnd()
 }
 
@@ -96,7 +96,7 @@ function words(...parts: readonly (string | number)[]): string {
   return parts.join(' ')
 }
 
-function toKeyAndValue(spec: RoutingEntrySpec): readonly [key: string, state: string] {
+function toKeyAndValue(spec: RoutingSpec): readonly [key: string, state: string] {
   switch (spec.kind) {
     case 'address':
       return [`address ${spec.address} dev ${spec.link}`, `length ${spec.prefixLength}`]
@@ -112,7 +112,7 @@ function toKeyAndValue(spec: RoutingEntrySpec): readonly [key: string, state: st
       const { source, destination, table, priority } = spec
       const selectors = [source && `from ${source}`, destination && `to ${destination}`]
       const match = selectors.filter(Boolean).join(' ') || 'from anywhere'
-      const value = priority === ROUTING_RULE_PRIORITY ? '' : `priority ${priority}`
+      const value = priority === RULE_PRIORITY ? '' : `priority ${priority}`
       return [`rule ${match} lookup ${table}`, value]
     }
     case 'neighbour':
@@ -125,7 +125,7 @@ function toKeyAndValue(spec: RoutingEntrySpec): readonly [key: string, state: st
 }
 
 /** The ifindex of each link, by name. */
-export type IfindexByLinkName = ReadonlyMap<string, number>
+export type LinkIndexes = ReadonlyMap<string, number>
 
 const PERMANENT = 0x80
 const UNICAST = 1
@@ -138,14 +138,14 @@ const IPV6_METRIC = 1024
  * entry. Returns undefined if the link that it refers to does not exist.
  */
 export function toNetlinkOperation(
-  spec: RoutingEntrySpec,
-  indices: IfindexByLinkName,
+  spec: RoutingSpec,
+  indices: LinkIndexes,
   action: 'add' | 'delete',
 ): RouteOperation | undefined {
   const isAddition = action === 'add'
   if (spec.kind === 'rule') {
     const { kind: _, ...selectors } = spec
-    const rule = { ...selectors, protocol: OVERLAY_ROUTE_PROTOCOL_ID }
+    const rule = { ...selectors, protocol: OVERLAY_PROTOCOL }
     return { kind: isAddition ? 'addRule' : 'deleteRule', rule }
   }
   if (spec.kind === 'route') {
@@ -165,12 +165,9 @@ export function toNetlinkOperation(
   return { kind, neighbour: { ...neighbour, address: spec.nodeIp, isForwarding: true } }
 }
 
-function toRoute(
-  { destination, table, via }: RouteSpec,
-  indices: IfindexByLinkName,
-): Route | undefined {
-  const common = { destination, table, protocol: OVERLAY_ROUTE_PROTOCOL_ID, scope: 0 }
-  if (via === undefined) return { ...common, type: UNREACHABLE, priority: REJECT_ROUTE_METRIC }
+function toRoute({ destination, table, via }: RouteSpec, indices: LinkIndexes): Route | undefined {
+  const common = { destination, table, protocol: OVERLAY_PROTOCOL, scope: 0 }
+  if (via === undefined) return { ...common, type: UNREACHABLE, priority: REJECT_METRIC }
   const linkIndex = indices.get(via.link)
   const { gateway } = via
   if (linkIndex === undefined) return undefined
@@ -193,12 +190,8 @@ function metricOf(destination: string, table: number): number {
   return 1 + Number(high) * 256 + Number(low)
 }
 
-function observedEntry(
-  spec: RoutingEntrySpec,
-  removal: RouteOperation,
-  difference = '',
-): RoutingEntryForDiffing {
-  const { table, key, value } = specToEntryForDiffing(spec)
+function observedEntry(spec: RoutingSpec, removal: RouteOperation, difference = ''): RoutingEntry {
+  const { table, key, value } = specToEntry(spec)
   return { table, key, value: value + difference, removal }
 }
 
@@ -206,15 +199,12 @@ function observedEntry(
  * Converts a route that was read from the kernel to text, for comparison with the desired route.
  * The text includes the route's metric only if that metric is wrong.
  */
-export function routeToEntryForDiffing(
-  route: Route,
-  names: ReadonlyMap<number, string>,
-): RoutingEntryForDiffing {
+export function routeToEntry(route: Route, names: ReadonlyMap<number, string>): RoutingEntry {
   const { destination, table, gateway, linkIndex = 0, priority = 0, type } = route
   const isReject = type === UNREACHABLE
-  const usual = isReject ? REJECT_ROUTE_METRIC : metricOf(destination, table)
+  const usual = isReject ? REJECT_METRIC : metricOf(destination, table)
   const via = { gateway: (gateway ?? 'nothing') as Ip, link: names.get(linkIndex) ?? 'no link' }
-  const spec: RoutingEntrySpec = { kind: 'route', destination, table, ...(isReject ? {} : { via }) }
+  const spec: RoutingSpec = { kind: 'route', destination, table, ...(isReject ? {} : { via }) }
   const difference = priority === usual ? '' : ` metric ${priority}`
   return observedEntry(spec, { kind: 'deleteRoute', route }, difference)
 }
@@ -226,19 +216,14 @@ export function routeToEntryForDiffing(
  * through the plaintext device. Rules of equal priority apply in the order of their creation, so a
  * misplaced rule is marked as different and thereby recreated.
  */
-export function routingRulesToEntriesForDiffing(
-  rules: readonly RoutingRule[],
-): readonly RoutingEntryForDiffing[] {
+export function rulesToEntries(rules: readonly RoutingRule[]): readonly RoutingEntry[] {
   return rules.map((rule, position) => {
     const isMisplaced =
       rule.destination !== undefined &&
       rule.source === undefined &&
       rules
         .slice(position)
-        .some(
-          ({ family, table }) =>
-            family === rule.family && table === ENCRYPTED_TRAFFIC_ROUTING_TABLE,
-        )
+        .some(({ family, table }) => family === rule.family && table === ENCRYPTED_TABLE)
     return observedEntry(
       { kind: 'rule', ...rule },
       { kind: 'deleteRule', rule },
@@ -251,10 +236,7 @@ export function routingRulesToEntriesForDiffing(
  * Converts an address on an overlay link to text form for comparison. Returns undefined for an
  * address without global scope, because the kernel adds those itself.
  */
-export function linkAddressToEntryForDiffing(
-  address: LinkAddress,
-  link: string,
-): RoutingEntryForDiffing | undefined {
+export function addressToEntry(address: LinkAddress, link: string): RoutingEntry | undefined {
   if (address.scope !== 0) return undefined
   return observedEntry({ kind: 'address', link, ...address }, { kind: 'deleteAddress', address })
 }
@@ -263,13 +245,10 @@ export function linkAddressToEntryForDiffing(
  * Converts a neighbour or FDB entry to text form for comparison. Returns undefined for a dynamic
  * entry, because the kernel adds those itself.
  */
-export function neighbourToEntryForDiffing(
-  neighbour: Neighbour,
-  link: string,
-): RoutingEntryForDiffing | undefined {
+export function neighbourToEntry(neighbour: Neighbour, link: string): RoutingEntry | undefined {
   const { address, mac, state, isForwarding } = neighbour
   if (mac === undefined || address === undefined || (state & PERMANENT) === 0) return undefined
-  const spec: RoutingEntrySpec = isForwarding
+  const spec: RoutingSpec = isForwarding
     ? { kind: 'forwarding', link, mac, nodeIp: address }
     : { kind: 'neighbour', link, address, mac }
   return observedEntry(spec, { kind: 'deleteNeighbour', neighbour })

@@ -10,7 +10,7 @@ import { runLoop } from '../../base/health.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { TunnelPeer } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
-import { PLAINTEXT_VXLAN_DEVICE } from './devices.ts'
+import { PLAIN_VXLAN } from './devices.ts'
 
 type ProbeContext = Pick<DaemonContext, 'clock' | 'random' | 'log'>
 
@@ -29,13 +29,13 @@ const RETRY_MS = 3000
 /** The interval between probe attempts while this node has no peers yet. */
 const FIRST_INTERVAL_MS = 1_000
 
-const { name: DEVICE, port: PORT } = PLAINTEXT_VXLAN_DEVICE
+const { name: DEVICE, port: PORT } = PLAIN_VXLAN
 
 /**
  * Tests the VXLAN tunnel to one random peer every 30 seconds with a TCP connection. This detects
  * blocked tunnels, and NICs whose checksum offload corrupts VXLAN packets.
  */
-export class TunnelPathProbe {
+export class PathProbe {
   readonly #ctx: ProbeContext
   readonly #deps: ProbeDependencies
   readonly #unreachable = new Set<NodeId>()

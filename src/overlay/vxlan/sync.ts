@@ -5,46 +5,46 @@
  */
 
 import { isDeepStrictEqual } from 'node:util'
-import { KernelOrDnsTableCache } from '../../base/entry-cache.ts'
+import { EntryCache } from '../../base/entry-cache.ts'
 import { type ErrorDetails, NavstarError } from '../../base/errors.ts'
-import type { ReconcileTarget } from '../../base/reconciler.ts'
+import type { Reconcilable } from '../../base/reconciler.ts'
 import type { KernelEvent } from '../../kernel/operation.ts'
 import { kernelHasIpv6 } from '../../kernel/procfs.ts'
 import type { RouteOperation } from '../../kernel/routes.ts'
 import { type Cidr, findUsedParts } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
-import { NAVSTAR_INTERFACE_ALIAS } from '../../model/network.ts'
+import { LINK_ALIAS } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
-import { type VtepAddressRanges, widenVtepRangeIfDefault } from '../config.ts'
-import type { OverlayNetworkAndPeerTables } from '../context.ts'
+import { type VtepRanges, widenVtepRange } from '../config.ts'
+import type { OverlayTables } from '../context.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import {
-  buildDesiredLinks,
-  buildLocalRoutingEntries,
-  buildPeerRoutingEntries,
+  buildLinks,
+  buildLocalRoutes,
+  buildPeerRoutes,
   hasSameUnderlayFamily,
-  type LocalNodeTunnelConfig,
+  type TunnelConfig,
 } from './desired-state.ts'
-import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE, selectVxlanDevice } from './devices.ts'
+import { ENCRYPTED_VXLAN, PLAIN_VXLAN, selectDevice } from './devices.ts'
 import {
-  buildDisableIpv6SysctlPath,
   choosePathMtu,
-  computeLinkChanges,
-  convertRoutingDiffToChanges,
+  diffLinks,
+  disableIpv6Sysctl,
   findInvalidation,
-  formatTunnelConfigChange,
-  type KernelStateToReread,
-  type KernelTunnelSnapshot,
-  mapLinkNamesToIfindex,
-  readTunnelsFromKernel,
-  type TunnelConfigChange,
+  formatTunnelChange,
+  type Invalidation,
+  indexLinks,
+  readTunnels,
+  type TunnelChange,
+  type TunnelSnapshot,
+  toRouteChanges,
   type VxlanKernelApi,
 } from './diff.ts'
 import {
   formatRoutingEntry,
-  type IfindexByLinkName,
-  type RoutingEntryForDiffing,
-  specToEntryForDiffing,
+  type LinkIndexes,
+  type RoutingEntry,
+  specToEntry,
   toNetlinkOperation,
 } from './entries.ts'
 
@@ -54,21 +54,17 @@ import {
  * the local node's own addresses, rules and routes.
  */
 interface EntryOwner {
-  readonly here: LocalNodeTunnelConfig
+  readonly here: TunnelConfig
   readonly peer?: OverlayPeer
 }
 
 type EntryOwnerKey = 'here' | NodeId
 
-function createEntryCache(): KernelOrDnsTableCache<
-  EntryOwnerKey,
-  EntryOwner,
-  RoutingEntryForDiffing
-> {
-  return new KernelOrDnsTableCache(({ here, peer }) => {
-    return (
-      peer === undefined ? buildLocalRoutingEntries(here) : buildPeerRoutingEntries(peer, here)
-    ).map(specToEntryForDiffing)
+function createEntryCache(): EntryCache<EntryOwnerKey, EntryOwner, RoutingEntry> {
+  return new EntryCache(({ here, peer }) => {
+    return (peer === undefined ? buildLocalRoutes(here) : buildPeerRoutes(peer, here)).map(
+      specToEntry,
+    )
   })
 }
 
@@ -76,18 +72,18 @@ function createEntryCache(): KernelOrDnsTableCache<
 const MAX_SAMPLED_PEERS = 256
 
 /** Reconciles VXLAN devices, bridges, addresses, routes, rules, neighbours and FDB entries. */
-export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
+export class VxlanSync implements Reconcilable<TunnelChange> {
   readonly #kernel: VxlanKernelApi
-  readonly #ranges: VtepAddressRanges
-  readonly #tables: OverlayNetworkAndPeerTables
+  readonly #ranges: VtepRanges
+  readonly #tables: OverlayTables
   /**
    * The tunnel state from the last full read of the kernel. It is cleared once it has been compared
    * with the desired state.
    */
-  #observation: KernelTunnelSnapshot | undefined
+  #observation: TunnelSnapshot | undefined
   #isFullDumpDue = true
-  #indices: IfindexByLinkName = new Map()
-  #underlay: KernelTunnelSnapshot['underlay']
+  #indices: LinkIndexes = new Map()
+  #underlay: TunnelSnapshot['underlay']
   /** The links on which tunnel packets leave, and the peers whose routes were looked up to find them. */
   #pathLinks: readonly string[] = []
   #sampledPeers: readonly Ip[] = []
@@ -98,14 +94,10 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
    * last dump and the changes made since.
    */
   #expected = new Map<string, string>()
-  #node: LocalNodeTunnelConfig | undefined
+  #node: TunnelConfig | undefined
   readonly #dirty = new Set<NodeId>()
 
-  constructor(
-    kernel: VxlanKernelApi,
-    ranges: VtepAddressRanges,
-    tables: OverlayNetworkAndPeerTables,
-  ) {
+  constructor(kernel: VxlanKernelApi, ranges: VtepRanges, tables: OverlayTables) {
     this.#kernel = kernel
     this.#ranges = ranges
     this.#tables = tables
@@ -146,7 +138,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
    * Decides whether a netlink event requires rereading the tunnel configuration from the kernel,
    * and how much of it. Returns undefined if the event can be ignored.
    */
-  classifyEvent(event: KernelEvent): KernelStateToReread | undefined {
+  classifyEvent(event: KernelEvent): Invalidation | undefined {
     const underlay = [this.#underlay?.name, ...this.#pathLinks]
     const expected = { known: this.#expected, indices: this.#indices, underlay }
     return findInvalidation(event, expected, this.#sampledPeers)
@@ -161,7 +153,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
   get ownRanges(): readonly Cidr[] {
     const networks = [...this.#tables.networks.snapshot.rows.values()]
     const containers = networks.flatMap(({ ranges }) => ranges.map(({ cidr }) => cidr))
-    return [widenVtepRangeIfDefault(this.#ranges), this.#ranges.vtepRange6, ...containers]
+    return [widenVtepRange(this.#ranges), this.#ranges.vtepRange6, ...containers]
   }
 
   /** The seeds count as peers, so that a node's first containers already get the right MTU. */
@@ -173,9 +165,9 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
     return sample
   }
 
-  #readKernel(isFullDump: boolean): Promise<KernelTunnelSnapshot> {
+  #readKernel(isFullDump: boolean): Promise<TunnelSnapshot> {
     const ends = { nodeIp: this.#tables.nodeIp(), peerIps: this.#samplePeers() }
-    return readTunnelsFromKernel(this.#kernel, ends, isFullDump)
+    return readTunnels(this.#kernel, ends, isFullDump)
   }
 
   /**
@@ -208,12 +200,12 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
     const isIntact = !isFullDump && this.#isIntact(observation)
     if (!isFullDump && !isIntact) observation = await this.#readKernel(true)
     this.#observation = isIntact ? undefined : observation
-    this.#indices = mapLinkNamesToIfindex(observation.links.values())
+    this.#indices = indexLinks(observation.links.values())
     this.#underlay = observation.underlay ?? this.#underlay
     this.#pathLinks = observation.path.links
   }
 
-  plan(): readonly TunnelConfigChange[] {
+  plan(): readonly TunnelChange[] {
     const observation = this.#observation
     this.#observation = undefined
     if (observation === undefined) return this.#planPeers([...this.#dirty])
@@ -234,7 +226,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
       (change) => isComplete || change.kind !== 'put' || change.entry.before === undefined,
     )
     const drops = this.#entries.takeOrphans()
-    const left = convertRoutingDiffToChanges({ puts: [], drops }, this.isComplete)
+    const left = toRouteChanges({ puts: [], drops }, this.isComplete)
     const isReplacementHeld = peers.length < planned.length
     if (!this.isComplete && (drops.length > 0 || isReplacementHeld)) this.#hasDeferredChanges = true
     return [...links, ...left, ...here, ...peers]
@@ -244,14 +236,14 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
    * Dry run: reads the full kernel state and returns the operations needed to correct it, without
    * applying them.
    */
-  async preview(): Promise<readonly TunnelConfigChange[]> {
-    const other = new VxlanReconciler(this.#kernel, this.#ranges, this.#tables)
+  async preview(): Promise<readonly TunnelChange[]> {
+    const other = new VxlanSync(this.#kernel, this.#ranges, this.#tables)
     other.#underlay = this.#underlay
     await other.observe()
     return other.plan()
   }
 
-  async apply(operations: readonly TunnelConfigChange[]): Promise<readonly NavstarError[]> {
+  async apply(operations: readonly TunnelChange[]): Promise<readonly NavstarError[]> {
     const { failures, indices } = await applyPlan(this.#kernel, operations, this.#indices)
     this.#indices = indices
     if (failures.length > 0) this.#isFullDumpDue = true
@@ -282,11 +274,11 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
     )
   }
 
-  #isIntact(observation: KernelTunnelSnapshot): boolean {
+  #isIntact(observation: TunnelSnapshot): boolean {
     const node = this.#thisNode(observation)
     if (node === undefined) return true
-    const addresses = buildLocalRoutingEntries(node).filter(({ kind }) => kind === 'address')
-    const wanted = new Set(addresses.map((spec) => formatRoutingEntry(specToEntryForDiffing(spec))))
+    const addresses = buildLocalRoutes(node).filter(({ kind }) => kind === 'address')
+    const wanted = new Set(addresses.map((spec) => formatRoutingEntry(specToEntry(spec))))
     const { links, found } = this.#planLinks(observation, node)
     const isSame =
       found.length === wanted.size && found.every((each) => wanted.has(formatRoutingEntry(each)))
@@ -303,9 +295,9 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
    * Addresses and neighbours on a link that will be deleted or recreated are omitted, because they
    * disappear with it.
    */
-  #planLinks({ links: observed, entries }: KernelTunnelSnapshot, node: LocalNodeTunnelConfig) {
-    const wanted = buildDesiredLinks(node)
-    const links = computeLinkChanges(wanted, observed, this.isComplete)
+  #planLinks({ links: observed, entries }: TunnelSnapshot, node: TunnelConfig) {
+    const wanted = buildLinks(node)
+    const links = diffLinks(wanted, observed, this.isComplete)
     const lost = links.flatMap((change) => {
       if (change.kind === 'deleteLink') return [change.name]
       return change.kind === 'makeLink' ? [change.link.name] : []
@@ -318,7 +310,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
     return { links, found }
   }
 
-  #planPeers(nodes: Iterable<NodeId>): readonly TunnelConfigChange[] {
+  #planPeers(nodes: Iterable<NodeId>): readonly TunnelChange[] {
     const here = this.#node
     if (here === undefined) return []
     const { rows } = this.#tables.peers.snapshot
@@ -335,12 +327,12 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
    * Both occur when an entry moves from one peer to another, e.g. because a host got a new node id.
    * Removing the entry would interrupt traffic to the new peer.
    */
-  #keepTransferred(operations: readonly TunnelConfigChange[]): readonly TunnelConfigChange[] {
-    const removed = new Map<string, RoutingEntryForDiffing>()
+  #keepTransferred(operations: readonly TunnelChange[]): readonly TunnelChange[] {
+    const removed = new Map<string, RoutingEntry>()
     for (const each of operations)
       if (each.kind === 'remove') removed.set(each.entry.key, each.entry)
     if (removed.size === 0) return operations
-    const kept = operations.flatMap((operation): TunnelConfigChange[] => {
+    const kept = operations.flatMap((operation): TunnelChange[] => {
       if (operation.kind !== 'put') return []
       const { entry } = operation
       const before = removed.get(entry.key)
@@ -352,12 +344,12 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
     return [...[...removed.values()].map((entry) => ({ kind: 'remove', entry }) as const), ...kept]
   }
 
-  #change(key: EntryOwnerKey, owner: EntryOwner | undefined): readonly TunnelConfigChange[] {
+  #change(key: EntryOwnerKey, owner: EntryOwner | undefined): readonly TunnelChange[] {
     const change = this.#entries.change(key, owner)
     if (change.drops.length > 0 && !this.isComplete) this.#hasDeferredChanges = true
     for (const entry of change.drops) this.#expected.delete(entry.key)
     for (const entry of change.puts) this.#expected.set(entry.key, entry.value)
-    return convertRoutingDiffToChanges(change, this.isComplete)
+    return toRouteChanges(change, this.isComplete)
   }
 
   /**
@@ -365,7 +357,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
    * subnets and IP address. Returns undefined until the node has both a VTEP and an IP address. No
    * tunnel is configured until then.
    */
-  #thisNode(observation: KernelTunnelSnapshot): LocalNodeTunnelConfig | undefined {
+  #thisNode(observation: TunnelSnapshot): TunnelConfig | undefined {
     const { underlay = this.#underlay, rulePriorities } = observation
     const { vteps, ownSubnets } = this.#tables
     const ranges = this.#ranges
@@ -373,10 +365,8 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
     const [vtep] = vteps.snapshot.rows.values()
     const nodeIp = this.#tables.nodeIp()
     if (vtep === undefined || nodeIp === undefined) return undefined
-    const used = new Set([...networks.values()].map(selectVxlanDevice))
-    const devices = [PLAINTEXT_VXLAN_DEVICE, ENCRYPTED_VXLAN_DEVICE].filter((device) =>
-      used.has(device),
-    )
+    const used = new Set([...networks.values()].map(selectDevice))
+    const devices = [PLAIN_VXLAN, ENCRYPTED_VXLAN].filter((device) => used.has(device))
     const leased = [...ownSubnets.snapshot.rows.values()]
     const inUse = [...(this.#tables.host?.rangesInUse.snapshot.rows.values() ?? [])]
     const rangesInUse = this.ownRanges.flatMap((range) => findUsedParts(range, inUse))
@@ -407,9 +397,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
  * Each copy gets a unique key that matches no desired object. All copies are therefore deleted, and
  * the correct one is then recreated.
  */
-function separateDuplicates(
-  found: readonly RoutingEntryForDiffing[],
-): readonly RoutingEntryForDiffing[] {
+function separateDuplicates(found: readonly RoutingEntry[]): readonly RoutingEntry[] {
   return [...Map.groupBy(found, ({ key }) => key).values()].flatMap((own) => {
     return own.length === 1 ? own : own.map((each) => ({ ...each, key: formatRoutingEntry(each) }))
   })
@@ -421,7 +409,7 @@ function separateDuplicates(
  */
 const CHUNK = 1000
 /** Errors that mean the object to delete is already gone, or the object to add already exists. */
-const HARMLESS: Readonly<Partial<Record<TunnelConfigChange['kind'], readonly string[]>>> = {
+const HARMLESS: Readonly<Partial<Record<TunnelChange['kind'], readonly string[]>>> = {
   remove: ['ENOENT', 'ESRCH', 'EADDRNOTAVAIL', 'ENODEV'],
   deleteLink: ['ENOENT', 'ESRCH', 'EADDRNOTAVAIL', 'ENODEV'],
   put: ['EEXIST'],
@@ -431,7 +419,7 @@ const HARMLESS: Readonly<Partial<Record<TunnelConfigChange['kind'], readonly str
  * A pair of a tunnel configuration change and one netlink request for it. One change can need
  * several requests.
  */
-type Step = readonly [TunnelConfigChange, RouteOperation]
+type Step = readonly [TunnelChange, RouteOperation]
 
 /**
  * Applies operations to the kernel. Links are changed first, because addresses, routes and
@@ -441,12 +429,12 @@ type Step = readonly [TunnelConfigChange, RouteOperation]
  */
 async function applyPlan(
   kernel: VxlanKernelApi,
-  operations: readonly TunnelConfigChange[],
-  before: IfindexByLinkName,
-): Promise<{ readonly failures: readonly NavstarError[]; readonly indices: IfindexByLinkName }> {
+  operations: readonly TunnelChange[],
+  before: LinkIndexes,
+): Promise<{ readonly failures: readonly NavstarError[]; readonly indices: LinkIndexes }> {
   const links = operations.filter(({ kind }) => kind !== 'put' && kind !== 'remove')
   const failures = links.length === 0 ? [] : await applyLinks(kernel, links)
-  const indices = links.length === 0 ? before : mapLinkNamesToIfindex(await kernel.routes.links())
+  const indices = links.length === 0 ? before : indexLinks(await kernel.routes.links())
   const entries = operations.filter(({ kind }) => kind === 'put' || kind === 'remove')
   for (let start = 0; start < entries.length; start += CHUNK) {
     const steps = entries.slice(start, start + CHUNK).flatMap((each) => entrySteps(each, indices))
@@ -457,13 +445,13 @@ async function applyPlan(
 
 async function applyLinks(
   kernel: VxlanKernelApi,
-  operations: readonly TunnelConfigChange[],
+  operations: readonly TunnelChange[],
 ): Promise<NavstarError[]> {
   const { routes, sysctls } = kernel
   const failures = await run(kernel, operations.flatMap(linkCreationSteps))
-  const indices = mapLinkNamesToIfindex(await routes.links())
+  const indices = indexLinks(await routes.links())
   const wanted = operations.flatMap((operation) => ('link' in operation ? [operation.link] : []))
-  const settings = await sysctls.read(wanted.map(({ name }) => buildDisableIpv6SysctlPath(name)))
+  const settings = await sysctls.read(wanted.map(({ name }) => disableIpv6Sysctl(name)))
   for (const [name, value] of settings) if (value === '1') await sysctls.write(name, '0')
   const changes = operations.flatMap((operation): Step[] => {
     const index = 'link' in operation ? indices.get(operation.link.name) : undefined
@@ -476,7 +464,7 @@ async function applyLinks(
       kind: 'setLink',
       index,
       mtu,
-      alias: NAVSTAR_INTERFACE_ALIAS,
+      alias: LINK_ALIAS,
       isUp: true,
       ...(mac !== actual?.mac && { mac }),
     }
@@ -489,7 +477,7 @@ async function applyLinks(
   return [...failures, ...(await run(kernel, changes))]
 }
 
-function linkCreationSteps(operation: TunnelConfigChange): Step[] {
+function linkCreationSteps(operation: TunnelChange): Step[] {
   if (operation.kind === 'deleteLink')
     return [[operation, { kind: 'deleteLink', index: operation.index }]]
   if (operation.kind !== 'makeLink') return []
@@ -506,7 +494,7 @@ function linkCreationSteps(operation: TunnelConfigChange): Step[] {
  * object with wrong attributes is deleted first, because the kernel could otherwise keep both
  * versions.
  */
-function entrySteps(operation: TunnelConfigChange, indices: IfindexByLinkName): Step[] {
+function entrySteps(operation: TunnelChange, indices: LinkIndexes): Step[] {
   if (operation.kind !== 'put' && operation.kind !== 'remove') return []
   const { entry } = operation
   const { spec } = entry
@@ -523,7 +511,7 @@ async function run({ routes }: VxlanKernelApi, steps: readonly Step[]): Promise<
   return steps.flatMap(([operation], index) => {
     const { errno = 0, name = '', message } = results[index] ?? {}
     if (errno === 0 || HARMLESS[operation.kind]?.includes(name)) return []
-    const attempt = formatTunnelConfigChange(operation)
+    const attempt = formatTunnelChange(operation)
     const cause = message === undefined ? name : `${name}: ${message}`
     const port = 'link' in operation ? operation.link.vxlan?.port : undefined
     const details = name === 'EADDRINUSE' && port ? describePortConflict(port) : { attempt, cause }

@@ -9,19 +9,15 @@ import { createReconciler, type ReconcileStatus } from '../../base/reconciler.ts
 import { openNamespace } from '../../kernel/namespace.ts'
 import { anyPrefixOverlaps } from '../../model/cidr.ts'
 import type { NodeId } from '../../model/node.ts'
-import type { VtepAddressRanges } from '../config.ts'
-import {
-  type DaemonContextWithoutPersistence,
-  type OverlayNetworkAndPeerTables,
-  onNodeIpChange,
-} from '../context.ts'
+import type { VtepRanges } from '../config.ts'
+import { type OverlayContext, type OverlayTables, onNodeIpChange } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
-import { formatTunnelConfigChange } from './diff.ts'
-import { TunnelPathProbe } from './path-probe.ts'
-import { VxlanReconciler } from './sync.ts'
+import { formatTunnelChange } from './diff.ts'
+import { PathProbe } from './path-probe.ts'
+import { VxlanSync } from './sync.ts'
 
 interface VxlanOptions {
-  readonly ranges: VtepAddressRanges
+  readonly ranges: VtepRanges
   /**
    * The network namespace for the devices, e.g. `/run/netns/h1`. Defaults to that of the process.
    */
@@ -68,16 +64,16 @@ const PROBE_TIMEOUT_MS = 1_500
  * @throws NavstarError `NATIVE_MISSING`
  */
 export async function startVxlan(
-  ctx: DaemonContextWithoutPersistence,
+  ctx: OverlayContext,
   { ranges, namespacePath, probePort }: VxlanOptions,
-  tables: OverlayNetworkAndPeerTables,
+  tables: OverlayTables,
 ): Promise<VxlanTunnels> {
   const { clock, random, health, scope } = ctx
   const { networks, ownSubnets, vteps, peers, nodeIp } = tables
   const log = ctx.log.child('overlay')
   const kernel = scope.own(await openNamespace(namespacePath))
   const metrics = overlayMetrics(ctx.registry)
-  const sync = new VxlanReconciler(kernel, ranges, tables)
+  const sync = new VxlanSync(kernel, ranges, tables)
   const loop = createReconciler({ ...ctx, log }, sync, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
@@ -122,7 +118,7 @@ export async function startVxlan(
   )
   onNodeIpChange(ctx, nodeIp, readAll)
   loop.start(scope)
-  const probe = new TunnelPathProbe(
+  const probe = new PathProbe(
     { clock, random, log },
     {
       peers: () => [...peers.snapshot.rows.values()].filter(({ node }) => sync.isReachable(node)),
@@ -150,7 +146,7 @@ export async function startVxlan(
   )
   return {
     status: () => loop.status,
-    preview: async () => (await sync.preview()).map(formatTunnelConfigChange),
+    preview: async () => (await sync.preview()).map(formatTunnelChange),
     isProgrammed: (node) => loop.status.isInSync && sync.isReachable(node) === true,
   }
 }

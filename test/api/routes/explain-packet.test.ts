@@ -1,10 +1,10 @@
 import { expect, test } from 'vitest'
-import { createExplainPacketRoutes } from '../../../src/api/routes/explain-packet.ts'
-import { formatPacketExplanation } from '../../../src/cli/commands/explain.ts'
+import { packetRoutes } from '../../../src/api/routes/explain-packet.ts'
+import { formatPacket } from '../../../src/cli/commands/explain.ts'
 import type { NetworkName } from '../../../src/model/network.ts'
 import type { Port } from '../../../src/model/port.ts'
 import { type Service, serviceKeyOf } from '../../../src/model/vip.ts'
-import { explainPacketVerdict } from '../../../src/overlay/policy/explain.ts'
+import { explainPacket } from '../../../src/overlay/policy/explain.ts'
 import { ip } from '../../l4lb/records.ts'
 import { attachment, factsWith, network } from '../../overlay/policy/facts.ts'
 
@@ -30,10 +30,10 @@ const FACTS = factsWith({
 })
 
 async function explain(query: string): Promise<string> {
-  const resource = createExplainPacketRoutes({
+  const resource = packetRoutes({
     overlay: {
       policy: {
-        explain: (question, services) => explainPacketVerdict(FACTS, services, question),
+        explain: (question, services) => explainPacket(FACTS, services, question),
         status: () => ({ isInSync: true, failures: 0, drifts: 0 }),
         rejections: async () => [],
         applied: async () => undefined,
@@ -43,7 +43,7 @@ async function explain(query: string): Promise<string> {
       services: { snapshot: { rows: new Map([[serviceKeyOf(SERVICE), SERVICE]]) } },
     } as never,
   })['/v1/navstar/explain']
-  return formatPacketExplanation((await resource?.(new URLSearchParams(query), undefined)) as never)
+  return formatPacket((await resource?.(new URLSearchParams(query), undefined)) as never)
 }
 
 test('names the isolated network that blocks a packet', async () => {

@@ -1,14 +1,14 @@
 import { expect, test } from 'vitest'
 import {
-  createExplainTaskRoutes,
-  type ExplainTaskDependencies,
-  explainTaskBackendStatus,
+  type ExplainInputs,
+  explainRoutes,
+  explainTask,
 } from '../../../src/api/routes/explain-task.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
-import { formatTaskExplanations } from '../../../src/cli/commands/tasks.ts'
+import { formatTasks } from '../../../src/cli/commands/tasks.ts'
 import { TaskSource } from '../../../src/discovery/source.ts'
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import type { Member, NodeId } from '../../../src/model/node.ts'
@@ -25,9 +25,9 @@ const WEB: Task = task({
 })
 const NODE = 'b'.repeat(32) as NodeId
 
-function buildInputs(given: Partial<ExplainTaskDependencies> = {}): ExplainTaskDependencies {
-  const tasks: ExplainTaskDependencies['tasks'] = new Table()
-  const backends: ExplainTaskDependencies['backends'] = new Table()
+function buildInputs(given: Partial<ExplainInputs> = {}): ExplainInputs {
+  const tasks: ExplainInputs['tasks'] = new Table()
+  const backends: ExplainInputs['backends'] = new Table()
   tasks.replace(new Map([[KEY, WEB]]))
   backends.replace(
     new Map(buildTaskBackends(WEB, { rules: RULES }).records.map((record) => [record.key, record])),
@@ -37,17 +37,17 @@ function buildInputs(given: Partial<ExplainTaskDependencies> = {}): ExplainTaskD
   const mesos = {
     skipped: [{ reason: 'protocol', owner: KEY, detail: 'discovery port 53: protocol "sctp"' }],
   } as const
-  const members: ExplainTaskDependencies['gossip']['members'] = new Table()
+  const members: ExplainInputs['gossip']['members'] = new Table()
   members.replace(new Map([[NODE, { endpoint: { address: ip('10.0.0.7') } } as Member]]))
   return { sources: [source], tasks, mesos, gossip: { members }, backends, rules: RULES, ...given }
 }
 
 test.for(['web', 'web.1', 'f1/web.1'])('a task is found as %s', (wanted) => {
-  expect(explainTaskBackendStatus(wanted, buildInputs()).tasks).toMatchObject([{ key: 'f1/web.1' }])
+  expect(explainTask(wanted, buildInputs()).tasks).toMatchObject([{ key: 'f1/web.1' }])
 })
 
 test('names the source of each fact', () => {
-  expect(formatTaskExplanations('web', explainTaskBackendStatus('web', buildInputs()))).toBe(
+  expect(formatTasks('web', explainTask('web', buildInputs()))).toBe(
     [
       'task f1/web.1',
       '  mesos on 10.0.0.1: web of marathon, running, healthy, 9.0.1.5',
@@ -59,7 +59,7 @@ test('names the source of each fact', () => {
 })
 
 test('lists the published backends of a remote task', () => {
-  const backends: ExplainTaskDependencies['backends'] = new Table()
+  const backends: ExplainInputs['backends'] = new Table()
   backends.replace(
     new Map(
       buildTaskBackends(WEB, { rules: RULES }).records.map((record) => [
@@ -69,24 +69,24 @@ test('lists the published backends of a remote task', () => {
     ),
   )
   const parts = buildInputs({ tasks: new Table(), backends })
-  const text = formatTaskExplanations('web.1', explainTaskBackendStatus('web.1', parts))
+  const text = formatTasks('web.1', explainTask('web.1', parts))
   expect(text).toContain('it runs on another node')
   expect(text).toContain('node bbbbbbbb publishes: 9.0.1.5:80')
 })
 
 test('reports an unknown task', () => {
-  expect(formatTaskExplanations('x', explainTaskBackendStatus('x', buildInputs()))).toBe(
+  expect(formatTasks('x', explainTask('x', buildInputs()))).toBe(
     'unknown task x; see navstar tasks list',
   )
 })
 
 test('rejects a request without a task', () => {
-  const explain = createExplainTaskRoutes(buildInputs())['/v1/navstar/mesos/tasks']
+  const explain = explainRoutes(buildInputs())['/v1/navstar/mesos/tasks']
   expect(() => explain?.(new URLSearchParams(), undefined)).toThrow('which task?')
 })
 
 /** Adds local tasks with these ids, all in framework f1. */
-function withTasks(...ids: readonly string[]): ExplainTaskDependencies {
+function withTasks(...ids: readonly string[]): ExplainInputs {
   const parts = buildInputs()
   const all = ids.map((id) => ({ ...WEB, id, name: id, key: taskKeyOf('f1', id) }))
   parts.tasks.update(all.map((each) => [each.key, each]))
@@ -95,20 +95,20 @@ function withTasks(...ids: readonly string[]): ExplainTaskDependencies {
 
 test('accepts a unique prefix of a task id', () => {
   const parts = withTasks('api.aa1', 'api.aa2', 'db.bb')
-  expect(explainTaskBackendStatus('db', parts)).toMatchObject({
+  expect(explainTask('db', parts)).toMatchObject({
     tasks: [{ key: 'f1/db.bb' }],
     candidates: [],
   })
-  const several = explainTaskBackendStatus('api.', parts)
+  const several = explainTask('api.', parts)
   expect(several).toMatchObject({ tasks: [], candidates: ['f1/api.aa1', 'f1/api.aa2'] })
-  expect(formatTaskExplanations('api.', several)).toBe(
+  expect(formatTasks('api.', several)).toBe(
     'no task is called api.; these have that prefix:\n  f1/api.aa1\n  f1/api.aa2',
   )
-  expect(explainTaskBackendStatus('api.aa1', parts).tasks).toHaveLength(1)
+  expect(explainTask('api.aa1', parts).tasks).toHaveLength(1)
 })
 
 test('prefers an exact id to a prefix match', () => {
-  const { tasks } = explainTaskBackendStatus('web.1', withTasks('web.10'))
+  const { tasks } = explainTask('web.1', withTasks('web.10'))
   expect(tasks.map(({ key }) => key)).toEqual(['f1/web.1'])
 })
 
@@ -116,20 +116,14 @@ test('explains both tasks if two frameworks share an id; a full key selects one'
   const parts = buildInputs()
   const other = { ...WEB, key: taskKeyOf('f2', 'web.1') }
   parts.tasks.update([[other.key, other]])
-  expect(explainTaskBackendStatus('web.1', parts).tasks.map(({ key }) => key)).toEqual([
-    'f1/web.1',
-    'f2/web.1',
-  ])
-  expect(explainTaskBackendStatus('f2/web.1', parts).tasks).toHaveLength(1)
+  expect(explainTask('web.1', parts).tasks.map(({ key }) => key)).toEqual(['f1/web.1', 'f2/web.1'])
+  expect(explainTask('f2/web.1', parts).tasks).toHaveLength(1)
 })
 
 test('warns that an unreadable source may be running the task', () => {
   const source = new TaskSource({ clock: systemClock, log: silentLog }, 'mesos', '10.0.0.1:5051')
-  const text = (name: string, given: Partial<ExplainTaskDependencies> = {}) =>
-    formatTaskExplanations(
-      name,
-      explainTaskBackendStatus(name, buildInputs({ sources: [source], ...given })),
-    )
+  const text = (name: string, given: Partial<ExplainInputs> = {}) =>
+    formatTasks(name, explainTask(name, buildInputs({ sources: [source], ...given })))
   expect(text('x')).toContain(
     'mesos has not responded yet: it may run tasks that are not known here',
   )
@@ -143,16 +137,14 @@ test('warns that an unreadable source may be running the task', () => {
 test('does not report a task as healthy unless it is running', () => {
   const parts = buildInputs()
   parts.tasks.update([[KEY, { ...WEB, phase: 'other' }]])
-  expect(formatTaskExplanations('web', explainTaskBackendStatus('web', parts))).toContain(
-    'web of marathon, not running',
-  )
+  expect(formatTasks('web', explainTask('web', parts))).toContain('web of marathon, not running')
 })
 
 test('explains the error in a malformed label', () => {
   const parts = buildInputs()
   const ports = [{ protocol: 'tcp', port: port(80), vips: ['/web'] }] as const
   parts.tasks.update([[KEY, task({ ...WEB, ports })]])
-  expect(formatTaskExplanations('web', explainTaskBackendStatus('web', parts))).toContain(
+  expect(formatTasks('web', explainTask('web', parts))).toContain(
     'port tcp 80 for VIP /web: no backend: a VIP label is malformed: it has no port',
   )
 })

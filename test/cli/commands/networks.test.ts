@@ -1,10 +1,7 @@
 /** Tests `navstar networks` together with the API routes that it calls. */
 
 import { beforeEach, describe, expect, test } from 'vitest'
-import {
-  createOverlayNetworkRoutes,
-  type OverlayStatusReader,
-} from '../../../src/api/routes/networks.ts'
+import { networkRoutes, type OverlayReader } from '../../../src/api/routes/networks.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { HealthRegistry } from '../../../src/base/health.ts'
@@ -41,20 +38,20 @@ let server: string
  * Returns a fake overlay. The local node leases a subnet of every network. Its peers lease subnets
  * of `dcos` only, and one peer does not report its address usage.
  */
-function overlay(): OverlayStatusReader {
+function overlay(): OverlayReader {
   const note =
     (verb: string) =>
     async (...what: unknown[]) => {
       asked.push([verb, ...what])
       return WEB
     }
-  const vteps: OverlayStatusReader['allocation']['vteps'] = new Table()
+  const vteps: OverlayReader['allocation']['vteps'] = new Table()
   vteps.replace(new Map([[SELF.node, SELF]]))
-  const usage: OverlayStatusReader['addresses']['usage'] = new Table()
+  const usage: OverlayReader['addresses']['usage'] = new Table()
   usage.replace(
     new Map([[subnetKeyOf(blockOf(DCOS, 1)), { used: 3, leaked: 1, resting: 1, free: 249 }]]),
   )
-  const peers: OverlayStatusReader['peers']['peers'] = new Table()
+  const peers: OverlayReader['peers']['peers'] = new Table()
   const held = [{ ...seenBlockOf(DCOS, 2), usage: { used: 2, leaked: 0, free: 251 } }]
   peers.replace(new Map([{ ...OTHER, leases: held }, SILENT].map((peer) => [peer.node, peer])))
   const table = tableOfNetworks([WEB, DCOS])
@@ -78,8 +75,8 @@ function overlay(): OverlayStatusReader {
 const health = new HealthRegistry({ clock: systemClock, log: silentLog })
 health.watch('STORE_FAILED', () => problems)
 
-const resourcesOf = (shown: OverlayStatusReader | undefined) =>
-  createOverlayNetworkRoutes({
+const resourcesOf = (shown: OverlayReader | undefined) =>
+  networkRoutes({
     gossip: { self: SELF.node },
     nodeIp: () => nodeIp,
     overlay: shown,

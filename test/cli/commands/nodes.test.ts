@@ -1,15 +1,15 @@
 /** Tests `navstar nodes list` and `navstar nodes leave` together with the API routes that they call. */
 
 import { describe, expect, test } from 'vitest'
-import { createMembershipRoutes, describeGossipStatus } from '../../../src/api/routes/nodes.ts'
+import { describeGossip, nodeRoutes } from '../../../src/api/routes/nodes.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import type { Gossip } from '../../../src/gossip/gossip.ts'
 import { CertificateProblems } from '../../../src/gossip/identity/certificate-problems.ts'
-import { PeerRpcEndpoint } from '../../../src/gossip/rpc.ts'
-import { RecentEvictions, RecordQuotaProblems } from '../../../src/gossip/runner.ts'
+import { RpcEndpoint } from '../../../src/gossip/rpc.ts'
+import { QuotaProblems, RecentEvictions } from '../../../src/gossip/runner.ts'
 import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
 import { ip } from '../../l4lb/records.ts'
 import { navstar, serveRoutes } from '../run-navstar.ts'
@@ -34,7 +34,7 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
   const records: Gossip['records'] = new Table()
   records.replace(new Map())
   return {
-    rpc: new PeerRpcEndpoint(new Table(), systemClock, () => undefined),
+    rpc: new RpcEndpoint(new Table(), systemClock, () => undefined),
     orders: { send: async () => undefined, handle: () => undefined },
     evictions: new RecentEvictions(systemClock, new Table()),
     certificates: new CertificateProblems(
@@ -42,7 +42,7 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
       new Table(),
       undefined,
     ),
-    quotaProblems: new RecordQuotaProblems(silentLog),
+    quotaProblems: new QuotaProblems(silentLog),
     self: SELF,
     clusterId: 'blue',
     note: undefined,
@@ -79,7 +79,7 @@ async function run(gossip: Gossip, ...args: readonly string[]) {
     return { id, host: endpoint.address, hostname, state, isSelf, backends: 0, problems: [] }
   })
   const routes = {
-    ...createMembershipRoutes(gossip),
+    ...nodeRoutes(gossip),
     '/v1/navstar/cluster/nodes': () => ({ nodes }),
   }
   return navstar(...args, await serveRoutes(routes))
@@ -142,7 +142,7 @@ test('the status counts members by state, and those with missing records', () =>
     member('b', 'dead', { replicatedVersion: 5 }),
     member('c', 'left', { replicatedVersion: 0 }),
   ]
-  expect(describeGossipStatus(gossipOf(members))).toEqual({
+  expect(describeGossip(gossipOf(members))).toEqual({
     self: SELF,
     clusterId: 'blue',
     listen: '10.0.0.1:62501',
@@ -215,7 +215,7 @@ describe('nodes forget', () => {
   })
 
   test('rejects a request without a body', () => {
-    const call = createMembershipRoutes(gossip)['POST /v1/navstar/nodes/forget']
+    const call = nodeRoutes(gossip)['POST /v1/navstar/nodes/forget']
     expect(() => call?.(new URLSearchParams(), undefined)).toThrow('not a node id')
   })
 })

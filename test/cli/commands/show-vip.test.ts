@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import type { VipDetails } from '../../../src/api/routes/vips.ts'
-import { formatLatencyPercentile, formatVipDetails } from '../../../src/cli/commands/vip-details.ts'
+import { formatLatency, formatVip } from '../../../src/cli/commands/vip-details.ts'
 
 const VIP: VipDetails = {
   service: 'web.marathon:80',
@@ -32,7 +32,7 @@ const VIP: VipDetails = {
 }
 
 test('shows a VIP with its backends, and omits columns without counters', () => {
-  const lines = formatVipDetails({ dataplane: 'ebpf', vips: [VIP] }).split('\n')
+  const lines = formatVip({ dataplane: 'ebpf', vips: [VIP] }).split('\n')
   expect(lines.slice(0, 3)).toEqual([
     'tcp 11.0.0.37:80  web.marathon.l4lb.thisdcos.directory  served by ebpf',
     '  options: algorithm=maglev',
@@ -48,7 +48,7 @@ test('shows a VIP with its backends, and omits columns without counters', () => 
 
 test('warns if connections are rejected', () => {
   const vip = { ...VIP, backends: VIP.backends.slice(1) }
-  const text = formatVipDetails({ dataplane: 'ebpf', vips: [vip] })
+  const text = formatVip({ dataplane: 'ebpf', vips: [vip] })
   expect(text).toContain('no backend is active: connections are rejected')
 })
 
@@ -60,5 +60,5 @@ test.each([
   [[1, 1], 0.51, '≤ 2 µs'],
   [[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5], 0.5, '≤ 1.02 ms'],
 ])('the percentile of %j at %d is %s', (counts, share, text) => {
-  expect(formatLatencyPercentile(counts, share)).toBe(text)
+  expect(formatLatency(counts, share)).toBe(text)
 })

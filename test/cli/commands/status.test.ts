@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest'
 import { evaluateNodeHealth } from '../../../src/api/routes/health.ts'
-import { createReadinessRoutes } from '../../../src/api/routes/ready.ts'
+import { readyRoutes } from '../../../src/api/routes/ready.ts'
 import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import { PROBLEM_CODES, PROBLEMS } from '../../../src/base/problem-codes.ts'
-import { formatNodeStatus, isNodeHealthy } from '../../../src/cli/commands/status.ts'
+import { formatStatus, isNodeHealthy } from '../../../src/cli/commands/status.ts'
 import { testContext } from '../../context.ts'
 
 const VIEW: StatusView = {
@@ -39,7 +39,7 @@ const VIEW: StatusView = {
 }
 
 test('prints one line per component of a healthy node', () => {
-  expect(formatNodeStatus(VIEW)).toBe(
+  expect(formatStatus(VIEW)).toBe(
     [
       'dataplane  current  ebpf: in sync',
       'vips       current  3 served',
@@ -54,7 +54,7 @@ test('prints one line per component of a healthy node', () => {
 
 test('shows the reason why a node is waiting', () => {
   const gossip = { ...VIEW.gossip, reason: 'no seed answers: 10.0.0.2:62501' }
-  expect(formatNodeStatus({ ...VIEW, gossip })).toContain('1 dead; no seed answers: 10.0.0.2:62501')
+  expect(formatStatus({ ...VIEW, gossip })).toContain('1 dead; no seed answers: 10.0.0.2:62501')
 })
 
 test('an unconfigured host is healthy, and lists the features that are not set up', () => {
@@ -66,7 +66,7 @@ test('an unconfigured host is healthy, and lists the features that are not set u
     missing: ['overlay', 'resolver'],
     sources: [{ source: 'services', from: '/etc/services.yaml', state: 'absent', tasks: 0 }],
   }
-  expect(formatNodeStatus(view).split('\n').slice(2)).toEqual([
+  expect(formatStatus(view).split('\n').slice(2)).toEqual([
     'gossip     absent   no cluster: run navstar init or navstar join, or set cluster-id and gossip-seed',
     'overlay    absent   no container networks: run navstar init, or set overlay-store',
     'dns        current  listening on 198.51.100.1:53; this host does not use it: run navstar setup',
@@ -81,7 +81,7 @@ test.for(PROBLEM_CODES)('status, check and readiness agree on %s', async (code) 
   health.watch(code, () => 'the cause', part)
   const view = { ...VIEW, problems: await health.list() }
   expect(isNodeHealthy(view)).toBe(false)
-  const text = formatNodeStatus(view).replaceAll(/ +/g, ' ')
+  const text = formatStatus(view).replaceAll(/ +/g, ' ')
   expect(text).toContain(
     `${part} ${severity === 'critical' ? 'failing' : 'degraded'} the cause\n hint: ${hint}`,
   )
@@ -91,9 +91,7 @@ test.for(PROBLEM_CODES)('status, check and readiness agree on %s', async (code) 
   expect(parts.filter((each) => each.state !== 'ok')).toEqual([
     { name: part, state, message: 'the cause' },
   ])
-  const readyz = createReadinessRoutes({ health, topology: undefined })[
-    '/readyz'
-  ] as () => Promise<unknown>
+  const readyz = readyRoutes({ health, topology: undefined })['/readyz'] as () => Promise<unknown>
   expect(await readyz().catch(String)).toEqual(
     blocks ? expect.stringContaining(`${blocks}): the cause`) : { isReady: true },
   )

@@ -3,7 +3,7 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
-import { startDockerDiscovery } from '../../../src/discovery/docker/docker.ts'
+import { watchDocker } from '../../../src/discovery/docker/docker.ts'
 import type { ContainerTask } from '../../../src/discovery/docker/engine.ts'
 import { identifyContainerProcess } from '../../../src/discovery/docker/processes.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
@@ -16,7 +16,7 @@ function open(savedTasks: readonly ContainerTask[] = []) {
   const clock = new VirtualClock()
   const ctx = testContext(clock)
   const socketPath = join(ctx.stateDirectory, 'docker.sock')
-  const source = startDockerDiscovery(ctx, socketPath, { savedTasks })
+  const source = watchDocker(ctx, socketPath, { savedTasks })
   const tasks = () => [...source.tasks.snapshot.rows.values()]
   const phases = () => tasks().map(({ name, phase }) => `${name} ${phase}`)
   /** Polls while virtual time passes. */

@@ -2,9 +2,9 @@
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
-import { startDockerDiscovery } from '../../../src/discovery/docker/docker.ts'
-import { DockerNetworkKeeper } from '../../../src/discovery/docker/network-keeper.ts'
-import type { ContainerRuntimeKind } from '../../../src/model/attachment.ts'
+import { watchDocker } from '../../../src/discovery/docker/docker.ts'
+import { NetworkKeeper } from '../../../src/discovery/docker/network-keeper.ts'
+import type { RuntimeKind } from '../../../src/model/attachment.ts'
 import type { Network, NetworkName } from '../../../src/model/network.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { openAddresses } from '../../cni/calls.ts'
@@ -14,7 +14,7 @@ import { FakeEngine } from './fake-engine.ts'
 
 test('releases only the addresses of Docker that its network has not listed for a while', async () => {
   const { addresses, attachments } = openAddresses()
-  const attach = (containerId: string, runtime: ContainerRuntimeKind) =>
+  const attach = (containerId: string, runtime: RuntimeKind) =>
     addresses.attach({
       network: DCOS.name,
       containerId,
@@ -34,9 +34,9 @@ test('releases only the addresses of Docker that its network has not listed for 
   const Containers = { id: { IPv4Address: `${attached[0]?.address}/24` } }
   const IPAM = { Driver: 'navstar', Options: { network: DCOS.name } }
   engine.networks.push({ Id: 'dcos', Name: 'dcos', Driver: 'bridge', IPAM, Containers })
-  const docker = startDockerDiscovery(ctx, socketPath)
+  const docker = watchDocker(ctx, socketPath)
   const tables = { networks: new Table<NetworkName, Network>(), ownSubnets: tableOfBlocks([]) }
-  new DockerNetworkKeeper(ctx, 'navstar', {
+  new NetworkKeeper(ctx, 'navstar', {
     docker,
     addresses,
     vtepRanges: [],

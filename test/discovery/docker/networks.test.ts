@@ -1,10 +1,10 @@
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import {
-  applyDockerNetworkChange,
+  applyNetworkChange,
   type OverlayBridge,
   planDockerNetworks,
-  readEngineSnapshot,
+  readEngine,
 } from '../../../src/discovery/docker/networks.ts'
 import { parseCidr } from '../../../src/model/cidr.ts'
 import type { NetworkName } from '../../../src/model/network.ts'
@@ -23,9 +23,9 @@ async function open(version: string) {
   const engine = await Object.assign(new FakeEngine(), { version }).listen(socketPath)
   /** Applies the plan, and returns the kinds of its changes. */
   const sync = async (...bridges: OverlayBridge[]) => {
-    const snapshot = await readEngineSnapshot(socketPath)
+    const snapshot = await readEngine(socketPath)
     const changes = planDockerNetworks(snapshot, bridges, 'navstar')
-    for (const change of changes) await applyDockerNetworkChange(snapshot, change)
+    for (const change of changes) await applyNetworkChange(snapshot, change)
     return changes.map(({ kind }) => kind).join()
   }
   return { engine, sync }

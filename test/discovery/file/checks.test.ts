@@ -4,7 +4,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { http } from '../../../src/base/net.ts'
-import { ServicesFileHealthChecker, ServicesFileTasks } from '../../../src/discovery/file/file.ts'
+import { FileTasks, HealthChecker } from '../../../src/discovery/file/file.ts'
 import type { StaticBackend } from '../../../src/discovery/file/parser.ts'
 import { TaskSource } from '../../../src/discovery/source.ts'
 import { ip, port } from '../../l4lb/records.ts'
@@ -32,9 +32,9 @@ test('a backend is unhealthy after two failures, a new one after the first', asy
       port: port((server.address() as AddressInfo).port),
     }),
   )
-  const checks = new ServicesFileHealthChecker(silentLog)
+  const checks = new HealthChecker(silentLog)
   const source = new TaskSource({ clock: systemClock, log: silentLog }, 'services', 'services.yaml')
-  const tasks = new ServicesFileTasks(source, checks)
+  const tasks = new FileTasks(source, checks)
   const entries = backends.map((each) => [each])
   const round = async () => {
     await (tasks.hasChecks ? tasks.recheck(signal) : tasks.replace(entries, signal))

@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import { silentLog } from '../../../src/base/log.ts'
-import { ServicesFileHealthChecker, ServicesFileTasks } from '../../../src/discovery/file/file.ts'
-import { parseServicesFile, ServicesFileParser } from '../../../src/discovery/file/parser.ts'
+import { FileTasks, HealthChecker } from '../../../src/discovery/file/file.ts'
+import { parseServicesFile, ServicesParser } from '../../../src/discovery/file/parser.ts'
 import { TaskSource } from '../../../src/discovery/source.ts'
 
 const WEB = 'services:\n  - name: web\n    port: 80\n    backends: [10.0.0.5:8080]\n'
@@ -45,7 +45,7 @@ test.each([
 const DB = '  - {name: db, port: 5432, backends: [10.0.0.7:5432]}\n'
 
 test('an edit parses only the changed entries, and reports problems as a first read does', async () => {
-  const parser = new ServicesFileParser()
+  const parser = new ServicesParser()
   const [web, db] = await parser.parse(WEB + DB, 'f')
   await expect(parser.parse(WEB + DB.replace('5432,', '0,'), 'f')).rejects.toThrow('f:5: port:')
   const edited = await parser.parse(WEB.replace('.5', '.6') + DB, 'f')
@@ -62,8 +62,8 @@ test('an edit changes only its own tasks, and a backend stays while any entry li
   signal,
 }) => {
   const source = new TaskSource({ clock: systemClock, log: silentLog }, 'services', 'services.yaml')
-  const tasks = new ServicesFileTasks(source, new ServicesFileHealthChecker(silentLog))
-  const parser = new ServicesFileParser()
+  const tasks = new FileTasks(source, new HealthChecker(silentLog))
+  const parser = new ServicesParser()
   const changed: string[] = []
   source.tasks.onChange(({ keys, snapshot: { rows } }) =>
     changed.push(...[...keys].map((key) => `${rows.has(key) ? '+' : '-'}${key.split('@')[1]}`)),

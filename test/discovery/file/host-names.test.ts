@@ -3,7 +3,7 @@ import { setImmediate } from 'node:timers/promises'
 import { expect, test } from 'vitest'
 import { replaceFile } from '../../../src/base/files.ts'
 import { watchServicesFile } from '../../../src/discovery/file/file.ts'
-import { BackendHostNames } from '../../../src/discovery/file/host-names.ts'
+import { HostNames } from '../../../src/discovery/file/host-names.ts'
 import { L4LB_DEFAULTS } from '../../../src/l4lb/config.ts'
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import { vipKeyOf } from '../../../src/model/backend.ts'
@@ -93,7 +93,7 @@ test('names whose resolver fails are looked up one at a time, so that other name
     throw Object.assign(new Error('timeout'), { code: 'EAI_AGAIN' })
   }
   const ctx = { ...testContext(), stateDirectory: testDirectory() }
-  const hosts = new BackendHostNames(ctx, { vipRanges: [], lookUp }, () => undefined)
+  const hosts = new HostNames(ctx, { vipRanges: [], lookUp }, () => undefined)
   await hosts.add(new Set(['a', 'b', 'c', 'db']))
   mostRunning = 0
   await hosts.refresh()

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { parseYaml } from '../../../src/base/yaml.ts'
-import { parseYamlListItem, splitYamlList } from '../../../src/discovery/file/yaml-list.ts'
+import { parseYamlItem, splitYamlList } from '../../../src/discovery/file/yaml-list.ts'
 
 const NOTATIONS = [
   `# pools\n---\nlist: # all\n  - name: web # one\n    port: 80\n\n    to: [10.0.0.5:80, '[fd00::6]:80']\n    check: http /up\n  - name: db\n`,
@@ -19,9 +19,7 @@ const INSERTIONS = [
 ]
 
 async function parseByItem(text: string): Promise<unknown> {
-  const items = await Promise.all(
-    splitYamlList(text, 'list')?.map(parseYamlListItem) ?? [undefined],
-  )
+  const items = await Promise.all(splitYamlList(text, 'list')?.map(parseYamlItem) ?? [undefined])
   return items.includes(undefined) ? undefined : { list: items }
 }
 

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import type { MasterWatcher } from '../../../src/discovery/discovery.ts'
-import { getMesosMasterAddresses } from '../../../src/discovery/mesos/addresses.ts'
+import { listMasterIps } from '../../../src/discovery/mesos/addresses.ts'
 
 test.for([
   [
@@ -25,11 +25,11 @@ test.for([
 ] as const)('lists the masters’ addresses: %s', ([, masters, leader, expected]) => {
   const status = { state: 'current', masters, leader, leaderSinceWallMs: 7 }
   const followed = { status: () => ({ leader: status }) } as unknown as MasterWatcher
-  expect(getMesosMasterAddresses(followed)).toEqual({ kind: 'masters', sinceMs: 7, ...expected })
+  expect(listMasterIps(followed)).toEqual({ kind: 'masters', sinceMs: 7, ...expected })
 })
 
 test('the listed masters have names before any of them responds, which `zk-1.zk` needs', () => {
   const leader = { state: 'searching', masters: ['http://10.0.0.7:5050'], problem: 'ECONNREFUSED' }
   const followed = { status: () => ({ leader }) } as unknown as MasterWatcher
-  expect(getMesosMasterAddresses(followed)).toMatchObject({ sinceMs: 0, addresses: ['10.0.0.7'] })
+  expect(listMasterIps(followed)).toMatchObject({ sinceMs: 0, addresses: ['10.0.0.7'] })
 })

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { parseMesosAgentStateResponse } from '../../../src/discovery/mesos/agent/state.ts'
+import { parseAgentState } from '../../../src/discovery/mesos/agent/state.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { ReportedTask } from '../../../src/model/task.ts'
 import { captureText, portText } from './fixtures.ts'
@@ -51,7 +51,7 @@ function stateOf(capture: string): string {
 
 describe('captured state', () => {
   test.for(CASES)('parses the tasks of %s', ([file, nodeIp, tasks], ctx) => {
-    const state = parseMesosAgentStateResponse(stateOf(captureText(ctx, file)), nodeIp as Ip)
+    const state = parseAgentState(stateOf(captureText(ctx, file)), nodeIp as Ip)
     expect([...state.tasks.values()].map(textOf)).toEqual(tasks)
     expect(state.skipped).toEqual([])
   })

@@ -1,7 +1,7 @@
 import type { OutgoingHttpHeaders, RequestListener } from 'node:http'
 import { onTestFinished } from 'vitest'
 import { MESOS_DEFAULTS, type MesosOptions } from '../../../src/discovery/config.ts'
-import { decodeResponseText, MesosClient } from '../../../src/discovery/mesos/client.ts'
+import { decodeBody, MesosClient } from '../../../src/discovery/mesos/client.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 
 /** The clock that all test clients share. */
@@ -15,7 +15,7 @@ export function clientOf(agentUrl: string, options: Partial<MesosOptions> = {}):
   const client = new MesosClient({ ...MESOS_DEFAULTS, ...options }, clock)
   onTestFinished(() => client.close())
   return async (signal = new AbortController().signal) =>
-    decodeResponseText(await client.call(agentUrl, 'GET_STATE', { signal }), 1_000_000)
+    decodeBody(await client.call(agentUrl, 'GET_STATE', { signal }), 1_000_000)
 }
 
 /** Returns a handler with a fixed response, by default status 200 and a JSON content type. */

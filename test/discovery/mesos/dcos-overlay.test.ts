@@ -1,13 +1,10 @@
 import { afterEach, beforeEach, expect, test } from 'vitest'
 import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
-import { createSeededRandom } from '../../../src/base/random.ts'
+import { seededRandom } from '../../../src/base/random.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import { MESOS_DEFAULTS } from '../../../src/discovery/config.ts'
-import {
-  pollAgentOverlayModule,
-  pollMasterOverlayModule,
-} from '../../../src/discovery/mesos/dcos-overlay.ts'
+import { pollAgentOverlay, pollMasterOverlay } from '../../../src/discovery/mesos/dcos-overlay.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { serveHttp } from './servers.ts'
 
@@ -49,7 +46,7 @@ async function serve(): Promise<string> {
 }
 
 function createContext() {
-  return withHealth({ clock, random: createSeededRandom(1), log: silentLog, scope })
+  return withHealth({ clock, random: seededRandom(1), log: silentLog, scope })
 }
 
 /** Advances the clock until the condition holds. */
@@ -66,7 +63,7 @@ test('polls the agent’s module until it has an allocation, and keeps that duri
   let isRegistered = false
   answer = () => (isRegistered ? AGENT : { ip: '10.0.0.2' })
   const url = await serve()
-  const nodes = pollAgentOverlayModule(createContext(), MESOS_DEFAULTS, () => url)
+  const nodes = pollAgentOverlay(createContext(), MESOS_DEFAULTS, () => url)
   await until(() => asked.length > 1)
   expect(asked[0]).toBe('GET /overlay-agent/overlay')
   expect(nodes.snapshot.isComplete).toBe(false)
@@ -86,7 +83,7 @@ test('polls the agent’s module until it has an allocation, and keeps that duri
 test('polls the module of the leading master', async () => {
   answer = () => ({ network: {}, agents: [AGENT, { ...AGENT, ip: '10.0.0.3' }] })
   const leader = await serve()
-  const nodes = pollMasterOverlayModule(createContext(), MESOS_DEFAULTS, () => leader)
+  const nodes = pollMasterOverlay(createContext(), MESOS_DEFAULTS, () => leader)
   await until(() => nodes.snapshot.isComplete)
   expect(asked).toEqual(['GET /overlay-master/state'])
   expect([...nodes.snapshot.rows.keys()].sort()).toEqual(['10.0.0.2', '10.0.0.3'])
@@ -100,7 +97,7 @@ test('keeps the allocation while a restarted module configures its networks agai
     subnet: '12.0.2.0/24',
   }
   const url = await serve()
-  const nodes = pollAgentOverlayModule(createContext(), MESOS_DEFAULTS, () => url)
+  const nodes = pollAgentOverlay(createContext(), MESOS_DEFAULTS, () => url)
   for (const overlays of [
     [first, second],
     [],

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { classifyRequestError } from '../../../src/discovery/mesos/client.ts'
+import { classifyError } from '../../../src/discovery/mesos/client.ts'
 
 test.each([
   ['DEPTH_ZERO_SELF_SIGNED_CERT', 'MESOS_UNTRUSTED'],
@@ -9,5 +9,5 @@ test.each([
   ['ECONNREFUSED', 'MESOS_UNREACHABLE'],
   [undefined, 'MESOS_UNREACHABLE'],
 ])('an error with the code %s is %s', (code, expected) => {
-  expect(classifyRequestError(Object.assign(new Error('failed'), { code }))).toBe(expected)
+  expect(classifyError(Object.assign(new Error('failed'), { code }))).toBe(expected)
 })

@@ -1,7 +1,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { TestContext } from 'vitest'
-import type { SkippedMesosObject } from '../../../src/discovery/mesos/agent/ports.ts'
+import type { SkippedObject } from '../../../src/discovery/mesos/agent/ports.ts'
 import { tryParseTask } from '../../../src/discovery/mesos/agent/task.ts'
 import type { JsonObject } from '../../../src/discovery/mesos/json.ts'
 import type { Ip } from '../../../src/model/ip.ts'
@@ -47,9 +47,9 @@ export function stateOf(...tasks: readonly unknown[]): string {
 /** Parses one ReportedTask message, and returns the task and the skipped objects. */
 export function read(message: unknown): {
   task: ReportedTask | undefined
-  skipped: readonly SkippedMesosObject[]
+  skipped: readonly SkippedObject[]
 } {
-  const skipped: SkippedMesosObject[] = []
+  const skipped: SkippedObject[] = []
   const frameworks = new Map([['f-0001', { name: 'marathon' }]])
   return { task: tryParseTask(message, { nodeIp: AGENT_IP, frameworks }, skipped), skipped }
 }

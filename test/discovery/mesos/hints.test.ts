@@ -2,34 +2,30 @@ import { beforeEach, expect, test } from 'vitest'
 import { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import type { AgentEvent, MasterWatcher } from '../../../src/discovery/discovery.ts'
-import { buildAgentIdGossipRecord } from '../../../src/discovery/mesos/agent/agent-ids.ts'
-import { forwardMesosAgentEvents } from '../../../src/discovery/mesos/hints.ts'
+import { buildAgentRecord } from '../../../src/discovery/mesos/agent/agent-ids.ts'
+import { forwardHints } from '../../../src/discovery/mesos/hints.ts'
 import type { NodeId } from '../../../src/model/node.ts'
-import {
-  buildGlobalGossipRecordId,
-  type GossipRecordId,
-  type GossipRecordWithOrigin,
-} from '../../../src/model/record.ts'
+import { type ClusterRecord, type GossipRecordId, toRecordId } from '../../../src/model/record.ts'
 
 const [SELF, OTHER, TWIN] = ['a', 'b', 'c'].map((digit) => digit.repeat(32) as NodeId)
 
 let scope: Scope
-let records: Table<GossipRecordId, GossipRecordWithOrigin>
+let records: Table<GossipRecordId, ClusterRecord>
 let calls: string[]
-let mesos: Parameters<typeof forwardMesosAgentEvents>[1]['mesos']
+let mesos: Parameters<typeof forwardHints>[1]['mesos']
 
 /**
  * Publishes a node's Mesos agent id as a gossip record, or removes the record if the id is
  * undefined.
  */
 function publishAgentId(node: NodeId | undefined, agentId: string | undefined): void {
-  const [[id, record] = []] = buildAgentIdGossipRecord(agentId ?? '')
+  const [[id, record] = []] = buildAgentRecord(agentId ?? '')
   if (node === undefined || id === undefined || record === undefined) throw new Error('no record')
   const published = agentId === undefined ? undefined : { ...record, node, version: 1 }
-  records.update([[buildGlobalGossipRecordId(node, id), published]])
+  records.update([[toRecordId(node, id), published]])
 }
 
-type FakeGossip = Parameters<typeof forwardMesosAgentEvents>[2]
+type FakeGossip = Parameters<typeof forwardHints>[2]
 
 function fakeGossip(): FakeGossip {
   return {
@@ -51,7 +47,7 @@ function forward(): (event: AgentEvent) => void {
     emit = listener
   }
   const masters = {} as MasterWatcher
-  forwardMesosAgentEvents({ scope }, { mesos, masters, onAgentEvent }, fakeGossip())
+  forwardHints({ scope }, { mesos, masters, onAgentEvent }, fakeGossip())
   return emit
 }
 
@@ -103,11 +99,7 @@ test('passes hints from peers to the poller until the scope closes', async () =>
       return () => void gone.delete(listener)
     },
   }
-  forwardMesosAgentEvents(
-    { scope },
-    { mesos, masters: undefined, onAgentEvent: () => undefined },
-    gossip,
-  )
+  forwardHints({ scope }, { mesos, masters: undefined, onAgentEvent: () => undefined }, gossip)
   for (const listener of hints) listener()
   for (const listener of gone) listener('S1', OTHER as NodeId)
   expect(calls).toEqual(['poll', `own S1 is gone, says node ${OTHER}`])

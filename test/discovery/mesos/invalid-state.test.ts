@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { parseMesosAgentStateResponse } from '../../../src/discovery/mesos/agent/state.ts'
+import { parseAgentState } from '../../../src/discovery/mesos/agent/state.ts'
 import type { JsonObject } from '../../../src/discovery/mesos/json.ts'
 import { AGENT_IP, read, stateOf, statusMessage, taskMessage } from './fixtures.ts'
 
@@ -57,13 +57,11 @@ describe('unexpected values', () => {
   test('any JSON value in any field affects only its own task, and a skip is reported', () => {
     const before = { ...full, task_id: { value: 'before' } }
     const after = { ...full, task_id: { value: 'after' } }
-    const neighbours = [
-      ...parseMesosAgentStateResponse(stateOf(before, after), AGENT_IP).tasks.values(),
-    ]
+    const neighbours = [...parseAgentState(stateOf(before, after), AGENT_IP).tasks.values()]
     fc.assert(
       fc.property(fc.constantFrom(...pathsOf(full)), fc.jsonValue(), (path, junk) => {
         const text = stateOf(before, withValue(full, path, junk), after)
-        const { tasks, skipped } = parseMesosAgentStateResponse(text, AGENT_IP)
+        const { tasks, skipped } = parseAgentState(text, AGENT_IP)
         const found = Object.groupBy(tasks.values(), ({ id }) =>
           id === 'before' || id === 'after' ? 'neighbours' : 'changed',
         )
@@ -107,13 +105,11 @@ describe('unexpected values', () => {
     const nested = `${'{"a":'.repeat(100_000)}1${'}'.repeat(100_000)}`
     for (const junk of [deep, nested]) {
       const text = stateOf(full, 'JUNK').replace('"JUNK"', junk)
-      const { tasks, skipped } = parseMesosAgentStateResponse(text, AGENT_IP)
+      const { tasks, skipped } = parseAgentState(text, AGENT_IP)
       expect(tasks.size).toBe(1)
       expect(skipped).toMatchObject([{ reason: 'task_malformed' }])
       const inside = stateOf(full).replace('"/web:80"', junk)
-      expect(parseMesosAgentStateResponse(inside, AGENT_IP).skipped).toMatchObject([
-        { reason: 'label_value' },
-      ])
+      expect(parseAgentState(inside, AGENT_IP).skipped).toMatchObject([{ reason: 'label_value' }])
     }
   })
 
@@ -129,19 +125,19 @@ describe('unexpected values', () => {
     ['only depth', '['.repeat(1_000_000)],
   ] as const)('%s is MESOS_RESPONSE_INVALID, never an empty state', ([, text]) => {
     const invalid = expect.objectContaining({ code: 'MESOS_RESPONSE_INVALID' })
-    expect(() => parseMesosAgentStateResponse(text, AGENT_IP)).toThrow(invalid)
+    expect(() => parseAgentState(text, AGENT_IP)).toThrow(invalid)
   })
 
   test('a malformed framework loses only its name', () => {
     const text = stateOf(full).replace('"name":"marathon"', '"name":{}')
-    const { tasks, skipped } = parseMesosAgentStateResponse(text, AGENT_IP)
+    const { tasks, skipped } = parseAgentState(text, AGENT_IP)
     expect([...tasks.values()]).toMatchObject([{ namespace: 'f-0001' }])
     expect(skipped).toMatchObject([{ reason: 'framework_malformed' }])
   })
 
   test('an empty tasks message means no tasks', () => {
     const text = '{"type":"GET_STATE","get_state":{"get_tasks":{},"get_frameworks":{}}}'
-    expect(parseMesosAgentStateResponse(text, AGENT_IP)).toMatchObject({
+    expect(parseAgentState(text, AGENT_IP)).toMatchObject({
       tasks: new Map(),
       skipped: [],
     })
@@ -150,7 +146,7 @@ describe('unexpected values', () => {
   test('prefers the live task of two with the same key, in either order', () => {
     const dead = { ...full, state: 'TASK_FINISHED' }
     for (const text of [stateOf(full, dead), stateOf(dead, full)]) {
-      const { tasks } = parseMesosAgentStateResponse(text, AGENT_IP)
+      const { tasks } = parseAgentState(text, AGENT_IP)
       expect([...tasks.values()]).toMatchObject([{ phase: 'running' }])
     }
   })
@@ -158,6 +154,6 @@ describe('unexpected values', () => {
   test('ignores pending and terminated tasks', () => {
     const get_tasks = { queued_tasks: [full], terminated_tasks: [full], completed_tasks: [full] }
     const text = JSON.stringify({ type: 'GET_STATE', get_state: { get_tasks } })
-    expect(parseMesosAgentStateResponse(text, AGENT_IP).tasks.size).toBe(0)
+    expect(parseAgentState(text, AGENT_IP).tasks.size).toBe(0)
   })
 })

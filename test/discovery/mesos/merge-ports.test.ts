@@ -1,9 +1,6 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import {
-  mergeTaskPorts,
-  useHostPortsAsTaskPorts,
-} from '../../../src/discovery/mesos/agent/ports.ts'
+import { mergeTaskPorts, withHostPorts } from '../../../src/discovery/mesos/agent/ports.ts'
 import type { ReportedPort } from '../../../src/model/task.ts'
 
 // A small set of port numbers makes overlapping entries likely.
@@ -29,7 +26,7 @@ const vipsOf = (ports: readonly ReportedPort[], protocol: string) =>
 
 describe.for([
   { name: 'mergePorts', merge: mergeTaskPorts },
-  { name: 'collapseHostPorts', merge: useHostPortsAsTaskPorts },
+  { name: 'collapseHostPorts', merge: withHostPorts },
 ])('$name', ({ merge }) => {
   test('does not depend on the order of the entries', () => {
     fc.assert(

@@ -4,11 +4,8 @@ import { systemClock } from '../../../src/base/clock.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { Scope } from '../../../src/base/scope.ts'
-import { MESOS_DEFAULTS, parseMesosMastersOption } from '../../../src/discovery/config.ts'
-import {
-  startMesosAgentPolling,
-  watchLeadingMesosMaster,
-} from '../../../src/discovery/mesos/mesos.ts'
+import { MESOS_DEFAULTS, parseMasters } from '../../../src/discovery/config.ts'
+import { watchAgent, watchLeader } from '../../../src/discovery/mesos/mesos.ts'
 import { discoveryMetrics } from '../../../src/discovery/metrics.ts'
 import { sumMetric } from '../../metrics.ts'
 import { HOST, openMesos } from './simulated-mesos.ts'
@@ -26,7 +23,7 @@ describe('startMesos', () => {
     const errors: unknown[] = []
     const scope = new Scope((error) => errors.push(error))
     const { mesos, agentUrl } = await openMesos()
-    const node = startMesosAgentPolling(createContext(scope), {
+    const node = watchAgent(createContext(scope), {
       ...MESOS_DEFAULTS,
       agentUrl,
       pollIntervalMs: 5,
@@ -72,7 +69,7 @@ describe('startMesos', () => {
     const scope = new Scope(() => undefined)
     onTestFinished(() => scope.close())
     const { mesos, agentUrl } = await openMesos()
-    const node = startMesosAgentPolling(createContext(scope), {
+    const node = watchAgent(createContext(scope), {
       ...MESOS_DEFAULTS,
       agentUrl,
       pollIntervalMs: 600_000,
@@ -89,7 +86,7 @@ describe('startMesos', () => {
 })
 
 test('reports an empty, complete table at once on a node without an agent', () => {
-  const node = startMesosAgentPolling(createContext(new Scope(() => undefined)), {
+  const node = watchAgent(createContext(new Scope(() => undefined)), {
     ...MESOS_DEFAULTS,
     agentUrl: undefined,
   })
@@ -99,7 +96,7 @@ test('reports an empty, complete table at once on a node without an agent', () =
   expect(node.status).toEqual({ state: 'absent' })
 })
 
-describe('watchLeadingMesosMaster', () => {
+describe('watchLeader', () => {
   test('detects the leader, reports its agent events, and stops with its scope', async () => {
     const errors: unknown[] = []
     const scope = new Scope((error) => errors.push(error))
@@ -108,14 +105,14 @@ describe('watchLeadingMesosMaster', () => {
     // Two nodes poll the same agent. One relies on hints, and the other receives none.
     const nodeThatPolls = (pollIntervalMs: number) => {
       const options = { ...MESOS_DEFAULTS, agentUrl, pollIntervalMs, workDirectory: undefined }
-      return startMesosAgentPolling(createContext(scope), options)
+      return watchAgent(createContext(scope), options)
     }
     const [hinted, deaf] = [nodeThatPolls(600_000), nodeThatPolls(20)]
     await expect.poll(() => hinted.tasks.snapshot.isComplete).toBe(true)
     const registry = new Registry()
-    const options = { ...MESOS_DEFAULTS, masters: parseMesosMastersOption(masterUrl) }
+    const options = { ...MESOS_DEFAULTS, masters: parseMasters(masterUrl) }
     const masters =
-      watchLeadingMesosMaster(createContext(scope, registry), options, ({ agentId }) => {
+      watchLeader(createContext(scope, registry), options, ({ agentId }) => {
         expect(agentId).toMatch(/-S0$/)
         hinted.pollSoon()
       }) ?? expect.unreachable()

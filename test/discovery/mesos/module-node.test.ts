@@ -1,8 +1,8 @@
 import { describe, expect, test } from 'vitest'
 import {
-  type DcosOverlayParseErrorCallback,
-  parseClusterOverlayAllocations,
-  parseNodeOverlayAllocation,
+  type OnParseError,
+  parseAgentOverlay,
+  parseMasterOverlay,
 } from '../../../src/discovery/mesos/dcos-overlay.ts'
 import { captureText } from './fixtures.ts'
 
@@ -25,10 +25,7 @@ const DUAL = {
 }
 
 /** Returns the parsed result and the skipped entries. */
-function reading<T>(
-  read: (json: unknown, skip: DcosOverlayParseErrorCallback) => T,
-  json: unknown,
-) {
+function reading<T>(read: (json: unknown, skip: OnParseError) => T, json: unknown) {
   const skipped: { subject: string; problem: string }[] = []
   const found = read(json, (subject, problem) => skipped.push({ subject, problem }))
   return { found, skipped }
@@ -38,7 +35,7 @@ const cidr = (base: string, prefixLength: number) => ({ base, prefixLength })
 
 describe('the response of an agent’s overlay module', () => {
   test('yields its networks, subnets and VTEP', () => {
-    expect(reading(parseNodeOverlayAllocation, { ip: '10.0.0.3:5051', overlays: [DUAL] })).toEqual({
+    expect(reading(parseAgentOverlay, { ip: '10.0.0.3:5051', overlays: [DUAL] })).toEqual({
       found: {
         nodeIp: '10.0.0.3',
         networks: [
@@ -68,7 +65,7 @@ describe('the response of an agent’s overlay module', () => {
   })
 
   test('yields only the address before the node has registered', () => {
-    const { found: node } = reading(parseNodeOverlayAllocation, { ip: '10.0.0.3' })
+    const { found: node } = reading(parseAgentOverlay, { ip: '10.0.0.3' })
     expect(node).toEqual({ nodeIp: '10.0.0.3', networks: [], leases: [] })
   })
 
@@ -78,7 +75,7 @@ describe('the response of an agent’s overlay module', () => {
     ['has no block here', { subnet: undefined, subnet6: undefined }],
   ] as const)('omits a network that %s', ([, change]) => {
     const overlays = [{ ...DUAL, ...change }, DUAL]
-    const { found: node, skipped } = reading(parseNodeOverlayAllocation, {
+    const { found: node, skipped } = reading(parseAgentOverlay, {
       ip: '10.0.0.3',
       overlays,
     })
@@ -94,7 +91,7 @@ describe('the response of an agent’s overlay module', () => {
     ['a number for text', { subnet6: 5 }],
   ] as const)('skips %s and keeps the rest', ([, change]) => {
     const overlays = [{ ...DUAL, ...change }, DUAL]
-    const { found: node, skipped } = reading(parseNodeOverlayAllocation, {
+    const { found: node, skipped } = reading(parseAgentOverlay, {
       ip: '10.0.0.3',
       overlays,
     })
@@ -107,7 +104,7 @@ describe('the response of an agent’s overlay module', () => {
 
 test('parses the capture of a node with a subnet', (ctx) => {
   const json = JSON.parse(captureText(ctx, 'overlay/overlay-agent.node2.json'))
-  const { found: node, skipped } = reading(parseNodeOverlayAllocation, json)
+  const { found: node, skipped } = reading(parseAgentOverlay, json)
   expect(skipped).toEqual([])
   expect(node.leases).toMatchObject([{ network: 'dcos', index: 2, subnets: [cidr('9.0.2.0', 24)] }])
   expect(node.vtep).toEqual({ address: '44.128.0.2', mac: '70:b3:d5:80:00:02' })
@@ -115,7 +112,7 @@ test('parses the capture of a node with a subnet', (ctx) => {
 
 test('parses the capture of a whole cluster', (ctx) => {
   const json = JSON.parse(captureText(ctx, 'overlay/overlay-master.2017-12-20.json'))
-  const { found: nodes, skipped } = reading(parseClusterOverlayAllocations, json)
+  const { found: nodes, skipped } = reading(parseMasterOverlay, json)
   expect(skipped).toEqual([])
   expect(nodes).toHaveLength(json.agents.length)
   const leases = nodes.flatMap((node) => node.leases.map((block) => block.subnets[0]?.base))
@@ -123,7 +120,7 @@ test('parses the capture of a whole cluster', (ctx) => {
 })
 
 test('skips a malformed node and keeps the other nodes', () => {
-  const { found: nodes, skipped } = reading(parseClusterOverlayAllocations, {
+  const { found: nodes, skipped } = reading(parseMasterOverlay, {
     agents: [{ ip: 'x' }, { ip: '10.0.0.3' }],
   })
   expect(nodes.map(({ nodeIp }) => nodeIp)).toEqual(['10.0.0.3'])

@@ -3,10 +3,10 @@ import { Registry } from 'prom-client'
 import { onTestFinished } from 'vitest'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { type LogFields, silentLog } from '../../../src/base/log.ts'
-import { createSeededRandom } from '../../../src/base/random.ts'
+import { seededRandom } from '../../../src/base/random.ts'
 import { MESOS_DEFAULTS, type MesosOptions } from '../../../src/discovery/config.ts'
 import { AgentPoller } from '../../../src/discovery/mesos/agent/poller.ts'
-import type { MesosAgentApiCaller, MesosResponse } from '../../../src/discovery/mesos/client.ts'
+import type { AgentCaller, MesosResponse } from '../../../src/discovery/mesos/client.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { AGENT_IP, stateOf } from './fixtures.ts'
 
@@ -22,7 +22,7 @@ class ScriptedAgent {
   /** The delay before each response or failure. */
   answerMs = 0
 
-  async call(type: Parameters<MesosAgentApiCaller>[0]): Promise<MesosResponse> {
+  async call(type: Parameters<AgentCaller>[0]): Promise<MesosResponse> {
     this.calls.push(type)
     if (type === 'GET_STATE') this.askedAtMs.push(this.clock.nowMs())
     const { signal } = new AbortController()
@@ -78,7 +78,7 @@ export function setUp(options: Partial<MesosOptions> = { agentIp: AGENT_IP }): P
   const note = (message: string, fields: LogFields = {}) => void lines.push({ message, fields })
   const ctx = {
     clock: agent.clock,
-    random: createSeededRandom(7),
+    random: seededRandom(7),
     log: { ...silentLog, child: () => ({ ...silentLog, warn: note, info: note }) },
     registry,
   }

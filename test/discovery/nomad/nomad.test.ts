@@ -3,7 +3,7 @@ import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { composeConfig, toDiscoveryOptions } from '../../../src/config/config.ts'
 import { startDiscovery } from '../../../src/discovery/discovery.ts'
-import { decodeDnsGossipPayload } from '../../../src/dns/dns.ts'
+import { decodePayload } from '../../../src/dns/dns.ts'
 import { publishDnsRecords } from '../../../src/dns/zones/publisher.ts'
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import { vipKeyOf } from '../../../src/model/backend.ts'
@@ -174,7 +174,7 @@ test.for(['web', 'shop-front-server'])(
       tasks: node.tasks,
       hostName: 'h',
     })
-    const named = [...snapshot.rows.values()].map(decodeDnsGossipPayload)
+    const named = [...snapshot.rows.values()].map(decodePayload)
     expect(named).toContainEqual(expect.objectContaining({ namespace: 'marathon' }))
     expect(named).not.toContainEqual(expect.objectContaining({ name, namespace: 'nomad' }))
   },

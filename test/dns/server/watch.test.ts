@@ -4,7 +4,7 @@ import { createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
-import { sendDnsControlRequest } from '../../../src/dns/server/client.ts'
+import { sendControl } from '../../../src/dns/server/client.ts'
 
 test('a request leaks no abort listener, and is cancelled by its signal', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'navstar-watch-'))
@@ -12,7 +12,7 @@ test('a request leaks no abort listener, and is cancelled by its signal', async 
   onTestFinished(() => rmSync(directory, { recursive: true }))
   onTestFinished(() => void server.close())
   const abort = new AbortController()
-  const watch = () => sendDnsControlRequest(directory, { watch: 0 }, abort.signal)
+  const watch = () => sendControl(directory, { watch: 0 }, abort.signal)
   await expect(watch()).rejects.toMatchObject({ code: 'ENOENT' })
   await once(server.listen(join(directory, 'dns.sock')), 'listening')
   server.once('connection', (socket) => socket.resume().end('{"revision":1}\n'))

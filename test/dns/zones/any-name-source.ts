@@ -2,7 +2,7 @@
  * Generates arbitrary DNS data of tasks, nodes and Mesos masters for property tests and fuzzing.
  */
 import fc from 'fast-check'
-import type { DnsGossipPayload } from '../../../src/dns/zones/codec.ts'
+import type { DnsPayload } from '../../../src/dns/zones/codec.ts'
 import type { Port } from '../../../src/model/port.ts'
 import { anyIp } from '../../model/addresses.ts'
 
@@ -21,7 +21,7 @@ const anyTaskPort = fc.record(
   { requiredKeys: ['protocol', 'vips'] },
 )
 
-export const arbitraryDnsSourceData: fc.Arbitrary<DnsGossipPayload> = fc.oneof(
+export const arbitraryDnsSourceData: fc.Arbitrary<DnsPayload> = fc.oneof(
   fc.record({
     kind: fc.constant('task' as const),
     isUnhealthy: fc.boolean(),
@@ -56,6 +56,6 @@ export const arbitraryDnsSourceData: fc.Arbitrary<DnsGossipPayload> = fc.oneof(
 )
 
 /** Returns a valid gossip record key for the DNS data of a task, a node or the Mesos masters. */
-export function getGossipRecordKey({ kind }: DnsGossipPayload): string {
+export function getGossipRecordKey({ kind }: DnsPayload): string {
   return kind === 'task' ? 'task/1' : kind
 }

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { parseMesosAgentStateResponse } from '../../../src/discovery/mesos/agent/state.ts'
+import { parseAgentState } from '../../../src/discovery/mesos/agent/state.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import { parseTask } from '../../../src/model/vip-binding.ts'
 import { captureText } from '../../discovery/mesos/fixtures.ts'
@@ -66,9 +66,7 @@ test('tasks captured from a real cluster get the same names as in DC/OS', async 
   for (const [index, [nodeIp, state]] of states.entries()) {
     await cluster.receive(
       index + 2,
-      ...[...parseMesosAgentStateResponse(state, nodeIp).tasks.values()].map((each) =>
-        parseTask(each, nodeIp),
-      ),
+      ...[...parseAgentState(state, nodeIp).tasks.values()].map((each) => parseTask(each, nodeIp)),
     )
   }
   const answers = Object.keys(ANSWERS).map((name) => {

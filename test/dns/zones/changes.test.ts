@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
+import type { CacheEntry } from '../../../src/base/entry-cache.ts'
 import type { DnsZones } from '../../../src/dns/zones/zones.ts'
 import { MEMBER_STATES } from '../../../src/model/node.ts'
 import { type Task, taskKeyOf } from '../../../src/model/task.ts'
@@ -56,7 +56,7 @@ const anyChange: fc.Arbitrary<Change> = fc.oneof(
   anyVip.map((vip) => (cluster: DnsTestCluster) => cluster.vips.update([[vip.name, vip]])),
 )
 
-function contentOf({ entries }: DnsZones): readonly Pick<KernelOrDnsTableRow, 'key' | 'value'>[] {
+function contentOf({ entries }: DnsZones): readonly Pick<CacheEntry, 'key' | 'value'>[] {
   const rows = [...entries.snapshot.rows.values()].map(({ table, key, value }) => ({
     key: `${table} ${key}`,
     value,

@@ -1,25 +1,18 @@
 /** Fixtures that build the DNS zones of node 1 from gossip records that the test supplies. */
 
 import { decode } from 'dns-packet'
-import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
+import type { CacheEntry } from '../../../src/base/entry-cache.ts'
 import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import type { NameSeniority } from '../../../src/cluster/name-seniority.ts'
-import type { MesosMasterAddressReport } from '../../../src/dns/zones/codec.ts'
-import { type LocalDnsRecordSources, publishDnsRecords } from '../../../src/dns/zones/publisher.ts'
-import {
-  type DnsZoneOptions,
-  type DnsZones,
-  maintainDnsZones,
-} from '../../../src/dns/zones/zones.ts'
-import {
-  type RangesForbiddenForVipsTable,
-  TenantAddressPolicy,
-} from '../../../src/l4lb/vips/address-policy.ts'
+import type { MasterReport } from '../../../src/dns/zones/codec.ts'
+import { type NameSources, publishDnsRecords } from '../../../src/dns/zones/publisher.ts'
+import { type DnsZoneOptions, type DnsZones, maintainZones } from '../../../src/dns/zones/zones.ts'
+import { AddressPolicy, type ReservedRanges } from '../../../src/l4lb/vips/address-policy.ts'
 import type { VipDnsName } from '../../../src/model/dns-name.ts'
-import type { LocalGossipRecord, LocalGossipRecordId } from '../../../src/model/record.ts'
+import type { LocalRecord, LocalRecordId } from '../../../src/model/record.ts'
 import type { Task, TaskKey } from '../../../src/model/task.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { ip, nodeId, port } from '../../l4lb/records.ts'
@@ -28,20 +21,16 @@ import { FakeGossip } from '../../l4lb/vips/cluster-nodes.ts'
 /** A simulated node that publishes the DNS data of its tasks as gossip records. */
 export class DnsPublishingTestNode {
   readonly tasks: Table<TaskKey, Task> = new Table()
-  readonly reserved: RangesForbiddenForVipsTable = new Table()
+  readonly reserved: ReservedRanges = new Table()
   readonly clock: VirtualClock = new VirtualClock()
   readonly scope: Scope = new Scope((error) => {
     throw error
   })
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
-  masters: MesosMasterAddressReport | undefined
+  readonly records: Table<LocalRecordId, LocalRecord>
+  masters: MasterReport | undefined
 
   /** @param number the last octet of the node's address, 10.0.0.x */
-  constructor(
-    number: number,
-    overrides: Partial<LocalDnsRecordSources> = {},
-    seniority?: NameSeniority,
-  ) {
+  constructor(number: number, overrides: Partial<NameSources> = {}, seniority?: NameSeniority) {
     const { tasks, clock, scope } = this
     this.records = publishDnsRecords(
       { clock, scope },
@@ -51,7 +40,7 @@ export class DnsPublishingTestNode {
         agentPort: () => port(5051),
         nodeIp: () => ip(`10.0.0.${number}`),
         hostName: `worker${number}`,
-        addressPolicy: new TenantAddressPolicy({ ranges: [], allowed: [] }, this.reserved),
+        addressPolicy: new AddressPolicy({ ranges: [], allowed: [] }, this.reserved),
         ...overrides,
       },
       seniority,
@@ -80,7 +69,7 @@ export class DnsTestCluster {
   build(options: Partial<DnsZoneOptions> = {}, seniority?: NameSeniority): DnsZones {
     const { node, gossip, vips } = this
     const { clock, scope, records: ownRecords } = node
-    return maintainDnsZones(
+    return maintainZones(
       withHealth({ clock, log: silentLog, scope }),
       { cnames: [], ...options },
       { ownRecords, gossip, vips, seniority },
@@ -88,10 +77,7 @@ export class DnsTestCluster {
   }
 
   /** Replaces a peer's gossip records with those for the given tasks and Mesos masters. */
-  async receive(
-    number: number,
-    ...known: readonly (Task | MesosMasterAddressReport)[]
-  ): Promise<void> {
+  async receive(number: number, ...known: readonly (Task | MasterReport)[]): Promise<void> {
     const other = new DnsPublishingTestNode(number)
     other.masters = known.find((each) => 'kind' in each)
     other.run(...known.filter((each) => 'key' in each))
@@ -107,7 +93,7 @@ export class DnsTestCluster {
   }
 
   /** Returns the `navstar-dns` configuration entries whose key contains `text`. */
-  entriesOf(text: string): readonly KernelOrDnsTableRow[] {
+  entriesOf(text: string): readonly CacheEntry[] {
     return [...this.zones.entries.snapshot.rows.values()].filter(({ key }) => key.includes(text))
   }
 
@@ -125,7 +111,7 @@ export class DnsTestCluster {
 }
 
 /** Formats each RDATA of an RRset as text. */
-function answersOf(entry: KernelOrDnsTableRow | undefined): readonly string[] {
+function answersOf(entry: CacheEntry | undefined): readonly string[] {
   const type = entry?.key.split(' ')[1] ?? ''
   const [, ...lists] = entry?.value.split(' ') ?? []
   const texts = lists.map((list) => list.split(',').map((data) => textOf(type, data)))

@@ -1,11 +1,11 @@
 import { expect, test } from 'vitest'
-import { DnsResourceRecordSetTable } from '../../../src/dns/zones/rrsets.ts'
+import { RrSetTable } from '../../../src/dns/zones/rrsets.ts'
 
 const KEY = 'slave.mesos A'
 const ROW = `record ${KEY}`
 
 function openTable() {
-  const sets = new DnsResourceRecordSetTable()
+  const sets = new RrSetTable()
   const changed: string[] = []
   sets.onChange(({ keys }) => changed.push(...keys))
   /** Returns the RRset's value and the keys that were reported since the last call. */

@@ -1,5 +1,5 @@
 import { beforeEach, describe, expect, test } from 'vitest'
-import { parseCidr, type UnavailableIpRange } from '../../../src/model/cidr.ts'
+import { parseCidr, type ReservedRange } from '../../../src/model/cidr.ts'
 import { type ReportedTask, type Task, taskKeyOf } from '../../../src/model/task.ts'
 import { ip, port, task } from '../../l4lb/records.ts'
 import { DnsTestCluster } from './named-cluster.ts'
@@ -101,7 +101,7 @@ describe('an address that a task reports', () => {
     },
   )
 
-  test.each<[string, string, Omit<UnavailableIpRange, 'cidr'>]>([
+  test.each<[string, string, Omit<ReservedRange, 'cidr'>]>([
     ['a master', '10.0.0.200/32', { name: 'a Mesos master' }],
     ['the uplink', '10.0.0.0/24', { name: 'the subnet of eth0', use: 'uplink' }],
   ])('has no PTR record while it belongs to %s', (_, range, owner) => {

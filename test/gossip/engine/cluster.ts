@@ -1,9 +1,6 @@
 /** Runs a few engines in the simulator of `test/sim`, on a network without loss or jitter. */
-import type { GossipEngineEvent } from '../../../src/gossip/engine/effects.ts'
-import {
-  GOSSIP_ENGINE_DEFAULTS,
-  type GossipEngineSettings,
-} from '../../../src/gossip/engine/settings.ts'
+import type { EngineEvent } from '../../../src/gossip/engine/effects.ts'
+import { ENGINE_DEFAULTS, type EngineSettings } from '../../../src/gossip/engine/settings.ts'
 import type { Message } from '../../../src/gossip/wire/messages.ts'
 import { haveEqualDigests } from '../../sim/convergence.ts'
 import type { Host, RunningHost } from '../../sim/host.ts'
@@ -17,10 +14,10 @@ const NETWORK = { ...LAN, minDelayMs: 1, maxDelayMs: 1, jitterMs: 0, timerLatene
 /** A simulation that records messages and events. Its first host is the seed of all hosts. */
 export class Cluster extends Simulation {
   readonly sent: Message[] = []
-  readonly #events: { readonly host: Host; readonly event: GossipEngineEvent | 'complete' }[] = []
+  readonly #events: { readonly host: Host; readonly event: EngineEvent | 'complete' }[] = []
 
-  constructor(settings: Partial<GossipEngineSettings> = {}) {
-    super({ seed: 1, engineSettings: { ...GOSSIP_ENGINE_DEFAULTS, ...settings }, network: NETWORK })
+  constructor(settings: Partial<EngineSettings> = {}) {
+    super({ seed: 1, engineSettings: { ...ENGINE_DEFAULTS, ...settings }, network: NETWORK })
     this.watchers.push({
       onHandled: (host, _, effects) => {
         host.view.apply(effects)
@@ -89,7 +86,7 @@ export function recordsOf({ engine }: RunningHost): Record<string, string> {
 }
 
 /** Starts three hosts and waits until they have joined. */
-export function three(settings: Partial<GossipEngineSettings> = {}): {
+export function three(settings: Partial<EngineSettings> = {}): {
   readonly cluster: Cluster
   readonly a: RunningHost
   readonly b: RunningHost

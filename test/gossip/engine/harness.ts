@@ -3,19 +3,13 @@
  * the sent messages.
  */
 
-import { GossipEngineSharedState } from '../../../src/gossip/engine/context.ts'
-import type { GossipEngineEvent, TransportChannel } from '../../../src/gossip/engine/effects.ts'
-import {
-  createGossipProtocolModules,
-  type GossipProtocolModules,
-} from '../../../src/gossip/engine/engine.ts'
-import {
-  GOSSIP_ENGINE_DEFAULTS,
-  type GossipEngineSettings,
-} from '../../../src/gossip/engine/settings.ts'
+import { EngineContext } from '../../../src/gossip/engine/context.ts'
+import type { Channel, EngineEvent } from '../../../src/gossip/engine/effects.ts'
+import { createProtocols, type Protocols } from '../../../src/gossip/engine/engine.ts'
+import { ENGINE_DEFAULTS, type EngineSettings } from '../../../src/gossip/engine/settings.ts'
 import type { Message, MessageKind } from '../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../src/model/node.ts'
-import type { GossipRecordId, GossipRecordWithOrigin } from '../../../src/model/record.ts'
+import type { ClusterRecord, GossipRecordId } from '../../../src/model/record.ts'
 import { announce, endpointOf, signerOf } from './nodes.ts'
 
 /** A message that the engine sent. */
@@ -23,31 +17,31 @@ export interface Sent {
   readonly atMs: number
   /** The node id, or the endpoint as text if the id is unknown. */
   readonly to: string
-  readonly channel: TransportChannel
+  readonly channel: Channel
   readonly message: Message
 }
 
 /** Engine modules with a manual clock. */
 export class EngineHarness {
-  readonly ctx: GossipEngineSharedState
-  readonly modules: GossipProtocolModules
+  readonly ctx: EngineContext
+  readonly modules: Protocols
   readonly sent: Sent[] = []
-  readonly events: GossipEngineEvent[] = []
-  readonly rows: (readonly [GossipRecordId, GossipRecordWithOrigin | undefined])[] = []
+  readonly events: EngineEvent[] = []
+  readonly rows: (readonly [GossipRecordId, ClusterRecord | undefined])[] = []
   completions = 0
   #nowMs = 0
 
-  constructor(name = 'self', settings: Partial<GossipEngineSettings> = {}, firstVersion = 1) {
+  constructor(name = 'self', settings: Partial<EngineSettings> = {}, firstVersion = 1) {
     const options = {
       signer: signerOf(name),
       endpoint: endpointOf(1),
       incarnation: 1,
       firstVersion,
       seed: 7,
-      settings: { ...GOSSIP_ENGINE_DEFAULTS, ...settings },
+      settings: { ...ENGINE_DEFAULTS, ...settings },
     }
-    this.ctx = new GossipEngineSharedState(options)
-    this.modules = createGossipProtocolModules(this.ctx, options)
+    this.ctx = new EngineContext(options)
+    this.modules = createProtocols(this.ctx, options)
     this.modules.localMember.start()
   }
 
@@ -119,7 +113,7 @@ export class EngineHarness {
   }
 
   /** Returns and clears the collected events. */
-  takeEvents(): GossipEngineEvent[] {
+  takeEvents(): EngineEvent[] {
     return this.events.splice(0)
   }
 }

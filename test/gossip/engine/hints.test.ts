@@ -1,16 +1,13 @@
 import { describe, expect, test } from 'vitest'
-import {
-  MESOS_POLL_REQUEST_COOLDOWN_MS,
-  MesosEventForwarder,
-} from '../../../src/gossip/engine/hints.ts'
+import { HINT_COOLDOWN_MS, HintForwarder } from '../../../src/gossip/engine/hints.ts'
 import { EngineHarness } from './harness.ts'
 import { nodeOf, signerOf, suspect } from './nodes.ts'
 
-function open(): { harness: EngineHarness; hints: MesosEventForwarder } {
+function open(): { harness: EngineHarness; hints: HintForwarder } {
   const harness = new EngineHarness('self')
   harness.addMembers('a', 'b', 'suspect')
   harness.ctx.membership.suspect(suspect(signerOf('a'), nodeOf('suspect')), 0)
-  return { harness, hints: new MesosEventForwarder(harness.ctx) }
+  return { harness, hints: new HintForwarder(harness.ctx) }
 }
 
 describe('a hint', () => {
@@ -33,8 +30,8 @@ describe('a hint', () => {
     const { harness, hints } = open()
     for (let hint = 0; hint < 10; hint++) harness.call(() => hints.send(nodeOf('a')))
     expect(harness.take('hint')).toHaveLength(1)
-    harness.pass(MESOS_POLL_REQUEST_COOLDOWN_MS)
-    expect(harness.take('hint').map(({ atMs }) => atMs)).toEqual([MESOS_POLL_REQUEST_COOLDOWN_MS])
+    harness.pass(HINT_COOLDOWN_MS)
+    expect(harness.take('hint').map(({ atMs }) => atMs)).toEqual([HINT_COOLDOWN_MS])
     harness.pass(1000)
     expect(harness.take('hint')).toEqual([])
     expect(harness.ctx.timers.nextDueMs).toBe(Number.POSITIVE_INFINITY)

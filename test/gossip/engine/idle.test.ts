@@ -1,12 +1,12 @@
 import { describe, expect, test } from 'vitest'
-import type { GossipEngineSettings } from '../../../src/gossip/engine/settings.ts'
+import type { EngineSettings } from '../../../src/gossip/engine/settings.ts'
 import type { RunningHost } from '../../sim/host.ts'
 import { Cluster, recordsOf } from './cluster.ts'
 
 const NODES = 12
 
 /** Starts idle hosts and lets the cluster settle. */
-function resting(settings: Partial<GossipEngineSettings> = {}) {
+function resting(settings: Partial<EngineSettings> = {}) {
   const cluster = new Cluster(settings)
   const hosts = Array.from({ length: NODES }, () => cluster.join())
   for (const host of hosts) cluster.input(host, { kind: 'traffic', isIdle: true })

@@ -1,28 +1,25 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import type {
-  GossipEngineOutputAction,
-  MessageDestination,
-} from '../../../src/gossip/engine/effects.ts'
+import type { Effect, Recipient } from '../../../src/gossip/engine/effects.ts'
 import { MessageOutbox } from '../../../src/gossip/engine/outbox.ts'
-import { GOSSIP_ENGINE_DEFAULTS } from '../../../src/gossip/engine/settings.ts'
+import { ENGINE_DEFAULTS } from '../../../src/gossip/engine/settings.ts'
 import { TimerQueue } from '../../../src/gossip/engine/timers.ts'
-import { computeMessageSize } from '../../../src/gossip/wire/codec.ts'
+import { messageSize } from '../../../src/gossip/wire/codec.ts'
 import type { Message } from '../../../src/gossip/wire/messages.ts'
 import { anyMessage } from '../wire/any-message.ts'
 import { endpointOf, idOf } from './nodes.ts'
 
-type Send = Extract<GossipEngineOutputAction, { kind: 'send' }>
+type Send = Extract<Effect, { kind: 'send' }>
 
-const { datagramBytes, flushMs, chunkBytes } = GOSSIP_ENGINE_DEFAULTS
-const TO: MessageDestination = { node: idOf('a'), endpoint: endpointOf(1) }
-const OTHER: MessageDestination = { node: idOf('b'), endpoint: endpointOf(2) }
+const { datagramBytes, flushMs, chunkBytes } = ENGINE_DEFAULTS
+const TO: Recipient = { node: idOf('a'), endpoint: endpointOf(1) }
+const OTHER: Recipient = { node: idOf('b'), endpoint: endpointOf(2) }
 
 /** An outbox with a manual clock and the effects that it emitted. */
 class Post {
   nowMs = 0
   readonly timers: TimerQueue = new TimerQueue(() => this.nowMs)
-  readonly outbox: MessageOutbox = new MessageOutbox(GOSSIP_ENGINE_DEFAULTS, this.timers)
+  readonly outbox: MessageOutbox = new MessageOutbox(ENGINE_DEFAULTS, this.timers)
 
   flush(): Send[] {
     const sends: Send[] = []
@@ -51,7 +48,7 @@ function have(entries: number): Message {
 }
 
 function bytesOf(messages: readonly Message[]): number {
-  return messages.map(computeMessageSize).reduce((sum, size) => sum + size, 0)
+  return messages.map(messageSize).reduce((sum, size) => sum + size, 0)
 }
 
 function expectPacked({ channel, messages }: Send): void {
@@ -120,7 +117,7 @@ describe('an outbox', () => {
     const post = new Post()
     const pair = (entries: number) => [have(entries), have(1)]
     const entries = Math.floor((datagramBytes - bytesOf(pair(0))) / 24)
-    const exact = { ...GOSSIP_ENGINE_DEFAULTS, datagramBytes: bytesOf(pair(entries)) }
+    const exact = { ...ENGINE_DEFAULTS, datagramBytes: bytesOf(pair(entries)) }
     const packets = (bytes: number) => {
       const outbox = new MessageOutbox({ ...exact, datagramBytes: bytes }, post.timers)
       outbox.urgent(TO, ...pair(entries))

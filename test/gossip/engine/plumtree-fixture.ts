@@ -1,5 +1,5 @@
 /** A fixture for the modules that broadcast and request records. */
-import type { GossipProtocolModules } from '../../../src/gossip/engine/engine.ts'
+import type { Protocols } from '../../../src/gossip/engine/engine.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { EngineHarness, overrideGetter } from './harness.ts'
 
@@ -8,10 +8,10 @@ export class PlumtreeFixture {
   readonly harness: EngineHarness = new EngineHarness('self', { chunkBytes: 2000 })
   readonly peers: readonly NodeId[]
   readonly rings: EngineHarness['ctx']['peers']
-  readonly links: GossipProtocolModules['links']
-  readonly replicas: GossipProtocolModules['replicas']
-  readonly missing: GossipProtocolModules['missing']
-  readonly plumtree: GossipProtocolModules['plumtree']
+  readonly links: Protocols['links']
+  readonly replicas: Protocols['replicas']
+  readonly missing: Protocols['missing']
+  readonly plumtree: Protocols['plumtree']
   readonly ownAhead: number[] = []
   previousRunCalls = 0
   isSilent = false

@@ -1,8 +1,8 @@
 /** A fixture for the failure detector: a prober, its target and some relays. */
 
-import type { GossipProtocolModules } from '../../../src/gossip/engine/engine.ts'
-import type { GossipEngineSettings } from '../../../src/gossip/engine/settings.ts'
-import type { Message, RecordVersionAdvertisement } from '../../../src/gossip/wire/messages.ts'
+import type { Protocols } from '../../../src/gossip/engine/engine.ts'
+import type { EngineSettings } from '../../../src/gossip/engine/settings.ts'
+import type { Message, VersionNotice } from '../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { EngineHarness, overrideGetter } from './harness.ts'
 
@@ -14,12 +14,12 @@ export class ProberFixture {
   readonly harness: EngineHarness
   readonly subject: NodeId
   readonly relays: readonly NodeId[]
-  readonly health: GossipProtocolModules['health']
-  readonly prober: GossipProtocolModules['prober']
+  readonly health: Protocols['health']
+  readonly prober: Protocols['prober']
   readonly suspected: { readonly node: NodeId; readonly atMs: number }[] = []
-  news: RecordVersionAdvertisement[] = []
+  news: VersionNotice[] = []
 
-  constructor(relayCount: number, settings: Partial<GossipEngineSettings> = {}) {
+  constructor(relayCount: number, settings: Partial<EngineSettings> = {}) {
     this.harness = new EngineHarness('self', settings)
     const names = Array.from({ length: relayCount }, (_, number) => `relay ${number}`)
     const [subject = this.harness.ctx.self, ...relays] = this.harness.addMembers(

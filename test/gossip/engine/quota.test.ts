@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { GOSSIP_ENGINE_DEFAULTS } from '../../../src/gossip/engine/settings.ts'
+import { ENGINE_DEFAULTS } from '../../../src/gossip/engine/settings.ts'
 import { decodeMessages, encodeMessages } from '../../../src/gossip/wire/codec.ts'
 import type { Message } from '../../../src/gossip/wire/messages.ts'
 import { MAX_RECORD_VALUE_BYTES } from '../../../src/model/record.ts'
@@ -63,7 +63,7 @@ describe('a publishing node', () => {
 
 describe('a member that ignores the quota', () => {
   function start() {
-    const settings = { ...GOSSIP_ENGINE_DEFAULTS, memberQuotaBytes: QUOTA_BYTES }
+    const settings = { ...ENGINE_DEFAULTS, memberQuotaBytes: QUOTA_BYTES }
     const cluster = new Cluster(settings)
     const [a, b] = [cluster.join(), cluster.join()]
     // Each engine keeps the settings with which it was started.

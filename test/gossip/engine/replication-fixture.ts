@@ -1,9 +1,9 @@
 /** Fixtures for replication tests: a node that publishes records and one that receives them. */
 
-import type { LocalRecordPublisher } from '../../../src/gossip/engine/replication/local-records.ts'
-import type { RecordReplicaStore } from '../../../src/gossip/engine/replication/replicas.ts'
-import type { GossipEngineSettings } from '../../../src/gossip/engine/settings.ts'
-import type { GossipRecordsDeltaMessage } from '../../../src/gossip/wire/messages.ts'
+import type { LocalRecords } from '../../../src/gossip/engine/replication/local-records.ts'
+import type { ReplicaStore } from '../../../src/gossip/engine/replication/replicas.ts'
+import type { EngineSettings } from '../../../src/gossip/engine/settings.ts'
+import type { DeltaMessage } from '../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { EngineHarness, overrideGetter } from './harness.ts'
 import { announce } from './nodes.ts'
@@ -11,15 +11,15 @@ import { change } from './replication/record-sets.ts'
 
 interface OwnerOptions {
   readonly firstVersion?: number
-  readonly settings?: Partial<GossipEngineSettings>
+  readonly settings?: Partial<EngineSettings>
 }
 
 /** A node that publishes records. Its deltas are collected instead of broadcast. */
 export class Owner {
   readonly harness: EngineHarness
-  readonly replicas: RecordReplicaStore
-  readonly localRecords: LocalRecordPublisher
-  readonly deltas: GossipRecordsDeltaMessage[] = []
+  readonly replicas: ReplicaStore
+  readonly localRecords: LocalRecords
+  readonly deltas: DeltaMessage[] = []
 
   constructor(name: string, { firstVersion = 1, settings = {} }: OwnerOptions = {}) {
     this.harness = new EngineHarness(name, settings, firstVersion)
@@ -43,14 +43,14 @@ export class Owner {
   }
 
   /** Returns the first delta for a peer that stores this version. */
-  deltaFrom(storedVersion: number): GossipRecordsDeltaMessage {
+  deltaFrom(storedVersion: number): DeltaMessage {
     const delta = this.replicas.chunkFor({ node: this.node, storedVersion, isStaged: false })
     if (delta === undefined) throw new Error(`nothing is newer than ${storedVersion}`)
     return delta
   }
 
   /** Returns all chunks for a peer that stores this version, in the order of its requests. */
-  chunksFrom(storedVersion: number): GossipRecordsDeltaMessage[] {
+  chunksFrom(storedVersion: number): DeltaMessage[] {
     const parts = [this.deltaFrom(storedVersion)]
     for (let last = parts[0]; last !== undefined && last.through < last.signedDigest.version; ) {
       const isStaged = parts[0]?.from === 0
@@ -68,7 +68,7 @@ export class Owner {
 }
 
 /** Summarizes a replica, so that two nodes can be compared. */
-export function summarizeReplica(replicas: RecordReplicaStore, node: NodeId): unknown {
+export function summarizeReplica(replicas: ReplicaStore, node: NodeId): unknown {
   const holding = replicas.of(node)
   if (holding === undefined) return undefined
   const { version, tombstoneHorizon } = holding.signedDigest
@@ -77,12 +77,12 @@ export function summarizeReplica(replicas: RecordReplicaStore, node: NodeId): un
 }
 
 /** A chunk size at which five records need several chunks. */
-export const SMALL_CHUNKS: Partial<GossipEngineSettings> = { chunkBytes: 60 }
+export const SMALL_CHUNKS: Partial<EngineSettings> = { chunkBytes: 60 }
 
 /** A node that receives the owner's records. */
 export class Receiver {
   readonly harness: EngineHarness = new EngineHarness('receiver')
-  readonly replicas: RecordReplicaStore = this.harness.modules.replicas
+  readonly replicas: ReplicaStore = this.harness.modules.replicas
 
   readonly #owner: Owner | undefined
 
@@ -97,7 +97,7 @@ export class Receiver {
     return this.#owner?.deltas.splice(0).map((delta) => this.receive(delta).kind) ?? []
   }
 
-  receive(delta: GossipRecordsDeltaMessage): ReturnType<RecordReplicaStore['receive']> {
+  receive(delta: DeltaMessage): ReturnType<ReplicaStore['receive']> {
     return this.harness.call(() => this.replicas.receive(delta))
   }
 
@@ -113,7 +113,7 @@ export class Receiver {
 /** Returns an owner that has published these values. */
 export function ownerOf(
   values: Readonly<Record<string, string>>,
-  settings: Partial<GossipEngineSettings> = {},
+  settings: Partial<EngineSettings> = {},
 ): Owner {
   return new Owner('owner', { settings }).publish(values)
 }

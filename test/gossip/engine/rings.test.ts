@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { HashRingNeighbours } from '../../../src/gossip/engine/rings.ts'
-import { NEIGHBOUR_HASH_RING_COUNT } from '../../../src/gossip/wire/messages.ts'
+import { RingNeighbours } from '../../../src/gossip/engine/rings.ts'
+import { RING_COUNT } from '../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { anyNode } from '../wire/any-message.ts'
 import { idOf } from './nodes.ts'
@@ -13,7 +13,7 @@ function neighboursOf(
 ): Record<'successors' | 'all', Set<NodeId>> {
   const successors = new Set<NodeId>()
   const all = new Set<NodeId>()
-  for (let ring = 0; ring < NEIGHBOUR_HASH_RING_COUNT; ring++) {
+  for (let ring = 0; ring < RING_COUNT; ring++) {
     const digits = (node: NodeId) => node.slice(8 * ring, 8 * ring + 8)
     const circle = [self, ...nodes].sort((a, b) => (digits(a) < digits(b) ? -1 : 1))
     const at = circle.indexOf(self)
@@ -25,10 +25,7 @@ function neighboursOf(
   return { successors, all }
 }
 
-function expectNeighbours(
-  rings: HashRingNeighbours,
-  expected: ReturnType<typeof neighboursOf>,
-): void {
+function expectNeighbours(rings: RingNeighbours, expected: ReturnType<typeof neighboursOf>): void {
   expect(new Set(rings.successors)).toEqual(expected.successors)
   expect(new Set(rings.all)).toEqual(expected.all)
 }
@@ -48,7 +45,7 @@ describe('rings', () => {
         fc.infiniteStream(fc.boolean()),
         ([self = idOf('0'), ...nodes], choices) => {
           const eligible = new Set(nodes.filter(() => choices.next().value === true))
-          const rings = new HashRingNeighbours(self, {
+          const rings = new RingNeighbours(self, {
             nodes: () => [self, ...nodes],
             isEligible: (node) => eligible.has(node),
           })
@@ -68,7 +65,7 @@ describe('rings', () => {
     fc.assert(
       fc.property(anyCase, ([[self = idOf('0'), ...nodes], steps]) => {
         const eligible = new Set<NodeId>()
-        const rings = new HashRingNeighbours(self, {
+        const rings = new RingNeighbours(self, {
           nodes: () => nodes,
           isEligible: (node) => eligible.has(node),
         })
@@ -91,7 +88,7 @@ describe('rings', () => {
     if (self === undefined || near === undefined || far === undefined) throw new Error('ids')
     const eligible = new Set([near, behind])
     let counts = 0
-    const rings = new HashRingNeighbours(self, {
+    const rings = new RingNeighbours(self, {
       nodes: () => {
         counts++
         return [near, far, behind]
@@ -116,7 +113,7 @@ describe('rings', () => {
       fc.property(anyCluster, (nodes) => {
         const aliveMembers = nodes.filter((_, index) => index % 3 !== 0)
         const linksOf = (self: NodeId) =>
-          new HashRingNeighbours(self, {
+          new RingNeighbours(self, {
             nodes: () => nodes,
             isEligible: (node) => aliveMembers.includes(node),
           }).all

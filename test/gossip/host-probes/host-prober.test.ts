@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { memberRecordVisibilityOf } from '../../../src/model/node.ts'
+import { visibilityOf } from '../../../src/model/node.ts'
 import { nodeId } from '../../l4lb/records.ts'
 import { ProbingCluster } from './probing-cluster.ts'
 
@@ -23,13 +23,13 @@ async function loseDaemon(cluster: ProbingCluster, number = 3): Promise<void> {
 /** Returns e.g. `unmanaged shown`. */
 function verdict(cluster: ProbingCluster, observer = 1, number = 3): string {
   const member = cluster.view(observer, number)
-  return `${member?.state} ${memberRecordVisibilityOf(member)}`
+  return `${member?.state} ${visibilityOf(member)}`
 }
 
 /** Collects every visibility that node 1 gives to host 3 from now on. */
 function watchVisibility(cluster: ProbingCluster): ReadonlySet<string> {
   const seen = new Set<string>()
-  cluster.prober(1).members.onChange(() => seen.add(memberRecordVisibilityOf(cluster.view(1, 3))))
+  cluster.prober(1).members.onChange(() => seen.add(visibilityOf(cluster.view(1, 3))))
   return seen
 }
 

@@ -4,17 +4,10 @@ import type { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import { HostProber } from '../../../src/gossip/host-probes/host-prober.ts'
 import type { ProbedBackend } from '../../../src/gossip/host-probes/host-watch.ts'
-import type {
-  BackendProbeResult,
-  HostProbeTransport,
-} from '../../../src/gossip/host-probes/probe.ts'
+import type { BackendProbeResult, ProbeTransport } from '../../../src/gossip/host-probes/probe.ts'
 import { formatTransportEndpoint } from '../../../src/model/endpoint.ts'
 import type { Member, NodeId } from '../../../src/model/node.ts'
-import {
-  buildGlobalGossipRecordId,
-  type GossipRecordId,
-  type GossipRecordWithOrigin,
-} from '../../../src/model/record.ts'
+import { type ClusterRecord, type GossipRecordId, toRecordId } from '../../../src/model/record.ts'
 import type { TaskKey } from '../../../src/model/task.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testScope } from '../../context.ts'
@@ -40,7 +33,7 @@ function backendsOn(number: number): readonly ProbedBackend[] {
 /** Nodes are numbered from 1. The tests set SWIM's verdicts, which all nodes then share. */
 export class ProbingCluster {
   readonly clock = new VirtualClock()
-  readonly records = new Table<GossipRecordId, GossipRecordWithOrigin>()
+  readonly records = new Table<GossipRecordId, ClusterRecord>()
   /** The number of probes that each backend has received. */
   readonly probeCounts = new Map<string, number>()
   isHostUp: (from: number, host: number) => boolean = () => true
@@ -90,7 +83,7 @@ export class ProbingCluster {
 
   start(number: number): void {
     const [self, scope, swim] = [nodeId(number), testScope(), new Table<NodeId, Member>()]
-    const records = new Table<GossipRecordId, GossipRecordWithOrigin>()
+    const records = new Table<GossipRecordId, ClusterRecord>()
     const isIsolated = () =>
       [...this.#members].every(([other, { state }]) => other === number || state !== 'alive')
     const prober = new HostProber(
@@ -108,7 +101,7 @@ export class ProbingCluster {
     const publish = () => {
       const stale = [...this.records.snapshot.rows].filter(([, { node }]) => node === self)
       const own = [...prober.records.snapshot.rows].map(([id, record]) => {
-        return [buildGlobalGossipRecordId(self, id), { ...record, node: self, version: 1 }] as const
+        return [toRecordId(self, id), { ...record, node: self, version: 1 }] as const
       })
       this.records.update(new Map([...stale.map(([id]) => [id, undefined] as const), ...own]))
     }
@@ -117,7 +110,7 @@ export class ProbingCluster {
     publish()
   }
 
-  #networkOf(from: number): HostProbeTransport {
+  #networkOf(from: number): ProbeTransport {
     return {
       probeHost: async ({ address }) => this.isHostUp(from, Number(address.split('.')[3])),
       probeBackend: async (backend) => {

@@ -2,7 +2,7 @@ import { readFile, stat, utimes, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
-import { GossipStateJournalFile } from '../../../src/gossip/identity/cluster-journal.ts'
+import { ClusterJournal } from '../../../src/gossip/identity/cluster-journal.ts'
 import { testContext } from '../../context.ts'
 import { fact, RunningNodes, recordsStoredBy, seedOf } from '../running-nodes.ts'
 
@@ -30,7 +30,7 @@ async function runPair(): Promise<string[]> {
 
 async function read(clusterId = 'blue') {
   const ctx = testContext(systemClock)
-  const journal = new GossipStateJournalFile(ctx, join(nodes.directory, 'a'), clusterId)
+  const journal = new ClusterJournal(ctx, join(nodes.directory, 'a'), clusterId)
   const entries = [...(await journal.read())]
   return { entries, wasComplete: journal.wasComplete, losses: ctx.state.losses() }
 }

@@ -11,7 +11,7 @@ import type {
   AliveMessage,
   EvictionMessage,
   MessageSigner,
-  SignedGossipRecordsDigest,
+  SignedDigest,
   SignedMessage,
   SuspectMessage,
   UnsignedMessage,
@@ -51,7 +51,7 @@ const suspectMessage: SuspectMessage = signer.sign({
   incarnation: 3,
   reporter: one.node,
 })
-const signedDigest: SignedGossipRecordsDigest = signer.sign({
+const signedDigest: SignedDigest = signer.sign({
   kind: 'digest',
   node: one.node,
   version: 9,

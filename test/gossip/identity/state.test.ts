@@ -2,12 +2,9 @@ import { chmod, readdir, readFile, rm, stat, symlink, writeFile } from 'node:fs/
 import { join } from 'node:path'
 import { beforeEach, describe, expect, test, vi } from 'vitest'
 import { createLog } from '../../../src/base/log.ts'
-import { StateFileWriter } from '../../../src/base/state-dir.ts'
+import { StateWriter } from '../../../src/base/state-dir.ts'
 import { createMessageSigner } from '../../../src/gossip/identity/signer.ts'
-import {
-  openStateDirectory,
-  type PersistedGossipState,
-} from '../../../src/gossip/identity/state.ts'
+import { openStateDirectory, type SavedState } from '../../../src/gossip/identity/state.ts'
 import type { AliveMessage } from '../../../src/gossip/wire/messages.ts'
 import { type Ip, parseIp } from '../../../src/model/ip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
@@ -15,7 +12,7 @@ import { testDirectory, testScope } from '../../context.ts'
 
 let path: string
 let lines: string[]
-let state: StateFileWriter
+let state: StateWriter
 let clock: VirtualClock
 
 beforeEach(async () => {
@@ -24,9 +21,9 @@ beforeEach(async () => {
   clock = new VirtualClock()
 })
 
-function open(clusterId: string | undefined = 'blue'): Promise<PersistedGossipState> {
+function open(clusterId: string | undefined = 'blue'): Promise<SavedState> {
   const log = createLog('debug', { write: (line) => void lines.push(line) })
-  state = new StateFileWriter({ clock, log, scope: testScope() })
+  state = new StateWriter({ clock, log, scope: testScope() })
   return openStateDirectory({ log, state }, path, clusterId)
 }
 

@@ -6,7 +6,7 @@ import { afterEach, describe, expect, test } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import { createKeyRingSnapshot } from '../../../src/gossip/identity/keyring.ts'
 import { deriveSessionKey, PacketCipher } from '../../../src/gossip/transport/aead.ts'
-import { OutgoingEncryptionSession } from '../../../src/gossip/transport/handshake.ts'
+import { SendSession } from '../../../src/gossip/transport/handshake.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import {
   closeAll,
@@ -154,9 +154,7 @@ describe('datagrams', () => {
     node.send({ endpoint: mirror.endpoint }, 'datagram', [ping(1)])
     await until(() => node.rejected.get('own-node') === 1)
     const impostor = new PacketCipher({ clusterId: 'blue', node: node.node, port: 7 })
-    mirror.say(
-      new OutgoingEncryptionSession(KEY, impostor, 0).seal('messages', Buffer.alloc(30), 0),
-    )
+    mirror.say(new SendSession(KEY, impostor, 0).seal('messages', Buffer.alloc(30), 0))
     await until(() => node.rejected.get('own-node') === 2)
     expect(node.received).toEqual([])
   })

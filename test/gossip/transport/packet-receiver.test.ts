@@ -4,13 +4,13 @@ import { deriveSessionKey, PacketCipher } from '../../../src/gossip/transport/ae
 import {
   encodeChallenge,
   encodeChallengeResponse,
-  OutgoingEncryptionSession,
+  SendSession,
 } from '../../../src/gossip/transport/handshake.ts'
 import {
   MAX_UNAUTHENTICATED_SESSIONS,
   SESSION_IDLE_TIMEOUT_MS,
 } from '../../../src/gossip/transport/sessions.ts'
-import { PacketReceiver, type ReceivedDatagramAction } from '../../../src/gossip/transport/udp.ts'
+import { type DatagramAction, PacketReceiver } from '../../../src/gossip/transport/udp.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { KEY, LOOPBACK, nodeId } from './running-transport.ts'
 
@@ -36,34 +36,30 @@ function newReception(): PacketReceiver {
   })
 }
 
-function sessionOf(node: NodeId, key: ClusterKey = KEY): OutgoingEncryptionSession {
-  return new OutgoingEncryptionSession(
-    key,
-    new PacketCipher({ clusterId: 'blue', node, port: 7 }),
-    nowMs,
-  )
+function sessionOf(node: NodeId, key: ClusterKey = KEY): SendSession {
+  return new SendSession(key, new PacketCipher({ clusterId: 'blue', node, port: 7 }), nowMs)
 }
 
-function say(session: OutgoingEncryptionSession, text: string): Buffer {
+function say(session: SendSession, text: string): Buffer {
   return session.seal('messages', Buffer.from(text), nowMs)
 }
 
-function respond(session: OutgoingEncryptionSession, random: Buffer = RANDOM): Buffer {
+function respond(session: SendSession, random: Buffer = RANDOM): Buffer {
   const response = { random, freshFrom: session.freshFrom(nowMs) }
   return session.seal('response', encodeChallengeResponse(response), nowMs)
 }
 
-function receive(packet: Buffer): ReceivedDatagramAction {
+function receive(packet: Buffer): DatagramAction {
   return reception.receive(packet, LOOPBACK, nowMs)
 }
 
 /** Returns the delivered packets. */
-function textsOf(verdict: ReceivedDatagramAction): readonly string[] | string {
+function textsOf(verdict: DatagramAction): readonly string[] | string {
   if (verdict.kind === 'deliver') return verdict.packets.map(({ opened }) => String(opened.content))
   return verdict.kind === 'rejected' ? verdict.reason : verdict.kind
 }
 
-function prove(session: OutgoingEncryptionSession): void {
+function prove(session: SendSession): void {
   receive(say(session, 'first'))
   expect(textsOf(receive(respond(session)))).toEqual(['first'])
 }

@@ -1,8 +1,8 @@
 /** Runs transports on real loopback sockets and records their callbacks. */
 import { type Clock, systemClock } from '../../../src/base/clock.ts'
 import { type Log, silentLog } from '../../../src/base/log.ts'
-import { createSeededRandom } from '../../../src/base/random.ts'
-import type { MessageDestination, TransportChannel } from '../../../src/gossip/engine/effects.ts'
+import { seededRandom } from '../../../src/base/random.ts'
+import type { Channel, Recipient } from '../../../src/gossip/engine/effects.ts'
 import {
   type ClusterKey,
   createClusterKey,
@@ -10,7 +10,7 @@ import {
 } from '../../../src/gossip/identity/keyring.ts'
 import type { TransportOptions } from '../../../src/gossip/transport/context.ts'
 import { GossipTransport } from '../../../src/gossip/transport/transport.ts'
-import type { GossipRecordsDeltaMessage, Message, Ping } from '../../../src/gossip/wire/messages.ts'
+import type { DeltaMessage, Message, Ping } from '../../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { NodeId } from '../../../src/model/node.ts'
@@ -24,21 +24,21 @@ interface Received {
   readonly from: NodeId
   readonly endpoint: Endpoint
   readonly messages: readonly Message[]
-  readonly channel: TransportChannel
+  readonly channel: Channel
 }
 
 /** A transport with its recorded callbacks. */
 export interface RunningTransport extends Pick<GossipTransport, 'endpoint' | 'send' | 'close'> {
   readonly node: NodeId
   readonly received: readonly Received[]
-  readonly unreachable: readonly MessageDestination[]
+  readonly unreachable: readonly Recipient[]
   /** The number of rejections by reason. */
   readonly rejected: ReadonlyMap<string, number>
   readonly dropped: ReadonlyMap<string, number>
   /** Returns the sequence numbers of the received pings, in order. */
-  sequences(channel?: TransportChannel): readonly number[]
+  sequences(channel?: Channel): readonly number[]
   /** The destination of this transport, including its node id. */
-  readonly destination: MessageDestination
+  readonly destination: Recipient
 }
 
 const open: GossipTransport[] = []
@@ -53,11 +53,11 @@ export async function startTransport(
   }: Partial<TransportOptions & { clock: Clock; log: Log }> = {},
 ): Promise<RunningTransport> {
   const received: Received[] = []
-  const unreachable: MessageDestination[] = []
+  const unreachable: Recipient[] = []
   const rejected = new Map<string, number>()
   const dropped = new Map<string, number>()
   const id = nodeId(node)
-  const ctx = { clock, random: createSeededRandom(node), log }
+  const ctx = { clock, random: seededRandom(node), log }
   const transport = await GossipTransport.open(ctx, {
     listen: { address: LOOPBACK, port: 0 },
     node: id,
@@ -107,7 +107,7 @@ export function ping(sequence: number): Ping {
 }
 
 /** Builds a message of about this size. */
-export function delta(bytes: number): GossipRecordsDeltaMessage {
+export function delta(bytes: number): DeltaMessage {
   const signedDigest = {
     kind: 'digest',
     node: nodeId(1),

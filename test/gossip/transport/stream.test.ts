@@ -1,7 +1,7 @@
 import { once } from 'node:events'
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 import { afterEach, describe, expect, test } from 'vitest'
-import type { MessageDestination } from '../../../src/gossip/engine/effects.ts'
+import type { Recipient } from '../../../src/gossip/engine/effects.ts'
 import { MAX_TCP_HANDSHAKES_PER_ADDRESS } from '../../../src/gossip/transport/tcp-server.ts'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
 import {
@@ -34,7 +34,7 @@ async function connectTo({ address, port }: Endpoint): Promise<Socket> {
 }
 
 /** A raw TCP server with a custom connection handler. */
-async function serve(take: (socket: Socket) => void): Promise<MessageDestination> {
+async function serve(take: (socket: Socket) => void): Promise<Recipient> {
   const server = createServer((socket) => {
     socket.on('error', () => undefined)
     closing.push(() => socket.destroy())

@@ -3,9 +3,9 @@ import { EventEmitter } from 'node:events'
 import { expect, test } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import { silentLog } from '../../../src/base/log.ts'
-import { createSeededRandom } from '../../../src/base/random.ts'
+import { seededRandom } from '../../../src/base/random.ts'
 import { createKeyRingSnapshot } from '../../../src/gossip/identity/keyring.ts'
-import { SharedGossipTransportContext } from '../../../src/gossip/transport/context.ts'
+import { TransportContext } from '../../../src/gossip/transport/context.ts'
 import { DatagramChannel, MAX_QUEUED_DATAGRAMS } from '../../../src/gossip/transport/udp.ts'
 import { KEY, LOOPBACK, nodeId } from './running-transport.ts'
 
@@ -41,8 +41,8 @@ test('datagrams beyond the queue of a full socket are dropped and counted', () =
       received: () => undefined,
     },
   }
-  const ctx = { clock: systemClock, random: createSeededRandom(1), log: silentLog }
-  const context = new SharedGossipTransportContext(ctx, options, listen)
+  const ctx = { clock: systemClock, random: seededRandom(1), log: silentLog }
+  const context = new TransportContext(ctx, options, listen)
   const channel = new DatagramChannel(socket as unknown as Socket, context)
   const to = { endpoint: { address: LOOPBACK, port: 2 } }
   for (let count = 0; count < MAX_QUEUED_DATAGRAMS + 10; count++) channel.send(to, Buffer.alloc(8))

@@ -1,10 +1,6 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import {
-  computeMessageSize,
-  decodeMessages,
-  encodeMessages,
-} from '../../../src/gossip/wire/codec.ts'
+import { decodeMessages, encodeMessages, messageSize } from '../../../src/gossip/wire/codec.ts'
 import type { AliveMessage, Message } from '../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { anyMessage } from './any-message.ts'
@@ -22,7 +18,7 @@ test('messages survive a round trip in order', () => {
 test('the size of a message equals its encoded length', () => {
   fc.assert(
     fc.property(anyMessage, (message) => {
-      expect(computeMessageSize(message)).toBe(encodeMessages([message]).length)
+      expect(messageSize(message)).toBe(encodeMessages([message]).length)
     }),
     { numRuns: 500 },
   )

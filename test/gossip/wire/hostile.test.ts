@@ -1,11 +1,7 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { decodeMessages, encodeMessages, MESSAGE_KINDS } from '../../../src/gossip/wire/codec.ts'
-import type {
-  GossipRecordsDeltaMessage,
-  Message,
-  MessageKind,
-} from '../../../src/gossip/wire/messages.ts'
+import type { DeltaMessage, Message, MessageKind } from '../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { MAX_RECORD_KEY_BYTES, MAX_RECORD_VALUE_BYTES } from '../../../src/model/record.ts'
 import { ANY_OF_KINDS } from './any-message.ts'
@@ -122,7 +118,7 @@ test.for([
 })
 
 /** Builds a delta with one record that has this key and value. */
-function deltaOf(key: string, value: Uint8Array): GossipRecordsDeltaMessage {
+function deltaOf(key: string, value: Uint8Array): DeltaMessage {
   const signedDigest = {
     kind: 'digest',
     node,

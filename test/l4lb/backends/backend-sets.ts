@@ -1,11 +1,11 @@
 /** Generators of random backend sets for property tests. */
 import fc from 'fast-check'
-import type { VipPortAndProtocol } from '../../../src/l4lb/backends/codec.ts'
+import type { VipPort } from '../../../src/l4lb/backends/codec.ts'
 import { type BackendRecord, backendRecordKeyOf } from '../../../src/model/backend.ts'
 import { type Ip, ipFromBigint, ipToBigint } from '../../../src/model/ip.ts'
 import { taskKeyOf } from '../../../src/model/task.ts'
 import type { VipOptions } from '../../../src/model/vip.ts'
-import { BACKEND_DRAIN_REASONS } from '../../../src/model/vip.ts'
+import { DRAIN_REASONS } from '../../../src/model/vip.ts'
 import { ip, port, record, vip } from '../records.ts'
 
 const anyPort = fc.integer({ min: 1, max: 65_535 }).map(port)
@@ -18,7 +18,7 @@ function anyHost(family: 4 | 6): fc.Arbitrary<Ip> {
 const anyText = fc.string({ unit: 'grapheme', maxLength: 40 })
 
 /** Includes VIP names that are hard to parse. */
-const anyIdentity: fc.Arbitrary<VipPortAndProtocol> = fc.record({
+const anyIdentity: fc.Arbitrary<VipPort> = fc.record({
   vip: fc.oneof(
     fc
       .tuple(
@@ -40,7 +40,7 @@ const OPTIONS: readonly VipOptions[] = [
 ]
 
 /** Generates at least one backend of the given VIP. */
-export function anySetOf(identity: VipPortAndProtocol): fc.Arbitrary<readonly BackendRecord[]> {
+export function anySetOf(identity: VipPort): fc.Arbitrary<readonly BackendRecord[]> {
   const keyOf = (fields: object) => backendRecordKeyOf({ ...identity, ...fields } as BackendRecord)
   const fields = fc.record({
     address: identity.vip.kind === 'address' ? anyHost(4) : fc.oneof(anyHost(4), anyHost(6)),
@@ -48,7 +48,7 @@ export function anySetOf(identity: VipPortAndProtocol): fc.Arbitrary<readonly Ba
     weight: fc.nat(65_535),
     nodeIp: fc.constantFrom(ip('10.0.0.1'), ip('10.0.0.2'), ip('fd00::1')),
     taskKey: fc.tuple(anyText, anyText).map(([one, two]) => taskKeyOf(one, two)),
-    drainReason: fc.option(fc.constantFrom(...BACKEND_DRAIN_REASONS), { nil: undefined }),
+    drainReason: fc.option(fc.constantFrom(...DRAIN_REASONS), { nil: undefined }),
     options: fc.option(fc.constantFrom(...OPTIONS), { nil: undefined }),
   })
   return fc.uniqueArray(fields, { minLength: 1, maxLength: 12, selector: keyOf }).map((all) =>

@@ -1,16 +1,16 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import {
-  decodeBackendsFromGossipRecord,
-  derivePeerBackendKey,
-  encodeBackendsAsGossipRecord,
-  MAX_BACKENDS_PER_GOSSIP_RECORD,
+  encodeBackends,
+  MAX_RECORD_BACKENDS,
+  parseBackends,
+  peerBackendKey,
 } from '../../../src/l4lb/backends/codec.ts'
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import { type BackendRecord, backendRecordKeyOf, vipKeyOf } from '../../../src/model/backend.ts'
 import { isIpv4, writeIp } from '../../../src/model/ip.ts'
-import { parseLocalityZone } from '../../../src/model/node.ts'
-import type { LocalGossipRecord } from '../../../src/model/record.ts'
+import { parseZone } from '../../../src/model/node.ts'
+import type { LocalRecord } from '../../../src/model/record.ts'
 import { taskKeyOf } from '../../../src/model/task.ts'
 import { ip, nodeId, port, RULES, record, task, vip } from '../records.ts'
 import { anySet } from './backend-sets.ts'
@@ -20,17 +20,17 @@ const node = nodeId(1)
 /** Returns the backends as a peer decodes them. */
 function foreign(backend: BackendRecord): BackendRecord {
   const { key: _, local: __, ...fields } = { ...backend, node }
-  return { key: derivePeerBackendKey(node, backendRecordKeyOf(fields)), ...fields }
+  return { key: peerBackendKey(node, backendRecordKeyOf(fields)), ...fields }
 }
 
-function written(...backends: readonly BackendRecord[]): LocalGossipRecord {
-  const { record: own, problem } = encodeBackendsAsGossipRecord(backends)
+function written(...backends: readonly BackendRecord[]): LocalRecord {
+  const { record: own, problem } = encodeBackends(backends)
   if (own === undefined) throw problem
   return own
 }
 
-function read(own: LocalGossipRecord) {
-  return decodeBackendsFromGossipRecord({ ...own, node })
+function read(own: LocalRecord) {
+  return parseBackends({ ...own, node })
 }
 
 function byKey(left: BackendRecord, right: BackendRecord): number {
@@ -71,7 +71,7 @@ describe('a backend set', () => {
   })
 
   test('carries the zone of its node', () => {
-    const zone = parseLocalityZone('eu/hall-1')
+    const zone = parseZone('eu/hall-1')
     const own = written(record({ options: { drain: 5 }, ...(zone && { zone }) }))
     expect(read(own).backends[0]).toMatchObject({ zone: 'eu/hall-1', options: { drain: 5 } })
     expect(read(written(record({ ...(zone && { zone }) }))).backends[0]?.zone).toBe('eu/hall-1')
@@ -81,7 +81,7 @@ describe('a backend set', () => {
     const backends = Array.from({ length: 12 }, (_, index) =>
       record({ port: port(8000 + index), options: { drain: 10 + index } }),
     )
-    const { record: own, problem } = encodeBackendsAsGossipRecord(backends)
+    const { record: own, problem } = encodeBackends(backends)
     expect(problem?.message).toContain('3 sets of options do not fit')
     const found = own === undefined ? [] : read(own).backends
     expect(found).toHaveLength(12)
@@ -117,7 +117,7 @@ describe('a backend set', () => {
     )
     fc.assert(
       fc.property(anyKey, anyBytes, (key, value) => {
-        const { backends } = decodeBackendsFromGossipRecord({ node, key, schema: 1, value })
+        const { backends } = parseBackends({ node, key, schema: 1, value })
         expect(backends.length).toBeLessThanOrEqual(value.length / 15)
         for (const { key: each } of backends) expect(each.length).toBeLessThan(1500)
       }),
@@ -177,7 +177,7 @@ describe('a backend set', () => {
     const property = fc.property(anyTask, (each) => {
       const { records } = buildTaskBackends(each, { rules: RULES })
       for (const backends of Map.groupBy(records, vipKeyOf).values()) {
-        const { record: own } = encodeBackendsAsGossipRecord(backends)
+        const { record: own } = encodeBackends(backends)
         if (own === undefined) continue
         expect(read({ ...own, key: Buffer.from(own.key).toString() }).problem).toBeUndefined()
         expect(Buffer.from(own.key).toString()).toBe(own.key)
@@ -198,14 +198,14 @@ describe('a backend set', () => {
   })
 
   test('reports backends that do not fit', () => {
-    const long = encodeBackendsAsGossipRecord([record({ vip: vip(`/${'x'.repeat(600)}`) })])
+    const long = encodeBackends([record({ vip: vip(`/${'x'.repeat(600)}`) })])
     expect(long).toMatchObject({ problem: { code: 'RECORD_TOO_LARGE' } })
     expect(long.record).toBeUndefined()
-    const many = Array.from({ length: MAX_BACKENDS_PER_GOSSIP_RECORD + 2 }, (_, index) =>
+    const many = Array.from({ length: MAX_RECORD_BACKENDS + 2 }, (_, index) =>
       record({ taskKey: taskKeyOf('f', `${index}`) }),
     )
-    const { record: own, problem } = encodeBackendsAsGossipRecord(many)
-    expect(problem?.message).toContain(`2 of ${MAX_BACKENDS_PER_GOSSIP_RECORD + 2} do not fit`)
+    const { record: own, problem } = encodeBackends(many)
+    expect(problem?.message).toContain(`2 of ${MAX_RECORD_BACKENDS + 2} do not fit`)
     expect(own && read(own).problem).toBeUndefined()
     expect(own?.value.length).toBeLessThan(1_048_576)
   })

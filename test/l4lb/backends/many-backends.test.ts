@@ -1,15 +1,15 @@
 import { setImmediate as endOfTurn } from 'node:timers/promises'
 import { beforeEach, describe, expect, test } from 'vitest'
-import { encodeBackendsAsGossipRecord } from '../../../src/l4lb/backends/codec.ts'
+import { encodeBackends } from '../../../src/l4lb/backends/codec.ts'
 import { vipKeyOf } from '../../../src/model/backend.ts'
-import { localGossipRecordIdOf } from '../../../src/model/record.ts'
+import { localIdOf } from '../../../src/model/record.ts'
 import { ip, nodeId, record, vip } from '../records.ts'
 import { FakeNode } from '../vips/cluster-nodes.ts'
 
 const VIPS = 600
 const RANGES = [{ first: ip('11.0.0.0'), last: ip('11.0.255.255') }]
 const BACKENDS = Array.from({ length: VIPS }, (_, at) => record({ vip: vip(`/s${at}`) }))
-const SETS = BACKENDS.flatMap((backend) => encodeBackendsAsGossipRecord([backend]).record ?? [])
+const SETS = BACKENDS.flatMap((backend) => encodeBackends([backend]).record ?? [])
 const [second, third] = [nodeId(2), nodeId(3)]
 
 let node: FakeNode
@@ -18,7 +18,7 @@ let node: FakeNode
 beforeEach(async () => {
   node = await FakeNode.start({ number: 1, ranges: RANGES })
   for (const other of [second, third])
-    node.gossip.receiveRecords(other, new Map(SETS.map((set) => [localGossipRecordIdOf(set), set])))
+    node.gossip.receiveRecords(other, new Map(SETS.map((set) => [localIdOf(set), set])))
   return () => node.close()
 })
 
@@ -121,10 +121,7 @@ describe('a recovered node with many backends', () => {
 
 test('counts the backends of a node regardless of its state', () => {
   node.gossip.setState(second, 'dead')
-  node.gossip.receiveRecords(
-    third,
-    new Map(SETS.slice(0, 7).map((set) => [localGossipRecordIdOf(set), set])),
-  )
+  node.gossip.receiveRecords(third, new Map(SETS.slice(0, 7).map((set) => [localIdOf(set), set])))
   node.set(record(), true)
   expect([node.id, second, third].map((id) => node.cluster.countPublishedBy(id))).toEqual([
     1,

@@ -1,17 +1,9 @@
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
-import {
-  decodeVipAddressReservation,
-  encodeVipAddressReservation,
-  type VipAddressReservation,
-} from '../../../src/l4lb/vips/allocator.ts'
-import type { SavedVipAddressReservations } from '../../../src/l4lb/vips/claims.ts'
+import { decodeVipClaim, encodeVipClaim, type VipClaim } from '../../../src/l4lb/vips/allocator.ts'
+import type { SavedVipClaims } from '../../../src/l4lb/vips/claims.ts'
 import { openClaimFile } from '../../../src/l4lb/vips/claims.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
-import {
-  GOSSIP_RECORD_KINDS,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
-} from '../../../src/model/record.ts'
+import { type LocalRecordId, localIdOf, RECORD_KINDS } from '../../../src/model/record.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext } from '../../context.ts'
 import { ip, nodeId, port, record, vip } from '../records.ts'
@@ -31,7 +23,7 @@ beforeEach(() => {
 })
 afterEach(() => node.close())
 
-async function start(saved?: SavedVipAddressReservations): Promise<void> {
+async function start(saved?: SavedVipClaims): Promise<void> {
   const fields = { number: 1, ranges: RANGES, clock, coolDownMs: COOL_DOWN_MS }
   node = await FakeNode.start(saved ? { ...fields, saved } : fields)
 }
@@ -49,11 +41,9 @@ function toldIds(): string[] {
 }
 
 /** Returns the published claim for `web.marathon`. */
-function webClaim(): VipAddressReservation | undefined {
-  const record = node.published.get(
-    `${GOSSIP_RECORD_KINDS.addressClaim}/4/web.marathon` as LocalGossipRecordId,
-  )
-  return record && decodeVipAddressReservation({ ...record, node: node.id }).claim
+function webClaim(): VipClaim | undefined {
+  const record = node.published.get(`${RECORD_KINDS.addressClaim}/4/web.marathon` as LocalRecordId)
+  return record && decodeVipClaim({ ...record, node: node.id }).claim
 }
 
 /** Adds or removes a local backend. */
@@ -63,12 +53,9 @@ async function change(backend: BackendRecord, isPresent: boolean): Promise<void>
 }
 
 /** Replaces all claims of a peer. */
-async function hearClaims(claims: Readonly<Record<string, VipAddressReservation>>): Promise<void> {
-  const records = Object.entries(claims).map((claim) => encodeVipAddressReservation(...claim))
-  node.gossip.receiveRecords(
-    nodeId(2),
-    new Map(records.map((each) => [localGossipRecordIdOf(each), each])),
-  )
+async function hearClaims(claims: Readonly<Record<string, VipClaim>>): Promise<void> {
+  const records = Object.entries(claims).map((claim) => encodeVipClaim(...claim))
+  node.gossip.receiveRecords(nodeId(2), new Map(records.map((each) => [localIdOf(each), each])))
   await settled()
 }
 

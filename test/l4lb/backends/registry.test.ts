@@ -1,15 +1,8 @@
 import { beforeEach, describe, expect, test } from 'vitest'
-import {
-  derivePeerBackendKey,
-  encodeBackendsAsGossipRecord,
-} from '../../../src/l4lb/backends/codec.ts'
+import { encodeBackends, peerBackendKey } from '../../../src/l4lb/backends/codec.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
 import { MAX_VIPS_PER_NODE } from '../../../src/model/limits.ts'
-import {
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
-} from '../../../src/model/record.ts'
+import { type LocalRecord, type LocalRecordId, localIdOf } from '../../../src/model/record.ts'
 import { formatEndpoint } from '../../../src/model/vip.ts'
 import { ip, nodeId, port, record, vip } from '../records.ts'
 import { FakeNode } from '../vips/cluster-nodes.ts'
@@ -26,14 +19,10 @@ beforeEach(async () => {
   return () => node.close()
 })
 
-function published(
-  ...backends: readonly BackendRecord[]
-): Map<LocalGossipRecordId, LocalGossipRecord> {
+function published(...backends: readonly BackendRecord[]): Map<LocalRecordId, LocalRecord> {
   const groups = Map.groupBy(backends, (backend) => JSON.stringify([backend.vip, backend.vipPort]))
-  const records = [...groups.values()].map((group) => encodeBackendsAsGossipRecord(group).record)
-  return new Map(
-    records.flatMap((each) => (each ? [[localGossipRecordIdOf(each), each] as const] : [])),
-  )
+  const records = [...groups.values()].map((group) => encodeBackends(group).record)
+  return new Map(records.flatMap((each) => (each ? [[localIdOf(each), each] as const] : [])))
 }
 
 /** Lists the endpoints, such as `10.0.0.2:8080`, each followed by its reachability if it has one. */
@@ -119,7 +108,7 @@ describe('the backends of the cluster', () => {
     const changes: string[][] = []
     node.cluster.records.onChange(({ keys }) => changes.push([...keys]))
     node.gossip.receiveRecords(other, published(there, { ...second, weight: 0 }, api))
-    expect(changes).toEqual([[derivePeerBackendKey(other, second.key)]])
+    expect(changes).toEqual([[peerBackendKey(other, second.key)]])
   })
 
   test('of an unmanaged node are flagged one by one when their probes fail', () => {
@@ -170,7 +159,7 @@ describe('the backends of the cluster', () => {
   test('skip invalid records and report them', () => {
     const garbage = { kind: 1, schema: 1, key: 'tcp/web:80', value: new Uint8Array(3) }
     const claim = { kind: 6, schema: 1, key: '4/web.marathon', value: new Uint8Array(3) }
-    const records = [garbage, claim].map((each) => [localGossipRecordIdOf(each), each] as const)
+    const records = [garbage, claim].map((each) => [localIdOf(each), each] as const)
     node.gossip.receiveRecords(other, new Map([...published(there), ...records]))
     expect(shown()).toEqual(['10.0.0.2:8080'])
     expect(node.logged).toHaveLength(2)

@@ -1,9 +1,6 @@
 import { expect, test } from 'vitest'
 import { listBackendStatuses } from '../../../src/l4lb/balancer/weights.ts'
-import {
-  type EjectedBackendState,
-  formatBackendEndpointKey,
-} from '../../../src/l4lb/health/outlier-detector.ts'
+import { type Ejection, toEndpointKey } from '../../../src/l4lb/health/outlier-detector.ts'
 import type { Backend, Service } from '../../../src/model/vip.ts'
 import { service } from '../services.ts'
 
@@ -23,14 +20,14 @@ function draining({ backends, ...rest }: Service, reasons: Backend['drainReason'
   return { ...rest, backends: marked }
 }
 
-function ejectionOf(sinceMs: number): EjectedBackendState {
+function ejectionOf(sinceMs: number): Ejection {
   return { sinceMs, reason: '3 of the last 3 connections got no answer', probes: 0, nextProbeMs: 0 }
 }
 
 test('each backend has a state, a reason and a share', () => {
   const desired = draining(serviceOf(3, 0, 0, 1, 1, 1), [undefined, 'killing', 'suspect'])
   const weighted = serviceOf(24, 0, 0, 2, 0, 0)
-  const [, , , , failing] = weighted.backends.map((each) => formatBackendEndpointKey('tcp', each))
+  const [, , , , failing] = weighted.backends.map((each) => toEndpointKey('tcp', each))
   const transitionsMs = [undefined, 7]
   const statuses = listBackendStatuses(
     { desired, weighted, transitionsMs, isInPanicMode: false },
@@ -61,7 +58,7 @@ test('the last backend takes connections while its task is being killed', () => 
 test('a failing backend that stays active has a reason', () => {
   const desired = serviceOf(1, 1)
   const shaped = { desired, weighted: desired, transitionsMs: [], isInPanicMode: true }
-  const [first, second] = desired.backends.map((each) => formatBackendEndpointKey('tcp', each))
+  const [first, second] = desired.backends.map((each) => toEndpointKey('tcp', each))
   const ejected = new Map(first && [[first, ejectionOf(1)]])
   const statuses = listBackendStatuses(shaped, { ejected, reported: new Set(second && [second]) })
   expect(statuses.map(({ state, reason }) => `${state}: ${reason}`)).toEqual([

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
-import { buildServicesFromBackendRecords } from '../../../src/l4lb/balancer/desired-state.ts'
+import { buildServices } from '../../../src/l4lb/balancer/desired-state.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
-import { parseLocalityZone } from '../../../src/model/node.ts'
+import { parseZone } from '../../../src/model/node.ts'
 import { type DrainReason, formatEndpoint } from '../../../src/model/vip.ts'
 import { ip, nodeId, port, record, vip } from '../records.ts'
 
@@ -14,7 +14,7 @@ function addressOf(name: string, family: 4 | 6) {
 
 /** Formats each service as its key, followed by its endpoints and their weights. */
 function desired(...records: readonly BackendRecord[]): Record<string, string[]> {
-  const services = buildServicesFromBackendRecords(records, addressOf, { nodeIp })
+  const services = buildServices(records, addressOf, { nodeIp })
   return Object.fromEntries(
     [...services].map(([key, { backends }]) => [
       key,
@@ -138,11 +138,11 @@ describe('desired services', () => {
 })
 
 describe('a service that prefers nearby backends', () => {
-  const zone = parseLocalityZone('hall-1')
+  const zone = parseZone('hall-1')
   const far = { nodeIp: ip('10.0.0.9'), address: ip('10.0.0.9') }
 
   function nearOf(record: BackendRecord): string | undefined {
-    const [service] = buildServicesFromBackendRecords([record], addressOf, {
+    const [service] = buildServices([record], addressOf, {
       nodeIp,
       zone,
     }).values()

@@ -2,7 +2,7 @@ import { beforeEach, expect, test } from 'vitest'
 import { silentLog } from '../../../src/base/log.ts'
 import type { ConntrackEntry } from '../../../src/kernel/conntrack.ts'
 import { ConnectionTerminator } from '../../../src/l4lb/balancer/connection-terminator.ts'
-import { buildServicesFromBackendRecords } from '../../../src/l4lb/balancer/desired-state.ts'
+import { buildServices } from '../../../src/l4lb/balancer/desired-state.ts'
 import type { Service, ServiceKey, VipOptions } from '../../../src/model/vip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { FakeNetwork } from '../dataplane/fake-nftables.ts'
@@ -86,7 +86,7 @@ test.for(['tcp', 'udp'] as const)(
   async (protocol) => {
     const local = { address: ip('172.17.0.2'), port: port(80) }
     const mapped = record({ protocol, local, options: { drain: 'reset' } })
-    const services = buildServicesFromBackendRecords([mapped], () => ip('11.0.0.1'), mapped)
+    const services = buildServices([mapped], () => ip('11.0.0.1'), mapped)
     const [key = ''] = services.keys()
     const inherited = flow(key, `${mapped.address}:${mapped.port}`)
     follow(services)

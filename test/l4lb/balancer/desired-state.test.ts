@@ -2,11 +2,11 @@ import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
 import {
-  buildServicesFromBackendRecords,
-  type ChangedServicesByKey,
-  DesiredServiceCalculator,
+  buildServices,
+  DesiredState,
+  type ServiceChanges,
 } from '../../../src/l4lb/balancer/desired-state.ts'
-import { TenantAddressPolicy } from '../../../src/l4lb/vips/address-policy.ts'
+import { AddressPolicy } from '../../../src/l4lb/vips/address-policy.ts'
 import type { VipRange } from '../../../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
 import type { BackendRecord, BackendRecordKey } from '../../../src/model/backend.ts'
@@ -80,7 +80,7 @@ function apply(batch: readonly Step[], model: Model) {
 }
 
 /** Applies service changes, and asserts that none of them is redundant. */
-function follow(held: Map<ServiceKey, Service>, changes: ChangedServicesByKey): void {
+function follow(held: Map<ServiceKey, Service>, changes: ServiceChanges): void {
   for (const [key, service] of changes) {
     expect(held.get(key)).not.toEqual(service)
     if (service === undefined) held.delete(key)
@@ -102,7 +102,7 @@ function fromScratch(
   for (const group of [...groups.keys()].sort().reverse()) {
     const owned = ownedOf(groups.get(group) ?? [])
     const addressOf = (name: string, family: 4 | 6) => book.addressOf(name, family)
-    for (const [key, service] of buildServicesFromBackendRecords(owned, addressOf, { nodeIp })) {
+    for (const [key, service] of buildServices(owned, addressOf, { nodeIp })) {
       if (!services.has(key)) services.set(key, service)
     }
   }
@@ -166,7 +166,7 @@ describe('the desired services of changing records', () => {
   test('always equal the services computed from scratch', () => {
     fc.assert(
       fc.property(fc.array(fc.array(anyStep, { maxLength: 3 }), { maxLength: 25 }), (batches) => {
-        const desired = new DesiredServiceCalculator(new VipAllocator(RANGES), RULES)
+        const desired = new DesiredState(new VipAllocator(RANGES), RULES)
         const model: Model = { records: new Map(), nodeIp: undefined }
         const held = new Map<ServiceKey, Service>()
         for (const batch of batches) {
@@ -195,7 +195,7 @@ describe('the desired services of changing records', () => {
   test('reject a peer’s literal VIP while its address is reserved', () => {
     const reasons = new Map([['10.1.2.3', 'it belongs to node 10.1.2.3']])
     const rules = { refusalOf: (address: Ip) => reasons.get(address) }
-    const desired = new DesiredServiceCalculator(new VipAllocator(RANGES), rules)
+    const desired = new DesiredState(new VipAllocator(RANGES), rules)
     const literal = record({ vip: vip('10.1.2.3') })
     const here = { nodeIp: undefined }
     expect([...desired.update([[literal, true]], here).values()]).toEqual([])
@@ -209,11 +209,8 @@ describe('the desired services of changing records', () => {
   })
 
   test('reject a peer’s literal VIP on the gossip port, and serve its other ports', () => {
-    const rules = new TenantAddressPolicy(
-      { ranges: [], allowed: [], gossipPort: 62501 },
-      new Table(),
-    )
-    const desired = new DesiredServiceCalculator(new VipAllocator(RANGES), rules)
+    const rules = new AddressPolicy({ ranges: [], allowed: [], gossipPort: 62501 }, new Table())
+    const desired = new DesiredState(new VipAllocator(RANGES), rules)
     const changes = [80, 62501].map(
       (each) => [record({ vip: vip('10.1.2.3'), vipPort: port(each) }), true] as const,
     )
@@ -244,7 +241,7 @@ describe('the desired services of changing records', () => {
 
 /** Both return the changes: `change` as services, `put` as the first backend of each. */
 function start(ranges: readonly VipRange[]) {
-  const desired = new DesiredServiceCalculator(new VipAllocator(ranges), RULES)
+  const desired = new DesiredState(new VipAllocator(ranges), RULES)
   const change = (added: readonly BackendRecord[], removed: readonly BackendRecord[]) => {
     const changes = [
       ...added.map((each) => [each, true] as const),

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { StartupKernelBackendMerger } from '../../../src/l4lb/balancer/inherited-services.ts'
+import { InheritedServices } from '../../../src/l4lb/balancer/inherited-services.ts'
 import { formatEndpoint, type ServiceKey } from '../../../src/model/vip.ts'
 import { record } from '../records.ts'
 import { service } from '../services.ts'
@@ -13,7 +13,7 @@ const COMPLETE = { ...ALONE, isComplete: true }
 
 /** Returns a function that sets the desired backends and returns those to program. */
 function inherit(...inKernel: string[]) {
-  const inherited = new StartupKernelBackendMerger(
+  const inherited = new InheritedServices(
     inKernel.length > 0 ? [[KEY, service(KEY, ...inKernel).backends]] : [],
     [record()],
     (backend) => [LOCAL, CONTAINER].includes(formatEndpoint(backend)),

@@ -2,7 +2,7 @@ import { queryObjects } from 'node:v8'
 import fc from 'fast-check'
 import { beforeEach, describe, expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
-import { VipDnsNamePublisher } from '../../../src/l4lb/balancer/balancer.ts'
+import { VipNames } from '../../../src/l4lb/balancer/balancer.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import {
   type Backend,
@@ -18,11 +18,11 @@ function named(name: string | undefined, key: string): Service {
 
 const WEB = named('web.marathon', 'tcp/11.0.0.1/80')
 
-let publisher: VipDnsNamePublisher
+let publisher: VipNames
 let services: Table<ServiceKey, Service>
 
 beforeEach(() => {
-  publisher = new VipDnsNamePublisher()
+  publisher = new VipNames()
   services = new Table()
   services.onChange(({ keys, snapshot }) => publisher.publish(keys, snapshot))
 })

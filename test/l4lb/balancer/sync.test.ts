@@ -1,17 +1,17 @@
 import { beforeEach, describe, expect, test } from 'vitest'
-import { KernelOrDnsTableCache } from '../../../src/base/entry-cache.ts'
+import { EntryCache } from '../../../src/base/entry-cache.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import type { Reconciler } from '../../../src/base/reconciler.ts'
 import { Table } from '../../../src/base/table.ts'
-import { DataplaneServiceSynchronizer } from '../../../src/l4lb/balancer/sync.ts'
+import { ServiceSync } from '../../../src/l4lb/balancer/sync.ts'
 import {
+  type ApplyOutcome,
   type DataplaneOperation,
-  type DataplaneOperationOutcome,
-  isPutOrRemoveServiceOperation,
-  type ServiceKeyAndBackend,
+  isServiceChange,
+  type ServiceBackend,
 } from '../../../src/l4lb/dataplane/dataplane.ts'
-import { formatServiceBackendsAndOptions } from '../../../src/l4lb/dataplane/diff.ts'
+import { formatService } from '../../../src/l4lb/dataplane/diff.ts'
 import type { Service, ServiceKey } from '../../../src/model/vip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { service, servicesOf } from '../services.ts'
@@ -27,8 +27,8 @@ class TextDataplane {
   readonly kernel = new Map<ServiceKey, string>()
   readonly refused = new Set<ServiceKey | 'repair'>()
   defects: string[] = []
-  readonly programmed = new KernelOrDnsTableCache<ServiceKey, Service>((each) => [
-    { table: 'texts', key: '', value: formatServiceBackendsAndOptions(each) },
+  readonly programmed = new EntryCache<ServiceKey, Service>((each) => [
+    { table: 'texts', key: '', value: formatService(each) },
   ])
 
   async observe(): Promise<readonly string[]> {
@@ -42,18 +42,16 @@ class TextDataplane {
     return [...this.defects]
   }
 
-  async apply(
-    operations: readonly DataplaneOperation[],
-  ): Promise<readonly DataplaneOperationOutcome[]> {
+  async apply(operations: readonly DataplaneOperation[]): Promise<readonly ApplyOutcome[]> {
     return operations.map((operation) => {
-      const subject = isPutOrRemoveServiceOperation(operation) ? operation.key : 'repair'
+      const subject = isServiceChange(operation) ? operation.key : 'repair'
       if (this.refused.has(subject)) return { operation, error: FAILURE }
-      if (!isPutOrRemoveServiceOperation(operation)) this.defects = []
+      if (!isServiceChange(operation)) this.defects = []
       else {
         const wanted = operation.kind === 'put' ? operation.service : undefined
         this.programmed.change(operation.key, wanted)
         if (wanted === undefined) this.kernel.delete(operation.key)
-        else this.kernel.set(operation.key, formatServiceBackendsAndOptions(wanted))
+        else this.kernel.set(operation.key, formatService(wanted))
       }
       return { operation }
     })
@@ -67,7 +65,7 @@ class TextDataplane {
     return []
   }
 
-  async terminateConnections(members: readonly ServiceKeyAndBackend[]): Promise<void> {
+  async terminateConnections(members: readonly ServiceBackend[]): Promise<void> {
     ended.push(...members.map(({ key }) => key))
   }
 
@@ -81,7 +79,7 @@ let served: ServiceKey[]
 let isAllApplied: boolean
 let ended: ServiceKey[]
 let clock: VirtualClock
-let target: DataplaneServiceSynchronizer
+let target: ServiceSync
 
 beforeEach(() => {
   dataplane = new TextDataplane()
@@ -89,7 +87,7 @@ beforeEach(() => {
   served = []
   ended = []
   clock = new VirtualClock()
-  target = new DataplaneServiceSynchronizer(
+  target = new ServiceSync(
     { clock, log: silentLog },
     {
       dataplane,
@@ -108,15 +106,13 @@ async function round(): Promise<string[]> {
   served = []
   const operations = target.plan()
   await target.apply(operations)
-  return operations.map((each) =>
-    isPutOrRemoveServiceOperation(each) ? `${each.kind} ${each.key}` : each.kind,
-  )
+  return operations.map((each) => (isServiceChange(each) ? `${each.kind} ${each.key}` : each.kind))
 }
 
 describe('the service sync', () => {
   test('compares all services after reading the kernel, and afterwards only changed ones', async () => {
     services.replace(servicesOf(A, B))
-    dataplane.kernel.set(A_KEY, formatServiceBackendsAndOptions(A))
+    dataplane.kernel.set(A_KEY, formatService(A))
     await target.observe()
     expect(await round()).toEqual([`put ${B_KEY}`])
     expect(served).toContain(A_KEY)
@@ -174,7 +170,7 @@ describe('the service sync', () => {
   })
 
   test('terminates no connections of an inherited service until the desired set is complete', async () => {
-    dataplane.kernel.set(A_KEY, formatServiceBackendsAndOptions(A))
+    dataplane.kernel.set(A_KEY, formatService(A))
     services.update(servicesOf(B), false)
     await target.observe()
     expect(await round()).toEqual([`put ${B_KEY}`])

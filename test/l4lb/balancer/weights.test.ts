@@ -1,17 +1,17 @@
 import fc from 'fast-check'
 import { beforeEach, describe, expect, test } from 'vitest'
-import { BackendWeightCalculator } from '../../../src/l4lb/balancer/weights.ts'
-import { formatBackendEndpointKey } from '../../../src/l4lb/health/outlier-detector.ts'
+import { WeightCalculator } from '../../../src/l4lb/balancer/weights.ts'
+import { toEndpointKey } from '../../../src/l4lb/health/outlier-detector.ts'
 import type { VipOptions } from '../../../src/model/vip.ts'
 import { type Backend, type Service, serviceKeyOf } from '../../../src/model/vip.ts'
 import { ip, port } from '../records.ts'
 
 type Brief = readonly [weight: number, near?: 'node' | 'zone']
 
-let calculator: BackendWeightCalculator
+let calculator: WeightCalculator
 
 beforeEach(() => {
-  calculator = new BackendWeightCalculator()
+  calculator = new WeightCalculator()
 })
 
 function backend(index: number, [weight, near]: Brief): Backend {
@@ -34,12 +34,12 @@ function give(service: Service | undefined, nowMs = 0): number[] | undefined {
   return weightsIn(calculator.update(new Map([[KEY, service]]), nowMs))
 }
 
-function weightsIn(changes: ReturnType<BackendWeightCalculator['tick']>): number[] | undefined {
+function weightsIn(changes: ReturnType<WeightCalculator['tick']>): number[] | undefined {
   return changes.get(KEY)?.backends.map(({ weight }) => weight)
 }
 
 function fail(...indexes: readonly number[]) {
-  return new Set(indexes.map((index) => formatBackendEndpointKey('tcp', backend(index, [1]))))
+  return new Set(indexes.map((index) => toEndpointKey('tcp', backend(index, [1]))))
 }
 
 test('without options and failures a service stays the same object', () => {
@@ -144,7 +144,7 @@ test('a service with an active backend still has one after all weight adjustment
   })
   fc.assert(
     fc.property(anyCourse, ({ backends, options, failing, nowMs }) => {
-      calculator = new BackendWeightCalculator()
+      calculator = new WeightCalculator()
       calculator.finishInitialSync()
       const desired = serviceWith(
         backends.map(([weight, near]) => (near === undefined ? [weight] : [weight, near])),

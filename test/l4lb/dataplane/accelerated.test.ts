@@ -2,9 +2,9 @@ import { describe, expect, test } from 'vitest'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import { AcceleratedDataplane } from '../../../src/l4lb/dataplane/accelerated.ts'
-import type { Dataplane, ExternalKernelChange } from '../../../src/l4lb/dataplane/dataplane.ts'
+import type { Dataplane, KernelDrift } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { bpfMapMatchesVipRanges } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
-import { DrainingNftablesDataplane } from '../../../src/l4lb/dataplane/nftables/retire.ts'
+import { DrainingNftables } from '../../../src/l4lb/dataplane/nftables/retire.ts'
 import { parseCidr, type RangeInUse } from '../../../src/model/cidr.ts'
 import { FakeBpfMap } from '../../../testbed/fakes/bpf-map.ts'
 import { service, servicesOf } from '../services.ts'
@@ -44,7 +44,7 @@ class FakeHost {
           if (!this.hasNftables) throw new Error('nf_tables is missing')
           return {
             dataplane: this.network.dataplane({ isListening: false }),
-            sweep: (services) => new DrainingNftablesDataplane(kernel, () => services).sweep(),
+            sweep: (services) => new DrainingNftables(kernel, () => services).sweep(),
           }
         },
         trackOpenConnections: async () => undefined,
@@ -66,7 +66,7 @@ describe('the socket hooks in front of nftables', () => {
   test('creates the table once the host forwards, and removes it afterwards', async () => {
     const host = Object.assign(new FakeHost(), { isForwarding: false })
     const dataplane = host.dataplane()
-    const changes: ExternalKernelChange[] = []
+    const changes: KernelDrift[] = []
     dataplane.onChange((change) => changes.push(change))
     await converge(dataplane, BOTH)
     expect(host.hasTable).toBe(false)
@@ -90,7 +90,7 @@ describe('the socket hooks in front of nftables', () => {
       return { close: () => watches.delete(onDrift) }
     }
     const dataplane = host.dataplane()
-    const changes: ExternalKernelChange[] = []
+    const changes: KernelDrift[] = []
     dataplane.onChange((change) => changes.push(change))
     await converge(dataplane, BOTH)
     await auditRepeatedly(dataplane)
@@ -147,7 +147,7 @@ describe('the socket hooks in front of nftables', () => {
   test('stops refusing sockets in a VIP range once the host uses a part of it', async () => {
     const host = new FakeHost()
     const dataplane = host.dataplane()
-    const changes: ExternalKernelChange[] = []
+    const changes: KernelDrift[] = []
     dataplane.onChange((change) => changes.push(change))
     await converge(dataplane, BOTH)
     const cidr = parseCidr('11.5.0.0/24') ?? expect.fail()

@@ -1,10 +1,10 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import {
-  BPF_STRUCT_SIZES,
   encodeEndpoint,
   encodeVipBackendKey,
   encodeVipKey,
+  STRUCT_SIZES,
 } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
 import { packUint32s } from '../../../src/l4lb/dataplane/slots.ts'
 import type { Port } from '../../../src/model/port.ts'
@@ -45,9 +45,9 @@ describe('the ebpf dataplane on fake maps', () => {
     for (const each of [WEB, API]) {
       const [backend] = each.backends
       const key = encodeVipKey(each)
-      cursors.edit(key, new Uint8Array(BPF_STRUCT_SIZES.cursor))
+      cursors.edit(key, new Uint8Array(STRUCT_SIZES.cursor))
       if (backend)
-        measures.edit(encodeVipBackendKey(key, backend), new Uint8Array(BPF_STRUCT_SIZES.measure))
+        measures.edit(encodeVipBackendKey(key, backend), new Uint8Array(STRUCT_SIZES.measure))
     }
     await converge(kernel.dataplane(), servicesOf(WEB))
     expect([...cursors.entries.keys()]).toEqual([Buffer.from(encodeVipKey(WEB)).toString('hex')])

@@ -2,12 +2,12 @@
  * Simulates changes to the BPF maps by other programs, or by a daemon that crashed between writes.
  */
 import fc from 'fast-check'
-import { CGROUP_BPF_PROGRAMS } from '../../../src/l4lb/dataplane/ebpf/ebpf.ts'
+import { CGROUP_PROGRAMS } from '../../../src/l4lb/dataplane/ebpf/ebpf.ts'
 import {
-  BPF_STRUCT_SIZES,
   encodeEndpoint,
   encodeVipBackendKey,
   encodeVipKey,
+  STRUCT_SIZES,
 } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
 import { packUint32s } from '../../../src/l4lb/dataplane/slots.ts'
 import type { Backend, Service } from '../../../src/model/vip.ts'
@@ -63,9 +63,9 @@ const counted = anyService.map(
     name: `measures and a cursor of ${service.protocol} ${service.address} ${service.port}`,
     inflict: ({ contents }) => {
       for (const [key] of memberEntries(service)) {
-        contents.measures.edit(key, new Uint8Array(BPF_STRUCT_SIZES.measure))
+        contents.measures.edit(key, new Uint8Array(STRUCT_SIZES.measure))
       }
-      contents.cursors.edit(encodeVipKey(service), new Uint8Array(BPF_STRUCT_SIZES.cursor))
+      contents.cursors.edit(encodeVipKey(service), new Uint8Array(STRUCT_SIZES.cursor))
     },
   }),
 )
@@ -111,7 +111,7 @@ const wrongWeight = fc.tuple(pick, number).map(
   }),
 )
 
-const detached = fc.constantFrom(...CGROUP_BPF_PROGRAMS).map(
+const detached = fc.constantFrom(...CGROUP_PROGRAMS).map(
   (program): Tampering => ({
     name: `detach ${program}`,
     inflict: ({ attached }) => void attached.delete(program),
@@ -122,7 +122,7 @@ const wrongRange = fc.nat(7).map(
   (index): Tampering => ({
     name: `range ${index}`,
     inflict: ({ contents }) =>
-      contents.ranges.edit(uint32(index), new Uint8Array(BPF_STRUCT_SIZES.rangeValue).fill(index)),
+      contents.ranges.edit(uint32(index), new Uint8Array(STRUCT_SIZES.rangeValue).fill(index)),
   }),
 )
 

@@ -3,12 +3,12 @@
 import type { Table } from '../../../src/base/table.ts'
 import type { BpfMap } from '../../../src/kernel/bpf.ts'
 import type { SocketDestroyRequest } from '../../../src/kernel/sockets.ts'
-import type { SocketToBackendBpfMaps } from '../../../src/l4lb/dataplane/ebpf/connections.ts'
+import type { SocketMaps } from '../../../src/l4lb/dataplane/ebpf/connections.ts'
 import { EbpfDataplane, type EbpfKernelApi } from '../../../src/l4lb/dataplane/ebpf/ebpf.ts'
 import {
-  BPF_STRUCT_SIZES,
-  encodeVipBpfMapValue,
+  encodeVipValue,
   MAX_VIP_RANGES,
+  STRUCT_SIZES,
   type VipBpfMapValue,
 } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
 import { type Cidr, parseCidr, type RangeInUse } from '../../../src/model/cidr.ts'
@@ -36,7 +36,7 @@ export function vipValue(value: Partial<VipBpfMapValue>): Uint8Array {
     affinitySeconds: 0,
     connectionLimit: 0,
   } as const
-  return encodeVipBpfMapValue({ ...none, algorithm: 'random', ...value })
+  return encodeVipValue({ ...none, algorithm: 'random', ...value })
 }
 
 export const MAP_NAMES = [
@@ -76,18 +76,18 @@ export class FakeEbpf {
     const hash = (name: MapName, keySize: number, valueSize: number) =>
       new FakeBpfContent({ keySize, valueSize, maxEntries: maxEntries[name] ?? 1000 })
     this.contents = {
-      vips: hash('vips', BPF_STRUCT_SIZES.vipKey, BPF_STRUCT_SIZES.vipValue),
-      slots: hash('slots', BPF_STRUCT_SIZES.slotKey, BPF_STRUCT_SIZES.endpoint),
-      members: hash('members', BPF_STRUCT_SIZES.memberKey, BPF_STRUCT_SIZES.memberValue),
-      measures: hash('measures', BPF_STRUCT_SIZES.memberKey, BPF_STRUCT_SIZES.measure),
-      cursors: hash('cursors', BPF_STRUCT_SIZES.vipKey, BPF_STRUCT_SIZES.cursor),
-      origins: hash('origins', 32, BPF_STRUCT_SIZES.endpoint),
-      flows: hash('flows', 32, BPF_STRUCT_SIZES.endpoint),
+      vips: hash('vips', STRUCT_SIZES.vipKey, STRUCT_SIZES.vipValue),
+      slots: hash('slots', STRUCT_SIZES.slotKey, STRUCT_SIZES.endpoint),
+      members: hash('members', STRUCT_SIZES.memberKey, STRUCT_SIZES.memberValue),
+      measures: hash('measures', STRUCT_SIZES.memberKey, STRUCT_SIZES.measure),
+      cursors: hash('cursors', STRUCT_SIZES.vipKey, STRUCT_SIZES.cursor),
+      origins: hash('origins', 32, STRUCT_SIZES.endpoint),
+      flows: hash('flows', 32, STRUCT_SIZES.endpoint),
       affinities: hash('affinities', 32, 32),
       connections: hash('connections', 8, 56),
       ranges: new FakeBpfContent({
-        keySize: BPF_STRUCT_SIZES.rangeKey,
-        valueSize: BPF_STRUCT_SIZES.rangeValue,
+        keySize: STRUCT_SIZES.rangeKey,
+        valueSize: STRUCT_SIZES.rangeValue,
         maxEntries: MAX_VIP_RANGES,
         kind: 'array',
       }),
@@ -95,7 +95,7 @@ export class FakeEbpf {
   }
 
   /** Opens the maps that only the BPF programs write. */
-  socketMaps(): SocketToBackendBpfMaps {
+  socketMaps(): SocketMaps {
     const { origins, flows, affinities, connections } = this.#kernel().maps
     return { origins, flows, affinities, connections }
   }

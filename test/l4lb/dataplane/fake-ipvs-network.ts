@@ -6,7 +6,7 @@ import {
   listRequiredSysctls,
 } from '../../../src/l4lb/dataplane/ipvs/host-setup.ts'
 import { IpvsDataplane } from '../../../src/l4lb/dataplane/ipvs/ipvs.ts'
-import { DrainingIpvsDataplane } from '../../../src/l4lb/dataplane/ipvs/retire.ts'
+import { DrainingIpvs } from '../../../src/l4lb/dataplane/ipvs/retire.ts'
 import { FakeConntrack } from '../../../testbed/fakes/conntrack.ts'
 import { FakeIpvs } from '../../../testbed/fakes/ipvs.ts'
 import { FakeNftables } from '../../../testbed/fakes/nftables.ts'
@@ -89,9 +89,9 @@ export class FakeIpvsNetwork {
   }
 
   /** Opens the state that an earlier dataplane left in the kernel. */
-  retired(): DrainingIpvsDataplane {
+  retired(): DrainingIpvs {
     const { ipvs, nftables, routes } = this
-    return new DrainingIpvsDataplane({ ipvs, nftables, routes, close: () => undefined })
+    return new DrainingIpvs({ ipvs, nftables, routes, close: () => undefined })
   }
 
   /** Creates third-party services. */

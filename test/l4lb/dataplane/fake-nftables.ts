@@ -3,14 +3,11 @@
  */
 
 import type { NftOperation } from '../../../src/kernel/nftables.ts'
-import type { KernelEvent, KernelOperationOutcome } from '../../../src/kernel/operation.ts'
+import type { KernelEvent, KernelOutcome } from '../../../src/kernel/operation.ts'
 import { NftablesDataplane } from '../../../src/l4lb/dataplane/nftables/nftables.ts'
-import { formatBackendSelectionChainName } from '../../../src/l4lb/dataplane/nftables/rules.ts'
-import {
-  buildNftSetDefinitions,
-  NFT_TABLE_NAME,
-} from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
-import type { BackendSelectionSettings } from '../../../src/l4lb/dataplane/nftables/slot-selector.ts'
+import { slotChainName } from '../../../src/l4lb/dataplane/nftables/rules.ts'
+import { buildSets, NFT_TABLE_NAME } from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
+import type { SlotSelector } from '../../../src/l4lb/dataplane/nftables/slot-selector.ts'
 import { FakeConntrack } from '../../../testbed/fakes/conntrack.ts'
 import { FakeNftables } from '../../../testbed/fakes/nftables.ts'
 import { FakeRouteTables } from '../../../testbed/fakes/routes.ts'
@@ -78,7 +75,7 @@ export class FakeNetwork {
   }
 
   /** Applies a third-party transaction and notifies the open dataplanes. */
-  async write(...operations: readonly NftOperation[]): Promise<readonly KernelOperationOutcome[]> {
+  async write(...operations: readonly NftOperation[]): Promise<readonly KernelOutcome[]> {
     const results = await this.nftables.transaction(operations)
     const areChains = operations.every(({ kind }) => /Chain$|Rule$/.test(kind))
     this.tell({
@@ -117,9 +114,9 @@ export class FakeNetwork {
    * Follows the dispatch rules for a family and slot selector. Exactly one rule should match, and
    * lead to a chain that selects among that many slots.
    */
-  async leadsToSlots(family: 4 | 6, draw: BackendSelectionSettings): Promise<boolean> {
+  async leadsToSlots(family: 4 | 6, draw: SlotSelector): Promise<boolean> {
     const rules = (await this.nftables.table(NFT_TABLE_NAME))?.rules ?? []
-    const target = formatBackendSelectionChainName(family, draw)
+    const target = slotChainName(family, draw)
     const ways = rules.filter(({ chain, expressions }) => {
       const [last] = expressions.slice(-1)
       return chain === 'services' && last?.expr === 'verdict' && last.chain === target
@@ -134,7 +131,7 @@ export class FakeNetwork {
   /** Serializes the elements of the service sets, for comparison. */
   async picture(): Promise<string> {
     const sets: [string, unknown][] = []
-    for (const { name, spec } of buildNftSetDefinitions()) {
+    for (const { name, spec } of buildSets()) {
       const { keyLength, valueLength = 0 } = spec
       const request = { table: NFT_TABLE_NAME, set: name, keyLength, valueLength }
       const { keys, values } = await this.nftables.elements(request)

@@ -1,12 +1,9 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { formatIpvsServiceKey, type IpvsApi } from '../../../src/kernel/ipvs.ts'
-import { StartupKernelBackendMerger } from '../../../src/l4lb/balancer/inherited-services.ts'
-import { planDataplaneOperations } from '../../../src/l4lb/dataplane/diff.ts'
-import {
-  buildVirtualService,
-  isConnectionRejectingDestination,
-} from '../../../src/l4lb/dataplane/ipvs/service.ts'
+import { type IpvsApi, ipvsServiceKey } from '../../../src/kernel/ipvs.ts'
+import { InheritedServices } from '../../../src/l4lb/balancer/inherited-services.ts'
+import { diffServices } from '../../../src/l4lb/dataplane/diff.ts'
+import { buildVirtualService, isRejecting } from '../../../src/l4lb/dataplane/ipvs/service.ts'
 import { familyOf } from '../../../src/model/ip.ts'
 import { serviceKeyOf } from '../../../src/model/vip.ts'
 import { anyBackends, anyServices, type Services, service, servicesOf } from '../services.ts'
@@ -64,7 +61,7 @@ describe('the ipvs dataplane on a fake network', () => {
     const withoutBackends = service('tcp/11.0.0.3/80')
     const services = [API, DNS, withoutBackends]
     await converge(network.dataplane(), servicesOf(...services))
-    const inherited = new Map(await StartupKernelBackendMerger.readKernel(network.dataplane()))
+    const inherited = new Map(await InheritedServices.readKernel(network.dataplane()))
     for (const each of services) {
       const backends = inherited.get(serviceKeyOf(each))
       expect(backends).toHaveLength(each.backends.length)
@@ -121,7 +118,7 @@ describe('a removed backend', () => {
     await converge(dataplane, servicesOf(WEB))
     if (gone) network.ipvs.count(key, gone, { activeConnections: 1 })
     for (const desired of [servicesOf(without), servicesOf({ ...WEB, backends: [] }), new Map()]) {
-      const operations = planDataplaneOperations({
+      const operations = diffServices({
         desired,
         programmed: dataplane.programmed,
         defects: [],
@@ -233,7 +230,7 @@ test('restores externally deleted services in the reverse of their dump order', 
   const told = await network.ipvs.observe()
   await network.ipvs.apply(told.map(({ key }) => ({ kind: 'deleteService', key })))
   await converge(dataplane, desired)
-  const keysOf = (services: typeof told) => services.map(({ key }) => formatIpvsServiceKey(key))
+  const keysOf = (services: typeof told) => services.map(({ key }) => ipvsServiceKey(key))
   expect(keysOf(await network.ipvs.observe())).toEqual(keysOf(told).reverse())
 })
 
@@ -290,7 +287,7 @@ async function expectTaken(ipvs: IpvsApi): Promise<void> {
   for (const observed of await ipvs.observe()) {
     const usable = observed.destinations.filter(({ weight }) => weight > 0)
     expect(usable.length).toBeGreaterThan(0)
-    expect(usable.some((each) => isConnectionRejectingDestination(observed, each))).toBe(false)
+    expect(usable.some((each) => isRejecting(observed, each))).toBe(false)
   }
 }
 

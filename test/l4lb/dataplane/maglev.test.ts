@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { buildEbpfBackendSelectionTable } from '../../../src/l4lb/dataplane/ebpf/entries.ts'
-import { buildMaglevTable, computeMaglevTableSize } from '../../../src/l4lb/dataplane/slots.ts'
+import { buildEbpfSlots } from '../../../src/l4lb/dataplane/ebpf/entries.ts'
+import { buildMaglev, maglevSize } from '../../../src/l4lb/dataplane/slots.ts'
 import { type Backend, formatEndpoint } from '../../../src/model/vip.ts'
 import { service } from '../services.ts'
 
@@ -21,7 +21,7 @@ test.each([
   [1024, 16_384],
   [20_000, 32_768],
 ])('a table for %i backends has %i slots', (count, size) => {
-  expect(computeMaglevTableSize(count)).toBe(size)
+  expect(maglevSize(count)).toBe(size)
 })
 
 test('fills all slots by weight, with at least one for each backend', () => {
@@ -30,8 +30,8 @@ test('fills all slots by weight, with at least one for each backend', () => {
       fc.array(fc.integer({ min: 1, max: 5 }), { minLength: 1, maxLength: 40 }),
       (weights) => {
         const all = backends(weights.length, (at) => weights[at] ?? 1)
-        const table = buildMaglevTable(all)
-        expect(table.length).toBe(computeMaglevTableSize(all.length))
+        const table = buildMaglev(all)
+        expect(table.length).toBe(maglevSize(all.length))
         const total = weights.reduce((sum, weight) => sum + weight)
         for (const backend of all) {
           const share = table.filter((each) => each === backend).length
@@ -46,9 +46,9 @@ test('fills all slots by weight, with at least one for each backend', () => {
 
 test('removing a backend changes few slots of the remaining backends', () => {
   const all = backends(20)
-  const before = buildMaglevTable(all)
+  const before = buildMaglev(all)
   for (const gone of all) {
-    const after = buildMaglevTable(all.filter((each) => each !== gone))
+    const after = buildMaglev(all.filter((each) => each !== gone))
     const moved = before.filter((each, place) => each !== gone && after[place] !== each)
     expect(moved.length / before.length).toBeLessThan(0.15)
   }
@@ -63,11 +63,11 @@ test('the first slots contain each backend once, regardless of input order', () 
       connectionLimit: 0,
       drain: 'graceful',
     } as const
-    const { slots, value } = buildEbpfBackendSelectionTable(all, choosing)
+    const { slots, value } = buildEbpfSlots(all, choosing)
     const heads = slots.slice(value.firstHead, value.firstHead + value.heads)
     expect(heads.map(formatEndpoint).sort()).toEqual(
       all.filter(({ weight }) => weight > 0).map(formatEndpoint),
     )
-    expect(buildEbpfBackendSelectionTable(all.toReversed(), choosing)).toEqual({ slots, value })
+    expect(buildEbpfSlots(all.toReversed(), choosing)).toEqual({ slots, value })
   }
 })

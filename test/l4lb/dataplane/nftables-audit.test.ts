@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest'
 import type { NftOperation } from '../../../src/kernel/nftables.ts'
-import { buildAddElementsOperation } from '../../../src/l4lb/dataplane/nftables/entries.ts'
+import { addElements } from '../../../src/l4lb/dataplane/nftables/entries.ts'
 import { NFT_TABLE_NAME } from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
-import { RETURN_PATH_NFT_SETS } from '../../../src/l4lb/dataplane/return-path.ts'
+import { RETURN_SETS } from '../../../src/l4lb/dataplane/return-path.ts'
 import { type Protocol, protocolToNumber } from '../../../src/model/port.ts'
 import { ip, port } from '../records.ts'
 import { servicesOf } from '../services.ts'
@@ -70,7 +70,7 @@ test('repairs changed rules without dumping the set elements', async () => {
   await network.write({ kind: 'flushChain', table: NFT_TABLE_NAME, chain: 'services' }, RULE)
   const defects = await dataplane.observe()
   expect(defects).toEqual(['rules of chain services differ'])
-  expect(read).toEqual(Object.keys(RETURN_PATH_NFT_SETS))
+  expect(read).toEqual(Object.keys(RETURN_SETS))
   await dataplane.apply([{ kind: 'repair', defects }])
   expect(await dataplane.observe()).toEqual([])
 })
@@ -89,7 +89,7 @@ test('health checks read only one set until a TCP connection starts', async () =
   const read = setsRead(network)
   const setsReadAfter = async (protocol: Protocol) => {
     const keys = Uint8Array.of(protocolToNumber(protocol))
-    await network.nftables.transaction([buildAddElementsOperation('begun', { keys })])
+    await network.nftables.transaction([addElements('begun', { keys })])
     await dataplane.healthCounters()
     return read.splice(0)
   }

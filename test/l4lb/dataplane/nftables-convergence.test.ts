@@ -2,13 +2,13 @@ import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import type { NftOperation } from '../../../src/kernel/nftables.ts'
 import {
-  buildAddElementsOperation,
-  buildDeleteElementsOperation,
+  addElements,
+  deleteElements,
   encodeEndpoint,
   encodeVipKey,
 } from '../../../src/l4lb/dataplane/nftables/entries.ts'
 import { NFT_TABLE_NAME } from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
-import { buildNftBackendSelectionTable } from '../../../src/l4lb/dataplane/nftables/slot-chains.ts'
+import { buildNftSlots } from '../../../src/l4lb/dataplane/nftables/slot-chains.ts'
 import { packUint32s } from '../../../src/l4lb/dataplane/slots.ts'
 import { familyOf } from '../../../src/model/ip.ts'
 import { anyServices, type Services, service, servicesOf } from '../services.ts'
@@ -114,7 +114,7 @@ describe('the nftables dataplane on a fake network', () => {
     [
       'a slot far beyond the others',
       [
-        buildAddElementsOperation('slots4', {
+        addElements('slots4', {
           keys: Buffer.concat([encodeVipKey(WEB), packUint32s([70_000])]),
           values: encodeEndpoint({ address: WEB.address, port: WEB.port }),
         }),
@@ -123,17 +123,17 @@ describe('the nftables dataplane on a fake network', () => {
     [
       'a wrong number of slots',
       [
-        buildDeleteElementsOperation('vips4', encodeVipKey(WEB)),
-        buildAddElementsOperation('vips4', { keys: encodeVipKey(WEB), values: packUint32s([3]) }),
+        deleteElements('vips4', encodeVipKey(WEB)),
+        addElements('vips4', { keys: encodeVipKey(WEB), values: packUint32s([3]) }),
       ],
     ],
     [
       'a pair of two links',
-      [buildAddElementsOperation('hairpin', { keys: new Uint8Array([9, 0, 0, 0, 8, 0, 0, 0]) })],
+      [addElements('hairpin', { keys: new Uint8Array([9, 0, 0, 0, 8, 0, 0, 0]) })],
     ],
     [
       'a pair of two addresses',
-      [buildAddElementsOperation('self4', { keys: new Uint8Array([10, 0, 0, 1, 10, 0, 0, 9]) })],
+      [addElements('self4', { keys: new Uint8Array([10, 0, 0, 1, 10, 0, 0, 9]) })],
     ],
     [
       'a foreign rule before ours',
@@ -229,7 +229,7 @@ describe('an element that the kernel rejects', () => {
     await converge(dataplane, new Map())
     const keys = Buffer.concat([encodeVipKey(WEB), packUint32s([0])])
     const values = encodeEndpoint({ address: WEB.address, port: WEB.port })
-    await network.nftables.transaction([buildAddElementsOperation('slots4', { keys, values })])
+    await network.nftables.transaction([addElements('slots4', { keys, values })])
     const outcomes = await round(dataplane, servicesOf(WEB, small))
     expect(failuresOf(outcomes)).toHaveLength(1)
     await converge(dataplane, servicesOf(WEB, small))
@@ -240,7 +240,7 @@ describe('an element that the kernel rejects', () => {
 /** Expects every service with slots to be dispatched to the matching slot chain. */
 async function expectReachable(network: FakeNetwork, services: Services): Promise<void> {
   for (const [key, service] of services) {
-    const { selector: draw } = buildNftBackendSelectionTable(service)
+    const { selector: draw } = buildNftSlots(service)
     if (draw.slots > 0) {
       expect(await network.leadsToSlots(familyOf(service.address), draw), key).toBe(true)
     }

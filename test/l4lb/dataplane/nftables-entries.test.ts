@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest'
-import { buildNftSetEntries } from '../../../src/l4lb/dataplane/nftables/entries.ts'
+import { toNftEntries } from '../../../src/l4lb/dataplane/nftables/entries.ts'
 import { service } from '../services.ts'
 
 function selfKeysOf(...backends: readonly string[]): readonly string[] {
-  const entries = buildNftSetEntries(service('tcp/11.0.0.1/80', ...backends))
+  const entries = toNftEntries(service('tcp/11.0.0.1/80', ...backends))
   return entries.filter(({ table }) => table === 'self4').map(({ key }) => key)
 }
 

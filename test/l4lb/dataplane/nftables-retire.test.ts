@@ -1,6 +1,6 @@
 import { beforeEach, describe, expect, test } from 'vitest'
 import type { ConntrackEndpoint } from '../../../src/kernel/conntrack.ts'
-import { DrainingNftablesDataplane } from '../../../src/l4lb/dataplane/nftables/retire.ts'
+import { DrainingNftables } from '../../../src/l4lb/dataplane/nftables/retire.ts'
 import { NFT_TABLE_NAME } from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import { FakeConntrack } from '../../../testbed/fakes/conntrack.ts'
@@ -13,14 +13,14 @@ const WEB6 = service('udp/fd01:c::1/80', 'fd00::1:8080')
 
 let network: FakeNetwork
 let conntrack: FakeConntrack
-let retired: DrainingNftablesDataplane
+let retired: DrainingNftables
 
 beforeEach(async () => {
   network = new FakeNetwork()
   conntrack = new FakeConntrack()
   const { nftables, routes } = network
   const kernel = { nftables, routes, conntrack, close: () => undefined }
-  retired = new DrainingNftablesDataplane(kernel, () => servicesOf(WEB, WEB6).values())
+  retired = new DrainingNftables(kernel, () => servicesOf(WEB, WEB6).values())
   await network.prepareForeign()
 })
 

@@ -2,14 +2,14 @@
 import fc from 'fast-check'
 import type { NftOperation } from '../../../src/kernel/nftables.ts'
 import {
-  buildAddElementsOperation,
-  buildDeleteElementsOperation,
+  addElements,
+  deleteElements,
   encodeEndpoint,
   encodeVipKey,
 } from '../../../src/l4lb/dataplane/nftables/entries.ts'
 import {
-  buildNftSetDefinitions,
-  getNftSetSpecByName,
+  buildSets,
+  getSetSpec,
   NFT_TABLE_NAME,
 } from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
 import { packUint32s } from '../../../src/l4lb/dataplane/slots.ts'
@@ -24,7 +24,7 @@ export interface Tampering {
   readonly inflict: (network: FakeNetwork) => Promise<unknown>
 }
 
-const SETS = buildNftSetDefinitions().map(({ name }) => name)
+const SETS = buildSets().map(({ name }) => name)
 const anySet = fc.constantFrom(...SETS)
 const pick = fc.nat(50)
 const number = fc.oneof(fc.integer({ min: 0, max: 6 }), fc.constantFrom(70_000, 0xffff_ffff))
@@ -53,7 +53,7 @@ const brokenElement = fc.tuple(anySet, pick, fc.option(fc.nat(255))).map(([set, 
   tampering(
     `${set} element ${index} ${fill === null ? 'deleted' : `filled with ${fill}`}`,
     async (network) => {
-      const { keyLength, valueLength = 0 } = getNftSetSpecByName(set)
+      const { keyLength, valueLength = 0 } = getSetSpec(set)
       const request = { table: NFT_TABLE_NAME, set, keyLength, valueLength }
       const { keys } = await network.nftables
         .elements(request)
@@ -63,10 +63,8 @@ const brokenElement = fc.tuple(anySet, pick, fc.option(fc.nat(255))).map(([set, 
       if (key.length === 0) return
       const values = new Uint8Array(valueLength).fill(fill ?? 0)
       const again =
-        fill === null
-          ? []
-          : [buildAddElementsOperation(set, { keys: key, ...(valueLength > 0 && { values }) })]
-      await network.write(buildDeleteElementsOperation(set, key), ...again)
+        fill === null ? [] : [addElements(set, { keys: key, ...(valueLength > 0 && { values }) })]
+      await network.write(deleteElements(set, key), ...again)
     },
   ),
 )
@@ -76,7 +74,7 @@ const junkCount = fc.tuple(anyService, number).map(([service, count]) => {
   const elements = { keys: encodeVipKey(service), values: packUint32s([count]) }
   return write(
     `${service.protocol} ${service.address} ${service.port} has ${count} slots`,
-    buildAddElementsOperation(set, elements),
+    addElements(set, elements),
   )
 })
 
@@ -89,7 +87,7 @@ const junkSlot = fc.tuple(anyService, number).map(([service, slot]) => {
   }
   return write(
     `${service.protocol} ${service.address} ${service.port} has a slot ${slot}`,
-    buildAddElementsOperation(`slots${family}`, elements),
+    addElements(`slots${family}`, elements),
   )
 })
 
@@ -97,9 +95,9 @@ const junkSlot = fc.tuple(anyService, number).map(([service, slot]) => {
 const junkPair = fc
   .tuple(fc.constantFrom('self4', 'self6', 'hairpin'), fc.nat(3), fc.nat(3))
   .map(([set, left, right]) => {
-    const half = getNftSetSpecByName(set).keyLength / 2
+    const half = getSetSpec(set).keyLength / 2
     const keys = new Uint8Array([...Array(half).fill(left), ...Array(half).fill(right)])
-    return write(`${set} has ${left}, ${right}`, buildAddElementsOperation(set, { keys }))
+    return write(`${set} has ${left}, ${right}`, addElements(set, { keys }))
   })
 
 type ChainChange = readonly [name: string, (chain: string) => readonly NftOperation[]]

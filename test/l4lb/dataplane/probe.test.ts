@@ -1,9 +1,9 @@
 import { describe, expect, test } from 'vitest'
-import { chooseDataplane, type DataplaneHostSupport } from '../../../src/l4lb/dataplane/open.ts'
+import { chooseDataplane, type HostSupport } from '../../../src/l4lb/dataplane/open.ts'
 
-const EBPF: DataplaneHostSupport = { kind: 'ebpf', isUsable: true, reason: 'programs load' }
-const NFTABLES: DataplaneHostSupport = { kind: 'nftables', isUsable: true, reason: 'it translates' }
-const NO_EBPF: DataplaneHostSupport = {
+const EBPF: HostSupport = { kind: 'ebpf', isUsable: true, reason: 'programs load' }
+const NFTABLES: HostSupport = { kind: 'nftables', isUsable: true, reason: 'it translates' }
+const NO_EBPF: HostSupport = {
   ...EBPF,
   isUsable: false,
   reason: 'the kernel lacks cgroup_link',

@@ -1,20 +1,17 @@
 /** Runs rounds of observe, plan and apply, as the reconcile loop does. */
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import type { Dataplane, DataplaneOperationOutcome } from '../../../src/l4lb/dataplane/dataplane.ts'
-import {
-  formatDataplaneOperation,
-  planDataplaneOperations,
-} from '../../../src/l4lb/dataplane/diff.ts'
+import type { ApplyOutcome, Dataplane } from '../../../src/l4lb/dataplane/dataplane.ts'
+import { diffServices, formatOperation } from '../../../src/l4lb/dataplane/diff.ts'
 import { type Services, service, servicesOf } from '../services.ts'
 
 export async function round(
   dataplane: Dataplane,
   desired: Services,
   mayPrune = true,
-): Promise<readonly DataplaneOperationOutcome[]> {
+): Promise<readonly ApplyOutcome[]> {
   const defects = await dataplane.observe()
-  const operations = planDataplaneOperations({
+  const operations = diffServices({
     desired,
     programmed: dataplane.programmed,
     defects,
@@ -41,18 +38,18 @@ export async function converge(
 /** Expects a newly opened dataplane to observe exactly the desired services. */
 export async function expectExactly(fresh: Dataplane, desired: Services): Promise<void> {
   const defects = await fresh.observe()
-  const operations = planDataplaneOperations({
+  const operations = diffServices({
     desired,
     programmed: fresh.programmed,
     defects,
     mayPrune: true,
   })
-  expect(operations.map(formatDataplaneOperation)).toEqual([])
+  expect(operations.map(formatOperation)).toEqual([])
   expect([...fresh.programmed.keys()].sort()).toEqual([...desired.keys()].sort())
 }
 
 /** Formats the failures of a round, such as `tcp/11.0.0.1/80 BPF_MAP_FAILED`. */
-export function failuresOf(outcomes: readonly DataplaneOperationOutcome[]): readonly string[] {
+export function failuresOf(outcomes: readonly ApplyOutcome[]): readonly string[] {
   return outcomes.flatMap(({ operation, error }) => {
     if (error === undefined) return []
     return `${'key' in operation ? operation.key : operation.kind} ${error.code}`
@@ -96,7 +93,7 @@ export function testRounds(open: () => { dataplane(): Dataplane }): void {
           return backends === null ? [] : [service(key, ...own.values())]
         })
         desired = servicesOf(...present)
-        const operations = planDataplaneOperations({
+        const operations = diffServices({
           desired,
           programmed: dataplane.programmed,
           defects: [],

@@ -1,9 +1,6 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import {
-  buildWeightedBackendTable,
-  MAX_WEIGHTED_BACKEND_TABLE_SIZE,
-} from '../../../src/l4lb/dataplane/slots.ts'
+import { buildSlots, MAX_SLOTS } from '../../../src/l4lb/dataplane/slots.ts'
 import type { Backend } from '../../../src/model/vip.ts'
 import { ip, port } from '../records.ts'
 
@@ -17,7 +14,7 @@ function backends(...weights: readonly number[]): Backend[] {
 
 /** Counts the slots of each backend. */
 function counts(...weights: readonly number[]): number[] {
-  const slots = buildWeightedBackendTable(backends(...weights))
+  const slots = buildSlots(backends(...weights))
   return weights.map((_, index) => slots.filter((slot) => slot.port === index + 1).length)
 }
 
@@ -36,10 +33,7 @@ describe('slots', () => {
   })
 
   test('give every backend one slot if there are more backends than the limit', () => {
-    const many = Array.from(
-      { length: MAX_WEIGHTED_BACKEND_TABLE_SIZE + 100 },
-      (_, index) => 1 + (index % 3),
-    )
+    const many = Array.from({ length: MAX_SLOTS + 100 }, (_, index) => 1 + (index % 3))
     expect(counts(...many)).toEqual(many.map(() => 1))
   })
 
@@ -49,7 +43,7 @@ describe('slots', () => {
       fc.property(fc.array(weight, { maxLength: 50 }), (weights) => {
         const shares = counts(...weights)
         const total = shares.reduce((sum, share) => sum + share, 0)
-        expect(total).toBeLessThanOrEqual(Math.max(MAX_WEIGHTED_BACKEND_TABLE_SIZE, weights.length))
+        expect(total).toBeLessThanOrEqual(Math.max(MAX_SLOTS, weights.length))
         weights.forEach((each, index) => {
           const share = shares[index] ?? 0
           expect(share > 0).toBe(each > 0)

@@ -3,12 +3,9 @@ import { Table } from '../../../src/base/table.ts'
 import type {
   Dataplane,
   DataplaneOperation,
-  ExternalKernelChange,
+  KernelDrift,
 } from '../../../src/l4lb/dataplane/dataplane.ts'
-import {
-  type DataplaneSwitchRequest,
-  SwitchableDataplane,
-} from '../../../src/l4lb/dataplane/switch.ts'
+import { SwitchableDataplane, type SwitchRequest } from '../../../src/l4lb/dataplane/switch.ts'
 import type { Service, ServiceKey } from '../../../src/model/vip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { service, servicesOf } from '../services.ts'
@@ -23,7 +20,7 @@ let clock: VirtualClock
 let ebpf: FakeEbpf
 let network: FakeNetwork
 let services: Table<ServiceKey, Service>
-let changes: ExternalKernelChange[]
+let changes: KernelDrift[]
 let steps: string[]
 let dataplane: SwitchableDataplane
 
@@ -148,7 +145,7 @@ describe('a switchable dataplane', () => {
 
 const FAILED = new Error('the kernel says no') as never
 
-function order(next: Dataplane): DataplaneSwitchRequest {
+function order(next: Dataplane): SwitchRequest {
   return {
     next: noted(next),
     desired: () => services.snapshot,

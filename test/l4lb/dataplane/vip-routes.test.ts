@@ -3,7 +3,7 @@ import type { LinkAddress, Route } from '../../../src/kernel/routes.ts'
 import {
   buildVipRangeRoutes,
   createUnroutedVipTest,
-  planVipRouteRepairs,
+  planVipRoutes,
 } from '../../../src/l4lb/dataplane/nftables/host-setup.ts'
 import { FakeRouteTables } from '../../../testbed/fakes/routes.ts'
 import { hostLinks } from '../../kernel/links.ts'
@@ -75,7 +75,7 @@ describe('planning VIP routes', () => {
   const desired = buildVipRangeRoutes(RANGES, host([FOUR, SIX], FOUR.address))
 
   async function repair(tables: FakeRouteTables): Promise<readonly string[]> {
-    const { operations } = planVipRouteRepairs(desired, await tables.routes())
+    const { operations } = planVipRoutes(desired, await tables.routes())
     return (await tables.applyRoutes(operations)).map(({ name }) => name)
   }
 
@@ -101,7 +101,7 @@ describe('planning VIP routes', () => {
     const tables = new FakeRouteTables({ links, addresses: [FOUR, SIX], routes: [foreign] })
     expect(await repair(tables)).toEqual(['OK'])
     expect(await tables.routes()).toContainEqual(foreign)
-    expect(planVipRouteRepairs(desired, await tables.routes()).defects).toEqual([])
+    expect(planVipRoutes(desired, await tables.routes()).defects).toEqual([])
   })
 
   test('recreates a route that lost its source when the address was removed', async () => {
@@ -111,6 +111,6 @@ describe('planning VIP routes', () => {
       await tables.applyRoutes([FOUR, SIX].map((each) => ({ kind, address: each })))
     }
     expect(await repair(tables)).toEqual(['OK', 'OK', 'OK'])
-    expect(planVipRouteRepairs(desired, await tables.routes()).defects).toEqual([])
+    expect(planVipRoutes(desired, await tables.routes()).defects).toEqual([])
   })
 })

@@ -2,7 +2,7 @@ import { beforeEach, expect, test } from 'vitest'
 import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
-import type { ServiceKeyAndBackend } from '../../../src/l4lb/dataplane/dataplane.ts'
+import type { ServiceBackend } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { DeadConnectionReaper } from '../../../src/l4lb/health/dead-connections.ts'
 import { formatEndpoint, type Service, type ServiceKey } from '../../../src/model/vip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
@@ -29,7 +29,7 @@ beforeEach(async () => {
   asked = []
   ended = []
   services.replace(servicesOf(BOTH, DATAGRAMS))
-  const textsOf = (members: readonly ServiceKeyAndBackend[]) =>
+  const textsOf = (members: readonly ServiceBackend[]) =>
     members.map(({ backend }) => formatEndpoint(backend))
   const lost = new DeadConnectionReaper(withHealth({ clock, log: silentLog }), {
     services,

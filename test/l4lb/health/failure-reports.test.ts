@@ -1,27 +1,24 @@
 import { beforeEach, expect, test } from 'vitest'
-import { BackendFailureGossip } from '../../../src/l4lb/health/failure-reports.ts'
-import {
-  type BackendEndpointKey,
-  formatBackendEndpointKey,
-} from '../../../src/l4lb/health/outlier-detector.ts'
+import { FailureReports } from '../../../src/l4lb/health/failure-reports.ts'
+import { type EndpointKey, toEndpointKey } from '../../../src/l4lb/health/outlier-detector.ts'
 import { ip, nodeId, port } from '../records.ts'
 import { FakeGossip } from '../vips/cluster-nodes.ts'
 
-const WEB = formatBackendEndpointKey('tcp', { address: ip('10.0.0.1'), port: port(8080) })
+const WEB = toEndpointKey('tcp', { address: ip('10.0.0.1'), port: port(8080) })
 const other = nodeId(2)
 
 let gossip: FakeGossip
-let reports: BackendFailureGossip
+let reports: FailureReports
 
 beforeEach(() => {
   gossip = new FakeGossip(nodeId(1))
-  reports = new BackendFailureGossip(gossip)
+  reports = new FailureReports(gossip)
   return () => reports.close()
 })
 
 /** Returns the records that a node publishes for these failing backends. */
-function published(...keys: readonly BackendEndpointKey[]) {
-  const own = new BackendFailureGossip(new FakeGossip(other))
+function published(...keys: readonly EndpointKey[]) {
+  const own = new FailureReports(new FakeGossip(other))
   own.publish(new Set(keys))
   own.close()
   return new Map(own.records.snapshot.rows)

@@ -5,15 +5,12 @@ import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import type {
-  BackendStatistics,
-  BackendStatisticsByService,
+  BackendStats,
   DataplaneKind,
+  ServiceStats,
 } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { HealthMonitor, probeEndpoint } from '../../../src/l4lb/health/monitor.ts'
-import {
-  type BackendEndpointKey,
-  formatBackendEndpointKey,
-} from '../../../src/l4lb/health/outlier-detector.ts'
+import { type EndpointKey, toEndpointKey } from '../../../src/l4lb/health/outlier-detector.ts'
 import type { BackendRecord, BackendRecordKey } from '../../../src/model/backend.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import type { ServiceKey } from '../../../src/model/vip.ts'
@@ -21,28 +18,28 @@ import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { ip, nodeId, port, record } from '../records.ts'
 
 const ENDPOINT = { address: ip('10.0.0.1'), port: port(8080) }
-const KEY = formatBackendEndpointKey('tcp', ENDPOINT)
+const KEY = toEndpointKey('tcp', ENDPOINT)
 
 let clock: VirtualClock
 let health: HealthMonitor
 let ended: AbortController
 let running: Promise<void> | undefined
-let statistics: BackendStatisticsByService
-let totals: BackendStatisticsByService
+let statistics: ServiceStats
+let totals: ServiceStats
 let failure: Error | undefined
 let isAnswering: boolean
-let seen: (readonly BackendEndpointKey[])[]
+let seen: (readonly EndpointKey[])[]
 let probes: number
 let records: Table<BackendRecordKey, BackendRecord>
 let suspects: NodeId[]
 /** The duration of the next poll. */
 let readingMs: number
-let reported: ReadonlySet<BackendEndpointKey>
+let reported: ReadonlySet<EndpointKey>
 let kind: DataplaneKind
 let polls: number
 let onTraffic: () => void
 let onReports: () => void
-let published: (readonly BackendEndpointKey[])[]
+let published: (readonly EndpointKey[])[]
 
 beforeEach(() => {
   clock = new VirtualClock()
@@ -104,7 +101,7 @@ beforeEach(() => {
   }
 })
 
-function count(counters: Partial<BackendStatistics>, ...services: readonly string[]): void {
+function count(counters: Partial<BackendStats>, ...services: readonly string[]): void {
   const keys = services.length === 0 ? ['tcp/11.0.0.1/80'] : services
   const { connections = 0 } = counters
   const row = { ...ENDPOINT, failures: 0, connectTimes: [connections], ...counters }
@@ -207,7 +204,7 @@ describe('the health monitor', () => {
   test('probes a known backend that a peer reports, and ejects it if the probe fails', async () => {
     count({})
     await pass(300)
-    reported = new Set([KEY, 'tcp/10.0.0.1:22' as BackendEndpointKey])
+    reported = new Set([KEY, 'tcp/10.0.0.1:22' as EndpointKey])
     onReports()
     await pass(600)
     expect(seen[0]).toEqual([KEY])
@@ -294,9 +291,9 @@ test('a probe returns whether a TCP connection was established', async () => {
   server.listen(0, '127.0.0.1', resolve)
   await promise
   const at = { address: ip('127.0.0.1'), port: port((server.address() as AddressInfo).port) }
-  expect(await probeEndpoint(formatBackendEndpointKey('tcp', at))).toBe(true)
+  expect(await probeEndpoint(toEndpointKey('tcp', at))).toBe(true)
   const closed = Promise.withResolvers<void>()
   server.close(() => closed.resolve())
   await closed.promise
-  expect(await probeEndpoint(formatBackendEndpointKey('tcp', at))).toBe(false)
+  expect(await probeEndpoint(toEndpointKey('tcp', at))).toBe(false)
 })

@@ -1,22 +1,22 @@
 import fc from 'fast-check'
 import { beforeEach, describe, expect, test } from 'vitest'
-import type { BackendConnectionCounters } from '../../../src/l4lb/health/outlier-detector.ts'
+import type { HealthCounters } from '../../../src/l4lb/health/outlier-detector.ts'
 import {
-  type BackendEndpointKey,
-  formatBackendEndpointKey,
+  type EndpointKey,
   OutlierDetector,
+  toEndpointKey,
 } from '../../../src/l4lb/health/outlier-detector.ts'
 import { ip, port } from '../records.ts'
 
 const TICK_MS = 250
-const WEB = formatBackendEndpointKey('tcp', { address: ip('10.0.0.1'), port: port(80) })
-const OTHER = formatBackendEndpointKey('tcp', { address: ip('10.0.0.2'), port: port(80) })
+const WEB = toEndpointKey('tcp', { address: ip('10.0.0.1'), port: port(80) })
+const OTHER = toEndpointKey('tcp', { address: ip('10.0.0.2'), port: port(80) })
 
-const ZERO: BackendConnectionCounters = { connections: 0, failures: 0, pending: 0 }
+const ZERO: HealthCounters = { connections: 0, failures: 0, pending: 0 }
 
 let detector: OutlierDetector
 let nowMs: number
-let counters: Map<BackendEndpointKey, BackendConnectionCounters>
+let counters: Map<EndpointKey, HealthCounters>
 
 beforeEach(() => {
   detector = new OutlierDetector()
@@ -26,9 +26,7 @@ beforeEach(() => {
 })
 
 /** Advances by one tick, adds to the counters and sets the number of pending connections. */
-function tick(
-  ...changes: readonly Partial<BackendConnectionCounters>[]
-): readonly BackendEndpointKey[] {
+function tick(...changes: readonly Partial<HealthCounters>[]): readonly EndpointKey[] {
   for (const [index, key] of [WEB, OTHER].entries()) {
     const { connections = 0, failures = 0 } = counters.get(key) ?? {}
     const change = changes[index] ?? {}
@@ -144,7 +142,7 @@ describe('an ejected backend', () => {
     const few = new Map(counters)
     for (const last of [3, 4]) {
       const address = ip(`10.0.0.${last}`)
-      few.set(formatBackendEndpointKey('tcp', { address, port: port(80) }), ZERO)
+      few.set(toEndpointKey('tcp', { address, port: port(80) }), ZERO)
     }
     detector.observe(few, nowMs)
     const failing = new Map(
@@ -156,7 +154,7 @@ describe('an ejected backend', () => {
   })
 
   test('without local evidence is not reported, and is restored when the peer withdraws its report', () => {
-    const unused = formatBackendEndpointKey('tcp', { address: ip('10.0.0.9'), port: port(80) })
+    const unused = toEndpointKey('tcp', { address: ip('10.0.0.9'), port: port(80) })
     detector.setPeerReports(new Set([unused]))
     detector.recordProbe(unused, false, nowMs)
     expect([...detector.ejected.keys()]).toEqual([WEB, unused])

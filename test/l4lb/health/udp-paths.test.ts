@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
-import { pingUdpBackendHosts } from '../../../src/l4lb/health/udp-paths.ts'
+import { pingUdpHosts } from '../../../src/l4lb/health/udp-paths.ts'
 import type { BackendRecord, BackendRecordKey } from '../../../src/model/backend.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { type Service, type ServiceKey, serviceKeyOf } from '../../../src/model/vip.ts'
@@ -24,9 +24,7 @@ test('pings the hosts of used UDP backends in turn, and sleeps without UDP servi
   const services = new Table<ServiceKey, Service>()
   const pinged: NodeId[] = []
   const ping = (node: NodeId) => void pinged.push(node)
-  ctx.scope.run((signal) =>
-    pingUdpBackendHosts(ctx, { services, records, dataplane, ping }, signal),
-  )
+  ctx.scope.run((signal) => pingUdpHosts(ctx, { services, records, dataplane, ping }, signal))
   await clock.advance(10_000)
   expect(clock.sleeperCount).toBe(0)
   services.update([[serviceKeyOf(statsd), statsd]])

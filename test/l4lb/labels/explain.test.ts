@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { explainTaskPortBackendStatus } from '../../../src/l4lb/labels/local-backends.ts'
+import { explainPort } from '../../../src/l4lb/labels/local-backends.ts'
 import type { ReportedPort, ReportedTask } from '../../../src/model/task.ts'
 import { ip, port, RULES, task } from '../records.ts'
 
@@ -19,10 +19,7 @@ test.for<readonly [name: string, Partial<ReportedTask>, Partial<ReportedPort>, e
   ['another family', {}, { vips: ['[fd00::7]:80'] }, new RegExp(`: none at , .*${FITS}$`)],
 ])('%s is explained', ([, fields, given, expected]) => {
   const ports = [{ ...WEB, ...given }]
-  const verdicts = explainTaskPortBackendStatus(
-    task({ addresses: [ip('9.0.1.5')], ...fields, ports }),
-    RULES,
-  )
+  const verdicts = explainPort(task({ addresses: [ip('9.0.1.5')], ...fields, ports }), RULES)
   const texts = verdicts.map((each) => {
     return `${each.port}: ${each.verdict} at ${each.endpoints.join()}, ${each.reason}`
   })
@@ -31,9 +28,7 @@ test.for<readonly [name: string, Partial<ReportedTask>, Partial<ReportedPort>, e
 
 test('explains each label of a port separately', () => {
   const ports = [{ ...WEB, vips: ['/web:80', 'web'] }]
-  expect(
-    explainTaskPortBackendStatus(task({ ports }), RULES).map(({ vip, verdict }) => [vip, verdict]),
-  ).toEqual([
+  expect(explainPort(task({ ports }), RULES).map(({ vip, verdict }) => [vip, verdict])).toEqual([
     ['/web:80', 'backend'],
     ['web', 'none'],
   ])

@@ -2,11 +2,8 @@ import { expect, test } from 'vitest'
 import { type LogFields, silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import { L4LB_DEFAULTS } from '../../../src/l4lb/config.ts'
-import { LocalTaskBackendTracker } from '../../../src/l4lb/labels/local-backends.ts'
-import {
-  type RangesForbiddenForVipsTable,
-  TenantAddressPolicy,
-} from '../../../src/l4lb/vips/address-policy.ts'
+import { LocalBackends } from '../../../src/l4lb/labels/local-backends.ts'
+import { AddressPolicy, type ReservedRanges } from '../../../src/l4lb/vips/address-policy.ts'
 import { MAX_VIPS_PER_NODE, MAX_VIPS_PER_TASK } from '../../../src/model/limits.ts'
 import type { Task, TaskKey } from '../../../src/model/task.ts'
 import { ip, port, RULES, task } from '../records.ts'
@@ -16,12 +13,12 @@ function web(id: string, ...vips: readonly string[]): Task {
 }
 
 function follow(tasks: Table<TaskKey, Task>): {
-  advertiser: LocalTaskBackendTracker
+  advertiser: LocalBackends
   problems: string[]
 } {
   const problems: string[] = []
   const warn = (_: string, fields: LogFields = {}) => problems.push(`${fields['task']}`)
-  const advertiser = new LocalTaskBackendTracker(
+  const advertiser = new LocalBackends(
     { log: { ...silentLog, warn } },
     {},
     { tasks, policy: RULES },
@@ -29,7 +26,7 @@ function follow(tasks: Table<TaskKey, Task>): {
   return { advertiser, problems }
 }
 
-function labelsOf({ records }: LocalTaskBackendTracker): string[] {
+function labelsOf({ records }: LocalBackends): string[] {
   return [...records.snapshot.rows.keys()].map((key) => key.split('/').slice(1, 3).join('/')).sort()
 }
 
@@ -58,9 +55,9 @@ test('updates the records as tasks are added, changed and removed', () => {
 
 test('withdraws a VIP while its address is reserved', () => {
   const tasks = new Table<TaskKey, Task>()
-  const taken: RangesForbiddenForVipsTable = new Table()
-  const rules = new TenantAddressPolicy(L4LB_DEFAULTS, taken)
-  const advertiser = new LocalTaskBackendTracker({ log: silentLog }, {}, { tasks, policy: rules })
+  const taken: ReservedRanges = new Table()
+  const rules = new AddressPolicy(L4LB_DEFAULTS, taken)
+  const advertiser = new LocalBackends({ log: silentLog }, {}, { tasks, policy: rules })
   const own = web('1', '10.0.0.8:80', '/web:80')
   tasks.update([[own.key, own]])
   expect(labelsOf(advertiser)).toEqual([

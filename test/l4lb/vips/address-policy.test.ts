@@ -2,10 +2,7 @@ import { describe, expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
 import { ALL_OPTIONS } from '../../../src/config/options.ts'
 import type { L4lbOptions } from '../../../src/l4lb/config.ts'
-import {
-  type RangesForbiddenForVipsTable,
-  TenantAddressPolicy,
-} from '../../../src/l4lb/vips/address-policy.ts'
+import { AddressPolicy, type ReservedRanges } from '../../../src/l4lb/vips/address-policy.ts'
 import {
   cidrContains,
   isHostDependentAddress,
@@ -19,8 +16,8 @@ function cidrs(...texts: readonly string[]) {
   return texts.flatMap((text) => parseCidr(text) ?? [])
 }
 
-function takenBy(ranges: Readonly<Record<string, string>>): RangesForbiddenForVipsTable {
-  const taken: RangesForbiddenForVipsTable = new Table()
+function takenBy(ranges: Readonly<Record<string, string>>): ReservedRanges {
+  const taken: ReservedRanges = new Table()
   const rows = Object.entries(ranges).flatMap(([text, name]) =>
     cidrs(text).map((cidr) => [text, { name, cidr }] as const),
   )
@@ -48,26 +45,20 @@ describe('a literal VIP', () => {
   ])('may not use %s: %s', (address, reason) => {
     const everything = cidrs('9.0.0.0/8', '10.0.0.0/8', '127.0.0.0/8')
     for (const allowed of [[], reason.startsWith('--') ? [] : everything]) {
-      const rules = new TenantAddressPolicy(
-        { ranges: cidrs('11.0.0.0/8'), allowed },
-        takenBy(TAKEN),
-      )
+      const rules = new AddressPolicy({ ranges: cidrs('11.0.0.0/8'), allowed }, takenBy(TAKEN))
       expect(rules.refusalOf(ip(address))).toContain(reason)
     }
   })
 
   test('may use other private addresses, the VIP range and allowed ranges', () => {
     const [ranges, allowed] = [cidrs('11.0.0.0/8'), cidrs('1.2.3.0/24')]
-    const rules = new TenantAddressPolicy({ ranges, allowed }, takenBy(TAKEN))
+    const rules = new AddressPolicy({ ranges, allowed }, takenBy(TAKEN))
     for (const address of ['10.0.0.9', '192.168.1.1', 'fd00::5', '11.0.0.5', '1.2.3.4'])
       expect(rules.refusalOf(ip(address)), address).toBeUndefined()
   })
 
   test('may use only the listed private ranges once the operator lists any', () => {
-    const rules = new TenantAddressPolicy(
-      { ranges: [], allowed: cidrs('10.1.0.0/16') },
-      takenBy({}),
-    )
+    const rules = new AddressPolicy({ ranges: [], allowed: cidrs('10.1.0.0/16') }, takenBy({}))
     expect(rules.refusalOf(ip('10.1.2.3'))).toBeUndefined()
     expect(rules.refusalOf(ip('10.2.0.1'))).toContain('--vip-allow')
     expect(rules.refusalOf(ip('fd00::5')), 'of the other family nothing was said').toBeUndefined()
@@ -76,7 +67,7 @@ describe('a literal VIP', () => {
 
 test('a change of the reserved ranges identifies the addresses that it may affect', () => {
   const taken = takenBy({})
-  const rules = new TenantAddressPolicy({ ranges: [], allowed: [] }, taken)
+  const rules = new AddressPolicy({ ranges: [], allowed: [] }, taken)
   const concerned: string[][] = []
   const all = ['10.0.0.8', '10.0.0.9', '9.1.2.3'].map(ip)
   rules.onChange((isConcerned) => concerned.push(all.filter(isConcerned)))
@@ -96,15 +87,15 @@ describe('with the subnets of the host', () => {
     ['10.7.0.53/32', 'a resolver', undefined],
     ['10.5.0.1/32', 'a Mesos master', undefined],
   ] as const
-  const taken: RangesForbiddenForVipsTable = new Table()
+  const taken: ReservedRanges = new Table()
   taken.update(
     rows.flatMap(([text, name, use]) =>
       cidrs(text).map((cidr) => [text, { name, cidr, ...(use && { use }) }] as const),
     ),
   )
   const nodeIp = ip('10.9.0.5')
-  const strict = new TenantAddressPolicy({ ranges: [], allowed: [] }, taken)
-  const lenient = new TenantAddressPolicy(
+  const strict = new AddressPolicy({ ranges: [], allowed: [] }, taken)
+  const lenient = new AddressPolicy(
     { ranges: [], allowed: cidrs('10.0.0.0/8', 'fd09::/64') },
     taken,
   )
@@ -114,13 +105,10 @@ describe('with the subnets of the host', () => {
     (text) => {
       const open = (list: string) => {
         const allowed = ALL_OPTIONS.find(({ name }) => name === 'vip-allow')?.parse(list)
-        return new TenantAddressPolicy(
-          { ranges: [], allowed: allowed as L4lbOptions['allowed'] },
-          taken,
-        )
+        return new AddressPolicy({ ranges: [], allowed: allowed as L4lbOptions['allowed'] }, taken)
       }
       const all = '10.9.0.9 10.9.0.10 10.1.2.3 192.168.1.1 1.2.3.4 8.8.4.4 fd09::9 fd00::5 fd01::1'
-      const listRefused = (policy: TenantAddressPolicy) =>
+      const listRefused = (policy: AddressPolicy) =>
         all
           .split(' ')
           .map(ip)
@@ -171,10 +159,10 @@ test.each([
 ])(
   'a backend in %s cannot be another node’s gateway',
   (range, nodePrefixLength, gateway, container) => {
-    const taken: RangesForbiddenForVipsTable = new Table()
+    const taken: ReservedRanges = new Table()
     const network = { name: 'network dcos', use: 'containers', nodePrefixLength } as const
     taken.update(cidrs(range).map((cidr) => [range, { ...network, cidr }]))
-    const policy = new TenantAddressPolicy({ ranges: [], allowed: [] }, taken)
+    const policy = new AddressPolicy({ ranges: [], allowed: [] }, taken)
     expect(policy.backendRefusalOf(ip(gateway), ip('10.9.0.5'))).toContain(
       'gateway of another node',
     )

@@ -1,9 +1,9 @@
 import { describe, expect, test } from 'vitest'
-import { DesiredServiceCalculator } from '../../../src/l4lb/balancer/desired-state.ts'
+import { DesiredState } from '../../../src/l4lb/balancer/desired-state.ts'
 import {
-  ADDRESS_QUARANTINE_MS,
-  openVipAddressQuarantine,
-  VipAddressQuarantine,
+  openQuarantine,
+  QUARANTINE_MS,
+  VipQuarantine,
 } from '../../../src/l4lb/vips/address-quarantine.ts'
 import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
@@ -23,10 +23,10 @@ describe.each([
   const [web, api, literal] = [backendOf('/web'), backendOf('/api'), backendOf(address)]
 
   /** Returns a function that applies changes and returns the VIP that takes connections. */
-  function open(quarantine = new VipAddressQuarantine()) {
+  function open(quarantine = new VipQuarantine()) {
     const allocator = new VipAllocator([{ first: ip(address), last: ip(address) }])
     const policy = { refusalOf: () => undefined }
-    const calculator = new DesiredServiceCalculator(allocator, policy, 60_000, quarantine)
+    const calculator = new DesiredState(allocator, policy, 60_000, quarantine)
     let service: Service | undefined
     return (nowMs: number, changes: [BackendRecord, boolean][] = [], isComplete = true) => {
       const changed = calculator.update(changes, { nodeIp: undefined, nowMs, isComplete })
@@ -47,8 +47,8 @@ describe.each([
         [web, false],
       ]),
     ).toBe('refused')
-    expect(update(99 + ADDRESS_QUARANTINE_MS)).toBe('refused')
-    expect(update(100 + ADDRESS_QUARANTINE_MS)).toBe(name)
+    expect(update(99 + QUARANTINE_MS)).toBe('refused')
+    expect(update(100 + QUARANTINE_MS)).toBe(name)
   })
 
   test.each(['before', 'after'])(
@@ -56,12 +56,7 @@ describe.each([
     (order) => {
       const allocator = new VipAllocator([{ first: ip(address), last: ip(address) }])
       const policy = { refusalOf: () => undefined }
-      const calculator = new DesiredServiceCalculator(
-        allocator,
-        policy,
-        0,
-        new VipAddressQuarantine(),
-      )
+      const calculator = new DesiredState(allocator, policy, 0, new VipQuarantine())
       const otherPort = { ...literal, vipPort: 443 as Port }
       const services = new Map<string, Service | undefined>()
       for (const record of order === 'before' ? [otherPort, web] : [web, otherPort]) {
@@ -82,11 +77,11 @@ describe.each([
   })
 
   test('stays with its saved owner until the period after a completed restart has passed', () => {
-    const update = open(new VipAddressQuarantine([[ip(address), 'web.marathon']]))
+    const update = open(new VipQuarantine([[ip(address), 'web.marathon']]))
     expect(update(0, [[api, true]], false)).toBe('refused')
     expect(update(60_000, [], false)).toBe('refused')
     expect(update(70_000)).toBe('refused')
-    expect(update(70_000 + ADDRESS_QUARANTINE_MS)).toBe('api.marathon')
+    expect(update(70_000 + QUARANTINE_MS)).toBe('api.marathon')
   })
 })
 
@@ -94,7 +89,7 @@ test('the DNS server supplies the owners of addresses if their file is lost', as
   const ctx = { ...testContext(new VirtualClock()), stateDirectory: testDirectory() }
   const address = ip('11.0.0.1')
   const served = new Map([[address, 'web.marathon']])
-  const quarantine = await openVipAddressQuarantine(ctx, () => Promise.resolve(served))
+  const quarantine = await openQuarantine(ctx, () => Promise.resolve(served))
   expect(quarantine.allows(address, 'api.marathon')).toBe(false)
   expect(quarantine.allows(address, 'web.marathon')).toBe(true)
   await ctx.scope.close()

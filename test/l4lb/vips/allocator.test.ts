@@ -1,12 +1,12 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import {
-  hashVipNameToOffset,
-  toNumericVipRange,
+  hashToOffset,
+  toNumericRange,
   type VipRange,
 } from '../../../src/l4lb/vips/address-space.ts'
-import type { VipAddressReservation } from '../../../src/l4lb/vips/allocator.ts'
-import { SingleFamilyVipAllocator } from '../../../src/l4lb/vips/allocator.ts'
+import type { VipClaim } from '../../../src/l4lb/vips/allocator.ts'
+import { FamilyAllocator } from '../../../src/l4lb/vips/allocator.ts'
 import { familyOf, type Ip, ipFromBigint, ipToBigint } from '../../../src/model/ip.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { ip, nodeId } from '../records.ts'
@@ -14,7 +14,7 @@ import { ip, nodeId } from '../records.ts'
 interface Claim {
   readonly name: string
   readonly node: NodeId
-  readonly claim: VipAddressReservation | undefined
+  readonly claim: VipClaim | undefined
 }
 
 type Step = Claim | { readonly name: string; readonly isWanted: boolean }
@@ -22,7 +22,7 @@ type Step = Claim | { readonly name: string; readonly isWanted: boolean }
 /** The current claims, and the names that need an address. */
 interface Model {
   /** By name and node. */
-  readonly claims: Map<string, Claim & { readonly claim: VipAddressReservation }>
+  readonly claims: Map<string, Claim & { readonly claim: VipClaim }>
   readonly wanted: Set<string>
 }
 
@@ -41,7 +41,7 @@ const anyWish = fc.record({ name: anyName, isWanted: fc.boolean() })
 const anyCourse = fc
   .tuple(fc.constantFrom(ip('11.0.0.0'), ip('fd01:c::')), fc.nat(9))
   .chain(([first, size]) => {
-    const anyClaim: fc.Arbitrary<VipAddressReservation> = fc.record({
+    const anyClaim: fc.Arbitrary<VipClaim> = fc.record({
       address: fc.nat(10).map((offset) => addressAt(first, offset)),
       claimedAtMs: fc.nat(4),
     })
@@ -55,7 +55,7 @@ const anyCourse = fc
   })
 
 /** Applies a step to both the model and the allocator. */
-function take(step: Step, { claims, wanted }: Model, planner: SingleFamilyVipAllocator): void {
+function take(step: Step, { claims, wanted }: Model, planner: FamilyAllocator): void {
   if ('isWanted' in step) {
     planner.want(step.name, step.isWanted)
     if (step.isWanted) wanted.add(step.name)
@@ -90,9 +90,9 @@ function oracle(model: Model, range: VipRange): Map<string, Ip | undefined> {
   }
   const bidders = bids.map(({ name }) => name)
   const others = [...model.wanted].filter((name) => !bidders.includes(name)).sort()
-  const space = toNumericVipRange(range)
+  const space = toNumericRange(range)
   for (const name of [...bidders, ...others].filter((each) => !plan.has(each))) {
-    const candidate = Number(hashVipNameToOffset(name, space))
+    const candidate = Number(hashToOffset(name, space))
     const size = Number(space.size)
     const addresses = Array.from({ length: size }, (_, probe) =>
       addressAt(range.first, (candidate + probe) % size),
@@ -114,7 +114,7 @@ describe('the VIP allocation', () => {
   test('matches the reference implementation after any changes, even in full ranges', () => {
     fc.assert(
       fc.property(anyCourse, ({ range, batches }) => {
-        const planner = new SingleFamilyVipAllocator(range)
+        const planner = new FamilyAllocator(range)
         const model: Model = { claims: new Map(), wanted: new Set() }
         let before = new Map<string, Ip | undefined>()
         for (const batch of batches) {
@@ -139,7 +139,7 @@ describe('the VIP allocation', () => {
   test('is stable when nodes claim their allocated addresses in any order', () => {
     fc.assert(
       fc.property(anyCourse, fc.integer(), ({ range, batches }, seed) => {
-        const planner = new SingleFamilyVipAllocator(range)
+        const planner = new FamilyAllocator(range)
         const model: Model = { claims: new Map(), wanted: new Set() }
         for (const step of batches.flat()) take(step, model, planner)
         planner.settle()
@@ -162,7 +162,7 @@ describe('the VIP allocation', () => {
   })
 
   test('stays within the largest possible range', () => {
-    const planner = new SingleFamilyVipAllocator({
+    const planner = new FamilyAllocator({
       first: ip('0.0.0.0'),
       last: ip('255.255.255.255'),
     })

@@ -1,8 +1,8 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { VipRange } from '../../../src/l4lb/vips/address-space.ts'
-import { decodeVipAddressReservation } from '../../../src/l4lb/vips/allocator.ts'
-import { GOSSIP_RECORD_KINDS } from '../../../src/model/record.ts'
+import { decodeVipClaim } from '../../../src/l4lb/vips/allocator.ts'
+import { RECORD_KINDS } from '../../../src/model/record.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { ip, record, vip } from '../records.ts'
 import { FakeNode, settled } from './cluster-nodes.ts'
@@ -104,8 +104,8 @@ function claimsOf({ published, own }: FakeNode): Record<string, string> {
   const used = new Set([...own.snapshot.rows.values()].map(({ vip: each }) => JSON.stringify(each)))
   const claims: Record<string, string> = {}
   for (const each of published.values()) {
-    if (each.kind !== GOSSIP_RECORD_KINDS.addressClaim) continue
-    const read = decodeVipAddressReservation({ ...each, node: '' as FakeNode['id'] })
+    if (each.kind !== RECORD_KINDS.addressClaim) continue
+    const read = decodeVipClaim({ ...each, node: '' as FakeNode['id'] })
     if (read.claim === undefined) throw read.problem
     const label = each.key.replace(/^4\/|\.marathon$/g, '')
     if (used.has(JSON.stringify(vip(`/${label}`)))) claims[label] = read.claim.address

@@ -7,29 +7,29 @@ import { Table } from '../../../src/base/table.ts'
 import { BackendPublisher } from '../../../src/l4lb/backends/publisher.ts'
 import {
   BackendRegistry,
-  type GossipApiForLoadBalancer,
+  type L4lbGossip,
   toBackendRecordChanges,
 } from '../../../src/l4lb/backends/registry.ts'
-import { DesiredServiceCalculator } from '../../../src/l4lb/balancer/desired-state.ts'
+import { DesiredState } from '../../../src/l4lb/balancer/desired-state.ts'
 import type { VipRange } from '../../../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
-import type { SavedVipAddressReservations } from '../../../src/l4lb/vips/claims.ts'
+import type { SavedVipClaims } from '../../../src/l4lb/vips/claims.ts'
 import type { BackendRecord, BackendRecordKey } from '../../../src/model/backend.ts'
 import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
 import {
-  buildGlobalGossipRecordId,
+  type ClusterRecord,
   type GossipRecordId,
-  type GossipRecordWithOrigin,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
+  type LocalRecord,
+  type LocalRecordId,
+  toRecordId,
 } from '../../../src/model/record.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { ip, nodeId, port, RULES } from '../records.ts'
 
 /** Gossip tables that a test fills directly. */
-export class FakeGossip implements GossipApiForLoadBalancer {
+export class FakeGossip implements L4lbGossip {
   readonly self: NodeId
-  readonly records: Table<GossipRecordId, GossipRecordWithOrigin> = new Table()
+  readonly records: Table<GossipRecordId, ClusterRecord> = new Table()
   readonly members: Table<NodeId, Member> = new Table()
   isCutOff = false
 
@@ -52,14 +52,14 @@ export class FakeGossip implements GossipApiForLoadBalancer {
   }
 
   /** Replaces all records of a node. */
-  receiveRecords(node: NodeId, records: ReadonlyMap<LocalGossipRecordId, LocalGossipRecord>): void {
+  receiveRecords(node: NodeId, records: ReadonlyMap<LocalRecordId, LocalRecord>): void {
     if (!this.members.snapshot.rows.has(node)) this.setState(node, 'alive')
-    const changes = new Map<GossipRecordId, GossipRecordWithOrigin | undefined>()
+    const changes = new Map<GossipRecordId, ClusterRecord | undefined>()
     for (const [id, record] of this.records.snapshot.rows) {
       if (record.node === node) changes.set(id, undefined)
     }
     for (const [id, record] of records) {
-      const clusterId = buildGlobalGossipRecordId(node, id)
+      const clusterId = toRecordId(node, id)
       const known = this.records.snapshot.rows.get(clusterId)
       const isKnown = known?.value === record.value
       changes.set(clusterId, isKnown ? known : { ...record, node, version: 1 })
@@ -74,7 +74,7 @@ export interface FakeNodeOptions {
   readonly clock?: VirtualClock
   readonly coolDownMs?: number
   /** The claims in the node's claim file. */
-  readonly saved?: SavedVipAddressReservations
+  readonly saved?: SavedVipClaims
 }
 
 /** A node with all parts of the load balancer above the dataplane. */
@@ -89,7 +89,7 @@ export class FakeNode {
     throw error
   })
   publisher: BackendPublisher | undefined
-  saved: SavedVipAddressReservations
+  saved: SavedVipClaims
 
   get #log(): Log {
     const note = (message: string, fields?: LogFields) => this.logged.push([message, fields])
@@ -106,7 +106,7 @@ export class FakeNode {
       { log: this.#log, registry: new Registry() },
       { localBackends: this.own, gossip: this.gossip, allocator: this.addresses },
     )
-    const desired = new DesiredServiceCalculator(this.addresses, RULES)
+    const desired = new DesiredState(this.addresses, RULES)
     this.cluster.records.onChange((change) => {
       desired.update(toBackendRecordChanges(change), { nodeIp: undefined })
     })
@@ -132,7 +132,7 @@ export class FakeNode {
   }
 
   /** The records that the node publishes. */
-  get published(): ReadonlyMap<LocalGossipRecordId, LocalGossipRecord> {
+  get published(): ReadonlyMap<LocalRecordId, LocalRecord> {
     return new Map(this.publisher?.records.snapshot.rows)
   }
 

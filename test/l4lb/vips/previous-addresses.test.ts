@@ -1,8 +1,8 @@
 import { beforeEach, describe, expect, test } from 'vitest'
-import type { BackendRecordChanges } from '../../../src/l4lb/backends/registry.ts'
-import { DesiredServiceCalculator } from '../../../src/l4lb/balancer/desired-state.ts'
+import type { BackendChanges } from '../../../src/l4lb/backends/registry.ts'
+import { DesiredState } from '../../../src/l4lb/balancer/desired-state.ts'
 import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
-import { PreviousVipAddresses } from '../../../src/l4lb/vips/previous-addresses.ts'
+import { PreviousVips } from '../../../src/l4lb/vips/previous-addresses.ts'
 
 import type { Service, ServiceKey } from '../../../src/model/vip.ts'
 import { ip, nodeId, port, RULES, record, vip } from '../records.ts'
@@ -12,18 +12,18 @@ const DRAIN_MS = 60_000
 const node = nodeId(2)
 
 let addresses: VipAllocator
-let desired: DesiredServiceCalculator
+let desired: DesiredState
 let held: Map<ServiceKey, Service>
 let nowMs: number
 
 beforeEach(() => {
   addresses = new VipAllocator(RANGES)
-  desired = new DesiredServiceCalculator(addresses, RULES, DRAIN_MS)
+  desired = new DesiredState(addresses, RULES, DRAIN_MS)
   held = new Map()
   nowMs = 1000
 })
 
-function update(changes: BackendRecordChanges, moved?: Iterable<string>) {
+function update(changes: BackendChanges, moved?: Iterable<string>) {
   const context = { nodeIp: undefined, nowMs, ...(moved && { moved }) }
   for (const [key, service] of desired.update(changes, context)) {
     if (service === undefined) held.delete(key)
@@ -126,7 +126,7 @@ test('the loser of a conflict is not served at the address that it lost', () => 
 })
 
 test('no previous address is served if the drain time is 0', () => {
-  const former = new PreviousVipAddresses(0)
+  const former = new PreviousVips(0)
   former.add(ip('11.0.0.1'), 'web.marathon', 0)
   expect([...former.of('web.marathon')]).toEqual([])
   expect(former.nextDueMs).toBe(Number.POSITIVE_INFINITY)

@@ -3,18 +3,14 @@ import { Table } from '../../../src/base/table.ts'
 import { listServers } from '../../../src/config/addresses.ts'
 import { composeConfig } from '../../../src/config/config.ts'
 import { watchMasterAddresses } from '../../../src/dns/dns.ts'
-import { encodeDnsGossipPayload } from '../../../src/dns/zones/codec.ts'
+import { encodePayload } from '../../../src/dns/zones/codec.ts'
 import type { Gossip } from '../../../src/gossip/gossip.ts'
 import type { HostLink } from '../../../src/kernel/host-links.ts'
-import { readAddressesForbiddenForVips } from '../../../src/l4lb/vips/host-addresses.ts'
-import { watchAddressesForbiddenForVips } from '../../../src/l4lb/vips/reserved-addresses.ts'
+import { readReserved } from '../../../src/l4lb/vips/host-addresses.ts'
+import { watchReserved } from '../../../src/l4lb/vips/reserved-addresses.ts'
 import type { Network, NetworkName } from '../../../src/model/network.ts'
 import type { Member } from '../../../src/model/node.ts'
-import {
-  buildGlobalGossipRecordId,
-  type GossipRecordWithOrigin,
-  localGossipRecordIdOf,
-} from '../../../src/model/record.ts'
+import { type ClusterRecord, localIdOf, toRecordId } from '../../../src/model/record.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext } from '../../context.ts'
 import { hostLinks } from '../../kernel/links.ts'
@@ -26,7 +22,7 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
     mesos: 'http://127.0.0.1:5051',
   }
   const config = composeConfig({ environment: {}, flags })
-  const { ranges: taken, policy: rules } = await readAddressesForbiddenForVips(
+  const { ranges: taken, policy: rules } = await readReserved(
     config.l4lb,
     config.gossip.listen.port,
     [],
@@ -37,7 +33,7 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
   const clock = new VirtualClock()
   const links = new Table<string, HostLink>()
   const ctx = testContext(clock)
-  watchAddressesForbiddenForVips(ctx, taken, {
+  watchReserved(ctx, taken, {
     members,
     links,
     networks,
@@ -76,9 +72,9 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
     ]),
   )
   const addresses = [ip('10.50.0.7'), ip('fd50::7')]
-  const report = encodeDnsGossipPayload('masters', { kind: 'masters', sinceMs: 1, addresses })
-  const id = buildGlobalGossipRecordId(node, localGossipRecordIdOf(report))
-  records.update([[id, { ...report, node } as GossipRecordWithOrigin]])
+  const report = encodePayload('masters', { kind: 'masters', sinceMs: 1, addresses })
+  const id = toRecordId(node, localIdOf(report))
+  records.update([[id, { ...report, node } as ClusterRecord]])
   const isMaster = 'it belongs to a Mesos master'
   await soon(() => expect(reasons(...addresses)).toEqual([isMaster, isMaster]))
   records.update([[id, undefined]])
@@ -91,7 +87,7 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
 
 test('so are broadcasts, metadata servers and the port of gossip', async () => {
   const { l4lb, gossip } = composeConfig({ environment: {}, flags: {} })
-  const { ranges: taken, policy: rules } = await readAddressesForbiddenForVips(
+  const { ranges: taken, policy: rules } = await readReserved(
     l4lb,
     gossip.listen.port,
     hostLinks({ name: 'lo', isLoopback: true, address: '127.0.0.1/8' }),
@@ -110,7 +106,7 @@ test('the role of a link, and not its name, decides who may use its subnet', asy
     { name: 'shop', kind: 'bridge', address: '10.72.0.1/24' },
     { name: 'wg0', kind: 'wireguard', address: '10.73.0.1/24' },
   )
-  const { policy } = await readAddressesForbiddenForVips(l4lb, gossip.listen.port, links)
+  const { policy } = await readReserved(l4lb, gossip.listen.port, links)
   expect(policy.refusalOf(ip('10.71.0.9'))).toBeUndefined()
   expect(policy.refusalOf(ip('10.72.0.9'))).toBe('it belongs to the containers on shop')
   const isBackend = (text: string) => !policy.backendRefusalOf(ip(text), ip('10.0.0.1'))

@@ -4,12 +4,12 @@ import { DatabaseSync } from 'node:sqlite'
 import { beforeEach, describe, expect, test } from 'vitest'
 import type { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
-import type { ContainerNetworkAttachRequest } from '../../../src/model/attachment.ts'
+import type { AttachRequest } from '../../../src/model/attachment.ts'
 import { parseIp } from '../../../src/model/ip.ts'
 import type { Network, NetworkName } from '../../../src/model/network.ts'
 import { type NodeSubnet, type SubnetKey, subnetKeyOf } from '../../../src/model/network.ts'
 import { toPort } from '../../../src/model/port.ts'
-import type { OverlayStateInKernel } from '../../../src/overlay/recovery.ts'
+import type { KernelOverlay } from '../../../src/overlay/recovery.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { recordedAddresses } from '../../cni/recorded-addresses.ts'
 import { testContext, testDirectory } from '../../context.ts'
@@ -24,7 +24,7 @@ let directory = ''
 let scope: Scope | undefined
 let isFresh = true
 let bootId = 'first'
-let kernel: OverlayStateInKernel
+let kernel: KernelOverlay
 
 beforeEach(() => {
   directory = testDirectory()
@@ -295,7 +295,7 @@ function requestOf(
     hostIp?: string
     namespacePath?: string
   } = {},
-): ContainerNetworkAttachRequest {
+): AttachRequest {
   const { addresses = [], hostPort, namespacePath } = options
   const [port, hostIp] = [toPort(hostPort), parseIp(options.hostIp ?? '')]
   const ports = port && { protocol: 'tcp' as const, hostPort: port, containerPort: port }
@@ -311,6 +311,6 @@ function requestOf(
   }
 }
 
-function smallOf(containerId: string): ContainerNetworkAttachRequest {
+function smallOf(containerId: string): AttachRequest {
   return { ...requestOf(containerId), network: SMALL.name }
 }

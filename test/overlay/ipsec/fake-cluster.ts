@@ -2,22 +2,22 @@
  * A cluster of real IPsec reconcilers with fake kernels and delayed gossip. It sends no packets,
  * but checks whether the SAs and SPs at both ends match.
  */
-import { createSeededRandom } from '../../../src/base/random.ts'
+import { seededRandom } from '../../../src/base/random.ts'
 import { Table } from '../../../src/base/table.ts'
 import {
   createClusterKey,
-  createKeyDerivationHandles,
+  createDerivers,
   createKeyRingSnapshot,
 } from '../../../src/gossip/identity/keyring.ts'
 import type { Ip } from '../../../src/model/ip.ts'
-import type { ClusterSubkeyDeriver, NodeId } from '../../../src/model/node.ts'
+import type { NodeId, SubkeyDeriver } from '../../../src/model/node.ts'
 import type { IpsecEndpoint, IpsecPeer } from '../../../src/overlay/ipsec/keys.ts'
 import {
   decodeKeyAdvertisement,
   encodeKeyAdvertisement,
   type IpsecKeyAdvertisement,
 } from '../../../src/overlay/ipsec/keys.ts'
-import { IpsecReconciler } from '../../../src/overlay/ipsec/sync.ts'
+import { IpsecSync } from '../../../src/overlay/ipsec/sync.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { FakeXfrm } from '../../../testbed/fakes/xfrm.ts'
 
@@ -35,7 +35,7 @@ export interface FakeKeyring {
 }
 
 interface DaemonRun {
-  readonly sync: IpsecReconciler
+  readonly sync: IpsecSync
   /** The advertisements received from peers during this run. */
   readonly received: Map<NodeId, IpsecKeyAdvertisement>
 }
@@ -44,7 +44,7 @@ interface DaemonRun {
 export class FakeNode {
   endpoint: IpsecEndpoint
   readonly xfrm: FakeXfrm = new FakeXfrm()
-  readonly secrets: Table<string, ClusterSubkeyDeriver> = new Table()
+  readonly secrets: Table<string, SubkeyDeriver> = new Table()
   readonly #cluster: FakeCluster
   #run: DaemonRun | undefined
   #stoppedMs = 0
@@ -68,9 +68,7 @@ export class FakeNode {
     const keys = new Map(all.map((byte) => [byte, createClusterKey(Buffer.alloc(32, byte))]))
     const sending = keys.get(used)
     if (sending === undefined) throw new Error(`no key ${used}`)
-    this.secrets.replace(
-      createKeyDerivationHandles(createKeyRingSnapshot([...keys.values()], sending)),
-    )
+    this.secrets.replace(createDerivers(createKeyRingSnapshot([...keys.values()], sending)))
   }
 
   stop(): void {
@@ -82,7 +80,7 @@ export class FakeNode {
   start(): void {
     const received = new Map<NodeId, IpsecKeyAdvertisement>()
     const timing = { propagationMs: PROPAGATION_MS, graceMs: GRACE_MS }
-    const sync = new IpsecReconciler(
+    const sync = new IpsecSync(
       { clock: this.#cluster.clock },
       { port: PORT, timing },
       {
@@ -154,7 +152,7 @@ export class FakeCluster {
   #inFlight: { readonly atMs: number; readonly to: FakeNode; readonly from: NodeId }[] = []
 
   constructor(count: number, seed: number) {
-    const random = createSeededRandom(seed)
+    const random = seededRandom(seed)
     this.#random = () => random.next()
     this.nodes = Array.from({ length: count }, (_, index) => new FakeNode(this, index + 1))
   }

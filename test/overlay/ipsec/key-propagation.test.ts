@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest'
-import { PublicKeyPropagationTracker } from '../../../src/overlay/ipsec/peers.ts'
+import { KeyPropagation } from '../../../src/overlay/ipsec/peers.ts'
 import { ip, nodeId } from '../../l4lb/records.ts'
 
 test('assumes that no peer has a new key while more failed daemons are being detected', () => {
-  const tracker = new PublicKeyPropagationTracker(5000)
+  const tracker = new KeyPropagation(5000)
   const update = (nowMs: number, failed: readonly number[]) => {
     const peers = [2, 3].map((index) => {
       const isAlive = !failed.includes(index)

@@ -2,11 +2,11 @@ import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import {
   createClusterKey,
-  createKeyDerivationHandles,
+  createDerivers,
   createKeyRingSnapshot,
 } from '../../../src/gossip/identity/keyring.ts'
 import type { Ipv4 } from '../../../src/model/ip.ts'
-import type { ClusterSubkeyDeriver, NodeId } from '../../../src/model/node.ts'
+import type { NodeId, SubkeyDeriver } from '../../../src/model/node.ts'
 import {
   decodeKeyAdvertisement,
   decodeSpi,
@@ -20,9 +20,9 @@ import { anyAdvertisement } from './any-advertisement.ts'
 
 const [A, B] = ['a', 'b'].map((digit) => digit.repeat(32) as NodeId) as [NodeId, NodeId]
 
-function secret(byte: number): ClusterSubkeyDeriver {
+function secret(byte: number): SubkeyDeriver {
   const key = createClusterKey(Buffer.alloc(32, byte))
-  const found = createKeyDerivationHandles(createKeyRingSnapshot([key], key)).get(key.id)
+  const found = createDerivers(createKeyRingSnapshot([key], key)).get(key.id)
   if (found === undefined) throw new Error('no secret')
   return found
 }

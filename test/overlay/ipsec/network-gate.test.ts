@@ -1,17 +1,14 @@
 import { expect, test } from 'vitest'
-import {
-  type EncryptedNetworkTrafficVerdict,
-  IpsecNetworkReadinessTracker,
-} from '../../../src/overlay/ipsec/sync.ts'
+import { IpsecReadiness, type IpsecVerdict } from '../../../src/overlay/ipsec/sync.ts'
 import { networkOf, tableOfNetworks } from '../cluster.ts'
 
 const OPEN = networkOf('open', [])
 const SECRET = { ...networkOf('secret', []), isEncrypted: true } as const
 
 test('allows encrypted networks once plaintext is blocked, and keeps them allowed', () => {
-  let decision: EncryptedNetworkTrafficVerdict = 'undecided'
+  let decision: IpsecVerdict = 'undecided'
   const networks = tableOfNetworks([OPEN, SECRET])
-  const gate = new IpsecNetworkReadinessTracker(networks, () => decision)
+  const gate = new IpsecReadiness(networks, () => decision)
   const seen = () => {
     gate.refresh()
     const { rows, isComplete } = gate.allowedNetworks.snapshot
@@ -28,7 +25,7 @@ test('allows encrypted networks once plaintext is blocked, and keeps them allowe
 })
 
 test('allows only plaintext networks if the kernel cannot encrypt', () => {
-  const gate = new IpsecNetworkReadinessTracker(tableOfNetworks([OPEN, SECRET]), () => 'stop')
+  const gate = new IpsecReadiness(tableOfNetworks([OPEN, SECRET]), () => 'stop')
   gate.refresh()
   expect([...gate.allowedNetworks.snapshot.rows.keys()]).toEqual(['open'])
   expect(gate.allowedNetworks.snapshot.isComplete).toBe(true)

@@ -1,5 +1,5 @@
 import { beforeEach, describe, expect, test } from 'vitest'
-import { createSeededRandom } from '../../../src/base/random.ts'
+import { seededRandom } from '../../../src/base/random.ts'
 import { XFRM_REQUEST_ID } from '../../../src/overlay/ipsec/keys.ts'
 import { nodeIdOf } from '../cluster.ts'
 import {
@@ -93,7 +93,7 @@ describe('a daemon that restarts', () => {
   test('loses no packet, however long it is down or up', async () => {
     for (const seed of [1, 2]) {
       cluster = await settledCluster(seed)
-      const random = createSeededRandom(seed)
+      const random = seededRandom(seed)
       for (let restart = 0; restart < 6; restart++) {
         const node = cluster.nodes[Math.floor(random.next() * 3)]
         node?.stop()

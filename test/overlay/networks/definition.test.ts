@@ -1,14 +1,14 @@
 import { describe, expect, test } from 'vitest'
 import { parseCidr } from '../../../src/model/cidr.ts'
-import { parseNetworkDefinition } from '../../../src/overlay/config.ts'
-import { findNetworkOverlaps } from '../../../src/overlay/networks/registry.ts'
+import { parseNetwork } from '../../../src/overlay/config.ts'
+import { findOverlaps } from '../../../src/overlay/networks/registry.ts'
 
 const NET = { name: 'web', subnets: ['10.7.0.0/16/24'] }
 
 describe('a definition', () => {
   test('sorts its ranges by IP family and clears host bits', () => {
     const json = { name: 'a.b-c_1', subnets: ['FD07::1/64/80', '10.7.3.1/16/24'], isolated: false }
-    expect(parseNetworkDefinition(json)).toEqual({
+    expect(parseNetwork(json)).toEqual({
       kind: 'definition',
       definition: {
         name: 'a.b-c_1',
@@ -43,13 +43,13 @@ describe('a definition', () => {
     [{ ...NET, allow: ['web'] }, 'allow: names the network itself'],
     [{ ...NET, vlan: 7 }, "unknown field 'vlan'"],
   ])('%j is rejected', (json, problem) => {
-    const { problems } = parseNetworkDefinition(json) as { readonly problems: readonly string[] }
+    const { problems } = parseNetwork(json) as { readonly problems: readonly string[] }
     expect(problems).toEqual([expect.stringContaining(problem)])
   })
 
   test('reports all errors at once', () => {
     const json = { name: '-', subnets: ['x', '10.7.0.0/16/8'], mtu: 0, encrypted: 1, a: 1 }
-    expect(parseNetworkDefinition(json)).toMatchObject({
+    expect(parseNetwork(json)).toMatchObject({
       problems: { length: 6 },
     })
   })
@@ -57,7 +57,7 @@ describe('a definition', () => {
 
 describe('a network’s overlaps', () => {
   const networks = ['9.0.0.0/8/24', 'fd01:b::/64/80'].flatMap((text, index) => {
-    const parsed = parseNetworkDefinition({ name: `n${index}`, subnets: [text] })
+    const parsed = parseNetwork({ name: `n${index}`, subnets: [text] })
     return parsed.kind === 'definition' ? [parsed.definition] : []
   })
   const reserved = ['11.0.0.0/8', '44.128.0.0/20'].flatMap((text) => {
@@ -77,9 +77,9 @@ describe('a network’s overlaps', () => {
     ['10.0.0.0/8/24', []],
     ['fd07::/64/80', []],
   ])('%s', (subnet, others) => {
-    const parsed = parseNetworkDefinition({ name: 'new', subnets: [subnet] })
+    const parsed = parseNetwork({ name: 'new', subnets: [subnet] })
     if (parsed.kind === 'problems') throw new Error(parsed.problems.join())
-    expect(findNetworkOverlaps(parsed.definition, networks, reserved)).toEqual(
+    expect(findOverlaps(parsed.definition, networks, reserved)).toEqual(
       others.map((other) => `subnet ${subnet} of network new overlaps with ${other}`),
     )
   })
@@ -87,6 +87,6 @@ describe('a network’s overlaps', () => {
   test('exclude the network of the same name', () => {
     const [first] = networks
     if (first === undefined) throw new Error('no network')
-    expect(findNetworkOverlaps(first, networks, [])).toEqual([])
+    expect(findOverlaps(first, networks, [])).toEqual([])
   })
 })

@@ -1,35 +1,32 @@
 import { describe, expect, test, vi } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
-import { createSeededRandom } from '../../../src/base/random.ts'
+import { seededRandom } from '../../../src/base/random.ts'
 import { Table } from '../../../src/base/table.ts'
 import {
   createClusterKey,
-  createKeyDerivationHandles,
+  createDerivers,
   createKeyRingSnapshot,
 } from '../../../src/gossip/identity/keyring.ts'
 import { parseCidr } from '../../../src/model/cidr.ts'
-import type { Network, NetworkDefinition, NetworkName } from '../../../src/model/network.ts'
-import { parseNetworkDefinition } from '../../../src/overlay/config.ts'
-import { OverlayStorageRepairLog } from '../../../src/overlay/context.ts'
-import type { CatalogTrustSources } from '../../../src/overlay/networks/authentication.ts'
-import {
-  type NetworkRegistryDependencies,
-  OverlayNetworkRegistry,
-} from '../../../src/overlay/networks/networks.ts'
+import type { Network, NetworkName, NetworkSpec } from '../../../src/model/network.ts'
+import { parseNetwork } from '../../../src/overlay/config.ts'
+import { RepairLog } from '../../../src/overlay/context.ts'
+import type { CatalogTrust } from '../../../src/overlay/networks/authentication.ts'
+import { type CatalogInputs, NetworkRegistry } from '../../../src/overlay/networks/networks.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
 import { seenBlockOf } from '../cluster.ts'
 import { MemoryStore, MemoryTree } from '../memory-store.ts'
 
 interface Node {
-  readonly networks: OverlayNetworkRegistry
+  readonly networks: NetworkRegistry
   readonly store: MemoryStore
-  readonly repairs: OverlayStorageRepairLog
+  readonly repairs: RepairLog
   stop(): Promise<void>
 }
 
-interface Overrides extends Partial<NetworkRegistryDependencies> {
-  readonly configured?: readonly NetworkDefinition[]
+interface Overrides extends Partial<CatalogInputs> {
+  readonly configured?: readonly NetworkSpec[]
   readonly stateDirectory?: string
   readonly clock?: VirtualClock
 }
@@ -37,11 +34,8 @@ interface Overrides extends Partial<NetworkRegistryDependencies> {
 let runs = 0
 
 /** Returns the view of a connected node that has the keys with these bytes, and uses the first. */
-function trustWith(
-  keyBytes: readonly number[],
-  given: Partial<CatalogTrustSources> = {},
-): CatalogTrustSources {
-  const secrets: CatalogTrustSources['secrets'] = new Table()
+function trustWith(keyBytes: readonly number[], given: Partial<CatalogTrust> = {}): CatalogTrust {
+  const secrets: CatalogTrust['secrets'] = new Table()
   secrets.replace(secretsOf(keyBytes))
   return {
     secrets,
@@ -54,18 +48,18 @@ function trustWith(
 
 function secretsOf(keyBytes: readonly number[]) {
   const keys = keyBytes.map((byte) => createClusterKey(Buffer.alloc(32, byte)))
-  return keys[0] ? createKeyDerivationHandles(createKeyRingSnapshot(keys, keys[0])) : new Map()
+  return keys[0] ? createDerivers(createKeyRingSnapshot(keys, keys[0])) : new Map()
 }
 
 async function start(tree: MemoryTree, given: Overrides = {}): Promise<Node> {
   const ctx = {
     ...testContext(given.clock ?? systemClock),
-    random: createSeededRandom(runs++),
+    random: seededRandom(runs++),
     stateDirectory: given.stateDirectory ?? testDirectory(),
   }
   const store = ctx.scope.own(new MemoryStore(tree))
-  const repairs = new OverlayStorageRepairLog(ctx)
-  const networks = await OverlayNetworkRegistry.start(ctx, given.configured, {
+  const repairs = new RepairLog(ctx)
+  const networks = await NetworkRegistry.start(ctx, given.configured, {
     store: given.store ?? store,
     isStoreEmbedded: given.isStoreEmbedded ?? (() => false),
     trust: given.trust ?? trustWith([]),
@@ -94,8 +88,8 @@ function networkOf({ networks }: Node, name: string): Network | undefined {
   return networks.table.snapshot.rows.get(name as NetworkName)
 }
 
-function definition(json: object): NetworkDefinition {
-  const parsed = parseNetworkDefinition(json)
+function definition(json: object): NetworkSpec {
+  const parsed = parseNetwork(json)
   if (parsed.kind === 'problems') throw new Error(parsed.problems.join())
   return parsed.definition
 }
@@ -252,28 +246,20 @@ describe('a network', () => {
   test.each([
     [
       'add',
-      (networks: OverlayNetworkRegistry) => networks.add({ name: 'web', subnets: [] }),
+      (networks: NetworkRegistry) => networks.add({ name: 'web', subnets: [] }),
       'NETWORK_INVALID',
     ],
     [
       'add',
-      (networks: OverlayNetworkRegistry) => networks.add({ ...WEB, name: 'dcos' }),
+      (networks: NetworkRegistry) => networks.add({ ...WEB, name: 'dcos' }),
       'NETWORK_EXISTS',
     ],
-    ['set', (networks: OverlayNetworkRegistry) => networks.set('web', {}), 'NETWORK_UNKNOWN'],
-    [
-      'set',
-      (networks: OverlayNetworkRegistry) => networks.set('dcos', { mtu: 1 }),
-      'NETWORK_INVALID',
-    ],
-    [
-      'set',
-      (networks: OverlayNetworkRegistry) => networks.set('dcos', { colour: 1 }),
-      'NETWORK_INVALID',
-    ],
+    ['set', (networks: NetworkRegistry) => networks.set('web', {}), 'NETWORK_UNKNOWN'],
+    ['set', (networks: NetworkRegistry) => networks.set('dcos', { mtu: 1 }), 'NETWORK_INVALID'],
+    ['set', (networks: NetworkRegistry) => networks.set('dcos', { colour: 1 }), 'NETWORK_INVALID'],
     [
       'remove',
-      (networks: OverlayNetworkRegistry) => networks.remove('web', { isForced: true }),
+      (networks: NetworkRegistry) => networks.remove('web', { isForced: true }),
       'NETWORK_UNKNOWN',
     ],
   ])('%s rejects an invalid request (%#)', async (_verb, change, code) => {

@@ -2,39 +2,32 @@ import { expect, test } from 'vitest'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import type { Ip } from '../../../src/model/ip.ts'
-import type { NodeOverlayAllocation } from '../../../src/model/network.ts'
+import type { NodeAllocation } from '../../../src/model/network.ts'
 import type { Member, NodeId } from '../../../src/model/node.ts'
-import {
-  buildGlobalGossipRecordId,
-  type GossipRecordId,
-  type GossipRecordWithOrigin,
-} from '../../../src/model/record.ts'
+import { type ClusterRecord, type GossipRecordId, toRecordId } from '../../../src/model/record.ts'
 import type { OverlayPeer } from '../../../src/overlay/peers/peer.ts'
-import {
-  type MesosAgentVtepAdvertiser,
-  startAdvertisingNonNavstarVteps,
-} from '../../../src/overlay/peers/peers.ts'
+import { advertiseAgentVteps, type VtepAdvertiser } from '../../../src/overlay/peers/peers.ts'
 import { testScope } from '../../context.ts'
 import { nodeIdOf, peerOf } from '../cluster.ts'
 
 /** Builds an agent's allocation as the DC/OS overlay module reports it. */
-function agentAllocation(number: number): [Ip, NodeOverlayAllocation] {
+function agentAllocation(number: number): [Ip, NodeAllocation] {
   const { nodeIp, address, mac, leases } = peerOf(number)
   return [nodeIp, { nodeIp, networks: [], leases, vtep: { address, mac } }]
 }
 
 /** Starts two navstar nodes list. Only node 1 watches the master. */
 function start() {
-  const all = new Table<Ip, NodeOverlayAllocation>()
-  const records = new Table<GossipRecordId, GossipRecordWithOrigin>()
+  const all = new Table<Ip, NodeAllocation>()
+  const records = new Table<GossipRecordId, ClusterRecord>()
   const members = new Table<NodeId, Member>()
   const begin = (
     number: number,
     other: number,
-  ): { agents: MesosAgentVtepAdvertiser; peers: Table<NodeId, OverlayPeer> } => {
+  ): { agents: VtepAdvertiser; peers: Table<NodeId, OverlayPeer> } => {
     const peers = new Table<NodeId, OverlayPeer>()
     peers.replace(new Map([[nodeIdOf(other), peerOf(other)]]))
-    const agents = startAdvertisingNonNavstarVteps(
+    const agents = advertiseAgentVteps(
       { log: silentLog, scope: testScope() },
       {
         gossip: { self: nodeIdOf(number), records, members },
@@ -52,11 +45,11 @@ function start() {
     records.update(
       [...keys].map((id) => {
         const record = snapshot.rows.get(id)
-        return [buildGlobalGossipRecordId(node, id), record && { ...record, node, version: 1 }]
+        return [toRecordId(node, id), record && { ...record, node, version: 1 }]
       }),
     )
   })
-  const seenBy = ({ agents }: { readonly agents: MesosAgentVtepAdvertiser }) =>
+  const seenBy = ({ agents }: { readonly agents: VtepAdvertiser }) =>
     [...agents.peers.snapshot.rows.values()].map(({ nodeIp }) => nodeIp).sort()
   return { all, first, second, seenBy }
 }

@@ -2,27 +2,21 @@ import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, test, vi } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
-import {
-  addressToUnavailableIpRange,
-  indexUnavailableIpRangesByCidr,
-} from '../../../src/l4lb/l4lb.ts'
-import {
-  type RangesForbiddenForVipsTable,
-  TenantAddressPolicy,
-} from '../../../src/l4lb/vips/address-policy.ts'
+import { indexReserved, toReservedRange } from '../../../src/l4lb/l4lb.ts'
+import { AddressPolicy, type ReservedRanges } from '../../../src/l4lb/vips/address-policy.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
 import {
-  buildGlobalGossipRecordId,
+  type ClusterRecord,
   type GossipRecordId,
-  type GossipRecordWithOrigin,
-  localGossipRecordIdOf,
+  localIdOf,
+  toRecordId,
 } from '../../../src/model/record.ts'
 import { OVERLAY_DEFAULTS } from '../../../src/overlay/config.ts'
-import { arbitrateConflictsByStore } from '../../../src/overlay/peers/ownership.ts'
-import { encodeVtepRecord, type OverlayPeer } from '../../../src/overlay/peers/peer.ts'
+import { arbitrateByStore } from '../../../src/overlay/peers/ownership.ts'
+import { encodeVtep, type OverlayPeer } from '../../../src/overlay/peers/peer.ts'
 import { startPeerTracker } from '../../../src/overlay/peers/peers.ts'
-import { encodeSubnetOrVtepOwner } from '../../../src/overlay/subnets/schema.ts'
+import { encodeOwner } from '../../../src/overlay/subnets/schema.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext } from '../../context.ts'
 import { cidr, DCOS, nodeIdOf, peerOf, seenBlockOf, tableOfNetworks } from '../cluster.ts'
@@ -36,7 +30,7 @@ function observe(given: { stateDirectory?: string; hasIndependentFamilies?: bool
   const { hasIndependentFamilies = false } = given
   const clock = new VirtualClock()
   const ctx = { ...testContext(clock), ...given }
-  const records = new Table<GossipRecordId, GossipRecordWithOrigin>()
+  const records = new Table<GossipRecordId, ClusterRecord>()
   const members = new Table<NodeId, Member>()
   const tracker = startPeerTracker(ctx, { self: nodeIdOf(1), records, members })
   const networks = tableOfNetworks([DCOS])
@@ -48,11 +42,11 @@ function observe(given: { stateDirectory?: string; hasIndependentFamilies?: bool
   ) => {
     const { node, nodeIp: address } = peerOf(number)
     members.update([[node, { id: node, state, endpoint: { address, port: 1 } } as Member]])
-    const record = { ...encodeVtepRecord(peerOf(number, [DCOS], changes)), node, version: 1 }
-    records.update([[buildGlobalGossipRecordId(node, localGossipRecordIdOf(record)), record]])
+    const record = { ...encodeVtep(peerOf(number, [DCOS], changes)), node, version: 1 }
+    records.update([[toRecordId(node, localIdOf(record)), record]])
   }
   const arbitrate = (tree: MemoryTree) =>
-    arbitrateConflictsByStore(ctx, OVERLAY_DEFAULTS, { store: new MemoryStore(tree), tracker })
+    arbitrateByStore(ctx, OVERLAY_DEFAULTS, { store: new MemoryStore(tree), tracker })
   const routed = (number: number) => tracker.peers.snapshot.rows.get(nodeIdOf(number))
   return { ctx, clock, networks, tracker, publish, arbitrate, routed }
 }
@@ -64,7 +58,7 @@ function blockWith(index: number, ...subnets: string[]): Partial<OverlayPeer> {
 function storeOfVictim(): MemoryTree {
   const tree = new MemoryTree()
   for (const pool of ['vteps', `subnets/${DCOS.id}`])
-    tree.create(`${pool}/2`, encodeSubnetOrVtepOwner(VICTIM.node))
+    tree.create(`${pool}/2`, encodeOwner(VICTIM.node))
   return tree
 }
 
@@ -122,15 +116,15 @@ describe.each(CLAIMS)('a member cannot claim another node’s %s', (_, claim) =>
 
 test('a member cannot divert the traffic to a server by advertising its address', () => {
   const node = observe()
-  const reserved: RangesForbiddenForVipsTable = new Table()
-  node.tracker.protectServers(new TenantAddressPolicy({ ranges: [], allowed: [] }, reserved))
+  const reserved: ReservedRanges = new Table()
+  node.tracker.protectServers(new AddressPolicy({ ranges: [], allowed: [] }, reserved))
   const master = '10.200.0.1' as Ip
   node.publish(2)
   node.publish(3, { nodeIp: master })
   expect(node.routed(3)).not.toHaveProperty('hasUnverifiedNodeIp')
 
-  const masters = [master, VICTIM.nodeIp].map((each) => addressToUnavailableIpRange('master', each))
-  reserved.replace(indexUnavailableIpRangesByCidr(masters))
+  const masters = [master, VICTIM.nodeIp].map((each) => toReservedRange('master', each))
+  reserved.replace(indexReserved(masters))
   expect(node.routed(3)).toMatchObject({ nodeIp: master, hasUnverifiedNodeIp: true })
   // A master that is itself a member gossips from its address.
   expect(node.routed(2)).toEqual(VICTIM)
@@ -151,7 +145,7 @@ test('a contested subnet follows its claim in the store, and keeps its owner acr
   await restarted.arbitrate(new MemoryTree())
   expect(restarted.routed(2)).toEqual(VICTIM)
 
-  tree.replace(`subnets/${DCOS.id}/2`, encodeSubnetOrVtepOwner(nodeIdOf(3)), 0)
+  tree.replace(`subnets/${DCOS.id}/2`, encodeOwner(nodeIdOf(3)), 0)
   await vi.waitUntil(
     () => node.clock.advance(1000).then(() => node.routed(3)?.leases.length === 1),
     { timeout: 10_000 },

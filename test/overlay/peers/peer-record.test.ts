@@ -1,16 +1,16 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { decodeVtepGossipRecord, encodeVtepRecord } from '../../../src/overlay/peers/peer.ts'
+import { decodeVtep, encodeVtep } from '../../../src/overlay/peers/peer.ts'
 import { DCOS, nodeIdOf, peerOf, seenBlockOf } from '../cluster.ts'
 
 const node = nodeIdOf(3)
 
 function read(content: unknown, schema = 1) {
-  return decodeVtepGossipRecord({ node, schema, value: Buffer.from(JSON.stringify(content)) })
+  return decodeVtep({ node, schema, value: Buffer.from(JSON.stringify(content)) })
 }
 
 function contentOf(changes: object): object {
-  return { ...JSON.parse(Buffer.from(encodeVtepRecord(peerOf(3)).value).toString()), ...changes }
+  return { ...JSON.parse(Buffer.from(encodeVtep(peerOf(3)).value).toString()), ...changes }
 }
 
 describe('the VTEP record', () => {
@@ -21,9 +21,9 @@ describe('the VTEP record', () => {
     ],
     ['without IPv6 and without subnets', { ...peerOf(3, []), address6: undefined }],
   ])('round-trips %s', (_, published) => {
-    const { peer: found, problem } = decodeVtepGossipRecord({
+    const { peer: found, problem } = decodeVtep({
       node,
-      ...encodeVtepRecord(published as typeof found & {}),
+      ...encodeVtep(published as typeof found & {}),
     })
     expect(problem).toBeUndefined()
     expect({ address6: undefined, ...found }).toEqual(published)
@@ -68,7 +68,7 @@ describe('the VTEP record', () => {
   test('never makes the decoder throw', () => {
     fc.assert(
       fc.property(fc.oneof(fc.uint8Array(), fc.json().map(Buffer.from)), (value) => {
-        expect(decodeVtepGossipRecord({ node, schema: 1, value }).peer).toBeUndefined()
+        expect(decodeVtep({ node, schema: 1, value }).peer).toBeUndefined()
       }),
     )
   })

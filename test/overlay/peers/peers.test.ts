@@ -5,17 +5,17 @@ import type { Vtep } from '../../../src/model/network.ts'
 import { type NodeSubnet, type SubnetKey, subnetKeyOf } from '../../../src/model/network.ts'
 import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
 import {
-  buildGlobalGossipRecordId,
+  type ClusterRecord,
   type GossipRecordId,
-  type GossipRecordWithOrigin,
-  localGossipRecordIdOf,
+  localIdOf,
+  toRecordId,
 } from '../../../src/model/record.ts'
 import type { OverlayPeer } from '../../../src/overlay/peers/peer.ts'
-import { decodeVtepGossipRecord, encodeVtepRecord } from '../../../src/overlay/peers/peer.ts'
+import { decodeVtep, encodeVtep } from '../../../src/overlay/peers/peer.ts'
 import {
+  exchangeVteps,
   startPeerTracker,
-  startVtepAdvertisementExchange,
-  type VtepGossipComponent,
+  type VtepGossip,
 } from '../../../src/overlay/peers/peers.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext } from '../../context.ts'
@@ -24,13 +24,13 @@ import { DCOS, nodeIdOf, peerOf, seenBlockOf } from '../cluster.ts'
 const self = nodeIdOf(1)
 
 describe('peers', () => {
-  let records: Table<GossipRecordId, GossipRecordWithOrigin>
+  let records: Table<GossipRecordId, ClusterRecord>
   let members: Table<NodeId, Member>
   let vteps: Table<NodeId, Vtep>
   let leases: Table<SubnetKey, NodeSubnet>
   let nodeIp: Ip | undefined
   let clock: VirtualClock
-  let peers: VtepGossipComponent
+  let peers: VtepGossip
   let errorCodes: () => Promise<unknown[]>
 
   beforeEach(() => {
@@ -43,7 +43,7 @@ describe('peers', () => {
     const gossip = { self, records, members }
     const ctx = testContext(clock)
     errorCodes = async () => (await ctx.health.list()).map(({ errorCode }) => errorCode)
-    peers = startVtepAdvertisementExchange(ctx, {
+    peers = exchangeVteps(ctx, {
       gossip,
       vteps,
       ownSubnets: leases,
@@ -52,11 +52,8 @@ describe('peers', () => {
   })
 
   function publish(published: OverlayPeer, version = 1): void {
-    const record = { ...encodeVtepRecord(published), node: published.node, version }
-    records.update(
-      [[buildGlobalGossipRecordId(published.node, localGossipRecordIdOf(record)), record]],
-      true,
-    )
+    const record = { ...encodeVtep(published), node: published.node, version }
+    records.update([[toRecordId(published.node, localIdOf(record)), record]], true)
   }
 
   function setState(number: number, state: MemberState | undefined): void {
@@ -85,14 +82,12 @@ describe('peers', () => {
     for (const number of [2, 3]) setState(number, 'alive')
     publish(peerOf(2))
     const record = {
-      ...encodeVtepRecord(peerOf(3)),
+      ...encodeVtep(peerOf(3)),
       value: Buffer.from('{'),
       node: nodeIdOf(3),
       version: 1,
     }
-    records.update([
-      [buildGlobalGossipRecordId(nodeIdOf(3), localGossipRecordIdOf(record)), record],
-    ])
+    records.update([[toRecordId(nodeIdOf(3), localIdOf(record)), record]])
     expect(found()).toEqual([peerOf(2)])
     expect(await errorCodes()).toEqual(['RECORD_INVALID'])
     publish(peerOf(3))
@@ -175,7 +170,7 @@ describe('peers', () => {
     vteps.update([[self, { address, mac, ...(address6 && { address6 }) }]])
     const published = () =>
       [...peers.records.snapshot.rows.values()].map(
-        (record) => decodeVtepGossipRecord({ ...record, node: self }).peer,
+        (record) => decodeVtep({ ...record, node: self }).peer,
       )
     expect(published()).toEqual([peerOf(1)])
     expect(peers.records.snapshot.isComplete).toBe(true)

@@ -1,23 +1,20 @@
 import { expect, test } from 'vitest'
 import type { NftOperation } from '../../../src/kernel/nftables.ts'
 import { diffNftTable } from '../../../src/kernel/nftables-table.ts'
-import type { NetworkPolicySnapshot } from '../../../src/overlay/policy/model.ts'
-import {
-  buildOverlayNftSetElements,
-  buildOverlayNftTable,
-} from '../../../src/overlay/policy/ruleset.ts'
+import type { PolicySnapshot } from '../../../src/overlay/policy/model.ts'
+import { buildPolicySets, buildPolicyTable } from '../../../src/overlay/policy/ruleset.ts'
 import { ip } from '../../l4lb/records.ts'
 import { peerOf } from '../cluster.ts'
 import { factsWith, network } from './facts.ts'
 
-type Facts = Partial<NetworkPolicySnapshot>
+type Facts = Partial<PolicySnapshot>
 
 /** Plans the change between two states. Without `before`, the table does not exist. */
 function plan(before: Facts | undefined, after: Facts): readonly NftOperation[] {
-  const elementsOf = (facts: Facts) => buildOverlayNftSetElements(factsWith(facts), new Map())
+  const elementsOf = (facts: Facts) => buildPolicySets(factsWith(facts), new Map())
   const exists = before !== undefined
   const observed = { exists, isIntact: exists, elements: before ? elementsOf(before) : new Map() }
-  return diffNftTable(buildOverlayNftTable(), elementsOf(after), observed).operations
+  return diffNftTable(buildPolicyTable(), elementsOf(after), observed).operations
 }
 
 function listHooked(operations: readonly NftOperation[]): string[] {

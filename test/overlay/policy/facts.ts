@@ -1,14 +1,14 @@
 /** Builders of policy snapshots, networks and attachments for tests. */
-import type { AttachedContainerInterface, PortMapping } from '../../../src/model/attachment.ts'
+import type { Attachment, PortMapping } from '../../../src/model/attachment.ts'
 import { deriveVtepMac } from '../../../src/model/mac.ts'
 import type { Network, NetworkName } from '../../../src/model/network.ts'
 import type { NodeId } from '../../../src/model/node.ts'
-import type { NetworkPolicySnapshot } from '../../../src/overlay/policy/model.ts'
+import type { PolicySnapshot } from '../../../src/overlay/policy/model.ts'
 import { ip } from '../../l4lb/records.ts'
 import { networkOf } from '../cluster.ts'
 
 /** Returns a snapshot with the single network 9.1.0.0/16, plus the given overrides. */
-export function factsWith(given: Partial<NetworkPolicySnapshot> = {}): NetworkPolicySnapshot {
+export function factsWith(given: Partial<PolicySnapshot> = {}): PolicySnapshot {
   return {
     networks: [network('one', '9.1.0.0/16')],
     ownSubnets: [],
@@ -35,7 +35,7 @@ export function attachment(
   containerId: string,
   address: string,
   portMappings: readonly PortMapping[],
-): AttachedContainerInterface {
+): Attachment {
   return {
     network: 'one' as NetworkName,
     runtime: 'cni',

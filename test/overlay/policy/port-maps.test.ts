@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import type { PortMapping } from '../../../src/model/attachment.ts'
 import type { Port } from '../../../src/model/port.ts'
-import { expandPortMappingsPerHostAddress } from '../../../src/overlay/policy/model.ts'
+import { expandMappings } from '../../../src/overlay/policy/model.ts'
 import { restoreWildcardMappings } from '../../../src/overlay/recovery.ts'
 import { ip } from '../../l4lb/records.ts'
 import { attachment } from './facts.ts'
@@ -20,10 +20,7 @@ test.each([
   ['nowhere if the container lacks that IP family', 'fd00::1', []],
 ])('a port is mapped %s', (...row) => {
   const [, hostIp, expected] = row
-  const { maps } = expandPortMappingsPerHostAddress(
-    [attachment('a', '9.1.1.2', [mapping(hostIp)])],
-    HOST,
-  )
+  const { maps } = expandMappings([attachment('a', '9.1.1.2', [mapping(hostIp)])], HOST)
   expect(maps.map(({ host }) => host.address)).toEqual(expected)
 })
 
@@ -31,7 +28,7 @@ test('gives a contested host port to the first container and reports the second'
   const [first, second] = ['9.1.1.2', '9.1.1.3'].map((address) =>
     attachment(address, address, [mapping()]),
   )
-  const { maps, problems } = expandPortMappingsPerHostAddress(
+  const { maps, problems } = expandMappings(
     [first, second].flatMap((each) => each ?? []),
     HOST,
   )

@@ -1,30 +1,27 @@
 import { expect, test } from 'vitest'
-import type { NftElementsBySet } from '../../../src/kernel/nftables-table.ts'
+import type { NftElements } from '../../../src/kernel/nftables-table.ts'
 import type { Port, Protocol } from '../../../src/model/port.ts'
-import { expandPortMappingsPerHostAddress } from '../../../src/overlay/policy/model.ts'
-import { buildOverlayNftSetElements } from '../../../src/overlay/policy/ruleset.ts'
-import {
-  addStaleUdpFlowNftSets,
-  buildStaleFlowConntrackFilters,
-} from '../../../src/overlay/policy/sync.ts'
+import { expandMappings } from '../../../src/overlay/policy/model.ts'
+import { buildPolicySets } from '../../../src/overlay/policy/ruleset.ts'
+import { addStaleFlows, staleFlowFilters } from '../../../src/overlay/policy/sync.ts'
 import { ip } from '../../l4lb/records.ts'
 import { attachment, factsWith } from './facts.ts'
 
 const HOST = [ip('10.0.0.1')]
 
 /** Returns the set elements for one container with these port mappings. */
-function elementsFor(address: string, ...ports: readonly [Protocol, number][]): NftElementsBySet {
+function elementsFor(address: string, ...ports: readonly [Protocol, number][]): NftElements {
   const mappings = ports.map(([protocol, port]) => ({
     protocol,
     hostPort: port as Port,
     containerPort: 80 as Port,
   }))
-  const { maps } = expandPortMappingsPerHostAddress([attachment('c', address, mappings)], HOST)
-  return buildOverlayNftSetElements(factsWith({ ports: maps }), new Map())
+  const { maps } = expandMappings([attachment('c', address, mappings)], HOST)
+  return buildPolicySets(factsWith({ ports: maps }), new Map())
 }
 
-function flowsOf(wanted: NftElementsBySet, held: NftElementsBySet): string[] {
-  return buildStaleFlowConntrackFilters(addStaleUdpFlowNftSets(wanted, held)).map(
+function flowsOf(wanted: NftElements, held: NftElements): string[] {
+  return staleFlowFilters(addStaleFlows(wanted, held)).map(
     ({ protocol, originalDestination: to, replySource: by }) =>
       `${protocol} ${to.address}:${to.port} by ${by?.address}:${by?.port}`,
   )
@@ -42,7 +39,7 @@ test('flushes UDP flows to the previous container and to the host, but not to th
 test('finishes the flushes of a previous daemon, except where the mapping has been restored', () => {
   const port = elementsFor('9.1.1.2', ['udp', 53])
   const without = elementsFor('9.1.1.2')
-  const left = addStaleUdpFlowNftSets(without, port)
+  const left = addStaleFlows(without, port)
   expect(flowsOf(without, left)).toHaveLength(2)
   expect(flowsOf(port, left)).toEqual(['udp 10.0.0.1:53 by 10.0.0.1:53'])
 })

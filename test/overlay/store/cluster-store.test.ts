@@ -1,8 +1,8 @@
 import { copyFileSync, existsSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
-import { GOSSIP_RECORD_KINDS } from '../../../src/model/record.ts'
-import { overwriteStoreContent, readStoreContent } from '../../../src/overlay/store/copy.ts'
+import { RECORD_KINDS } from '../../../src/model/record.ts'
+import { dumpStore, restoreStore } from '../../../src/overlay/store/copy.ts'
 import { encodeStoreRecord } from '../../../src/overlay/store/placement.ts'
 import { MemoryStore, MemoryTree } from '../memory-store.ts'
 import { type StoreNode, StoreNodes } from './store-nodes.ts'
@@ -108,13 +108,13 @@ describe('a move', () => {
     const target = new MemoryStore(new MemoryTree())
     await target.create('networks', 'old')
     await target.create('nodes/stale', 'lease')
-    const content = await readStoreContent(a.store)
+    const content = await dumpStore(a.store)
     const write = (isOwn: boolean) =>
-      overwriteStoreContent(target, content, { isOwnCatalog: () => isOwn, currentId: undefined })
+      restoreStore(target, content, { isOwnCatalog: () => isOwn, currentId: undefined })
     await expect(write(false)).rejects.toMatchObject({ code: 'STORE_MOVE_FAILED' })
     expect(await target.read('nodes/stale')).toBeDefined()
     await write(true)
-    expect([...(await readStoreContent(target)).keys()]).toEqual(['vteps', 'vteps/1'])
+    expect([...(await dumpStore(target)).keys()]).toEqual(['vteps', 'vteps/1'])
   })
 })
 
@@ -287,7 +287,7 @@ describe('nodes with different stores', () => {
     )
     expect(a.problemCodes).toEqual([])
     a.receive(c.id, {
-      kind: GOSSIP_RECORD_KINDS.vtep,
+      kind: RECORD_KINDS.vtep,
       schema: 1,
       key: 'node',
       value: Buffer.from('{}'),

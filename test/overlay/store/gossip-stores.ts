@@ -1,7 +1,7 @@
 /** Runs a `ClusterStore` on top of a real gossip node, which uses sockets on the loopback address. */
 import { systemClock } from '../../../src/base/clock.ts'
 import { createLog } from '../../../src/base/log.ts'
-import type { SubnetDatabaseLocation } from '../../../src/overlay/config.ts'
+import type { StoreLocation } from '../../../src/overlay/config.ts'
 import { ClusterStore } from '../../../src/overlay/store/cluster-store.ts'
 import { testContext } from '../../context.ts'
 import { type RunningNode, type RunningNodes, seedOf } from '../../gossip/running-nodes.ts'
@@ -14,7 +14,7 @@ export interface GossipStoreNode extends RunningNode {
 
 interface GossipStoreOptions {
   /** Defaults to the embedded store on the node that starts first. */
-  readonly configured?: SubnetDatabaseLocation
+  readonly configured?: StoreLocation
   readonly seed?: RunningNode
 }
 

@@ -6,18 +6,18 @@ import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { createLog } from '../../../src/base/log.ts'
-import { StateFileWriter } from '../../../src/base/state-dir.ts'
-import { replaceRowsSkippingUnchanged, Table } from '../../../src/base/table.ts'
+import { StateWriter } from '../../../src/base/state-dir.ts'
+import { syncRows, Table } from '../../../src/base/table.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { Member, NodeId, OrderHandler } from '../../../src/model/node.ts'
 import {
-  buildGlobalGossipRecordId,
+  type ClusterRecord,
   type GossipRecordId,
-  type GossipRecordWithOrigin,
-  type LocalGossipRecord,
-  localGossipRecordIdOf,
+  type LocalRecord,
+  localIdOf,
+  toRecordId,
 } from '../../../src/model/record.ts'
-import type { SubnetDatabaseLocation } from '../../../src/overlay/config.ts'
+import type { StoreLocation } from '../../../src/overlay/config.ts'
 import { ClusterStore, type StoreGossip } from '../../../src/overlay/store/cluster-store.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
@@ -30,7 +30,7 @@ export class StoreNode {
   readonly id: NodeId
   readonly address: Ip
   readonly members: Table<NodeId, Member> = new Table()
-  readonly records: Table<GossipRecordId, GossipRecordWithOrigin> = new Table()
+  readonly records: Table<GossipRecordId, ClusterRecord> = new Table()
   readonly rpcHandlers: Map<string, RpcHandler> = new Map()
   readonly orderHandlers: Map<string, OrderHandler> = new Map()
   /** Nodes reach each other if they are on the same side. */
@@ -57,8 +57,8 @@ export class StoreNode {
   }
 
   /** Stores the record of a node in this node's table. */
-  receive(node: NodeId, record: LocalGossipRecord): void {
-    const id = buildGlobalGossipRecordId(node, localGossipRecordIdOf(record))
+  receive(node: NodeId, record: LocalRecord): void {
+    const id = toRecordId(node, localIdOf(record))
     const known = this.records.snapshot.rows.get(id)
     if (known?.value !== record.value) this.records.update([[id, { ...record, node, version: 1 }]])
   }
@@ -78,7 +78,7 @@ export class StoreNodes {
   readonly #nodes: StoreNode[] = []
 
   /** Starts a new node at 192.0.2.`host`. By default, its option names the node at 192.0.2.1. */
-  async add(host: number, configured?: SubnetDatabaseLocation, side = 0): Promise<StoreNode> {
+  async add(host: number, configured?: StoreLocation, side = 0): Promise<StoreNode> {
     const node = new StoreNode(nodeIdOf(this.#nodes.length), `192.0.2.${host}` as Ip)
     node.side = side
     this.#nodes.push(node)
@@ -88,13 +88,13 @@ export class StoreNodes {
 
   async start(
     node: StoreNode,
-    configured: SubnetDatabaseLocation = { kind: 'node', host: '192.0.2.1' },
+    configured: StoreLocation = { kind: 'node', host: '192.0.2.1' },
   ): Promise<void> {
     const stateDirectory = join(this.directory, node.id)
     mkdirSync(stateDirectory, { recursive: true })
     const log = createLog('debug', { write: (line) => void this.logLines.push(line) })
     const base = { ...testContext(this.clock), stateDirectory, log }
-    const ctx = { ...base, state: new StateFileWriter(base) }
+    const ctx = { ...base, state: new StateWriter(base) }
     const dependencies = { gossip: this.#gossipOf(node), isOwnCatalog: () => true }
     const store = ctx.scope.own(new ClusterStore(ctx, configured, dependencies))
     const stop = async () => {
@@ -132,7 +132,7 @@ export class StoreNodes {
       const state = isAlive ? 'alive' : 'dead'
       members.set(node.id, { id: node.id, endpoint, state, isSelf: node === observer, ...counters })
     }
-    replaceRowsSkippingUnchanged(observer.members, members)
+    syncRows(observer.members, members)
     for (const node of this.#nodes.filter((each) => canReach(observer, each)))
       for (const record of node.store.records.snapshot.rows.values())
         observer.receive(node.id, record)

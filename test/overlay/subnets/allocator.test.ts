@@ -1,17 +1,17 @@
 import { mkdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, test, vi } from 'vitest'
-import { createSeededRandom } from '../../../src/base/random.ts'
+import { seededRandom } from '../../../src/base/random.ts'
 import type { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import { type Cidr, formatCidr, type RangeInUse, subtractCidrs } from '../../../src/model/cidr.ts'
 import type { SubnetKey } from '../../../src/model/network.ts'
 import { OVERLAY_DEFAULTS } from '../../../src/overlay/config.ts'
-import { OverlayStorageRepairLog } from '../../../src/overlay/context.ts'
-import type { OverlayStateInKernel } from '../../../src/overlay/recovery.ts'
+import { RepairLog } from '../../../src/overlay/context.ts'
+import type { KernelOverlay } from '../../../src/overlay/recovery.ts'
 import { SubnetAllocator } from '../../../src/overlay/subnets/allocator.ts'
-import type { SubnetAddressUsage } from '../../../src/overlay/subnets/demand.ts'
-import type { PeerSubnetOrVtepAdvertisement } from '../../../src/overlay/subnets/schema.ts'
+import type { SubnetUsage } from '../../../src/overlay/subnets/demand.ts'
+import type { PeerClaim } from '../../../src/overlay/subnets/schema.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
 import { cidr, DCOS, documentOf, networkOf, nodeIdOf, tableOfNetworks } from '../cluster.ts'
@@ -25,7 +25,7 @@ let runs = 0
 class Machine {
   readonly directory: string = testDirectory()
   readonly networks = tableOfNetworks([DCOS])
-  readonly usage = new Table<SubnetKey, SubnetAddressUsage>()
+  readonly usage = new Table<SubnetKey, SubnetUsage>()
   readonly rangesInUse = new Table<string, RangeInUse>()
   readonly #index: number
   readonly #tree: MemoryTree
@@ -34,11 +34,11 @@ class Machine {
   leaseMs: number = OVERLAY_DEFAULTS.leaseMs
   #scope: Scope | undefined
   store: MemoryStore
-  kernel: OverlayStateInKernel = { bridges: [], containers: [] }
-  advertisers: (key: SubnetKey) => readonly PeerSubnetOrVtepAdvertisement[] = () => []
+  kernel: KernelOverlay = { bridges: [], containers: [] }
+  advertisers: (key: SubnetKey) => readonly PeerClaim[] = () => []
   isStoreEmbedded = false
   predecessor: string | undefined
-  repairs: OverlayStorageRepairLog | undefined
+  repairs: RepairLog | undefined
 
   constructor(index: number, tree: MemoryTree, clock: VirtualClock) {
     this.#index = index
@@ -52,14 +52,14 @@ class Machine {
     await this.#scope?.close()
     const ctx = {
       ...testContext(this.#clock),
-      random: createSeededRandom(runs++),
+      random: seededRandom(runs++),
       stateDirectory: this.directory,
     }
     this.#scope = ctx.scope
     this.store = new MemoryStore(this.#tree)
     this.store.isReachable = isReachable
     const options = { ...OVERLAY_DEFAULTS, leaseMs: this.leaseMs }
-    this.repairs = new OverlayStorageRepairLog(ctx)
+    this.repairs = new RepairLog(ctx)
     const allocation = new SubnetAllocator(ctx, options, {
       kernel: this.kernel,
       peers: {
@@ -355,7 +355,7 @@ function heldBy({ ownSubnets: leases, vteps }: SubnetAllocator) {
   }
 }
 
-function usageOf(used: number): SubnetAddressUsage {
+function usageOf(used: number): SubnetUsage {
   return { used, leaked: 0, resting: 0, free: 253 - used }
 }
 

@@ -1,17 +1,14 @@
 import { expect, test } from 'vitest'
 import type { Network, SubnetKey } from '../../../src/model/network.ts'
-import type { SubnetAddressUsage } from '../../../src/overlay/subnets/demand.ts'
-import { SubnetAllocationEngine } from '../../../src/overlay/subnets/engine.ts'
-import type {
-  KeyValueStoreRequest,
-  SubnetAllocatorEvent,
-} from '../../../src/overlay/subnets/schema.ts'
+import type { SubnetUsage } from '../../../src/overlay/subnets/demand.ts'
+import { LeaseEngine } from '../../../src/overlay/subnets/engine.ts'
+import type { LeaseEvent, StoreRequest } from '../../../src/overlay/subnets/schema.ts'
 import {
-  buildSubnetOwnersStorePath,
-  encodeSubnetOrVtepOwner,
+  encodeOwner,
+  LEASES_PATH,
   parseLease,
-  RELEASED_ALLOCATION_MARKER,
-  SUBNET_LEASES_DATABASE_PATH,
+  RELEASED,
+  subnetsPathOf,
 } from '../../../src/overlay/subnets/schema.ts'
 import { documentOf, networkOf, nodeIdOf } from '../cluster.ts'
 import { MemoryTree } from '../memory-store.ts'
@@ -26,7 +23,7 @@ const [FULL, ROOMY] = [
 /** An engine whose store requests are executed one at a time by the test. */
 class Node {
   readonly tree = new MemoryTree()
-  readonly #engine = new SubnetAllocationEngine({
+  readonly #engine = new LeaseEngine({
     node: SELF,
     instanceId: 'first',
     leaseMs: 86_400_000,
@@ -34,7 +31,7 @@ class Node {
     vtepIndexes: [{ first: 1, count: 6 }],
   })
   #nowMs = 0
-  #pending: KeyValueStoreRequest | undefined
+  #pending: StoreRequest | undefined
   /** Selects the paths for which store requests fail. */
   isRefused: (path: string) => boolean = () => false
 
@@ -48,7 +45,7 @@ class Node {
     return this.#pending?.path ?? ''
   }
 
-  handle(input: SubnetAllocatorEvent): void {
+  handle(input: LeaseEvent): void {
     for (const effect of this.#engine.handle(input, { nowMs: this.#nowMs, wallMs: this.#nowMs })) {
       if (effect.kind === 'request') this.#pending = effect.request
     }
@@ -78,13 +75,11 @@ class Node {
   hasBlockOf({ id }: Network): boolean {
     return this.#engine
       .claimedIndexes()
-      .some(({ pool, isOpen }) => isOpen && pool === buildSubnetOwnersStorePath(id))
+      .some(({ pool, isOpen }) => isOpen && pool === subnetsPathOf(id))
   }
 
   subnetKeysOf({ id }: Network): SubnetKey[] {
-    const claims = this.#engine
-      .claimedIndexes()
-      .filter(({ pool }) => pool === buildSubnetOwnersStorePath(id))
+    const claims = this.#engine.claimedIndexes().filter(({ pool }) => pool === subnetsPathOf(id))
     return claims.map(({ index }): SubnetKey => `${id}/${index}`)
   }
 
@@ -104,9 +99,9 @@ class Node {
   }
 
   /** A claim must be listed in the lease before it is written. */
-  #expectListed(request: KeyValueStoreRequest): void {
-    if (!('value' in request) || request.value !== encodeSubnetOrVtepOwner(SELF)) return
-    const lease = this.tree.read(`${SUBNET_LEASES_DATABASE_PATH}/${SELF}`)
+  #expectListed(request: StoreRequest): void {
+    if (!('value' in request) || request.value !== encodeOwner(SELF)) return
+    const lease = this.tree.read(`${LEASES_PATH}/${SELF}`)
     const [pool, index] = splitPath(request.path)
     expect(parseLease(lease?.value ?? '').holds.get(pool)).toContain(index)
   }
@@ -120,10 +115,7 @@ function splitPath(path: string): [pool: string, index: number] {
 test('a search in a full network does not delay another network', () => {
   const node = new Node([FULL, ROOMY])
   for (let index = 0; index < 256; index++) {
-    node.tree.create(
-      `${buildSubnetOwnersStorePath(FULL.id)}/${index}`,
-      encodeSubnetOrVtepOwner(nodeIdOf(1)),
-    )
+    node.tree.create(`${subnetsPathOf(FULL.id)}/${index}`, encodeOwner(nodeIdOf(1)))
   }
   node.setNetworks(FULL, ROOMY)
   expect(node.respondUntil(() => node.hasBlockOf(ROOMY))).toBeLessThan(20)
@@ -135,7 +127,7 @@ test('a peer’s advertisement alone does not make a node release its empty subn
   node.respondUntil(() => node.hasBlockOf(ROOMY))
   const advertisersOf = () => [{ node: nodeIdOf(9), isUsed: true }]
   node.handle({ kind: 'peers', peers: { advertisersOf, isPredecessor: () => false } })
-  const empty = { used: 0, leaked: 0, free: 253 } as SubnetAddressUsage
+  const empty = { used: 0, leaked: 0, free: 253 } as SubnetUsage
   const usage = new Map(node.subnetKeysOf(ROOMY).map((key) => [key, empty]))
   node.handle({ kind: 'tick', usage })
   expect(node.hasBlockOf(ROOMY)).toBe(true)
@@ -143,7 +135,7 @@ test('a peer’s advertisement alone does not make a node release its empty subn
 
 test('failing requests for one network do not block claims in another', () => {
   const node = new Node([FULL, ROOMY])
-  node.isRefused = (path) => path.startsWith(buildSubnetOwnersStorePath(FULL.id))
+  node.isRefused = (path) => path.startsWith(subnetsPathOf(FULL.id))
   node.setNetworks(FULL, ROOMY)
   expect(node.respondUntil(() => node.hasBlockOf(ROOMY))).toBeLessThan(30)
   node.isRefused = () => false
@@ -156,15 +148,14 @@ test('releases an unconfirmed subnet of a removed network without using it', () 
   node.respondUntil(() => node.hasBlockOf(ROOMY))
   node.respondUntil(() => node.hasBlockOf(FULL), 50)
   expect(node.hasBlockOf(FULL)).toBe(false)
-  const leases = [...node.tree.readAll(buildSubnetOwnersStorePath(FULL.id)).values()]
-  expect(leases.map(({ value }) => value)).toEqual([RELEASED_ALLOCATION_MARKER])
+  const leases = [...node.tree.readAll(subnetsPathOf(FULL.id)).values()]
+  expect(leases.map(({ value }) => value)).toEqual([RELEASED])
 })
 
 test('releases a subnet whose network is removed while the claim is in flight', () => {
   const node = new Node([ROOMY])
-  const pool = buildSubnetOwnersStorePath(ROOMY.id)
-  for (let index = 0; index < 256; index++)
-    node.tree.create(`${pool}/${index}`, RELEASED_ALLOCATION_MARKER)
+  const pool = subnetsPathOf(ROOMY.id)
+  for (let index = 0; index < 256; index++) node.tree.create(`${pool}/${index}`, RELEASED)
   node.setNetworks(ROOMY)
   const isTaking = () =>
     node.pendingPath.startsWith(pool) && node.tree.read(node.pendingPath) !== undefined
@@ -174,8 +165,6 @@ test('releases a subnet whose network is removed while the claim is in flight', 
   node.setNetworks()
   node.tick()
   node.respondUntil(() => false, 20)
-  const held = [...node.tree.readAll(pool).values()].filter(
-    ({ value }) => value !== RELEASED_ALLOCATION_MARKER,
-  )
+  const held = [...node.tree.readAll(pool).values()].filter(({ value }) => value !== RELEASED)
   expect(held).toEqual([])
 })

@@ -1,16 +1,12 @@
 import { expect, test } from 'vitest'
-import { FreeSubnetOrVtepFinder } from '../../../src/overlay/subnets/search.ts'
+import { ClaimSearch } from '../../../src/overlay/subnets/search.ts'
 import { nodeIdOf } from '../cluster.ts'
 
 test('thousands of nodes that start together rarely collide on a subnet', () => {
   const taken = new Set<number>()
   let tries = 0
   for (let node = 0; node < 5000; node++) {
-    const pool = new FreeSubnetOrVtepFinder(
-      'subnets/x',
-      [{ first: 0, count: 65_536 }],
-      nodeIdOf(node),
-    )
+    const pool = new ClaimSearch('subnets/x', [{ first: 0, count: 65_536 }], nodeIdOf(node))
     const next = () => Number(pool.next(0, () => false))
     let index = next()
     for (tries++; taken.has(index); tries++) index = next()
@@ -22,7 +18,7 @@ test('thousands of nodes that start together rarely collide on a subnet', () => 
 
 test('lists a crowded pool, and tries every free index once before it reports it as full', () => {
   for (const count of [1, 6, 16, 4094]) {
-    const pool = new FreeSubnetOrVtepFinder('vteps', [{ first: 1, count }], nodeIdOf(count))
+    const pool = new ClaimSearch('vteps', [{ first: 1, count }], nodeIdOf(count))
     const next = (nowMs = 0) => pool.next(nowMs, () => false)
     const [first] = Array.from({ length: Math.min(count, 16) }, () => next())
     expect([next(), next()]).toEqual(['list', undefined])

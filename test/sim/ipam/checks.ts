@@ -1,13 +1,7 @@
 /** The invariants that must hold after every step: no subnet, VTEP or address has two owners. */
-import type {
-  ContainerInterfaceAddress,
-  ContainerInterfaceKey,
-} from '../../../src/model/attachment.ts'
+import type { AttachedAddress, AttachmentKey } from '../../../src/model/attachment.ts'
 import { formatCidr } from '../../../src/model/cidr.ts'
-import {
-  encodeSubnetOrVtepOwner,
-  VTEP_OWNERS_DATABASE_PATH,
-} from '../../../src/overlay/subnets/schema.ts'
+import { encodeOwner, VTEPS_PATH } from '../../../src/overlay/subnets/schema.ts'
 import { Violation } from '../violation.ts'
 import type { Cluster } from './cluster.ts'
 import type { Daemon } from './daemon.ts'
@@ -38,14 +32,14 @@ function checkClaims(
   if (daemon === undefined || !daemon.isFresh) return
   // During an outage, a host that was away for a whole lease cannot know that it has lost a claim.
   if (daemon.engine.isBridgingOutage && host.wasAway) return
-  const own = encodeSubnetOrVtepOwner(node)
+  const own = encodeOwner(node)
   for (const { pool, index, isOpen } of daemon.engine.claimedIndexes()) {
     const path = `${pool}/${index}`
     if (!isOpen) continue
     if (valueAt(path) !== own) {
       throw new Violation('held as the store says', `${node} uses ${path}: ${valueAt(path)}`)
     }
-    if (pool === VTEP_OWNERS_DATABASE_PATH) claim(owners, path, host)
+    if (pool === VTEPS_PATH) claim(owners, path, host)
   }
   for (const { subnets, isOpen } of daemon.leases.snapshot.rows.values()) {
     if (isOpen) claim(owners, subnets.map(formatCidr).join(), host)
@@ -84,8 +78,8 @@ function checkContainers(host: Host, users: Map<string, Host>): void {
 
 function isRecorded(
   daemon: Daemon,
-  key: ContainerInterfaceKey,
-  attached: readonly ContainerInterfaceAddress[],
+  key: AttachmentKey,
+  attached: readonly AttachedAddress[],
 ): boolean {
   const { rows } = daemon.attachments.snapshot
   const recovered = [...rows.values()].filter(({ runtime }) => runtime === 'recovered')

@@ -1,10 +1,7 @@
 /** A simulated cluster: hosts, their store, and the networks that operators add and remove. */
 import type { Network } from '../../../src/model/network.ts'
-import { OverlayNetworkCatalog } from '../../../src/overlay/networks/registry.ts'
-import {
-  RELEASED_ALLOCATION_MARKER,
-  type SubnetOrVtepPoolPosition,
-} from '../../../src/overlay/subnets/schema.ts'
+import { Catalog } from '../../../src/overlay/networks/registry.ts'
+import { type PoolPosition, RELEASED } from '../../../src/overlay/subnets/schema.ts'
 import { networkOf, nodeIdOf } from '../../overlay/cluster.ts'
 import type { MemoryTree } from '../../overlay/memory-store.ts'
 import { LEASE_MS } from './daemon.ts'
@@ -18,7 +15,7 @@ export type SimulatedName = keyof typeof RANGES
 export class Cluster {
   readonly environment: Environment
   readonly hosts: readonly Host[]
-  #document = OverlayNetworkCatalog.parse(undefined)
+  #document = Catalog.parse(undefined)
   #generations = 0
   readonly #backups: (() => void)[] = []
   /** True once the store has been restored, after which it is no longer the only authority. */
@@ -93,7 +90,7 @@ export class Cluster {
     }
   }
 
-  #advertisersOf({ pool, index }: SubnetOrVtepPoolPosition, observer: Host) {
+  #advertisersOf({ pool, index }: PoolPosition, observer: Host) {
     const others = observer.isReachable ? this.hosts.filter((host) => host !== observer) : []
     return others.flatMap(({ node, inKernel, isReachable }) => {
       const found = inKernel.find((each) => each.pool === pool && each.index === index)
@@ -101,14 +98,14 @@ export class Cluster {
     })
   }
 
-  /** Mirrors `deleteSubnetsOfRemovedNetworks` in `src/overlay/networks/networks.ts`. */
+  /** Mirrors `deleteOrphanSubnets` in `src/overlay/networks/networks.ts`. */
   sweep(): void {
     const { tree } = this.environment
     const held = new Set<string>()
     for (const [id, { version }] of tree.readAll('subnets')) {
       if (this.#document.ids.has(id)) continue
       const claims = [...tree.readAll(`subnets/${id}`).values()]
-      if (claims.some(({ value }) => value !== RELEASED_ALLOCATION_MARKER)) held.add(id)
+      if (claims.some(({ value }) => value !== RELEASED)) held.add(id)
       else tree.remove(`subnets/${id}`, version)
     }
     this.#write(this.#document.withFormer(held))
@@ -152,7 +149,7 @@ export class Cluster {
     )
   }
 
-  #write(document: OverlayNetworkCatalog): void {
+  #write(document: Catalog): void {
     const { tree } = this.environment
     this.#document = document
     tree.replace('networks', document.text, tree.read('networks')?.version ?? 0)

@@ -4,16 +4,13 @@
  */
 
 import type { VersionedValue } from '../../../src/overlay/store/store.ts'
-import type {
-  KeyValueStoreRequest,
-  KeyValueStoreResponse,
-} from '../../../src/overlay/subnets/schema.ts'
+import type { StoreRequest, StoreResponse } from '../../../src/overlay/subnets/schema.ts'
 import type { MemoryTree } from '../../overlay/memory-store.ts'
 
-type Listener = (response: KeyValueStoreResponse) => void
+type Listener = (response: StoreResponse) => void
 
 interface PendingRequest {
-  readonly request: KeyValueStoreRequest
+  readonly request: StoreRequest
   readonly onResponse: Listener
   /** The store's result. Undefined until the store has received the request. */
   done?: { readonly claim: VersionedValue | undefined }
@@ -26,7 +23,7 @@ export class StoreConnection {
   readonly #tree: MemoryTree
   #pending: PendingRequest[] = []
   /** Requests that their sender considers failed, but that may still reach the store. */
-  #abandoned: KeyValueStoreRequest[] = []
+  #abandoned: StoreRequest[] = []
   readonly #isEmbedded: boolean
   isCut = false
 
@@ -39,7 +36,7 @@ export class StoreConnection {
     return this.#pending.length
   }
 
-  send(request: KeyValueStoreRequest, onResponse: Listener): void {
+  send(request: StoreRequest, onResponse: Listener): void {
     this.#pending.push({ request, onResponse })
   }
 

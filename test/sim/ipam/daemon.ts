@@ -1,33 +1,23 @@
 /** One run of a host's daemon: the production engines with a simulated store, disk and clock. */
 
-import { replaceRowsSkippingUnchanged, Table } from '../../../src/base/table.ts'
-import type {
-  AttachedContainerInterface,
-  ContainerInterfaceAddress,
-  ContainerInterfaceKey,
-} from '../../../src/model/attachment.ts'
+import { syncRows, Table } from '../../../src/base/table.ts'
+import type { AttachedAddress, Attachment, AttachmentKey } from '../../../src/model/attachment.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { Network, NodeSubnet, SubnetKey } from '../../../src/model/network.ts'
 import type { NodeId } from '../../../src/model/node.ts'
-import { DeletionGracePeriodTracker } from '../../../src/overlay/context.ts'
-import { buildContainerAddressAtOffset } from '../../../src/overlay/ipam/address-pool.ts'
-import { ContainerAddressAllocator } from '../../../src/overlay/ipam/allocations.ts'
-import type { DiscoveredContainerInterface } from '../../../src/overlay/recovery.ts'
-import type { SubnetAddressUsage } from '../../../src/overlay/subnets/demand.ts'
-import {
-  convertAllocationsToSubnets,
-  SubnetAllocationEngine,
-} from '../../../src/overlay/subnets/engine.ts'
-import {
-  type ExpiredLeaseCleanupSteps,
-  LeaseExpiryDetector,
-} from '../../../src/overlay/subnets/lease-gc.ts'
+import { GracePeriod } from '../../../src/overlay/context.ts'
+import { addressInSubnet } from '../../../src/overlay/ipam/address-pool.ts'
+import { IpAllocator } from '../../../src/overlay/ipam/allocations.ts'
+import type { FoundAttachment } from '../../../src/overlay/recovery.ts'
+import type { SubnetUsage } from '../../../src/overlay/subnets/demand.ts'
+import { LeaseEngine, toSubnets } from '../../../src/overlay/subnets/engine.ts'
+import { type CleanupSteps, LeaseExpiry } from '../../../src/overlay/subnets/lease-gc.ts'
 import type {
-  KernelConfiguredSubnetOrVtep,
-  MonotonicAndWallTime,
-  PeerSubnetAndVtepAdvertisements,
-  SubnetAllocatorAction,
-  SubnetAllocatorEvent,
+  Instant,
+  KernelClaim,
+  LeaseAction,
+  LeaseEvent,
+  PeerClaims,
 } from '../../../src/overlay/subnets/schema.ts'
 import { parseLease } from '../../../src/overlay/subnets/schema.ts'
 import type { MemoryTree } from '../../overlay/memory-store.ts'
@@ -47,13 +37,13 @@ export interface Machine {
   readonly boot: string
   readonly isStoreEmbedded: boolean
   /** Returns the time on this host's clocks. The monotonic one restarts at each boot. */
-  readonly now: () => MonotonicAndWallTime
+  readonly now: () => Instant
   /** Returns the inode of the namespace at this path. */
   readonly findNamespace: (path: string) => number | undefined
-  readonly peers: PeerSubnetAndVtepAdvertisements
+  readonly peers: PeerClaims
   /** The subnets and the VTEP address that are configured in the kernel. */
-  readonly inKernel: readonly KernelConfiguredSubnetOrVtep[]
-  readonly containers: () => readonly DiscoveredContainerInterface[]
+  readonly inKernel: readonly KernelClaim[]
+  readonly containers: () => readonly FoundAttachment[]
 }
 
 /** Thrown to simulate a daemon that is killed in the middle of an operation. */
@@ -61,17 +51,17 @@ export class Killed extends Error {}
 
 /** Wires the allocation engine, IPAM and lease expiry as the real daemon does. */
 export class Daemon {
-  readonly engine: SubnetAllocationEngine
-  readonly allocations: ContainerAddressAllocator
+  readonly engine: LeaseEngine
+  readonly allocations: IpAllocator
   readonly connection: StoreConnection
   readonly leases: Table<SubnetKey, NodeSubnet> = new Table()
-  readonly usage: Table<SubnetKey, SubnetAddressUsage> = new Table()
-  readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface> = new Table()
+  readonly usage: Table<SubnetKey, SubnetUsage> = new Table()
+  readonly attachments: Table<AttachmentKey, Attachment> = new Table()
   readonly #machine: Machine
   readonly #tree: MemoryTree
-  #inKernel: readonly KernelConfiguredSubnetOrVtep[]
-  readonly #expiry: LeaseExpiryDetector
-  readonly #leakGrace = new DeletionGracePeriodTracker<ContainerInterfaceKey>(LEAK_GRACE_MS)
+  #inKernel: readonly KernelClaim[]
+  readonly #expiry: LeaseExpiry
+  readonly #leakGrace = new GracePeriod<AttachmentKey>(LEAK_GRACE_MS)
   #networks: readonly Network[] = []
   #gateways: ReadonlySet<Ip> = new Set()
   /** The number of effects after which the daemon is killed. */
@@ -85,15 +75,15 @@ export class Daemon {
     this.connection = new StoreConnection(tree, machine.isStoreEmbedded)
     const { claims } = disk.content
     const saved = claims?.boot === boot ? claims.saved : undefined
-    this.engine = new SubnetAllocationEngine({
+    this.engine = new LeaseEngine({
       node,
       instanceId: saved === undefined ? instanceId : parseLease(saved.lease.claim.value).instanceId,
       leaseMs: LEASE_MS,
       surplusGraceMs: SURPLUS_GRACE_MS,
       vtepIndexes: [{ first: 1, count: 6 }],
     })
-    this.#expiry = new LeaseExpiryDetector(node, LEASE_MS)
-    this.allocations = new ContainerAddressAllocator({
+    this.#expiry = new LeaseExpiry(node, LEASE_MS)
+    this.allocations = new IpAllocator({
       file: disk,
       boot: { id: boot, uptimeMs: () => machine.now().nowMs },
       cooldownMs: ADDRESS_COOLDOWN_MS,
@@ -116,7 +106,7 @@ export class Daemon {
   }
 
   /** Returns true if the address is in one of this node's subnets, judging by its gateway. */
-  holds({ gateway }: ContainerInterfaceAddress): boolean {
+  holds({ gateway }: AttachedAddress): boolean {
     return this.#gateways.has(gateway)
   }
 
@@ -132,16 +122,16 @@ export class Daemon {
   }
 
   /** @throws Killed if `effectsLeft` runs out */
-  handle(input: SubnetAllocatorEvent): void {
+  handle(input: LeaseEvent): void {
     const effects = this.engine.handle(input, this.#machine.now())
     const { revision } = this.leases.snapshot
     const held = this.engine.claimedIndexes()
-    replaceRowsSkippingUnchanged(this.leases, convertAllocationsToSubnets(held, this.#networks))
+    syncRows(this.leases, toSubnets(held, this.#networks))
     if (this.leases.snapshot.revision !== revision) {
       const leases = [...this.leases.snapshot.rows.values()]
       this.#gateways = new Set(
         leases.flatMap(({ subnets }) =>
-          subnets.map((subnet) => buildContainerAddressAtOffset(subnet, 0n).gateway),
+          subnets.map((subnet) => addressInSubnet(subnet, 0n).gateway),
         ),
       )
       this.allocations.setSubnets(this.leases.snapshot.rows)
@@ -162,7 +152,7 @@ export class Daemon {
   }
 
   /** While the disk is full nothing is released. The next scan finds the same attachments. */
-  #release(dead: readonly ContainerInterfaceKey[]): void {
+  #release(dead: readonly AttachmentKey[]): void {
     if (this.#machine.disk.isFull) return
     for (const key of dead) this.allocations.detach(key)
   }
@@ -175,17 +165,14 @@ export class Daemon {
     for (const transaction of transactions) this.#follow(transaction, transaction.next())
   }
 
-  #follow(
-    transaction: ExpiredLeaseCleanupSteps,
-    step: ReturnType<ExpiredLeaseCleanupSteps['next']>,
-  ): void {
+  #follow(transaction: CleanupSteps, step: ReturnType<CleanupSteps['next']>): void {
     if (step.done === true) return
     this.connection.send(step.value, (response) => {
       if (response.kind === 'done') this.#follow(transaction, transaction.next(response.claim))
     })
   }
 
-  #perform(effect: SubnetAllocatorAction): void {
+  #perform(effect: LeaseAction): void {
     if (this.effectsLeft-- <= 0) throw new Killed()
     if (effect.kind === 'save') {
       const { disk, boot } = this.#machine

@@ -2,24 +2,24 @@
  * A simulated disk that survives crashes. Its content is immutable, so that a test can restore an
  * older image.
  */
-import type { ContainerInterfaceKey } from '../../../src/model/attachment.ts'
-import { containerInterfaceKeyOf } from '../../../src/model/attachment.ts'
+import type { AttachmentKey } from '../../../src/model/attachment.ts'
+import { attachmentKeyOf } from '../../../src/model/attachment.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type {
-  ContainerAddressAllocatorOptions,
+  AllocatorOptions,
   ReleasedAddress,
-  StoredContainerInterface,
+  StoredAttachment,
 } from '../../../src/overlay/ipam/allocations.ts'
-import type { SavedSubnetAndVtepLease } from '../../../src/overlay/subnets/schema.ts'
+import type { SavedLease } from '../../../src/overlay/subnets/schema.ts'
 
 /** An image of the claims file and the attachments database. */
 export interface DiskContent {
-  readonly claims?: { readonly boot: string; readonly saved: SavedSubnetAndVtepLease }
-  readonly records: ReadonlyMap<ContainerInterfaceKey, StoredContainerInterface>
+  readonly claims?: { readonly boot: string; readonly saved: SavedLease }
+  readonly records: ReadonlyMap<AttachmentKey, StoredAttachment>
   readonly released: ReadonlyMap<Ip, ReleasedAddress>
 }
 
-type AttachmentsDatabase = ContainerAddressAllocatorOptions['file']
+type AttachmentsDatabase = AllocatorOptions['file']
 
 /** Implements the attachments database in memory. Its writes fail while `isFull` is set. */
 export class Disk implements AttachmentsDatabase {
@@ -31,7 +31,7 @@ export class Disk implements AttachmentsDatabase {
     this.content = { records, released, ...(claims === undefined ? {} : { claims }) }
   }
 
-  records(): readonly StoredContainerInterface[] {
+  records(): readonly StoredAttachment[] {
     return [...this.content.records.values()]
   }
 
@@ -39,20 +39,20 @@ export class Disk implements AttachmentsDatabase {
     return [...this.content.released.values()]
   }
 
-  put(record: StoredContainerInterface, uptimeMs: number): void {
-    const key = containerInterfaceKeyOf(record.attachment)
+  put(record: StoredAttachment, uptimeMs: number): void {
+    const key = attachmentKeyOf(record.attachment)
     this.#change(key, record, { boot: record.boot, uptimeMs })
   }
 
-  remove(key: ContainerInterfaceKey, boot: string, uptimeMs: number): void {
+  remove(key: AttachmentKey, boot: string, uptimeMs: number): void {
     this.#change(key, undefined, { boot, uptimeMs })
   }
 
   close(): void {}
 
   #change(
-    key: ContainerInterfaceKey,
-    record: StoredContainerInterface | undefined,
+    key: AttachmentKey,
+    record: StoredAttachment | undefined,
     at: Omit<ReleasedAddress, 'address'>,
   ): void {
     if (this.isFull) throw new Error('the disk is full')

@@ -1,18 +1,15 @@
 /** A simulated host that can crash, with its own containers, disk and clocks. */
-import type {
-  AttachedContainerInterface,
-  ContainerInterfaceKey,
-} from '../../../src/model/attachment.ts'
-import { containerInterfaceKeyOf } from '../../../src/model/attachment.ts'
+import type { Attachment, AttachmentKey } from '../../../src/model/attachment.ts'
+import { attachmentKeyOf } from '../../../src/model/attachment.ts'
 import { cidrContains } from '../../../src/model/cidr.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import { type Network, type NetworkName, subnetCidrsOf } from '../../../src/model/network.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import type {
-  KernelConfiguredSubnetOrVtep,
-  MonotonicAndWallTime,
-  PeerSubnetOrVtepAdvertisement,
-  SubnetOrVtepPoolPosition,
+  Instant,
+  KernelClaim,
+  PeerClaim,
+  PoolPosition,
 } from '../../../src/overlay/subnets/schema.ts'
 import type { MemoryTree } from '../../overlay/memory-store.ts'
 import { Daemon, Killed, LEASE_MS } from './daemon.ts'
@@ -25,10 +22,7 @@ export interface Environment {
   readonly isStoreEmbedded: boolean
   nowMs: number
   /** Lists the other nodes whose advertisement of a subnet or VTEP address the observer has. */
-  readonly advertisersOf: (
-    id: SubnetOrVtepPoolPosition,
-    observer: Host,
-  ) => readonly PeerSubnetOrVtepAdvertisement[]
+  readonly advertisersOf: (id: PoolPosition, observer: Host) => readonly PeerClaim[]
 }
 
 /** Runs a daemon and containers, and tracks how long it has been out of contact. */
@@ -48,10 +42,10 @@ export class Host {
   /** Saved images of the disk. */
   readonly #images: DiskContent[] = []
   /** The running containers, with the addresses that they were given. */
-  readonly containers: Map<ContainerInterfaceKey, AttachedContainerInterface> = new Map()
+  readonly containers: Map<AttachmentKey, Attachment> = new Map()
   wallOffsetMs = 0
   /** The subnets and the VTEP address in the kernel. They are also what the node advertises. */
-  #programmed: readonly SubnetOrVtepPoolPosition[] = []
+  #programmed: readonly PoolPosition[] = []
   #networks: readonly Network[] = []
   readonly #environment: Environment
   /** The inode of each network namespace, by path. */
@@ -67,7 +61,7 @@ export class Host {
     this.#environment = environment
   }
 
-  now(): MonotonicAndWallTime {
+  now(): Instant {
     const { nowMs } = this.#environment
     return {
       nowMs: nowMs - this.#bootedMs - this.#suspendedMs,
@@ -88,7 +82,7 @@ export class Host {
     }
   }
 
-  get inKernel(): readonly KernelConfiguredSubnetOrVtep[] {
+  get inKernel(): readonly KernelClaim[] {
     const addresses = [...this.containers.values()].flatMap(({ attached }) => attached)
     return this.#programmed.map(({ pool, index }) => {
       const network = this.#networks.find(({ id }) => pool === `subnets/${id}`)
@@ -117,7 +111,7 @@ export class Host {
       now: () => this.now(),
       findNamespace: (path: string) => this.#namespaces.get(path),
       peers: {
-        advertisersOf: (id: SubnetOrVtepPoolPosition) => this.#environment.advertisersOf(id, this),
+        advertisersOf: (id: PoolPosition) => this.#environment.advertisersOf(id, this),
         isPredecessor: () => false,
       },
       inKernel: this.inKernel,
@@ -196,7 +190,7 @@ export class Host {
       try {
         const attachment = daemon.allocations.attach(request, daemon.isFresh)
         if (isResponseLost) throw new Killed()
-        this.containers.set(containerInterfaceKeyOf(attachment), attachment)
+        this.containers.set(attachmentKeyOf(attachment), attachment)
       } catch (error) {
         this.#namespaces.delete(namespacePath)
         if (error instanceof Killed) throw error
@@ -205,7 +199,7 @@ export class Host {
   }
 
   /** Stops a container. `sendsDel` controls whether its runtime sends a CNI DEL. */
-  endContainer(key: ContainerInterfaceKey | undefined, sendsDel: boolean): void {
+  endContainer(key: AttachmentKey | undefined, sendsDel: boolean): void {
     const attachment = key && this.containers.get(key)
     if (key === undefined || attachment === undefined) return
     this.containers.delete(key)

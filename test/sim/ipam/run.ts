@@ -1,9 +1,6 @@
 /** Runs one scenario and checks the invariants after each step. */
-import { createSeededRandom } from '../../../src/base/random.ts'
-import {
-  encodeSubnetOrVtepOwner,
-  VTEP_OWNERS_DATABASE_PATH,
-} from '../../../src/overlay/subnets/schema.ts'
+import { seededRandom } from '../../../src/base/random.ts'
+import { encodeOwner, VTEPS_PATH } from '../../../src/overlay/subnets/schema.ts'
 import { MemoryTree } from '../../overlay/memory-store.ts'
 import { Violation } from '../violation.ts'
 import { checkCluster } from './checks.ts'
@@ -23,7 +20,7 @@ export interface IpamRun {
 
 /** Generates the scenario for a seed. */
 export function drawRun(seed: number, stepCount: number, isStoreEmbedded = false): IpamRun {
-  const random = createSeededRandom(seed ^ 0x6970616d)
+  const random = seededRandom(seed ^ 0x6970616d)
   // When the store loses data while gossip is partitioned, a duplicate cannot be ruled out. A
   // scenario therefore contains only one of the two faults.
   const omitted = seed % 3 === 0 ? 'silence' : 'restore-store'
@@ -73,7 +70,7 @@ function endFaults(cluster: Cluster): void {
 
 /** Checks that every node has a VTEP and subnets, and that no address or claim has leaked. */
 function checkConverged({ hosts, environment, networks }: Cluster): void {
-  const pools = [VTEP_OWNERS_DATABASE_PATH, ...networks.map(({ id }) => `subnets/${id}`)]
+  const pools = [VTEPS_PATH, ...networks.map(({ id }) => `subnets/${id}`)]
   for (const { node, daemon, containers } of hosts) {
     const recorded = daemon?.attachments.snapshot.rows.size
     if (recorded !== containers.size) {
@@ -84,7 +81,7 @@ function checkConverged({ hosts, environment, networks }: Cluster): void {
       const open = held.filter((number) => number.pool === pool && number.isOpen)
       if (open.length === 0) throw new Violation('each node has what it needs', `${node}: ${pool}`)
       const claims = [...environment.tree.readAll(pool).values()]
-      const claimed = claims.filter(({ value }) => value === encodeSubnetOrVtepOwner(node)).length
+      const claimed = claims.filter(({ value }) => value === encodeOwner(node)).length
       if (claimed !== open.length) {
         throw new Violation('no claim leaks', `${node}: ${claimed} of ${pool} for ${open.length}`)
       }

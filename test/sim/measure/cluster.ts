@@ -1,9 +1,6 @@
 /** Prepares converged clusters for measurements. */
-import {
-  GOSSIP_ENGINE_DEFAULTS,
-  type GossipEngineSettings,
-} from '../../../src/gossip/engine/settings.ts'
-import { GOSSIP_RECORD_KINDS, localGossipRecordIdOf } from '../../../src/model/record.ts'
+import { ENGINE_DEFAULTS, type EngineSettings } from '../../../src/gossip/engine/settings.ts'
+import { localIdOf, RECORD_KINDS } from '../../../src/model/record.ts'
 import { haveEqualDigests } from '../convergence.ts'
 import type { Host } from '../host.ts'
 import { LAN, type NetworkSettings } from '../network.ts'
@@ -15,7 +12,7 @@ import { randomBytes } from '../workload.ts'
 export interface MeasureOptions {
   readonly nodes: number
   readonly seed: number
-  readonly engine?: Partial<GossipEngineSettings>
+  readonly engine?: Partial<EngineSettings>
   readonly network?: Partial<NetworkSettings>
   /** True if the hosts have no traffic. */
   readonly isIdle?: boolean
@@ -45,7 +42,7 @@ export function openCluster(options: MeasureOptions): Cluster {
   const simulation = new Simulation({
     seed,
     isIdle: () => options.isIdle === true,
-    engineSettings: { ...GOSSIP_ENGINE_DEFAULTS, ...options.engine },
+    engineSettings: { ...ENGINE_DEFAULTS, ...options.engine },
     network: { ...network, lossRate: 0, duplicateRate: 0 },
   })
   const stage = new Stage(simulation)
@@ -73,10 +70,10 @@ function giveRecord(
   { count, valueBytes }: { readonly count: number; readonly valueBytes: number },
 ): void {
   const record = {
-    kind: GOSSIP_RECORD_KINDS.backends,
+    kind: RECORD_KINDS.backends,
     schema: 1,
     key: `tcp/named:/service-${count}@marathon:80`,
     value: randomBytes(random, valueBytes),
   }
-  host.own.set(localGossipRecordIdOf(record), record)
+  host.own.set(localIdOf(record), record)
 }

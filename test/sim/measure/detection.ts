@@ -1,8 +1,5 @@
 /** Measures the time until all nodes stop sending new connections to a dead node. */
-import type {
-  GossipEngineInput,
-  GossipEngineOutputAction,
-} from '../../../src/gossip/engine/effects.ts'
+import type { Effect, EngineInput } from '../../../src/gossip/engine/effects.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { between, oneOf } from '../../../testbed/random.ts'
 import type { Host } from '../host.ts'
@@ -47,11 +44,7 @@ class SuspicionWatcher implements Watcher {
     this.#startMs = simulation.nowMs
   }
 
-  onHandled(
-    host: Host,
-    _input: GossipEngineInput,
-    effects: readonly GossipEngineOutputAction[],
-  ): void {
+  onHandled(host: Host, _input: EngineInput, effects: readonly Effect[]): void {
     for (const effect of effects) {
       if (effect.kind !== 'members') continue
       for (const [node, member] of effect.changes) {

@@ -1,11 +1,8 @@
 /** Measures the time and the traffic needed to replicate a change to all nodes. */
-import type {
-  GossipEngineInput,
-  GossipEngineOutputAction,
-} from '../../../src/gossip/engine/effects.ts'
-import { encodeVersionedRecord } from '../../../src/gossip/wire/codec.ts'
+import type { Effect, EngineInput } from '../../../src/gossip/engine/effects.ts'
+import { encodeRecord } from '../../../src/gossip/wire/codec.ts'
 import type { NodeId } from '../../../src/model/node.ts'
-import type { LocalGossipRecord } from '../../../src/model/record.ts'
+import type { LocalRecord } from '../../../src/model/record.ts'
 import { oneOf } from '../../../testbed/random.ts'
 import type { Host } from '../host.ts'
 import type { Simulation, Watcher } from '../simulation.ts'
@@ -53,15 +50,12 @@ export function measureSpread(options: MeasureOptions, changes: number): Replica
 function changeOne(simulation: Simulation, arrivals: Arrivals, host: Host): number {
   const [id, before] = oneOf(simulation.random, [...host.own])
   const value = randomBytes(simulation.random, before.value.length)
-  const record: LocalGossipRecord = { ...before, value }
+  const record: LocalRecord = { ...before, value }
   simulation.publish(host, [[id, record]])
   const version = host.engine?.version ?? 0
   arrivals.expect(host, version)
   const { kind, schema, key } = record
-  return (
-    HEAD_BYTES +
-    encodeVersionedRecord({ kind, schema, key, value, version, isDeleted: false }).length
-  )
+  return HEAD_BYTES + encodeRecord({ kind, schema, key, value, version, isDeleted: false }).length
 }
 
 interface Change {
@@ -89,11 +83,7 @@ class Arrivals implements Watcher {
     this.#changes.set(owner.node, changes)
   }
 
-  onHandled(
-    host: Host,
-    _input: GossipEngineInput,
-    effects: readonly GossipEngineOutputAction[],
-  ): void {
+  onHandled(host: Host, _input: EngineInput, effects: readonly Effect[]): void {
     for (const effect of effects) {
       if (effect.kind !== 'records') continue
       for (const [, record] of effect.changes) {

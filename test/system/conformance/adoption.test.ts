@@ -1,8 +1,8 @@
 import { readdir } from 'node:fs/promises'
 import { describe, expect, it } from 'vitest'
 import { readBpfLinkState } from '../../../src/kernel/bpf.ts'
-import { CGROUP_BPF_PROGRAMS } from '../../../src/l4lb/dataplane/ebpf/ebpf.ts'
-import { BPF_MAP_LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
+import { CGROUP_PROGRAMS } from '../../../src/l4lb/dataplane/ebpf/ebpf.ts'
+import { LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
 import { type Service, serviceKeyOf } from '../../../src/model/vip.ts'
 import { serveAndDie } from './dataplane-process.ts'
 import { ADDRESSES } from './network.ts'
@@ -128,8 +128,8 @@ async function identities({
   sandbox: places,
 }: DataplaneFixture): Promise<(number | undefined)[]> {
   if (kind !== 'ebpf') return []
-  const pins = CGROUP_BPF_PROGRAMS.map(
-    (program) => `${places.pinDirectory}/${BPF_MAP_LAYOUT_VERSION}/link-${program}`,
+  const pins = CGROUP_PROGRAMS.map(
+    (program) => `${places.pinDirectory}/${LAYOUT_VERSION}/link-${program}`,
   )
   return (await Promise.all(pins.map(readBpfLinkState))).map((state) => state?.programId)
 }

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import type { ServiceKeyAndBackend } from '../../../src/l4lb/dataplane/dataplane.ts'
+import type { ServiceBackend } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { type Service, serviceKeyOf } from '../../../src/model/vip.ts'
 import { ADDRESSES } from './network.ts'
 import { required } from './open-dataplane.ts'
@@ -166,7 +166,7 @@ describe.each(DATAPLANES)('the %s dataplane', (kind) => {
   })
 })
 
-function memberOf(name: string, vip: Destination): ServiceKeyAndBackend {
+function memberOf(name: string, vip: Destination): ServiceBackend {
   const { address, port, protocol, backends } = serviceOf(vip, [backendOf(name, vip)])
   const [backend] = backends.map((each) => ({ address: each.address, port: each.port }))
   return { key: serviceKeyOf({ address, port, protocol }), backend: required(backend) }

@@ -3,13 +3,13 @@ import { rm } from 'node:fs/promises'
 import { execCommand } from '../../../src/base/exec.ts'
 import { type BpfMap, openPinnedMap } from '../../../src/kernel/bpf.ts'
 import type { DataplaneKind } from '../../../src/l4lb/dataplane/dataplane.ts'
-import { BPF_MAP_LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
+import { LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
 import {
-  BPF_STRUCT_SIZES,
   encodeEndpoint,
   encodeVipBackendKey,
-  encodeVipBpfMapValue,
   encodeVipKey,
+  encodeVipValue,
+  STRUCT_SIZES,
   type VipBpfMapValue,
 } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
 import { packUint32s } from '../../../src/l4lb/dataplane/slots.ts'
@@ -87,12 +87,12 @@ const EBPF: readonly Tampering[] = [
     ] satisfies [string, Partial<VipBpfMapValue>][]
   ).map(([what, wrong]) =>
     map(`a VIP ${what}`, 'vips', (vips) => {
-      const value = encodeVipBpfMapValue({ ...PLAIN, slots: 2, heads: 2, ...wrong })
+      const value = encodeVipValue({ ...PLAIN, slots: 2, heads: 2, ...wrong })
       return vips.update(encodeVipKey(VICTIM), value)
     }),
   ),
   map('a VIP has an unknown algorithm', 'vips', async (vips) => {
-    const value = encodeVipBpfMapValue(PLAIN)
+    const value = encodeVipValue(PLAIN)
     await vips.update(encodeVipKey(VICTIM), value.fill(255, 4, 8))
   }),
   map('an entry of vips is deleted', 'vips', (vips) => vips.delete(encodeVipKey(VICTIM))),
@@ -100,15 +100,15 @@ const EBPF: readonly Tampering[] = [
   map('all entries of slots are deleted', 'slots', empty),
   map('all entries of members are deleted', 'members', empty),
   map('one entry of slots is deleted', 'slots', async (slots) =>
-    slots.delete((await slots.dump()).keys.slice(0, BPF_STRUCT_SIZES.slotKey)),
+    slots.delete((await slots.dump()).keys.slice(0, STRUCT_SIZES.slotKey)),
   ),
   map('one entry of members is deleted', 'members', async (members) =>
-    members.delete((await members.dump()).keys.slice(0, BPF_STRUCT_SIZES.memberKey)),
+    members.delete((await members.dump()).keys.slice(0, STRUCT_SIZES.memberKey)),
   ),
   map('a VIP is added', 'vips', (vips) =>
     vips.update(
       encodeVipKey({ ...VICTIM, port: 99 as never }),
-      encodeVipBpfMapValue({ ...PLAIN, slots: 2 }),
+      encodeVipValue({ ...PLAIN, slots: 2 }),
     ),
   ),
   map('a slot is added', 'slots', (slots) =>
@@ -168,7 +168,7 @@ async function deleteFirstRule(fixture: DataplaneFixture): Promise<void> {
 
 function map(what: string, name: string, change: (map: BpfMap) => Promise<unknown>): Tampering {
   const inflict = async ({ sandbox: places }: DataplaneFixture) => {
-    const opened = await openPinnedMap(`${places.pinDirectory}/${BPF_MAP_LAYOUT_VERSION}/${name}`)
+    const opened = await openPinnedMap(`${places.pinDirectory}/${LAYOUT_VERSION}/${name}`)
     await change(opened)
     opened.close()
   }
@@ -180,5 +180,5 @@ async function empty(opened: BpfMap): Promise<void> {
 }
 
 function linkPin({ sandbox: places }: DataplaneFixture, program: string): string {
-  return `${places.pinDirectory}/${BPF_MAP_LAYOUT_VERSION}/link-${program}`
+  return `${places.pinDirectory}/${LAYOUT_VERSION}/link-${program}`
 }

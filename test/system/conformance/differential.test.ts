@@ -3,7 +3,7 @@
  */
 import { describe, expect, it } from 'vitest'
 import { seed } from '../../../dev/seed.ts'
-import { createSeededRandom, type Random } from '../../../src/base/random.ts'
+import { type Random, seededRandom } from '../../../src/base/random.ts'
 import type { ConntrackFilter } from '../../../src/kernel/conntrack.ts'
 import { openNamespace } from '../../../src/kernel/namespace.ts'
 import { cidrContains } from '../../../src/model/cidr.ts'
@@ -38,7 +38,7 @@ describe.each(DATAPLANES)('the %s dataplane behaves like the reference model', (
   it.each(Array.from({ length: TABLES }, (_, index) => seed + index))(
     'with the table of seed %i',
     async (seed) => {
-      const random = createSeededRandom(seed)
+      const random = seededRandom(seed)
       const table = drawTable(random, seed % 256)
       await fixture().put(...table.values())
       const answered = new Map<ServiceKey, Servers>()

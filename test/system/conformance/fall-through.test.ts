@@ -1,7 +1,7 @@
 /** The sockets that the eBPF dataplane leaves untranslated, and the lifetime of its nftables table. */
 import { describe, expect, it } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
-import type { ExternalKernelChange } from '../../../src/l4lb/dataplane/dataplane.ts'
+import type { KernelDrift } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { type Service, serviceKeyOf } from '../../../src/model/vip.ts'
 import { ADDRESSES, type Site } from './network.ts'
 import { openDataplaneAt, reconcileDataplane } from './open-dataplane.ts'
@@ -118,7 +118,7 @@ describe('the ebpf dataplane on a host that forwards', () => {
 })
 
 describe('the ebpf dataplane on a host that does not forward', () => {
-  const changes: ExternalKernelChange[] = []
+  const changes: KernelDrift[] = []
   const fixture = useDataplaneFixture({ kind: 'ebpf' }, async (opened) => {
     await runAt(opened, 'host', 'sysctl -qw net.ipv4.ip_forward=0 net.ipv6.conf.all.forwarding=0')
     await runAt(opened, 'host', `ip route add default via ${remote[4]}`)

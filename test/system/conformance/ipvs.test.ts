@@ -3,7 +3,7 @@ import { type ChildProcess, spawn } from 'node:child_process'
 import { readFile } from 'node:fs/promises'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
-import { type NetworkNamespaceHandle, openNamespace } from '../../../src/kernel/namespace.ts'
+import { type NetNamespace, openNamespace } from '../../../src/kernel/namespace.ts'
 import { writeIp } from '../../../src/model/ip.ts'
 import type { VipOptions } from '../../../src/model/vip.ts'
 import { type Service, serviceKeyOf } from '../../../src/model/vip.ts'
@@ -220,10 +220,10 @@ async function openFlows(
 /** Reads entries without starting a process, which would take longer than the time limit. */
 class Entries {
   readonly #pid: number
-  readonly #namespace: NetworkNamespaceHandle
+  readonly #namespace: NetNamespace
   readonly #end: () => void
 
-  private constructor(child: ChildProcess, namespace: NetworkNamespaceHandle) {
+  private constructor(child: ChildProcess, namespace: NetNamespace) {
     this.#pid = child.pid ?? 0
     this.#namespace = namespace
     this.#end = () => void child.kill()

@@ -8,7 +8,7 @@ import { withHealth } from '../../../src/base/health.ts'
 import { createLog } from '../../../src/base/log.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { Table } from '../../../src/base/table.ts'
-import { ContainerNamespaceVipBalancer } from '../../../src/l4lb/balancer/isolated-namespaces.ts'
+import { IsolatedBalancer } from '../../../src/l4lb/balancer/isolated-namespaces.ts'
 import { type Service, type ServiceKey, serviceKeyOf } from '../../../src/model/vip.ts'
 import { ADDRESSES } from './network.ts'
 import { RANGES } from './open-dataplane.ts'
@@ -37,7 +37,7 @@ describe.each(KINDS)('the %s dataplane in a container without a route to its hos
   })
   let directory: string
   let services: Table<ServiceKey, Service>
-  let namespaces: ContainerNamespaceVipBalancer
+  let namespaces: IsolatedBalancer
   let running: Promise<void>
   let ending: AbortController
 
@@ -45,7 +45,7 @@ describe.each(KINDS)('the %s dataplane in a container without a route to its hos
     ending = new AbortController()
     directory = await mkdtemp(join(tmpdir(), 'navstar-namespaces-'))
     services = new Table()
-    namespaces = new ContainerNamespaceVipBalancer(
+    namespaces = new IsolatedBalancer(
       withHealth({ clock: systemClock, random: systemRandom, log: createLog('warn') }),
       { namespaceDirectory: directory, ranges: RANGES },
       { services, dataplane: { kind } },

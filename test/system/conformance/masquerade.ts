@@ -3,7 +3,7 @@
  */
 import { execCommand } from '../../../src/base/exec.ts'
 import { openNamespace } from '../../../src/kernel/namespace.ts'
-import { kernelSupportsIpvsNftTable } from '../../../src/l4lb/dataplane/ipvs/nft-rules.ts'
+import { probeIpvsTable } from '../../../src/l4lb/dataplane/ipvs/nft-rules.ts'
 import { ADDRESSES, BRIDGE, type Sandbox } from './network.ts'
 
 /** The containers' bridge and the uplink. */
@@ -27,7 +27,7 @@ export async function masqueradeForIpvs(places: Sandbox): Promise<void> {
 export async function supportsInetTables(path: string): Promise<boolean> {
   const opened = await openNamespace(path)
   try {
-    return await kernelSupportsIpvsNftTable(opened.nftables)
+    return await probeIpvsTable(opened.nftables)
   } finally {
     opened.close()
   }

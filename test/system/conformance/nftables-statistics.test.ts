@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
-import type { BackendStatistics } from '../../../src/l4lb/dataplane/dataplane.ts'
+import type { BackendStats } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { formatEndpoint, type Service, serviceKeyOf } from '../../../src/model/vip.ts'
 import { ADDRESSES } from './network.ts'
 import { WAIT_TIMEOUT_MS } from './patience.ts'
@@ -14,7 +14,7 @@ describe('statistics of the nftables dataplane', () => {
     for (const site of ['host', 'c1', 'c3', 'remote'] as const) await opened.serve(site, 8080)
   })
 
-  async function rowOf(served: Service, address: string): Promise<BackendStatistics | undefined> {
+  async function rowOf(served: Service, address: string): Promise<BackendStats | undefined> {
     const rows = (await fixture().dataplane.statistics()).get(serviceKeyOf(served)) ?? []
     return rows.find((row) => row.address === address)
   }

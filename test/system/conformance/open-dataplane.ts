@@ -6,10 +6,10 @@ import type {
   DataplaneKind,
   DataplaneOperation,
 } from '../../../src/l4lb/dataplane/dataplane.ts'
-import { planDataplaneOperations } from '../../../src/l4lb/dataplane/diff.ts'
+import { diffServices } from '../../../src/l4lb/dataplane/diff.ts'
 import { IpvsDataplane } from '../../../src/l4lb/dataplane/ipvs/ipvs.ts'
 import { NftablesDataplane } from '../../../src/l4lb/dataplane/nftables/nftables.ts'
-import { openAcceleratedDataplane } from '../../../src/l4lb/dataplane/open.ts'
+import { openAccelerated } from '../../../src/l4lb/dataplane/open.ts'
 import { type Cidr, parseCidr } from '../../../src/model/cidr.ts'
 import { type Ip, parseIp } from '../../../src/model/ip.ts'
 import { type Service, serviceKeyOf } from '../../../src/model/vip.ts'
@@ -36,7 +36,7 @@ export async function openDataplaneAt(
     return new IpvsDataplane(namespace, options)
   }
   const { inside: cgroup, pinDirectory, hostNamespace: namespace } = places
-  return openAcceleratedDataplane({ cgroup, pinDirectory, namespace, isHostOnly }, options, { log })
+  return openAccelerated({ cgroup, pinDirectory, namespace, isHostOnly }, options, { log })
 }
 
 /** Plans the operations that make the dataplane serve exactly these services. */
@@ -46,7 +46,7 @@ export async function planFor(
 ): Promise<DataplaneOperation[]> {
   const desired = new Map([...services].map((service) => [serviceKeyOf(service), service]))
   const defects = await dataplane.observe()
-  return planDataplaneOperations({
+  return diffServices({
     desired,
     programmed: dataplane.programmed,
     defects,

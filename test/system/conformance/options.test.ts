@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { openPinnedMap } from '../../../src/kernel/bpf.ts'
-import { BPF_MAP_LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
+import { LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
 import type { Service, VipOptions } from '../../../src/model/vip.ts'
 import { ADDRESSES, BRIDGE, UPLINK } from './network.ts'
 import { WAIT_TIMEOUT_MS } from './patience.ts'
@@ -288,7 +288,7 @@ async function only(
 
 /** Backdates all affinity entries, as if every client had been idle since boot. */
 async function forgetClients({ sandbox: places }: DataplaneFixture): Promise<void> {
-  const map = await openPinnedMap(`${places.pinDirectory}/${BPF_MAP_LAYOUT_VERSION}/affinities`)
+  const map = await openPinnedMap(`${places.pinDirectory}/${LAYOUT_VERSION}/affinities`)
   const { keys, values } = await map.dump()
   for (let at = 24; at < values.length; at += 32) values.fill(0, at, at + 8)
   await map.update(keys, values)

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
 import { openPinnedMap } from '../../../src/kernel/bpf.ts'
-import { BPF_MAP_LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
+import { LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
 import { serveAndDie } from './dataplane-process.ts'
 import { ADDRESSES, SITES } from './network.ts'
 import { openFlow, probeFlow } from './outcomes.ts'
@@ -135,5 +135,5 @@ async function entriesWith(
 }
 
 function pin({ sandbox: places }: DataplaneFixture, name: string): string {
-  return `${places.pinDirectory}/${BPF_MAP_LAYOUT_VERSION}/${name}`
+  return `${places.pinDirectory}/${LAYOUT_VERSION}/${name}`
 }

@@ -1,6 +1,6 @@
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { openPinnedMap } from '../../../src/kernel/bpf.ts'
-import { BPF_MAP_LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
+import { LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
 import { encodeEndpoint, encodeVipKey } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
 import type { Service } from '../../../src/model/vip.ts'
 import { listTamperings } from './damage.ts'
@@ -100,7 +100,7 @@ describe('a large BPF map whose value is overwritten through an open descriptor'
     const victim = service('tcp', ['11.9.0.2', 80], [backend])
     await fixture().put(...services, victim)
     const { pinDirectory } = fixture().sandbox
-    const slots = await openPinnedMap(`${pinDirectory}/${BPF_MAP_LAYOUT_VERSION}/slots`)
+    const slots = await openPinnedMap(`${pinDirectory}/${LAYOUT_VERSION}/slots`)
     onTestFinished(() => slots.close())
     // Opening the pin causes a few full audits.
     for (let audit = 0; audit < 6; audit++) expect(await fixture().dataplane.audit()).toBe(true)

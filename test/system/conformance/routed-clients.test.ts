@@ -6,10 +6,10 @@ import { silentLog } from '../../../src/base/log.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
-import { CLIENTS_TABLE_NAME, startClientFilter } from '../../../src/firewall/client-filter.ts'
+import { CLIENTS_TABLE, startClientFilter } from '../../../src/firewall/client-filter.ts'
 import type { FirewallInputs } from '../../../src/firewall/rules.ts'
 import { openNamespace } from '../../../src/kernel/namespace.ts'
-import { findOwnedNftTable } from '../../../src/kernel/owned.ts'
+import { findOwnedTable } from '../../../src/kernel/owned.ts'
 import { parseCidr } from '../../../src/model/cidr.ts'
 import type { Member, NodeId } from '../../../src/model/node.ts'
 import { serviceKeyOf } from '../../../src/model/vip.ts'
@@ -65,7 +65,7 @@ describe.each(DATAPLANES)('the %s dataplane behind the client filter', (kind) =>
 
   async function removeFilter(): Promise<void> {
     const kernel = await openNamespace(fixture().sandbox.paths.hostNamespace)
-    for await (const { remove } of findOwnedNftTable(kernel, CLIENTS_TABLE_NAME)) await remove()
+    for await (const { remove } of findOwnedTable(kernel, CLIENTS_TABLE)) await remove()
     kernel.close()
   }
 

@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
 import { openPinnedMap } from '../../../src/kernel/bpf.ts'
-import type { BackendStatistics } from '../../../src/l4lb/dataplane/dataplane.ts'
-import { BPF_MAP_LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
+import type { BackendStats } from '../../../src/l4lb/dataplane/dataplane.ts'
+import { LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
 import { formatEndpoint, type Service, serviceKeyOf } from '../../../src/model/vip.ts'
 import { ADDRESSES } from './network.ts'
 import { WAIT_TIMEOUT_MS } from './patience.ts'
@@ -226,20 +226,17 @@ describe('statistics of the ebpf dataplane', () => {
   })
 })
 
-async function rows(
-  fixture: DataplaneFixture,
-  served: Service,
-): Promise<readonly BackendStatistics[]> {
+async function rows(fixture: DataplaneFixture, served: Service): Promise<readonly BackendStats[]> {
   return (await fixture.dataplane.statistics()).get(serviceKeyOf(served)) ?? []
 }
 
-function byEndpoint(found: readonly BackendStatistics[], endpoint: string) {
+function byEndpoint(found: readonly BackendStats[], endpoint: string) {
   return found.find((row) => formatEndpoint(row) === endpoint)
 }
 
 function sum(
-  found: readonly BackendStatistics[],
-  name: Exclude<keyof BackendStatistics, 'address' | 'port' | 'connectTimes' | 'isRefusing'>,
+  found: readonly BackendStats[],
+  name: Exclude<keyof BackendStats, 'address' | 'port' | 'connectTimes' | 'isRefusing'>,
 ): number {
   return found.reduce((total, { [name]: count = 0 }) => total + count, 0)
 }
@@ -259,7 +256,7 @@ async function entriesWith(
   { name, part }: { readonly name: string; readonly part: 'keys' | 'values' },
   addresses: readonly string[],
 ): Promise<number> {
-  const map = await openPinnedMap(`${places.pinDirectory}/${BPF_MAP_LAYOUT_VERSION}/${name}`)
+  const map = await openPinnedMap(`${places.pinDirectory}/${LAYOUT_VERSION}/${name}`)
   const { [part]: packed } = await map.dump()
   map.close()
   const sizeBytes = part === 'keys' ? 40 : 56

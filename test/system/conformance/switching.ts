@@ -2,11 +2,11 @@
 import { systemClock } from '../../../src/base/clock.ts'
 import { Table } from '../../../src/base/table.ts'
 import { openNamespace } from '../../../src/kernel/namespace.ts'
-import { addOpenConnectionsToConntrack } from '../../../src/l4lb/dataplane/conntrack.ts'
+import { trackSockets } from '../../../src/l4lb/dataplane/conntrack.ts'
 import type { DataplaneKind, DrainingDataplane } from '../../../src/l4lb/dataplane/dataplane.ts'
-import { DrainingEbpfDataplane } from '../../../src/l4lb/dataplane/ebpf/retire.ts'
-import { DrainingIpvsDataplane } from '../../../src/l4lb/dataplane/ipvs/retire.ts'
-import { DrainingNftablesDataplane } from '../../../src/l4lb/dataplane/nftables/retire.ts'
+import { DrainingEbpf } from '../../../src/l4lb/dataplane/ebpf/retire.ts'
+import { DrainingIpvs } from '../../../src/l4lb/dataplane/ipvs/retire.ts'
+import { DrainingNftables } from '../../../src/l4lb/dataplane/nftables/retire.ts'
 import { SwitchableDataplane } from '../../../src/l4lb/dataplane/switch.ts'
 import { type Service, type ServiceKey, serviceKeyOf } from '../../../src/model/vip.ts'
 import type { SandboxPaths } from './network.ts'
@@ -20,15 +20,15 @@ export async function openRetiredAt(
   services: Iterable<Service> = [],
 ): Promise<DrainingDataplane> {
   if (kind === 'ebpf') {
-    const beforeDetaching = () => addOpenConnectionsToConntrack(services, places.hostNamespace)
-    return new DrainingEbpfDataplane(
+    const beforeDetaching = () => trackSockets(services, places.hostNamespace)
+    return new DrainingEbpf(
       { ...places, cgroup: places.inside },
       { beforeDetaching, services: () => services },
     )
   }
   const namespace = await openNamespace(places.hostNamespace)
-  if (kind === 'ipvs') return new DrainingIpvsDataplane(namespace)
-  return new DrainingNftablesDataplane(namespace, () => services)
+  if (kind === 'ipvs') return new DrainingIpvs(namespace)
+  return new DrainingNftables(namespace, () => services)
 }
 
 /** Retires a dataplane. @returns true if kernel state remains */

@@ -1,8 +1,8 @@
 import { rename } from 'node:fs/promises'
 import { describe, expect, it } from 'vitest'
 import { readBpfLinkState } from '../../../src/kernel/bpf.ts'
-import { CGROUP_BPF_PROGRAMS } from '../../../src/l4lb/dataplane/ebpf/ebpf.ts'
-import { BPF_MAP_LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
+import { CGROUP_PROGRAMS } from '../../../src/l4lb/dataplane/ebpf/ebpf.ts'
+import { LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
 import { ADDRESSES } from './network.ts'
 import { WAIT_TIMEOUT_MS } from './patience.ts'
 import { DATAPLANES, type DataplaneFixture, service, tcp, udp } from './rig.ts'
@@ -72,7 +72,7 @@ describe.each(DATAPLANES.filter((kind) => kind === 'ebpf'))(
       const { pinDirectory } = fixture().sandbox
       await fixture().dataplane.close()
       const [first, second] = ['connect4', 'connect6'].map(
-        (program) => `${pinDirectory}/${BPF_MAP_LAYOUT_VERSION}/link-${program}`,
+        (program) => `${pinDirectory}/${LAYOUT_VERSION}/link-${program}`,
       ) as [string, string]
       await rename(first, `${first}-aside`)
       await rename(second, first)
@@ -85,8 +85,8 @@ describe.each(DATAPLANES.filter((kind) => kind === 'ebpf'))(
 )
 
 async function programIds({ sandbox: places }: DataplaneFixture): Promise<(number | undefined)[]> {
-  const pins = CGROUP_BPF_PROGRAMS.map(
-    (program) => `${places.pinDirectory}/${BPF_MAP_LAYOUT_VERSION}/link-${program}`,
+  const pins = CGROUP_PROGRAMS.map(
+    (program) => `${places.pinDirectory}/${LAYOUT_VERSION}/link-${program}`,
   )
   return (await Promise.all(pins.map(readBpfLinkState))).map((state) => state?.programId)
 }

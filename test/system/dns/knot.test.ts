@@ -9,8 +9,8 @@ import { join } from 'node:path'
 import { type Answer, decode, encode, type Packet, type RecordType } from 'dns-packet'
 import { expect, onTestFinished, test } from 'vitest'
 import { seed } from '../../../dev/seed.ts'
-import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
-import { createSeededRandom } from '../../../src/base/random.ts'
+import type { CacheEntry } from '../../../src/base/entry-cache.ts'
+import { seededRandom } from '../../../src/base/random.ts'
 import { encodeRdata } from '../../../src/dns/zones/records.ts'
 import { SupervisedProcess } from '../../../testbed/host/supervised-process.ts'
 import { testDirectory } from '../../context.ts'
@@ -21,7 +21,7 @@ const QUESTIONS = 10_000
 /** The number of queries in flight. More would overflow the sockets' queues. */
 const AT_ONCE = 50
 
-const random = createSeededRandom(seed)
+const random = seededRandom(seed)
 const among = (limit: number): number => Math.floor(random.next() * limit)
 const oneOf = <Of>(all: readonly Of[]): Of => all[among(all.length)] as Of
 
@@ -59,7 +59,7 @@ function anyRecords(name: string): readonly NamedRecord[] {
 }
 
 /** The same records as entries of `navstar-dns`, in addition to the zone's own. */
-function toEntries(records: readonly NamedRecord[]): Map<string, KernelOrDnsTableRow> {
+function toEntries(records: readonly NamedRecord[]): Map<string, CacheEntry> {
   const entries = entriesOf({})
   const apex = {
     table: 'record',

@@ -8,15 +8,15 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { onTestFinished } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
-import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
+import type { CacheEntry } from '../../../src/base/entry-cache.ts'
 import type { HealthRegistry } from '../../../src/base/health.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import { DNS_DEFAULTS } from '../../../src/dns/config.ts'
-import { type DnsServerStatus, sendDnsControlRequest } from '../../../src/dns/server/client.ts'
-import { findNavstarDnsServerProcesses } from '../../../src/dns/server/process.ts'
+import { type DnsServerStatus, sendControl } from '../../../src/dns/server/client.ts'
+import { findDnsServers } from '../../../src/dns/server/process.ts'
 import { type DnsServer, superviseDnsServer } from '../../../src/dns/server/supervisor.ts'
-import { buildZoneDefinitions } from '../../../src/dns/zones/zones.ts'
+import { buildZones } from '../../../src/dns/zones/zones.ts'
 import { testContext, testDirectory } from '../../context.ts'
 
 export const ZONE = 'l4lb.thisdcos.directory'
@@ -30,14 +30,14 @@ const LISTEN: readonly string[] = ['127.0.0.1:0']
 /** Returns the entries for the given A records and for all zones. */
 export function entriesOf(
   names: Readonly<Record<string, readonly string[]>>,
-): Map<string, KernelOrDnsTableRow> {
-  const records = Object.entries(names).map(([name, addresses]): KernelOrDnsTableRow => {
+): Map<string, CacheEntry> {
+  const records = Object.entries(names).map(([name, addresses]): CacheEntry => {
     const data = addresses.map((address) =>
       Buffer.from(address.split('.').map(Number)).toString('base64'),
     )
     return { table: 'record', key: `${name}.${ZONE} A`, value: `5 ${data.join(',')}` }
   })
-  const all = [...buildZoneDefinitions(true, true), ...records]
+  const all = [...buildZones(true, true), ...records]
   return new Map(all.map((entry) => [`${entry.table} ${entry.key}`, entry]))
 }
 
@@ -45,7 +45,7 @@ export function entriesOf(
 interface RunningDaemon {
   readonly health: HealthRegistry
   readonly dns: DnsServer
-  readonly table: Table<string, KernelOrDnsTableRow>
+  readonly table: Table<string, CacheEntry>
   end(): Promise<void>
 }
 
@@ -57,7 +57,7 @@ export interface RunningNode {
    * Starts another supervisor on the same state directory, by default on a free port of 127.0.0.1.
    */
   start(
-    known: Map<string, KernelOrDnsTableRow>,
+    known: Map<string, CacheEntry>,
     listen?: readonly string[],
     rules?: ForwardingRules,
   ): Promise<RunningDaemon>
@@ -76,15 +76,15 @@ export interface RunningNode {
  * Starts a supervisor and its server, which forwards to `upstream` and stops when the test ends.
  */
 export async function startNode(
-  names: Map<string, KernelOrDnsTableRow>,
+  names: Map<string, CacheEntry>,
   upstream = '127.0.0.1:9',
   domain?: string,
 ): Promise<RunningNode> {
   const directory = testDirectory()
   const resolvConfPath = join(directory, 'resolv.conf')
-  const status = () => sendDnsControlRequest<DnsServerStatus>(join(directory, 'dns'), 'status')
+  const status = () => sendControl<DnsServerStatus>(join(directory, 'dns'), 'status')
   const start = async (
-    known: Map<string, KernelOrDnsTableRow>,
+    known: Map<string, CacheEntry>,
     listen = LISTEN,
     rules: ForwardingRules = [],
   ) => {
@@ -92,7 +92,7 @@ export async function startNode(
       throw error
     })
     onTestFinished(() => scope.close())
-    const table = new Table<string, KernelOrDnsTableRow>()
+    const table = new Table<string, CacheEntry>()
     table.replace(known)
     const options = {
       ...DNS_DEFAULTS,
@@ -108,10 +108,7 @@ export async function startNode(
   // Runs last, when no daemon would start another. A server that was just killed cannot be asked
   // for its pid.
   onTestFinished(async () => {
-    for await (const { remove } of findNavstarDnsServerProcesses(
-      join(directory, 'dns'),
-      systemClock,
-    ))
+    for await (const { remove } of findDnsServers(join(directory, 'dns'), systemClock))
       await remove()
   })
   const daemon = await start(names)

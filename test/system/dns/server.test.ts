@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import { globSync, readFileSync, writeFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
-import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
+import type { CacheEntry } from '../../../src/base/entry-cache.ts'
 import { execCommand } from '../../../src/base/exec.ts'
 import { spawnDnsServer } from '../../../src/dns/server/process.ts'
 import type { Ip } from '../../../src/model/ip.ts'
@@ -159,7 +159,7 @@ test('serves a name with more addresses than fit into a UDP response', async () 
 })
 
 test('reports a rejected entry and applies the remaining ones', async () => {
-  const wrong: KernelOrDnsTableRow = { table: 'record', key: `a..b.${ZONE} A`, value: '5 CwAAAQ==' }
+  const wrong: CacheEntry = { table: 'record', key: `a..b.${ZONE} A`, value: '5 CwAAAQ==' }
   const names = entriesOf({ web: ['11.0.0.1'] }).set(`record ${wrong.key}`, wrong)
   const { daemon, resolver } = await startNode(names)
   expect(daemon.dns.status.lastError?.code).toBe('DNS_ENTRY_REFUSED')

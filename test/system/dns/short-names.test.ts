@@ -4,7 +4,7 @@ import { writeFile } from 'node:fs/promises'
 import { decode, encode } from 'dns-packet'
 import { expect, onTestFinished, test } from 'vitest'
 import { buildCnameRecords } from '../../../src/dns/zones/records.ts'
-import { buildZoneDefinitions } from '../../../src/dns/zones/zones.ts'
+import { buildZones } from '../../../src/dns/zones/zones.ts'
 import { entriesOf, startNode, ZONE } from './running-node.ts'
 
 const DOMAIN = 'navstar.internal'
@@ -35,7 +35,7 @@ async function startWithUpstream() {
   onTestFinished(() => void socket.close())
   await once(socket.bind(0, '127.0.0.1'), 'listening')
   const entries = entriesOf({ 'vip.docker': [VIP] })
-  for (const zone of buildZoneDefinitions(true, true, DOMAIN)) entries.set(`zone ${zone.key}`, zone)
+  for (const zone of buildZones(true, true, DOMAIN)) entries.set(`zone ${zone.key}`, zone)
   entries.set('record localhost A', { table: 'record', key: 'localhost A', value: '5 fwAAAQ==' })
   for (const label of LABELS)
     for (const { key, data } of buildCnameRecords(`${label}.${DOMAIN}`, `vip.docker.${ZONE}`, 0))

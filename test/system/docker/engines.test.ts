@@ -7,8 +7,8 @@ import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, beforeEach, expect, test } from 'vitest'
 import type { VipsView } from '../../../src/api/routes/vips.ts'
-import { applyKeyRotationStep } from '../../../src/gossip/gossip.ts'
-import type { ServiceDetailsResponse } from '../../../src/model/cluster-view.ts'
+import { rotateKeys } from '../../../src/gossip/gossip.ts'
+import type { ServiceReport } from '../../../src/model/cluster-view.ts'
 import { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { startMesos } from '../../../testbed/mesos/proxy.ts'
 import { addFabric } from '../../../testbed/network/fabric.ts'
@@ -31,7 +31,7 @@ async function openHosts(): Promise<void> {
   await addFabric(sandbox)
   const mesos = await startMesos(sandbox)
   const keyFile = join(sandbox.stateDirectory, 'keys.json')
-  await applyKeyRotationStep(keyFile, { kind: 'add' })
+  await rotateKeys(keyFile, { kind: 'add' })
   const open = async (number: number, dataplane: 'ebpf' | 'nftables') => {
     const hasMaster = number === 1
     const host = new ClusterHost(sandbox, { number, containers: 0, mesos, dataplane, hasMaster })
@@ -90,9 +90,7 @@ async function listVips({ host }: EngineHost): Promise<readonly string[]> {
 /** Lists the callers of a service, each as `KIND NAME`. */
 async function listCallers({ host }: EngineHost, name: string): Promise<readonly string[]> {
   const text = await host.waitFor(`/v1/navstar/cluster/services/show?name=${name}`)
-  return (JSON.parse(text) as ServiceDetailsResponse).callers.map(
-    (each) => `${each.kind} ${each.name}`,
-  )
+  return (JSON.parse(text) as ServiceReport).callers.map((each) => `${each.kind} ${each.name}`)
 }
 
 const listNetworks = (host: EngineHost) => host.run('docker network ls -q -f name=navstar')

@@ -4,10 +4,10 @@
  */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
-import { loadNativeAddon } from '../../../src/kernel/native.ts'
+import { loadAddon } from '../../../src/kernel/native.ts'
 
 const isActive = (fault: string) => existsSync(join(process.env['ADDON_FAULTS'] ?? '', fault))
-const { prototype } = loadNativeAddon().NetworkNamespace
+const { prototype } = loadAddon().NetworkNamespace
 const { applyRoutes, attachToLink, xfrmApply } = prototype
 const REFUSAL = [{ index: 0, errno: 12, name: 'ENOMEM' }]
 

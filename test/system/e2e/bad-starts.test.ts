@@ -3,13 +3,13 @@ import { existsSync } from 'node:fs'
 import { cp, mkdir, readdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, describe, expect, it, onTestFinished, type TestContext } from 'vitest'
-import type { DcosNetDnsRecord } from '../../../src/api/routes/dcos-compat.ts'
-import type { NetworkDetailsView } from '../../../src/api/routes/networks.ts'
-import type { NodeListResponse } from '../../../src/api/routes/nodes.ts'
+import type { DcosRecord } from '../../../src/api/routes/dcos-compat.ts'
+import type { NetworkDetails } from '../../../src/api/routes/networks.ts'
+import type { MembersView } from '../../../src/api/routes/nodes.ts'
 import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import type { VipSummary, VipsView } from '../../../src/api/routes/vips.ts'
 import { execCommand } from '../../../src/base/exec.ts'
-import { BPF_MAP_LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
+import { LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { navstarCommand } from '../../../testbed/host/host-process.ts'
@@ -112,7 +112,7 @@ describe('a daemon', () => {
     const backend = expect.arrayContaining(rows.map(([ip, port]) => ({ ip, port: Number(port) })))
     expect(await ask('/v1/vips')).toContainEqual({ vip: `${name}:80`, protocol: 'tcp', backend })
     expect(await ask('/v1/hosts/{name}', `name=${name}`)).toEqual([{ host: name, ip }])
-    const records = await ask<DcosNetDnsRecord[]>('/v1/records')
+    const records = await ask<DcosRecord[]>('/v1/records')
     expect(records).toContainEqual({ name, host: ip, rtype: 'A' })
     const service = records.find(({ name }) => name.startsWith('_web._tcp.'))
     const [host, port] = service?.host.split(':') ?? []
@@ -161,7 +161,7 @@ async function statusOf(host: ClusterHost): Promise<StatusView> {
 /** Returns the host's subnets in the network `dcos`. */
 async function blocksOf(host: ClusterHost): Promise<readonly string[]> {
   const text = await host.waitFor('/v1/navstar/networks/show?name=dcos')
-  const { nodes } = JSON.parse(text) as NetworkDetailsView
+  const { nodes } = JSON.parse(text) as NetworkDetails
   return nodes
     .flatMap(({ isSelf, leases }) => (isSelf ? leases : []))
     .map(({ subnets }) => subnets[0] ?? '')
@@ -173,7 +173,7 @@ function vipIn(text: string): VipSummary | undefined {
 }
 
 async function idOf(host: ClusterHost): Promise<string> {
-  return (JSON.parse(await host.waitFor('/v1/navstar/nodes')) as NodeListResponse).self
+  return (JSON.parse(await host.waitFor('/v1/navstar/nodes')) as MembersView).self
 }
 
 it('a daemon that cannot load its dataplane exits before it creates the overlay', async (ctx) => {
@@ -183,7 +183,7 @@ it('a daemon that cannot load its dataplane exits before it creates the overlay'
   const cluster = await Cluster.open({ sandbox, hosts: 1, backendsPerHost: 0, dataplane: 'ebpf' })
   const host = cluster.host('h1')
   // The probe still passes, but the loader cannot pin a map where a directory exists.
-  await mkdir(join(host.sandbox.pinDirectory, BPF_MAP_LAYOUT_VERSION, 'vips'), { recursive: true })
+  await mkdir(join(host.sandbox.pinDirectory, LAYOUT_VERSION, 'vips'), { recursive: true })
   await expect(cluster.startDaemon(host)).rejects.toThrow('BPF_LOAD_FAILED')
   expect(await readdir(sandbox.stateDirectory)).not.toContain('claims.db')
   expect(await host.run(['ip', 'link'])).not.toContain('vtep')

@@ -2,7 +2,7 @@
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
-import type { ServiceDetailsResponse } from '../../../src/model/cluster-view.ts'
+import type { ServiceReport } from '../../../src/model/cluster-view.ts'
 import { BACKEND_PORT, Cluster } from '../../../testbed/cluster/cluster.ts'
 import { createSandbox } from '../../../testbed/sandbox/sandbox.ts'
 import { startCalls } from '../../../testbed/ui/traffic.ts'
@@ -40,9 +40,7 @@ it.for([
     startCalls({ sandbox: { ...client.sandbox, cgroup } }, client.sandbox.namespace, ['db'])
 
     const listCallers = (text: string) =>
-      (JSON.parse(text) as ServiceDetailsResponse).callers.map(
-        ({ kind, name }) => `${kind} ${name}`,
-      )
+      (JSON.parse(text) as ServiceReport).callers.map(({ kind, name }) => `${kind} ${name}`)
     const path = '/v1/navstar/cluster/services/show?name=db'
     const text = await server.waitFor(path, (each) => listCallers(each).length > 1)
     expect(listCallers(text).sort()).toEqual([withHostNetwork, 'task in-dcos.marathon'])

@@ -7,7 +7,7 @@ import { rename } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, expect, type TestContext, test } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
-import { OVERLAY_PIN_SUBDIRECTORY, openPinnedMap } from '../../../src/kernel/bpf.ts'
+import { OVERLAY_PINS, openPinnedMap } from '../../../src/kernel/bpf.ts'
 import { openNamespace } from '../../../src/kernel/namespace.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { requireFeature } from '../../feature.ts'
@@ -50,7 +50,7 @@ async function countForwarded(
 
 /** Returns the pins of the links that attach the programs whose names start with `program`. */
 function findLinkPins({ sandbox }: ClusterHost, program = ''): readonly string[] {
-  return globSync(join(sandbox.pinDirectory, OVERLAY_PIN_SUBDIRECTORY, `link-${program}*`))
+  return globSync(join(sandbox.pinDirectory, OVERLAY_PINS, `link-${program}*`))
 }
 
 function flushConntrack(host: ClusterHost): Promise<string> {
@@ -209,7 +209,7 @@ test('the FIN of an evicted connection passes a firewall that drops invalid pack
       port: 7008,
     })
     await traffic('exchange', 'idle', 3, 100)
-    await clearMap(join(h1.sandbox.pinDirectory, OVERLAY_PIN_SUBDIRECTORY, 'tcp_flows'))
+    await clearMap(join(h1.sandbox.pinDirectory, OVERLAY_PINS, 'tcp_flows'))
     expect(await countForwarded(h1, 7008, () => traffic('close', 'idle'))).toBeGreaterThan(0)
   }
 })
@@ -280,7 +280,7 @@ test('a new firewall rule stops UDP and new TCP connections, but not an open one
 
 test('a deleted map entry is restored without waiting for the periodic audit', async (ctx) => {
   const { h1 } = await open(ctx)
-  const pin = join(h1.sandbox.pinDirectory, OVERLAY_PIN_SUBDIRECTORY, 'allowed')
+  const pin = join(h1.sandbox.pinDirectory, OVERLAY_PINS, 'allowed')
   const count = await countEntries(pin)
   // The periodic audit runs once a minute, so it cannot make both repairs.
   for (let round = 0; round < 2; round++) {
@@ -333,7 +333,7 @@ test('isolating a network ends its accelerated connections', async (ctx) => {
   const setIsolation = async (value: 'yes' | 'no') => {
     await navstar('networks', 'set', 'narrow', '--isolated', value)
     for (const host of [h1, h2]) {
-      const allowed = join(host.sandbox.pinDirectory, OVERLAY_PIN_SUBDIRECTORY, 'allowed')
+      const allowed = join(host.sandbox.pinDirectory, OVERLAY_PINS, 'allowed')
       const read = async () => [
         (await host.run(['nft', 'list set inet navstar-overlay isolated4'])).includes('10.72.'),
         (await countEntries(allowed)) < 4,
@@ -369,7 +369,7 @@ test('the fast path outlives the daemon, and open connections stay on it after a
 
 test('a fast path that cannot be loaded is removed and reported, and traffic continues', async (ctx) => {
   const { cluster, h2, traffic } = await open(ctx)
-  const pins = join(h2.sandbox.pinDirectory, OVERLAY_PIN_SUBDIRECTORY)
+  const pins = join(h2.sandbox.pinDirectory, OVERLAY_PINS)
   await h2.killDaemon()
   await rename(join(pins, 'allowed'), join(pins, 'endpoints'))
   await cluster.startDaemon(h2, { flags: ['--overlay-fast-path', 'on'] })
@@ -407,7 +407,7 @@ test('generated packets have the same fate with the fast path on two hosts, one 
     expect(pinned).not.toEqual([])
     await host.killDaemon()
     await cluster.startDaemon(host, { flags: ['--overlay-fast-path', 'off'] })
-    expect(existsSync(join(host.sandbox.pinDirectory, OVERLAY_PIN_SUBDIRECTORY))).toBe(false)
+    expect(existsSync(join(host.sandbox.pinDirectory, OVERLAY_PINS))).toBe(false)
     const listRemaining = async () => (await readLinks()).filter((id) => pinned.flat().includes(id))
     await expect.poll(listRemaining, POLL).toEqual([])
     await traffic('exchange', 'lasting', 3, 100)

@@ -12,23 +12,23 @@ import { withHealth } from '../../../src/base/health.ts'
 import { silentLog as log } from '../../../src/base/log.ts'
 import { systemRandom as random } from '../../../src/base/random.ts'
 import { Scope } from '../../../src/base/scope.ts'
-import { StateFileWriter } from '../../../src/base/state-dir.ts'
+import { StateWriter } from '../../../src/base/state-dir.ts'
 import { Table } from '../../../src/base/table.ts'
 import { GOSSIP_DEFAULTS, GOSSIP_PORT } from '../../../src/gossip/config.ts'
 import { startGossip } from '../../../src/gossip/gossip.ts'
 import type { Ip, Ipv4 } from '../../../src/model/ip.ts'
 import { deriveVtepMac } from '../../../src/model/mac.ts'
 import {
-  GOSSIP_RECORD_KINDS,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
+  type LocalRecord,
+  type LocalRecordId,
+  localIdOf,
+  RECORD_KINDS,
 } from '../../../src/model/record.ts'
-import { decodeVtepGossipRecord, encodeVtepRecord } from '../../../src/overlay/peers/peer.ts'
+import { decodeVtep, encodeVtep } from '../../../src/overlay/peers/peer.ts'
 
 const [clusterId = '', keyFile = '', stateDirectory = '', address, victimIp] = process.argv.slice(2)
 const scope = new Scope((error) => console.error(error))
-const state = new StateFileWriter({ clock, log, scope })
+const state = new StateWriter({ clock, log, scope })
 const seeds = [{ address: victimIp as Ip, port: GOSSIP_PORT }]
 const gossip = await startGossip(
   withHealth({ clock, random, log, scope, state, registry: new Registry() }),
@@ -41,8 +41,8 @@ await pollUntil(() => gossip.records.snapshot.isComplete, {
   signal: scope.signal,
 })
 const victim = [...gossip.records.snapshot.rows.values()]
-  .filter(({ kind }) => kind === GOSSIP_RECORD_KINDS.vtep)
-  .map((record) => decodeVtepGossipRecord(record).peer)
+  .filter(({ kind }) => kind === RECORD_KINDS.vtep)
+  .map((record) => decodeVtep(record).peer)
   .find((peer) => peer?.nodeIp === victimIp)
 if (victim === undefined) throw new Error('the victim advertises no VTEP')
 
@@ -62,10 +62,10 @@ const vtep = {
   address: '44.128.15.250' as Ipv4,
   mac: deriveVtepMac(gossip.self),
 }
-const record = encodeVtepRecord({ ...vtep, leases })
-const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
-records.replace(new Map([[localGossipRecordIdOf(record), record]]))
-gossip.publish([{ kinds: [GOSSIP_RECORD_KINDS.vtep], records }])
+const record = encodeVtep({ ...vtep, leases })
+const records = new Table<LocalRecordId, LocalRecord>()
+records.replace(new Map([[localIdOf(record), record]]))
+gossip.publish([{ kinds: [RECORD_KINDS.vtep], records }])
 
 const drain = { kind: 'drain', target: 'host', isDrained: true }
 const outcome = await gossip.rpc.call(victim.node, drain, 20_000).catch((error) => error.code)

@@ -2,8 +2,8 @@ import { readdir } from 'node:fs/promises'
 import { fileURLToPath } from 'node:url'
 import { afterAll, expect, test } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
-import { BPF_MAP_LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
-import { RETURN_PATH_NFT_SETS } from '../../../src/l4lb/dataplane/return-path.ts'
+import { LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
+import { RETURN_SETS } from '../../../src/l4lb/dataplane/return-path.ts'
 import { navstarCommand } from '../../../testbed/host/host-process.ts'
 import type { SimulatedTask } from '../../../testbed/mesos/task.ts'
 import { requireFeature } from '../../feature.ts'
@@ -97,7 +97,7 @@ async function descriptorsOf({ host }: Pick<TestCluster, 'host'>): Promise<numbe
 async function bpfEntries(pinDirectory: string): Promise<number> {
   let count = 0
   for (const map of ['vips', 'slots', 'members']) {
-    const pin = `${pinDirectory}/${BPF_MAP_LAYOUT_VERSION}/${map}`
+    const pin = `${pinDirectory}/${LAYOUT_VERSION}/${map}`
     const dump = await execCommand('bpftool', ['-j', 'map', 'dump', 'pinned', pin])
     count += (JSON.parse(dump) as unknown[]).length
   }
@@ -114,6 +114,6 @@ async function elements(namespace: string): Promise<number> {
     }[]
   }
   return nftables.flatMap(({ map, set }) =>
-    ((map ?? set)?.name ?? '') in RETURN_PATH_NFT_SETS ? [] : (map?.elem ?? set?.elem ?? []),
+    ((map ?? set)?.name ?? '') in RETURN_SETS ? [] : (map?.elem ?? set?.elem ?? []),
   ).length
 }

@@ -1,10 +1,10 @@
 /** Tests how an uninvolved node reports real traffic, drains and outages. */
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
 import type {
-  ClusterOverviewResponse,
+  HistoryView,
+  OverviewView,
   RootCause,
-  ServiceDetailsResponse,
-  TrafficHistoryResponse,
+  ServiceReport,
 } from '../../../src/model/cluster-view.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
@@ -100,8 +100,7 @@ describe('any node of a cluster', () => {
     for (const host of [edited, asking])
       await host.launch({ name: 'web', ports: [{ port: 9, vips: ['/web:80'] }] })
     await untilCause({ kind: 'deployment', services: ['web.marathon:80'] })
-    const events = async () =>
-      (await ask<ClusterOverviewResponse>('')).events.map(({ text }) => text).join()
+    const events = async () => (await ask<OverviewView>('')).events.map(({ text }) => text).join()
     await expect.poll(events, SOON).toContain(`repaired on host ${edited.ip}: dataplane`)
     await untilCause({
       kind: 'dns',
@@ -111,9 +110,9 @@ describe('any node of a cluster', () => {
 
   it('aggregates current and historical traffic from other hosts', async (ctx) => {
     const { ask, clients } = await open(ctx)
-    const isFull = ({ p50Ms }: TrafficHistoryResponse) => p50Ms.some((each) => each !== null)
+    const isFull = ({ p50Ms }: HistoryView) => p50Ms.some((each) => each !== null)
     await expect.poll(() => ask('/history', WEB), { ...SOON, interval: 1000 }).toSatisfy(isFull)
-    const service = await ask<ServiceDetailsResponse>('/services/show', WEB)
+    const service = await ask<ServiceReport>('/services/show', WEB)
     expect(service.clients.map(({ host }) => host).sort()).toEqual(clients.map(({ ip }) => ip))
     for (const rows of [service.clients, service.backends]) {
       const sum = rows.reduce((all, { traffic }) => all + Number(traffic.attemptsPerSecond), 0)
@@ -130,9 +129,7 @@ describe('any node of a cluster', () => {
     ])
     await untilCause({ kind: 'zone', title: expect.stringContaining('all 2 hosts in zone b') })
     const missing = async () =>
-      (await ask<ServiceDetailsResponse>('/services/show', WEB)).missing
-        .map(({ host }) => host)
-        .sort()
+      (await ask<ServiceReport>('/services/show', WEB)).missing.map(({ host }) => host).sort()
     await expect.poll(missing, SOON).toEqual([cluster.host('h3').ip, cluster.host('h4').ip])
   })
 })
@@ -148,7 +145,7 @@ async function start({ sandbox }: OwnedSandbox) {
   const api = await openDocumentedApi(cluster.host('h1'))
   const ask = <View>(path: string, given?: string | object) =>
     api.ask<View>(`/v1/navstar/cluster${path}`, given)
-  const web = () => ask<ServiceDetailsResponse>('/services/show', WEB)
+  const web = () => ask<ServiceReport>('/services/show', WEB)
   const whole = { service: { backends: { active: 4 } }, missing: [] }
   await expect.poll(web, SOON).toMatchObject(whole)
   // Tasks that h1 saw start would be attributed to any deployment in the next ten seconds. A
@@ -156,7 +153,7 @@ async function start({ sandbox }: OwnedSandbox) {
   await cluster.host('h1').killDaemon()
   await startDaemon(cluster.host('h1'))
   await expect.poll(web, SOON).toMatchObject(whole)
-  const causes = async () => (await ask<ClusterOverviewResponse>('')).causes
+  const causes = async () => (await ask<OverviewView>('')).causes
   await expect.poll(causes, SOON).toEqual([])
   return {
     cluster,

@@ -4,7 +4,7 @@ import { mkdir, rename, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, beforeEach, expect, test, vi } from 'vitest'
 import { PROBLEM_CODES, PROBLEMS, type ProblemCode } from '../../../src/base/problem-codes.ts'
-import { type DnsServerStatus, sendDnsControlRequest } from '../../../src/dns/server/client.ts'
+import { type DnsServerStatus, sendControl } from '../../../src/dns/server/client.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { navstarCommand, spawnOnHost } from '../../../testbed/host/host-process.ts'
@@ -108,7 +108,7 @@ const FAULTS: Partial<Record<ProblemCode, Fault>> = {
     cause: 'ENOTDIR',
     start: async () => {
       const directory = join(host.statePath, 'dns')
-      const { pid } = await sendDnsControlRequest<DnsServerStatus>(directory, 'status')
+      const { pid } = await sendControl<DnsServerStatus>(directory, 'status')
       await rename(directory, pathOf('dns'))
       await writeFile(directory, '')
       process.kill(pid, 'SIGKILL')

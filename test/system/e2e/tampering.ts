@@ -2,7 +2,7 @@
 import { mkdir } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { execCommand } from '../../../src/base/exec.ts'
-import { BPF_MAP_LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
+import { LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import type { TestCluster } from './cluster.ts'
 
@@ -110,5 +110,5 @@ async function overwriteSlot({ host }: TestCluster): Promise<void> {
 }
 
 function pinned(host: ClusterHost, name: string): string {
-  return join(host.sandbox.pinDirectory, BPF_MAP_LAYOUT_VERSION, name)
+  return join(host.sandbox.pinDirectory, LAYOUT_VERSION, name)
 }

@@ -5,7 +5,7 @@
 import { stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
-import type { VipBackendDescription } from '../../../src/api/routes/vips.ts'
+import type { VipBackendView } from '../../../src/api/routes/vips.ts'
 import { execCommand } from '../../../src/base/exec.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import { backendAddresses, untilServed } from '../../../testbed/cluster/convergence.ts'
@@ -62,7 +62,7 @@ describe('a cluster under constant connection load', () => {
     await connect(first)
     await setContainerLink(victim, 1, 'down')
     await untilShown(first, ({ address, state }) => address !== ENDPOINT || state === 'inactive')
-    const isOut = ({ address, state, reason }: VipBackendDescription) =>
+    const isOut = ({ address, state, reason }: VipBackendView) =>
       address !== ENDPOINT ||
       (state === 'inactive' && reason === 'it answers neither this node nor its peers')
     await untilShown(second, isOut) // This host has no clients.
@@ -88,7 +88,7 @@ describe('a cluster under constant connection load', () => {
   it('ejects no backend when the links of all backends are down', async (ctx) => {
     const { hosts } = await open(ctx)
     await Promise.all(hosts.map((host) => setContainerLink(host, 1, 'down')))
-    const isKept = ({ address, state, reason }: VipBackendDescription) =>
+    const isKept = ({ address, state, reason }: VipBackendView) =>
       address.startsWith('[') ||
       (state === 'active' && reason.endsWith('but most other backends fail too'))
     for (const host of hosts.slice(0, 2)) await untilShown(host, isKept)

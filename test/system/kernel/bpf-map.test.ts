@@ -2,7 +2,7 @@ import { mkdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, onTestFinished } from 'vitest'
 import { type BpfMap, openPinnedMap } from '../../../src/kernel/bpf.ts'
-import { loadNativeAddon } from '../../../src/kernel/native.ts'
+import { loadAddon } from '../../../src/kernel/native.ts'
 import { findBpfMount } from '../../../src/kernel/procfs.ts'
 import { bpfMapContract, HASH_SHAPE } from '../../contract/bpf-map-contract.ts'
 import { requireFeature } from '../../feature.ts'
@@ -34,7 +34,7 @@ async function load() {
   // If this process dies, the next conformance fixture removes the directory.
   const pinDirectory = join((await findBpfMount()) ?? '', `nsv-conf-${process.pid}`)
   await mkdir(pinDirectory, { recursive: true })
-  const object = await loadNativeAddon().BpfObject.load({
+  const object = await loadAddon().BpfObject.load({
     object: 'l4lb',
     pinDirectory,
     constants: { has_set_retval: 0 },

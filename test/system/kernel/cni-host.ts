@@ -14,7 +14,7 @@ import { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import { startCni } from '../../../src/cni/cni.ts'
 import type { ContainerIpam } from '../../../src/model/attachment.ts'
-import { containerInterfaceKeyOf } from '../../../src/model/attachment.ts'
+import { attachmentKeyOf } from '../../../src/model/attachment.ts'
 import type { NetworkName } from '../../../src/model/network.ts'
 import { ipBatch, ipIn, removeNamespaces, setSysctls } from '../../../testbed/network/ip-command.ts'
 import { recordedAddresses } from '../../cni/recorded-addresses.ts'
@@ -149,7 +149,7 @@ export class CniHost {
   async leaks(): Promise<readonly string[]> {
     const queued = await readdir(this.queueDirectory).catch(() => [])
     const held = this.addresses.attachmentsOf('dcos' as NetworkName)
-    return [...(await this.veths()), ...held.map(containerInterfaceKeyOf), ...queued]
+    return [...(await this.veths()), ...held.map(attachmentKeyOf), ...queued]
   }
 
   /** Lists the host ends of veth pairs. */

@@ -1,7 +1,7 @@
 /** Tests `navstar-cni` in real network namespaces, invoked as container runtimes invoke it. */
 import { readdir } from 'node:fs/promises'
 import { describe, expect, test } from 'vitest'
-import { SUPPORTED_CNI_VERSIONS } from '../../../src/cni/request.ts'
+import { CNI_VERSIONS } from '../../../src/cni/request.ts'
 import { ipIn } from '../../../testbed/network/ip-command.ts'
 import { sharedHost } from './shared-cni-host.ts'
 
@@ -113,7 +113,7 @@ describe('without a daemon navstar-cni', () => {
       details: expect.stringContaining('start navstar'),
     })
     const { output } = await host.call({ ...add, verb: 'VERSION' })
-    expect(output).toEqual({ cniVersion: '1.1.0', supportedVersions: SUPPORTED_CNI_VERSIONS })
+    expect(output).toEqual({ cniVersion: '1.1.0', supportedVersions: CNI_VERSIONS })
     expect(await host.call({ ...add, verb: 'DEL' })).toMatchObject({ code: 0 })
     expect(await host.veths()).toEqual([])
     expect(await readdir(host.queueDirectory)).toHaveLength(1)

@@ -7,7 +7,7 @@ import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { Scope } from '../../../src/base/scope.ts'
-import { DNS_DEFAULTS, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../../../src/dns/config.ts'
+import { DNS_DEFAULTS, RESOLVER_IPS } from '../../../src/dns/config.ts'
 import { maintainResolverAddresses } from '../../../src/dns/resolver/listen-addresses.ts'
 import { addBridgedNamespace } from '../../../testbed/network/bridged-namespace.ts'
 import { ipIn, removeNamespaces } from '../../../testbed/network/ip-command.ts'
@@ -53,7 +53,7 @@ test('DNS addresses are local, reachable from the host and its containers, and u
   }
   const scope = await start(DNS_DEFAULTS.listen)
   for (const client of [host, container]) {
-    for (const address of [...WELL_KNOWN_DNS_LISTEN_ADDRESSES, '10.1.0.1']) {
+    for (const address of [...RESOLVER_IPS, '10.1.0.1']) {
       // No server is listening, so a refused connection proves that the host was reached.
       const connect = `exec 2>&1; timeout 2 bash -c '</dev/tcp/${address}/53'; echo >/dev/udp/${address}/53`
       expect(await shell(client, `${connect}; true`), address).toContain('Connection refused')

@@ -1,7 +1,7 @@
 /** Removes navstar's rules from the firewalls of the current network namespace, as `reset` does. */
-import { findNavstarFirewallChains } from '../../../src/firewall/firewall.ts'
+import { findFirewallObjects } from '../../../src/firewall/firewall.ts'
 import { openNamespace } from '../../../src/kernel/namespace.ts'
 
 const host = await openNamespace()
-for await (const object of findNavstarFirewallChains(host)) await object.remove()
+for await (const object of findFirewallObjects(host)) await object.remove()
 host.close()

@@ -11,7 +11,7 @@ import { systemRandom } from '../../../src/base/random.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import { checkFirewalls } from '../../../src/doctor/doctor.ts'
-import { HostFirewallReconciler, startFirewall } from '../../../src/firewall/firewall.ts'
+import { FirewallSync, startFirewall } from '../../../src/firewall/firewall.ts'
 import type { BackendRecord, BackendRecordKey } from '../../../src/model/backend.ts'
 import type { Network, NetworkName } from '../../../src/model/network.ts'
 import { type Service, type ServiceKey, serviceKeyOf } from '../../../src/model/vip.ts'
@@ -190,7 +190,7 @@ test('a firewall that drops only some forwarded packets gets no rules', async (c
     vipRanges: [cidr('11.0.0.0/8')],
     endpoints: [],
   })
-  const target = new HostFirewallReconciler({ nftables, inputs: needs, run: on })
+  const target = new FirewallSync({ nftables, inputs: needs, run: on })
   await target.observe()
   expect(target.plan()).toEqual([])
   const [diagnosis] = await checkFirewalls(on)

@@ -1,11 +1,11 @@
 import { onTestFinished, type TestContext } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
-import { type NetworkNamespaceHandle, openNamespace } from '../../../src/kernel/namespace.ts'
+import { type NetNamespace, openNamespace } from '../../../src/kernel/namespace.ts'
 import { type Feature, requireFeature } from '../../feature.ts'
 
 let count = 0
 
-interface FreshNamespace extends Omit<NetworkNamespaceHandle, 'close'> {
+interface FreshNamespace extends Omit<NetNamespace, 'close'> {
   readonly path: string
   /** Deletes the namespace. */
   close(): Promise<void>

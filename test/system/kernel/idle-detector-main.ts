@@ -6,7 +6,7 @@ import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { silentLog as log } from '../../../src/base/log.ts'
 import { Scope } from '../../../src/base/scope.ts'
-import { HostIdleDetector, watchHostIdleState } from '../../../src/gossip/idle-detector.ts'
+import { IdleDetector, watchIdle } from '../../../src/gossip/idle-detector.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 
 const BURST_PACKETS = 190
@@ -14,7 +14,7 @@ const BURST_PACKETS = 190
 const clock = new VirtualClock()
 const scope = new Scope(console.log)
 const socket = createSocket('udp4')
-watchHostIdleState({ clock, log, scope }, new HostIdleDetector(), {
+watchIdle({ clock, log, scope }, new IdleDetector(), {
   handle: (input) =>
     console.log(clock.nowMs(), 'isIdle' in input && input.isIdle ? 'idle' : 'busy'),
 })

@@ -8,8 +8,8 @@ import { join } from 'node:path'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import { execCommand } from '../../../src/base/exec.ts'
-import { runIpDetectScript } from '../../../src/discovery/node-ip.ts'
-import { applyKeyRotationStep } from '../../../src/gossip/gossip.ts'
+import { runIpDetect } from '../../../src/discovery/node-ip.ts'
+import { rotateKeys } from '../../../src/gossip/gossip.ts'
 import { SupervisedProcess } from '../../../testbed/host/supervised-process.ts'
 import { ipIn } from '../../../testbed/network/ip-command.ts'
 import { testDirectory } from '../../context.ts'
@@ -22,7 +22,7 @@ test('a node without an agent gossips from the source address of its default rou
   const command = ['netns', 'exec', path.replace('/run/netns/', ''), NAVSTAR] as const
   const directory = testDirectory()
   const keys = join(directory, 'keys.json')
-  await applyKeyRotationStep(keys, { kind: 'add' })
+  await rotateKeys(keys, { kind: 'add' })
   const file = join(directory, 'config.yaml')
   const lines = [
     ...['mesos: none', 'dataplane: nftables', 'dns-listen: none', 'cluster-id: blue'],
@@ -86,7 +86,7 @@ test.each([
 ])('reports an error for an ip-detect %s', async (_name, script, message) => {
   const path = join(testDirectory(), 'ip-detect')
   await writeFile(path, `#!/bin/sh\n${script}\n`, { mode: 0o755 })
-  await expect(runIpDetectScript(path, 200)).rejects.toMatchObject({
+  await expect(runIpDetect(path, 200)).rejects.toMatchObject({
     code: 'IP_DETECT_FAILED',
     message: expect.stringContaining(message),
   })

@@ -7,8 +7,8 @@ import { join } from 'node:path'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
 import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import type { VipsView } from '../../../src/api/routes/vips.ts'
-import { applyKeyRotationStep } from '../../../src/gossip/gossip.ts'
-import type { ServiceDetailsResponse } from '../../../src/model/cluster-view.ts'
+import { rotateKeys } from '../../../src/gossip/gossip.ts'
+import type { ServiceReport } from '../../../src/model/cluster-view.ts'
 import { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { navstarCommand } from '../../../testbed/host/host-process.ts'
 import { ConnectionStream, isAnswered } from '../../../testbed/load/connection-stream.ts'
@@ -32,7 +32,7 @@ async function openCluster() {
   const { sandbox } = owned
   const directory = sandbox.stateDirectory
   await addFabric(sandbox)
-  await applyKeyRotationStep(join(directory, 'cluster.key'), { kind: 'add' })
+  await rotateKeys(join(directory, 'cluster.key'), { kind: 'add' })
   const { cgroup } = sandbox.host('h3')
   await mkdir(cgroup, { recursive: true })
   const mesos = await startMesos(sandbox, [
@@ -249,9 +249,7 @@ describe('a real Nomad with TLS and ACLs', { timeout: 240_000 }, () => {
     const { h1, directory } = await open(ctx)
     const listCallers = async () => {
       const text = await h1.waitFor('/v1/navstar/cluster/services/show?name=host.nomad:80')
-      return (JSON.parse(text) as ServiceDetailsResponse).callers.map(
-        ({ kind, name }) => `${kind} ${name}`,
-      )
+      return (JSON.parse(text) as ServiceReport).callers.map(({ kind, name }) => `${kind} ${name}`)
     }
     // With host networking, nftables sees only the host.
     const tasks = ['bridge', 'mapped', 'overlay'].map((name) => `task ${name}.nomad`)

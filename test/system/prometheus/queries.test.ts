@@ -4,9 +4,9 @@ import { Registry } from 'prom-client'
 import { expect, test } from 'vitest'
 import { renderDashboards } from '../../../dev/dashboards/dashboards.ts'
 import { collectMetrics } from '../../../dev/reference-docs.ts'
-import { DCOS_METRIC_ALIASES } from '../../../src/api/prometheus/dcos-aliases.ts'
-import { collectMetricFamilies } from '../../../src/base/metrics.ts'
-import { registerProcessStatistics } from '../../../src/daemon/metrics.ts'
+import { DCOS_ALIASES } from '../../../src/api/prometheus/dcos-aliases.ts'
+import { collectFamilies } from '../../../src/base/metrics.ts'
+import { registerProcess } from '../../../src/daemon/metrics.ts'
 import { requireFeature } from '../../feature.ts'
 import { promtool, yamlFile } from './promtool.ts'
 import { RULES } from './rules.ts'
@@ -17,8 +17,8 @@ interface Query {
 }
 
 const registry = new Registry()
-registerProcessStatistics(registry, 0)
-const ofProcess = (await collectMetricFamilies(registry)).map((family) => ({
+registerProcess(registry, 0)
+const ofProcess = (await collectFamilies(registry)).map((family) => ({
   ...family,
   labels: [],
 }))
@@ -49,7 +49,7 @@ function queriesOf(dashboard: string): readonly Query[] {
 const queries: readonly Query[] = [
   ...renderDashboards().flatMap(([, text]) => queriesOf(text)),
   ...RULES.map(({ expr, annotations }) => ({ expr, legendFormat: annotations.summary })),
-  ...Object.values(DCOS_METRIC_ALIASES)
+  ...Object.values(DCOS_ALIASES)
     .flatMap((names) => Object.values(names))
     .map(({ from, only, labels = {} }) => {
       const matcher = only ? `${only[0]}=~"${only.slice(1).join('|')}"` : ''

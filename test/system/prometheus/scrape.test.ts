@@ -3,7 +3,7 @@ import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { Queries } from '../../../dev/dashboards/queries.ts'
 import { cniMetrics } from '../../../src/cni/metrics.ts'
-import { registerProcessStatistics } from '../../../src/daemon/metrics.ts'
+import { registerProcess } from '../../../src/daemon/metrics.ts'
 import { dnsMetrics } from '../../../src/dns/metrics.ts'
 import type { DnsServerStatus } from '../../../src/dns/server/client.ts'
 import { l4lbMetrics } from '../../../src/l4lb/metrics.ts'
@@ -37,7 +37,7 @@ async function serveMetrics(): Promise<string> {
   const { seconds } = cniMetrics(context.registry)
   seconds.observe({ verb: 'ADD' }, 0.02)
   seconds.observe({ verb: 'DEL' }, 99)
-  registerProcessStatistics(context.registry, 0)
+  registerProcess(context.registry, 0)
   return (await startTestApi({}, {}, context)).address
 }
 

@@ -4,7 +4,7 @@ import { copyFile } from 'node:fs/promises'
 import { beforeEach, expect, test } from 'vitest'
 import { writeShellFiles } from '../../../packaging/shell-files.ts'
 import { execCommand } from '../../../src/base/exec.ts'
-import { loadAllCommands } from '../../../src/cli/commands.ts'
+import { loadCommands } from '../../../src/cli/commands.ts'
 import { flattenEntry } from '../../../src/cli/parse.ts'
 import { navstar } from '../../cli/run-navstar.ts'
 import { testDirectory } from '../../context.ts'
@@ -58,7 +58,7 @@ test('man shows exactly the commands of a package and all their flags, without a
   const man = `LC_ALL=C.UTF-8 MANWIDTH=80 man --warnings=w --local-file ${folder}/navstar.8 2>&1`
   const page = await execCommand('sh', ['-c', man])
   expect(page).not.toContain('troff:')
-  const commands = (await loadAllCommands({ isPackaged: true })).flatMap(flattenEntry)
+  const commands = (await loadCommands({ isPackaged: true })).flatMap(flattenEntry)
   const documented = [...page.matchAll(/^ {3}navstar((?: [a-z-]+)+)/gm)].map(([, name]) =>
     name?.trim(),
   )

@@ -6,7 +6,7 @@
  * recover. `AT_REST=1` stages each on both dataplanes, and starts each from a healthy cluster.
  */
 import { afterAll, afterEach, beforeEach, describe, expect, it } from 'vitest'
-import type { TaskListResponse } from '../../../src/model/cluster-view.ts'
+import type { TaskList } from '../../../src/model/cluster-view.ts'
 import { monotonicMs } from '../../../testbed/load/monotonic.ts'
 import { createSandbox } from '../../../testbed/sandbox/sandbox.ts'
 import { requireFeature } from '../../feature.ts'
@@ -93,7 +93,7 @@ describe('a healthy cluster', () => {
   it('lists the tasks of all nodes', async () => {
     const { scene } = await startService(clientOn('ebpf'))
     const path = `/v1/navstar/cluster/tasks?q=${scene.name}&network=dcos`
-    const { tasks } = JSON.parse(await stage.operator.waitFor(path)) as TaskListResponse
+    const { tasks } = JSON.parse(await stage.operator.waitFor(path)) as TaskList
     const { taskId: id, address } = scene.backend
     expect(tasks).toMatchObject([
       {

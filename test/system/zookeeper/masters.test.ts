@@ -2,7 +2,7 @@
 import { ACL, CreateMode, Id, Permission } from 'node-zookeeper-client'
 import { afterAll, expect, onTestFinished, test } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
-import type { LeadingMasterTracker } from '../../../src/discovery/mesos/master/leader.ts'
+import type { LeaderTracker } from '../../../src/discovery/mesos/master/leader.ts'
 import { createZnode, ZooKeeperSession } from '../../../src/zookeeper/session.ts'
 import { parseZooKeeperUrl } from '../../../src/zookeeper/url.ts'
 import { ZooKeeperEnsemble } from '../../../testbed/zookeeper.ts'
@@ -47,7 +47,7 @@ async function announce(url: string, ip: string, prefix = 'json.info_'): Promise
   return session
 }
 
-const addressOf = (source: LeadingMasterTracker) => () =>
+const addressOf = (source: LeaderTracker) => () =>
   source.current && new URL(source.current).hostname
 
 test('detects the leader, and its successor after a failover', TIMEOUT, async (ctx) => {

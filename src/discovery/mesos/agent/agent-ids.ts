@@ -6,32 +6,30 @@ import type { Scope } from '../../../base/scope.ts'
 import type { Table } from '../../../base/table.ts'
 import type { NodeId } from '../../../model/node.ts'
 import {
-  GOSSIP_RECORD_KINDS,
+  type ClusterRecord,
   type GossipRecordId,
-  type GossipRecordWithOrigin,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
-  parseGossipRecordId,
+  type LocalRecord,
+  type LocalRecordId,
+  localIdOf,
+  parseRecordId,
+  RECORD_KINDS,
 } from '../../../model/record.ts'
 
-const AGENT_ID_RECORD = { kind: GOSSIP_RECORD_KINDS.facts, key: 'mesos-agent' } as const
+const AGENT_ID_RECORD = { kind: RECORD_KINDS.facts, key: 'mesos-agent' } as const
 const SCHEMA = 1
 
 /** Builds the gossip record that publishes this node's agent id, e.g. `0c8a…-S12`. */
-export function buildAgentIdGossipRecord(
-  agentId: string,
-): ReadonlyMap<LocalGossipRecordId, LocalGossipRecord> {
+export function buildAgentRecord(agentId: string): ReadonlyMap<LocalRecordId, LocalRecord> {
   const record = { ...AGENT_ID_RECORD, schema: SCHEMA, value: Buffer.from(agentId) }
-  return new Map([[localGossipRecordIdOf(record), record]])
+  return new Map([[localIdOf(record), record]])
 }
 
 /**
  * Builds an index from Mesos agent id to navstar nodes list, and updates it from gossip until `scope`
  * closes.
  */
-export function indexNodesByMesosAgentId(
-  records: Table<GossipRecordId, GossipRecordWithOrigin>,
+export function indexByAgentId(
+  records: Table<GossipRecordId, ClusterRecord>,
   scope: Scope,
 ): (agentId: string) => readonly NodeId[] {
   const nodes = scope.own(new AgentNodes(records))
@@ -43,10 +41,10 @@ class AgentNodes {
   readonly #nodesByAgent = new Map<string, Set<NodeId>>()
   readonly #stop: () => void
 
-  constructor(records: Table<GossipRecordId, GossipRecordWithOrigin>) {
+  constructor(records: Table<GossipRecordId, ClusterRecord>) {
     const apply = (ids: Iterable<GossipRecordId>) => {
       for (const id of ids) {
-        const { node, kind, key } = parseGossipRecordId(id)
+        const { node, kind, key } = parseRecordId(id)
         if (kind !== AGENT_ID_RECORD.kind || key !== AGENT_ID_RECORD.key) continue
         this.#update(node, records.snapshot.rows.get(id))
       }
@@ -67,7 +65,7 @@ class AgentNodes {
     this.#stop()
   }
 
-  #update(node: NodeId, record: GossipRecordWithOrigin | undefined): void {
+  #update(node: NodeId, record: ClusterRecord | undefined): void {
     const before = this.#agentByNode.get(node) ?? ''
     const nodes = this.#nodesByAgent.get(before)
     nodes?.delete(node)

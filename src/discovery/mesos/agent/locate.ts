@@ -11,14 +11,14 @@ import { join } from 'node:path'
 import { parseEnv } from 'node:util'
 import { NavstarError } from '../../../base/errors.ts'
 import type { Log } from '../../../base/log.ts'
-import { connectToTrustedListener, UntrustedListenerError } from '../../../kernel/listeners.ts'
+import { connectTrusted, UntrustedListenerError } from '../../../kernel/listeners.ts'
 import { type Ip, isIpv4, isLoopback, parseIp } from '../../../model/ip.ts'
 import { parsePort } from '../../../model/port.ts'
 import { formatEndpoint } from '../../../model/vip.ts'
-import { DEFAULT_AGENT_PORT, type MesosOptions } from '../../config.ts'
+import { AGENT_PORT, type MesosOptions } from '../../config.ts'
 import { UNTRUSTED_AGENT_HINT } from '../client.ts'
-import { getRequiredStringAt, getStringAt, InvalidJsonFieldError } from '../json.ts'
-import { parseOperatorApiResponse } from './state.ts'
+import { FieldError, getStringAt, requireString } from '../json.ts'
+import { parseResponse } from './state.ts'
 
 /**
  * The files that set the Mesos agent's environment variables. Later files override earlier ones.
@@ -41,14 +41,14 @@ const CONNECT_MS = 500
  * @param root the file system root under which the agent's configuration files are read
  * @param onUntrusted receives a `MESOS_UNREACHABLE` error for each listener that is ignored
  */
-export async function findLocalAgentUrl(
+export async function findAgentUrl(
   { agentIp, caPem, agentUids }: Pick<MesosOptions, 'agentIp' | 'caPem' | 'agentUids'>,
   log: Log,
   root = '/',
   onUntrusted?: (error: NavstarError) => void,
 ): Promise<string | undefined> {
-  const settings = await readMesosAgentConfigFiles(root, log)
-  const port = parsePort(settings['MESOS_PORT'] ?? '') ?? DEFAULT_AGENT_PORT
+  const settings = await readAgentFiles(root, log)
+  const port = parsePort(settings['MESOS_PORT'] ?? '') ?? AGENT_PORT
   const links = Object.values(networkInterfaces()).flatMap((each) => each ?? [])
   const isOwn = (ip: Ip) => isLoopback(ip) || links.some(({ address }) => address === ip)
   const localIps = links.filter(({ family }) => family === 'IPv4').map(({ address }) => address)
@@ -60,7 +60,7 @@ export async function findLocalAgentUrl(
   const isAgent = async (candidate: (typeof candidates)[number]): Promise<boolean> => {
     const server = { host: candidate.address, port, connectTimeoutMs: CONNECT_MS }
     try {
-      const socket = await connectToTrustedListener(server, agentUids)
+      const socket = await connectTrusted(server, agentUids)
       socket.destroy()
       return true
     } catch (cause) {
@@ -77,10 +77,7 @@ export async function findLocalAgentUrl(
 }
 
 /** Reads the agent's standard configuration files into variables such as `MESOS_PORT`. */
-export async function readMesosAgentConfigFiles(
-  root: string,
-  log: Log,
-): Promise<NodeJS.Dict<string>> {
+export async function readAgentFiles(root: string, log: Log): Promise<NodeJS.Dict<string>> {
   const read = async (path: string) => {
     if (!existsSync(path)) return ''
     return readFile(path, 'utf8').catch((error: unknown) => {
@@ -106,7 +103,7 @@ async function lookupHost(hostname: string): Promise<readonly string[]> {
 }
 
 /** The fields of a GET_AGENT response that identify the agent. */
-export interface MesosAgentIdentity {
+export interface AgentIdentity {
   /** The Mesos agent id. Undefined until the agent has registered with a master. */
   readonly id: string | undefined
   /** The libprocess PID, e.g. `slave(1)@10.0.0.1:5051`. Empty if the agent does not report it. */
@@ -123,8 +120,8 @@ export interface MesosAgentIdentity {
  * @param resolve replaces the system resolver in tests
  * @throws NavstarError MESOS_UNREACHABLE when the name does not resolve
  */
-export async function resolveAgentAddress(
-  { pid, hostname }: MesosAgentIdentity,
+export async function resolveAgentIp(
+  { pid, hostname }: AgentIdentity,
   resolve: typeof lookupHost = lookupHost,
 ): Promise<Ip> {
   const literal = parsePidAddress(pid) ?? parseIp(hostname)
@@ -149,16 +146,16 @@ function parsePidAddress(pid: string): Ip | undefined {
 }
 
 /** Parses a GET_AGENT response. @throws NavstarError MESOS_RESPONSE_INVALID */
-export function parseAgentIdentity(text: string): MesosAgentIdentity {
-  const agent = parseOperatorApiResponse(text, 'GET_AGENT', 'get_agent')
+export function parseAgentIdentity(text: string): AgentIdentity {
+  const agent = parseResponse(text, 'GET_AGENT', 'get_agent')
   try {
     return {
       id: getStringAt(agent, ['agent_info', 'id', 'value']),
       pid: getStringAt(agent, ['pid']) ?? '',
-      hostname: getRequiredStringAt(agent, ['agent_info', 'hostname']),
+      hostname: requireString(agent, ['agent_info', 'hostname']),
     }
   } catch (error) {
-    if (!(error instanceof InvalidJsonFieldError)) throw error
+    if (!(error instanceof FieldError)) throw error
     throw new NavstarError('MESOS_RESPONSE_INVALID', { attempt: 'read GET_AGENT', cause: error })
   }
 }

@@ -7,24 +7,24 @@
  * last known tasks in place, unless the master has reported the agent as permanently removed.
  */
 import { hash } from 'node:crypto'
-import { AsyncWakeupSignal, type Clock } from '../../../base/clock.ts'
+import { type Clock, Wakeup } from '../../../base/clock.ts'
 import type { DaemonContext } from '../../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../../base/errors.ts'
 import type { Log } from '../../../base/log.ts'
-import { computeBackoffMs } from '../../../base/random.ts'
+import { nextBackoffMs } from '../../../base/random.ts'
 import { Table } from '../../../base/table.ts'
 import type { Ip } from '../../../model/ip.ts'
-import type { LocalGossipRecord, LocalGossipRecordId } from '../../../model/record.ts'
+import type { LocalRecord, LocalRecordId } from '../../../model/record.ts'
 import type { ReportedTask, TaskKey } from '../../../model/task.ts'
 import type { MesosOptions } from '../../config.ts'
 import { type AgentPollResult, type MesosMetrics, mesosMetrics } from '../../metrics.ts'
 import { TaskSource } from '../../source.ts'
-import { decodeResponseText, type MesosAgentApiCaller } from '../client.ts'
-import { buildAgentIdGossipRecord } from './agent-ids.ts'
-import { parseAgentIdentity, resolveAgentAddress } from './locate.ts'
-import { buildLogDeduplicationKey, type SkippedMesosObject } from './ports.ts'
-import { parseMesosAgentStateResponse, reuseUnchangedTasks } from './state.ts'
-import { type MesosAgentIdAndExecutors, MesosWorkDirectoryWatcher } from './work-dir.ts'
+import { type AgentCaller, decodeBody } from '../client.ts'
+import { buildAgentRecord } from './agent-ids.ts'
+import { parseAgentIdentity, resolveAgentIp } from './locate.ts'
+import { type SkippedObject, toLogKey } from './ports.ts'
+import { parseAgentState, reuseTasks } from './state.ts'
+import { type AgentExecutors, WorkDirWatcher } from './work-dir.ts'
 
 /**
  * Once the Mesos agent's state has been unchanged for `afterMs`, it is polled only every
@@ -51,23 +51,20 @@ type PollerContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry'
  */
 export class AgentPoller extends TaskSource {
   /** The invalid tasks, ports and labels in the agent's latest GET_STATE response. */
-  skipped: readonly SkippedMesosObject[] = []
+  skipped: readonly SkippedObject[] = []
   /** The URL at which the agent is polled. Undefined while this host has no agent. */
   url: string | undefined
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table<
-    LocalGossipRecordId,
-    LocalGossipRecord
-  >()
-  readonly #call: MesosAgentApiCaller
+  readonly records: Table<LocalRecordId, LocalRecord> = new Table<LocalRecordId, LocalRecord>()
+  readonly #call: AgentCaller
   readonly #ctx: PollerContext
   readonly #options: MesosOptions
   readonly #fallbackTasks: readonly ReportedTask[] | undefined
   readonly #metrics: MesosMetrics
-  readonly #gone: AgentRemovalDetector
-  readonly #wakeup = new AsyncWakeupSignal()
+  readonly #gone: RemovalDetector
+  readonly #wakeup = new Wakeup()
   readonly #cooldown = new PollCooldown()
-  readonly #watch: MesosWorkDirectoryWatcher
-  #contents: MesosAgentIdAndExecutors | undefined
+  readonly #watch: WorkDirWatcher
+  #contents: AgentExecutors | undefined
   #isPollRequested = false
   #lastChangeMs: number
   #agentIp: Ip | undefined
@@ -82,7 +79,7 @@ export class AgentPoller extends TaskSource {
   #lastDigest = ''
   #failures = 0
   /** The master's report for which the tasks were withdrawn. */
-  #removal: AgentRemovalNotice | undefined
+  #removal: RemovalNotice | undefined
 
   constructor(
     ctx: PollerContext,
@@ -90,7 +87,7 @@ export class AgentPoller extends TaskSource {
     {
       call,
       fallbackTasks,
-    }: { call: MesosAgentApiCaller; fallbackTasks?: readonly ReportedTask[] | undefined },
+    }: { call: AgentCaller; fallbackTasks?: readonly ReportedTask[] | undefined },
   ) {
     super(ctx, 'mesos', options.agentUrl)
     const { clock, registry } = ctx
@@ -102,8 +99,8 @@ export class AgentPoller extends TaskSource {
     this.#metrics = mesosMetrics(registry)
     this.#agentIp = this.#options.agentIp
     this.#lastChangeMs = clock.nowMs()
-    this.#gone = new AgentRemovalDetector(clock, log)
-    this.#watch = new MesosWorkDirectoryWatcher(this.#ctx, options, {
+    this.#gone = new RemovalDetector(clock, log)
+    this.#watch = new WorkDirWatcher(this.#ctx, options, {
       call,
       onWrite: () => this.pollSoon(),
     })
@@ -130,7 +127,7 @@ export class AgentPoller extends TaskSource {
     if (this.#watch.isComplete) this.pollSoon()
   }
 
-  agentGone(gone: AgentRemovalNotice): void {
+  agentGone(gone: RemovalNotice): void {
     this.#gone.onNotice(gone, this.#agentId)
     this.#mustIdentify = true // A new agent may have replaced the one that is gone.
     this.pollSoon()
@@ -156,7 +153,7 @@ export class AgentPoller extends TaskSource {
       const waitMs =
         consecutiveFailures === 0
           ? this.#intervalMs() * (0.9 + random.next() / 5)
-          : computeBackoffMs(policy, consecutiveFailures, random)
+          : nextBackoffMs(policy, consecutiveFailures, random)
       await this.#pause(waitMs, signal)
     }
   }
@@ -231,17 +228,14 @@ export class AgentPoller extends TaskSource {
     const response = await this.#call('GET_STATE', { signal })
     const digest = `${agentIp} ${this.#agentId} ${response.contentEncoding} ${hash('sha256', response.body)}`
     if (digest === this.#lastDigest) return 'unchanged'
-    const state = parseMesosAgentStateResponse(
-      await decodeResponseText(response, this.#options.maxStateBytes),
-      agentIp,
-    )
+    const state = parseAgentState(await decodeBody(response, this.#options.maxStateBytes), agentIp)
     signal.throwIfAborted()
     this.#lastChangeMs = clock.nowMs()
     this.#lastDigest = digest
     const [agentId, { executors }] = [this.#agentId, state]
     this.#contents = agentId && executors ? { agentId, executors } : undefined
     this.#report(state.skipped)
-    this.#replaceTasks(reuseUnchangedTasks(this.tasks.snapshot.rows, state.tasks))
+    this.#replaceTasks(reuseTasks(this.tasks.snapshot.rows, state.tasks))
     return 'changed'
   }
 
@@ -265,12 +259,10 @@ export class AgentPoller extends TaskSource {
     this.#identifiedMs = nowMs
     try {
       const response = await this.#call('GET_AGENT', { signal })
-      const identity = parseAgentIdentity(
-        await decodeResponseText(response, this.#options.maxStateBytes),
-      )
+      const identity = parseAgentIdentity(await decodeBody(response, this.#options.maxStateBytes))
       signal.throwIfAborted()
       this.#setAgentId(identity.id)
-      const agentIp = this.#options.agentIp ?? (await resolveAgentAddress(identity))
+      const agentIp = this.#options.agentIp ?? (await resolveAgentIp(identity))
       signal.throwIfAborted()
       this.#agentIp = agentIp
       return agentIp
@@ -288,7 +280,7 @@ export class AgentPoller extends TaskSource {
     this.#mustIdentify = id === undefined
     if (id === undefined || id === this.#agentId) return
     this.#agentId = id
-    this.records.replace(buildAgentIdGossipRecord(id))
+    this.records.replace(buildAgentRecord(id))
   }
 
   #onSuccess(): void {
@@ -322,9 +314,9 @@ export class AgentPoller extends TaskSource {
   /**
    * Logs and counts each invalid task, port or label, unless the previous poll already reported it.
    */
-  #report(skipped: readonly SkippedMesosObject[]): void {
-    const before = new Set(this.skipped.map(buildLogDeduplicationKey))
-    const current = new Map(skipped.map((part) => [buildLogDeduplicationKey(part), part]))
+  #report(skipped: readonly SkippedObject[]): void {
+    const before = new Set(this.skipped.map(toLogKey))
+    const current = new Map(skipped.map((part) => [toLogKey(part), part]))
     const fresh = [...current].flatMap(([identity, part]) => (before.has(identity) ? [] : part))
     for (const { reason, owner, detail, error } of fresh) {
       const fields = { reason, owner, detail, error }
@@ -335,7 +327,7 @@ export class AgentPoller extends TaskSource {
   }
 }
 
-function describeRemoval({ agent, by }: AgentRemovalNotice): NavstarError {
+function describeRemoval({ agent, by }: RemovalNotice): NavstarError {
   return new NavstarError('MESOS_UNREACHABLE', {
     attempt: 'poll the Mesos agent',
     cause: `agent ${agent} was removed permanently (reported by ${by})`,
@@ -373,7 +365,7 @@ class PollCooldown {
    */
   begin(nowMs: number): number {
     const savedMs = Math.min(nowMs, this.#endMs + this.lastPollMs)
-    this.#endMs = Math.max(savedMs, nowMs - BURST_MS) + computePollCooldownMs(this.#durationsMs)
+    this.#endMs = Math.max(savedMs, nowMs - BURST_MS) + pollCooldownMs(this.#durationsMs)
     return this.#endMs - nowMs
   }
 }
@@ -382,13 +374,13 @@ class PollCooldown {
  * Returns the minimum pause between two polls of the Mesos agent. The pause equals the median of
  * the recent poll durations. Polling therefore occupies at most about half of the agent's time.
  */
-export function computePollCooldownMs(durationsMs: readonly number[]): number {
+export function pollCooldownMs(durationsMs: readonly number[]): number {
   const sorted = durationsMs.toSorted((left, right) => left - right)
   return Math.max(MIN_COOLDOWN_MS, sorted[Math.floor(sorted.length / 2)] ?? 0)
 }
 
 /** A report that the master has permanently removed an agent. */
-export interface AgentRemovalNotice {
+export interface RemovalNotice {
   /** The Mesos agent id. */
   readonly agent: string
   /**
@@ -410,10 +402,10 @@ const NOTICE_VALIDITY_MS = 600_000
  * no longer responds. The report applies only to the agent id that it names, so a new agent on this
  * host is unaffected.
  */
-export class AgentRemovalDetector {
+export class RemovalDetector {
   readonly #clock: Clock
   readonly #log: Log
-  #notice: (AgentRemovalNotice & { readonly atMs: number }) | undefined
+  #notice: (RemovalNotice & { readonly atMs: number }) | undefined
   #hasResponded = false
 
   constructor(clock: Clock, log: Log) {
@@ -427,7 +419,7 @@ export class AgentRemovalDetector {
    *
    * @param present the last known id of the local Mesos agent
    */
-  onNotice(gone: AgentRemovalNotice, present: string | undefined): void {
+  onNotice(gone: RemovalNotice, present: string | undefined): void {
     if (present !== undefined && present !== gone.agent) {
       this.#log.info('ignored removal notice for a different mesos agent', {
         ...gone,
@@ -462,7 +454,7 @@ export class AgentRemovalDetector {
    * Handles a failed poll of the Mesos agent. If the agent is unreachable and the master has
    * reported its removal, returns that removal notice.
    */
-  onFailure({ code }: NavstarError): AgentRemovalNotice | undefined {
+  onFailure({ code }: NavstarError): RemovalNotice | undefined {
     const notice = this.#notice
     // Only an unreachable Mesos agent counts as removed. Any other error, such as HTTP 403 or 503,
     // shows that the agent is still running.

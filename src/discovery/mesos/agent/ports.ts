@@ -9,12 +9,12 @@ import { type Protocol, parseProtocol, toPort } from '../../../model/port.ts'
 import type { ReportedPort, VipOptionLabel } from '../../../model/task.ts'
 import { parseVipLabels } from '../../../model/vip-label.ts'
 import {
+  FieldError,
   getArrayAt,
   getNumberAt,
   getObjectAt,
   getObjectsAt,
   getStringAt,
-  InvalidJsonFieldError,
   type JsonObject,
   toJsonObject,
 } from '../json.ts'
@@ -39,7 +39,7 @@ const MAX_PARSED_PORTS = 4096
 export function parseTaskPorts(
   task: JsonObject,
   networks: readonly JsonObject[],
-  skip: InvalidTaskFieldCallback,
+  skip: OnInvalidField,
 ): readonly ReportedPort[] {
   try {
     const mappings = findPortMappings(task, networks).slice(0, MAX_PARSED_PORTS)
@@ -51,7 +51,7 @@ export function parseTaskPorts(
     ])
   } catch (error) {
     if (error instanceof ScopeError) skip('network_scope', error.message)
-    else if (error instanceof InvalidJsonFieldError) skip('ports_malformed', error.message)
+    else if (error instanceof FieldError) skip('ports_malformed', error.message)
     else throw error
     return []
   }
@@ -74,23 +74,20 @@ function findPortMappings(task: JsonObject, networks: readonly JsonObject[]): re
  */
 function orSkip(
   entry: unknown,
-  read: (entry: JsonObject, skip: InvalidTaskFieldCallback) => ReportedPort | undefined,
-  skip: InvalidTaskFieldCallback,
+  read: (entry: JsonObject, skip: OnInvalidField) => ReportedPort | undefined,
+  skip: OnInvalidField,
 ): ReportedPort | undefined {
   try {
     return read(toJsonObject(entry, 'the entry'), skip)
   } catch (error) {
-    if (!(error instanceof InvalidJsonFieldError)) throw error
+    if (!(error instanceof FieldError)) throw error
     const subject = read === parsePortMapping ? 'port mapping' : 'discovery port'
     skip('port_malformed', `${subject}: ${error.message}`)
     return undefined
   }
 }
 
-function parsePortMapping(
-  mapping: JsonObject,
-  skip: InvalidTaskFieldCallback,
-): ReportedPort | undefined {
+function parsePortMapping(mapping: JsonObject, skip: OnInvalidField): ReportedPort | undefined {
   const port = toPort(getNumberAt(mapping, ['container_port']))
   const hostPort = toPort(getNumberAt(mapping, ['host_port']))
   const protocol = readProtocol(mapping, 'port mapping', skip)
@@ -103,10 +100,7 @@ function parsePortMapping(
   return { protocol, ...ports, vips: [] }
 }
 
-function parseDiscoveryPort(
-  entry: JsonObject,
-  skip: InvalidTaskFieldCallback,
-): ReportedPort | undefined {
+function parseDiscoveryPort(entry: JsonObject, skip: OnInvalidField): ReportedPort | undefined {
   const number = getNumberAt(entry, ['number'])
   const labels = getObjectsAt(getObjectAt(entry, ['labels']) ?? {}, ['labels'])
   const scope = parseNetworkScope(labels)
@@ -142,7 +136,7 @@ function parseNetworkScope(labels: readonly JsonObject[]): 'host' | 'container' 
 function readProtocol(
   entry: JsonObject,
   subject: string,
-  skip: InvalidTaskFieldCallback,
+  skip: OnInvalidField,
 ): Protocol | undefined {
   const text = getStringAt(entry, ['protocol'])
   const protocol = text === undefined ? undefined : parseProtocol(text)
@@ -178,7 +172,7 @@ export function mergeTaskPorts(entries: readonly ReportedPort[]): readonly Repor
  *
  * **Source:** dcos-net `dcos_net_mesos_listener.erl` (merge_host_ports)
  */
-export function useHostPortsAsTaskPorts(entries: readonly ReportedPort[]): readonly ReportedPort[] {
+export function withHostPorts(entries: readonly ReportedPort[]): readonly ReportedPort[] {
   return mergeTaskPorts(
     entries.map(({ hostPort, ...entry }) => ({
       ...entry,
@@ -238,12 +232,9 @@ const VALUE = /^(tcp|udp):\/\/(.*)$/s
  *
  * **Source:** dcos-net `dcos_net_mesos_listener.erl` (handle_task_port_resources)
  *
- * @throws InvalidJsonFieldError when labels or resources are malformed
+ * @throws FieldError when labels or resources are malformed
  */
-function parseLegacyVipPorts(
-  task: JsonObject,
-  skip: InvalidTaskFieldCallback,
-): readonly ReportedPort[] {
+function parseLegacyVipPorts(task: JsonObject, skip: OnInvalidField): readonly ReportedPort[] {
   const labels = getObjectsAt(task, ['labels', 'labels']).slice(0, MAX_PARSED_PORTS)
   return labels.flatMap(({ key, value }) => {
     const [, digits] = typeof key === 'string' ? (KEY.exec(key) ?? []) : []
@@ -292,7 +283,7 @@ type SkipReason =
   | 'address'
 
 /** An invalid task, framework, port or label that was skipped while parsing the agent's state. */
-export interface SkippedMesosObject {
+export interface SkippedObject {
   readonly reason: SkipReason
   /** The task or framework that contains the invalid data, e.g. `<framework id>/<task id>`. */
   readonly owner: string
@@ -303,13 +294,13 @@ export interface SkippedMesosObject {
 }
 
 /** Called for each invalid port, label or address that is skipped within one task. */
-export type InvalidTaskFieldCallback = (reason: SkipReason, detail: string) => void
+export type OnInvalidField = (reason: SkipReason, detail: string) => void
 
 /**
  * Returns a key that identifies an invalid task, port or label across polls, so that it is logged
  * only once.
  */
-export function buildLogDeduplicationKey(skipped: SkippedMesosObject): string {
+export function toLogKey(skipped: SkippedObject): string {
   return `${skipped.reason} ${skipped.owner} ${skipped.detail}`
 }
 

@@ -6,23 +6,23 @@ import { NavstarError } from '../../../base/errors.ts'
 import { type Ip, parseIp } from '../../../model/ip.ts'
 import type { ReportedPort, ReportedTask, TaskKey, VipOptionLabel } from '../../../model/task.ts'
 import {
+  FieldError,
   getArrayAt,
   getObjectAt,
   getObjectsAt,
-  getRequiredStringAt,
   getStringAt,
   getValueAt,
-  InvalidJsonFieldError,
   type JsonObject,
+  requireString,
   toJsonObject,
 } from '../json.ts'
-import type { SkippedMesosObject } from './ports.ts'
+import type { SkippedObject } from './ports.ts'
 import { type MesosFramework, tryParseTask } from './task.ts'
 
 /** The parsed contents of an agent's GET_STATE response. */
-export interface MesosAgentTasksAndExecutors {
+export interface AgentState {
   readonly tasks: ReadonlyMap<TaskKey, ReportedTask>
-  readonly skipped: readonly SkippedMesosObject[]
+  readonly skipped: readonly SkippedObject[]
   /** The Mesos executors on this agent. Undefined if their list is missing or malformed. */
   readonly executors: readonly ExecutorIds[] | undefined
 }
@@ -35,12 +35,9 @@ export interface MesosAgentTasksAndExecutors {
  *
  * @throws NavstarError MESOS_RESPONSE_INVALID if the text is not a GET_STATE response
  */
-export function parseMesosAgentStateResponse(
-  text: string,
-  nodeIp: Ip,
-): MesosAgentTasksAndExecutors {
-  const state = parseOperatorApiResponse(text, 'GET_STATE', 'get_state')
-  const skipped: SkippedMesosObject[] = []
+export function parseAgentState(text: string, nodeIp: Ip): AgentState {
+  const state = parseResponse(text, 'GET_STATE', 'get_state')
+  const skipped: SkippedObject[] = []
   try {
     const frameworks = parseFrameworks(state, skipped)
     const tasks = new Map<TaskKey, ReportedTask>()
@@ -50,7 +47,7 @@ export function parseMesosAgentStateResponse(
     }
     return { tasks, skipped, executors: parseExecutors(state) }
   } catch (error) {
-    if (error instanceof InvalidJsonFieldError) throw invalid('GET_STATE', error)
+    if (error instanceof FieldError) throw invalid('GET_STATE', error)
     throw error
   }
 }
@@ -60,12 +57,12 @@ export function parseMesosAgentStateResponse(
  *
  * @throws NavstarError MESOS_RESPONSE_INVALID for invalid JSON or a response of another `type`
  */
-export function parseOperatorApiResponse(text: string, type: string, field: string): JsonObject {
+export function parseResponse(text: string, type: string, field: string): JsonObject {
   try {
     const response = toJsonObject(JSON.parse(text), 'the response')
-    if (response['type'] !== type) throw new InvalidJsonFieldError('type', type)
+    if (response['type'] !== type) throw new FieldError('type', type)
     const body = getObjectAt(response, [field])
-    if (body === undefined) throw new InvalidJsonFieldError(field, 'set')
+    if (body === undefined) throw new FieldError(field, 'set')
     return body
   } catch (error) {
     throw invalid(type, error)
@@ -79,8 +76,7 @@ export function parseOperatorApiResponse(text: string, type: string, field: stri
 function taskEntries(state: JsonObject): readonly unknown[] {
   // Mesos omits empty lists, so a missing task list means that there are no tasks. A missing
   // `get_tasks` message, however, means that the response is invalid.
-  if (getObjectAt(state, ['get_tasks']) === undefined)
-    throw new InvalidJsonFieldError('get_tasks', 'set')
+  if (getObjectAt(state, ['get_tasks']) === undefined) throw new FieldError('get_tasks', 'set')
   const isMasterLike = getValueAt(state, ['get_tasks', 'tasks']) !== undefined
   return getArrayAt(state, ['get_tasks', isMasterLike ? 'tasks' : 'launched_tasks'])
 }
@@ -88,14 +84,14 @@ function taskEntries(state: JsonObject): readonly unknown[] {
 /** Returns the running and completed frameworks by id. */
 function parseFrameworks(
   state: JsonObject,
-  skipped: SkippedMesosObject[],
+  skipped: SkippedObject[],
 ): ReadonlyMap<string, MesosFramework> {
   const frameworks = new Map<string, MesosFramework>()
   for (const list of ['completed_frameworks', 'frameworks']) {
     for (const framework of getObjectsAt(state, ['get_frameworks', list])) {
       try {
-        const id = getRequiredStringAt(framework, ['framework_info', 'id', 'value'])
-        const name = getRequiredStringAt(framework, ['framework_info', 'name'])
+        const id = requireString(framework, ['framework_info', 'id', 'value'])
+        const name = requireString(framework, ['framework_info', 'name'])
         const schedulerIp = parseIp(getStringAt(framework, ['framework_info', 'hostname']) ?? '')
         frameworks.set(id, { name, ...(schedulerIp && { schedulerIp }) })
       } catch (cause) {
@@ -140,11 +136,11 @@ function parseExecutors(state: JsonObject): readonly ExecutorIds[] | undefined {
   try {
     if (getObjectAt(state, ['get_executors']) === undefined) return undefined
     return getObjectsAt(state, ['get_executors', 'executors']).map((executor) => ({
-      frameworkId: getRequiredStringAt(executor, ['executor_info', 'framework_id', 'value']),
-      executorId: getRequiredStringAt(executor, ['executor_info', 'executor_id', 'value']),
+      frameworkId: requireString(executor, ['executor_info', 'framework_id', 'value']),
+      executorId: requireString(executor, ['executor_info', 'executor_id', 'value']),
     }))
   } catch (error) {
-    if (error instanceof InvalidJsonFieldError) return undefined
+    if (error instanceof FieldError) return undefined
     throw error
   }
 }
@@ -153,7 +149,7 @@ function parseExecutors(state: JsonObject): readonly ExecutorIds[] | undefined {
  * Returns the tasks in `next`, with each unchanged task replaced by its object from `previous`.
  * Subscribers compare tasks by object identity, so they then see no change.
  */
-export function reuseUnchangedTasks(
+export function reuseTasks(
   previous: ReadonlyMap<TaskKey, ReportedTask>,
   next: ReadonlyMap<TaskKey, ReportedTask>,
 ): ReadonlyMap<TaskKey, ReportedTask> {

@@ -20,17 +20,17 @@ import {
   getBooleanAt,
   getObjectAt,
   getObjectsAt,
-  getRequiredStringAt,
   getStringAt,
   type JsonObject,
+  requireString,
   toJsonObject,
 } from '../json.ts'
 import {
-  type InvalidTaskFieldCallback,
+  type OnInvalidField,
   parseTaskPorts,
   quoteForLog,
-  type SkippedMesosObject,
-  useHostPortsAsTaskPorts,
+  type SkippedObject,
+  withHostPorts,
 } from './ports.ts'
 
 /** The fields of a Mesos framework that are copied into its tasks. */
@@ -40,7 +40,7 @@ export interface MesosFramework {
 }
 
 /** The agent's address and frameworks, which are needed to parse its tasks. */
-export interface MesosTaskParsingContext {
+export interface TaskContext {
   readonly nodeIp: Ip
   /** The Mesos frameworks that the agent reports, keyed by framework id. */
   readonly frameworks: ReadonlyMap<string, MesosFramework>
@@ -54,8 +54,8 @@ export interface MesosTaskParsingContext {
  */
 export function tryParseTask(
   task: unknown,
-  agent: MesosTaskParsingContext,
-  skipped: SkippedMesosObject[],
+  agent: TaskContext,
+  skipped: SkippedObject[],
 ): ReportedTask | undefined {
   try {
     return parseTask(toJsonObject(task, 'the task'), agent, skipped)
@@ -68,17 +68,16 @@ export function tryParseTask(
   }
 }
 
-/** @throws InvalidJsonFieldError */
+/** @throws FieldError */
 function parseTask(
   task: JsonObject,
-  { nodeIp, frameworks }: MesosTaskParsingContext,
-  skipped: SkippedMesosObject[],
+  { nodeIp, frameworks }: TaskContext,
+  skipped: SkippedObject[],
 ): ReportedTask {
-  const id = getRequiredStringAt(task, ['task_id', 'value'])
-  const frameworkId = getRequiredStringAt(task, ['framework_id', 'value'])
+  const id = requireString(task, ['task_id', 'value'])
+  const frameworkId = requireString(task, ['framework_id', 'value'])
   const key = taskKeyOf(frameworkId, id)
-  const skip: InvalidTaskFieldCallback = (reason, detail) =>
-    skipped.push({ reason, owner: key, detail })
+  const skip: OnInvalidField = (reason, detail) => skipped.push({ reason, owner: key, detail })
   // Mesos lists statuses in order of arrival. Timestamps are not used, as clocks can step back.
   const newest = getObjectsAt(task, ['statuses']).toReversed()
   const networks = findNetworks(newest)
@@ -103,7 +102,7 @@ function parseTask(
     nodeIp,
     addresses,
     // A task that has the agent's own address uses host networking, and listens on the host ports.
-    ports: addresses.includes(nodeIp) ? useHostPortsAsTaskPorts(ports) : ports,
+    ports: addresses.includes(nodeIp) ? withHostPorts(ports) : ports,
   }
 }
 
@@ -116,7 +115,7 @@ function parseContainerId(status: JsonObject): string | undefined {
 }
 
 function parsePhase(task: JsonObject): TaskPhase {
-  const state = getRequiredStringAt(task, ['state'])
+  const state = requireString(task, ['state'])
   if (state === 'TASK_RUNNING') return 'running'
   return state === 'TASK_KILLING' ? 'killing' : 'other'
 }
@@ -155,10 +154,7 @@ function findNetworks(newest: readonly JsonObject[]): readonly JsonObject[] {
  * Returns a task's IP addresses on all of its networks, in the order in which Mesos lists them.
  * Duplicate and invalid addresses are skipped.
  */
-function parseAddresses(
-  networks: readonly JsonObject[],
-  skip: InvalidTaskFieldCallback,
-): readonly Ip[] {
+function parseAddresses(networks: readonly JsonObject[], skip: OnInvalidField): readonly Ip[] {
   const addresses = new Set<Ip>()
   for (const network of networks) {
     for (const entry of getObjectsAt(network, ['ip_addresses'])) {

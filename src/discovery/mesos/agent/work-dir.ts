@@ -21,9 +21,9 @@ import { execCommand } from '../../../base/exec.ts'
 import { DirectoryWatcher } from '../../../base/files.ts'
 import type { Closeable } from '../../../base/scope.ts'
 import type { MesosOptions } from '../../config.ts'
-import { decodeResponseText, type MesosAgentApiCaller } from '../client.ts'
+import { type AgentCaller, decodeBody } from '../client.ts'
 import { getObjectsAt, getStringAt } from '../json.ts'
-import { type ExecutorIds, parseOperatorApiResponse } from './state.ts'
+import { type ExecutorIds, parseResponse } from './state.ts'
 
 /**
  * The delay before a failed attempt to watch the work directory is retried, for example if the
@@ -35,8 +35,8 @@ const RETRY_MS = 60_000
  * Watches the Mesos agent's work directory with inotify to detect task changes. If watching fails,
  * `isComplete` becomes false and changes are detected by polling alone.
  */
-export class MesosWorkDirectoryWatcher implements Closeable {
-  readonly #call: MesosAgentApiCaller
+export class WorkDirWatcher implements Closeable {
+  readonly #call: AgentCaller
   readonly #ctx: Pick<DaemonContext, 'clock' | 'log'>
   readonly #options: MesosOptions
   readonly #folders: DirectoryWatcher
@@ -45,7 +45,7 @@ export class MesosWorkDirectoryWatcher implements Closeable {
    * The Mesos agent id and executors whose directories are currently watched with inotify. It is
    * cleared when one of those directories changes, so that they are scanned again.
    */
-  #watched: MesosAgentIdAndExecutors | undefined
+  #watched: AgentExecutors | undefined
   #isComplete = false
   #retryMs: number | undefined
 
@@ -53,7 +53,7 @@ export class MesosWorkDirectoryWatcher implements Closeable {
   constructor(
     ctx: Pick<DaemonContext, 'clock' | 'log'>,
     options: MesosOptions,
-    { call, onWrite }: { readonly call: MesosAgentApiCaller; readonly onWrite: () => void },
+    { call, onWrite }: { readonly call: AgentCaller; readonly onWrite: () => void },
   ) {
     this.#call = call
     this.#ctx = ctx
@@ -79,7 +79,7 @@ export class MesosWorkDirectoryWatcher implements Closeable {
    *
    * @throws the signal's reason
    */
-  async update(contents: MesosAgentIdAndExecutors | undefined, signal: AbortSignal): Promise<void> {
+  async update(contents: AgentExecutors | undefined, signal: AbortSignal): Promise<void> {
     const { clock, log } = this.#ctx
     const { workDirectory } = this.#options
     if (contents === undefined || workDirectory === undefined) return this.close()
@@ -108,7 +108,7 @@ export class MesosWorkDirectoryWatcher implements Closeable {
     this.#isComplete = false
   }
 
-  async #visit(directory: string, contents: MesosAgentIdAndExecutors): Promise<boolean> {
+  async #visit(directory: string, contents: AgentExecutors): Promise<boolean> {
     const visited = new Set<string>()
     const isComplete = await visitAgentFolders(contents, (below) => {
       const path = join(directory, below)
@@ -126,8 +126,8 @@ export class MesosWorkDirectoryWatcher implements Closeable {
    */
   async #fetchWorkDirectory(signal: AbortSignal): Promise<string> {
     const response = await this.#call('GET_FLAGS', { signal })
-    const text = await decodeResponseText(response, this.#options.maxStateBytes)
-    const flags = getObjectsAt(parseOperatorApiResponse(text, 'GET_FLAGS', 'get_flags'), ['flags'])
+    const text = await decodeBody(response, this.#options.maxStateBytes)
+    const flags = getObjectsAt(parseResponse(text, 'GET_FLAGS', 'get_flags'), ['flags'])
     const flag = flags.find((each) => getStringAt(each, ['name']) === 'work_dir')
     const directory = flag && getStringAt(flag, ['value'])
     if (directory?.startsWith('/')) return directory
@@ -136,7 +136,7 @@ export class MesosWorkDirectoryWatcher implements Closeable {
 }
 
 /** The agent's id and current executors, which determine the directories to watch. */
-export interface MesosAgentIdAndExecutors {
+export interface AgentExecutors {
   readonly agentId: string
   readonly executors: readonly ExecutorIds[]
 }
@@ -159,7 +159,7 @@ const MAX_SANDBOXES = 2048
  * @throws Error if the work directory belongs to another agent, or if `list` throws
  */
 async function visitAgentFolders(
-  { agentId, executors }: MesosAgentIdAndExecutors,
+  { agentId, executors }: AgentExecutors,
   list: ListFolder,
 ): Promise<boolean> {
   await list('meta') // The agent writes `meta/boot_id` when it starts.
@@ -208,7 +208,7 @@ async function visitRun(run: string, list: ListFolder): Promise<void> {
  *
  * **Source:** mesos-deb-packaging; DC/OS `packages/mesos`
  */
-export const AGENT_SYSTEMD_UNIT_NAMES: readonly string[] = [
+export const AGENT_UNITS: readonly string[] = [
   'mesos-agent.service',
   'mesos-slave.service',
   'dcos-mesos-slave.service',
@@ -216,7 +216,7 @@ export const AGENT_SYSTEMD_UNIT_NAMES: readonly string[] = [
 ]
 
 /** The systemd unit of the local Mesos agent. */
-export interface AgentSystemdUnit {
+export interface AgentUnit {
   readonly name: string
   /**
    * The Mesos agent's environment variables and command-line flags. Flags are stored as variables,
@@ -233,9 +233,9 @@ export interface AgentSystemdUnit {
  *
  * @throws Error if systemd or one of the unit's files cannot be read
  */
-export async function findAgentSystemdUnit(): Promise<AgentSystemdUnit | undefined> {
+export async function findAgentUnit(): Promise<AgentUnit | undefined> {
   if (!existsSync('/run/systemd/system')) return undefined
-  const units = (await execCommand('systemctl', ['show', ...AGENT_SYSTEMD_UNIT_NAMES]))
+  const units = (await execCommand('systemctl', ['show', ...AGENT_UNITS]))
     .split('\n\n')
     .filter((text) => /^LoadState=loaded$/m.test(text))
   const unit = units.find((text) => !/^MainPID=0$/m.test(text)) ?? units[0]

@@ -10,26 +10,21 @@ import { type Deadline, withDeadline } from '../../../base/clock.ts'
 import type { DaemonContext } from '../../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../../base/errors.ts'
 import { sendRequest } from '../../../base/http.ts'
-import { computeBackoffMs } from '../../../base/random.ts'
+import { nextBackoffMs } from '../../../base/random.ts'
 import { formatHostPort, type HostPort, parseHostPort } from '../../../model/endpoint.ts'
 import { toPort } from '../../../model/port.ts'
 import { ZOOKEEPER_PORT } from '../../../zookeeper/url.ts'
-import {
-  DEFAULT_MASTER_PORT,
-  formatMasterUrl,
-  type MasterDiscoveryMethod,
-  type MesosOptions,
-} from '../../config.ts'
+import { formatMasterUrl, MASTER_PORT, type MasterSource, type MesosOptions } from '../../config.ts'
 import { MesosClient } from '../client.ts'
-import { getArrayAt, getNumberAt, InvalidJsonFieldError, toJsonObject } from '../json.ts'
-import type { LeaderDetectionTiming, LeadingMasterTracker } from './leader.ts'
+import { FieldError, getArrayAt, getNumberAt, toJsonObject } from '../json.ts'
+import type { LeaderTiming, LeaderTracker } from './leader.ts'
 import { watchZooKeeperLeader, type ZooKeeperDetectionOptions } from './zookeeper.ts'
 
 /** Options of leader detection. */
-export interface LeaderDetectionOptions
+export interface LeaderOptions
   extends ZooKeeperDetectionOptions,
     Pick<MesosOptions, 'credential' | 'caPem'> {
-  readonly masters: MasterDiscoveryMethod
+  readonly masters: MasterSource
 }
 
 /**
@@ -37,7 +32,7 @@ export interface LeaderDetectionOptions
  *
  * **Source:** Apache Mesos `src/master/constants.hpp` (ZOOKEEPER_SESSION_TIMEOUT)
  */
-export const DEFAULT_LEADER_DETECTION_TIMING: LeaderDetectionTiming = Object.freeze({
+export const LEADER_TIMING: LeaderTiming = Object.freeze({
   responseTimeoutMs: 3_000,
   listIntervalMs: 15_000,
   auditIntervalMs: 60_000,
@@ -55,8 +50,8 @@ const MAX_VERSION_BYTES = 64 * 1024
 /** Detects the leading master and keeps `leader` up to date until the signal aborts. */
 export async function detectLeader(
   ctx: Pick<DaemonContext, 'clock' | 'random'>,
-  leader: LeadingMasterTracker,
-  options: LeaderDetectionOptions,
+  leader: LeaderTracker,
+  options: LeaderOptions,
 ): Promise<void> {
   const { masters, isTls, signal, timing } = options
   switch (masters.kind) {
@@ -87,9 +82,9 @@ export async function detectLeader(
 
 async function pollMasterList(
   { clock, random }: Pick<DaemonContext, 'clock' | 'random'>,
-  leader: LeadingMasterTracker,
+  leader: LeaderTracker,
   masters: () => Promise<readonly string[]>,
-  { credential, caPem, signal, timing }: LeaderDetectionOptions,
+  { credential, caPem, signal, timing }: LeaderOptions,
 ): Promise<void> {
   const clientOptions = {
     ...(credential && { credential }),
@@ -111,7 +106,7 @@ async function pollMasterList(
       } catch (error) {
         signal.throwIfAborted()
         leader.onFailure(error)
-        waitMs = computeBackoffMs(timing.backoff, failures++, random)
+        waitMs = nextBackoffMs(timing.backoff, failures++, random)
       }
       await leader.untilDue(waitMs, signal)
     }
@@ -154,7 +149,7 @@ async function queryLeader(
 }
 
 /** Formats the `--masters` setting for display, without passwords: `zk://a:2181,b:2181/mesos`. */
-export function formatMastersOption(masters: MasterDiscoveryMethod): string {
+export function formatMasters(masters: MasterSource): string {
   switch (masters.kind) {
     case 'zookeeper':
       return `zk://${masters.servers.map(formatHostPort).join(',')}${masters.path}`
@@ -192,8 +187,7 @@ export function parseMasterList(text: string, isTls: boolean): readonly string[]
   if (!Array.isArray(entries)) throw new Error('expected a JSON array of addresses')
   if (entries.length === 0) throw new Error('the list is empty')
   return entries.map((entry: unknown) => {
-    const endpoint =
-      typeof entry === 'string' ? parseHostPort(entry, DEFAULT_MASTER_PORT) : undefined
+    const endpoint = typeof entry === 'string' ? parseHostPort(entry, MASTER_PORT) : undefined
     if (endpoint === undefined) throw new Error(`${JSON.stringify(entry)} is not an address`)
     return formatMasterUrl(endpoint, isTls)
   })
@@ -244,10 +238,10 @@ function exhibitorServers(url: string, deadline: Deadline): () => Promise<readon
 export function parseExhibitorList(text: string): readonly HostPort[] {
   const list = toJsonObject(JSON.parse(text), 'the response')
   const port = toPort(getNumberAt(list, ['port']) ?? ZOOKEEPER_PORT)
-  if (port === undefined) throw new InvalidJsonFieldError('port', 'a port')
+  if (port === undefined) throw new FieldError('port', 'a port')
   const servers = getArrayAt(list, ['servers']).map((entry) => {
     const server = typeof entry === 'string' ? parseHostPort(entry, port) : undefined
-    if (server === undefined) throw new InvalidJsonFieldError('servers', 'a list of hosts')
+    if (server === undefined) throw new FieldError('servers', 'a list of hosts')
     return server
   })
   if (servers.length === 0) throw new Error('no servers are listed')

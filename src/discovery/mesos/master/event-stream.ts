@@ -9,23 +9,19 @@
 import type { IncomingMessage } from 'node:http'
 import type { Readable } from 'node:stream'
 import { setImmediate as endOfTurn } from 'node:timers/promises'
-import { AsyncWakeupSignal, type Clock, withDeadline } from '../../../base/clock.ts'
+import { type Clock, Wakeup, withDeadline } from '../../../base/clock.ts'
 import type { DaemonContext } from '../../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../../base/errors.ts'
 import { openResponse } from '../../../base/http.ts'
-import { type BackoffPolicy, computeBackoffMs } from '../../../base/random.ts'
+import { type BackoffPolicy, nextBackoffMs } from '../../../base/random.ts'
 import type { MesosOptions } from '../../config.ts'
-import type { MesosMasterStreamMetricsListener } from '../../metrics.ts'
-import {
-  classifyRequestError,
-  type HttpStatusAndBodyExcerpt,
-  sendFollowingRedirects,
-} from '../client.ts'
+import type { StreamMetrics } from '../../metrics.ts'
+import { classifyError, followRedirects, type ResponseHead } from '../client.ts'
 import { type AgentEvent, type MasterEvent, parseMasterEvent, RecordioDecoder } from './events.ts'
-import type { LeadingMasterTracker } from './leader.ts'
+import type { LeaderTracker } from './leader.ts'
 
 /** The status of the subscription to the leading master's events. */
-export interface MasterEventStreamStatus {
+export interface StreamStatus {
   /**
    * The progress of the subscription to the Mesos master's events. `waiting`: no leader is known.
    * `connecting`: the request is being sent. `receiving`: the master is sending its initial
@@ -51,8 +47,8 @@ type StreamContext = Pick<DaemonContext, 'clock' | 'random' | 'log'>
 type StreamOptions = Pick<MesosOptions, 'credential' | 'caPem'>
 
 interface StreamDependencies {
-  readonly leader: Pick<LeadingMasterTracker, 'current' | 'onChange' | 'refresh'>
-  readonly metrics: MesosMasterStreamMetricsListener
+  readonly leader: Pick<LeaderTracker, 'current' | 'onChange' | 'refresh'>
+  readonly metrics: StreamMetrics
   /**
    * Called for each Mesos master event that concerns an agent. Events that occur while this node is
    * resubscribing are lost.
@@ -65,14 +61,14 @@ const BACKOFF: BackoffPolicy = { baseMs: 500, maxMs: 15_000 }
 const STABLE_MS = 60_000
 
 /** Maintains a subscription to the events of the master that currently leads. */
-export class MasterEventStream {
+export class MasterStream {
   readonly #ctx: StreamContext
   readonly #options: StreamOptions
   readonly #leader: StreamDependencies['leader']
-  readonly #metrics: MesosMasterStreamMetricsListener
+  readonly #metrics: StreamMetrics
   readonly #onAgentEvent: StreamDependencies['onAgentEvent']
-  readonly #leaderChanged = new AsyncWakeupSignal()
-  #status: MasterEventStreamStatus
+  readonly #leaderChanged = new Wakeup()
+  #status: StreamStatus
   #failures = 0
   #lastGone: string | undefined
 
@@ -96,7 +92,7 @@ export class MasterEventStream {
     }
   }
 
-  get status(): MasterEventStreamStatus {
+  get status(): StreamStatus {
     return this.#status
   }
 
@@ -133,7 +129,7 @@ export class MasterEventStream {
   async #pause(master: string, signal: AbortSignal): Promise<void> {
     const { clock, random } = this.#ctx
     const leader = this.#leader
-    const endMs = clock.nowMs() + computeBackoffMs(BACKOFF, this.#failures++, random)
+    const endMs = clock.nowMs() + nextBackoffMs(BACKOFF, this.#failures++, random)
     while (leader.current === master && clock.nowMs() < endMs) {
       const timeoutMs = endMs - clock.nowMs()
       await this.#leaderChanged.wait({ signal, limit: { clock, timeoutMs } })
@@ -259,7 +255,7 @@ async function subscribe(
       return readHead(response)
     })
   try {
-    const { response } = await sendFollowingRedirects({
+    const { response } = await followRedirects({
       initialUrl,
       credential,
       attempt,
@@ -275,7 +271,7 @@ async function subscribe(
   } catch (cause) {
     signal.throwIfAborted()
     if (cause instanceof NavstarError) throw cause
-    const code = classifyRequestError(cause)
+    const code = classifyError(cause)
     const hint = code === 'MESOS_UNTRUSTED' ? {} : { hint: HINT }
     throw new NavstarError(code, { attempt, cause, ...hint })
   }
@@ -284,7 +280,7 @@ async function subscribe(
 /** Returns the status and headers. For an error response, it also reads the start of the body. */
 async function readHead(
   response: IncomingMessage,
-): Promise<HttpStatusAndBodyExcerpt & { readonly response: IncomingMessage }> {
+): Promise<ResponseHead & { readonly response: IncomingMessage }> {
   const { statusCode: status = 0, headers } = response
   let excerpt = headers['www-authenticate'] ?? ''
   try {

@@ -2,10 +2,10 @@
  * Decodes the master's event stream: the RecordIO framing, and the agent that each event affects.
  */
 import { NavstarError } from '../../../base/errors.ts'
-import { getRequiredStringAt, getStringAt, type JsonObject, toJsonObject } from '../json.ts'
+import { getStringAt, type JsonObject, requireString, toJsonObject } from '../json.ts'
 
 /** The event types that Mesos sends. An unknown type is mapped to `other`. */
-export const MASTER_EVENT_KINDS = [
+export const EVENT_KINDS = [
   'SUBSCRIBED',
   'TASK_ADDED',
   'TASK_UPDATED',
@@ -19,7 +19,7 @@ export const MASTER_EVENT_KINDS = [
 ] as const
 
 /** The type of a master event, also used as a metric label. */
-export type MasterEventKind = (typeof MASTER_EVENT_KINDS)[number]
+export type MasterEventKind = (typeof EVENT_KINDS)[number]
 
 /** An event from the Mesos master which says that an agent or its tasks changed. */
 export interface AgentEvent {
@@ -49,7 +49,7 @@ export interface MasterEvent {
 export function parseMasterEvent(record: Buffer): MasterEvent {
   try {
     const event = toJsonObject(JSON.parse(record.toString()), 'the event')
-    const kind = MASTER_EVENT_KINDS.find((known) => known === event['type']) ?? 'other'
+    const kind = EVENT_KINDS.find((known) => known === event['type']) ?? 'other'
     const agentEvent = toAgentEvent(kind, event)
     return agentEvent === undefined ? { kind } : { kind, agentEvent }
   } catch (cause) {
@@ -59,7 +59,7 @@ export function parseMasterEvent(record: Buffer): MasterEvent {
 }
 
 function toAgentEvent(kind: MasterEventKind, event: JsonObject): AgentEvent | undefined {
-  const named = (...path: readonly string[]) => getRequiredStringAt(event, [...path, 'value'])
+  const named = (...path: readonly string[]) => requireString(event, [...path, 'value'])
   switch (kind) {
     case 'TASK_ADDED':
       // A task in TASK_STAGING has not reached its agent yet, so the event is ignored. TASK_UPDATED

@@ -8,26 +8,26 @@
  * **Source:** Apache Mesos `src/master/contender/zookeeper.cpp`,
  * `src/master/detector/zookeeper.cpp`, `include/mesos/mesos.proto` (MasterInfo, Address)
  */
-import { AsyncWakeupSignal, type Clock } from '../../../base/clock.ts'
+import { type Clock, Wakeup } from '../../../base/clock.ts'
 import { NavstarError } from '../../../base/errors.ts'
 import type { Log } from '../../../base/log.ts'
 import type { BackoffPolicy } from '../../../base/random.ts'
 import { parseHostName, parseHostPort } from '../../../model/endpoint.ts'
 import { type Ip, ipFromBigint, parseIp } from '../../../model/ip.ts'
 import { toPort } from '../../../model/port.ts'
-import { DEFAULT_MASTER_PORT, formatMasterUrl } from '../../config.ts'
-import type { LeaderDetectionMetricsListener } from '../../metrics.ts'
+import { formatMasterUrl, MASTER_PORT } from '../../config.ts'
+import type { LeaderMetrics } from '../../metrics.ts'
 import {
+  FieldError,
   getNumberAt,
   getObjectAt,
   getStringAt,
-  InvalidJsonFieldError,
   type JsonObject,
   toJsonObject,
 } from '../json.ts'
 
 /** Timeouts and intervals of leader detection. */
-export interface LeaderDetectionTiming {
+export interface LeaderTiming {
   /** The timeout for a response from Exhibitor or a master. */
   readonly responseTimeoutMs: number
   /** The interval between successful polls of a list of masters, with 25 % jitter. */
@@ -41,7 +41,7 @@ export interface LeaderDetectionTiming {
 }
 
 /** The last known leading master, and whether that information is current. */
-export interface MesosLeaderDetectionStatus extends DiscoveredMesosMasters {
+export interface LeaderStatus extends KnownMasters {
   /** Where the leading master is looked up, without passwords, e.g. `zk://a:2181/mesos`. */
   readonly source: string
   /** The last known leader, e.g. `http://10.0.0.1:5050`. */
@@ -60,7 +60,7 @@ export interface MesosLeaderDetectionStatus extends DiscoveredMesosMasters {
 }
 
 /** The Mesos masters that were last read from ZooKeeper or from the configured list. */
-export interface DiscoveredMesosMasters {
+export interface KnownMasters {
   /** The masters' URLs. If they come from ZooKeeper, the leader is first. */
   readonly masters: readonly string[]
   /** The parse errors of Mesos master entries in ZooKeeper that were skipped, by znode name. */
@@ -71,13 +71,13 @@ export interface DiscoveredMesosMasters {
  * Holds the current leading Mesos master. Leader detection updates it, and the subscriber to the
  * master's events follows its changes.
  */
-export class LeadingMasterTracker {
+export class LeaderTracker {
   readonly #clock: Clock
   readonly #log: Log
-  readonly #metrics: LeaderDetectionMetricsListener
+  readonly #metrics: LeaderMetrics
   readonly #listeners = new Set<(leader: string | undefined) => void>()
-  readonly #wakeup = new AsyncWakeupSignal()
-  #status: MesosLeaderDetectionStatus
+  readonly #wakeup = new Wakeup()
+  #status: LeaderStatus
 
   /**
    * `source` says where masters are looked up, e.g. a `zk://` URL. It is logged, so it must not
@@ -85,7 +85,7 @@ export class LeadingMasterTracker {
    */
   constructor(
     source: string,
-    { clock, log, metrics }: { clock: Clock; log: Log; metrics: LeaderDetectionMetricsListener },
+    { clock, log, metrics }: { clock: Clock; log: Log; metrics: LeaderMetrics },
   ) {
     this.#clock = clock
     this.#log = log
@@ -102,7 +102,7 @@ export class LeadingMasterTracker {
     }
   }
 
-  get status(): MesosLeaderDetectionStatus {
+  get status(): LeaderStatus {
     return this.#status
   }
 
@@ -176,7 +176,7 @@ export class LeadingMasterTracker {
   }
 
   /** Records the list of masters, and logs each invalid master znode when it first appears. */
-  onMastersListed({ masters, skipped }: DiscoveredMesosMasters): void {
+  onMastersListed({ masters, skipped }: KnownMasters): void {
     const before = this.#status.skipped
     this.#status = { ...this.#status, masters, skipped }
     for (const [name, problem] of skipped) {
@@ -186,14 +186,14 @@ export class LeadingMasterTracker {
     }
   }
 
-  #since(state: MesosLeaderDetectionStatus['state']): number {
+  #since(state: LeaderStatus['state']): number {
     const isSame = state === this.#status.state
     return isSame ? this.#status.sinceWallMs : this.#clock.wallMs()
   }
 }
 
 /** Returns the names of the masters' znodes in election order, with the leader first. */
-export function sortMasterZnodes(names: readonly string[]): readonly string[] {
+export function sortZnodes(names: readonly string[]): readonly string[] {
   const sequenceOf = (name: string) => Number(name.slice('json.info_'.length))
   return names
     .filter((name) => /^json\.info_-?\d{10}$/.test(name))
@@ -206,7 +206,7 @@ export function sortMasterZnodes(names: readonly string[]): readonly string[] {
  * @param isTls selects the URL scheme, which MasterInfo does not contain
  * @throws NavstarError MASTER_INVALID
  */
-export function parseMasterZnode(name: string, content: Uint8Array, isTls: boolean): string {
+export function parseZnode(name: string, content: Uint8Array, isTls: boolean): string {
   try {
     const json: unknown = JSON.parse(new TextDecoder('utf-8', { fatal: true }).decode(content))
     return buildMasterUrl(toJsonObject(json, 'MasterInfo'), isTls)
@@ -222,7 +222,7 @@ export function parseMasterZnode(name: string, content: Uint8Array, isTls: boole
 function buildMasterUrl(masterInfo: JsonObject, isTls: boolean): string {
   const address = getObjectAt(masterInfo, ['address']) ?? {}
   const pid = getStringAt(masterInfo, ['pid']) ?? ''
-  const pidEndpoint = parseHostPort(pid.slice(pid.lastIndexOf('@') + 1), DEFAULT_MASTER_PORT)
+  const pidEndpoint = parseHostPort(pid.slice(pid.lastIndexOf('@') + 1), MASTER_PORT)
   const ips = [
     parseIp(getStringAt(address, ['ip']) ?? ''),
     numericIp(masterInfo),
@@ -232,10 +232,10 @@ function buildMasterUrl(masterInfo: JsonObject, isTls: boolean): string {
   const ip = ips.find((each) => each !== undefined && each !== '0.0.0.0' && each !== '::')
   const hostname = getStringAt(address, ['hostname']) || getStringAt(masterInfo, ['hostname']) || ''
   const host = ip ?? parseIp(hostname) ?? parseHostName(hostname)
-  if (host === undefined) throw new InvalidJsonFieldError('address', 'set')
+  if (host === undefined) throw new FieldError('address', 'set')
   const number = getNumberAt(address, ['port']) ?? getNumberAt(masterInfo, ['port'])
-  const port = number === undefined ? (pidEndpoint?.port ?? DEFAULT_MASTER_PORT) : toPort(number)
-  if (port === undefined) throw new InvalidJsonFieldError('port', 'a port')
+  const port = number === undefined ? (pidEndpoint?.port ?? MASTER_PORT) : toPort(number)
+  if (port === undefined) throw new FieldError('port', 'a port')
   return formatMasterUrl({ host, port }, isTls)
 }
 

@@ -8,22 +8,18 @@ import type { DaemonContext } from '../../../base/context.ts'
 import { type NavstarError, toNavstarError } from '../../../base/errors.ts'
 import type { Closeable } from '../../../base/scope.ts'
 import type { HostPort } from '../../../model/endpoint.ts'
-import { ZooKeeperServerRoundRobin } from '../../../zookeeper/client.ts'
+import { ServerRotation } from '../../../zookeeper/client.ts'
 import {
   listChildren,
   readZnode,
+  type SessionOptions,
   ZooKeeperSession,
-  type ZooKeeperSessionOptions,
 } from '../../../zookeeper/session.ts'
-import type {
-  DiscoveredMesosMasters,
-  LeaderDetectionTiming,
-  LeadingMasterTracker,
-} from './leader.ts'
-import { parseMasterZnode, sortMasterZnodes } from './leader.ts'
+import type { KnownMasters, LeaderTiming, LeaderTracker } from './leader.ts'
+import { parseZnode, sortZnodes } from './leader.ts'
 
 /** The ZooKeeper operations that leader detection needs. Tests provide a fake. */
-export interface ZooKeeperReader extends Closeable {
+export interface ZnodeReader extends Closeable {
   /** An abort signal that fires when the ZooKeeper session ends. Its reason is a `NavstarError`. */
   readonly signal: AbortSignal
   /**
@@ -41,13 +37,10 @@ export interface ZooKeeperReader extends Closeable {
  * @param onChange called when any watch of the session fires
  * @throws NavstarError ZOOKEEPER_UNREACHABLE; the signal's reason when aborted
  */
-export type ZooKeeperReaderFactory = (
-  options: ZooKeeperSessionOptions,
-  onChange: () => void,
-) => Promise<ZooKeeperReader>
+export type OpenReader = (options: SessionOptions, onChange: () => void) => Promise<ZnodeReader>
 
 /** Opens a session with a real ZooKeeper server. */
-export const openZooKeeperReader: ZooKeeperReaderFactory = async (options, onChange) => {
+export const openZnodeReader: OpenReader = async (options, onChange) => {
   const session = await ZooKeeperSession.open(options)
   return {
     signal: session.signal,
@@ -58,7 +51,7 @@ export const openZooKeeperReader: ZooKeeperReaderFactory = async (options, onCha
 }
 
 /** A ZooKeeper ensemble and the path under which the masters register. */
-export interface MasterZnodeLocation {
+export interface ZnodeLocation {
   /**
    * Returns the current ZooKeeper servers. The list is never empty.
    *
@@ -73,8 +66,8 @@ export interface MasterZnodeLocation {
 export interface ZooKeeperDetectionOptions {
   /** Whether masters use TLS. Neither ZooKeeper nor a `master_list` gives a URL scheme. */
   readonly isTls: boolean
-  readonly timing: LeaderDetectionTiming
-  readonly openSession: ZooKeeperReaderFactory
+  readonly timing: LeaderTiming
+  readonly openSession: OpenReader
   readonly signal: AbortSignal
 }
 
@@ -87,13 +80,13 @@ const MAX_READ_ATTEMPTS = 5
 /** Keeps `leader` up to date from ZooKeeper until the signal aborts. */
 export async function watchZooKeeperLeader(
   ctx: Pick<DaemonContext, 'clock' | 'random'>,
-  leader: LeadingMasterTracker,
-  ensemble: MasterZnodeLocation,
+  leader: LeaderTracker,
+  ensemble: ZnodeLocation,
   options: ZooKeeperDetectionOptions,
 ): Promise<void> {
   const { clock, random } = ctx
   const { signal, timing } = options
-  const rotation = new ZooKeeperServerRoundRobin(timing.backoff, random)
+  const rotation = new ServerRotation(timing.backoff, random)
   for (;;) {
     let wasStable = false
     try {
@@ -120,7 +113,7 @@ async function watchThroughServer(
     server,
     leader,
     ensemble,
-  }: { server: HostPort; leader: LeadingMasterTracker; ensemble: MasterZnodeLocation },
+  }: { server: HostPort; leader: LeaderTracker; ensemble: ZnodeLocation },
 ): Promise<never> {
   const { signal, timing, isTls } = options
   const { path, digest } = ensemble
@@ -138,7 +131,7 @@ async function watchThroughServer(
   try {
     const either = AbortSignal.any([signal, session.signal])
     for (;;) {
-      let list: DiscoveredMesosMasters | undefined
+      let list: KnownMasters | undefined
       for (let attempt = 0; list === undefined && attempt < MAX_READ_ATTEMPTS; attempt++) {
         list = await readMasters(session, path, isTls)
       }
@@ -162,18 +155,18 @@ async function watchThroughServer(
  * @returns undefined if the leader's znode was deleted between the listing and the read
  */
 async function readMasters(
-  session: ZooKeeperReader,
+  session: ZnodeReader,
   path: string,
   isTls: boolean,
-): Promise<DiscoveredMesosMasters | undefined> {
+): Promise<KnownMasters | undefined> {
   const masters: string[] = []
   const skipped = new Map<string, NavstarError>()
-  for (const name of sortMasterZnodes((await session.children(path)) ?? [])) {
+  for (const name of sortZnodes((await session.children(path)) ?? [])) {
     const content = await session.content(`${path}/${name}`)
     if (content === undefined && masters.length === 0) return undefined
     if (content === undefined) continue
     try {
-      masters.push(parseMasterZnode(name, content, isTls))
+      masters.push(parseZnode(name, content, isTls))
     } catch (error) {
       skipped.set(name, toNavstarError(error, `read ${name}`))
     }

@@ -12,24 +12,19 @@
  */
 import type { NodeId } from '../../../model/node.ts'
 import type {
-  AntiEntropyMemberSummary,
-  AntiEntropyMembersMessage,
-  AntiEntropyRangesMessage,
-  AntiEntropyStartMessage,
-  MemberListDigest,
+  MemberDigest,
+  MemberSummary,
   Message,
-  RecordVersionAdvertisement,
+  SyncMembers,
+  SyncRanges,
+  SyncStart,
+  VersionNotice,
 } from '../../wire/messages.ts'
-import type { GossipEngineSharedState } from '../context.ts'
-import type { MemberEvictionProtocol } from '../swim/evictions.ts'
+import type { EngineContext } from '../context.ts'
+import type { Evictions } from '../swim/evictions.ts'
 import type { MemberList } from '../swim/members.ts'
-import {
-  computeDigestTreeLeafIndex,
-  DIGEST_TREE_FANOUT,
-  EMPTY_MEMBER_LIST_DIGEST,
-  isSameMemberListDigest,
-} from './digest-tree.ts'
-import type { MissingRecordFetcher } from './replicas.ts'
+import { EMPTY_DIGEST, isSameDigest, leafIndexOf, TREE_FANOUT } from './digest-tree.ts'
+import type { RecordFetcher } from './replicas.ts'
 
 /**
  * Anti-entropy starts only after two member lists have differed for this long. A shorter difference
@@ -48,10 +43,10 @@ const STEP_MS = 2
 const MAX_COMPARISONS = 8
 
 /** Starts anti-entropy rounds and responds to those of peers. */
-export class AntiEntropyProtocol {
-  readonly #ctx: GossipEngineSharedState
-  readonly #evictions: MemberEvictionProtocol
-  readonly #missing: MissingRecordFetcher
+export class AntiEntropy {
+  readonly #ctx: EngineContext
+  readonly #evictions: Evictions
+  readonly #missing: RecordFetcher
   readonly #isComplete: () => boolean
   /** For each peer, the time since which its member list digest has differed from this node's. */
   readonly #mismatches = new Map<NodeId, number>()
@@ -60,14 +55,14 @@ export class AntiEntropyProtocol {
   #comparisons = 0
 
   constructor(
-    ctx: GossipEngineSharedState,
+    ctx: EngineContext,
     {
       evictions,
       missing,
       isComplete = () => true,
     }: {
-      readonly evictions: MemberEvictionProtocol
-      readonly missing: MissingRecordFetcher
+      readonly evictions: Evictions
+      readonly missing: RecordFetcher
       /** Returns true if this node has fetched the cluster's state since it started. */
       readonly isComplete?: () => boolean
     },
@@ -81,9 +76,9 @@ export class AntiEntropyProtocol {
   /**
    * Compares a peer's member list hash with this node's. A lasting mismatch starts anti-entropy.
    */
-  onDigest(from: NodeId, digest: MemberListDigest): void {
+  onDigest(from: NodeId, digest: MemberDigest): void {
     const { membership, step } = this.#ctx
-    if (isSameMemberListDigest(digest, membership.digests.root)) {
+    if (isSameDigest(digest, membership.digests.root)) {
       this.#mismatches.delete(from)
       return
     }
@@ -107,31 +102,31 @@ export class AntiEntropyProtocol {
     step.emit({ kind: 'sync-opened', node: peer })
   }
 
-  onOpen(from: NodeId, { digests }: AntiEntropyStartMessage): void {
+  onOpen(from: NodeId, { digests }: SyncStart): void {
     const own = this.#ctx.membership.digests
     const differing = own.ranges.flatMap((digest, digit) =>
-      isSameMemberListDigest(digest, digests[digit]) ? [] : [digit],
+      isSameDigest(digest, digests[digit]) ? [] : [digit],
     )
     const ranges = differing.map((digit) => ({ digit, digests: own.below(digit) }))
     this.#send(from, ranges.length > 0 ? { kind: 'sync-ranges', ranges } : this.#endMessage())
   }
 
-  onRanges(from: NodeId, { ranges }: AntiEntropyRangesMessage): void {
+  onRanges(from: NodeId, { ranges }: SyncRanges): void {
     const { membership } = this.#ctx
     const differing = ranges.flatMap(({ digit, digests }) =>
       membership.digests
         .below(digit)
         .flatMap((digest, second) =>
-          isSameMemberListDigest(digest, digests[second] ?? EMPTY_MEMBER_LIST_DIGEST)
+          isSameDigest(digest, digests[second] ?? EMPTY_DIGEST)
             ? []
-            : [digit * DIGEST_TREE_FANOUT + second],
+            : [digit * TREE_FANOUT + second],
         ),
     )
     const rows = this.#nodesIn(new Set(differing)).flatMap((node) => membership.rowOf(node) ?? [])
     this.#send(from, { kind: 'sync-rows', ranges: differing, rows })
   }
 
-  onRows(from: NodeId, { ranges, rows }: AntiEntropyMembersMessage): void {
+  onRows(from: NodeId, { ranges, rows }: SyncMembers): void {
     if (this.#comparisons >= MAX_COMPARISONS) return
     this.#comparisons++
     const peerRows = new Map(rows.map((row) => [row.node, row]))
@@ -152,14 +147,14 @@ export class AntiEntropyProtocol {
   #compareBatch(
     from: NodeId,
     work: {
-      readonly peerRows: ReadonlyMap<NodeId, AntiEntropyMemberSummary>
+      readonly peerRows: ReadonlyMap<NodeId, MemberSummary>
       readonly nodes: NodeId[]
       readonly unknownNodes: NodeId[]
     },
   ): void {
     const nodes = work.nodes.splice(0, ROWS_PER_STEP)
     const unknownNodes = work.unknownNodes.splice(0, ROWS_PER_STEP)
-    const { messages, missing } = compareMemberListWithPeer(this.#ctx.membership, {
+    const { messages, missing } = compareMembers(this.#ctx.membership, {
       nodes,
       unknownNodes,
       peerRows: work.peerRows,
@@ -184,9 +179,7 @@ export class AntiEntropyProtocol {
 
   #nodesIn(ranges: ReadonlySet<number>): NodeId[] {
     if (ranges.size === 0) return []
-    return [...this.#ctx.membership.nodes()].filter((node) =>
-      ranges.has(computeDigestTreeLeafIndex(node)),
-    )
+    return [...this.#ctx.membership.nodes()].filter((node) => ranges.has(leafIndexOf(node)))
   }
 
   #recordMismatch(from: NodeId): void {
@@ -211,7 +204,7 @@ export class AntiEntropyProtocol {
  * @param unknownNodes the nodes that only the peer lists
  * @returns the messages for the peer, and the record versions that only the peer stores
  */
-export function compareMemberListWithPeer(
+export function compareMembers(
   membership: MemberList,
   {
     nodes,
@@ -220,11 +213,11 @@ export function compareMemberListWithPeer(
   }: {
     readonly nodes: readonly NodeId[]
     readonly unknownNodes: readonly NodeId[]
-    readonly peerRows: ReadonlyMap<NodeId, AntiEntropyMemberSummary>
+    readonly peerRows: ReadonlyMap<NodeId, MemberSummary>
   },
 ): {
   messages: readonly Message[]
-  missing: readonly RecordVersionAdvertisement['entries'][number][]
+  missing: readonly VersionNotice['entries'][number][]
 } {
   const rows = nodes.flatMap((node) => membership.rowOf(node) ?? [])
   const pairs = rows.map((own) => ({ own, peerRow: peerRows.get(own.node) }))
@@ -260,7 +253,7 @@ export function compareMemberListWithPeer(
 function updatesFor(
   membership: MemberList,
   node: NodeId,
-  peerRow: AntiEntropyMemberSummary | undefined,
+  peerRow: MemberSummary | undefined,
 ): readonly Message[] {
   const aliveMessage = membership.aliveMessageOf(node)
   if (aliveMessage === undefined) return []
@@ -274,10 +267,7 @@ function updatesFor(
   ]
 }
 
-function isBehind(
-  own: AntiEntropyMemberSummary,
-  peerRow: AntiEntropyMemberSummary | undefined,
-): boolean {
+function isBehind(own: MemberSummary, peerRow: MemberSummary | undefined): boolean {
   if (peerRow === undefined || peerRow.incarnation < own.incarnation) return false
   return peerRow.incarnation > own.incarnation || (peerRow.isSuspected && !own.isSuspected)
 }

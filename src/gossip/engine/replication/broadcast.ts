@@ -1,26 +1,26 @@
 /**
  * The sending side of Plumtree broadcasts. The link to each neighbour is either eager (it carries
- * record changes) or lazy (it only advertises their versions). `BroadcastTreeLinks` stores each
- * link's mode, and `NeighbourBroadcaster` sends over the links. `plumtree.ts` handles received
+ * record changes) or lazy (it only advertises their versions). `TreeLinks` stores each
+ * link's mode, and `Broadcaster` sends over the links. `plumtree.ts` handles received
  * messages and switches the modes.
  */
 import type { NodeId } from '../../../model/node.ts'
 import type {
   AliveMessage,
+  DeltaMessage,
   EvictionMessage,
-  GossipRecordsDeltaMessage,
-  RecordVersionAdvertisement,
   SuspectMessage,
+  VersionNotice,
 } from '../../wire/messages.ts'
-import type { GossipEngineSharedState } from '../context.ts'
-import type { HashRingNeighbours } from '../rings.ts'
+import type { EngineContext } from '../context.ts'
+import type { RingNeighbours } from '../rings.ts'
 
 /** Sends a broadcast message to this node's neighbours in the gossip topology. */
-export class NeighbourBroadcaster {
-  readonly #ctx: GossipEngineSharedState
-  readonly #links: BroadcastTreeLinks
+export class Broadcaster {
+  readonly #ctx: EngineContext
+  readonly #links: TreeLinks
 
-  constructor(ctx: GossipEngineSharedState, { links }: { readonly links: BroadcastTreeLinks }) {
+  constructor(ctx: EngineContext, { links }: { readonly links: TreeLinks }) {
     this.#ctx = ctx
     this.#links = links
   }
@@ -38,7 +38,7 @@ export class NeighbourBroadcaster {
    * (Plumtree's eager peers) get the records. The remaining neighbours get only the new version
    * number, so that they can request changes that they missed.
    */
-  broadcast(delta: GossipRecordsDeltaMessage, source?: NodeId): void {
+  broadcast(delta: DeltaMessage, source?: NodeId): void {
     const { node, version } = delta.signedDigest
     const isPartial = delta.through < version
     for (const peer of this.#links.peers) {
@@ -52,7 +52,7 @@ export class NeighbourBroadcaster {
   }
 
   /** Advertises a version of a node's records to all neighbours, without sending the records. */
-  advertise({ node, version }: GossipRecordsDeltaMessage['signedDigest'], source: NodeId): void {
+  advertise({ node, version }: DeltaMessage['signedDigest'], source: NodeId): void {
     for (const peer of this.#links.peers)
       if (peer !== source) this.#links.queueHave(peer, node, version)
   }
@@ -76,11 +76,11 @@ const MAX_STALE_LINKS = 64
  * Stores which neighbours are in the broadcast tree. In Plumtree's terms, an eager neighbour is
  * sent every record change, and a lazy one only version numbers. New neighbours are eager.
  */
-export class BroadcastTreeLinks {
-  readonly #rings: HashRingNeighbours
+export class TreeLinks {
+  readonly #rings: RingNeighbours
   readonly #links = new Map<NodeId, Link>()
 
-  constructor(rings: HashRingNeighbours) {
+  constructor(rings: RingNeighbours) {
     this.#rings = rings
   }
 
@@ -140,7 +140,7 @@ export class BroadcastTreeLinks {
    * Removes and returns the announcements of new record versions (Plumtree's IHAVE) that are queued
    * for a peer. The caller attaches them to a ping or ack.
    */
-  takeHave(peer: NodeId): readonly RecordVersionAdvertisement[] {
+  takeHave(peer: NodeId): readonly VersionNotice[] {
     const pendingHaves = this.#links.get(peer)?.pendingHaves
     if (pendingHaves === undefined || pendingHaves.size === 0) return []
     const entries: { node: NodeId; version: number }[] = []

@@ -5,57 +5,57 @@
  * differences, and signatures decide which data is accepted.
  */
 import type { NodeId } from '../../../model/node.ts'
-import type { AntiEntropyMemberSummary, MemberListDigest } from '../../wire/messages.ts'
+import type { MemberDigest, MemberSummary } from '../../wire/messages.ts'
 
 /** The number of children of each inner node of the hash tree, one per hex digit of a node id. */
-export const DIGEST_TREE_FANOUT = 16
+export const TREE_FANOUT = 16
 
-const LEAVES = DIGEST_TREE_FANOUT * DIGEST_TREE_FANOUT
+const LEAVES = TREE_FANOUT * TREE_FANOUT
 
 /** The digest of a range of node ids that contains no members. */
-export const EMPTY_MEMBER_LIST_DIGEST: MemberListDigest = { high: 0, low: 0 }
+export const EMPTY_DIGEST: MemberDigest = { high: 0, low: 0 }
 
 /** A hash tree over the member list that is updated incrementally. */
-export class MemberListHashTree {
+export class DigestTree {
   /**
    * The hashes of all tree nodes, in this order: 256 leaves, 16 inner nodes, and the root. Each
    * 64-bit hash takes two array elements.
    */
-  readonly #words = new Int32Array(2 * (LEAVES + DIGEST_TREE_FANOUT + 1))
+  readonly #words = new Int32Array(2 * (LEAVES + TREE_FANOUT + 1))
 
   /** XORs a member's hash into the tree, which adds the member or, if present, removes it. */
-  toggle(row: AntiEntropyMemberSummary): void {
+  toggle(row: MemberSummary): void {
     const { high, low } = rowDigest(row)
-    const leaf = computeDigestTreeLeafIndex(row.node)
-    for (const range of [leaf, LEAVES + (leaf >> 4), LEAVES + DIGEST_TREE_FANOUT]) {
+    const leaf = leafIndexOf(row.node)
+    for (const range of [leaf, LEAVES + (leaf >> 4), LEAVES + TREE_FANOUT]) {
       this.#words[2 * range] = (this.#words[2 * range] ?? 0) ^ high
       this.#words[2 * range + 1] = (this.#words[2 * range + 1] ?? 0) ^ low
     }
   }
 
-  get root(): MemberListDigest {
-    return this.#at(LEAVES + DIGEST_TREE_FANOUT)
+  get root(): MemberDigest {
+    return this.#at(LEAVES + TREE_FANOUT)
   }
 
   /**
    * The 16 hashes directly below the root of the member list's hash tree. Each covers the nodes
    * whose ids start with the same hex digit.
    */
-  get ranges(): readonly MemberListDigest[] {
-    return Array.from({ length: DIGEST_TREE_FANOUT }, (_, digit) => this.#at(LEAVES + digit))
+  get ranges(): readonly MemberDigest[] {
+    return Array.from({ length: TREE_FANOUT }, (_, digit) => this.#at(LEAVES + digit))
   }
 
   /**
    * Returns 16 hashes that together cover the members whose node id starts with the hex digit
    * `digit`. There is one hash for each possible second digit.
    */
-  below(digit: number): readonly MemberListDigest[] {
-    return Array.from({ length: DIGEST_TREE_FANOUT }, (_, second) =>
-      this.#at(digit * DIGEST_TREE_FANOUT + second),
+  below(digit: number): readonly MemberDigest[] {
+    return Array.from({ length: TREE_FANOUT }, (_, second) =>
+      this.#at(digit * TREE_FANOUT + second),
     )
   }
 
-  #at(range: number): MemberListDigest {
+  #at(range: number): MemberDigest {
     return {
       high: (this.#words[2 * range] ?? 0) >>> 0,
       low: (this.#words[2 * range + 1] ?? 0) >>> 0,
@@ -64,23 +64,18 @@ export class MemberListHashTree {
 }
 
 /** Returns the hash tree leaf (0 to 255) that covers a node: the first byte of its id. */
-export function computeDigestTreeLeafIndex(node: NodeId): number {
+export function leafIndexOf(node: NodeId): number {
   return Number.parseInt(node.slice(0, 2), 16)
 }
 
-export function isSameMemberListDigest(
-  left: MemberListDigest | undefined,
-  right: MemberListDigest | undefined,
+export function isSameDigest(
+  left: MemberDigest | undefined,
+  right: MemberDigest | undefined,
 ): boolean {
   return left?.high === right?.high && left?.low === right?.low
 }
 
-function rowDigest({
-  node,
-  incarnation,
-  isSuspected,
-  storedVersion,
-}: AntiEntropyMemberSummary): MemberListDigest {
+function rowDigest({ node, incarnation, isSuspected, storedVersion }: MemberSummary): MemberDigest {
   const words = [
     Number.parseInt(node.slice(0, 8), 16) | 0,
     Number.parseInt(node.slice(8, 16), 16) | 0,

@@ -8,23 +8,18 @@
  * record that the wire format cannot carry, or that exceeds this node's quota, is therefore withheld.
  */
 import {
-  GOSSIP_RECORD_KINDS,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
+  type LocalRecord,
+  type LocalRecordId,
   MAX_RECORD_KEY_BYTES,
   MAX_RECORD_VALUE_BYTES,
+  RECORD_KINDS,
 } from '../../../model/record.ts'
-import type { SignedGossipRecordsDigest } from '../../wire/messages.ts'
-import type { GossipEngineSharedState } from '../context.ts'
+import type { SignedDigest } from '../../wire/messages.ts'
+import type { EngineContext } from '../context.ts'
 import type { Timer } from '../timers.ts'
-import type { NeighbourBroadcaster } from './broadcast.ts'
-import {
-  CompactGossipRecord,
-  chooseHashBucketCountLog2,
-  NodeRecordSet,
-  quotaBytesOf,
-} from './record-set.ts'
-import type { RecordReplicaStore } from './replicas.ts'
+import type { Broadcaster } from './broadcast.ts'
+import { CompactRecord, chooseBucketBits, NodeRecordSet, quotaBytesOf } from './record-set.ts'
+import type { ReplicaStore } from './replicas.ts'
 
 /**
  * A group of deletion markers (tombstones) that were created at about the same time and are purged
@@ -50,14 +45,14 @@ const LIVE_SHARE = 3 / 4
 /** The records that describe tasks get a smaller share, which leaves room for the node's own state. */
 const TASK_SHARE = 11 / 16
 const TASK_KINDS: readonly number[] = [
-  GOSSIP_RECORD_KINDS.backends,
-  GOSSIP_RECORD_KINDS.names,
-  GOSSIP_RECORD_KINDS.addressClaim,
+  RECORD_KINDS.backends,
+  RECORD_KINDS.names,
+  RECORD_KINDS.addressClaim,
 ]
 
 interface LocalRecordsDependencies {
-  readonly replicas: RecordReplicaStore
-  readonly broadcaster: NeighbourBroadcaster
+  readonly replicas: ReplicaStore
+  readonly broadcaster: Broadcaster
   readonly hasJoined: () => boolean
 }
 
@@ -65,20 +60,20 @@ interface LocalRecordsDependencies {
  * Numbers, signs and broadcasts the changes to the records that this node publishes. It also purges
  * old deletion markers (tombstones).
  */
-export class LocalRecordPublisher {
-  readonly #ctx: GossipEngineSharedState
-  readonly #replicas: RecordReplicaStore
-  readonly #broadcaster: NeighbourBroadcaster
+export class LocalRecords {
+  readonly #ctx: EngineContext
+  readonly #replicas: ReplicaStore
+  readonly #broadcaster: Broadcaster
   readonly #hasJoined: () => boolean
-  readonly #desired = new Map<LocalGossipRecordId, LocalGossipRecord>()
+  readonly #desired = new Map<LocalRecordId, LocalRecord>()
   #desiredBytes = 0
   /** The records that cannot be published. They are tried again when other records shrink. */
-  readonly #withheld = new Map<LocalGossipRecordId, LocalGossipRecord>()
+  readonly #withheld = new Map<LocalRecordId, LocalRecord>()
   /**
    * The ids of the records to check for changes before the next broadcast. If undefined, all
    * records are checked.
    */
-  #pending: Set<LocalGossipRecordId> | undefined
+  #pending: Set<LocalRecordId> | undefined
   #isComplete = false
   /**
    * The kinds of gossip records whose local data is still loading after a restart. Until a kind has
@@ -105,7 +100,7 @@ export class LocalRecordPublisher {
   readonly #tombstones: TombstoneBatch[] = []
 
   constructor(
-    ctx: GossipEngineSharedState,
+    ctx: EngineContext,
     firstVersion: number,
     { replicas, broadcaster, hasJoined }: LocalRecordsDependencies,
   ) {
@@ -159,7 +154,7 @@ export class LocalRecordPublisher {
    * published
    */
   publish(
-    changes: Iterable<readonly [LocalGossipRecordId, LocalGossipRecord | undefined]>,
+    changes: Iterable<readonly [LocalRecordId, LocalRecord | undefined]>,
     isComplete: boolean,
     openKinds: ReadonlySet<number> = NO_KINDS,
   ): void {
@@ -181,7 +176,7 @@ export class LocalRecordPublisher {
   }
 
   /** Accepts a change, or withholds it. The previous version of a withheld record stays published. */
-  #setDesired(id: LocalGossipRecordId, record: LocalGossipRecord | undefined): void {
+  #setDesired(id: LocalRecordId, record: LocalRecord | undefined): void {
     const old = this.#desired.get(id)
     const growthBytes = (record ? quotaBytesOf(record) : 0) - (old ? quotaBytesOf(old) : 0)
     if (record !== undefined && !(fitsWireFormat(record) && this.#hasRoom(record, growthBytes))) {
@@ -195,7 +190,7 @@ export class LocalRecordPublisher {
     this.#pending?.add(id)
   }
 
-  #hasRoom({ kind }: LocalGossipRecord, growthBytes: number): boolean {
+  #hasRoom({ kind }: LocalRecord, growthBytes: number): boolean {
     const share = TASK_KINDS.includes(kind) ? TASK_SHARE : LIVE_SHARE
     const limitBytes = share * this.#ctx.settings.memberQuotaBytes
     return growthBytes <= 0 || this.#desiredBytes + growthBytes <= limitBytes
@@ -276,11 +271,11 @@ export class LocalRecordPublisher {
    * Compares the records that this node should publish with those already published. Returns the
    * new and changed records, and a deletion marker for each removed one.
    */
-  #changes(set: NodeRecordSet): CompactGossipRecord[] {
+  #changes(set: NodeRecordSet): CompactRecord[] {
     const candidates = this.#pending ?? this.#allIds(set)
     let version = this.#version
-    const entries: CompactGossipRecord[] = []
-    const deferredDeletions = new Set<LocalGossipRecordId>()
+    const entries: CompactRecord[] = []
+    const deferredDeletions = new Set<LocalRecordId>()
     for (const id of candidates) {
       const desired = this.#desired.get(id)
       const published = set.get(id)
@@ -292,18 +287,18 @@ export class LocalRecordPublisher {
       const isDeleted = desired === undefined
       const { kind, schema, key, value } = desired ?? published ?? EMPTY_RECORD
       const record = { kind, schema, key, isDeleted, value: isDeleted ? EMPTY : value }
-      entries.push(new CompactGossipRecord(this.#ctx.self, { ...record, version: ++version }))
+      entries.push(new CompactRecord(this.#ctx.self, { ...record, version: ++version }))
       if (isDeleted) this.#addTombstone(version)
     }
     this.#pending = deferredDeletions
     return entries
   }
 
-  #mayRemove(published: LocalGossipRecord | undefined): boolean {
+  #mayRemove(published: LocalRecord | undefined): boolean {
     return this.#isComplete && !(published !== undefined && this.#openKinds.has(published.kind))
   }
 
-  #allIds(set: NodeRecordSet): Set<LocalGossipRecordId> {
+  #allIds(set: NodeRecordSet): Set<LocalRecordId> {
     return new Set([...this.#desired.keys(), ...[...set.entries()].map(({ id }) => id)])
   }
 
@@ -323,13 +318,9 @@ export class LocalRecordPublisher {
   /**
    * Stores changed records, signs a hash of all of this node's records and broadcasts the changes.
    */
-  #signAndBroadcast(
-    set: NodeRecordSet,
-    entries: readonly CompactGossipRecord[],
-    from: number,
-  ): void {
+  #signAndBroadcast(set: NodeRecordSet, entries: readonly CompactRecord[], from: number): void {
     const { self, signer, step } = this.#ctx
-    const bucketBits = chooseHashBucketCountLog2(set.size + entries.length, set.bucketBits)
+    const bucketBits = chooseBucketBits(set.size + entries.length, set.bucketBits)
     set.apply(entries, { tombstoneHorizon: this.#tombstoneHorizon, bucketBits })
     if (set.quotaBytes > this.#ctx.settings.memberQuotaBytes) {
       // Purge all tombstones early to stay within the quota. Peers then fetch all records again.
@@ -344,7 +335,7 @@ export class LocalRecordPublisher {
       tombstoneHorizon,
       bucketBits,
     } as const
-    const signedDigest = signer.sign<SignedGossipRecordsDigest>({
+    const signedDigest = signer.sign<SignedDigest>({
       ...unsigned,
       digest: set.digest(),
     })
@@ -396,7 +387,7 @@ export class LocalRecordPublisher {
 }
 
 /** True if a peer decodes the record to the same key and value. A lone surrogate has no UTF-8 form. */
-function fitsWireFormat({ key, value }: LocalGossipRecord): boolean {
+function fitsWireFormat({ key, value }: LocalRecord): boolean {
   const isKeyValid = key.isWellFormed() && Buffer.byteLength(key) <= MAX_RECORD_KEY_BYTES
   return isKeyValid && value.length <= MAX_RECORD_VALUE_BYTES
 }
@@ -404,8 +395,8 @@ function fitsWireFormat({ key, value }: LocalGossipRecord): boolean {
 const EMPTY_RECORD = { kind: 0, schema: 0, key: '', value: EMPTY } as const
 
 function isPublished(
-  desired: LocalGossipRecord | undefined,
-  published: (LocalGossipRecord & { readonly isDeleted: boolean }) | undefined,
+  desired: LocalRecord | undefined,
+  published: (LocalRecord & { readonly isDeleted: boolean }) | undefined,
 ): boolean {
   if (desired === undefined) return published === undefined || published.isDeleted
   if (published === undefined || published.isDeleted || desired.schema !== published.schema)

@@ -7,23 +7,19 @@
  * **Source:** Plumtree (Leitão, Pereira, Rodrigues: Epidemic Broadcast Trees, SRDS 2007)
  */
 import type { NodeId } from '../../../model/node.ts'
-import { computeMessageSize } from '../../wire/codec.ts'
+import { messageSize } from '../../wire/codec.ts'
 import type {
-  GossipRecordsDeltaMessage,
+  DeltaMessage,
   Message,
-  MissingGossipRecordsRequest,
-  RecordVersionAdvertisement,
-  SignedGossipRecordsDigest,
+  RecordRequest,
+  SignedDigest,
+  VersionNotice,
 } from '../../wire/messages.ts'
-import type { GossipEngineSharedState } from '../context.ts'
-import type { MessageDestination } from '../effects.ts'
-import type { BroadcastTreeLinks, NeighbourBroadcaster } from './broadcast.ts'
-import type { LocalRecordPublisher } from './local-records.ts'
-import {
-  MAX_GOSSIP_UPDATE_AGE_MS,
-  type MissingRecordFetcher,
-  type RecordReplicaStore,
-} from './replicas.ts'
+import type { EngineContext } from '../context.ts'
+import type { Recipient } from '../effects.ts'
+import type { Broadcaster, TreeLinks } from './broadcast.ts'
+import type { LocalRecords } from './local-records.ts'
+import { MAX_UPDATE_AGE_MS, type RecordFetcher, type ReplicaStore } from './replicas.ts'
 
 /**
  * The assumed latency of one network hop. A node adds it to the age of each record change that it
@@ -41,11 +37,11 @@ const MAX_WANT_ENTRIES = 32
 const PRUNE_HOLDOFF_MS = 300
 
 interface PlumtreeDependencies {
-  readonly links: BroadcastTreeLinks
-  readonly broadcaster: NeighbourBroadcaster
-  readonly replicas: RecordReplicaStore
-  readonly localRecords: LocalRecordPublisher
-  readonly missing: MissingRecordFetcher
+  readonly links: TreeLinks
+  readonly broadcaster: Broadcaster
+  readonly replicas: ReplicaStore
+  readonly localRecords: LocalRecords
+  readonly missing: RecordFetcher
   /** Returns true while this node downloads the state of a large cluster that it is joining. */
   readonly isCatchingUp: () => boolean
 }
@@ -54,16 +50,16 @@ interface PlumtreeDependencies {
  * Handles the messages of the Plumtree broadcast algorithm: record changes, announcements of new
  * versions (IHAVE), requests for missed changes (GRAFT), and PRUNE.
  */
-export class PlumtreeProtocol {
-  readonly #ctx: GossipEngineSharedState
-  readonly #links: BroadcastTreeLinks
-  readonly #broadcaster: NeighbourBroadcaster
-  readonly #replicas: RecordReplicaStore
-  readonly #localRecords: LocalRecordPublisher
-  readonly #missing: MissingRecordFetcher
+export class Plumtree {
+  readonly #ctx: EngineContext
+  readonly #links: TreeLinks
+  readonly #broadcaster: Broadcaster
+  readonly #replicas: ReplicaStore
+  readonly #localRecords: LocalRecords
+  readonly #missing: RecordFetcher
   readonly #isCatchingUp: () => boolean
 
-  constructor(ctx: GossipEngineSharedState, dependencies: PlumtreeDependencies) {
+  constructor(ctx: EngineContext, dependencies: PlumtreeDependencies) {
     this.#ctx = ctx
     this.#links = dependencies.links
     this.#broadcaster = dependencies.broadcaster
@@ -73,7 +69,7 @@ export class PlumtreeProtocol {
     this.#isCatchingUp = dependencies.isCatchingUp
   }
 
-  onDelta(from: NodeId, delta: GossipRecordsDeltaMessage): void {
+  onDelta(from: NodeId, delta: DeltaMessage): void {
     const { signedDigest, through } = delta
     const { self, membership, step } = this.#ctx
     this.#links.cancelHave(from, signedDigest.node, signedDigest.version)
@@ -126,7 +122,7 @@ export class PlumtreeProtocol {
    * then raises its version number above the old one, so that its new records supersede the old
    * records.
    */
-  #onOwnDigest(signedDigest: SignedGossipRecordsDigest): void {
+  #onOwnDigest(signedDigest: SignedDigest): void {
     const { self, membership, signer } = this.#ctx
     if (
       signedDigest.version <= membership.storedVersionOf(self) ||
@@ -137,7 +133,7 @@ export class PlumtreeProtocol {
     this.#localRecords.jumpAbove(signedDigest.version)
   }
 
-  onHave(from: NodeId, { entries }: RecordVersionAdvertisement): void {
+  onHave(from: NodeId, { entries }: VersionNotice): void {
     const { membership } = this.#ctx
     for (const { node, version } of entries) {
       this.#links.cancelHave(from, node, version)
@@ -150,7 +146,7 @@ export class PlumtreeProtocol {
     }
   }
 
-  onWant(from: NodeId, { isGraft, entries }: MissingGossipRecordsRequest): void {
+  onWant(from: NodeId, { isGraft, entries }: RecordRequest): void {
     const to = this.#ctx.destinationOf(from)
     if (to === undefined) return
     if (isGraft) this.#links.setEager(from, true)
@@ -172,9 +168,9 @@ export class PlumtreeProtocol {
     this.#ctx.outbox.deferred(to, { kind: 'want', isGraft: true, entries: [] })
   }
 
-  #sendChunk(to: MessageDestination, message: Message): void {
+  #sendChunk(to: Recipient, message: Message): void {
     const { outbox, settings } = this.#ctx
-    if (computeMessageSize(message) > settings.datagramBytes) outbox.bulk(to, message)
+    if (messageSize(message) > settings.datagramBytes) outbox.bulk(to, message)
     else outbox.urgent(to, message)
   }
 
@@ -182,14 +178,14 @@ export class PlumtreeProtocol {
    * Forwards received record changes to the other neighbours. The message is rebuilt from this
    * node's verified copy of the records, so that unverified data is never passed on.
    */
-  #forward(delta: GossipRecordsDeltaMessage, previousVersion: number, source: NodeId): void {
+  #forward(delta: DeltaMessage, previousVersion: number, source: NodeId): void {
     const { node, tombstoneHorizon } = delta.signedDigest
     const isWider = delta.from < previousVersion && delta.from >= Math.max(tombstoneHorizon, 1)
     const storedVersion = isWider ? delta.from : previousVersion
     const chunk = this.#replicas.chunkFor({ node, storedVersion, isStaged: false })
     if (chunk === undefined) return
     this.#broadcaster.broadcast(
-      { ...chunk, ageMs: Math.min(MAX_GOSSIP_UPDATE_AGE_MS, chunk.ageMs + HOP_MS) },
+      { ...chunk, ageMs: Math.min(MAX_UPDATE_AGE_MS, chunk.ageMs + HOP_MS) },
       source,
     )
   }

@@ -7,14 +7,14 @@
 import { hash } from 'node:crypto'
 import type { NodeId } from '../../../model/node.ts'
 import {
-  buildGlobalGossipRecordId,
+  type ClusterRecord,
   type GossipRecordId,
-  type GossipRecordWithOrigin,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
+  type LocalRecord,
+  type LocalRecordId,
+  localIdOf,
+  toRecordId,
 } from '../../../model/record.ts'
-import { encodeVersionedRecord, hashVersionedRecord } from '../../wire/codec.ts'
+import { encodeRecord, hashRecord } from '../../wire/codec.ts'
 import type { VersionedRecord } from '../../wire/messages.ts'
 
 /**
@@ -22,13 +22,13 @@ import type { VersionedRecord } from '../../wire/messages.ts'
  * only if these parameters match. Markers of deleted records (tombstones) up to version
  * `tombstoneHorizon` are left out, and the records are divided into 2^`bucketBits` hash buckets.
  */
-export interface GossipRecordDigestParameters {
+export interface DigestParams {
   readonly tombstoneHorizon: number
   readonly bucketBits: number
 }
 
 /** The encoded size of a record without its key and value. */
-const EMPTY_RECORD_BYTES = encodeVersionedRecord({
+const EMPTY_RECORD_BYTES = encodeRecord({
   kind: 0,
   schema: 0,
   isDeleted: false,
@@ -49,7 +49,7 @@ const STALE_SHARE = 1 / 8
 const MAX_STALE_BYTES = 2 * 2 ** 20
 
 /** Returns the size with which a record counts against its node's quota. */
-export function quotaBytesOf({ key, value }: LocalGossipRecord): number {
+export function quotaBytesOf({ key, value }: LocalRecord): number {
   return RECORD_OVERHEAD_BYTES + key.length + value.length
 }
 
@@ -58,7 +58,7 @@ export function quotaBytesOf({ key, value }: LocalGossipRecord): number {
  * per bucket. The current value, `presentBits`, is kept while it gives 32 to 128 records per
  * bucket.
  */
-export function chooseHashBucketCountLog2(size: number, presentBits: number): number {
+export function chooseBucketBits(size: number, presentBits: number): number {
   const perBucket = size / 2 ** presentBits
   const isFine = perBucket <= 2 * RECORDS_PER_BUCKET && perBucket >= RECORDS_PER_BUCKET / 2
   if (isFine || (presentBits === 0 && size <= 2 * RECORDS_PER_BUCKET)) return presentBits
@@ -73,7 +73,7 @@ export class NodeRecordSet {
    * The records, divided into buckets that are hashed separately. Undefined after {@link shrink},
    * when the log contains exactly the current records.
    */
-  #index: Map<GossipRecordId, CompactGossipRecord>[] | undefined
+  #index: Map<GossipRecordId, CompactRecord>[] | undefined
   /**
    * The cached SHA-256 of each bucket of records, as a Latin-1 string. An element is undefined if
    * its bucket has changed and must be hashed again.
@@ -88,13 +88,13 @@ export class NodeRecordSet {
    * The gossip records, sorted by version. A record that has been replaced by a newer version stays
    * in this array until the array is compacted.
    */
-  #log: CompactGossipRecord[] = []
+  #log: CompactRecord[] = []
 
   constructor(node: NodeId) {
     this.#node = node
   }
 
-  get #buckets(): Map<GossipRecordId, CompactGossipRecord>[] {
+  get #buckets(): Map<GossipRecordId, CompactRecord>[] {
     this.#index ??= [new Map(this.#log.map((entry) => [entry.rowId, entry]))]
     return this.#index
   }
@@ -117,13 +117,13 @@ export class NodeRecordSet {
     return this.#bucketBits
   }
 
-  get(id: LocalGossipRecordId): CompactGossipRecord | undefined {
-    const rowId = buildGlobalGossipRecordId(this.#node, id)
+  get(id: LocalRecordId): CompactRecord | undefined {
+    const rowId = toRecordId(this.#node, id)
     return this.#buckets[this.#bucketOf(rowId)]?.get(rowId)
   }
 
   /** Yields all records, including markers for deleted records (tombstones). */
-  *entries(): Iterable<CompactGossipRecord> {
+  *entries(): Iterable<CompactRecord> {
     if (this.#index === undefined) yield* this.#log
     else for (const bucket of this.#index) yield* bucket.values()
   }
@@ -146,13 +146,13 @@ export class NodeRecordSet {
    * @returns a function that rolls the change back
    */
   apply(
-    records: readonly CompactGossipRecord[],
-    { tombstoneHorizon, bucketBits }: GossipRecordDigestParameters,
+    records: readonly CompactRecord[],
+    { tombstoneHorizon, bucketBits }: DigestParams,
   ): () => void {
     const before = { bits: this.#bucketBits, log: this.#log, length: this.#log.length }
     const staleBytesBefore = this.#staleBytes
     this.#rebucket(bucketBits)
-    const replaced: (readonly [GossipRecordId, CompactGossipRecord | undefined])[] = []
+    const replaced: (readonly [GossipRecordId, CompactRecord | undefined])[] = []
     for (const entry of records) {
       replaced.push([entry.rowId, this.#put(entry.rowId, entry)])
       this.#log.push(entry)
@@ -203,7 +203,7 @@ export class NodeRecordSet {
     return { records, isAll: true }
   }
 
-  #isPresent(entry: CompactGossipRecord): boolean {
+  #isPresent(entry: CompactRecord): boolean {
     if (this.#index === undefined) return true
     return this.#buckets[this.#bucketOf(entry.rowId)]?.get(entry.rowId) === entry
   }
@@ -228,19 +228,16 @@ export class NodeRecordSet {
   }
 
   /** Returns the deletion markers that may be purged: those up to version `tombstoneHorizon`. */
-  #expired(tombstoneHorizon: number): readonly CompactGossipRecord[] {
+  #expired(tombstoneHorizon: number): readonly CompactRecord[] {
     if (this.#size === this.#liveCount) return []
-    const expired: CompactGossipRecord[] = []
+    const expired: CompactRecord[] = []
     for (const entry of this.entries()) {
       if (entry.isDeleted && entry.version <= tombstoneHorizon) expired.push(entry)
     }
     return expired
   }
 
-  #put(
-    id: GossipRecordId,
-    entry: CompactGossipRecord | undefined,
-  ): CompactGossipRecord | undefined {
+  #put(id: GossipRecordId, entry: CompactRecord | undefined): CompactRecord | undefined {
     const index = this.#bucketOf(id)
     const bucket = this.#buckets[index]
     const previous = bucket?.get(id)
@@ -269,11 +266,11 @@ export class NodeRecordSet {
   }
 }
 
-function liveness(entry: CompactGossipRecord | undefined): number {
+function liveness(entry: CompactRecord | undefined): number {
   return entry === undefined || entry.isDeleted ? 0 : 1
 }
 
-function bucketDigest(bucket: ReadonlyMap<GossipRecordId, CompactGossipRecord>): string {
+function bucketDigest(bucket: ReadonlyMap<GossipRecordId, CompactRecord>): string {
   const hashes = [...bucket.values()].map((entry) => entry.hash).sort()
   return hash('sha256', Buffer.from(hashes.join(''), 'binary'), 'binary')
 }
@@ -300,7 +297,7 @@ const VALUE_AT = VERSION_AT + 7
  * A replicated record in memory. The representation is compact, because every node stores three
  * records for each task in the cluster.
  */
-export class CompactGossipRecord implements GossipRecordWithOrigin {
+export class CompactRecord implements ClusterRecord {
   readonly node: NodeId
   readonly rowId: GossipRecordId
   /**
@@ -311,7 +308,7 @@ export class CompactGossipRecord implements GossipRecordWithOrigin {
 
   constructor(node: NodeId, record: VersionedRecord) {
     const bytes = Buffer.allocUnsafe(VALUE_AT + record.value.length)
-    bytes.write(hashVersionedRecord(record), 0, HASH_BYTES, 'latin1')
+    bytes.write(hashRecord(record), 0, HASH_BYTES, 'latin1')
     bytes.writeUInt16BE(record.kind, KIND_AT)
     bytes.writeUInt16BE(record.schema, SCHEMA_AT)
     bytes.writeUInt8(record.isDeleted ? 1 : 0, DELETED_AT)
@@ -319,7 +316,7 @@ export class CompactGossipRecord implements GossipRecordWithOrigin {
     bytes.writeUInt32BE(record.version >>> 0, VERSION_AT + 3)
     bytes.set(record.value, VALUE_AT)
     this.node = node
-    this.rowId = buildGlobalGossipRecordId(node, localGossipRecordIdOf(record))
+    this.rowId = toRecordId(node, localIdOf(record))
     this.packed = bytes.toString('latin1')
   }
 
@@ -339,8 +336,8 @@ export class CompactGossipRecord implements GossipRecordWithOrigin {
     return readInteger(this.packed, VERSION_AT, VALUE_AT)
   }
 
-  get id(): LocalGossipRecordId {
-    return this.rowId.slice(this.node.length + 1) as LocalGossipRecordId
+  get id(): LocalRecordId {
+    return this.rowId.slice(this.node.length + 1) as LocalRecordId
   }
 
   get key(): string {

@@ -2,24 +2,20 @@
  * This node's copies of the records of every member. An update (delta) of one member's records may
  * arrive in several chunks, which are buffered until the last one. The update is applied only if
  * the result matches a hash that the member signed, so a forwarding node cannot alter, add or omit
- * records. `MissingRecordFetcher` requests updates that peers announced but did not deliver.
+ * records. `RecordFetcher` requests updates that peers announced but did not deliver.
  */
 import type { NodeId } from '../../../model/node.ts'
-import type { GossipRecordWithOrigin } from '../../../model/record.ts'
-import type {
-  GossipRecordsDeltaMessage,
-  RecordsSinceVersionRequest,
-  SignedGossipRecordsDigest,
-} from '../../wire/messages.ts'
-import type { GossipEngineSharedState } from '../context.ts'
-import type { MessageRejectionReason } from '../effects.ts'
+import type { ClusterRecord } from '../../../model/record.ts'
+import type { DeltaMessage, DeltaRequest, SignedDigest } from '../../wire/messages.ts'
+import type { EngineContext } from '../context.ts'
+import type { RejectReason } from '../effects.ts'
 import type { Timer } from '../timers.ts'
-import type { BroadcastTreeLinks } from './broadcast.ts'
-import { CompactGossipRecord, NodeRecordSet, quotaBytesOf } from './record-set.ts'
+import type { TreeLinks } from './broadcast.ts'
+import { CompactRecord, NodeRecordSet, quotaBytesOf } from './record-set.ts'
 
 /** A local copy of one node's records, with that node's signed hash of them. */
-export interface NodeGossipRecordsReplica {
-  readonly signedDigest: SignedGossipRecordsDigest
+export interface Replica {
+  readonly signedDigest: SignedDigest
   readonly set: NodeRecordSet
   /**
    * The time at which the records' publisher last changed them, expressed in the local node's
@@ -31,22 +27,22 @@ export interface NodeGossipRecordsReplica {
 /**
  * The outcome of receiving a record delta, which is an incremental update of one node's records.
  */
-export type RecordDeltaApplyOutcome =
+export type DeltaOutcome =
   | { readonly kind: 'applied'; readonly isFull: boolean }
   | { readonly kind: 'duplicate' }
   /**
    * One part of a large update was buffered. `next` is the request to send for the following part.
    */
-  | { readonly kind: 'staged'; readonly next: RecordsSinceVersionRequest }
+  | { readonly kind: 'staged'; readonly next: DeltaRequest }
   /**
    * The update cannot be applied, because this node has missed earlier updates from the same node.
    */
   | { readonly kind: 'gap' }
-  | { readonly kind: 'rejected'; readonly reason: MessageRejectionReason }
+  | { readonly kind: 'rejected'; readonly reason: RejectReason }
 
 interface Staging {
   readonly isFull: boolean
-  readonly records: CompactGossipRecord[]
+  readonly records: CompactRecord[]
   through: number
   bytes: number
 }
@@ -55,12 +51,12 @@ interface Staging {
  * Each update of records carries its age in milliseconds, in a 32-bit field. This is the largest
  * age that fits, about seven weeks.
  */
-export const MAX_GOSSIP_UPDATE_AGE_MS: number = 2 ** 32 - 1
+export const MAX_UPDATE_AGE_MS: number = 2 ** 32 - 1
 
 /** Stores a copy of the gossip records of every node, including this one. */
-export class RecordReplicaStore {
-  readonly #ctx: GossipEngineSharedState
-  readonly #replicas = new Map<NodeId, NodeGossipRecordsReplica>()
+export class ReplicaStore {
+  readonly #ctx: EngineContext
+  readonly #replicas = new Map<NodeId, Replica>()
   readonly #staging = new Map<NodeId, Staging>()
   /**
    * The nodes whose records must be fetched again in full. A node is listed if an incremental
@@ -69,23 +65,23 @@ export class RecordReplicaStore {
    */
   readonly #needsFullTransfer = new Set<NodeId>()
 
-  constructor(ctx: GossipEngineSharedState) {
+  constructor(ctx: EngineContext) {
     this.#ctx = ctx
   }
 
-  of(node: NodeId): NodeGossipRecordsReplica | undefined {
+  of(node: NodeId): Replica | undefined {
     return this.#replicas.get(node)
   }
 
   /** Yields the records of all nodes, except deleted ones. */
-  *live(): Iterable<GossipRecordWithOrigin> {
+  *live(): Iterable<ClusterRecord> {
     for (const { set } of this.#replicas.values()) {
       for (const record of set.entries()) if (!record.isDeleted) yield record
     }
   }
 
   /** Builds a request for the records of `node` that this node has not received yet. */
-  nextRequestFor(node: NodeId): RecordsSinceVersionRequest {
+  nextRequestFor(node: NodeId): DeltaRequest {
     const staging = this.#staging.get(node)
     if (staging !== undefined) {
       return { node, storedVersion: staging.through, isStaged: staging.isFull }
@@ -106,9 +102,9 @@ export class RecordReplicaStore {
    * Returns undefined if this node has nothing newer than the peer.
    */
   chunkFor(
-    { node, storedVersion, isStaged }: RecordsSinceVersionRequest,
+    { node, storedVersion, isStaged }: DeltaRequest,
     maxBytes: number = this.#ctx.settings.chunkBytes,
-  ): GossipRecordsDeltaMessage | undefined {
+  ): DeltaMessage | undefined {
     const replica = this.#replicas.get(node)
     if (replica === undefined || replica.signedDigest.version <= storedVersion) return undefined
     const { signedDigest, set, committedMs } = replica
@@ -116,10 +112,7 @@ export class RecordReplicaStore {
     const from = isStaged || storedVersion >= signedDigest.tombstoneHorizon ? storedVersion : 0
     const { records, isAll } = set.since(from, maxBytes)
     const through = isAll ? signedDigest.version : (records.at(-1)?.version ?? signedDigest.version)
-    const ageMs = Math.min(
-      MAX_GOSSIP_UPDATE_AGE_MS,
-      Math.max(0, Math.round(step.nowMs - committedMs)),
-    )
+    const ageMs = Math.min(MAX_UPDATE_AGE_MS, Math.max(0, Math.round(step.nowMs - committedMs)))
     return { kind: 'delta', signedDigest, from, through, ageMs, records }
   }
 
@@ -128,9 +121,9 @@ export class RecordReplicaStore {
    * last part arrives. `isVerified` skips the signature check for an update from this node's disk.
    */
   receive(
-    delta: GossipRecordsDeltaMessage,
+    delta: DeltaMessage,
     { isVerified = false }: { isVerified?: boolean } = {},
-  ): RecordDeltaApplyOutcome {
+  ): DeltaOutcome {
     const { signedDigest, from } = delta
     const { membership, signer } = this.#ctx
     const publicKey = membership.aliveMessageOf(signedDigest.node)?.publicKey
@@ -146,10 +139,7 @@ export class RecordReplicaStore {
     return this.#stage(delta, isNext ? staging : { isFull, records: [], through: from, bytes: 0 })
   }
 
-  #stage(
-    { signedDigest, through, records, ageMs }: GossipRecordsDeltaMessage,
-    staging: Staging,
-  ): RecordDeltaApplyOutcome {
+  #stage({ signedDigest, through, records, ageMs }: DeltaMessage, staging: Staging): DeltaOutcome {
     const { node } = signedDigest
     for (const record of records) {
       if (record.version <= staging.through) continue
@@ -158,7 +148,7 @@ export class RecordReplicaStore {
         this.#staging.delete(node)
         return { kind: 'rejected', reason: 'too-large' }
       }
-      staging.records.push(new CompactGossipRecord(node, record))
+      staging.records.push(new CompactRecord(node, record))
       staging.through = record.version
     }
     staging.through = Math.max(staging.through, through)
@@ -183,7 +173,7 @@ export class RecordReplicaStore {
    * the node signed, or exceeds the node's quota, it undoes the update and returns the reason.
    */
   #apply(
-    signedDigest: SignedGossipRecordsDigest,
+    signedDigest: SignedDigest,
     { isFull, records }: Staging,
     ageMs: number,
   ): 'wrong-digest' | 'too-large' | undefined {
@@ -208,7 +198,7 @@ export class RecordReplicaStore {
    * Stores the local copy of a node's gossip records. This does not notify the rest of the daemon,
    * so the caller must call `report` for each changed record.
    */
-  put(node: NodeId, replica: NodeGossipRecordsReplica): void {
+  put(node: NodeId, replica: Replica): void {
     this.#replicas.set(node, replica)
     this.#ctx.membership.setStoredVersion(node, replica.signedDigest.version)
   }
@@ -225,7 +215,7 @@ export class RecordReplicaStore {
   }
 
   /** Notifies the rest of the daemon that a record has changed or was deleted. */
-  report(record: CompactGossipRecord): void {
+  report(record: CompactRecord): void {
     this.#ctx.step.changeRecord(record.rowId, record.isDeleted ? undefined : record)
   }
 
@@ -279,12 +269,12 @@ const MAX_SOURCES = 4
 const OVER_QUOTA_BACKOFF_MS = 30_000
 
 /** Requests record changes that peers have announced but that no broadcast has delivered. */
-export class MissingRecordFetcher {
+export class RecordFetcher {
   /** The number of requests that were given up because no peer delivered the records. */
   abandonedCount = 0
-  readonly #ctx: GossipEngineSharedState
-  readonly #replicas: RecordReplicaStore
-  readonly #links: BroadcastTreeLinks
+  readonly #ctx: EngineContext
+  readonly #replicas: ReplicaStore
+  readonly #links: TreeLinks
   readonly #entries = new Map<NodeId, MissingVersion>()
   readonly #queue = new Set<NodeId>()
   /**
@@ -298,11 +288,8 @@ export class MissingRecordFetcher {
   #missedMs = Number.NEGATIVE_INFINITY
 
   constructor(
-    ctx: GossipEngineSharedState,
-    {
-      replicas,
-      links,
-    }: { readonly replicas: RecordReplicaStore; readonly links: BroadcastTreeLinks },
+    ctx: EngineContext,
+    { replicas, links }: { readonly replicas: ReplicaStore; readonly links: TreeLinks },
   ) {
     this.#ctx = ctx
     this.#replicas = replicas

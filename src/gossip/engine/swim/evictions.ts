@@ -13,11 +13,11 @@
 import { isSameEndpoint } from '../../../model/endpoint.ts'
 import type { NodeId } from '../../../model/node.ts'
 import type { EvictionMessage } from '../../wire/messages.ts'
-import type { GossipEngineSharedState } from '../context.ts'
-import type { NeighbourBroadcaster } from '../replication/broadcast.ts'
-import type { SwimFailureDetector } from './failure-detector.ts'
-import type { LocalMemberAnnouncer, SwimMemberStatusExchange } from './local-member.ts'
-import type { SuspectAndEvictMessageVerifier } from './verifier.ts'
+import type { EngineContext } from '../context.ts'
+import type { Broadcaster } from '../replication/broadcast.ts'
+import type { FailureDetector } from './failure-detector.ts'
+import type { LocalMember, StatusExchange } from './local-member.ts'
+import type { ReportVerifier } from './verifier.ts'
 
 /**
  * A verified eviction, which is a signed request to remove a member from the cluster. It stays
@@ -42,11 +42,11 @@ interface StoredEviction {
 const FORWARD_INTERVAL_MS = 1000
 
 interface EvictionsDependencies {
-  readonly verifier: SuspectAndEvictMessageVerifier
-  readonly broadcaster: NeighbourBroadcaster
-  readonly localMember: LocalMemberAnnouncer
-  readonly memberRequests: SwimMemberStatusExchange
-  readonly prober: SwimFailureDetector
+  readonly verifier: ReportVerifier
+  readonly broadcaster: Broadcaster
+  readonly localMember: LocalMember
+  readonly memberRequests: StatusExchange
+  readonly prober: FailureDetector
   readonly forget: (node: NodeId) => void
   /**
    * Returns true if a member was loaded from this node's saved member list, and no newer
@@ -56,13 +56,13 @@ interface EvictionsDependencies {
 }
 
 /** Issues, verifies and stores evictions, which remove dead members from all member lists early. */
-export class MemberEvictionProtocol {
-  readonly #ctx: GossipEngineSharedState
-  readonly #verifier: SuspectAndEvictMessageVerifier
-  readonly #broadcaster: NeighbourBroadcaster
-  readonly #localMember: LocalMemberAnnouncer
-  readonly #memberRequests: SwimMemberStatusExchange
-  readonly #prober: SwimFailureDetector
+export class Evictions {
+  readonly #ctx: EngineContext
+  readonly #verifier: ReportVerifier
+  readonly #broadcaster: Broadcaster
+  readonly #localMember: LocalMember
+  readonly #memberRequests: StatusExchange
+  readonly #prober: FailureDetector
   readonly #forget: (node: NodeId) => void
   /**
    * The latest eviction of each node. An eviction is a gossip message that removes a node from the
@@ -76,7 +76,7 @@ export class MemberEvictionProtocol {
    */
   readonly #predecessors = new Set<NodeId>()
 
-  constructor(ctx: GossipEngineSharedState, dependencies: EvictionsDependencies) {
+  constructor(ctx: EngineContext, dependencies: EvictionsDependencies) {
     this.#ctx = ctx
     this.#verifier = dependencies.verifier
     this.#broadcaster = dependencies.broadcaster

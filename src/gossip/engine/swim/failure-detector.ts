@@ -8,17 +8,11 @@
  */
 import type { Endpoint } from '../../../model/endpoint.ts'
 import type { NodeId } from '../../../model/node.ts'
-import type {
-  IndirectPingRequest,
-  IndirectPingResult,
-  Message,
-  Ping,
-  SwimPingAck,
-} from '../../wire/messages.ts'
-import type { GossipEngineSharedState } from '../context.ts'
-import type { BroadcastTreeLinks } from '../replication/broadcast.ts'
+import type { Message, Ping, PingRequest, PingResult, SwimPingAck } from '../../wire/messages.ts'
+import type { EngineContext } from '../context.ts'
+import type { TreeLinks } from '../replication/broadcast.ts'
 import type { Timer } from '../timers.ts'
-import { type LocalHealthMultiplier, PacketLossEstimator } from './lifeguard.ts'
+import { type LocalHealth, LossEstimator } from './lifeguard.ts'
 
 /**
  * An ongoing check of whether one node is alive. It ends with an ack, or with the node being
@@ -65,29 +59,26 @@ const MAX_EXTENSIONS = 8
 const MAX_SEQUENCE = 2 ** 32
 
 interface ProberDependencies {
-  readonly health: LocalHealthMultiplier
-  readonly links: BroadcastTreeLinks
+  readonly health: LocalHealth
+  readonly links: TreeLinks
   readonly isIdle: () => boolean
   readonly onProbeFailed: (node: NodeId) => void
 }
 
 /** Pings peers to detect failures, answers their pings and measures round-trip times. */
-export class SwimFailureDetector {
-  readonly #ctx: GossipEngineSharedState
-  readonly #health: LocalHealthMultiplier
-  readonly #links: BroadcastTreeLinks
+export class FailureDetector {
+  readonly #ctx: EngineContext
+  readonly #health: LocalHealth
+  readonly #links: TreeLinks
   readonly #isIdle: () => boolean
   readonly #onProbeFailed: (node: NodeId) => void
-  readonly #loss = new PacketLossEstimator()
+  readonly #loss = new LossEstimator()
   readonly #probes = new Map<NodeId, Probe>()
   readonly #open = new Map<number, PendingPing>()
   readonly #rtts = new Map<NodeId, RttEstimate>()
   #sequence: number
 
-  constructor(
-    ctx: GossipEngineSharedState,
-    { health, links, isIdle, onProbeFailed }: ProberDependencies,
-  ) {
+  constructor(ctx: EngineContext, { health, links, isIdle, onProbeFailed }: ProberDependencies) {
     this.#ctx = ctx
     this.#health = health
     this.#links = links
@@ -159,7 +150,7 @@ export class SwimFailureDetector {
    * Handles a peer's report on whether a node answered the ping that this node asked the peer to
    * send.
    */
-  onReport(from: NodeId, { sequence, isAcked }: IndirectPingResult): void {
+  onReport(from: NodeId, { sequence, isAcked }: PingResult): void {
     const open = this.#open.get(sequence)
     if (open === undefined || open.node !== from || open.isDirect) return
     const { probe } = open
@@ -332,19 +323,19 @@ const NACK_TIMEOUT_FRACTION = 0.8
  *
  * **Source:** SWIM §4.1 (ping-req), Lifeguard §IV-A (nack)
  */
-export class IndirectPingRelay {
-  readonly #ctx: GossipEngineSharedState
-  readonly #prober: SwimFailureDetector
+export class PingRelay {
+  readonly #ctx: EngineContext
+  readonly #prober: FailureDetector
   readonly #relayed = new Map<number, Relayed>()
   #sequence: number
 
-  constructor(ctx: GossipEngineSharedState, { prober }: { readonly prober: SwimFailureDetector }) {
+  constructor(ctx: EngineContext, { prober }: { readonly prober: FailureDetector }) {
     this.#ctx = ctx
     this.#prober = prober
     this.#sequence = Math.floor(ctx.random.next() * MAX_SEQUENCE)
   }
 
-  onRequest(requester: NodeId, { sequence, subject }: IndirectPingRequest): void {
+  onRequest(requester: NodeId, { sequence, subject }: PingRequest): void {
     const { outbox, timers, settings } = this.#ctx
     const to = this.#ctx.destinationOf(subject)
     if (to === undefined || this.#relayed.size >= MAX_RELAYED) {

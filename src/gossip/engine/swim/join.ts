@@ -12,12 +12,12 @@ import { type Endpoint, isSameEndpoint } from '../../../model/endpoint.ts'
 import type { NodeId } from '../../../model/node.ts'
 import { formatEndpoint } from '../../../model/vip.ts'
 import type { AliveMessage, JoinResponse } from '../../wire/messages.ts'
-import type { GossipEngineSharedState } from '../context.ts'
-import type { AntiEntropyProtocol } from '../replication/anti-entropy.ts'
-import type { LocalRecordPublisher } from '../replication/local-records.ts'
-import type { MissingRecordFetcher } from '../replication/replicas.ts'
-import type { LocalMemberAnnouncer } from './local-member.ts'
-import type { MembershipUpdateHandler } from './updates.ts'
+import type { EngineContext } from '../context.ts'
+import type { AntiEntropy } from '../replication/anti-entropy.ts'
+import type { LocalRecords } from '../replication/local-records.ts'
+import type { RecordFetcher } from '../replication/replicas.ts'
+import type { LocalMember } from './local-member.ts'
+import type { MemberUpdates } from './updates.ts'
 
 const RETRY_MS = 500
 const SEEDS_PER_TRY = 3
@@ -41,21 +41,21 @@ const WELCOME_SIZE = 24
 const MAX_CANDIDATES = 64
 
 interface JoinDependencies {
-  readonly updates: MembershipUpdateHandler
-  readonly localMember: LocalMemberAnnouncer
-  readonly antiEntropy: AntiEntropyProtocol
-  readonly missing: MissingRecordFetcher
-  readonly localRecords: LocalRecordPublisher
+  readonly updates: MemberUpdates
+  readonly localMember: LocalMember
+  readonly antiEntropy: AntiEntropy
+  readonly missing: RecordFetcher
+  readonly localRecords: LocalRecords
 }
 
 /** Sends requests to join the cluster, and answers the join requests of other nodes. */
 export class JoinProtocol {
-  readonly #ctx: GossipEngineSharedState
-  readonly #updates: MembershipUpdateHandler
-  readonly #localMember: LocalMemberAnnouncer
-  readonly #antiEntropy: AntiEntropyProtocol
-  readonly #missing: MissingRecordFetcher
-  readonly #localRecords: LocalRecordPublisher
+  readonly #ctx: EngineContext
+  readonly #updates: MemberUpdates
+  readonly #localMember: LocalMember
+  readonly #antiEntropy: AntiEntropy
+  readonly #missing: RecordFetcher
+  readonly #localRecords: LocalRecords
   #seeds: readonly Endpoint[] = []
   #candidates: readonly Endpoint[] = []
   #isWelcomed = false
@@ -72,7 +72,7 @@ export class JoinProtocol {
   /** The SWIM incarnation numbers of the members that were loaded from disk. */
   readonly #savedIncarnations = new Map<NodeId, number>()
 
-  constructor(ctx: GossipEngineSharedState, dependencies: JoinDependencies) {
+  constructor(ctx: EngineContext, dependencies: JoinDependencies) {
     this.#ctx = ctx
     this.#updates = dependencies.updates
     this.#localMember = dependencies.localMember

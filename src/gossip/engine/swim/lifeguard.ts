@@ -1,7 +1,7 @@
 /**
  * Keeps the failure detector from blaming a peer for missed acks when this node or the network is
- * at fault. `LocalHealthMultiplier` lengthens ping timeouts while this process is slow.
- * `PacketLossEstimator` makes a missed ack count less while the network is losing packets.
+ * at fault. `LocalHealth` lengthens ping timeouts while this process is slow.
+ * `LossEstimator` makes a missed ack count less while the network is losing packets.
  *
  * **Source:** Lifeguard (arXiv 1707.00788) §IV-A
  */
@@ -25,7 +25,7 @@ const MAX_LAG_MS = 5000
  * timeouts, so that it does not blame peers for its own slowness (Lifeguard's local health
  * multiplier).
  */
-export class LocalHealthMultiplier {
+export class LocalHealth {
   #score = 0
   #roundTripsMs: readonly number[] = [0, 0, 0]
   #stallCount = 0
@@ -93,7 +93,7 @@ const MAX_LOSS = 0.9
  * network. Each unanswered ping adds −ln(loss probability) to a score for its target. A high score
  * marks the target as suspect.
  */
-export class PacketLossEstimator {
+export class LossEstimator {
   #pingLoss = 0
 
   /** Records the outcome of a ping to a node that is known to be alive. */

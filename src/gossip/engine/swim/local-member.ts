@@ -1,40 +1,37 @@
 /**
- * Tells peers about cluster members. `LocalMemberAnnouncer` signs and broadcasts this node's own
- * SWIM alive message. `SwimMemberStatusExchange` answers requests for the state of specific
+ * Tells peers about cluster members. `LocalMember` signs and broadcasts this node's own
+ * SWIM alive message. `StatusExchange` answers requests for the state of specific
  * members. A starting host sends such a request to check whether its node id is already in use.
  */
 import { type Endpoint, isSameEndpoint } from '../../../model/endpoint.ts'
 import type { NodeId } from '../../../model/node.ts'
 import {
   type AliveMessage,
-  type DuplicateNodeIdQuery,
+  type CloneQuery,
   type Message,
   PROTOCOL_VERSION,
-  type SwimMemberStateRequest,
+  type StateRequest,
 } from '../../wire/messages.ts'
-import type { GossipEngineOptions, GossipEngineSharedState } from '../context.ts'
-import type { MessageDestination } from '../effects.ts'
-import type { NeighbourBroadcaster } from '../replication/broadcast.ts'
-import type { LocalHealthMultiplier } from './lifeguard.ts'
+import type { EngineContext, EngineOptions } from '../context.ts'
+import type { Recipient } from '../effects.ts'
+import type { Broadcaster } from '../replication/broadcast.ts'
+import type { LocalHealth } from './lifeguard.ts'
 
 /**
  * Holds the signed SWIM alive message with which this node announces itself. It broadcasts a new
  * one when the node changes its address, leaves, or refutes a suspicion.
  */
-export class LocalMemberAnnouncer {
-  readonly #ctx: GossipEngineSharedState
-  readonly #health: LocalHealthMultiplier
-  readonly #broadcaster: NeighbourBroadcaster
+export class LocalMember {
+  readonly #ctx: EngineContext
+  readonly #health: LocalHealth
+  readonly #broadcaster: Broadcaster
   #endpoint: Endpoint
   #aliveMessage: AliveMessage
 
   constructor(
-    ctx: GossipEngineSharedState,
-    { endpoint, incarnation }: Pick<GossipEngineOptions, 'endpoint' | 'incarnation'>,
-    {
-      health,
-      broadcaster,
-    }: { readonly health: LocalHealthMultiplier; readonly broadcaster: NeighbourBroadcaster },
+    ctx: EngineContext,
+    { endpoint, incarnation }: Pick<EngineOptions, 'endpoint' | 'incarnation'>,
+    { health, broadcaster }: { readonly health: LocalHealth; readonly broadcaster: Broadcaster },
   ) {
     this.#ctx = ctx
     this.#health = health
@@ -113,24 +110,21 @@ interface CloneCandidate {
    * id.
    */
   readonly node: NodeId
-  readonly from: Required<MessageDestination>
+  readonly from: Required<Recipient>
   readonly atMs: number
 }
 
 /** Sends and serves requests for the alive and suspect messages of specific members. */
-export class SwimMemberStatusExchange {
-  readonly #ctx: GossipEngineSharedState
-  readonly #localMember: LocalMemberAnnouncer
+export class StatusExchange {
+  readonly #ctx: EngineContext
+  readonly #localMember: LocalMember
   /**
    * The last two hosts that asked whether their node id is already in use, most recent first. Two
    * hosts that ask about the same id were cloned from one disk.
    */
   #candidates: readonly CloneCandidate[] = []
 
-  constructor(
-    ctx: GossipEngineSharedState,
-    { localMember }: { readonly localMember: LocalMemberAnnouncer },
-  ) {
+  constructor(ctx: EngineContext, { localMember }: { readonly localMember: LocalMember }) {
     this.#ctx = ctx
     this.#localMember = localMember
   }
@@ -147,7 +141,7 @@ export class SwimMemberStatusExchange {
    * Answers a query in which a starting host asks whether its node id is already in use. If two
    * hosts ask about the same node id, their disks are clones, and this node notifies both hosts.
    */
-  onCloneQuery(query: DuplicateNodeIdQuery, from: Required<MessageDestination>): void {
+  onCloneQuery(query: CloneQuery, from: Required<Recipient>): void {
     const { self, step, outbox, membership } = this.#ctx
     const { node } = query
     const known = membership.aliveMessageOf(node)
@@ -175,7 +169,7 @@ export class SwimMemberStatusExchange {
    * answer goes to the requester's address in the member list, or to `reply` if the requester is
    * not a member.
    */
-  onWant(from: NodeId, { nodes }: SwimMemberStateRequest, reply: MessageDestination): void {
+  onWant(from: NodeId, { nodes }: StateRequest, reply: Recipient): void {
     const { outbox, membership } = this.#ctx
     const to = this.#ctx.destinationOf(from) ?? reply
     const messages: readonly Message[] = nodes.flatMap((node) => {

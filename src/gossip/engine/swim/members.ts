@@ -7,18 +7,18 @@ import type { Random } from '../../../base/random.ts'
 import type { MemberState, NodeId } from '../../../model/node.ts'
 import type {
   AliveMessage,
-  AntiEntropyMemberSummary,
+  MemberSummary,
   SuspectMessage,
   UnsignedMessage,
 } from '../../wire/messages.ts'
-import { MemberListHashTree } from '../replication/digest-tree.ts'
-import type { GossipEngineSettings } from '../settings.ts'
+import { DigestTree } from '../replication/digest-tree.ts'
+import type { EngineSettings } from '../settings.ts'
 
 /**
  * Whether a received SWIM alive or suspect message is new, is already known, or concerns a node
  * that is unknown or was removed (forgotten). Only a `new` message is applied.
  */
-export type SwimMessageClassification = 'new' | 'known' | 'unknown-node' | 'forgotten-node'
+export type UpdateClass = 'new' | 'known' | 'unknown-node' | 'forgotten-node'
 
 interface Forgotten {
   readonly incarnation: number
@@ -32,11 +32,11 @@ const MAX_FORGOTTEN = 100_000
  * updates the list's hash tree immediately and is reported to `onChange`.
  */
 export class MemberList {
-  readonly digests: MemberListHashTree = new MemberListHashTree()
+  readonly digests: DigestTree = new DigestTree()
   readonly #aliveMessages = new Map<NodeId, AliveMessage>()
   /** The member ids as an array, for random selection in constant time. */
   #nodes: NodeId[] = []
-  readonly #suspicions = new Map<NodeId, MemberSuspicion>()
+  readonly #suspicions = new Map<NodeId, Suspicion>()
   readonly #storedVersions = new Map<NodeId, number>()
   readonly #forgotten = new Map<NodeId, Forgotten>()
   readonly #onChange: (node: NodeId) => void
@@ -80,12 +80,12 @@ export class MemberList {
     return [...this.aliveMessages()].filter(({ node }) => this.stateOf(node) === 'alive')
   }
 
-  suspicionOf(node: NodeId): MemberSuspicion | undefined {
+  suspicionOf(node: NodeId): Suspicion | undefined {
     return this.#suspicions.get(node)
   }
 
   /** Returns every suspect or dead member, with the suspect messages received about it. */
-  suspicions(): Iterable<readonly [NodeId, MemberSuspicion]> {
+  suspicions(): Iterable<readonly [NodeId, Suspicion]> {
     return this.#suspicions
   }
 
@@ -112,7 +112,7 @@ export class MemberList {
    * Checks whether a SWIM alive message is newer than the stored state of its node. Call this
    * before verifying the message's signature, which is more expensive.
    */
-  classifyAlive({ node, incarnation }: AliveMessage): SwimMessageClassification {
+  classifyAlive({ node, incarnation }: AliveMessage): UpdateClass {
     const known = this.#aliveMessages.get(node)
     if (known !== undefined) return incarnation > known.incarnation ? 'new' : 'known'
     return this.isForgotten(node, incarnation) ? 'forgotten-node' : 'new'
@@ -144,7 +144,7 @@ export class MemberList {
     subject,
     incarnation,
     reporter,
-  }: UnsignedMessage<SuspectMessage>): SwimMessageClassification {
+  }: UnsignedMessage<SuspectMessage>): UpdateClass {
     const known = this.#aliveMessages.get(subject)
     // Distinguish a removed member from an unknown one. For an unknown member, the caller asks a
     // peer for that member's state. For a removed member, the reply would contain this suspect
@@ -174,7 +174,7 @@ export class MemberList {
   /**
    * Stores a new SWIM suspect message, and returns all current suspect messages about that member.
    */
-  suspect(suspectMessage: SuspectMessage, nowMs: number): MemberSuspicion {
+  suspect(suspectMessage: SuspectMessage, nowMs: number): Suspicion {
     const { subject } = suspectMessage
     const before = this.#suspicions.get(subject)
     const suspicion = {
@@ -251,7 +251,7 @@ export class MemberList {
    * Returns the summary of a member that two nodes compare to find differences in their member
    * lists.
    */
-  rowOf(node: NodeId): AntiEntropyMemberSummary | undefined {
+  rowOf(node: NodeId): MemberSummary | undefined {
     const aliveMessage = this.#aliveMessages.get(node)
     if (aliveMessage === undefined) return undefined
     const { incarnation } = aliveMessage
@@ -277,7 +277,7 @@ export class MemberList {
  * The SWIM suspect messages that report a member as failed. They are kept when the member is
  * declared dead, and discarded if it announces that it is alive.
  */
-export interface MemberSuspicion {
+export interface Suspicion {
   readonly suspectMessages: readonly SuspectMessage[]
   readonly sinceMs: number
   readonly isDead: boolean
@@ -289,8 +289,8 @@ export interface MemberSuspicion {
  *
  * **Source:** Lifeguard (arXiv 1707.00788) §IV-B
  */
-export function computeSuspicionTimeoutMs(
-  settings: GossipEngineSettings,
+export function suspicionTimeoutMs(
+  settings: EngineSettings,
   { reporters, nodes }: { readonly reporters: number; readonly nodes: number },
 ): number {
   const minMs = settings.minSuspicionMs * Math.max(1, Math.log10(Math.max(1, nodes)))

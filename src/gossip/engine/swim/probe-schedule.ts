@@ -9,12 +9,12 @@
  */
 import type { NodeId } from '../../../model/node.ts'
 import type { Ping, SwimPingAck } from '../../wire/messages.ts'
-import { NEIGHBOUR_HASH_RING_COUNT } from '../../wire/messages.ts'
-import type { GossipEngineSharedState } from '../context.ts'
-import { isSameMemberListDigest } from '../replication/digest-tree.ts'
+import { RING_COUNT } from '../../wire/messages.ts'
+import type { EngineContext } from '../context.ts'
+import { isSameDigest } from '../replication/digest-tree.ts'
 import type { Timer } from '../timers.ts'
-import type { SwimFailureDetector } from './failure-detector.ts'
-import type { LocalHealthMultiplier } from './lifeguard.ts'
+import type { FailureDetector } from './failure-detector.ts'
+import type { LocalHealth } from './lifeguard.ts'
 
 /**
  * Ping timers are keyed by the id of the node to ping. This special key identifies the timer that
@@ -41,9 +41,9 @@ const MAX_JITTER = 1.25
  * node.
  */
 export class ProbeSchedule {
-  readonly #ctx: GossipEngineSharedState
-  readonly #prober: SwimFailureDetector
-  readonly #health: LocalHealthMultiplier
+  readonly #ctx: EngineContext
+  readonly #prober: FailureDetector
+  readonly #health: LocalHealth
   readonly #timers = new Map<ProbeTarget, Timer>()
   /**
    * The monitored nodes that may be pinged less often. Each has reported that it has no application
@@ -55,11 +55,8 @@ export class ProbeSchedule {
   #isReconnecting = false
 
   constructor(
-    ctx: GossipEngineSharedState,
-    {
-      prober,
-      health,
-    }: { readonly prober: SwimFailureDetector; readonly health: LocalHealthMultiplier },
+    ctx: EngineContext,
+    { prober, health }: { readonly prober: FailureDetector; readonly health: LocalHealth },
   ) {
     this.#ctx = ctx
     this.#prober = prober
@@ -105,7 +102,7 @@ export class ProbeSchedule {
   /** Stores whether a monitored node is idle (has no application traffic), from its ping or ack. */
   onPingOrAck(from: NodeId, { isIdle, digest }: Ping | SwimPingAck): void {
     if (!this.#timers.has(from)) return
-    if (isIdle && isSameMemberListDigest(digest, this.#ctx.membership.digests.root)) {
+    if (isIdle && isSameDigest(digest, this.#ctx.membership.digests.root)) {
       this.#idleTargets.add(from)
     } else if (this.#idleTargets.delete(from)) this.#expedite(from)
   }
@@ -144,7 +141,7 @@ export class ProbeSchedule {
       return target === first ? settings.idleProbeIntervalMs : KEEP_ALIVE_MS
     }
     if (target === RANDOM_TARGET) return settings.randomProbeIntervalMs
-    const probers = Math.min(NEIGHBOUR_HASH_RING_COUNT, Math.max(1, membership.size - 1))
+    const probers = Math.min(RING_COUNT, Math.max(1, membership.size - 1))
     return settings.probeIntervalMs * probers * this.#health.factor
   }
 

@@ -7,44 +7,44 @@
 
 import type { MemberState, NodeId } from '../../../model/node.ts'
 import type { AliveMessage, SuspectMessage } from '../../wire/messages.ts'
-import type { GossipEngineSharedState } from '../context.ts'
-import type { AntiEntropyProtocol } from '../replication/anti-entropy.ts'
-import type { NeighbourBroadcaster } from '../replication/broadcast.ts'
+import type { EngineContext } from '../context.ts'
+import type { AntiEntropy } from '../replication/anti-entropy.ts'
+import type { Broadcaster } from '../replication/broadcast.ts'
 import type { Timer } from '../timers.ts'
-import type { MemberEvictionProtocol } from './evictions.ts'
-import type { LocalMemberAnnouncer, SwimMemberStatusExchange } from './local-member.ts'
-import { computeSuspicionTimeoutMs } from './members.ts'
-import type { RemovedMemberRejoinTracker, SuspectAndEvictMessageVerifier } from './verifier.ts'
+import type { Evictions } from './evictions.ts'
+import type { LocalMember, StatusExchange } from './local-member.ts'
+import { suspicionTimeoutMs } from './members.ts'
+import type { RejoinTracker, ReportVerifier } from './verifier.ts'
 
 interface MembershipUpdatesDependencies {
-  readonly verifier: SuspectAndEvictMessageVerifier
-  readonly broadcaster: NeighbourBroadcaster
-  readonly localMember: LocalMemberAnnouncer
-  readonly memberRequests: SwimMemberStatusExchange
-  readonly forgottenMembers: RemovedMemberRejoinTracker
-  readonly evictions: MemberEvictionProtocol
-  readonly antiEntropy: AntiEntropyProtocol
+  readonly verifier: ReportVerifier
+  readonly broadcaster: Broadcaster
+  readonly localMember: LocalMember
+  readonly memberRequests: StatusExchange
+  readonly forgottenMembers: RejoinTracker
+  readonly evictions: Evictions
+  readonly antiEntropy: AntiEntropy
   readonly forget: (node: NodeId) => void
   /** Returns true while this node downloads the state of a large cluster that it is joining. */
   readonly isCatchingUp: () => boolean
 }
 
 /** Drives the state transitions of members: alive, suspect, dead or left, and finally removed. */
-export class MembershipUpdateHandler {
-  readonly #ctx: GossipEngineSharedState
-  readonly #verifier: SuspectAndEvictMessageVerifier
-  readonly #broadcaster: NeighbourBroadcaster
-  readonly #localMember: LocalMemberAnnouncer
-  readonly #memberRequests: SwimMemberStatusExchange
-  readonly #forgottenMembers: RemovedMemberRejoinTracker
-  readonly #evictions: MemberEvictionProtocol
-  readonly #antiEntropy: AntiEntropyProtocol
+export class MemberUpdates {
+  readonly #ctx: EngineContext
+  readonly #verifier: ReportVerifier
+  readonly #broadcaster: Broadcaster
+  readonly #localMember: LocalMember
+  readonly #memberRequests: StatusExchange
+  readonly #forgottenMembers: RejoinTracker
+  readonly #evictions: Evictions
+  readonly #antiEntropy: AntiEntropy
   readonly #forget: (node: NodeId) => void
   readonly #isCatchingUp: () => boolean
   /** One timer per member: it declares a suspect member dead, or removes a dead or left member. */
   readonly #timers = new Map<NodeId, Timer>()
 
-  constructor(ctx: GossipEngineSharedState, dependencies: MembershipUpdatesDependencies) {
+  constructor(ctx: EngineContext, dependencies: MembershipUpdatesDependencies) {
     this.#ctx = ctx
     this.#verifier = dependencies.verifier
     this.#broadcaster = dependencies.broadcaster
@@ -188,7 +188,7 @@ export class MembershipUpdateHandler {
     this.#timers.get(node)?.cancel()
     const reporters = suspicion.suspectMessages.length
     const dueMs =
-      suspicion.sinceMs + computeSuspicionTimeoutMs(settings, { reporters, nodes: membership.size })
+      suspicion.sinceMs + suspicionTimeoutMs(settings, { reporters, nodes: membership.size })
     const timer = timers.after(Math.max(0, dueMs - step.nowMs), () => {
       membership.declareDead(node)
       step.emit({ kind: 'dead', node })

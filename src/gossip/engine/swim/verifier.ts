@@ -2,14 +2,14 @@
  * Verifies the signatures of gossip messages that suspect or evict a node.
  *
  * The signer's public key normally comes from the member list. After a long network partition, this
- * node may have removed the signer from that list. The key then comes from `RemovedMemberRejoinTracker`.
+ * node may have removed the signer from that list. The key then comes from `RejoinTracker`.
  * This node can thus still verify and refute a message in which the removed node suspects it of
  * having failed.
  */
 import type { NodeId } from '../../../model/node.ts'
 import type { AliveMessage, EvictionMessage, SuspectMessage } from '../../wire/messages.ts'
-import type { GossipEngineSharedState } from '../context.ts'
-import type { SwimMemberStatusExchange } from './local-member.ts'
+import type { EngineContext } from '../context.ts'
+import type { StatusExchange } from './local-member.ts'
 
 interface ForgottenMember {
   readonly aliveMessage: AliveMessage
@@ -29,11 +29,11 @@ const MAX_FORGOTTEN_MEMBERS = 256
  * long partition. Each such node is asked to rejoin. Its public key is kept too, because it may
  * send a signed message that suspects this node of having failed.
  */
-export class RemovedMemberRejoinTracker {
-  readonly #ctx: GossipEngineSharedState
+export class RejoinTracker {
+  readonly #ctx: EngineContext
   readonly #forgottenMembers = new Map<NodeId, ForgottenMember>()
 
-  constructor(ctx: GossipEngineSharedState) {
+  constructor(ctx: EngineContext) {
     this.#ctx = ctx
   }
 
@@ -75,19 +75,19 @@ export class RemovedMemberRejoinTracker {
 }
 
 /** Verifies messages that one node signs about another: suspect messages and evictions. */
-export class SuspectAndEvictMessageVerifier {
-  readonly #ctx: GossipEngineSharedState
-  readonly #memberRequests: SwimMemberStatusExchange
-  readonly #forgottenMembers: RemovedMemberRejoinTracker
+export class ReportVerifier {
+  readonly #ctx: EngineContext
+  readonly #memberRequests: StatusExchange
+  readonly #forgottenMembers: RejoinTracker
 
   constructor(
-    ctx: GossipEngineSharedState,
+    ctx: EngineContext,
     {
       memberRequests,
       forgottenMembers,
     }: {
-      readonly memberRequests: SwimMemberStatusExchange
-      readonly forgottenMembers: RemovedMemberRejoinTracker
+      readonly memberRequests: StatusExchange
+      readonly forgottenMembers: RejoinTracker
     },
   ) {
     this.#ctx = ctx

@@ -46,7 +46,7 @@ interface Row {
 }
 
 /** Reads and maintains the BPF maps `callers` and `caller_quotas`. */
-export class EbpfCallerReader {
+export class CallerReader {
   readonly #maps: CallerMaps
   readonly #scope: CallerScope
   /** The rows of the last reading, by their key as a binary string. */

@@ -12,27 +12,27 @@ import type { DestroyedSocketCounts, SocketDestroyRequest } from '../../../kerne
 import { isSameEndpoint } from '../../../model/endpoint.ts'
 import { type Protocol, protocolToNumber } from '../../../model/port.ts'
 import {
-  hasBackendAcceptingConnections,
+  hasActiveBackend,
   parseServiceKey,
   type Service,
   type ServiceKey,
   serviceKeyOf,
 } from '../../../model/vip.ts'
-import type { ServiceKeyAndBackend } from '../dataplane.ts'
+import type { ServiceBackend } from '../dataplane.ts'
 import { toBinaryString } from '../slots.ts'
-import type { EbpfKernelCapabilities } from './entries.ts'
+import type { EbpfFeatures } from './entries.ts'
 import {
-  BPF_STRUCT_SIZES,
   decodeEndpoint,
   decodeVipBackendKey,
   encodeVipBackendKey,
   encodeVipKey,
+  STRUCT_SIZES,
 } from './maps.ts'
 
 /** The BPF maps and kernel operations that are needed to count and terminate connections. */
-export interface EbpfConnectionKernelApi {
-  readonly maps: SocketToBackendBpfMaps
-  readonly features: EbpfKernelCapabilities
+export interface SocketKernel {
+  readonly maps: SocketMaps
+  readonly features: EbpfFeatures
   /** Set if the dataplane was opened read-only, in which case it must not terminate sockets. */
   readonly isReadOnly?: true
   /** Destroys sockets in every network namespace that has a process of the cgroup. */
@@ -50,28 +50,22 @@ export interface EbpfConnectionKernelApi {
  * instead, because many UDP applications never check for errors. Only sockets that reached the
  * backend through the given VIP are affected.
  */
-export class EbpfConnectionTerminator {
-  readonly #kernel: EbpfConnectionKernelApi
+export class SocketTerminator {
+  readonly #kernel: SocketKernel
   readonly #log: Log
   readonly #serviceAt: (key: ServiceKey) => Service | undefined
   /** The cookies that the last {@link deleteAbandoned} found without a SYN. */
   #beforeSyn: ReadonlySet<string> = new Set()
 
   /** @param serviceAt looks up a service as it is currently programmed in the BPF maps */
-  constructor(
-    kernel: EbpfConnectionKernelApi,
-    log: Log,
-    serviceAt: (key: ServiceKey) => Service | undefined,
-  ) {
+  constructor(kernel: SocketKernel, log: Log, serviceAt: (key: ServiceKey) => Service | undefined) {
     this.#kernel = kernel
     this.#log = log
     this.#serviceAt = serviceAt
   }
 
   /** Returns those of `backends` that have an open TCP connection. */
-  async connected(
-    backends: readonly ServiceKeyAndBackend[],
-  ): Promise<readonly ServiceKeyAndBackend[]> {
+  async connected(backends: readonly ServiceBackend[]): Promise<readonly ServiceBackend[]> {
     const counts = this.#canTerminate() ? await this.#snapshot().count(backends) : []
     return backends.filter((_, index) => counts[index])
   }
@@ -80,7 +74,7 @@ export class EbpfConnectionTerminator {
    * Counts the open TCP connections to each backend. The per-backend BPF counters are not used for
    * this, because they reset when a backend is removed and added again.
    */
-  async count(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]> {
+  async count(backends: readonly ServiceBackend[]): Promise<readonly number[]> {
     if (this.#kernel.features.tracksConnections) return this.#snapshot().count(backends)
     const cause = 'this kernel does not report TCP events to the ebpf dataplane'
     throw new NavstarError('KERNEL_READ_FAILED', { attempt: 'count open connections', cause })
@@ -103,8 +97,8 @@ export class EbpfConnectionTerminator {
 
   /** Terminates all connections to the given backends. */
   async terminate(
-    backends: readonly ServiceKeyAndBackend[],
-    sockets: EbpfBackendConnectionTracker = this.#snapshot(),
+    backends: readonly ServiceBackend[],
+    sockets: SocketTracker = this.#snapshot(),
   ): Promise<void> {
     if (!this.#canTerminate()) return
     for (const protocol of ['udp', 'tcp'] as const) {
@@ -129,19 +123,17 @@ export class EbpfConnectionTerminator {
     if (!this.#canTerminate()) return
     const snapshot = this.#snapshot()
     const byKey = new Map(services.map((each) => [serviceKeyOf(each), each]))
-    const stale: ServiceKeyAndBackend[] = []
+    const stale: ServiceBackend[] = []
     for (const protocol of new Set(services.map((each) => each.protocol))) {
       const backends = await snapshot.backends(protocol)
-      const isStale = ({ key, backend }: ServiceKeyAndBackend) =>
+      const isStale = ({ key, backend }: ServiceBackend) =>
         byKey.get(key)?.backends.every((each) => !isSameEndpoint(each, backend)) === true
       stale.push(...backends.filter(isStale))
     }
     // Also find UDP sockets that connected to a VIP's address before the VIP existed. The BPF
     // programs never redirected them, so their remote address is still the VIP itself. The
     // sockets that the programs left untranslated on purpose have an entry, which exempts them.
-    const activeUdp = services.filter(
-      (each) => each.protocol === 'udp' && hasBackendAcceptingConnections(each),
-    )
+    const activeUdp = services.filter((each) => each.protocol === 'udp' && hasActiveBackend(each))
     stale.push(...activeUdp.map((each) => ({ key: serviceKeyOf(each), backend: each })))
     if (stale.length > 0) await this.terminate(stale, snapshot)
   }
@@ -150,10 +142,10 @@ export class EbpfConnectionTerminator {
    * Returns a cached reader for the BPF maps that track connections. It dumps each large map only
    * once, on first use.
    */
-  #snapshot(): EbpfBackendConnectionTracker {
+  #snapshot(): SocketTracker {
     const { maps } = this.#kernel
     const [connections, origins] = [dumpOnce(maps.connections), dumpOnce(maps.origins)]
-    return createBackendSocketLookup({ ...maps, connections, origins })
+    return createSocketLookup({ ...maps, connections, origins })
   }
 
   #canTerminate(): boolean {
@@ -183,7 +175,7 @@ function dumpOnce(map: BpfMap): BpfMap {
  * The BPF maps that record which backend each socket was sent to. The BPF programs add the entries,
  * and the daemon only deletes them.
  */
-export interface SocketToBackendBpfMaps {
+export interface SocketMaps {
   /**
    * A BPF map from a socket and its backend to the VIP that the application sent to. The BPF
    * programs use it to show the VIP, not the backend, as the remote address.
@@ -198,19 +190,19 @@ export interface SocketToBackendBpfMaps {
 }
 
 /** Finds the sockets that use a given backend, and deletes their BPF map entries. */
-export interface EbpfBackendConnectionTracker {
+export interface SocketTracker {
   findTargets(
     protocol: Protocol,
-    removed: readonly ServiceKeyAndBackend[],
+    removed: readonly ServiceBackend[],
   ): Promise<SocketDestroyRequest[]>
   /** Counts the open TCP connections to each backend. */
-  count(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]>
+  count(backends: readonly ServiceBackend[]): Promise<readonly number[]>
   /** Lists the backends to which the BPF programs have sent sockets of this protocol. */
-  backends(protocol: Protocol): Promise<readonly ServiceKeyAndBackend[]>
+  backends(protocol: Protocol): Promise<readonly ServiceBackend[]>
   /** Deletes the entries of UDP flows to these backends. */
-  deleteFlows(removed: readonly ServiceKeyAndBackend[]): Promise<void>
+  deleteFlows(removed: readonly ServiceBackend[]): Promise<void>
   /** Deletes the session affinity entries that bind clients to these backends. */
-  deleteAffinities(removed: readonly ServiceKeyAndBackend[]): Promise<void>
+  deleteAffinities(removed: readonly ServiceBackend[]): Promise<void>
 }
 
 /**
@@ -232,12 +224,12 @@ interface MapLayout {
  */
 const ORIGINS: MapLayout = {
   keySize: 32,
-  valueSize: BPF_STRUCT_SIZES.endpoint,
+  valueSize: STRUCT_SIZES.endpoint,
   toMemberKey: (key, value) => {
-    const memberKey = new Uint8Array(BPF_STRUCT_SIZES.memberKey)
+    const memberKey = new Uint8Array(STRUCT_SIZES.memberKey)
     memberKey.set(value.subarray(0, 18), 0)
     memberKey[18] = UDP
-    memberKey.set(key.subarray(8, 28), BPF_STRUCT_SIZES.vipKey)
+    memberKey.set(key.subarray(8, 28), STRUCT_SIZES.vipKey)
     return memberKey
   },
 }
@@ -248,7 +240,7 @@ const ORIGINS: MapLayout = {
  */
 const FLOWS: MapLayout = {
   keySize: 32,
-  valueSize: BPF_STRUCT_SIZES.endpoint,
+  valueSize: STRUCT_SIZES.endpoint,
   toMemberKey: memberKeyFromEntry,
 }
 const AFFINITIES: MapLayout = { keySize: 32, valueSize: 32, toMemberKey: memberKeyFromEntry }
@@ -257,7 +249,7 @@ const AFFINITIES: MapLayout = { keySize: 32, valueSize: 32, toMemberKey: memberK
 const CONNECTIONS: MapLayout = {
   keySize: 8,
   valueSize: 56,
-  toMemberKey: (_, value) => value.subarray(0, BPF_STRUCT_SIZES.memberKey),
+  toMemberKey: (_, value) => value.subarray(0, STRUCT_SIZES.memberKey),
 }
 
 const UDP = 17
@@ -265,13 +257,11 @@ const UDP = 17
 /**
  * Returns an object that looks up sockets by backend. Each lookup dumps the BPF maps that it needs.
  */
-export function createBackendSocketLookup(
-  maps: SocketToBackendBpfMaps,
-): EbpfBackendConnectionTracker {
+export function createSocketLookup(maps: SocketMaps): SocketTracker {
   const deleteMatching = async (
     map: BpfMap,
     layout: MapLayout,
-    removed: readonly ServiceKeyAndBackend[],
+    removed: readonly ServiceBackend[],
   ) => {
     const found = matching(await map.dump(), layout, toMemberKeySet(removed))
     if (found.length > 0) await map.delete(Buffer.concat(found.map(({ key }) => key)))
@@ -332,9 +322,9 @@ function isBeforeSyn({ memberKey, value }: Entry): boolean {
 }
 
 function memberKeyFromEntry(key: Uint8Array, value: Uint8Array): Uint8Array {
-  const memberKey = new Uint8Array(BPF_STRUCT_SIZES.memberKey)
+  const memberKey = new Uint8Array(STRUCT_SIZES.memberKey)
   memberKey.set(key.subarray(8, 28), 0)
-  memberKey.set(value.subarray(0, BPF_STRUCT_SIZES.endpoint), BPF_STRUCT_SIZES.vipKey)
+  memberKey.set(value.subarray(0, STRUCT_SIZES.endpoint), STRUCT_SIZES.vipKey)
   return memberKey
 }
 
@@ -353,11 +343,11 @@ function matching(dump: BpfMapEntries, layout: MapLayout, backends: ReadonlySet<
   )
 }
 
-function toMemberKeySet(removed: readonly ServiceKeyAndBackend[]): ReadonlySet<string> {
+function toMemberKeySet(removed: readonly ServiceBackend[]): ReadonlySet<string> {
   return new Set(removed.map((backend) => toBinaryString(encodeBackend(backend))))
 }
 
-function encodeBackend({ key, backend }: ServiceKeyAndBackend): Uint8Array {
+function encodeBackend({ key, backend }: ServiceBackend): Uint8Array {
   return encodeVipBackendKey(encodeVipKey(parseServiceKey(key)), backend)
 }
 
@@ -367,7 +357,7 @@ function encodeBackend({ key, backend }: ServiceKeyAndBackend): Uint8Array {
  */
 function toSocketTarget({ key, memberKey }: Entry): SocketDestroyRequest {
   const cookie = new DataView(key.buffer, key.byteOffset).getBigUint64(0, true)
-  const peer = decodeEndpoint(memberKey, BPF_STRUCT_SIZES.vipKey)
+  const peer = decodeEndpoint(memberKey, STRUCT_SIZES.vipKey)
   const vip = decodeEndpoint(memberKey, 0)
   return memberKey[18] === UDP ? { cookie, peer, reconnectTo: vip } : { cookie, peer }
 }
@@ -380,7 +370,7 @@ function toSocketTarget({ key, memberKey }: Entry): SocketDestroyRequest {
 function untranslatedTargets({
   key,
   backend: { address, port },
-}: ServiceKeyAndBackend): SocketDestroyRequest[] {
+}: ServiceBackend): SocketDestroyRequest[] {
   const vip = parseServiceKey(key)
   const peer = { address, port }
   return vip.address === address && vip.port === port

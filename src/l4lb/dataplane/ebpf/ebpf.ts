@@ -8,7 +8,7 @@
  */
 
 import { isDeepStrictEqual } from 'node:util'
-import { KernelOrDnsTableCache, type TableRowDiff } from '../../../base/entry-cache.ts'
+import { EntryCache, type TableRowDiff } from '../../../base/entry-cache.ts'
 import { NavstarError } from '../../../base/errors.ts'
 import { type Log, silentLog } from '../../../base/log.ts'
 import type { BpfMap } from '../../../kernel/bpf.ts'
@@ -16,32 +16,32 @@ import type { CallerCounters } from '../../../model/caller.ts'
 import { type Cidr, findUsedParts } from '../../../model/cidr.ts'
 import type { Backend, RejectedDestination, Service, ServiceKey } from '../../../model/vip.ts'
 import {
-  type BackendStatisticsByService,
+  type ApplyOutcome,
   type Dataplane,
   type DataplaneOperation,
-  type DataplaneOperationOutcome,
-  type ExternalKernelChange,
-  isPutOrRemoveServiceOperation,
-  type PutOrRemoveServiceOperation,
-  type ServiceKeyAndBackend,
+  isServiceChange,
+  type KernelDrift,
+  type ServiceBackend,
+  type ServiceChange,
+  type ServiceStats,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
-import type { VipRangesOnHost } from '../return-path.ts'
+import type { HostRanges } from '../return-path.ts'
 import { binaryStringsToBytes, packUint32s } from '../slots.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
-import type { EbpfCallerReader } from './callers.ts'
-import type { EbpfConnectionKernelApi, SocketToBackendBpfMaps } from './connections.ts'
-import { EbpfConnectionTerminator } from './connections.ts'
+import type { CallerReader } from './callers.ts'
+import type { SocketKernel, SocketMaps } from './connections.ts'
+import { SocketTerminator } from './connections.ts'
 import {
-  buildBpfMapEntries,
-  decodeBackendsFromBpfMapEntries,
   deleteBpfMapEntries,
-  findOrphanedBpfMapKeys,
+  findOrphans,
+  fromBpfEntries,
   listSupportedAlgorithms,
   listSupportedVipOptions,
-  readBpfMapEntries,
+  readBpfEntries,
   type ServiceBpfMaps,
-  writeBpfMapChanges,
+  toBpfEntries,
+  writeBpfDiff,
 } from './entries.ts'
 import { bpfMapMatchesVipRanges, encodeVipRange, MAX_VIP_RANGES } from './maps.ts'
 import { decodeBackendCounters, decodeRejections } from './statistics.ts'
@@ -50,7 +50,7 @@ import { decodeBackendCounters, decodeRejections } from './statistics.ts'
 export const SOCK_OPS_PROGRAM = 'sock_ops'
 
 /** The cgroup programs, each named after its attach point. */
-export const CGROUP_BPF_PROGRAMS = [
+export const CGROUP_PROGRAMS = [
   'connect4',
   'connect6',
   'sendmsg4',
@@ -64,18 +64,18 @@ export const CGROUP_BPF_PROGRAMS = [
 ] as const
 
 /** The maps that only the daemon writes. Any other change to them is drift. */
-export const AUDITED_BPF_MAPS = ['vips', 'slots', 'members', 'ranges'] as const
+export const AUDITED_MAPS = ['vips', 'slots', 'members', 'ranges'] as const
 
 /**
  * The kernel operations that the eBPF dataplane uses to access its BPF maps and to attach its BPF
  * programs to a cgroup.
  */
-export interface EbpfKernelApi extends EbpfConnectionKernelApi {
+export interface EbpfKernelApi extends SocketKernel {
   readonly maps: ServiceBpfMaps &
-    SocketToBackendBpfMaps &
+    SocketMaps &
     Readonly<Record<'ranges' | 'fallThrough' | 'rejections', BpfMap>>
   /** The counters per client. Absent if the dataplane is read-only. */
-  readonly callers?: EbpfCallerReader
+  readonly callers?: CallerReader
   /** Attaches a BPF program to the cgroup, reusing its pinned BPF link if one exists. */
   attach(program: string): Promise<void>
   /**
@@ -98,7 +98,7 @@ export interface EbpfKernelApi extends EbpfConnectionKernelApi {
   close(): void
 }
 
-export interface EbpfDataplaneOptions extends VipRangesOnHost {
+export interface EbpfOptions extends HostRanges {
   readonly log?: Log
 }
 
@@ -113,26 +113,26 @@ export type NftTableState = (typeof TABLE_STATES)[number]
 export class EbpfDataplane implements Dataplane {
   readonly kind = 'ebpf'
   readonly isAuditConcurrent = true
-  readonly programmed: KernelOrDnsTableCache<ServiceKey, Service>
+  readonly programmed: EntryCache<ServiceKey, Service>
   readonly #kernel: EbpfKernelApi
-  readonly #options: VipRangesOnHost
-  readonly #connections: EbpfConnectionTerminator
-  #orphans: Awaited<ReturnType<typeof findOrphanedBpfMapKeys>> = []
+  readonly #options: HostRanges
+  readonly #connections: SocketTerminator
+  #orphans: Awaited<ReturnType<typeof findOrphans>> = []
   #unsubscribe: (() => void) | undefined
   #trafficWatch: { close(): void } | undefined
   /** Runs from a passed audit until the next drift or observation. */
   #driftWatch: { close(): void } | undefined
   /** True if the watch has found a change since the last observation. */
   #hasDrifted = false
-  #onChange: ((change: ExternalKernelChange) => void) | undefined
+  #onChange: ((change: KernelDrift) => void) | undefined
 
-  constructor(kernel: EbpfKernelApi, options: EbpfDataplaneOptions) {
+  constructor(kernel: EbpfKernelApi, options: EbpfOptions) {
     const { log = silentLog } = options
     const { features } = kernel
     this.#kernel = kernel
     this.#options = options
-    this.#connections = new EbpfConnectionTerminator(kernel, log, (key) => this.programmed.get(key))
-    this.programmed = new KernelOrDnsTableCache((service) => buildBpfMapEntries(service, features))
+    this.#connections = new SocketTerminator(kernel, log, (key) => this.programmed.get(key))
+    this.programmed = new EntryCache((service) => toBpfEntries(service, features))
   }
 
   get isAuditRare(): boolean {
@@ -147,7 +147,7 @@ export class EbpfDataplane implements Dataplane {
     })
   }
 
-  async statistics(): Promise<BackendStatisticsByService> {
+  async statistics(): Promise<ServiceStats> {
     const { maps, features } = this.#kernel
     const nowNs = Number(process.hrtime.bigint())
     return decodeBackendCounters(await maps.measures.dump(), {
@@ -161,7 +161,7 @@ export class EbpfDataplane implements Dataplane {
     return decodeRejections(await this.#kernel.maps.rejections.dump())
   }
 
-  healthCounters(): Promise<BackendStatisticsByService> {
+  healthCounters(): Promise<ServiceStats> {
     return this.statistics()
   }
 
@@ -172,9 +172,9 @@ export class EbpfDataplane implements Dataplane {
   async observe(): Promise<readonly string[]> {
     this.#stopDriftWatch()
     this.#hasDrifted = false
-    const found = await readBpfMapEntries(this.#kernel.maps)
+    const found = await readBpfEntries(this.#kernel.maps)
     this.programmed.loadObserved(found)
-    this.#orphans = await findOrphanedBpfMapKeys(this.#kernel.maps, found)
+    this.#orphans = await findOrphans(this.#kernel.maps, found)
     return this.#defects()
   }
 
@@ -182,10 +182,8 @@ export class EbpfDataplane implements Dataplane {
    * Applies operations to the kernel. Services are written to the BPF maps before any program is
    * attached, so that a program never runs with empty maps.
    */
-  async apply(
-    operations: readonly DataplaneOperation[],
-  ): Promise<readonly DataplaneOperationOutcome[]> {
-    const outcomes = await this.#applyServices(operations.filter(isPutOrRemoveServiceOperation))
+  async apply(operations: readonly DataplaneOperation[]): Promise<readonly ApplyOutcome[]> {
+    const outcomes = await this.#applyServices(operations.filter(isServiceChange))
     for (const operation of operations) {
       if (operation.kind === 'repair') outcomes.push(await this.#repair(operation))
       if (operation.kind !== 'sweep') continue
@@ -196,20 +194,18 @@ export class EbpfDataplane implements Dataplane {
   }
 
   observedBackends(key: ServiceKey): readonly Backend[] {
-    return decodeBackendsFromBpfMapEntries(this.programmed.observedRows(key))
+    return fromBpfEntries(this.programmed.observedRows(key))
   }
 
-  connectedBackends(
-    members: readonly ServiceKeyAndBackend[],
-  ): Promise<readonly ServiceKeyAndBackend[]> {
+  connectedBackends(members: readonly ServiceBackend[]): Promise<readonly ServiceBackend[]> {
     return this.#connections.connected(members)
   }
 
-  openConnections(members: readonly ServiceKeyAndBackend[]): Promise<readonly number[]> {
+  openConnections(members: readonly ServiceBackend[]): Promise<readonly number[]> {
     return this.#connections.count(members)
   }
 
-  terminateConnections(members: readonly ServiceKeyAndBackend[]): Promise<void> {
+  terminateConnections(members: readonly ServiceBackend[]): Promise<void> {
     return this.#connections.terminate(members)
   }
 
@@ -225,7 +221,7 @@ export class EbpfDataplane implements Dataplane {
   async audit(): Promise<boolean> {
     // Check all BPF maps concurrently, so that the addon's worker thread and the event loop each
     // wake up once instead of once per map.
-    const audits = AUDITED_BPF_MAPS.map((name) => this.#kernel.maps[name].audit())
+    const audits = AUDITED_MAPS.map((name) => this.#kernel.maps[name].audit())
     const findings = await Promise.all([...audits, this.#kernel.areAttached(this.#programs())])
     const isIntact = findings.every(Boolean) && !this.#hasDrifted
     if (isIntact) this.#startDriftWatch()
@@ -254,7 +250,7 @@ export class EbpfDataplane implements Dataplane {
    * External writes to BPF maps raise no kernel event, so they are reported only once an audit has
    * passed and has started the periodic ones.
    */
-  onChange(listener: (change: ExternalKernelChange) => void): void {
+  onChange(listener: (change: KernelDrift) => void): void {
     this.#onChange = listener
     let known = this.#refusedRanges()
     this.#unsubscribe = this.#options.rangesInUse?.onChange(() => {
@@ -297,10 +293,8 @@ export class EbpfDataplane implements Dataplane {
     this.#kernel.close()
   }
 
-  async #applyServices(
-    operations: readonly PutOrRemoveServiceOperation[],
-  ): Promise<DataplaneOperationOutcome[]> {
-    const failures = await writeBpfMapChanges(this.#kernel.maps, this.#computeChanges(operations))
+  async #applyServices(operations: readonly ServiceChange[]): Promise<ApplyOutcome[]> {
+    const failures = await writeBpfDiff(this.#kernel.maps, this.#computeChanges(operations))
     return operations.map((operation, index) => {
       const errno = failures.get(index)
       if (errno === undefined) return { operation }
@@ -308,7 +302,7 @@ export class EbpfDataplane implements Dataplane {
     })
   }
 
-  *#computeChanges(operations: readonly PutOrRemoveServiceOperation[]): Generator<TableRowDiff> {
+  *#computeChanges(operations: readonly ServiceChange[]): Generator<TableRowDiff> {
     for (const operation of operations) {
       const service = operation.kind === 'put' ? operation.service : undefined
       yield this.programmed.change(operation.key, service)
@@ -338,12 +332,10 @@ export class EbpfDataplane implements Dataplane {
 
   #programs(): readonly string[] {
     const { tracksConnections } = this.#kernel.features
-    return CGROUP_BPF_PROGRAMS.filter(
-      (program) => tracksConnections || program !== SOCK_OPS_PROGRAM,
-    )
+    return CGROUP_PROGRAMS.filter((program) => tracksConnections || program !== SOCK_OPS_PROGRAM)
   }
 
-  async #repair(operation: DataplaneOperation): Promise<DataplaneOperationOutcome> {
+  async #repair(operation: DataplaneOperation): Promise<ApplyOutcome> {
     try {
       const indexes = Array.from({ length: MAX_VIP_RANGES }, (_, index) => index)
       const ranges = this.#refusedRanges()

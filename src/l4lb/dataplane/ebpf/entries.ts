@@ -7,16 +7,12 @@
  * failed change is rolled back.
  */
 
-import type {
-  ExternalTableRowWithOwner,
-  KernelOrDnsTableRow,
-  TableRowDiff,
-} from '../../../base/entry-cache.ts'
+import type { CacheEntry, OwnedEntry, TableRowDiff } from '../../../base/entry-cache.ts'
 import { writeInBatches } from '../../../base/time-slice.ts'
 import type { BpfMap } from '../../../kernel/bpf.ts'
 import {
+  type Algorithm,
   type Backend,
-  type BalancingAlgorithm,
   compareEndpoints,
   type Service,
   type ServiceKey,
@@ -25,19 +21,19 @@ import {
 } from '../../../model/vip.ts'
 import {
   binaryStringsToBytes,
-  buildMaglevTable,
-  buildWeightedBackendTable,
+  buildMaglev,
+  buildSlots,
   splitIntoBinaryStrings,
   toBinaryString,
   uint32ToBinaryString,
 } from '../slots.ts'
 import {
-  BPF_STRUCT_SIZES,
   decodeEndpoint,
   decodeVipKey,
   encodeEndpoints,
-  encodeVipBpfMapValue,
   encodeVipKey,
+  encodeVipValue,
+  STRUCT_SIZES,
   type VipBpfMapValue,
 } from './maps.ts'
 
@@ -54,9 +50,9 @@ export interface ServiceBpfMaps {
 
 /** The key and value size of each map, in bytes. */
 const BYTES = {
-  vips: [BPF_STRUCT_SIZES.vipKey, BPF_STRUCT_SIZES.vipValue],
-  slots: [BPF_STRUCT_SIZES.slotKey, BPF_STRUCT_SIZES.endpoint],
-  members: [BPF_STRUCT_SIZES.memberKey, BPF_STRUCT_SIZES.memberValue],
+  vips: [STRUCT_SIZES.vipKey, STRUCT_SIZES.vipValue],
+  slots: [STRUCT_SIZES.slotKey, STRUCT_SIZES.endpoint],
+  members: [STRUCT_SIZES.memberKey, STRUCT_SIZES.memberValue],
 } as const
 
 type Table = keyof typeof BYTES
@@ -76,18 +72,12 @@ const WRITE_ORDER: readonly Table[] = ['members', 'slots', 'vips']
 const DEPENDENT_MAPS = { members: 'measures', vips: 'cursors' } as const
 
 /** Returns the map entries that represent a service. */
-export function buildBpfMapEntries(
-  service: Service,
-  features: EbpfKernelCapabilities,
-): readonly KernelOrDnsTableRow[] {
+export function toBpfEntries(service: Service, features: EbpfFeatures): readonly CacheEntry[] {
   const vip = toBinaryString(encodeVipKey(service))
-  const { slots, value } = buildEbpfBackendSelectionTable(
-    service.backends,
-    resolveOptions(service, features),
-  )
-  const texts = splitIntoBinaryStrings(encodeEndpoints(service.backends), BPF_STRUCT_SIZES.endpoint)
+  const { slots, value } = buildEbpfSlots(service.backends, resolveOptions(service, features))
+  const texts = splitIntoBinaryStrings(encodeEndpoints(service.backends), STRUCT_SIZES.endpoint)
   const endpoints = new Map(service.backends.map((each, at) => [each, texts[at] ?? '']))
-  const entries = [{ table: 'vips', key: vip, value: toBinaryString(encodeVipBpfMapValue(value)) }]
+  const entries = [{ table: 'vips', key: vip, value: toBinaryString(encodeVipValue(value)) }]
   for (const [slot, backend] of slots.entries()) {
     const key = vip + uint32ToBinaryString(slot)
     entries.push({ table: 'slots', key, value: endpoints.get(backend) ?? '' })
@@ -102,11 +92,11 @@ export function buildBpfMapEntries(
  * Decodes the backends of one service from its BPF map entries. The exact weights are not returned:
  * any nonzero weight becomes 1.
  */
-export function decodeBackendsFromBpfMapEntries(entries: Iterable<KernelOrDnsTableRow>): Backend[] {
+export function fromBpfEntries(entries: Iterable<CacheEntry>): Backend[] {
   return [...entries]
     .filter(({ table }) => table === 'members')
     .map(({ key, value }) => ({
-      ...decodeEndpoint(binaryStringsToBytes([key]), BPF_STRUCT_SIZES.vipKey),
+      ...decodeEndpoint(binaryStringsToBytes([key]), STRUCT_SIZES.vipKey),
       weight: value === uint32ToBinaryString(0) ? 0 : 1,
     }))
 }
@@ -116,11 +106,11 @@ export function decodeBackendsFromBpfMapEntries(entries: Iterable<KernelOrDnsTab
  *
  * @throws Error from the native addon
  */
-export async function readBpfMapEntries(
+export async function readBpfEntries(
   maps: ServiceBpfMaps,
-): Promise<readonly ExternalTableRowWithOwner<ServiceKey>[]> {
+): Promise<readonly OwnedEntry<ServiceKey>[]> {
   const owners = new Map<string, ServiceKey | undefined>()
-  const found: ExternalTableRowWithOwner<ServiceKey>[] = []
+  const found: OwnedEntry<ServiceKey>[] = []
   for (const table of WRITE_ORDER) {
     const [keyBytes, valueBytes] = BYTES[table]
     const dump = await maps[table].dump()
@@ -128,7 +118,7 @@ export async function readBpfMapEntries(
     for (let at = 0; at * keyBytes < keys.length; at++) {
       const key = keys.slice(at * keyBytes, (at + 1) * keyBytes)
       const value = values.slice(at * valueBytes, (at + 1) * valueBytes)
-      const vip = key.slice(0, BPF_STRUCT_SIZES.vipKey)
+      const vip = key.slice(0, STRUCT_SIZES.vipKey)
       if (!owners.has(vip)) owners.set(vip, findOwner(vip))
       found.push({ table, key, value, owner: owners.get(vip) })
     }
@@ -142,9 +132,9 @@ export async function readBpfMapEntries(
  *
  * @returns the orphaned keys of each map
  */
-export async function findOrphanedBpfMapKeys(
+export async function findOrphans(
   maps: ServiceBpfMaps,
-  found: readonly KernelOrDnsTableRow[],
+  found: readonly CacheEntry[],
 ): Promise<readonly (readonly [map: 'measures' | 'cursors', keys: readonly string[]])[]> {
   const parents = found.filter(({ table }) => table in DEPENDENT_MAPS)
   const present = new Set(parents.map(({ key }) => key))
@@ -152,7 +142,7 @@ export async function findOrphanedBpfMapKeys(
     const { keys } = await maps[map].dump()
     const texts = splitIntoBinaryStrings(
       keys,
-      map === 'measures' ? BPF_STRUCT_SIZES.memberKey : BPF_STRUCT_SIZES.vipKey,
+      map === 'measures' ? STRUCT_SIZES.memberKey : STRUCT_SIZES.vipKey,
     )
     return [map, texts.filter((key) => !present.has(key))] as const
   })
@@ -171,7 +161,7 @@ function findOwner(vip: string): ServiceKey | undefined {
  * @param changes is consumed lazily, because there may be very many
  * @returns the errno of each failed change, by its index
  */
-export async function writeBpfMapChanges(
+export async function writeBpfDiff(
   maps: ServiceBpfMaps,
   changes: Iterable<TableRowDiff>,
 ): Promise<ReadonlyMap<number, number>> {
@@ -218,7 +208,7 @@ async function writeBatch(
  */
 export async function deleteBpfMapEntries(
   maps: ServiceBpfMaps,
-  entries: readonly KernelOrDnsTableRow[],
+  entries: readonly CacheEntry[],
 ): Promise<readonly number[]> {
   const errnos: number[] = []
   for (const [table, own] of Map.groupBy(entries, (each) => each.table as keyof ServiceBpfMaps)) {
@@ -272,9 +262,9 @@ async function rollBack(maps: ServiceBpfMaps, changes: readonly IndexedChange[])
   }
 }
 
-function isReplaced<T extends { readonly before?: KernelOrDnsTableRow }>(
+function isReplaced<T extends { readonly before?: CacheEntry }>(
   put: T,
-): put is T & { before: KernelOrDnsTableRow } {
+): put is T & { before: CacheEntry } {
   return put.before !== undefined
 }
 
@@ -308,12 +298,12 @@ function recordFailures(
   })
 }
 
-function packKeys(entries: readonly KernelOrDnsTableRow[]): Uint8Array {
+function packKeys(entries: readonly CacheEntry[]): Uint8Array {
   return binaryStringsToBytes(entries.map(({ key }) => key))
 }
 
 /** The optional features that the eBPF dataplane has on this kernel. */
-export interface EbpfKernelCapabilities {
+export interface EbpfFeatures {
   /** The `sock_ops` program is available and reports the state changes of TCP connections. */
   readonly tracksConnections: boolean
   /**
@@ -327,7 +317,7 @@ export interface EbpfKernelCapabilities {
 
 /** The options of a service, with defaults in place of those that this kernel cannot support. */
 interface EffectiveOptions {
-  readonly algorithm: BalancingAlgorithm
+  readonly algorithm: Algorithm
   /** How long a client stays with the same backend. 0 disables session affinity. */
   readonly affinitySeconds: number
   /** The maximum number of open connections per backend. 0 means no limit. */
@@ -341,14 +331,14 @@ interface SlotLayout {
 }
 
 /** The balancing algorithms that need per-connection state, and are thus unavailable for UDP. */
-const CONNECTION_AWARE: ReadonlySet<BalancingAlgorithm> = new Set(['least-conn', 'p2c-ewma'])
+const CONNECTION_AWARE: ReadonlySet<Algorithm> = new Set(['least-conn', 'p2c-ewma'])
 
 /** Returns the algorithms that are available for a protocol on this kernel. */
 export function listSupportedAlgorithms(
   protocol: Service['protocol'],
-  { tracksConnections }: EbpfKernelCapabilities,
-): readonly BalancingAlgorithm[] {
-  const all: readonly BalancingAlgorithm[] = ['random', 'rr', 'least-conn', 'p2c-ewma', 'maglev']
+  { tracksConnections }: EbpfFeatures,
+): readonly Algorithm[] {
+  const all: readonly Algorithm[] = ['random', 'rr', 'least-conn', 'p2c-ewma', 'maglev']
   const isTracked = protocol === 'tcp' && tracksConnections
   return isTracked ? all : all.filter((algorithm) => !CONNECTION_AWARE.has(algorithm))
 }
@@ -356,7 +346,7 @@ export function listSupportedAlgorithms(
 /** Returns the options other than `algorithm` that are available for a protocol on this kernel. */
 export function listSupportedVipOptions(
   protocol: Service['protocol'],
-  { tracksConnections, identifiesClients, canDestroySockets }: EbpfKernelCapabilities,
+  { tracksConnections, identifiesClients, canDestroySockets }: EbpfFeatures,
 ): readonly (keyof VipOptions)[] {
   const isTracked = protocol === 'tcp' && tracksConnections
   return [
@@ -368,10 +358,7 @@ export function listSupportedVipOptions(
   ]
 }
 
-function resolveOptions(
-  { protocol, options }: Service,
-  features: EbpfKernelCapabilities,
-): EffectiveOptions {
+function resolveOptions({ protocol, options }: Service, features: EbpfFeatures): EffectiveOptions {
   const { algorithm = 'random', affinitySeconds = 0, connectionLimit = 0 } = options ?? {}
   const supported = listSupportedVipOptions(protocol, features)
   return {
@@ -391,20 +378,20 @@ function resolveOptions(
  * such as least connections compare all backends. With Maglev hashing, the array is instead the
  * Maglev lookup table followed by that section.
  */
-export function buildEbpfBackendSelectionTable(
+export function buildEbpfSlots(
   backends: readonly Backend[],
   effective: EffectiveOptions,
 ): SlotLayout {
   const { affinitySeconds, connectionLimit, algorithm } = effective
   // Sort the backends, so that every node builds the same selection table.
   const ordered = backends.toSorted(compareEndpoints)
-  const weighted = interleave(buildWeightedBackendTable(ordered))
+  const weighted = interleave(buildSlots(ordered))
   const heads = new Set(weighted).size
   const options = { algorithm, heads, affinitySeconds, connectionLimit }
   if (algorithm !== 'maglev') {
     return { slots: weighted, value: { ...options, slots: weighted.length, firstHead: 0 } }
   }
-  const table = buildMaglevTable(ordered.filter(({ weight }) => weight > 0))
+  const table = buildMaglev(ordered.filter(({ weight }) => weight > 0))
   const slots = [...table, ...weighted.slice(0, heads)]
   return { slots, value: { ...options, slots: table.length, firstHead: table.length } }
 }

@@ -18,17 +18,12 @@ import {
 } from '../../../kernel/bpf.ts'
 import { openNamespace } from '../../../kernel/namespace.ts'
 import { canDestroySockets, destroySockets } from '../../../kernel/sockets.ts'
-import { EbpfCallerReader } from './callers.ts'
-import {
-  AUDITED_BPF_MAPS,
-  CGROUP_BPF_PROGRAMS,
-  type EbpfKernelApi,
-  SOCK_OPS_PROGRAM,
-} from './ebpf.ts'
-import type { EbpfKernelCapabilities } from './entries.ts'
+import { CallerReader } from './callers.ts'
+import { AUDITED_MAPS, CGROUP_PROGRAMS, type EbpfKernelApi, SOCK_OPS_PROGRAM } from './ebpf.ts'
+import type { EbpfFeatures } from './entries.ts'
 
 /** Where the eBPF dataplane is attached and pinned. */
-export interface EbpfCgroupAndPinPaths {
+export interface EbpfPaths {
   /** The cgroup2 directory to which the BPF programs are attached. */
   readonly cgroup: string
   /** The directory in a BPF file system in which maps, programs and links are pinned. */
@@ -37,13 +32,13 @@ export interface EbpfCgroupAndPinPaths {
   readonly namespace?: string
 }
 
-export interface EbpfLoadOptions extends EbpfCgroupAndPinPaths {
+export interface EbpfLoadOptions extends EbpfPaths {
   /** True if only the sockets of the host's network namespace are translated. */
   readonly isHostOnly?: boolean
 }
 
 /** The name of the bpffs subdirectory for navstar's pins. It changes with the BPF map layout. */
-export const BPF_MAP_LAYOUT_VERSION = 'v3'
+export const LAYOUT_VERSION = 'v3'
 
 /**
  * The capacities of the two largest BPF maps. They hold 250,000 backends plus as many replacements,
@@ -82,9 +77,9 @@ const CLIENT_BY = [
 ] as const
 
 /** Loads the programs and opens the maps. @throws NavstarError `BPF_LOAD_FAILED` */
-export async function loadEbpfKernelApi(options: EbpfLoadOptions): Promise<EbpfKernelApi> {
+export async function loadEbpf(options: EbpfLoadOptions): Promise<EbpfKernelApi> {
   const { cgroup, pinDirectory, namespace, isHostOnly } = options
-  const directory = join(pinDirectory, BPF_MAP_LAYOUT_VERSION)
+  const directory = join(pinDirectory, LAYOUT_VERSION)
   const probed = await probeBpfFeatures()
   const features = toFeatures(probed, await canDestroySockets())
   try {
@@ -106,7 +101,7 @@ export async function loadEbpfKernelApi(options: EbpfLoadOptions): Promise<EbpfK
     const opened = new Map(MAPS.map((name) => [name, object.map(name)]))
     const maps = openMaps((name) => opened.get(name) ?? EMPTY_MAP)
     const callerMaps = { callers: object.map('callers'), quotas: object.map('caller_quotas') }
-    const callers = new EbpfCallerReader(callerMaps, { cgroup, hostNamespace })
+    const callers = new CallerReader(callerMaps, { cgroup, hostNamespace })
     return {
       maps,
       callers,
@@ -114,7 +109,7 @@ export async function loadEbpfKernelApi(options: EbpfLoadOptions): Promise<EbpfK
       destroySockets: (protocol, targets) => destroySockets(cgroup, protocol, targets),
       watchTraffic: (delayMs, wake) => watchRingBuffer(join(directory, 'wakeups'), delayMs, wake),
       watchDrift: (programs, intervalMs, onDrift) => {
-        const audited = AUDITED_BPF_MAPS.flatMap((name) => opened.get(name) ?? [])
+        const audited = AUDITED_MAPS.flatMap((name) => opened.get(name) ?? [])
         const linkPins = programs.map((program) => linkPin(directory, program))
         return watchBpfDrift({ maps: audited, linkPins }, intervalMs, onDrift)
       },
@@ -135,10 +130,8 @@ export async function loadEbpfKernelApi(options: EbpfLoadOptions): Promise<EbpfK
 }
 
 /** Opens the BPF maps that the daemon has pinned, read-only. A missing map appears empty. */
-export async function openReadOnlyEbpfKernelApi({
-  pinDirectory,
-}: EbpfCgroupAndPinPaths): Promise<EbpfKernelApi> {
-  const directory = join(pinDirectory, BPF_MAP_LAYOUT_VERSION)
+export async function openEbpfReadOnly({ pinDirectory }: EbpfPaths): Promise<EbpfKernelApi> {
+  const directory = join(pinDirectory, LAYOUT_VERSION)
   const opened = await Promise.all(MAPS.map((name) => openOrEmpty(join(directory, name))))
   const maps = openMaps((name) => opened[MAPS.indexOf(name)] ?? EMPTY_MAP)
   return {
@@ -162,16 +155,16 @@ export async function openReadOnlyEbpfKernelApi({
  * @returns a description of the dataplane for operators
  * @throws Error that lists the missing features
  */
-export async function assertEbpfDataplaneSupported(cgroup: string): Promise<string> {
+export async function probeEbpf(cgroup: string): Promise<string> {
   const probed = await probeBpfFeatures()
-  const programs = CGROUP_BPF_PROGRAMS.filter((program) => program !== SOCK_OPS_PROGRAM)
+  const programs = CGROUP_PROGRAMS.filter((program) => program !== SOCK_OPS_PROGRAM)
   const needed = [...REQUIRED, ...programs.map((program) => `cgroup/${program}`)]
   const missing = needed.filter((name) => !probed.has(name))
   if (missing.length > 0) throw new Error(`the kernel or this process lacks ${missing.join(', ')}`)
   return `BPF programs load and attach at connect time, for processes below ${cgroup}`
 }
 
-function toFeatures(probed: ReadonlySet<string>, canDestroy: boolean): EbpfKernelCapabilities {
+function toFeatures(probed: ReadonlySet<string>, canDestroy: boolean): EbpfFeatures {
   return {
     tracksConnections: probed.has(`cgroup/${SOCK_OPS_PROGRAM}`),
     identifiesClients: clientBy(probed) !== 0,

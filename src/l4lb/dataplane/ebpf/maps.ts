@@ -7,15 +7,15 @@
  */
 
 import { addressBitsOf, type Cidr } from '../../../model/cidr.ts'
-import { familyOf, type Ip, readIpFrom16Bytes, writeIpAs16Bytes } from '../../../model/ip.ts'
+import { familyOf, type Ip, readIp16, writeIp16 } from '../../../model/ip.ts'
 import { type Port, protocolFromNumber, protocolToNumber } from '../../../model/port.ts'
-import type { BalancingAlgorithm, ServiceAddress } from '../../../model/vip.ts'
+import type { Algorithm, ServiceAddress } from '../../../model/vip.ts'
 import { serviceKeyOf } from '../../../model/vip.ts'
-import type { ServiceKeyAndBackend } from '../dataplane.ts'
+import type { ServiceBackend } from '../dataplane.ts'
 import { packUint32s } from '../slots.ts'
 
 /** The sizes of the structs in `layout.h`, in bytes. */
-export const BPF_STRUCT_SIZES = {
+export const STRUCT_SIZES = {
   vipKey: 20,
   vipValue: 24,
   slotKey: 24,
@@ -41,7 +41,7 @@ export interface VipBpfMapValue {
    * The size of the VIP's backend selection table. Each new connection picks one of its entries.
    */
   readonly slots: number
-  readonly algorithm: BalancingAlgorithm
+  readonly algorithm: Algorithm
   /**
    * The index in the VIP's backend selection table at which a list of its active backends starts.
    * The list has `heads` entries and contains each backend once, whereas the table as a whole may
@@ -54,18 +54,12 @@ export interface VipBpfMapValue {
 }
 
 /** The index of each algorithm is its value in the C `enum algorithm`. */
-const ALGORITHM_NUMBERS: readonly BalancingAlgorithm[] = [
-  'random',
-  'rr',
-  'least-conn',
-  'p2c-ewma',
-  'maglev',
-]
+const ALGORITHM_NUMBERS: readonly Algorithm[] = ['random', 'rr', 'least-conn', 'p2c-ewma', 'maglev']
 
 /** Encodes a VIP's address, port and protocol as a BPF map key (`struct vip_key`). */
 export function encodeVipKey({ address, port, protocol }: ServiceAddress): Uint8Array {
-  const bytes = new Uint8Array(BPF_STRUCT_SIZES.vipKey)
-  writeIpAs16Bytes(address, bytes, 0)
+  const bytes = new Uint8Array(STRUCT_SIZES.vipKey)
+  writeIp16(address, bytes, 0)
   writePort(port, bytes, 16)
   bytes[18] = protocolToNumber(protocol)
   return bytes
@@ -79,7 +73,7 @@ export function decodeVipKey(bytes: Uint8Array, offset: number): ServiceAddress 
   const protocol = protocolFromNumber(bytes[offset + 18] ?? 0)
   return (
     protocol && {
-      address: readIpFrom16Bytes(bytes, offset),
+      address: readIp16(bytes, offset),
       port: readPort(bytes, offset + 16),
       protocol,
     }
@@ -87,7 +81,7 @@ export function decodeVipKey(bytes: Uint8Array, offset: number): ServiceAddress 
 }
 
 /** Encodes a VIP's balancing settings as a value of the BPF map `vips` (`struct vip`). */
-export function encodeVipBpfMapValue(value: VipBpfMapValue): Uint8Array {
+export function encodeVipValue(value: VipBpfMapValue): Uint8Array {
   const { slots, firstHead, heads, affinitySeconds, connectionLimit } = value
   const algorithm = ALGORITHM_NUMBERS.indexOf(value.algorithm)
   return packUint32s([slots, algorithm, firstHead, heads, affinitySeconds, connectionLimit])
@@ -95,12 +89,12 @@ export function encodeVipBpfMapValue(value: VipBpfMapValue): Uint8Array {
 
 /** Encodes IP addresses and ports for a BPF map, as an array of the C `struct endpoint`. */
 export function encodeEndpoints(endpoints: readonly Endpoint[]): Uint8Array {
-  const bytes = new Uint8Array(endpoints.length * BPF_STRUCT_SIZES.endpoint)
+  const bytes = new Uint8Array(endpoints.length * STRUCT_SIZES.endpoint)
   let at = 0
   for (const { address, port } of endpoints) {
-    writeIpAs16Bytes(address, bytes, at)
+    writeIp16(address, bytes, at)
     writePort(port, bytes, at + 16)
-    at += BPF_STRUCT_SIZES.endpoint
+    at += STRUCT_SIZES.endpoint
   }
   return bytes
 }
@@ -112,16 +106,16 @@ export function encodeEndpoint(endpoint: Endpoint): Uint8Array {
 
 /** Decodes an IP address and port from the C `struct endpoint` in a BPF map entry. */
 export function decodeEndpoint(bytes: Uint8Array, offset: number): Endpoint {
-  return { address: readIpFrom16Bytes(bytes, offset), port: readPort(bytes, offset + 16) }
+  return { address: readIp16(bytes, offset), port: readPort(bytes, offset + 16) }
 }
 
 /**
  * Encodes a VIP and one of its backends as a key of the per-backend BPF maps (`struct member_key`).
  */
 export function encodeVipBackendKey(vipKey: Uint8Array, endpoint: Endpoint): Uint8Array {
-  const bytes = new Uint8Array(BPF_STRUCT_SIZES.memberKey)
+  const bytes = new Uint8Array(STRUCT_SIZES.memberKey)
   bytes.set(vipKey, 0)
-  bytes.set(encodeEndpoint(endpoint), BPF_STRUCT_SIZES.vipKey)
+  bytes.set(encodeEndpoint(endpoint), STRUCT_SIZES.vipKey)
   return bytes
 }
 
@@ -133,9 +127,9 @@ export const MAX_VIP_RANGES = 8
  * flag. If `cidr` is undefined, the value is marked as unused.
  */
 export function encodeVipRange(cidr: Cidr | undefined): Uint8Array {
-  const bytes = new Uint8Array(BPF_STRUCT_SIZES.rangeValue)
+  const bytes = new Uint8Array(STRUCT_SIZES.rangeValue)
   if (cidr === undefined) return bytes
-  writeIpAs16Bytes(cidr.base, bytes, 0)
+  writeIp16(cidr.base, bytes, 0)
   const maskBits = 128 - addressBitsOf(familyOf(cidr.base)) + cidr.prefixLength
   for (let bit = 0; bit < maskBits; bit++) {
     const at = 16 + (bit >> 3)
@@ -163,7 +157,7 @@ function readPort(bytes: Uint8Array, offset: number): Port {
 /**
  * Decodes the VIP and backend in a `struct member_key`. Returns undefined unless it is TCP or UDP.
  */
-export function decodeVipBackendKey(bytes: Uint8Array): ServiceKeyAndBackend | undefined {
+export function decodeVipBackendKey(bytes: Uint8Array): ServiceBackend | undefined {
   const vip = decodeVipKey(bytes, 0)
-  return vip && { key: serviceKeyOf(vip), backend: decodeEndpoint(bytes, BPF_STRUCT_SIZES.vipKey) }
+  return vip && { key: serviceKeyOf(vip), backend: decodeEndpoint(bytes, STRUCT_SIZES.vipKey) }
 }

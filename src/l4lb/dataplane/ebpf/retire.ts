@@ -16,10 +16,10 @@ import { type BpfMap, openPinnedMap } from '../../../kernel/bpf.ts'
 import { canDestroySockets, destroySockets } from '../../../kernel/sockets.ts'
 import { isSameEndpoint } from '../../../model/endpoint.ts'
 import { parseServiceKey, type Service, serviceKeyOf } from '../../../model/vip.ts'
-import type { DrainingDataplane, ServiceKeyAndBackend } from '../dataplane.ts'
-import { createBackendSocketLookup, type EbpfBackendConnectionTracker } from './connections.ts'
+import type { DrainingDataplane, ServiceBackend } from '../dataplane.ts'
+import { createSocketLookup, type SocketTracker } from './connections.ts'
 import { SOCK_OPS_PROGRAM } from './ebpf.ts'
-import { BPF_MAP_LAYOUT_VERSION, type EbpfCgroupAndPinPaths } from './loader.ts'
+import { type EbpfPaths, LAYOUT_VERSION } from './loader.ts'
 
 /** The pin names of the cgroup BPF links whose programs rewrite a VIP to a backend address. */
 const TRANSLATING_LINKS: readonly string[] = ['connect4', 'connect6', 'sendmsg4', 'sendmsg6'].map(
@@ -37,12 +37,12 @@ interface Successor {
 }
 
 /** Drains and removes the eBPF dataplane after nftables or IPVS has replaced it. */
-export class DrainingEbpfDataplane implements DrainingDataplane {
+export class DrainingEbpf implements DrainingDataplane {
   readonly kind = 'ebpf'
-  readonly #paths: EbpfCgroupAndPinPaths
+  readonly #paths: EbpfPaths
   readonly #successor: Successor
 
-  constructor(paths: EbpfCgroupAndPinPaths, successor: Successor) {
+  constructor(paths: EbpfPaths, successor: Successor) {
     this.#paths = paths
     this.#successor = successor
   }
@@ -87,7 +87,7 @@ export class DrainingEbpfDataplane implements DrainingDataplane {
   }
 
   async #versions(): Promise<readonly string[]> {
-    return listBpfPinVersionDirectories(this.#paths.pinDirectory)
+    return listPinDirectories(this.#paths.pinDirectory)
   }
 
   async #remove(name: string): Promise<void> {
@@ -105,9 +105,7 @@ export class DrainingEbpfDataplane implements DrainingDataplane {
  *
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
-export async function listBpfPinVersionDirectories(
-  pinDirectory: string,
-): Promise<readonly string[]> {
+export async function listPinDirectories(pinDirectory: string): Promise<readonly string[]> {
   return (await list(pinDirectory)).filter((name) => VERSION.test(name))
 }
 
@@ -129,11 +127,11 @@ async function list(directory: string): Promise<readonly string[]> {
  * to the service
  */
 async function handOverFlows(
-  { cgroup, pinDirectory }: EbpfCgroupAndPinPaths,
+  { cgroup, pinDirectory }: EbpfPaths,
   exempt: Iterable<Service>,
 ): Promise<void> {
   const services = new Map([...exempt].map((each) => [serviceKeyOf(each), each]))
-  const isStale = ({ key, backend }: ServiceKeyAndBackend) =>
+  const isStale = ({ key, backend }: ServiceBackend) =>
     [parseServiceKey(key), ...(services.get(key)?.backends ?? [])].every(
       (each) => !isSameEndpoint(each, backend),
     )
@@ -155,7 +153,7 @@ async function handOverFlows(
  */
 export async function countSocketHookConnections(
   pinDirectory: string,
-  backends: readonly ServiceKeyAndBackend[],
+  backends: readonly ServiceBackend[],
 ): Promise<readonly number[]> {
   const counts = isTrackingTcp(pinDirectory)
     ? await withPinnedSocketMaps(pinDirectory, (sockets) => sockets.count(backends))
@@ -166,23 +164,23 @@ export async function countSocketHookConnections(
 }
 
 function isTrackingTcp(pinDirectory: string): boolean {
-  return existsSync(join(pinDirectory, BPF_MAP_LAYOUT_VERSION, `link-${SOCK_OPS_PROGRAM}`))
+  return existsSync(join(pinDirectory, LAYOUT_VERSION, `link-${SOCK_OPS_PROGRAM}`))
 }
 
 /** Calls `use` with the pinned maps that track sockets. Returns undefined if one is missing. */
 async function withPinnedSocketMaps<T>(
   pinDirectory: string,
-  use: (sockets: EbpfBackendConnectionTracker) => Promise<T>,
+  use: (sockets: SocketTracker) => Promise<T>,
 ): Promise<T | undefined> {
   const maps: (BpfMap | undefined)[] = []
   try {
     for (const name of ['origins', 'flows', 'affinities', 'connections']) {
-      const pin = join(pinDirectory, BPF_MAP_LAYOUT_VERSION, name)
+      const pin = join(pinDirectory, LAYOUT_VERSION, name)
       maps.push(existsSync(pin) ? await openPinnedMap(pin) : undefined)
     }
     const [origins, flows, affinities, connections] = maps
     if (!(origins && flows && affinities && connections)) return undefined
-    return await use(createBackendSocketLookup({ origins, flows, affinities, connections }))
+    return await use(createSocketLookup({ origins, flows, affinities, connections }))
   } finally {
     for (const map of maps) map?.close()
   }

@@ -3,18 +3,18 @@
  * offsets are those of `struct measure` in `native/bpf/src/layout.h`.
  */
 
-import { repeatInTimeSlices } from '../../../base/time-slice.ts'
+import { repeatYielding } from '../../../base/time-slice.ts'
 import type { BpfMapEntries } from '../../../kernel/bpf.ts'
 import type { RejectedDestination } from '../../../model/vip.ts'
 import { type Backend, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
-import type { BackendStatistics, BackendStatisticsByService } from '../dataplane.ts'
-import { BPF_STRUCT_SIZES, decodeEndpoint, decodeVipKey, type Endpoint } from './maps.ts'
+import type { BackendStats, ServiceStats } from '../dataplane.ts'
+import { decodeEndpoint, decodeVipKey, type Endpoint, STRUCT_SIZES } from './maps.ts'
 
 /** The number of buckets in the handshake time histogram: `CONNECT_TIMES` in `layout.h`. */
 const CONNECT_TIMES = 28
 
 /** The time and service information that is needed to decode the BPF backend counters. */
-export interface BpfCounterDecodingOptions {
+export interface CounterOptions {
   /**
    * The CLOCK_MONOTONIC time just before the BPF counters were read. BPF programs use this clock.
    */
@@ -34,22 +34,22 @@ export interface BpfCounterDecodingOptions {
  */
 export async function decodeBackendCounters(
   { keys, values }: BpfMapEntries,
-  { nowNs, tracksConnections, serviceAt }: BpfCounterDecodingOptions,
-): Promise<BackendStatisticsByService> {
-  const statistics = new Map<ServiceKey, BackendStatistics[]>()
+  { nowNs, tracksConnections, serviceAt }: CounterOptions,
+): Promise<ServiceStats> {
+  const statistics = new Map<ServiceKey, BackendStats[]>()
   const counters = new DataView(values.buffer, values.byteOffset, values.length)
-  await repeatInTimeSlices(keys.length / BPF_STRUCT_SIZES.memberKey, (index) => {
-    const offset = index * BPF_STRUCT_SIZES.memberKey
+  await repeatYielding(keys.length / STRUCT_SIZES.memberKey, (index) => {
+    const offset = index * STRUCT_SIZES.memberKey
     const vip = decodeVipKey(keys, offset)
-    const backend = decodeEndpoint(keys, offset + BPF_STRUCT_SIZES.vipKey)
+    const backend = decodeEndpoint(keys, offset + STRUCT_SIZES.vipKey)
     const key = vip && serviceKeyOf(vip)
     const isBackend = ({ address, port }: Backend) =>
       address === backend.address && port === backend.port
     if (key === undefined || !serviceAt(key)?.backends.some(isBackend)) return
     const isTracked = vip?.protocol === 'tcp' && tracksConnections
     const counted = isTracked
-      ? readTcpCounters(backend, counters, { offset: index * BPF_STRUCT_SIZES.measure, nowNs })
-      : readUdpCounters(backend, counters, index * BPF_STRUCT_SIZES.measure)
+      ? readTcpCounters(backend, counters, { offset: index * STRUCT_SIZES.measure, nowNs })
+      : readUdpCounters(backend, counters, index * STRUCT_SIZES.measure)
     const known = statistics.get(key)
     if (known === undefined) statistics.set(key, [counted])
     else known.push(counted)
@@ -59,7 +59,7 @@ export async function decodeBackendCounters(
 
 /** Decodes a dump of the BPF map `rejections`, whose keys are of `struct rejection_key`. */
 export function decodeRejections({ keys, values }: BpfMapEntries): readonly RejectedDestination[] {
-  const { rejectionKey, vipKey } = BPF_STRUCT_SIZES
+  const { rejectionKey, vipKey } = STRUCT_SIZES
   const counts = new DataView(values.buffer, values.byteOffset, values.length)
   return Array.from({ length: keys.length / rejectionKey }, (_, index) => {
     const vip = decodeVipKey(keys, index * rejectionKey)
@@ -73,7 +73,7 @@ function readTcpCounters(
   { address, port }: Endpoint,
   bytes: DataView,
   { offset, nowNs }: { readonly offset: number; readonly nowNs: number },
-): BackendStatistics {
+): BackendStats {
   const connectTimes = new Array<number>(CONNECT_TIMES)
   for (let n = 0; n < CONNECT_TIMES; n++) connectTimes[n] = readUint64(bytes, offset + 80 + n * 8)
   return {
@@ -99,7 +99,7 @@ function readUdpCounters(
   { address, port }: Endpoint,
   bytes: DataView,
   offset: number,
-): BackendStatistics {
+): BackendStats {
   return { address, port, connections: readUint64(bytes, offset + 8) }
 }
 

@@ -9,15 +9,11 @@ import {
   type IpvsOperation,
   type ObservedIpvsService,
 } from '../../../kernel/ipvs.ts'
-import { assertKernelOperationsSucceeded } from '../../../kernel/operation.ts'
+import { assertApplied } from '../../../kernel/operation.ts'
 import { formatEndpoint, parseServiceKey, type Service, serviceKeyOf } from '../../../model/vip.ts'
-import type { ServiceKeyAndBackend } from '../dataplane.ts'
-import { isAlreadyDeletedError } from './entries.ts'
-import {
-  buildVirtualService,
-  getServiceKeyIfNavstarOwned,
-  isDestinationPendingDeletion,
-} from './service.ts'
+import type { ServiceBackend } from '../dataplane.ts'
+import { isAlreadyGone } from './entries.ts'
+import { buildVirtualService, findOwnKey, isDestinationDraining } from './service.ts'
 
 /**
  * How long to wait for the kernel to expire the connections of a deleted IPVS destination. The
@@ -25,17 +21,17 @@ import {
  *
  * **Source:** `net/netfilter/ipvs/ip_vs_ctl.c` (`expire_nodest_conn_handler`, since Linux 5.9)
  */
-export const IPVS_CONNECTION_EXPIRY_WAIT_MS = 100
+export const EXPIRY_WAIT_MS = 100
 
 /** Counts the established connections to each backend, including removed backends. */
 export function countConnectionsPerBackend(
-  serviceBackends: readonly ServiceKeyAndBackend[],
+  serviceBackends: readonly ServiceBackend[],
   observed: readonly ObservedIpvsService[],
 ): readonly number[] {
   const wanted = new Set(serviceBackends.map(({ key }) => key))
   const counts = new Map<string, number>()
   for (const service of observed) {
-    const key = getServiceKeyIfNavstarOwned(service)
+    const key = findOwnKey(service)
     if (key === undefined || !wanted.has(key)) continue
     for (const destination of service.destinations) {
       counts.set(`${key} ${formatEndpoint(destination)}`, destination.activeConnections)
@@ -47,7 +43,7 @@ export function countConnectionsPerBackend(
 }
 
 /** Returns the operation that deletes a backend's IPVS destination, which ends its connections. */
-export function planDestinationDeletion({ key, backend }: ServiceKeyAndBackend): IpvsOperation {
+export function planDestinationDeletion({ key, backend }: ServiceBackend): IpvsOperation {
   return { kind: 'deleteDestination', key: parseServiceKey(key), endpoint: backend }
 }
 
@@ -56,8 +52,8 @@ export function planDestinationDeletion({ key, backend }: ServiceKeyAndBackend):
  * that adds the destination back, if the backend still belongs to the service. Apply it only after
  * the kernel has expired the old connections, or they would resume.
  */
-export function planReaddingIpvsDestination(
-  { key, backend }: ServiceKeyAndBackend,
+export function planReadd(
+  { key, backend }: ServiceBackend,
   service: Service | undefined,
 ): readonly IpvsOperation[] {
   const destination =
@@ -73,19 +69,19 @@ export function planReaddingIpvsDestination(
  * Returns operations that delete the IPVS destinations of backends that the services no longer
  * have.
  */
-export function planStaleDestinationDeletions(
+export function planStaleDeletions(
   services: readonly Service[],
   observed: readonly ObservedIpvsService[],
 ): readonly IpvsOperation[] {
   const wanted = new Map(services.map((each) => [serviceKeyOf(each), each]))
   return observed.flatMap((service): IpvsOperation[] => {
-    const own = getServiceKeyIfNavstarOwned(service)
+    const own = findOwnKey(service)
     const backends = own && wanted.get(own)?.backends
     if (backends === undefined) return []
     const known = new Set(backends.map(formatEndpoint))
     const { key, destinations } = service
     const stale = destinations.filter(
-      (each) => isDestinationPendingDeletion(each) && !known.has(formatIpvsEndpoint(each)),
+      (each) => isDestinationDraining(each) && !known.has(formatIpvsEndpoint(each)),
     )
     return stale.map((endpoint) => ({ kind: 'deleteDestination', key, endpoint }))
   })
@@ -96,7 +92,7 @@ export function planStaleDestinationDeletions(
  *
  * @throws NavstarError `KERNEL_OPERATION_FAILED`
  */
-export async function applyIpvsDeletions(
+export async function applyDeletions(
   ipvs: Pick<IpvsApi, 'apply'>,
   operations: readonly IpvsOperation[],
 ): Promise<void> {
@@ -104,7 +100,7 @@ export async function applyIpvsDeletions(
   const results = await ipvs.apply(operations)
   const failures = results.filter((result, index) => {
     const operation = operations[index]
-    return operation !== undefined && !isAlreadyDeletedError(operation, result)
+    return operation !== undefined && !isAlreadyGone(operation, result)
   })
-  assertKernelOperationsSucceeded('terminate connections to removed backends', failures)
+  assertApplied('terminate connections to removed backends', failures)
 }

@@ -6,13 +6,8 @@
  * Removed backends and removed TCP services are not deleted at once. They are marked as "leaving"
  * (see `service.ts`), keep their open connections, and are deleted when they become idle.
  */
-import type {
-  ExternalTableRowWithOwner,
-  KernelOrDnsTableCache,
-  KernelOrDnsTableRow,
-  TableRowDiff,
-} from '../../../base/entry-cache.ts'
-import { forEachInTimeSlices } from '../../../base/time-slice.ts'
+import type { CacheEntry, EntryCache, OwnedEntry, TableRowDiff } from '../../../base/entry-cache.ts'
+import { forEachYielding } from '../../../base/time-slice.ts'
 import type {
   IpvsApi,
   IpvsEndpoint,
@@ -21,7 +16,7 @@ import type {
   ObservedIpvsDestination,
   ObservedIpvsService,
 } from '../../../kernel/ipvs.ts'
-import type { KernelOperationOutcome } from '../../../kernel/operation.ts'
+import type { KernelOutcome } from '../../../kernel/operation.ts'
 import type { Port } from '../../../model/port.ts'
 import {
   type Backend,
@@ -31,25 +26,25 @@ import {
   serviceKeyOf,
 } from '../../../model/vip.ts'
 import {
-  buildDestinationPendingDeletion,
   buildDrainingIpvsService,
   buildTcpResetDestination,
   buildVirtualService,
-  formatIpvsObjectKey,
-  getServiceKeyIfNavstarOwned,
-  type IpvsServiceWithDestinations,
-  isConnectionRejectingDestination,
-  isDestinationPendingDeletion,
-  isServicePendingDeletion,
-  isServiceUpToDate,
+  findOwnKey,
+  ipvsObjectKey,
+  isDestinationDraining,
+  isRejecting,
+  isServiceDraining,
+  isUpToDate,
   parseDestinationFromKey,
+  toDraining,
+  type VirtualService,
 } from './service.ts'
 
 /**
  * The IPVS operations that create, update or remove one service. They run in two phases: first on
  * the virtual service, then on its destinations.
  */
-export interface IpvsServiceChangePlan {
+export interface IpvsPlan {
   /**
    * Operations on the virtual service. They must succeed before its destinations are written,
    * because another program may own an IPVS service with the same address and port.
@@ -68,13 +63,11 @@ export interface IpvsServiceChangePlan {
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
 export async function listOwnIpvsServices(ipvs: IpvsApi): Promise<readonly ObservedIpvsService[]> {
-  return (await ipvs.observe()).filter(
-    (service) => getServiceKeyIfNavstarOwned(service) !== undefined,
-  )
+  return (await ipvs.observe()).filter((service) => findOwnKey(service) !== undefined)
 }
 
 /** Converts a service to key-value entries for diffing: its IPVS service and each destination. */
-export function serviceToIpvsRowsForDiffing(service: Service): readonly KernelOrDnsTableRow[] {
+export function toIpvsEntries(service: Service): readonly CacheEntry[] {
   return toEntries(buildVirtualService(service))
 }
 
@@ -83,18 +76,15 @@ export function serviceToIpvsRowsForDiffing(service: Service): readonly KernelOr
  * Only navstar's own services are included. Services and destinations that are only waiting for
  * their last connections to close are skipped.
  */
-export function* ipvsDumpToRowsForDiffing(
+export function* parseIpvsDump(
   observed: readonly ObservedIpvsService[],
-): Generator<ExternalTableRowWithOwner<ServiceKey>> {
+): Generator<OwnedEntry<ServiceKey>> {
   for (const service of observed) {
-    const owner = getServiceKeyIfNavstarOwned(service)
+    const owner = findOwnKey(service)
     if (owner === undefined) continue
-    const isServiceLeaving = isServicePendingDeletion(service)
+    const isServiceLeaving = isServiceDraining(service)
     const destinations = service.destinations.filter((each) => {
-      return (
-        !isDestinationPendingDeletion(each) &&
-        !(isServiceLeaving && isConnectionRejectingDestination(service, each))
-      )
+      return !isDestinationDraining(each) && !(isServiceLeaving && isRejecting(service, each))
     })
     const entries = toEntries({ service, destinations })
     for (const entry of isServiceLeaving ? entries.slice(1) : entries) yield { ...entry, owner }
@@ -110,11 +100,11 @@ export function* ipvsDumpToRowsForDiffing(
 export function planServiceUpdate(
   wanted: Service,
   { puts, drops }: TableRowDiff,
-  leaving: IpvsObjectsPendingDeletion,
-): IpvsServiceChangePlan {
+  leaving: DrainingObjects,
+): IpvsPlan {
   const { service, destinations } = buildVirtualService(wanted)
   const { key } = service
-  const byKey = new Map(destinations.map((each) => [formatIpvsObjectKey(service, each), each]))
+  const byKey = new Map(destinations.map((each) => [ipvsObjectKey(service, each), each]))
   const serviceOperations: IpvsOperation[] = []
   const [active, draining]: [IpvsOperation[], IpvsOperation[]] = [[], []]
   for (const put of puts) {
@@ -133,12 +123,11 @@ export function planServiceUpdate(
   // connections with a TCP reset. If the service is being added again, delete that destination.
   // Keep it only if the service has no active backend.
   const reject = buildTcpResetDestination(key)
-  if (leaving.has(service, reject) && !byKey.has(formatIpvsObjectKey(service, reject)))
-    gone.push(reject)
+  if (leaving.has(service, reject) && !byKey.has(ipvsObjectKey(service, reject))) gone.push(reject)
   const removals = gone.map((endpoint): IpvsOperation => {
-    return isConnectionRejectingDestination(service, endpoint)
+    return isRejecting(service, endpoint)
       ? { kind: 'deleteDestination', key, endpoint }
-      : { kind: 'setDestination', key, destination: buildDestinationPendingDeletion(endpoint) }
+      : { kind: 'setDestination', key, destination: toDraining(endpoint) }
   })
   return { service: serviceOperations, destinations: [...active, ...draining, ...removals] }
 }
@@ -150,10 +139,10 @@ export function planServiceUpdate(
 export function planServiceRemoval(
   serviceKey: ServiceKey,
   { drops }: TableRowDiff,
-  leaving: IpvsObjectsPendingDeletion,
-): IpvsServiceChangePlan {
+  leaving: DrainingObjects,
+): IpvsPlan {
   const key = parseServiceKey(serviceKey)
-  const isBackend = (endpoint: IpvsEndpoint) => !isConnectionRejectingDestination({ key }, endpoint)
+  const isBackend = (endpoint: IpvsEndpoint) => !isRejecting({ key }, endpoint)
   const dropped = drops
     .filter(({ table }) => table === DESTINATION)
     .map((e) => parseDestinationFromKey(e.key))
@@ -166,7 +155,7 @@ export function planServiceRemoval(
     return {
       kind: 'setDestination',
       key,
-      destination: buildDestinationPendingDeletion(endpoint),
+      destination: toDraining(endpoint),
     } as const
   })
   return {
@@ -176,17 +165,14 @@ export function planServiceRemoval(
 }
 
 /** Returns operations that delete removed IPVS services and destinations once they are idle. */
-export function planDrainedIpvsObjectDeletions(
-  observed: readonly ObservedIpvsService[],
-): IpvsOperation[] {
+export function planDrainedDeletions(observed: readonly ObservedIpvsService[]): IpvsOperation[] {
   return observed.flatMap((service): IpvsOperation[] => {
     const { key, destinations } = service
-    if (!isServicePendingDeletion(service) && !destinations.some(isDestinationPendingDeletion))
-      return []
-    const backends = destinations.filter((each) => !isConnectionRejectingDestination(service, each))
-    const isServiceLeaving = isServicePendingDeletion(service)
+    if (!isServiceDraining(service) && !destinations.some(isDestinationDraining)) return []
+    const backends = destinations.filter((each) => !isRejecting(service, each))
+    const isServiceLeaving = isServiceDraining(service)
     const idle = backends.filter(
-      (each) => isIdle(each) && (isDestinationPendingDeletion(each) || isServiceLeaving),
+      (each) => isIdle(each) && (isDestinationDraining(each) || isServiceLeaving),
     )
     if (isServiceLeaving && idle.length === backends.length) return [{ kind: 'deleteService', key }]
     return idle.map((endpoint) => ({ kind: 'deleteDestination', key, endpoint }))
@@ -202,19 +188,16 @@ function isIdle(destination: ObservedIpvsDestination): boolean {
 const DESTINATION = 'destination'
 
 /** Converts an IPVS service to key-value entries: first the service, then each destination. */
-function toEntries({
-  service,
-  destinations,
-}: IpvsServiceWithDestinations): readonly KernelOrDnsTableRow[] {
+function toEntries({ service, destinations }: VirtualService): readonly CacheEntry[] {
   const { scheduler, schedulerFlags, isPersistent, isOnePacket } = service
   const { persistenceSeconds, persistencePrefix } = service
   const scheduling = [scheduler, schedulerFlags, isPersistent, isOnePacket]
   const value = [...scheduling, persistenceSeconds, persistencePrefix].join(' ')
   return [
-    { table: 'service', key: formatIpvsObjectKey(service), value },
+    { table: 'service', key: ipvsObjectKey(service), value },
     ...destinations.map((each) => ({
       table: DESTINATION,
-      key: formatIpvsObjectKey(service, each),
+      key: ipvsObjectKey(service, each),
       value: `${each.forwarding} ${each.weight} ${each.upperThreshold} ${each.lowerThreshold}`,
     })),
   ]
@@ -224,24 +207,16 @@ function toEntries({
  * Extracts a service's active backends from its IPVS destinations, which are given as key-value
  * rows of text. Each backend is returned with weight 1, regardless of its weight in IPVS.
  */
-export function decodeBackendsFromIpvsRows(
-  key: ServiceKey,
-  rows: Iterable<KernelOrDnsTableRow>,
-): Backend[] {
+export function fromIpvsEntries(key: ServiceKey, rows: Iterable<CacheEntry>): Backend[] {
   return [...rows]
     .filter(({ table, value }) => table === DESTINATION && value.split(' ')[1] !== '0')
     .map((row) => parseDestinationFromKey(row.key))
-    .filter(
-      (endpoint) => !isConnectionRejectingDestination({ key: parseServiceKey(key) }, endpoint),
-    )
+    .filter((endpoint) => !isRejecting({ key: parseServiceKey(key) }, endpoint))
     .map(({ address, port }) => ({ address, port: port as Port, weight: 1 }))
 }
 
 /** True if a deletion failed because the object is gone. ESRCH means that its service is gone. */
-export function isAlreadyDeletedError(
-  { kind }: IpvsOperation,
-  { name }: KernelOperationOutcome,
-): boolean {
+export function isAlreadyGone({ kind }: IpvsOperation, { name }: KernelOutcome): boolean {
   const isDeletion = kind === 'deleteDestination' || kind === 'deleteService'
   return isDeletion && (name === 'ESRCH' || name === 'ENOENT')
 }
@@ -251,8 +226,8 @@ export function isAlreadyDeletedError(
  * since then. A dump is slow and runs concurrently with writes, so its data is ignored for any
  * service that was written after the dump started.
  */
-export class IpvsServiceCache {
-  readonly leaving: IpvsObjectsPendingDeletion = new IpvsObjectsPendingDeletion()
+export class ServiceCache {
+  readonly leaving: DrainingObjects = new DrainingObjects()
   #keys = new Set<ServiceKey>()
   /**
    * The IPVS services that this daemon modified while a dump of IPVS was in progress. The dump may
@@ -299,14 +274,14 @@ export class IpvsServiceCache {
   /** Checks that an IPVS dump contains exactly the services that this daemon has programmed. */
   async matches(
     observed: readonly ObservedIpvsService[],
-    programmed: KernelOrDnsTableCache<ServiceKey, Service>,
+    programmed: EntryCache<ServiceKey, Service>,
   ): Promise<boolean> {
     const differing = new Set(programmed.keys())
-    await forEachInTimeSlices(observed, (service) => {
-      if (isServicePendingDeletion(service)) return
+    await forEachYielding(observed, (service) => {
+      if (isServiceDraining(service)) return
       const key = toServiceKey(service)
       const wanted = programmed.get(key)
-      if (wanted !== undefined && isServiceUpToDate(wanted, service)) differing.delete(key)
+      if (wanted !== undefined && isUpToDate(wanted, service)) differing.delete(key)
       else differing.add(key)
     })
     return [...differing].every((key) => this.#written.has(key) || programmed.isAwaitingDiff(key))
@@ -322,7 +297,7 @@ function toServiceKey({ key }: Pick<ObservedIpvsService, 'key'>): ServiceKey {
  * Tracks the IPVS services and destinations that were removed but stay in the kernel for their open
  * connections ("leaving"). If one is added again, it must be updated instead of created.
  */
-export class IpvsObjectsPendingDeletion {
+export class DrainingObjects {
   /**
    * Maps each IPVS service's key to the keys of its destinations that await deletion. If the
    * service itself awaits deletion, its own key is in the set too.
@@ -337,14 +312,10 @@ export class IpvsObjectsPendingDeletion {
    * kept
    */
   read(observed: readonly ObservedIpvsService[], preserved: readonly IpvsServiceKey[] = []): void {
-    const names = new Set(preserved.map((key) => formatIpvsObjectKey({ key })))
+    const names = new Set(preserved.map((key) => ipvsObjectKey({ key })))
     for (const name of this.#keys.keys()) if (!names.has(name)) this.#keys.delete(name)
     for (const service of observed) {
-      if (
-        !isServicePendingDeletion(service) &&
-        !service.destinations.some(isDestinationPendingDeletion)
-      )
-        continue
+      if (!isServiceDraining(service) && !service.destinations.some(isDestinationDraining)) continue
       this.record({ kind: 'setService', service })
       for (const destination of service.destinations) {
         this.record({ kind: 'setDestination', key: service.key, destination })
@@ -357,11 +328,7 @@ export class IpvsObjectsPendingDeletion {
    * If `destination` is omitted, returns true if the virtual service itself awaits deletion.
    */
   has(service: Pick<ObservedIpvsService, 'key'>, destination?: IpvsEndpoint): boolean {
-    return (
-      this.#keys
-        .get(formatIpvsObjectKey(service))
-        ?.has(formatIpvsObjectKey(service, destination)) === true
-    )
+    return this.#keys.get(ipvsObjectKey(service))?.has(ipvsObjectKey(service, destination)) === true
   }
 
   /**
@@ -369,7 +336,7 @@ export class IpvsObjectsPendingDeletion {
    * but they stay in the kernel until their connections have closed.
    */
   destinationsOf(key: IpvsServiceKey): readonly IpvsEndpoint[] {
-    const own = formatIpvsObjectKey({ key })
+    const own = ipvsObjectKey({ key })
     return [...(this.#keys.get(own) ?? [])]
       .filter((each) => each !== own)
       .map(parseDestinationFromKey)
@@ -383,22 +350,18 @@ export class IpvsObjectsPendingDeletion {
   record(operation: IpvsOperation): void {
     switch (operation.kind) {
       case 'deleteService':
-        this.#keys.delete(formatIpvsObjectKey(operation))
+        this.#keys.delete(ipvsObjectKey(operation))
         break
       case 'newService':
       case 'setService':
-        this.#set(operation.service, undefined, isServicePendingDeletion(operation.service))
+        this.#set(operation.service, undefined, isServiceDraining(operation.service))
         break
       case 'deleteDestination':
         this.#set(operation, operation.endpoint, false)
         break
       default: {
         const { destination } = operation
-        this.#set(
-          operation,
-          destination,
-          isDestinationPendingDeletion(destination) || this.has(operation),
-        )
+        this.#set(operation, destination, isDestinationDraining(destination) || this.has(operation))
       }
     }
   }
@@ -408,10 +371,9 @@ export class IpvsObjectsPendingDeletion {
     endpoint: IpvsEndpoint | undefined,
     isLeaving: boolean,
   ) {
-    const name = formatIpvsObjectKey(service)
+    const name = ipvsObjectKey(service)
     const own = this.#keys.get(name) ?? new Set()
-    if (isLeaving) this.#keys.set(name, own.add(formatIpvsObjectKey(service, endpoint)))
-    else if (own.delete(formatIpvsObjectKey(service, endpoint)) && own.size === 0)
-      this.#keys.delete(name)
+    if (isLeaving) this.#keys.set(name, own.add(ipvsObjectKey(service, endpoint)))
+    else if (own.delete(ipvsObjectKey(service, endpoint)) && own.size === 0) this.#keys.delete(name)
   }
 }

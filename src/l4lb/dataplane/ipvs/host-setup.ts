@@ -14,7 +14,7 @@ import type { ConntrackApi } from '../../../kernel/conntrack.ts'
 import type { IpvsApi } from '../../../kernel/ipvs.ts'
 import type { NftablesApi } from '../../../kernel/nftables.ts'
 import type { NftTableDiff } from '../../../kernel/nftables-table.ts'
-import { assertKernelOperationsSucceeded, type KernelEvent } from '../../../kernel/operation.ts'
+import { assertApplied, type KernelEvent } from '../../../kernel/operation.ts'
 import {
   acceptsLocalRoutes,
   LOOPBACK_INDEX,
@@ -28,12 +28,12 @@ import { familyOf, type Ip } from '../../../model/ip.ts'
 import { HALF_CLOSE_TIMEOUT, isHalfCloseTimeoutShort } from '../conntrack.ts'
 import {
   findVipSource,
+  type HostRanges,
   type HostTopology,
   listClaimedVipPrefixes,
   readHostTopology,
-  type VipRangesOnHost,
 } from '../return-path.ts'
-import { kernelSupportsIpvsNftTable, planIpvsNftTableRepair } from './nft-rules.ts'
+import { planIpvsTable, probeIpvsTable } from './nft-rules.ts'
 
 /** The kernel interface of the IPVS dataplane. */
 export interface IpvsKernelApi {
@@ -47,7 +47,7 @@ export interface IpvsKernelApi {
   close(): void
 }
 
-export interface IpvsDataplaneOptions extends VipRangesOnHost {
+export interface IpvsOptions extends HostRanges {
   /** The source address of packets to VIPs. Returns undefined until the node IP is known. */
   readonly nodeIp: () => Ip | undefined
   readonly clock?: Clock
@@ -56,20 +56,20 @@ export interface IpvsDataplaneOptions extends VipRangesOnHost {
 /**
  * The sysctls, routes and nftables rules that are wrong for IPVS, and the changes that fix them.
  */
-export interface IpvsHostRepairPlan {
+export interface IpvsHostPlan {
   readonly defects: readonly string[]
   readonly settings: SysctlPlan
-  readonly routes: LocalRouteRepairPlan
+  readonly routes: LocalRoutePlan
   readonly helperRules: NftTableDiff
 }
 
 /** Inspects and repairs the sysctls, local routes and helper rules that IPVS needs. */
-export class IpvsHostConfigurator {
+export class IpvsHostSetup {
   readonly #kernel: Omit<IpvsKernelApi, 'conntrack' | 'watch' | 'close'>
-  readonly #options: IpvsDataplaneOptions
+  readonly #options: IpvsOptions
   #supportsHelperTable: boolean | undefined
 
-  constructor(kernel: IpvsKernelApi, options: IpvsDataplaneOptions) {
+  constructor(kernel: IpvsKernelApi, options: IpvsOptions) {
     this.#kernel = kernel
     this.#options = options
   }
@@ -80,7 +80,7 @@ export class IpvsHostConfigurator {
    *
    * @throws NavstarError `KERNEL_READ_FAILED`
    */
-  async plan(vips: ReadonlySet<Ip>): Promise<IpvsHostRepairPlan> {
+  async plan(vips: ReadonlySet<Ip>): Promise<IpvsHostPlan> {
     const { ipvs, routes, nftables, sysctls } = this.#kernel
     const ranges = listClaimedVipPrefixes(this.#options)
     const settings = await planSysctls(sysctls, ipvs)
@@ -93,9 +93,9 @@ export class IpvsHostConfigurator {
             desiredRoutes([...ranges, ...literals.map(toHostPrefix)], host),
             await routes.routes(IPVS_ROUTE_PROTOCOL),
           )
-    this.#supportsHelperTable ??= await kernelSupportsIpvsNftTable(nftables)
+    this.#supportsHelperTable ??= await probeIpvsTable(nftables)
     const helperRules = this.#supportsHelperTable
-      ? await planIpvsNftTableRepair(nftables, { ranges, literals, host })
+      ? await planIpvsTable(nftables, { ranges, literals, host })
       : { defects: [], operations: [] }
     return {
       defects: [...settings.defects, ...routePlan.defects, ...helperRules.defects],
@@ -110,12 +110,12 @@ export class IpvsHostConfigurator {
    *
    * @throws NavstarError `KERNEL_OPERATION_FAILED`
    */
-  async repair({ settings, routes, helperRules }: IpvsHostRepairPlan): Promise<void> {
+  async repair({ settings, routes, helperRules }: IpvsHostPlan): Promise<void> {
     const { ipvs, nftables, sysctls } = this.#kernel
     await applySysctls(settings, sysctls, ipvs)
     await this.#applyRoutes(routes.additions)
     if (helperRules.operations.length > 0) {
-      assertKernelOperationsSucceeded(
+      assertApplied(
         'repair the IPVS helper table',
         await nftables.transaction(helperRules.operations),
       )
@@ -125,10 +125,7 @@ export class IpvsHostConfigurator {
 
   async #applyRoutes(operations: readonly RouteOperation[]): Promise<void> {
     if (operations.length === 0) return
-    assertKernelOperationsSucceeded(
-      'repair routes to VIPs',
-      await this.#kernel.routes.applyRoutes(operations),
-    )
+    assertApplied('repair routes to VIPs', await this.#kernel.routes.applyRoutes(operations))
   }
 }
 
@@ -274,7 +271,7 @@ interface RouteInputs {
  * The problems found in the routes of type `local` that deliver VIP traffic to IPVS, and the route
  * changes that fix them.
  */
-export interface LocalRouteRepairPlan {
+export interface LocalRoutePlan {
   readonly defects: readonly string[]
   readonly additions: readonly RouteOperation[]
   /**
@@ -325,7 +322,7 @@ function desiredRoutes(prefixes: readonly Cidr[], host: HostTopology): Route[] {
 export function planLocalRouteRepairs(
   desired: readonly Route[],
   observed: readonly Route[],
-): LocalRouteRepairPlan {
+): LocalRoutePlan {
   const ours = observed.filter(({ protocol }) => protocol === IPVS_ROUTE_PROTOCOL)
   const [present, wanted] = [new Set(ours.map(formatRoute)), new Set(desired.map(formatRoute))]
   const missing = desired.filter((route) => !present.has(formatRoute(route)))

@@ -7,12 +7,12 @@
  */
 
 import { systemClock } from '../../../base/clock.ts'
-import { KernelOrDnsTableCache } from '../../../base/entry-cache.ts'
+import { EntryCache } from '../../../base/entry-cache.ts'
 import { type NavstarError, toNavstarError } from '../../../base/errors.ts'
-import { SequentialAsyncTaskQueue } from '../../../base/state-dir.ts'
-import { forEachInTimeSlices } from '../../../base/time-slice.ts'
+import { SerialQueue } from '../../../base/state-dir.ts'
+import { forEachYielding } from '../../../base/time-slice.ts'
 import type { IpvsApi, IpvsOperation } from '../../../kernel/ipvs.ts'
-import { readNftRejections } from '../../../kernel/nftables-rejections.ts'
+import { readRejections } from '../../../kernel/nftables-rejections.ts'
 import { toKernelError } from '../../../kernel/operation.ts'
 import { type Cidr, cidrContains, formatCidr } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
@@ -24,71 +24,65 @@ import {
   type ServiceKey,
   type VipOptions,
 } from '../../../model/vip.ts'
+import { addUnanswered, deleteStaleFlows, UnansweredReader } from '../conntrack.ts'
 import {
-  addUnansweredConnectionCounts,
-  deleteStaleFlows,
-  UnansweredConnectionReader,
-} from '../conntrack.ts'
-import {
-  type BackendStatistics,
-  type BackendStatisticsByService,
+  type ApplyOutcome,
+  type BackendStats,
   type Dataplane,
   type DataplaneOperation,
-  type DataplaneOperationOutcome,
-  type ExternalKernelChange,
-  isPutOrRemoveServiceOperation,
-  type PutOrRemoveServiceOperation,
-  type ServiceKeyAndBackend,
+  isServiceChange,
+  type KernelDrift,
+  type ServiceBackend,
+  type ServiceChange,
+  type ServiceStats,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
 import { listClaimedVipPrefixes, onVipRangeUseChange } from '../return-path.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
 import {
-  applyIpvsDeletions,
+  applyDeletions,
   countConnectionsPerBackend,
-  IPVS_CONNECTION_EXPIRY_WAIT_MS,
+  EXPIRY_WAIT_MS,
   planDestinationDeletion,
-  planReaddingIpvsDestination,
-  planStaleDestinationDeletions,
+  planReadd,
+  planStaleDeletions,
 } from './connections.ts'
 import {
-  decodeBackendsFromIpvsRows,
-  IpvsServiceCache,
-  type IpvsServiceChangePlan,
-  ipvsDumpToRowsForDiffing,
-  isAlreadyDeletedError,
+  fromIpvsEntries,
+  type IpvsPlan,
+  isAlreadyGone,
   listOwnIpvsServices,
-  planDrainedIpvsObjectDeletions,
+  parseIpvsDump,
+  planDrainedDeletions,
   planServiceRemoval,
   planServiceUpdate,
-  serviceToIpvsRowsForDiffing,
+  ServiceCache,
+  toIpvsEntries,
 } from './entries.ts'
 import {
-  type IpvsDataplaneOptions,
-  IpvsHostConfigurator,
-  type IpvsHostRepairPlan,
+  type IpvsHostPlan,
+  IpvsHostSetup,
   type IpvsKernelApi,
+  type IpvsOptions,
 } from './host-setup.ts'
-import { IPVS_NFT_TABLE_NAME } from './nft-rules.ts'
+import { IPVS_TABLE } from './nft-rules.ts'
 import { IPVS_ALGORITHMS } from './service.ts'
-import { ConnectionRefusalDetector, toBackendStatistics } from './statistics.ts'
+import { RefusalDetector, toBackendStats } from './statistics.ts'
 
 /** Balances VIP traffic with IPVS. Each VIP, port and protocol becomes one IPVS virtual service. */
 export class IpvsDataplane implements Dataplane {
   readonly kind = 'ipvs'
   readonly isAuditConcurrent = true
   readonly #kernel: IpvsKernelApi
-  readonly #options: IpvsDataplaneOptions
-  readonly programmed: KernelOrDnsTableCache<ServiceKey, Service> = new KernelOrDnsTableCache(
-    serviceToIpvsRowsForDiffing,
-  )
-  readonly #serial = new SequentialAsyncTaskQueue()
+  readonly #options: IpvsOptions
+  readonly programmed: EntryCache<ServiceKey, Service> = new EntryCache(toIpvsEntries)
+  readonly #serial = new SerialQueue()
   /** Ensures that only one full dump of the IPVS services runs at a time. */
-  readonly #dumps = new SequentialAsyncTaskQueue()
-  readonly #hostSetup: IpvsHostConfigurator
-  readonly #pending: UnansweredConnectionReader
-  readonly #refusals = new ConnectionRefusalDetector()
-  readonly #cache = new IpvsServiceCache()
+  readonly #dumps = new SerialQueue()
+  readonly #hostSetup: IpvsHostSetup
+  readonly #pending: UnansweredReader
+  readonly #refusals = new RefusalDetector()
+  readonly #cache = new ServiceCache()
   /**
    * The IPVS services that another program deleted, with their former position in the kernel's
    * list. The position determines the fastest order in which to recreate them.
@@ -103,45 +97,44 @@ export class IpvsDataplane implements Dataplane {
   #claimed: readonly Cidr[]
   readonly #subscriptions: (() => void)[] = []
 
-  constructor(kernel: IpvsKernelApi, options: IpvsDataplaneOptions) {
+  constructor(kernel: IpvsKernelApi, options: IpvsOptions) {
     this.#kernel = kernel
     this.#options = options
-    this.#hostSetup = new IpvsHostConfigurator(kernel, options)
+    this.#hostSetup = new IpvsHostSetup(kernel, options)
     this.#claimed = listClaimedVipPrefixes(options)
     this.#onRangesChange(() => {
       this.#claimed = listClaimedVipPrefixes(options)
       this.#literals.clear()
     })
-    this.#pending = new UnansweredConnectionReader(kernel.conntrack)
+    this.#pending = new UnansweredReader(kernel.conntrack)
   }
 
   unsupported({ options }: Service): readonly UnsupportedVipOption[] {
     return unsupportedByIpvs(options)
   }
 
-  async statistics(): Promise<BackendStatisticsByService> {
-    return this.#withPending(toBackendStatistics(await this.#kernel.ipvs.observe()))
+  async statistics(): Promise<ServiceStats> {
+    return this.#withPending(toBackendStats(await this.#kernel.ipvs.observe()))
   }
 
   rejections(): Promise<readonly RejectedDestination[]> {
-    return readNftRejections(this.#kernel.nftables, IPVS_NFT_TABLE_NAME, 'no-backend')
+    return readRejections(this.#kernel.nftables, IPVS_TABLE, 'no-backend')
   }
 
-  async healthCounters(): Promise<BackendStatisticsByService> {
+  async healthCounters(): Promise<ServiceStats> {
     const observed = await this.#kernel.ipvs.observe()
-    return this.#refusals.mark(await this.#withPending(toBackendStatistics(observed)), observed)
+    return this.#refusals.mark(await this.#withPending(toBackendStats(observed)), observed)
   }
 
-  async #withPending(counted: BackendStatisticsByService): Promise<BackendStatisticsByService> {
+  async #withPending(counted: ServiceStats): Promise<ServiceStats> {
     // IPVS updates its totals only every 2 s, which is too late where another backend could take over.
-    const isUnused = ([first, second]: readonly BackendStatistics[]) =>
-      !second && !first?.connections
+    const isUnused = ([first, second]: readonly BackendStats[]) => !second && !first?.connections
     if ([...counted.values()].every(isUnused)) return counted
     // Ignore a failed conntrack dump, which some kernels do not support, and report the IPVS
     // counters.
     const pending = await this.#pending.read().catch(() => undefined)
     const rows = [...counted].map(([key, backends]) => {
-      return [key, addUnansweredConnectionCounts(backends, pending?.get(key))] as const
+      return [key, addUnanswered(backends, pending?.get(key))] as const
     })
     return new Map(rows)
   }
@@ -151,7 +144,7 @@ export class IpvsDataplane implements Dataplane {
   }
 
   observedBackends(key: ServiceKey): readonly Backend[] {
-    return decodeBackendsFromIpvsRows(key, this.programmed.observedRows(key))
+    return fromIpvsEntries(key, this.programmed.observedRows(key))
   }
 
   async #observe(): Promise<readonly string[]> {
@@ -160,11 +153,11 @@ export class IpvsDataplane implements Dataplane {
     const observed = this.#cache.read(await listOwnIpvsServices(this.#kernel.ipvs))
     const lost = before.filter((key) => !this.#cache.keys.has(key))
     this.#deletedExternally = new Map(lost.map((key, at) => [key, at]))
-    this.programmed.loadObserved(ipvsDumpToRowsForDiffing(observed))
+    this.programmed.loadObserved(parseIpvsDump(observed))
     return (await this.#inspect()).defects
   }
 
-  apply(operations: readonly DataplaneOperation[]): Promise<readonly DataplaneOperationOutcome[]> {
+  apply(operations: readonly DataplaneOperation[]): Promise<readonly ApplyOutcome[]> {
     return this.#serial.run(() => this.#apply(operations))
   }
 
@@ -172,21 +165,18 @@ export class IpvsDataplane implements Dataplane {
    * Applies operations, starting with repairs of the host configuration. A VIP outside the VIP
    * ranges needs its own route, which is added before its service and removed after it.
    */
-  async #apply(
-    operations: readonly DataplaneOperation[],
-  ): Promise<readonly DataplaneOperationOutcome[]> {
-    const outcomes: DataplaneOperationOutcome[] = []
+  async #apply(operations: readonly DataplaneOperation[]): Promise<readonly ApplyOutcome[]> {
+    const outcomes: ApplyOutcome[] = []
     for (const operation of operations) {
       if (operation.kind !== 'repair') continue
       const error = await this.#repairHost()
       outcomes.push(error === undefined ? { operation } : { operation, error })
     }
-    const changes = operations.filter(isPutOrRemoveServiceOperation)
+    const changes = operations.filter(isServiceChange)
     const literal = new Set(changes.filter((change) => this.#isLiteral(addressOf(change))))
     const arriving = [...literal].filter(({ kind }) => kind === 'put').map(addressOf)
     const setupError = arriving.length > 0 ? await this.#repairHost(arriving) : undefined
-    const isBlocked = (each: PutOrRemoveServiceOperation) =>
-      setupError !== undefined && literal.has(each)
+    const isBlocked = (each: ServiceChange) => setupError !== undefined && literal.has(each)
     for (const operation of changes.filter(isBlocked)) {
       outcomes.push({ operation, ...(setupError && { error: setupError }) })
     }
@@ -201,28 +191,24 @@ export class IpvsDataplane implements Dataplane {
    * Returns those of `backends` that have an established connection. This includes removed
    * backends, whose IPVS destinations stay until they are idle.
    */
-  async connectedBackends(
-    backends: readonly ServiceKeyAndBackend[],
-  ): Promise<readonly ServiceKeyAndBackend[]> {
+  async connectedBackends(backends: readonly ServiceBackend[]): Promise<readonly ServiceBackend[]> {
     const counts = await this.openConnections(backends)
     return backends.filter((_, index) => counts[index] !== 0)
   }
 
-  async openConnections(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]> {
+  async openConnections(backends: readonly ServiceBackend[]): Promise<readonly number[]> {
     return countConnectionsPerBackend(backends, await listOwnIpvsServices(this.#kernel.ipvs))
   }
 
-  terminateConnections(backends: readonly ServiceKeyAndBackend[]): Promise<void> {
+  terminateConnections(backends: readonly ServiceBackend[]): Promise<void> {
     return this.#serial.run(async () => {
       const { clock = systemClock } = this.#options
-      const draining = backends.flatMap((each) =>
-        planReaddingIpvsDestination(each, this.programmed.get(each.key)),
-      )
+      const draining = backends.flatMap((each) => planReadd(each, this.programmed.get(each.key)))
       try {
         await this.#applyDeletions(backends.map(planDestinationDeletion))
       } finally {
         if (draining.length > 0) {
-          await new Promise<void>((resolve) => clock.after(IPVS_CONNECTION_EXPIRY_WAIT_MS, resolve))
+          await new Promise<void>((resolve) => clock.after(EXPIRY_WAIT_MS, resolve))
           await this.#applyDeletions(draining)
         }
       }
@@ -232,7 +218,7 @@ export class IpvsDataplane implements Dataplane {
   terminateStaleFlows(services: readonly Service[]): Promise<void> {
     return this.#serial.run(async () => {
       await this.#applyDeletions(
-        planStaleDestinationDeletions(services, await listOwnIpvsServices(this.#kernel.ipvs)),
+        planStaleDeletions(services, await listOwnIpvsServices(this.#kernel.ipvs)),
       )
       await deleteStaleFlows(this.#kernel.conntrack, services)
     })
@@ -244,7 +230,7 @@ export class IpvsDataplane implements Dataplane {
       const observed = await listOwnIpvsServices(this.#kernel.ipvs)
       if (!(await this.#cache.matches(observed, this.programmed))) return false
       return this.#serial.run(async () => {
-        const sweep = planDrainedIpvsObjectDeletions(this.#cache.read(observed))
+        const sweep = planDrainedDeletions(this.#cache.read(observed))
         await this.#applyDeletions(sweep)
         if (sweep.some(({ kind }) => kind === 'deleteService')) await this.#repairHost()
         return (await this.#inspect()).defects.length === 0
@@ -252,7 +238,7 @@ export class IpvsDataplane implements Dataplane {
     })
   }
 
-  onChange(listener: (change: ExternalKernelChange) => void): void {
+  onChange(listener: (change: KernelDrift) => void): void {
     this.#onRangesChange(() => listener({ subject: 'ranges in use', isOwn: false }))
     this.#kernel.watch(({ kind, subject }) => {
       const isOwn = kind === 'route' && this.#claimed.some((each) => formatCidr(each) === subject)
@@ -272,7 +258,7 @@ export class IpvsDataplane implements Dataplane {
 
   #applyDeletions(operations: readonly IpvsOperation[]): Promise<void> {
     for (const operation of operations) this.#cache.record(operation)
-    return applyIpvsDeletions(this.#kernel.ipvs, operations)
+    return applyDeletions(this.#kernel.ipvs, operations)
   }
 
   #isLiteral(address: Ip): boolean {
@@ -289,7 +275,7 @@ export class IpvsDataplane implements Dataplane {
    *
    * @param arriving the VIPs of services that are about to be created
    */
-  #inspect(arriving: readonly Ip[] = []): Promise<IpvsHostRepairPlan> {
+  #inspect(arriving: readonly Ip[] = []): Promise<IpvsHostPlan> {
     const all = [...this.#cache.keys].map((key) => parseServiceKey(key).address)
     const literal = all.filter((address) => this.#isLiteral(address))
     return this.#hostSetup.plan(new Set([...literal, ...arriving]))
@@ -307,11 +293,9 @@ export class IpvsDataplane implements Dataplane {
     }
   }
 
-  async #applyServices(
-    changes: readonly PutOrRemoveServiceOperation[],
-  ): Promise<DataplaneOperationOutcome[]> {
+  async #applyServices(changes: readonly ServiceChange[]): Promise<ApplyOutcome[]> {
     const planned: PlannedChange[] = []
-    await forEachInTimeSlices(this.#inOrderOfAddition(changes), (operation) => {
+    await forEachYielding(this.#inOrderOfAddition(changes), (operation) => {
       planned.push({ operation, ...this.#planChange(operation) })
     })
     const errors = await applyChanges(this.#kernel.ipvs, planned)
@@ -325,7 +309,7 @@ export class IpvsDataplane implements Dataplane {
    * Computes the IPVS operations for one service change. The daemon's cached view of IPVS is
    * updated immediately, on the assumption that they will succeed.
    */
-  #planChange(operation: PutOrRemoveServiceOperation): IpvsServiceChangePlan {
+  #planChange(operation: ServiceChange): IpvsPlan {
     const { key } = operation
     const service = operation.kind === 'put' ? operation.service : undefined
     const change = this.programmed.change(key, service)
@@ -343,11 +327,9 @@ export class IpvsDataplane implements Dataplane {
    *
    * **Source:** `net/netfilter/ipvs/ip_vs_ctl.c` (`ip_vs_trash_get_dest`)
    */
-  #inOrderOfAddition(
-    changes: readonly PutOrRemoveServiceOperation[],
-  ): readonly PutOrRemoveServiceOperation[] {
+  #inOrderOfAddition(changes: readonly ServiceChange[]): readonly ServiceChange[] {
     if (this.#deletedExternally.size === 0) return changes
-    const positionOf = ({ key }: PutOrRemoveServiceOperation) =>
+    const positionOf = ({ key }: ServiceChange) =>
       this.#deletedExternally.get(key) ?? Number.POSITIVE_INFINITY
     return changes.toSorted((left, right) => positionOf(right) - positionOf(left) || 0)
   }
@@ -355,7 +337,7 @@ export class IpvsDataplane implements Dataplane {
 
 const MAX_CACHED_ADDRESSES = 100_000
 
-function addressOf({ key }: PutOrRemoveServiceOperation): Ip {
+function addressOf({ key }: ServiceChange): Ip {
   return parseServiceKey(key).address
 }
 
@@ -375,7 +357,7 @@ function unsupportedByIpvs(options: VipOptions | undefined): readonly Unsupporte
   )
 }
 
-type PlannedChange = IpvsServiceChangePlan & { readonly operation: PutOrRemoveServiceOperation }
+type PlannedChange = IpvsPlan & { readonly operation: ServiceChange }
 
 /** Limits a batch of IPVS operations, so that it does not block other kernel requests for long. */
 const OPERATIONS_PER_BATCH = 1000
@@ -388,8 +370,8 @@ const OPERATIONS_PER_BATCH = 1000
 async function applyChanges(
   ipvs: Pick<IpvsApi, 'apply'>,
   planned: readonly PlannedChange[],
-): Promise<ReadonlyMap<PutOrRemoveServiceOperation, NavstarError>> {
-  const errors = new Map<PutOrRemoveServiceOperation, NavstarError>()
+): Promise<ReadonlyMap<ServiceChange, NavstarError>> {
+  const errors = new Map<ServiceChange, NavstarError>()
   for (const step of ['service', 'destinations'] as const) {
     const steps = planned
       .filter(({ operation }) => !errors.has(operation))
@@ -401,8 +383,7 @@ async function applyChanges(
       const results = await ipvs.apply(batch.map(({ operation }) => operation))
       for (const [index, { owner, operation }] of batch.entries()) {
         const result = results[index]
-        if (result === undefined || result.errno === 0 || isAlreadyDeletedError(operation, result))
-          continue
+        if (result === undefined || result.errno === 0 || isAlreadyGone(operation, result)) continue
         if (!errors.has(owner))
           errors.set(owner, toKernelError(`${owner.kind} ${owner.key}`, result))
       }

@@ -19,27 +19,24 @@ import { NavstarError } from '../../../base/errors.ts'
 import type { NftablesApi, NftExpression, NftSetSpec, NftTable } from '../../../kernel/nftables.ts'
 import {
   addressToHex,
-  buildAddressLoadExpression,
-  FIRST_NFT_REGISTER,
-  ICMPX_REJECT_CODES,
-  matchAddressRange,
+  FIRST_REGISTER,
+  loadIp,
+  matchCidr,
   matchFamily,
-  matchTransportProtocol,
+  matchProtocol,
   NFT_DATA_TYPES,
-  NFT_FAMILY_CONSTANTS,
+  NFT_FAMILIES,
   type NftChain,
   type NftRule,
+  REJECT_CODES,
 } from '../../../kernel/nftables-expr.ts'
-import {
-  buildRejectionCountingRule,
-  REJECTION_NFT_SETS,
-} from '../../../kernel/nftables-rejections.ts'
+import { REJECTION_SETS, rejectionCounterRule } from '../../../kernel/nftables-rejections.ts'
 import {
   diffNftTable,
-  type NftElementsBySet,
+  type NftElements,
   type NftSetContents,
-  type NftTableDeclaration,
   type NftTableDiff,
+  type NftTableSpec,
   observeNftTable,
 } from '../../../kernel/nftables-table.ts'
 import type { Cidr } from '../../../model/cidr.ts'
@@ -48,18 +45,18 @@ import {
   buildReturnPathElements,
   buildReturnPathRules,
   type HostTopology,
-  RETURN_PATH_NFT_SETS,
+  RETURN_SETS,
 } from '../return-path.ts'
 
 /**
  * The name of the nftables table with the rules that IPVS needs. navstar owns all of its content.
  */
-export const IPVS_NFT_TABLE_NAME = 'navstar-ipvs'
+export const IPVS_TABLE = 'navstar-ipvs'
 
 /** The sets of the table. `vips4` and `vips6` hold the VIPs that lie outside the VIP ranges. */
 const HELPER_SETS: Readonly<Record<string, NftSetSpec>> = {
-  ...RETURN_PATH_NFT_SETS,
-  ...REJECTION_NFT_SETS,
+  ...RETURN_SETS,
+  ...REJECTION_SETS,
   vips4: { keyLength: 4, keyType: NFT_DATA_TYPES.ipv4 },
   vips6: { keyLength: 16, keyType: NFT_DATA_TYPES.ipv6 },
 }
@@ -73,7 +70,7 @@ const DNAT_PRIORITY = -109
 const SNAT_PRIORITY = 100
 const AFTER_IPVS_PRIORITY = 110
 
-const R0 = FIRST_NFT_REGISTER
+const R0 = FIRST_REGISTER
 
 function buildChains(ranges: readonly Cidr[]): readonly NftChain[] {
   const vips = [...ranges.map(inRange), inLiterals(4), inLiterals(6)]
@@ -92,12 +89,12 @@ function buildChains(ranges: readonly Cidr[]): readonly NftChain[] {
       name: 'input',
       hook: { type: 'filter', hook: 'input', priority: AFTER_IPVS_PRIORITY, policy: 'accept' },
       rules: vips.flatMap((vip): NftRule[] => [
-        [...matchVip(vip), ...buildRejectionCountingRule(vip.family, 'original')],
-        [...matchVip(vip), ...matchTransportProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
+        [...matchVip(vip), ...rejectionCounterRule(vip.family, 'original')],
+        [...matchVip(vip), ...matchProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
         [
           ...matchVip(vip),
-          ...matchTransportProtocol('11'),
-          { expr: 'reject', type: 'icmpx', code: ICMPX_REJECT_CODES.portUnreachable },
+          ...matchProtocol('11'),
+          { expr: 'reject', type: 'icmpx', code: REJECT_CODES.portUnreachable },
         ],
       ]),
     },
@@ -106,20 +103,20 @@ function buildChains(ranges: readonly Cidr[]): readonly NftChain[] {
 
 /** Matches packets that are addressed to these VIPs. */
 function matchVip({ family, match }: VipMatch): NftExpression[] {
-  return [...matchFamily(family), buildAddressLoadExpression(family, 'destination'), ...match]
+  return [...matchFamily(family), loadIp(family, 'destination'), ...match]
 }
 
 /** Matches connections whose original destination is one of these VIPs. */
 function toConnectionMatch({ family, match }: VipMatch): VipMatch {
-  const key = NFT_FAMILY_CONSTANTS[family].originalDaddr
+  const key = NFT_FAMILIES[family].originalDaddr
   const load: NftExpression = { expr: 'ct', key, direction: 'original', dreg: R0 }
   return { family, match: [...matchFamily(family), load, ...match] }
 }
 
 function dnatToSelf(family: IpFamily): NftExpression[] {
-  const { dnat } = NFT_FAMILY_CONSTANTS[family]
+  const { dnat } = NFT_FAMILIES[family]
   return [
-    buildAddressLoadExpression(family, 'destination'),
+    loadIp(family, 'destination'),
     { expr: 'nat', type: 'dnat', family: dnat, addressRegister: R0 },
   ]
 }
@@ -131,7 +128,7 @@ interface VipMatch {
 }
 
 function inRange(range: Cidr): VipMatch {
-  return { family: familyOf(range.base), match: matchAddressRange(range) }
+  return { family: familyOf(range.base), match: matchCidr(range) }
 }
 
 function inLiterals(family: IpFamily): VipMatch {
@@ -142,7 +139,7 @@ function inLiterals(family: IpFamily): VipMatch {
  * The VIP ranges, individual VIPs and network interfaces from which the nftables table
  * `navstar-ipvs` is built.
  */
-export interface IpvsVipAddressesAndInterfaces {
+export interface IpvsRuleInputs {
   readonly ranges: readonly Cidr[]
   /** The VIPs with an explicitly configured address that lies outside the VIP ranges. */
   readonly literals: readonly Ip[]
@@ -150,16 +147,16 @@ export interface IpvsVipAddressesAndInterfaces {
 }
 
 /** The IPVS limitations that are shown to operators if the kernel cannot run the nftables rules. */
-export const IPVS_LIMITATIONS_WITHOUT_NFTABLES: readonly string[] = [
+export const LIMITS_WITHOUT_NFT: readonly string[] = [
   'hairpin connections, such as between containers on one bridge, fail',
   'port mappings on all host addresses, such as Docker’s, capture VIPs with the same port',
   'processes that listen on all addresses accept connections to unused addresses and ports in the VIP ranges',
 ]
 
 /** Reads nftables table `navstar-ipvs`. Returns undefined if it or nftables itself is missing. */
-export async function readIpvsNftTable(nftables: NftablesApi): Promise<NftTable | undefined> {
+export async function readIpvsTable(nftables: NftablesApi): Promise<NftTable | undefined> {
   try {
-    return await nftables.table(IPVS_NFT_TABLE_NAME)
+    return await nftables.table(IPVS_TABLE)
   } catch (error) {
     if (error instanceof NavstarError && error.code === 'KERNEL_READ_FAILED') return undefined
     throw error
@@ -171,12 +168,12 @@ export async function readIpvsNftTable(nftables: NftablesApi): Promise<NftTable 
  * but lack the `inet` family. The test creates the table `navstar-ipvs` and deletes it in the same
  * transaction; it is skipped if the table already exists.
  */
-export async function kernelSupportsIpvsNftTable(nftables: NftablesApi): Promise<boolean> {
-  if ((await readIpvsNftTable(nftables)) !== undefined) return true
+export async function probeIpvsTable(nftables: NftablesApi): Promise<boolean> {
+  if ((await readIpvsTable(nftables)) !== undefined) return true
   const missing = { exists: false, isIntact: false, elements: new Map() }
   const results = await nftables.transaction([
     ...diffNftTable(buildStructure([]), new Map(), missing).operations,
-    { kind: 'deleteTable', table: IPVS_NFT_TABLE_NAME },
+    { kind: 'deleteTable', table: IPVS_TABLE },
   ])
   return results.every(({ errno }) => errno === 0)
 }
@@ -186,19 +183,19 @@ export async function kernelSupportsIpvsNftTable(nftables: NftablesApi): Promise
  *
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
-export async function planIpvsNftTableRepair(
+export async function planIpvsTable(
   nftables: NftablesApi,
-  inputs: IpvsVipAddressesAndInterfaces,
+  inputs: IpvsRuleInputs,
 ): Promise<NftTableDiff> {
   const structure = buildStructure(inputs.ranges)
   return diffNftTable(structure, buildElements(inputs), await observeNftTable(nftables, structure))
 }
 
-function buildStructure(ranges: readonly Cidr[]): NftTableDeclaration {
-  return { name: IPVS_NFT_TABLE_NAME, chains: buildChains(ranges), sets: HELPER_SETS }
+function buildStructure(ranges: readonly Cidr[]): NftTableSpec {
+  return { name: IPVS_TABLE, chains: buildChains(ranges), sets: HELPER_SETS }
 }
 
-function buildElements({ literals, host }: IpvsVipAddressesAndInterfaces): NftElementsBySet {
+function buildElements({ literals, host }: IpvsRuleInputs): NftElements {
   const literal = (family: 4 | 6) => literals.filter((address) => familyOf(address) === family)
   return new Map([
     ...buildReturnPathElements(host),

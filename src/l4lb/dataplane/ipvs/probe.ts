@@ -3,7 +3,7 @@
  * IPVS.
  */
 import { openNamespace } from '../../../kernel/namespace.ts'
-import { IPVS_LIMITATIONS_WITHOUT_NFTABLES, kernelSupportsIpvsNftTable } from './nft-rules.ts'
+import { LIMITS_WITHOUT_NFT, probeIpvsTable } from './nft-rules.ts'
 
 /**
  * Queries the IPVS version, which loads the module if possible. Leaves no kernel objects behind.
@@ -17,8 +17,8 @@ export async function probeIpvs(): Promise<string> {
     const version = await namespace.ipvs.version()
     if (version === undefined) throw new Error('this kernel has no IPVS (try `modprobe ip_vs`)')
     const description = `IPVS ${version} translates connections in this network namespace`
-    if (await kernelSupportsIpvsNftTable(namespace.nftables)) return description
-    return `${description}; without nf_tables of family inet ${IPVS_LIMITATIONS_WITHOUT_NFTABLES.join('; ')}`
+    if (await probeIpvsTable(namespace.nftables)) return description
+    return `${description}; without nf_tables of family inet ${LIMITS_WITHOUT_NFT.join('; ')}`
   } finally {
     namespace.close()
   }

@@ -20,15 +20,10 @@ import {
 } from '../../../kernel/ipvs.ts'
 import type { Ip } from '../../../model/ip.ts'
 import { toPort } from '../../../model/port.ts'
-import {
-  type BalancingAlgorithm,
-  type Service,
-  type ServiceKey,
-  serviceKeyOf,
-} from '../../../model/vip.ts'
+import { type Algorithm, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 
 /** An IPVS virtual service with its destinations. */
-export interface IpvsServiceWithDestinations {
+export interface VirtualService {
   readonly service: IpvsService
   readonly destinations: readonly IpvsDestination[]
 }
@@ -55,7 +50,7 @@ const LEAVING_THRESHOLD = 0x7fffffff
  * The IPVS scheduler for each algorithm. IPVS has no random scheduler, so `random` uses weighted
  * round-robin, which gives each backend the same share of connections as random choice would.
  */
-const SCHEDULERS: Readonly<Partial<Record<BalancingAlgorithm, string>>> = {
+const SCHEDULERS: Readonly<Partial<Record<Algorithm, string>>> = {
   random: 'wrr',
   rr: 'wrr',
   'least-conn': 'wlc',
@@ -63,7 +58,7 @@ const SCHEDULERS: Readonly<Partial<Record<BalancingAlgorithm, string>>> = {
 }
 
 /** The balancing algorithms that the IPVS dataplane supports. */
-export const IPVS_ALGORITHMS = Object.keys(SCHEDULERS) as readonly BalancingAlgorithm[]
+export const IPVS_ALGORITHMS = Object.keys(SCHEDULERS) as readonly Algorithm[]
 
 /**
  * Connections to a VIP without backends are sent to this port, so that they get a reset. It belongs
@@ -80,7 +75,7 @@ const REJECT_PORT = 1
  * is a local address. Clients thus get an immediate TCP reset. IPVS alone would send an ICMP error,
  * which is rate-limited and can leave an IPv6 client waiting for a second.
  */
-export function buildVirtualService(service: Service): IpvsServiceWithDestinations {
+export function buildVirtualService(service: Service): VirtualService {
   const { protocol, address, port, backends, options } = service
   const scheduler = SCHEDULERS[options?.algorithm ?? 'random'] ?? 'wrr'
   const seconds = options?.affinitySeconds
@@ -110,10 +105,7 @@ export function buildTcpResetDestination({ address }: IpvsEndpoint): IpvsDestina
  * Returns true for the dummy IPVS destination that rejects new connections. It points to a closed
  * port on the VIP itself, so clients get a TCP reset.
  */
-export function isConnectionRejectingDestination(
-  { key }: Pick<IpvsService, 'key'>,
-  destination: IpvsEndpoint,
-): boolean {
+export function isRejecting({ key }: Pick<IpvsService, 'key'>, destination: IpvsEndpoint): boolean {
   return destination.address === key.address && destination.port === REJECT_PORT
 }
 
@@ -129,12 +121,12 @@ export function buildDrainingIpvsService(key: IpvsService['key']): IpvsService {
  * Returns an IPVS destination with weight 0 that is marked as removed. It stays in the kernel until
  * its open connections close.
  */
-export function buildDestinationPendingDeletion({ address, port }: IpvsEndpoint): IpvsDestination {
+export function toDraining({ address, port }: IpvsEndpoint): IpvsDestination {
   return buildIpvsDestination({ address, port, weight: 0, upperThreshold: LEAVING_THRESHOLD })
 }
 
 /** True if the destination was removed and stays only for its open connections. */
-export function isDestinationPendingDeletion({ weight, upperThreshold }: IpvsDestination): boolean {
+export function isDestinationDraining({ weight, upperThreshold }: IpvsDestination): boolean {
   return weight === 0 && upperThreshold === LEAVING_THRESHOLD
 }
 
@@ -142,15 +134,12 @@ export function isDestinationPendingDeletion({ weight, upperThreshold }: IpvsDes
  * Returns true if navstar has marked this IPVS service for deletion. The service stays in the
  * kernel until its open connections close.
  */
-export function isServicePendingDeletion({ schedulerFlags }: IpvsService): boolean {
+export function isServiceDraining({ schedulerFlags }: IpvsService): boolean {
   return schedulerFlags === LEAVING_FLAGS
 }
 
 /** Returns the key of an IPVS service that navstar created, or undefined for any other service. */
-export function getServiceKeyIfNavstarOwned({
-  key,
-  schedulerFlags,
-}: IpvsService): ServiceKey | undefined {
+export function findOwnKey({ key, schedulerFlags }: IpvsService): ServiceKey | undefined {
   const port = toPort(key.port)
   if ((schedulerFlags & OWNER_FLAG) === 0 || port === undefined) return undefined
   return serviceKeyOf({ protocol: key.protocol, address: key.address, port })
@@ -160,9 +149,9 @@ export function getServiceKeyIfNavstarOwned({
  * Checks that an IPVS service matches the desired one. Removed destinations that are still draining
  * are ignored.
  */
-export function isServiceUpToDate(wanted: Service, observed: ObservedIpvsService): boolean {
+export function isUpToDate(wanted: Service, observed: ObservedIpvsService): boolean {
   const { service, destinations } = buildVirtualService(wanted)
-  const present = observed.destinations.filter((each) => !isDestinationPendingDeletion(each))
+  const present = observed.destinations.filter((each) => !isDestinationDraining(each))
   return (
     SERVICE_FIELDS.every((field) => service[field] === observed[field]) &&
     destinations.length === present.length &&
@@ -187,7 +176,7 @@ const DESTINATION_FIELDS = [
 /**
  * Returns `tcp 11.0.0.1:80` for a service, or `tcp 11.0.0.1:80 10.0.0.1 8080` for a destination.
  */
-export function formatIpvsObjectKey(
+export function ipvsObjectKey(
   { key }: { readonly key: IpvsServiceKey },
   destination?: IpvsEndpoint,
 ): string {

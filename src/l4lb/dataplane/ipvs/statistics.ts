@@ -1,6 +1,6 @@
 /**
  * Converts IPVS counters to backend statistics. IPVS does not count failed connections, so
- * {@link ConnectionRefusalDetector} infers refusals from the packet counters.
+ * {@link RefusalDetector} infers refusals from the packet counters.
  */
 import {
   formatIpvsEndpoint,
@@ -9,29 +9,21 @@ import {
 } from '../../../kernel/ipvs.ts'
 import { toPort } from '../../../model/port.ts'
 import type { ServiceKey } from '../../../model/vip.ts'
-import type { BackendStatistics, BackendStatisticsByService } from '../dataplane.ts'
-import {
-  getServiceKeyIfNavstarOwned,
-  isConnectionRejectingDestination,
-  isDestinationPendingDeletion,
-  isServicePendingDeletion,
-} from './service.ts'
+import type { BackendStats, ServiceStats } from '../dataplane.ts'
+import { findOwnKey, isDestinationDraining, isRejecting, isServiceDraining } from './service.ts'
 
 /**
  * Returns the counters of our services' backends. Byte counts include headers and open connections.
  * UDP backends have no `activeConnections`, because a UDP flow is never established.
  */
-export function toBackendStatistics(
-  observed: readonly ObservedIpvsService[],
-): BackendStatisticsByService {
-  const rows = new Map<ServiceKey, readonly BackendStatistics[]>()
+export function toBackendStats(observed: readonly ObservedIpvsService[]): ServiceStats {
+  const rows = new Map<ServiceKey, readonly BackendStats[]>()
   for (const service of observed) {
-    const key = getServiceKeyIfNavstarOwned(service)
-    if (key === undefined || isServicePendingDeletion(service)) continue
+    const key = findOwnKey(service)
+    if (key === undefined || isServiceDraining(service)) continue
     const isTcp = service.key.protocol === 'tcp'
     const backends = service.destinations.filter(
-      (each) =>
-        !isDestinationPendingDeletion(each) && !isConnectionRejectingDestination(service, each),
+      (each) => !isDestinationDraining(each) && !isRejecting(service, each),
     )
     rows.set(
       key,
@@ -59,7 +51,7 @@ export function toBackendStatistics(
  * Detects backends that appear to refuse connections, by comparing consecutive counter snapshots.
  * The kernel updates the counters every two seconds.
  */
-export class ConnectionRefusalDetector {
+export class RefusalDetector {
   #before: ReadonlyMap<string, IpvsStatistics> = new Map()
 
   /**
@@ -67,14 +59,11 @@ export class ConnectionRefusalDetector {
    * exactly one client packet per new connection (the SYN), and some replies (the resets). An
    * unfinished handshake looks the same, so the caller must confirm with a test connection.
    */
-  mark(
-    rows: BackendStatisticsByService,
-    observed: readonly ObservedIpvsService[],
-  ): BackendStatisticsByService {
+  mark(rows: ServiceStats, observed: readonly ObservedIpvsService[]): ServiceStats {
     const now = new Map<string, IpvsStatistics>()
     const refusing = new Set<string>()
     for (const service of observed) {
-      const key = service.key.protocol === 'tcp' ? getServiceKeyIfNavstarOwned(service) : undefined
+      const key = service.key.protocol === 'tcp' ? findOwnKey(service) : undefined
       if (key === undefined) continue
       for (const destination of service.destinations) {
         const { statistics } = destination

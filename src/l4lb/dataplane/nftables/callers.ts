@@ -7,15 +7,15 @@
  * counted here. In the first two sets, one address holds at most one element per service. A scan of a
  * VIP range can fill only the third.
  */
-import { repeatInTimeSlices } from '../../../base/time-slice.ts'
+import { repeatYielding } from '../../../base/time-slice.ts'
 import type { NftablesApi, NftExpression, NftSetSpec } from '../../../kernel/nftables.ts'
 import {
-  buildAddressLoadExpression,
-  buildDestinationLookupKeyExpressions,
   concatNftTypes,
-  FIRST_NFT_REGISTER,
+  FIRST_REGISTER,
+  loadIp,
+  loadServiceKey,
   NFT_DATA_TYPES,
-  NFT_FAMILY_CONSTANTS,
+  NFT_FAMILIES,
   type NftRule,
 } from '../../../kernel/nftables-expr.ts'
 import { CALLER_IDLE_MS, type CallerCounters } from '../../../model/caller.ts'
@@ -29,10 +29,10 @@ type CallerSet = (typeof CALLER_SETS)[number]
 const MAX_ELEMENTS = 16_384
 
 /** Declares the sets of one family. Their key is `VIP . protocol . port . source address`. */
-export function buildCallerSetDefinitions(
+export function callerSets(
   family: IpFamily,
 ): { readonly name: string; readonly spec: NftSetSpec }[] {
-  const { addressType } = NFT_FAMILY_CONSTANTS[family]
+  const { addressType } = NFT_FAMILIES[family]
   const { protocol, port } = NFT_DATA_TYPES
   const spec = {
     keyLength: keyBytesOf(family),
@@ -49,14 +49,14 @@ export function buildCallerSetDefinitions(
  */
 export function countCaller(family: IpFamily, set: CallerSet): NftExpression[] {
   const key = family === 4 ? 'srcIp' : 'srcIp6'
-  const { next } = buildDestinationLookupKeyExpressions(family)
+  const { next } = loadServiceKey(family)
   return [{ expr: 'ct', key, direction: 'original', dreg: next }, increment(family, set)]
 }
 
 /** Builds the rule that counts a packet before it is rejected. */
 export function buildRejectedCallerRule(family: IpFamily): NftRule {
-  const { key, next } = buildDestinationLookupKeyExpressions(family)
-  const source = buildAddressLoadExpression(family, 'source', next)
+  const { key, next } = loadServiceKey(family)
+  const source = loadIp(family, 'source', next)
   return [...key, source, increment(family, 'callers-rejected')]
 }
 
@@ -65,14 +65,14 @@ function increment(family: IpFamily, set: CallerSet): NftExpression {
     expr: 'dynset',
     op: 'update',
     set: `${set}${family}`,
-    sreg: FIRST_NFT_REGISTER,
+    sreg: FIRST_REGISTER,
     timeoutMs: CALLER_IDLE_MS,
     isCounting: true,
   }
 }
 
 function keyBytesOf(family: IpFamily): number {
-  return 2 * NFT_FAMILY_CONSTANTS[family].addressBytes + 8
+  return 2 * NFT_FAMILIES[family].addressBytes + 8
 }
 
 /**
@@ -92,7 +92,7 @@ export async function readNftCallers(
     if (!sets.has(set)) return
     const found = await nftables.elements({ table, set, keyLength, valueLength: 0 })
     const keys = Buffer.from(found.keys)
-    await repeatInTimeSlices(keys.length / keyLength, (at) => {
+    await repeatYielding(keys.length / keyLength, (at) => {
       const bytes = keys.subarray(at * keyLength, (at + 1) * keyLength)
       const [pair, count] = [decodeKey(bytes, family), found.counts?.[at] ?? 0]
       const attempts = kind === 'callers-failed' ? 0 : count
@@ -108,7 +108,7 @@ function decodeKey(
   bytes: Buffer,
   family: IpFamily,
 ): Pick<CallerCounters, 'client' | 'key'> | undefined {
-  const { addressBytes } = NFT_FAMILY_CONSTANTS[family]
+  const { addressBytes } = NFT_FAMILIES[family]
   const protocol = protocolFromNumber(bytes.readUInt8(addressBytes))
   const port = toPort(bytes.readUInt16BE(addressBytes + 4))
   if (protocol === undefined || port === undefined) return undefined

@@ -7,13 +7,13 @@
  * `numgen` results and map values without converting them.
  */
 import type {
-  ExternalTableCacheOptions,
-  ExternalTableRowWithOwner,
-  KernelOrDnsTableRow,
+  CacheEntry,
+  CacheOptions,
+  OwnedEntry,
   TableRowDiff,
 } from '../../../base/entry-cache.ts'
 import type { NftablesApi, NftOperation } from '../../../kernel/nftables.ts'
-import { NFT_FAMILY_CONSTANTS } from '../../../kernel/nftables-expr.ts'
+import { NFT_FAMILIES } from '../../../kernel/nftables-expr.ts'
 import { familyOf, type IpFamily, readIp, writeIp } from '../../../model/ip.ts'
 import { type Port, protocolFromNumber, protocolToNumber } from '../../../model/port.ts'
 import {
@@ -29,16 +29,16 @@ import {
   toBinaryString,
   uint32ToBinaryString,
 } from '../slots.ts'
-import { getNftSetSpecByName, NFT_TABLE_NAME, SET_ELEMENT_BYTE_LENGTHS } from './ruleset.ts'
-import { buildNftBackendSelectionTable, formatBackendSelectionChainId } from './slot-chains.ts'
-import { encodeBackendSelectionSettings } from './slot-selector.ts'
+import { ELEMENT_BYTES, getSetSpec, NFT_TABLE_NAME } from './ruleset.ts'
+import { buildNftSlots, toSlotChainId } from './slot-chains.ts'
+import { encodeSelector } from './slot-selector.ts'
 
 /**
  * The name of a pseudo-set that the daemon uses for bookkeeping and never creates in the kernel.
  * Each service needs an nftables chain that picks a backend and DNATs to it. The elements of this
  * set record which of those chains are needed.
  */
-export const SELECTION_CHAIN_PSEUDO_SET_NAME = 'classes'
+export const CHAINS_SET = 'classes'
 
 /** The nftables sets and maps whose elements are derived from the VIPs and their backends. */
 const SERVICE_SETS = ['vips4', 'slots4', 'self4', 'vips6', 'slots6', 'self6'] as const
@@ -49,9 +49,9 @@ const SERVICE_SETS = ['vips4', 'slots4', 'self4', 'vips6', 'slots6', 'self6'] as
  * the sets listed under `retained`, an element is kept even after the last service that needs it is
  * removed.
  */
-export const NFT_SET_ELEMENT_CACHE_OPTIONS: ExternalTableCacheOptions = {
-  shared: [SELECTION_CHAIN_PSEUDO_SET_NAME, 'self4', 'self6'],
-  retained: [SELECTION_CHAIN_PSEUDO_SET_NAME],
+export const NFT_CACHE_OPTIONS: CacheOptions = {
+  shared: [CHAINS_SET, 'self4', 'self6'],
+  retained: [CHAINS_SET],
 }
 
 /**
@@ -61,21 +61,21 @@ export const NFT_SET_ELEMENT_CACHE_OPTIONS: ExternalTableCacheOptions = {
  * The address sets `self4` and `self6` include backends that take no new connections, because the
  * rules that drop invalid TCP segments must still protect their open connections.
  */
-export function buildNftSetEntries(service: Service): readonly KernelOrDnsTableRow[] {
+export function toNftEntries(service: Service): readonly CacheEntry[] {
   const family = familyOf(service.address)
-  const { selector, slots } = buildNftBackendSelectionTable(service)
+  const { selector, slots } = buildNftSlots(service)
   const vip = toBinaryString(encodeVipKey(service))
   const entries = [
     {
       table: `vips${family}`,
       key: vip,
-      value: uint32ToBinaryString(encodeBackendSelectionSettings(selector)),
+      value: uint32ToBinaryString(encodeSelector(selector)),
     },
   ]
   const { backends } = service
   const endpoints = splitIntoBinaryStrings(
     encodeEndpoints(backends, family),
-    SET_ELEMENT_BYTE_LENGTHS[family].endpoint,
+    ELEMENT_BYTES[family].endpoint,
   )
   const endpointByBackend = new Map(backends.map((each, at) => [each, endpoints[at] ?? '']))
   const [slotTable, selfTable] = [`slots${family}`, `self${family}`]
@@ -83,21 +83,21 @@ export function buildNftSetEntries(service: Service): readonly KernelOrDnsTableR
     const key = vip + uint32ToBinaryString(slot)
     entries.push({ table: slotTable, key, value: endpointByBackend.get(backend) ?? '' })
   }
-  const { addressBytes } = NFT_FAMILY_CONSTANTS[family]
+  const { addressBytes } = NFT_FAMILIES[family]
   for (const address of new Set(endpoints.map((each) => each.slice(0, addressBytes)))) {
     entries.push({ table: selfTable, key: address + address, value: '' })
   }
   if (slots.length > 0)
     entries.push({
-      table: SELECTION_CHAIN_PSEUDO_SET_NAME,
-      key: formatBackendSelectionChainId(family, selector),
+      table: CHAINS_SET,
+      key: toSlotChainId(family, selector),
       value: '',
     })
   return entries
 }
 
 /** Returns the active backends in one service's set elements, each with weight 1. */
-export function decodeBackendsFromNftSetEntries(entries: Iterable<KernelOrDnsTableRow>): Backend[] {
+export function fromNftEntries(entries: Iterable<CacheEntry>): Backend[] {
   const slots = [...entries].filter(({ table }) => table.startsWith('slots'))
   const family = slots[0]?.table === 'slots4' ? 4 : 6
   return [...new Set(slots.map(({ value }) => value))].map((endpoint) => ({
@@ -111,18 +111,18 @@ export function decodeBackendsFromNftSetEntries(entries: Iterable<KernelOrDnsTab
  *
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
-export async function readNftSetEntries(
+export async function readNftEntries(
   nftables: NftablesApi,
   { classes, sets }: { readonly classes: Iterable<string>; readonly sets: ReadonlySet<string> },
-): Promise<readonly ExternalTableRowWithOwner<ServiceKey>[]> {
-  const found = [...classes].map((key): ExternalTableRowWithOwner<ServiceKey> => {
-    return { table: SELECTION_CHAIN_PSEUDO_SET_NAME, key, value: '' }
+): Promise<readonly OwnedEntry<ServiceKey>[]> {
+  const found = [...classes].map((key): OwnedEntry<ServiceKey> => {
+    return { table: CHAINS_SET, key, value: '' }
   })
   for (const set of SERVICE_SETS.filter((each) => sets.has(each))) {
-    const { keyLength, valueLength = 0 } = getNftSetSpecByName(set)
+    const { keyLength, valueLength = 0 } = getSetSpec(set)
     const elements = await nftables.elements({ table: NFT_TABLE_NAME, set, keyLength, valueLength })
     const [keys, values] = [toBinaryString(elements.keys), toBinaryString(elements.values)]
-    const { vipKey } = SET_ELEMENT_BYTE_LENGTHS[familyIn(set)]
+    const { vipKey } = ELEMENT_BYTES[familyIn(set)]
     const owners = new Map<string, ServiceKey | undefined>()
     for (let at = 0; at * keyLength < keys.length; at++) {
       const key = keys.slice(at * keyLength, (at + 1) * keyLength)
@@ -141,7 +141,7 @@ export async function readNftSetEntries(
  */
 function findOwner(set: (typeof SERVICE_SETS)[number], vip: string): ServiceKey | undefined {
   if (set.startsWith('self')) return undefined
-  const address = decodeVipFromSetKey(binaryStringsToBytes([vip]), 0, familyIn(set))
+  const address = decodeSetKey(binaryStringsToBytes([vip]), 0, familyIn(set))
   return address && serviceKeyOf(address)
 }
 
@@ -152,16 +152,16 @@ function familyIn(set: (typeof SERVICE_SETS)[number]): IpFamily {
 /**
  * Converts a diff to nftables set operations. An element with a new value is deleted and re-added.
  */
-export function diffToNftSetOperations({ puts, drops }: TableRowDiff): NftSetElementOperation[] {
-  const isElement = ({ table }: KernelOrDnsTableRow) => table !== SELECTION_CHAIN_PSEUDO_SET_NAME
+export function toSetOperations({ puts, drops }: TableRowDiff): SetOperation[] {
+  const isElement = ({ table }: CacheEntry) => table !== CHAINS_SET
   const stale = [...drops, ...puts.filter(({ before }) => before !== undefined)].filter(isElement)
   return [
     ...[...Map.groupBy(stale, ({ table }) => table)].map(([set, own]) =>
-      buildDeleteElementsOperation(set, packKeys(own)),
+      deleteElements(set, packKeys(own)),
     ),
     ...[...Map.groupBy(puts.filter(isElement), ({ table }) => table)].map(([set, own]) => {
-      const isMap = getNftSetSpecByName(set).isMap === true
-      return buildAddElementsOperation(set, {
+      const isMap = getSetSpec(set).isMap === true
+      return addElements(set, {
         keys: packKeys(own),
         ...(isMap && { values: binaryStringsToBytes(own.map(({ value }) => value)) }),
       })
@@ -169,17 +169,17 @@ export function diffToNftSetOperations({ puts, drops }: TableRowDiff): NftSetEle
   ]
 }
 
-function packKeys(entries: readonly KernelOrDnsTableRow[]): Uint8Array {
+function packKeys(entries: readonly CacheEntry[]): Uint8Array {
   return binaryStringsToBytes(entries.map(({ key }) => key))
 }
 
 /** A backend's address and port, as stored in the nftables backend selection maps. */
-export type BackendAddressAndPort = Pick<Backend, 'address' | 'port'>
+export type BackendEndpoint = Pick<Backend, 'address' | 'port'>
 
 /** Encodes a VIP's address, protocol and port as a key of the nftables map `vips4` or `vips6`. */
 export function encodeVipKey(service: ServiceAddress): Uint8Array {
   const family = familyOf(service.address)
-  const bytes = new Uint8Array(SET_ELEMENT_BYTE_LENGTHS[family].vipKey)
+  const bytes = new Uint8Array(ELEMENT_BYTES[family].vipKey)
   writeVip(service, bytes)
   return bytes
 }
@@ -188,44 +188,37 @@ export function encodeVipKey(service: ServiceAddress): Uint8Array {
  * Decodes the VIP address, protocol and port at the start of an nftables set key. Returns undefined
  * if the protocol is neither TCP nor UDP.
  */
-export function decodeVipFromSetKey(
+export function decodeSetKey(
   bytes: Uint8Array,
   offset: number,
   family: IpFamily,
 ): ServiceAddress | undefined {
-  const { addressBytes } = NFT_FAMILY_CONSTANTS[family]
+  const { addressBytes } = NFT_FAMILIES[family]
   const protocol = protocolFromNumber(bytes[offset + addressBytes] ?? 0)
   const port = readPort(bytes, offset + addressBytes + 4)
   return protocol && { address: readIp(bytes, offset, addressBytes), port, protocol }
 }
 
 /** Encodes backends as consecutive nftables map values of the form `address . port`. */
-function encodeEndpoints(
-  endpoints: readonly BackendAddressAndPort[],
-  family: IpFamily,
-): Uint8Array {
-  const { endpoint: sizeBytes } = SET_ELEMENT_BYTE_LENGTHS[family]
+function encodeEndpoints(endpoints: readonly BackendEndpoint[], family: IpFamily): Uint8Array {
+  const { endpoint: sizeBytes } = ELEMENT_BYTES[family]
   const bytes = new Uint8Array(endpoints.length * sizeBytes)
   let at = 0
   for (const { address, port } of endpoints) {
     writeIp(address, bytes, at)
-    writePort(port, bytes, at + NFT_FAMILY_CONSTANTS[family].addressBytes)
+    writePort(port, bytes, at + NFT_FAMILIES[family].addressBytes)
     at += sizeBytes
   }
   return bytes
 }
 
 /** Encodes one backend as an nftables map value of the form `address . port`. */
-export function encodeEndpoint(endpoint: BackendAddressAndPort): Uint8Array {
+export function encodeEndpoint(endpoint: BackendEndpoint): Uint8Array {
   return encodeEndpoints([endpoint], familyOf(endpoint.address))
 }
 
-function decodeEndpoint(
-  bytes: Uint8Array,
-  offset: number,
-  family: IpFamily,
-): BackendAddressAndPort {
-  const { addressBytes } = NFT_FAMILY_CONSTANTS[family]
+function decodeEndpoint(bytes: Uint8Array, offset: number, family: IpFamily): BackendEndpoint {
+  const { addressBytes } = NFT_FAMILIES[family]
   return {
     address: readIp(bytes, offset, addressBytes),
     port: readPort(bytes, offset + addressBytes),
@@ -233,16 +226,16 @@ function decodeEndpoint(
 }
 
 /** Decodes the backend's address and port from a key of the per-backend nftables counter sets. */
-export function decodeBackendFromCounterKey(
+export function decodeCounterKey(
   bytes: Uint8Array,
   offset: number,
   family: IpFamily,
-): BackendAddressAndPort {
-  return decodeEndpoint(bytes, offset + SET_ELEMENT_BYTE_LENGTHS[family].vipKey, family)
+): BackendEndpoint {
+  return decodeEndpoint(bytes, offset + ELEMENT_BYTES[family].vipKey, family)
 }
 
 function writeVip({ address, port, protocol }: ServiceAddress, bytes: Uint8Array): void {
-  const { addressBytes } = NFT_FAMILY_CONSTANTS[familyOf(address)]
+  const { addressBytes } = NFT_FAMILIES[familyOf(address)]
   writeIp(address, bytes, 0)
   bytes[addressBytes] = protocolToNumber(protocol)
   writePort(port, bytes, addressBytes + 4)
@@ -261,42 +254,36 @@ function readPort(bytes: Uint8Array, offset: number): Port {
  * Elements to add to an nftables set. `keys` and `values` are concatenated binary data; a verdict
  * map has target `chains` instead of values.
  */
-export interface NftSetElementsToAdd {
+export interface SetAdditions {
   readonly keys: Uint8Array
   readonly values?: Uint8Array
   readonly chains?: readonly string[]
 }
 
 /** Returns an operation that adds elements to a set of table `navstar`. */
-export function buildAddElementsOperation(
-  set: string,
-  elements: NftSetElementsToAdd,
-): NftSetElementOperation {
+export function addElements(set: string, elements: SetAdditions): SetOperation {
   return {
     kind: 'addElements',
     table: NFT_TABLE_NAME,
     set,
-    setSpec: getNftSetSpecByName(set),
+    setSpec: getSetSpec(set),
     ...elements,
   }
 }
 
 /** Returns an operation that deletes packed keys from a set of table `navstar`. */
-export function buildDeleteElementsOperation(
-  set: string,
-  keys: Uint8Array,
-): NftSetElementOperation {
+export function deleteElements(set: string, keys: Uint8Array): SetOperation {
   return {
     kind: 'deleteElements',
     table: NFT_TABLE_NAME,
     set,
-    setSpec: getNftSetSpecByName(set),
+    setSpec: getSetSpec(set),
     keys,
   }
 }
 
 /** Adds or deletes elements of one set. */
-export type NftSetElementOperation = Extract<
+export type SetOperation = Extract<
   NftOperation,
   { readonly set: string; readonly keys: Uint8Array }
 >
@@ -306,16 +293,14 @@ export type NftSetElementOperation = Extract<
  * set, because each netlink operation has a fixed overhead. Deletions come first, because one
  * service may add an element that another has just deleted.
  */
-export function mergeOperationsBySet(
-  operations: readonly NftSetElementOperation[],
-): readonly NftSetElementOperation[] {
+export function mergeBySet(operations: readonly SetOperation[]): readonly SetOperation[] {
   return ['deleteElements', 'addElements'].flatMap((kind) => {
     const ofKind = operations.filter((each) => each.kind === kind)
     return [...Map.groupBy(ofKind, ({ set }) => set).values()].flatMap(merge)
   })
 }
 
-function merge(operations: readonly NftSetElementOperation[]): readonly NftSetElementOperation[] {
+function merge(operations: readonly SetOperation[]): readonly SetOperation[] {
   const [first, ...rest] = operations
   if (first === undefined || rest.length === 0) return operations
   const keys = Buffer.concat(operations.map((each) => each.keys))

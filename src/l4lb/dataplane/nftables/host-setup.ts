@@ -8,7 +8,7 @@
  * VIP that is not DNATed is rejected before it leaves the host. A VIP outside the ranges gets a route
  * only if the host has none to it, because the address's other ports may belong to a real machine.
  */
-import { toCanonicalJson } from '../../../base/table.ts'
+import { canonicalJson } from '../../../base/table.ts'
 import type {
   NftablesApi,
   NftExpression,
@@ -17,11 +17,7 @@ import type {
   NftTable,
 } from '../../../kernel/nftables.ts'
 import type { NftChain } from '../../../kernel/nftables-expr.ts'
-import {
-  diffNftTable,
-  type NftTableDiff,
-  readNftSetElements,
-} from '../../../kernel/nftables-table.ts'
+import { diffNftTable, type NftTableDiff, readElements } from '../../../kernel/nftables-table.ts'
 import type { Route, RouteOperation } from '../../../kernel/routes.ts'
 import {
   type Cidr,
@@ -35,28 +31,24 @@ import {
   buildReturnPathElements,
   findVipSource,
   type HostTopology,
-  RETURN_PATH_NFT_SETS,
+  RETURN_SETS,
 } from '../return-path.ts'
-import { buildVipDispatchRule } from './rules.ts'
+import { dispatchRule } from './rules.ts'
 import {
-  buildBackendSelectionChain,
-  buildNftSetDefinitions,
+  buildSets,
+  buildSlotChain,
   buildStaticChains,
+  DISPATCH_CHAIN,
   NFT_TABLE_NAME,
-  VIP_DISPATCH_CHAIN_NAME,
 } from './ruleset.ts'
-import {
-  type BackendSelectionChainId,
-  formatBackendSelectionChainId,
-  planVipDispatchChainRewrite,
-} from './slot-chains.ts'
-import { parseBackendSelectionSettings } from './slot-selector.ts'
+import { planDispatch, type SlotChainId, toSlotChainId } from './slot-chains.ts'
+import { parseSelector } from './slot-selector.ts'
 
 /**
  * The differences between navstar's nftables table in the kernel and the expected chains, rules and
  * sets, with the operations that fix them.
  */
-export interface NftTableRepairPlan {
+export interface NftRepairPlan {
   readonly defects: readonly string[]
   /** The nftables operations that fix all defects. They are applied as one transaction. */
   readonly repairs: readonly NftOperation[]
@@ -65,7 +57,7 @@ export interface NftTableRepairPlan {
    * picks a backend and DNATs to it. It counts as intact only if the rule that jumps to it is
    * correct too.
    */
-  readonly classes: ReadonlySet<BackendSelectionChainId>
+  readonly classes: ReadonlySet<SlotChainId>
   /**
    * The names of the nftables sets that already exist in the kernel and that the repair leaves
    * untouched. Every other set is created empty.
@@ -74,9 +66,7 @@ export interface NftTableRepairPlan {
 }
 
 /** The names of all sets in table `navstar`. */
-export const NFT_SET_NAMES: ReadonlySet<string> = new Set(
-  buildNftSetDefinitions().map(({ name }) => name),
-)
+export const NFT_SET_NAMES: ReadonlySet<string> = new Set(buildSets().map(({ name }) => name))
 
 const SLOT_CHAIN = /^slots([46])-(.+)$/
 
@@ -89,8 +79,8 @@ const SLOT_CHAIN = /^slots([46])-(.+)$/
 export function inspectNftTable(
   table: NftTable | undefined,
   ranges: readonly Cidr[],
-): NftTableRepairPlan {
-  const mistyped = buildNftSetDefinitions().filter(({ name, spec }) => {
+): NftRepairPlan {
+  const mistyped = buildSets().filter(({ name, spec }) => {
     const found = table?.sets.find((set) => set.name === name)
     return found !== undefined && !isSameSetType(found, spec)
   })
@@ -102,10 +92,9 @@ export function inspectNftTable(
     return planNftTableRecreation(table, ranges)
   const defects: string[] = []
   const repairs: NftOperation[] = []
-  const hasServices = table.chains.some(({ name }) => name === VIP_DISPATCH_CHAIN_NAME)
-  if (!hasServices)
-    repairs.push({ kind: 'addChain', table: NFT_TABLE_NAME, chain: VIP_DISPATCH_CHAIN_NAME })
-  for (const { name, spec } of buildNftSetDefinitions()) {
+  const hasServices = table.chains.some(({ name }) => name === DISPATCH_CHAIN)
+  if (!hasServices) repairs.push({ kind: 'addChain', table: NFT_TABLE_NAME, chain: DISPATCH_CHAIN })
+  for (const { name, spec } of buildSets()) {
     if (table.sets.some((set) => set.name === name)) continue
     defects.push(`set ${name} is missing`)
     repairs.push({ kind: 'addSet', table: NFT_TABLE_NAME, set: name, setSpec: spec })
@@ -118,8 +107,8 @@ export function inspectNftTable(
   }
   const classes = intactClasses(table)
   if (!hasOnlyDispatch(table, classes)) {
-    defects.push(`rules of chain ${VIP_DISPATCH_CHAIN_NAME} differ`)
-    repairs.push(...planVipDispatchChainRewrite([...classes]))
+    defects.push(`rules of chain ${DISPATCH_CHAIN} differ`)
+    repairs.push(...planDispatch([...classes]))
   }
   for (const { name } of table.sets.filter((set) => !NFT_SET_NAMES.has(set.name))) {
     defects.push(`set ${name} is not needed`)
@@ -135,9 +124,9 @@ export function inspectNftTable(
 export function planNftTableRecreation(
   table: NftTable | undefined,
   ranges: readonly Cidr[],
-): NftTableRepairPlan {
+): NftRepairPlan {
   const remove: NftOperation[] = table ? [{ kind: 'deleteTable', table: NFT_TABLE_NAME }] : []
-  const sets = buildNftSetDefinitions().map(
+  const sets = buildSets().map(
     ({ name, spec }): NftOperation => ({
       kind: 'addSet',
       table: NFT_TABLE_NAME,
@@ -152,7 +141,7 @@ export function planNftTableRecreation(
       ...remove,
       { kind: 'addTable', table: NFT_TABLE_NAME },
       ...sets,
-      { kind: 'addChain', table: NFT_TABLE_NAME, chain: VIP_DISPATCH_CHAIN_NAME },
+      { kind: 'addChain', table: NFT_TABLE_NAME, chain: DISPATCH_CHAIN },
       ...chains.map(addChain),
       ...chains.flatMap(addRules),
     ],
@@ -164,7 +153,7 @@ export function planNftTableRecreation(
 function chainDefect(table: NftTable, chain: NftChain): string | undefined {
   const found = table.chains.find(({ name }) => name === chain.name)
   if (found === undefined) return `chain ${chain.name} is missing`
-  if (toCanonicalJson(found.hook) !== toCanonicalJson(chain.hook))
+  if (canonicalJson(found.hook) !== canonicalJson(chain.hook))
     return `chain ${chain.name} has the wrong hook`
   return hasRules(table, chain) ? undefined : `rules of chain ${chain.name} differ`
 }
@@ -178,14 +167,14 @@ function hasRules(table: NftTable, chain: NftChain): boolean {
 }
 
 function isSameRule(left: readonly NftExpression[], right: readonly NftExpression[]): boolean {
-  return toCanonicalJson(left) === toCanonicalJson(right)
+  return canonicalJson(left) === canonicalJson(right)
 }
 
 function repairChain(table: NftTable, chain: NftChain): NftOperation[] {
   const found = table.chains.find(({ name }) => name === chain.name)
   const name = { table: NFT_TABLE_NAME, chain: chain.name }
   const hasWrongHook =
-    found !== undefined && toCanonicalJson(found.hook) !== toCanonicalJson(chain.hook)
+    found !== undefined && canonicalJson(found.hook) !== canonicalJson(chain.hook)
   const clear: NftOperation[] = found === undefined ? [] : [{ kind: 'flushChain', ...name }]
   if (hasWrongHook) clear.push({ kind: 'deleteChain', ...name })
   const add = found === undefined || hasWrongHook ? [addChain(chain)] : []
@@ -209,27 +198,25 @@ function addRules({ name, rules }: NftChain): NftOperation[] {
  * Returns the intact backend selection chains, the nftables chains that pick a backend and DNAT to
  * it. A chain is intact if it has the expected rules and exactly one correct rule jumps to it.
  */
-function intactClasses(table: NftTable): Set<BackendSelectionChainId> {
-  const dispatch = table.rules.filter(({ chain }) => chain === VIP_DISPATCH_CHAIN_NAME)
-  const intact = table.chains.flatMap(({ name }): BackendSelectionChainId[] => {
+function intactClasses(table: NftTable): Set<SlotChainId> {
+  const dispatch = table.rules.filter(({ chain }) => chain === DISPATCH_CHAIN)
+  const intact = table.chains.flatMap(({ name }): SlotChainId[] => {
     const [, version, text = ''] = SLOT_CHAIN.exec(name) ?? []
-    const selector = parseBackendSelectionSettings(text)
+    const selector = parseSelector(text)
     if (selector === undefined) return []
     const family = version === '4' ? 4 : 6
-    const slotClass = formatBackendSelectionChainId(family, selector)
-    const rule = buildVipDispatchRule(family, selector)
+    const slotClass = toSlotChainId(family, selector)
+    const rule = dispatchRule(family, selector)
     const isDispatched =
       dispatch.filter(({ expressions }) => isSameRule(expressions, rule)).length === 1
-    return isDispatched && hasRules(table, buildBackendSelectionChain(family, selector))
-      ? [slotClass]
-      : []
+    return isDispatched && hasRules(table, buildSlotChain(family, selector)) ? [slotClass] : []
   })
   return new Set(intact)
 }
 
-function hasOnlyDispatch(table: NftTable, classes: ReadonlySet<BackendSelectionChainId>): boolean {
-  const count = table.rules.filter(({ chain }) => chain === VIP_DISPATCH_CHAIN_NAME).length
-  return count === classes.size && table.chains.some(({ name }) => name === VIP_DISPATCH_CHAIN_NAME)
+function hasOnlyDispatch(table: NftTable, classes: ReadonlySet<SlotChainId>): boolean {
+  const count = table.rules.filter(({ chain }) => chain === DISPATCH_CHAIN).length
+  return count === classes.size && table.chains.some(({ name }) => name === DISPATCH_CHAIN)
 }
 
 function isSameSetType(found: NftSetSpec, spec: NftSetSpec): boolean {
@@ -246,16 +233,16 @@ function isSameSetType(found: NftSetSpec, spec: NftSetSpec): boolean {
  *
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
-export async function planReturnPathSetUpdate(
+export async function planReturnPath(
   nftables: NftablesApi,
-  { sets: existing }: Pick<NftTableRepairPlan, 'sets'>,
+  { sets: existing }: Pick<NftRepairPlan, 'sets'>,
   host: HostTopology,
 ): Promise<NftTableDiff> {
-  const readable = Object.entries(RETURN_PATH_NFT_SETS).filter(([name]) => existing.has(name))
+  const readable = Object.entries(RETURN_SETS).filter(([name]) => existing.has(name))
   const sets = Object.fromEntries(readable)
-  const elements = await readNftSetElements(nftables, { name: NFT_TABLE_NAME, sets })
+  const elements = await readElements(nftables, { name: NFT_TABLE_NAME, sets })
   return diffNftTable(
-    { name: NFT_TABLE_NAME, sets: RETURN_PATH_NFT_SETS, chains: [] },
+    { name: NFT_TABLE_NAME, sets: RETURN_SETS, chains: [] },
     buildReturnPathElements(host),
     { exists: true, isIntact: true, elements },
   )
@@ -273,7 +260,7 @@ const SCOPE_LINK = 253
 const SCOPE_UNIVERSE = 0
 
 /** The defects in the VIP routes, and the operations that repair them. */
-export interface VipRouteRepairPlan {
+export interface VipRoutePlan {
   readonly defects: readonly string[]
   readonly operations: readonly RouteOperation[]
 }
@@ -339,10 +326,7 @@ export function buildVipRangeRoutes(ranges: readonly Cidr[], host: HostTopology)
  * Compares the desired routes with navstar's routes in the kernel. Third-party routes are never
  * changed. If one already covers exactly the same VIP range, navstar does not add its own.
  */
-export function planVipRouteRepairs(
-  desired: readonly Route[],
-  observed: readonly Route[],
-): VipRouteRepairPlan {
+export function planVipRoutes(desired: readonly Route[], observed: readonly Route[]): VipRoutePlan {
   const ours = observed.filter(({ protocol }) => protocol === NFTABLES_ROUTE_PROTOCOL)
   const foreign = observed.filter(({ protocol }) => protocol !== NFTABLES_ROUTE_PROTOCOL)
   const [present, wanted] = [new Set(ours.map(formatRoute)), new Set(desired.map(formatRoute))]

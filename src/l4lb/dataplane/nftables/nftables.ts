@@ -7,18 +7,14 @@
  * they may have changed.
  */
 
-import { KernelOrDnsTableCache } from '../../../base/entry-cache.ts'
+import { EntryCache } from '../../../base/entry-cache.ts'
 import { toNavstarError } from '../../../base/errors.ts'
-import { forEachInTimeSlices, writeInBatches } from '../../../base/time-slice.ts'
+import { forEachYielding, writeInBatches } from '../../../base/time-slice.ts'
 import type { ConntrackApi } from '../../../kernel/conntrack.ts'
-import type { NetworkNamespaceHandle } from '../../../kernel/namespace.ts'
+import type { NetNamespace } from '../../../kernel/namespace.ts'
 import type { NftablesApi, NftOperation } from '../../../kernel/nftables.ts'
-import { readNftRejections } from '../../../kernel/nftables-rejections.ts'
-import {
-  type KernelEvent,
-  type KernelOperationOutcome,
-  toKernelError,
-} from '../../../kernel/operation.ts'
+import { readRejections } from '../../../kernel/nftables-rejections.ts'
+import { type KernelEvent, type KernelOutcome, toKernelError } from '../../../kernel/operation.ts'
 import type { RtnetlinkApi } from '../../../kernel/routes.ts'
 import type { SysctlApi } from '../../../kernel/sysctls.ts'
 import type { CallerCounters } from '../../../model/caller.ts'
@@ -27,41 +23,41 @@ import type { Ip } from '../../../model/ip.ts'
 import type { RejectedDestination } from '../../../model/vip.ts'
 import { type Backend, parseServiceKey, type Service, type ServiceKey } from '../../../model/vip.ts'
 import {
-  buildBackendConntrackFilter,
-  countConntrackEntriesPerBackend,
+  backendFilter,
+  countFlows,
   deleteStaleFlows,
   HALF_CLOSE_TIMEOUT,
   isHalfCloseTimeoutShort,
   raiseHalfCloseTimeout,
 } from '../conntrack.ts'
 import {
-  type BackendStatisticsByService,
+  type ApplyOutcome,
   type Dataplane,
   type DataplaneOperation,
-  type DataplaneOperationOutcome,
-  type ExternalKernelChange,
-  isPutOrRemoveServiceOperation,
-  type PutOrRemoveServiceOperation,
-  type ServiceKeyAndBackend,
+  isServiceChange,
+  type KernelDrift,
+  type ServiceBackend,
+  type ServiceChange,
+  type ServiceStats,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
 import {
+  type HostRanges,
   type HostTopology,
   listClaimedVipPrefixes,
   onVipRangeUseChange,
   readHostTopology,
-  type VipRangesOnHost,
 } from '../return-path.ts'
 import { readNftCallers } from './callers.ts'
 import {
-  buildNftSetEntries,
-  decodeBackendsFromNftSetEntries,
-  diffToNftSetOperations,
-  mergeOperationsBySet,
-  NFT_SET_ELEMENT_CACHE_OPTIONS,
-  type NftSetElementOperation,
-  readNftSetEntries,
-  SELECTION_CHAIN_PSEUDO_SET_NAME,
+  CHAINS_SET,
+  fromNftEntries,
+  mergeBySet,
+  NFT_CACHE_OPTIONS,
+  readNftEntries,
+  type SetOperation,
+  toNftEntries,
+  toSetOperations,
 } from './entries.ts'
 import {
   buildVipRangeRoutes,
@@ -69,35 +65,35 @@ import {
   inspectNftTable,
   NFT_SET_NAMES,
   NFTABLES_ROUTE_PROTOCOL,
-  type NftTableRepairPlan,
+  type NftRepairPlan,
   planNftTableRecreation,
-  planReturnPathSetUpdate,
-  planVipRouteRepairs,
-  type VipRouteRepairPlan,
+  planReturnPath,
+  planVipRoutes,
+  type VipRoutePlan,
 } from './host-setup.ts'
 import { NFT_TABLE_NAME } from './ruleset.ts'
 import {
-  type BackendSelectionChainId,
-  BackendSelectionChainTracker,
-  findOptionsUnsupportedByNftables,
-  isBackendSelectionChainId,
-  listRequiredBackendSelectionChains,
+  findUnsupportedByNft,
+  isSlotChainId,
+  listSlotChains,
+  type SlotChainId,
+  SlotChains,
 } from './slot-chains.ts'
-import { NftablesStatisticsReader, RECENT_TCP_TRAFFIC_NFT_MARKER } from './statistics.ts'
+import { NftStatsReader, TCP_ACTIVITY } from './statistics.ts'
 
 /** The kernel interface of the nftables dataplane. */
-export interface NftablesKernelApi {
+export interface NftKernel {
   readonly nftables: NftablesApi
   readonly routes: RtnetlinkApi
   readonly conntrack: ConntrackApi
   readonly sysctls: SysctlApi
   /** Reports external changes to our table, and to routes, addresses and links. */
   watch(listener: (event: KernelEvent) => void): void
-  readonly pollElement?: NetworkNamespaceHandle['pollElement']
+  readonly pollElement?: NetNamespace['pollElement']
   close(): void
 }
 
-export interface NftablesDataplaneOptions extends VipRangesOnHost {
+export interface NftOptions extends HostRanges {
   /** The source address of packets to VIPs. Returns undefined until the node IP is known. */
   readonly nodeIp: () => Ip | undefined
 }
@@ -106,18 +102,18 @@ export interface NftablesDataplaneOptions extends VipRangesOnHost {
 export class NftablesDataplane implements Dataplane {
   readonly kind = 'nftables'
   readonly isAuditRare = true
-  readonly programmed: KernelOrDnsTableCache<ServiceKey, Service> = new KernelOrDnsTableCache(
-    buildNftSetEntries,
-    NFT_SET_ELEMENT_CACHE_OPTIONS,
+  readonly programmed: EntryCache<ServiceKey, Service> = new EntryCache(
+    toNftEntries,
+    NFT_CACHE_OPTIONS,
   )
-  readonly #kernel: NftablesKernelApi
-  readonly #options: NftablesDataplaneOptions
-  readonly #classes = new BackendSelectionChainTracker(
-    (key) => this.programmed.referenceCounts(SELECTION_CHAIN_PSEUDO_SET_NAME).get(key) ?? 0,
+  readonly #kernel: NftKernel
+  readonly #options: NftOptions
+  readonly #classes = new SlotChains(
+    (key) => this.programmed.referenceCounts(CHAINS_SET).get(key) ?? 0,
   )
-  readonly #reader: NftablesStatisticsReader
-  #inspection: NftTableRepairPlan = inspectNftTable(undefined, [])
-  #routePlan: VipRouteRepairPlan = { defects: [], operations: [] }
+  readonly #reader: NftStatsReader
+  #inspection: NftRepairPlan = inspectNftTable(undefined, [])
+  #routePlan: VipRoutePlan = { defects: [], operations: [] }
   /** Whether the cached nftables set elements may be out of date and must be dumped again. */
   #areElementsStale = true
   /**
@@ -145,29 +141,25 @@ export class NftablesDataplane implements Dataplane {
   #routed: ReadonlySet<string> = new Set()
   #unsubscribe: (() => void) | undefined
 
-  constructor(kernel: NftablesKernelApi, options: NftablesDataplaneOptions) {
+  constructor(kernel: NftKernel, options: NftOptions) {
     this.#kernel = kernel
     this.#options = options
-    this.#reader = new NftablesStatisticsReader(
-      kernel,
-      this.programmed,
-      () => this.#inspection.sets,
-    )
+    this.#reader = new NftStatsReader(kernel, this.programmed, () => this.#inspection.sets)
   }
 
   unsupported({ options }: Service): readonly UnsupportedVipOption[] {
-    return findOptionsUnsupportedByNftables(options)
+    return findUnsupportedByNft(options)
   }
 
-  statistics(): Promise<BackendStatisticsByService> {
+  statistics(): Promise<ServiceStats> {
     return this.#reader.statistics()
   }
 
   rejections(): Promise<readonly RejectedDestination[]> {
-    return readNftRejections(this.#kernel.nftables, NFT_TABLE_NAME, 'no-backend')
+    return readRejections(this.#kernel.nftables, NFT_TABLE_NAME, 'no-backend')
   }
 
-  healthCounters(): Promise<BackendStatisticsByService> {
+  healthCounters(): Promise<ServiceStats> {
     return this.#reader.healthCounters()
   }
 
@@ -187,7 +179,7 @@ export class NftablesDataplane implements Dataplane {
   }
 
   observedBackends(key: ServiceKey): readonly Backend[] {
-    return decodeBackendsFromNftSetEntries(this.programmed.observedRows(key))
+    return fromNftEntries(this.programmed.observedRows(key))
   }
 
   async #readElements(): Promise<void> {
@@ -195,16 +187,14 @@ export class NftablesDataplane implements Dataplane {
     // kernel event during the read can then mark them as stale again.
     this.#areElementsStale = false
     try {
-      this.programmed.loadObserved(await readNftSetEntries(this.#kernel.nftables, this.#inspection))
+      this.programmed.loadObserved(await readNftEntries(this.#kernel.nftables, this.#inspection))
     } catch (error) {
       this.#areElementsStale = true
       throw error
     }
   }
 
-  async apply(
-    operations: readonly DataplaneOperation[],
-  ): Promise<readonly DataplaneOperationOutcome[]> {
+  async apply(operations: readonly DataplaneOperation[]): Promise<readonly ApplyOutcome[]> {
     try {
       return await this.#apply(operations)
     } catch (error) {
@@ -219,15 +209,13 @@ export class NftablesDataplane implements Dataplane {
    * deletes set elements that belong to no service. Deletion comes last, because an updated service
    * may reuse such an element.
    */
-  async #apply(
-    operations: readonly DataplaneOperation[],
-  ): Promise<readonly DataplaneOperationOutcome[]> {
+  async #apply(operations: readonly DataplaneOperation[]): Promise<readonly ApplyOutcome[]> {
     const failures = this.#failures
-    const outcomes: DataplaneOperationOutcome[] = []
+    const outcomes: ApplyOutcome[] = []
     for (const operation of operations) {
       if (operation.kind === 'repair') outcomes.push(await this.#repair(operation))
     }
-    const changes = operations.filter(isPutOrRemoveServiceOperation)
+    const changes = operations.filter(isServiceChange)
     outcomes.push(...(await this.#applyServices(changes)))
     if (changes.some((change) => this.#needsRouteChange(change))) {
       await this.#planRoutes()
@@ -249,17 +237,15 @@ export class NftablesDataplane implements Dataplane {
    * Returns those of `backends` that have a conntrack entry. This includes backends whose
    * connections closed in the last two minutes.
    */
-  async connectedBackends(
-    backends: readonly ServiceKeyAndBackend[],
-  ): Promise<readonly ServiceKeyAndBackend[]> {
-    const entries = await this.#kernel.conntrack.entries(backends.map(buildBackendConntrackFilter))
-    const counts = countConntrackEntriesPerBackend(backends, entries)
+  async connectedBackends(backends: readonly ServiceBackend[]): Promise<readonly ServiceBackend[]> {
+    const entries = await this.#kernel.conntrack.entries(backends.map(backendFilter))
+    const counts = countFlows(backends, entries)
     return backends.filter((_, index) => counts[index] !== 0)
   }
 
-  async openConnections(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]> {
-    const entries = await this.#kernel.conntrack.entries(backends.map(buildBackendConntrackFilter))
-    return countConntrackEntriesPerBackend(
+  async openConnections(backends: readonly ServiceBackend[]): Promise<readonly number[]> {
+    const entries = await this.#kernel.conntrack.entries(backends.map(backendFilter))
+    return countFlows(
       backends,
       entries.filter(({ isOver }) => !isOver),
     )
@@ -269,8 +255,8 @@ export class NftablesDataplane implements Dataplane {
    * Deletes the conntrack entries of the connections to these backends. The next packet of such a
    * connection is balanced again, and for TCP the new backend answers it with a reset.
    */
-  async terminateConnections(backends: readonly ServiceKeyAndBackend[]): Promise<void> {
-    await this.#kernel.conntrack.delete(backends.map(buildBackendConntrackFilter))
+  async terminateConnections(backends: readonly ServiceBackend[]): Promise<void> {
+    await this.#kernel.conntrack.delete(backends.map(backendFilter))
   }
 
   async terminateStaleFlows(services: readonly Service[]): Promise<void> {
@@ -287,7 +273,7 @@ export class NftablesDataplane implements Dataplane {
     return this.#inspection.defects.length === 0 && this.#routePlan.defects.length === 0
   }
 
-  onChange(listener: (change: ExternalKernelChange) => void): void {
+  onChange(listener: (change: KernelDrift) => void): void {
     this.#isWatching = true
     this.#unsubscribe = onVipRangeUseChange(this.#options, () => {
       this.#inspected = undefined
@@ -307,7 +293,7 @@ export class NftablesDataplane implements Dataplane {
   }
 
   async onTraffic(listener: () => void): Promise<void> {
-    await this.#kernel.pollElement?.(RECENT_TCP_TRAFFIC_NFT_MARKER, {
+    await this.#kernel.pollElement?.(TCP_ACTIVITY, {
       intervalMs: TRAFFIC_INTERVAL_MS,
       listener,
     })
@@ -346,14 +332,10 @@ export class NftablesDataplane implements Dataplane {
       this.#haveChainsChanged && inspection.sets.size === NFT_SET_NAMES.size
     if (inspection.defects.length > 0 && !areElementsUnaffected) this.#areElementsStale = true
     const host = await readHostTopology(routes, nodeIp)
-    const { defects: linkDefects, operations } = await planReturnPathSetUpdate(
-      nftables,
-      inspection,
-      host,
-    )
+    const { defects: linkDefects, operations } = await planReturnPath(nftables, inspection, host)
     this.#inspection = inspection
     if (linkDefects.length > 0) this.#addRepairs(operations, linkDefects.join(', '))
-    const isIntact = (each: BackendSelectionChainId) => inspection.classes.has(each)
+    const isIntact = (each: SlotChainId) => inspection.classes.has(each)
     if (!this.#neededClasses().every(isIntact)) this.#addRepairs([], 'slot chains are missing')
     if (await isHalfCloseTimeoutShort(this.#kernel.sysctls))
       this.#addRepairs([], `net/${HALF_CLOSE_TIMEOUT.name} is below ${HALF_CLOSE_TIMEOUT.value}`)
@@ -379,23 +361,18 @@ export class NftablesDataplane implements Dataplane {
     ]
     this.#routed = new Set(prefixes.map(formatCidr))
     const own = await this.#kernel.routes.routes(NFTABLES_ROUTE_PROTOCOL)
-    this.#routePlan = planVipRouteRepairs(buildVipRangeRoutes(prefixes, host), [
-      ...own,
-      ...host.routes,
-    ])
+    this.#routePlan = planVipRoutes(buildVipRangeRoutes(prefixes, host), [...own, ...host.routes])
   }
 
-  #needsRouteChange({ kind, key }: PutOrRemoveServiceOperation): boolean {
+  #needsRouteChange({ kind, key }: ServiceChange): boolean {
     if (this.#isUnrouted === undefined) return false
     const { address } = parseServiceKey(key)
     if (!this.#isUnrouted(address)) return false
     return kind === 'remove' || !this.#routed.has(formatCidr(toHostPrefix(address)))
   }
 
-  #neededClasses(): readonly BackendSelectionChainId[] {
-    return [...this.programmed.referenceCounts(SELECTION_CHAIN_PSEUDO_SET_NAME).keys()].filter(
-      isBackendSelectionChainId,
-    )
+  #neededClasses(): readonly SlotChainId[] {
+    return [...this.programmed.referenceCounts(CHAINS_SET).keys()].filter(isSlotChainId)
   }
 
   #addRepairs(repairs: readonly NftOperation[], defect: string): void {
@@ -406,7 +383,7 @@ export class NftablesDataplane implements Dataplane {
     }
   }
 
-  async #repair(operation: DataplaneOperation): Promise<DataplaneOperationOutcome> {
+  async #repair(operation: DataplaneOperation): Promise<ApplyOutcome> {
     const { operations } = this.#routePlan
     const repairFailure = await this.#commitStructure(this.#inspection.repairs)
     if (repairFailure === undefined) this.#inspection = { ...this.#inspection, sets: NFT_SET_NAMES }
@@ -421,19 +398,17 @@ export class NftablesDataplane implements Dataplane {
     )
   }
 
-  async #sweep(operation: DataplaneOperation): Promise<DataplaneOperationOutcome> {
+  async #sweep(operation: DataplaneOperation): Promise<ApplyOutcome> {
     const failure = await this.#commitStructure(
-      diffToNftSetOperations({ puts: [], drops: this.programmed.takeOrphans() }),
+      toSetOperations({ puts: [], drops: this.programmed.takeOrphans() }),
     )
     return failure ? { operation, error: toKernelError('sweep the table', failure) } : { operation }
   }
 
-  async #applyServices(
-    operations: readonly PutOrRemoveServiceOperation[],
-  ): Promise<DataplaneOperationOutcome[]> {
-    const classes: BackendSelectionChainId[] = []
-    await forEachInTimeSlices(operations, (each) => {
-      if (each.kind === 'put') classes.push(...listRequiredBackendSelectionChains(each.service))
+  async #applyServices(operations: readonly ServiceChange[]): Promise<ApplyOutcome[]> {
+    const classes: SlotChainId[] = []
+    await forEachYielding(operations, (each) => {
+      if (each.kind === 'put') classes.push(...listSlotChains(each.service))
     })
     const chainFailure = await this.#commitStructure(this.#classes.prepare(classes))
     if (chainFailure !== undefined) {
@@ -454,12 +429,10 @@ export class NftablesDataplane implements Dataplane {
   /**
    * Yields the set element changes for each service. It is lazy, because there may be very many.
    */
-  *#computeChanges(
-    changes: readonly PutOrRemoveServiceOperation[],
-  ): Generator<ServiceNftSetChanges> {
+  *#computeChanges(changes: readonly ServiceChange[]): Generator<SetChanges> {
     for (const [index, operation] of changes.entries()) {
       const service = operation.kind === 'put' ? operation.service : undefined
-      const operations = diffToNftSetOperations(this.programmed.change(operation.key, service))
+      const operations = toSetOperations(this.programmed.change(operation.key, service))
       yield { index, operations }
     }
   }
@@ -470,9 +443,7 @@ export class NftablesDataplane implements Dataplane {
    *
    * @returns the failed result, or undefined on success
    */
-  async #commitStructure(
-    operations: readonly NftOperation[],
-  ): Promise<KernelOperationOutcome | undefined> {
+  async #commitStructure(operations: readonly NftOperation[]): Promise<KernelOutcome | undefined> {
     if (operations.length === 0) return undefined
     const results = await this.#kernel.nftables.transaction(operations)
     const failure = results.find(({ errno }) => errno !== 0)
@@ -501,9 +472,9 @@ const TRAFFIC_INTERVAL_MS = 250
 const FAILURES_BEFORE_RECREATION = 2
 
 /** The changes to nftables set elements for one service. They succeed or fail together. */
-export interface ServiceNftSetChanges {
+export interface SetChanges {
   readonly index: number
-  readonly operations: readonly NftSetElementOperation[]
+  readonly operations: readonly SetOperation[]
 }
 
 /**
@@ -519,10 +490,10 @@ const TRANSACTION_BYTES = 512 * 1024
  */
 async function commitChanges(
   nftables: NftablesApi,
-  changes: Iterable<ServiceNftSetChanges>,
-): Promise<Map<number, KernelOperationOutcome>> {
-  const failures = new Map<number, KernelOperationOutcome>()
-  const sizeOf = ({ operations }: ServiceNftSetChanges) =>
+  changes: Iterable<SetChanges>,
+): Promise<Map<number, KernelOutcome>> {
+  const failures = new Map<number, KernelOutcome>()
+  const sizeOf = ({ operations }: SetChanges) =>
     operations.reduce((sum, each) => sum + estimateBytes(each), 0)
   await writeInBatches(changes, { sizeOf, batchSize: TRANSACTION_BYTES }, (batch) =>
     commitBatch(nftables, batch, failures),
@@ -532,10 +503,10 @@ async function commitChanges(
 
 async function commitBatch(
   nftables: NftablesApi,
-  batch: readonly ServiceNftSetChanges[],
-  failures: Map<number, KernelOperationOutcome>,
+  batch: readonly SetChanges[],
+  failures: Map<number, KernelOutcome>,
 ): Promise<void> {
-  const all = mergeOperationsBySet(batch.flatMap(({ operations }) => operations))
+  const all = mergeBySet(batch.flatMap(({ operations }) => operations))
   if (all.length === 0) return
   if ((await nftables.transaction(all)).every(({ errno }) => errno === 0)) return
   // The combined nftables transaction for all services failed. Retry with separate operations per
@@ -555,13 +526,13 @@ async function commitBatch(
  */
 async function commit(
   nftables: NftablesApi,
-  changes: readonly ServiceNftSetChanges[],
-): Promise<Map<number, KernelOperationOutcome>> {
+  changes: readonly SetChanges[],
+): Promise<Map<number, KernelOutcome>> {
   const results = await nftables.transaction(changes.flatMap(({ operations }) => operations))
   const failed = results.find(({ errno }) => errno !== 0)
   if (failed === undefined) return new Map()
   const owners = changes.flatMap(({ index, operations }) => operations.map(() => index))
-  const rejected = new Map<number, KernelOperationOutcome>()
+  const rejected = new Map<number, KernelOutcome>()
   results.forEach((result, position) => {
     const owner = owners[position]
     if (owner !== undefined && result.errno !== 0 && !rejected.has(owner))
@@ -571,7 +542,7 @@ async function commit(
 }
 
 /** Estimates the netlink message size: a key, a value and attribute headers for each element. */
-function estimateBytes(operation: NftSetElementOperation): number {
+function estimateBytes(operation: SetOperation): number {
   const { keyLength } = operation.setSpec
   const count = operation.keys.length / keyLength
   return 64 + count * (keyLength + (operation.setSpec.valueLength ?? 16) + 32)

@@ -2,14 +2,9 @@
 import { openNamespace } from '../../../kernel/namespace.ts'
 import type { NftOperation } from '../../../kernel/nftables.ts'
 import type { NftChain } from '../../../kernel/nftables-expr.ts'
-import { buildVipDispatchRule } from './rules.ts'
-import {
-  buildBackendSelectionChain,
-  buildNftSetDefinitions,
-  buildStaticChains,
-  VIP_DISPATCH_CHAIN_NAME,
-} from './ruleset.ts'
-import type { BackendSelectionSettings } from './slot-selector.ts'
+import { dispatchRule } from './rules.ts'
+import { buildSets, buildSlotChain, buildStaticChains, DISPATCH_CHAIN } from './ruleset.ts'
+import type { SlotSelector } from './slot-selector.ts'
 
 /**
  * Creates the rule set in a temporary table and deletes that table in the same transaction, so the
@@ -19,7 +14,7 @@ import type { BackendSelectionSettings } from './slot-selector.ts'
  * @returns a description of the dataplane for operators
  * @throws Error with the kernel's error if the rule set is rejected
  */
-export async function assertNftablesDataplaneSupported(path?: string): Promise<string> {
+export async function probeNftables(path?: string): Promise<string> {
   const namespace = await openNamespace(path)
   try {
     const results = await namespace.nftables.transaction(buildProbeOperations('navstar-trial'))
@@ -38,18 +33,18 @@ const SELECTORS = [
   { slots: 2, method: 'random' },
   { slots: 2, method: 'turns0' },
   { slots: 64, method: 'client' },
-] as const satisfies readonly BackendSelectionSettings[]
+] as const satisfies readonly SlotSelector[]
 
 function buildProbeOperations(table: string): NftOperation[] {
   const slotChains = ([4, 6] as const).flatMap((family) =>
-    SELECTORS.map((selector) => buildBackendSelectionChain(family, selector)),
+    SELECTORS.map((selector) => buildSlotChain(family, selector)),
   )
-  const rules = [buildVipDispatchRule(4, SELECTORS[0]), buildVipDispatchRule(6, SELECTORS[0])]
-  const services = { name: VIP_DISPATCH_CHAIN_NAME, rules }
+  const rules = [dispatchRule(4, SELECTORS[0]), dispatchRule(6, SELECTORS[0])]
+  const services = { name: DISPATCH_CHAIN, rules }
   const chains: NftChain[] = [services, ...buildStaticChains([]), ...slotChains]
   return [
     { kind: 'addTable', table },
-    ...buildNftSetDefinitions().map(
+    ...buildSets().map(
       ({ name, spec }): NftOperation => ({ kind: 'addSet', table, set: name, setSpec: spec }),
     ),
     ...chains.map(

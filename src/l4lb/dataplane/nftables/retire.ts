@@ -11,16 +11,16 @@
  */
 import type { ConntrackApi, ConntrackEntry, ConntrackFilter } from '../../../kernel/conntrack.ts'
 import type { NftablesApi, NftOperation, NftTable } from '../../../kernel/nftables.ts'
-import { assertKernelOperationsSucceeded } from '../../../kernel/operation.ts'
+import { assertApplied } from '../../../kernel/operation.ts'
 import type { RouteOperation, RtnetlinkApi } from '../../../kernel/routes.ts'
 import type { Service } from '../../../model/vip.ts'
 import type { DrainingDataplane } from '../dataplane.ts'
-import { planVipRouteRepairs } from './host-setup.ts'
-import { buildAcceptEstablishedRule } from './rules.ts'
+import { planVipRoutes } from './host-setup.ts'
+import { acceptEstablishedRule } from './rules.ts'
 import { NFT_TABLE_NAME } from './ruleset.ts'
 
 /** The kernel operations that are needed to drain and remove the nftables dataplane. */
-export interface NftablesCleanupKernelApi {
+export interface NftCleanupApi {
   readonly nftables: NftablesApi
   readonly routes: RtnetlinkApi
   readonly conntrack: ConntrackApi
@@ -31,16 +31,16 @@ export interface NftablesCleanupKernelApi {
  * Drains and removes navstar's nftables table and routes after eBPF or IPVS has replaced nftables
  * as the dataplane.
  */
-export class DrainingNftablesDataplane implements DrainingDataplane {
+export class DrainingNftables implements DrainingDataplane {
   readonly kind = 'nftables'
-  readonly #kernel: NftablesCleanupKernelApi
+  readonly #kernel: NftCleanupApi
   readonly #services: () => Iterable<Service>
 
   /**
    * @param services returns the current load-balanced services. The nftables table is kept for as
    * long as an open connection to one of them depends on its NAT.
    */
-  constructor(kernel: NftablesCleanupKernelApi, services: () => Iterable<Service>) {
+  constructor(kernel: NftCleanupApi, services: () => Iterable<Service>) {
     this.#kernel = kernel
     this.#services = services
   }
@@ -51,7 +51,7 @@ export class DrainingNftablesDataplane implements DrainingDataplane {
     if (table === undefined) return (await this.#routes()).length > 0
     const operations = planRetirement(table)
     if (operations.length > 0)
-      assertKernelOperationsSucceeded('retire the table', await nftables.transaction(operations))
+      assertApplied('retire the table', await nftables.transaction(operations))
     return true
   }
 
@@ -61,11 +61,10 @@ export class DrainingNftablesDataplane implements DrainingDataplane {
     if (table !== undefined) {
       if (await this.#isInUse()) return false
       const removal: NftOperation = { kind: 'deleteTable', table: NFT_TABLE_NAME }
-      assertKernelOperationsSucceeded('remove the table', await nftables.transaction([removal]))
+      assertApplied('remove the table', await nftables.transaction([removal]))
     }
     const stale = await this.#routes()
-    if (stale.length > 0)
-      assertKernelOperationsSucceeded('remove routes to VIPs', await routes.applyRoutes(stale))
+    if (stale.length > 0) assertApplied('remove routes to VIPs', await routes.applyRoutes(stale))
     return true
   }
 
@@ -89,7 +88,7 @@ export class DrainingNftablesDataplane implements DrainingDataplane {
   }
 
   async #routes(): Promise<readonly RouteOperation[]> {
-    return planVipRouteRepairs([], await this.#kernel.routes.routes()).operations
+    return planVipRoutes([], await this.#kernel.routes.routes()).operations
   }
 }
 
@@ -117,7 +116,7 @@ function planRetirement({ chains, rules, sets }: NftTable): readonly NftOperatio
     rules.length === tracking.length &&
     rules.every(({ expressions }) => expressions.every(({ expr }) => TRACKING.has(expr)))
   if (isRetired) return []
-  const expressions = buildAcceptEstablishedRule()
+  const expressions = acceptEstablishedRule()
   return [
     ...chains.map(
       ({ name: chain }) => ({ kind: 'flushChain', table: NFT_TABLE_NAME, chain }) as const,
@@ -138,4 +137,4 @@ function planRetirement({ chains, rules, sets }: NftTable): readonly NftOperatio
  * another dataplane, each NAT chain contains only this rule, which keeps conntrack enabled for
  * connections that are still open.
  */
-const TRACKING: ReadonlySet<string> = new Set(buildAcceptEstablishedRule().map(({ expr }) => expr))
+const TRACKING: ReadonlySet<string> = new Set(acceptEstablishedRule().map(({ expr }) => expr))

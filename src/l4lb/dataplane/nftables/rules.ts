@@ -7,53 +7,46 @@ import type { NftExpression } from '../../../kernel/nftables.ts'
 import {
   ACCEPT,
   addressToHex,
-  buildAddressLoadExpression,
-  buildDestinationLookupKeyExpressions,
-  buildDnatExpression,
-  buildOriginalDestinationLoadExpressions,
+  buildDnat,
   CT_STATE,
   CT_STATUS,
-  FIRST_NFT_REGISTER,
+  FIRST_REGISTER,
   gotoChain,
-  ICMPX_REJECT_CODES,
   jumpToChain,
-  LOOPBACK_IFINDEX_HEX,
+  LOOPBACK_HEX,
   loadFlow,
+  loadIp,
+  loadOriginalDestination,
+  loadServiceKey,
   lookupInSet,
   matchAnyCtBit,
-  matchConntrackBits,
+  matchCtBits,
   matchFamily,
-  matchRareAddressRange,
-  matchTransportProtocol,
-  NFT_FAMILY_CONSTANTS,
+  matchProtocol,
+  matchRareRange,
+  NFT_FAMILIES,
   type NftRule,
   prefilterHeader,
+  REJECT_CODES,
   uint32ToHex,
 } from '../../../kernel/nftables-expr.ts'
-import { buildRejectionCountingRule } from '../../../kernel/nftables-rejections.ts'
+import { rejectionCounterRule } from '../../../kernel/nftables-rejections.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../../model/ip.ts'
 import { PLAINTEXT_VXLAN_PORT } from '../../../model/network.ts'
 import { buildReturnPathRules } from '../return-path.ts'
 import { buildRejectedCallerRule, countCaller } from './callers.ts'
-import {
-  type BackendSelectionSettings,
-  encodeBackendSelectionSettings,
-  formatBackendSelectionSettings,
-} from './slot-selector.ts'
+import { encodeSelector, formatSelector, type SlotSelector } from './slot-selector.ts'
 
-const R0 = FIRST_NFT_REGISTER
+const R0 = FIRST_REGISTER
 
 /**
  * Returns the name of the nftables chain that picks one of N backend table entries and DNATs to it.
  * For example, `slots4-3` picks one of 3 at random for IPv4, and `slots6-64-client` picks one of 64
  * by client address hash for IPv6.
  */
-export function formatBackendSelectionChainName(
-  family: IpFamily,
-  selector: BackendSelectionSettings,
-): string {
-  return `slots${family}-${formatBackendSelectionSettings(selector)}`
+export function slotChainName(family: IpFamily, selector: SlotSelector): string {
+  return `slots${family}-${formatSelector(selector)}`
 }
 
 /**
@@ -61,11 +54,8 @@ export function formatBackendSelectionChainName(
  * rule serves all VIPs with the same number of backend table entries and the same selection method
  * (random, round-robin or client hash).
  */
-export function buildVipDispatchRule(
-  family: IpFamily,
-  selector: BackendSelectionSettings,
-): NftRule {
-  const { key, next } = buildDestinationLookupKeyExpressions(family)
+export function dispatchRule(family: IpFamily, selector: SlotSelector): NftRule {
+  const { key, next } = loadServiceKey(family)
   return [
     ...key,
     { expr: 'lookup', set: `vips${family}`, sreg: R0, dreg: next },
@@ -73,24 +63,21 @@ export function buildVipDispatchRule(
       expr: 'cmp',
       op: 'eq',
       sreg: next,
-      bytes: uint32ToHex(encodeBackendSelectionSettings(selector)),
+      bytes: uint32ToHex(encodeSelector(selector)),
     },
-    gotoChain(formatBackendSelectionChainName(family, selector)),
+    gotoChain(slotChainName(family, selector)),
   ]
 }
 
 /** Returns the rule that picks an entry of the VIP's backend selection table and DNATs to it. */
-export function buildBackendDnatRule(
-  family: IpFamily,
-  selector: BackendSelectionSettings,
-): NftRule {
-  const { key, next } = buildDestinationLookupKeyExpressions(family)
+export function dnatRule(family: IpFamily, selector: SlotSelector): NftRule {
+  const { key, next } = loadServiceKey(family)
   const value = next + 1
   return [
     ...key,
     ...selectSlot(next, family, selector),
     { expr: 'lookup', set: `slots${family}`, sreg: R0, dreg: value },
-    buildDnatExpression(family, value),
+    buildDnat(family, value),
   ]
 }
 
@@ -100,15 +87,15 @@ const CLIENT_SEED = 0x6e76_7374
 function selectSlot(
   dreg: number,
   family: IpFamily,
-  { slots, method }: BackendSelectionSettings,
+  { slots, method }: SlotSelector,
 ): NftExpression[] {
   if (method !== 'client') {
     const type = method === 'random' ? 'random' : 'inc'
     return [{ expr: 'numgen', type, modulus: slots, dreg }]
   }
-  const { addressBytes: length } = NFT_FAMILY_CONSTANTS[family]
+  const { addressBytes: length } = NFT_FAMILIES[family]
   return [
-    buildAddressLoadExpression(family, 'source', dreg),
+    loadIp(family, 'source', dreg),
     { expr: 'hash', type: 'jhash', sreg: dreg, length, modulus: slots, seed: CLIENT_SEED, dreg },
   ]
 }
@@ -117,16 +104,16 @@ function selectSlot(
  * Builds the nftables rule that accepts packets of connections that have seen a reply, unless
  * conntrack is deleting the connection. Most packets match it and skip all later rules.
  */
-export function buildAcceptEstablishedRule(): NftRule {
+export function acceptEstablishedRule(): NftRule {
   const { seenReply, dying } = CT_STATUS
   return [
-    ...matchConntrackBits('status', seenReply | dying, seenReply),
+    ...matchCtBits('status', seenReply | dying, seenReply),
     { expr: 'verdict', code: 'accept' },
   ]
 }
 
 /** Accepts the overlay's untracked tunnel packets, which would all be looked up as possible VIPs. */
-export function buildAcceptTunnelRule(): NftRule {
+export function acceptTunnelRule(): NftRule {
   return [
     ...prefilterHeader('transport', 2, PLAINTEXT_VXLAN_PORT.toString(16)),
     ...matchAnyCtBit('state', CT_STATE.untracked),
@@ -135,19 +122,19 @@ export function buildAcceptTunnelRule(): NftRule {
 }
 
 /** Ends a source NAT chain for a connection without destination NAT, which has not used a VIP. */
-export function buildAcceptUntranslatedRule(): NftRule {
-  return [...matchConntrackBits('status', CT_STATUS.destinationNat, 0), ACCEPT]
+export function acceptUntranslatedRule(): NftRule {
+  return [...matchCtBits('status', CT_STATUS.destinationNat, 0), ACCEPT]
 }
 
 /** Builds the rules that pass a packet to `chain` if it is addressed to a VIP. */
-export function buildVipJumpRules(chain: string): NftRule[] {
+export function vipJumpRules(chain: string): NftRule[] {
   return ([4, 6] as const).map((family) => [...matchVip(family), jumpToChain(chain)])
 }
 
 /** Sends the first packet of a connection, and any untracked packet, to `chain`. */
-export function buildNewConnectionDispatchRule(chain: string): NftRule {
+export function newFlowRule(chain: string): NftRule {
   const { established, related, invalid } = CT_STATE
-  return [...matchConntrackBits('state', established | related | invalid, 0), gotoChain(chain)]
+  return [...matchCtBits('state', established | related | invalid, 0), gotoChain(chain)]
 }
 
 /**
@@ -155,17 +142,17 @@ export function buildNewConnectionDispatchRule(chain: string): NftRule {
  * a backend answers a SYN with a TCP reset, conntrack deletes the connection's entry. The rule
  * matches the status `dying`, which the entry has during that deletion.
  */
-export function buildRuleForDyingConnections(chain: string): NftRule {
+export function dyingFlowRule(chain: string): NftRule {
   return [...matchAnyCtBit('status', CT_STATUS.dying), gotoChain(chain)]
 }
 
 /** Sends packets in conntrack state `invalid` to `chain`. */
-export function buildInvalidPacketGotoRule(chain: string): NftRule {
+export function invalidGotoRule(chain: string): NftRule {
   return [...matchAnyCtBit('state', CT_STATE.invalid), gotoChain(chain)]
 }
 
 /** Builds the nftables rule that records a backend in a set when it answers a SYN with a reset. */
-export function buildRefusedConnectionTrackingRule(family: IpFamily, timeoutMs: number): NftRule {
+export function refusalRule(family: IpFamily, timeoutMs: number): NftRule {
   return [
     ...matchReset(),
     ...loadVipAndBackend(family),
@@ -178,7 +165,7 @@ export function buildRefusedConnectionTrackingRule(family: IpFamily, timeoutMs: 
 /** Matches TCP segments that are resets, or with `isReset` false, all other TCP segments. */
 function matchReset(isReset = true): NftExpression[] {
   return [
-    ...matchTransportProtocol('06'),
+    ...matchProtocol('06'),
     { expr: 'payload', base: 'transport', offset: 13, length: 1, dreg: R0 },
     { expr: 'bitwise', sreg: R0, dreg: R0, mask: TCP_RST, xor: '00' },
     { expr: 'cmp', op: isReset ? 'neq' : 'eq', sreg: R0, bytes: '00' },
@@ -186,7 +173,7 @@ function matchReset(isReset = true): NftExpression[] {
 }
 
 /** Builds the nftables rule that increments a backend's counter for each new VIP connection. */
-export function buildConnectionCountingRule(family: IpFamily): NftRule {
+export function counterRule(family: IpFamily): NftRule {
   return [
     ...loadVipAndBackend(family),
     countBackend(`connected${family}`),
@@ -195,22 +182,18 @@ export function buildConnectionCountingRule(family: IpFamily): NftRule {
 }
 
 /** Builds the rule that adds a packet's protocol to the set `begun`, which shows the daemon traffic. */
-export function buildActivityRule(): NftRule {
+export function activityRule(): NftRule {
   return [{ expr: 'meta', key: 'l4proto', dreg: R0 }, MARK_ACTIVITY]
 }
 
 /** The daemon polls `begun` only for TCP, so this rule marks any packet without a backend as TCP. */
-export function buildRejectionActivityRule(): NftRule {
+export function rejectionActivityRule(): NftRule {
   return [{ expr: 'immediate', dreg: R0, bytes: '06' }, MARK_ACTIVITY]
 }
 
 /** Builds the rules that count a packet that finds no backend. */
-export function buildRejectionCountingRules(): NftRule[] {
-  return [
-    buildRejectionActivityRule(),
-    buildRejectionCountingRule(4),
-    buildRejectionCountingRule(6),
-  ]
+export function rejectionCounterRules(): NftRule[] {
+  return [rejectionActivityRule(), rejectionCounterRule(4), rejectionCounterRule(6)]
 }
 
 /**
@@ -242,8 +225,8 @@ function countBackend(set: string): NftExpression {
 
 /** Returns expressions that load a connection's VIP and backend into registers, as a set key. */
 function loadVipAndBackend(family: IpFamily): NftExpression[] {
-  const { addressBytes, replySaddr } = NFT_FAMILY_CONSTANTS[family]
-  const { key, next } = buildOriginalDestinationLoadExpressions(family)
+  const { addressBytes, replySaddr } = NFT_FAMILIES[family]
+  const { key, next } = loadOriginalDestination(family)
   return [
     ...key,
     ...vipLookup(family, next),
@@ -258,16 +241,16 @@ const TCP_RST = '04'
  * Builds nftables rules that send a packet to `chain` if it was not DNATed to a backend, and so is
  * still addressed to a VIP or a VIP range.
  */
-export function buildRulesForUntranslatedVips(ranges: readonly Cidr[], chain: string): NftRule[] {
+export function untranslatedVipRules(ranges: readonly Cidr[], chain: string): NftRule[] {
   return untranslatedMatches(ranges).map(({ match }) => [...match, gotoChain(chain)])
 }
 
 /** Rejects like a closed port: with a reset for TCP, and otherwise with ICMP port unreachable. */
-export function buildRejectRules(): NftRule[] {
+export function rejectRules(): NftRule[] {
   return [
     ...([4, 6] as const).map(buildRejectedCallerRule),
-    [...matchTransportProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
-    [{ expr: 'reject', type: 'icmpx', code: ICMPX_REJECT_CODES.portUnreachable }],
+    [...matchProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
+    [{ expr: 'reject', type: 'icmpx', code: REJECT_CODES.portUnreachable }],
   ]
 }
 
@@ -282,7 +265,7 @@ const STRAY_SEGMENT_TIMEOUT_MS = 3_000
  * belong to a direct connection of which conntrack sees only one direction. Their addresses and
  * ports are recorded in the set `strays4` or `strays6`, and only a reset in response is dropped.
  */
-export function buildInvalidPacketDropRules(ranges: readonly Cidr[]): NftRule[] {
+export function invalidDropRules(ranges: readonly Cidr[]): NftRule[] {
   const drop: NftExpression = { expr: 'verdict', code: 'drop' }
   return [
     ...untranslatedMatches(ranges).map(({ match }) => [...match, drop]),
@@ -308,11 +291,11 @@ export function buildInvalidPacketDropRules(ranges: readonly Cidr[]): NftRule[] 
 }
 
 function matchBackendSource(family: IpFamily): NftExpression[] {
-  const next = R0 + NFT_FAMILY_CONSTANTS[family].addressBytes / 4
+  const next = R0 + NFT_FAMILIES[family].addressBytes / 4
   return [
     ...matchFamily(family),
-    buildAddressLoadExpression(family, 'source'),
-    buildAddressLoadExpression(family, 'source', next),
+    loadIp(family, 'source'),
+    loadIp(family, 'source', next),
     { expr: 'lookup', set: `self${family}`, sreg: R0 },
   ]
 }
@@ -321,7 +304,7 @@ function matchBackendSource(family: IpFamily): NftExpression[] {
  * Redirects local UDP datagrams for a VIP without backends to an unused loopback port, so that the
  * sender sees a closed port. A reject rule would make `sendto()` fail with EPERM instead.
  */
-export function buildUdpClosedPortRedirectRules(): NftRule[] {
+export function closedPortRules(): NftRule[] {
   return ([4, 6] as const).map((family) => [
     ...matchFamily(family),
     {
@@ -329,19 +312,16 @@ export function buildUdpClosedPortRedirectRules(): NftRule[] {
       dreg: R0,
       bytes: addressToHex((family === 4 ? '127.0.0.1' : '::1') as Ip),
     },
-    { expr: 'immediate', dreg: R0 + NFT_FAMILY_CONSTANTS[family].addressBytes / 4, bytes: '0001' },
-    buildDnatExpression(family, R0),
+    { expr: 'immediate', dreg: R0 + NFT_FAMILIES[family].addressBytes / 4, bytes: '0001' },
+    buildDnat(family, R0),
   ])
 }
 
 /** Builds the rules that count a datagram that is still addressed to a VIP or range, and send it to `chain`. */
-export function buildRulesForUntranslatedDatagrams(
-  ranges: readonly Cidr[],
-  chain: string,
-): NftRule[] {
-  const isUdp = matchTransportProtocol('11')
+export function untranslatedUdpRules(ranges: readonly Cidr[], chain: string): NftRule[] {
+  const isUdp = matchProtocol('11')
   return untranslatedMatches(ranges).flatMap(({ family, match }) => [
-    [...isUdp, ...match, ...buildRejectionCountingRule(family)],
+    [...isUdp, ...match, ...rejectionCounterRule(family)],
     [...isUdp, ...match, gotoChain(chain)],
   ])
 }
@@ -353,13 +333,13 @@ function untranslatedMatches(
     ...([4, 6] as const).map((family) => ({ family, match: matchVip(family) })),
     ...ranges.map((range) => ({
       family: familyOf(range.base),
-      match: matchRareAddressRange('destination', range),
+      match: matchRareRange('destination', range),
     })),
   ]
 }
 
 function matchVip(family: IpFamily): NftExpression[] {
-  const { key, next } = buildDestinationLookupKeyExpressions(family)
+  const { key, next } = loadServiceKey(family)
   return [...key, ...vipLookup(family, next)]
 }
 
@@ -376,7 +356,7 @@ function vipLookup(family: IpFamily, value: number): NftExpression[] {
 }
 
 /** Builds the rules that masquerade a VIP connection if its replies would bypass this node. */
-export function buildMasqueradeRules(): NftRule[] {
+export function masqueradeRules(): NftRule[] {
   const families = [4, 6] as const
   return [
     ...buildReturnPathRules(families.map((family) => ({ family, match: matchOwnDnat(family) }))),
@@ -396,15 +376,11 @@ function buildSelfConnectionMasqueradeRule(family: IpFamily): NftRule {
   return [
     ...matchFamily(family),
     ...matchAnyCtBit('status', CT_STATUS.destinationNat), // Connections without DNAT skip the lookup.
-    buildAddressLoadExpression(family, 'source'),
-    buildAddressLoadExpression(
-      family,
-      'destination',
-      R0 + NFT_FAMILY_CONSTANTS[family].addressBytes / 4,
-    ),
+    loadIp(family, 'source'),
+    loadIp(family, 'destination', R0 + NFT_FAMILIES[family].addressBytes / 4),
     { expr: 'lookup', set: `self${family}`, sreg: R0 },
     { expr: 'meta', key: 'oif', dreg: R0 },
-    { expr: 'cmp', op: 'neq', sreg: R0, bytes: LOOPBACK_IFINDEX_HEX },
+    { expr: 'cmp', op: 'neq', sreg: R0, bytes: LOOPBACK_HEX },
     ...matchOwnDnat(family),
     { expr: 'masquerade' },
   ]
@@ -412,6 +388,6 @@ function buildSelfConnectionMasqueradeRule(family: IpFamily): NftRule {
 
 /** Matches connections that we DNATed, which are those whose original destination is a VIP. */
 function matchOwnDnat(family: IpFamily): NftExpression[] {
-  const { key, next } = buildOriginalDestinationLoadExpressions(family)
+  const { key, next } = loadOriginalDestination(family)
   return [...key, ...vipLookup(family, next)]
 }

@@ -28,43 +28,43 @@
  * table, and refuses connections until it has added the services again.
  */
 
-import type { NftBaseChainHook, NftSetSpec } from '../../../kernel/nftables.ts'
+import type { NftHook, NftSetSpec } from '../../../kernel/nftables.ts'
 import {
-  buildFlowSetSpec,
   concatNftTypes,
+  flowSetSpec,
   jumpToChain,
   NFT_DATA_TYPES,
-  NFT_FAMILY_CONSTANTS,
+  NFT_FAMILIES,
   type NftChain,
 } from '../../../kernel/nftables-expr.ts'
-import { REJECTION_NFT_SETS } from '../../../kernel/nftables-rejections.ts'
+import { REJECTION_SETS } from '../../../kernel/nftables-rejections.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import type { IpFamily } from '../../../model/ip.ts'
-import { RETURN_PATH_NFT_SETS } from '../return-path.ts'
-import { buildCallerSetDefinitions } from './callers.ts'
+import { RETURN_SETS } from '../return-path.ts'
+import { callerSets } from './callers.ts'
 import {
-  buildAcceptEstablishedRule,
-  buildAcceptTunnelRule,
-  buildAcceptUntranslatedRule,
-  buildActivityRule,
-  buildBackendDnatRule,
-  buildConnectionCountingRule,
-  buildInvalidPacketDropRules,
-  buildInvalidPacketGotoRule,
-  buildMasqueradeRules,
-  buildNewConnectionDispatchRule,
-  buildRefusedConnectionTrackingRule,
-  buildRejectionActivityRule,
-  buildRejectionCountingRules,
-  buildRejectRules,
-  buildRuleForDyingConnections,
-  buildRulesForUntranslatedDatagrams,
-  buildRulesForUntranslatedVips,
-  buildUdpClosedPortRedirectRules,
-  buildVipJumpRules,
-  formatBackendSelectionChainName,
+  acceptEstablishedRule,
+  acceptTunnelRule,
+  acceptUntranslatedRule,
+  activityRule,
+  closedPortRules,
+  counterRule,
+  dnatRule,
+  dyingFlowRule,
+  invalidDropRules,
+  invalidGotoRule,
+  masqueradeRules,
+  newFlowRule,
+  refusalRule,
+  rejectionActivityRule,
+  rejectionCounterRules,
+  rejectRules,
+  slotChainName,
+  untranslatedUdpRules,
+  untranslatedVipRules,
+  vipJumpRules,
 } from './rules.ts'
-import type { BackendSelectionSettings } from './slot-selector.ts'
+import type { SlotSelector } from './slot-selector.ts'
 
 /** The name of the nftables dataplane's table. navstar owns all of its content. */
 export const NFT_TABLE_NAME = 'navstar'
@@ -89,7 +89,7 @@ const SNAT_PRIORITY = 99
 const FILTER_PRIORITIES = { input: 110, forward: 10, output: 10 } as const
 
 /** The byte lengths of nftables set keys and values by IP version. Fields are padded to 4 bytes. */
-export const SET_ELEMENT_BYTE_LENGTHS = {
+export const ELEMENT_BYTES = {
   4: { vipKey: 12, slotKey: 16, endpoint: 8, memberKey: 20, selfKey: 8 },
   6: { vipKey: 24, slotKey: 28, endpoint: 20, memberKey: 44, selfKey: 32 },
 } as const
@@ -105,11 +105,11 @@ const MAX_STRAYS = 16_384
 const MAX_COUNTED = 16_384
 
 /** Returns the declarations of all sets and maps in the table. */
-export function buildNftSetDefinitions(): NftSetDefinition[] {
+export function buildSets(): NftSetDefinition[] {
   const families = ([4, 6] as const).flatMap((family): NftSetDefinition[] => {
-    const { addressType } = NFT_FAMILY_CONSTANTS[family]
+    const { addressType } = NFT_FAMILIES[family]
     const vipType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
-    const { vipKey, slotKey, endpoint, memberKey } = SET_ELEMENT_BYTE_LENGTHS[family]
+    const { vipKey, slotKey, endpoint, memberKey } = ELEMENT_BYTES[family]
     const shared = { isMap: true } as const
     const backendType = concatNftTypes(
       addressType,
@@ -148,13 +148,13 @@ export function buildNftSetDefinitions(): NftSetDefinition[] {
       {
         name: `self${family}`,
         spec: {
-          keyLength: SET_ELEMENT_BYTE_LENGTHS[family].selfKey,
+          keyLength: ELEMENT_BYTES[family].selfKey,
           keyType: concatNftTypes(addressType, addressType),
         },
       },
       {
         name: `strays${family}`,
-        spec: { ...buildFlowSetSpec(family), isDynamic: true, sizeHint: MAX_STRAYS },
+        spec: { ...flowSetSpec(family), isDynamic: true, sizeHint: MAX_STRAYS },
       },
       { name: `refused${family}`, spec: { ...backendKey, isDynamic: true, sizeHint: MAX_REFUSED } },
       { name: `failed${family}`, spec: { ...backendKey, isDynamic: true, sizeHint: MAX_REFUSED } },
@@ -162,12 +162,13 @@ export function buildNftSetDefinitions(): NftSetDefinition[] {
         name: `connected${family}`,
         spec: { ...backendKey, isDynamic: true, sizeHint: MAX_COUNTED },
       },
-      ...buildCallerSetDefinitions(family),
+      ...callerSets(family),
     ]
   })
-  const common = Object.entries({ ...RETURN_PATH_NFT_SETS, ...REJECTION_NFT_SETS }).map(
-    ([name, spec]) => ({ name, spec }),
-  )
+  const common = Object.entries({ ...RETURN_SETS, ...REJECTION_SETS }).map(([name, spec]) => ({
+    name,
+    spec,
+  }))
   const begun = { keyLength: 1, keyType: NFT_DATA_TYPES.protocol, isDynamic: true, sizeHint: 256 }
   return [...families, ...common, { name: 'begun', spec: begun }]
 }
@@ -177,7 +178,7 @@ export function buildNftSetDefinitions(): NftSetDefinition[] {
  *
  * @throws Error if the table has no such set
  */
-export function getNftSetSpecByName(set: string): NftSetSpec {
+export function getSetSpec(set: string): NftSetSpec {
   const definition = SPECS.get(set)
   if (definition === undefined) throw new Error(`the table has no set ${set}`)
   return definition
@@ -202,7 +203,7 @@ const TRANSLATE_CHAIN = 'translate'
  * The name of the nftables chain that looks up each new connection's VIP and jumps to the chain
  * that picks a backend for it.
  */
-export const VIP_DISPATCH_CHAIN_NAME = 'services'
+export const DISPATCH_CHAIN = 'services'
 
 /**
  * Returns the nftables chains whose rules stay the same when services change.
@@ -211,40 +212,33 @@ export const VIP_DISPATCH_CHAIN_NAME = 'services'
  * in these ranges are rejected.
  */
 export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
-  const dispatch = [jumpToChain(VIP_DISPATCH_CHAIN_NAME)]
-  const translate = buildVipJumpRules(TRANSLATE_CHAIN)
-  const count = [
-    buildAcceptUntranslatedRule(),
-    buildConnectionCountingRule(4),
-    buildConnectionCountingRule(6),
-  ]
+  const dispatch = [jumpToChain(DISPATCH_CHAIN)]
+  const translate = vipJumpRules(TRANSLATE_CHAIN)
+  const count = [acceptUntranslatedRule(), counterRule(4), counterRule(6)]
   const refused = {
     name: REFUSED_CHAIN,
-    rules: [
-      buildRefusedConnectionTrackingRule(4, REFUSED_MS),
-      buildRefusedConnectionTrackingRule(6, REFUSED_MS),
-    ],
+    rules: [refusalRule(4, REFUSED_MS), refusalRule(6, REFUSED_MS)],
   }
   return [
-    { name: REJECT_CHAIN, rules: [...buildRejectionCountingRules(), ...buildRejectRules()] },
+    { name: REJECT_CHAIN, rules: [...rejectionCounterRules(), ...rejectRules()] },
     {
       name: CLOSED_PORT_CHAIN,
-      rules: [buildRejectionActivityRule(), ...buildUdpClosedPortRedirectRules()],
+      rules: [rejectionActivityRule(), ...closedPortRules()],
     },
-    { name: UNTRANSLATED_CHAIN, rules: buildRulesForUntranslatedVips(ranges, REJECT_CHAIN) },
-    { name: INVALID_CHAIN, rules: buildInvalidPacketDropRules(ranges) },
+    { name: UNTRANSLATED_CHAIN, rules: untranslatedVipRules(ranges, REJECT_CHAIN) },
+    { name: INVALID_CHAIN, rules: invalidDropRules(ranges) },
     refused,
-    { name: TRANSLATE_CHAIN, rules: [buildActivityRule(), dispatch, dispatch] },
+    { name: TRANSLATE_CHAIN, rules: [activityRule(), dispatch, dispatch] },
     { name: 'prerouting', hook: nat('prerouting', DNAT_PRIORITY), rules: translate },
     {
       name: 'output',
       hook: nat('output', DNAT_PRIORITY),
-      rules: [...translate, ...buildRulesForUntranslatedDatagrams(ranges, CLOSED_PORT_CHAIN)],
+      rules: [...translate, ...untranslatedUdpRules(ranges, CLOSED_PORT_CHAIN)],
     },
     {
       name: 'postrouting',
       hook: nat('postrouting', SNAT_PRIORITY),
-      rules: [...count, ...buildMasqueradeRules()],
+      rules: [...count, ...masqueradeRules()],
     },
     // This chain counts connections from other hosts and from containers to backends that run
     // directly on this host.
@@ -253,31 +247,28 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
       name: `reject-${hook}`,
       hook: { type: 'filter', hook, priority: FILTER_PRIORITIES[hook], policy: 'accept' } as const,
       rules: [
-        ...(hook === 'forward' ? [] : [buildAcceptTunnelRule()]),
-        buildAcceptEstablishedRule(),
-        buildNewConnectionDispatchRule(UNTRANSLATED_CHAIN),
-        buildRuleForDyingConnections(REFUSED_CHAIN),
-        buildInvalidPacketGotoRule(INVALID_CHAIN),
+        ...(hook === 'forward' ? [] : [acceptTunnelRule()]),
+        acceptEstablishedRule(),
+        newFlowRule(UNTRANSLATED_CHAIN),
+        dyingFlowRule(REFUSED_CHAIN),
+        invalidGotoRule(INVALID_CHAIN),
       ],
     })),
   ]
 }
 
 /** Returns the chain that picks an entry of the VIP's backend selection table and DNATs to it. */
-export function buildBackendSelectionChain(
-  family: IpFamily,
-  selector: BackendSelectionSettings,
-): NftChain {
+export function buildSlotChain(family: IpFamily, selector: SlotSelector): NftChain {
   return {
-    name: formatBackendSelectionChainName(family, selector),
-    rules: [buildBackendDnatRule(family, selector)],
+    name: slotChainName(family, selector),
+    rules: [dnatRule(family, selector)],
   }
 }
 
-function nat(hook: NftBaseChainHook['hook'], priority: number): NftBaseChainHook {
+function nat(hook: NftHook['hook'], priority: number): NftHook {
   return { type: 'nat', hook, priority, policy: 'accept' }
 }
 
 const SPECS: ReadonlyMap<string, NftSetSpec> = new Map(
-  buildNftSetDefinitions().map(({ name, spec }) => [name, spec]),
+  buildSets().map(({ name, spec }) => [name, spec]),
 )

@@ -9,23 +9,23 @@
 import type { NftOperation } from '../../../kernel/nftables.ts'
 import { familyOf, type IpFamily } from '../../../model/ip.ts'
 import {
+  type Algorithm,
   type Backend,
-  type BalancingAlgorithm,
   compareEndpoints,
   type Service,
   type VipOptionName,
   type VipOptions,
 } from '../../../model/vip.ts'
 import type { UnsupportedVipOption } from '../dataplane.ts'
-import { buildMaglevTable, buildWeightedBackendTable } from '../slots.ts'
+import { buildMaglev, buildSlots } from '../slots.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
-import { buildVipDispatchRule, formatBackendSelectionChainName } from './rules.ts'
-import { buildBackendSelectionChain, NFT_TABLE_NAME, VIP_DISPATCH_CHAIN_NAME } from './ruleset.ts'
+import { dispatchRule, slotChainName } from './rules.ts'
+import { buildSlotChain, DISPATCH_CHAIN, NFT_TABLE_NAME } from './ruleset.ts'
 import {
   assignRoundRobinCounter,
-  type BackendSelectionSettings,
-  formatBackendSelectionSettings,
-  parseBackendSelectionSettings,
+  formatSelector,
+  parseSelector,
+  type SlotSelector,
 } from './slot-selector.ts'
 
 /**
@@ -33,37 +33,30 @@ import {
  * version, the number of entries to pick from and the selection method, as in `4/3` (random) or
  * `6/64-client` (client address hash). Services with the same ID share the chain.
  */
-export type BackendSelectionChainId = `${IpFamily}/${string}`
+export type SlotChainId = `${IpFamily}/${string}`
 
-export function formatBackendSelectionChainId(
-  family: IpFamily,
-  selector: BackendSelectionSettings,
-): BackendSelectionChainId {
-  return `${family}/${formatBackendSelectionSettings(selector)}`
+export function toSlotChainId(family: IpFamily, selector: SlotSelector): SlotChainId {
+  return `${family}/${formatSelector(selector)}`
 }
 
 /**
  * Returns the ID of the nftables chain that picks a backend for this service. The list is empty if
  * the service has no active backend.
  */
-export function listRequiredBackendSelectionChains(
-  service: Service,
-): readonly BackendSelectionChainId[] {
-  const { selector } = buildNftBackendSelectionTable(service)
-  return selector.slots === 0
-    ? []
-    : [formatBackendSelectionChainId(familyOf(service.address), selector)]
+export function listSlotChains(service: Service): readonly SlotChainId[] {
+  const { selector } = buildNftSlots(service)
+  return selector.slots === 0 ? [] : [toSlotChainId(familyOf(service.address), selector)]
 }
 
-export function isBackendSelectionChainId(text: string): text is BackendSelectionChainId {
+export function isSlotChainId(text: string): text is SlotChainId {
   return /^[46]\//.test(text)
 }
 
-function parseSlotClass(text: BackendSelectionChainId): {
+function parseSlotClass(text: SlotChainId): {
   family: IpFamily
-  selector: BackendSelectionSettings
+  selector: SlotSelector
 } {
-  const selector = parseBackendSelectionSettings(text.slice(2))
+  const selector = parseSelector(text.slice(2))
   if (selector === undefined) throw new Error(`${text} is not a slot class`)
   return { family: text.startsWith('4') ? 4 : 6, selector }
 }
@@ -80,17 +73,17 @@ const RETAINED_CLASSES = 16
  * Tracks which nftables chains for picking a backend exist in the kernel. It returns the operations
  * that create the missing chains and delete the unused ones.
  */
-export class BackendSelectionChainTracker {
-  readonly #countUses: (slotClass: BackendSelectionChainId) => number
-  #present = new Set<BackendSelectionChainId>()
+export class SlotChains {
+  readonly #countUses: (slotClass: SlotChainId) => number
+  #present = new Set<SlotChainId>()
 
   /** @param countUses returns the number of services that use a backend selection chain */
-  constructor(countUses: (slotClass: BackendSelectionChainId) => number) {
+  constructor(countUses: (slotClass: SlotChainId) => number) {
     this.#countUses = countUses
   }
 
   /** Replaces the cached list of backend selection chains with those found in the kernel. */
-  reset(present: Iterable<BackendSelectionChainId>): void {
+  reset(present: Iterable<SlotChainId>): void {
     this.#present = new Set(present)
   }
 
@@ -98,7 +91,7 @@ export class BackendSelectionChainTracker {
    * Returns nftables operations that create those of the `needed` backend selection chains that do
    * not exist yet. Apply them before adding the services that use the chains.
    */
-  prepare(needed: Iterable<BackendSelectionChainId>): NftOperation[] {
+  prepare(needed: Iterable<SlotChainId>): NftOperation[] {
     const added = [...new Set(needed)].filter((slotClass) => !this.#present.has(slotClass))
     if (added.length === 0) return []
     for (const slotClass of added) this.#present.add(slotClass)
@@ -119,7 +112,7 @@ export class BackendSelectionChainTracker {
   }
 
   #rewriteDispatch(): NftOperation[] {
-    return planVipDispatchChainRewrite(
+    return planDispatch(
       [...this.#present].sort((left, right) => {
         const byUse = this.#countUses(right) - this.#countUses(left)
         return byUse === 0 ? left.localeCompare(right, 'en', { numeric: true }) : byUse
@@ -132,20 +125,18 @@ export class BackendSelectionChainTracker {
  * Returns operations that rewrite the nftables chain `services`, with one rule that jumps to each
  * backend selection chain.
  */
-export function planVipDispatchChainRewrite(
-  classes: readonly BackendSelectionChainId[],
-): NftOperation[] {
-  const object = { table: NFT_TABLE_NAME, chain: VIP_DISPATCH_CHAIN_NAME }
+export function planDispatch(classes: readonly SlotChainId[]): NftOperation[] {
+  const object = { table: NFT_TABLE_NAME, chain: DISPATCH_CHAIN }
   const rules = classes.map((slotClass): NftOperation => {
     const { family, selector } = parseSlotClass(slotClass)
-    return { kind: 'addRule', ...object, expressions: buildVipDispatchRule(family, selector) }
+    return { kind: 'addRule', ...object, expressions: dispatchRule(family, selector) }
   })
   return [{ kind: 'flushChain', ...object }, ...rules]
 }
 
-function chainOperations(slotClass: BackendSelectionChainId): NftOperation[] {
+function chainOperations(slotClass: SlotChainId): NftOperation[] {
   const { family, selector } = parseSlotClass(slotClass)
-  const { name: chain, rules } = buildBackendSelectionChain(family, selector)
+  const { name: chain, rules } = buildSlotChain(family, selector)
   const object = { table: NFT_TABLE_NAME, chain }
   return [
     { kind: 'addChain', ...object },
@@ -154,9 +145,9 @@ function chainOperations(slotClass: BackendSelectionChainId): NftOperation[] {
   ]
 }
 
-function removalOperations(slotClass: BackendSelectionChainId): NftOperation[] {
+function removalOperations(slotClass: SlotChainId): NftOperation[] {
   const { family, selector } = parseSlotClass(slotClass)
-  const object = { table: NFT_TABLE_NAME, chain: formatBackendSelectionChainName(family, selector) }
+  const object = { table: NFT_TABLE_NAME, chain: slotChainName(family, selector) }
   return [
     { kind: 'flushChain', ...object },
     { kind: 'deleteChain', ...object },
@@ -164,8 +155,8 @@ function removalOperations(slotClass: BackendSelectionChainId): NftOperation[] {
 }
 
 /** A service's backend selection table, and the method by which a connection picks an entry. */
-export interface NftBackendSelectionTable {
-  readonly selector: BackendSelectionSettings
+export interface NftSlots {
+  readonly selector: SlotSelector
   /**
    * The backends from which a new connection picks one; a backend may be repeated to weight it. The
    * order matters if the index is a hash of the client address.
@@ -173,7 +164,7 @@ export interface NftBackendSelectionTable {
   readonly slots: readonly Backend[]
 }
 
-const ALGORITHMS: readonly BalancingAlgorithm[] = ['random', 'rr', 'maglev']
+const ALGORITHMS: readonly Algorithm[] = ['random', 'rr', 'maglev']
 const OPTION_NAMES: readonly VipOptionName[] = ['affinitySeconds', 'drain']
 
 /** For each VIP option that nftables cannot implement, the explanation shown to operators. */
@@ -187,15 +178,15 @@ const REASONS: Readonly<Partial<Record<VipOptionName, string>>> = {
  * how it picks. For session affinity and the `maglev` algorithm, the list is a Maglev consistent
  * hashing table that is indexed by a hash of the client address.
  */
-export function buildNftBackendSelectionTable(service: Service): NftBackendSelectionTable {
+export function buildNftSlots(service: Service): NftSlots {
   const { backends, options: { algorithm, affinitySeconds = 0 } = {} } = service
   const active = backends.filter(({ weight }) => weight > 0)
   if (active.length > 1 && (affinitySeconds > 0 || algorithm === 'maglev')) {
     // Sort the backends, so that every node builds the same Maglev table.
-    const slots = buildMaglevTable(active.toSorted(compareEndpoints))
+    const slots = buildMaglev(active.toSorted(compareEndpoints))
     return { slots, selector: { slots: slots.length, method: 'client' } }
   }
-  const slots = buildWeightedBackendTable(active)
+  const slots = buildSlots(active)
   // With a single backend, round-robin is pointless, so no nftables counter is used.
   const isRoundRobin = active.length > 1 && algorithm === 'rr'
   return {
@@ -208,7 +199,7 @@ export function buildNftBackendSelectionTable(service: Service): NftBackendSelec
 }
 
 /** Returns the VIP options that the nftables dataplane ignores. */
-export function findOptionsUnsupportedByNftables(
+export function findUnsupportedByNft(
   options: VipOptions | undefined,
 ): readonly UnsupportedVipOption[] {
   const found = findUnsupportedOptions(options, {

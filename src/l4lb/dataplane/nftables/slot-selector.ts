@@ -11,15 +11,15 @@ import { hashString } from '../slots.ts'
  * (round-robin, using shared counter number N). These strings are part of nftables chain names and
  * must not change.
  */
-export type BackendSelectionMethod = 'random' | 'client' | `turns${number}`
+export type SelectorKind = 'random' | 'client' | `turns${number}`
 
 /**
  * How nftables picks a VIP's backend: the number of table entries to choose from (`slots`), and the
  * method (random, round-robin or client address hash).
  */
-export interface BackendSelectionSettings {
+export interface SlotSelector {
   readonly slots: number
-  readonly method: BackendSelectionMethod
+  readonly method: SelectorKind
 }
 
 /**
@@ -35,7 +35,7 @@ const FIRST_COUNTER = 16
 const METHOD_PATTERN = /^(random|client|turns(?:[0-9]|[12][0-9]|3[01]))$/
 
 /** Assigns a service to one of the shared round-robin counters, by a hash of its VIP and port. */
-export function assignRoundRobinCounter(service: ServiceAddress): BackendSelectionMethod {
+export function assignRoundRobinCounter(service: ServiceAddress): SelectorKind {
   return `turns${hashString(serviceKeyOf(service), 0) % ROUND_ROBIN_COUNTERS}`
 }
 
@@ -43,10 +43,7 @@ export function assignRoundRobinCounter(service: ServiceAddress): BackendSelecti
  * Encodes how a VIP's backend is picked as a 32-bit nftables map value. The low 24 bits are the
  * number of backend table entries, and the high 8 bits are the selection method.
  */
-export function encodeBackendSelectionSettings({
-  slots,
-  method,
-}: BackendSelectionSettings): number {
+export function encodeSelector({ slots, method }: SlotSelector): number {
   if (method === 'random') return slots
   if (method === 'client') return slots + BY_CLIENT * METHOD_MULTIPLIER
   return slots + (FIRST_COUNTER + Number(method.slice('turns'.length))) * METHOD_MULTIPLIER
@@ -56,10 +53,7 @@ export function encodeBackendSelectionSettings({
  * Formats the number of backend table entries and the selection method as the suffix of an nftables
  * chain name: `3` (random), `64-client` (client hash) or `3-turns0` (round-robin).
  */
-export function formatBackendSelectionSettings({
-  slots,
-  method,
-}: BackendSelectionSettings): string {
+export function formatSelector({ slots, method }: SlotSelector): string {
   return method === 'random' ? `${slots}` : `${slots}-${method}`
 }
 
@@ -67,8 +61,8 @@ export function formatBackendSelectionSettings({
  * Parses an nftables chain name suffix such as `64-client` into the number of backend table entries
  * and the selection method. Returns undefined if it is malformed.
  */
-export function parseBackendSelectionSettings(text: string): BackendSelectionSettings | undefined {
+export function parseSelector(text: string): SlotSelector | undefined {
   const [slots = '', method = 'random', ...rest] = text.split('-')
   const isValid = /^\d{1,7}$/.test(slots) && METHOD_PATTERN.test(method) && rest.length === 0
-  return isValid ? { slots: Number(slots), method: method as BackendSelectionMethod } : undefined
+  return isValid ? { slots: Number(slots), method: method as SelectorKind } : undefined
 }

@@ -3,28 +3,24 @@
  * sets that our rules fill, and pending connections come from conntrack. This file also deletes
  * unanswered connection attempts to inactive backends, which needs the same conntrack dump.
  */
-import type { KernelOrDnsTableCache } from '../../../base/entry-cache.ts'
-import { repeatInTimeSlices } from '../../../base/time-slice.ts'
+import type { EntryCache } from '../../../base/entry-cache.ts'
+import { repeatYielding } from '../../../base/time-slice.ts'
 import type { ConntrackApi, ConntrackFilter } from '../../../kernel/conntrack.ts'
 import type { NftSetElement } from '../../../kernel/namespace.ts'
 import type { NftablesApi } from '../../../kernel/nftables.ts'
 import { parseEndpoint } from '../../../model/endpoint.ts'
 import { protocolToNumber } from '../../../model/port.ts'
 import { formatEndpoint, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
-import {
-  addUnansweredConnectionCounts,
-  type UnansweredConnectionCounts,
-  UnansweredConnectionReader,
-} from '../conntrack.ts'
-import type { BackendStatistics, BackendStatisticsByService } from '../dataplane.ts'
-import { decodeBackendFromCounterKey, decodeVipFromSetKey } from './entries.ts'
-import { getNftSetSpecByName, NFT_TABLE_NAME } from './ruleset.ts'
+import { addUnanswered, type UnansweredCounts, UnansweredReader } from '../conntrack.ts'
+import type { BackendStats, ServiceStats } from '../dataplane.ts'
+import { decodeCounterKey, decodeSetKey } from './entries.ts'
+import { getSetSpec, NFT_TABLE_NAME } from './ruleset.ts'
 
 /**
  * The nftables rules add this set element whenever a TCP connection to a VIP starts, and it expires
  * after a few seconds. The daemon polls for it to detect traffic.
  */
-export const RECENT_TCP_TRAFFIC_NFT_MARKER: NftSetElement = {
+export const TCP_ACTIVITY: NftSetElement = {
   table: NFT_TABLE_NAME,
   set: 'begun',
   key: Uint8Array.of(protocolToNumber('tcp')),
@@ -35,7 +31,7 @@ type Counts = ReadonlyMap<ServiceKey, ReadonlyMap<string, number>>
 
 /** The raw counts from which backend statistics are built. */
 interface RawCounts {
-  readonly pending: UnansweredConnectionCounts
+  readonly pending: UnansweredCounts
   /** The backends that refused a connection in the last second. */
   readonly refused: Counts
   /**
@@ -46,24 +42,22 @@ interface RawCounts {
 }
 
 /** Builds backend statistics from the table's dynamic sets and from conntrack. */
-export class NftablesStatisticsReader {
+export class NftStatsReader {
   readonly #nftables: NftablesApi
-  readonly #pending: UnansweredConnectionReader
-  readonly #sweep: UnansweredConntrackEntryCleaner
-  readonly #programmed: KernelOrDnsTableCache<ServiceKey, Service>
+  readonly #pending: UnansweredReader
+  readonly #sweep: UnansweredCleaner
+  readonly #programmed: EntryCache<ServiceKey, Service>
   readonly #sets: () => ReadonlySet<string>
 
   /** @param sets returns the names of the nftables sets that exist and can be dumped */
   constructor(
     kernel: { readonly nftables: NftablesApi; readonly conntrack: ConntrackApi },
-    programmed: KernelOrDnsTableCache<ServiceKey, Service>,
+    programmed: EntryCache<ServiceKey, Service>,
     sets: () => ReadonlySet<string>,
   ) {
     this.#nftables = kernel.nftables
-    this.#pending = new UnansweredConnectionReader(kernel.conntrack)
-    this.#sweep = new UnansweredConntrackEntryCleaner(kernel.conntrack, (key) =>
-      programmed.get(key),
-    )
+    this.#pending = new UnansweredReader(kernel.conntrack)
+    this.#sweep = new UnansweredCleaner(kernel.conntrack, (key) => programmed.get(key))
     this.#programmed = programmed
     this.#sets = sets
   }
@@ -73,7 +67,7 @@ export class NftablesStatisticsReader {
    * refused it. It also counts as one if it was still unanswered when the backend was taken out of
    * rotation.
    */
-  async statistics(): Promise<BackendStatisticsByService> {
+  async statistics(): Promise<ServiceStats> {
     // Concurrent reads wake the addon's thread and the event loop less often.
     const [connected, failed, isIdle] = await Promise.all([
       readCounts(this.#nftables, 'connected', this.#sets()),
@@ -93,7 +87,7 @@ export class NftablesStatisticsReader {
    * As a side effect, unanswered connections are deleted from conntrack if their backend no longer
    * gets new connections.
    */
-  async healthCounters(): Promise<BackendStatisticsByService> {
+  async healthCounters(): Promise<ServiceStats> {
     if (await this.#isIdle()) return new Map()
     const pending = await this.#pending.read()
     await this.#sweep.update(pending)
@@ -107,7 +101,7 @@ export class NftablesStatisticsReader {
     return !(await this.#nftables.elements(request)).keys.includes(protocolToNumber('tcp'))
   }
 
-  async #read(raw: Omit<RawCounts, 'refused'>): Promise<BackendStatisticsByService> {
+  async #read(raw: Omit<RawCounts, 'refused'>): Promise<ServiceStats> {
     const refused = await readCounts(this.#nftables, 'refused', this.#sets())
     return buildStatistics((key) => this.#programmed.get(key), { ...raw, refused })
   }
@@ -127,14 +121,14 @@ async function readCounts(
   for (const family of [4, 6] as const) {
     const set = `${kind}${family}`
     if (!sets.has(set)) continue
-    const { keyLength } = getNftSetSpecByName(set)
+    const { keyLength } = getSetSpec(set)
     const found = await nftables.elements({ table: NFT_TABLE_NAME, set, keyLength, valueLength: 0 })
-    await repeatInTimeSlices(found.keys.length / keyLength, (at) => {
-      const vip = decodeVipFromSetKey(found.keys, at * keyLength, family)
+    await repeatYielding(found.keys.length / keyLength, (at) => {
+      const vip = decodeSetKey(found.keys, at * keyLength, family)
       if (vip === undefined) return
       const key = serviceKeyOf(vip)
       const counts = raw.get(key) ?? new Map<string, number>()
-      const backend = decodeBackendFromCounterKey(found.keys, at * keyLength, family)
+      const backend = decodeCounterKey(found.keys, at * keyLength, family)
       raw.set(key, counts.set(formatEndpoint(backend), found.counts?.[at] ?? 0))
     })
   }
@@ -148,12 +142,12 @@ async function readCounts(
 async function buildStatistics(
   serviceAt: (key: ServiceKey) => Service | undefined,
   { pending, refused, counted }: RawCounts,
-): Promise<BackendStatisticsByService> {
+): Promise<ServiceStats> {
   const keys = [
     ...new Set([...pending.keys(), ...refused.keys(), ...(counted?.connected.keys() ?? [])]),
   ]
-  const statistics = new Map<ServiceKey, readonly BackendStatistics[]>()
-  await repeatInTimeSlices(keys.length, (index) => {
+  const statistics = new Map<ServiceKey, readonly BackendStats[]>()
+  await repeatYielding(keys.length, (index) => {
     const key = keys[index]
     const service = key && serviceAt(key)
     if (!key || !service) return
@@ -161,14 +155,14 @@ async function buildStatistics(
     const failed = counted?.failed.get(key)
     const swept = counted?.swept.get(key)
     const refusing = refused.get(key)
-    const backends = service.backends.map(({ address, port }): BackendStatistics => {
+    const backends = service.backends.map(({ address, port }): BackendStats => {
       const endpoint = formatEndpoint({ address, port })
       const connections = connected?.get(endpoint) ?? 0
       const failures = (failed?.get(endpoint) ?? 0) + (swept?.get(endpoint) ?? 0)
       const row = counted ? { address, port, connections, failures } : { address, port }
       return refusing?.has(endpoint) ? { ...row, isRefusing: true } : row
     })
-    statistics.set(key, addUnansweredConnectionCounts(backends, pending.get(key)))
+    statistics.set(key, addUnanswered(backends, pending.get(key)))
   })
   return statistics
 }
@@ -193,7 +187,7 @@ interface Unanswered {
  *
  * **Source:** `net/netfilter/nf_conntrack_proto_tcp.c` (state `SYN_SENT`)
  */
-export class UnansweredConntrackEntryCleaner {
+export class UnansweredCleaner {
   readonly #conntrack: Pick<ConntrackApi, 'deleteUnanswered'>
   readonly #serviceAt: (key: ServiceKey) => Service | undefined
   /**
@@ -215,7 +209,7 @@ export class UnansweredConntrackEntryCleaner {
    * The number of conntrack entries that this class has deleted, per backend. Each was an
    * unanswered connection attempt to a backend that no longer gets new connections.
    */
-  get swept(): UnansweredConnectionCounts {
+  get swept(): UnansweredCounts {
     return this.#swept
   }
 
@@ -226,7 +220,7 @@ export class UnansweredConntrackEntryCleaner {
    *
    * @throws NavstarError `KERNEL_OPERATION_FAILED`
    */
-  async update(pending: UnansweredConnectionCounts): Promise<void> {
+  async update(pending: UnansweredCounts): Promise<void> {
     const before = this.#found
     this.#found = new Map()
     const due: Unanswered[] = []
@@ -244,7 +238,7 @@ export class UnansweredConntrackEntryCleaner {
     this.#dropRemovedBackends()
   }
 
-  *#findInactive(pending: UnansweredConnectionCounts): Generator<Unanswered> {
+  *#findInactive(pending: UnansweredCounts): Generator<Unanswered> {
     for (const [key, counts] of pending) {
       const service = this.#serviceAt(key)
       // If the destination is not one of navstar's VIPs, a third-party rule DNATed this connection.

@@ -1,8 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import {
-  parseAgentIdentity,
-  resolveAgentAddress,
-} from '../../../../src/discovery/mesos/agent/locate.ts'
+import { parseAgentIdentity, resolveAgentIp } from '../../../../src/discovery/mesos/agent/locate.ts'
 
 const neverAsked = () => Promise.reject(new Error('the resolver was asked'))
 
@@ -14,7 +11,7 @@ function agent(hostname: unknown, pid?: string): string {
 }
 
 async function addressIn(text: string, lookup: () => Promise<readonly string[]>): Promise<string> {
-  return await resolveAgentAddress(parseAgentIdentity(text), lookup)
+  return await resolveAgentIp(parseAgentIdentity(text), lookup)
 }
 
 describe('the address of an agent', () => {

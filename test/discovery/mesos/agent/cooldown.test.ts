@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { computePollCooldownMs } from '../../../../src/discovery/mesos/agent/poller.ts'
+import { pollCooldownMs } from '../../../../src/discovery/mesos/agent/poller.ts'
 
 test.for([
   { name: 'before the first poll', polls: [], restMs: 25 },
@@ -9,5 +9,5 @@ test.for([
   { name: 'after an agent has grown', polls: [8, 8, 300, 300, 300], restMs: 300 },
   { name: 'after an agent has shrunk', polls: [300, 300, 8, 8, 8], restMs: 25 },
 ])('the cooldown $name', ({ polls, restMs }) => {
-  expect(computePollCooldownMs(polls)).toBe(restMs)
+  expect(pollCooldownMs(polls)).toBe(restMs)
 })

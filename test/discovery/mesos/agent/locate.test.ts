@@ -5,8 +5,8 @@ import { expect, onTestFinished, test } from 'vitest'
 import { createFileIfAbsent } from '../../../../src/base/files.ts'
 import { silentLog } from '../../../../src/base/log.ts'
 import { MESOS_DEFAULTS } from '../../../../src/discovery/config.ts'
-import { findLocalAgentUrl } from '../../../../src/discovery/mesos/agent/locate.ts'
-import { startMesosAgentPolling } from '../../../../src/discovery/mesos/mesos.ts'
+import { findAgentUrl } from '../../../../src/discovery/mesos/agent/locate.ts'
+import { watchAgent } from '../../../../src/discovery/mesos/mesos.ts'
 import { VirtualClock } from '../../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../../context.ts'
 import { HOST, openMesos } from '../simulated-mesos.ts'
@@ -23,15 +23,15 @@ test.each([
   const root = testDirectory()
   for (const [path, text] of Object.entries(files))
     await createFileIfAbsent(join(root, path), text.replace('%', `${port}`))
-  expect(await findLocalAgentUrl({}, silentLog, root)).toBe(`http://127.0.0.7:${port}`)
+  expect(await findAgentUrl({}, silentLog, root)).toBe(`http://127.0.0.7:${port}`)
   server.close()
-  expect(await findLocalAgentUrl({}, silentLog, root)).toBeUndefined()
+  expect(await findAgentUrl({}, silentLog, root)).toBeUndefined()
 })
 
 test('reports no tasks on a host without an agent, and polls an agent that starts later', async () => {
   const clock = new VirtualClock()
   let url: string | undefined
-  const node = startMesosAgentPolling(testContext(clock), MESOS_DEFAULTS, { find: async () => url })
+  const node = watchAgent(testContext(clock), MESOS_DEFAULTS, { find: async () => url })
   await expect.poll(() => node.tasks.snapshot.isComplete).toBe(true)
   expect(node.url).toBeUndefined()
   const { mesos, agentUrl } = await openMesos()

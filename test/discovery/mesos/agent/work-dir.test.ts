@@ -4,7 +4,7 @@ import { dirname, join } from 'node:path'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { silentLog } from '../../../../src/base/log.ts'
 import { MESOS_DEFAULTS } from '../../../../src/discovery/config.ts'
-import { MesosWorkDirectoryWatcher } from '../../../../src/discovery/mesos/agent/work-dir.ts'
+import { WorkDirWatcher } from '../../../../src/discovery/mesos/agent/work-dir.ts'
 import { VirtualClock } from '../../../../testbed/fakes/clock.ts'
 import { AGENT_IP } from '../fixtures.ts'
 import { setUp as setUpPoller, unreachable } from '../polled-agent.ts'
@@ -30,7 +30,7 @@ function setUp(workDirectory?: string) {
     throw unreachable()
   }
   const clock = new VirtualClock()
-  const watch = new MesosWorkDirectoryWatcher(
+  const watch = new WorkDirWatcher(
     { clock, log: { ...silentLog, info: () => void seen.lines++ } },
     { ...MESOS_DEFAULTS, workDirectory: workDirectory ?? top },
     { call, onWrite: () => seen.writes++ },

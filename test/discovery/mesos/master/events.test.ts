@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import {
   type AgentEvent,
-  MASTER_EVENT_KINDS,
+  EVENT_KINDS,
   parseMasterEvent,
   RecordioDecoder,
 } from '../../../../src/discovery/mesos/master/events.ts'
@@ -38,7 +38,7 @@ describe('an event of a master', () => {
     ['other', {}, undefined],
   ])('%s identifies the affected agent', ([kind, event, agentEvent]) => {
     expect(read(event)).toEqual(agentEvent === undefined ? { kind } : { kind, agentEvent })
-    expect(MASTER_EVENT_KINDS).toContain(kind)
+    expect(EVENT_KINDS).toContain(kind)
   })
 
   test.for([

@@ -1,11 +1,8 @@
 import { NavstarError } from '../../../../src/base/errors.ts'
-import type {
-  ZooKeeperReader,
-  ZooKeeperReaderFactory,
-} from '../../../../src/discovery/mesos/master/zookeeper.ts'
+import type { OpenReader, ZnodeReader } from '../../../../src/discovery/mesos/master/zookeeper.ts'
 
 /** One session with one server. */
-interface FakeSession extends ZooKeeperReader {
+interface FakeSession extends ZnodeReader {
   readonly host: string
   /** Fires the session's watch, at most once after each read. */
   fire(): void
@@ -25,7 +22,7 @@ export class FakeZooKeeper {
   readonly attempts: string[] = []
   readings = 0
 
-  readonly open: ZooKeeperReaderFactory = async ({ server: { host } }, onChange) => {
+  readonly open: OpenReader = async ({ server: { host } }, onChange) => {
     this.attempts.push(host)
     if (this.down.has(host)) throw gone(host)
     const ended = new AbortController()

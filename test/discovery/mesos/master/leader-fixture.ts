@@ -5,14 +5,14 @@ import type { DaemonContext } from '../../../../src/base/context.ts'
 import { silentLog } from '../../../../src/base/log.ts'
 import { systemRandom } from '../../../../src/base/random.ts'
 import { Scope } from '../../../../src/base/scope.ts'
-import { parseMesosMastersOption } from '../../../../src/discovery/config.ts'
+import { parseMasters } from '../../../../src/discovery/config.ts'
 import {
-  DEFAULT_LEADER_DETECTION_TIMING,
   detectLeader,
-  type LeaderDetectionOptions,
+  LEADER_TIMING,
+  type LeaderOptions,
 } from '../../../../src/discovery/mesos/master/detector.ts'
-import { LeadingMasterTracker } from '../../../../src/discovery/mesos/master/leader.ts'
-import { openZooKeeperReader } from '../../../../src/discovery/mesos/master/zookeeper.ts'
+import { LeaderTracker } from '../../../../src/discovery/mesos/master/leader.ts'
+import { openZnodeReader } from '../../../../src/discovery/mesos/master/zookeeper.ts'
 import { leaderMetrics } from '../../../../src/discovery/metrics.ts'
 import { sumMetric } from '../../../metrics.ts'
 
@@ -23,10 +23,10 @@ export function startLeaderFixture(
     clock = systemClock,
     random = systemRandom,
     ...overrides
-  }: Partial<LeaderDetectionOptions & Pick<DaemonContext, 'clock' | 'random'>> = {},
+  }: Partial<LeaderOptions & Pick<DaemonContext, 'clock' | 'random'>> = {},
 ): LeaderFixture {
   const registry = new Registry()
-  const leader = new LeadingMasterTracker(text, {
+  const leader = new LeaderTracker(text, {
     clock,
     log: silentLog,
     metrics: leaderMetrics(registry),
@@ -35,10 +35,10 @@ export function startLeaderFixture(
     throw error
   })
   const defaults = {
-    masters: parseMesosMastersOption(text),
+    masters: parseMasters(text),
     isTls: false,
-    timing: DEFAULT_LEADER_DETECTION_TIMING,
-    openSession: openZooKeeperReader,
+    timing: LEADER_TIMING,
+    openSession: openZnodeReader,
   }
   scope.run((signal) =>
     detectLeader({ clock, random }, leader, { ...defaults, ...overrides, signal }),
@@ -53,7 +53,7 @@ export function startLeaderFixture(
 
 /** A running leader detector. */
 export interface LeaderFixture {
-  readonly leader: LeadingMasterTracker
+  readonly leader: LeaderTracker
   /** Returns the value of a metric, e.g. `leader_changes_total`. */
   counted(name: string, labels?: Readonly<Record<string, string>>): Promise<number>
   close(): Promise<void>

@@ -4,12 +4,12 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import {
-  DEFAULT_LEADER_DETECTION_TIMING,
-  type LeaderDetectionOptions,
+  LEADER_TIMING,
+  type LeaderOptions,
   parseExhibitorList,
   parseMasterList,
 } from '../../../../src/discovery/mesos/master/detector.ts'
-import type { LeadingMasterTracker } from '../../../../src/discovery/mesos/master/leader.ts'
+import type { LeaderTracker } from '../../../../src/discovery/mesos/master/leader.ts'
 import { answer, redirectTo } from '../client-fixtures.ts'
 import { serveBytes, serveHttp } from '../servers.ts'
 import { FakeZooKeeper } from './fake-zookeeper.ts'
@@ -17,7 +17,7 @@ import { startLeaderFixture } from './leader-fixture.ts'
 import { ScriptedMaster } from './scripted-master.ts'
 
 const OFTEN = {
-  ...DEFAULT_LEADER_DETECTION_TIMING,
+  ...LEADER_TIMING,
   responseTimeoutMs: 200,
   listIntervalMs: 20,
   backoff: { baseMs: 10, maxMs: 20 },
@@ -25,7 +25,7 @@ const OFTEN = {
 const RARELY = { ...OFTEN, listIntervalMs: 3_600_000 }
 
 /** Starts leader detection with short intervals. */
-function follow(text: string, options: Partial<LeaderDetectionOptions> = {}): LeadingMasterTracker {
+function follow(text: string, options: Partial<LeaderOptions> = {}): LeaderTracker {
   return startLeaderFixture(text, { timing: OFTEN, ...options }).leader
 }
 
@@ -43,7 +43,7 @@ function follower({ url }: ScriptedMaster): RequestListener {
 }
 
 const hostOf = ({ url }: ScriptedMaster) => new URL(url).host
-const leaderOf = (source: LeadingMasterTracker) => () => source.current
+const leaderOf = (source: LeaderTracker) => () => source.current
 
 describe('a list of masters', () => {
   test('finds the leader through redirects without a scheme, even if it is not listed', async () => {

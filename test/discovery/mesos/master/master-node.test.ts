@@ -1,12 +1,9 @@
 import { describe, expect, test } from 'vitest'
-import {
-  parseMasterZnode,
-  sortMasterZnodes,
-} from '../../../../src/discovery/mesos/master/leader.ts'
+import { parseZnode, sortZnodes } from '../../../../src/discovery/mesos/master/leader.ts'
 
 function masterIn(content: unknown, isTls = false) {
   const text = typeof content === 'string' ? content : JSON.stringify(content)
-  return parseMasterZnode('json.info_0000000001', Buffer.from(text), isTls)
+  return parseZnode('json.info_0000000001', Buffer.from(text), isTls)
 }
 
 test('the lowest sequence number leads, and other children are ignored', () => {
@@ -20,7 +17,7 @@ test('the lowest sequence number leads, and other children are ignored', () => {
     'json.info_-2147483648',
     'json.information_0000000000',
   ]
-  expect(sortMasterZnodes(names)).toEqual([
+  expect(sortZnodes(names)).toEqual([
     'json.info_-2147483648',
     'json.info_0000000012',
     'json.info_0000000100',
@@ -79,8 +76,6 @@ describe('the address of a master', () => {
 
   test('is rejected if the data is not UTF-8', () => {
     const bytes = Buffer.from([0x7b, 0xff, 0x7d])
-    expect(() => parseMasterZnode('json.info_0000000001', bytes, false)).toThrow(
-      'json.info_0000000001',
-    )
+    expect(() => parseZnode('json.info_0000000001', bytes, false)).toThrow('json.info_0000000001')
   })
 })

@@ -1,10 +1,10 @@
 import { describe, expect, test } from 'vitest'
-import { parseMesosMastersOption } from '../../../../src/discovery/config.ts'
-import { formatMastersOption } from '../../../../src/discovery/mesos/master/detector.ts'
+import { parseMasters } from '../../../../src/discovery/config.ts'
+import { formatMasters } from '../../../../src/discovery/mesos/master/detector.ts'
 
 const zookeeper = (host: string, port = 2181) => ({ host, port })
 
-describe('parseMesosMastersOption', () => {
+describe('parseMasters', () => {
   test.each([
     [
       'zk://a:2181,10.0.0.2,[fd01::3]:2182/mesos',
@@ -41,7 +41,7 @@ describe('parseMesosMastersOption', () => {
     ['/opt/mesosphere/etc/master_list', { kind: 'file', path: '/opt/mesosphere/etc/master_list' }],
     ['file:///etc/masters', { kind: 'file', path: '/etc/masters' }],
   ])('accepts %s', (text, masters) => {
-    expect(parseMesosMastersOption(text)).toEqual(masters)
+    expect(parseMasters(text)).toEqual(masters)
   })
 
   test.each([
@@ -65,13 +65,13 @@ describe('parseMesosMastersOption', () => {
     ['http://u:p@a:5050', 'master 1 is no'],
     ['http://u:p@a/exhibitor/v1/cluster/list', 'must not contain credentials'],
   ])('rejects %j', (text, problem) => {
-    expect(() => parseMesosMastersOption(text)).toThrow(problem)
+    expect(() => parseMasters(text)).toThrow(problem)
   })
 
   test.each(['zk://bob:hunter2@a:99999/mesos', 'zk://bob:hunter2/mesos', 'http://bob:hunter2@a'])(
     'omits the password from the error for %s',
     (text) => {
-      expect(() => parseMesosMastersOption(text)).toThrow(/^((?!hunter2).)*$/)
+      expect(() => parseMasters(text)).toThrow(/^((?!hunter2).)*$/)
     },
   )
 
@@ -81,6 +81,6 @@ describe('parseMesosMastersOption', () => {
     ['/etc/master_list', '/etc/master_list'],
     ['http://a/exhibitor/v1/cluster/list', 'http://a/exhibitor/v1/cluster/list#/mesos'],
   ])('%s is shown without its password', (text, shown) => {
-    expect(formatMastersOption(parseMesosMastersOption(text))).toBe(shown)
+    expect(formatMasters(parseMasters(text))).toBe(shown)
   })
 })

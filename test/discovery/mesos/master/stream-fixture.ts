@@ -1,14 +1,14 @@
 import { Registry } from 'prom-client'
 import { expect, onTestFinished } from 'vitest'
 import { silentLog } from '../../../../src/base/log.ts'
-import { createSeededRandom } from '../../../../src/base/random.ts'
+import { seededRandom } from '../../../../src/base/random.ts'
 import { Scope } from '../../../../src/base/scope.ts'
 import type { MesosOptions } from '../../../../src/discovery/config.ts'
 import {
-  MasterEventStream,
-  type MasterEventStreamStatus,
+  MasterStream,
+  type StreamStatus,
 } from '../../../../src/discovery/mesos/master/event-stream.ts'
-import { LeadingMasterTracker } from '../../../../src/discovery/mesos/master/leader.ts'
+import { LeaderTracker } from '../../../../src/discovery/mesos/master/leader.ts'
 import { leaderMetrics, masterMetrics } from '../../../../src/discovery/metrics.ts'
 import { VirtualClock } from '../../../../testbed/fakes/clock.ts'
 import { sumMetric } from '../../../metrics.ts'
@@ -18,7 +18,7 @@ import { type ScriptedMaster, SUBSCRIBED } from './scripted-master.ts'
 export class StreamFixture {
   readonly clock: VirtualClock = new VirtualClock()
   readonly registry: Registry = new Registry()
-  readonly leader: LeadingMasterTracker = new LeadingMasterTracker('test', {
+  readonly leader: LeaderTracker = new LeaderTracker('test', {
     clock: this.clock,
     log: silentLog,
     metrics: leaderMetrics(this.registry),
@@ -27,7 +27,7 @@ export class StreamFixture {
   readonly agentEvents: string[] = []
   readonly errors: unknown[] = []
   readonly scope: Scope = new Scope((error) => this.errors.push(error))
-  #stream: MasterEventStream | undefined
+  #stream: MasterStream | undefined
 
   /** Sets the leader and starts subscribing. */
   start(
@@ -35,8 +35,8 @@ export class StreamFixture {
     options: Pick<MesosOptions, 'credential' | 'caPem'> = {},
   ): void {
     this.leader.onDetected(leader)
-    const ctx = { clock: this.clock, random: createSeededRandom(1), log: silentLog }
-    const stream = new MasterEventStream(ctx, options, {
+    const ctx = { clock: this.clock, random: seededRandom(1), log: silentLog }
+    const stream = new MasterStream(ctx, options, {
       leader: this.leader,
       metrics: masterMetrics(this.registry),
       onAgentEvent: ({ agentId, isGone }) =>
@@ -46,7 +46,7 @@ export class StreamFixture {
     this.scope.run((signal) => stream.run(signal))
   }
 
-  get stream(): MasterEventStreamStatus {
+  get stream(): StreamStatus {
     if (this.#stream === undefined) throw new Error('not started')
     return this.#stream.status
   }

@@ -1,12 +1,12 @@
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { type Clock, systemClock } from '../../../../src/base/clock.ts'
 import {
-  openZooKeeperReader,
-  type ZooKeeperReader,
+  openZnodeReader,
+  type ZnodeReader,
 } from '../../../../src/discovery/mesos/master/zookeeper.ts'
 import type { HostPort } from '../../../../src/model/endpoint.ts'
 import { ZooKeeperConnection } from '../../../../src/zookeeper/client.ts'
-import type { ZooKeeperSessionOptions } from '../../../../src/zookeeper/session.ts'
+import type { SessionOptions } from '../../../../src/zookeeper/session.ts'
 import { port } from '../../../l4lb/records.ts'
 import { serveBytes, type TestServer } from '../servers.ts'
 
@@ -14,10 +14,7 @@ function serverAt(url: string): HostPort {
   return { host: '127.0.0.1', port: port(Number(new URL(url).port)) }
 }
 
-function openAt(
-  url: string,
-  options: Partial<ZooKeeperSessionOptions> = {},
-): Promise<ZooKeeperReader> {
+function openAt(url: string, options: Partial<SessionOptions> = {}): Promise<ZnodeReader> {
   const defaults = {
     server: serverAt(url),
     clock: systemClock,
@@ -25,7 +22,7 @@ function openAt(
     connectTimeoutMs: 300,
     signal: new AbortController().signal,
   }
-  return openZooKeeperReader({ ...defaults, ...options }, () => undefined)
+  return openZnodeReader({ ...defaults, ...options }, () => undefined)
 }
 
 /** The most recent connection. */

@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
-import { createSeededRandom } from '../../../../src/base/random.ts'
-import type { LeadingMasterTracker } from '../../../../src/discovery/mesos/master/leader.ts'
+import { seededRandom } from '../../../../src/base/random.ts'
+import type { LeaderTracker } from '../../../../src/discovery/mesos/master/leader.ts'
 import { VirtualClock } from '../../../../testbed/fakes/clock.ts'
 import { FakeZooKeeper } from './fake-zookeeper.ts'
 import { type LeaderFixture, startLeaderFixture } from './leader-fixture.ts'
@@ -23,8 +23,8 @@ afterEach(async () => {
 })
 
 /** Starts leader detection and advances the clock by one second. */
-async function follow(): Promise<LeadingMasterTracker> {
-  const options = { clock, random: createSeededRandom(1), openSession: zookeeper.open }
+async function follow(): Promise<LeaderTracker> {
+  const options = { clock, random: seededRandom(1), openSession: zookeeper.open }
   fixture = startLeaderFixture('zk://a,b,c/mesos', options)
   fixture.leader.onChange((leader) => seen.push(leader && new URL(leader).hostname))
   await clock.advance(1000)

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type { AntiEntropyProtocol } from '../../../../src/gossip/engine/replication/anti-entropy.ts'
+import type { AntiEntropy } from '../../../../src/gossip/engine/replication/anti-entropy.ts'
 import type { Message, MessageKind } from '../../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
 import type { EngineHarness } from '../harness.ts'
@@ -9,7 +9,7 @@ import { PlumtreeFixture } from '../plumtree-fixture.ts'
 /** One of the two nodes in an anti-entropy round. */
 class Side {
   readonly #at: PlumtreeFixture
-  readonly antiEntropy: AntiEntropyProtocol
+  readonly antiEntropy: AntiEntropy
   readonly peer: NodeId
   readonly got: Message[] = []
   ends = 0

@@ -1,20 +1,17 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import {
-  DIGEST_TREE_FANOUT,
-  EMPTY_MEMBER_LIST_DIGEST,
-  isSameMemberListDigest,
-  MemberListHashTree,
+  DigestTree,
+  EMPTY_DIGEST,
+  isSameDigest,
+  TREE_FANOUT,
 } from '../../../../src/gossip/engine/replication/digest-tree.ts'
-import type {
-  AntiEntropyMemberSummary,
-  MemberListDigest,
-} from '../../../../src/gossip/wire/messages.ts'
+import type { MemberDigest, MemberSummary } from '../../../../src/gossip/wire/messages.ts'
 import { anyNode } from '../../wire/any-message.ts'
 import { idOf } from '../nodes.ts'
 
 const anyVersion = fc.integer({ min: 0, max: 2 ** 31 - 1 })
-const anyRow: fc.Arbitrary<AntiEntropyMemberSummary> = fc.record({
+const anyRow: fc.Arbitrary<MemberSummary> = fc.record({
   node: anyNode,
   incarnation: anyVersion,
   isSuspected: fc.boolean(),
@@ -22,27 +19,22 @@ const anyRow: fc.Arbitrary<AntiEntropyMemberSummary> = fc.record({
 })
 const anyRows = fc.uniqueArray(anyRow, { selector: ({ node }) => node, maxLength: 30 })
 
-function treeOf(rows: readonly AntiEntropyMemberSummary[]): MemberListHashTree {
-  const tree = new MemberListHashTree()
+function treeOf(rows: readonly MemberSummary[]): DigestTree {
+  const tree = new DigestTree()
   for (const row of rows) tree.toggle(row)
   return tree
 }
 
 /** Returns the digests of the 256 leaf ranges. */
-function leavesOf(tree: MemberListHashTree): MemberListDigest[] {
-  return Array.from({ length: DIGEST_TREE_FANOUT }, (_, digit) => tree.below(digit)).flat()
+function leavesOf(tree: DigestTree): MemberDigest[] {
+  return Array.from({ length: TREE_FANOUT }, (_, digit) => tree.below(digit)).flat()
 }
 
-function differences(
-  left: readonly MemberListDigest[],
-  right: readonly MemberListDigest[],
-): number[] {
-  return left.flatMap((digest, index) =>
-    isSameMemberListDigest(digest, right[index]) ? [] : [index],
-  )
+function differences(left: readonly MemberDigest[], right: readonly MemberDigest[]): number[] {
+  return left.flatMap((digest, index) => (isSameDigest(digest, right[index]) ? [] : [index]))
 }
 
-test.each<[string, (row: AntiEntropyMemberSummary) => Partial<AntiEntropyMemberSummary>]>([
+test.each<[string, (row: MemberSummary) => Partial<MemberSummary>]>([
   ['incarnation', ({ incarnation }) => ({ incarnation: incarnation ^ 1 })],
   ['high bits of the incarnation', ({ incarnation }) => ({ incarnation: incarnation + 2 ** 40 })],
   ['suspect', ({ isSuspected }) => ({ isSuspected: !isSuspected })],
@@ -57,7 +49,7 @@ test.each<[string, (row: AntiEntropyMemberSummary) => Partial<AntiEntropyMemberS
       const others = rows.filter(({ node }) => node !== row.node)
       const before = treeOf([...others, row])
       const after = treeOf([{ ...row, ...change(row) }, ...others])
-      expect(isSameMemberListDigest(before.root, after.root)).toBe(false)
+      expect(isSameDigest(before.root, after.root)).toBe(false)
       const range = Number.parseInt(row.node.slice(0, 2), 16)
       expect(differences(before.ranges, after.ranges)).toEqual([range >> 4])
       expect(differences(leavesOf(before), leavesOf(after))).toEqual([range])
@@ -69,10 +61,10 @@ test('each range has the XOR of the ranges below it', () => {
   fc.assert(
     fc.property(anyRows, (rows) => {
       const tree = treeOf(rows)
-      const xor = (digests: readonly MemberListDigest[]) =>
+      const xor = (digests: readonly MemberDigest[]) =>
         digests.reduce(
           (sum, { high, low }) => ({ high: (sum.high ^ high) >>> 0, low: (sum.low ^ low) >>> 0 }),
-          EMPTY_MEMBER_LIST_DIGEST,
+          EMPTY_DIGEST,
         )
       expect(xor(tree.ranges)).toEqual(tree.root)
       expect(tree.ranges.map((_, digit) => xor(tree.below(digit)))).toEqual(tree.ranges)

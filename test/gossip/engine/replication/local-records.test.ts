@@ -1,10 +1,6 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import {
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
-  localGossipRecordIdOf,
-} from '../../../../src/model/record.ts'
+import { type LocalRecord, type LocalRecordId, localIdOf } from '../../../../src/model/record.ts'
 import { Owner, Receiver, summarizeReplica } from '../replication-fixture.ts'
 import { change } from './record-sets.ts'
 
@@ -58,9 +54,9 @@ describe('local records', () => {
     const owner = new Owner('owner').publish({ a: '1', b: '2' })
     const [, record] = change('c', '3')
     if (record === undefined) throw new Error('no record')
-    const id = localGossipRecordIdOf({ kind: 2, key: 'c' })
+    const id = localIdOf({ kind: 2, key: 'c' })
     const publish = (
-      changes: readonly (readonly [LocalGossipRecordId, LocalGossipRecord | undefined])[],
+      changes: readonly (readonly [LocalRecordId, LocalRecord | undefined])[],
       ...openKinds: number[]
     ) => {
       owner.harness.call(() => owner.localRecords.publish(changes, true, new Set(openKinds)))

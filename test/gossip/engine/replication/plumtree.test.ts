@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type { GossipRecordsDeltaMessage } from '../../../../src/gossip/wire/messages.ts'
+import type { DeltaMessage } from '../../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
 import { announce, signerOf } from '../nodes.ts'
 import { PlumtreeFixture } from '../plumtree-fixture.ts'
@@ -15,7 +15,7 @@ function open(): { at: PlumtreeFixture; owner: Owner; a: NodeId; b: NodeId } {
   return { at, owner: new Owner('owner', { settings }).publish({ k: '1' }), a, b }
 }
 
-function receive(at: PlumtreeFixture, from: NodeId, delta: GossipRecordsDeltaMessage): void {
+function receive(at: PlumtreeFixture, from: NodeId, delta: DeltaMessage): void {
   at.harness.call(() => at.plumtree.onDelta(from, delta))
 }
 

@@ -3,10 +3,10 @@ import { queryObjects } from 'node:v8'
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import {
-  chooseHashBucketCountLog2,
+  chooseBucketBits,
   NodeRecordSet,
 } from '../../../../src/gossip/engine/replication/record-set.ts'
-import { encodeVersionedRecord } from '../../../../src/gossip/wire/codec.ts'
+import { encodeRecord } from '../../../../src/gossip/wire/codec.ts'
 import type { VersionedRecord } from '../../../../src/gossip/wire/messages.ts'
 import { nodeOf } from '../nodes.ts'
 import { contentsOf, hashed, hexOf, recordOf, setOf } from './record-sets.ts'
@@ -73,10 +73,7 @@ function digestOf(records: readonly VersionedRecord[], bucketBits: number): stri
       2166136261n,
     )
     const bucket = Number(fnv >> BigInt(32 - bucketBits))
-    const hash = createHash('sha256')
-      .update(encodeVersionedRecord(record))
-      .digest('hex')
-      .slice(0, 32)
+    const hash = createHash('sha256').update(encodeRecord(record)).digest('hex').slice(0, 32)
     buckets[bucket]?.push(hash)
   }
   const whole = createHash('sha256')
@@ -115,7 +112,7 @@ describe('a record set', () => {
         const given: VersionedRecord[] = []
         for (let isAll = false; !isAll; ) {
           const part = pair.set.since(given.at(-1)?.version ?? 0, maxBytes)
-          const bytes = part.records.map((record) => encodeVersionedRecord(record).length)
+          const bytes = part.records.map((record) => encodeRecord(record).length)
           const sum = bytes.reduce((total, size) => total + size, 0)
           expect(sum <= maxBytes || part.records.length === 1).toBe(true)
           expect(part.isAll || part.records.length > 0).toBe(true)
@@ -128,7 +125,7 @@ describe('a record set', () => {
   })
 
   test('fills a chunk exactly to its limit', () => {
-    const size = encodeVersionedRecord(recordOf('a', 1, 'x')).length
+    const size = encodeRecord(recordOf('a', 1, 'x')).length
     const set = setOf([recordOf('a', 1, 'x'), recordOf('b', 2, 'x'), recordOf('c', 3, 'x')])
     expect(set.since(0, 2 * size).records.map(({ key }) => key)).toEqual(['a', 'b'])
     expect(set.since(0, 2 * size - 1).records.map(({ key }) => key)).toEqual(['a'])
@@ -173,14 +170,14 @@ describe('the number of buckets', () => {
     { size: 63, before: 1, bits: 0 },
     { size: 100_000_000, before: 0, bits: 16 },
   ])('for $size records in 2^$before buckets is 2^$bits', ({ size, before, bits }) => {
-    expect(chooseHashBucketCountLog2(size, before)).toBe(bits)
+    expect(chooseBucketBits(size, before)).toBe(bits)
   })
 
   test('is stable after it was chosen', () => {
     fc.assert(
       fc.property(fc.nat(2_000_000), fc.nat(16), (size, before) => {
-        const bits = chooseHashBucketCountLog2(size, before)
-        expect(chooseHashBucketCountLog2(size, bits)).toBe(bits)
+        const bits = chooseBucketBits(size, before)
+        expect(chooseBucketBits(size, bits)).toBe(bits)
         if (size > 128) expect(size / 2 ** bits).toBeLessThanOrEqual(128)
       }),
     )

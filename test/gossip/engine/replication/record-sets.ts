@@ -1,11 +1,11 @@
 /** Builders for records and record sets. */
 import {
-  CompactGossipRecord,
+  CompactRecord,
   NodeRecordSet,
 } from '../../../../src/gossip/engine/replication/record-set.ts'
 import type { VersionedRecord } from '../../../../src/gossip/wire/messages.ts'
-import type { LocalGossipRecord, LocalGossipRecordId } from '../../../../src/model/record.ts'
-import { localGossipRecordIdOf } from '../../../../src/model/record.ts'
+import type { LocalRecord, LocalRecordId } from '../../../../src/model/record.ts'
+import { localIdOf } from '../../../../src/model/record.ts'
 import { nodeOf } from '../nodes.ts'
 
 const EMPTY = new Uint8Array(0)
@@ -26,15 +26,15 @@ export function recordOf(key: string, version: number, value?: string): Versione
 export function change(
   key: string,
   value?: string,
-): readonly [LocalGossipRecordId, LocalGossipRecord | undefined] {
-  const id = localGossipRecordIdOf({ kind: 1, key })
+): readonly [LocalRecordId, LocalRecord | undefined] {
+  const id = localIdOf({ kind: 1, key })
   if (value === undefined) return [id, undefined]
   return [id, { kind: 1, schema: 1, key, value: new Uint8Array(Buffer.from(value)) }]
 }
 
 /** Converts records to their stored form. */
-export function hashed(...records: readonly VersionedRecord[]): CompactGossipRecord[] {
-  return records.map((record) => new CompactGossipRecord(nodeOf('owner'), record))
+export function hashed(...records: readonly VersionedRecord[]): CompactRecord[] {
+  return records.map((record) => new CompactRecord(nodeOf('owner'), record))
 }
 
 /** Builds a set from records in version order. */

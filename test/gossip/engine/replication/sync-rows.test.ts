@@ -1,15 +1,15 @@
 import { describe, expect, test } from 'vitest'
-import { compareMemberListWithPeer } from '../../../../src/gossip/engine/replication/anti-entropy.ts'
+import { compareMembers } from '../../../../src/gossip/engine/replication/anti-entropy.ts'
 import { MemberList } from '../../../../src/gossip/engine/swim/members.ts'
-import type { AntiEntropyMemberSummary } from '../../../../src/gossip/wire/messages.ts'
+import type { MemberSummary } from '../../../../src/gossip/wire/messages.ts'
 import { announce, nodeOf, signerOf, suspect } from '../nodes.ts'
 
 const A = nodeOf('a')
 
 /** Returns the messages for a peer with the given row of `a`. */
 function said(
-  own: Partial<AntiEntropyMemberSummary>,
-  their: Partial<AntiEntropyMemberSummary> | undefined,
+  own: Partial<MemberSummary>,
+  their: Partial<MemberSummary> | undefined,
 ): Record<string, unknown> {
   const membership = new MemberList(() => undefined, 4)
   const { incarnation = 2, isSuspected = false, storedVersion = 5 } = own
@@ -17,7 +17,7 @@ function said(
   if (isSuspected) membership.suspect(suspect(signerOf('b'), A, incarnation), 0)
   membership.setStoredVersion(A, storedVersion)
   const row = { node: A, incarnation: 2, isSuspected: false, storedVersion: 5, ...their }
-  const { messages, missing } = compareMemberListWithPeer(membership, {
+  const { messages, missing } = compareMembers(membership, {
     nodes: [A],
     unknownNodes: [],
     peerRows: new Map(their === undefined ? [] : [[A, row]]),
@@ -108,9 +108,7 @@ describe('a comparison of rows', () => {
       [b, { ...row, node: b, storedVersion: 3 }],
       [c, { ...row, node: c, storedVersion: 0 }],
     ])
-    expect(
-      compareMemberListWithPeer(membership, { nodes: [], unknownNodes: [b, c], peerRows }),
-    ).toEqual({
+    expect(compareMembers(membership, { nodes: [], unknownNodes: [b, c], peerRows })).toEqual({
       messages: [{ kind: 'want-members', nodes: [b, c] }],
       missing: [{ node: b, version: 3 }],
     })

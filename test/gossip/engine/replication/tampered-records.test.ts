@@ -1,8 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type {
-  GossipRecordsDeltaMessage,
-  SignedGossipRecordsDigest,
-} from '../../../../src/gossip/wire/messages.ts'
+import type { DeltaMessage, SignedDigest } from '../../../../src/gossip/wire/messages.ts'
 import { signerOf } from '../nodes.ts'
 import {
   ownerOf,
@@ -15,20 +12,18 @@ import { hexOf, recordOf } from './record-sets.ts'
 
 describe('records', () => {
   describe('are rejected without any change', () => {
-    const resign = (
-      signedDigest: SignedGossipRecordsDigest,
-      fields: Partial<SignedGossipRecordsDigest>,
-    ) => signerOf('owner').sign<SignedGossipRecordsDigest>({ ...signedDigest, ...fields })
+    const resign = (signedDigest: SignedDigest, fields: Partial<SignedDigest>) =>
+      signerOf('owner').sign<SignedDigest>({ ...signedDigest, ...fields })
     const lies: readonly {
       readonly when: string
-      readonly alter: (delta: GossipRecordsDeltaMessage) => GossipRecordsDeltaMessage
+      readonly alter: (delta: DeltaMessage) => DeltaMessage
       readonly reason: string
     }[] = [
       {
         when: 'the digest was signed by another node',
         alter: (delta) => ({
           ...delta,
-          signedDigest: signerOf('liar').sign<SignedGossipRecordsDigest>(delta.signedDigest),
+          signedDigest: signerOf('liar').sign<SignedDigest>(delta.signedDigest),
         }),
         reason: 'bad-signature',
       },

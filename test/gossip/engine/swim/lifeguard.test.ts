@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { LocalHealthMultiplier } from '../../../../src/gossip/engine/swim/lifeguard.ts'
+import { LocalHealth } from '../../../../src/gossip/engine/swim/lifeguard.ts'
 
 /** A simple reference model of the score. */
 class Model {
@@ -20,7 +20,7 @@ describe('local health', () => {
     const sign = fc.record({ isGood: fc.boolean(), afterMs: fc.integer({ min: 0, max: 3000 }) })
     fc.assert(
       fc.property(fc.array(sign, { maxLength: 40 }), (signs) => {
-        const health = new LocalHealthMultiplier()
+        const health = new LocalHealth()
         const model = new Model()
         let nowMs = 0
         for (const { isGood, afterMs } of signs) {

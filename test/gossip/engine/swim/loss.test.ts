@@ -1,9 +1,9 @@
 import { describe, expect, test } from 'vitest'
-import { PacketLossEstimator } from '../../../../src/gossip/engine/swim/lifeguard.ts'
+import { LossEstimator } from '../../../../src/gossip/engine/swim/lifeguard.ts'
 
 /** Returns an estimator after this many samples with this fraction lost. */
-function lossAt(share: number, samples = 2000): PacketLossEstimator {
-  const loss = new PacketLossEstimator()
+function lossAt(share: number, samples = 2000): LossEstimator {
+  const loss = new LossEstimator()
   for (let sample = 0; sample < samples; sample++) {
     loss.sample(Math.floor((sample + 1) * share) > Math.floor(sample * share))
   }
@@ -15,7 +15,7 @@ describe('evidence', () => {
     const loss = lossAt(0)
     expect(loss.pingEvidence).toBeCloseTo(-Math.log(0.02), 9)
     expect(loss.relayEvidence).toBeCloseTo(-Math.log(0.04), 9)
-    expect(new PacketLossEstimator().pingEvidence).toBe(loss.pingEvidence)
+    expect(new LossEstimator().pingEvidence).toBe(loss.pingEvidence)
   })
 
   test('of a relay covers two round trips, and that of a ping one', () => {

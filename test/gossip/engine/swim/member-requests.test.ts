@@ -1,17 +1,17 @@
 import { describe, expect, test } from 'vitest'
-import { SwimMemberStatusExchange } from '../../../../src/gossip/engine/swim/local-member.ts'
+import { StatusExchange } from '../../../../src/gossip/engine/swim/local-member.ts'
 import { EngineHarness } from '../harness.ts'
 import { endpointOf, nodeOf, signerOf, suspect } from '../nodes.ts'
 
 const NAMES = ['a', 'b', 'c', 'd', 'e', 'f']
 
-function open(): { harness: EngineHarness; members: SwimMemberStatusExchange } {
+function open(): { harness: EngineHarness; members: StatusExchange } {
   const harness = new EngineHarness('self')
   harness.addMembers(...NAMES)
   harness.ctx.membership.suspect(suspect(signerOf('a'), nodeOf('b')), 0)
   return {
     harness,
-    members: new SwimMemberStatusExchange(harness.ctx, {
+    members: new StatusExchange(harness.ctx, {
       localMember: harness.modules.localMember,
     }),
   }

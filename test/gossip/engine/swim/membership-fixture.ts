@@ -1,7 +1,7 @@
 /** A fixture for a node that receives membership messages. */
 
-import type { GossipEngineEvent } from '../../../../src/gossip/engine/effects.ts'
-import type { GossipProtocolModules } from '../../../../src/gossip/engine/engine.ts'
+import type { EngineEvent } from '../../../../src/gossip/engine/effects.ts'
+import type { Protocols } from '../../../../src/gossip/engine/engine.ts'
 import { dispatchMessage } from '../../../../src/gossip/engine/engine.ts'
 import type {
   AliveMessage,
@@ -20,7 +20,7 @@ export const RETENTION_MS = 200_000
 export class MembershipFixture {
   readonly harness: EngineHarness = new EngineHarness('self', { retentionMs: RETENTION_MS })
   readonly ctx = this.harness.ctx
-  readonly modules: GossipProtocolModules = this.harness.modules
+  readonly modules: Protocols = this.harness.modules
   readonly flooded: { readonly kind: string; readonly source: NodeId | undefined }[] = []
   readonly refuted: number[] = []
   /** The member requests, as pairs of the peer and the requested node. */
@@ -75,7 +75,7 @@ export class MembershipFixture {
 
   /** Returns and clears the kinds of the collected events, with the reason of each rejection. */
   takeEvents(): string[] {
-    const textOf = (event: GossipEngineEvent) =>
+    const textOf = (event: EngineEvent) =>
       event.kind === 'rejected' ? `rejected ${event.reason}` : event.kind
     return this.harness.takeEvents().map(textOf)
   }

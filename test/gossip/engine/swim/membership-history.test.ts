@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { createSeededRandom } from '../../../../src/base/random.ts'
-import { MemberListHashTree } from '../../../../src/gossip/engine/replication/digest-tree.ts'
+import { seededRandom } from '../../../../src/base/random.ts'
+import { DigestTree } from '../../../../src/gossip/engine/replication/digest-tree.ts'
 import { MemberList } from '../../../../src/gossip/engine/swim/members.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
 import { announce, nodeOf, signerOf, suspect } from '../nodes.ts'
@@ -61,7 +61,7 @@ test('digests, counts and random selection stay consistent after any operations'
     fc.property(fc.array(anyStep, { maxLength: 60 }), (steps) => {
       const membership = new MemberList(() => undefined, 4)
       for (const step of steps) take(membership, step)
-      const tree = new MemberListHashTree()
+      const tree = new DigestTree()
       for (const node of membership.nodes()) {
         const row = membership.rowOf(node)
         if (row !== undefined) tree.toggle(row)
@@ -73,7 +73,7 @@ test('digests, counts and random selection stay consistent after any operations'
       expect(membership.size).toBe(states.length)
       expect(membership.leftCount).toBe(countOf('left'))
       expect(membership.suspicionCount).toBe(countOf('suspect', 'dead'))
-      const random = createSeededRandom(1)
+      const random = seededRandom(1)
       const drawn = new Set(Array.from({ length: 200 }, () => membership.pickRandom(random)))
       drawn.delete(undefined)
       expect(drawn).toEqual(new Set(membership.nodes()))

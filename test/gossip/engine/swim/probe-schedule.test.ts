@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type { HashRingNeighbours } from '../../../../src/gossip/engine/rings.ts'
+import type { RingNeighbours } from '../../../../src/gossip/engine/rings.ts'
 import type { ProbeSchedule } from '../../../../src/gossip/engine/swim/probe-schedule.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
 import { announce, signerOf, suspect } from '../nodes.ts'
@@ -8,7 +8,7 @@ import { ProberFixture } from '../prober-fixture.ts'
 /** A node whose peers all acknowledge immediately. It counts the pings to each. */
 class Round {
   readonly fixture: ProberFixture
-  readonly rings: HashRingNeighbours
+  readonly rings: RingNeighbours
   readonly schedule: ProbeSchedule
 
   constructor(others: number) {

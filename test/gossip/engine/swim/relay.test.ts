@@ -1,12 +1,12 @@
 import { describe, expect, test } from 'vitest'
-import { IndirectPingRelay } from '../../../../src/gossip/engine/swim/failure-detector.ts'
+import { PingRelay } from '../../../../src/gossip/engine/swim/failure-detector.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
 import { EngineHarness } from '../harness.ts'
 import { nodeOf } from '../nodes.ts'
 
 function open(): {
   harness: EngineHarness
-  relay: IndirectPingRelay
+  relay: PingRelay
   requester: NodeId
   subject: NodeId
 } {
@@ -15,7 +15,7 @@ function open(): {
   if (requester === undefined || subject === undefined) throw new Error('nodes')
   return {
     harness,
-    relay: new IndirectPingRelay(harness.ctx, { prober: harness.modules.prober }),
+    relay: new PingRelay(harness.ctx, { prober: harness.modules.prober }),
     requester,
     subject,
   }

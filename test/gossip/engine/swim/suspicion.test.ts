@@ -1,8 +1,8 @@
 import { describe, expect, test } from 'vitest'
-import { GOSSIP_ENGINE_DEFAULTS } from '../../../../src/gossip/engine/settings.ts'
-import { computeSuspicionTimeoutMs } from '../../../../src/gossip/engine/swim/members.ts'
+import { ENGINE_DEFAULTS } from '../../../../src/gossip/engine/settings.ts'
+import { suspicionTimeoutMs } from '../../../../src/gossip/engine/swim/members.ts'
 
-const settings = GOSSIP_ENGINE_DEFAULTS
+const settings = ENGINE_DEFAULTS
 
 describe('the suspicion timeout', () => {
   test.each([
@@ -18,6 +18,6 @@ describe('the suspicion timeout', () => {
     { reporters: 2, nodes: 3, ms: 5000 },
     { reporters: 2, nodes: 4, ms: 5000 },
   ])('with $reporters reporters among $nodes nodes is $ms ms', ({ reporters, nodes, ms }) => {
-    expect(Math.round(computeSuspicionTimeoutMs(settings, { reporters, nodes }))).toBe(ms)
+    expect(Math.round(suspicionTimeoutMs(settings, { reporters, nodes }))).toBe(ms)
   })
 })

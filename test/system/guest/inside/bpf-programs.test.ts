@@ -2,8 +2,8 @@
 import { mkdir } from 'node:fs/promises'
 import { expect, test } from 'vitest'
 import { loadBpfObject } from '../../../../src/kernel/bpf.ts'
-import { CGROUP_BPF_PROGRAMS } from '../../../../src/l4lb/dataplane/ebpf/ebpf.ts'
-import { loadEbpfKernelApi } from '../../../../src/l4lb/dataplane/ebpf/loader.ts'
+import { CGROUP_PROGRAMS } from '../../../../src/l4lb/dataplane/ebpf/ebpf.ts'
+import { loadEbpf } from '../../../../src/l4lb/dataplane/ebpf/loader.ts'
 import { requireFeature } from '../../../feature.ts'
 
 test('the eBPF dataplane attaches its programs to a cgroup', async (ctx) => {
@@ -11,9 +11,9 @@ test('the eBPF dataplane attaches its programs to a cgroup', async (ctx) => {
   await requireFeature(ctx, 'ebpf')
   const cgroup = '/sys/fs/cgroup/nsv-guest'
   await mkdir(cgroup)
-  const kernel = await loadEbpfKernelApi({ cgroup, pinDirectory: '/sys/fs/bpf/nsv-guest' })
-  for (const program of CGROUP_BPF_PROGRAMS) await kernel.attach(program)
-  expect(await kernel.areAttached(CGROUP_BPF_PROGRAMS)).toBe(true)
+  const kernel = await loadEbpf({ cgroup, pinDirectory: '/sys/fs/bpf/nsv-guest' })
+  for (const program of CGROUP_PROGRAMS) await kernel.attach(program)
+  expect(await kernel.areAttached(CGROUP_PROGRAMS)).toBe(true)
   kernel.close()
 })
 

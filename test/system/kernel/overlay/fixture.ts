@@ -8,10 +8,7 @@ import { silentLog } from '../../../../src/base/log.ts'
 import { systemRandom } from '../../../../src/base/random.ts'
 import { Scope } from '../../../../src/base/scope.ts'
 import { findCgroupRoot } from '../../../../src/kernel/procfs.ts'
-import {
-  type OverlayPolicyEnforcer,
-  startOverlayPolicyEnforcer,
-} from '../../../../src/overlay/policy/policy.ts'
+import { enforcePolicy, type PolicyEnforcer } from '../../../../src/overlay/policy/policy.ts'
 import { requireFeature } from '../../../feature.ts'
 import { required } from '../../conformance/open-dataplane.ts'
 import type { Destination, Visit } from '../../conformance/traffic.ts'
@@ -37,7 +34,7 @@ export interface Way extends Omit<Destination, 'address' | 'port'> {
 /** A host's input tables and its running policy reconciler. */
 export interface FixtureHost {
   readonly tables: HostTables
-  readonly policy: OverlayPolicyEnforcer
+  readonly policy: PolicyEnforcer
   readonly scope: Scope
 }
 
@@ -89,7 +86,7 @@ export class PolicyFixture {
       log: silentLog,
       scope,
     })
-    const policy = await startOverlayPolicyEnforcer(context, tables.inputs, namespace)
+    const policy = await enforcePolicy(context, tables.inputs, namespace)
     this.#hosts.set(host, { tables, policy, scope })
     await policy.applied()
   }

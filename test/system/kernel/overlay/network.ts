@@ -8,7 +8,7 @@
  * ```
  */
 
-import type { ContainerInterfaceAddress } from '../../../../src/model/attachment.ts'
+import type { AttachedAddress } from '../../../../src/model/attachment.ts'
 import { formatCidr } from '../../../../src/model/cidr.ts'
 import type { Network, NodeSubnet } from '../../../../src/model/network.ts'
 import { hostAddresses } from '../../../../testbed/network/addresses.ts'
@@ -55,7 +55,7 @@ export function blockOn(host: FixtureHostName, network: FixtureNetworkName): Nod
 }
 
 /** Returns a container's addresses, IPv4 first. */
-export function attachedAt(container: Site): readonly ContainerInterfaceAddress[] {
+export function attachedAt(container: Site): readonly AttachedAddress[] {
   if (container === 'twin') return attachedOf(blockOn('h1', 'open'), 2)
   const [network, host] = container.split('-') as [FixtureNetworkName, FixtureHostName]
   return attachedOf(blockOn(host, network), 1)

@@ -6,11 +6,11 @@ import { Scope } from '../../../../src/base/scope.ts'
 import { Table } from '../../../../src/base/table.ts'
 import { addressToHex } from '../../../../src/kernel/nftables-expr.ts'
 import {
-  type AttachedContainerInterface,
-  type ContainerInterfaceKey,
-  type ContainerRuntimeKind,
-  containerInterfaceKeyOf,
+  type Attachment,
+  type AttachmentKey,
+  attachmentKeyOf,
   hostVethNameOf,
+  type RuntimeKind,
 } from '../../../../src/model/attachment.ts'
 import type { Ip } from '../../../../src/model/ip.ts'
 import { linkLocalOf, type Mac } from '../../../../src/model/mac.ts'
@@ -78,7 +78,7 @@ const GENUINE: Readonly<Record<string, string>> = {
 const ALL = { ...FORGED, ...GENUINE }
 
 /** Creates a host with a bridge and a neighbour, and an attachment whose port does not exist yet. */
-async function openHost(ctx: TestContext, runtime: ContainerRuntimeKind) {
+async function openHost(ctx: TestContext, runtime: RuntimeKind) {
   for (const feature of ['root', 'nftables'] as const) await requireFeature(ctx, feature)
   const fabric = await openFabric()
   onTestFinished(fabric.close)
@@ -87,7 +87,7 @@ async function openHost(ctx: TestContext, runtime: ContainerRuntimeKind) {
   await ipIn(host, ['link add m-open type bridge mcast_snooping 0', 'link set m-open up'])
   const neighbour = await fabric.addContainer(1, 'm-open', attachedAt('twin'))
   const container = `${host}-sender`
-  const attachment: AttachedContainerInterface = {
+  const attachment: Attachment = {
     network: 'open' as NetworkName,
     containerId: `docker-${OWN.mac}`,
     interfaceName: 'eth0',
@@ -98,8 +98,8 @@ async function openHost(ctx: TestContext, runtime: ContainerRuntimeKind) {
     attached: attachedAt('open-h1'),
     mac: MAC,
   }
-  const attachments = new Table<ContainerInterfaceKey, AttachedContainerInterface>()
-  attachments.replace(new Map([[containerInterfaceKeyOf(attachment), attachment]]))
+  const attachments = new Table<AttachmentKey, Attachment>()
+  attachments.replace(new Map([[attachmentKeyOf(attachment), attachment]]))
   onTestFinished(() => removeNamespaces([container]))
   return {
     attachment,

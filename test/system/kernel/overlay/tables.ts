@@ -1,9 +1,9 @@
 /** Stands in for the overlay subsystems that feed the policy reconciler on one host. */
 import { Table } from '../../../../src/base/table.ts'
 import {
-  type AttachedContainerInterface,
-  type ContainerInterfaceKey,
-  containerInterfaceKeyOf,
+  type Attachment,
+  type AttachmentKey,
+  attachmentKeyOf,
   type PortMapping,
 } from '../../../../src/model/attachment.ts'
 import type { Ip } from '../../../../src/model/ip.ts'
@@ -12,7 +12,7 @@ import type { Network, NetworkName } from '../../../../src/model/network.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
 import type { Port, Protocol } from '../../../../src/model/port.ts'
 import type { OverlayPeer } from '../../../../src/overlay/peers/peer.ts'
-import type { OverlayFirewallInputTables } from '../../../../src/overlay/policy/model.ts'
+import type { PolicyInputs } from '../../../../src/overlay/policy/model.ts'
 import { cidr, peerOf, tableOfBlocks, tableOfNetworks } from '../../../overlay/cluster.ts'
 import {
   addressOf,
@@ -29,7 +29,7 @@ import {
 /** The policy inputs of one host. All tables are complete. */
 export class HostTables {
   readonly host: FixtureHostName
-  readonly inputs: OverlayFirewallInputTables
+  readonly inputs: PolicyInputs
   nodeIp: Ip
 
   constructor(host: FixtureHostName) {
@@ -38,7 +38,7 @@ export class HostTables {
     const networks = tableOfNetworks(NETWORKS.map(networkNamed))
     const leases = tableOfBlocks(NETWORKS.map((network) => blockOn(host, network)))
     const peers = new Table<NodeId, OverlayPeer>()
-    const attachments = new Table<ContainerInterfaceKey, AttachedContainerInterface>()
+    const attachments = new Table<AttachmentKey, Attachment>()
     const other = peerOf(host === 'h1' ? 2 : 1, NETWORKS.map(networkNamed))
     peers.replace(new Map([[other.node, other]]))
     attachments.replace(new Map())
@@ -63,14 +63,11 @@ export class HostTables {
   /** Sets the port mappings of this host's container in a network. */
   mapPorts(network: FixtureNetworkName, portMappings: readonly PortMapping[]): void {
     const attachment = attachmentOf(`${network}-${this.host}`, portMappings)
-    this.inputs.attachments.update([[containerInterfaceKeyOf(attachment), attachment]])
+    this.inputs.attachments.update([[attachmentKeyOf(attachment), attachment]])
   }
 }
 
-function attachmentOf(
-  container: Site,
-  portMappings: readonly PortMapping[],
-): AttachedContainerInterface {
+function attachmentOf(container: Site, portMappings: readonly PortMapping[]): Attachment {
   return {
     network: container.split('-')[0] as NetworkName,
     containerId: container,

@@ -10,7 +10,7 @@
 import { existsSync } from 'node:fs'
 import { readdir } from 'node:fs/promises'
 import { execCommand } from '../../../../src/base/exec.ts'
-import type { ContainerInterfaceAddress } from '../../../../src/model/attachment.ts'
+import type { AttachedAddress } from '../../../../src/model/attachment.ts'
 import type { Ip } from '../../../../src/model/ip.ts'
 import { hostAddresses } from '../../../../testbed/network/addresses.ts'
 import { addBridgedNamespace, addContainer } from '../../../../testbed/network/bridged-namespace.ts'
@@ -37,7 +37,7 @@ export interface Fabric {
   addContainer(
     host: number,
     bridge: string,
-    addresses: readonly ContainerInterfaceAddress[],
+    addresses: readonly AttachedAddress[],
   ): Promise<Container>
   /** Runs a command on a host and returns its output. */
   on(host: number, ...command: readonly string[]): Promise<string>

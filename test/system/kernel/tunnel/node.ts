@@ -19,7 +19,7 @@ import type {
   Vtep,
 } from '../../../../src/model/network.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
-import type { VtepAddressRanges } from '../../../../src/overlay/config.ts'
+import type { VtepRanges } from '../../../../src/overlay/config.ts'
 import type { OverlayPeer } from '../../../../src/overlay/peers/peer.ts'
 import { startVxlan, type VxlanTunnels } from '../../../../src/overlay/vxlan/vxlan.ts'
 import { cidr, networkOf, tableOfBlocks, tableOfNetworks } from '../../../overlay/cluster.ts'
@@ -33,7 +33,7 @@ export function network(name: string, number: number, more: Partial<Network> = {
   return { ...networkOf(name, ranges), ...more }
 }
 
-const VTEP_RANGES: VtepAddressRanges = {
+const VTEP_RANGES: VtepRanges = {
   vtepRange: cidr('44.128.0.0/16'),
   vtepRange6: cidr('fd01:a::/64'),
 }

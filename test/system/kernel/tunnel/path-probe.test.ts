@@ -2,8 +2,8 @@ import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { systemClock } from '../../../../src/base/clock.ts'
 import { silentLog } from '../../../../src/base/log.ts'
 import { systemRandom } from '../../../../src/base/random.ts'
-import { type NetworkNamespaceHandle, openNamespace } from '../../../../src/kernel/namespace.ts'
-import { TunnelPathProbe } from '../../../../src/overlay/vxlan/path-probe.ts'
+import { type NetNamespace, openNamespace } from '../../../../src/kernel/namespace.ts'
+import { PathProbe } from '../../../../src/overlay/vxlan/path-probe.ts'
 import { requireFeature } from '../../../feature.ts'
 import { peerOf } from '../../../overlay/cluster.ts'
 import { checkChecksums } from './broken-nic.ts'
@@ -16,8 +16,8 @@ const PEERS = [1, 2].map((number) => peerOf(number, [DCOS]))
 describe('the path probe', () => {
   let fabric: Fabric
   let nodes: readonly TestNode[] = []
-  let host: NetworkNamespaceHandle
-  let probe: TunnelPathProbe
+  let host: NetNamespace
+  let probe: PathProbe
 
   /** Connects from host 1 to a closed port. A reset counts as a response. */
   const isAnswering = (address: string): Promise<boolean> =>
@@ -36,7 +36,7 @@ describe('the path probe', () => {
     nodes = await Promise.all(PEERS.map((self, at) => startNode(paths[at] ?? '', self, cluster)))
     await Promise.all(nodes.map((node) => node.settled()))
     host = await openNamespace(paths[0])
-    probe = new TunnelPathProbe(
+    probe = new PathProbe(
       { clock: systemClock, random: systemRandom, log: silentLog },
       {
         isAnswering,

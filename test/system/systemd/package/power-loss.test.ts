@@ -5,7 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
 import { seed } from '../../../../dev/seed.ts'
-import { createSeededRandom } from '../../../../src/base/random.ts'
+import { seededRandom } from '../../../../src/base/random.ts'
 import { HANGING_READY_CHECK, makeTree } from '../../../../testbed/lan/releases.ts'
 import { requireFeature } from '../../../feature.ts'
 import { PackageHost, SERVICES } from './package-host.ts'
@@ -42,7 +42,7 @@ test('after a power loss the old version serves, or the new one if it passed its
   let running = await afterLoss()
   expect(running).toBe('2.0')
 
-  const random = createSeededRandom(seed)
+  const random = seededRandom(seed)
   for (let loss = 0; loss < RANDOM_LOSSES; loss++) {
     const [old, next, afterMs] = [running, `3.${loss}`, random.next() * 1.2 * upgradeMs]
     await host.sh(`systemd-run ${await installer(next)}`)

@@ -12,15 +12,15 @@ import { Scope } from '../../../../../src/base/scope.ts'
 import { Table } from '../../../../../src/base/table.ts'
 import {
   createClusterKey,
-  createKeyDerivationHandles,
+  createDerivers,
   createKeyRingSnapshot,
 } from '../../../../../src/gossip/identity/keyring.ts'
 import { openNamespace } from '../../../../../src/kernel/namespace.ts'
-import type { ClusterSubkeyDeriver, Member, NodeId } from '../../../../../src/model/node.ts'
+import type { Member, NodeId, SubkeyDeriver } from '../../../../../src/model/node.ts'
 import {
-  buildGlobalGossipRecordId,
+  type ClusterRecord,
   type GossipRecordId,
-  type GossipRecordWithOrigin,
+  toRecordId,
 } from '../../../../../src/model/record.ts'
 import { type IpsecSubsystem, startIpsec } from '../../../../../src/overlay/ipsec/ipsec.ts'
 import { attachedOf, blockOf, peerOf } from '../../../../overlay/cluster.ts'
@@ -44,10 +44,10 @@ export class EncryptedHosts {
   readonly fabric: Fabric
   readonly #nodes = new Map<HostNumber, TestNode>()
   readonly #containers = new Map<HostNumber, string>()
-  readonly #records = new Table<GossipRecordId, GossipRecordWithOrigin>()
+  readonly #records = new Table<GossipRecordId, ClusterRecord>()
   readonly #members = new Table<NodeId, Member>()
   readonly #secrets = new Map(
-    NUMBERS.map((number) => [number, new Table<string, ClusterSubkeyDeriver>()] as const),
+    NUMBERS.map((number) => [number, new Table<string, SubkeyDeriver>()] as const),
   )
   readonly #running = new Map<
     HostNumber,
@@ -87,9 +87,7 @@ export class EncryptedHosts {
   setKeys(number: HostNumber, { all, used }: { all: readonly number[]; used: number }): void {
     const keys = all.map((byte) => createClusterKey(Buffer.alloc(32, byte)))
     const sending = createClusterKey(Buffer.alloc(32, used))
-    this.#secrets
-      .get(number)
-      ?.replace(createKeyDerivationHandles(createKeyRingSnapshot(keys, sending)))
+    this.#secrets.get(number)?.replace(createDerivers(createKeyRingSnapshot(keys, sending)))
   }
 
   /** Starts a host's IPsec subsystem. */
@@ -121,7 +119,7 @@ export class EncryptedHosts {
       const changes = [...keys].map((key) => {
         const record = snapshot.rows.get(key)
         const said = record && { ...record, node: self, version: snapshot.revision }
-        return [buildGlobalGossipRecordId(self, key), said] as const
+        return [toRecordId(self, key), said] as const
       })
       this.#records.update(changes)
     })
