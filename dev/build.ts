@@ -7,7 +7,7 @@ import { ADDON_PATH, CNI_PLUGIN_PATH, DNS_SERVER_PATH, UI_DIRECTORY } from '../s
 import type { Step } from './steps.ts'
 
 /** All cargo commands use these flags, so that they share their compiled crates. */
-export const CARGO_FLAGS: readonly string[] = ['--release', '--locked', '--workspace']
+export const CARGO_FLAGS: readonly string[] = ['--locked']
 
 /** The libraries, the executables and their tests. */
 export const CARGO_TEST_TARGETS: readonly string[] = ['--lib', '--bins', '--tests']
@@ -38,13 +38,15 @@ interface CargoMessage {
  * Builds all crates in one cargo run, and generates the addon's `native.d.ts`.
  *
  * @param options.withTests also builds Rust's tests
+ * @param options.isOptimized uses the release profile, which takes four times as long
  * @returns whether `native.d.ts` changed
  */
 export async function buildNative(
   step: Step,
-  { withTests }: { readonly withTests: boolean },
+  { withTests = false, isOptimized = false },
 ): Promise<boolean> {
   const flags = [...CARGO_FLAGS, ...(withTests ? CARGO_TEST_TARGETS : CARGO_PRODUCT_TARGETS)]
+  if (isOptimized) flags.push('--release')
   const format = '--message-format=json-render-diagnostics'
   const lines = (await step.read(['cargo', 'build', ...flags, format])).trim().split('\n')
   const messages = lines.map((line) => JSON.parse(line) as CargoMessage)

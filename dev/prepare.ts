@@ -1,16 +1,21 @@
 /**
- * `prepare.ts [TOOL…]` builds the checkout and installs the named tools, for the npm scripts other
+ * `prepare.ts [--release] [TOOL…]` builds the checkout and installs the named tools, for the npm scripts other
  * than the tests. It prints to standard error, because standard output belongs to the script.
  */
 import { buildNative, buildUi } from './build.ts'
+import { parseArgs } from 'node:util'
 import { Steps } from './steps.ts'
 import { installTools, parseToolName } from './tools.ts'
 
-const tools = process.argv.slice(2).map(parseToolName)
+const { values, positionals } = parseArgs({
+  options: { release: { type: 'boolean' } },
+  allowPositionals: true,
+})
+const tools = positionals.map(parseToolName)
 const steps = new Steps(console.error)
 await Promise.all([
   steps.run('native build', async (step) => {
-    await buildNative(step, { withTests: false })
+    await buildNative(step, { isOptimized: values.release === true })
   }),
   steps.run('UI build', buildUi),
   tools.length > 0 && steps.run('tools', (step) => installTools(step, tools)),

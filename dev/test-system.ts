@@ -66,7 +66,7 @@ async function build(hasClippy: boolean): Promise<boolean> {
       (await steps.run('native build', async (step) => {
         await buildNative(step, { withTests: true })
       })))
-  const clippy = ['cargo', 'clippy', ...CARGO_FLAGS, '--all-targets', '--', '-D', 'warnings']
+  const clippy = ['cargo', 'clippy', ...CARGO_FLAGS, '--workspace', '--all-targets', '--', '-D', 'warnings']
   if (hasClippy) await steps.run(CLIPPY, (step) => step.run(clippy))
   return isBuilt
 }

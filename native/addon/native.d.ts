@@ -115,7 +115,7 @@ export declare class BpfRingBufferWatcher {
 }
 
 /** A subscription to kernel events, with its own sockets and thread. */
-export declare class KernelEventSubscription {
+export declare class KernelWatch {
   /** Stops the watch. Events already queued for the event loop are still delivered. Idempotent. */
   close(): void
 }
@@ -170,7 +170,7 @@ export declare class NetworkNamespace {
    * Rejects with code `INVALID_ARGUMENT` before sending anything. After a `NETLINK_…` error the
    * kernel's state is unknown.
    */
-  ipvsApply(operations: string): Promise<Array<KernelOperationRejection>>
+  ipvsApply(operations: string): Promise<Array<KernelRejection>>
   /** Returns the idle timeout of TCP connections, in seconds. */
   ipvsTcpTimeout(): Promise<number>
   /**
@@ -228,7 +228,7 @@ export declare class NetworkNamespace {
    * Rejects with code `INVALID_ARGUMENT` before sending anything. After `NETLINK_OVERRUN` or
    * `NETLINK_TIMED_OUT` it is unknown whether the transaction was committed.
    */
-  nftTransaction(operations: string, elements: Array<Uint8Array>): Promise<Array<KernelOperationRejection>>
+  nftTransaction(operations: string, elements: Array<Uint8Array>): Promise<Array<KernelRejection>>
   /**
    * Checks the sysctls in `wanted` every `intervalMs`, and calls `callback` if any of them
    * differs from its wanted value. Sysctls that this kernel lacks are ignored.
@@ -272,7 +272,7 @@ export declare class NetworkNamespace {
    * Rejects with code `INVALID_ARGUMENT` before sending anything. After a `NETLINK_…` error the
    * kernel's state is unknown.
    */
-  applyRoutes(operations: string): Promise<Array<KernelOperationRejection>>
+  applyRoutes(operations: string): Promise<Array<KernelRejection>>
   /**
    * Returns whether TX checksum offload is enabled on the link. If `change` is given, the
    * offload is first set to that value.
@@ -300,7 +300,7 @@ export declare class NetworkNamespace {
    *
    * Throws with code `NAMESPACE_…` or `WATCH_SYSTEM`.
    */
-  watch(options: KernelChangeWatchOptions, callback: (event: KernelNetworkChangeEvent) => void): KernelEventSubscription
+  watch(options: KernelWatchOptions, callback: (event: NetlinkEvent) => void): KernelWatch
   /** Lists the ESP security associations with this request id. */
   espStates(requestId: number): Promise<string>
   /** Lists the security policies that select UDP packets to this port. */
@@ -311,7 +311,7 @@ export declare class NetworkNamespace {
    *
    * Rejects with code `INVALID_ARGUMENT` before sending anything.
    */
-  xfrmApply(operations: string): Promise<Array<KernelOperationRejection>>
+  xfrmApply(operations: string): Promise<Array<KernelRejection>>
 }
 
 /** Resolves with true if every path in `pins` is a pinned BPF link that is still attached. */
@@ -377,7 +377,7 @@ export interface BpfLoadOptions {
  * Rejects with code `INVALID_ARGUMENT`, `SOCK_DIAG_NOT_SUPPORTED`, `SOCK_DIAG_GROUP`, `NETLINK_…`
  * or `NAMESPACE_…`. Some sockets may already have been destroyed by then.
  */
-export declare function destroySockets(request: DestroySocketsRequest): Promise<ReconnectedAndDestroyedSocketCounts>
+export declare function destroySockets(request: DestroySocketsRequest): Promise<EndedSockets>
 
 /**
  * The argument of `destroySockets`: the sockets to abort or reconnect, and the cgroup in whose
@@ -392,11 +392,11 @@ export interface DestroySocketsRequest {
   /** The transport protocol of all sockets in `targets`. */
   protocol: 'tcp' | 'udp'
   /** The sockets to terminate or reconnect. */
-  targets: Array<SocketToDestroyOrReconnect>
+  targets: Array<SocketTarget>
 }
 
 /** Selects the kinds of objects to watch. */
-export interface KernelChangeWatchOptions {
+export interface KernelWatchOptions {
   /** Whether to report changes to IPv4 and IPv6 routes, in any routing table. */
   routes: boolean
   /** Whether to report changes to network interfaces. */
@@ -419,7 +419,7 @@ export interface KernelChangeWatchOptions {
  * A notification that the kernel or another process has changed a network object, such as a route.
  * Changes made through this `NetworkNamespace` are filtered out.
  */
-export interface KernelNetworkChangeEvent {
+export interface NetlinkEvent {
   /**
    * The kind of object that changed. The special value `overflow` means that events were lost:
    * `subject` then names a kind of object, and the caller must reread all objects of that kind.
@@ -440,7 +440,7 @@ export interface KernelNetworkChangeEvent {
 }
 
 /** The error with which the kernel rejected one operation in a list of operations. */
-export interface KernelOperationRejection {
+export interface KernelRejection {
   /** The index of the rejected operation in the submitted list. */
   index: number
   /** The positive errno, e.g. 17. */
@@ -489,7 +489,7 @@ export interface PackedBpfMapEntries {
 }
 
 /** The numbers of sockets that `destroySockets` has reconnected and destroyed. */
-export interface ReconnectedAndDestroyedSocketCounts {
+export interface EndedSockets {
   /** The number of sockets that were reconnected to a new address. */
   reconnected: number
   /** The number of sockets that were destroyed. */
@@ -505,7 +505,7 @@ export interface SocketPeer {
 }
 
 /** Selects sockets to terminate or reconnect. */
-export interface SocketToDestroyOrReconnect {
+export interface SocketTarget {
   /** The socket cookie (`SO_COOKIE`), or 0 to match every socket that is connected to `peer`. */
   cookie: bigint
   /** The remote endpoint. A socket that is connected to a different peer does not match. */

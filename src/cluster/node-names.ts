@@ -9,7 +9,6 @@ import { formatList } from '../base/text.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import type { MemberState } from '../model/node.ts'
 
-/** The names of a node. */
 export interface NamedNode {
   readonly id: string
   /** The node's IP address. */

@@ -22,7 +22,7 @@ export interface KernelOutcome {
 }
 
 /** A netlink notification that kernel state has changed. */
-export type KernelEvent = Readonly<native.KernelNetworkChangeEvent>
+export type KernelEvent = Readonly<native.NetlinkEvent>
 
 /** The result that all successful kernel operations share, to avoid one allocation each. */
 export const SUCCESS: KernelOutcome = Object.freeze({
@@ -37,7 +37,7 @@ export const SUCCESS: KernelOutcome = Object.freeze({
  */
 export function toOutcomes(
   operations: readonly unknown[],
-  failures: readonly native.KernelOperationRejection[],
+  failures: readonly native.KernelRejection[],
 ): readonly KernelOutcome[] {
   const results = operations.map(() => SUCCESS)
   for (const { index, ...failure } of failures) results[index] = { ...failure, applied: false }

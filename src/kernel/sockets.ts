@@ -36,7 +36,7 @@ export interface SocketDestroyRequest {
 }
 
 /** The numbers of reconnected and destroyed sockets. */
-export type DestroyedSocketCounts = Readonly<native.ReconnectedAndDestroyedSocketCounts>
+export type DestroyedSocketCounts = Readonly<native.EndedSockets>
 
 /**
  * Forcibly closes sockets of other processes. The application gets `ECONNABORTED`, and a TCP peer

@@ -76,7 +76,7 @@ export function readBootClock(): BootClock {
 
 /**
  * Summarizes how often this daemon has restored lost overlay data since it started, for example
- * network definitions that were missing from the cluster's database.
+ * network definitions that were missing from the allocation store.
  */
 export interface RepairSummary {
   readonly count: number
@@ -91,7 +91,7 @@ export interface RepairSummary {
 
 /**
  * Logs and counts the occasions on which the daemon restored lost overlay data, either in the
- * cluster's database or in a local file. `navstar status` shows the result.
+ * allocation store or in a local file. `navstar status` shows the result.
  */
 export class RepairLog {
   summary: RepairSummary | undefined

@@ -7,7 +7,7 @@ use navstar_kernel::ipvs::VirtualService;
 use navstar_kernel::netlink::NetlinkError;
 
 use crate::namespace::NetworkNamespace;
-use crate::operation::{KernelOperationRejection, parse_json_argument, to_json};
+use crate::operation::{KernelRejection, parse_json_argument, to_json};
 
 /// The number of IPVS services whose destinations (real servers) are read in one call from
 /// JavaScript. It is small because reads and writes share one thread, so a long read delays changes
@@ -70,7 +70,7 @@ impl NetworkNamespace {
         &self,
         env: &'env Env,
         operations: String,
-    ) -> Result<PromiseRaw<'env, Vec<KernelOperationRejection>>> {
+    ) -> Result<PromiseRaw<'env, Vec<KernelRejection>>> {
         self.apply(env, operations, |sockets, operations| {
             Ok(sockets.ipvs()?.apply(&operations)?)
         })

@@ -7,14 +7,14 @@ use std::path::Path;
 use napi::bindgen_prelude::{PromiseRaw, ToNapiValue};
 use napi::{Env, Result};
 use napi_derive::napi;
-use navstar_kernel::namespace::{NamespaceError, NamespaceNetlinkSockets, NetworkNamespaceThread};
+use navstar_kernel::namespace::{NamespaceError, NamespaceThread, NetlinkSockets};
 use navstar_kernel::netlink::NetlinkError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::operation::{
-    AddonError, KernelOperationRejection, collect_rejected_operations, create_promise,
-    parse_json_argument, to_json,
+    AddonError, KernelRejection, collect_rejected_operations, create_promise, parse_json_argument,
+    to_json,
 };
 
 /// The results of a list of netlink operations, one per operation.
@@ -24,7 +24,7 @@ type Results = Vec<std::result::Result<(), NetlinkError>>;
 /// netlink sockets. The handle does not keep the process alive, but a pending promise does.
 #[napi]
 pub struct NetworkNamespace {
-    namespace: RefCell<Option<NetworkNamespaceThread>>,
+    namespace: RefCell<Option<NamespaceThread>>,
 }
 
 #[napi]
@@ -35,11 +35,10 @@ impl NetworkNamespace {
     #[napi(catch_unwind)]
     pub fn open(env: &Env, path: Option<String>) -> Result<PromiseRaw<'_, NetworkNamespace>> {
         create_promise(env, |deferred| {
-            let ready =
-                move |opened: std::result::Result<NetworkNamespaceThread, NamespaceError>| {
-                    deferred.settle(opened.map(Self::new).map_err(AddonError::from));
-                };
-            NetworkNamespaceThread::open_then(path.as_deref().map(Path::new), ready)
+            let ready = move |opened: std::result::Result<NamespaceThread, NamespaceError>| {
+                deferred.settle(opened.map(Self::new).map_err(AddonError::from));
+            };
+            NamespaceThread::open_then(path.as_deref().map(Path::new), ready)
                 .map_err(AddonError::from)
         })
     }
@@ -60,7 +59,7 @@ impl NetworkNamespace {
 }
 
 impl NetworkNamespace {
-    fn new(namespace: NetworkNamespaceThread) -> Self {
+    fn new(namespace: NamespaceThread) -> Self {
         Self {
             namespace: RefCell::new(Some(namespace)),
         }
@@ -70,18 +69,18 @@ impl NetworkNamespace {
     pub(crate) fn run<'env, T, E>(
         &self,
         env: &'env Env,
-        work: impl FnOnce(&mut NamespaceNetlinkSockets) -> std::result::Result<T, E> + Send + 'static,
+        work: impl FnOnce(&mut NetlinkSockets) -> std::result::Result<T, E> + Send + 'static,
     ) -> Result<PromiseRaw<'env, T>>
     where
         T: ToNapiValue + Send + 'static,
         AddonError: From<E>,
     {
         create_promise(env, |deferred| {
-            let job = move |sockets: &mut NamespaceNetlinkSockets| {
+            let job = move |sockets: &mut NetlinkSockets| {
                 if deferred.run(|| work(sockets).map_err(AddonError::from)) {
                     // `work` panicked and may have left the netlink sockets in the middle of a
                     // request. Close them; they are reopened on next use.
-                    *sockets = NamespaceNetlinkSockets::default();
+                    *sockets = NetlinkSockets::default();
                 }
             };
             self.with(|namespace| Ok(namespace.post(job)?))
@@ -92,9 +91,7 @@ impl NetworkNamespace {
     pub(crate) fn read<'env, T: Serialize>(
         &self,
         env: &'env Env,
-        work: impl FnOnce(&mut NamespaceNetlinkSockets) -> std::result::Result<T, AddonError>
-        + Send
-        + 'static,
+        work: impl FnOnce(&mut NetlinkSockets) -> std::result::Result<T, AddonError> + Send + 'static,
     ) -> Result<PromiseRaw<'env, String>> {
         self.run(env, move |sockets| to_json(&work(sockets)?))
     }
@@ -105,13 +102,10 @@ impl NetworkNamespace {
         &self,
         env: &'env Env,
         operations: String,
-        work: impl FnOnce(
-            &mut NamespaceNetlinkSockets,
-            Vec<T>,
-        ) -> std::result::Result<Results, AddonError>
+        work: impl FnOnce(&mut NetlinkSockets, Vec<T>) -> std::result::Result<Results, AddonError>
         + Send
         + 'static,
-    ) -> Result<PromiseRaw<'env, Vec<KernelOperationRejection>>> {
+    ) -> Result<PromiseRaw<'env, Vec<KernelRejection>>> {
         self.run(env, move |sockets| {
             work(sockets, parse_json_argument(&operations)?).map(collect_rejected_operations)
         })
@@ -121,7 +115,7 @@ impl NetworkNamespace {
     /// `NAMESPACE_CLOSED` if `close` has already been called.
     pub(crate) fn with<T>(
         &self,
-        work: impl FnOnce(&NetworkNamespaceThread) -> std::result::Result<T, AddonError>,
+        work: impl FnOnce(&NamespaceThread) -> std::result::Result<T, AddonError>,
     ) -> std::result::Result<T, AddonError> {
         let namespace = self.namespace.borrow();
         work(namespace.as_ref().ok_or(NamespaceError::Closed)?)

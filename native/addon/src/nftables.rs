@@ -7,7 +7,7 @@ use navstar_kernel::nftables::{self as kernel, NftOperation, TableChange};
 
 use crate::namespace::NetworkNamespace;
 use crate::operation::{
-    AddonError, KernelOperationRejection, collect_rejected_operations, parse_json_argument,
+    AddonError, KernelRejection, collect_rejected_operations, parse_json_argument,
 };
 
 /// The elements of an nftables set, packed into buffers in no particular order.
@@ -85,7 +85,7 @@ impl NetworkNamespace {
         env: &'env Env,
         operations: String,
         elements: Vec<Uint8Array>,
-    ) -> Result<PromiseRaw<'env, Vec<KernelOperationRejection>>> {
+    ) -> Result<PromiseRaw<'env, Vec<KernelRejection>>> {
         let elements: Vec<Vec<u8>> = elements.iter().map(|bytes| bytes.to_vec()).collect();
         self.run(env, move |sockets| {
             let mut elements = elements.into_iter();

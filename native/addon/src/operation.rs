@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 /// The error with which the kernel rejected one operation in a list of operations.
 #[napi(object, object_from_js = false)]
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KernelOperationRejection {
+pub struct KernelRejection {
     /// The index of the rejected operation in the submitted list.
     pub index: u32,
     /// The positive errno, e.g. 17.
@@ -34,7 +34,7 @@ pub struct KernelOperationRejection {
 /// operation that failed.
 pub fn collect_rejected_operations(
     results: impl IntoIterator<Item = std::result::Result<(), NetlinkError>>,
-) -> Vec<KernelOperationRejection> {
+) -> Vec<KernelRejection> {
     let results = (0..).zip(results);
     let collect_rejected_operations = results.filter_map(|(index, result)| {
         let error = result.err()?;
@@ -43,7 +43,7 @@ pub fn collect_rejected_operations(
             NetlinkError::Refused { message, .. } => message,
             _ => None,
         };
-        Some(KernelOperationRejection {
+        Some(KernelRejection {
             index,
             errno: errno.0,
             name: errno.name().to_owned(),

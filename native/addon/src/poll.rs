@@ -9,7 +9,7 @@ use std::time::Duration;
 use napi::bindgen_prelude::{Function, PromiseRaw, Uint8Array};
 use napi::{Env, Result};
 use napi_derive::napi;
-use navstar_kernel::namespace::NamespaceNetlinkSockets;
+use navstar_kernel::namespace::NetlinkSockets;
 use navstar_kernel::watch::WatchError;
 use navstar_kernel::{nftables, poll, sysctl};
 
@@ -89,10 +89,10 @@ impl NetworkNamespace {
         env: &'env Env,
         interval_ms: u32,
         callback: &Function<'_, (), ()>,
-        mut is_due: impl FnMut(&mut NamespaceNetlinkSockets) -> bool + Send + 'static,
+        mut is_due: impl FnMut(&mut NetlinkSockets) -> bool + Send + 'static,
     ) -> Result<PromiseRaw<'env, KernelStatePoller>> {
         let wake = create_coalescing_callback(callback)?;
-        let check = move |sockets: &mut NamespaceNetlinkSockets| {
+        let check = move |sockets: &mut NetlinkSockets| {
             if is_due(sockets) {
                 wake();
             }

@@ -7,7 +7,7 @@ use navstar_kernel::offload;
 use navstar_kernel::route as kernel;
 
 use crate::namespace::NetworkNamespace;
-use crate::operation::{AddonError, KernelOperationRejection};
+use crate::operation::{AddonError, KernelRejection};
 
 /// The rtnetlink methods. They pass lists as JSON, with the types in `src/kernel/routes.ts`, and
 /// reject with code `NETLINK_…` or `NAMESPACE_…`.
@@ -123,7 +123,7 @@ impl NetworkNamespace {
         &self,
         env: &'env Env,
         operations: String,
-    ) -> Result<PromiseRaw<'env, Vec<KernelOperationRejection>>> {
+    ) -> Result<PromiseRaw<'env, Vec<KernelRejection>>> {
         self.apply(env, operations, |sockets, operations| {
             Ok(kernel::apply_rtnetlink_operations(
                 sockets.route()?,

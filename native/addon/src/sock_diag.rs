@@ -18,8 +18,8 @@ use navstar_kernel::errno::Errno;
 use navstar_kernel::namespace::NamespaceError;
 use navstar_kernel::netlink::{NetlinkProtocol, NetlinkSocket};
 use navstar_kernel::sock_diag::{
-    SockDiagError, SocketsToDestroyOrReconnect, check_socket_destroy_support,
-    list_open_connections, terminate_sockets_in_cgroup,
+    SockDiagError, SocketSelection, check_socket_destroy_support, list_open_connections,
+    terminate_sockets_in_cgroup,
 };
 
 use crate::namespace::NetworkNamespace;
@@ -36,7 +36,7 @@ pub struct SocketPeer {
 
 /// Selects sockets to terminate or reconnect.
 #[napi(object, object_to_js = false)]
-pub struct SocketToDestroyOrReconnect {
+pub struct SocketTarget {
     /// The socket cookie (`SO_COOKIE`), or 0 to match every socket that is connected to `peer`.
     pub cookie: BigInt,
     /// The remote endpoint. A socket that is connected to a different peer does not match.
@@ -57,12 +57,12 @@ pub struct DestroySocketsRequest {
     #[napi(ts_type = "'tcp' | 'udp'")]
     pub protocol: String,
     /// The sockets to terminate or reconnect.
-    pub targets: Vec<SocketToDestroyOrReconnect>,
+    pub targets: Vec<SocketTarget>,
 }
 
 /// The numbers of sockets that `destroySockets` has reconnected and destroyed.
 #[napi(object, object_from_js = false)]
-pub struct ReconnectedAndDestroyedSocketCounts {
+pub struct EndedSockets {
     /// The number of sockets that were reconnected to a new address.
     pub reconnected: u32,
     /// The number of sockets that were destroyed.
@@ -80,7 +80,7 @@ pub struct ReconnectedAndDestroyedSocketCounts {
 pub fn destroy_sockets(
     env: &Env,
     request: DestroySocketsRequest,
-) -> Result<PromiseRaw<'_, ReconnectedAndDestroyedSocketCounts>> {
+) -> Result<PromiseRaw<'_, EndedSockets>> {
     create_promise(env, move |deferred| {
         let transport = parse_transport(&request.protocol)?;
         let targets = request
@@ -91,13 +91,10 @@ pub fn destroy_sockets(
         spawn_thread(move || {
             deferred.run(|| {
                 let cgroup = Path::new(&request.cgroup);
-                let counts = terminate_sockets_in_cgroup(
-                    cgroup,
-                    transport,
-                    SocketsToDestroyOrReconnect(targets),
-                )?;
+                let counts =
+                    terminate_sockets_in_cgroup(cgroup, transport, SocketSelection(targets))?;
                 let count = |number| u32::try_from(number).unwrap_or(u32::MAX);
-                Ok(ReconnectedAndDestroyedSocketCounts {
+                Ok(EndedSockets {
                     reconnected: count(counts.reconnected),
                     destroyed: count(counts.destroyed),
                 })
@@ -158,7 +155,7 @@ fn parse_transport(protocol: &str) -> std::result::Result<TransportProtocol, Add
 type Target = ((u64, Endpoint), Option<Endpoint>);
 
 fn parse_target(
-    SocketToDestroyOrReconnect { cookie, peer, anew }: SocketToDestroyOrReconnect,
+    SocketTarget { cookie, peer, anew }: SocketTarget,
 ) -> std::result::Result<Target, AddonError> {
     let new_peer = anew.map(parse_endpoint).transpose()?;
     Ok(((cookie.get_u64().1, parse_endpoint(peer)?), new_peer))

@@ -6,7 +6,7 @@ use napi::bindgen_prelude::Function;
 use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
 use napi::{Env, Result, Status};
 use napi_derive::napi;
-use navstar_kernel::watch::{self as kernel, KernelChangeEvent, KernelEventEnqueueOutcome};
+use navstar_kernel::watch::{self as kernel, Enqueued, KernelChangeEvent};
 
 use crate::namespace::NetworkNamespace;
 use crate::operation::AddonError;
@@ -17,20 +17,13 @@ use crate::operation::AddonError;
 const QUEUE_LIMIT: usize = 1024;
 
 /// The JavaScript function that receives kernel events. It does not keep the process alive.
-type Callback = ThreadsafeFunction<
-    KernelNetworkChangeEvent,
-    (),
-    KernelNetworkChangeEvent,
-    Status,
-    false,
-    true,
-    QUEUE_LIMIT,
->;
+type Callback =
+    ThreadsafeFunction<NetlinkEvent, (), NetlinkEvent, Status, false, true, QUEUE_LIMIT>;
 
 /// A notification that the kernel or another process has changed a network object, such as a route.
 /// Changes made through this `NetworkNamespace` are filtered out.
 #[napi(object)]
-pub struct KernelNetworkChangeEvent {
+pub struct NetlinkEvent {
     /// The kind of object that changed. The special value `overflow` means that events were lost:
     /// `subject` then names a kind of object, and the caller must reread all objects of that kind.
     #[napi(
@@ -49,7 +42,7 @@ pub struct KernelNetworkChangeEvent {
 
 /// Selects the kinds of objects to watch.
 #[napi(object)]
-pub struct KernelChangeWatchOptions {
+pub struct KernelWatchOptions {
     /// Whether to report changes to IPv4 and IPv6 routes, in any routing table.
     pub routes: bool,
     /// Whether to report changes to network interfaces.
@@ -70,12 +63,12 @@ pub struct KernelChangeWatchOptions {
 
 /// A subscription to kernel events, with its own sockets and thread.
 #[napi]
-pub struct KernelEventSubscription {
+pub struct KernelWatch {
     watch: RefCell<Option<kernel::KernelChangeWatch>>,
 }
 
 #[napi]
-impl KernelEventSubscription {
+impl KernelWatch {
     /// Stops the watch. Events already queued for the event loop are still delivered. Idempotent.
     #[napi(catch_unwind)]
     pub fn close(&self) {
@@ -94,13 +87,13 @@ impl NetworkNamespace {
     pub fn watch(
         &self,
         env: &Env,
-        options: KernelChangeWatchOptions,
-        #[napi(ts_arg_type = "(event: KernelNetworkChangeEvent) => void")] callback: Function<
+        options: KernelWatchOptions,
+        #[napi(ts_arg_type = "(event: NetlinkEvent) => void")] callback: Function<
             '_,
-            KernelNetworkChangeEvent,
+            NetlinkEvent,
             (),
         >,
-    ) -> Result<KernelEventSubscription> {
+    ) -> Result<KernelWatch> {
         let callback: Callback = callback
             .build_threadsafe_function()
             .callee_handled::<false>()
@@ -122,21 +115,21 @@ impl NetworkNamespace {
             kernel::KernelChangeWatch::start(namespace, options, sink).map_err(AddonError::from)
         });
         let watch = watch.map_err(|failure| failure.into_error(env))?;
-        Ok(KernelEventSubscription {
+        Ok(KernelWatch {
             watch: RefCell::new(Some(watch)),
         })
     }
 }
 
-fn deliver(callback: &Callback, event: KernelChangeEvent) -> KernelEventEnqueueOutcome {
-    let event = KernelNetworkChangeEvent {
+fn deliver(callback: &Callback, event: KernelChangeEvent) -> Enqueued {
+    let event = NetlinkEvent {
         kind: event.kind.name().to_owned(),
         subject: event.subject,
         is_removal: event.is_removal,
     };
     match callback.call(event, ThreadsafeFunctionCallMode::NonBlocking) {
-        Status::Ok => KernelEventEnqueueOutcome::Accepted,
-        Status::QueueFull => KernelEventEnqueueOutcome::Full,
-        _ => KernelEventEnqueueOutcome::Closed,
+        Status::Ok => Enqueued::Accepted,
+        Status::QueueFull => Enqueued::Full,
+        _ => Enqueued::Closed,
     }
 }

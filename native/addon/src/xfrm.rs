@@ -6,7 +6,7 @@ use napi_derive::napi;
 use navstar_kernel::xfrm as kernel;
 
 use crate::namespace::NetworkNamespace;
-use crate::operation::KernelOperationRejection;
+use crate::operation::KernelRejection;
 
 /// The XFRM methods. They pass lists as JSON, with the types in `src/kernel/xfrm.ts`, except that
 /// encryption keys are arrays of bytes. They reject with code `NETLINK_…` or `NAMESPACE_…`.
@@ -48,7 +48,7 @@ impl NetworkNamespace {
         &self,
         env: &'env Env,
         operations: String,
-    ) -> Result<PromiseRaw<'env, Vec<KernelOperationRejection>>> {
+    ) -> Result<PromiseRaw<'env, Vec<KernelRejection>>> {
         self.apply(env, operations, |sockets, operations| {
             Ok(kernel::apply_xfrm_operations(sockets.xfrm()?, &operations)?)
         })

@@ -339,7 +339,7 @@ int from_vtep(struct __sk_buff *skb)
 
 /*
  * True if decapsulation only has to remove the headers. The kernel handles ECN marks, and verifies a
- * UDP checksum unless GRO has done so.
+ * UDP checksum unless GRO or the NIC has done so.
  */
 INLINE bool is_plain_vxlan(struct __sk_buff *skb, const struct tunnel *tunnel, __u8 inner_ecn)
 {
@@ -348,8 +348,8 @@ INLINE bool is_plain_vxlan(struct __sk_buff *skb, const struct tunnel *tunnel, _
 	return skb->pkt_type == PACKET_HOST && tunnel->ip.version == 4 && !ip_checksum(&tunnel->ip) &&
 	       bpf_ntohs(tunnel->ip.tot_len) == length && (tunnel->ip.tos & 3) == inner_ecn &&
 	       bpf_ntohs(tunnel->udp.len) == length - sizeof(struct iphdr) &&
-	       (!tunnel->udp.check || skb->gso_size) && tunnel->flags == VXLAN_FLAGS &&
-	       tunnel->vni == VXLAN_VNI;
+	       tunnel->flags == VXLAN_FLAGS && tunnel->vni == VXLAN_VNI &&
+	       (!tunnel->udp.check || skb->gso_size || bpf_csum_level(skb, BPF_CSUM_LEVEL_QUERY) >= 0);
 }
 
 /* A function of its own, so that the host's other packets do not pay for its stack frame. */

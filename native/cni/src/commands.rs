@@ -9,10 +9,9 @@ use navstar_kernel::netlink::NetlinkSocket;
 use serde_json::{Value, json};
 
 use crate::call::{CniInvocation, derive_host_veth_name};
-use crate::container::{self, ContainerVethEndpoints};
+use crate::container::{self, VethPair};
 use crate::daemon::{
-    ContainerInterfaceConfig, DaemonRequestError, DaemonResponse, ReleasedContainerInterface,
-    send_daemon_request,
+    DaemonRequestError, DaemonResponse, InterfaceConfig, ReleasedInterface, send_daemon_request,
 };
 use crate::failure::{
     CNI_ERR_INVALID_ENVIRONMENT, CNI_ERR_IO_FAILURE, CNI_ERR_NOT_AVAILABLE, CNI_ERR_TRY_AGAIN,
@@ -56,8 +55,8 @@ pub fn run_cni_command(call: &CniInvocation, print: Print) -> Result<(), CniErro
 /// The payload of a successful response from the daemon.
 struct Done {
     result: Option<Value>,
-    wiring: Option<ContainerInterfaceConfig>,
-    released: Vec<ReleasedContainerInterface>,
+    wiring: Option<InterfaceConfig>,
+    released: Vec<ReleasedInterface>,
 }
 
 fn call_daemon(
@@ -173,8 +172,8 @@ fn collect_garbage(call: &CniInvocation) -> Result<(), CniError> {
 fn parse_attachment<'a>(
     call: &'a CniInvocation,
     host_name: &'a str,
-) -> Result<ContainerVethEndpoints<'a>, CniError> {
-    Ok(ContainerVethEndpoints {
+) -> Result<VethPair<'a>, CniError> {
+    Ok(VethPair {
         host_name,
         name: call.required("CNI_IFNAME")?,
         namespace: call.namespace()?,

@@ -12,7 +12,7 @@ use navstar_kernel::netlink::{NetlinkError, NetlinkProtocol, NetlinkSocket};
 use navstar_kernel::route::{self, Address, Mac, Prefix, Route, RtnetlinkOperation};
 use navstar_kernel::{sys, sysctl};
 
-use crate::daemon::ContainerInterfaceConfig;
+use crate::daemon::InterfaceConfig;
 use crate::failure::{
     CNI_ERR_CHECK_FAILED, CNI_ERR_INVALID_ENVIRONMENT, CNI_ERR_SETUP_FAILED, CNI_ERR_TRY_AGAIN,
     CniError, format_error_chain,
@@ -24,7 +24,7 @@ const LOOPBACK: u32 = 1;
 
 /// Identifies both ends of a container's veth pair.
 #[derive(Debug, Clone, Copy)]
-pub struct ContainerVethEndpoints<'a> {
+pub struct VethPair<'a> {
     /// The interface name on the host, such as `nv0a1b…`.
     pub host_name: &'a str,
     /// The interface name in the container, such as `eth0`.
@@ -56,8 +56,8 @@ pub fn open_rtnetlink_socket() -> Result<NetlinkSocket, CniError> {
 /// clean up.
 pub fn attach_container(
     host: &mut NetlinkSocket,
-    attachment: &ContainerVethEndpoints<'_>,
-    config: &ContainerInterfaceConfig,
+    attachment: &VethPair<'_>,
+    config: &InterfaceConfig,
 ) -> Result<(), CniError> {
     let mac = parse_mac(config)?;
     let mut inside = enter(attachment.namespace)?;
@@ -117,8 +117,8 @@ pub fn remove_container_veth(host: &mut NetlinkSocket, host_name: &str) -> Resul
 /// Returns `CNI_ERR_CHECK_FAILED` with the first difference.
 pub fn verify_container_interface(
     host: &mut NetlinkSocket,
-    attachment: &ContainerVethEndpoints<'_>,
-    config: &ContainerInterfaceConfig,
+    attachment: &VethPair<'_>,
+    config: &InterfaceConfig,
 ) -> Result<(), CniError> {
     let mismatch =
         |text: String| CniError::new(CNI_ERR_CHECK_FAILED, "the container lost its network", text);
@@ -165,7 +165,7 @@ pub fn verify_container_interface(
     }
 }
 
-fn parse_mac(config: &ContainerInterfaceConfig) -> Result<Mac, CniError> {
+fn parse_mac(config: &InterfaceConfig) -> Result<Mac, CniError> {
     let mac = config.mac.parse();
     mac.map_err(|_| {
         CniError::new(
@@ -259,10 +259,7 @@ fn write_sysctls(name: &str, has_ipv6: bool) -> Result<(), CniError> {
     Ok(())
 }
 
-fn build_address(
-    end: NetworkInterface,
-    expected: &crate::daemon::ContainerAddressConfig,
-) -> Address {
+fn build_address(end: NetworkInterface, expected: &crate::daemon::AddressConfig) -> Address {
     Address {
         link_index: end.index,
         address: expected.address,

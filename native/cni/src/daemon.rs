@@ -40,11 +40,11 @@ pub enum DaemonResponse {
         result: Option<Value>,
         /// The bridge, MAC address and IP addresses of the container's interface. CNI ADD applies
         /// them, and CNI CHECK verifies them.
-        wiring: Option<ContainerInterfaceConfig>,
+        wiring: Option<InterfaceConfig>,
         /// The container interfaces whose IP addresses the daemon released. The plugin must delete
         /// their veth pairs.
         #[serde(default)]
-        released: Vec<ReleasedContainerInterface>,
+        released: Vec<ReleasedInterface>,
     },
     /// The daemon rejected the request and changed nothing.
     Failed {
@@ -55,19 +55,19 @@ pub enum DaemonResponse {
 
 /// The desired configuration of a container's interface.
 #[derive(Debug, Clone, Deserialize)]
-pub struct ContainerInterfaceConfig {
+pub struct InterfaceConfig {
     /// The bridge of the container's network, such as `m-dcos`.
     pub bridge: String,
     /// The MAC address of the container's interface, such as `70:b3:d5:00:00:05`.
     pub mac: String,
     /// The IP addresses of the container's interface, at most one per address family.
-    pub addresses: Vec<ContainerAddressConfig>,
+    pub addresses: Vec<AddressConfig>,
 }
 
 /// An IP address of a container, with its gateway.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ContainerAddressConfig {
+pub struct AddressConfig {
     /// The container's address, such as `9.0.1.5`.
     pub address: IpAddr,
     /// The prefix length of the on-link subnet.
@@ -79,7 +79,7 @@ pub struct ContainerAddressConfig {
 /// A container interface whose IP addresses the daemon has released.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ReleasedContainerInterface {
+pub struct ReleasedInterface {
     /// The container's ID, from `CNI_CONTAINERID`.
     pub container_id: String,
     /// The interface name inside the container, from `CNI_IFNAME`.

@@ -3,7 +3,7 @@
 //! The longest matching suffix of the name selects a local zone, an alias or a forwarding rule.
 //! Aliases and CNAMEs restart the lookup with the new name. This module performs no I/O: if a CNAME
 //! points outside the local zones, the caller resolves the target and calls
-//! [`answer_from_local_records`] again.
+//! [`answer_locally`] again.
 //!
 //! **Source:** RFC 1034 §4.3.2, RFC 2308 §2 (negative answers), RFC 6604 §3 (rcode of a CNAME
 //! chain), RFC 8020 and RFC 4592 §2.2.2 (empty non-terminals)
@@ -82,7 +82,7 @@ impl CnameTargetAnswer {
 
 /// The result of looking a query up in the local records.
 #[derive(Debug, PartialEq, Eq)]
-pub enum LocalDnsLookupOutcome<'a, Upstreams> {
+pub enum LocalLookup<'a, Upstreams> {
     /// The response has been written to the output buffer.
     Answered(Rcode),
     /// The queried name is not local. The query must be forwarded to these upstream servers.
@@ -94,32 +94,32 @@ pub enum LocalDnsLookupOutcome<'a, Upstreams> {
 
 /// Looks up a query in the local DNS records. If they can answer it, writes the response to `out`.
 ///
-/// If the result is [`LocalDnsLookupOutcome::ChaseCname`], the caller must resolve the CNAME's
+/// If the result is [`LocalLookup::ChaseCname`], the caller must resolve the CNAME's
 /// target through an upstream server. It then calls this function again, with that server's
 /// response in `upstream_answer`.
-pub fn answer_from_local_records<'a, Upstreams>(
+pub fn answer_locally<'a, Upstreams>(
     records: &'a LocalDnsRecordStore<Upstreams>,
     query: &DnsQuery<'_>,
     upstream_answer: Option<&CnameTargetAnswer>,
     out: &mut Vec<u8>,
-) -> LocalDnsLookupOutcome<'a, Upstreams> {
+) -> LocalLookup<'a, Upstreams> {
     answer_as(records, (query, query.name()), upstream_answer, out)
 }
 
-/// Like [`answer_from_local_records`], but answers the query with the records of another name, which
+/// Like [`answer_locally`], but answers the query with the records of another name, which
 /// is given in wire format.
 pub fn answer_as<'a, Upstreams>(
     records: &'a LocalDnsRecordStore<Upstreams>,
     (query, first_name): (&DnsQuery<'_>, &[u8]),
     upstream_answer: Option<&CnameTargetAnswer>,
     out: &mut Vec<u8>,
-) -> LocalDnsLookupOutcome<'a, Upstreams> {
+) -> LocalLookup<'a, Upstreams> {
     let mut message = DnsResponseBuilder::start(query, out);
     if query.edns.is_some_and(|edns| edns.version > 0) {
-        return LocalDnsLookupOutcome::Answered(message.finish(Rcode::BadVers));
+        return LocalLookup::Answered(message.finish(Rcode::BadVers));
     }
     if query.class != 1 || TRANSFERS.contains(&query.rtype) {
-        return LocalDnsLookupOutcome::Answered(message.finish(Rcode::Refused));
+        return LocalLookup::Answered(message.finish(Rcode::Refused));
     }
     let mut owner = Owner {
         name_at: DNS_HEADER_BYTES,
@@ -138,7 +138,7 @@ pub fn answer_as<'a, Upstreams>(
                     origin,
                 };
                 match zone.write(name, &mut owner, query, &mut message) {
-                    Ok(rcode) => return LocalDnsLookupOutcome::Answered(message.finish(rcode)),
+                    Ok(rcode) => return LocalLookup::Answered(message.finish(rcode)),
                     // Stop at a CNAME loop.
                     Err(target) if target.wire() == query.name() || visited.contains(&target) => {
                         None
@@ -157,7 +157,7 @@ pub fn answer_as<'a, Upstreams>(
             // record. If it does, answer with them instead of forwarding the query.
             _ if write_records(records, name, query, &owner, &mut message) => None,
             Some((_, DomainResolutionRule::Rule(servers))) if message.is_unanswered() => {
-                return LocalDnsLookupOutcome::Forward(servers);
+                return LocalLookup::Forward(servers);
             }
             Some((_, DomainResolutionRule::Rule(servers))) => match upstream_answer {
                 Some(upstream_answer) if upstream_answer.name.wire() == name => {
@@ -168,12 +168,12 @@ pub fn answer_as<'a, Upstreams>(
                     {
                         message.push(DnsMessageSection::Answer, owner.name_at, record);
                     }
-                    return LocalDnsLookupOutcome::Answered(message.finish(upstream_answer.rcode));
+                    return LocalLookup::Answered(message.finish(upstream_answer.rcode));
                 }
                 None if query.flags & flag::RD != 0 && CHASED_TYPES.contains(&query.rtype) => {
-                    return match name::read_lowercase_domain_name(name) {
-                        Some(name) => LocalDnsLookupOutcome::ChaseCname(servers, name),
-                        None => LocalDnsLookupOutcome::Answered(message.finish(Rcode::ServFail)),
+                    return match name::read_lowercase_name(name) {
+                        Some(name) => LocalLookup::ChaseCname(servers, name),
+                        None => LocalLookup::Answered(message.finish(Rcode::ServFail)),
                     };
                 }
                 _ => None,
@@ -189,7 +189,7 @@ pub fn answer_as<'a, Upstreams>(
     } else {
         Rcode::NoError
     };
-    LocalDnsLookupOutcome::Answered(message.finish(rcode))
+    LocalLookup::Answered(message.finish(rcode))
 }
 
 /// Appends the records of `name` that match the query type. Returns false if there are none.
@@ -297,9 +297,7 @@ impl<Upstreams> ZoneLookup<'_, Upstreams> {
         let mut targets: Vec<(DomainName, usize)> = Vec::new();
         for record in split_resource_records(message.written().get(first_at..).unwrap_or_default())
         {
-            let target = record
-                .get(target_at..)
-                .and_then(name::read_lowercase_domain_name);
+            let target = record.get(target_at..).and_then(name::read_lowercase_name);
             if let Some(target) = target.filter(|one| targets.iter().all(|(other, _)| other != one))
             {
                 targets.push((target, at + target_at));
@@ -333,7 +331,7 @@ fn write_cname(
     let record = alias.records().next()?;
     let target = record
         .get(RECORD_HEADER_BYTES..)
-        .and_then(name::read_lowercase_domain_name)?;
+        .and_then(name::read_lowercase_name)?;
     let name_at = message.written().len() + RECORD_HEADER_BYTES;
     message.push(DnsMessageSection::Answer, owner.name_at, record);
     *owner = Owner {

@@ -15,7 +15,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
 use crate::entries::{DnsConfigEntry, parse_rtype};
-use crate::journal::CurrentDnsConfigProvider;
+use crate::journal::ConfigSource;
 use crate::name::DomainName;
 use crate::server::DnsServer;
 

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::clock::monotonic_now;
-use crate::name::{DomainName, iter_name_suffixes, read_lowercase_domain_name};
+use crate::name::{DomainName, iter_name_suffixes, read_lowercase_name};
 use crate::query::{DNS_HEADER_BYTES, read_u16_be, rtype};
 use crate::unknown_names::UnknownNames;
 
@@ -43,7 +43,7 @@ impl FailedLookups {
         if list.counts.is_empty() && list.zones.is_empty() {
             return None;
         }
-        let name = read_lowercase_domain_name(response.get(DNS_HEADER_BYTES..)?)?;
+        let name = read_lowercase_name(response.get(DNS_HEADER_BYTES..)?)?;
         let is_aaaa = match read_u16_be(response, DNS_HEADER_BYTES + name.wire().len())? {
             rtype::A => false,
             rtype::AAAA => true,

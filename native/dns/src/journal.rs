@@ -59,11 +59,7 @@ impl DnsConfigJournal {
     ///
     /// # Errors
     /// Fails if the file cannot be written. The next call then rewrites all entries.
-    pub fn add(
-        &mut self,
-        changes: &[DnsConfigEntry],
-        all: &dyn CurrentDnsConfigProvider,
-    ) -> io::Result<()> {
+    pub fn add(&mut self, changes: &[DnsConfigEntry], all: &dyn ConfigSource) -> io::Result<()> {
         self.lines += changes.len();
         match self.file.take() {
             Some(mut file) if self.lines <= COMPACTION_SLACK + 2 * all.count() => {
@@ -87,7 +83,7 @@ impl DnsConfigJournal {
 
 /// Provides the DNS server's complete current configuration. The server logs its configuration
 /// changes to a file (the journal), and uses this trait when it rewrites that file from scratch.
-pub trait CurrentDnsConfigProvider {
+pub trait ConfigSource {
     /// Returns the approximate number of configured zones, DNS names, aliases and forwarding rules.
     fn count(&self) -> usize;
     /// Returns the DNS server's complete configuration: listen addresses, zones, records, aliases

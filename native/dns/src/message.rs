@@ -175,7 +175,7 @@ impl<'a> DnsResponseBuilder<'a> {
 }
 
 /// Writes a header-only error response, for a query that could not be parsed beyond its header.
-pub fn write_header_only_error_response(packet: &[u8], rcode: Rcode, out: &mut Vec<u8>) {
+pub fn write_error_header(packet: &[u8], rcode: Rcode, out: &mut Vec<u8>) {
     let flags = read_u16_be(packet, 2).unwrap_or(0) & (0x7800 | flag::RD);
     out.clear();
     out.extend(packet.iter().take(2));

@@ -90,7 +90,7 @@ impl fmt::Debug for DomainName {
 
 /// Reads and lowercases the uncompressed name at the start of `wire`.
 #[must_use]
-pub fn read_lowercase_domain_name(wire: &[u8]) -> Option<DomainName> {
+pub fn read_lowercase_name(wire: &[u8]) -> Option<DomainName> {
     let root = iter_name_suffixes(wire).find(|suffix| suffix.first() == Some(&0))?;
     let name = wire.get(..=wire.len() - root.len())?;
     (name.len() <= MAX_BYTES).then(|| DomainName(name.to_ascii_lowercase().into()))

@@ -240,7 +240,7 @@ impl<Upstreams> LocalDnsRecordStore<Upstreams> {
 
     fn update_ancestors(&mut self, name: &DomainName, is_added: bool) {
         for ancestor in iter_name_suffixes(name.wire()).skip(1) {
-            let Some(ancestor) = name::read_lowercase_domain_name(ancestor) else {
+            let Some(ancestor) = name::read_lowercase_name(ancestor) else {
                 continue;
             };
             let node = self.names.entry(ancestor.clone()).or_default();

@@ -18,14 +18,14 @@ use crate::entries::{
 };
 use crate::failed_lookups::FailedLookups;
 use crate::forward::{CacheLookupResult, CachingForwarder, ForwarderLimits, UpstreamServerList};
-use crate::journal::{CurrentDnsConfigProvider, DnsConfigJournal};
+use crate::journal::{ConfigSource, DnsConfigJournal};
 use crate::listeners::{DnsListeners, ListenerState};
 use crate::log;
-use crate::message::write_header_only_error_response;
+use crate::message::write_error_header;
 use crate::query::{self, InvalidQueryAction, Transport, read_u16_be};
 use crate::records::{DomainResolutionRule, LocalDnsRecordStore};
 use crate::resolved_bypass::should_bypass_stub;
-use crate::upstream_lookup::PendingUpstreamDnsLookup;
+use crate::upstream_lookup::PendingLookup;
 
 /// The limits for forwarding queries to upstream DNS servers: the cache size and the number of
 /// concurrent queries.
@@ -43,12 +43,12 @@ pub struct ForwardingRule {
 }
 
 /// The local records, zones, aliases and forwarding rules.
-pub type DnsRecordAndForwardingStore = LocalDnsRecordStore<ForwardingRule>;
+pub type ZoneStore = LocalDnsRecordStore<ForwardingRule>;
 
 /// The DNS server: its local records, listeners, forwarder and saved configuration. All threads
 /// share one instance.
 pub struct DnsServer {
-    records: RwLock<DnsRecordAndForwardingStore>,
+    records: RwLock<ZoneStore>,
     /// The sockets on which queries arrive.
     pub listeners: DnsListeners,
     journal: Mutex<DnsConfigJournal>,
@@ -73,12 +73,12 @@ pub struct QueryCounters {
 }
 
 /// The result of trying to answer a packet from the local records or the cache.
-pub enum ImmediateDnsAnswerOutcome {
+pub enum Immediate {
     /// The response is in the output buffer.
     Ready,
     /// The query cannot be answered from local data or the cache. The caller must query the
     /// upstream servers as described by this value, and respond afterwards.
-    Deferred(PendingUpstreamDnsLookup),
+    Deferred(PendingLookup),
     /// The packet gets no response.
     Drop,
 }
@@ -233,31 +233,31 @@ impl DnsServer {
     }
 
     /// Locks the record table for reading. Configuration changes block until the guard is dropped.
-    pub fn records(&self) -> RwLockReadGuard<'_, DnsRecordAndForwardingStore> {
+    pub fn records(&self) -> RwLockReadGuard<'_, ZoneStore> {
         self.records.read()
     }
 
     /// Responds to a packet from the local records or the cache, without blocking.
     pub fn respond(
         &self,
-        records: &DnsRecordAndForwardingStore,
+        records: &ZoneStore,
         packet: &[u8],
         transport: Transport,
         out: &mut Vec<u8>,
-    ) -> ImmediateDnsAnswerOutcome {
+    ) -> Immediate {
         let query = match query::parse_query(packet, transport) {
             Ok(query) => query,
             Err(InvalidQueryAction::Drop) => {
                 self.counts.ignored.fetch_add(1, Ordering::Relaxed);
-                return ImmediateDnsAnswerOutcome::Drop;
+                return Immediate::Drop;
             }
             Err(InvalidQueryAction::Respond(rcode)) => {
-                write_header_only_error_response(packet, rcode, out);
-                return ImmediateDnsAnswerOutcome::Ready;
+                write_error_header(packet, rcode, out);
+                return Immediate::Ready;
             }
         };
-        match PendingUpstreamDnsLookup::answer_or_defer(records, &query, out) {
-            None => ImmediateDnsAnswerOutcome::Ready,
+        match PendingLookup::answer_or_defer(records, &query, out) {
+            None => Immediate::Ready,
             Some(lookup) => match lookup.forwarded_upstreams() {
                 Some(upstreams)
                     if self.forwarder.cached(&query, upstreams, out) != CacheLookupResult::Miss
@@ -265,9 +265,9 @@ impl DnsServer {
                         && !(upstreams.is_resolved_stub()
                             && should_bypass_stub(&query, out, upstreams.is_unreachable())) =>
                 {
-                    ImmediateDnsAnswerOutcome::Ready
+                    Immediate::Ready
                 }
-                _ => ImmediateDnsAnswerOutcome::Deferred(lookup),
+                _ => Immediate::Deferred(lookup),
             },
         }
     }
@@ -286,7 +286,7 @@ impl DnsServer {
     }
 }
 
-impl CurrentDnsConfigProvider for Arc<DnsServer> {
+impl ConfigSource for Arc<DnsServer> {
     fn count(&self) -> usize {
         self.records().count()
     }

@@ -13,10 +13,10 @@ use tokio::task::JoinSet;
 
 use crate::answer::CnameTargetAnswer;
 use crate::forward::UpstreamServerList;
-use crate::name::{DomainName, read_lowercase_domain_name};
+use crate::name::{DomainName, read_lowercase_name};
 use crate::query::{DnsQuery, rtype};
 use crate::records::DomainResolutionRule;
-use crate::server::{DnsRecordAndForwardingStore, DnsServer};
+use crate::server::{DnsServer, ZoneStore};
 use crate::upstream_lookup::{build_query, find_bypass_upstreams};
 
 const ADDRESS_TYPES: [u16; 2] = [rtype::A, rtype::AAAA];
@@ -65,7 +65,7 @@ pub struct ShortName {
 impl ShortName {
     /// Returns the short name that an address query asks for, or `None` for any other query.
     #[must_use]
-    pub fn find(records: &DnsRecordAndForwardingStore, query: &DnsQuery<'_>) -> Option<Self> {
+    pub fn find(records: &ZoneStore, query: &DnsQuery<'_>) -> Option<Self> {
         let path = records.search_path.as_ref()?;
         let name = query.name();
         let suffix = name.get(usize::from(*name.first()?) + 1..)?;
@@ -75,7 +75,7 @@ impl ShortName {
         }
         let target = path.cluster_domain.replace_suffix(name, suffix)?;
         records.node(target.wire())?.set(rtype::CNAME)?;
-        let root = read_lowercase_domain_name(ROOT)?;
+        let root = read_lowercase_name(ROOT)?;
         let mut rivals = Vec::new();
         for domain in path.host_domains.iter().chain([&root]) {
             let rival = domain.replace_suffix(name, suffix)?;
@@ -97,7 +97,7 @@ impl ShortName {
     }
 }
 
-fn has_address(records: &DnsRecordAndForwardingStore, name: &DomainName) -> bool {
+fn has_address(records: &ZoneStore, name: &DomainName) -> bool {
     records.node(name.wire()).is_some_and(|node| {
         let types = [rtype::A, rtype::AAAA, rtype::CNAME];
         types.iter().any(|each| node.set(*each).is_some())

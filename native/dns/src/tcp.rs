@@ -14,7 +14,7 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::timeout;
 
 use crate::query::Transport;
-use crate::server::{DnsServer, ImmediateDnsAnswerOutcome};
+use crate::server::{DnsServer, Immediate};
 
 /// The connection is closed if a single read or write takes longer than this.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,12 +52,12 @@ async fn read(
         let response = server.respond(&server.records(), &packet, Transport::Tcp, &mut out);
         let server = server.clone();
         match response {
-            ImmediateDnsAnswerOutcome::Drop => return,
-            ImmediateDnsAnswerOutcome::Ready => {
+            Immediate::Drop => return,
+            Immediate::Ready => {
                 server.count(Transport::Tcp, &out);
                 permit.send(out);
             }
-            ImmediateDnsAnswerOutcome::Deferred(lookup) => {
+            Immediate::Deferred(lookup) => {
                 tokio::spawn(async move {
                     let found = server.resolve_upstream(&packet, Transport::Tcp, client, &lookup);
                     let answer = found.await.answer;

@@ -24,7 +24,7 @@ use nix::sys::socket::{
 use tokio::runtime::Handle;
 
 use crate::query::Transport;
-use crate::server::{DnsServer, ImmediateDnsAnswerOutcome};
+use crate::server::{DnsServer, Immediate};
 
 /// The maximum number of queries per `recvmmsg` call.
 const BATCH_SIZE: usize = 32;
@@ -184,12 +184,12 @@ fn serve(
                 continue;
             };
             match server.respond(&records, packet, Transport::Udp, out) {
-                ImmediateDnsAnswerOutcome::Ready => {
+                Immediate::Ready => {
                     *to = *client;
                     answered += 1;
                 }
-                ImmediateDnsAnswerOutcome::Drop => {}
-                ImmediateDnsAnswerOutcome::Deferred(lookup) => {
+                Immediate::Drop => {}
+                Immediate::Deferred(lookup) => {
                     let (socket, server, client) = (socket.clone(), server.clone(), *client);
                     let packet = packet.to_vec();
                     runtime.spawn(async move {

@@ -7,21 +7,19 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
-use crate::answer::{
-    CnameTargetAnswer, LocalDnsLookupOutcome, answer_as, answer_from_local_records,
-};
-use crate::forward::{CacheLookupResult, DnsResponseWithDiagnostics, UpstreamServerList};
+use crate::answer::{CnameTargetAnswer, LocalLookup, answer_as, answer_locally};
+use crate::forward::{CacheLookupResult, TracedResponse, UpstreamServerList};
 use crate::name::{self, DomainName};
 use crate::query::{self, DNS_HEADER_BYTES, DnsQuery, Transport, flag};
 use crate::records::DomainResolutionRule;
 use crate::resolved_bypass::{BYPASS_RULE_SUFFIX, is_container, should_bypass_stub};
-use crate::server::{DnsRecordAndForwardingStore, DnsServer, ForwardingRule};
+use crate::server::{DnsServer, ForwardingRule, ZoneStore};
 use crate::short_names::ShortName;
 
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// Describes the work left when a query cannot be answered locally.
-pub enum PendingUpstreamDnsLookup {
+pub enum PendingLookup {
     /// The client's query is forwarded unchanged.
     Forward(Arc<UpstreamServerList>),
     /// The queried name is a local CNAME, and this target outside the local zones is resolved.
@@ -30,24 +28,24 @@ pub enum PendingUpstreamDnsLookup {
     ShortName(ShortName),
 }
 
-impl PendingUpstreamDnsLookup {
+impl PendingLookup {
     /// Writes the response to `out` and returns `None` if the local records suffice to answer.
     pub fn answer_or_defer(
-        records: &DnsRecordAndForwardingStore,
+        records: &ZoneStore,
         query: &DnsQuery<'_>,
         out: &mut Vec<u8>,
     ) -> Option<Self> {
         match ShortName::find(records, query) {
             Some(short) => Some(Self::ShortName(short)),
-            None => Self::from_resolution(answer_from_local_records(records, query, None, out)),
+            None => Self::from_resolution(answer_locally(records, query, None, out)),
         }
     }
 
-    fn from_resolution(resolution: LocalDnsLookupOutcome<'_, ForwardingRule>) -> Option<Self> {
+    fn from_resolution(resolution: LocalLookup<'_, ForwardingRule>) -> Option<Self> {
         match resolution {
-            LocalDnsLookupOutcome::Answered(_) => None,
-            LocalDnsLookupOutcome::Forward(rule) => Some(Self::Forward(rule.upstreams.clone())),
-            LocalDnsLookupOutcome::ChaseCname(rule, name) => {
+            LocalLookup::Answered(_) => None,
+            LocalLookup::Forward(rule) => Some(Self::Forward(rule.upstreams.clone())),
+            LocalLookup::ChaseCname(rule, name) => {
                 Some(Self::ChaseCname(rule.upstreams.clone(), name))
             }
         }
@@ -81,9 +79,7 @@ impl DnsServer {
             });
             let lookup = query::parse_query(&packet, Transport::Tcp)
                 .ok()
-                .and_then(|query| {
-                    PendingUpstreamDnsLookup::answer_or_defer(&records, &query, &mut written)
-                });
+                .and_then(|query| PendingLookup::answer_or_defer(&records, &query, &mut written));
             (decider, lookup)
         };
         let found = match lookup {
@@ -108,9 +104,9 @@ impl DnsServer {
         packet: &[u8],
         transport: Transport,
         client: IpAddr,
-        lookup: &PendingUpstreamDnsLookup,
-    ) -> DnsResponseWithDiagnostics {
-        let mut local = DnsResponseWithDiagnostics {
+        lookup: &PendingLookup,
+    ) -> TracedResponse {
+        let mut local = TracedResponse {
             answer: Vec::new(),
             cache: CacheLookupResult::Miss,
             attempts: Vec::new(),
@@ -119,7 +115,7 @@ impl DnsServer {
             return local;
         };
         let remaining;
-        let lookup = if let PendingUpstreamDnsLookup::ShortName(short) = lookup {
+        let lookup = if let PendingLookup::ShortName(short) = lookup {
             let name = if self.hides_outside_name(short, client).await {
                 query.name()
             } else {
@@ -127,19 +123,19 @@ impl DnsServer {
             };
             let records = self.records();
             let resolution = answer_as(&records, (&query, name), None, &mut local.answer);
-            remaining = PendingUpstreamDnsLookup::from_resolution(resolution);
+            remaining = PendingLookup::from_resolution(resolution);
             remaining.as_ref()
         } else {
             Some(lookup)
         };
         match lookup {
-            Some(PendingUpstreamDnsLookup::Forward(upstreams)) => {
+            Some(PendingLookup::Forward(upstreams)) => {
                 self.forward(packet, transport, client, upstreams).await
             }
-            Some(PendingUpstreamDnsLookup::ChaseCname(upstreams, name)) => {
+            Some(PendingLookup::ChaseCname(upstreams, name)) => {
                 self.chase_cname(&query, client, upstreams, name).await
             }
-            Some(PendingUpstreamDnsLookup::ShortName(_)) | None => local,
+            Some(PendingLookup::ShortName(_)) | None => local,
         }
     }
 
@@ -149,15 +145,15 @@ impl DnsServer {
         client: IpAddr,
         upstreams: &Arc<UpstreamServerList>,
         name: &DomainName,
-    ) -> DnsResponseWithDiagnostics {
+    ) -> TracedResponse {
         let packet = build_query(name, query.rtype);
         let found = self
             .forward(&packet, Transport::Tcp, client, upstreams)
             .await;
         let upstream_answer = CnameTargetAnswer::parse(name.clone(), query.rtype, &found.answer);
         let mut written = Vec::new();
-        answer_from_local_records(&self.records(), query, Some(&upstream_answer), &mut written);
-        DnsResponseWithDiagnostics {
+        answer_locally(&self.records(), query, Some(&upstream_answer), &mut written);
+        TracedResponse {
             answer: written,
             ..found
         }
@@ -170,7 +166,7 @@ impl DnsServer {
         transport: Transport,
         client: IpAddr,
         upstreams: &Arc<UpstreamServerList>,
-    ) -> DnsResponseWithDiagnostics {
+    ) -> TracedResponse {
         let found = self
             .forwarder
             .resolve(packet, transport, client, upstreams)
@@ -196,9 +192,7 @@ impl DnsServer {
 }
 
 /// Returns the upstreams of systemd-resolved, if queries may go past that service.
-pub(crate) fn find_bypass_upstreams(
-    records: &DnsRecordAndForwardingStore,
-) -> Option<Arc<UpstreamServerList>> {
+pub(crate) fn find_bypass_upstreams(records: &ZoneStore) -> Option<Arc<UpstreamServerList>> {
     match records.longest_match(BYPASS_RULE_SUFFIX)? {
         (suffix, DomainResolutionRule::Rule(rule)) if suffix == BYPASS_RULE_SUFFIX => {
             Some(Arc::clone(&rule.upstreams))

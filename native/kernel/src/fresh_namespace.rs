@@ -9,7 +9,7 @@ static TEST_LOCK: Mutex<()> = Mutex::new(());
 
 /// Runs `body` on a thread of its own in a new network namespace and checks that no file
 /// descriptor was left open. Threads started by `body` inherit the namespace.
-pub fn run_test_in_network_namespace(test: &str, body: impl FnOnce() + Send) {
+pub fn in_test_namespace(test: &str, body: impl FnOnce() + Send) {
     if !sys::is_root() {
         println!("SKIPPED {test}: needs root");
         return;

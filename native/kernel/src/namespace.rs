@@ -20,7 +20,7 @@ use crate::sys;
 /// ones fail with [`NamespaceError::Busy`].
 const QUEUE_LIMIT: usize = 1024;
 
-type Job = Box<dyn FnOnce(&mut NamespaceNetlinkSockets) + Send>;
+type Job = Box<dyn FnOnce(&mut NetlinkSockets) + Send>;
 
 /// A failure to open a network namespace or to queue an operation for its worker thread.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -53,14 +53,14 @@ pub enum NamespaceError {
 
 /// The netlink sockets of one network namespace. Each is opened on first use.
 #[derive(Debug, Default)]
-pub struct NamespaceNetlinkSockets {
+pub struct NetlinkSockets {
     route: Option<NetlinkSocket>,
     netfilter: Option<NetlinkSocket>,
     xfrm: Option<NetlinkSocket>,
     ipvs: Option<ipvs::IpvsClient>,
 }
 
-impl NamespaceNetlinkSockets {
+impl NetlinkSockets {
     /// The rtnetlink socket.
     ///
     /// # Errors
@@ -118,12 +118,12 @@ fn get_or_open(
 /// A handle to a worker thread that runs closures inside one network namespace. Dropping the handle
 /// stops the thread after all queued closures have run.
 #[derive(Debug)]
-pub struct NetworkNamespaceThread {
+pub struct NamespaceThread {
     jobs: SyncSender<Job>,
     ended: Receiver<()>,
 }
 
-impl NetworkNamespaceThread {
+impl NamespaceThread {
     /// Opens a namespace by path, e.g. `/run/netns/blue`, or the calling thread's own for `None`.
     /// Blocks until the new thread has entered it.
     ///
@@ -156,7 +156,7 @@ impl NetworkNamespaceThread {
             let (jobs, queue) = sync_channel::<Job>(QUEUE_LIMIT);
             let (_alive, ended) = sync_channel(1);
             ready(Ok(Self { jobs, ended }));
-            let mut sockets = NamespaceNetlinkSockets::default();
+            let mut sockets = NetlinkSockets::default();
             while let Ok(job) = queue.recv() {
                 job(&mut sockets);
             }
@@ -179,7 +179,7 @@ impl NetworkNamespaceThread {
     /// Returns [`NamespaceError::Busy`] or [`NamespaceError::Closed`]; the job is dropped then.
     pub fn post(
         &self,
-        job: impl FnOnce(&mut NamespaceNetlinkSockets) + Send + 'static,
+        job: impl FnOnce(&mut NetlinkSockets) + Send + 'static,
     ) -> Result<(), NamespaceError> {
         self.jobs
             .try_send(Box::new(job))
@@ -193,7 +193,7 @@ impl NetworkNamespaceThread {
     #[cfg(test)]
     pub(crate) fn run_now<T: Send + 'static>(
         &self,
-        job: impl FnOnce(&mut NamespaceNetlinkSockets) -> T + Send + 'static,
+        job: impl FnOnce(&mut NetlinkSockets) -> T + Send + 'static,
     ) -> T {
         let (sender, receiver) = sync_channel(1);
         self.post(move |sockets| sender.send(job(sockets)).unwrap_or_default())

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::errno::Errno;
-use crate::namespace::NamespaceNetlinkSockets;
+use crate::namespace::NetlinkSockets;
 use crate::sys;
 
 /// A polling thread. Dropping the handle stops it.
@@ -23,12 +23,12 @@ impl PollingThread {
     /// Returns the errno, if the eventfd or the thread cannot be created.
     pub fn start(
         interval: Duration,
-        mut check: impl FnMut(&mut NamespaceNetlinkSockets) + Send + 'static,
+        mut check: impl FnMut(&mut NetlinkSockets) + Send + 'static,
     ) -> Result<Self, Errno> {
         let stop = Arc::new(sys::create_event_fd()?);
         let stopped = Arc::clone(&stop);
         let body = move || {
-            let mut sockets = NamespaceNetlinkSockets::default();
+            let mut sockets = NetlinkSockets::default();
             // Treat a failed `poll` call like a timeout. It fails only when the kernel is out of
             // memory, and running `check` early is harmless.
             while !sys::poll_readable(&[stopped.as_fd()], Some(interval))

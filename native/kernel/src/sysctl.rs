@@ -87,16 +87,16 @@ fn failure(operation: &'static str, name: &str, error: &Error) -> SysctlError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fresh_namespace::run_test_in_network_namespace;
-    use crate::namespace::NetworkNamespaceThread;
+    use crate::fresh_namespace::in_test_namespace;
+    use crate::namespace::NamespaceThread;
 
     #[test]
     fn reads_and_writes_sysctls_in_its_own_namespace() {
-        run_test_in_network_namespace("reads_and_writes_sysctls_in_its_own_namespace", || {
+        in_test_namespace("reads_and_writes_sysctls_in_its_own_namespace", || {
             let name = "ipv4/ip_default_ttl";
             write_sysctl_value(name, "77").expect("write");
             assert_eq!(read(name), Ok(Some("77".to_owned())));
-            let inherited = NetworkNamespaceThread::open(None).expect("open");
+            let inherited = NamespaceThread::open(None).expect("open");
             assert!(
                 inherited
                     .post(move |_| assert_eq!(read(name), Ok(Some("77".to_owned()))))

@@ -81,7 +81,7 @@ export interface OverlayView {
   readonly nodes: number
   /**
    * A summary of the overlay data that this daemon has restored after it was lost from the
-   * cluster's database or from a local file. Absent if no repair was needed.
+   * allocation store or from a local file. Absent if no repair was needed.
    */
   readonly repairs?: RepairSummary | undefined
   /** The state of the eBPF fast path. */

@@ -13,7 +13,6 @@ import { type Ip, ipToBigint, isIpv4, writeIp } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 import { VIP_DNS_ZONE } from '../../model/vip.ts'
 
-/** One DNS resource record. */
 export interface ResourceRecord {
   /** The owner name and record type, e.g. `web.marathon.mesos A`. */
   readonly key: string

@@ -49,7 +49,6 @@ export interface SwitcherInputs {
   readonly balancer: Pick<Balancer, 'services' | 'applied'>
 }
 
-/** The result of a dataplane switch. */
 export interface SwitchResult {
   readonly kind: DataplaneKind
   /** The dataplane that was active before the switch. It equals `kind` if nothing had to change. */

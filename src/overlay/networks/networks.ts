@@ -1,6 +1,6 @@
 /**
  * Watches and edits the cluster's overlay network definitions. All definitions are stored as one
- * JSON value, called the network catalog, in the cluster's database (ZooKeeper or SQLite). Updates
+ * JSON value, called the network catalog, in the allocation store (ZooKeeper or SQLite). Updates
  * use compare-and-set.
  *
  * Each node keeps a copy in `networks.json`. It uses that copy while the database is unreachable,
@@ -77,7 +77,7 @@ export interface CatalogInputs {
 /** The cluster's overlay networks, with the operations to add, change and remove them. */
 export class NetworkRegistry {
   /**
-   * The overlay networks, by name. Until the cluster's database (ZooKeeper or SQLite) has been
+   * The overlay networks, by name. Until the allocation store (ZooKeeper or SQLite) has been
    * read, the table is marked as still loading, and holds any networks that were cached on disk.
    */
   readonly table: Table<NetworkName, Network> = new Table()
@@ -110,8 +110,8 @@ export class NetworkRegistry {
   }
 
   /**
-   * Loads the overlay network definitions that are cached on disk, then watches the cluster's
-   * database for changes until shutdown.
+   * Loads the overlay network definitions that are cached on disk, then watches the allocation
+   * store for changes until shutdown.
    *
    * @param configured the networks to create if they are missing. If undefined, the DC/OS default
    * networks are created in a new database.
@@ -140,7 +140,7 @@ export class NetworkRegistry {
   }
 
   /**
-   * Returns the current errors about overlay networks: the cluster's database cannot be read, a
+   * Returns the current errors about overlay networks: the allocation store cannot be read, a
    * network differs from the daemon's configuration, or a network is invalid or overlaps a reserved
    * address range.
    */
@@ -226,7 +226,7 @@ export class NetworkRegistry {
 
   /**
    * Adds the overlay networks that are listed in the daemon's configuration but missing from the
-   * cluster's database.
+   * allocation store.
    */
   #addConfigured(found: Catalog, configured: readonly NetworkSpec[] | undefined): Catalog {
     // The database looks new, but it may only have lost its data. That is the case if peers already
@@ -357,7 +357,7 @@ export class CatalogReplica {
   }
 
   /**
-   * Rereads the overlay network definitions whenever they change in the cluster's database, until
+   * Rereads the overlay network definitions whenever they change in the allocation store, until
    * the signal aborts.
    *
    * @param first a function that edits the definitions; it is applied once, as soon as the database
@@ -410,7 +410,7 @@ export class CatalogReplica {
   }
 
   /**
-   * Reads the network definitions from the cluster's database, applies `edit` and writes them back.
+   * Reads the network definitions from the allocation store, applies `edit` and writes them back.
    * Changes that the database has lost are first restored from this node's copy.
    *
    * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`, `NETWORKS_UNREADABLE`,
@@ -496,7 +496,7 @@ export class CatalogReplica {
   }
 
   /**
-   * Restores network definitions that the cluster's database has lost, by merging in this node's
+   * Restores network definitions that the allocation store has lost, by merging in this node's
    * cached copy. Another node may have created a conflicting network after the loss. Of two
    * conflicting networks, the one that more nodes use is kept.
    */
@@ -530,7 +530,7 @@ export class CatalogReplica {
 }
 
 /**
- * Cleans up the cluster's database after overlay networks have been removed. Once all nodes have
+ * Cleans up the allocation store after overlay networks have been removed. Once all nodes have
  * released their subnets of a removed network, the records of those subnets are deleted. Another
  * network can then use the address range.
  *

@@ -1,5 +1,5 @@
 /**
- * Parses and edits the network catalog, a JSON document in the cluster's database that defines all
+ * Parses and edits the network catalog, a JSON document in the allocation store that defines all
  * overlay networks. It is a single document so that two nodes cannot create overlapping networks
  * concurrently. It has five fields:
  *
@@ -228,7 +228,7 @@ export class Catalog {
   }
 
   /**
-   * Restores network definitions that the cluster's database has lost. This object holds the
+   * Restores network definitions that the allocation store has lost. This object holds the
    * definitions from the database, and `own` is a node's cached copy. Returns the merged
    * definitions, or this object if the database lacks nothing.
    *
@@ -263,7 +263,7 @@ export class Catalog {
 
   /**
    * Adds a network to `entries` that exists in a node's cached definitions (`own`) but not in the
-   * cluster's database. If it conflicts with networks in the database, it replaces them only if
+   * allocation store. If it conflicts with networks in the database, it replaces them only if
    * `prefersOwn` chooses it over each of them.
    */
   #restore(

@@ -16,7 +16,6 @@ import { type ClusterRecord, type GossipRecordId, RECORD_KINDS } from '../../mod
 import { generateStoreId, holderOf, type StoreAdvertisement } from './placement.ts'
 import type { KeyValueStore } from './store.ts'
 
-/** The path of the store's id. */
 export const STORE_ID_PATH = 'id'
 const RETRY: BackoffPolicy = { baseMs: 250, maxMs: 10_000 }
 /** A difference is reported after this time, because nodes follow a change one after the other. */

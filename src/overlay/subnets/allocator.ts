@@ -102,7 +102,7 @@ interface AllocatorDependencies {
 
 const RETRY = { baseMs: 100, maxMs: 15_000 } as const
 /**
- * The delay before retrying a postponed request to the cluster's database. A request is postponed,
+ * The delay before retrying a postponed request to the allocation store. A request is postponed,
  * for example, while the daemon checks whether another host uses the same node id.
  */
 const DEFERRED_RETRY_MS = 1000
@@ -116,7 +116,7 @@ const USAGE_DEBOUNCE_MS = 20
 export class SubnetAllocator {
   /**
    * The subnets leased to this node. After a daemon restart, the table is marked as still loading
-   * until the node has recovered its subnets from the cluster's database or from disk. During that
+   * until the node has recovered its subnets from the allocation store or from disk. During that
    * time, no subnet may be removed from the kernel merely because it is missing here.
    */
   readonly ownSubnets: Table<SubnetKey, NodeSubnet> = new Table()
@@ -136,7 +136,7 @@ export class SubnetAllocator {
   readonly #metrics: OverlayMetrics
   /**
    * The address ranges in which this node found no free subnet or VTEP address. Each range is
-   * identified by its path in the cluster's database: `vteps` for VTEP addresses, or
+   * identified by its path in the allocation store: `vteps` for VTEP addresses, or
    * `subnets/<network id>` for an overlay network's subnets.
    */
   readonly #full = new Set<string>()

@@ -27,7 +27,7 @@ export interface SubnetUsage {
 
 /**
  * One of this node's subnets, and its numbers of used and free addresses. `path` is the subnet's
- * key in the cluster's database. `usage` is undefined until the addresses have been counted.
+ * key in the allocation store. `usage` is undefined until the addresses have been counted.
  */
 export interface UsedSubnet {
   readonly path: string
@@ -81,7 +81,7 @@ export class SurplusTracker {
 
   /**
    * Finds a subnet that has been empty and unneeded for the whole grace period. Returns its path in
-   * the cluster's database, or undefined if there is none.
+   * the allocation store, or undefined if there is none.
    *
    * @param networks this node's subnets, grouped by network
    */

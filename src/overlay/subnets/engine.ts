@@ -1,6 +1,6 @@
 /**
  * The state machine that reserves a VTEP address, and subnets of each overlay network, for this
- * node in the cluster's database. It performs no I/O: it receives events and the time, and returns
+ * node in the allocation store. It performs no I/O: it receives events and the time, and returns
  * actions. `docs/guides/overlay.md` describes the protocol.
  *
  * Each node has a lease, a database record that it renews periodically and that lists its
@@ -56,18 +56,18 @@ import {
 import { ClaimSearch, type IndexRange } from './search.ts'
 
 /**
- * The maximum interval at which this node renews the lease on its subnets in the cluster's
- * database. A renewal also reveals whether another host or an operator has modified the lease.
+ * The maximum interval at which this node renews the lease on its subnets in the allocation
+ * store. A renewal also reveals whether another host or an operator has modified the lease.
  */
 const MAX_RENEW_MS = 300_000
 /**
- * If the network definitions in the cluster's database cannot be parsed, they are read again after
+ * If the network definitions in the allocation store cannot be parsed, they are read again after
  * this delay.
  */
 const UNREADABLE_MS = 5000
 /**
  * If a peer announces a subnet or VTEP address that this node has reserved, this node rereads its
- * reservations from the cluster's database at this interval.
+ * reservations from the allocation store at this interval.
  */
 const CONFLICT_CHECK_MS = 5000
 
@@ -91,7 +91,7 @@ export interface LeaseSettings {
 /** A subnet or VTEP address that this node has reserved in the shared store. */
 export interface HeldClaim extends SavedClaim {
   /**
-   * True if the cluster's database has confirmed that this node still owns the subnet. Only then
+   * True if the allocation store has confirmed that this node still owns the subnet. Only then
    * may new containers get addresses from it.
    */
   readonly isOpen: boolean
@@ -126,7 +126,7 @@ export class LeaseEngine {
   #saved: SavedLease | undefined
   #pending: TimedRequest | undefined
   /**
-   * After a failed request to the cluster's database, no further request is sent before this time.
+   * After a failed request to the allocation store, no further request is sent before this time.
    */
   #backoffUntilMs = 0
   #nowMs = 0
@@ -202,7 +202,7 @@ export class LeaseEngine {
   }
 
   /**
-   * True while the cluster's database has not yet confirmed that this node owns a subnet or VTEP
+   * True while the allocation store has not yet confirmed that this node owns a subnet or VTEP
    * address that was already configured in the kernel at start-up.
    */
   get isRecovering(): boolean {
@@ -259,8 +259,8 @@ export class LeaseEngine {
 
   /**
    * Resolves the conflicts in which another node also claims one of this node's subnets or its VTEP
-   * address. While a conflict persists, the owners are periodically reread from the cluster's
-   * database.
+   * address. While a conflict persists, the owners are periodically reread from the allocation
+   * store.
    */
   #resolveConflicts(peers: PeerClaims): void {
     for (const claim of this.#claims.all)
@@ -500,7 +500,7 @@ export class LeaseEngine {
    * Returns an action that saves this node's subnets and VTEP address to disk. Returns an empty
    * list if they have not changed since the last save.
    *
-   * A subnet is removed from the file before it is released in the cluster's database. A restarted
+   * A subnet is removed from the file before it is released in the allocation store. A restarted
    * daemon therefore never loads a subnet that it has already released.
    */
   #save(): readonly LeaseAction[] {

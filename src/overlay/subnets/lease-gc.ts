@@ -2,8 +2,8 @@
  * Releases the subnets and VTEP addresses of nodes that are gone, and the subnets of removed
  * networks.
  *
- * Each node holds its subnets and VTEP address under a lease, which it renews in the cluster's
- * database. An abandoned lease is cleaned up in two steps:
+ * Each node holds its subnets and VTEP address under a lease, which it renews in the allocation
+ * store. An abandoned lease is cleaned up in two steps:
  *
  * - If a node is unreachable and has not renewed its lease for the whole lease duration, another
  *   node marks the lease as expired.
@@ -153,7 +153,7 @@ export class LeaseCollector {
  * expires only if it is not renewed and its node is unreachable.
  */
 export interface LeaseView {
-  /** The subnet lease of each node as read from the cluster's database, by node id. */
+  /** The subnet lease of each node as read from the allocation store, by node id. */
   readonly leases: ReadonlyMap<string, VersionedValue>
   /** Returns true if gossip lists the node as alive or suspect. */
   readonly isReachable: (node: NodeId) => boolean
@@ -223,7 +223,7 @@ export class LeaseExpiry {
 }
 
 /**
- * Marks an unreachable node's subnet lease as expired in the cluster's database. If that node
+ * Marks an unreachable node's subnet lease as expired in the allocation store. If that node
  * returns, its next renewal fails the compare-and-set, and it rechecks which subnets it still owns.
  */
 function* markExpired(node: NodeId, { value, version }: VersionedValue): CleanupSteps {

@@ -1,5 +1,5 @@
 /**
- * Tracks the subnets and the VTEP address that this node has reserved in the cluster's database.
+ * Tracks the subnets and the VTEP address that this node has reserved in the allocation store.
  * Each reservation ("claim" in the code) is a database record with this node's id.
  *
  * The node also has one lease record, which lists all its reservations and is renewed periodically.
@@ -38,7 +38,7 @@ export type LeaseContents = Pick<NodeLease, 'holds' | 'frees'>
 const NOTHING: LeaseContents = { holds: new Map(), frees: new Map() }
 
 /**
- * Tracks this node's lease, the record in the cluster's database that keeps its subnets and VTEP
+ * Tracks this node's lease, the record in the allocation store that keeps its subnets and VTEP
  * address reserved. It produces the database requests that create and renew the lease.
  */
 export class LocalLease {
@@ -50,12 +50,12 @@ export class LocalLease {
    */
   term = 1
   /**
-   * This node's last successful write of its subnet lease to the cluster's database. Undefined
+   * This node's last successful write of its subnet lease to the allocation store. Undefined
    * before the first write, or if another host has modified the lease since.
    */
   confirmed: Renewal | undefined
   /**
-   * True once this node has loaded its subnet lease, either from the cluster's database or from the
+   * True once this node has loaded its subnet lease, either from the allocation store or from the
    * local file `overlay-claims.json`.
    */
   isRead = false
@@ -238,7 +238,7 @@ function isSame(left: VersionedValue | undefined, right: VersionedValue | undefi
  * Tracks this node's reservation of one subnet or VTEP address, from the first attempt to acquire
  * it until its release.
  *
- * Each subnet and VTEP address has a record in the cluster's database. The node confirms its
+ * Each subnet and VTEP address has a record in the allocation store. The node confirms its
  * reservation by writing its node id to that record. A peer that is about to release the
  * reservation as expired then fails, because it uses compare-and-set.
  *
@@ -262,7 +262,7 @@ export class Claim implements PoolPosition {
   inKernel: { readonly isUsed: boolean } | undefined
   /**
    * True while this node's lease is certain not to have expired, so that no other node can
-   * rightfully own this subnet or VTEP address. If the cluster's database names another owner
+   * rightfully own this subnet or VTEP address. If the allocation store names another owner
    * during that time, the database must have lost data.
    */
   isProtected = false
@@ -319,7 +319,7 @@ export class Claim implements PoolPosition {
   }
 
   /**
-   * Returns true if the cluster's database has confirmed that this node owns the subnet or VTEP
+   * Returns true if the allocation store has confirmed that this node owns the subnet or VTEP
    * address, and that confirmation is still valid.
    *
    * @param term a counter that increases whenever another host modifies this node's lease; each
@@ -341,7 +341,7 @@ export class Claim implements PoolPosition {
   }
 
   /**
-   * The node that the cluster's database lists as the owner of this subnet or VTEP address, if it
+   * The node that the allocation store lists as the owner of this subnet or VTEP address, if it
    * is not this node. `isOlder` is true if the database record has a lower version than the one
    * that this node wrote. That proves that the database has reverted to an older state.
    */
@@ -490,7 +490,7 @@ export class Claims {
 
   /**
    * Restores this node's reservations of subnets and VTEP addresses after a daemon restart. They
-   * are taken from the node's lease record in the cluster's database.
+   * are taken from the node's lease record in the allocation store.
    */
   adopt({ holds, frees }: LeaseContents): void {
     for (const [pool, indexes] of holds) for (const index of indexes) this.add({ pool, index })

@@ -1,5 +1,5 @@
 /**
- * Defines how subnet allocations are stored in the cluster's database, and the events and actions
+ * Defines how subnet allocations are stored in the allocation store, and the events and actions
  * of the allocator's state machine. Daemons of different versions share the database, so paths and
  * JSON keys must not change.
  *
@@ -19,18 +19,18 @@ import type { NodeId } from '../../model/node.ts'
 import type { KeyValueStore, VersionedValue } from '../store/store.ts'
 import type { SubnetUsage } from './demand.ts'
 
-/** The path, in the cluster's database, of the JSON value that defines all overlay networks. */
+/** The path, in the allocation store, of the JSON value that defines all overlay networks. */
 export const CATALOG_PATH = 'networks'
 /**
- * The path in the cluster's database under which each node keeps the lease on its subnets and VTEP
+ * The path in the allocation store under which each node keeps the lease on its subnets and VTEP
  * address.
  */
 export const LEASES_PATH = 'nodes'
-/** The path in the cluster's database under which the owner of each VTEP address is recorded. */
+/** The path in the allocation store under which the owner of each VTEP address is recorded. */
 export const VTEPS_PATH = 'vteps'
 
 /**
- * The path in the cluster's database under which the owner of each subnet is recorded, as
+ * The path in the allocation store under which the owner of each subnet is recorded, as
  * `subnets/<network id>/<subnet index>`.
  */
 export const SUBNETS_PATH = 'subnets'
@@ -53,7 +53,7 @@ export function subnetsPathOf(network: NetworkId): string {
 }
 
 /**
- * The value that replaces the owner's node id in the cluster's database when a subnet or VTEP
+ * The value that replaces the owner's node id in the allocation store when a subnet or VTEP
  * address is released.
  */
 export const RELEASED = '{}'
@@ -247,7 +247,7 @@ export interface Renewal {
  */
 export interface PoolPosition {
   /**
-   * The path in the cluster's database that stands for the address range: `vteps` for VTEP
+   * The path in the allocation store that stands for the address range: `vteps` for VTEP
    * addresses, or `subnets/<network id>` for the subnets of an overlay network.
    */
   readonly pool: string
@@ -261,7 +261,7 @@ export interface SavedClaim extends PoolPosition {
 
 /**
  * The copy on local disk of this node's lease, subnets and VTEP address. A restarted daemon can use
- * this copy without contacting the cluster's database, unless the host has rebooted.
+ * this copy without contacting the allocation store, unless the host has rebooted.
  */
 export interface SavedLease {
   readonly lease: Renewal
@@ -280,7 +280,7 @@ export interface PeerClaim {
 
 /**
  * Looks up the subnets and VTEP addresses that other nodes announce by gossip. A node uses these
- * announcements to detect outdated ownership records in the cluster's database.
+ * announcements to detect outdated ownership records in the allocation store.
  */
 export interface PeerClaims {
   /**
@@ -336,13 +336,13 @@ export type LeaseEvent =
    */
   | { readonly kind: 'peers'; readonly peers: PeerClaims }
   /**
-   * This node must check again that the cluster's database still holds its lease and subnets. The
+   * This node must check again that the allocation store still holds its lease and subnets. The
    * database may have been replaced, for example before a new ZooKeeper session began.
    */
   | { readonly kind: 'verify' }
   /**
    * The result of a `list` action, which reads the ownership records of all subnets or VTEP
-   * addresses in one pool from the cluster's database. `claims` maps the index of each subnet or
+   * addresses in one pool from the allocation store. `claims` maps the index of each subnet or
    * address to its record.
    */
   | {

@@ -3,7 +3,7 @@
  *
  * The order is pseudo-random and derived from the node id. Thousands of nodes that start together
  * therefore rarely collide, and a node tends to get its previous subnets back. Each attempt costs
- * two writes to the cluster's database. After a few failed attempts, the node therefore reads the
+ * two writes to the allocation store. After a few failed attempts, the node therefore reads the
  * list of all taken subnets or addresses, and skips those.
  */
 import { createHash } from 'node:crypto'
@@ -13,7 +13,7 @@ import type { NodeId } from '../../model/node.ts'
 const FULL_MS = 60_000
 /**
  * The maximum number of subnets or VTEP addresses that a node tries per address range before it has
- * read the list of taken ones from the cluster's database.
+ * read the list of taken ones from the allocation store.
  */
 const MAX_ATTEMPTS = 16
 
@@ -28,7 +28,7 @@ export interface IndexRange {
  */
 export class ClaimSearch {
   /**
-   * The path in the cluster's database under which nodes reserve these subnets or VTEP addresses,
+   * The path in the allocation store under which nodes reserve these subnets or VTEP addresses,
    * e.g. `vteps`.
    */
   readonly path: string
@@ -38,7 +38,7 @@ export class ClaimSearch {
    */
   isClosed = false
   /**
-   * True if this overlay network was missing from the cluster's database when this node last
+   * True if this overlay network was missing from the allocation store when this node last
    * verified one of its subnets. The search for a free subnet is then suspended.
    */
   isRemoved = false
@@ -80,7 +80,7 @@ export class ClaimSearch {
   }
 
   /**
-   * Supplies the indexes of the subnets or VTEP addresses that the cluster's database lists as
+   * Supplies the indexes of the subnets or VTEP addresses that the allocation store lists as
    * taken. The search for a free index then continues and skips them.
    */
   setTaken(taken: ReadonlySet<number>): void {
@@ -94,7 +94,7 @@ export class ClaimSearch {
    * undefined if there is currently none.
    *
    * Returns `list` if the search first needs to know which indexes are taken. The caller must then
-   * read them from the cluster's database and pass them to {@link setTaken}.
+   * read them from the allocation store and pass them to {@link setTaken}.
    *
    * @param isExcluded returns true for an index that is known to be in use
    */

@@ -114,6 +114,32 @@ test('segments that list GRO has merged arrive without checksum errors', async (
   }
 })
 
+test('single packets with a verified outer checksum are decapsulated directly', async (ctx) => {
+  const { sandbox, h1, h2, containers, traffic } = await open(ctx)
+  const ethtool = (namespace: string, ...args: string[]) =>
+    execCommand('ip', ['netns', 'exec', namespace, 'ethtool', '-K', ...args])
+  // The peer's VXLAN device then computes both checksums, and GRO verifies the outer one.
+  const imitateWire = async (isOn: boolean) => {
+    const [gro, tx] = isOn ? ['on', 'off'] : ['off', 'on']
+    await ethtool(h2.sandbox.namespace, 'vtep1024', 'tx', tx)
+    await ethtool(h2.sandbox.namespace, 'eth0', 'tx', tx)
+    await ethtool(sandbox.fabric, 'h1', 'tx', tx)
+    await ethtool(h1.sandbox.namespace, 'eth0', 'gro', gro)
+  }
+  ctx.onTestFinished(() => imitateWire(false))
+  await imitateWire(true)
+  await traffic('connect', 'flow', 'tcp', containers.near, containers.far, { port: 7000 })
+  const exchange = async () => {
+    const before = await Promise.all([h1, h2].map(countAccelerated))
+    await traffic('exchange', 'flow', 200, 10)
+    const after = await Promise.all([h1, h2].map(countAccelerated))
+    const grew = (host: number, path: string) => after[host]?.[path] !== before[host]?.[path]
+    return { isSentDirectly: grew(1, 'sent_directly'), isReceivedDirectly: grew(0, 'received_directly') }
+  }
+  await expect.poll(exchange).toEqual({ isSentDirectly: false, isReceivedDirectly: true })
+  await traffic('close', 'flow')
+})
+
 test('translated flows pass conntrack, even with the ports of an earlier direct flow', async (ctx) => {
   const { h1, h2, containers, traffic } = await open(ctx)
   const { near, nearNarrow, far } = containers

@@ -1,6 +1,6 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 
-use super::{CnameTargetAnswer, LocalDnsLookupOutcome, answer_from_local_records};
+use super::{CnameTargetAnswer, LocalLookup, answer_locally};
 use crate::entries::{DnsConfigChange, DnsConfigEntry};
 use crate::forward::tests::messages;
 use crate::name::DomainName;
@@ -110,19 +110,18 @@ fn ask(records: &TestRecords, question: &str, transport: Transport) -> String {
     let packet = messages::build_query(&question.replace('@', &format!("{ORIGIN}.")));
     let query = query::parse_query(&packet, transport).unwrap();
     let mut out = Vec::new();
-    let upstream_answer = match answer_from_local_records(records, &query, None, &mut out) {
-        LocalDnsLookupOutcome::Forward(servers) => return format!("ask {servers}"),
-        LocalDnsLookupOutcome::Answered(_) => None,
-        LocalDnsLookupOutcome::ChaseCname(_, name) => {
+    let upstream_answer = match answer_locally(records, &query, None, &mut out) {
+        LocalLookup::Forward(servers) => return format!("ask {servers}"),
+        LocalLookup::Answered(_) => None,
+        LocalLookup::ChaseCname(_, name) => {
             let question = messages::build_query(&format!("{name}. A"));
             let message = messages::build_upstream_response(&question, UPSTREAM_ANSWER);
             Some(CnameTargetAnswer::parse(name, query.rtype, &message))
         }
     };
     if upstream_answer.is_some() {
-        let resolution =
-            answer_from_local_records(records, &query, upstream_answer.as_ref(), &mut out);
-        assert!(matches!(resolution, LocalDnsLookupOutcome::Answered(_)));
+        let resolution = answer_locally(records, &query, upstream_answer.as_ref(), &mut out);
+        assert!(matches!(resolution, LocalLookup::Answered(_)));
     }
     messages::format_response(&out).replace(&format!("{ORIGIN}."), "@")
 }

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::MonotonicClockFn;
 use super::answer::{CacheableDnsAnswer, UpstreamResponseKind};
 use super::inflight::InflightQuery;
-use super::question::{UpstreamEdns, UpstreamQueryPacket, UpstreamResponseMatchKind};
+use super::question::{ResponseMatch, UpstreamEdns, UpstreamQueryPacket};
 use super::upstream::UpstreamServer;
 use crate::query::{Rcode, Transport};
 use crate::udp::wildcard_bind_address_for;
@@ -41,7 +41,7 @@ const DATAGRAM_BYTES: usize = 4096;
 struct Reply {
     message: Vec<u8>,
     question: UpstreamQueryPacket,
-    kind: UpstreamResponseMatchKind,
+    kind: ResponseMatch,
 }
 
 /// The state needed to send one forwarded query to one upstream server and await its response.
@@ -81,10 +81,8 @@ impl UpstreamQuerySender<'_> {
 
     async fn read(&self, reply: Reply) -> CacheableDnsAnswer {
         let read = |message: &[u8]| match reply.kind {
-            UpstreamResponseMatchKind::HeaderOnly => None,
-            UpstreamResponseMatchKind::Answer => {
-                CacheableDnsAnswer::parse(message, reply.question.section())
-            }
+            ResponseMatch::HeaderOnly => None,
+            ResponseMatch::Answer => CacheableDnsAnswer::parse(message, reply.question.section()),
         };
         let answer =
             read(&reply.message).unwrap_or_else(|| CacheableDnsAnswer::empty(Rcode::ServFail, ""));
@@ -97,7 +95,7 @@ impl UpstreamQuerySender<'_> {
         };
         let whole = timeout(TCP_TIMEOUT, retry).await.ok().and_then(Result::ok);
         whole
-            .filter(|(_, kind)| *kind == UpstreamResponseMatchKind::Answer)
+            .filter(|(_, kind)| *kind == ResponseMatch::Answer)
             .and_then(|(message, _)| read(&message))
             .unwrap_or(answer)
     }
@@ -188,7 +186,7 @@ impl UpstreamQuerySender<'_> {
         socket: &UdpSocket,
         question: &UpstreamQueryPacket,
         last_seen: &mut Instant,
-    ) -> (Vec<u8>, UpstreamResponseMatchKind) {
+    ) -> (Vec<u8>, ResponseMatch) {
         let mut buffer = vec![0; DATAGRAM_BYTES];
         loop {
             let Ok(size) = socket.recv(&mut buffer).await else {
@@ -223,7 +221,7 @@ impl UpstreamQuerySender<'_> {
 async fn query_tcp(
     mut stream: TcpStream,
     question: &UpstreamQueryPacket,
-) -> io::Result<(Vec<u8>, UpstreamResponseMatchKind)> {
+) -> io::Result<(Vec<u8>, ResponseMatch)> {
     let size = u16::try_from(question.packet.len()).unwrap_or_default();
     stream
         .write_all(&[&size.to_be_bytes(), &question.packet[..]].concat())

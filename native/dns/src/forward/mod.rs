@@ -75,7 +75,7 @@ pub enum CacheLookupResult {
 
 /// A DNS response, with diagnostic details of how it was resolved.
 #[derive(Debug)]
-pub struct DnsResponseWithDiagnostics {
+pub struct TracedResponse {
     /// The complete DNS message for the client.
     pub answer: Vec<u8>,
     /// Whether the answer came from the cache.
@@ -192,8 +192,8 @@ impl CachingForwarder {
         transport: Transport,
         client: IpAddr,
         upstreams: &Arc<UpstreamServerList>,
-    ) -> DnsResponseWithDiagnostics {
-        let mut traced = DnsResponseWithDiagnostics {
+    ) -> TracedResponse {
+        let mut traced = TracedResponse {
             answer: Vec::new(),
             cache: CacheLookupResult::Miss,
             attempts: Vec::new(),
@@ -355,11 +355,11 @@ impl CachingForwarder {
         entry.answer.write(query, age, out);
     }
 
-    fn refuse(&self, query: &DnsQuery<'_>, reason: &str) -> DnsResponseWithDiagnostics {
+    fn refuse(&self, query: &DnsQuery<'_>, reason: &str) -> TracedResponse {
         self.refused.fetch_add(1, Ordering::Relaxed);
         let mut answer = Vec::new();
         CacheableDnsAnswer::empty(Rcode::Refused, reason).write(query, Some(0), &mut answer);
-        DnsResponseWithDiagnostics {
+        TracedResponse {
             answer,
             cache: CacheLookupResult::Miss,
             attempts: Vec::new(),

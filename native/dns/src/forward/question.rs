@@ -56,7 +56,7 @@ pub struct UpstreamQueryPacket {
 
 /// How closely a packet from the upstream matches the query that was sent to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum UpstreamResponseMatchKind {
+pub enum ResponseMatch {
     /// The response has the query's message ID and question, in any letter case.
     Answer,
     /// An error response with the right ID but no question section.
@@ -136,19 +136,19 @@ impl UpstreamQueryPacket {
     /// Checks a received message against this upstream query. Returns `None` if the message is
     /// forged or responds to a different query.
     #[must_use]
-    pub fn match_response(&self, message: &[u8]) -> Option<UpstreamResponseMatchKind> {
+    pub fn match_response(&self, message: &[u8]) -> Option<ResponseMatch> {
         let flags = read_u16_be(message, 2)?;
         if message.get(..2) != self.packet.get(..2) || flags & (flag::QR | 0x7800) != flag::QR {
             return None;
         }
         if read_u16_be(message, 4)? == 0 {
-            return (flags & 15 != 0).then_some(UpstreamResponseMatchKind::HeaderOnly);
+            return (flags & 15 != 0).then_some(ResponseMatch::HeaderOnly);
         }
         let section = message.get(DNS_HEADER_BYTES..self.size)?;
         if read_u16_be(message, 4)? != 1 || !section.eq_ignore_ascii_case(self.section()) {
             return None;
         }
-        Some(UpstreamResponseMatchKind::Answer)
+        Some(ResponseMatch::Answer)
     }
 
     /// Detects a forwarding loop: returns true if the incoming `query`, which has the same question,

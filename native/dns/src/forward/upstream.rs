@@ -42,7 +42,7 @@ pub enum UpstreamQueryOutcome {
 
 /// Tracks the response time of one upstream DNS server, and whether it is down.
 #[derive(Debug)]
-pub struct UpstreamLatencyTracker {
+pub struct LatencyTracker {
     /// An exponentially weighted moving average of the response time.
     latency: Duration,
     updated_at: Instant,
@@ -54,7 +54,7 @@ pub struct UpstreamLatencyTracker {
     outcomes: BTreeMap<UpstreamQueryOutcome, u64>,
 }
 
-impl UpstreamLatencyTracker {
+impl LatencyTracker {
     /// Creates the statistics for a newly configured upstream server.
     pub fn new(now: Instant) -> Self {
         let latency = Duration::ZERO;
@@ -148,7 +148,7 @@ impl UpstreamLatencyTracker {
 #[derive(Debug)]
 pub struct UpstreamServer {
     pub address: SocketAddr,
-    pub score: Mutex<UpstreamLatencyTracker>,
+    pub score: Mutex<LatencyTracker>,
     /// Whether the server runs on this host.
     pub is_local: bool,
     /// Held by the one exchange that waits for a late response while the server is down.
@@ -174,7 +174,7 @@ impl UpstreamServer {
     pub fn new(address: SocketAddr, now: Instant) -> Self {
         Self {
             address,
-            score: Mutex::new(UpstreamLatencyTracker::new(now)),
+            score: Mutex::new(LatencyTracker::new(now)),
             is_local: is_local(address),
             late_listener: tokio::sync::Mutex::default(),
         }

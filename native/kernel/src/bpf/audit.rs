@@ -41,7 +41,7 @@ const MANY_ENTRIES: usize = 32_768;
 /// Large BPF maps are checked for changes by other programs in two ways. One in this many checks
 /// reads the whole map. The remaining checks are cheaper, and only look up keys that the map should
 /// contain.
-pub const DRIFT_CHECKS_BETWEEN_FULL_SCANS: u32 = 16;
+pub const CHECKS_PER_SCAN: u32 = 16;
 
 /// The number of full audits after another program has opened the map's pin. That program may write
 /// some time after it has opened the map.
@@ -149,7 +149,7 @@ impl BpfMapDriftCheck {
         } else {
             let is_sparse = layout.max_entries >= LARGE_MAP_CAPACITY && stored_keys == entries;
             let is_expensive = is_sparse || entries >= MANY_ENTRIES;
-            !is_expensive || history.partial_audits >= DRIFT_CHECKS_BETWEEN_FULL_SCANS - 1
+            !is_expensive || history.partial_audits >= CHECKS_PER_SCAN - 1
         };
         history.forced_scans = history.forced_scans.saturating_sub(1);
         history.partial_audits = if is_full {

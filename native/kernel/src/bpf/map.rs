@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::baseline::Baseline;
 use super::sys::MapFd;
-pub use super::sys::MapTypeAndSizes;
+pub use super::sys::MapShape;
 use super::walk::MapIterator;
 use super::{BpfError, pin};
 use crate::errno::Errno;
@@ -81,7 +81,7 @@ impl BpfMapHandle {
 
     /// Returns the map's type and sizes.
     #[must_use]
-    pub fn layout(&self) -> MapTypeAndSizes {
+    pub fn layout(&self) -> MapShape {
         self.fd.layout()
     }
 
@@ -108,7 +108,7 @@ impl BpfMapHandle {
     /// Returns [`BpfError::SizeMismatch`] if the buffers do not match the map. Nothing is written
     /// then.
     pub fn update(&mut self, keys: &[u8], values: &[u8]) -> Result<Vec<i32>, BpfError> {
-        let MapTypeAndSizes {
+        let MapShape {
             key_size,
             value_size,
             ..
@@ -219,7 +219,7 @@ impl BpfMapHandle {
     /// # Errors
     /// Returns [`BpfError::Map`].
     pub fn dump(&mut self) -> Result<PackedMapEntries, BpfError> {
-        let MapTypeAndSizes {
+        let MapShape {
             key_size,
             value_size,
             ..

@@ -16,7 +16,7 @@ use crate::errno::Errno;
 
 mod map_fd;
 
-pub use map_fd::MapTypeAndSizes;
+pub use map_fd::MapShape;
 pub(super) use map_fd::{Cursor, MapFd};
 
 /// The commands of the `bpf(2)` system call (`enum bpf_cmd`).

@@ -2,7 +2,7 @@
 //! key by key where the kernel or the map type does not support them.
 
 use super::BpfError;
-use super::map::{BpfMapHandle, MapTypeAndSizes, is_batch_unsupported};
+use super::map::{BpfMapHandle, MapShape, is_batch_unsupported};
 use super::sys;
 use crate::errno::Errno;
 
@@ -22,7 +22,7 @@ pub(super) struct MapIterator {
 impl MapIterator {
     /// Starts reading all entries, `chunk` at a time.
     pub(super) fn start(map: &BpfMapHandle, chunk: usize) -> Self {
-        let MapTypeAndSizes {
+        let MapShape {
             key_size,
             value_size,
             ..
@@ -41,7 +41,7 @@ impl MapIterator {
         if self.is_finished {
             return Ok(None);
         }
-        let MapTypeAndSizes {
+        let MapShape {
             key_size,
             value_size,
             ..
@@ -77,7 +77,7 @@ impl MapIterator {
     /// Reads the next chunk of map entries key by key, for map types and kernels without batch
     /// lookups.
     fn fill_one_by_one(&mut self, map: &BpfMapHandle) -> Result<usize, Errno> {
-        let MapTypeAndSizes {
+        let MapShape {
             key_size,
             value_size,
             ..

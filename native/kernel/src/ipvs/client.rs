@@ -4,9 +4,7 @@ use std::collections::HashSet;
 use std::hash::Hash;
 
 use super::codes::{FAMILY, command, top};
-use super::service::{
-    IpvsDestinationWithCounters, IpvsOperation, VirtualService, VirtualServiceKey,
-};
+use super::service::{IpvsOperation, ObservedDestination, VirtualService, VirtualServiceKey};
 use super::{decode, encode, explain};
 use crate::netlink::{
     AttributeListBuilder, NetlinkError, NetlinkProtocol, NetlinkRequest, NetlinkSocket, generic,
@@ -60,7 +58,7 @@ impl IpvsClient {
     pub fn destinations(
         &mut self,
         key: &VirtualServiceKey,
-    ) -> Result<Vec<IpvsDestinationWithCounters>, NetlinkError> {
+    ) -> Result<Vec<ObservedDestination>, NetlinkError> {
         let mut body = AttributeListBuilder::new();
         encode::put_service_key(&mut body, key);
         let request = encode::request(self.family, command::GET_DESTINATION, body)?;

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use super::codes::{INFO_ATTR_VERSION, IPV4, IPV6_ADDRESS_FAMILY, destination, flag, service, top};
 use super::service::{
-    DestinationStatistics, ForwardingMethod, IpvsDestination, IpvsDestinationWithCounters,
-    VirtualService, VirtualServiceKey,
+    DestinationStatistics, ForwardingMethod, IpvsDestination, ObservedDestination, VirtualService,
+    VirtualServiceKey,
 };
 use crate::connection::TransportProtocol;
 use crate::netlink::generic::HEADER_LENGTH;
@@ -63,14 +63,14 @@ fn key(list: &[u8]) -> Result<Option<VirtualServiceKey>, NetlinkError> {
 pub(super) fn destination(
     payload: &[u8],
     of: &VirtualServiceKey,
-) -> Result<IpvsDestinationWithCounters, NetlinkError> {
+) -> Result<ObservedDestination, NetlinkError> {
     let list = require_attribute(body(payload)?, top::DESTINATION)?.payload;
     let number = |kind| require_attribute(list, kind)?.u32();
     let family = match find_attribute(list, destination::FAMILY)? {
         None => family_of(of.address),
         Some(attribute) => attribute.u16()?,
     };
-    Ok(IpvsDestinationWithCounters {
+    Ok(ObservedDestination {
         destination: IpvsDestination {
             address: address(&require_attribute(list, destination::ADDRESS)?, family)?,
             port: require_attribute(list, destination::PORT)?.u16_be()?,

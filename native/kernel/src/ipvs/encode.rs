@@ -56,7 +56,7 @@ pub(super) fn request(
     command: u8,
     body: AttributeListBuilder,
 ) -> Result<NetlinkRequest, NetlinkError> {
-    generic::build_generic_netlink_request(family, (command, VERSION), body)
+    generic::build_genl_request(family, (command, VERSION), body)
 }
 
 pub(super) fn put_service(body: &mut AttributeListBuilder, value: &VirtualService) {

@@ -17,8 +17,8 @@ pub mod service;
 
 pub use client::IpvsClient;
 pub use service::{
-    DestinationStatistics, ForwardingMethod, IpvsDestination, IpvsDestinationWithCounters,
-    IpvsOperation, VirtualService, VirtualServiceKey,
+    DestinationStatistics, ForwardingMethod, IpvsDestination, IpvsOperation, ObservedDestination,
+    VirtualService, VirtualServiceKey,
 };
 
 #[cfg(test)]

@@ -117,7 +117,7 @@ pub struct DestinationStatistics {
 
 /// A destination as read from the kernel, with its counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct IpvsDestinationWithCounters {
+pub struct ObservedDestination {
     /// The destination's configuration.
     pub destination: IpvsDestination,
     /// The number of established connections.
@@ -132,7 +132,7 @@ pub struct IpvsDestinationWithCounters {
 
 /// Serializes as a compact array for `src/kernel/ipvs.ts`, because a large number of destinations
 /// may be read several times per second.
-impl Serialize for IpvsDestinationWithCounters {
+impl Serialize for ObservedDestination {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let config = &self.destination;
         let counters = &self.statistics;

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::mpsc::sync_channel;
 
 use super::*;
-use crate::fresh_namespace::run_test_in_network_namespace;
+use crate::fresh_namespace::in_test_namespace;
 use crate::route::list_links;
 
 /// The path of the calling thread's namespace.
@@ -24,10 +24,10 @@ fn threads_named(name: &str) -> usize {
 
 #[test]
 fn enters_a_namespace_by_path_and_leaves_nothing_behind() {
-    run_test_in_network_namespace(
+    in_test_namespace(
         "enters_a_namespace_by_path_and_leaves_nothing_behind",
         || {
-            let inherited = NetworkNamespaceThread::open(None).unwrap();
+            let inherited = NamespaceThread::open(None).unwrap();
             let bridge = "ip link add nsv-a type bridge".split(' ');
             let words: Vec<&str> = bridge.collect();
             assert!(
@@ -37,7 +37,7 @@ fn enters_a_namespace_by_path_and_leaves_nothing_behind() {
                     .unwrap()
                     .success()
             );
-            let by_path = NetworkNamespaceThread::open(Some(&own_path())).unwrap();
+            let by_path = NamespaceThread::open(Some(&own_path())).unwrap();
             let found = by_path.run_now(|sockets| list_links(sockets.route().unwrap()).unwrap());
             assert!(found.iter().any(|link| link.name == "nsv-a"));
             // Concurrent tests may briefly have threads with the same name.
@@ -58,7 +58,7 @@ fn reports_why_a_namespace_cannot_be_entered() {
     let missing = Path::new("/run/netns/nsv-missing");
     let Err(NamespaceError::Enter {
         operation, source, ..
-    }) = NetworkNamespaceThread::open(Some(missing))
+    }) = NamespaceThread::open(Some(missing))
     else {
         panic!("entered");
     };
@@ -66,7 +66,7 @@ fn reports_why_a_namespace_cannot_be_entered() {
     let file = Path::new("/proc/self/status");
     let Err(NamespaceError::Enter {
         operation, source, ..
-    }) = NetworkNamespaceThread::open(Some(file))
+    }) = NamespaceThread::open(Some(file))
     else {
         panic!("entered");
     };
@@ -75,7 +75,7 @@ fn reports_why_a_namespace_cannot_be_entered() {
 
 #[test]
 fn rejects_jobs_beyond_the_limit_and_runs_the_queued_ones() {
-    let namespace = NetworkNamespaceThread::open(None).unwrap();
+    let namespace = NamespaceThread::open(None).unwrap();
     let (release, gate) = sync_channel::<()>(0);
     let (started, is_started) = sync_channel(0);
     namespace

@@ -49,7 +49,7 @@ pub fn resolve_family_id(
 ///
 /// # Errors
 /// Returns [`NetlinkError::Malformed`] when an attribute is longer than 65535 bytes.
-pub fn build_generic_netlink_request(
+pub fn build_genl_request(
     family: u16,
     (command, version): (u8, u8),
     attributes: AttributeListBuilder,
@@ -60,7 +60,7 @@ pub fn build_generic_netlink_request(
 fn lookup(name: &str) -> Result<NetlinkRequest, NetlinkError> {
     let mut body = AttributeListBuilder::new();
     body.put_text(FAMILY_NAME, name);
-    build_generic_netlink_request(CONTROLLER, (GET_FAMILY, 1), body)
+    build_genl_request(CONTROLLER, (GET_FAMILY, 1), body)
 }
 
 fn read_id(payload: &[u8]) -> Option<u16> {
@@ -74,7 +74,7 @@ fn read_id(payload: &[u8]) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fresh_namespace::run_test_in_network_namespace;
+    use crate::fresh_namespace::in_test_namespace;
     use crate::netlink::NetlinkProtocol;
 
     #[test]
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn resolves_the_controller_and_rejects_an_unknown_family() {
-        run_test_in_network_namespace(
+        in_test_namespace(
             "resolves_the_controller_and_rejects_an_unknown_family",
             || {
                 let mut socket = NetlinkSocket::open(NetlinkProtocol::Generic).unwrap();

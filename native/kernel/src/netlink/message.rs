@@ -83,7 +83,7 @@ impl NetlinkRequest {
 
 /// A received netlink message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReceivedNetlinkMessage {
+pub struct NetlinkMessage {
     /// The message type (`nlmsg_type`).
     pub kind: u16,
     /// Flags, e.g. [`NETLINK_FLAG_MULTIPART`].
@@ -100,7 +100,7 @@ pub struct ReceivedNetlinkMessage {
 /// Splits a datagram into messages. An invalid length yields one error and ends the iteration.
 pub fn split_messages(
     datagram: &[u8],
-) -> impl Iterator<Item = Result<ReceivedNetlinkMessage, NetlinkError>> + '_ {
+) -> impl Iterator<Item = Result<NetlinkMessage, NetlinkError>> + '_ {
     let mut rest = datagram;
     std::iter::from_fn(move || {
         if rest.is_empty() {
@@ -117,7 +117,7 @@ pub fn split_messages(
     })
 }
 
-fn first_message(bytes: &[u8]) -> Option<(ReceivedNetlinkMessage, usize)> {
+fn first_message(bytes: &[u8]) -> Option<(NetlinkMessage, usize)> {
     let (header, _) = bytes.split_first_chunk::<HEADER_LENGTH>()?;
     let &[
         l0,
@@ -138,7 +138,7 @@ fn first_message(bytes: &[u8]) -> Option<(ReceivedNetlinkMessage, usize)> {
         p3,
     ] = header;
     let length = usize::try_from(u32::from_ne_bytes([l0, l1, l2, l3])).ok()?;
-    let message = ReceivedNetlinkMessage {
+    let message = NetlinkMessage {
         kind: u16::from_ne_bytes([k0, k1]),
         flags: u16::from_ne_bytes([f0, f1]),
         sequence: u32::from_ne_bytes([s0, s1, s2, s3]),
@@ -178,7 +178,7 @@ impl AckStatus {
 /// # Errors
 /// Returns [`NetlinkError::Malformed`] if an error message is too short. An empty done message,
 /// which some kernels send, counts as success.
-pub fn decode_ack_status(message: &ReceivedNetlinkMessage) -> Result<AckStatus, NetlinkError> {
+pub fn decode_ack_status(message: &NetlinkMessage) -> Result<AckStatus, NetlinkError> {
     let Some((code, rest)) = message.payload.split_first_chunk::<4>() else {
         if message.kind == KIND_DONE {
             return Ok(AckStatus {
@@ -203,7 +203,7 @@ pub fn decode_ack_status(message: &ReceivedNetlinkMessage) -> Result<AckStatus, 
 
 /// Extracts the kernel's error text (extended ack) from a netlink error message. The text follows a
 /// copy of the failed request. If `NLM_F_CAPPED` is set, that copy is only the request's header.
-fn extended_text(message: &ReceivedNetlinkMessage, rest: &[u8]) -> Option<String> {
+fn extended_text(message: &NetlinkMessage, rest: &[u8]) -> Option<String> {
     let skipped = if message.kind == KIND_DONE {
         0
     } else if message.flags & CAPPED != 0 {

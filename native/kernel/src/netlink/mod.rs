@@ -14,7 +14,7 @@ pub mod socket;
 pub use attribute::{Attribute, AttributeListBuilder, parse_attributes};
 pub use error::NetlinkError;
 pub use lookup::{find_attribute, require_attribute};
-pub use message::{NetlinkRequest, ReceivedNetlinkMessage};
+pub use message::{NetlinkMessage, NetlinkRequest};
 pub use protocol::NetlinkProtocol;
 pub use socket::{BatchMessageAck, NetlinkSocket};
 

@@ -3,7 +3,7 @@
 
 use std::os::fd::AsFd;
 
-use super::{NetlinkError, NetlinkSocket, ReceivedNetlinkMessage};
+use super::{NetlinkError, NetlinkMessage, NetlinkSocket};
 use crate::sys;
 
 impl NetlinkSocket {
@@ -46,7 +46,7 @@ impl NetlinkSocket {
     ///
     /// # Errors
     /// Returns [`NetlinkError::Overrun`] when notifications were lost.
-    pub fn receive_notifications(&mut self) -> Result<Vec<ReceivedNetlinkMessage>, NetlinkError> {
+    pub fn receive_notifications(&mut self) -> Result<Vec<NetlinkMessage>, NetlinkError> {
         match self.receive_datagram(sys::DONT_WAIT) {
             Err(NetlinkError::TimedOut) => Ok(Vec::new()),
             outcome => outcome,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::message::{
     ACK, AckStatus, DUMP, KIND_DONE, MESSAGE_TYPE_ERROR, NETLINK_FLAG_DUMP_INTERRUPTED,
-    NetlinkRequest, ReceivedNetlinkMessage, decode_ack_status, split_messages,
+    NetlinkMessage, NetlinkRequest, decode_ack_status, split_messages,
 };
 use super::{NetlinkError, NetlinkProtocol};
 use crate::errno::Errno;
@@ -113,7 +113,7 @@ impl NetlinkSocket {
     pub fn request(
         &mut self,
         request: &NetlinkRequest,
-    ) -> Result<Vec<ReceivedNetlinkMessage>, NetlinkError> {
+    ) -> Result<Vec<NetlinkMessage>, NetlinkError> {
         let sequence = self.send(request, ACK)?;
         let mut responses = Vec::new();
         loop {
@@ -133,10 +133,7 @@ impl NetlinkSocket {
     /// # Errors
     /// Returns [`NetlinkError::Interrupted`] when every attempt was interrupted; else as
     /// [`NetlinkSocket::request`].
-    pub fn dump(
-        &mut self,
-        request: &NetlinkRequest,
-    ) -> Result<Vec<ReceivedNetlinkMessage>, NetlinkError> {
+    pub fn dump(&mut self, request: &NetlinkRequest) -> Result<Vec<NetlinkMessage>, NetlinkError> {
         self.dump_observed(request, &mut || {})
     }
 
@@ -145,7 +142,7 @@ impl NetlinkSocket {
         &mut self,
         request: &NetlinkRequest,
         between: &mut dyn FnMut(),
-    ) -> Result<Vec<ReceivedNetlinkMessage>, NetlinkError> {
+    ) -> Result<Vec<NetlinkMessage>, NetlinkError> {
         for _ in 0..DUMP_ATTEMPTS {
             if let Some(responses) = self.dump_once(request, between)? {
                 return Ok(responses);
@@ -161,7 +158,7 @@ impl NetlinkSocket {
         &mut self,
         request: &NetlinkRequest,
         between: &mut dyn FnMut(),
-    ) -> Result<Option<Vec<ReceivedNetlinkMessage>>, NetlinkError> {
+    ) -> Result<Option<Vec<NetlinkMessage>>, NetlinkError> {
         let sequence = self.send(request, DUMP)?;
         let mut responses = Vec::new();
         let mut is_interrupted = false;
@@ -266,7 +263,7 @@ impl NetlinkSocket {
         &mut self,
         sequence: u32,
         flags: i32,
-    ) -> Result<Vec<ReceivedNetlinkMessage>, NetlinkError> {
+    ) -> Result<Vec<NetlinkMessage>, NetlinkError> {
         let port = self.port;
         let mut received = self.receive_datagram(flags)?;
         received.retain(|message| message.port == port && message.sequence == sequence);
@@ -277,7 +274,7 @@ impl NetlinkSocket {
     pub(super) fn receive_datagram(
         &mut self,
         flags: i32,
-    ) -> Result<Vec<ReceivedNetlinkMessage>, NetlinkError> {
+    ) -> Result<Vec<NetlinkMessage>, NetlinkError> {
         let peeked =
             sys::receive_netlink_datagram(self.fd.as_fd(), &mut [], flags | sys::RECV_PEEK_FLAG)
                 .map_err(receive_error)?;

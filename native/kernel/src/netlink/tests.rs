@@ -3,7 +3,7 @@
 use super::message::{decode_ack_status, split_messages};
 use super::*;
 use crate::errno::Errno;
-use crate::fresh_namespace::run_test_in_network_namespace;
+use crate::fresh_namespace::in_test_namespace;
 
 const RTM_NEWLINK: u16 = 16;
 const RTM_DELLINK: u16 = 17;
@@ -40,7 +40,7 @@ fn add_bridge(name: &str) -> NetlinkRequest {
 
 #[test]
 fn grows_the_receive_buffer_for_a_large_dump() {
-    run_test_in_network_namespace("grows_the_receive_buffer_for_a_large_dump", || {
+    in_test_namespace("grows_the_receive_buffer_for_a_large_dump", || {
         let mut socket = NetlinkSocket::open(NetlinkProtocol::Route).unwrap();
         socket.limit_buffer(16, 16 << 20);
         let links = socket
@@ -62,7 +62,7 @@ fn grows_the_receive_buffer_for_a_large_dump() {
 
 #[test]
 fn reports_a_truncated_datagram() {
-    run_test_in_network_namespace("reports_a_truncated_datagram", || {
+    in_test_namespace("reports_a_truncated_datagram", || {
         let mut socket = NetlinkSocket::open(NetlinkProtocol::Route).unwrap();
         socket.limit_buffer(64, 64);
         let outcome = socket.dump(&link_request(
@@ -80,7 +80,7 @@ fn reports_a_truncated_datagram() {
 
 #[test]
 fn reports_the_errno_and_extended_ack() {
-    run_test_in_network_namespace("reports_the_errno_and_extended_ack", || {
+    in_test_namespace("reports_the_errno_and_extended_ack", || {
         let mut socket = NetlinkSocket::open(NetlinkProtocol::Route).unwrap();
         let mut attributes = AttributeListBuilder::new();
         attributes.put_text(3, "nsv-x").nest(18, |info| {
@@ -101,7 +101,7 @@ fn reports_the_errno_and_extended_ack() {
 
 #[test]
 fn returns_one_result_per_request_across_datagrams() {
-    run_test_in_network_namespace("returns_one_result_per_request_across_datagrams", || {
+    in_test_namespace("returns_one_result_per_request_across_datagrams", || {
         let mut socket = NetlinkSocket::open(NetlinkProtocol::Route).unwrap();
         let names = (0..300).map(|number| if number % 100 == 0 { number } else { 0 });
         let requests = names.map(|number| Ok(add_bridge(&format!("nsv-{number}"))));
@@ -118,7 +118,7 @@ fn returns_one_result_per_request_across_datagrams() {
 
 #[test]
 fn reports_lost_notifications_as_overrun() {
-    run_test_in_network_namespace("reports_lost_notifications_as_overrun", || {
+    in_test_namespace("reports_lost_notifications_as_overrun", || {
         let mut writer = NetlinkSocket::open(NetlinkProtocol::Route).unwrap();
         let mut listener = NetlinkSocket::open(NetlinkProtocol::Route).unwrap();
         listener.set_buffers(None, Some(1)).unwrap();
@@ -135,7 +135,7 @@ fn reports_lost_notifications_as_overrun() {
 
 #[test]
 fn restarts_an_interrupted_dump_until_it_completes() {
-    run_test_in_network_namespace("restarts_an_interrupted_dump_until_it_completes", || {
+    in_test_namespace("restarts_an_interrupted_dump_until_it_completes", || {
         let mut socket = NetlinkSocket::open(NetlinkProtocol::Route).unwrap();
         let names: Vec<_> = (0..120).map(|number| format!("nsv-{number}")).collect();
         for name in &names {
@@ -160,7 +160,7 @@ fn restarts_an_interrupted_dump_until_it_completes() {
 
 #[test]
 fn gives_up_on_a_dump_that_never_stops_changing() {
-    run_test_in_network_namespace("gives_up_on_a_dump_that_never_stops_changing", || {
+    in_test_namespace("gives_up_on_a_dump_that_never_stops_changing", || {
         let mut socket = NetlinkSocket::open(NetlinkProtocol::Route).unwrap();
         let mut made = 0;
         let mut add = |other: &mut NetlinkSocket| {

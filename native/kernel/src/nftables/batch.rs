@@ -4,7 +4,7 @@
 
 use thiserror::Error;
 
-use super::codes::{NFTABLES_NETLINK_SUBSYSTEM_ID, message, set, split_table_family};
+use super::codes::{NFNL_SUBSYS_NFTABLES, message, set, split_table_family};
 use super::elements;
 use super::encode::put_expressions;
 use super::operation::{BaseChainHook, NftOperation, NftSetDefinition, TableChange};
@@ -105,7 +105,7 @@ pub fn build_nftables_request(
     attributes: AttributeListBuilder,
 ) -> Result<NetlinkRequest, NetlinkError> {
     NetlinkRequest::new(
-        NFTABLES_NETLINK_SUBSYSTEM_ID << 8 | kind,
+        NFNL_SUBSYS_NFTABLES << 8 | kind,
         flags,
         &[family, 0, 0, 0],
         attributes,
@@ -113,7 +113,7 @@ pub fn build_nftables_request(
 }
 
 fn boundary(kind: u16) -> NetlinkRequest {
-    let [high, low] = NFTABLES_NETLINK_SUBSYSTEM_ID.to_be_bytes();
+    let [high, low] = NFNL_SUBSYS_NFTABLES.to_be_bytes();
     NetlinkRequest {
         kind,
         flags: 0,

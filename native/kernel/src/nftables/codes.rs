@@ -149,7 +149,7 @@ pub const FIB_RESULT_INTERFACE: u32 = 1;
 pub const FIB_REVERSE_PATH_FLAGS: u32 = 0x1 | 0x8;
 
 /// `NFNL_SUBSYS_NFTABLES`, the high byte of every message type below.
-pub const NFTABLES_NETLINK_SUBSYSTEM_ID: u16 = 10;
+pub const NFNL_SUBSYS_NFTABLES: u16 = 10;
 
 /// The nf_tables netlink message types (`NFT_MSG_*` in `enum nf_tables_msg_types`).
 #[allow(missing_docs, reason = "the names are the kernel's own")]

@@ -1,12 +1,12 @@
 //! Adapts the messages of the `netlink-packet-route` crate to our [`NetlinkRequest`] and
-//! [`ReceivedNetlinkMessage`].
+//! [`NetlinkMessage`].
 
 use std::net::IpAddr;
 
 use netlink_packet_core::{NetlinkDeserializable, NetlinkHeader, NetlinkSerializable};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use crate::netlink::{NetlinkError, NetlinkRequest, ReceivedNetlinkMessage};
+use crate::netlink::{NetlinkError, NetlinkMessage, NetlinkRequest};
 
 /// Serializes an rtnetlink message into a request.
 pub(super) fn encode(message: &RouteNetlinkMessage, flags: u16) -> NetlinkRequest {
@@ -22,7 +22,7 @@ pub(super) fn encode(message: &RouteNetlinkMessage, flags: u16) -> NetlinkReques
 /// Parses an rtnetlink message. `object` names its kind in the error.
 pub(crate) fn decode(
     object: &'static str,
-    message: &ReceivedNetlinkMessage,
+    message: &NetlinkMessage,
 ) -> Result<RouteNetlinkMessage, NetlinkError> {
     let mut header = NetlinkHeader::default();
     header.message_type = message.kind;

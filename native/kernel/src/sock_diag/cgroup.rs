@@ -10,7 +10,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use super::client::{self, SocketsToDestroyOrReconnect};
+use super::client::{self, SocketSelection};
 use super::error::SockDiagError;
 use crate::connection::TransportProtocol;
 use crate::errno::Errno;
@@ -43,7 +43,7 @@ struct Namespace {
 pub fn terminate_sockets_in_cgroup(
     cgroup: &Path,
     transport: TransportProtocol,
-    targets: SocketsToDestroyOrReconnect,
+    targets: SocketSelection,
 ) -> Result<TerminatedSocketCounts, SockDiagError> {
     thread::scope(|scope| {
         let body = || terminate_in_namespaces(&list_namespaces(cgroup)?, transport, targets);
@@ -60,7 +60,7 @@ pub fn terminate_sockets_in_cgroup(
 fn terminate_in_namespaces(
     namespaces: &[Namespace],
     transport: TransportProtocol,
-    mut targets: SocketsToDestroyOrReconnect,
+    mut targets: SocketSelection,
 ) -> Result<TerminatedSocketCounts, SockDiagError> {
     let mut all = TerminatedSocketCounts::default();
     for Namespace { path, processes } in namespaces {

@@ -52,12 +52,12 @@ pub fn list_open_connections(
 /// peer. If the value is an endpoint, the socket is reconnected to it; if it is `None`, the socket
 /// is destroyed.
 #[derive(Debug, Clone, Default)]
-pub struct SocketsToDestroyOrReconnect(pub BTreeMap<(u64, Endpoint), Option<Endpoint>>);
+pub struct SocketSelection(pub BTreeMap<(u64, Endpoint), Option<Endpoint>>);
 
 /// A wildcard socket cookie. With it, sockets are selected by their remote endpoint alone.
 pub const WILDCARD_SOCKET_COOKIE: u64 = 0;
 
-impl SocketsToDestroyOrReconnect {
+impl SocketSelection {
     fn find(&self, socket: &ConnectedSocket) -> Option<(&(u64, Endpoint), Option<Endpoint>)> {
         let by = |cookie| self.0.get_key_value(&(cookie, socket.peer));
         by(socket.cookie)
@@ -80,7 +80,7 @@ impl SocketsToDestroyOrReconnect {
 pub fn terminate_sockets(
     netlink: &mut NetlinkSocket,
     transport: TransportProtocol,
-    targets: &mut SocketsToDestroyOrReconnect,
+    targets: &mut SocketSelection,
     processes: &[i32],
 ) -> Result<TerminatedSocketCounts, SockDiagError> {
     let mut found = list_sockets(netlink, transport)?;

@@ -13,11 +13,11 @@ use crate::connection::Endpoint;
 use crate::sys;
 
 /// Locates a socket in the process that owns it: the process id and the file descriptor number.
-pub type SocketOwnerPidAndFd = (i32, i32);
+pub type SocketOwner = (i32, i32);
 
 /// Finds the owners of the sockets with these inodes. Skips processes that have exited or whose
 /// descriptors we may not read.
-pub fn find_owners(inodes: &HashSet<u32>, processes: &[i32]) -> HashMap<u32, SocketOwnerPidAndFd> {
+pub fn find_owners(inodes: &HashSet<u32>, processes: &[i32]) -> HashMap<u32, SocketOwner> {
     let mut owners = HashMap::new();
     for &process in processes {
         if owners.len() == inodes.len() {
@@ -52,7 +52,7 @@ pub fn find_owners(inodes: &HashSet<u32>, processes: &[i32]) -> HashMap<u32, Soc
 /// new address is unreachable. The socket then stays connected to its previous peer.
 pub fn reconnect_other_process_socket(
     socket: &ConnectedSocket,
-    (process, descriptor): SocketOwnerPidAndFd,
+    (process, descriptor): SocketOwner,
     to: Endpoint,
 ) -> bool {
     let Ok(duplicate) = sys::duplicate_foreign_fd(process, descriptor) else {

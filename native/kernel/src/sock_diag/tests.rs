@@ -7,12 +7,12 @@ use std::process::Command;
 
 use super::cgroup::TerminatedSocketCounts;
 use super::client::{
-    SocketsToDestroyOrReconnect, WILDCARD_SOCKET_COOKIE, check_socket_destroy_support,
-    list_sockets, terminate_sockets,
+    SocketSelection, WILDCARD_SOCKET_COOKIE, check_socket_destroy_support, list_sockets,
+    terminate_sockets,
 };
 use super::codec::{AddressFamily, build_destroy_request, build_list_request, decode_socket};
 use crate::connection::{Endpoint, TransportProtocol};
-use crate::fresh_namespace::run_test_in_network_namespace;
+use crate::fresh_namespace::in_test_namespace;
 use crate::netlink::{NetlinkProtocol, NetlinkSocket};
 
 fn peer(text: &str) -> Endpoint {
@@ -96,14 +96,14 @@ fn connected(netlink: &mut NetlinkSocket, to: std::net::SocketAddr) -> (UdpSocke
 
 #[test]
 fn only_the_named_udp_socket_is_destroyed() {
-    run_test_in_network_namespace("only_the_named_udp_socket_is_destroyed", || {
+    in_test_namespace("only_the_named_udp_socket_is_destroyed", || {
         let mut netlink = open();
         let server = UdpSocket::bind("127.0.0.1:0").unwrap();
         let to = server.local_addr().unwrap();
         let (target, cookie) = connected(&mut netlink, to);
         let (other, _) = connected(&mut netlink, to);
         let mut terminate = |peer| {
-            let mut targets = SocketsToDestroyOrReconnect(BTreeMap::from([((cookie, peer), None)]));
+            let mut targets = SocketSelection(BTreeMap::from([((cookie, peer), None)]));
             terminate_sockets(&mut netlink, TransportProtocol::Udp, &mut targets, &[])
         };
         assert_eq!(terminate(peer("127.0.0.1:9")), Ok(counts(0, 0)));
@@ -122,7 +122,7 @@ fn only_the_named_udp_socket_is_destroyed() {
 
 #[test]
 fn reconnects_udp_sockets_of_known_processes() {
-    run_test_in_network_namespace("reconnects_udp_sockets_of_known_processes", || {
+    in_test_namespace("reconnects_udp_sockets_of_known_processes", || {
         let mut netlink = open();
         let [old, new] = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
         let [from, to] = [&old, &new].map(|server| server.local_addr().unwrap());
@@ -130,8 +130,7 @@ fn reconnects_udp_sockets_of_known_processes() {
         let (other, _) = connected(&mut netlink, from);
         let [from, new_peer] = [from, to].map(|address| peer(&address.to_string()));
         let mut terminate = |cookie, processes: &[i32]| {
-            let mut targets =
-                SocketsToDestroyOrReconnect(BTreeMap::from([((cookie, from), Some(new_peer))]));
+            let mut targets = SocketSelection(BTreeMap::from([((cookie, from), Some(new_peer))]));
             terminate_sockets(
                 &mut netlink,
                 TransportProtocol::Udp,
@@ -158,7 +157,7 @@ fn reconnects_udp_sockets_of_known_processes() {
 
 #[test]
 fn a_tcp_connection_is_destroyed_on_both_sides() {
-    run_test_in_network_namespace("a_tcp_connection_is_destroyed_on_both_sides", || {
+    in_test_namespace("a_tcp_connection_is_destroyed_on_both_sides", || {
         let mut netlink = open();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let to = listener.local_addr().unwrap();
@@ -168,7 +167,7 @@ fn a_tcp_connection_is_destroyed_on_both_sides() {
         let of_client = found.iter().find(|each| each.peer == peer(&to.to_string()));
         let cookie = of_client.unwrap().cookie;
         let mut targets =
-            SocketsToDestroyOrReconnect(BTreeMap::from([((cookie, peer(&to.to_string())), None)]));
+            SocketSelection(BTreeMap::from([((cookie, peer(&to.to_string())), None)]));
         assert_eq!(
             terminate_sockets(&mut netlink, TransportProtocol::Tcp, &mut targets, &[]),
             Ok(counts(0, 1))
@@ -182,7 +181,7 @@ fn a_tcp_connection_is_destroyed_on_both_sides() {
 
 #[test]
 fn the_probe_succeeds_for_tcp_and_udp() {
-    run_test_in_network_namespace("the_probe_succeeds_for_tcp_and_udp", || {
+    in_test_namespace("the_probe_succeeds_for_tcp_and_udp", || {
         for transport in [TransportProtocol::Tcp, TransportProtocol::Udp] {
             assert_eq!(check_socket_destroy_support(&mut open(), transport), Ok(()));
         }

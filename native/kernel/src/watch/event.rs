@@ -5,7 +5,7 @@
 use netlink_packet_route::route::RouteFlags;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use crate::netlink::{NetlinkError, ReceivedNetlinkMessage};
+use crate::netlink::{NetlinkError, NetlinkMessage};
 use crate::route::codec::decode;
 use crate::route::{Address, Link, Neighbour, PolicyRoutingRule, Route};
 
@@ -87,7 +87,7 @@ impl KernelChangeEvent {
 /// # Errors
 /// If the notification cannot be decoded. The caller must then assume an unknown change.
 pub fn decode_rtnetlink_event(
-    message: &ReceivedNetlinkMessage,
+    message: &NetlinkMessage,
 ) -> Result<Option<KernelChangeEvent>, NetlinkError> {
     use RouteNetlinkMessage as Rtnetlink;
     let undecoded_kind = match message.kind {
@@ -191,7 +191,7 @@ fn neighbour_subject(entry: Option<Neighbour>) -> Option<String> {
 }
 
 /// Appends an event, or updates an earlier event for the same object so that the last change wins.
-pub fn add_or_merge_event(events: &mut Vec<KernelChangeEvent>, event: KernelChangeEvent) {
+pub fn coalesce(events: &mut Vec<KernelChangeEvent>, event: KernelChangeEvent) {
     let same = |earlier: &&mut KernelChangeEvent| {
         earlier.kind == event.kind && earlier.subject == event.subject
     };
@@ -217,15 +217,15 @@ mod tests {
     fn merges_events_so_that_the_last_change_wins() {
         let mut events = Vec::new();
         for is_removal in [false, true, false] {
-            add_or_merge_event(&mut events, nftables("ours", is_removal));
+            coalesce(&mut events, nftables("ours", is_removal));
         }
-        add_or_merge_event(&mut events, nftables("theirs", true));
+        coalesce(&mut events, nftables("theirs", true));
         assert_eq!(events, [nftables("ours", false), nftables("theirs", true)]);
     }
 
     #[test]
     fn rejects_a_malformed_notification() {
-        let broken = ReceivedNetlinkMessage {
+        let broken = NetlinkMessage {
             kind: 24,
             flags: 0,
             sequence: 0,

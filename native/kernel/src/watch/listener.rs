@@ -5,11 +5,9 @@
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
-use super::event::{
-    KernelChangeEvent, KernelChangeKind, add_or_merge_event, decode_rtnetlink_event,
-};
+use super::event::{KernelChangeEvent, KernelChangeKind, coalesce, decode_rtnetlink_event};
 use super::transaction::NftChangeCollector;
-use super::{KernelEventEnqueueOutcome, KernelWatchOptions};
+use super::{Enqueued, KernelWatchOptions};
 use crate::netlink::{NetlinkError, NetlinkSocket};
 use crate::sys;
 
@@ -47,7 +45,7 @@ impl Listener {
     pub(super) fn listen(
         &mut self,
         stop: BorrowedFd<'_>,
-        sink: &mut dyn FnMut(KernelChangeEvent) -> KernelEventEnqueueOutcome,
+        sink: &mut dyn FnMut(KernelChangeEvent) -> Enqueued,
     ) {
         while self.wait(stop) {
             let mut events = Vec::new();
@@ -90,7 +88,7 @@ impl Listener {
                 Ok(decoded) => decoded
                     .into_iter()
                     .flatten()
-                    .for_each(|event| add_or_merge_event(events, event)),
+                    .for_each(|event| coalesce(events, event)),
                 // A notification was lost or unreadable. Tell the subscriber to reread the state.
                 Err(()) => mark_lost(&mut self.lost, &route_kinds(&self.options)),
             }
@@ -108,7 +106,7 @@ impl Listener {
                     for message in &messages {
                         let ended = self.transaction.process(message, &self.options.nft_tables);
                         for event in ended {
-                            add_or_merge_event(events, event);
+                            coalesce(events, event);
                         }
                     }
                 }
@@ -127,14 +125,14 @@ impl Listener {
     fn deliver(
         &mut self,
         events: Vec<KernelChangeEvent>,
-        sink: &mut dyn FnMut(KernelChangeEvent) -> KernelEventEnqueueOutcome,
+        sink: &mut dyn FnMut(KernelChangeEvent) -> Enqueued,
     ) -> bool {
         let mut still_lost = Vec::new();
         for kind in std::mem::take(&mut self.lost) {
             match sink(KernelChangeEvent::overflow(kind)) {
-                KernelEventEnqueueOutcome::Accepted => {}
-                KernelEventEnqueueOutcome::Full => still_lost.push(kind),
-                KernelEventEnqueueOutcome::Closed => return false,
+                Enqueued::Accepted => {}
+                Enqueued::Full => still_lost.push(kind),
+                Enqueued::Closed => return false,
             }
         }
         self.lost = still_lost;
@@ -146,9 +144,9 @@ impl Listener {
                 continue;
             }
             match sink(event) {
-                KernelEventEnqueueOutcome::Accepted => {}
-                KernelEventEnqueueOutcome::Full => self.lost.push(kind),
-                KernelEventEnqueueOutcome::Closed => return false,
+                Enqueued::Accepted => {}
+                Enqueued::Full => self.lost.push(kind),
+                Enqueued::Closed => return false,
             }
         }
         true

@@ -17,7 +17,7 @@ use std::thread;
 use thiserror::Error;
 
 use crate::errno::Errno;
-use crate::namespace::{NamespaceError, NamespaceNetlinkSockets, NetworkNamespaceThread};
+use crate::namespace::{NamespaceError, NamespaceThread, NetlinkSockets};
 use crate::netlink::{NetlinkError, NetlinkProtocol, NetlinkSocket};
 use crate::sys;
 pub use event::{KernelChangeEvent, KernelChangeKind};
@@ -62,7 +62,7 @@ pub struct KernelWatchOptions {
 
 /// The result of passing a kernel change event to the subscriber's queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KernelEventEnqueueOutcome {
+pub enum Enqueued {
     /// The event was queued for the subscriber.
     Accepted,
     /// The event was dropped because the subscriber's queue is full. The subscriber later receives
@@ -99,9 +99,9 @@ impl KernelChangeWatch {
     /// Returns [`WatchError`]. A failure to open the sockets is not reported; the watch then
     /// delivers no events.
     pub fn start(
-        namespace: &NetworkNamespaceThread,
+        namespace: &NamespaceThread,
         options: KernelWatchOptions,
-        sink: impl FnMut(KernelChangeEvent) -> KernelEventEnqueueOutcome + Send + 'static,
+        sink: impl FnMut(KernelChangeEvent) -> Enqueued + Send + 'static,
     ) -> Result<Self, WatchError> {
         let stop = Arc::new(sys::create_event_fd().map_err(WatchError::System)?);
         let (alive, ended) = sync_channel(1);
@@ -109,7 +109,7 @@ impl KernelChangeWatch {
             stop: Arc::clone(&stop),
             ended,
         };
-        let job = move |sockets: &mut NamespaceNetlinkSockets| {
+        let job = move |sockets: &mut NetlinkSockets| {
             if let Ok(listener) = subscribe(sockets, options) {
                 spawn(listener, stop, sink, alive);
             }
@@ -132,7 +132,7 @@ impl Drop for KernelChangeWatch {
 }
 
 fn subscribe(
-    sockets: &mut NamespaceNetlinkSockets,
+    sockets: &mut NetlinkSockets,
     options: KernelWatchOptions,
 ) -> Result<Listener, NetlinkError> {
     let mut groups = Vec::new();
@@ -183,7 +183,7 @@ fn open_multicast(
 fn spawn(
     mut listener: Listener,
     stop: Arc<OwnedFd>,
-    mut sink: impl FnMut(KernelChangeEvent) -> KernelEventEnqueueOutcome + Send + 'static,
+    mut sink: impl FnMut(KernelChangeEvent) -> Enqueued + Send + 'static,
     alive: SyncSender<()>,
 ) {
     let body = move || {

@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use super::*;
-use crate::fresh_namespace::run_test_in_network_namespace;
+use crate::fresh_namespace::in_test_namespace;
 use crate::route::{LinkChange, Prefix, Route, RtnetlinkOperation, apply_rtnetlink_operations};
 
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -31,15 +31,15 @@ fn everything() -> KernelWatchOptions {
 
 /// Starts a watch with a queue of `limit` events and waits until its subscription is active.
 fn start_watch(
-    namespace: &NetworkNamespaceThread,
+    namespace: &NamespaceThread,
     options: KernelWatchOptions,
     limit: usize,
 ) -> (KernelChangeWatch, Receiver<KernelChangeEvent>) {
     let (events, received) = sync_channel(limit);
     let sink = move |event| match events.try_send(event) {
-        Ok(()) => KernelEventEnqueueOutcome::Accepted,
-        Err(std::sync::mpsc::TrySendError::Full(_)) => KernelEventEnqueueOutcome::Full,
-        Err(std::sync::mpsc::TrySendError::Disconnected(_)) => KernelEventEnqueueOutcome::Closed,
+        Ok(()) => Enqueued::Accepted,
+        Err(std::sync::mpsc::TrySendError::Full(_)) => Enqueued::Full,
+        Err(std::sync::mpsc::TrySendError::Disconnected(_)) => Enqueued::Closed,
     };
     let watch = KernelChangeWatch::start(namespace, options, sink).unwrap();
     namespace.run_now(|_| ());
@@ -70,7 +70,7 @@ fn wait_for(
     }
 }
 
-fn route_operations(namespace: &NetworkNamespaceThread, operations: Vec<RtnetlinkOperation>) {
+fn route_operations(namespace: &NamespaceThread, operations: Vec<RtnetlinkOperation>) {
     let results = namespace
         .run_now(move |sockets| apply_rtnetlink_operations(sockets.route().unwrap(), &operations))
         .unwrap();
@@ -94,8 +94,8 @@ fn blackhole(destination: &str) -> Route {
 
 #[test]
 fn reports_external_changes() {
-    run_test_in_network_namespace("reports_external_changes", || {
-        let namespace = NetworkNamespaceThread::open(None).unwrap();
+    in_test_namespace("reports_external_changes", || {
+        let namespace = NamespaceThread::open(None).unwrap();
         let (watch, received) = start_watch(&namespace, everything(), 64);
         run_external("ip link add nsv-a type bridge");
         wait_for(&received, KernelChangeKind::Link, "nsv-a", false);
@@ -120,8 +120,8 @@ fn reports_external_changes() {
 
 #[test]
 fn ignores_its_own_changes() {
-    run_test_in_network_namespace("ignores_its_own_changes", || {
-        let namespace = NetworkNamespaceThread::open(None).unwrap();
+    in_test_namespace("ignores_its_own_changes", || {
+        let namespace = NamespaceThread::open(None).unwrap();
         let (watch, received) = start_watch(&namespace, everything(), 64);
         let up = LinkChange {
             index: 1,
@@ -151,8 +151,8 @@ fn ignores_its_own_changes() {
 
 #[test]
 fn reports_only_watched_tables() {
-    run_test_in_network_namespace("reports_only_watched_tables", || {
-        let namespace = NetworkNamespaceThread::open(None).unwrap();
+    in_test_namespace("reports_only_watched_tables", || {
+        let namespace = NamespaceThread::open(None).unwrap();
         let options = KernelWatchOptions {
             nft_tables: vec!["nsv".to_owned()],
             ..KernelWatchOptions::default()
@@ -170,14 +170,14 @@ fn reports_only_watched_tables() {
 
 #[test]
 fn reports_an_overflow_to_a_slow_receiver() {
-    run_test_in_network_namespace("reports_an_overflow_to_a_slow_receiver", || {
-        let namespace = NetworkNamespaceThread::open(None).unwrap();
+    in_test_namespace("reports_an_overflow_to_a_slow_receiver", || {
+        let namespace = NamespaceThread::open(None).unwrap();
         let options = KernelWatchOptions {
             routes: true,
             ..KernelWatchOptions::default()
         };
         let (watch, received) = start_watch(&namespace, options, 1);
-        let other = NetworkNamespaceThread::open(None).unwrap();
+        let other = NamespaceThread::open(None).unwrap();
         let many = (0..2000).map(|number| {
             let route = blackhole(&format!("12.{}.{}.0/24", number / 256, number % 256));
             RtnetlinkOperation::AddRoute { route }
@@ -198,10 +198,10 @@ fn reports_an_overflow_to_a_slow_receiver() {
 
 #[test]
 fn keeps_reporting_after_the_namespace_handle_is_closed() {
-    run_test_in_network_namespace(
+    in_test_namespace(
         "keeps_reporting_after_the_namespace_handle_is_closed",
         || {
-            let namespace = NetworkNamespaceThread::open(None).unwrap();
+            let namespace = NamespaceThread::open(None).unwrap();
             let (watch, received) = start_watch(&namespace, everything(), 4);
             namespace.close();
             // The namespace handle is now closed. Route changes must still be reported, because

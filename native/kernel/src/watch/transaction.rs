@@ -3,8 +3,8 @@
 //!
 //! **Source:** `include/uapi/linux/netfilter/nf_tables.h` (`enum nf_tables_msg_types`)
 
-use super::event::{KernelChangeEvent, KernelChangeKind, add_or_merge_event};
-use crate::netlink::{ReceivedNetlinkMessage, parse_attributes};
+use super::event::{KernelChangeEvent, KernelChangeKind, coalesce};
+use crate::netlink::{NetlinkMessage, parse_attributes};
 
 const SUBSYSTEM_NFTABLES: u16 = 10;
 const DELETE_TABLE: u16 = 2;
@@ -28,7 +28,7 @@ impl NftChangeCollector {
     /// for each table in `watched` that the transaction changed. Otherwise returns an empty list.
     pub fn process(
         &mut self,
-        message: &ReceivedNetlinkMessage,
+        message: &NetlinkMessage,
         watched: &[String],
     ) -> Vec<KernelChangeEvent> {
         if message.kind >> 8 != SUBSYSTEM_NFTABLES {
@@ -66,11 +66,11 @@ impl NftChangeCollector {
             subject,
             is_removal,
         };
-        add_or_merge_event(&mut self.touched, event);
+        coalesce(&mut self.touched, event);
     }
 }
 
-fn table_name(message: &ReceivedNetlinkMessage) -> Option<String> {
+fn table_name(message: &NetlinkMessage) -> Option<String> {
     let (header, rest) = message.payload.split_first_chunk::<4>()?;
     let (_, family) = FAMILIES.iter().find(|(number, _)| *number == header[0])?;
     let first = parse_attributes(rest)
@@ -87,12 +87,12 @@ mod tests {
     const FAMILY_INET: u8 = 1;
     const FAMILY_IPV4: u8 = 2;
 
-    fn table_message(kind: u16, family: u8, table: &str) -> ReceivedNetlinkMessage {
+    fn table_message(kind: u16, family: u8, table: &str) -> NetlinkMessage {
         let mut attributes = AttributeListBuilder::new();
         attributes.put_text(ATTRIBUTE_TABLE, table);
         let mut payload = vec![family, 0, 0, 0];
         payload.extend(attributes.into_bytes().unwrap());
-        ReceivedNetlinkMessage {
+        NetlinkMessage {
             kind: 0x0a00 | kind,
             flags: 0,
             sequence: 1,

@@ -1,5 +1,5 @@
 //! Adapts the messages of the `netlink-packet-xfrm` crate to our [`NetlinkRequest`] and
-//! [`ReceivedNetlinkMessage`].
+//! [`NetlinkMessage`].
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -7,7 +7,7 @@ use netlink_packet_core::{NetlinkSerializable, ParseableParametrized};
 use netlink_packet_xfrm::constants::{AF_INET, AF_INET6, XFRM_MSG_NEWPOLICY, XFRM_MSG_NEWSA};
 use netlink_packet_xfrm::{Address, XFRM_USER_POLICY_INFO_LEN, XFRM_USER_SA_INFO_LEN, XfrmMessage};
 
-use crate::netlink::{NetlinkError, NetlinkRequest, ReceivedNetlinkMessage};
+use crate::netlink::{NetlinkError, NetlinkMessage, NetlinkRequest};
 
 /// Serializes an XFRM message into a request.
 pub(super) fn encode(message: &XfrmMessage, flags: u16) -> NetlinkRequest {
@@ -21,7 +21,7 @@ pub(super) fn encode(message: &XfrmMessage, flags: u16) -> NetlinkRequest {
 }
 
 /// Parses an SA or a policy from a dump.
-pub(super) fn decode(message: &ReceivedNetlinkMessage) -> Result<XfrmMessage, NetlinkError> {
+pub(super) fn decode(message: &NetlinkMessage) -> Result<XfrmMessage, NetlinkError> {
     // Check the length of the fixed header here, because `netlink-packet-xfrm` does not.
     let needed = match message.kind {
         XFRM_MSG_NEWSA => XFRM_USER_SA_INFO_LEN,

@@ -1,6 +1,6 @@
 //! Tests map writes, per-entry errors, and the detection of external changes by audits.
 
-use navstar_kernel::bpf::audit::{BpfMapDriftCheck, DRIFT_CHECKS_BETWEEN_FULL_SCANS};
+use navstar_kernel::bpf::audit::{BpfMapDriftCheck, CHECKS_PER_SCAN};
 use navstar_kernel::bpf::map::BpfMapHandle;
 
 use super::fixture::{BpfTestFixture, load_l4lb_with_map_sizes, with_fixture};
@@ -106,10 +106,10 @@ fn sparse_map_audits_detect_changes_immediately_and_additions_eventually() {
         map.dump().unwrap();
         map.update(&slots(0..100), &values(0..100)).unwrap();
         map.delete(&slot(99)).unwrap();
-        for _ in 0..2 * DRIFT_CHECKS_BETWEEN_FULL_SCANS {
+        for _ in 0..2 * CHECKS_PER_SCAN {
             assert!(audit(&mut map));
         }
-        for _ in 0..DRIFT_CHECKS_BETWEEN_FULL_SCANS {
+        for _ in 0..CHECKS_PER_SCAN {
             foreign.update(&slot(5), &values(0..1)).unwrap();
             assert!(!audit(&mut map), "a changed value");
             foreign.update(&slot(5), &values(5..6)).unwrap();
@@ -119,7 +119,7 @@ fn sparse_map_audits_detect_changes_immediately_and_additions_eventually() {
             foreign.update(&slot(6), &values(6..7)).unwrap();
         }
         foreign.update(&slot(500), &values(0..1)).unwrap();
-        let found = (0..DRIFT_CHECKS_BETWEEN_FULL_SCANS).filter(|_| !audit(&mut map));
+        let found = (0..CHECKS_PER_SCAN).filter(|_| !audit(&mut map));
         assert_eq!(found.count(), 1, "an added entry");
     });
 }
@@ -131,22 +131,19 @@ fn memory_usage_reveals_an_entry_added_to_an_idle_map() {
         let within = if reports_memory_per_entry() {
             1
         } else {
-            DRIFT_CHECKS_BETWEEN_FULL_SCANS
+            CHECKS_PER_SCAN
         };
         let mut map = open(fixture, "slots");
         let mut foreign = map.try_clone().unwrap();
         map.dump().unwrap();
         map.update(&slots(0..100), &values(0..100)).unwrap();
-        for quiet in [
-            DRIFT_CHECKS_BETWEEN_FULL_SCANS,
-            DRIFT_CHECKS_BETWEEN_FULL_SCANS + 3,
-        ] {
+        for quiet in [CHECKS_PER_SCAN, CHECKS_PER_SCAN + 3] {
             assert!((0..quiet).all(|_| audit(&mut map)));
             foreign.update(&slot(500), &values(0..1)).unwrap();
             assert!((0..within).any(|_| !audit(&mut map)), "an added entry");
             foreign.delete(&slot(500)).unwrap();
         }
-        assert!((0..DRIFT_CHECKS_BETWEEN_FULL_SCANS).all(|_| audit(&mut map)));
+        assert!((0..CHECKS_PER_SCAN).all(|_| audit(&mut map)));
         foreign.update(&slot(500), &values(0..1)).unwrap();
         foreign.delete(&slot(6)).unwrap();
         assert!(!audit(&mut map), "one entry in place of another");
@@ -161,11 +158,11 @@ fn large_map_audits_detect_a_flush_immediately_and_one_deletion_eventually() {
         let mut foreign = map.try_clone().unwrap();
         map.dump().unwrap();
         map.update(&slots(0..40_000), &values(0..40_000)).unwrap();
-        for _ in 0..DRIFT_CHECKS_BETWEEN_FULL_SCANS {
+        for _ in 0..CHECKS_PER_SCAN {
             assert!(audit(&mut map));
         }
         foreign.delete(&slot(39_999)).unwrap();
-        let found = (0..DRIFT_CHECKS_BETWEEN_FULL_SCANS).filter(|_| !audit(&mut map));
+        let found = (0..CHECKS_PER_SCAN).filter(|_| !audit(&mut map));
         assert_eq!(found.count(), 1, "a deleted entry");
         foreign.delete(&slots(0..40_000)).unwrap();
         assert!(!audit(&mut map), "all deleted");

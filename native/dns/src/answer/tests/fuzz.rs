@@ -1,8 +1,8 @@
 //! No client packet may cause a panic, or a malformed or oversized response.
 
-use super::{LocalDnsLookupOutcome, answer_from_local_records, encoded, messages, put, records};
+use super::{LocalLookup, answer_locally, encoded, messages, put, records};
 use crate::fuzz::{XorshiftRng, find_dns_message_end, read_env_number};
-use crate::message::write_header_only_error_response;
+use crate::message::write_error_header;
 use crate::query::{
     DNS_HEADER_BYTES, InvalidQueryAction, Transport, flag, parse_query, read_u16_be,
 };
@@ -39,18 +39,18 @@ fn fuzz_client_queries() {
         let transport = [Transport::Udp, Transport::Tcp][random.below(2)];
         let mut out = Vec::new();
         let is_whole = match parse_query(&packet, transport) {
-            Ok(query) => match answer_from_local_records(&records, &query, None, &mut out) {
-                LocalDnsLookupOutcome::Answered(_) => {
+            Ok(query) => match answer_locally(&records, &query, None, &mut out) {
+                LocalLookup::Answered(_) => {
                     readable += 1;
                     out.len() <= query.limit_bytes()
                         && find_dns_message_end(&out) == Some(out.len())
                 }
-                LocalDnsLookupOutcome::Forward(_) | LocalDnsLookupOutcome::ChaseCname(..) => {
+                LocalLookup::Forward(_) | LocalLookup::ChaseCname(..) => {
                     continue;
                 }
             },
             Err(InvalidQueryAction::Respond(rcode)) => {
-                write_header_only_error_response(&packet, rcode, &mut out);
+                write_error_header(&packet, rcode, &mut out);
                 out.len() == DNS_HEADER_BYTES
             }
             Err(InvalidQueryAction::Drop) => continue,

@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
 use super::{
-    CachingForwarder, DnsResponseWithDiagnostics, ForwarderLimits, UpstreamQueryOutcome,
-    UpstreamServerList,
+    CachingForwarder, ForwarderLimits, TracedResponse, UpstreamQueryOutcome, UpstreamServerList,
 };
 use crate::query::Transport;
 use messages::{build_query, format_response};
@@ -76,11 +75,11 @@ impl Fixture {
     }
 
     /// Sends a client query such as `web.example. A`.
-    fn ask(&self, question: &str) -> JoinHandle<DnsResponseWithDiagnostics> {
+    fn ask(&self, question: &str) -> JoinHandle<TracedResponse> {
         self.ask_as(CLIENT, build_query(question))
     }
 
-    fn ask_as(&self, client: IpAddr, packet: Vec<u8>) -> JoinHandle<DnsResponseWithDiagnostics> {
+    fn ask_as(&self, client: IpAddr, packet: Vec<u8>) -> JoinHandle<TracedResponse> {
         self.ask_of(&self.servers, client, packet)
     }
 
@@ -89,7 +88,7 @@ impl Fixture {
         servers: &Arc<UpstreamServerList>,
         client: IpAddr,
         packet: Vec<u8>,
-    ) -> JoinHandle<DnsResponseWithDiagnostics> {
+    ) -> JoinHandle<TracedResponse> {
         let (forwarder, servers) = (Arc::clone(&self.forwarder), Arc::clone(servers));
         tokio::spawn(async move {
             forwarder

@@ -18,7 +18,7 @@ const SUPPORTED_MAP_TYPES: [u32; 7] = [1, 2, PERCPU_HASH, PERCPU_ARRAY, 9, LRU_P
 
 /// A map's type and sizes, as reported by the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MapTypeAndSizes {
+pub struct MapShape {
     /// `enum bpf_map_type`, e.g. 1 for a hash.
     pub map_type: u32,
     /// The kernel's id of the map.
@@ -52,7 +52,7 @@ pub(in crate::bpf) struct Batch {
 #[derive(Debug)]
 pub(in crate::bpf) struct MapFd {
     fd: OwnedFd,
-    layout: MapTypeAndSizes,
+    layout: MapShape,
 }
 
 impl MapFd {
@@ -67,7 +67,7 @@ impl MapFd {
         }
         let is_per_cpu = [PERCPU_HASH, PERCPU_ARRAY, LRU_PERCPU_HASH].contains(&info.map_type);
         let value_size = info.value_size as usize;
-        let layout = MapTypeAndSizes {
+        let layout = MapShape {
             map_type: info.map_type,
             identifier: info.identifier,
             key_size: info.key_size as usize,
@@ -81,7 +81,7 @@ impl MapFd {
         Ok(Self { fd, layout })
     }
 
-    pub(in crate::bpf) fn layout(&self) -> MapTypeAndSizes {
+    pub(in crate::bpf) fn layout(&self) -> MapShape {
         self.layout
     }
 

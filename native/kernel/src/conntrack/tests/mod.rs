@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::*;
 use crate::connection::{Endpoint, TransportProtocol};
-use crate::fresh_namespace::run_test_in_network_namespace;
+use crate::fresh_namespace::in_test_namespace;
 use crate::netlink::message::{CREATE, NETLINK_FLAG_EXCLUSIVE};
 use crate::netlink::{AttributeListBuilder, NetlinkProtocol, NetlinkRequest, NetlinkSocket};
 
@@ -107,7 +107,7 @@ fn decodes_a_captured_entry() {
 
 /// Runs a test with 1000 entries from a VIP to one backend and a single entry to another backend.
 fn with_entries(test: &str, body: impl FnOnce(&mut NetlinkSocket, DnatFlowFilter) + Send) {
-    run_test_in_network_namespace(test, || {
+    in_test_namespace(test, || {
         let mut socket = NetlinkSocket::open(NetlinkProtocol::Netfilter).unwrap();
         let (vip, backend) = (end("11.0.0.1", 53), end("10.0.0.1", 5353));
         for port in 1..=1000 {

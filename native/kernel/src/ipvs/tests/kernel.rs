@@ -4,12 +4,12 @@ use std::collections::HashSet;
 use std::process::Command;
 
 use super::*;
-use crate::fresh_namespace::run_test_in_network_namespace;
+use crate::fresh_namespace::in_test_namespace;
 use crate::netlink::NetlinkError;
 
 /// Runs a test in a new namespace, or skips it if the kernel has no IPVS.
 fn with_ipvs(test: &str, body: impl FnOnce(&mut IpvsClient) + Send) {
-    run_test_in_network_namespace(test, || match IpvsClient::open() {
+    in_test_namespace(test, || match IpvsClient::open() {
         Ok(mut client) => {
             // IPVS rejects destinations with EINVAL until the `local` routing table exists. The
             // kernel creates that table with the first IPv4 address.
@@ -144,7 +144,7 @@ fn repeats_a_dump_if_services_change_between_datagrams() {
 
 #[test]
 fn reports_a_kernel_without_ipvs() {
-    run_test_in_network_namespace("reports_a_kernel_without_ipvs", || {
+    in_test_namespace("reports_a_kernel_without_ipvs", || {
         match IpvsClient::open() {
             Ok(_) => {
                 println!("SKIPPED reports_a_kernel_without_ipvs: needs a kernel without ipvs");

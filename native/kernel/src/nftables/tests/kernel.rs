@@ -1,7 +1,7 @@
 //! Tests transactions against the kernel in a new namespace, cross-checked with the `nft` command.
 
 use super::*;
-use crate::fresh_namespace::run_test_in_network_namespace;
+use crate::fresh_namespace::in_test_namespace;
 use crate::netlink::{NetlinkProtocol, NetlinkSocket};
 use crate::nftables::{Expression, commit_batch, encode_batch, read_table};
 
@@ -28,7 +28,7 @@ fn run(command: &str) -> String {
 
 #[test]
 fn the_nft_command_prints_elements_readably() {
-    run_test_in_network_namespace("the_nft_command_prints_elements_readably", || {
+    in_test_namespace("the_nft_command_prints_elements_readably", || {
         let mut socket = NetlinkSocket::open(NetlinkProtocol::Netfilter).unwrap();
         // A concatenated key type has six bits per field type: IPv4 address (7), protocol (12),
         // port (13).
@@ -56,7 +56,7 @@ fn the_nft_command_prints_elements_readably() {
 
 #[test]
 fn foreign_tables_are_neither_read_nor_touched() {
-    run_test_in_network_namespace("foreign_tables_are_neither_read_nor_touched", || {
+    in_test_namespace("foreign_tables_are_neither_read_nor_touched", || {
         let mut socket = NetlinkSocket::open(NetlinkProtocol::Netfilter).unwrap();
         run("nft add table inet nsv-foreign");
         run("nft add chain inet nsv-foreign services { type filter hook input priority 0 ; }");
@@ -91,7 +91,7 @@ fn foreign_tables_are_neither_read_nor_touched() {
 
 #[test]
 fn many_elements_are_one_operation() {
-    run_test_in_network_namespace("many_elements_are_one_operation", || {
+    in_test_namespace("many_elements_are_one_operation", || {
         let mut socket = NetlinkSocket::open(NetlinkProtocol::Netfilter).unwrap();
         let map = number_map();
         let keys: Vec<u8> = (0u32..20_000).flat_map(u32::to_ne_bytes).collect();

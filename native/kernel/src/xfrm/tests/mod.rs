@@ -8,7 +8,7 @@ use netlink_packet_xfrm::constants::{XFRM_MSG_NEWPOLICY, XFRM_MSG_NEWSA};
 
 use super::codec::decode;
 use super::{PolicyDirection, SecurityAssociation, SecurityPolicy, policy, state};
-use crate::netlink::ReceivedNetlinkMessage;
+use crate::netlink::NetlinkMessage;
 
 const PORT: u16 = 64001;
 const REQUEST_ID: u32 = 7;
@@ -92,8 +92,8 @@ const BLOCK: &str = "00000000000000000000000000000000000000000000000000000000000
                      0000000000000000000000000000000000000000000000000000000000000000d007000000000000\
                      0001000000000000";
 
-fn message(kind: u16, payload: Vec<u8>) -> ReceivedNetlinkMessage {
-    ReceivedNetlinkMessage {
+fn message(kind: u16, payload: Vec<u8>) -> NetlinkMessage {
+    NetlinkMessage {
         kind,
         flags: 0,
         sequence: 1,
