@@ -2,8 +2,9 @@
  * `prepare.ts [--release] [TOOL…]` builds the checkout and installs the named tools, for the npm scripts other
  * than the tests. It prints to standard error, because standard output belongs to the script.
  */
-import { buildNative, buildUi } from './build.ts'
+
 import { parseArgs } from 'node:util'
+import { buildNative, buildUi } from './build.ts'
 import { Steps } from './steps.ts'
 import { installTools, parseToolName } from './tools.ts'
 

@@ -7,16 +7,20 @@ export interface Suite {
   readonly name: string
   readonly description: string
   readonly tools: readonly ToolName[]
-  /** Its tests assert on durations, so it runs alone and one file at a time. */
-  readonly isTimed?: boolean
+  /** No other suite runs next to it, because it needs both cores or asserts on durations. */
+  readonly isAlone?: boolean
   /** The least number of its files that run at a time; default 1. */
   readonly workers?: number
   /** The time after which one of its test files is killed; default 500. */
   readonly fileLimitSeconds?: number
 }
 
-/** The upgrade from the previous release runs only if its package is given. */
-const HAS_PREVIOUS_PACKAGE = Boolean(process.env['PREVIOUS_PACKAGE'])
+/** Set by `npm run test:release`, which runs {@link RELEASE_FILES} instead of the other files. */
+export const IS_RELEASE: boolean = process.env['RELEASE_TESTS'] === '1'
+
+/** The files that take too long for every change. */
+const RELEASE_FILES =
+  /\/(guest\/(migration|ipvs-all)|systemd\/cluster\/upgrade|e2e\/leak)\.test\.ts$/
 
 /** In the order in which they start: the longest first. */
 export const SUITES: readonly Suite[] = [
@@ -24,7 +28,9 @@ export const SUITES: readonly Suite[] = [
     name: 'guest',
     description: 'IPVS, IPsec and the BPF programs on Debian kernels, in UML and QEMU',
     tools: ['netfilter', 'guest'],
-    fileLimitSeconds: process.env['WITH_IPVS'] === '1' ? 1800 : 1200,
+    fileLimitSeconds: IS_RELEASE ? 3600 : 1200,
+    workers: 2,
+    isAlone: true,
   },
   {
     name: 'e2e',
@@ -35,8 +41,9 @@ export const SUITES: readonly Suite[] = [
   {
     name: 'systemd',
     description: 'packages, upgrades and resolver set-up on a host that boots systemd',
-    tools: HAS_PREVIOUS_PACKAGE ? ['systemd', 'nfpm', 'zookeeper'] : ['systemd', 'nfpm'],
-    fileLimitSeconds: HAS_PREVIOUS_PACKAGE ? 2500 : 800,
+    tools: ['systemd', 'nfpm'],
+    fileLimitSeconds: IS_RELEASE ? 2500 : 800,
+    workers: 2,
   },
   {
     name: 'conformance',
@@ -87,16 +94,16 @@ export const SUITES: readonly Suite[] = [
     name: 'chaos',
     description: 'one fault of each kind under continuous load; any failed request counts',
     tools: ['netfilter', 'zookeeper'],
-    isTimed: true,
+    isAlone: true,
   },
-  { name: 'browser', description: 'the UI in Chromium', tools: ['chromium'], isTimed: true },
+  { name: 'browser', description: 'the UI in Chromium', tools: ['chromium'], isAlone: true },
   {
     name: 'timing',
     description: 'failover times, incidents and the demo',
     tools: ['netfilter'],
     // The long form of the incidents waits for the cluster to recover after each.
     fileLimitSeconds: process.env['AT_REST'] === '1' ? 1800 : 500,
-    isTimed: true,
+    isAlone: true,
   },
 ]
 
@@ -118,13 +125,21 @@ export interface Selection {
 /**
  * Resolves command-line words. The name of a suite selects that suite, and any other word selects
  * the files whose path contains it. An empty list selects everything.
+ *
+ * @param isRelease selects among the files of `npm run test:release`, and not among the others
  */
-export function selectSuites(words: readonly string[]): {
+export function selectSuites(
+  words: readonly string[],
+  isRelease: boolean = IS_RELEASE,
+): {
   readonly selections: readonly Selection[]
   readonly unmatched: readonly string[]
 } {
   const cwd = join(import.meta.dirname, '..')
-  const paths = globSync('test/system/**/*.test.ts', { cwd, exclude: [`${INSIDE_GUEST}/**`] })
+  const paths = globSync('test/system/**/*.test.ts', {
+    cwd,
+    exclude: [`${INSIDE_GUEST}/**`],
+  }).filter((path) => RELEASE_FILES.test(path) === isRelease)
   const matches = (path: string, word: string) =>
     path.includes(SUITE_NAMES.includes(word) ? `test/system/${word}/` : word)
   const selected = paths.filter(

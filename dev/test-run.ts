@@ -3,6 +3,7 @@ import { readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { seed } from './seed.ts'
 import type { Step, Steps } from './steps.ts'
+import { IS_RELEASE } from './suites.ts'
 import { skipLines, type Tally, verdictLine } from './tally.ts'
 
 /** Runs `vitest run` with these arguments, and stores the results in the step. */
@@ -48,7 +49,8 @@ function repeat(testName: string): string[] {
   const variables = ['TABLES', 'ALL_CELLS']
     .filter((name) => process.env[name] !== undefined)
     .map((name) => `${name}=${process.env[name]}`)
-  const script = file.startsWith('test/system/') ? 'npm run test:system' : 'npm test'
+  const system = IS_RELEASE ? 'npm run test:release' : 'npm run test:system'
+  const script = file.startsWith('test/system/') ? system : 'npm test'
   return [`  again: ${[`SEED=${seed}`, ...variables, script, file].join(' ')}`]
 }
 

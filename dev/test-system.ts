@@ -6,7 +6,7 @@
 import '../src/cli/node-version.ts'
 import { BUNDLED_MAIN, buildBundle, buildNative, buildUi, CARGO_FLAGS } from './build.ts'
 import { forwardTermination, Steps } from './steps.ts'
-import { CLIPPY, type Selection, SUITE_NAMES, SUITES, selectSuites } from './suites.ts'
+import { CLIPPY, IS_RELEASE, type Selection, SUITE_NAMES, SUITES, selectSuites } from './suites.ts'
 import { finishRun, runVitest } from './test-run.ts'
 import { installTools } from './tools.ts'
 
@@ -16,6 +16,7 @@ const MAX_WORKERS = 4
 const USAGE = `Usage: npm run test:system [SUITE|WORD…]
 
 Runs the named suites, or all of them. Any other word selects the test files whose path contains it.
+npm run test:release takes the same words, and runs the long tests that this command leaves out.
 
 ${SUITES.map(({ name, description }) => `  ${name.padEnd(13)}${description}`).join('\n')}
   ${CLIPPY.padEnd(13)}Rust's linter`
@@ -32,11 +33,12 @@ else if (unmatched.length > 0) {
 } else await runSelected()
 
 async function runSelected(): Promise<void> {
-  const hasClippy = words.length === 0 || words.includes(CLIPPY)
+  const hasClippy = (words.length === 0 && !IS_RELEASE) || words.includes(CLIPPY)
   const [installed, isBuilt] = await Promise.all([install(), build(hasClippy)])
   if (isBuilt) {
-    await runConcurrently(installed.filter(({ suite }) => !suite.isTimed))
-    for (const timed of installed.filter(({ suite }) => suite.isTimed)) await runSuite(timed, 1)
+    await runConcurrently(installed.filter(({ suite }) => !suite.isAlone))
+    for (const each of installed.filter(({ suite }) => suite.isAlone))
+      await runSuite(each, each.suite.workers ?? 1)
   } else steps.skip('the build failed', ...installed.map(({ suite }) => suite.name))
   const selected = [...selections.map(({ suite }) => suite.name), ...(hasClippy ? [CLIPPY] : [])]
   const notRun = SUITE_NAMES.filter((name) => !selected.includes(name))
@@ -66,7 +68,16 @@ async function build(hasClippy: boolean): Promise<boolean> {
       (await steps.run('native build', async (step) => {
         await buildNative(step, { withTests: true })
       })))
-  const clippy = ['cargo', 'clippy', ...CARGO_FLAGS, '--workspace', '--all-targets', '--', '-D', 'warnings']
+  const clippy = [
+    'cargo',
+    'clippy',
+    ...CARGO_FLAGS,
+    '--workspace',
+    '--all-targets',
+    '--',
+    '-D',
+    'warnings',
+  ]
   if (hasClippy) await steps.run(CLIPPY, (step) => step.run(clippy))
   return isBuilt
 }

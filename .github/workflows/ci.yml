@@ -6,6 +6,10 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
+    inputs:
+      commands:
+        type: string
+        required: true
 
 permissions:
   contents: read
@@ -18,11 +22,11 @@ jobs:
   test:
     name: ${{ matrix.command }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 40
+    timeout-minutes: ${{ matrix.command == 'npm run test:release' && 150 || 40 }}
     strategy:
       fail-fast: false
       matrix:
-        command: [npm test, npm run test:system]
+        command: ${{ fromJSON(inputs.commands || '["npm test", "npm run test:system"]') }}
     # The system suites install Debian's packages. The tests create namespaces and cgroups.
     container:
       image: node:24-bookworm

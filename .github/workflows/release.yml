@@ -11,6 +11,8 @@ permissions:
 jobs:
   test:
     uses: ./.github/workflows/ci.yml
+    with:
+      commands: '["npm test", "npm run test:system", "npm run test:release"]'
 
   build:
     runs-on: ubuntu-24.04

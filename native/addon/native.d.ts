@@ -114,15 +114,15 @@ export declare class BpfRingBufferWatcher {
   close(): void
 }
 
-/** A subscription to kernel events, with its own sockets and thread. */
-export declare class KernelWatch {
-  /** Stops the watch. Events already queued for the event loop are still delivered. Idempotent. */
-  close(): void
-}
-
 /** A native thread that periodically checks kernel state. It does not keep the process alive. */
 export declare class KernelStatePoller {
   /** Stops polling. Idempotent. */
+  close(): void
+}
+
+/** A subscription to kernel events, with its own sockets and thread. */
+export declare class KernelWatch {
+  /** Stops the watch. Events already queued for the event loop are still delivered. Idempotent. */
   close(): void
 }
 
@@ -395,6 +395,26 @@ export interface DestroySocketsRequest {
   targets: Array<SocketTarget>
 }
 
+/** The numbers of sockets that `destroySockets` has reconnected and destroyed. */
+export interface EndedSockets {
+  /** The number of sockets that were reconnected to a new address. */
+  reconnected: number
+  /** The number of sockets that were destroyed. */
+  destroyed: number
+}
+
+/** The error with which the kernel rejected one operation in a list of operations. */
+export interface KernelRejection {
+  /** The index of the rejected operation in the submitted list. */
+  index: number
+  /** The positive errno, e.g. 17. */
+  errno: number
+  /** The errno's name, e.g. `EEXIST`. */
+  name: string
+  /** An explanation, if available, e.g. `Unknown device type`. */
+  message?: string
+}
+
 /** Selects the kinds of objects to watch. */
 export interface KernelWatchOptions {
   /** Whether to report changes to IPv4 and IPv6 routes, in any routing table. */
@@ -439,18 +459,6 @@ export interface NetlinkEvent {
   isRemoval: boolean
 }
 
-/** The error with which the kernel rejected one operation in a list of operations. */
-export interface KernelRejection {
-  /** The index of the rejected operation in the submitted list. */
-  index: number
-  /** The positive errno, e.g. 17. */
-  errno: number
-  /** The errno's name, e.g. `EEXIST`. */
-  name: string
-  /** An explanation, if available, e.g. `Unknown device type`. */
-  message?: string
-}
-
 /** The elements of an nftables set, packed into buffers in no particular order. */
 export interface NftElements {
   /**
@@ -486,14 +494,6 @@ export interface PackedBpfMapEntries {
   keys: Uint8Array
   /** The values, concatenated in the order of the keys. */
   values: Uint8Array
-}
-
-/** The numbers of sockets that `destroySockets` has reconnected and destroyed. */
-export interface EndedSockets {
-  /** The number of sockets that were reconnected to a new address. */
-  reconnected: number
-  /** The number of sockets that were destroyed. */
-  destroyed: number
 }
 
 /** The remote address and port of a connected socket. */

@@ -60,7 +60,7 @@ export function openResponse(url: URL, options: HttpOptions = {}): Promise<Incom
 }
 
 /** @throws ResponseTooLargeError, or an error as {@link openResponse} does */
-export function readBody(
+function readBody(
   response: IncomingMessage,
   maxBytes: number = Number.POSITIVE_INFINITY,
 ): Promise<Buffer> {

@@ -1,5 +1,4 @@
 import { describe, expect, test } from 'vitest'
-import { captureText } from '../discovery/mesos/fixtures.ts'
 import { createCniFixture } from './calls.ts'
 
 const DNS = { nameservers: ['198.51.100.1'] }
@@ -98,16 +97,17 @@ describe('ADD', () => {
     })
   })
 
-  test('applies the NetworkInfo that Mesos passes', async (ctx) => {
-    const stdin = JSON.parse(captureText(ctx, 'cni/isolator-stdin.mesos-bridge.json'))
-    const { nested_container_id_example: containerId } = JSON.parse(
-      captureText(ctx, 'cni/isolator-env.json'),
-    )
+  test('applies the NetworkInfo that Mesos passes', async () => {
+    const containerId = 'parent-1.nested-2'
     const { ask, attachments } = await createCniFixture()
-    const info = stdin.args['org.apache.mesos'].network_info
-    info.ip_addresses.push({ protocol: 'IPv4', ip_address: '9.0.1.77' })
-    info.labels = { labels: [{ key: 'team', value: 'blue' }] }
-    const configuration = { args: stdin.args, name: 'dcos', type: 'navstar-cni' }
+    const info = {
+      name: 'dcos',
+      ip_addresses: [{ protocol: 'IPv4' }, { protocol: 'IPv4', ip_address: '9.0.1.77' }],
+      port_mappings: [{ protocol: 'tcp', host_port: 16424, container_port: 10080 }],
+      labels: { labels: [{ key: 'team', value: 'blue' }] },
+    }
+    const args = { 'org.apache.mesos': { network_info: info } }
+    const configuration = { args, name: 'dcos', type: 'navstar-cni' }
     const answer = await ask({ verb: 'ADD', configuration, containerId })
     expect(answer.result).toMatchObject({ ip4: { ip: '9.0.1.77/24' } })
     expect(attachments()).toMatchObject([

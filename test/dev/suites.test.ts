@@ -2,10 +2,11 @@ import { globSync, readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { INSIDE_GUEST, SUITE_NAMES, SUITES, selectSuites } from '../../dev/suites.ts'
 
-test('the suites together run every system test file, and none is empty', () => {
-  const { selections } = selectSuites([])
+test('every system test file runs in one of the two commands, and no suite is empty', () => {
+  const { selections } = selectSuites([], false)
+  const both = [...selections, ...selectSuites([], true).selections]
   const files = globSync('test/system/**/*.test.ts').filter((path) => !path.includes(INSIDE_GUEST))
-  expect(selections.flatMap((selection) => selection.files).sort()).toEqual(files.sort())
+  expect(both.flatMap((selection) => selection.files).sort()).toEqual(files.sort())
   expect(selections.map(({ suite }) => suite)).toEqual(SUITES)
 })
 

@@ -5,7 +5,7 @@ test('navstar-nftables.service removes every table of navstar, and none of the o
   const unit = readFileSync('packaging/units/navstar-nftables.service', 'utf8')
   const pattern = new RegExp(/"TABLE=(.*)"/.exec(unit)?.[1] ?? '')
   const sources = globSync('src/**/*.ts').map((path) => readFileSync(path, 'utf8'))
-  const names = [...sources.join('').matchAll(/TABLE_NAME = '(navstar.*)'/g)].map(
+  const names = [...sources.join('').matchAll(/TABLE(?:_NAME)? = '(navstar.*)'/g)].map(
     ([, name]) => name,
   )
   expect(names.length).toBeGreaterThan(7)

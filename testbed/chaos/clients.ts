@@ -19,7 +19,6 @@ export class ChaosClients {
   #plan: ClientPlan = { calls: [], lookups: [], generation: 0 }
   /** For each running client, the time before which all its requests have been reported. */
   readonly #settledMs = new Map<SupervisedProcess, number>()
-  readonly #skippedLabels = new WeakMap<SupervisedProcess, string>()
   readonly #events = new EventEmitter<{ change: [] }>()
 
   /** Starts the clients of a host. They end when the host loses power. */
@@ -33,15 +32,10 @@ export class ChaosClients {
     }
   }
 
-  /**
-   * Takes over a process that runs `client-main.ts` with a message channel.
-   *
-   * @param skippedLabel a service that this client does not call
-   */
-  add(host: string, client: SupervisedProcess, skippedLabel?: string): void {
+  /** Takes over a process that runs `client-main.ts` with a message channel. */
+  add(host: string, client: SupervisedProcess): void {
     const { child } = client
     this.#settledMs.set(client, 0)
-    if (skippedLabel !== undefined) this.#skippedLabels.set(client, skippedLabel)
     child.once('message', () => this.#sendPlanTo(client))
     child.on('message', ({ requests, failures, settledMs }: ClientReport) => {
       this.requests += requests
@@ -77,7 +71,6 @@ export class ChaosClients {
   }
 
   #sendPlanTo(client: SupervisedProcess): void {
-    const calls = this.#plan.calls.filter(({ label }) => label !== this.#skippedLabels.get(client))
-    client.child.send({ ...this.#plan, calls }, () => undefined)
+    client.child.send(this.#plan, () => undefined)
   }
 }

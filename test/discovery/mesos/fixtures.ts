@@ -1,6 +1,3 @@
-import { readFileSync } from 'node:fs'
-import { join } from 'node:path'
-import type { TestContext } from 'vitest'
 import type { SkippedObject } from '../../../src/discovery/mesos/agent/ports.ts'
 import { tryParseTask } from '../../../src/discovery/mesos/agent/task.ts'
 import type { JsonObject } from '../../../src/discovery/mesos/json.ts'
@@ -58,19 +55,6 @@ export function read(message: unknown): {
 export function portText({ protocol, port, hostPort, name, vips }: ReportedPort): string {
   const fields = [protocol, port, hostPort && `host ${hostPort}`, name, ...vips]
   return fields.filter(Boolean).join(' ')
-}
-
-/** Returns the text of a capture, or skips the test if the captures are not available. */
-export function captureText(ctx: TestContext, path: string): string {
-  return captureBytes(ctx, path).toString('utf8')
-}
-
-/** Returns the bytes of a capture, or skips the test like {@link captureText}. */
-export function captureBytes(ctx: TestContext, path: string): Buffer {
-  const directory = process.env['MESOS_CAPTURES']
-  if (directory === undefined)
-    ctx.skip('reason: needs MESOS_CAPTURES, a directory of captures that are not distributed')
-  return readFileSync(join(directory, path))
 }
 
 /** Encodes records as a RecordIO stream. */

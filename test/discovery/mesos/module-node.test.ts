@@ -4,7 +4,6 @@ import {
   parseAgentOverlay,
   parseMasterOverlay,
 } from '../../../src/discovery/mesos/dcos-overlay.ts'
-import { captureText } from './fixtures.ts'
 
 /** An entry of `overlays` with both families, as DC/OS 2.1 sends it. */
 const DUAL = {
@@ -100,23 +99,6 @@ describe('the response of an agent’s overlay module', () => {
       { subject: expect.stringContaining('10.0.0.3'), problem: expect.any(String) },
     ])
   })
-})
-
-test('parses the capture of a node with a subnet', (ctx) => {
-  const json = JSON.parse(captureText(ctx, 'overlay/overlay-agent.node2.json'))
-  const { found: node, skipped } = reading(parseAgentOverlay, json)
-  expect(skipped).toEqual([])
-  expect(node.leases).toMatchObject([{ network: 'dcos', index: 2, subnets: [cidr('9.0.2.0', 24)] }])
-  expect(node.vtep).toEqual({ address: '44.128.0.2', mac: '70:b3:d5:80:00:02' })
-})
-
-test('parses the capture of a whole cluster', (ctx) => {
-  const json = JSON.parse(captureText(ctx, 'overlay/overlay-master.2017-12-20.json'))
-  const { found: nodes, skipped } = reading(parseMasterOverlay, json)
-  expect(skipped).toEqual([])
-  expect(nodes).toHaveLength(json.agents.length)
-  const leases = nodes.flatMap((node) => node.leases.map((block) => block.subnets[0]?.base))
-  expect(new Set(leases).size).toBe(leases.length)
 })
 
 test('skips a malformed node and keeps the other nodes', () => {

@@ -1,4 +1,4 @@
-import { rename } from 'node:fs/promises'
+import { rename, rm } from 'node:fs/promises'
 import { describe, expect, it } from 'vitest'
 import { readBpfLinkState } from '../../../src/kernel/bpf.ts'
 import { CGROUP_PROGRAMS } from '../../../src/l4lb/dataplane/ebpf/ebpf.ts'
@@ -37,6 +37,8 @@ describe.each(DATAPLANES.filter((kind) => kind === 'ebpf'))(
       const { server } = await fixture().at('host').say('datagrams')
       await fixture().dataplane.close()
       const before = await programIds(fixture())
+      // The next programs then use a map that the attached ones lack, as those of a new version may.
+      await rm(`${fixture().sandbox.pinDirectory}/${LAYOUT_VERSION}/rejections`)
 
       await fixture().at('c2').flood(tcp('11.6.0.1', 80))
       const dataplane = await fixture().openDataplane()
@@ -56,7 +58,7 @@ describe.each(DATAPLANES.filter((kind) => kind === 'ebpf'))(
       expect(await fixture().plan()).toEqual([])
       const after = await programIds(fixture())
       expect(after).not.toContain(undefined)
-      expect(after.filter((id) => before.includes(id))).toEqual([])
+      expect(before).not.toContain(after[CGROUP_PROGRAMS.indexOf('connect4')])
       const said = await fixture().at('host').say('datagrams')
       expect(said.server).toBe(server)
       expect(said.source).toEqual({ address: '11.6.0.1', port: 80 })

@@ -134,7 +134,10 @@ test('single packets with a verified outer checksum are decapsulated directly', 
     await traffic('exchange', 'flow', 200, 10)
     const after = await Promise.all([h1, h2].map(countAccelerated))
     const grew = (host: number, path: string) => after[host]?.[path] !== before[host]?.[path]
-    return { isSentDirectly: grew(1, 'sent_directly'), isReceivedDirectly: grew(0, 'received_directly') }
+    return {
+      isSentDirectly: grew(1, 'sent_directly'),
+      isReceivedDirectly: grew(0, 'received_directly'),
+    }
   }
   await expect.poll(exchange).toEqual({ isSentDirectly: false, isReceivedDirectly: true })
   await traffic('close', 'flow')

@@ -140,7 +140,7 @@ describe('a restarted daemon', () => {
     await h1.killDaemon()
     await writeFile(path, text)
     const agent = navstarCommand('agent', '--config=/dev/null', '--state-directory', h1.statePath)
-    await expect(h1.run(agent)).rejects.toThrow('STATE_UNSUPPORTED')
+    expect(await h1.run(['sh', '-c', '! "$@" 2>&1', 'sh', ...agent])).toContain('STATE_UNSUPPORTED')
     expect(await readFile(path, 'utf8')).toBe(text)
     await rm(path)
     await startUntilReady(cluster, h1)

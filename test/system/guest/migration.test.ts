@@ -14,7 +14,6 @@ const MAIN = 'testbed/migration/main.ts'
 test('a cluster leaves IPVS without a failed request or a broken connection', {
   timeout: TIMEOUT_MS,
 }, async (ctx) => {
-  ctx.skip(process.env['WITH_IPVS'] !== '1', 'needs WITH_IPVS=1, because it takes twenty minutes')
   await requireFeature(ctx, 'qemu')
   const cache = await compile(MAIN, 'testbed/mesos/main.ts')
   // On an emulated CPU, the packaged program starts five times faster than the sources.

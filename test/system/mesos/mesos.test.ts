@@ -87,7 +87,9 @@ async function untilServed({ vips }: TestCluster, ...wanted: readonly string[]):
 
 async function untilMesosIs(cluster: TestCluster, wanted: 'current' | 'stale'): Promise<void> {
   await cluster.host.waitFor('/v1/navstar/status', (text) => {
-    const { sources } = (JSON.parse(text) as StatusView).mesos
+    const status = JSON.parse(text) as StatusView
+    const agent = status.sources.filter(({ source }) => source === 'mesos')
+    const sources = [...agent, ...status.mesos.sources]
     return sources.every(({ state }) => state === 'current') === (wanted === 'current')
   })
 }

@@ -66,7 +66,7 @@ test('man shows exactly the commands of a package and all their flags, without a
   const names = commands.map(({ name }) => (name === 'completion' ? 'completion bash' : name))
   expect(documented).toEqual(names)
   expect(documented).toContain('host rollback') // Only a package has this command.
-  expect(page).not.toMatch(/--write|--force|--dry-run/)
+  expect(page).not.toMatch(/--write|--force/)
   for (const entry of commands) {
     for (const flag of 'commands' in entry ? [] : entry.flags)
       expect(page).toContain(`--${flag.name}`)

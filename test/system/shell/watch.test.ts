@@ -27,7 +27,7 @@ test('top fits the terminal, sorts on a key press, and restores the terminal', a
   await requireFeature(ctx, 'shells')
   const top = `'${PROGRAM}' top ${'w'.repeat(50)} ${await serveRoutes(FAKE_CLUSTER_API_ROUTES)}`
   const { tmux, shows } = await openTerminal(`echo before; ${top}; echo exit $?; cat`)
-  await shows(/^99 services.*p99 ms\n(requests-w+… +degraded[^\n]+-\n){6}[\d:]+ {2}q quit/s)
+  await shows(/^99 services.*p99 ms\n(attempts-w+… +degraded[^\n]+-\n){6}[\d:]+ {2}q quit/s)
   await tmux('resize-window', '-x', '126', '-y', '8')
   await tmux('send-keys', 'f')
   await shows(/p99 ms\n(failures-w{50} .*\n){2}[\d:]+ {2}q quit/)

@@ -20,6 +20,10 @@ describe('gossip', () => {
     expect(run(name, {}).failure, replay).toBeUndefined()
   })
 
+  it('comes to rest although tampered responses cause further requests', () => {
+    expect(run('byzantine', { nodes: 10, seed: 7 }).failure).toBeUndefined()
+  })
+
   it('converges with real signatures', () => {
     expect(run('rolling', { nodes: 4, createSigner: createRealSigner }).failure).toBeUndefined()
   })

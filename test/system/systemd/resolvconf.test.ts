@@ -283,13 +283,7 @@ function testHost({ run: on }: SystemdHost): TestHost {
   return {
     on,
     navstar: (verb = 'show', ...flags) =>
-      on(NAVSTAR, [
-        'host',
-        'resolver',
-        verb,
-        ...flags,
-        ...(verb.endsWith('install') ? ['--yes'] : []),
-      ]),
+      on(NAVSTAR, ['host', 'resolver', verb, ...flags, ...(verb === 'install' ? ['--yes'] : [])]),
     ask: (name, clients = ON_HOST) =>
       Promise.all(
         clients.map(async ([command = '', ...args]) => {

@@ -104,6 +104,12 @@ const MAX_IN_DATAGRAMS = 4
  */
 const CLONE_WINDOW_MS = 5000
 
+/**
+ * A peer is asked for the same member only once in this time. A response can contain several messages
+ * that cause further requests, and the exchange would then grow without bound.
+ */
+const WANT_INTERVAL_MS = 100
+
 interface CloneCandidate {
   /**
    * The node id of a starting host. That host has asked whether another host already uses the same
@@ -123,6 +129,8 @@ export class StatusExchange {
    * hosts that ask about the same id were cloned from one disk.
    */
   #candidates: readonly CloneCandidate[] = []
+  /** The recent requests, as `<peer> <member>`. */
+  #wanted = { keys: new Set<string>(), sinceMs: 0 }
 
   constructor(ctx: EngineContext, { localMember }: { readonly localMember: LocalMember }) {
     this.#ctx = ctx
@@ -132,9 +140,12 @@ export class StatusExchange {
   /** Requests a node's alive and suspect messages from a peer. */
   want(peer: NodeId, node: NodeId): void {
     const to = this.#ctx.destinationOf(peer)
-    if (to !== undefined && peer !== this.#ctx.self) {
-      this.#ctx.outbox.urgent(to, { kind: 'want-members', nodes: [node] })
-    }
+    const [{ nowMs }, key] = [this.#ctx.step, `${peer} ${node}`]
+    if (nowMs - this.#wanted.sinceMs >= WANT_INTERVAL_MS)
+      this.#wanted = { keys: new Set(), sinceMs: nowMs }
+    if (to === undefined || peer === this.#ctx.self || this.#wanted.keys.has(key)) return
+    this.#wanted.keys.add(key)
+    this.#ctx.outbox.urgent(to, { kind: 'want-members', nodes: [node] })
   }
 
   /**

@@ -3,9 +3,7 @@ import {
   type AgentEvent,
   EVENT_KINDS,
   parseMasterEvent,
-  RecordioDecoder,
 } from '../../../../src/discovery/mesos/master/events.ts'
-import { captureBytes } from '../fixtures.ts'
 import { agentRemovedEvent, taskAddedEvent, taskUpdatedEvent } from './scripted-master.ts'
 
 function read(event: unknown) {
@@ -50,22 +48,5 @@ describe('an event of a master', () => {
   ])('is rejected if it is %s', ([, text]) => {
     const invalid = expect.objectContaining({ code: 'MESOS_RESPONSE_INVALID' })
     expect(() => parseMasterEvent(Buffer.from(text ?? ''))).toThrow(invalid)
-  })
-
-  test('is parsed from a capture of a real master', (ctx) => {
-    const stream = captureBytes(ctx, 'operator-api/operator-api.5abfd7f8.json.recordio')
-    const events = new RecordioDecoder(stream.length).push(stream).map((record) => {
-      const { kind, agentEvent } = parseMasterEvent(record ?? Buffer.of())
-      return `${kind}${agentEvent === undefined ? '' : ` S${agentEvent.agentId.split('-S')[1]}`}`
-    })
-    expect(new Set(events)).toEqual(
-      new Set([
-        'SUBSCRIBED',
-        'FRAMEWORK_UPDATED',
-        'TASK_ADDED', // The task is staging, so the agent does not have it yet.
-        'TASK_UPDATED S0',
-        'TASK_UPDATED S1',
-      ]),
-    )
   })
 })

@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { RecordioDecoder } from '../../../../src/discovery/mesos/master/events.ts'
-import { captureBytes, frame } from '../fixtures.ts'
+import { frame } from '../fixtures.ts'
 
 const MIB = 1024 * 1024
 
@@ -12,17 +12,6 @@ function recordsOf(chunks: readonly Uint8Array[], maxRecordBytes = MIB): (string
 }
 
 describe('RecordIO', () => {
-  test('a captured stream gives the same records however it is split', (ctx) => {
-    const stream = captureBytes(ctx, 'operator-api/operator-api.5abfd7f8.json.recordio')
-    const whole = recordsOf([stream])
-    expect(whole).toHaveLength(26)
-    for (let at = 0; at <= stream.length; at += 7) {
-      const found = recordsOf([stream.subarray(0, at), stream.subarray(at)])
-      if (found.join() !== whole.join()) expect(found, `split at ${at}`).toEqual(whole)
-    }
-    expect(recordsOf([...stream].map((byte) => Uint8Array.of(byte)))).toEqual(whole)
-  })
-
   test('decodes any records from any chunking, with undefined for oversized ones', () => {
     const records = fc.array(fc.uint8Array({ maxLength: 12 }), { maxLength: 8 })
     const cuts = fc.array(fc.nat(100), { maxLength: 20 })

@@ -13,6 +13,7 @@ import '../../conformance/differential.test.ts'
 import '../../conformance/repair.test.ts'
 import '../../conformance/drains.test.ts'
 import '../../conformance/kill-ipvs.test.ts'
+import '../../conformance/switch-ipvs.test.ts'
 // Must run last: it removes a container's path to the host.
 import '../../conformance/isolated-namespace.test.ts'
 import { beforeEach, expect, it } from 'vitest'
@@ -21,16 +22,21 @@ import { ADDRESSES, BRIDGE, UPLINK } from '../../conformance/network.ts'
 import { service, tcp, udp } from '../../conformance/rig.ts'
 import { useDataplaneFixture } from '../../conformance/use-rig.ts'
 
-/**
- * The cases that run in the guest. The remainder run only on hosts: other dataplanes, bridge
- * netfilter (irrelevant to IPVS), traffic shares over hundreds of connections (also covered by a
- * randomised table), and a second address family. Killing the process is tested under load.
- */
-const PROVEN =
-  /^(dataplane ipvs|the ipvs dataplane(?! on a bridge with))(?!.*(spreads|from a container$|is killed; |seed \d+[1-9]$))/
+/** The IPVS cases. Those of the other dataplanes run on the machine's own kernel. */
+const IS_IPVS = /^(dataplane ipvs|the ipvs dataplane)/
 
-beforeEach((ctx) => {
-  if (!PROVEN.test(ctx.task.fullTestName)) ctx.skip('reason: hosts prove it')
+/**
+ * The slow cases, which only `../ipvs-all.test.ts` runs: bridge netfilter, traffic shares over hundreds
+ * of connections, further random tables, and killing the process at each step.
+ */
+const IS_SLOW = /on a bridge with|spreads|from a container$|is killed; |seed \d+[1-9]$/
+
+beforeEach(({ task: { fullTestName: name }, skip }) => {
+  skip(!IS_IPVS.test(name), 'reason: it is not about IPVS')
+  skip(
+    IS_SLOW.test(name) && process.env['ALL_IPVS'] !== '1',
+    'reason: npm run test:release runs it',
+  )
 })
 
 const rig = useDataplaneFixture({ kind: 'ipvs' }, (opened) => opened.serve('remote', 8080))

@@ -1,7 +1,6 @@
 /**
  * Three systemd hosts that run a given package under the chaos test's load. Host 3 uses
- * systemd-resolved. The set-up uses only commands and options that version 0.1.0 has, so the
- * allocation store is a ZooKeeper on the router.
+ * systemd-resolved.
  *
  * Each host has three servers, which answer TCP and UDP with a name such as `cni@2`:
  *
@@ -16,7 +15,7 @@
  */
 import { copyFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { expect, vi } from 'vitest'
+import { expect } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
 import type { CallTarget, LookupTarget } from '../../../../testbed/chaos/client-protocol.ts'
 import { ChaosClients } from '../../../../testbed/chaos/clients.ts'
@@ -24,7 +23,6 @@ import { quoteCommand, testbedCommand } from '../../../../testbed/host/host-proc
 import { SupervisedProcess } from '../../../../testbed/host/supervised-process.ts'
 import { type Lan, USE_RESOLVED } from '../../../../testbed/lan/lan.ts'
 import { ENTER_CGROUP } from '../../../../testbed/lan/machine.ts'
-import { ZooKeeperServer } from '../../../../testbed/zookeeper.ts'
 
 export const HOSTS: readonly number[] = [1, 2, 3]
 export const POLL_OPTIONS = { timeout: 90_000, interval: 500 } as const
@@ -33,12 +31,6 @@ const WEB = 'web.services.l4lb.thisdcos.directory'
 const PORT = 7000
 /** This mount lets the busybox image run Node. */
 const DOCKER_RUN = `docker run --detach -v '${CHECKOUT}:${CHECKOUT}:ro'`
-
-const CREATE_DOCKER_NETWORK = `
-  docker network create --ipam-driver navstar --ipam-opt network=dcos \\
-    --subnet "$(ip -4 route show dev m-dcos proto kernel | cut -d' ' -f1)" \\
-    --opt com.docker.network.bridge.name=m-dcos --opt com.docker.network.driver.mtu=1420 \\
-    --opt com.docker.network.bridge.enable_ip_masquerade=false dcos`
 
 const serve = (name: string) =>
   quoteCommand(testbedCommand('chaos/server-main.ts', '--port', `${PORT}`, '--name', name))
@@ -51,7 +43,6 @@ export class LoadedCluster {
   readonly #clientProcesses: SupervisedProcess[] = []
   /** The address of each overlay container, by the name of its server. */
   readonly #addresses = new Map<string, string>()
-  #zooKeeper: ZooKeeperServer | undefined
 
   constructor(lan: Lan) {
     this.lan = lan
@@ -95,53 +86,35 @@ export class LoadedCluster {
 
   async close(): Promise<void> {
     for (const client of this.#clientProcesses) client.expectExit()
-    await this.#zooKeeper?.stop()
     await this.lan.close()
   }
 
   async #form(deb: string, dataplane: string): Promise<void> {
     const { lan } = this
-    const fabric = `/proc/${lan.router.systemd.pid}/ns/net`
-    this.#zooKeeper = await ZooKeeperServer.createOnFabric(lan.folder, fabric)
-    this.#zooKeeper.start()
-    await this.#zooKeeper.serving()
     await lan.setNames(['192.0.2.7 wiki.corp.example'])
     await lan.host(3).sh(USE_RESOLVED)
     for (const number of HOSTS) {
       await lan
         .host(number)
-        .sh(`mkdir /etc/navstar; echo 'plane: ${dataplane}' >/etc/navstar/config.yaml`)
+        .sh(`mkdir /etc/navstar; echo 'dataplane: ${dataplane}' >/etc/navstar/config.yaml`)
       await this.install(number, deb)
     }
-    const keys = await lan
-      .host(1)
-      .sh('navstar cluster keys add --file /root/keys >/dev/null 2>&1; cat /root/keys')
-    const config = [
-      'cluster-id: blue',
-      'gossip-key-file: /etc/navstar/keys.json',
-      'gossip-seed: [10.99.0.1, 10.99.0.2]',
-      `overlay-store: zk://${this.#zooKeeper.host}/navstar`,
-      'docker-socket: /run/docker/plugins/navstar.sock',
-    ]
-    for (const host of HOSTS.map((number) => lan.host(number))) {
-      await host.sh('umask 077; cat >/etc/navstar/keys.json', keys)
-      await host.sh('cat >>/etc/navstar/config.yaml; systemctl restart navstar', config.join('\n'))
-      await vi.waitFor(() => host.sh(CREATE_DOCKER_NETWORK), POLL_OPTIONS)
-      await host.sh('navstar setup --yes')
-    }
+    await lan.host(1).sh('navstar init')
+    const { token } = JSON.parse(await lan.host(1).sh('navstar cluster tokens create --json'))
+    for (const number of HOSTS.slice(1)) await lan.host(number).sh(`navstar join ${token}`)
   }
 
   async #startDockerServer(number: number, kind: string): Promise<void> {
     const address = await this.lan.host(number).sh(`
-      ${DOCKER_RUN} --network dcos --name ${kind} busybox ${serve(`${kind}@${number}`)} >/dev/null
-      docker inspect --format '{{.NetworkSettings.Networks.dcos.IPAddress}}' ${kind}`)
+      ${DOCKER_RUN} --network navstar --name ${kind} busybox ${serve(`${kind}@${number}`)} >/dev/null
+      docker inspect --format '{{.NetworkSettings.Networks.navstar.IPAddress}}' ${kind}`)
     await this.#addOverlayServer(`${kind}@${number}`, address)
   }
 
   async #startCniServer(number: number): Promise<void> {
     const result = await this.lan.host(number).sh(`
       ip netns add cni
-      echo '{"cniVersion":"1.0.0","name":"dcos","type":"navstar-cni"}' | CNI_COMMAND=ADD CNI_CONTAINERID=cni \\
+      echo '{"cniVersion":"1.0.0","name":"navstar","type":"navstar-cni"}' | CNI_COMMAND=ADD CNI_CONTAINERID=cni \\
         CNI_NETNS=/run/netns/cni CNI_IFNAME=eth0 CNI_PATH=/ /opt/navstar/current/bin/navstar-cni
       systemd-run --quiet nsenter --net=/run/netns/cni ${serve(`cni@${number}`)}`)
     await this.#addOverlayServer(`cni@${number}`, JSON.parse(result).ips[0].address.split('/')[0])
@@ -210,7 +183,6 @@ export class LoadedCluster {
       this.lan.host(number).systemd.spawn(command),
     )
     this.#clientProcesses.push(client)
-    // In 0.1.0, Docker's isolation blocks VIP traffic between two Docker networks of one host.
-    this.clients.add(name, client, place === 'host' ? undefined : dbName(number))
+    this.clients.add(name, client)
   }
 }

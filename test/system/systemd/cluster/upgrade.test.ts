@@ -2,8 +2,7 @@
  * Upgrades a cluster of the previous release host by host, under load, and rolls hosts back. No
  * request may fail and no connection may break.
  *
- * `PREVIOUS_PACKAGE` names that release's `.deb`. `NEXT_PACKAGE` may name the result of
- * `npm run package`; by default the test packs this checkout.
+ * Both packages are built from this checkout, unless `PREVIOUS_PACKAGE` or `NEXT_PACKAGE` names a `.deb`.
  */
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -11,6 +10,7 @@ import { expect, test, vi } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
 import type { HostRequestFailure } from '../../../../testbed/chaos/clients.ts'
 import { Lan } from '../../../../testbed/lan/lan.ts'
+import { makeDeb } from '../../../../testbed/lan/releases.ts'
 import { requireFeature } from '../../../feature.ts'
 import { HOSTS, LoadedCluster, POLL_OPTIONS } from './loaded-cluster.ts'
 
@@ -28,9 +28,7 @@ test.for(['ebpf', 'nftables'] as const)(
   'no request fails while the previous release is upgraded and rolled back on %s',
   { timeout: 1_200_000 },
   async (dataplane, ctx) => {
-    if (!PREVIOUS_PACKAGE)
-      return ctx.skip("reason: needs PREVIOUS_PACKAGE, the last release's .deb")
-    for (const feature of ['root', dataplane, 'systemd', 'loop', 'zookeeper'] as const)
+    for (const feature of ['root', dataplane, 'systemd', 'loop'] as const)
       await requireFeature(ctx, feature)
     const cluster = new LoadedCluster(await Lan.start(HOSTS.length))
     ctx.onTestFinished(() => saveJournals(cluster.lan, dataplane).finally(() => cluster.close()))
@@ -53,8 +51,6 @@ test.for(['ebpf', 'nftables'] as const)(
       const next = await cluster.install(number, NEXT_PACKAGE || lan.deb)
       expect(next).not.toBe(previous)
       expect(await lan.host(number).sh(RUNNING_VERSIONS)).toBe(next)
-      // A timer would convert the resolver's set-up within a minute.
-      await lan.host(number).sh('systemctl start navstar-resolvconf')
       await expectUndisturbed(`upgrade of host ${number}`)
       // Whatever the previous release has left on the links must not hinder the fast path.
       const { overlay } = JSON.parse(await lan.host(number).sh('navstar status --json'))
@@ -66,7 +62,7 @@ test.for(['ebpf', 'nftables'] as const)(
         })
     }
 
-    await cluster.start(PREVIOUS_PACKAGE, dataplane)
+    await cluster.start(PREVIOUS_PACKAGE || (await makeDeb(lan.folder, '0.9')), dataplane)
     const previous = await lan.host(1).sh(RUNNING_VERSIONS)
     await expectUndisturbed(`start of ${previous}`)
 
