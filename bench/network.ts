@@ -2,7 +2,7 @@
 import { mkdir } from 'node:fs/promises'
 import { execCommand } from '../src/base/exec.ts'
 import type { Ip } from '../src/model/ip.ts'
-import { ipBatch } from '../testbed/network/ip-command.ts'
+import { addNamespaces, ipBatch } from '../testbed/network/ip-command.ts'
 import type { HostSandbox } from '../testbed/sandbox/layout.ts'
 
 /** Returns the addresses at both ends of a client's link. */
@@ -13,8 +13,7 @@ export function linkAddresses(number: number): { readonly client: Ip; readonly s
 /** Creates an empty namespace and the host's cgroup. */
 export async function addNamespace(host: HostSandbox): Promise<void> {
   await mkdir(host.cgroup, { recursive: true })
-  await ipBatch([`netns add ${host.namespace}`])
-  await ipIn(host, ['link set lo up'])
+  await addNamespaces(host.namespace)
 }
 
 /** Creates a client's namespace and its link to the server. */

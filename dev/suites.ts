@@ -20,7 +20,7 @@ export const IS_RELEASE: boolean = process.env['RELEASE_TESTS'] === '1'
 
 /** The files that take too long for every change. */
 const RELEASE_FILES =
-  /\/(guest\/(migration|ipvs-all)|systemd\/cluster\/upgrade|e2e\/leak)\.test\.ts$/
+  /\/(guest\/(migration|ipvs-all)|systemd\/cluster\/(upgrade|faults)|e2e\/leak)\.test\.ts$/
 
 /** In the order in which they start: the longest first. */
 export const SUITES: readonly Suite[] = [

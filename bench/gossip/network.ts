@@ -9,7 +9,7 @@
 import { mkdir } from 'node:fs/promises'
 import { execCommand } from '../../src/base/exec.ts'
 import type { Ip } from '../../src/model/ip.ts'
-import { ipBatch } from '../../testbed/network/ip-command.ts'
+import { addNamespaces, ipBatch } from '../../testbed/network/ip-command.ts'
 import { type FleetPlaces, nodePlaces } from './places.ts'
 
 const MAX_IN_FLIGHT = 4
@@ -35,7 +35,7 @@ export async function addNetwork(places: FleetPlaces, size: number): Promise<voi
   const { fabric } = places
   const numbers = numbersTo(size)
   const spaces = numbers.map((number) => nodePlaces(places, number))
-  await ipBatch([fabric, ...spaces.map(({ namespace }) => namespace)].map((n) => `netns add ${n}`))
+  await addNamespaces(fabric, ...spaces.map(({ namespace }) => namespace))
   await shellIn(fabric, NO_IPV6)
   for (const { cgroup } of spaces) await mkdir(cgroup, { recursive: true })
   await forEach(numbers, (number) => shellIn(nodePlaces(places, number).namespace, NO_IPV6))

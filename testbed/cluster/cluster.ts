@@ -24,8 +24,8 @@ export interface ClusterOptions {
   readonly dataplane: 'auto' | 'ebpf' | 'nftables' | 'ipvs'
   /** The content of the networks file. Defaults to one open and one isolated network. */
   readonly networks?: readonly object[]
-  /** Whether h1 holds the embedded allocation store. By default, all hosts share one file. */
-  readonly isStoreEmbedded?: boolean
+  /** Whether all hosts share one file as the allocation store. By default, h1 holds the embedded store. */
+  readonly hasFileStore?: boolean
   /** Aborting stops the creation of further hosts and backends. */
   readonly signal?: AbortSignal
 }
@@ -131,7 +131,7 @@ export class Cluster {
       ...['--gossip-seed', seeds.map(({ ip }) => `${ip}:${GOSSIP_PORT}`).join()],
       ...host.overlay.daemonOptions,
       ...(this.#options.domain ? ['--dns-domain', this.#options.domain] : []),
-      ...(this.#options.isStoreEmbedded ? ['--overlay-store', `node://${this.host('h1').ip}`] : []),
+      ...(this.#options.hasFileStore ? [] : ['--overlay-store', `node://${this.host('h1').ip}`]),
       ...(host.hasMaster && followsMasters ? ['--masters', this.#formatMasterUrls()] : []),
       ...flags,
     )

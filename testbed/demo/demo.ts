@@ -78,7 +78,6 @@ async function show({ sandbox }: OwnedSandbox, options: RunOptions): Promise<boo
     backendsPerHost,
     dataplane,
     signal,
-    isStoreEmbedded: true,
   })
   print(
     `${hosts} hosts, each with a Mesos agent, ${backendsPerHost} tasks labelled VIP_0: /web:80, and a daemon:`,

@@ -4,10 +4,10 @@
  */
 import { mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { execCommand } from '../../src/base/exec.ts'
 import { CNI_PLUGIN_PATH } from '../../src/base/paths.ts'
 import type { LoadReport } from '../load/load-report.ts'
 import type { SimulatedTask } from '../mesos/task.ts'
+import { addNamespaces } from '../network/ip-command.ts'
 import { writeResolvConf } from '../network/topology.ts'
 import type { HostSandbox, Sandbox } from '../sandbox/layout.ts'
 import { collectOutput, sendRequests, spawnOnHost, startBackendProcess } from './host-process.ts'
@@ -115,8 +115,7 @@ export async function attachContainer(
   }: { name?: string; portMappings?: readonly object[] | undefined } = {},
 ): Promise<OverlayContainer> {
   const namespace = `${host.namespace}-${name}`
-  await execCommand('ip', ['netns', 'add', namespace])
-  await execCommand('ip', ['-n', namespace, 'link', 'set', 'lo', 'up'])
+  await addNamespaces(namespace)
   await writeResolvConf({ namespace })
   const configuration = join(cniDirectory, `${network}.conf`)
   await mkdir(cniDirectory, { recursive: true })

@@ -3,13 +3,13 @@
  * a powered-off host is down. During a partition each side has its own bridge.
  */
 import type { Sandbox } from '../sandbox/layout.ts'
-import { ipBatch, ipIn, setSysctls } from './ip-command.ts'
+import { addNamespaces, ipIn, setSysctls } from './ip-command.ts'
 
 /** The bridge that connects all hosts while there is no partition. */
 export const MAIN_BRIDGE = 'br0'
 
 export async function addFabric({ fabric }: Sandbox): Promise<void> {
-  await ipBatch([`netns add ${fabric}`])
+  await addNamespaces(fabric)
   await setSysctls(fabric)
   await ipIn(fabric, [
     'link set lo up',

@@ -1,5 +1,11 @@
-/** Runs `ip -batch` commands and sets the sysctls of new network namespaces. */
+/** Creates network namespaces, sets their sysctls, and runs `ip -batch` commands. */
 import { execCommand } from '../../src/base/exec.ts'
+
+/** Creates named network namespaces whose loopback link is up. */
+export async function addNamespaces(...names: readonly string[]): Promise<void> {
+  await ipBatch(names.map((name) => `netns add ${name}`))
+  for (const name of names) await ipIn(name, ['link set lo up'])
+}
 
 /**
  * Runs `ip -batch` lines in a namespace. Lines that start with `-6 ` run last, in a second batch.

@@ -16,9 +16,9 @@ import {
   type OptionTexts,
   selectSharedOptions,
 } from '../../config/cluster.ts'
-import { composeConfig } from '../../config/config.ts'
 import { findSourceAddress } from '../../discovery/discovery.ts'
 import { describeBlockedSeed } from '../../doctor/node-ports.ts'
+import { GOSSIP_PORT } from '../../gossip/config.ts'
 import {
   type Admission,
   formatSeed,
@@ -26,6 +26,7 @@ import {
   parseJoinToken,
   redeemJoinToken,
 } from '../../gossip/gossip.ts'
+import { parseEndpoint } from '../../model/endpoint.ts'
 import { type CliCommand, callDaemonApi, type ParsedArgs, requireRoot } from '../command.ts'
 import {
   ENROLL_FLAGS,
@@ -133,9 +134,10 @@ async function findNonDefaultAddress(
   const isChosen =
     config.nodeIp ?? config.ipDetect ?? config.gossip.listen.address ?? status?.agentIp ?? clusterId
   if (isChosen !== undefined) return undefined
-  const { gossip } = composeConfig({ flags: { 'gossip-seed': seeds }, environment: {} })
+  const { listen } = config.gossip
+  const peers = seeds.split(',').flatMap((seed) => parseEndpoint(seed, GOSSIP_PORT) ?? [])
   // The daemon falls back to the default route while the seeds have none.
-  const found = await Promise.all([gossip, { ...gossip, seeds: [] }].map(findSourceAddress))
+  const found = await Promise.all([peers, []].map((seeds) => findSourceAddress({ listen, seeds })))
   return found.every((address) => address === localAddress) ? undefined : localAddress
 }
 

@@ -180,7 +180,13 @@ it('a daemon that cannot load its dataplane exits before it creates the overlay'
   for (const feature of ['root', 'ebpf'] as const) await requireFeature(ctx, feature)
   const { sandbox, close } = await createSandbox(`l${process.pid.toString(36)}`)
   onTestFinished(close)
-  const cluster = await Cluster.open({ sandbox, hosts: 1, backendsPerHost: 0, dataplane: 'ebpf' })
+  const cluster = await Cluster.open({
+    sandbox,
+    hosts: 1,
+    backendsPerHost: 0,
+    dataplane: 'ebpf',
+    hasFileStore: true,
+  })
   const host = cluster.host('h1')
   // The probe still passes, but the loader cannot pin a map where a directory exists.
   await mkdir(join(host.sandbox.pinDirectory, LAYOUT_VERSION, 'vips'), { recursive: true })

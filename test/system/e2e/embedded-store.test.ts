@@ -143,7 +143,6 @@ async function start({ sandbox }: OwnedSandbox) {
     hosts: 3,
     backendsPerHost: 0,
     dataplane: 'nftables',
-    isStoreEmbedded: true,
   })
   const [h1, h2, h3] = [cluster.host('h1'), cluster.host('h2'), cluster.host('h3')]
   const startDaemon = (host: ClusterHost) => cluster.startDaemon(host, { followsMasters: false })

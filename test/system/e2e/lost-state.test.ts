@@ -116,6 +116,7 @@ async function start({ sandbox }: OwnedSandbox) {
     hosts: 2,
     backendsPerHost: 1,
     dataplane: 'nftables',
+    hasFileStore: true,
   })
   await cluster.startDaemons()
   for (const host of cluster.hosts) await host.overlay.attach('dcos', [])

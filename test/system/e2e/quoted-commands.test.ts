@@ -147,7 +147,6 @@ async function openExample(): Promise<{ host: ClusterHost; values: Values }> {
     backendsPerHost: 0,
     containersPerHost: 2,
     dataplane: 'nftables',
-    isStoreEmbedded: true,
     networks: [{ name: 'db', subnets: ['9.0.0.0/8/24'] }],
   })
   const [host, peer] = [cluster.host('h1'), cluster.host('h2')]

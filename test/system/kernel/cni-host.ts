@@ -16,7 +16,13 @@ import { startCni } from '../../../src/cni/cni.ts'
 import type { ContainerIpam } from '../../../src/model/attachment.ts'
 import { attachmentKeyOf } from '../../../src/model/attachment.ts'
 import type { NetworkName } from '../../../src/model/network.ts'
-import { ipBatch, ipIn, removeNamespaces, setSysctls } from '../../../testbed/network/ip-command.ts'
+import {
+  addNamespaces,
+  ipBatch,
+  ipIn,
+  removeNamespaces,
+  setSysctls,
+} from '../../../testbed/network/ip-command.ts'
 import { recordedAddresses } from '../../cni/recorded-addresses.ts'
 import { removeOrphans } from './tunnel/fabric.ts'
 
@@ -71,7 +77,7 @@ export class CniHost {
   static async open(addresses?: ContainerIpam): Promise<CniHost> {
     await removeOrphans(`${PREFIX}-`)
     const host = new CniHost(await mkdtemp(join(tmpdir(), `${PREFIX}-`)), addresses)
-    await ipBatch([`netns add ${host.name}`])
+    await addNamespaces(host.name)
     await setSysctls(host.name)
     await ipIn(host.name, [
       'link set lo up',

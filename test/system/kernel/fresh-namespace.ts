@@ -1,6 +1,7 @@
 import { onTestFinished, type TestContext } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
 import { type NetNamespace, openNamespace } from '../../../src/kernel/namespace.ts'
+import { addNamespaces } from '../../../testbed/network/ip-command.ts'
 import { type Feature, requireFeature } from '../../feature.ts'
 
 let count = 0
@@ -13,7 +14,7 @@ interface FreshNamespace extends Omit<NetNamespace, 'close'> {
 
 export async function makeNamespace(): Promise<FreshNamespace> {
   const name = `nsv-fresh-${process.pid}-${count++}`
-  await execCommand('sh', ['-ec', `ip netns add ${name}; ip -n ${name} link set lo up`])
+  await addNamespaces(name)
   const path = `/run/netns/${name}`
   const namespace = await openNamespace(path)
   const close = async () => {

@@ -8,7 +8,7 @@ import { execCommand } from '../../../../src/base/exec.ts'
 import { Table } from '../../../../src/base/table.ts'
 import type { Ip } from '../../../../src/model/ip.ts'
 import { addContainer } from '../../../../testbed/network/bridged-namespace.ts'
-import { ipIn, removeNamespaces } from '../../../../testbed/network/ip-command.ts'
+import { addNamespaces, ipIn, removeNamespaces } from '../../../../testbed/network/ip-command.ts'
 import { peerOf } from '../../../overlay/cluster.ts'
 import { type DatagramProbe, findArrivingDatagrams } from '../probes.ts'
 import { usePolicyFixture } from './fixture.ts'
@@ -124,7 +124,7 @@ describe('the VXLAN port', () => {
 
   test.for([4, 6] as const)('drops a node’s address on another link, on IPv%i', async (family) => {
     const [host, stranger] = [basename(at('h2')), `${basename(at('h2'))}-stranger`]
-    await execCommand('ip', ['netns', 'add', stranger])
+    await addNamespaces(stranger)
     onTestFinished(async () => {
       await ipIn(host, ['link delete eth1'])
       await removeNamespaces([stranger])

@@ -15,7 +15,7 @@ import type { Ip } from '../../../../src/model/ip.ts'
 import { hostAddresses } from '../../../../testbed/network/addresses.ts'
 import { addBridgedNamespace, addContainer } from '../../../../testbed/network/bridged-namespace.ts'
 import {
-  ipBatch,
+  addNamespaces,
   ipIn,
   removeNamespaces,
   setSysctls,
@@ -59,7 +59,7 @@ export async function openFabric(mtu = 1500, names = `${PREFIX}${process.pid}-`)
   const fabric = `${prefix}-f`
   const made = [fabric]
   const hostName = (number: number) => `${prefix}-h${number}`
-  await ipBatch([`netns add ${fabric}`])
+  await addNamespaces(fabric)
   await setSysctls(fabric)
   await ipIn(fabric, [`link add name br0 mtu ${mtu} type bridge`, 'link set br0 up'])
   return {

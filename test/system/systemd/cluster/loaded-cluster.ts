@@ -13,12 +13,12 @@
  * run on each host and in both overlay containers. They call every VIP by address and by name, and
  * every overlay container directly.
  */
-import { copyFile } from 'node:fs/promises'
+import { copyFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
 import type { CallTarget, LookupTarget } from '../../../../testbed/chaos/client-protocol.ts'
-import { ChaosClients } from '../../../../testbed/chaos/clients.ts'
+import { ChaosClients, type HostRequestFailure } from '../../../../testbed/chaos/clients.ts'
 import { quoteCommand, testbedCommand } from '../../../../testbed/host/host-process.ts'
 import { SupervisedProcess } from '../../../../testbed/host/supervised-process.ts'
 import { type Lan, USE_RESOLVED } from '../../../../testbed/lan/lan.ts'
@@ -27,6 +27,8 @@ import { ENTER_CGROUP } from '../../../../testbed/lan/machine.ts'
 export const HOSTS: readonly number[] = [1, 2, 3]
 export const POLL_OPTIONS = { timeout: 90_000, interval: 500 } as const
 
+/** About ten seconds of load, in which the late effects of a step show. */
+const REQUESTS_AFTER_STEP = 10_000
 const WEB = 'web.services.l4lb.thisdcos.directory'
 const PORT = 7000
 /** This mount lets the busybox image run Node. */
@@ -84,9 +86,32 @@ export class LoadedCluster {
     await this.#setWebBackends('new')
   }
 
-  async close(): Promise<void> {
+  /** Checks that every host is healthy on this dataplane, and that no request has failed since the last call. */
+  async expectUndisturbed(step: string, dataplane: string): Promise<void> {
+    const { lan, clients } = this
+    const wanted = clients.requests + REQUESTS_AFTER_STEP
+    await expect.poll(() => clients.requests, POLL_OPTIONS).toBeGreaterThan(wanted)
+    for (const number of HOSTS) {
+      const status = await vi.waitFor(() => lan.host(number).sh('navstar status'), POLL_OPTIONS)
+      expect(status).toContain(dataplane)
+      expect(status).toContain('3 alive')
+    }
+    const failures = await clients.collectFailures()
+    console.log(`${step}: ${failures.length} failures; ${clients.requests} requests so far`)
+    expect.soft(describeFailures(failures), step).toEqual([])
+  }
+
+  /** Saves the hosts' journals as `.build/logs/NAME-hostN.log`, with the failures' monotonic clock. */
+  async close(name: string): Promise<void> {
     for (const client of this.#clientProcesses) client.expectExit()
-    await this.lan.close()
+    try {
+      for (const number of HOSTS) {
+        const { output } = await this.lan.host(number).try('journalctl --output=short-monotonic')
+        await writeFile(join(CHECKOUT, `.build/logs/${name}-host${number}.log`), output)
+      }
+    } finally {
+      await this.lan.close()
+    }
   }
 
   async #form(deb: string, dataplane: string): Promise<void> {
@@ -185,4 +210,16 @@ export class LoadedCluster {
     this.#clientProcesses.push(client)
     this.clients.add(name, client)
   }
+}
+
+/** Returns one line for each group of similar failures. */
+function describeFailures(failures: readonly HostRequestFailure[]): readonly string[] {
+  const groups = Map.groupBy(
+    failures,
+    ({ kind, host, label, cause }) => `${kind} from ${host} to ${label}: ${cause}`,
+  )
+  return [...groups].map(([text, group]) => {
+    const seconds = group.map(({ startedMs }) => (startedMs / 1000).toFixed(3))
+    return `${group.length} × ${text}, from ${seconds[0]} to ${seconds.at(-1)} s`
+  })
 }
