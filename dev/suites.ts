@@ -19,8 +19,17 @@ export interface Suite {
 export const IS_RELEASE: boolean = process.env['RELEASE_TESTS'] === '1'
 
 /** The files that take too long for every change. */
-const RELEASE_FILES =
-  /\/(guest\/(migration|ipvs-all)|systemd\/cluster\/(upgrade|faults)|e2e\/leak)\.test\.ts$/
+const RELEASE_FILES = [
+  'chaos/chaos',
+  'e2e/leak',
+  'e2e/migration',
+  'guest/ipvs-all',
+  'guest/migration',
+  'guest/without-ipv6',
+  'systemd/cluster/faults',
+  'systemd/cluster/upgrade',
+  'systemd/package/power-loss',
+].map((name) => `test/system/${name}.test.ts`)
 
 /** In the order in which they start: the longest first. */
 export const SUITES: readonly Suite[] = [
@@ -139,7 +148,7 @@ export function selectSuites(
   const paths = globSync('test/system/**/*.test.ts', {
     cwd,
     exclude: [`${INSIDE_GUEST}/**`],
-  }).filter((path) => RELEASE_FILES.test(path) === isRelease)
+  }).filter((path) => RELEASE_FILES.includes(path) === isRelease)
   const matches = (path: string, word: string) =>
     path.includes(SUITE_NAMES.includes(word) ? `test/system/${word}/` : word)
   const selected = paths.filter(

@@ -79,11 +79,15 @@ export async function findSourceAddress({
   listen,
   seeds,
 }: NodeIpOptions['gossip']): Promise<Ip | undefined> {
-  const peers = seeds.map(({ address }) => address).filter((address) => !isLoopback(address))
-  for (const destination of [...peers, ...PROBE_DESTINATIONS]) {
+  const links = Object.values(networkInterfaces()).flat()
+  const isOwn = (ip: Ip) => links.some((link) => link?.address === ip)
+  const listed = seeds.map(({ address }) => address).filter((address) => !isLoopback(address))
+  const own = listed.filter(isOwn)
+  for (const destination of [...listed.filter((ip) => !isOwn(ip)), ...own, ...PROBE_DESTINATIONS]) {
     const socket = createSocket(isIpv4(destination) ? 'udp4' : 'udp6')
     try {
-      socket.bind(0, listen.address)
+      // The kernel would reach a secondary address of this host from the primary one.
+      socket.bind(0, listen.address ?? own.find((ip) => ip === destination))
       await once(socket, 'listening')
       socket.connect(9, destination)
       await once(socket, 'connect')

@@ -7,7 +7,7 @@ test('every system test file runs in one of the two commands, and no suite is em
   const both = [...selections, ...selectSuites([], true).selections]
   const files = globSync('test/system/**/*.test.ts').filter((path) => !path.includes(INSIDE_GUEST))
   expect(both.flatMap((selection) => selection.files).sort()).toEqual(files.sort())
-  expect(selections.map(({ suite }) => suite)).toEqual(SUITES)
+  expect(new Set(both.map(({ suite }) => suite))).toEqual(new Set(SUITES))
 })
 
 test('the name of a suite does not select the files of other suites', () => {

@@ -379,7 +379,9 @@ export function findInvalidation(
     case 'link':
       return classifyLinkEvent(subject, expected)
     case 'address':
-      return isOurAddress(subject, expected) ? 'links' : 'underlay'
+      if (isOurAddress(subject, expected)) return 'links'
+      // Every link has a link-local address, which comes and goes with it.
+      return subject.startsWith('fe80:') ? undefined : 'underlay'
     case 'route':
       if (isOurRoute(subject, expected)) return 'tables'
       return isRouteToPeer(subject, peerIps) ? 'underlay' : undefined

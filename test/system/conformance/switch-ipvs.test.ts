@@ -22,7 +22,9 @@ describe.each(['ebpf', 'nftables'] as const)('the ipvs dataplane alternating wit
   const fixture = useDataplaneFixture({ kind: 'ipvs' }, async (opened) => {
     for (const site of BACKENDS) await opened.serve(site, 8080)
   })
-  beforeEach((ctx) => requireFeature(ctx, other))
+  beforeEach(async (ctx) => {
+    for (const feature of ['nftables', other] as const) await requireFeature(ctx, feature)
+  })
 
   const title = `breaks no open connection over ${SWITCHES} switches`
   it(title, { timeout: 120_000 }, async () => {
@@ -34,6 +36,7 @@ describe.each(['ebpf', 'nftables'] as const)('the ipvs dataplane alternating wit
       await openFlows(fixture(), kind)
     }
     const before = await talk(fixture(), kinds)
+    for (const [group, { errors }] of Object.entries(before)) expect(errors, group).toEqual({})
     for (let count = 1; count <= SWITCHES; count++) {
       await switched.switchTo(count % 2 === 0 ? other : 'ipvs')
       const after = await talk(fixture(), kinds)

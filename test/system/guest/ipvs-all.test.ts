@@ -20,7 +20,7 @@ test.for([
     minPassed: 150,
   },
   {
-    name: 'routed clients and the switch to nftables',
+    name: 'routed clients and dataplane switches',
     guest: 'qemu',
     args: '--project conformance --maxWorkers 1 routed-clients switch-ipvs -t ipvs',
     minPassed: 4,

@@ -38,7 +38,13 @@ it.for(['ebpf', 'nftables'] as const)(
     expect(await stream.untilStable(500, 20_000)).toBe(true)
     const failed = stream.since(pulledMs).filter((attempt) => !isAnswered(attempt))
     const lastMs = Math.max(0, ...failed.map(({ startedMs }) => startedMs - pulledMs))
-    const shown = await host.run(navstarCommand('services', 'show', 'web'))
+    const shown = await host.run([
+      'sh',
+      '-c',
+      '! "$@"',
+      'sh',
+      ...navstarCommand('services', 'show', 'web'),
+    ])
     const line = shown.split('\n').find((text) => text.includes(ENDPOINT)) ?? ''
     expect(line).toMatch(/ inactive +0 % +\d+ s .*(none succeeds|connections got no answer)/)
     const failures = new RegExp(

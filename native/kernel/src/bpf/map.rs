@@ -14,6 +14,11 @@ use crate::errno::Errno;
 /// The maximum number of map entries per batch system call. It bounds latency, because a call
 /// cannot be interrupted.
 const BATCH_ENTRIES: usize = 4096;
+
+/// Linux 6.1 takes a new entry from a small cache that an interrupt refills, and reports ENOMEM
+/// while it is empty. Only a shortage that outlasts these waits is an error.
+const REFILL_WAIT: std::time::Duration = std::time::Duration::from_millis(5);
+const MAX_REFILL_WAITS: u32 = 8;
 /// A kernel-internal errno that libc does not define. It indicates a map type without batch
 /// support.
 const ENOTSUPP: i32 = 524;
@@ -186,6 +191,7 @@ impl BpfMapHandle {
         act: impl Fn(&MapFd, usize, usize, bool) -> Result<(), (usize, Errno)>,
     ) {
         let mut next = 0;
+        let mut waits = 0;
         while next < count {
             let is_batch = self.has_batches && count - next > 1;
             let end = if is_batch {
@@ -194,7 +200,7 @@ impl BpfMapHandle {
                 next + 1
             };
             match act(&self.fd, next, end, is_batch) {
-                Ok(()) => next = end,
+                Ok(()) => (next, waits) = (end, 0),
                 Err((0, errno)) if is_batch && is_batch_unsupported(errno) => {
                     // EINVAL means either that batch operations are unsupported or that this entry
                     // is invalid. Retry the entry on its own to find out which.
@@ -204,6 +210,12 @@ impl BpfMapHandle {
                         Err((_, errno)) => failures.record(next, errno),
                     }
                     next += 1;
+                }
+                Err((done, Errno(libc::ENOMEM))) if done > 0 || waits < MAX_REFILL_WAITS => {
+                    waits = if done > 0 { 0 } else { waits + 1 };
+                    next += done;
+                    #[allow(clippy::disallowed_methods, reason = "the kernel signals no refill")]
+                    std::thread::sleep(REFILL_WAIT);
                 }
                 Err((done, errno)) => {
                     failures.record(next + done, errno);

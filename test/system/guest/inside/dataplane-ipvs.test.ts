@@ -13,7 +13,6 @@ import '../../conformance/differential.test.ts'
 import '../../conformance/repair.test.ts'
 import '../../conformance/drains.test.ts'
 import '../../conformance/kill-ipvs.test.ts'
-import '../../conformance/switch-ipvs.test.ts'
 // Must run last: it removes a container's path to the host.
 import '../../conformance/isolated-namespace.test.ts'
 import { beforeEach, expect, it } from 'vitest'

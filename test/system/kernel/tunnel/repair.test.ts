@@ -87,14 +87,17 @@ describe('the tunnel', () => {
     await node.settled()
   })
 
-  test.each(EDITS)('is repaired when %s', async (_, line) => {
+  test.each(EDITS)('is repaired when %s', async (edit, line) => {
     const before = await kernelState(fabric.hostName(1))
+    const drifts = node?.tunnel.status().drifts ?? 0
     await fabric.on(1, 'sh', '-c', line)
     const isBack = async () =>
       withoutNumbers(await kernelState(fabric.hostName(1))) === withoutNumbers(before)
     await until(isBack).catch(() => undefined)
     expect(sorted(await kernelState(fabric.hostName(1)))).toEqual(sorted(before))
-    expect(node?.tunnel.status().drifts).toBeGreaterThan(0)
+    // The event of a new address does not name its link, so it counts as a change of the underlay.
+    if (edit !== 'a foreign address is added')
+      expect(node?.tunnel.status().drifts).toBeGreaterThan(drifts)
   })
 
   test('is not touched by a restart', async () => {

@@ -15,7 +15,7 @@
  */
 import { copyFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { expect } from 'vitest'
+import { expect, vi } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
 import type { CallTarget, LookupTarget } from '../../../../testbed/chaos/client-protocol.ts'
 import { ChaosClients, type HostRequestFailure } from '../../../../testbed/chaos/clients.ts'
