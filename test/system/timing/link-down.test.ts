@@ -45,7 +45,11 @@ it.for(['ebpf', 'nftables'] as const)(
       'sh',
       ...navstarCommand('services', 'show', 'web'),
     ])
-    const line = shown.split('\n').find((text) => text.includes(ENDPOINT)) ?? ''
+    const line =
+      shown
+        .split('In the kernel')[1]
+        ?.split('\n')
+        .find((text) => text.includes(ENDPOINT)) ?? ''
     expect(line).toMatch(/ inactive +0 % +\d+ s .*(none succeeds|connections got no answer)/)
     const failures = new RegExp(
       `navstar_l4lb_backend_failures_total\\{.*backend="${ENDPOINT}"\\} [1-9]`,
