@@ -3,15 +3,22 @@ import { expect, test } from 'vitest'
 import { requireFeature } from '../../feature.ts'
 import { compile, formatFailure, runScript } from './run.ts'
 
-/** The three runs together must stay below the limit in dev/suites.ts. */
+/** All runs together must stay below the limit in dev/suites.ts. */
 const TIMEOUT_MS = 1_150_000
 
 test.for([
   {
-    name: 'every conformance case',
+    name: 'the conformance cases',
     guest: 'uml',
-    args: '--project inside-guest dataplane-ipvs',
-    minPassed: 200,
+    args: "--project inside-guest dataplane-ipvs -t '^(?!.*on a bridge with )'",
+    minPassed: 150,
+  },
+  // These need another fixture than the one that the cases above share.
+  {
+    name: 'the cases with bridge netfilter',
+    guest: 'uml',
+    args: "--project conformance conformance/reach -t 'ipvs dataplane on a bridge with '",
+    minPassed: 10,
   },
   {
     name: 'the paths from clients to VIPs',
