@@ -341,7 +341,8 @@ test('a reload without the key file fails, and the daemon keeps running', async 
   await expect
     .poll(async () => (await host.try('navstar status')).output, POLL_OPTIONS)
     .toContain('read key file')
-  expect(await host.sh('navstar nodes list')).toMatch(/10\.99\.1\.1\b.* alive$/m)
+  // The command exits with 1 as soon as the node has published that problem.
+  expect((await host.try('navstar nodes list')).output).toMatch(/10\.99\.1\.1\b.* alive$/m)
   await host.sh('mv /root/keys.json /etc/navstar; systemctl reload navstar')
 })
 
