@@ -7,8 +7,8 @@ export interface Suite {
   readonly name: string
   readonly description: string
   readonly tools: readonly ToolName[]
-  /** No other suite runs next to it, because it needs both cores or asserts on durations. */
-  readonly isAlone?: boolean
+  /** Each of its files needs a core of its own, because it computes throughout or asserts on durations. */
+  readonly needsCore?: boolean
   /** The least number of its files that run at a time; default 1. */
   readonly workers?: number
   /** The time after which one of its test files is killed; default 500. */
@@ -23,6 +23,7 @@ const RELEASE_FILES = [
   'chaos/chaos',
   'e2e/leak',
   'e2e/migration',
+  'e2e/quoted-commands',
   'guest/ipvs-all',
   'guest/migration',
   'guest/without-ipv6',
@@ -31,16 +32,8 @@ const RELEASE_FILES = [
   'systemd/package/power-loss',
 ].map((name) => `test/system/${name}.test.ts`)
 
-/** In the order in which they start: the longest first. */
+/** In the order in which they start: the longest first, and those that need a core last. */
 export const SUITES: readonly Suite[] = [
-  {
-    name: 'guest',
-    description: 'IPVS, IPsec and the BPF programs on Debian kernels, in UML and QEMU',
-    tools: ['netfilter', 'guest'],
-    fileLimitSeconds: IS_RELEASE ? 3600 : 1200,
-    workers: 2,
-    isAlone: true,
-  },
   {
     name: 'e2e',
     description: 'whole daemons on one or more hosts, with faults',
@@ -100,19 +93,27 @@ export const SUITES: readonly Suite[] = [
     tools: ['shells'],
   },
   {
+    name: 'guest',
+    description: 'IPVS, IPsec and the BPF programs on Debian kernels, in UML and QEMU',
+    tools: ['netfilter', 'guest'],
+    fileLimitSeconds: IS_RELEASE ? 3600 : 1200,
+    workers: IS_RELEASE ? 2 : 1,
+    needsCore: true,
+  },
+  {
     name: 'chaos',
     description: 'one fault of each kind under continuous load; any failed request counts',
     tools: ['netfilter', 'zookeeper'],
-    isAlone: true,
+    needsCore: true,
   },
-  { name: 'browser', description: 'the UI in Chromium', tools: ['chromium'], isAlone: true },
+  { name: 'browser', description: 'the UI in Chromium', tools: ['chromium'], needsCore: true },
   {
     name: 'timing',
     description: 'failover times, incidents and the demo',
     tools: ['netfilter'],
     // The long form of the incidents waits for the cluster to recover after each.
     fileLimitSeconds: process.env['AT_REST'] === '1' ? 1800 : 500,
-    isAlone: true,
+    needsCore: true,
   },
 ]
 

@@ -10,8 +10,9 @@ import { CLIPPY, IS_RELEASE, type Selection, SUITE_NAMES, SUITES, selectSuites }
 import { finishRun, runVitest } from './test-run.ts'
 import { installTools } from './tools.ts'
 
-/** Test files that run at a time. Most of them wait more than they compute. */
-const MAX_WORKERS = 4
+/** Most test files wait more than they compute, so they take one slot. The others take a core's slots. */
+const SLOTS_PER_CORE = 2
+const SLOTS = 2 * SLOTS_PER_CORE
 
 const USAGE = `Usage: npm run test:system [SUITE|WORD…]
 
@@ -35,11 +36,8 @@ else if (unmatched.length > 0) {
 async function runSelected(): Promise<void> {
   const hasClippy = (words.length === 0 && !IS_RELEASE) || words.includes(CLIPPY)
   const [installed, isBuilt] = await Promise.all([install(), build(hasClippy)])
-  if (isBuilt) {
-    await runConcurrently(installed.filter(({ suite }) => !suite.isAlone))
-    for (const each of installed.filter(({ suite }) => suite.isAlone))
-      await runSuite(each, each.suite.workers ?? 1)
-  } else steps.skip('the build failed', ...installed.map(({ suite }) => suite.name))
+  if (isBuilt) await runConcurrently(installed)
+  else steps.skip('the build failed', ...installed.map(({ suite }) => suite.name))
   const selected = [...selections.map(({ suite }) => suite.name), ...(hasClippy ? [CLIPPY] : [])]
   const notRun = SUITE_NAMES.filter((name) => !selected.includes(name))
   finishRun(steps, notRun)
@@ -83,15 +81,17 @@ async function build(hasClippy: boolean): Promise<boolean> {
 }
 
 async function runConcurrently(suites: readonly Selection[]): Promise<void> {
-  const share = Math.floor((MAX_WORKERS - 1) / suites.length)
+  const share = Math.floor((SLOTS - 1) / suites.length)
   const running = new Set<Promise<void>>()
-  let freeWorkers = MAX_WORKERS
+  let freeSlots = SLOTS
   for (const selection of suites) {
-    const workers = Math.max(share, selection.suite.workers ?? 1)
-    while (freeWorkers < workers) await Promise.race(running)
-    freeWorkers -= workers
+    const { needsCore, workers: least = 1 } = selection.suite
+    const workers = needsCore ? least : Math.max(share, least)
+    const slots = needsCore ? workers * SLOTS_PER_CORE : workers
+    while (freeSlots < slots) await Promise.race(running)
+    freeSlots -= slots
     const run = runSuite(selection, workers).finally(() => {
-      freeWorkers += workers
+      freeSlots += slots
       running.delete(run)
     })
     running.add(run)

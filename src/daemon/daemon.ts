@@ -100,18 +100,13 @@ export async function startDaemon(
   const ctx = await openContext(processContext, configured.gossip.stateDirectory)
   ctx.health.watch('CONFIG_REFUSED', () => loadStatus.refusedConfig?.())
   const { api, hostAddresses, config, selection, migration } = await examineHost(ctx, configured)
-  const [cluster, opened] = await joinAndOpenDataplane(
-    ctx,
-    config,
-    selection.choice.kind,
-    loadStatus,
-  )
+  const [cluster, opened] = await startNode(ctx, config, selection.choice.kind, loadStatus)
   const { discovery, gossip, peerState } = cluster
   const { tasks, nodeIp } = discovery
   const { links, inUse: rangesInUse } = hostAddresses
   const reserved = await readReservedAddresses(config, hostAddresses)
   const host = { rangesInUse, trackingNeeds: new Table<'udp', boolean>() }
-  const networking = await startOverlayIfNeeded(ctx, config, {
+  const networking = await startOverlay(ctx, config, {
     ...discovery,
     gossip,
     tenantPolicy: reserved.policy,
@@ -128,14 +123,14 @@ export async function startDaemon(
   const l4lb = await startL4lb(ctx, config.l4lb, { ...l4lbInputs, links })
   cluster.publish(l4lb, [discovery, networking, drains, names, l4lb, migration])
   await startHostFirewall(ctx, config, { ...base, l4lb }, host.trackingNeeds)
-  const dns = await startDnsAfterBalancer(ctx, config, { ...base, l4lb }, names)
+  const dns = await startResolver(ctx, config, { ...base, l4lb }, names)
   peerState.examineHost(ctx, { gossip, l4lb, dns })
   const running = toDaemonComponents(ctx, config, loadStatus, { ...base, l4lb, dns })
   const components = {
     ...running,
     migration: migration?.start(toMigratingNode(running, configured, migration.hasNftables)),
   }
-  startMonitorAndServeApi(ctx, api, { components, drains })
+  serveApi(ctx, api, { components, drains })
   ctx.log.info('navstar is running', { admin: api.address, dataplane: selection.choice.kind })
   return components
 }
@@ -238,7 +233,7 @@ async function chooseDataplane(ctx: DaemonContext, config: DaemonConfig) {
  * Opens the dataplane while the node joins, because the kernel verifies BPF programs on another
  * thread. Opening attaches and programs nothing, so a failed join still leaves traffic unaffected.
  */
-async function joinAndOpenDataplane(
+async function startNode(
   ctx: DaemonContext,
   config: DaemonConfig,
   kind: DataplaneKind,
@@ -307,7 +302,7 @@ interface Publisher {
  * The overlay is a fifth of the code. It is loaded only if it is configured, or if it must remove
  * the fast path of an earlier daemon.
  */
-async function startOverlayIfNeeded(
+async function startOverlay(
   ctx: DaemonContext,
   config: DaemonConfig,
   dependencies: NetworkingInputs,
@@ -322,7 +317,7 @@ async function startOverlayIfNeeded(
  * Starts DNS once the load balancer has programmed the kernel for the first time. In a large
  * cluster, each of the two needs much temporary memory at its start.
  */
-async function startDnsAfterBalancer(
+async function startResolver(
   ctx: DaemonContext,
   { dns, gossip: { clusterId } }: DaemonConfig,
   { gossip, l4lb, discovery: { nodeIp } }: Omit<StartedComponents, 'dns'>,
@@ -413,7 +408,7 @@ function toDaemonComponents(
 }
 
 /** Starts the cluster monitor, and then serves the API routes on the socket that is already bound. */
-function startMonitorAndServeApi(
+function serveApi(
   ctx: DaemonContext,
   api: ApiServer,
   { components: started, drains }: { components: Components; drains: DrainStore },

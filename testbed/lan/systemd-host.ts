@@ -9,7 +9,8 @@ import { SupervisedProcess } from '../host/supervised-process.ts'
 const CHECKOUT = join(import.meta.dirname, '../..')
 /** The files of the hosts, built by `install.sh`. */
 export const HOST_FILES: string = join(CHECKOUT, '.build/systemd')
-const PATH = '/usr/sbin:/usr/bin'
+/** The checkout's `navstar` script reads `BUNDLED_MAIN`. */
+const ENVIRONMENT = ['PATH=/usr/sbin:/usr/bin', `BUNDLED_MAIN=${process.env['BUNDLED_MAIN'] ?? ''}`]
 
 /** A boot takes about a second on an idle machine. */
 const BOOT_TIMEOUT_MS = 30_000
@@ -45,7 +46,7 @@ export async function bootSystemd(disk = ''): Promise<SystemdHost> {
   })
   const leader = await findSystemd(child.pid ?? 0)
   if (leader === undefined) throw new Error('the host is ready, but has no systemd process')
-  const enter = ['--target', `${leader}`, '--all', '--root', '--wd', 'env', '-i', `PATH=${PATH}`]
+  const enter = ['--target', `${leader}`, '--all', '--root', '--wd', 'env', '-i', ...ENVIRONMENT]
   return {
     pid: leader,
     run: (command, args, input) => execCommand('nsenter', [...enter, command, ...args], input),
