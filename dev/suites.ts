@@ -7,7 +7,7 @@ export interface Suite {
   readonly name: string
   readonly description: string
   readonly tools: readonly ToolName[]
-  /** Each of its files needs a core of its own, because it computes throughout or asserts on durations. */
+  /** Each of its files needs a core of its own, because it asserts on durations. */
   readonly needsCore?: boolean
   /** The least number of its files that run at a time; default 1. */
   readonly workers?: number
@@ -21,9 +21,12 @@ export const IS_RELEASE: boolean = process.env['RELEASE_TESTS'] === '1'
 /** The files that take too long for every change. */
 const RELEASE_FILES = [
   'chaos/chaos',
+  'e2e/bad-starts',
   'e2e/leak',
+  'e2e/local-users',
   'e2e/migration',
   'e2e/quoted-commands',
+  'e2e/restart',
   'guest/ipvs-all',
   'guest/migration',
   'guest/without-ipv6',
@@ -32,7 +35,10 @@ const RELEASE_FILES = [
   'systemd/package/power-loss',
 ].map((name) => `test/system/${name}.test.ts`)
 
-/** In the order in which they start: the longest first, and those that need a core last. */
+/**
+ * In the order in which they start: the longest first, and those that need a core last. `guest` runs on
+ * next to these, because it keeps only one core busy.
+ */
 export const SUITES: readonly Suite[] = [
   {
     name: 'e2e',
@@ -78,6 +84,13 @@ export const SUITES: readonly Suite[] = [
   { name: 'zookeeper', description: 'real ZooKeeper ensembles', tools: ['zookeeper'] },
   { name: 'dns', description: 'navstar-dns under load and against Knot', tools: ['dns'] },
   {
+    name: 'guest',
+    description: 'IPVS, IPsec and the BPF programs on Debian kernels, in UML and QEMU',
+    tools: ['netfilter', 'guest'],
+    fileLimitSeconds: IS_RELEASE ? 3600 : 1200,
+    workers: IS_RELEASE ? 2 : 1,
+  },
+  {
     name: 'docker',
     description: 'two versions of Docker, Compose, Podman and the services file as task sources',
     tools: ['docker', 'engines', 'prometheus'],
@@ -91,14 +104,6 @@ export const SUITES: readonly Suite[] = [
     name: 'shell',
     description: 'the CLI in a terminal, completion, the man page and the release scripts',
     tools: ['shells'],
-  },
-  {
-    name: 'guest',
-    description: 'IPVS, IPsec and the BPF programs on Debian kernels, in UML and QEMU',
-    tools: ['netfilter', 'guest'],
-    fileLimitSeconds: IS_RELEASE ? 3600 : 1200,
-    workers: IS_RELEASE ? 2 : 1,
-    needsCore: true,
   },
   {
     name: 'chaos',

@@ -1,7 +1,6 @@
 /**
  * `npm run test:system [SUITE|WORD…]`: builds the checkout, installs the tools of the selected
- * suites, and runs those suites. All installations finish before the first test starts, because
- * guest kernels boot from this machine's files and must not see them change.
+ * suites, and runs each suite once its tools are installed and the machine has room for it.
  */
 import '../src/cli/node-version.ts'
 import { BUNDLED_MAIN, buildBundle, buildNative, buildUi, CARGO_FLAGS } from './build.ts'
@@ -14,6 +13,11 @@ import { installTools } from './tools.ts'
 const SLOTS_PER_CORE = 2
 const SLOTS = 2 * SLOTS_PER_CORE
 
+const CLIPPY_COMMAND = [
+  ...['cargo', 'clippy', ...CARGO_FLAGS],
+  ...['--workspace', '--all-targets', '--', '-D', 'warnings'],
+]
+
 const USAGE = `Usage: npm run test:system [SUITE|WORD…]
 
 Runs the named suites, or all of them. Any other word selects the test files whose path contains it.
@@ -25,6 +29,8 @@ ${SUITES.map(({ name, description }) => `  ${name.padEnd(13)}${description}`).jo
 forwardTermination()
 process.env['BUNDLED_MAIN'] ??= BUNDLED_MAIN
 const steps = new Steps(console.log)
+/** The number of slots that each running suite takes. */
+const running = new Map<Promise<void>, number>()
 const words = process.argv.slice(2)
 const { selections, unmatched } = selectSuites(words)
 if (words.includes('--help')) console.log(USAGE)
@@ -35,68 +41,62 @@ else if (unmatched.length > 0) {
 
 async function runSelected(): Promise<void> {
   const hasClippy = (words.length === 0 && !IS_RELEASE) || words.includes(CLIPPY)
-  const [installed, isBuilt] = await Promise.all([install(), build(hasClippy)])
-  if (isBuilt) await runConcurrently(installed)
-  else steps.skip('the build failed', ...installed.map(({ suite }) => suite.name))
+  const installations = installInOrder()
+  const start = async (selection: Selection): Promise<void> => {
+    // A guest kernel boots from this machine's files, and must not see them change.
+    if (selection.suite.tools.includes('guest')) await Promise.all(installations.values())
+    if (await installations.get(selection)) await startSuite(selection)
+  }
+  if (selections.length === 0 || (await build())) {
+    for (const selection of selections) await start(selection)
+  } else steps.skip('the build failed', ...selections.map(({ suite }) => suite.name))
+  // The last suites leave the processors half idle.
+  if (hasClippy) await steps.run(CLIPPY, (step) => step.run(['nice', '-n19', ...CLIPPY_COMMAND]))
+  await Promise.all([...installations.values(), ...running.keys()])
   const selected = [...selections.map(({ suite }) => suite.name), ...(hasClippy ? [CLIPPY] : [])]
   const notRun = SUITE_NAMES.filter((name) => !selected.includes(name))
   finishRun(steps, notRun)
 }
 
-/** @returns the suites whose tools are installed */
-async function install(): Promise<Selection[]> {
-  const installed: Selection[] = []
-  for (const selection of selections) {
-    const { name, tools } = selection.suite
-    const isInstalled =
-      tools.length === 0 ||
-      (await steps.run(`tools for ${name}`, (step) => installTools(step, tools)))
-    if (isInstalled) installed.push(selection)
-    else steps.skip('installing the tools failed', name)
-  }
-  return installed
+/** Installs the tools of one suite after another. Each promise tells whether the suite can run. */
+function installInOrder(): ReadonlyMap<Selection, Promise<boolean>> {
+  let previous = Promise.resolve(true)
+  return new Map(
+    selections.map((selection) => {
+      previous = previous.then(() => install(selection))
+      return [selection, previous]
+    }),
+  )
 }
 
-/** Clippy runs here because it needs cargo's lock, and a processor is idle during installations. */
-async function build(hasClippy: boolean): Promise<boolean> {
-  const isBuilt =
-    selections.length === 0 ||
-    ((await steps.run('UI build', buildUi)) &&
-      (await steps.run('bundle', buildBundle)) &&
-      (await steps.run('native build', async (step) => {
-        await buildNative(step, { withTests: true })
-      })))
-  const clippy = [
-    'cargo',
-    'clippy',
-    ...CARGO_FLAGS,
-    '--workspace',
-    '--all-targets',
-    '--',
-    '-D',
-    'warnings',
-  ]
-  if (hasClippy) await steps.run(CLIPPY, (step) => step.run(clippy))
-  return isBuilt
+async function install({ suite: { name, tools } }: Selection): Promise<boolean> {
+  const isInstalled =
+    tools.length === 0 ||
+    (await steps.run(`tools for ${name}`, (step) => installTools(step, tools)))
+  if (!isInstalled) steps.skip('installing the tools failed', name)
+  return isInstalled
 }
 
-async function runConcurrently(suites: readonly Selection[]): Promise<void> {
-  const share = Math.floor((SLOTS - 1) / suites.length)
-  const running = new Set<Promise<void>>()
-  let freeSlots = SLOTS
-  for (const selection of suites) {
-    const { needsCore, workers: least = 1 } = selection.suite
-    const workers = needsCore ? least : Math.max(share, least)
-    const slots = needsCore ? workers * SLOTS_PER_CORE : workers
-    while (freeSlots < slots) await Promise.race(running)
-    freeSlots -= slots
-    const run = runSuite(selection, workers).finally(() => {
-      freeSlots += slots
-      running.delete(run)
-    })
-    running.add(run)
-  }
-  await Promise.all(running)
+async function build(): Promise<boolean> {
+  return (
+    (await steps.run('UI build', buildUi)) &&
+    (await steps.run('bundle', buildBundle)) &&
+    (await steps.run('native build', async (step) => {
+      await buildNative(step, { withTests: true })
+    }))
+  )
+}
+
+/** Waits until enough slots are free, and starts the suite. */
+async function startSuite(selection: Selection): Promise<void> {
+  const { needsCore, workers: least = 1 } = selection.suite
+  const share = Math.floor((SLOTS - 1) / selections.length)
+  const workers = needsCore ? least : Math.max(share, least)
+  const slots = needsCore ? workers * SLOTS_PER_CORE : workers
+  const countUsed = () => [...running.values()].reduce((sum, each) => sum + each, 0)
+  while (countUsed() + slots > SLOTS) await Promise.race(running.keys())
+  const run: Promise<void> = runSuite(selection, workers).finally(() => running.delete(run))
+  running.set(run, slots)
 }
 
 async function runSuite({ suite, files }: Selection, workers: number): Promise<void> {

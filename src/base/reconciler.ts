@@ -23,6 +23,8 @@ export interface Reconcilable<Operation> {
   observe(): Promise<void>
   /** True if the last `observe` found that objects had vanished, which no desired change explains. */
   readonly hasLostObjects?: boolean
+  /** True if the last `observe` found a change in the kernel state on which the desired state depends. */
+  readonly hasNewInputs?: boolean
   /**
    * Returns the operations that turn the actual state into the desired state. It performs no I/O,
    * and is called in every reconcile round.
@@ -332,7 +334,7 @@ export class Reconciler<Operation extends Change> {
     // The kernel also reports this daemon's own writes. If the desired state has changed too, as it
     // does at a first start, the operations are no evidence of another program.
     const isProven = found === 'audit' || this.#target.hasLostObjects === true
-    const isExplained = this.#hasDesiredChanged && !isProven
+    const isExplained = (this.#hasDesiredChanged || this.#target.hasNewInputs === true) && !isProven
     this.#hasDesiredChanged = false
     if (found === undefined || operations.length === 0 || isExplained) return
     this.#drifts++

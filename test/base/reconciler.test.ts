@@ -33,6 +33,7 @@ class Numbers implements Reconcilable<Addition> {
   isAuditBroken = false
   isAuditConcurrent = false
   isAuditRare = false
+  hasNewInputs = false
   #observed = new Set<number>()
   readonly #clock: VirtualClock
 
@@ -177,6 +178,14 @@ describe('the reconcile loop', () => {
     target.desired = [1]
     reconciler.invalidate('our own write')
     reconciler.wake()
+    expect(await settle()).toBe('observe, apply 1')
+    expect(reconciler.status.drifts).toBe(0)
+  })
+
+  test('does not blame another program for a change that the read finds before its event', async () => {
+    await settle()
+    Object.assign(target, { desired: [1], hasNewInputs: true })
+    reconciler.invalidate('our own write')
     expect(await settle()).toBe('observe, apply 1')
     expect(reconciler.status.drifts).toBe(0)
   })

@@ -73,6 +73,8 @@ const MAX_SAMPLED_PEERS = 256
 
 /** Reconciles VXLAN devices, bridges, addresses, routes, rules, neighbours and FDB entries. */
 export class VxlanSync implements Reconcilable<TunnelChange> {
+  /** A read can see a change of the underlay before its netlink event arrives. */
+  hasNewInputs = false
   readonly #kernel: VxlanKernelApi
   readonly #ranges: VtepRanges
   readonly #tables: OverlayTables
@@ -84,8 +86,8 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
   #isFullDumpDue = true
   #indices: LinkIndexes = new Map()
   #underlay: TunnelSnapshot['underlay']
-  /** The links on which tunnel packets leave, and the peers whose routes were looked up to find them. */
-  #pathLinks: readonly string[] = []
+  #path: TunnelSnapshot['path'] = { links: [], mtu: undefined }
+  /** The peers whose routes were looked up to find the path. */
   #sampledPeers: readonly Ip[] = []
   readonly #entries = createEntryCache()
   #hasDeferredChanges = false
@@ -139,7 +141,7 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
    * and how much of it. Returns undefined if the event can be ignored.
    */
   classifyEvent(event: KernelEvent): Invalidation | undefined {
-    const underlay = [this.#underlay?.name, ...this.#pathLinks]
+    const underlay = [this.#underlay?.name, ...this.#path.links]
     const expected = { known: this.#expected, indices: this.#indices, underlay }
     return findInvalidation(event, expected, this.#sampledPeers)
   }
@@ -202,7 +204,8 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
     this.#observation = isIntact ? undefined : observation
     this.#indices = indexLinks(observation.links.values())
     this.#underlay = observation.underlay ?? this.#underlay
-    this.#pathLinks = observation.path.links
+    this.hasNewInputs = !isDeepStrictEqual(observation.path, this.#path)
+    this.#path = observation.path
   }
 
   plan(): readonly TunnelChange[] {

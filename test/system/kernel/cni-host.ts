@@ -115,7 +115,7 @@ export class CniHost {
   async addContainer(): Promise<string> {
     const name = `${PREFIX}-${process.pid}-${this.#containers.length}`
     this.#containers.push(name)
-    await ipBatch([`netns add ${name}`])
+    await addNamespaces(name)
     return name
   }
 

@@ -173,6 +173,8 @@ export class AgentPoller extends TaskSource {
    */
   #intervalMs(): number {
     const { clock } = this.#ctx
+    // An agent that has not registered has no id, so no hint or file can announce its first task.
+    if (this.#mustIdentify) return Math.min(this.#options.pollIntervalMs, IDLE_POLLING.intervalMs)
     const { afterMs, intervalMs } = this.#watch.isComplete ? WATCHED_IDLE_POLLING : IDLE_POLLING
     const isQuiet = clock.nowMs() - this.#lastChangeMs >= afterMs
     return isQuiet

@@ -204,6 +204,19 @@ describe('the agent’s id', () => {
     ])
   })
 
+  test('is requested every second until the agent has registered, whatever the interval', async () => {
+    const { agent, poller, start } = setUp({ pollIntervalMs: 60_000 })
+    agent.agentId = undefined
+    start()
+    await agent.clock.advance(5_000)
+    agent.agentId = 'a-S1'
+    await agent.clock.advance(1_100)
+    expect(poller.records.snapshot.rows.size).toBe(1)
+    const polls = agent.askedAtMs.length
+    await agent.clock.advance(50_000)
+    expect(agent.askedAtMs).toHaveLength(polls)
+  })
+
   test('is optional if the address is configured, as agents before Mesos 1.4 do not report it', async () => {
     const { agent, poller, poll } = setUp()
     const { call } = agent
