@@ -27,10 +27,12 @@ step() {
   shift
   log=.build/logs/$(echo "$title" | tr 'A-Z ' 'a-z-').log
   start=$(date +%s)
-  result=ok
-  "$@" >"$log" 2>&1 </dev/null || result=FAILED
-  printf '%-8s%-24s%4d s\n' "$result" "$title" $(($(date +%s) - start)) >&2
-  [ "$result" = ok ] || { cat "$log" >&2; return 1; }
+  result=ok output=''
+  "$@" >"$log" 2>&1 </dev/null || result=FAILED output="$(cat "$log")
+"
+  # One write, because steps run concurrently.
+  printf '%-8s%-24s%4d s\n%s' "$result" "$title" $(($(date +%s) - start)) "$output" >&2
+  [ "$result" = ok ]
 }
 
 install_build_tools() {
