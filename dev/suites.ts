@@ -35,10 +35,7 @@ const RELEASE_FILES = [
   'systemd/package/power-loss',
 ].map((name) => `test/system/${name}.test.ts`)
 
-/**
- * In the order in which they start: the longest first, and those that need a core last. `guest` runs on
- * next to these, because it keeps only one core busy.
- */
+/** In the order in which they start: the longest first, and those that need a core last. */
 export const SUITES: readonly Suite[] = [
   {
     name: 'e2e',
@@ -58,6 +55,13 @@ export const SUITES: readonly Suite[] = [
     description: 'every dataplane against the same cases, with real packets',
     tools: ['netfilter'],
     fileLimitSeconds: 300,
+  },
+  {
+    name: 'guest',
+    description: 'IPVS, IPsec and the BPF programs on Debian kernels, in UML and QEMU',
+    tools: ['netfilter', 'guest'],
+    fileLimitSeconds: IS_RELEASE ? 3600 : 1200,
+    workers: IS_RELEASE ? 2 : 1,
   },
   {
     name: 'kernel',
@@ -83,13 +87,6 @@ export const SUITES: readonly Suite[] = [
   },
   { name: 'zookeeper', description: 'real ZooKeeper ensembles', tools: ['zookeeper'] },
   { name: 'dns', description: 'navstar-dns under load and against Knot', tools: ['dns'] },
-  {
-    name: 'guest',
-    description: 'IPVS, IPsec and the BPF programs on Debian kernels, in UML and QEMU',
-    tools: ['netfilter', 'guest'],
-    fileLimitSeconds: IS_RELEASE ? 3600 : 1200,
-    workers: IS_RELEASE ? 2 : 1,
-  },
   {
     name: 'docker',
     description: 'two versions of Docker, Compose, Podman and the services file as task sources',

@@ -26,7 +26,6 @@ import {
 import { STATE_DIRECTORY_OPTION } from '../config/gossip-options.ts'
 import { type ConfigSources, DEFAULT_CONFIG_PATH, readConfigFile } from '../config/load.ts'
 import { ALL_OPTIONS } from '../config/options.ts'
-import { runIpDetect } from '../discovery/discovery.ts'
 
 /** A command-line flag, such as `--json` or `--node HOST`. */
 export interface CliFlag {
@@ -140,6 +139,8 @@ export async function loadNodeSources(args: ParsedArgs): Promise<ConfigSources> 
 export async function addDetectedIp(sources: ConfigSources): Promise<ConfigSources> {
   const { nodeIp, ipDetect } = composeConfig(sources)
   if (nodeIp !== undefined || ipDetect === undefined) return sources
+  // Every command loads this file, and discovery would be most of its code.
+  const { runIpDetect } = await import('../discovery/discovery.ts')
   return { ...sources, host: { ip: await runIpDetect(ipDetect) } }
 }
 

@@ -174,7 +174,7 @@ async function startTaskSources(
     if (snapshot.isComplete && recovery.isResolved(name))
       files.get(name)?.file.saveSoon(() => [...snapshot.rows.values()])
   }
-  const nodeIp = await watchNodeIp(ctx, options.nodeIp, { mesos, onPoll: merge })
+  const nodeIp = await watchNodeIp(ctx, options.nodeIp, { mesos, readLinks, onPoll: merge })
   for (const source of sources) {
     save(source)
     const onChange = ({ keys }: { readonly keys: Iterable<TaskKey> }) => {

@@ -13,6 +13,7 @@ import { NavstarError } from '../base/errors.ts'
 import { runLoop } from '../base/health.ts'
 import { parsedString } from '../base/schema.ts'
 import { openStateFile } from '../base/state-files.ts'
+import type { HostLink } from '../kernel/host-links.ts'
 import { type Ip, isIpv4, isLoopback, parseIp } from '../model/ip.ts'
 import type { NodeIpOptions } from './config.ts'
 import type { LocalAgent } from './mesos/mesos.ts'
@@ -24,6 +25,12 @@ const POLL_INTERVAL_MS = 1000
 /** Documentation addresses (RFC 5737, RFC 3849), which only a default route matches. */
 const PROBE_DESTINATIONS = ['203.0.113.1', '2001:db8::1'] as Ip[]
 
+interface NodeIpInputs {
+  readonly mesos: Pick<LocalAgent, 'agentIp' | 'tasks'>
+  readonly readLinks: () => Promise<readonly HostLink[]>
+  readonly onPoll: () => void
+}
+
 /**
  * Returns a function that gives this node's current IP address. Unless an address is configured, it
  * is detected again every second, and `onPoll` is called after each detection.
@@ -31,14 +38,14 @@ const PROBE_DESTINATIONS = ['203.0.113.1', '2001:db8::1'] as Ip[]
 export async function watchNodeIp(
   ctx: SourceContext,
   { configured, gossip, isStandalone, resolverAddresses }: NodeIpOptions,
-  { mesos, onPoll }: { readonly mesos: Pick<LocalAgent, 'agentIp' | 'tasks'>; onPoll(): void },
+  { mesos, readLinks, onPoll }: NodeIpInputs,
 ): Promise<() => Ip | undefined> {
   if (configured !== undefined) return () => configured
   const file = openStateFile(ctx, 'node-ip.json', parsedString(parseIp))
   let address = file.take()
   const detect = async (): Promise<void> => {
     const found = await findSourceAddress(gossip)
-    if (isStandalone) address = found ?? findLocalAddress(resolverAddresses)
+    if (isStandalone) address = found ?? findLocalAddress(await readLinks(), resolverAddresses)
     else if (found !== undefined && found !== address) {
       address = found
       await file.save(found)
@@ -60,14 +67,13 @@ export async function watchNodeIp(
   return () => mesos.agentIp() ?? (mesos.tasks.snapshot.isComplete ? address : undefined)
 }
 
-/** Returns the first IPv4 address of this host, or 127.0.0.1 if it has none. */
-function findLocalAddress(excluded: readonly Ip[]): Ip | undefined {
-  const links = Object.values(networkInterfaces()).flatMap((each) => each ?? [])
-  const first = links.find(
-    ({ family, internal, address }) =>
-      family === 'IPv4' && !internal && !excluded.some((ip) => ip === address),
-  )
-  return parseIp(first?.address ?? '127.0.0.1')
+/** Returns the first IPv4 address of this host that navstar has not added, or else 127.0.0.1. */
+function findLocalAddress(links: readonly HostLink[], excluded: readonly Ip[]): Ip | undefined {
+  const first = links
+    .filter(({ role, isUp, isLoopback }) => isUp && !isLoopback && role !== 'overlay')
+    .flatMap(({ addresses }) => addresses)
+    .find(({ address }) => isIpv4(address) && !excluded.includes(address))
+  return first?.address ?? parseIp('127.0.0.1')
 }
 
 /**

@@ -91,3 +91,23 @@ test.each([
     message: expect.stringContaining(message),
   })
 })
+
+test('a standalone node without a route does not take the address of its own tunnel', async (ctx) => {
+  const { path } = await freshNamespace(ctx, 'nftables')
+  const name = path.replace('/run/netns/', '')
+  await ipIn(name, [
+    'link set lo up',
+    'link add vtep1024 up type vxlan id 1024 dstport 64000',
+    'address add 44.128.0.9/20 dev vtep1024',
+  ])
+  const directory = testDirectory()
+  const child = spawn('ip', [
+    ...['netns', 'exec', name, NAVSTAR, 'agent', '--config', '/dev/null', '--mesos', 'none'],
+    ...['--docker-host', 'none', '--services-file', 'none', '--dns-listen', 'none'],
+    ...['--dataplane', 'nftables', '--state-directory', directory],
+  ])
+  const daemon = new SupervisedProcess('the daemon', child)
+  onTestFinished(() => daemon.stop('SIGTERM'))
+  const [, address] = await daemon.waitForOutput(/"address":"(.+?)".*gossip started/)
+  expect(address).toBe('127.0.0.1')
+})
