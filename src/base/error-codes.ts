@@ -443,7 +443,7 @@ export const GENERAL_ERRORS = {
   },
   STATE_UNSUPPORTED: {
     summary: 'The state directory is of an unsupported version',
-    hint: 'Install that version again, or move the directory away to start as a new node.',
+    hint: 'Keep the version that ran before, or stop navstar and move the directory away to start as a new node.',
   },
   STATE_WRITE_FAILED: {
     summary: 'The state directory cannot be written',

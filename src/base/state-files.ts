@@ -4,7 +4,7 @@
  * damage stays local (ADR 45).
  */
 import { hash } from 'node:crypto'
-import { readFileSync, rmSync } from 'node:fs'
+import { globSync, readFileSync, rmSync } from 'node:fs'
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import * as v from 'valibot'
@@ -210,13 +210,16 @@ const unsupportedSchema = v.union([
  * @throws NavstarError `STATE_UNSUPPORTED`
  */
 export function assertStateSupported(directory: string): void {
-  for (const name of Object.keys(STATE_FILES)) {
+  const patterns = Object.entries(STATE_FILES).map(([name, { isOfNode }]) =>
+    isOfNode ? `*/${name}` : name,
+  )
+  for (const name of globSync(patterns, { cwd: directory })) {
     const path = join(directory, name)
     if (parseJson(unsupportedSchema, tryReadTextSync(path)) === undefined) continue
     throw new NavstarError('STATE_UNSUPPORTED', {
       attempt: `read ${path}`,
       cause: 'another version of navstar wrote it',
-      hint: `Install that version again, or start as a new node: mv ${directory} ${directory}.old`,
+      hint: `Keep the version that ran before. Or run \`systemctl stop navstar && mv ${directory} ${directory}.$(date +%s)\`, and install or start this version again; the host then joins as a new node.`,
     })
   }
 }

@@ -5,6 +5,7 @@
  * store, overlay networking is disabled.
  */
 
+import { existsSync } from 'node:fs'
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { OverlayTopology } from '../api/components.ts'
@@ -86,6 +87,7 @@ export async function startNetworking(
   // The overlay's state directory is named after the node id. A host that starts from a copy of
   // this disk gets a new id, so it does not reuse this node's address allocations.
   const stateDirectory = join(ctx.stateDirectory, gossip.self)
+  const isNewNode = !existsSync(stateDirectory)
   await ctx.state.write(gossip.self, () => mkdir(stateDirectory, { recursive: true, mode: 0o700 }))
   const overlay = await startOverlay(
     { ...ctx, stateDirectory },
@@ -113,6 +115,7 @@ export async function startNetworking(
     networks: overlay.networks.table,
     ownSubnets: leases,
     vtepRanges: [widenVtepRange(config.overlay), config.overlay.vtepRange6],
+    isNewNode,
     addresses,
   })
   const releaseIfAbandoned = (address: Ip) => dockerNetworks.releaseIfAbandoned(address)

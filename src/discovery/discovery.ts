@@ -37,6 +37,7 @@ export {
   isOnBridge,
   NetworkKeeper,
   readOverlayBridges,
+  writeDockerNetworksMarker,
 } from './docker/network-keeper.ts'
 export {
   applyNetworkChange,

@@ -82,6 +82,13 @@ test('a failed background write is reported and retried', async () => {
   expect(open().take()).toEqual([1])
 })
 
+test('a file of another version in the node’s subdirectory is refused', () => {
+  const { stateDirectory } = setUp('drains.json').ctx
+  mkdirSync(join(stateDirectory, 'ab12'))
+  writeFileSync(join(stateDirectory, 'ab12/store.json'), '{"schema":2}')
+  expect(() => assertStateSupported(stateDirectory)).toThrow('ab12/store.json')
+})
+
 test.for([
   ['counters.json', '{"format":1,"incarnation":1800000064,"version":5}'],
   ['drains.json', '{"schema":2,"value":{}}'],

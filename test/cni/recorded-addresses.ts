@@ -2,6 +2,7 @@ import { Registry } from 'prom-client'
 import type { DaemonContext } from '../../src/base/context.ts'
 import { HealthRegistry } from '../../src/base/health.ts'
 import { silentLog } from '../../src/base/log.ts'
+import { StateWriter } from '../../src/base/state-dir.ts'
 import { Table } from '../../src/base/table.ts'
 import { RepairLog } from '../../src/overlay/context.ts'
 import { Ipam, type IpamSources } from '../../src/overlay/ipam/ipam.ts'
@@ -16,10 +17,19 @@ export function recordedAddresses({
   clock,
   scope,
   health = new HealthRegistry({ clock, log: silentLog }),
+  state = new StateWriter({ clock, scope, log: silentLog }),
   ...overrides
 }: Pick<DaemonContext, 'stateDirectory' | 'clock' | 'scope'> &
-  Partial<IpamSources & Pick<DaemonContext, 'health'>>): Ipam {
-  const ctx = { clock, scope, health, stateDirectory, log: silentLog, registry: new Registry() }
+  Partial<IpamSources & Pick<DaemonContext, 'health' | 'state'>>): Ipam {
+  const ctx = {
+    clock,
+    scope,
+    health,
+    state,
+    stateDirectory,
+    log: silentLog,
+    registry: new Registry(),
+  }
   return new Ipam(ctx, {
     networks: tableOfNetworks([DCOS]),
     ownSubnets: tableOfBlocks([blockOf(DCOS, 1)]),

@@ -10,7 +10,6 @@ import type { NetworkDetails, NetworksView } from '../../api/routes/networks.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import { systemClock } from '../../base/clock.ts'
 import { errorMessageOf, NavstarError, toNavstarError } from '../../base/errors.ts'
-import { replaceFile } from '../../base/files.ts'
 import { DOCKER_IPAM_SOCKET, dockerIpamDriverNameOf } from '../../cni/config.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import { DOCKER_SOCKET, PODMAN_SOCKET } from '../../discovery/config.ts'
@@ -24,6 +23,7 @@ import {
   planDockerNetworks,
   readEngine,
   readOverlayBridges,
+  writeDockerNetworksMarker,
 } from '../../discovery/discovery.ts'
 import { parseCidr } from '../../model/cidr.ts'
 import { parseNetworkNames } from './cni.ts'
@@ -33,7 +33,6 @@ const SUBNET_TIMEOUT_MS = 60_000
 const RETRY_MS = 200
 /** The daemon may create the same network at the same time, and Docker then rejects one request. */
 const MAX_ATTEMPTS = 3
-const MARKER_TEXT = 'While this file exists, navstar maintains its Docker networks.\n'
 
 /**
  * Creates the Docker networks. Without `isWriting`, it only lists the changes.
@@ -68,7 +67,7 @@ export async function setUpDocker(
     return [...(lines.length > 0 ? lines : ['Docker: no overlay network is known yet.']), ...podman]
   } finally {
     // After a failure, too, the daemon completes the set-up as soon as that is possible.
-    if (isWriting) await replaceFile(dockerNetworksMarkerPath(state.directory), MARKER_TEXT)
+    if (isWriting) await writeDockerNetworksMarker(state.directory)
   }
 }
 

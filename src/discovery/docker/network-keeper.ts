@@ -12,6 +12,7 @@ import { join } from 'node:path'
 import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
+import { replaceFile } from '../../base/files.ts'
 import type { Table } from '../../base/table.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { isUsablePrefix } from '../../kernel/procfs.ts'
@@ -36,6 +37,7 @@ import type { DockerSource } from './docker.ts'
 import type { EngineSnapshot } from './engine.ts'
 import {
   applyNetworkChange,
+  isOwn,
   listDockerEndpointAddresses,
   type OverlayBridge,
   planDockerNetworks,
@@ -44,6 +46,12 @@ import {
 /** Returns the file whose presence tells the daemon to maintain the Docker networks. */
 export function dockerNetworksMarkerPath(stateDirectory: string): string {
   return join(stateDirectory, 'docker-networks')
+}
+
+/** Makes the daemon maintain the Docker networks. */
+export function writeDockerNetworksMarker(stateDirectory: string): Promise<void> {
+  const text = 'While this file exists, navstar maintains its Docker networks.\n'
+  return replaceFile(dockerNetworksMarkerPath(stateDirectory), text)
 }
 
 /** Adds the MTU of each network's bridge, and leaves out the prefixes that the kernel cannot use. */
@@ -68,6 +76,8 @@ export interface KeeperInputs {
   readonly networks: Table<NetworkName, Network>
   readonly ownSubnets: Table<SubnetKey, NodeSubnet>
   readonly vtepRanges: readonly Cidr[]
+  /** True at the node's first start. Networks of navstar then show that the marker has been lost. */
+  readonly isNewNode: boolean
   readonly addresses: Pick<ContainerIpam, 'detach'> & {
     readonly attachments: Table<AttachmentKey, Attachment>
   }
@@ -88,6 +98,7 @@ export class NetworkKeeper {
   /** The time at which this daemon granted each lease. The leases of earlier daemons are absent. */
   readonly #grantedMs = new WeakMap<Attachment, number>()
   #latest: EngineSnapshot | undefined
+  #mayLackMarker: boolean
   #problems: readonly NavstarError[] = []
 
   /** @param driver the name of navstar's IPAM driver, or undefined if it is disabled */
@@ -97,6 +108,7 @@ export class NetworkKeeper {
     this.#ctx = { ...ctx, log: ctx.log.child('docker') }
     this.#deps = deps
     this.#driver = driver ?? ''
+    this.#mayLackMarker = deps.isNewNode
     if (driver === undefined) return
     const wakeup = new Wakeup()
     docker.onCompared = (snapshot) => {
@@ -168,6 +180,9 @@ export class NetworkKeeper {
   async #updateNetworks(engine: EngineSnapshot, note: (error: unknown) => void): Promise<void> {
     const { log, stateDirectory } = this.#ctx
     const { networks, ownSubnets } = this.#deps
+    if (this.#mayLackMarker && engine.networks.some(isOwn))
+      await writeDockerNetworksMarker(stateDirectory)
+    this.#mayLackMarker = false
     const isEnabled = () => existsSync(dockerNetworksMarkerPath(stateDirectory))
     if (!isEnabled() || !networks.snapshot.isComplete || !ownSubnets.snapshot.isComplete) return
     const leases = [...ownSubnets.snapshot.rows.values()]

@@ -120,7 +120,8 @@ function planNetwork(
   return { kind: 'conflict', name, error }
 }
 
-function isOwn({ Labels }: DockerNetwork): boolean {
+/** True if navstar has created the network. */
+export function isOwn({ Labels }: DockerNetwork): boolean {
   return Labels?.[OWNER_LABEL] === 'true'
 }
 

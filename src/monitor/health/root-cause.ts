@@ -314,7 +314,7 @@ function describeUnmanagedHosts(nodes: readonly NodeRow[]): RootCause[] {
         `TCP probes are still answered by ${formatList(hosts)}, so the tasks there stay in service.`,
         'New tasks there are not published, and clients there see no changes.',
       ],
-      hint: 'Run `systemctl status navstar` there. If the daemon runs, check that the firewall lets the gossip port pass.',
+      hint: 'Run `systemctl status navstar` there. If the daemon runs, check that the firewall lets the gossip port pass, and that `journalctl -u navstar --grep rejected` shows no other key or version.',
       services: [],
       hosts,
     },

@@ -7,6 +7,7 @@
  */
 
 import { statfsSync, statSync } from 'node:fs'
+import { rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
 import type { DaemonContext } from '../../base/context.ts'
@@ -33,7 +34,7 @@ import type { SubnetUsage } from '../subnets/demand.ts'
 import type { DescribeOwner } from './address-pool.ts'
 import { AttachmentDb, IpAllocator } from './allocations.ts'
 
-type IpamContext = Omit<DaemonContext, 'random' | 'state'>
+type IpamContext = Omit<DaemonContext, 'random'>
 
 /** The tables and callbacks that connect {@link Ipam} to the rest of the overlay. */
 export interface IpamSources {
@@ -80,6 +81,9 @@ const RETRYABLE_CODES: ReadonlySet<string> = new Set([
   'ADDRESSES_EXHAUSTED',
   'ALLOCATION_UNCONFIRMED',
 ])
+const DATABASE_NAME = 'attachments.sqlite'
+/** More than one transaction adds to the database's log. */
+const PROBE_BYTES = 65_536
 const GC_INTERVAL_MS = 15_000
 /**
  * If a container's network namespace has been gone for this long, its addresses are released even
@@ -190,10 +194,19 @@ export class Ipam implements ContainerIpam {
         return this.#open().attach(request, isFresh())
       } catch (thrown) {
         const error = toNavstarError(thrown, `attach ${attachmentKeyOf(request)}`)
+        if (error.code === 'ATTACHMENTS_WRITE_FAILED') await this.#watchDisk()
         if (!RETRYABLE_CODES.has(error.code) || clock.nowMs() >= deadlineMs) throw error
       }
       await clock.sleep(RETRY_MS, { signal: scope.signal })
     }
+  }
+
+  /** The database is written only on request, so a probe reports the disk until it has room again. */
+  async #watchDisk(): Promise<void> {
+    const path = join(this.#ctx.stateDirectory, `${DATABASE_NAME}.probe`)
+    await this.#ctx.state.write(DATABASE_NAME, () =>
+      writeFile(path, Buffer.alloc(PROBE_BYTES)).finally(() => rm(path, { force: true })),
+    )
   }
 
   async #assertPortsAllowed(request: AttachRequest): Promise<void> {
@@ -232,7 +245,7 @@ export class Ipam implements ContainerIpam {
   #open(): IpAllocator {
     if (this.#allocations !== undefined) return this.#allocations
     const { boot, describeOwner, usage } = this.#deps
-    const path = join(this.#ctx.stateDirectory, 'attachments.sqlite')
+    const path = join(this.#ctx.stateDirectory, DATABASE_NAME)
     try {
       const allocations = new IpAllocator({
         file: this.#openDatabase(path),

@@ -1,9 +1,13 @@
 /** Tests the release of addresses whose containers Docker has removed without telling the IPAM driver. */
+import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
 import { watchDocker } from '../../../src/discovery/docker/docker.ts'
-import { NetworkKeeper } from '../../../src/discovery/docker/network-keeper.ts'
+import {
+  dockerNetworksMarkerPath,
+  NetworkKeeper,
+} from '../../../src/discovery/docker/network-keeper.ts'
 import type { RuntimeKind } from '../../../src/model/attachment.ts'
 import type { Network, NetworkName } from '../../../src/model/network.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
@@ -40,6 +44,7 @@ test('releases only the addresses of Docker that its network has not listed for 
     docker,
     addresses,
     vtepRanges: [],
+    isNewNode: false,
     ...tables,
   })
   await attach('starting', 'docker')
@@ -52,4 +57,22 @@ test('releases only the addresses of Docker that its network has not listed for 
   const later = () => clock.advance(10_000).then(holders)
   await expect.poll(later, { timeout: 10_000 }).toEqual(['other-runtime', 'running'])
   expect(await ctx.health.list()).toEqual([])
+})
+
+test('a new node that finds a network of navstar restores the marker', async () => {
+  const ctx = testContext()
+  const socketPath = join(ctx.stateDirectory, 'docker.sock')
+  const engine = await new FakeEngine().listen(socketPath)
+  const Labels = { 'navstar.managed': 'true' }
+  engine.networks.push({ Id: 'dcos', Name: 'dcos', Driver: 'bridge', Labels })
+  new NetworkKeeper(ctx, 'navstar', {
+    docker: watchDocker(ctx, socketPath),
+    addresses: openAddresses().addresses,
+    networks: new Table(),
+    ownSubnets: tableOfBlocks([]),
+    vtepRanges: [],
+    isNewNode: true,
+  })
+  const marker = dockerNetworksMarkerPath(ctx.stateDirectory)
+  await expect.poll(() => existsSync(marker), { timeout: 10_000 }).toBe(true)
 })

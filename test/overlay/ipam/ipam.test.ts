@@ -9,6 +9,7 @@ import { parseIp } from '../../../src/model/ip.ts'
 import type { Network, NetworkName } from '../../../src/model/network.ts'
 import { type NodeSubnet, type SubnetKey, subnetKeyOf } from '../../../src/model/network.ts'
 import { toPort } from '../../../src/model/port.ts'
+import { AttachmentDb } from '../../../src/overlay/ipam/allocations.ts'
 import type { KernelOverlay } from '../../../src/overlay/recovery.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { recordedAddresses } from '../../cni/recorded-addresses.ts'
@@ -155,6 +156,23 @@ describe('a container that is gone', () => {
       code: 'ATTACHMENTS_WRITE_FAILED',
     })
     expect(later.attachments.snapshot.rows.size, 'the addresses stay assigned').toBe(2)
+  })
+
+  test('that cannot be recorded is a problem until the disk has room', async () => {
+    const ctx = testContext(clock)
+    const path = join(ctx.stateDirectory, 'attachments.sqlite')
+    new AttachmentDb(path).close()
+    const file = new DatabaseSync(path)
+    file.exec(
+      `CREATE TRIGGER full BEFORE INSERT ON attachments BEGIN SELECT RAISE(FAIL, 'full'); END`,
+    )
+    file.close()
+    mkdirSync(`${path}.probe`)
+    await expect(recordedAddresses(ctx).attach(requestOf('a'))).rejects.toThrow('full')
+    expect(ctx.state.problems()).toMatchObject([{ code: 'STATE_WRITE_FAILED' }])
+    rmSync(`${path}.probe`, { recursive: true })
+    await clock.advance(10_000)
+    await expect.poll(() => ctx.state.problems()).toEqual([])
   })
 
   test('has its addresses released after a reboot', async () => {
