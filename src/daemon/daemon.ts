@@ -106,7 +106,7 @@ export async function startDaemon(
   const { links, inUse: rangesInUse } = hostAddresses
   const reserved = await readReservedAddresses(config, hostAddresses)
   const host = { rangesInUse, trackingNeeds: new Table<'udp', boolean>() }
-  const networking = await startOverlay(ctx, config, {
+  const networking = await loadOverlay(ctx, config, {
     ...discovery,
     gossip,
     tenantPolicy: reserved.policy,
@@ -302,7 +302,7 @@ interface Publisher {
  * The overlay is a fifth of the code. It is loaded only if it is configured, or if it must remove
  * the fast path of an earlier daemon.
  */
-async function startOverlay(
+async function loadOverlay(
   ctx: DaemonContext,
   config: DaemonConfig,
   dependencies: NetworkingInputs,

@@ -8,7 +8,7 @@
 # Everything comes from the machine's Debian mirror, so no image registry is needed.
 set -eu
 source=$(cd "$(dirname "$0")" && pwd)
-mkdir -p "$1/work"
+mkdir -p "$1/scratch"
 cd "$1"
 host_packages='systemd systemd-container systemd-resolved dbus network-manager isc-dhcp-client dnsmasq-base ufw firewalld
   iproute2 iputils-ping nftables iptables bpftool procps curl openssl bind9-dnsutils man-db zsh fish busybox-static runc tini'
@@ -16,17 +16,17 @@ image_packages='base-files busybox-static postgresql-17 redis-server nginx curl'
 
 # shellcheck disable=SC2016
 mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)
-apt-config dump | grep -E '^Acquire::(https?::|Check-).*"[^"]' >work/apt.conf || true
+apt-config dump | grep -E '^Acquire::(https?::|Check-).*"[^"]' >scratch/apt.conf || true
 
 # The mounts that mmdebstrap makes end with the mount namespace, even if it is killed.
 bootstrap() {
-  unshare --mount mmdebstrap --mode=root --format=directory --aptopt="$PWD/work/apt.conf" "$@" "deb $mirror trixie main"
+  unshare --mount mmdebstrap --mode=root --format=directory --aptopt="$PWD/scratch/apt.conf" "$@" "deb $mirror trixie main"
 }
 
 # Debian 13 has Docker 26, and version 28 changed the firewall rules.
 download_docker() (
-  mkdir -p work/apt/lists/partial
-  cd work/apt
+  mkdir -p scratch/apt/lists/partial
+  cd scratch/apt
   echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] $mirror forky main" >sources.list
   set -- --quiet -o APT::Sandbox::User=root -o Dir::Etc::SourceList="$PWD/sources.list" \
     -o Dir::Etc::SourceParts=/dev/null -o Dir::State::Lists="$PWD/lists" -o Dir::Cache="$PWD"
@@ -36,8 +36,8 @@ download_docker() (
 )
 
 build_image() (
-  bootstrap --variant=extract --include="$image_packages" trixie work/image
-  cd work/image
+  bootstrap --variant=extract --include="$image_packages" trixie scratch/image
+  cd scratch/image
   # PostgreSQL's JIT compiler and Debian's wrapper scripts are most of the size.
   rm -rf dev/* usr/share/doc usr/share/locale usr/share/man usr/share/i18n usr/share/perl* var/cache/apt \
     usr/lib/*/perl* usr/lib/*/libLLVM* usr/lib/*/libz3* usr/lib/postgresql/*/lib/bitcode usr/lib/postgresql/*/lib/llvmjit*
@@ -70,9 +70,9 @@ X
 bootstrap --variant=essential --include="$host_packages" --dpkgopt=force-unsafe-io \
   --dpkgopt='path-exclude=/usr/share/locale/*' trixie root
 wait $!
-for archive in work/apt/*.tar; do tar -x --keep-directory-symlink -C root -f "$archive"; done
+for archive in scratch/apt/*.tar; do tar -x --keep-directory-symlink -C root -f "$archive"; done
 echo 'g docker -' | chroot root systemd-sysusers -
-cp work/image/usr/bin/ask-* root/usr/bin
+cp scratch/image/usr/bin/ask-* root/usr/bin
 
 # A test starts the services that it needs.
 rm -r root/etc/systemd/system/*
@@ -105,5 +105,5 @@ import nginx -c 'CMD ["nginx"]' -c 'EXPOSE 80' -c 'STOPSIGNAL SIGQUIT'
 cp -a root/run/data/image root/run/data/overlay2 docker
 X
 for diff in docker/overlay2/*/diff; do rmdir "$diff" && ln -s /var/lib/image-layer "$diff"; done
-mv work/image layer
-rm -r work
+mv scratch/image layer
+rm -r scratch

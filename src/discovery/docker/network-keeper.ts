@@ -76,7 +76,7 @@ export interface KeeperInputs {
   readonly networks: Table<NetworkName, Network>
   readonly ownSubnets: Table<SubnetKey, NodeSubnet>
   readonly vtepRanges: readonly Cidr[]
-  /** True at the node's first start. Networks of navstar then show that the marker has been lost. */
+  /** True at the node's first start. If Docker then has navstar's networks, the marker was lost. */
   readonly isNewNode: boolean
   readonly addresses: Pick<ContainerIpam, 'detach'> & {
     readonly attachments: Table<AttachmentKey, Attachment>

@@ -82,7 +82,7 @@ const RETRYABLE_CODES: ReadonlySet<string> = new Set([
   'ALLOCATION_UNCONFIRMED',
 ])
 const DATABASE_NAME = 'attachments.sqlite'
-/** More than one transaction adds to the database's log. */
+/** Exceeds what one transaction appends to the write-ahead log. */
 const PROBE_BYTES = 65_536
 const GC_INTERVAL_MS = 15_000
 /**
@@ -201,7 +201,7 @@ export class Ipam implements ContainerIpam {
     }
   }
 
-  /** The database is written only on request, so a probe reports the disk until it has room again. */
+  /** Reports a full disk until a probe file can be written. The database itself is written only on request. */
   async #watchDisk(): Promise<void> {
     const path = join(this.#ctx.stateDirectory, `${DATABASE_NAME}.probe`)
     await this.#ctx.state.write(DATABASE_NAME, () =>
