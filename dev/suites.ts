@@ -27,6 +27,7 @@ const RELEASE_FILES = [
   'e2e/migration',
   'e2e/quoted-commands',
   'e2e/restart',
+  'guest/dataplanes',
   'guest/ipvs-all',
   'guest/migration',
   'guest/without-ipv6',
@@ -108,7 +109,6 @@ export const SUITES: readonly Suite[] = [
     tools: ['netfilter', 'zookeeper'],
     needsCore: true,
   },
-  { name: 'browser', description: 'the UI in Chromium', tools: ['chromium'], needsCore: true },
   {
     name: 'timing',
     description: 'failover times, incidents and the demo',
@@ -117,6 +117,7 @@ export const SUITES: readonly Suite[] = [
     fileLimitSeconds: process.env['AT_REST'] === '1' ? 1800 : 500,
     needsCore: true,
   },
+  { name: 'browser', description: 'the UI in Chromium', tools: ['chromium'], needsCore: true },
 ]
 
 /** Selected like a suite. It is not part of `npm test` because it compiles every crate again. */

@@ -75,7 +75,8 @@ async function build(): Promise<boolean> {
 
 async function checkTypeScript(): Promise<void> {
   await steps.run('lint', (step) => step.run(['biome', 'check', '--error-on-warnings', '.']))
-  await steps.run('types', (step) => step.run(['tsc', '-b']))
+  // Parallel checkers repeat each other's work, and the native build needs the other cores.
+  await steps.run('types', (step) => step.run(['tsc', '-b', '--checkers', '1']))
   await steps.run('dead code', (step) => step.run(['knip']))
   await runUnitTests([])
 }

@@ -32,7 +32,6 @@ jobs:
       image: node:24-bookworm
       options: --privileged --init --cgroupns host --volume /lib/modules:/lib/modules:ro
     env:
-      CARGO_INCREMENTAL: "0"
       # The runner has no cgroup v1 freezer, which the real Mesos needs, so that suite is skipped.
       REQUIRE_FEATURES: root,ebpf,nftables,conntrack,strace,cni-plugins,zookeeper,docker,engines,prometheus,systemd,loop,chromium,shells,uml,qemu,knot,dnsperf
     steps:
