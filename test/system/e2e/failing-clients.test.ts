@@ -11,6 +11,7 @@ import { requireFeature } from '../../feature.ts'
 const CLUSTER = '/v1/navstar/cluster'
 const NAME = 'db.marathon.l4lb.thisdcos.directory'
 
+// The test takes two minutes, because each recovery outlasts a hold time of up to 20 s. Each wait has its own deadline.
 it('reports refusals, wrong ports, lost services and bad labels, and nothing at rest', async (ctx) => {
   for (const feature of ['root', 'ebpf', 'nftables'] as const) await requireFeature(ctx, feature)
   const { sandbox, close } = await createSandbox(`f${process.pid.toString(36)}`)
@@ -104,4 +105,4 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
   const hint = `services list --node ${second.ip}`
   expect(await read('nodes', 'show', second.ip)).toContain(`navstar ${hint}`)
   expect(await read(...hint.split(' '))).toContain('VIP_OPTION_UNSUPPORTED')
-}, 120_000)
+})
