@@ -214,12 +214,26 @@ it.for([
   ['services', 'single.marathon:80'],
   ['service?name=web', '1 of 3 backends is inactive'],
   ['nodes', 'this node'],
-  ['node?host=10.99.0.2', 'matches the desired state'],
+  ['node?host=10.99.0.2', 'Still to program'],
   ['networks?name=dcos', 'programmed'],
   ['names?name=web.marathon.l4lb.thisdcos.directory', 'from its own DNS records'],
 ] as const)('page #/%s shows "%s", and axe finds nothing', async ([route, text]) => {
   await visit(route)
   await see(text)
+  await expectAccessible()
+})
+
+it('shows that another node has nothing left to program', async () => {
+  await visit('node?host=10.99.0.2')
+  // The page reads the plan only on request, and the node may still be removing the lost host.
+  const readPlan = async () => {
+    const text = await card('Still to program').textContent()
+    if (!text?.includes('matches the desired state')) await click('Check again')
+    return text
+  }
+  await expect
+    .poll(readPlan, { timeout: TIMEOUT_MS, interval: 1000 })
+    .toContain('matches the desired state')
   await expectAccessible()
 })
 
