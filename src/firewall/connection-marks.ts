@@ -106,6 +106,7 @@ export function startConnectionMarks(
 }
 
 class ConnectionMarkSync implements Reconcilable<NftTableChange> {
+  hasLostObjects = false
   readonly #kernel: Kernel
   readonly #inputs: MarkInputs
   readonly #vipPrefixes: () => readonly Cidr[]
@@ -125,7 +126,10 @@ class ConnectionMarkSync implements Reconcilable<NftTableChange> {
     this.#links = await readLinks(routes, this.#inputs.nodeIp())
     this.#table.declaration = declareTable(this.#vipPrefixes())
     this.#hasNftables ||= await hasNftables(nftables)
+    const existed = this.#table.exists
     if (this.#hasNftables) await this.#table.read()
+    // Every read of the firewalls wakes this loop, which must not excuse a deleted table.
+    this.hasLostObjects = existed && !this.#table.exists
   }
 
   plan(): readonly NftTableChange[] {
