@@ -3,6 +3,7 @@
  */
 
 import type { ApiAccess } from '../../src/api/client.ts'
+import { type DockerNetworksView } from '../../src/discovery/discovery.ts'
 import type { DataplaneView } from '../../src/api/routes/dataplane.ts'
 import type {
   DcosHost,
@@ -140,6 +141,10 @@ export interface Operations {
     body: Named & { isForced?: boolean }
     answer: { removed: string }
   }
+  /** The state of this host's Docker networks, with the changes that are due. */
+  '/v1/navstar/docker/networks': { answer: DockerNetworksView }
+  /** Makes the daemon maintain the Docker networks, and applies the changes that are due. */
+  'POST /v1/navstar/docker/networks': { body: object; answer: DockerNetworksView }
   /** The phases of this node and its peers in the migration from dcos-net. */
   '/v1/navstar/migration': { answer: MigrationView }
   /** The differences between navstar and the dcos-net of this host. */

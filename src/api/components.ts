@@ -9,7 +9,7 @@ import type { StateWriter } from '../base/state-dir.ts'
 import type { Table } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import type { OptionValue } from '../config/load.ts'
-import type { Discovery } from '../discovery/discovery.ts'
+import type { Discovery, NetworkKeeper } from '../discovery/discovery.ts'
 import type { DnsComponent } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import type { AddressPolicy, LoadBalancer } from '../l4lb/l4lb.ts'
@@ -51,6 +51,8 @@ export interface Components {
   readonly overlay: Overlay | undefined
   /** The overlay's networks, subnets and VTEPs. Undefined if overlay networks are disabled. */
   readonly topology: OverlayTopology | undefined
+  /** Present whenever `overlay` is. */
+  readonly dockerNetworks?: NetworkKeeper | undefined
   /** Absent on a host that never had dcos-net. */
   readonly migration?: RunningMigration | undefined
 }

@@ -9,6 +9,7 @@
  * 3. Create the routes (`apiRoutes`).
  */
 import type { ClusterMonitor } from '../monitor/monitor.ts'
+import { dockerRoutes } from './routes/docker.ts'
 import type { Components } from './components.ts'
 import type { ApiRoutes } from './route.ts'
 import { clusterRoutes, relayRoutes, serveRelayed } from './routes/cluster.ts'
@@ -67,6 +68,7 @@ function createLocalRoutes(components: Components): ApiRoutes {
     ...taskRoutes({ discovery, l4lb, overlay, topology }),
     ...nodeRoutes(gossip),
     ...networkRoutes({ gossip, nodeIp, overlay, health }),
+    ...dockerRoutes(components),
     ...dcosOverlayRoutes({ config, discovery, topology }),
     ...explainRoutes({
       tasks,

@@ -43,7 +43,6 @@ export const ENROLL_FLAGS: readonly CliFlag[] = [
   ...CONFIG_FLAGS.filter(({ name }) => name === 'ip' || name === 'config'),
 ]
 
-const DOCKER_PLUGIN_SOCKET = '/run/docker/plugins/navstar.sock'
 const POLL_MS = 200
 const START_TIMEOUT_MS = 60_000
 const READY_TIMEOUT_MS = 20_000
@@ -157,7 +156,6 @@ async function planChanges(host: HostState, { options, credentials }: Enrollment
   const wanted = {
     ...options,
     'gossip-key-file': keyFile,
-    ...(!['none', 'mesos'].includes(store) && { 'docker-ipam-socket': DOCKER_PLUGIN_SOCKET }),
   }
   const existing = collectOptions(sources, [])
   const isNew = ([name, text]: [string, string]) =>
@@ -231,7 +229,7 @@ async function describePlan(host: HostState, plan: Plan, isDryRun: boolean): Pro
     ...(config.dns.listen.length > 0 && changes.length > 0
       ? [`  make navstar this host’s resolver: ${resolverFiles}`]
       : []),
-    ...(config.cni.dockerSocketPath === undefined
+    ...([undefined, 'mesos'].includes(config.overlay.store?.kind)
       ? []
       : [`  offer these networks to Docker, Nomad and Mesos, where installed: ${networks}`]),
     ...warnings,

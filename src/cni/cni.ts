@@ -1,9 +1,10 @@
 /**
  * Connects container runtimes to the overlay networks. Mesos, podman, containerd and cnitool run
- * the `navstar-cni` plugin, which forwards each command to the daemon. Docker uses its own IPAM
- * protocol. This file starts both servers, and installs or removes the plugin's files.
+ * the `navstar-cni` plugin, which forwards each command to the daemon. This file starts the server,
+ * and installs or removes the plugin's files.
  */
 import { constants, existsSync, lstatSync } from 'node:fs'
+import { type ContainerIpam } from '../model/attachment.ts'
 import { access, mkdir, readdir, readFile, rename, rm, symlink } from 'node:fs/promises'
 import { join, resolve } from 'node:path'
 import type { DaemonContext } from '../base/context.ts'
@@ -11,32 +12,28 @@ import { NavstarError } from '../base/errors.ts'
 import { replaceFile } from '../base/files.ts'
 import type { NetworkName } from '../model/network.ts'
 import { CNI_DEFAULTS, type CniOptions } from './config.ts'
-import { type IpamInputs, startDockerIpamDriver } from './docker-ipam.ts'
 import { CNI_TYPE, getObjects, type JsonObject } from './request.ts'
 import { CniServer, serveCni } from './server.ts'
 
 /**
  * Executes the CNI DEL requests that were queued on disk while no daemon was running, then listens
- * for requests from the `navstar-cni` plugin and, if configured, from Docker. On shutdown the
- * listeners close, but containers stay connected.
+ * for requests from the `navstar-cni` plugin. On shutdown the listener closes,
+ * but containers stay connected.
  *
  * @throws NavstarError CNI_BIND_FAILED
  */
 export async function startCni(
   { clock, log, registry, scope }: Pick<DaemonContext, 'clock' | 'log' | 'registry' | 'scope'>,
-  { socketPath, queueDirectory, dockerSocketPath }: CniOptions,
-  ipam: IpamInputs,
+  { socketPath, queueDirectory }: CniOptions,
+  addresses: ContainerIpam,
 ): Promise<void> {
   const server = new CniServer(
     { clock, registry, log: log.child('cni') },
     queueDirectory,
-    ipam.addresses,
+    addresses,
   )
   await server.processDeferredDels()
   scope.own(await serveCni(socketPath, (line) => server.handleLine(line)))
-  if (dockerSocketPath !== undefined) {
-    scope.own(await startDockerIpamDriver(log.child('docker'), dockerSocketPath, ipam))
-  }
 }
 
 /** The directories in which a container runtime searches for CNI plugins. */

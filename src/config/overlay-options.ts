@@ -84,13 +84,6 @@ export const CNI_OPTIONS: SectionOptions<CniOptions> = {
     defaultText: CNI_DEFAULTS.socketPath,
     parse: requireNonEmpty,
   },
-  dockerSocketPath: {
-    name: 'docker-ipam-socket',
-    placeholder: 'PATH',
-    help: 'Socket of the Docker IPAM driver; default: disabled',
-    example: '/run/docker/plugins/navstar.sock',
-    parse: requireNonEmpty,
-  },
 }
 
 export function composeOverlayOptions(read: SectionParser): OverlayOptions {

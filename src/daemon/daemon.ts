@@ -404,6 +404,7 @@ function toDaemonComponents(
     zones: dns.zones,
     overlay: networking.overlay,
     topology: networking.topology,
+    dockerNetworks: networking.dockerNetworks,
   }
 }
 

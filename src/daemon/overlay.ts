@@ -1,6 +1,6 @@
 /**
  * Starts overlay networking in the mode that `--overlay-store` selects. With a file or ZooKeeper
- * store, navstar allocates subnets and serves CNI and Docker requests. With `mesos`, the DC/OS
+ * store, navstar allocates subnets and serves CNI and Docker. With `mesos`, the DC/OS
  * overlay modules allocate the subnets, and navstar only programs the VXLAN tunnels. Without a
  * store, overlay networking is disabled.
  */
@@ -13,12 +13,11 @@ import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
 import { startCni } from '../cni/cni.ts'
-import { dockerIpamDriverNameOf } from '../cni/config.ts'
 import { parseDnsAddresses } from '../config/addresses.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import {
   type DockerSource,
-  isOnBridge,
+  isDockerEnabled,
   type LocalAgent,
   type MasterWatcher,
   NetworkKeeper,
@@ -61,12 +60,14 @@ export interface Networking {
    * The networks, subnets and VTEPs that the API shows. Absent if overlay networks are disabled.
    */
   readonly topology?: OverlayTopology
+  /** Present whenever `overlay` is. */
+  readonly dockerNetworks?: NetworkKeeper
   /** The overlay's gossip records, which the daemon must publish. */
   readonly records: readonly RecordSource[]
 }
 
 /**
- * Starts the overlay and, if navstar allocates addresses, the CNI and Docker IPAM servers.
+ * Starts the overlay and, if navstar allocates addresses, the CNI server and the upkeep of Docker's networks.
  *
  * @throws NavstarError `CNI_BIND_FAILED`, `CONFIG_INVALID`, `NATIVE_MISSING`
  */
@@ -75,7 +76,7 @@ export async function startNetworking(
   config: DaemonConfig,
   dependencies: NetworkingInputs,
 ): Promise<Networking> {
-  const { gossip, nodeIp, tenantPolicy, host } = dependencies
+  const { gossip, nodeIp, tenantPolicy, host, docker } = dependencies
   const { store } = config.overlay
   if (dependencies.isStandby && store?.kind !== 'mesos') return { records: [] }
   if (store === undefined || store.kind === 'mesos')
@@ -101,6 +102,7 @@ export async function startNetworking(
       mayBeBehindNat: config.gossip.listen.address !== undefined,
       servers: tenantPolicy,
       portMappingRefusalOf: (mapping) => tenantPolicy.portMappingRefusalOf(mapping),
+      docker: { endpoints: docker.endpoints, isEnabled: () => isDockerEnabled(ctx.stateDirectory) },
       bpf: config.l4lb,
       vipRanges: config.l4lb.ranges,
       listenAddresses: parseDnsAddresses(config.dns.listen).map(toHostPrefix),
@@ -108,18 +110,16 @@ export async function startNetworking(
   )
   const { addresses, records } = overlay
   const { ownSubnets: leases, vteps } = overlay.allocation
-  const { dockerSocketPath } = config.cni
-  const driver = dockerSocketPath ? dockerIpamDriverNameOf(dockerSocketPath) : undefined
-  const dockerNetworks = new NetworkKeeper(ctx, driver, {
-    docker: dependencies.docker,
+  const dockerNetworks = new NetworkKeeper(ctx, {
+    docker,
+    socketPath: config.docker,
     networks: overlay.networks.table,
     ownSubnets: leases,
     vtepRanges: [widenVtepRange(config.overlay), config.overlay.vtepRange6],
     isNewNode,
-    addresses,
+    attachments: addresses.attachments,
   })
-  const releaseIfAbandoned = (address: Ip) => dockerNetworks.releaseIfAbandoned(address)
-  await startCni(ctx, config.cni, { addresses, leases, releaseIfAbandoned, isOnBridge })
+  await startCni(ctx, config.cni, addresses)
   const others = () => overlay.peers.peers.snapshot.rows.values()
   const topology = {
     networks: overlay.networks.table,
@@ -128,7 +128,7 @@ export async function startNetworking(
     others,
     tunnel: overlay.tunnel,
   }
-  return { overlay, topology, records }
+  return { overlay, topology, dockerNetworks, records }
 }
 
 /**

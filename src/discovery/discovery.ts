@@ -31,20 +31,18 @@ import type { SourceContext, TaskSource } from './source.ts'
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
 export { isEngineDown } from './docker/api.ts'
 export type { DockerSource } from './docker/docker.ts'
-export type { EngineSnapshot } from './docker/engine.ts'
 export {
+  type DockerNetworksView,
   dockerNetworksMarkerPath,
-  isOnBridge,
+  isDockerEnabled,
   NetworkKeeper,
-  readOverlayBridges,
-  writeDockerNetworksMarker,
 } from './docker/network-keeper.ts'
 export {
   applyNetworkChange,
   type NetworkChange,
-  type OverlayBridge,
   planDockerNetworks,
-  readEngine,
+  readDocker,
+  toConflictError,
 } from './docker/networks.ts'
 export { type ResolverUsers, readResolverUsers } from './docker/resolver-users.ts'
 export { checkServicesFile } from './file/file.ts'

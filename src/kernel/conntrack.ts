@@ -62,6 +62,18 @@ export interface ConntrackApi {
    */
   unanswered(): Promise<readonly ConntrackEntry[]>
   /**
+   * Lists the established TCP connections without NAT that one of these addresses has opened.
+   *
+   * @throws NavstarError `KERNEL_READ_FAILED`
+   */
+  direct(sources: readonly Ip[]): Promise<readonly ConntrackTuple[]>
+  /**
+   * Deletes the entries of these TCP connections, and returns the number that existed.
+   *
+   * @throws NavstarError `KERNEL_OPERATION_FAILED`
+   */
+  untrack(connections: readonly ConntrackTuple[]): Promise<number>
+  /**
    * Deletes exactly the connections that match any filter.
    *
    * @returns the number of deleted entries, excluding entries that expired in the meantime

@@ -314,6 +314,10 @@ function wrapConntrack(native: NativeNamespace): ConntrackApi {
     entries: (flows) =>
       readJson('tracked connections', () => native.conntrackEntries(JSON.stringify(flows))),
     unanswered: () => readJson('unanswered connections', () => native.conntrackUnanswered()),
+    direct: (sources) =>
+      readJson('direct connections', () => native.conntrackDirect(JSON.stringify(sources))),
+    untrack: (connections) =>
+      change('untrack connections', () => native.conntrackUntrack(JSON.stringify(connections))),
     delete: (flows) =>
       change('delete tracked connections', () => native.conntrackDelete(JSON.stringify(flows))),
     deleteUnanswered: (flows) =>

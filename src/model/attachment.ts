@@ -1,6 +1,6 @@
 /**
  * An attachment is one interface of a container on an overlay network. These types connect the
- * runtime front ends (CNI and Docker's IPAM driver) to the overlay's address management.
+ * runtimes (CNI and Docker) to the overlay's address management.
  */
 import type { Brand } from './brand.ts'
 import type { Ip } from './ip.ts'
@@ -77,8 +77,6 @@ export interface AttachRequest extends AttachmentId {
   readonly namespacePath?: string
   /** Specific addresses to assign, at most one per family. If empty, any free address is used. */
   readonly addresses: readonly Ip[]
-  /** Restricts the addresses to the node's subnet with this prefix, e.g. `9.0.1.0/24`. */
-  readonly subnet?: string
   readonly portMappings: readonly PortMapping[]
   /** The runtime's metadata about the container, for display to operators. */
   readonly labels?: Readonly<Record<string, string>>
@@ -104,7 +102,17 @@ export interface Attachment extends AttachRequest {
   readonly mac: Mac
 }
 
-/** Assigns overlay IP addresses to this node's containers, for both CNI and Docker. */
+/** A container's interface on an overlay bridge, with the addresses that Docker has chosen for it. */
+export interface DockerEndpoint {
+  /** E.g. `m-dcos`. */
+  readonly bridge: string
+  readonly containerId: string
+  readonly mac: Mac
+  /** IPv4 first. */
+  readonly addresses: readonly Omit<AttachedAddress, 'gateway'>[]
+}
+
+/** Assigns overlay IP addresses to the containers of CNI runtimes. */
 export interface ContainerIpam {
   /**
    * Assigns overlay addresses to a container interface. A repeated request returns the same

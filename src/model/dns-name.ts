@@ -39,6 +39,14 @@ export function toDnsName(text: string): string {
     .join('.')
 }
 
+/**
+ * True for a name that Docker's resolver can serve verbatim: labels of letters, digits, `-` and `_`.
+ * It leaves room for a project's domain.
+ */
+export function isHostName(text: string): boolean {
+  return text.length <= 128 && /^[\w-]{1,63}(\.[\w-]{1,63})*$/.test(text)
+}
+
 function stripTrailing(text: string): string {
   let end = text.length
   while (end > 0 && text.charCodeAt(end - 1) === 45) end--

@@ -3,33 +3,44 @@
  * subnets of equal size. Each node leases subnets for its containers and reaches other nodes
  * through its VTEP.
  */
+import { hash } from 'node:crypto'
 import type { Brand } from './brand.ts'
 import { addressBitsOf, type Cidr } from './cidr.ts'
 import { familyOf, type Ip, type Ipv4, type Ipv6, ipFromBigint, ipToBigint } from './ip.ts'
 import type { Mac } from './mac.ts'
 import type { NodeId } from './node.ts'
 
-/**
- * The name of an overlay network, e.g. `dcos`. It has at most 13 characters, because the bridge is
- * named `m-<name>` and Linux limits interface names to 15.
- */
+/** The name of an overlay network, e.g. `dcos` or `shop.default`. */
 export type NetworkName = Brand<string, 'NetworkName'>
 
 /** Network names that have a special meaning in Docker or Mesos. */
 const RESERVED: readonly string[] = ['host', 'bridge', 'default', 'none']
 
 /**
- * Validates an overlay network's name: up to 13 letters, digits, `-`, `_` and `.`, starting with a
+ * Validates an overlay network's name: up to 128 letters, digits, `-`, `_` and `.`, starting with a
  * letter or digit. Names that Docker or Mesos reserve, such as `host`, are rejected.
  */
 export function parseNetworkName(text: string): NetworkName | undefined {
-  const isName = /^[A-Za-z0-9][\w.-]{0,12}$/.test(text) && !RESERVED.includes(text)
+  const isName = /^[A-Za-z0-9][\w.-]{0,127}$/.test(text) && !RESERVED.includes(text)
   return isName ? (text as NetworkName) : undefined
 }
 
-/** Returns the name of the network's bridge on every node, e.g. `m-dcos`, as in DC/OS. */
-export function bridgeNameOf(network: NetworkName): string {
-  return `m-${network}`
+/**
+ * Returns the name of the network's bridge on every node, e.g. `m-dcos`, as in DC/OS. Linux allows 15
+ * characters, so a longer name is cut and ends in a hash.
+ */
+export function bridgeNameOf(network: string): string {
+  if (network.length <= 13) return `m-${network}`
+  return `m-${network.slice(0, 6)}-${hash('sha256', network).slice(0, 6)}`
+}
+
+/** Finds the network that has the same bridge as `name`, which may have been read from a bridge. */
+export function findByBridge<T extends { readonly name: string }>(
+  networks: Iterable<T>,
+  name: string,
+): T | undefined {
+  const bridge = bridgeNameOf(name)
+  return [...networks].find((each) => bridgeNameOf(each.name) === bridge)
 }
 
 /**
@@ -74,6 +85,23 @@ export interface NetworkSpec {
   readonly isEncrypted?: true
   /** Keeps the network's traffic on the kernel path, where the host's own firewall rules see it. */
   readonly avoidsFastPath?: true
+  /** Its containers reach only other containers and the cluster's hosts. */
+  readonly isInternal?: true
+  /** Set on the networks of `navstar compose init`, which serve only Docker. */
+  readonly project?: ProjectSettings
+}
+
+/** The Compose project to which a network belongs, and the DNS settings of the services on it. */
+export interface ProjectSettings {
+  readonly name: string
+  /** The services, aliases and host names on this network, whether or not they are running. */
+  readonly names: readonly string[]
+  /** The services' `dns_search`, which replaces the host's search domains. */
+  readonly search?: readonly string[] | undefined
+  /** The services' `dns_opt`. */
+  readonly options?: readonly string[] | undefined
+  /** The services have `dns`, so navstar leaves outside names to those servers. */
+  readonly ownDns?: boolean | undefined
 }
 
 /** An overlay network: the operator's settings, and an id that all nodes share. */
@@ -104,6 +132,14 @@ export interface NodeSubnet {
    * True if this node may assign new addresses from the subnet. Absent for the subnets of peers.
    */
   readonly isOpen?: boolean
+}
+
+/**
+ * Returns the part of a node's subnet from which Docker assigns addresses if it shares the network
+ * with CNI: the upper half, as in DC/OS.
+ */
+export function dockerRangeOf({ base, prefixLength }: Cidr): Cidr {
+  return subnetOf({ cidr: { base, prefixLength }, blockLength: prefixLength + 1 }, 1)
 }
 
 /** Identifies a subnet by network id and index, e.g. `3f9a01c2d5e6f708/5`. */

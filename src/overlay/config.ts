@@ -9,6 +9,7 @@
  */
 
 import * as v from 'valibot'
+import { isHostName } from '../model/dns-name.ts'
 import { parsedString } from '../base/schema.ts'
 import { type Cidr, formatCidr, parseCidr } from '../model/cidr.ts'
 import { familyOf, type Ipv4, type Ipv6, isIpv4 } from '../model/ip.ts'
@@ -16,6 +17,7 @@ import {
   type NetworkName,
   type NetworkRange,
   type NetworkSpec,
+  type ProjectSettings,
   parseNetworkName,
 } from '../model/network.ts'
 import type { ZooKeeperUrl } from '../zookeeper/url.ts'
@@ -75,6 +77,8 @@ export interface OverlayOptions extends VtepRanges {
    * unless the operator has chosen a dataplane other than `ebpf`.
    */
   readonly fastPath: 'auto' | 'on' | 'off'
+  /** The IPv4 block from which the networks of Compose projects take their ranges. */
+  readonly projectRange: Cidr
 }
 
 /**
@@ -88,6 +92,7 @@ export const OVERLAY_DEFAULTS: OverlayOptions = Object.freeze({
   leaseMs: 24 * 3_600_000,
   blockRestMs: 600_000,
   fastPath: 'auto',
+  projectRange: { base: '10.56.0.0' as Ipv4, prefixLength: 13 },
 })
 
 /**
@@ -118,6 +123,8 @@ export interface NetworkJson {
   readonly encrypted?: boolean
   /** False keeps the network off the eBPF fast path. */
   readonly fastPath?: boolean
+  readonly internal?: boolean
+  readonly project?: ProjectSettings
 }
 
 /** The result of parsing a network definition: the definition, or a list of all its errors. */
@@ -125,7 +132,11 @@ export type ParsedNetwork =
   | { readonly kind: 'definition'; readonly definition: NetworkSpec }
   | { readonly kind: 'problems'; readonly problems: readonly string[] }
 
-const FIELDS = ['name', 'subnets', 'mtu', 'isolated', 'allow', 'encrypted', 'fastPath']
+/** The fields of a definition that this version knows. */
+export const NETWORK_FIELDS: readonly string[] = [
+  ...['name', 'subnets', 'mtu', 'isolated', 'allow'],
+  ...['encrypted', 'fastPath', 'internal', 'project'],
+]
 
 /** The minimum link MTU of IPv6. **Source:** RFC 8200 §5 */
 const MIN_MTU = 1280
@@ -143,6 +154,17 @@ const mtuSchema = v.optional(
   v.pipe(v.number(), v.integer(), v.minValue(MIN_MTU), v.maxValue(MAX_MTU)),
 )
 const flagSchema = v.optional(v.boolean())
+/** The names and options become part of resolv.conf and of the DNS server's configuration. */
+const dnsNamesSchema = v.pipe(v.array(v.pipe(v.string(), v.check(isHostName))), v.maxLength(1000))
+const projectSchema = v.optional(
+  v.object({
+    name: v.pipe(v.string(), v.regex(/^[a-z\d][a-z\d_-]{0,62}$/)),
+    names: dnsNamesSchema,
+    search: v.optional(dnsNamesSchema),
+    options: v.optional(v.array(v.pipe(v.string(), v.regex(/^[\w:-]{1,64}$/)))),
+    ownDns: flagSchema,
+  }),
+)
 
 /**
  * Parses a list of network definitions such as `{"name":"dcos","subnets":["9.0.0.0/8/24"]}`.
@@ -166,18 +188,20 @@ export function parseNetwork(json: unknown, isStrict = true): ParsedNetwork {
     return { kind: 'problems', problems: ['expected an object with name and subnets'] }
   const problems: string[] = []
   const fields = json as Readonly<Record<string, unknown>>
-  const unknown = isStrict ? Object.keys(fields).filter((key) => !FIELDS.includes(key)) : []
+  const unknown = isStrict ? Object.keys(fields).filter((key) => !NETWORK_FIELDS.includes(key)) : []
   problems.push(...unknown.map((key) => `unknown field '${key}'`))
   const nameResult = v.safeParse(nameSchema, fields['name'])
   const name = nameResult.success ? nameResult.output : undefined
   if (name === undefined)
-    problems.push('name: expected at most 13 letters, digits, - _ or ., and no reserved word')
+    problems.push('name: expected at most 128 letters, digits, - _ or ., and no reserved word')
   const ranges = parseRanges(fields['subnets'], problems)
   const mtu = parseMtu(fields['mtu'], problems)
   const allows = parseAllowed(fields['allow'], problems)
   const isIsolated = parseFlag('isolated', fields['isolated'], problems)
   const isEncrypted = parseFlag('encrypted', fields['encrypted'], problems)
   parseFlag('fastPath', fields['fastPath'], problems)
+  const isInternal = parseFlag('internal', fields['internal'], problems)
+  const project = parseProject(fields['project'], problems)
   if (name !== undefined && allows.includes(name)) problems.push('allow: names the network itself')
   if (name === undefined || problems.length > 0) return { kind: 'problems', problems }
   const definition: NetworkSpec = {
@@ -188,6 +212,8 @@ export function parseNetwork(json: unknown, isStrict = true): ParsedNetwork {
     ...(allows.length > 0 && { allows }),
     ...(isEncrypted && { isEncrypted }),
     ...(fields['fastPath'] === false && { avoidsFastPath: true }),
+    ...(isInternal && { isInternal }),
+    ...(project && { project }),
   }
   return { kind: 'definition', definition }
 }
@@ -203,6 +229,8 @@ export function toNetworkJson(definition: NetworkSpec): NetworkJson {
     ...(allows !== undefined && { allow: allows }),
     ...(isEncrypted && { encrypted: true }),
     ...(avoidsFastPath && { fastPath: false }),
+    ...(definition.isInternal && { internal: true }),
+    ...(definition.project && { project: definition.project }),
   }
 }
 
@@ -251,6 +279,13 @@ function parseAllowed(value: unknown, problems: string[]): readonly NetworkName[
   const isList = value === undefined || (Array.isArray(value) && known.length === names.length)
   if (!isList) problems.push('allow: expected a list of names of networks')
   return [...new Set(known)].sort()
+}
+
+function parseProject(value: unknown, problems: string[]): ProjectSettings | undefined {
+  const { success, output, issues } = v.safeParse(projectSchema, value)
+  if (success) return output
+  problems.push(...issues.map((issue) => `project: ${v.getDotPath(issue)} is ${issue.received}`))
+  return undefined
 }
 
 function parseFlag(name: string, value: unknown, problems: string[]): true | undefined {

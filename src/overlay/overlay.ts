@@ -99,7 +99,7 @@ interface NodeDependencies extends Pick<OverlayTables, 'nodeIp' | 'host'> {
   readonly servers?: ServerAddresses
 }
 
-interface OverlayDependencies extends NodeDependencies, Pick<IpamSources, 'portMappingRefusalOf'> {
+interface OverlayDependencies extends NodeDependencies, Pick<IpamSources, 'portMappingRefusalOf' | 'docker'> {
   /** Address ranges reserved for VIPs, e.g. 11.0.0.0/8. */
   readonly vipRanges: readonly Cidr[]
   /**
@@ -122,7 +122,7 @@ export interface Overlay {
   readonly networks: Pick<NetworkRegistry, 'table' | 'add' | 'set' | 'remove'>
   readonly store: Pick<ClusterStore, 'location' | 'status' | 'move'>
   readonly allocation: SubnetAllocator
-  /** Assigns container addresses. The CNI and Docker IPAM servers call it. */
+  /** Assigns container addresses. The CNI server calls it. */
   readonly addresses: Ipam
   readonly peers: VtepGossip
   readonly tunnel: VxlanTunnels
@@ -152,6 +152,7 @@ export async function startOverlay(
     vipRanges,
     listenAddresses,
     portMappingRefusalOf,
+    docker,
     bpf,
   }: OverlayDependencies,
 ): Promise<Overlay> {
@@ -227,6 +228,7 @@ export async function startOverlay(
     repairs,
     isFresh: () => allocator.isFresh(),
     portMappingRefusalOf,
+    docker,
     describeOwner: (address) => describeAddressOwner(address, currentPeers()),
     // Respond to the container runtime only once the container is bound to its addresses and its
     // port mappings are installed.

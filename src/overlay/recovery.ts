@@ -20,6 +20,7 @@ import { PLAIN_VXLAN } from './vxlan/devices.ts'
 
 /** The bridge of an overlay network, as found in the kernel. */
 interface ObservedBridge {
+  /** A long name is shortened; see `findByBridge`. */
   readonly network: NetworkName
   /** The subnets whose gateway address is on the bridge. */
   readonly subnets: readonly Cidr[]

@@ -11,6 +11,8 @@ import {
   type ConntrackTuple,
   matchesFilter,
 } from '../../src/kernel/conntrack.ts'
+import { type Ip } from '../../src/model/ip.ts'
+import { isDeepStrictEqual } from 'node:util'
 
 /** Returns the original and reply tuples, under both of which the kernel indexes an entry. */
 function directionsOf({ protocol, original, reply }: ConntrackEntry): string[] {
@@ -41,6 +43,23 @@ export class FakeConntrack implements ConntrackApi {
       const isElsewhere = JSON.stringify(reply.source) !== JSON.stringify(original.destination)
       return protocol === 'tcp' && isElsewhere
     })
+  }
+
+  async direct(sources: readonly Ip[]): Promise<readonly ConntrackTuple[]> {
+    return this.#entries.flatMap(({ protocol, original, reply, isOver }) => {
+      const isDirect = isDeepStrictEqual(original, { source: reply.destination, destination: reply.source })
+      const isWanted = protocol === 'tcp' && sources.includes(original.source.address)
+      return isDirect && isWanted && !isOver ? original : []
+    })
+  }
+
+  async untrack(connections: readonly ConntrackTuple[]): Promise<number> {
+    const before = this.#entries.length
+    this.#entries = this.#entries.filter(
+      ({ protocol, original }) =>
+        protocol !== 'tcp' || !connections.some((each) => isDeepStrictEqual(each, original)),
+    )
+    return before - this.#entries.length
   }
 
   async delete(flows: readonly ConntrackFilter[]): Promise<number> {

@@ -34,6 +34,33 @@ impl NetworkNamespace {
         })
     }
 
+    /// Lists the established TCP connections without NAT that one of these addresses has opened.
+    #[napi(catch_unwind)]
+    pub fn conntrack_direct<'env>(
+        &self,
+        env: &'env Env,
+        sources: String,
+    ) -> Result<PromiseRaw<'env, String>> {
+        self.read(env, move |sockets| {
+            let sources = parse_json_argument(&sources)?;
+            Ok(kernel::list_direct_connections(sockets.netfilter()?, &sources)?)
+        })
+    }
+
+    /// Deletes the conntrack entries of these TCP connections. Resolves with their number.
+    #[napi(catch_unwind)]
+    pub fn conntrack_untrack<'env>(
+        &self,
+        env: &'env Env,
+        connections: String,
+    ) -> Result<PromiseRaw<'env, u32>> {
+        self.run(env, move |sockets| {
+            let connections: Vec<_> = parse_json_argument(&connections)?;
+            let deleted = kernel::untrack_connections(sockets.netfilter()?, &connections)?;
+            Ok::<_, AddonError>(u32::try_from(deleted).unwrap_or(u32::MAX))
+        })
+    }
+
     /// Deletes the conntrack entries that match the given flow filters. Resolves with their number.
     #[napi(catch_unwind)]
     pub fn conntrack_delete<'env>(

@@ -8,7 +8,7 @@
  * unchanged. For UDP, it is a packet of the same flow. For TCP, it is a handshake between the same
  * client and server port.
  *
- * `src/overlay/fast-path/entries.ts` encodes the structs of the first three maps. Rename a map when
+ * `src/overlay/fast-path/entries.ts` encodes the structs of the first four maps. Rename a map when
  * the meaning of its fields changes, because a restarted daemon reuses the pinned maps.
  */
 #ifndef NAVSTAR_OVERLAY_FLOW_H
@@ -109,7 +109,8 @@ struct flow {
 };
 
 _Static_assert(sizeof(struct settings) == 24 && sizeof(struct endpoint_key) == 24 &&
-	       sizeof(struct endpoint) == 24, "entries.ts depends on these sizes");
+	       sizeof(struct endpoint) == 24 && sizeof(struct flow_key) == 40 &&
+	       sizeof(struct flow) == 88, "entries.ts depends on these sizes");
 
 PINNED_MAP(settings, BPF_MAP_TYPE_ARRAY, __u32, struct settings, 1, 0);
 PINNED_MAP(endpoints, BPF_MAP_TYPE_LPM_TRIE, struct endpoint_key, struct endpoint, 1048576,

@@ -1,38 +1,29 @@
 /**
- * The Docker step of `navstar setup`. It creates a Docker network for each overlay network, and
- * leaves a marker in the state directory with which the daemon keeps those networks up to date. The
- * marker also makes the daemon create them if Docker is installed or started later.
+ * The Docker step of `navstar setup`. It makes the daemon create a Docker network for each overlay
+ * network and keep it up to date, also if Docker is installed or started later.
  */
 import { existsSync } from 'node:fs'
 import { rm } from 'node:fs/promises'
 import { fetchApi } from '../../api/client.ts'
-import type { NetworkDetails, NetworksView } from '../../api/routes/networks.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import { systemClock } from '../../base/clock.ts'
 import { errorMessageOf, NavstarError, toNavstarError } from '../../base/errors.ts'
-import { DOCKER_IPAM_SOCKET, dockerIpamDriverNameOf } from '../../cni/config.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import { DOCKER_SOCKET, PODMAN_SOCKET } from '../../discovery/config.ts'
 import {
   applyNetworkChange,
+  type DockerNetworksView,
   dockerNetworksMarkerPath,
-  type EngineSnapshot,
-  isEngineDown,
   type NetworkChange,
-  type OverlayBridge,
   planDockerNetworks,
-  readEngine,
-  readOverlayBridges,
-  writeDockerNetworksMarker,
+  readDocker,
+  toConflictError,
 } from '../../discovery/discovery.ts'
-import { parseCidr } from '../../model/cidr.ts'
-import { parseNetworkNames } from './cni.ts'
+import { callDaemonApi, type ParsedArgs } from '../command.ts'
 
 /** How long the set-up waits for this node's subnets. */
 const SUBNET_TIMEOUT_MS = 60_000
 const RETRY_MS = 200
-/** The daemon may create the same network at the same time, and Docker then rejects one request. */
-const MAX_ATTEMPTS = 3
 
 /**
  * Creates the Docker networks. Without `isWriting`, it only lists the changes.
@@ -41,45 +32,45 @@ const MAX_ATTEMPTS = 3
  * @throws NavstarError `ADMIN_UNREACHABLE`, `DOCKER_NETWORK_FAILED`, `DOCKER_UNREACHABLE`
  */
 export async function setUpDocker(
-  config: DaemonConfig,
+  args: ParsedArgs,
+  { docker, api, overlay: { store } }: DaemonConfig,
   isWriting: boolean,
 ): Promise<readonly string[]> {
-  const { docker, cni, api } = config
   if (docker === undefined) return []
-  // A daemon that takes its options from flags is recognized by its socket.
-  const ipamSocket = cni.dockerSocketPath ?? [DOCKER_IPAM_SOCKET].find((path) => existsSync(path))
   const podman = describePodman(docker)
-  const { kind } = config.overlay.store ?? {}
-  if (ipamSocket === undefined || kind === 'mesos') {
-    const advice = `Docker: skipped. For containers on overlay networks, set docker-ipam-socket to ${DOCKER_IPAM_SOCKET}.`
-    return [...(kind && kind !== 'mesos' && existsSync(docker) ? [advice] : []), ...podman]
-  }
-  const { state, overlay } = await fetchApi<StatusView>(api.listen, '/v1/navstar/status')
-  if (overlay === undefined) return ['Docker: skipped, overlay-store is none.', ...podman]
-  const driver = dockerIpamDriverNameOf(ipamSocket)
-  try {
-    const engine = await readDocker(docker)
-    if (engine === undefined) return [describeAbsence(docker, isWriting), ...podman]
-    const changes = isWriting
-      ? await applyAll(config, engine, driver)
-      : planDockerNetworks(engine, (await fetchBridges(config)) ?? [], driver)
-    const lines = changes.map((change) => describeChange(change, isWriting))
-    return [...(lines.length > 0 ? lines : ['Docker: no overlay network is known yet.']), ...podman]
-  } finally {
-    // After a failure, too, the daemon completes the set-up as soon as that is possible.
-    if (isWriting) await writeDockerNetworksMarker(state.directory)
-  }
+  // The daemon may take its options from flags.
+  const status = fetchApi<StatusView>(api.listen, '/v1/navstar/status')
+  const { overlay } = (await (store ? status : status.catch(() => undefined))) ?? {}
+  if (overlay === undefined) return podman
+  const { isDockerRunning, changes = [] } = isWriting
+    ? await enableDocker(args)
+    : await callDaemonApi<DockerNetworksView>(args, 'docker/networks')
+  if (!isDockerRunning) return [describeAbsence(docker, isWriting), ...podman]
+  const lines = changes.map((change) => describeChange(change, isWriting))
+  return [...(lines.length > 0 ? lines : ['Docker: no overlay network is known yet.']), ...podman]
 }
 
-/** Returns undefined if Docker is not running, or if the socket is Podman's. */
-async function readDocker(socketPath: string): Promise<EngineSnapshot | undefined> {
-  try {
-    const engine = await readEngine(socketPath)
-    return engine.facts.isPodman ? undefined : engine
-  } catch (cause) {
-    if (isEngineDown(cause)) return undefined
-    const hint = 'Run this command as root, and check that `docker info` works.'
-    throw new NavstarError('DOCKER_UNREACHABLE', { attempt: `read ${socketPath}`, cause, hint })
+/** Repeats the request until this node has its subnets. Returns the first change of each network. */
+async function enableDocker(args: ParsedArgs): Promise<DockerNetworksView> {
+  const deadlineMs = systemClock.nowMs() + SUBNET_TIMEOUT_MS
+  const request = { body: {}, timeoutMs: 2 * SUBNET_TIMEOUT_MS }
+  const done = new Map<string, NetworkChange>()
+  for (;;) {
+    const view = await callDaemonApi<DockerNetworksView>(args, 'docker/networks', request)
+    const missing = view.changes?.find(({ kind }) => kind === 'wait')
+    for (const change of view.changes ?? [])
+      if (change.kind !== 'wait' && !done.has(change.name)) done.set(change.name, change)
+    if (!view.isDockerRunning || (view.changes && !missing))
+      return { ...view, changes: [...done.values()] }
+    if (systemClock.nowMs() >= deadlineMs)
+      throw new NavstarError('DOCKER_NETWORK_FAILED', {
+        attempt: 'create the Docker networks',
+        cause: missing
+          ? `this node has no subnet of network ${missing.name} yet`
+          : 'the daemon has not read the allocation store yet',
+        hint: 'See navstar status. navstar creates the networks as soon as the node has its subnets.',
+      })
+    await systemClock.sleep(RETRY_MS, { signal: new AbortController().signal })
   }
 }
 
@@ -92,62 +83,6 @@ function describePodman(dockerHost: string): readonly string[] {
   const isInstalled = dockerHost === DOCKER_SOCKET && existsSync('/usr/bin/podman')
   if (!isInstalled || existsSync(PODMAN_SOCKET)) return []
   return ['Podman: to give its containers VIPs, run: systemctl enable --now podman.socket']
-}
-
-/** Waits for this node's subnets, and applies the changes. Returns them. */
-async function applyAll(
-  config: DaemonConfig,
-  first: EngineSnapshot,
-  driver: string,
-): Promise<readonly NetworkChange[]> {
-  const bridges = await waitForBridges(config, first.connection.signal)
-  for (let attempt = 1; ; attempt++) {
-    const engine = (await readDocker(first.connection.socketPath)) ?? first
-    const changes = planDockerNetworks(engine, bridges, driver)
-    const errors: unknown[] = []
-    for (const change of changes)
-      await applyNetworkChange(engine, change).catch((error) => errors.push(error))
-    if (errors.length === 0) return changes
-    if (attempt === MAX_ATTEMPTS) throw errors[0]
-    await systemClock.sleep(attempt * 500, { signal: engine.connection.signal })
-  }
-}
-
-async function waitForBridges(
-  config: DaemonConfig,
-  signal: AbortSignal,
-): Promise<readonly OverlayBridge[]> {
-  const deadlineMs = systemClock.nowMs() + SUBNET_TIMEOUT_MS
-  for (;;) {
-    const bridges = await fetchBridges(config)
-    const missing = bridges?.find(({ subnets, mtu }) => subnets.length === 0 || mtu === undefined)
-    if (bridges !== undefined && missing === undefined) return bridges
-    if (systemClock.nowMs() >= deadlineMs)
-      throw new NavstarError('DOCKER_NETWORK_FAILED', {
-        attempt: 'create the Docker networks',
-        cause: missing
-          ? `this node has no subnet of network ${missing.network} yet`
-          : 'the daemon has not read the allocation store yet',
-        hint: 'See navstar status. navstar creates the networks as soon as the node has its subnets.',
-      })
-    await systemClock.sleep(RETRY_MS, { signal })
-  }
-}
-
-/** Returns undefined until the daemon has read the networks from the store. */
-async function fetchBridges({ api }: DaemonConfig): Promise<readonly OverlayBridge[] | undefined> {
-  const { isComplete, networks } = await fetchApi<NetworksView>(api.listen, '/v1/navstar/networks')
-  if (!isComplete) return undefined
-  const own = networks
-    .flatMap(({ name }) => parseNetworkNames(name))
-    .map(async (network) => {
-      const path = `/v1/navstar/networks/show?name=${network}`
-      const { nodes } = await fetchApi<NetworkDetails>(api.listen, path)
-      const leases = nodes.find(({ isSelf }) => isSelf)?.leases ?? []
-      const subnets = leases.map((lease) => lease.subnets.flatMap((text) => parseCidr(text) ?? []))
-      return { network, subnets }
-    })
-  return readOverlayBridges(await Promise.all(own))
 }
 
 function describeChange(change: NetworkChange, isDone: boolean): string {
@@ -165,8 +100,10 @@ function describeChange(change: NetworkChange, isDone: boolean): string {
       return `Docker: ${isDone ? 'replaced' : 'would replace'} ${network}, because ${change.reason}.`
     case 'remove':
       return `Docker: ${isDone ? 'removed' : 'would remove'} ${network}.`
-    case 'conflict':
-      return `warning: ${change.error.message}. ${change.error.hint}`
+    case 'conflict': {
+      const { message, hint } = toConflictError(change)
+      return `warning: ${message}. ${hint}`
+    }
     default:
       return change satisfies never
   }
@@ -189,7 +126,7 @@ export async function undoDocker(config: DaemonConfig): Promise<readonly string[
       'warning: Docker does not answer. If it has navstar’s networks, start it and run: docker network prune --filter label=navstar.managed'
     return wasEnabled ? [...lines, warning] : lines
   }
-  for (const change of planDockerNetworks(engine, [], '')) {
+  for (const change of planDockerNetworks(engine, [])) {
     const line = await applyNetworkChange(engine, change).then(
       () => describeChange(change, true),
       (error) => `warning: ${errorMessageOf(error)}. ${toNavstarError(error, 'undo').hint}`,

@@ -288,7 +288,6 @@ const OPTION_NAMES = [
   'nomad-key',
   'nomad-user',
   'docker-host',
-  'docker-ipam-socket',
   'config',
 ]
 
@@ -302,7 +301,7 @@ export const setupCommand: CliCommand = {
     'networks, it installs the CNI plugin and a file per network in the agent’s directories. It never restarts',
     'the agent. Repeat it after you add a network. --undo needs no daemon and no configuration.',
     '',
-    'With docker-ipam-socket, it creates a Docker network for each overlay network, under the same name. From',
+    'With Docker, it creates a Docker network for each overlay network, under the same name. From',
     'then on the daemon keeps these networks up to date, also if Docker is installed later.',
   ].join('\n'),
   flags: [
@@ -340,7 +339,7 @@ async function runSetup(args: ParsedArgs): Promise<number> {
       () => setUpResolver(config, isWriting),
       () => setUpCni(args, config, isWriting),
       () => setUpNomadCni(config, isWriting),
-      () => setUpDocker(config, isWriting),
+      () => setUpDocker(args, config, isWriting),
     ]),
   )
 }

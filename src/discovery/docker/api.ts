@@ -107,15 +107,14 @@ const networkSchema = v.object({
   IPAM: v.nullish(
     v.object({
       Driver: optionalText,
-      Options: v.nullish(stringsSchema),
-      Config: v.nullish(v.array(v.object({ Subnet: optionalText, Gateway: optionalText }))),
+      Config: v.nullish(v.array(v.object({ Subnet: optionalText, IPRange: optionalText }))),
     }),
   ),
   /** The network's endpoints. The list of networks omits them. Addresses have a prefix length. */
   Containers: v.nullish(
     v.record(
       v.string(),
-      v.object({ Name: optionalText, IPv4Address: optionalText, IPv6Address: optionalText }),
+      v.object({ Name: optionalText, EndpointID: optionalText, MacAddress: optionalText, IPv4Address: optionalText, IPv6Address: optionalText }),
     ),
   ),
 })
@@ -293,8 +292,7 @@ export async function findJson<Schema extends v.GenericSchema>(
 }
 
 const READ_TIMEOUT_MS = 10_000
-/** While navstar is stopped, Docker retries each call of the IPAM driver for up to 30 seconds. */
-const WRITE_TIMEOUT_MS = 150_000
+const WRITE_TIMEOUT_MS = 60_000
 
 function send(
   engine: EngineConnection,

@@ -4,7 +4,7 @@
  * Docker gives a container a route to the subnet of each network, and one default route, usually
  * through the network whose name sorts first. Packets to other nodes then leave through the wrong
  * interface: UDP replies get the wrong source address, and a strict reverse path filter drops all
- * traffic. An IPAM driver cannot supply routes, so the daemon adds them in the container's network
+ * traffic. Docker's bridge driver takes no routes, so the daemon adds them in the container's network
  * namespace. They disappear with the interface.
  */
 import { openNamespace } from '../../kernel/namespace.ts'

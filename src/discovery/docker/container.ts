@@ -28,6 +28,8 @@ import type { DockerContainer, DockerLabels, DockerNetwork, DockerPort } from '.
 
 const FRAMEWORK = 'docker'
 export const BRIDGE_OPTION = 'com.docker.network.bridge.name'
+/** The label of a Docker network that names its Compose project. */
+export const PROJECT_LABEL = 'navstar.project'
 export const NOMAD_ALLOCATION_LABEL = 'com.hashicorp.nomad.alloc_id'
 const ICC_OPTION = 'com.docker.network.bridge.enable_icc'
 /** Compose sets this label on the containers of `compose run`, which inherit their service's labels. */

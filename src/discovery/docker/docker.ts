@@ -4,6 +4,7 @@
  * their processes end.
  */
 import { existsSync, realpathSync, statSync } from 'node:fs'
+import { type DockerEndpoint } from '../../model/attachment.ts'
 import { pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
@@ -40,6 +41,8 @@ export class DockerSource extends TaskSource {
   readonly mirrors: EngineMirror[] = []
   /** The published ports of all containers, including those of Mesos and Nomad. */
   readonly publishedPorts: Table<string, PortTarget> = new Table()
+  /** The interfaces of all containers on overlay bridges, by endpoint id. */
+  readonly endpoints: Table<string, DockerEndpoint> = new Table()
 
   /** Finds a running container by its name or id, even one that is no task. An engine that fails has none. */
   async findContainer(
@@ -158,6 +161,10 @@ class EngineFollower {
         deps.publish()
       },
       onCompared: (snapshot) => deps.source.onCompared?.(snapshot),
+      onEndpoints: () => {
+        const all = deps.source.mirrors.flatMap(({ endpoints }) => endpoints)
+        syncRows(deps.source.endpoints, new Map(all))
+      },
     })
     deps.source.mirrors.push(this.#mirror)
   }

@@ -11,6 +11,8 @@
  * the new state takes effect at once.
  */
 import { timeToNextPeriodMs, Wakeup } from '../../base/clock.ts'
+import { type DockerEndpoint } from '../../model/attachment.ts'
+import { EndpointMirror } from './endpoints.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { type HostLink, listSubnets } from '../../kernel/host-links.ts'
@@ -73,6 +75,7 @@ export interface EngineListeners {
     unreadIds: readonly string[],
   ): void
   onCompared(snapshot: EngineSnapshot): void
+  onEndpoints(): void
 }
 
 interface MirroredContainer {
@@ -113,6 +116,7 @@ export class EngineMirror {
   readonly #listeners: EngineListeners
   readonly #containers = new Map<string, MirroredContainer>()
   readonly #problems = new Map<string, NavstarError>()
+  readonly #endpoints = new EndpointMirror(() => this.#listeners.onEndpoints())
   #networks: ReadonlyMap<string, DockerNetwork> = new Map()
   #hostLocalSubnets: readonly Cidr[] = []
   #isProxyOff = false
@@ -138,6 +142,11 @@ export class EngineMirror {
         .flatMap((endpoint) => [endpoint?.IPAddress, endpoint?.GlobalIPv6Address])
         .flatMap((text) => parseIp(text ?? '') ?? []),
     }))
+  }
+
+  /** The containers' interfaces on overlay bridges, by endpoint id. */
+  get endpoints(): readonly (readonly [string, DockerEndpoint])[] {
+    return this.#endpoints.all
   }
 
   /** The published ports of the containers in {@link running}. */
@@ -193,7 +202,10 @@ export class EngineMirror {
   #handleNetworkEvent(session: Session, { Actor }: DockerEvent): void {
     // Docker updates its list only after it has reported that a container has joined a network.
     const { container = '', name = '' } = Actor.Attributes
-    const isTask = this.#containers.has(container) || isOverlayNetwork(this.#networks.get(name))
+    const network = this.#networks.get(name)
+    // The comparison that follows repeats a read that has failed.
+    if (network) this.#endpoints.read(session.connection, network).catch(() => undefined)
+    const isTask = this.#containers.has(container) || isOverlayNetwork(network)
     if (container === '' || !isTask) this.requestComparison()
     else void this.#inspect(session, container).done.then(() => this.requestComparison())
   }
@@ -228,6 +240,7 @@ export class EngineMirror {
     this.#hostLocalSubnets = listHostLocalSubnets(networks, await this.#readLinks())
     this.#isProxyOff = isProxyOff(networks)
     this.#networks = facts.isRootless ? new Map() : indexNetworks(networks, facts)
+    await this.#endpoints.compare(connection, [...this.#networks.values()], summaries)
     const relevant = selectRelevant(summaries, this.#networks)
     for (const id of new Set([...this.#containers.keys(), ...this.#problems.keys()]))
       if (!relevant.has(id)) await this.#recheckUnlisted(session, id)

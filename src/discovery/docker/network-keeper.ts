@@ -3,8 +3,6 @@
  *
  * - If `navstar setup --yes` has enabled it, each overlay network has a Docker network. That covers
  *   a Docker that is installed later, `docker network prune`, and a change of the node's subnet.
- * - An address that Docker no longer uses is released. Docker releases an address only once, and
- *   gives up if the daemon is down at that time.
  * - A container on several networks gets routes to the overlay (`container-routes.ts`).
  */
 import { existsSync } from 'node:fs'
@@ -14,116 +12,74 @@ import type { DaemonContext } from '../../base/context.ts'
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
 import { replaceFile } from '../../base/files.ts'
 import type { Table } from '../../base/table.ts'
+import { SerialQueue } from '../../base/state-dir.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { isUsablePrefix } from '../../kernel/procfs.ts'
-import {
-  type Attachment,
-  type AttachmentKey,
-  attachmentKeyOf,
-  type ContainerIpam,
-} from '../../model/attachment.ts'
+import type { Attachment, AttachmentKey } from '../../model/attachment.ts'
 import type { Cidr } from '../../model/cidr.ts'
-import type { Ip } from '../../model/ip.ts'
-import {
-  bridgeNameOf,
-  type Network,
-  type NetworkName,
-  type NodeSubnet,
-  type SubnetKey,
-} from '../../model/network.ts'
-import { listNetworks as listDockerNetworks } from './api.ts'
+import { bridgeNameOf, type Network, type NetworkName, type NodeSubnet, type SubnetKey } from '../../model/network.ts'
+import { listNetworks } from './api.ts'
 import { routeOverlay } from './container-routes.ts'
 import type { DockerSource } from './docker.ts'
 import type { EngineSnapshot } from './engine.ts'
-import {
-  applyNetworkChange,
-  isOwn,
-  listDockerEndpointAddresses,
-  type OverlayBridge,
-  planDockerNetworks,
-} from './networks.ts'
+import { applyNetworkChange, isOwn, type NetworkChange, planDockerNetworks, readDocker } from './networks.ts'
 
 /** Returns the file whose presence tells the daemon to maintain the Docker networks. */
 export function dockerNetworksMarkerPath(stateDirectory: string): string {
   return join(stateDirectory, 'docker-networks')
 }
 
-/** Makes the daemon maintain the Docker networks. */
-export function writeDockerNetworksMarker(stateDirectory: string): Promise<void> {
-  const text = 'While this file exists, navstar maintains its Docker networks.\n'
-  return replaceFile(dockerNetworksMarkerPath(stateDirectory), text)
-}
-
-/** Adds the MTU of each network's bridge, and leaves out the prefixes that the kernel cannot use. */
-export async function readOverlayBridges(
-  networks: readonly Omit<OverlayBridge, 'mtu'>[],
-): Promise<readonly OverlayBridge[]> {
-  const host = await openNamespace()
-  try {
-    const mtus = new Map((await host.routes.links()).map(({ name, mtu }) => [name, mtu]))
-    return networks.map(({ network, subnets }) => ({
-      network,
-      subnets: subnets.map((prefixes) => prefixes.filter(isUsablePrefix)),
-      mtu: mtus.get(bridgeNameOf(network)),
-    }))
-  } finally {
-    host.close()
-  }
+/** True if the daemon maintains the Docker networks. */
+export function isDockerEnabled(stateDirectory: string): boolean {
+  return existsSync(dockerNetworksMarkerPath(stateDirectory))
 }
 
 export interface KeeperInputs {
   readonly docker: Pick<DockerSource, 'onCompared' | 'requestComparison'>
+  /** The value of `docker-host`. */
+  readonly socketPath: string | undefined
   readonly networks: Table<NetworkName, Network>
   readonly ownSubnets: Table<SubnetKey, NodeSubnet>
   readonly vtepRanges: readonly Cidr[]
   /** True at the node's first start. If Docker then has navstar's networks, the marker was lost. */
   readonly isNewNode: boolean
-  readonly addresses: Pick<ContainerIpam, 'detach'> & {
-    readonly attachments: Table<AttachmentKey, Attachment>
-  }
+  readonly attachments: Table<AttachmentKey, Attachment>
 }
 
-/** Docker lists an endpoint only some time after it has requested the endpoint's address. */
-const NEW_ENDPOINT_GRACE_MS = 60_000
+/** The response of `/v1/navstar/docker/networks`. */
+export interface DockerNetworksView {
+  /** True once `navstar setup` has told the daemon to maintain the Docker networks. */
+  readonly isEnabled: boolean
+  readonly isDockerRunning: boolean
+  /** Absent without Docker, and until the networks and this node's subnets have been read. */
+  readonly changes?: readonly NetworkChange[]
+}
 
 const MIN_CHANGE_INTERVAL_MS = 1000
 
 type KeeperContext = Pick<DaemonContext, 'clock' | 'log' | 'health' | 'scope' | 'stateDirectory'>
 
-/** Maintains the Docker networks and their address leases until the scope closes. */
+/** Maintains the Docker networks until the scope closes. */
 export class NetworkKeeper {
   readonly #ctx: KeeperContext
   readonly #deps: KeeperInputs
-  readonly #driver: string
-  /** The time at which this daemon granted each lease. The leases of earlier daemons are absent. */
-  readonly #grantedMs = new WeakMap<Attachment, number>()
+  readonly #serial = new SerialQueue()
   #latest: EngineSnapshot | undefined
   #mayLackMarker: boolean
   #problems: readonly NavstarError[] = []
 
-  /** @param driver the name of navstar's IPAM driver, or undefined if it is disabled */
-  constructor(ctx: KeeperContext, driver: string | undefined, deps: KeeperInputs) {
-    const { clock, scope } = ctx
-    const { docker, networks, ownSubnets, addresses } = deps
+  constructor(ctx: KeeperContext, deps: KeeperInputs) {
+    const { scope } = ctx
+    const { docker, networks, ownSubnets } = deps
     this.#ctx = { ...ctx, log: ctx.log.child('docker') }
     this.#deps = deps
-    this.#driver = driver ?? ''
     this.#mayLackMarker = deps.isNewNode
-    if (driver === undefined) return
     const wakeup = new Wakeup()
     docker.onCompared = (snapshot) => {
       if (snapshot.facts.isPodman) return
       this.#latest = snapshot
       wakeup.wake()
     }
-    scope.defer(
-      addresses.attachments.onChange(({ keys, snapshot }) => {
-        for (const key of keys) {
-          const lease = snapshot.rows.get(key)
-          if (lease !== undefined) this.#grantedMs.set(lease, clock.nowMs())
-        }
-      }),
-    )
     for (const table of [networks, ownSubnets])
       scope.defer(table.onChange(() => docker.requestComparison()))
     docker.requestComparison()
@@ -139,26 +95,45 @@ export class NetworkKeeper {
     })
   }
 
+  /** Returns the changes that are due, as of the latest comparison with Docker. */
+  async preview(): Promise<DockerNetworksView> {
+    const engine = this.#latest?.connection.signal.aborted ? undefined : this.#latest
+    return this.#toView(engine, engine && (await this.#plan(engine)))
+  }
+
   /**
-   * Frees a fixed address for its next user. A starting Docker restarts its containers before it
-   * opens its API, so only the kernel can show that the previous holder is gone.
+   * Maintains the Docker networks from now on, and applies the changes that are due. Returns them.
+   *
+   * @throws NavstarError `DOCKER_NETWORK_FAILED`, `DOCKER_UNREACHABLE`
    */
-  async releaseIfAbandoned(address: Ip): Promise<void> {
-    const lease = this.#listSettledLeases().find(({ attached }) =>
-      attached.some((each) => each.address === address),
-    )
-    if (lease !== undefined && !(await isOnBridge(lease))) await this.#release(lease)
+  async enable(): Promise<DockerNetworksView> {
+    const { socketPath } = this.#deps
+    return this.#serial.run(async () => {
+      await this.#writeMarker()
+      const engine = socketPath === undefined ? undefined : await readDocker(socketPath)
+      const changes = engine && (await this.#plan(engine))
+      const [error] = engine ? await this.#apply(engine, changes ?? []) : []
+      if (error) throw error
+      return this.#toView(engine, changes)
+    })
+  }
+
+  #toView(engine: EngineSnapshot | undefined, changes: DockerNetworksView['changes']) {
+    const isEnabled = isDockerEnabled(this.#ctx.stateDirectory)
+    return { isEnabled, isDockerRunning: engine !== undefined, ...(changes && { changes }) }
+  }
+
+  #writeMarker(): Promise<void> {
+    const text = 'While this file exists, navstar maintains its Docker networks.\n'
+    return replaceFile(dockerNetworksMarkerPath(this.#ctx.stateDirectory), text)
   }
 
   async #reconcile(engine: EngineSnapshot): Promise<void> {
-    const problems: NavstarError[] = []
-    const note = (error: unknown) => {
-      // If Docker has stopped, its task source reports that.
-      if (!engine.connection.signal.aborted) problems.push(toNavstarError(error, 'update Docker'))
-    }
+    const { signal } = engine.connection
     await this.#routeContainers(engine)
-    await this.#releaseLeakedAddresses(engine).catch(note)
-    await this.#updateNetworks(engine, note).catch(note)
+    const errors = await this.#updateNetworks(engine).catch((error: unknown) => [error])
+    // If Docker has stopped, its task source reports that.
+    const problems = signal.aborted ? [] : errors.map((each) => toNavstarError(each, 'update Docker'))
     for (const error of problems)
       if (!this.#problems.some(({ message }) => message === error.message))
         this.#ctx.log.warn('failed to update a Docker network', { error })
@@ -177,82 +152,57 @@ export class NetworkKeeper {
     }
   }
 
-  async #updateNetworks(engine: EngineSnapshot, note: (error: unknown) => void): Promise<void> {
-    const { log, stateDirectory } = this.#ctx
-    const { networks, ownSubnets } = this.#deps
-    if (this.#mayLackMarker && engine.networks.some(isOwn))
-      await writeDockerNetworksMarker(stateDirectory)
+  async #updateNetworks(engine: EngineSnapshot): Promise<readonly unknown[]> {
+    if (this.#mayLackMarker && engine.networks.some(isOwn)) await this.#writeMarker()
     this.#mayLackMarker = false
-    const isEnabled = () => existsSync(dockerNetworksMarkerPath(stateDirectory))
-    if (!isEnabled() || !networks.snapshot.isComplete || !ownSubnets.snapshot.isComplete) return
-    const leases = [...ownSubnets.snapshot.rows.values()]
-    const bridges = await readOverlayBridges(
-      [...networks.snapshot.rows.values()].map(({ name, id }) => ({
-        network: name,
-        subnets: leases.filter(({ networkId }) => networkId === id).map(({ subnets }) => subnets),
-      })),
-    )
-    const plan = (snapshot: EngineSnapshot) =>
-      planDockerNetworks(snapshot, bridges, this.#driver).filter(
-        ({ kind }) => !['keep', 'wait', 'skip'].includes(kind),
-      )
-    if (plan(engine).length === 0) return
-    // The snapshot may predate the changes of the previous round.
-    const current = { ...engine, networks: await listDockerNetworks(engine.connection) }
-    for (const change of plan(current)) {
-      const { kind, name } = change
-      if (!isEnabled()) return
-      await applyNetworkChange(engine, change).then(
-        () => log.info('changed a Docker network', { network: name, change: kind }),
-        note,
-      )
-    }
+    if (!isDockerEnabled(this.#ctx.stateDirectory) || !(await this.#plan(engine))?.some(isDue))
+      return []
+    const errors = await this.#serial.run(async () => {
+      // The snapshot may predate the changes of the previous round.
+      const current = { ...engine, networks: await listNetworks(engine.connection) }
+      return this.#apply(current, (await this.#plan(current)) ?? [])
+    })
     // Each change causes an event, and with it another round.
     await this.#ctx.clock.sleep(MIN_CHANGE_INTERVAL_MS, { signal: engine.connection.signal })
+    return errors
   }
 
-  async #releaseLeakedAddresses(engine: EngineSnapshot): Promise<void> {
-    const leases = this.#listSettledLeases()
-    for (const [network, ofNetwork] of Map.groupBy(leases, (lease) => lease.network)) {
-      const used = await listDockerEndpointAddresses(engine, network, this.#driver)
-      for (const lease of ofNetwork)
-        if (used !== undefined && !lease.attached.some(({ address }) => used.has(address)))
-          await this.#release(lease)
+  /** Returns undefined until the networks and this node's subnets have been read. */
+  async #plan(engine: EngineSnapshot): Promise<DockerNetworksView['changes']> {
+    const { networks, ownSubnets, attachments } = this.#deps
+    if (!networks.snapshot.isComplete || !ownSubnets.snapshot.isComplete) return undefined
+    const host = await openNamespace()
+    const links = await host.routes.links().finally(() => host.close())
+    const mtus = new Map(links.map(({ name, mtu }) => [name, mtu]))
+    const leases = Map.groupBy(ownSubnets.snapshot.rows.values(), ({ networkId }) => networkId)
+    const taken = [...attachments.snapshot.rows.values()]
+      .filter(({ runtime }) => runtime !== 'docker')
+      .flatMap(({ attached }) => attached.map(({ address }) => address))
+    const bridges = [...networks.snapshot.rows.values()].map(({ name, id, project }) => ({
+      network: name,
+      subnets: leases.get(id)?.map(({ subnets }) => subnets.filter(isUsablePrefix)) ?? [],
+      mtu: mtus.get(bridgeNameOf(name)),
+      project: project?.name,
+      taken,
+    }))
+    return planDockerNetworks(engine, bridges)
+  }
+
+  /** Returns the errors of the changes that have failed. */
+  async #apply(engine: EngineSnapshot, changes: readonly NetworkChange[]): Promise<unknown[]> {
+    const { log, stateDirectory } = this.#ctx
+    const errors: unknown[] = []
+    for (const change of changes.filter(isDue)) {
+      if (!isDockerEnabled(stateDirectory)) break
+      await applyNetworkChange(engine, change).then(
+        () => log.info('changed a Docker network', { network: change.name, change: change.kind }),
+        (error: unknown) => errors.push(error),
+      )
     }
-  }
-
-  /** Lists Docker's leases, except those whose endpoints Docker may still be creating. */
-  #listSettledLeases(): readonly Attachment[] {
-    const cutoffMs = this.#ctx.clock.nowMs() - NEW_ENDPOINT_GRACE_MS
-    return [...this.#deps.addresses.attachments.snapshot.rows.values()].filter(
-      (lease) => lease.runtime === 'docker' && (this.#grantedMs.get(lease) ?? cutoffMs) <= cutoffMs,
-    )
-  }
-
-  async #release(lease: Attachment): Promise<void> {
-    const { addresses } = this.#deps
-    const attachment = attachmentKeyOf(lease)
-    // Docker may have requested the address again in the meantime.
-    if (addresses.attachments.snapshot.rows.get(attachment) !== lease) return
-    await addresses.detach(lease)
-    this.#ctx.log.info('released addresses that Docker no longer uses', { attachment })
+    return errors
   }
 }
 
-/** True if a port of the network's bridge leads to an interface with the lease's MAC address. */
-export async function isOnBridge({ network, containerId }: Attachment): Promise<boolean> {
-  const host = await openNamespace()
-  try {
-    const links = await host.routes.links()
-    const bridge = links.find(({ name }) => name === bridgeNameOf(network))
-    for (const { index, kind, masterIndex } of links) {
-      if (kind !== 'veth' || bridge === undefined || masterIndex !== bridge.index) continue
-      // The IPAM driver derives the container id from the MAC address.
-      const mac = await host.routes.vethPeerMac(index)
-      if (mac !== undefined && containerId.endsWith(mac.replaceAll(':', ''))) return true
-    }
-    return false
-  } finally {
-    host.close()
-  }
+function isDue({ kind }: NetworkChange): boolean {
+  return !['keep', 'wait', 'skip'].includes(kind)
 }

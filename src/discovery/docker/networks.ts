@@ -1,26 +1,27 @@
 /**
  * Plans and applies the Docker networks through which containers join overlay networks. Such a
- * network has its overlay network's name, uses the bridge that navstar has created, and gets its
- * addresses from navstar's IPAM driver.
+ * network has its overlay network's name, and uses the bridge that navstar has created. Docker assigns
+ * the addresses itself, so that containers start while the daemon is down (ADR 33).
  *
  * Docker cannot change a network, so one with an outdated subnet, MTU or option is replaced, once no
  * container uses it. Only networks with navstar's label are ever replaced or removed.
  */
 import { NavstarError } from '../../base/errors.ts'
-import { type Cidr, formatCidr, parseCidr } from '../../model/cidr.ts'
-import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
-import { bridgeNameOf, type NetworkName } from '../../model/network.ts'
+import { type Cidr, cidrContains, formatCidr, parseCidr } from '../../model/cidr.ts'
+import { familyOf, type Ip, ipFromBigint, ipToBigint } from '../../model/ip.ts'
+import { bridgeNameOf, dockerRangeOf, type NetworkName } from '../../model/network.ts'
 import {
   createNetwork,
   type DockerNetwork,
   type EngineFacts,
   inspectNetwork,
+  isEngineDown,
   listNetworks,
   readEngineFacts,
   reconnectStoppedContainers,
   removeNetwork,
 } from './api.ts'
-import { BRIDGE_OPTION } from './container.ts'
+import { BRIDGE_OPTION, PROJECT_LABEL } from './container.ts'
 import type { EngineSnapshot } from './engine.ts'
 
 const OWNER_LABEL = 'navstar.managed'
@@ -36,6 +37,10 @@ export interface OverlayBridge {
   readonly subnets: readonly (readonly Cidr[])[]
   /** Undefined while the bridge does not exist. */
   readonly mtu: number | undefined
+  /** The Compose project that owns the network. CNI does not use it, so Docker gets a whole subnet. */
+  readonly project?: string | undefined
+  /** The addresses that CNI has assigned on this network. */
+  readonly taken?: readonly Ip[]
 }
 
 /** The state of one Docker network, and the change that it needs. */
@@ -54,70 +59,70 @@ export type NetworkChange = { readonly name: string } & (
     }
   | { readonly kind: 'remove'; readonly id: string }
   /** A network without navstar's label is in the way, or does not work. */
-  | { readonly kind: 'conflict'; readonly error: NavstarError }
+  | { readonly kind: 'conflict'; readonly reason: string }
 )
 
-/** Reads an engine once, for a command that runs without the daemon's connection. */
-export async function readEngine(socketPath: string): Promise<EngineSnapshot> {
+/**
+ * Reads Docker once, without the task source's connection. Returns undefined if it is not running, or
+ * if the socket is Podman's.
+ *
+ * @throws NavstarError `DOCKER_UNREACHABLE`
+ */
+export async function readDocker(socketPath: string): Promise<EngineSnapshot | undefined> {
   const connection = { socketPath, signal: new AbortController().signal }
-  const facts = await readEngineFacts(connection)
-  return { connection, facts, networks: await listNetworks(connection), multihomed: [] }
+  try {
+    const facts = await readEngineFacts(connection)
+    if (facts.isPodman) return undefined
+    return { connection, facts, networks: await listNetworks(connection), multihomed: [] }
+  } catch (cause) {
+    if (isEngineDown(cause)) return undefined
+    throw new NavstarError('DOCKER_UNREACHABLE', { attempt: `read ${socketPath}`, cause })
+  }
 }
 
 /**
  * Compares Docker's networks with the overlay networks.
  *
  * @param bridges all overlay networks. navstar's Docker networks for any other name are removed.
- * @param driver the name of navstar's IPAM driver
  */
 export function planDockerNetworks(
   { facts, networks }: Pick<EngineSnapshot, 'facts' | 'networks'>,
   bridges: readonly OverlayBridge[],
-  driver: string,
 ): readonly NetworkChange[] {
   const surplus = networks.filter(
     (each) => isOwn(each) && !bridges.some(({ network }) => network === each.Name),
   )
   return [
     ...surplus.map(({ Name: name, Id: id }) => ({ kind: 'remove', name, id }) as const),
-    ...bridges.map((bridge) => planNetwork(bridge, networks, { facts, driver })),
+    ...bridges.map((bridge) => planNetwork(bridge, networks, facts)),
   ]
-}
-
-interface EngineSettings {
-  readonly facts: EngineFacts
-  readonly driver: string
 }
 
 function planNetwork(
   bridge: OverlayBridge,
   networks: readonly DockerNetwork[],
-  settings: EngineSettings,
+  facts: EngineFacts,
 ): NetworkChange {
   const { network: name, mtu } = bridge
   const [prefixes] = bridge.subnets
   if (prefixes === undefined || mtu === undefined) return { kind: 'wait', name }
   if (prefixes.length === 0) return { kind: 'skip', name, reason: 'this kernel has no IPv6' }
   const hasIpv4 = prefixes.some(({ base }) => familyOf(base) === 4)
-  if (!hasIpv4 && settings.facts.majorVersion < FIRST_FILTERING_VERSION)
+  if (!hasIpv4 && facts.majorVersion < FIRST_FILTERING_VERSION)
     return { kind: 'skip', name, reason: 'Docker before 28 needs an IPv4 range' }
   const creation = {
     subnets: prefixes.map(formatCidr),
-    request: buildRequest({ name, prefixes, mtu }, settings),
+    request: buildRequest(bridge, prefixes, facts),
   }
   const existing =
     networks.find(({ Options }) => Options?.[BRIDGE_OPTION] === bridgeNameOf(name)) ??
     networks.find(({ Name }) => Name === name)
   if (existing === undefined) return { kind: 'create', name, ...creation }
-  const reason = findDefect(existing, bridge, settings)
+  const reason = findDefect(existing, bridge, facts)
   if (reason === undefined) return { kind: 'keep', name: existing.Name }
   if (isOwn(existing)) return { kind: 'replace', name, id: existing.Id, reason, ...creation }
-  const error = new NavstarError('DOCKER_NETWORK_FAILED', {
-    attempt: `connect Docker to network ${name}`,
-    cause: `Docker has a network ${existing.Name} that navstar did not create, and ${reason}`,
-    hint: 'Move its containers to another network, remove it with `docker network rm`, and run `navstar setup --yes`.',
-  })
-  return { kind: 'conflict', name, error }
+  const conflict = `Docker has a network ${existing.Name} that navstar did not create, and ${reason}`
+  return { kind: 'conflict', name, reason: conflict }
 }
 
 /** True if navstar has created the network. */
@@ -128,15 +133,19 @@ export function isOwn({ Labels }: DockerNetwork): boolean {
 /** Returns the reason why a Docker network does not fit an overlay network, if it does not. */
 function findDefect(
   { Options, IPAM }: DockerNetwork,
-  { network, subnets, mtu = 0 }: OverlayBridge,
-  { facts, driver }: EngineSettings,
+  { network, subnets, mtu = 0, project }: OverlayBridge,
+  facts: EngineFacts,
 ): string | undefined {
-  if (Options?.[BRIDGE_OPTION] !== bridgeNameOf(network) || IPAM?.Driver !== driver)
-    return 'it does not use navstar’s bridge and IPAM driver'
+  if (Options?.[BRIDGE_OPTION] !== bridgeNameOf(network) || IPAM?.Driver !== 'default')
+    return 'it does not use navstar’s bridge with Docker’s own IPAM'
   const actual = (IPAM.Config ?? []).flatMap(({ Subnet }) => parseCidr(Subnet ?? '') ?? [])
   const leased = new Set(subnets.flat().map(formatCidr))
   const lost = actual.map(formatCidr).find((subnet) => !leased.has(subnet))
   if (lost !== undefined) return `its subnet ${lost} does not belong to this node`
+  const range = (project === undefined ? actual : [])
+    .map((subnet) => formatCidr(dockerRangeOf(subnet)))
+    .find((wanted) => !IPAM.Config?.some(({ IPRange }) => IPRange === wanted))
+  if (range !== undefined) return `its IP range is not ${range}, so it may assign the addresses of CNI`
   // Containers that have a smaller MTU than their bridge work.
   if (!(Number(Options[MTU_OPTION]) <= mtu)) return `its MTU exceeds the tunnel’s ${mtu}`
   const isFiltered = actual.some(
@@ -147,10 +156,8 @@ function findDefect(
     : undefined
 }
 
-function buildRequest(
-  { name, prefixes, mtu }: { name: NetworkName; prefixes: readonly Cidr[]; mtu: number },
-  { facts, driver }: EngineSettings,
-): object {
+function buildRequest(bridge: OverlayBridge, prefixes: readonly Cidr[], facts: EngineFacts): object {
+  const { network: name, mtu, project } = bridge
   const families = prefixes.map(({ base }) => familyOf(base))
   // An older Docker would store the option without applying it, also after an upgrade.
   const unfiltered = facts.majorVersion >= FIRST_FILTERING_VERSION ? families : []
@@ -160,11 +167,7 @@ function buildRequest(
     Driver: 'bridge',
     EnableIPv4: families.includes(4),
     EnableIPv6: families.includes(6),
-    IPAM: {
-      Driver: driver,
-      Options: { network: name },
-      Config: prefixes.map((prefix) => ({ Subnet: formatCidr(prefix) })),
-    },
+    IPAM: { Driver: 'default', Config: prefixes.map((prefix) => buildPool(bridge, prefix)) },
     Options: {
       [BRIDGE_OPTION]: bridgeNameOf(name),
       [MTU_OPTION]: String(mtu),
@@ -174,8 +177,28 @@ function buildRequest(
         unfiltered.map((family) => [GATEWAY_MODE_OPTION + family, 'nat-unprotected']),
       ),
     },
-    Labels: { [OWNER_LABEL]: 'true' },
+    Labels: { [OWNER_LABEL]: 'true', ...(project && { [PROJECT_LABEL]: project }) },
   }
+}
+
+function buildPool({ project, taken = [] }: OverlayBridge, subnet: Cidr): object {
+  const Gateway = ipFromBigint(ipToBigint(subnet.base) + 1n, familyOf(subnet.base))
+  const whole = { Subnet: formatCidr(subnet), Gateway }
+  if (project !== undefined) return whole
+  const range = dockerRangeOf(subnet)
+  // CNI used the whole subnet until the Docker networks were enabled.
+  const excluded = taken.filter((address) => cidrContains(range, address))
+  const AuxiliaryAddresses = Object.fromEntries(excluded.map((each, at) => [`cni${at}`, each]))
+  return { ...whole, IPRange: formatCidr(range), AuxiliaryAddresses }
+}
+
+/** Explains a change of the kind `conflict`. */
+export function toConflictError({ name, reason }: { name: string; reason: string }): NavstarError {
+  return new NavstarError('DOCKER_NETWORK_FAILED', {
+    attempt: `connect Docker to network ${name}`,
+    cause: reason,
+    hint: 'Move its containers to another network, remove it with `docker network rm`, and run `navstar setup --yes`.',
+  })
 }
 
 /** @throws NavstarError `DOCKER_NETWORK_FAILED`, also for a conflict and for a network in use */
@@ -183,7 +206,7 @@ export async function applyNetworkChange(
   { connection }: Pick<EngineSnapshot, 'connection'>,
   change: NetworkChange,
 ): Promise<void> {
-  if (change.kind === 'conflict') throw change.error
+  if (change.kind === 'conflict') throw toConflictError(change)
   const attempt = `${change.kind} Docker network ${change.name}`
   try {
     if ('id' in change) {
@@ -206,27 +229,4 @@ export async function applyNetworkChange(
     if (cause instanceof NavstarError) throw cause
     throw new NavstarError('DOCKER_NETWORK_FAILED', { attempt, cause })
   }
-}
-
-/**
- * Returns the addresses of Docker's endpoints on an overlay network. Returns undefined if this engine
- * has no network for it, because another engine may then be using the IPAM driver.
- */
-export async function listDockerEndpointAddresses(
-  { connection, networks }: EngineSnapshot,
-  network: NetworkName,
-  driver: string,
-): Promise<ReadonlySet<Ip> | undefined> {
-  const users = networks.filter(
-    ({ IPAM }) => IPAM?.Driver === driver && (IPAM.Options?.['network'] ?? 'dcos') === network,
-  )
-  if (users.length === 0) return undefined
-  const texts: string[] = []
-  for (const { Id } of users) {
-    const found = await inspectNetwork(connection, Id)
-    if (found === undefined) return undefined
-    for (const { IPv4Address, IPv6Address } of Object.values(found.Containers ?? {}))
-      texts.push(IPv4Address ?? '', IPv6Address ?? '')
-  }
-  return new Set(texts.flatMap((text) => parseIp(text.replace(/\/.*/, '')) ?? []))
 }

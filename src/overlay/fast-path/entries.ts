@@ -6,6 +6,7 @@
  * **Source:** the structs in `native/bpf/src/overlay_flow.h`
  */
 import type { CacheEntry } from '../../base/entry-cache.ts'
+import { type ConntrackTuple } from '../../kernel/conntrack.ts'
 import { addressToHex, uint32ToHex } from '../../kernel/nftables-expr.ts'
 import type { Link } from '../../kernel/routes.ts'
 import { type Cidr, cidrContains, cidrsOverlap, toHostPrefix } from '../../model/cidr.ts'
@@ -170,6 +171,37 @@ export function buildPeerEntries(
 /** True if an entry that was read from the kernel has the form of {@link buildPeerEntries}. */
 export function isPeerEntry({ table, value }: CacheEntry): boolean {
   return table === 'endpoints' && /^.{16}0{8}/.test(value)
+}
+
+/** **Source:** `FIRST_CLIENT_PORT` in `overlay_flow.h` */
+const FIRST_CLIENT_PORT = 32_768
+const FLOW_BYTES = 88
+
+/** True if the programs would have accelerated a direct connection, had they seen its handshake. */
+export function isAdoptable(
+  { source, destination: { address } }: ConntrackTuple,
+  { networks, hostRanges }: AcceleratedNetworks,
+  node: { readonly served: ReadonlySet<Ip>; readonly ownSubnets: readonly NodeSubnet[] },
+): boolean {
+  const isIn = (ranges: readonly Cidr[]) => ranges.some((range) => cidrContains(range, address))
+  const isRemote =
+    isIn(networks.flatMap(({ ranges }) => ranges.map(({ cidr }) => cidr))) &&
+    !isIn([...hostRanges, ...node.ownSubnets.flatMap(({ subnets }) => subnets)])
+  return source.port >= FIRST_CLIENT_PORT && (isRemote || node.served.has(address))
+}
+
+/** Encodes a TCP flow of generation zero, whose endpoints the programs look up at its next segment. */
+export function buildFlowEntry({ source, destination }: ConntrackTuple): CacheEntry {
+  const sides = [source, destination].map(({ address, port }) => {
+    const hex = addressToHex(address).padEnd(32, '0')
+    // The programs compare addresses as two little-endian 64-bit words.
+    const order = Buffer.from(hex, 'hex').swap64()
+    return { hex, order, port: port.toString(16).padStart(4, '0') }
+  })
+  sides.sort((left, right) => left.order.compare(right.order))
+  const fields = [...sides.map(({ hex }) => hex), ...sides.map(({ port }) => port)]
+  const key = fields.join('') + uint32ToHex(familyOf(source.address))
+  return { table: 'tcp_flows', key, value: '00'.repeat(FLOW_BYTES) }
 }
 
 function mayCommunicate(left: Network, right: Network): boolean {

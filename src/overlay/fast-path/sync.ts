@@ -26,6 +26,8 @@ import type { PortBinding } from '../policy/port-security-rules.ts'
 import { PLAIN_VXLAN } from '../vxlan/devices.ts'
 import {
   type AcceleratedNetworks,
+  buildFlowEntry,
+  isAdoptable,
   buildLocalEntries,
   buildPeerEntries,
   encodeSettings,
@@ -65,7 +67,7 @@ type BpfMap = ReturnType<BpfObject['map']>
 
 interface LoadedPrograms {
   readonly object: BpfObject
-  readonly maps: Readonly<Record<(typeof WRITTEN_MAPS)[number] | 'counters', BpfMap>>
+  readonly maps: Readonly<Record<(typeof WRITTEN_MAPS)[number] | 'counters' | 'tcpFlows', BpfMap>>
   /** The pins of the links that run the programs of this load. */
   readonly currentPins: Set<string>
 }
@@ -97,7 +99,10 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
   #hasDrifted = false
   #isDumpDue = true
   #isLocalDirty = true
-  #plannedCount = 0
+  /** The containers that have entries after the planned operations. */
+  #planned: readonly PortBinding[] = []
+  /** The containers whose earlier connections have been adopted, by ifindex. */
+  #adopted: ReadonlySet<number | undefined> = new Set()
   #generation = 0
   #settings: string | undefined
 
@@ -207,6 +212,7 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
     this.#loaded?.object.close()
     this.#loaded = undefined
     this.containerCount = 0
+    this.#adopted = new Set()
   }
 
   #areMapsPinned(): boolean {
@@ -249,6 +255,7 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
       allowed: object.map('allowed'),
       settings: object.map('settings'),
       counters: object.map('counters'),
+      tcpFlows: object.map('tcp_flows'),
     }
     this.#isDumpDue = true
     this.#loaded = { object, maps, currentPins: new Set() }
@@ -325,7 +332,7 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
     const ready = containers.filter((container) =>
       listContainerHooks(container).every((hook) => this.#linkPins.has(pinOf(hook))),
     )
-    this.#plannedCount = ready.length
+    this.#planned = ready
     return {
       rows: buildLocalEntries(scope.networks, ready),
       hooks: [...listTunnelHooks(host), ...containers.flatMap(listContainerHooks)],
@@ -352,13 +359,34 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
     return [...changes, ...toOperations({ puts: [], drops })]
   }
 
+  /**
+   * Takes over the connections that containers opened before they had programs, as a connection pool
+   * does at start-up. Conntrack shows which are free of NAT, and then has to forget them.
+   */
+  async #adoptConnections({ maps }: LoadedPrograms): Promise<void> {
+    const { conntrack } = this.#kernel
+    const added = this.#planned.filter(({ index }) => !this.#adopted.has(index))
+    this.#adopted = new Set(this.#planned.map(({ index }) => index))
+    if (added.length === 0) return
+    const scope = this.#scope ?? this.#findScope()
+    const served = new Set(this.#planned.flatMap(({ addresses }) => addresses))
+    const node = { served, ownSubnets: [...this.#inputs.ownSubnets.snapshot.rows.values()] }
+    // Without conntrack, the connections stay on the kernel path.
+    const open = await conntrack.direct(added.flatMap(({ addresses }) => addresses)).catch(() => [])
+    const connections = open.filter((each) => isAdoptable(each, scope, node))
+    if (connections.length === 0) return
+    await writeRows(maps.tcpFlows, 'put', connections.map(buildFlowEntry))
+    await conntrack.untrack(connections)
+  }
+
   async #applyOne(operation: FastPathOperation, loaded: LoadedPrograms): Promise<void> {
     if (operation.kind === 'settings') {
       this.#generation = (this.#generation + 1) >>> 0
       const value = uint32ToHex(this.#generation) + operation.value
       await writeRows(loaded.maps.settings, 'put', [{ table: 'settings', key: '00000000', value }])
       this.#settings = operation.value
-      this.containerCount = this.#plannedCount
+      this.containerCount = this.#planned.length
+      await this.#adoptConnections(loaded)
     } else if (operation.kind === 'detach') {
       await rm(join(this.#directory, operation.pin), { force: true })
       for (const pins of [this.#linkPins, loaded.currentPins]) pins.delete(operation.pin)

@@ -4,6 +4,7 @@
  * number in its IPv4 and IPv6 subnets whenever possible.
  */
 import { NavstarError } from '../../base/errors.ts'
+import { dockerRangeOf } from '../../model/network.ts'
 import {
   type AttachedAddress,
   type AttachmentKey,
@@ -35,12 +36,16 @@ export class AddressPool {
    */
   readonly #released = new Map<number, number>()
   #unused = FIRST_HOST_NUMBER
+  readonly #isShared: () => boolean
 
   /**
    * Creates the address pool of one subnet. `released` lists previously used addresses, oldest
    * first, each with the host's uptime at its release.
+   *
+   * @param isShared returns true while the upper half of the subnet is Docker's
    */
-  constructor(subnet: NodeSubnet, used: Iterable<Ip>, released: Iterable<readonly [Ip, number]>) {
+  constructor(subnet: NodeSubnet, used: Iterable<Ip>, released: Iterable<readonly [Ip, number]>, isShared = () => false) {
+    this.#isShared = isShared
     this.subnet = subnet
     this.#end = hostNumberLimit(subnet)
     for (const [address, atMs] of released) this.release(address, atMs)
@@ -68,10 +73,19 @@ export class AddressPool {
     if (number < this.#end) this.#released.set(number, atMs)
   }
 
-  /** True if the subnet belongs to the request's network, and the request names no other subnet. */
-  canServe({ network, subnet }: AttachRequest): boolean {
-    const isNamed = subnet === undefined || this.subnet.subnets.map(formatCidr).includes(subnet)
-    return this.subnet.network === network && isNamed
+  /** True if the address is in the part of the subnet from which Docker assigns addresses. */
+  isDockers(address: Ip): boolean {
+    return this.#isShared() && this.#isInUpperHalf(address)
+  }
+
+  #isInUpperHalf(address: Ip): boolean {
+    return this.subnet.subnets.some((cidr) => cidrContains(dockerRangeOf(cidr), address))
+  }
+
+  /** The offset below which this pool assigns addresses. */
+  get #limit(): number {
+    const halves = this.subnet.subnets.map((cidr) => countAddresses(dockerRangeOf(cidr)))
+    return this.#isShared() ? Math.min(this.#end, ...halves) : this.#end
   }
 
   get usedCount(): number {
@@ -84,7 +98,7 @@ export class AddressPool {
    * be unused.
    */
   isFree(number: number): boolean {
-    return number >= FIRST_HOST_NUMBER && number < this.#end && !this.#used.has(number)
+    return number >= FIRST_HOST_NUMBER && number < this.#limit && !this.#used.has(number)
   }
 
   /**
@@ -95,8 +109,9 @@ export class AddressPool {
   next(cooldownCutoffMs: number): number | undefined {
     const wasUsed = (number: number) => this.#used.has(number) || this.#released.has(number)
     while (this.#unused < this.#end && wasUsed(this.#unused)) this.#unused++
-    if (this.#unused < this.#end) return this.#unused
-    const [oldest] = this.#released
+    const limit = this.#limit
+    if (this.#unused < limit) return this.#unused
+    const oldest = this.#released.entries().find(([number]) => number < limit)
     return oldest !== undefined && oldest[1] <= cooldownCutoffMs ? oldest[0] : undefined
   }
 
@@ -105,11 +120,17 @@ export class AddressPool {
    * whose containers no longer exist, which count as leaked.
    */
   usage(cooldownCutoffMs: number, dead: readonly Ip[] = []): SubnetUsage {
-    let resting = 0
-    for (const atMs of this.#released.values()) if (atMs > cooldownCutoffMs) resting++
+    const resting = [...this.#released].flatMap(([number, atMs]) =>
+      atMs > cooldownCutoffMs ? [number] : [],
+    )
     const used = this.#used.size
     const leaked = new Set(dead.flatMap((address) => this.#hostNumberOf(address) ?? [])).size
-    return { used, leaked, resting, free: this.#end - FIRST_HOST_NUMBER - used - resting }
+    const free = this.#end - FIRST_HOST_NUMBER - used - resting.length
+    const counts = { used, leaked, resting: resting.length, free }
+    const limit = this.#limit
+    if (limit === this.#end) return counts
+    const taken = [...this.#used.keys(), ...resting].filter((number) => number >= limit)
+    return { ...counts, reserved: this.#end - limit - taken.length }
   }
 
   /**
@@ -118,7 +139,10 @@ export class AddressPool {
    */
   #hostNumberOf(address: Ip): number | undefined {
     const cidr = this.subnet.subnets.find((each) => cidrContains(each, address))
-    return cidr && Number(hostNumberOf(cidr, address))
+    // Docker's IPv6 addresses have other offsets than its IPv4 addresses, and would count twice.
+    const number = cidr && Number(hostNumberOf(cidr, address))
+    const isSecond = cidr !== this.subnet.subnets[0] && (number ?? 0) > this.#end
+    return isSecond && this.#isInUpperHalf(address) ? undefined : number
   }
 }
 
@@ -139,10 +163,11 @@ const FIRST_HOST_NUMBER = 2
  * the subnet. Only lower offsets are assigned. For a /24, the limit is 255.
  */
 function hostNumberLimit({ subnets }: Pick<NodeSubnet, 'subnets'>): number {
-  const counts = subnets.map(
-    ({ base, prefixLength }) => 2 ** (addressBitsOf(familyOf(base)) - prefixLength),
-  )
-  return Math.min(MAX_AUTOMATIC_ADDRESSES, ...counts) - 1
+  return Math.min(MAX_AUTOMATIC_ADDRESSES, ...subnets.map(countAddresses)) - 1
+}
+
+function countAddresses({ base, prefixLength }: Cidr): number {
+  return 2 ** (addressBitsOf(familyOf(base)) - prefixLength)
 }
 
 /**
@@ -263,6 +288,10 @@ function resolveRequestedAddress(
     }
     if (!isForContainers(cidr, address)) {
       const cause = `it is the network, gateway or broadcast address of ${formatCidr(cidr)}`
+      throw new NavstarError('ADDRESS_TAKEN', { attempt, cause })
+    }
+    if (holder === undefined && pool.isDockers(address)) {
+      const cause = `Docker assigns the addresses in ${formatCidr(dockerRangeOf(cidr))}`
       throw new NavstarError('ADDRESS_TAKEN', { attempt, cause })
     }
     const number = hostNumberOf(cidr, address)

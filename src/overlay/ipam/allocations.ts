@@ -6,6 +6,8 @@
  */
 
 import { DatabaseSync, type StatementSync } from 'node:sqlite'
+import { bridgeNameOf, findByBridge } from '../../model/network.ts'
+import { isDeepStrictEqual } from 'node:util'
 import { NavstarError } from '../../base/errors.ts'
 import { syncRows, type Table } from '../../base/table.ts'
 import {
@@ -58,6 +60,8 @@ export interface AllocatorOptions {
   readonly describeOwner?: DescribeOwner
   /** Returns the inode of the namespace at a path, or undefined if there is none. */
   readonly findNamespace: (path: string) => number | undefined
+  /** Returns true while Docker has the upper half of the network's subnets. */
+  readonly isShared?: (network: NetworkName) => boolean
   readonly attachments: Table<AttachmentKey, Attachment>
   readonly usage: Table<SubnetKey, SubnetUsage>
 }
@@ -123,7 +127,7 @@ export class IpAllocator {
     // just found in the kernel, or if the address database lists it and it is still running.
     const incomplete = bridges.filter(({ network, portCount }) => {
       const recorded = unseen.filter(
-        (each) => each.attachment.network === network && !isRecovered(each) && this.#isAlive(each),
+        (each) => bridgeNameOf(each.attachment.network) === bridgeNameOf(network) && !isRecovered(each) && this.#isAlive(each),
       )
       return (
         portCount > containers.filter((each) => each.network === network).length + recorded.length
@@ -154,8 +158,51 @@ export class IpAllocator {
     networks: ReadonlyMap<NetworkName, Network>,
   ): readonly Attachment[] {
     return containers.flatMap((container) =>
-      this.#recoverContainer(container, networks.get(container.network)?.id ?? UNKNOWN_NETWORK_ID),
+      this.#recoverContainer(container, findByBridge(networks.values(), container.network)?.id ?? UNKNOWN_NETWORK_ID),
     )
+  }
+
+  /**
+   * Replaces the records of Docker's containers. They are not saved, because Docker keeps its own. A
+   * container does not get an address that is assigned to another, so port security blocks it.
+   *
+   * @returns an error for each such address
+   */
+  mirrorDocker(found: readonly Omit<StoredAttachment, 'boot'>[]): readonly NavstarError[] {
+    const { boot, attachments } = this.#options
+    const keys = new Set(found.map(({ attachment }) => attachmentKeyOf(attachment)))
+    for (const [key, record] of this.#records) {
+      if (record.attachment.runtime === 'docker' && !keys.has(key))
+        this.#forget(record, boot.uptimeMs())
+    }
+    const conflicts: NavstarError[] = []
+    for (const { attachment: wanted, networkId } of found) {
+      const key = attachmentKeyOf(wanted)
+      const attached = wanted.attached.filter(({ address }) => {
+        const holder = this.#evictStale(address, key)
+        const [attempt, cause] = [`connect ${key} as ${address}`, `it is assigned to ${holder}`]
+        if (holder) conflicts.push(new NavstarError('ADDRESS_TAKEN', { attempt, cause }))
+        return holder === undefined
+      })
+      const attachment = { ...wanted, attached }
+      if (isDeepStrictEqual(attachment, this.#records.get(key)?.attachment)) continue
+      this.#put({ attachment, networkId, boot: boot.id }, boot.uptimeMs())
+      attachments.update([[key, attachment]])
+    }
+    this.refreshUsage()
+    return conflicts
+  }
+
+  /** Frees an address for a container of Docker. Returns the holder if CNI has assigned the address. */
+  #evictStale(address: Ip, key: AttachmentKey): AttachmentKey | undefined {
+    const holder = this.#holders.get(address)
+    const record = holder === key ? undefined : holder && this.#records.get(holder)
+    if (holder === undefined || !record) return undefined
+    if (!isRecovered(record) && record.attachment.runtime !== 'docker') return holder
+    const { file, boot } = this.#options
+    if (isRecovered(record)) this.#tryWrite(() => file.remove(holder, boot.id, 0))
+    this.#forget(record, boot.uptimeMs())
+    return undefined
   }
 
   #recoverContainer(container: FoundAttachment, networkId: NetworkId): readonly Attachment[] {
@@ -226,7 +273,10 @@ export class IpAllocator {
     for (const [key, subnet] of ownSubnets) {
       const pool = this.#pools.get(key)
       if (pool !== undefined) pool.subnet = subnet
-      else this.#pools.set(key, new AddressPool(subnet, this.#holders.keys(), this.#released))
+      else {
+        const isShared = () => this.#options.isShared?.(subnet.network) ?? false
+        this.#pools.set(key, new AddressPool(subnet, this.#holders.keys(), this.#released, isShared))
+      }
     }
     this.refreshUsage()
   }
@@ -303,7 +353,7 @@ export class IpAllocator {
     const addresses = dead.map(({ address }) => address)
     const rows = [...this.#pools].map(([key, pool]) => {
       const counts = pool.usage(cooldownCutoffMs, addresses)
-      const full = { ...counts, used: counts.used + counts.free, free: 0 }
+      const full = { ...counts, used: counts.used + counts.free, free: 0, reserved: 0 }
       return [key, this.#isUncertain(pool) ? full : counts] as const
     })
     syncRows(usage, new Map(rows))
@@ -331,7 +381,7 @@ export class IpAllocator {
     if (!isFresh) throw new NavstarError('ALLOCATION_UNCONFIRMED', { attempt: `attach ${key}` })
     const { boot, cooldownMs, describeOwner } = this.#options
     const pools = [...this.#pools.values()].filter(
-      (pool) => pool.subnet.isOpen && pool.canServe(request) && !this.#isUncertain(pool),
+      (pool) => pool.subnet.isOpen && pool.subnet.network === request.network && !this.#isUncertain(pool),
     )
     const cooldownCutoffMs = boot.uptimeMs() - cooldownMs
     const choice = { pools, holders: this.#holders, describeOwner, cooldownCutoffMs }
@@ -427,7 +477,7 @@ function overlaps(left: PortMapping, right: PortMapping): boolean {
  * Derives a container's MAC address from its first IP address. If that IP address is later given to
  * another container, the MAC stays the same, so ARP and NDP caches remain correct.
  */
-function deriveMac(attached: readonly AttachedAddress[]): Mac {
+export function deriveMac(attached: readonly AttachedAddress[]): Mac {
   const bytes = new Uint8Array(16)
   for (const { address } of attached.slice(0, 1)) writeIp16(address, bytes, 0)
   return `02:6e:${Buffer.from(bytes.subarray(12))

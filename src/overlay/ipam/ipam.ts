@@ -3,10 +3,15 @@
  * `IpAllocator`: it opens the database, retries requests while the node waits for a
  * subnet, and periodically releases addresses whose container or network no longer exists.
  * At start-up it compares the database with the containers in the kernel, so that a lost or damaged
- * database cannot cause a duplicate address.
+ * database cannot cause a duplicate address. Docker assigns addresses itself, and IPAM only records them.
  */
 
 import { statfsSync, statSync } from 'node:fs'
+import { parseCidr, toHostPrefix } from '../../model/cidr.ts'
+import { bridgeNameOf } from '../../model/network.ts'
+import { addressInSubnet } from './address-pool.ts'
+import { deriveMac } from './allocations.ts'
+import { type DockerEndpoint } from '../../model/attachment.ts'
 import { rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
@@ -64,6 +69,14 @@ export interface IpamSources {
   /** Reads the bridges and containers from the kernel again. */
   readonly observeKernel: () => Promise<KernelOverlay>
   readonly repairs: RepairLog
+  readonly docker?: DockerAddresses | undefined
+}
+
+/** Docker's use of the overlay on this node. */
+export interface DockerAddresses {
+  readonly endpoints: Table<string, DockerEndpoint>
+  /** Returns true if Docker has, or will get, the upper half of this node's subnets. */
+  readonly isEnabled: () => boolean
 }
 
 /**
@@ -108,6 +121,7 @@ export class Ipam implements ContainerIpam {
   readonly #leakGrace = new GracePeriod<AttachmentKey>(LEAK_GRACE_MS)
   #allocations: IpAllocator | undefined
   #problem: NavstarError | undefined
+  #dockerConflicts: readonly NavstarError[] = []
 
   constructor(ctx: IpamContext, deps: IpamSources) {
     const { clock, scope } = ctx
@@ -132,7 +146,10 @@ export class Ipam implements ContainerIpam {
         error,
       })
     }
+    for (const table of deps.docker ? [deps.docker.endpoints, networks] : [])
+      scope.defer(table.onChange(() => this.#mirrorDocker()))
     ctx.health.watch('ALLOCATION_FAILED', () => this.#problem)
+    ctx.health.watch('OVERLAY_DEGRADED', () => this.#dockerConflicts)
     this.#collectGarbage()
     const pause = (signal: AbortSignal) => clock.sleep(GC_INTERVAL_MS, { signal })
     runLoop(ctx, { code: 'HOST_READ_FAILED', subject: 'containers', pause, isDeferred: true }, () =>
@@ -233,8 +250,13 @@ export class Ipam implements ContainerIpam {
 
   #assertKnown(network: NetworkName): void {
     const { rows, isComplete } = this.#deps.networks.snapshot
-    if (rows.get(network)?.ranges.some(({ cidr }) => isUsablePrefix(cidr))) return
+    const { ranges = [], project } = rows.get(network) ?? {}
     const attempt = `attach to ${network}`
+    if (project !== undefined) {
+      const cause = `it belongs to the Compose project ${project.name}, and serves only Docker`
+      throw new NavstarError('NETWORK_UNKNOWN', { attempt, cause })
+    }
+    if (ranges.some(({ cidr }) => isUsablePrefix(cidr))) return
     if (rows.has(network)) throw new NavstarError('NETWORK_NEEDS_IPV6', { attempt })
     if (isComplete) throw new NavstarError('NETWORK_UNKNOWN', { attempt })
     const cause = 'the networks of the cluster are not known yet'
@@ -244,7 +266,7 @@ export class Ipam implements ContainerIpam {
   /** Opens the database unless it is already open. @throws NavstarError `ATTACHMENTS_UNREADABLE` */
   #open(): IpAllocator {
     if (this.#allocations !== undefined) return this.#allocations
-    const { boot, describeOwner, usage } = this.#deps
+    const { boot, describeOwner, usage, docker, networks } = this.#deps
     const path = join(this.#ctx.stateDirectory, DATABASE_NAME)
     try {
       const allocations = new IpAllocator({
@@ -253,6 +275,7 @@ export class Ipam implements ContainerIpam {
         cooldownMs: ADDRESS_COOLDOWN_MS,
         describeOwner,
         findNamespace: namespaceInodeAt,
+        isShared: (name) => !networks.snapshot.rows.get(name)?.project && !!docker?.isEnabled(),
         attachments: this.attachments,
         usage,
       })
@@ -267,6 +290,7 @@ export class Ipam implements ContainerIpam {
       allocations.setSubnets(this.#usableSubnets())
       this.#allocations = allocations
       this.#problem = undefined
+      this.#mirrorDocker()
       return allocations
     } catch (cause) {
       this.#problem = new NavstarError('ATTACHMENTS_UNREADABLE', { attempt: `read ${path}`, cause })
@@ -293,10 +317,24 @@ export class Ipam implements ContainerIpam {
 
   #recover(allocations: IpAllocator, kernel: KernelOverlay): void {
     const recovered = allocations.recover(kernel, this.#deps.networks.snapshot.rows)
-    for (const { attached } of recovered) {
+    for (const { attached, mac } of recovered) {
+      // Docker's containers have no saved record, and a MAC address of Docker's choice.
+      if (this.#deps.docker?.isEnabled() && mac !== deriveMac(attached)) continue
       const addresses = attached.map(({ address }) => address).join(' and ')
       this.#deps.repairs.add('address', `the container with ${addresses} had no record`)
     }
+  }
+
+  #mirrorDocker(): void {
+    const { docker, networks } = this.#deps
+    if (docker === undefined || this.#allocations === undefined) return
+    const all = [...networks.snapshot.rows.values()]
+    const byBridge = new Map(all.map((network) => [bridgeNameOf(network.name), network]))
+    const found = [...docker.endpoints.snapshot.rows.values()].flatMap((endpoint) => {
+      const network = byBridge.get(endpoint.bridge)
+      return network ? { attachment: toAttachment(endpoint, network), networkId: network.id } : []
+    })
+    this.#dockerConflicts = this.#allocations.mirrorDocker(found)
   }
 
   /**
@@ -356,6 +394,15 @@ export class Ipam implements ContainerIpam {
       }
     }
   }
+}
+
+function toAttachment({ containerId, mac, addresses }: DockerEndpoint, { name }: Network): Attachment {
+  const attached = addresses.map(({ address, prefixLength }) => {
+    const subnet = parseCidr(`${address}/${prefixLength}`) ?? toHostPrefix(address)
+    return { ...addressInSubnet(subnet, 0n), address }
+  })
+  const id = { network: name, containerId, interfaceName: 'eth0' }
+  return { ...id, runtime: 'docker', addresses: [], portMappings: [], attached, mac }
 }
 
 /** The file system type that `statfs` reports for a namespace file. **Source:** linux/magic.h */

@@ -17,6 +17,8 @@
  */
 
 import { networkInterfaces } from 'node:os'
+import { findByBridge } from '../../model/network.ts'
+import { NETWORK_FIELDS } from '../config.ts'
 import { isDeepStrictEqual } from 'node:util'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
 import {
@@ -196,9 +198,11 @@ export class Catalog {
     return this.ids.has(id) || this.#revisions.has(id)
   }
 
-  /** Returns true if a network of this name exists or has a tombstone. */
+  /** Returns true if a network with the bridge of this name exists or has a tombstone. */
   hasRecordOf(name: string): boolean {
-    return name in this.#entries || [...this.#revisions.values()].some((each) => each.name === name)
+    const defined = Object.keys(this.#entries).map((each) => ({ name: each }))
+    const all = [...defined, ...this.#revisions.values()]
+    return findByBridge(all, name) !== undefined
   }
 
   /**
@@ -332,7 +336,7 @@ function areRivals(left: Network, right: Network): boolean {
   return left.name === right.name || left.ranges.some(overlaps)
 }
 
-const KNOWN_FIELDS = ['id', 'subnets', 'mtu', 'isolated', 'allow', 'encrypted', 'fastPath']
+const KNOWN_FIELDS = ['id', ...NETWORK_FIELDS]
 
 /** Parses the stored record of a removed network: its id and its ranges, e.g. `9.0.0.0/8/24`. */
 function parseFormer([id, subnets]: readonly [string, unknown]): [string, readonly Cidr[]] {
@@ -402,7 +406,7 @@ export function addNetwork(
   const attempt = `add network ${definition.name}`
   const existing = document.networks.get(definition.name)
   if (existing !== undefined && matchesDefinition(existing, definition)) return document
-  if (existing !== undefined || document.unusable.has(definition.name))
+  if (findByBridge(document.networks.values(), definition.name) || document.unusable.has(definition.name))
     throw new NavstarError('NETWORK_EXISTS', { attempt })
   assertNoOverlaps(
     attempt,

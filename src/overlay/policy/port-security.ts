@@ -1,5 +1,5 @@
 /**
- * Binds each container's bridge port to the addresses that IPAM has assigned to it, and keeps the
+ * Binds each container's bridge port to the addresses that IPAM or Docker has assigned to it, and keeps the
  * table of `port-security-rules.ts` up to date.
  *
  * The name of a port that `navstar-cni` creates follows from the container's id. Docker and other
@@ -20,7 +20,7 @@ import {
 import { assertApplied } from '../../kernel/operation.ts'
 import type { Link, LinkOperation } from '../../kernel/routes.ts'
 import { type Attachment, type AttachmentKey, hostVethNameOf } from '../../model/attachment.ts'
-import { type Mac, parseMac } from '../../model/mac.ts'
+import { type Mac } from '../../model/mac.ts'
 import { bridgeNameOf } from '../../model/network.ts'
 import type { OverlayContext } from '../context.ts'
 import {
@@ -239,10 +239,8 @@ function toBinding({ attached }: Attachment, port: Omit<PortBinding, 'addresses'
 
 /** Returns the MAC address of a container's interface that `navstar-cni` has not created. */
 async function findContainerMac(attachment: Attachment): Promise<Mac | undefined> {
-  const { runtime, containerId, namespacePath, interfaceName } = attachment
-  if (runtime === 'recovered') return attachment.mac
-  // The Docker IPAM driver derives the container id from the MAC: `docker-0242ac110002`.
-  if (runtime === 'docker') return parseMac(containerId.slice(-12).replaceAll(/..(?=.)/g, '$&:'))
+  const { namespacePath, interfaceName } = attachment
+  if (!isFromCni(attachment)) return attachment.mac
   if (!namespacePath) return undefined
   let namespace: NetNamespace | undefined
   try {

@@ -6,6 +6,7 @@
  */
 
 import * as v from 'valibot'
+import { findByBridge } from '../../model/network.ts'
 import type { Clock } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
@@ -401,7 +402,7 @@ function listKernelAllocations(
   options: OverlayOptions,
 ): readonly KernelClaim[] {
   const subnets = bridges.flatMap(({ network: name, subnets: onBridge, portCount }) => {
-    const network = networks.find((each) => each.name === name)
+    const network = findByBridge(networks, name)
     if (network === undefined) return []
     const pool = subnetsPathOf(network.id)
     const indexes = onBridge.flatMap((subnet) => findSubnetIndex(network, subnet) ?? [])

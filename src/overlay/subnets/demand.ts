@@ -23,6 +23,8 @@ export interface SubnetUsage {
    */
   readonly resting: number
   readonly free: number
+  /** The number of free addresses that only Docker can assign. */
+  readonly reserved?: number
 }
 
 /**
@@ -57,8 +59,8 @@ function findSurplus(subnets: readonly UsedSubnet[]): UsedSubnet | undefined {
 }
 
 function sumUsage(subnets: readonly UsedSubnet[]) {
-  const usages = subnets.map(({ usage }) => usage ?? { used: 0, resting: 0, free: 0 })
-  const free = usages.reduce((sum, usage) => sum + usage.free, 0)
+  const usages = subnets.map(({ usage }) => usage ?? { used: 0, resting: 0, free: 0, reserved: 0 })
+  const free = usages.reduce((sum, usage) => sum + usage.free - (usage.reserved ?? 0), 0)
   const size = usages.reduce((sum, { used, resting }) => sum + used + resting, free)
   return { free, size, isKnown: subnets.every(({ usage }) => usage !== undefined) }
 }

@@ -97,7 +97,7 @@ export class CniHost {
       queueDirectory: this.queueDirectory,
     }
     const ctx = { clock: systemClock, log: silentLog, registry: new Registry(), scope }
-    await startCni(ctx, options, { addresses: this.addresses, leases: new Table() })
+    await startCni(ctx, options, this.addresses)
     this.#daemon = scope
   }
 

@@ -2,9 +2,10 @@
 //! module then matches the entries exactly.
 
 use std::collections::{HashMap, HashSet};
+use std::net::IpAddr;
 
 use super::codec;
-use super::entry::{ConntrackEntry, DnatFlowFilter};
+use super::entry::{ConnectionTuple, ConntrackEntry, DnatFlowFilter};
 use crate::connection::TransportProtocol;
 use crate::netlink::{NetlinkError, NetlinkRequest, NetlinkSocket};
 
@@ -58,6 +59,51 @@ pub fn list_unreplied_entries(
         found.extend(codec::decode_entry(&message.payload)?.filter(is_unreplied_dnat));
     }
     Ok(found)
+}
+
+/// Lists the established TCP connections without NAT that one of `sources` has opened.
+///
+/// # Errors
+/// Returns the same errors as [`NetlinkSocket::dump`].
+pub fn list_direct_connections(
+    socket: &mut NetlinkSocket,
+    sources: &HashSet<IpAddr>,
+) -> Result<HashSet<ConnectionTuple>, NetlinkError> {
+    let is_exact = sources.len() <= MAX_SEPARATE_DUMPS;
+    let mut dumped_families = HashSet::new();
+    let mut found = HashSet::new();
+    for source in sources {
+        if !dumped_families.insert(source.is_ipv4()) && !(is_exact && source.is_ipv4()) {
+            continue;
+        }
+        for message in socket.dump(&codec::build_source_dump_request(*source, is_exact)?)? {
+            let entry = codec::decode_entry(&message.payload)?.filter(is_direct_connection);
+            let tuple = entry.map(|entry| entry.original);
+            found.extend(tuple.filter(|tuple| sources.contains(&tuple.source.address)));
+        }
+    }
+    Ok(found)
+}
+
+fn is_direct_connection(entry: &ConntrackEntry) -> bool {
+    entry.protocol == TransportProtocol::Tcp
+        && entry.status & codec::ASSURED != 0
+        && !entry.is_over
+        && entry.zone == 0
+        && entry.reply == entry.original.reversed()
+}
+
+/// Deletes the entries of these TCP connections, and returns the number that existed.
+///
+/// # Errors
+/// Returns the same errors as [`delete_entries`].
+pub fn untrack_connections(
+    socket: &mut NetlinkSocket,
+    connections: &[ConnectionTuple],
+) -> Result<usize, NetlinkError> {
+    let requests = connections.iter().map(codec::build_untrack_request);
+    let gone = send_tolerating(socket, requests, libc::ENOENT)?;
+    Ok(connections.len().saturating_sub(gone.len()))
 }
 
 fn is_unreplied_dnat(entry: &ConntrackEntry) -> bool {

@@ -39,7 +39,7 @@ mod top {
 
 /// Status bits of a conntrack entry (`IPS_…`).
 pub(super) const SEEN_REPLY: u32 = 1 << 1;
-const ASSURED: u32 = 1 << 2;
+pub(super) const ASSURED: u32 = 1 << 2;
 const CONFIRMED: u32 = 1 << 3;
 
 /// Netlink attributes and values for the TCP state of a conntrack entry (`CTA_PROTOINFO_…`).
@@ -134,6 +134,33 @@ pub fn build_unreplied_dump_request() -> Result<NetlinkRequest, NetlinkError> {
     NetlinkRequest::new(GET, 0, &[FAMILY_ANY, 0, 0, 0], body)
 }
 
+/// Builds a dump request for the TCP entries that `source` has opened. With `is_exact` false, and for
+/// IPv6 (see [`build_dump_request`]), it selects those of the whole address family.
+///
+/// # Errors
+/// Returns the same errors as [`build_dump_request`].
+pub fn build_source_dump_request(
+    source: IpAddr,
+    is_exact: bool,
+) -> Result<NetlinkRequest, NetlinkError> {
+    let mut body = AttributeListBuilder::new();
+    put_tuple(&mut body, top::ORIGINAL, |ip, protocol| {
+        put_address(ip, (tuple::V4_SOURCE, tuple::V6_SOURCE), source);
+        protocol.put_u8(tuple::NUMBER, TransportProtocol::Tcp.number());
+    });
+    let original = if is_exact && source.is_ipv4() {
+        filter::NUMBER | filter::SOURCE_ADDRESS
+    } else {
+        filter::NUMBER
+    };
+    body.nest(top::FILTER, |nested| {
+        nested
+            .put_u32(filter::ORIGINAL, original)
+            .put_u32(filter::REPLY, 0);
+    });
+    request(GET, source, body)
+}
+
 /// Returns the address and port that all filters in `flows` have in common, or `None` if they
 /// differ. `part` selects the field to compare, such as the destination before DNAT.
 fn common_endpoint(
@@ -170,6 +197,16 @@ pub fn build_lookup_request(direction: &ConnectionTuple) -> Result<NetlinkReques
     let mut body = AttributeListBuilder::new();
     put_full_tuple(&mut body, top::ORIGINAL, TransportProtocol::Tcp, direction);
     request(GET, direction.destination.address, body)
+}
+
+/// Builds a request to delete the TCP entry that has this tuple.
+///
+/// # Errors
+/// Returns the same errors as [`build_dump_request`].
+pub fn build_untrack_request(original: &ConnectionTuple) -> Result<NetlinkRequest, NetlinkError> {
+    let mut body = AttributeListBuilder::new();
+    put_full_tuple(&mut body, top::ORIGINAL, TransportProtocol::Tcp, original);
+    request(DELETE, original.destination.address, body)
 }
 
 /// Builds a request to create an entry for an established TCP connection without NAT.

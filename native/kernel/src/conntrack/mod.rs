@@ -13,7 +13,10 @@ pub mod entry;
 pub mod tracking;
 mod tuple;
 
-pub use client::{delete_entries, delete_unreplied_entries, list_entries, list_unreplied_entries};
+pub use client::{
+    delete_entries, delete_unreplied_entries, list_direct_connections, list_entries,
+    list_unreplied_entries, untrack_connections,
+};
 pub use entry::{ConnectionTuple, ConntrackEntry, DnatFlowFilter};
 pub use tracking::track_established_connections;
 
