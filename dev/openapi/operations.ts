@@ -3,6 +3,8 @@
  */
 
 import type { ApiAccess } from '../../src/api/client.ts'
+import { type ProjectRequest } from '../../src/overlay/overlay.ts'
+import { type ProjectView } from '../../src/api/routes/networks.ts'
 import { type DockerNetworksView } from '../../src/discovery/discovery.ts'
 import type { DataplaneView } from '../../src/api/routes/dataplane.ts'
 import type {
@@ -136,6 +138,8 @@ export interface Operations {
   'POST /v1/navstar/networks/add': { body: NetworkJson; answer: NetworkView }
   /** Changes fields of a network; null resets one. */
   'POST /v1/navstar/networks/set': { body: Named & { fields: NetworkFields }; answer: NetworkView }
+  /** Sets or removes the networks of a Compose project, as `navstar compose` does. */
+  'POST /v1/navstar/networks/project': { body: ProjectRequest; answer: ProjectView }
   /** Removes a network. */
   'POST /v1/navstar/networks/remove': {
     body: Named & { isForced?: boolean }

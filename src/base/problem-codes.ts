@@ -214,6 +214,17 @@ const CATALOG = {
     hint: 'The last known upstreams stay in use. Check /etc/resolv.conf.',
     kind: 'dns',
   },
+  PROJECT_FILES_FAILED: {
+    part: 'dns',
+    summary: 'Failed to write the resolv.conf files of Compose projects',
+    hint: 'The containers of a new project cannot start on this host. Check the state directory.',
+    kind: 'dns',
+  },
+  SHORT_NAME_AMBIGUOUS: {
+    part: 'dns',
+    summary: 'A short name is not answered on this host, because it could lead to the wrong project',
+    hint: 'Run `navstar compose init` next to the project’s Compose file, or use the full name.',
+  },
   VIPS_NOT_SERVED: {
     part: 'vips',
     summary: 'VIPs are not served as their tasks ask',

@@ -30,6 +30,10 @@ import { ALL_OPTIONS } from '../config/options.ts'
 /** A command-line flag, such as `--json` or `--node HOST`. */
 export interface CliFlag {
   readonly name: string
+  /** The letter of a short form such as `-f`. Only flags that mirror those of Docker have one. */
+  readonly short?: string
+  /** The flag may be repeated. Its values are then joined by line breaks. */
+  readonly isRepeatable?: true
   /** The name of the flag's value in `--help`, e.g. `HOST`. Absent for a boolean flag. */
   readonly placeholder?: string
   readonly help: string

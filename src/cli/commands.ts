@@ -33,6 +33,7 @@ const SECTIONS: Readonly<Record<string, Loaders>> = {
     tasks: async () => (await import('./commands/tasks.ts')).tasksGroup,
     nodes: async () => (await import('./commands/nodes.ts')).nodesGroup,
     networks: async () => (await import('./commands/networks.ts')).networksGroup,
+    compose: async () => (await import('./commands/compose.ts')).composeGroup,
     dns: async () => (await import('./commands/dns.ts')).dnsGroup,
     config: async () => (await import('./commands/config.ts')).configGroup,
   },

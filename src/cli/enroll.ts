@@ -152,7 +152,6 @@ interface Plan {
 async function planChanges(host: HostState, { options, credentials }: Enrollment): Promise<Plan> {
   const { configPath, sources } = host
   const keyFile = host.config.gossip.keyFile ?? join(dirname(configPath), 'keys.json')
-  const store = options['overlay-store'] ?? 'none'
   const wanted = {
     ...options,
     'gossip-key-file': keyFile,

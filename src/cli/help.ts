@@ -85,8 +85,9 @@ function formatOperands(entry: CliEntry): string {
 }
 
 /** Returns a flag with its placeholder, e.g. `--node NODE`. */
-export function formatFlag({ name, placeholder }: CliFlag): string {
-  return placeholder === undefined ? `--${name}` : `--${name} ${placeholder}`
+export function formatFlag({ name, short, placeholder }: CliFlag): string {
+  const names = short === undefined ? `--${name}` : `-${short}, --${name}`
+  return placeholder === undefined ? names : `${names} ${placeholder}`
 }
 
 /** Returns a flag's help text, followed by its default value. */

@@ -57,9 +57,9 @@ export function hideJoinToken(word: string): string {
 
 function tokenize(flags: readonly CliFlag[], argv: readonly string[]) {
   const options = Object.fromEntries(
-    flags.map(({ name, placeholder }) => [
+    flags.map(({ name, placeholder, short }) => [
       name,
-      { type: placeholder === undefined ? ('boolean' as const) : ('string' as const) },
+      { type: placeholder === undefined ? ('boolean' as const) : ('string' as const), ...(short && { short }) },
     ]),
   )
   return parseArgs({ args: [...argv], options, strict: false, tokens: true }).tokens
@@ -91,7 +91,7 @@ export function parseFlags(
     const problem = findValueProblem(flag, token)
     if (problem !== undefined) refuse(problem)
     if (token.value === undefined) switches.add(flag.name)
-    else values[flag.name] = token.value
+    else values[flag.name] = addValue(flag, values[flag.name], token.value)
   }
   const { operands: forms = [''] } = command
   const form =
@@ -99,6 +99,10 @@ export function parseFlags(
     refuse(`expected ${forms.map((each) => each || 'no argument').join(', or ')}`)
   const misplaced = findMisplacedFlag(command, form, [...switches, ...Object.keys(values)])
   return misplaced === undefined ? { values, switches, operands } : refuse(misplaced)
+}
+
+function addValue({ isRepeatable }: CliFlag, earlier: string | undefined, value: string): string {
+  return isRepeatable && earlier !== undefined ? `${earlier}\n${value}` : value
 }
 
 function findValueProblem(

@@ -32,6 +32,7 @@ const SHARED_OPTIONS: readonly string[] = [
   'overlay-lease-hours',
   'vtep-range',
   'networks',
+  'project-range',
 ]
 
 /** Returns the options that are set and that must be the same on every node. Secrets are included. */
@@ -131,11 +132,7 @@ const MIN_ROUTE_PREFIX_LENGTH = 8
  * @throws NavstarError `RANGE_CONFLICT`
  */
 export function chooseBlock(inUse: readonly RangeInUse[], wanted?: Cidr): Cidr {
-  const findUser = (block: Cidr) =>
-    inUse.find(({ cidr, kind }) => {
-      const minLength = wanted?.prefixLength ?? MIN_ROUTE_PREFIX_LENGTH
-      return (kind !== 'route' || cidr.prefixLength >= minLength) && cidrsOverlap(cidr, block)
-    })
+  const findUser = (block: Cidr) => findUserOf(block, inUse, wanted?.prefixLength)
   const candidates = wanted ? [wanted] : CANDIDATE_BLOCKS
   const free = candidates.find((block) => findUser(block) === undefined)
   if (free !== undefined) return free
@@ -150,11 +147,25 @@ export function chooseBlock(inUse: readonly RangeInUse[], wanted?: Cidr): Cidr {
   })
 }
 
+/** Returns a second unused block for the networks of Compose projects, if there is one. */
+export function chooseProjectBlock(inUse: readonly RangeInUse[], first: Cidr): Cidr | undefined {
+  return CANDIDATE_BLOCKS.find((block) => !cidrsOverlap(block, first) && !findUserOf(block, inUse))
+}
+
+function findUserOf(block: Cidr, inUse: readonly RangeInUse[], minLength = MIN_ROUTE_PREFIX_LENGTH) {
+  return inUse.find(
+    ({ cidr, kind }) =>
+      (kind !== 'route' || cidr.prefixLength >= minLength) && cidrsOverlap(cidr, block),
+  )
+}
+
 /**
  * Divides an IPv4 block: the first half for containers, with a /24 per node, an eighth for VIPs, and
  * up to a /20 for VTEPs. The IPv6 ranges come from a random unique local prefix (RFC 4193).
+ *
+ * @param projects the block for Compose projects. The default is the last quarter.
  */
-export function divideBlock(block: Cidr, network: string): OptionTexts {
+export function divideBlock(block: Cidr, network: string, projects?: Cidr): OptionTexts {
   if (!isIpv4(block.base)) throw new Error('expected an IPv4 block')
   const part = (eighths: number, prefixLength: number): string => {
     const offset = BigInt(eighths) << BigInt(32 - block.prefixLength - 3)
@@ -169,5 +180,6 @@ export function divideBlock(block: Cidr, network: string): OptionTexts {
     ]),
     'vip-range': `${part(4, block.prefixLength + 3)},${part6(1n)}`,
     'vtep-range': `${part(5, Math.max(20, block.prefixLength + 3))},${part6(2n)}`,
+    'project-range': projects ? formatCidr(projects) : part(6, block.prefixLength + 2),
   }
 }

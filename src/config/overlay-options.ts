@@ -4,7 +4,7 @@
  */
 import { readFileSync } from 'node:fs'
 import { CNI_DEFAULTS, type CniOptions } from '../cni/config.ts'
-import { type Cidr, parseCidr } from '../model/cidr.ts'
+import { type Cidr, formatCidr, parseCidr } from '../model/cidr.ts'
 import { parseHostName } from '../model/endpoint.ts'
 import { familyOf, parseIp } from '../model/ip.ts'
 import { OVERLAY_DEFAULTS, type OverlayOptions, parseNetworks } from '../overlay/config.ts'
@@ -53,6 +53,13 @@ export const OVERLAY_OPTIONS: SectionOptions<OverlayOptions> = {
     schema: LEASE_HOURS.schema,
     parse: (text) => LEASE_HOURS.parse(text) * HOUR_MS,
   },
+  projectRange: {
+    name: 'project-range',
+    placeholder: 'CIDR',
+    help: 'The IPv4 block from which navstar compose init takes the ranges of a project’s networks',
+    defaultText: formatCidr(OVERLAY_DEFAULTS.projectRange),
+    parse: parseProjectRange,
+  },
   fastPath: {
     name: 'overlay-fast-path',
     help: 'Whether eBPF forwards between containers; auto: unless dataplane is nftables or ipvs',
@@ -92,6 +99,12 @@ export function composeOverlayOptions(read: SectionParser): OverlayOptions {
     ...read<OverlayOptions>(OVERLAY_OPTIONS),
     ...read(VTEP_OPTIONS).ranges,
   }
+}
+
+function parseProjectRange(text: string): Cidr {
+  const range = parseCidr(text)
+  if (range && familyOf(range.base) === 4 && range.prefixLength <= 22) return range
+  return rejectValue('expected an IPv4 block of /22 or larger, such as 10.56.0.0/13')
 }
 
 function parseStore(text: string): OverlayOptions['store'] {

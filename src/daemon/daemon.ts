@@ -320,7 +320,7 @@ async function loadOverlay(
 async function startResolver(
   ctx: DaemonContext,
   { dns, gossip: { clusterId } }: DaemonConfig,
-  { gossip, l4lb, discovery: { nodeIp } }: Omit<StartedComponents, 'dns'>,
+  { gossip, l4lb, networking, discovery: { nodeIp, docker } }: Omit<StartedComponents, 'dns'>,
   { ownRecords, seniority }: OwnNames,
 ): Promise<DnsComponent> {
   await l4lb.balancer.applied().catch(() => undefined) // The balancer logs its own failures.
@@ -329,6 +329,8 @@ async function startResolver(
     gossip,
     ownRecords,
     vips: l4lb.names,
+    networks: networking.overlay?.networks.table,
+    localNames: docker.localNames,
     seniority,
     clusterId,
     whenJoinSettled,

@@ -33,7 +33,7 @@ interface Gossip {
 }
 
 type NameRecord =
-  | (Pick<Task, 'namespace' | 'name' | 'nodeIp' | 'addresses'> & {
+  | (Pick<Task, 'namespace' | 'name' | 'nodeIp' | 'addresses' | 'compose'> & {
       readonly kind: 'task'
       readonly suffix: string
       readonly isUnhealthy: boolean
@@ -127,6 +127,7 @@ export function rebuildTasks(
       {
         ...identify(source, `${name}-${suffix}.${namespace}`),
         dnsSuffix: suffix,
+        ...(payload.compose && { compose: payload.compose }),
         ...(scheduler && { mesos: { schedulerIp: scheduler.address } }),
         namespace,
         name,

@@ -11,6 +11,7 @@
  */
 
 import { join } from 'node:path'
+import { type ProjectSources, serveProjects } from './projects.ts'
 import type { Clock } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import type { NameSeniority } from '../cluster/name-seniority.ts'
@@ -115,11 +116,13 @@ export async function startDns(
     gossip,
     ownRecords,
     vips,
+    networks,
+    localNames,
     seniority,
     clusterId,
     whenJoinSettled,
     nodeIp,
-  }: DnsZoneSources & {
+  }: DnsZoneSources & Pick<ProjectSources, 'localNames'> & {
     readonly clusterId: string | undefined
     readonly nodeIp: () => Ip | undefined
     readonly whenJoinSettled?: Promise<void>
@@ -142,13 +145,15 @@ export async function startDns(
       domain: options.domain,
       hasMesosDns: upstreams.some(({ below }) => below === MESOS_ZONE),
     },
-    { gossip, ownRecords, vips, seniority },
+    { gossip, ownRecords, vips, networks, seniority },
   )
+  const projectEntries = await serveProjects(ctx, options, { networks, localNames, zones: zones.entries })
   const server = await superviseDnsServer(
     ctx,
     { ...options, listen },
     {
       zoneEntries: zones.entries,
+      projectEntries,
       whenJoinSettled,
     },
   )

@@ -15,6 +15,8 @@ export const MAX_NAME_LENGTH = 253
 export const MAX_VIPS_PER_TASK = 256
 export const MAX_PORTS_PER_TASK = 1024
 export const MAX_ADDRESSES_PER_TASK = 16
+/** The most aliases and other names of a container in a Compose project. */
+export const MAX_NAMES_PER_TASK = 64
 const MAX_OPTIONS_PER_PORT = 2048
 /**
  * The most different labels of one task that may map to one DNS name, such as `/web` and `web`. Only

@@ -115,6 +115,13 @@ export interface Network extends NetworkSpec {
   readonly awaits?: readonly string[]
 }
 
+/** Returns the resolv.conf that the containers of a project's network mount, within the state directory. */
+export function projectResolvConfOf(network: string): string {
+  return `${PROJECTS_DIRECTORY}/${network}.conf`
+}
+
+export const PROJECTS_DIRECTORY = 'projects'
+
 /**
  * The part of a network that one node leases for its containers. Subnets are numbered: with
  * 9.0.0.0/8 divided into /24 and fd01:b::/64 into /80, number 5 is 9.0.5.0/24 and

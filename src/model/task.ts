@@ -113,8 +113,8 @@ export interface Task {
   readonly id: string
   readonly source: TaskSourceName
   /**
-   * The scope of the task's names, as in `web.marathon`: a Mesos framework, `docker`, or a namespace
-   * of Nomad or of the services file.
+   * The scope of the task's names, as in `web.marathon`: a Mesos framework, a Compose project,
+   * `docker`, or a namespace of Nomad or of the services file.
    */
   readonly namespace: string
   /** Absent for an entry of the services file, and while the runtime has not named it. */
@@ -135,6 +135,8 @@ export interface Task {
    * own.
    */
   readonly name: string
+  /** Set on a container of a Compose project. */
+  readonly compose?: ComposeNames
   /**
    * The suffix that makes the task's DNS label unique. It is set only on a task that was rebuilt
    * from gossip records; otherwise the suffix is derived from `id` and `agentId`.
@@ -154,6 +156,20 @@ export interface Task {
   /** A description of each list of the task that was cut to its limit. Absent if none was. */
   readonly exceededLimits?: readonly string[]
 }
+
+/** The names of a container within its Compose project. */
+export interface ComposeNames {
+  /** Its service, aliases, host name and container name, in lower case and otherwise verbatim. */
+  readonly names: readonly string[]
+  /** True on a network of `navstar compose init`. The container then has no cluster-wide short name. */
+  readonly isIsolated: boolean
+}
+
+/** The namespaces that navstar and the usual frameworks use. A Compose project must not join their VIPs. */
+export const RESERVED_NAMESPACES: readonly string[] = [
+  ...['docker', 'services', 'nomad', 'marathon', 'metronome'],
+  ...['search', 'slave', 'leader', 'master'],
+]
 
 export interface ReportedTask extends Omit<Task, 'nodeIp' | 'ports'> {
   /** Only Mesos reports the address of its host. */

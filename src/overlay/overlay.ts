@@ -71,6 +71,7 @@ import { startVxlan, type VxlanTunnels } from './vxlan/vxlan.ts'
 
 export type { HostConstraints, RepairSummary } from './context.ts'
 export type { FastPathStatus } from './fast-path/fast-path.ts'
+export type { ProjectNetwork, ProjectRequest } from './networks/projects.ts'
 export type { PacketQuery, PacketVerdict } from './policy/explain.ts'
 export type { MoveResult, StoreStatus } from './store/cluster-store.ts'
 export { findFastPathObstacle, findFastPathPins, removeFastPath }
@@ -119,7 +120,7 @@ interface OverlayDependencies extends NodeDependencies, Pick<IpamSources, 'portM
  * used instead.
  */
 export interface Overlay {
-  readonly networks: Pick<NetworkRegistry, 'table' | 'add' | 'set' | 'remove'>
+  readonly networks: Pick<NetworkRegistry, 'table' | 'add' | 'set' | 'remove' | 'setProject'>
   readonly store: Pick<ClusterStore, 'location' | 'status' | 'move'>
   readonly allocation: SubnetAllocator
   /** Assigns container addresses. The CNI server calls it. */
@@ -194,6 +195,11 @@ export async function startOverlay(
     describeUsers: (network) =>
       describeUsage(network, ipam.attachmentsOf(network.name).length, currentPeers()),
     peerSubnets: () => [...currentPeers()].flatMap(({ leases }) => leases),
+    projectSpace: () => ({
+      range: options.projectRange,
+      nodeCount: tracker.peers.snapshot.rows.size + 1,
+      inUse: [...(constraints?.rangesInUse.snapshot.rows.values() ?? [])],
+    }),
     peersLoaded,
     bridgesInUse: kernel.bridges
       .filter(({ portCount }) => portCount > 0)
@@ -258,6 +264,7 @@ export async function startOverlay(
     attachments: ipam.attachments,
     vtepRanges,
     reserved: [...vipRanges, ...listenAddresses],
+    vipRanges,
     mayBeBehindNat,
     hasFastPath: (await findFastPathObstacle(fastPathOptions)) === undefined,
   })

@@ -11,8 +11,11 @@
 //! | `rule` | `corp.example`, `.` | `10.0.0.2:53,[fe80::2%3]:5353`, then `tcp` to rule out UDP |
 //! | `timeout` | `upstream` | `9500`, the milliseconds for which a query waits for the upstreams |
 //! | `search` | `cluster` | the cluster's domain, its search domain, the host's search domains |
+//! | `view` | `10.56.0.0/20` | a project's domain, `forward` or `refuse`, search domains, names |
+//! | `scope` | `shop` | the names that Docker answers for a project or network on this host |
 //!
-//! The fields of a value are separated by spaces. Records are comma-separated RDATA in base64.
+//! The fields of a value are separated by spaces. Records are comma-separated RDATA in base64, and
+//! names are comma-separated too.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -25,6 +28,7 @@ use crate::query::{Transport, rtype};
 use crate::records::AuthoritativeZone;
 use crate::rrset::{RECORD_HEADER_BYTES, RrSet};
 use crate::short_names::SearchPath;
+use crate::views::{AddressRange, View, parse_names};
 
 #[cfg(test)]
 mod tests;
@@ -32,8 +36,7 @@ mod tests;
 /// One item of the DNS server's configuration, such as a listen address, a zone or a record set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsConfigEntry {
-    /// The kind of configuration entry: `listen`, `zone`, `record`, `alias`, `rule`, `timeout` or
-    /// `search`.
+    /// The kind of configuration entry: `listen`, `zone`, `record` or another of the tables above.
     pub table: String,
     /// Identifies the object that this entry configures. Examples are a listen address such as
     /// `198.51.100.1:53`, or the domain name of a zone.
@@ -61,6 +64,10 @@ pub enum DnsConfigChange {
     UpstreamTimeout(Option<Duration>),
     /// Enables or disables the resolution of single-label names in the cluster's domain.
     Search(Option<SearchPath>),
+    /// Gives the clients in this range the names of a Compose project.
+    View(AddressRange, Option<View>),
+    /// Sets the names that the containers of a project or network on this host have.
+    Scope(DomainName, Option<Vec<DomainName>>),
 }
 
 impl DnsConfigEntry {
@@ -136,6 +143,16 @@ impl DnsConfigEntry {
             "search" if self.key == "cluster" => {
                 let path = value.map(|text| SearchPath::parse(text).ok_or_else(invalid));
                 Ok(DnsConfigChange::Search(path.transpose()?))
+            }
+            "view" => {
+                let range = AddressRange::parse(&self.key)
+                    .ok_or_else(|| format!("'{}' is not a valid prefix", self.key))?;
+                let view = value.map(|text| View::parse(text).ok_or_else(invalid));
+                Ok(DnsConfigChange::View(range, view.transpose()?))
+            }
+            "scope" => {
+                let names = value.map(|text| parse_names(text).ok_or_else(invalid));
+                Ok(DnsConfigChange::Scope(name(&self.key)?, names.transpose()?))
             }
             other => Err(format!("unknown table '{other}'")),
         }

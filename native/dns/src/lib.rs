@@ -30,4 +30,5 @@ pub mod tcp;
 pub mod udp;
 pub mod unknown_names;
 pub mod upstream_lookup;
+pub mod views;
 pub mod watchdog;

@@ -7,6 +7,9 @@ use std::fmt;
 /// The maximum length of a name in wire format, including the root label.
 const MAX_BYTES: usize = 255;
 
+/// The root in wire format.
+pub const ROOT: &[u8] = b"\0";
+
 /// A domain name in wire format, lowercased so that comparisons are case-insensitive.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct DomainName(Box<[u8]>);

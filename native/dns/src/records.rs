@@ -5,8 +5,8 @@
 //! parent domains of every name. A query for such a parent (an empty non-terminal) thus gets
 //! NOERROR instead of NXDOMAIN.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::AtomicU64;
 
 use foldhash::fast::RandomState;
@@ -14,6 +14,7 @@ use foldhash::fast::RandomState;
 use crate::name::{self, DomainName, iter_name_suffixes};
 use crate::rrset::RrSet;
 use crate::short_names::SearchPath;
+use crate::views::Views;
 
 /// The DNS records of one domain name.
 #[derive(Debug, Default)]
@@ -120,6 +121,10 @@ pub struct LocalDnsRecordStore<Upstreams> {
     suffixes: HashMap<DomainName, DomainResolutionRule<Upstreams>, RandomState>,
     /// The domains in which single-label names are looked up, if the cluster has a domain.
     pub search_path: Option<SearchPath>,
+    /// The networks whose clients see the names of their own Compose project.
+    pub views: Views,
+    /// The names of this host's other containers, by their project or network.
+    pub scopes: BTreeMap<DomainName, Vec<DomainName>>,
 }
 
 impl<Upstreams> Default for LocalDnsRecordStore<Upstreams> {
@@ -128,6 +133,8 @@ impl<Upstreams> Default for LocalDnsRecordStore<Upstreams> {
             names: HashMap::default(),
             suffixes: HashMap::default(),
             search_path: None,
+            views: Views::default(),
+            scopes: BTreeMap::new(),
         }
     }
 }
@@ -137,6 +144,12 @@ impl<Upstreams> LocalDnsRecordStore<Upstreams> {
     #[must_use]
     pub fn node(&self, name: &[u8]) -> Option<&DomainNameRecords> {
         self.names.get(name)
+    }
+
+    /// Returns true if a name in lowercase wire format has records of its own.
+    #[must_use]
+    pub fn has_records(&self, name: &[u8]) -> bool {
+        self.node(name).is_some_and(|node| !node.sets.is_empty())
     }
 
     /// Finds the zone, domain alias or forwarding rule with the longest suffix match for `name`.

@@ -2,7 +2,7 @@
 //! them on disk. It answers queries from the local records or the cache where possible.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,6 +26,7 @@ use crate::query::{self, InvalidQueryAction, Transport, read_u16_be};
 use crate::records::{DomainResolutionRule, LocalDnsRecordStore};
 use crate::resolved_bypass::should_bypass_stub;
 use crate::upstream_lookup::PendingLookup;
+use crate::views::format_names;
 
 /// The limits for forwarding queries to upstream DNS servers: the cache size and the number of
 /// concurrent queries.
@@ -177,6 +178,13 @@ impl DnsServer {
             }
             DnsConfigChange::UpstreamTimeout(timeout) => self.forwarder.set_timeout(timeout),
             DnsConfigChange::Search(path) => self.records.write().search_path = path,
+            DnsConfigChange::View(range, view) => self.records.write().views.set(range, view),
+            DnsConfigChange::Scope(scope, Some(names)) => {
+                self.records.write().scopes.insert(scope, names);
+            }
+            DnsConfigChange::Scope(scope, None) => {
+                self.records.write().scopes.remove(&scope);
+            }
         }
     }
 
@@ -242,7 +250,7 @@ impl DnsServer {
         &self,
         records: &ZoneStore,
         packet: &[u8],
-        transport: Transport,
+        (client, transport): (IpAddr, Transport),
         out: &mut Vec<u8>,
     ) -> Immediate {
         let query = match query::parse_query(packet, transport) {
@@ -256,12 +264,12 @@ impl DnsServer {
                 return Immediate::Ready;
             }
         };
-        match PendingLookup::answer_or_defer(records, &query, out) {
+        match PendingLookup::answer_or_defer(records, &query, client, out) {
             None => Immediate::Ready,
             Some(lookup) => match lookup.forwarded_upstreams() {
                 Some(upstreams)
                     if self.forwarder.cached(&query, upstreams, out) != CacheLookupResult::Miss
-                        // Whether the stub is bypassed depends on the client, which is unknown here.
+                        // The deferred lookup decides whether the stub is bypassed.
                         && !(upstreams.is_resolved_stub()
                             && should_bypass_stub(&query, out, upstreams.is_unreachable())) =>
                 {
@@ -311,6 +319,10 @@ impl ConfigSource for Arc<DnsServer> {
         let search = records.search_path.as_ref();
         let search = search
             .map(|path| DnsConfigEntry::new("search", "cluster".to_owned(), path.to_string()));
+        let views = (records.views.iter())
+            .map(|(range, view)| DnsConfigEntry::new("view", range.to_string(), view.to_string()));
+        let scopes = (records.scopes.iter())
+            .map(|(scope, names)| DnsConfigEntry::new("scope", scope.to_string(), format_names(names)));
         let records = records.names().flat_map(|(name, node)| {
             node.sets.iter().map(move |set| {
                 let key = format!("{name} {}", format_rtype(set.rtype));
@@ -323,6 +335,8 @@ impl ConfigSource for Arc<DnsServer> {
         });
         listen
             .chain(timeout)
+            .chain(views)
+            .chain(scopes)
             .chain(search)
             .chain(suffix_actions)
             .chain(records)

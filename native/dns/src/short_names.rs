@@ -13,14 +13,14 @@ use tokio::task::JoinSet;
 
 use crate::answer::CnameTargetAnswer;
 use crate::forward::UpstreamServerList;
-use crate::name::{DomainName, read_lowercase_name};
+use crate::name::{DomainName, ROOT, iter_name_suffixes, read_lowercase_name};
 use crate::query::{DnsQuery, rtype};
 use crate::records::DomainResolutionRule;
+use crate::rrset::RECORD_HEADER_BYTES;
 use crate::server::{DnsServer, ZoneStore};
 use crate::upstream_lookup::{build_query, find_bypass_upstreams};
 
 const ADDRESS_TYPES: [u16; 2] = [rtype::A, rtype::AAAA];
-const ROOT: &[u8] = b"\0";
 
 /// The domains that take part in resolving a single-label name.
 #[derive(Debug)]
@@ -95,6 +95,34 @@ impl ShortName {
         }
         Some(Self { target, rivals })
     }
+
+    /// Returns true if the name belongs to one namespace, while the containers of another project on
+    /// this host mean their own service by it. Docker forwards their queries from the host's address.
+    #[must_use]
+    pub fn is_ambiguous(&self, records: &ZoneStore) -> bool {
+        let target = self.target.wire();
+        let alias = records.node(target).and_then(|node| node.set(rtype::CNAME));
+        let full = alias.and_then(|set| set.records().next()?.get(RECORD_HEADER_BYTES..));
+        let owner = full.and_then(|full| iter_name_suffixes(full).nth(1));
+        let (Some(owner), Some(domain)) = (owner, iter_name_suffixes(target).nth(1)) else {
+            return false;
+        };
+        let label = first_label(target);
+        records.scopes.iter().any(|(scope, names)| {
+            let scope = first_label(scope.wire());
+            // The owner is a DNS label, in which an underscore has become a hyphen.
+            let as_label = scope.iter().map(|byte| if *byte == b'_' { b'-' } else { *byte });
+            !as_label.eq(first_label(owner).iter().copied())
+                && (names.iter().any(|name| name.wire().strip_suffix(ROOT) == Some(label))
+                    || records.has_records(&[label, scope, domain].concat()))
+        })
+    }
+}
+
+/// Returns the first label of a name in wire format, with its length byte.
+fn first_label(name: &[u8]) -> &[u8] {
+    let label = name.first().and_then(|size| name.get(..=usize::from(*size)));
+    label.unwrap_or_default()
 }
 
 fn has_address(records: &ZoneStore, name: &DomainName) -> bool {

@@ -183,7 +183,7 @@ fn serve(
             let Some((out, to)) = answers.get_mut(answered) else {
                 continue;
             };
-            match server.respond(&records, packet, Transport::Udp, out) {
+            match server.respond(&records, packet, (client.ip(), Transport::Udp), out) {
                 Immediate::Ready => {
                     *to = *client;
                     answered += 1;

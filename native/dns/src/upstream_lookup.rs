@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 
 use crate::answer::{CnameTargetAnswer, LocalLookup, answer_as, answer_locally};
 use crate::forward::{CacheLookupResult, TracedResponse, UpstreamServerList};
+use crate::message::DnsResponseBuilder;
 use crate::name::{self, DomainName};
-use crate::query::{self, DNS_HEADER_BYTES, DnsQuery, Transport, flag};
+use crate::query::{self, DNS_HEADER_BYTES, DnsQuery, Rcode, Transport, flag};
 use crate::records::DomainResolutionRule;
 use crate::resolved_bypass::{BYPASS_RULE_SUFFIX, is_container, should_bypass_stub};
 use crate::server::{DnsServer, ForwardingRule, ZoneStore};
@@ -33,12 +34,25 @@ impl PendingLookup {
     pub fn answer_or_defer(
         records: &ZoneStore,
         query: &DnsQuery<'_>,
+        client: IpAddr,
         out: &mut Vec<u8>,
     ) -> Option<Self> {
-        match ShortName::find(records, query) {
-            Some(short) => Some(Self::ShortName(short)),
-            None => Self::from_resolution(answer_locally(records, query, None, out)),
+        let view = records.views.find(client);
+        if let Some(name) = view.and_then(|view| view.qualify(records, query.name())) {
+            return Self::from_resolution(answer_as(records, (query, name.wire()), None, out));
         }
+        let short = ShortName::find(records, query)
+            .filter(|short| view.is_some() || !short.is_ambiguous(records));
+        let lookup = match short {
+            Some(short) => Self::ShortName(short),
+            None => Self::from_resolution(answer_locally(records, query, None, out))?,
+        };
+        if view.is_some_and(|view| !view.is_forwarding) {
+            // Docker then asks the container's next server.
+            DnsResponseBuilder::start(query, out).finish(Rcode::Refused);
+            return None;
+        }
+        Some(lookup)
     }
 
     fn from_resolution(resolution: LocalLookup<'_, ForwardingRule>) -> Option<Self> {
@@ -79,7 +93,7 @@ impl DnsServer {
             });
             let lookup = query::parse_query(&packet, Transport::Tcp)
                 .ok()
-                .and_then(|query| PendingLookup::answer_or_defer(&records, &query, &mut written));
+                .and_then(|query| PendingLookup::answer_or_defer(&records, &query, LOCALHOST, &mut written));
             (decider, lookup)
         };
         let found = match lookup {

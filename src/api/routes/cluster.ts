@@ -29,6 +29,7 @@ const RELAYED_PATHS = [
   'mesos/tasks',
   'tasks',
   'dns/query',
+  'docker/networks',
 ].map((name) => `/v1/navstar/${name}`)
 
 /**

@@ -153,6 +153,7 @@ export function describeRule({
     open: `neither ${left?.name} nor ${right?.name} is isolated`,
     node: 'nodes and containers reach each other',
     masquerade: 'containers reach the outside',
+    internal: 'an internal network does not reach machines outside the cluster',
     none: 'it concerns no overlay network',
     'no-backend': 'no VIP there has a backend',
   }

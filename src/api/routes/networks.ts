@@ -12,7 +12,7 @@ import { formatCidr } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet } from '../../model/network.ts'
 import { type NetworkJson, toNetworkJson } from '../../overlay/config.ts'
-import type { FastPathStatus, Overlay, RepairSummary, StoreStatus } from '../../overlay/overlay.ts'
+import type { FastPathStatus, Overlay, ProjectNetwork, RepairSummary, StoreStatus } from '../../overlay/overlay.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** A network as `navstar networks list` shows it. */
@@ -37,6 +37,11 @@ export interface NetworksView {
   readonly isComplete: boolean
   readonly networks: readonly NetworkView[]
   readonly problems: readonly UserFacingError[]
+}
+
+/** The response of `POST /v1/navstar/networks/project`: all networks that the project has now. */
+export interface ProjectView {
+  readonly networks: readonly NetworkView[]
 }
 
 /** A subnet that a node leases, and its address usage. */
@@ -164,6 +169,12 @@ export function networkRoutes(components: NetworkRouteInputs): ApiRoutes {
       const { name, fields } = parseObject(body)
       return viewOf(await networks().set(String(name), parseObject(fields)))
     },
+    'POST /v1/navstar/networks/project': async (_query, body): Promise<ProjectView> => {
+      const request = v.safeParse(projectRequestSchema, body)
+      if (request.success) return { networks: (await networks().setProject(request.output)).map(viewOf) }
+      const cause = 'expected an object with name and networks'
+      throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'change a project', cause })
+    },
     'POST /v1/navstar/networks/remove': async (_query, body) => {
       const { name, isForced } = parseObject(body)
       await networks().remove(String(name), { isForced: isForced === true })
@@ -182,6 +193,12 @@ function requireOverlay({ overlay }: NetworkRouteInputs): OverlayReader {
 const objectSchema = v.custom<Record<string, unknown>>(
   (json) => typeof json === 'object' && json !== null && !Array.isArray(json),
 )
+
+const projectRequestSchema = v.object({
+  name: v.string(),
+  networks: v.array(v.custom<ProjectNetwork>((json) => v.is(objectSchema, json))),
+  isForced: v.optional(v.boolean(), false),
+})
 
 function parseObject(body: unknown): Readonly<Record<string, unknown>> {
   if (v.is(objectSchema, body)) return body

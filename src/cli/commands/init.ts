@@ -8,6 +8,7 @@ import { NavstarError } from '../../base/errors.ts'
 import { toHostOptions } from '../../config/addresses.ts'
 import {
   chooseBlock,
+  chooseProjectBlock,
   divideBlock,
   MAX_BLOCK_PREFIX_LENGTH,
   type OptionTexts,
@@ -48,7 +49,7 @@ export const initCommand: CliCommand = {
     {
       name: 'range',
       placeholder: 'CIDR',
-      help: `The IPv4 block for containers, VIPs and tunnels, /${MAX_BLOCK_PREFIX_LENGTH} or larger; default: a free /13`,
+      help: `The IPv4 block for containers, VIPs and tunnels, /${MAX_BLOCK_PREFIX_LENGTH} or larger; default: two free /13`,
     },
     ...TOKEN_FLAGS,
     ...ENROLL_FLAGS,
@@ -191,7 +192,8 @@ async function chooseRanges({ config, status }: HostState, range?: Cidr): Promis
     (await findAgentUnit()) !== undefined
   if (hasMesos && range === undefined) return {}
   const inUse = [...(await readRangesInUse(toHostOptions(config))).snapshot.rows.values()]
-  const ranges = divideBlock(chooseBlock(inUse, range), NETWORK_NAME)
+  const block = chooseBlock(inUse, range)
+  const ranges = divideBlock(block, NETWORK_NAME, range ? undefined : chooseProjectBlock(inUse, block))
   const kept = [
     ...(range === undefined && (status?.vips.count ?? 0) > 0 ? ['vip-range'] : []),
     ...(config.overlay.store === undefined ? [] : ['networks', 'vtep-range']),

@@ -40,6 +40,7 @@ const DEFINITION_FLAGS: readonly CliFlag[] = [
     help: 'Networks that are exempt from isolation',
   },
   { name: 'encrypted', placeholder: 'yes|no', help: 'Encrypt traffic between nodes' },
+  { name: 'internal', placeholder: 'yes|no', help: 'Block traffic to machines outside the cluster' },
   {
     name: 'fast-path',
     placeholder: 'yes|no',
@@ -120,6 +121,7 @@ const FIELDS: Readonly<Record<string, { readonly field: string; parse(text: stri
   isolated: { field: 'isolated', parse: parseYesNo },
   allow: { field: 'allow', parse: parseList },
   encrypted: { field: 'encrypted', parse: parseYesNo },
+  internal: { field: 'internal', parse: parseYesNo },
   'fast-path': { field: 'fastPath', parse: parseYesNo },
 }
 
@@ -254,11 +256,12 @@ function nodeRows(node: LeasesView): string[][] {
   ])
 }
 
-function optionsText({ mtu, isolated, allow = [], encrypted, fastPath }: NetworkView): string {
+function optionsText({ mtu, isolated, allow = [], encrypted, internal, fastPath }: NetworkView): string {
   const options = [
     isolated && 'isolated',
     allow.length > 0 && `allows ${allow.join(' ')}`,
     encrypted && 'encrypted',
+    internal && 'internal',
     fastPath === false && 'no fast path',
     mtu !== undefined && `mtu ${mtu}`,
   ]

@@ -46,6 +46,7 @@ const endpointsSchema = v.nullish(
         IPAddress: optionalText,
         GlobalIPv6Address: optionalText,
         GwPriority: v.nullish(v.number()),
+        Aliases: v.nullish(v.array(v.string())),
       }),
     ),
   ),
@@ -63,6 +64,7 @@ const containerSchema = v.object({
   }),
   Config: v.object({
     Labels: v.nullish(stringsSchema),
+    Hostname: optionalText,
     Env: v.nullish(v.array(v.string())),
     /** Keyed by container port, such as `80/tcp`. */
     ExposedPorts: v.nullish(v.record(v.string(), v.unknown())),
@@ -161,9 +163,9 @@ export async function readEngineFacts(engine: EngineConnection): Promise<EngineF
   }
 }
 
-/** Lists the running containers. */
-export function listContainers(engine: EngineConnection): Promise<ContainerSummary[]> {
-  return getJson(engine, '/containers/json', v.array(containerSummarySchema))
+/** Lists the running containers, and with `isAll` the stopped ones too. */
+export function listContainers(engine: EngineConnection, isAll = false): Promise<ContainerSummary[]> {
+  return getJson(engine, `/containers/json${isAll ? '?all=1' : ''}`, v.array(containerSummarySchema))
 }
 
 /** Returns undefined if the container has been removed. */

@@ -13,6 +13,9 @@
  * host, an address such as 172.17.0.2 would lead to a different container.
  */
 import { constants } from 'node:os'
+import { MAX_NAMES_PER_TASK } from '../../model/limits.ts'
+import { RESERVED_NAMESPACES } from '../../model/task.ts'
+import { isHostName, toDnsLabel } from '../../model/dns-name.ts'
 import { type Cidr, cidrContains, isHostDependentAddress } from '../../model/cidr.ts'
 import { type Ip, isIpv4, isWildcard, parseIp } from '../../model/ip.ts'
 import { OVERLAY_LINK_NAME } from '../../model/network.ts'
@@ -31,6 +34,7 @@ export const BRIDGE_OPTION = 'com.docker.network.bridge.name'
 /** The label of a Docker network that names its Compose project. */
 export const PROJECT_LABEL = 'navstar.project'
 export const NOMAD_ALLOCATION_LABEL = 'com.hashicorp.nomad.alloc_id'
+const COMPOSE_PROJECT_LABEL = 'com.docker.compose.project'
 const ICC_OPTION = 'com.docker.network.bridge.enable_icc'
 /** Compose sets this label on the containers of `compose run`, which inherit their service's labels. */
 const ONE_OFF_LABEL = 'com.docker.compose.oneoff'
@@ -106,11 +110,14 @@ export function containerToTask(
   if (ports.length + network.overlayAddresses.length === 0) return undefined
   const id = Id.slice(0, 12)
   const parentId = Config.Labels?.[NOMAD_ALLOCATION_LABEL]
+  const project = network.project ?? findComposeProject(Config.Labels)
+  const isIsolated = network.project !== undefined
   return {
     key: taskKeyOf(FRAMEWORK, id),
     id,
     source: 'docker',
-    namespace: FRAMEWORK,
+    namespace: project ?? FRAMEWORK,
+    ...(project && { compose: { names: listNames(container, network), isIsolated } }),
     name: Name.replace(/^\//, ''),
     runtime: 'docker',
     addresses: network.overlayAddresses,
@@ -119,6 +126,22 @@ export function containerToTask(
     ports,
     sandbox: { id, ...(parentId && { parentId }) },
   }
+}
+
+/** Returns the namespace of a Compose project's container. A reserved name gets a prefix. */
+export function findComposeProject(labels: DockerLabels | null | undefined): string | undefined {
+  const project = labels?.[COMPOSE_PROJECT_LABEL]?.toLowerCase() ?? ''
+  if (!isHostName(project) || project.includes('.')) return undefined
+  return RESERVED_NAMESPACES.includes(toDnsLabel(project)) ? `compose-${project}` : project
+}
+
+/** Lists the names under which Docker's resolver knows a container on its overlay networks. */
+function listNames(container: DockerContainer, { aliases }: ContainerNetwork): readonly string[] {
+  const { Id, Name, Config, HostConfig } = container
+  if (aliases === undefined || networkOwnerOf(HostConfig.NetworkMode)) return []
+  const all = [...aliases, Config.Hostname ?? '', Name.replace(/^\//, ''), Id.slice(0, 12)]
+  const names = new Set(all.filter(isHostName).map((name) => name.toLowerCase()))
+  return [...names].slice(0, MAX_NAMES_PER_TASK)
 }
 
 function toTaskHealth({ State: { Status, Health } }: DockerContainer): TaskHealth {
@@ -139,7 +162,12 @@ function parseContainerVips(
 /** The network namespace of a container. Ports have the form `80/tcp`. */
 interface ContainerNetwork {
   readonly isHost: boolean
+  /** The Compose project that owns one of its overlay networks. */
+  readonly project: string | undefined
+  /** With `project`, only those on its networks, because the project reaches no others. */
   readonly overlayAddresses: readonly Ip[]
+  /** Its aliases on the same networks. Undefined if it has no overlay address. */
+  readonly aliases: readonly string[] | undefined
   /** The addresses on one bridge of this host that is not an overlay bridge. */
   readonly bridgeAddresses: readonly Ip[]
   /**
@@ -155,7 +183,7 @@ interface ContainerNetwork {
 export function classifyAddresses(
   endpoints: DockerContainer['NetworkSettings']['Networks'],
   { networks, isProxyOff }: ContainerHost,
-): Pick<ContainerNetwork, 'overlayAddresses' | 'bridgeAddresses' | 'mappedAddresses'> {
+): Pick<ContainerNetwork, 'project' | 'overlayAddresses' | 'aliases' | 'bridgeAddresses' | 'mappedAddresses'> {
   // Docker takes the default route from the external network with the highest priority, and then by name.
   const interfaces = Object.entries(endpoints ?? {})
     .flatMap(([name, endpoint]) => {
@@ -163,17 +191,22 @@ export function classifyAddresses(
       const addresses = texts.flatMap((text) => parseIp(text ?? '') ?? [])
       const network = networks.get(name)
       const rank = network?.Internal ? Number.MIN_SAFE_INTEGER : (endpoint?.GwPriority ?? 0)
-      return addresses.length === 0 ? [] : [{ network, addresses, rank }]
+      return addresses.length === 0 ? [] : [{ network, addresses, rank, aliases: endpoint?.Aliases ?? [] }]
     })
     .sort((left, right) => right.rank - left.rank)
-  const overlays = interfaces.filter(({ network }) => isOverlayNetwork(network))
+  const projectOf = ({ network }: (typeof interfaces)[number]) => network?.Labels?.[PROJECT_LABEL]
+  const all = interfaces.filter(({ network }) => isOverlayNetwork(network))
+  const project = all.map(projectOf).find(Boolean)
+  const overlays = all.filter((each) => projectOf(each) === project)
   const bridge = interfaces.find(
     ({ network }) => network?.Driver === 'bridge' && !isOverlayNetwork(network),
   )
-  const mapped = interfaces.find((each) => each === bridge || each === overlays[0])
+  const mapped = interfaces.find((each) => each === bridge || each === all[0])
   const needsProxy = mapped !== interfaces[0] || mapped?.network?.Options?.[ICC_OPTION] === 'false'
   return {
+    project,
     overlayAddresses: overlays.flatMap(({ addresses }) => addresses),
+    aliases: overlays.length > 0 ? overlays.flatMap(({ aliases }) => aliases) : undefined,
     bridgeAddresses: bridge?.addresses ?? [],
     mappedAddresses: needsProxy && !isProxyOff ? [] : (mapped?.addresses ?? []),
   }

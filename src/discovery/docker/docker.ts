@@ -41,6 +41,8 @@ export class DockerSource extends TaskSource {
   readonly mirrors: EngineMirror[] = []
   /** The published ports of all containers, including those of Mesos and Nomad. */
   readonly publishedPorts: Table<string, PortTarget> = new Table()
+  /** The names that Docker's resolver answers on this host, by Compose project or other scope. */
+  readonly localNames: Table<string, readonly string[]> = new Table()
   /** The interfaces of all containers on overlay bridges, by endpoint id. */
   readonly endpoints: Table<string, DockerEndpoint> = new Table()
 
@@ -106,6 +108,7 @@ export function watchDocker(
     if (engines.some(({ isConnected }) => isConnected === undefined)) return
     const ports = source.mirrors.flatMap(({ publishedPorts }) => publishedPorts)
     syncRows(source.publishedPorts, new Map(ports))
+    syncRows(source.localNames, new Map(source.mirrors.flatMap(({ localNames }) => localNames.all)))
     source.replace(engines.flatMap(({ tasks }) => tasks))
     const connected = engines.filter(({ isConnected }) => isConnected)
     source.connectedSockets = connected.map(({ socketPath }) => socketPath)

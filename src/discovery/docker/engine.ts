@@ -11,6 +11,7 @@
  * the new state takes effect at once.
  */
 import { timeToNextPeriodMs, Wakeup } from '../../base/clock.ts'
+import { LocalNames } from './local-names.ts'
 import { type DockerEndpoint } from '../../model/attachment.ts'
 import { EndpointMirror } from './endpoints.ts'
 import type { DaemonContext } from '../../base/context.ts'
@@ -111,6 +112,7 @@ const COMPARISON_INTERVAL_MS = 10_000
 
 /** The state of one engine. It outlives connections, so that a stopping container keeps draining. */
 export class EngineMirror {
+  readonly localNames: LocalNames = new LocalNames()
   readonly #ctx: Pick<DaemonContext, 'clock'>
   readonly #readLinks: () => Promise<readonly HostLink[]>
   readonly #listeners: EngineListeners
@@ -240,6 +242,8 @@ export class EngineMirror {
     this.#hostLocalSubnets = listHostLocalSubnets(networks, await this.#readLinks())
     this.#isProxyOff = isProxyOff(networks)
     this.#networks = facts.isRootless ? new Map() : indexNetworks(networks, facts)
+    const known = session.isLoaded ? summaries : await listContainers(connection, true)
+    this.localNames.update({ running: summaries, known }, this.#networks)
     await this.#endpoints.compare(connection, [...this.#networks.values()], summaries)
     const relevant = selectRelevant(summaries, this.#networks)
     for (const id of new Set([...this.#containers.keys(), ...this.#problems.keys()]))
@@ -345,10 +349,13 @@ export class EngineMirror {
   }
 
   #listMultihomed(): EngineSnapshot['multihomed'] {
-    return [...this.#containers.values()].flatMap((mirrored) => {
-      const { container, process } = mirrored
-      if (Object.keys(container.NetworkSettings.Networks ?? {}).length < 2) return []
-      const addresses = this.#toTask(mirrored)?.addresses ?? []
+    return [...this.#containers.values()].flatMap(({ container, process }) => {
+      const endpoints = Object.entries(container.NetworkSettings.Networks ?? {})
+      if (endpoints.length < 2) return []
+      const addresses = endpoints
+        .filter(([name]) => isOverlayNetwork(this.#networks.get(name)))
+        .flatMap(([, endpoint]) => [endpoint?.IPAddress, endpoint?.GlobalIPv6Address])
+        .flatMap((text) => parseIp(text ?? '') ?? [])
       return process && addresses.length > 0 ? { pid: process.pid, addresses } : []
     })
   }

@@ -131,6 +131,12 @@ export function listEffectiveSearchDomains(texts: readonly string[]): readonly s
   return [...new Set(lists.flat().map((domain) => domain.toLowerCase()))]
 }
 
+/** Returns the host's search domains, both the current ones and those from before navstar. */
+export async function readSearchDomains(path?: string): Promise<readonly string[]> {
+  const texts = [await tryReadText(path ?? RESOLV_CONF_PATH), await readOriginalResolvConf(path)]
+  return listEffectiveSearchDomains(texts)
+}
+
 /** **Source:** resolv.h (RES_TIMEOUT, RES_DFLRETRY) */
 const DEFAULT_TIMEOUT_SECONDS = 5
 const DEFAULT_ATTEMPTS = 2

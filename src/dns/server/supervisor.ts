@@ -29,7 +29,7 @@ import {
   formatNameserver,
   type HostResolvers,
   isWrittenByNavstar,
-  listEffectiveSearchDomains,
+  readSearchDomains,
   RESOLV_CONF_PATH,
   readHostResolvers,
   readOriginalResolvConf,
@@ -90,6 +90,8 @@ export interface DnsServer {
 
 interface DnsServerDependencies {
   readonly zoneEntries: DnsConfigTable
+  /** The entries that give Compose projects their own names. */
+  readonly projectEntries?: DnsConfigTable
   /** Resolves once the first attempt to join the cluster has ended, even without success. */
   readonly whenJoinSettled?: Promise<void> | undefined
 }
@@ -124,16 +126,17 @@ const RESOLVED_BYPASS_SUFFIX = 'resolved-bypass.navstar.invalid'
 export async function superviseDnsServer(
   ctx: Omit<DaemonContext, 'state'>,
   options: DnsOptions,
-  { zoneEntries, whenJoinSettled }: DnsServerDependencies,
+  { zoneEntries, projectEntries, whenJoinSettled }: DnsServerDependencies,
 ): Promise<DnsServer> {
   const { clock, health, scope, registry } = ctx
   const log = ctx.log.child('dns')
   const isService = options.serviceDirectory !== undefined
   const directory = options.serviceDirectory ?? join(ctx.stateDirectory, 'dns')
   const settings = new Table<string, CacheEntry>()
+  const tables = [zoneEntries, settings, ...(projectEntries ? [projectEntries] : [])]
   const sync = new DnsSync(
     directory,
-    [zoneEntries, settings],
+    tables,
     isService ? rejectAsDown : () => replaceDnsServer(directory, clock),
   )
   const reconciler = createReconciler({ ...ctx, log }, sync, {
@@ -191,7 +194,7 @@ export async function superviseDnsServer(
     if (running !== undefined) stopDnsServer(running)
     return server
   }
-  for (const table of [zoneEntries, settings]) {
+  for (const table of tables) {
     scope.defer(
       table.onChange(({ keys }) => {
         sync.markDirty(keys)
@@ -237,10 +240,8 @@ async function maintainSettings(
     const entries: CacheEntry[] = []
     if (timeoutMs !== undefined)
       entries.push({ table: 'timeout', key: 'upstream', value: String(timeoutMs) })
-    if (domain !== undefined) {
-      const current = await tryReadText(options.resolvConfPath ?? RESOLV_CONF_PATH)
-      entries.push(toSearchEntry(domain, listEffectiveSearchDomains([current, original])))
-    }
+    if (domain !== undefined)
+      entries.push(toSearchEntry(domain, await readSearchDomains(options.resolvConfPath)))
     return entries
   }
   const update = async (): Promise<void> => {

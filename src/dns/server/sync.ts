@@ -34,6 +34,8 @@ const WRITE_ORDER: readonly string[] = [
   'record',
   'alias',
   'timeout',
+  'view',
+  'scope',
   'search',
   'rule',
   'zone',

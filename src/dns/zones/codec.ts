@@ -5,12 +5,13 @@
  *
  * | task | node | masters |
  * | --- | --- | --- |
- * | flags, bit 0 is "unhealthy" (1) | address list with the node's IP | time of the leader change (8) |
+ * | flags: unhealthy, Compose, isolated, from bit 0 (1) | address list with the node's IP | time of the leader change (8) |
  * | suffix | host name | leader's port, 0 without a leader (2) |
  * | framework name | Mesos agent's port, 0 without an agent (2) | address list, leader first |
  * | task name | scheduler count (1), then address list and framework name of each | |
  * | address list, agent first | | |
  * | port count (1), then each port | | |
+ * | with the flag Compose: name count (1), then each name | | |
  * | time count (1), then each time (8) | | |
  * | address list with the addresses that get no PTR record; absent if empty | | |
  *
@@ -20,13 +21,15 @@
  * versions may append fields.
  */
 import { FieldReader, FieldWriter } from '../../base/bytes.ts'
+import { MAX_NAMES_PER_TASK } from '../../model/limits.ts'
+import { isHostName } from '../../model/dns-name.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import { type Port, protocolFromNumber, protocolToNumber } from '../../model/port.ts'
 import { type LocalRecord, RECORD_KINDS } from '../../model/record.ts'
 import type { ReportedPort, Task } from '../../model/task.ts'
 
 /** The fields of a task from which its DNS records are built. */
-export interface TaskPayload extends Pick<Task, 'namespace' | 'name' | 'nodeIp' | 'addresses'> {
+export interface TaskPayload extends Pick<Task, 'namespace' | 'name' | 'nodeIp' | 'addresses' | 'compose'> {
   readonly kind: 'task'
   readonly ports: readonly ReportedPort[]
   readonly isUnhealthy: boolean
@@ -80,6 +83,7 @@ export type DnsPayload = TaskPayload | NodeFields | MasterReport
  * The version of the gossip record format that this node writes, and the only one that it accepts.
  */
 const SCHEMA = 1
+const [UNHEALTHY, COMPOSE, ISOLATED] = [1, 2, 4]
 /** A list's length is encoded in one byte, so longer lists are truncated. */
 const MAX_LIST_LENGTH = 255
 /** A task whose gossip record would be larger than this is published without its ports. */
@@ -116,7 +120,8 @@ export function encodePayload(key: string, source: DnsPayload): LocalRecord {
 }
 
 function writeTask(writer: FieldWriter, task: TaskPayload): void {
-  writer.u8(task.isUnhealthy ? 1 : 0)
+  const { isUnhealthy, compose } = task
+  writer.u8((isUnhealthy ? UNHEALTHY : 0) | (compose ? COMPOSE : 0) | (compose?.isIsolated ? ISOLATED : 0))
   for (const text of [task.suffix, task.namespace, task.name]) writer.shortText(text)
   writeAddresses(writer, [task.nodeIp, ...task.addresses])
   writeList(writer, task.ports, ({ protocol, port, hostPort, name, vips }) => {
@@ -126,6 +131,7 @@ function writeTask(writer: FieldWriter, task: TaskPayload): void {
     writer.shortText(name ?? '')
     writeList(writer, vips, (vip) => writer.shortText(vip))
   })
+  if (compose) writeList(writer, compose.names, (name) => writer.shortText(name))
   const { claimTimesMs, addressesWithoutPtr } = task
   if (claimTimesMs || addressesWithoutPtr)
     writeList(writer, claimTimesMs ?? [], (sinceMs) => writer.u53(sinceMs))
@@ -188,20 +194,25 @@ function readNode(reader: FieldReader): NodeFields | undefined {
 }
 
 function readTask(reader: FieldReader): TaskPayload | undefined {
-  const isUnhealthy = (reader.u8() & 1) === 1
+  const flags = reader.u8()
   const [suffix, namespace, name] = [reader.shortText(), reader.shortText(), reader.shortText()]
   const [nodeIp, ...addresses] = readAddresses(reader)
   const ports = readList(reader, () => readPort(reader))
   if (nodeIp === undefined) return undefined
   const task: TaskPayload = {
     kind: 'task',
-    isUnhealthy,
+    isUnhealthy: (flags & UNHEALTHY) !== 0,
     suffix,
     namespace,
     name,
     nodeIp,
     addresses,
     ports,
+  }
+  if (flags & COMPOSE) {
+    const names = readList(reader, () => reader.shortText())
+    const valid = names.filter(isHostName).slice(0, MAX_NAMES_PER_TASK)
+    Object.assign(task, { compose: { names: valid, isIsolated: (flags & ISOLATED) !== 0 } })
   }
   if (reader.remainingBytes === 0) return task
   // The remaining fields are optional, so a fault in them does not invalidate the record.

@@ -324,6 +324,7 @@ function buildTaskSource(
       (each) => !refused.includes(each) || addressesWithoutPtr.includes(each),
     ),
     ...(addressesWithoutPtr.length > 0 && { addressesWithoutPtr }),
+    ...(isOwn && task.compose && { compose: task.compose }),
     ports,
   }
 }

@@ -307,8 +307,9 @@ class DnsItemQuota {
 function countItems(payload: DnsPayload | undefined): number {
   if (payload === undefined) return 0
   if (payload.kind !== 'task') return 1
-  const { addresses, ports } = payload
-  return ports.reduce((sum, { vips }) => sum + 1 + vips.length, 1 + addresses.length)
+  const { addresses, ports, compose } = payload
+  const names = 1 + (compose?.names.length ?? 0) * Math.max(addresses.length, 1)
+  return ports.reduce((sum, { vips }) => sum + 1 + vips.length, names + addresses.length)
 }
 
 /** Returns the name of the task that a record describes, or an empty string for other records. */

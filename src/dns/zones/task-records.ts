@@ -8,6 +8,7 @@
  */
 
 import { type DatedNameClaim, LAST_RANK_MS } from '../../cluster/name-seniority.ts'
+import { buildProjectClaims } from './project-names.ts'
 import { toDnsLabel, toDnsName } from '../../model/dns-name.ts'
 import { familyOf } from '../../model/ip.ts'
 import { MAX_LABELS_PER_NAME } from '../../model/limits.ts'
@@ -57,7 +58,7 @@ export function buildTaskNames(
   const vips = buildVipClaims(task)
   const timesMs = claimTimesMs.slice(1 + vips.length)
   const shortNames =
-    domain === undefined
+    domain === undefined || task.compose?.isIsolated
       ? []
       : buildShortNameClaims(listShortNames(task, own, vips), domain, timesMs)
   return [
@@ -69,6 +70,7 @@ export function buildTaskNames(
     },
     ...vips,
     ...shortNames,
+    ...(domain === undefined ? [] : buildProjectClaims(task, domain)),
     ...containers.map((address) => ({
       subject: toReverseName(address),
       claimant: node,
@@ -86,12 +88,12 @@ export function listDatedTaskClaims(task: TaskPayload, domain?: string): readonl
 
 /** Lists the names of a task's VIPs and then its own name, as far as they are single labels. */
 function listShortNames(
-  { namespace, addresses, ports }: TaskPayload,
+  { namespace, addresses, ports, compose }: TaskPayload,
   own: string,
   vips: readonly DnsNameClaim[],
 ): readonly ShortNameCandidate[] {
   // Docker reports only overlay addresses, which every host reaches even if a port is published too.
-  const ownZone = namespace === 'docker' && addresses.length > 0 ? 'containerip' : 'autoip'
+  const ownZone = (compose || namespace === 'docker') && addresses.length > 0 ? 'containerip' : 'autoip'
   const isReachable = addresses.length + ports.length > 0
   const names = [
     ...vips

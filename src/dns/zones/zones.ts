@@ -8,6 +8,8 @@
  */
 
 import type { DaemonContext } from '../../base/context.ts'
+import { isDeepStrictEqual } from 'node:util'
+import { type Network, type NetworkName } from '../../model/network.ts'
 import type { CacheEntry } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { summarizeCauses } from '../../base/health.ts'
@@ -55,6 +57,7 @@ export interface DnsZoneOptions {
 export interface DnsZoneSources extends DnsGossip {
   /** The DNS names and addresses of the VIPs that this node serves. */
   readonly vips: Table<string, VipDnsName>
+  readonly networks?: Table<NetworkName, Network> | undefined
   /** The times of this node's claims on task names, which depend on the claims of all nodes. */
   readonly seniority?: Pick<NameSeniority, 'compareWith' | 'review'> | undefined
 }
@@ -76,7 +79,7 @@ export interface DnsZones {
 export function maintainZones(
   { clock, log, scope, health }: Pick<DaemonContext, 'clock' | 'log' | 'scope' | 'health'>,
   { cnames, clusterId, domain, hasMesosDns }: DnsZoneOptions,
-  { gossip, ownRecords, vips, seniority }: DnsZoneSources,
+  { gossip, ownRecords, vips, networks, seniority }: DnsZoneSources,
 ): DnsZones {
   const { self } = gossip
   const sets = new RrSetTable()
@@ -97,15 +100,21 @@ export function maintainZones(
     )
     sets.flush([...aliases, ...zones], areVipsKnown)
   }
-  const applyVips = (names: Iterable<string>): void => {
+  let projects = listProjects(networks)
+  const applyVips = (names: Iterable<string>, current = projects): void => {
     const { rows } = vips.snapshot
     for (const name of names) {
-      sets.drop(vipRecords(served.get(name), domain))
-      sets.put(vipRecords(rows.get(name), domain))
+      sets.drop(vipRecords(served.get(name), domain, projects))
+      sets.put(vipRecords(rows.get(name), domain, current))
     }
-    served = rows
+    ;[served, projects] = [rows, current]
     publish()
   }
+  const applyProjects = (): void => {
+    const current = listProjects(networks)
+    if (!isDeepStrictEqual(current, projects)) applyVips(served.keys(), current)
+  }
+  if (networks) scope.defer(networks.onChange(applyProjects))
   sets.put(fixedRecords(cnames))
   applyVips(vips.snapshot.rows.keys())
   scope.defer(vips.onChange(({ keys }) => applyVips(keys)))
@@ -130,16 +139,22 @@ export function maintainZones(
   return { entries: sets, problems }
 }
 
+function listProjects(networks: DnsZoneSources['networks']): ReadonlySet<string> {
+  const all = [...(networks?.snapshot.rows.values() ?? [])]
+  return new Set(all.flatMap(({ project }) => (project ? toDnsLabel(project.name) : [])))
+}
+
 function vipRecords(
   vip: VipDnsName | undefined,
   domain: string | undefined,
+  projects: ReadonlySet<string>,
 ): readonly ResourceRecord[] {
   if (vip === undefined) return []
   const name = `${vip.name}.${VIP_DNS_ZONE}`
   return [
     ...buildAddressRecords(name, vip.addresses),
     ...vip.addresses.flatMap((each) => buildPtrRecords(each, name)),
-    ...(domain === undefined ? [] : buildVipAliases(vip.name, domain)),
+    ...(domain === undefined ? [] : buildVipAliases(vip.name, domain, projects)),
   ]
 }
 

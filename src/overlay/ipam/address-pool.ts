@@ -111,8 +111,9 @@ export class AddressPool {
     while (this.#unused < this.#end && wasUsed(this.#unused)) this.#unused++
     const limit = this.#limit
     if (this.#unused < limit) return this.#unused
-    const oldest = this.#released.entries().find(([number]) => number < limit)
-    return oldest !== undefined && oldest[1] <= cooldownCutoffMs ? oldest[0] : undefined
+    for (const [number, atMs] of this.#released)
+      if (number < limit) return atMs <= cooldownCutoffMs ? number : undefined
+    return undefined
   }
 
   /**

@@ -10,6 +10,7 @@
  */
 
 import { hash } from 'node:crypto'
+import { type ProjectRequest, type ProjectSpace, withProject } from './projects.ts'
 import { isDeepStrictEqual } from 'node:util'
 import * as v from 'valibot'
 import { Wakeup } from '../../base/clock.ts'
@@ -28,7 +29,7 @@ import {
   type NodeSubnet,
   subnetCidrsOf,
 } from '../../model/network.ts'
-import { formatNetworkRange } from '../config.ts'
+import { formatNetworkRange, OVERLAY_DEFAULTS } from '../config.ts'
 import type { RepairLog } from '../context.ts'
 import type { KeyValueStore } from '../store/store.ts'
 import { CATALOG_PATH, RELEASED, SUBNETS_PATH, subnetsPathOf } from '../subnets/schema.ts'
@@ -67,6 +68,7 @@ export interface CatalogInputs {
   readonly describeUsers: (network: Network) => readonly string[]
   /** Returns the subnets that other nodes advertise by gossip. */
   readonly peerSubnets: () => readonly NodeSubnet[]
+  readonly projectSpace?: () => ProjectSpace
   /** Resolves once this node has waited long enough to learn the other nodes' subnets by gossip. */
   readonly peersLoaded: Promise<void>
   /** The networks whose bridge on this host had containers when the daemon started. */
@@ -222,6 +224,27 @@ export class NetworkRegistry {
       if (!isForced) this.#assertUnused(network, attempt)
       return current.without(name)
     })
+  }
+
+  /**
+   * Gives a Compose project the requested networks in one change, and returns all of its networks.
+   * An earlier network stays while containers use it. A request without networks removes the project.
+   *
+   * @throws NavstarError `PROJECT_RANGE_EXHAUSTED`, `NETWORK_IN_USE` for a removal that is not forced,
+   *   and the errors of {@link NetworkRegistry.add}
+   */
+  async setProject(request: ProjectRequest): Promise<readonly Network[]> {
+    const { projectSpace, describeUsers } = this.#deps
+    const space = projectSpace?.() ?? { range: OVERLAY_DEFAULTS.projectRange, nodeCount: 1, inUse: [] }
+    const isKept = (network: Network) => {
+      if (request.networks.length > 0) return describeUsers(network).length > 0
+      if (!request.isForced) this.#assertUnused(network, `remove network ${network.name}`)
+      return false
+    }
+    const { networks } = await this.#shared.change((current) =>
+      withProject(current, request, { ...this.#rules(current), space, isKept }),
+    )
+    return [...networks.values()].filter(({ project }) => project?.name === request.name)
   }
 
   /**

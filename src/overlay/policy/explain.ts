@@ -71,6 +71,8 @@ type Rule =
    * address.
    */
   | 'masquerade'
+  /** The packet is rejected: it goes from an internal network to an external address. */
+  | 'internal'
   /**
    * The packet comes from outside the cluster, so neither network isolation nor masquerading
    * applies.
@@ -158,7 +160,7 @@ function explainTranslated(
 function evaluate(from: AddressLocation, to: AddressLocation): PacketVerdict {
   const rule = ruleBetween(from, to)
   const isMasqueraded = rule === 'masquerade'
-  return { from, to, rule, passes: rule !== 'isolated', ...(isMasqueraded && { isMasqueraded }) }
+  return { from, to, rule, passes: rule !== 'isolated' && rule !== 'internal', ...(isMasqueraded && { isMasqueraded }) }
 }
 
 function ruleBetween(from: AddressLocation, to: AddressLocation): Rule {
@@ -170,6 +172,7 @@ function ruleBetween(from: AddressLocation, to: AddressLocation): Rule {
     return isAllowed ? 'allowed-pair' : 'isolated'
   }
   if (from.kind === 'node' || to.kind === 'node') return 'node'
+  if (left?.isInternal) return 'internal'
   return left === undefined ? 'none' : 'masquerade'
 }
 

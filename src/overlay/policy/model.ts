@@ -36,6 +36,7 @@ export interface PolicyInputs extends Omit<OverlayTables, 'vteps'> {
    * navstar's DNS server.
    */
   readonly reserved: readonly Cidr[]
+  readonly vipRanges?: readonly Cidr[]
   /** True if the node's IP may be on no link. Otherwise, its absence means that its link is down. */
   readonly mayBeBehindNat?: boolean
   /** True if this node uses the eBPF fast path. */
@@ -69,6 +70,7 @@ export interface PolicySnapshot {
   /** The addresses that the host needs for other purposes. */
   readonly rangesInUse?: readonly RangeInUse[]
   readonly reserved: readonly Cidr[]
+  readonly vipRanges?: readonly Cidr[]
   readonly hasFastPath?: boolean
   readonly attachments: readonly Attachment[]
   readonly ports: readonly HostMapping[]
@@ -85,7 +87,7 @@ export function snapshotPolicy(
   inputs: PolicyInputs,
   links: readonly HostLink[],
 ): PolicySnapshot | undefined {
-  const { vtepRanges, reserved, hasFastPath = false } = inputs
+  const { vtepRanges, reserved, vipRanges = [], hasFastPath = false } = inputs
   const networks = inputs.networks.snapshot
   const ownSubnets = inputs.ownSubnets.snapshot
   const attachments = inputs.attachments.snapshot
@@ -117,6 +119,7 @@ export function snapshotPolicy(
     isTunnelUntracked: needsTracking === undefined ? undefined : !needsTracking,
     rangesInUse,
     reserved,
+    vipRanges,
     hasFastPath,
     attachments: [...attachments.rows.values()],
     ports: maps,

@@ -9,7 +9,8 @@
  * - `isolate-*` run on every hook that a packet to a container can pass, after destination NAT for
  *   VIPs and port mappings. They are stateless, so isolation also ends established connections:
  *   each packet gets a TCP reset or an ICMP error. They also drop packets from a bridge whose
- *   spoofed source address would bypass isolation.
+ *   spoofed source address would bypass isolation. Forwarded packets may neither leave the cluster
+ *   from an internal network, nor reach a Compose project from a bridge such as `docker0`.
  * - `ports-*` translate port mappings. They run after the VIPs in table `navstar` (priority −110)
  *   and before standard destination NAT (−100).
  * - `masquerade` applies source NAT to traffic that leaves the overlay, except to nodes reached
@@ -127,6 +128,7 @@ export function buildPolicyTable(): NftTableSpec {
           // The reset that rejects a connection would otherwise be rejected itself.
           ...(hook === 'output' ? [[...IS_RESET, ACCEPT]] : []),
           ...([4, 6] as const).flatMap((family) => [
+            ...(hook === 'forward' ? [internalRule(family), ...foreignBridgeRules(family)] : []),
             acceptOutsideOverlayRule(family),
             ...(hook === 'output' ? [] : antiSpoofingRules(family)),
             ...isolationRules(family),
@@ -173,6 +175,9 @@ function defineSets(family: IpFamily): Record<string, NftSetSpec> {
   return {
     [`networks${family}`]: intervals,
     [`isolated${family}`]: intervals,
+    [`internal${family}`]: intervals,
+    [`projects${family}`]: intervals,
+    [`vips${family}`]: intervals,
     [`accelerated${family}`]: intervals,
     [`allowed${family}`]: pairs,
     [`sources${family}`]: {
@@ -279,6 +284,39 @@ function acceptOutsideOverlayRule(family: IpFamily): NftRule {
   ]
 }
 
+function internalRule(family: IpFamily): NftRule {
+  const source = matchSet(family, 'source', 'internal')
+  return [...matchFamily(family), ...source, ...matchOutside(family), gotoChain(`judge${family}`)]
+}
+
+/** Like Docker between its own networks, these rules let replies and published ports pass. */
+function foreignBridgeRules(family: IpFamily): NftRule[] {
+  const toProject: NftRule = [
+    ...matchFamily(family),
+    ...matchSet(family, 'destination', 'projects'),
+    ...matchSet(family, 'source', 'networks', true),
+    { expr: 'ct', key: 'direction', dreg: R0 },
+    { expr: 'cmp', op: 'eq', sreg: R0, bytes: '00' },
+    { expr: 'ct', key: NFT_FAMILIES[family].originalDaddr, direction: 'original', dreg: R0 },
+  ]
+  return ['projects', 'vips'].flatMap((set) =>
+    matchContainerLinks([gotoChain(`judge${family}`)]).map((rule) => [
+      ...toProject,
+      lookupInSet(`${set}${family}`),
+      ...rule,
+    ]),
+  )
+}
+
+function matchSet(family: IpFamily, end: 'source' | 'destination', set: string, isInverted = false): NftRule {
+  return [loadIp(family, end), { ...lookupInSet(`${set}${family}`), ...(isInverted && { isInverted }) }]
+}
+
+/** Matches packets to an address that belongs to neither a container nor a node. */
+function matchOutside(family: IpFamily): NftRule {
+  return ['networks', 'tunnels', 'nodes'].flatMap((set) => matchSet(family, 'destination', set, true))
+}
+
 /** These rules and the anti-spoofing rules see only packets to an overlay network. */
 function isolationRules(family: IpFamily): NftRule[] {
   const [source, destination] = [loadIp(family, 'source'), loadIp(family, 'destination')]
@@ -341,23 +379,16 @@ function masqueradeRules(family: IpFamily): NftRule[] {
 
 /** Returns one match for each kind of packet whose destination has no route back to its source. */
 function matchMasqueradedPackets(family: IpFamily): NftRule[] {
-  const match = (end: 'source' | 'destination', set: string, isInverted = false): NftRule => [
-    loadIp(family, end),
-    { ...lookupInSet(`${set}${family}`), ...(isInverted && { isInverted }) },
-  ]
   const toTunnel: NftRule = [
     { expr: 'meta', key: 'oifname', dreg: R0 },
     { expr: 'cmp', op: 'eq', sreg: R0, bytes: Buffer.from('vtep').toString('hex') },
   ]
-  const fromOverlay = [...matchFamily(family), ...match('source', 'networks')]
-  const toOutside = ['networks', 'tunnels', 'nodes'].flatMap((set) =>
-    match('destination', set, true),
-  )
+  const fromOverlay = [...matchFamily(family), ...matchSet(family, 'source', 'networks')]
   return [
-    [...fromOverlay, ...toOutside],
-    [...fromOverlay, ...match('destination', 'unverified')],
+    [...fromOverlay, ...matchOutside(family)],
+    [...fromOverlay, ...matchSet(family, 'destination', 'unverified')],
     // Other nodes have no route through the tunnel to bridges such as `docker0`.
-    ...matchContainerLinks([...matchFamily(family), ...match('source', 'networks', true)]).map(
+    ...matchContainerLinks([...matchFamily(family), ...matchSet(family, 'source', 'networks', true)]).map(
       (rule) => [...toTunnel, ...rule],
     ),
   ]
@@ -444,6 +475,7 @@ function buildElements(
   const isOwn = (address: Ip) => familyOf(address) === family
   const networks = disjointSpans(facts.networks, family)
   const isolated = networks.filter(({ network }) => network.isIsolated)
+  const projects = isolated.filter(({ network }) => network.project)
   const encrypted = networks.filter(({ network }) => network.isEncrypted)
   const accelerated = networks.filter(({ network }) => facts.hasFastPath && allowsFastPath(network))
   const toOwnedElements = (selected: readonly NetworkSpan[]) =>
@@ -459,6 +491,9 @@ function buildElements(
   return [
     [`networks${family}`, toOwnedElements(networks)],
     [`isolated${family}`, toOwnedElements(isolated)],
+    [`internal${family}`, toOwnedElements(networks.filter(({ network }) => network.isInternal))],
+    [`projects${family}`, toOwnedElements(projects)],
+    [`vips${family}`, toSetElements(projects.length > 0 ? spans(facts.vipRanges ?? []).map(spanHex) : [])],
     [`accelerated${family}`, toOwnedElements(accelerated)],
     [`allowed${family}`, toSetElements(allowedPairs(networks))],
     [`sources${family}`, toSetElements(networks.map(sourceHex))],

@@ -1,0 +1,60 @@
+/** Waits until the cluster's hosts can start the containers of a Compose project. */
+import { systemClock } from '../../base/clock.ts'
+import { errorMessageOf } from '../../base/errors.ts'
+import type { DockerNetworksView } from '../../discovery/discovery.ts'
+import type { NodeRow, NodesView } from '../../model/cluster-view.ts'
+import { callDaemonApi, type ParsedArgs } from '../command.ts'
+import { withQuery } from '../watch.ts'
+
+export interface HostState {
+  readonly host: string
+  /** A host is `skipped` if waiting cannot help. It creates the networks once the cause is gone. */
+  readonly state: 'ready' | 'skipped' | 'pending'
+  readonly reason?: string
+}
+
+const TIMEOUT_MS = 60_000
+const POLL_MS = 250
+const CONCURRENCY = 16
+
+/** Returns the state of each host once none is pending, or after a minute. */
+export async function waitForHosts(args: ParsedArgs, networks: readonly string[]): Promise<readonly HostState[]> {
+  const { nodes } = await callDaemonApi<NodesView>(args, 'cluster/nodes')
+  const deadlineMs = systemClock.nowMs() + TIMEOUT_MS
+  const { signal } = new AbortController()
+  const queue = nodes.filter(({ state }) => state !== 'left').values()
+  const states: HostState[] = []
+  const work = async (): Promise<void> => {
+    for (const node of queue) {
+      let found = await readHost(args, node, networks)
+      while (found.state === 'pending' && systemClock.nowMs() < deadlineMs) {
+        await systemClock.sleep(POLL_MS, { signal })
+        found = await readHost(args, node, networks)
+      }
+      states.push({ host: node.hostname ?? node.host, ...found })
+    }
+  }
+  await Promise.all(Array.from({ length: CONCURRENCY }, work))
+  return states.sort((left, right) => left.host.localeCompare(right.host))
+}
+
+async function readHost(
+  args: ParsedArgs,
+  node: NodeRow,
+  networks: readonly string[],
+): Promise<Omit<HostState, 'host'>> {
+  if (node.state !== 'alive') return { state: 'skipped', reason: 'its daemon does not respond' }
+  const path = withQuery('docker/networks', { node: node.isSelf ? undefined : node.host })
+  const view = await callDaemonApi<DockerNetworksView>(args, path).catch(errorMessageOf)
+  if (typeof view === 'string') return { state: 'skipped', reason: view }
+  if (!view.isDockerRunning) return { state: 'skipped', reason: 'Docker is not running' }
+  if (!view.isEnabled) return { state: 'skipped', reason: 'run navstar setup --yes there' }
+  for (const name of networks) {
+    const change = view.changes?.find((each) => each.name === name)
+    if (change?.kind === 'keep') continue
+    if (change && 'reason' in change) return { state: 'pending', reason: change.reason }
+    const lacking = change?.kind === 'wait' ? 'subnet of' : 'Docker network'
+    return { state: 'pending', reason: `it has no ${lacking} ${name}` }
+  }
+  return { state: 'ready' }
+}

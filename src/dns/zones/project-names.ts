@@ -1,0 +1,32 @@
+/** The names of containers in the domain of their Compose project, `NAME.PROJECT.<domain>` (ADR 47). */
+import { isHostName, toDnsLabel, toDnsName } from '../../model/dns-name.ts'
+import { splitVipLabel } from '../../model/vip-label.ts'
+import type { TaskPayload } from './codec.ts'
+import { buildAddressRecords, buildCnameRecords, type DnsNameClaim, VIP_DNS_ZONE } from './records.ts'
+
+/**
+ * Returns one claim for each name of a container and of its VIPs. The name of a VIP leads to the VIP,
+ * and any other to the container. As in Swarm, `tasks.NAME` always lists the containers.
+ */
+export function buildProjectClaims(
+  { compose, namespace, addresses, ports }: TaskPayload,
+  domain: string,
+): readonly DnsNameClaim[] {
+  if (compose === undefined || !isHostName(namespace)) return []
+  const vips = ports
+    .flatMap(({ vips: labels }) => labels.map(splitVipLabel))
+    .filter(({ address, port }) => address === undefined && port !== undefined)
+    .map(({ host }) => host.replace(/^\//, '').toLowerCase())
+    .filter((name) => isHostName(name) && toDnsName(name) !== '')
+  // `/events-db` is the VIP of the service `events_db` too.
+  const vipNames = new Set(vips.map(toDnsName))
+  return [...new Set([...compose.names, ...vips])].map((name) => {
+    const full = `${name}.${namespace}.${domain}`
+    const vip = `${toDnsName(name)}.${toDnsLabel(namespace)}.${VIP_DNS_ZONE}`
+    const own = vipNames.has(toDnsName(name))
+      ? buildCnameRecords(full, vip, 0)
+      : buildAddressRecords(full, addresses)
+    const records = [...own, ...buildAddressRecords(`tasks.${full}`, addresses)]
+    return { subject: `project ${name}.${namespace}`, claimant: '', records }
+  })
+}
