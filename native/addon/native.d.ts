@@ -135,6 +135,10 @@ export declare class NetworkNamespace {
   conntrackEntries(flows: string): Promise<string>
   /** Lists the conntrack entries of TCP connections with DNAT that have not seen a reply. */
   conntrackUnanswered(): Promise<string>
+  /** Lists the established TCP connections without NAT that one of these addresses has opened. */
+  conntrackDirect(sources: string): Promise<string>
+  /** Deletes the conntrack entries of these TCP connections. Resolves with their number. */
+  conntrackUntrack(connections: string): Promise<number>
   /** Deletes the conntrack entries that match the given flow filters. Resolves with their number. */
   conntrackDelete(flows: string): Promise<number>
   /** Deletes the matching conntrack entries of TCP connections with DNAT that have seen no reply. */

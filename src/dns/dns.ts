@@ -11,6 +11,7 @@
  */
 
 import { join } from 'node:path'
+import { forwardFormerClients, removeForwarding } from './resolver/former-clients.ts'
 import { type ProjectSources, serveProjects } from './projects.ts'
 import type { Clock } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
@@ -76,6 +77,7 @@ export {
   FINISH_UNDO_COMMAND,
   findHiddenDomain,
   findLookupFailure,
+  forwardFormerClients,
   isDockerdBypassing,
   isNavstarHostResolver,
   isTakenOver,
@@ -129,6 +131,8 @@ export async function startDns(
   },
 ): Promise<DnsComponent> {
   const running = await readBoundListeners(options, ctx.stateDirectory)
+  if (options.listen.length > 0)
+    await removeForwarding().catch((error) => ctx.log.warn('failed to remove a table', { error }))
   const { migration, upstreams = [] } = options
   const listen = await maintainResolverAddresses(ctx, {
     sharesPort: migration ? options.listen.length > 0 : shouldSharePort(options.listen, running),

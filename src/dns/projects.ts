@@ -1,5 +1,5 @@
 /**
- * Keeps the short names of Compose projects apart (ADR 47).
+ * Keeps the short names of Compose projects apart (ADR 46).
  *
  * - Each network of `navstar compose init` gets a resolv.conf that searches its project's domain, and
  *   a view in `navstar-dns`, which recognizes the network's containers by their address.

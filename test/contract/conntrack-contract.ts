@@ -148,6 +148,20 @@ export function conntrackContract(
       expect(tracked.map(({ isOver }) => isOver === true)).toEqual([false, false])
     })
 
+    test('lists the direct connections of a source, and forgets exactly the given ones', async () => {
+      const { conntrack } = opened
+      const own = [
+        { source: at('10.0.0.9', 1002), destination: ONE },
+        { source: at('fd00::9', 1002), destination: SIX },
+      ]
+      const other = { source: at('10.0.0.8', 1002), destination: ONE }
+      await conntrack.track([...own, other], 500)
+      const sources = own.map(({ source }) => source.address)
+      expect(new Set(await conntrack.direct(sources))).toEqual(new Set(own))
+      expect([await conntrack.untrack(own), await conntrack.untrack(own)]).toEqual([2, 0])
+      expect(await conntrack.direct([...sources, other.source.address])).toEqual([other])
+    })
+
     test('lists only translated TCP connections as unreplied', async () => {
       const { conntrack } = opened
       await conntrack.track([{ source: at('10.0.0.9', 1002), destination: ONE }], 500)

@@ -43,8 +43,8 @@ build_image() (
     usr/lib/*/perl* usr/lib/*/libLLVM* usr/lib/*/libz3* usr/lib/postgresql/*/lib/bitcode usr/lib/postgresql/*/lib/llvmjit*
   for program in usr/lib/postgresql/*/bin/*; do ln -sf "/$program" usr/bin; done
   chroot . /usr/bin/busybox --install -s /usr/bin
-  printf 'root:x:0:0::/:/bin/sh\npostgres:x:999:999::/:/bin/sh\n' >etc/passwd
-  printf 'root:x:0:\npostgres:x:999:\n' >etc/group
+  printf 'root:x:0:0::/:/bin/sh\npostgres:x:999:999::/:/bin/sh\nnobody:x:65534:65534::/:/bin/sh\n' >etc/passwd
+  printf 'root:x:0:\npostgres:x:999:\nnogroup:x:65534:\n' >etc/group
   install -d -o 999 -m 700 data var/run/postgresql
   cat >usr/bin/start-postgres <<'X'
 #!/bin/sh -e

@@ -1,4 +1,4 @@
-//! Gives the containers of a Compose project their project's names (ADR 47).
+//! Gives the containers of a Compose project their project's names (ADR 46).
 //!
 //! A container normally finds `db.shop.<domain>` through its search path. A view serves the clients
 //! that use none, such as nginx, and dotted names, which resolvers try without one. It also keeps

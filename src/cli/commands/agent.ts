@@ -5,6 +5,7 @@
  * instead. Under systemd, the command also reports readiness and feeds the watchdog.
  */
 import { on } from 'node:events'
+import { writeFile } from 'node:fs/promises'
 import { flushCompileCache } from 'node:module'
 import { isDeepStrictEqual } from 'node:util'
 import type { Components } from '../../api/components.ts'
@@ -160,6 +161,8 @@ export const agentCommand: CliCommand = {
 
 async function run(args: ParsedArgs): Promise<number> {
   const hangups = on(process, 'SIGHUP')
+  // `ps` would show `MainThread`. Setting `process.title` would erase the command line too.
+  await writeFile('/proc/self/comm', 'navstar').catch(() => undefined)
   const loader = new ConfigLoader(
     args,
     openDaemonLog('warn', args.values['log-format'] === 'json' ? 'json' : 'auto'),

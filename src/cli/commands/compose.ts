@@ -1,5 +1,5 @@
 /**
- * `navstar compose` gives a Compose project networks and names that span the cluster's hosts (ADR 47).
+ * `navstar compose` gives a Compose project networks and names that span the cluster's hosts (ADR 46).
  * It starts no containers.
  */
 import { constants } from 'node:fs'

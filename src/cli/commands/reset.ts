@@ -5,6 +5,7 @@
  */
 
 import { existsSync } from 'node:fs'
+import { keepContainerDns } from './resolver.ts'
 import { fetchApi } from '../../api/client.ts'
 import { systemClock } from '../../base/clock.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
@@ -34,6 +35,7 @@ const OPTION_NAMES = [
   'namespace-directory',
   'state-directory',
   'admin-listen',
+  'docker-host',
   'config',
 ]
 
@@ -47,7 +49,7 @@ export const resetCommand: CliCommand = {
     'Stop the daemon first. Connections to VIPs may break, and containers on overlay networks lose their',
     'network. Files and sysctls are kept. Exits with 1 if something could not be removed; it is safe to retry.',
   ].join('\n'),
-  flags: [YES_FLAG, ...CONFIG_FLAGS.filter(({ name }) => OPTION_NAMES.includes(name))],
+  flags: [YES_FLAG, { name: 'keep-container-dns', help: 'Forward the queries of running containers to the host’s resolvers until the next boot' }, ...CONFIG_FLAGS.filter(({ name }) => OPTION_NAMES.includes(name))],
   run,
 }
 
@@ -55,10 +57,10 @@ async function run(args: ParsedArgs): Promise<number> {
   requireRoot('read the kernel’s tables')
   const { config, sources } = await loadLenientConfig(args)
   if (sources.file === undefined) console.error('No configuration file was read; using defaults.')
-  return previewThenApply(args, (isWriting) => reset(config, isWriting))
+  return previewThenApply(args, (isWriting) => reset(config, args, isWriting))
 }
 
-async function reset(config: DaemonConfig, isWriting: boolean): Promise<number> {
+async function reset(config: DaemonConfig, { switches }: ParsedArgs, isWriting: boolean): Promise<number> {
   const scope = new Scope(console.error)
   try {
     if (isWriting) await excludeDaemon(config, scope)
@@ -68,6 +70,8 @@ async function reset(config: DaemonConfig, isWriting: boolean): Promise<number> 
       if (isWriting) await remove()
       lines.push(`${isWriting ? 'removed' : 'would remove'} ${name}`)
     })
+    if (isWriting && switches.has('keep-container-dns') && !(await detectDcosNet()))
+      lines.push(...(await keepContainerDns(config)))
     if (lines.length > 0) console.log(lines.join('\n'))
     else if (failures.length === 0) console.log('Nothing to remove.')
     // dcos-net answers at the same addresses.

@@ -3,6 +3,7 @@
  * files, or restores them. It also finds the containers that need a restart afterwards.
  */
 import { readFile } from 'node:fs/promises'
+import { forwardFormerClients } from '../../dns/dns.ts'
 import { fetchApi } from '../../api/client.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import type { DaemonConfig } from '../../config/config.ts'
@@ -230,6 +231,28 @@ export async function describeContainersAfterRemoval(
     return names.length > 0 ? [advice, `  docker restart ${names.join(' ')}`] : []
   })
   return (await planInterimResolvConf()) === undefined ? lines : [...lines, ...FINISH_UNDO_ADVICE]
+}
+
+/**
+ * Keeps DNS working for the running containers that query navstar's addresses, once those are gone.
+ * Returns the lines to print. A failure is only a warning, so that it does not stop a removal.
+ */
+export function keepContainerDns(config: ContainerAdviceConfig): Promise<readonly string[]> {
+  return describeDocker(config, async ({ containers }) => {
+    const names: string[] = []
+    for (const { name, resolvConfPath } of containers) {
+      const text = await readFile(resolvConfPath, 'utf8').catch(() => '')
+      // From version 26 on, Docker lists the servers behind its own resolver in a comment.
+      const isUnknown = text.includes(DOCKER_EMBEDDED_DNS) && !text.includes('ExtServers')
+      if (isUnknown || RESOLVER_IPS.some((address) => text.includes(address))) names.push(name)
+    }
+    const command = names.length > 0 && (await forwardFormerClients(config.dns))
+    if (!command) return []
+    return [
+      'Running containers keep DNS through a rule that lasts until the next boot. To remove it sooner:',
+      `  docker restart ${names.join(' ')} && ${command}`,
+    ]
+  })
 }
 
 async function describeDocker(

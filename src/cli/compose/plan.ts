@@ -1,5 +1,5 @@
 /**
- * Maps the networks of a Compose project to overlay networks, without any I/O (ADR 47).
+ * Maps the networks of a Compose project to overlay networks, without any I/O (ADR 46).
  *
  * Services that are on the same Compose networks and have the same DNS settings share one overlay
  * network. Two overlay networks may communicate if they have a Compose network in common. A container

@@ -149,13 +149,19 @@ function toTaskHealth({ State: { Status, Health } }: DockerContainer): TaskHealt
   return Health?.Status === 'starting' ? 'unchecked' : 'healthy'
 }
 
+/** A label without a port, such as `VIP_0=/web`, stands for one label per exposed port. */
 function parseContainerVips(
   labels: DockerLabels | null | undefined,
+  exposed: Iterable<string> = [],
 ): ReturnType<typeof parseVipLabels> {
+  const ports = [...new Set([...exposed].map((port) => Number.parseInt(port, 10)))]
   // A container inherits the labels of its image, so a key such as `vipps.team` must not count.
   const pairs = Object.entries(labels ?? {})
     .filter(([key]) => !/^vip[a-z]/i.test(key))
-    .map(([key, value]) => ({ key, value }))
+    .flatMap(([key, value]) => {
+      const coversAll = /^vip_?\d*$/i.test(key) && /^[^:]+$|\]$/.test(value) && ports.length > 0
+      return coversAll ? ports.map((port) => ({ key, value: `${value}:${port}` })) : { key, value }
+    })
   return parseVipLabels(pairs, () => undefined) // Docker's label values are always strings.
 }
 
@@ -239,7 +245,7 @@ function buildVipPorts(
   labels: DockerLabels | null | undefined,
   network: ContainerNetwork,
 ): ReportedPort[] {
-  const { vips, vipOptions: all = [] } = parseContainerVips(labels)
+  const { vips, vipOptions: all = [] } = parseContainerVips(labels, network.exposed)
   return [...new Set(vips)].flatMap((vip) => {
     const own = all.filter((label) => label.vip === vip)
     const named = own.filter(({ option }) => option.toUpperCase() === 'PORT')

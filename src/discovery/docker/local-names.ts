@@ -1,7 +1,7 @@
 /**
  * Collects the names by which this host's containers may call each other through Docker's resolver.
  * Docker forwards such a name while its container is stopped, and DNS must then not answer it with
- * another project's service (ADR 47).
+ * another project's service (ADR 46).
  */
 import { isHostName, toDnsLabel } from '../../model/dns-name.ts'
 import type { ContainerSummary, DockerNetwork } from './api.ts'

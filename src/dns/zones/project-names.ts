@@ -1,4 +1,4 @@
-/** The names of containers in the domain of their Compose project, `NAME.PROJECT.<domain>` (ADR 47). */
+/** The names of containers in the domain of their Compose project, `NAME.PROJECT.<domain>` (ADR 46). */
 import { isHostName, toDnsLabel, toDnsName } from '../../model/dns-name.ts'
 import { splitVipLabel } from '../../model/vip-label.ts'
 import type { TaskPayload } from './codec.ts'

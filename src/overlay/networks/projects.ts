@@ -1,4 +1,4 @@
-/** Edits the catalog so that a Compose project has exactly the networks that it needs (ADR 47). */
+/** Edits the catalog so that a Compose project has exactly the networks that it needs (ADR 46). */
 import { hash } from 'node:crypto'
 import { NavstarError } from '../../base/errors.ts'
 import { cidrsOverlap, type Cidr, findUsedParts, formatCidr, type RangeInUse } from '../../model/cidr.ts'

@@ -60,6 +60,7 @@ function overlay(): OverlayReader {
       table,
       add: note('add'),
       set: note('set'),
+      setProject: async () => [],
       remove: async (...what) => void asked.push(['remove', ...what]),
     },
     allocation: { ownSubnets: tableOfBlocks([blockOf(DCOS, 1), blockOf(WEB, 1)]), vteps },

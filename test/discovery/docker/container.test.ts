@@ -36,6 +36,10 @@ const SURROUNDINGS = {
   networks: new Map([
     network('bridge'),
     network('navstar', { Options: { 'com.docker.network.bridge.name': 'm-navstar' } }),
+    network('shop.default', {
+      Options: { 'com.docker.network.bridge.name': 'm-shop.default' },
+      Labels: { 'navstar.project': 'shop' },
+    }),
     network('cni', { Driver: 'navstar-cni' }),
     network('lan', { Driver: 'macvlan' }),
     network('strict', { Options: { 'com.docker.network.bridge.enable_icc': 'false' } }),
@@ -118,6 +122,11 @@ test.each<[string, DockerContainer, string]>([
   ['a macvlan network', attach(container({}), { lan: '10.0.0.9' }), 'port 80 is not published'],
   ['a one-off command', attach(container({}, ONE_OFF), OVERLAY), ''],
   ['a one-off command and ports', container({ '80/tcp': ANY }, ONE_OFF), 'tcp 10.0.0.1:3000'],
+  [
+    'a label without a port',
+    attach(container({ '80/tcp': null, '53/udp': null }, { VIP_0: '/web' }), OVERLAY),
+    'tcp 9.0.1.2:80,udp 9.0.1.2:53',
+  ],
   ['a malformed label', container({}, { VIP_0: '/web' }), 'it has no port'],
   ['a check without a result', checked('starting'), 'tcp 10.0.0.1:3000 unchecked'],
   ['a check that fails', checked('unhealthy'), 'tcp 10.0.0.1:3000 unhealthy'],
@@ -170,6 +179,22 @@ test('only the addresses on overlay networks become addresses of the task', () =
     containerToTask(attach(unlabelled, networks), false, SURROUNDINGS)?.addresses
   expect(addressesOn({ ...BRIDGE, ...OVERLAY })).toEqual(['9.0.1.2'])
   expect(addressesOn(BRIDGE)).toBeUndefined()
+})
+
+test('a container of Compose belongs to its project, and has Docker’s names there', () => {
+  const toTask = (project: string, Networks: DockerContainer['NetworkSettings']['Networks']) => {
+    const Config = { Hostname: 'Node1', Labels: { 'com.docker.compose.project': project } }
+    return containerToTask({ ...WEB, Config, NetworkSettings: { Networks } }, false, SURROUNDINGS)
+  }
+  const shared = { navstar: { IPAddress: '9.0.1.2', Aliases: ['public'] } }
+  const own = { 'shop.default': { IPAddress: '10.56.0.2', Aliases: ['events_db', 'no name'] } }
+  expect(toTask('shop', { ...shared, ...own })).toMatchObject({
+    namespace: 'shop',
+    addresses: ['10.56.0.2'],
+    compose: { names: ['events_db', 'node1', 'web-1', 'a'.repeat(12)], isIsolated: true },
+  })
+  expect(toTask('blog', shared)).toMatchObject({ namespace: 'blog', compose: { isIsolated: false } })
+  expect(toTask('marathon', shared)?.namespace).toBe('compose-marathon')
 })
 
 test('a label that only begins with the letters of VIP is not a VIP label', () => {

@@ -73,8 +73,8 @@ export class FakeEngine {
     if (url === '/info') return {}
     if (url === '/networks') return this.networks
     if (collection === 'networks') return this.networks.find(({ Id }) => Id === id)
-    if (id?.startsWith('json?')) return []
-    if (id !== 'json') return this.containers.find(({ Id }) => Id === id)
+    if (id?.includes('filters=')) return []
+    if (!id?.startsWith('json')) return this.containers.find(({ Id }) => Id === id)
     return this.containers.map(({ Id, Name, State, Config, HostConfig, NetworkSettings }) => {
       return {
         Id,

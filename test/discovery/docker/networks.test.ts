@@ -1,10 +1,11 @@
 import { join } from 'node:path'
+import { ip } from '../../l4lb/records.ts'
 import { expect, test } from 'vitest'
 import {
   applyNetworkChange,
   type OverlayBridge,
   planDockerNetworks,
-  readEngine,
+  readDocker,
 } from '../../../src/discovery/docker/networks.ts'
 import { parseCidr } from '../../../src/model/cidr.ts'
 import type { NetworkName } from '../../../src/model/network.ts'
@@ -23,8 +24,9 @@ async function open(version: string) {
   const engine = await Object.assign(new FakeEngine(), { version }).listen(socketPath)
   /** Applies the plan, and returns the kinds of its changes. */
   const sync = async (...bridges: OverlayBridge[]) => {
-    const snapshot = await readEngine(socketPath)
-    const changes = planDockerNetworks(snapshot, bridges, 'navstar')
+    const snapshot = await readDocker(socketPath)
+    if (snapshot === undefined) throw new Error('the engine is down')
+    const changes = planDockerNetworks(snapshot, bridges)
     for (const change of changes) await applyNetworkChange(snapshot, change)
     return changes.map(({ kind }) => kind).join()
   }
@@ -55,6 +57,18 @@ test('replaces a network after an upgrade to Docker 28, once no container uses i
   await expect(sync(FIRST)).rejects.toThrow(/nat-unprotected, but it is in use by db/)
   engine.networks = unused
   expect([await sync(FIRST), await sync(FIRST)]).toEqual(['replace', 'keep'])
+})
+
+test('gives Docker the upper half of a subnet that it shares with CNI, and all of a project’s', async () => {
+  const { engine, sync } = await open('28.5.2')
+  const readPools = () => engine.networks.at(-1)?.IPAM?.Config
+  const whole = { Subnet: '10.200.1.0/24', Gateway: '10.200.1.1' }
+  await sync({ ...FIRST, project: 'shop' })
+  expect(readPools()).toEqual([whole])
+  expect(await sync({ ...FIRST, taken: [ip('10.200.1.7'), ip('10.200.1.130')] })).toBe('replace')
+  expect(readPools()).toEqual([
+    { ...whole, IPRange: '10.200.1.128/25', AuxiliaryAddresses: { cni0: '10.200.1.130' } },
+  ])
 })
 
 test('never changes a network that the operator has created', async () => {

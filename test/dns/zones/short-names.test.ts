@@ -48,6 +48,16 @@ test('a short name is that of a VIP, or else that of a task', async () => {
   expect(cluster.entriesOf(DOMAIN).map(({ table }) => table)).toEqual(['zone', 'zone'])
 })
 
+test('a container of a project has its names in the project’s domain only', async () => {
+  const compose = { names: ['events_db', 'tenant.search'], isIsolated: true }
+  const addresses = [ip('10.56.0.2')]
+  await run({ ...taskOf('my_app', 'my_app-events-1', '/events-db:80'), compose, addresses })
+  const addressesOf = (name: string) => cluster.answers(`${name}.my_app.${DOMAIN}`, 'A')
+  expect(targetsOf('events_db.my_app')).toEqual([vip('events-db.my-app')])
+  expect(['events_db', 'tasks.events_db', 'tenant.search'].map(addressesOf)).toEqual([[], addresses, addresses])
+  expect(['events-db', 'my-app-events-1'].flatMap(targetsOf)).toEqual([])
+})
+
 test('the framework that had a name first keeps it while its tasks are replaced', async () => {
   const [first, second] = [taskOf('nomad', 'first', '/db:80'), taskOf('nomad', 'second', '/db:80')]
   const rival = taskOf('docker', 'db', '/db:80')

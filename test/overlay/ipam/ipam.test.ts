@@ -1,4 +1,8 @@
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { ip } from '../../l4lb/records.ts'
+import { type Mac } from '../../../src/model/mac.ts'
+import { type DockerEndpoint } from '../../../src/model/attachment.ts'
+import { type DockerAddresses } from '../../../src/overlay/ipam/ipam.ts'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { beforeEach, describe, expect, test } from 'vitest'
@@ -26,11 +30,13 @@ let scope: Scope | undefined
 let isFresh = true
 let bootId = 'first'
 let kernel: KernelOverlay
+let docker: DockerAddresses | undefined
 
 beforeEach(() => {
   directory = testDirectory()
   isFresh = true
   bootId = 'first'
+  docker = undefined
   kernel = { bridges: [], containers: [] }
   hold(blockOf(DCOS, 5), blockOf(SMALL, 3))
 })
@@ -90,6 +96,51 @@ describe('an attachment', () => {
     const { service } = await start(async () => Promise.reject(new Error('no nftables')))
     await expect(service.attach(requestOf('a'))).rejects.toThrow('no nftables')
     expect(service.attachmentsOf(DCOS.name)).toEqual([])
+  })
+})
+
+describe('next to Docker', () => {
+  const LARGER = networkOf('small', ['10.1.0.0/24 28'])
+
+  async function startWithDocker() {
+    const endpoints = new Table<string, DockerEndpoint>()
+    docker = { endpoints, isEnabled: () => true }
+    hold(blockOf(LARGER, 0))
+    const connect = (...addresses: string[]) => {
+      const rows = addresses.map((address, at) => {
+        const own = [{ address: ip(address), prefixLength: 28 }]
+        const mac = `02:42:00:00:00:0${at}` as Mac
+        return [address, { bridge: 'm-small', containerId: `d${at}`, mac, addresses: own }] as const
+      })
+      endpoints.replace(new Map(rows))
+    }
+    return { ...(await start(undefined, tableOfNetworks([LARGER]))), connect }
+  }
+
+  test('CNI leaves it the upper half of a subnet, and a fixed address in the lower half', async () => {
+    const { service, usage, connect } = await startWithDocker()
+    connect('10.1.0.3', '10.1.0.8')
+    const assigned: unknown[] = []
+    for (const name of ['a', 'b', 'c', 'd', 'e'])
+      assigned.push((await service.attach(smallOf(name))).attached[0]?.address)
+    expect(assigned).toEqual([2, 4, 5, 6, 7].map((last) => `10.1.0.${last}`))
+    expect(() => service.assertReady(LARGER.name)).toThrow('all addresses are in use')
+    expect([...usage.snapshot.rows.values()]).toMatchObject([{ used: 7, free: 6, reserved: 6 }])
+    const fixed = { ...smallOf('f'), addresses: [ip('10.1.0.9')] }
+    await expect(service.attach(fixed)).rejects.toThrow('Docker assigns the addresses in 10.1.0.8/29')
+    connect()
+    expect(service.attachmentsOf(LARGER.name)).toHaveLength(5)
+  })
+
+  test('a container of Docker does not get an address that CNI has assigned', async () => {
+    const { service, problems, connect } = await startWithDocker()
+    await service.attach(smallOf('a'))
+    connect('10.1.0.2')
+    expect(service.attachmentsOf(LARGER.name)).toMatchObject([
+      { containerId: 'a', attached: [{ address: '10.1.0.2' }] },
+      { containerId: 'd0', attached: [] },
+    ])
+    expect(await problems()).toMatchObject([{ errorCode: 'ADDRESS_TAKEN' }])
   })
 })
 
@@ -289,6 +340,7 @@ async function start(
     health: ctx.health,
     stateDirectory: directory,
     ownSubnets: leases,
+    docker,
     kernel,
     observeKernel: async () => kernel,
     waitUntilProgrammed: settle,

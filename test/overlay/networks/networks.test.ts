@@ -1,4 +1,5 @@
 import { describe, expect, test, vi } from 'vitest'
+import { countSubnets } from '../../../src/model/network.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { seededRandom } from '../../../src/base/random.ts'
 import { Table } from '../../../src/base/table.ts'
@@ -529,4 +530,41 @@ test('two embedded stores give a configured network the same id, so that they ca
       'web',
     )?.id
   expect(await createId()).toBe((await createId()) ?? 'missing')
+})
+
+describe('a Compose project', () => {
+  const requestOf = (name: string, ...keys: string[]) => ({
+    name,
+    networks: keys.map((key) => ({ name: `${name}.${key}`, project: { name, names: ['db'] } })),
+  })
+
+  test('gets isolated networks for 32 hosts each, until the default range is exhausted', async () => {
+    const { networks } = await start(new MemoryTree())
+    const keys = Array.from({ length: 127 }, (_, at) => `network${at}`)
+    const created = await networks.setProject(requestOf('shop', ...keys))
+    expect(created.filter((each) => each.isIsolated && countSubnets(each) === 32)).toHaveLength(127)
+    await expect(networks.setProject(requestOf('blog', 'front', 'back'))).rejects.toMatchObject({
+      code: 'PROJECT_RANGE_EXHAUSTED',
+    })
+    expect([...networks.table.snapshot.rows.keys()].join()).not.toContain('blog')
+  })
+
+  test('keeps its ranges, an operator’s settings, and the networks that are in use', async () => {
+    const describeUsers = ({ name }: Network) => (name === 'shop.old' ? ['1 container'] : [])
+    const { networks } = await start(new MemoryTree(), { describeUsers })
+    const [first] = await networks.setProject(requestOf('shop', 'default', 'old', 'unused'))
+    await networks.set('shop.default', { mtu: 1300, allow: ['dcos'] })
+    expect(await networks.setProject(requestOf('shop', 'default'))).toMatchObject([
+      { ...first, mtu: 1300, allows: ['dcos'] },
+      { name: 'shop.old' },
+    ])
+    await expect(networks.setProject(requestOf('shop'))).rejects.toMatchObject({ code: 'NETWORK_IN_USE' })
+    expect(await networks.setProject({ ...requestOf('shop'), isForced: true })).toEqual([])
+  })
+
+  test('is refused if its VIPs would have the names of another’s', async () => {
+    const { networks } = await start(new MemoryTree())
+    await networks.setProject(requestOf('my_app', 'default'))
+    await expect(networks.setProject(requestOf('my-app', 'default'))).rejects.toThrow('my_app')
+  })
 })

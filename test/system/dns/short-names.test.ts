@@ -1,4 +1,6 @@
 import { createSocket } from 'node:dgram'
+import { Resolver } from 'node:dns/promises'
+import { type CacheEntry } from '../../../src/base/entry-cache.ts'
 import { once } from 'node:events'
 import { writeFile } from 'node:fs/promises'
 import { decode, encode } from 'dns-packet'
@@ -21,7 +23,7 @@ const OUTSIDE_RECORDS: Readonly<Record<string, { type: 'A' | 'AAAA'; data: strin
     'six.corp.example': { type: 'AAAA', data: '2001:db8::7' },
   }
 
-async function startWithUpstream() {
+async function startWithUpstream(extra: readonly CacheEntry[] = []) {
   const upstream = { isSilent: false }
   const socket = createSocket('udp4').on('message', (packet, from) => {
     const { id, questions = [] } = decode(packet)
@@ -40,13 +42,14 @@ async function startWithUpstream() {
   for (const label of LABELS)
     for (const { key, data } of buildCnameRecords(`${label}.${DOMAIN}`, `vip.docker.${ZONE}`, 0))
       entries.set(`record ${key}`, { table: 'record', key, value: `5 ${data}` })
+  for (const entry of extra) entries.set(`${entry.table} ${entry.key}`, entry)
   const node = await startNode(entries, `127.0.0.1:${socket.address().port}`, DOMAIN)
   const resolve = (name: string) =>
     node.resolver.resolve4(name).then(String, ({ code }: NodeJS.ErrnoException) => code)
   await writeFile(node.resolvConfPath, 'search corp.example\n')
   await node.daemon.end()
   await node.start(entries)
-  return { upstream, resolve }
+  return { upstream, resolve, resolver: node.resolver }
 }
 
 test('a short name is answered only if no outside name of the search path has an address', async () => {
@@ -79,4 +82,37 @@ test('while the upstream is down, short names work and known outside names stay 
   await expect.poll(() => resolve('db'), { timeout: 20_000 }).toBe(VIP)
   expect(await resolve('app')).toBe(VIP)
   expect(await resolve(wiki)).toBe('ENOTFOUND')
+})
+
+test('a client on a project’s network gets the project’s names, even those of stopped services', async () => {
+  const view = (key: string, mode: string) => ({ table: 'view', key, value: `shop.${DOMAIN} ${mode} corp.example db,nas,wiki,six` })
+  const record = (name: string) => ({ table: 'record', key: `${name}.shop.${DOMAIN} A`, value: '5 CjgAAg==' })
+  const dotted = 'a-name-that-is-longer.than-the-domain.example'
+  const { resolver } = await startWithUpstream([
+    ...[view('127.0.1.0/24', 'forward'), view('127.0.2.0/24', 'refuse')],
+    ...[record('db'), record('six'), record(dotted)],
+  ])
+  const names = ['db', dotted, 'nas', 'wiki.corp.example', 'six.corp.example', 'app']
+  const resolveFrom = (address: string) => {
+    const client = new Resolver({ timeout: 2000, tries: 1 })
+    client.setServers(resolver.getServers())
+    client.setLocalAddress(address)
+    const toCode = ({ code }: NodeJS.ErrnoException) => code
+    return Promise.all(names.map((name) => client.resolve4(name).then(String, toCode)))
+  }
+  const own = ['10.56.0.2', '10.56.0.2', 'ENOTFOUND', 'ENOTFOUND']
+  expect(await resolveFrom('127.0.1.9')).toEqual([...own, 'ENODATA', VIP])
+  expect(await resolveFrom('127.0.2.9')).toEqual([...own, 'EREFUSED', 'EREFUSED'])
+  expect(await resolveFrom('127.0.3.9')).toEqual([VIP, 'ENOTFOUND', OUTSIDE, OUTSIDE, 'ENODATA', VIP])
+})
+
+test('a short name is withheld where another project on the host has that name', async () => {
+  const scope = (key: string, value: string) => ({ table: 'scope', key, value })
+  const { resolve } = await startWithUpstream([
+    ...[scope('docker', 'db,app,free'), scope('shop', 'db')],
+    { table: 'record', key: `app.shop.${DOMAIN} A`, value: '5 CjgAAg==' },
+    ...buildCnameRecords(`free.${DOMAIN}`, `vip.docker.${ZONE}`, 0).map(({ key, data }) => ({ table: 'record', key, value: `5 ${data}` })),
+  ])
+  const names = ['db', 'app', 'free', `db.${DOMAIN}`]
+  expect(await Promise.all(names.map(resolve))).toEqual(['ENOTFOUND', 'ENODATA', VIP, VIP])
 })

@@ -48,7 +48,6 @@ async function openHosts(): Promise<void> {
       },
       'overlay-store': 'node://10.99.0.1',
       networks: [{ name: 'navstar', subnets: ['10.200.0.0/16/24'] }],
-      'docker-ipam-socket': '/run/docker/plugins/navstar.sock',
     }
     await machine.run('umask 077; cat >/etc/navstar/keys.json', await readFile(keyFile, 'utf8'))
     await machine.run('cat >/etc/navstar/config.yaml', JSON.stringify(config))
@@ -67,7 +66,7 @@ beforeEach(async (ctx) => {
 
 afterAll(() => closeSandbox?.(), 60_000)
 
-const vip = (name: string) => `${name}.docker.l4lb.thisdcos.directory`
+const vip = (name: string, project = 'docker') => `${name}.${project}.l4lb.thisdcos.directory`
 
 function serve(host: EngineHost, name: string, flags: string, engine = 'docker') {
   const identity = `--name ${name} --hostname ${name} -l VIP_0=/${name}:80`
@@ -149,7 +148,7 @@ test('a bridge container serves its own host by its address, and other hosts onl
   // This container starts last, so its VIP arrives on the second host after any other.
   await serve(one, 'public', '-p 80')
   await untilAnswer(two, vip('public'), 'public')
-  await untilAnswer(two, vip('shop'), 'shop', 'api')
+  await untilAnswer(two, vip('shop', 'shop'), 'shop', 'api')
   await untilAnswer(one, vip('private'), 'private', 'db')
   await untilAnswer(one, vip('public'), 'public')
   await untilAnswer(one, vip('public'), 'public', 'public')
@@ -189,8 +188,8 @@ test('a running container can join and leave the overlay', async () => {
   const pid = await two.run('docker inspect -f {{.State.Pid}} shop-web-1')
   await two.run(`nsenter -t ${pid} -n sh -c 'echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter'`)
   await two.run('docker network connect navstar shop-web-1')
-  await untilAnswer(one, vip('shop'), 'shop')
-  await untilAnswer(one, vip('shop'), 'shop', 'db')
+  await untilAnswer(one, vip('shop', 'shop'), 'shop')
+  await untilAnswer(one, vip('shop', 'shop'), 'shop', 'db')
   await two.run('docker network disconnect navstar shop-web-1')
   await expect.poll(() => listVips(one), SOON).not.toContain('shop')
 }, 120_000)
@@ -228,26 +227,23 @@ test('a pruned network returns, and its stopped containers can start', async () 
   await untilAnswer(one, vip('api'), 'api', 'db')
 }, 120_000)
 
-test('a fixed address is free again if its container has gone without releasing it', async () => {
-  const used = await one.run('docker inspect -f {{.NetworkSettings.Networks.navstar.IPAddress}} db')
-  const abandoned = used.replace(/\d+$/, '200')
-  const request = (address: string, mac: string) => {
-    const options = { 'com.docker.network.endpoint.macaddress': `02:42:00:00:00:${mac}` }
-    const curl = 'curl -qsS --noproxy x --unix-socket /run/docker/plugins/navstar.sock -d @-'
-    const body = {
-      PoolID: `navstar/4/${used.replace(/\d+$/, '0')}/24`,
-      Address: address,
-      Options: options,
-    }
-    return one.run(`${curl} http://x/IpamDriver.RequestAddress`, JSON.stringify(body))
-  }
-  expect(await request(abandoned, '01')).toContain(`${abandoned}/24`)
-  expect(await request(abandoned, '02')).toContain('ADDRESS_TAKEN')
-  // A starting Docker requests addresses before its API responds.
+test('a container starts without the daemon, and is bound to its address once the daemon is back', async () => {
+  const addressOf = (name: string) => one.run(`docker inspect -f {{.NetworkSettings.Networks.navstar.IPAddress}} ${name}`)
+  const before = await addressOf('db')
   await one.daemon?.stop('SIGTERM')
-  await one.startDaemon('--docker-host', 'none')
-  expect(await request(abandoned, '02')).toContain(`${abandoned}/24`)
-  expect(await request(used, '03')).toContain('ADDRESS_TAKEN')
+  await one.run('docker restart db')
+  await serve(one, 'early', '--network navstar')
+  expect(await addressOf('db')).toBe(before)
+  expect(await one.run('docker exec db /bin/busybox hostname -i')).toBe(before)
+  await untilAnswer(two, await addressOf('early'), 'early', 'api')
+  await one.startDaemon()
+  await serve(one, 'late', '--network navstar')
+  const listBound = () => one.run('nft list set bridge navstar-ports addresses4')
+  for (const name of ['db', 'early', 'late'])
+    await expect.poll(listBound, SOON).toMatch(new RegExp(`${await addressOf(name)}\\b`))
+  await untilAnswer(two, vip('early'), 'early', 'api')
+  expect(await one.navstar('status').catch(String)).not.toContain('had no record')
+  await one.run('docker rm -f early late')
 }, 120_000)
 
 test('the undo removes the network once it is unused', async () => {

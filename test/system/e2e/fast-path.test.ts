@@ -344,6 +344,24 @@ test('a shaped container and a network that opts out return to the kernel path',
   }
 })
 
+test('a connection that is older than its container’s programs is adopted', async (ctx) => {
+  const { h1, containers, traffic, navstar } = await open(ctx)
+  const { nearNarrow, far } = containers
+  const countAll = async () => {
+    const exchange = (version: number) => traffic('exchange', `early${version}`, 20, 100)
+    return countForwarded(h1, 7002, () => exchange(4).then(() => exchange(6)))
+  }
+  await navstar('networks', 'set', 'narrow', '--fast-path', 'no')
+  await waitForContainers(h1, 2)
+  for (const version of [4, 6])
+    await traffic('connect', `early${version}`, 'tcp', nearNarrow, far, { version, port: 7002 })
+  expect(await countAll()).toBeGreaterThanOrEqual(80)
+  await navstar('networks', 'set', 'narrow', '--fast-path', 'yes')
+  await waitForContainers(h1, 3)
+  await expect.poll(countAll, POLL).toBe(0)
+  for (const version of [4, 6]) await traffic('close', `early${version}`)
+})
+
 test('the status says if a qdisc on the VXLAN device keeps traffic on the kernel path', async (ctx) => {
   const { h1, navstar } = await open(ctx)
   await h1.run('tc qdisc add dev vtep1024 root pfifo'.split(' '))

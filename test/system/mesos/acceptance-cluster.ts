@@ -4,6 +4,7 @@
  * firewall rule that accepts all forwarded traffic.
  */
 import { mkdir, writeFile } from 'node:fs/promises'
+import { dockerNetworksMarkerPath } from '../../../src/discovery/discovery.ts'
 import { join } from 'node:path'
 import { expect } from 'vitest'
 import { rotateKeys } from '../../../src/gossip/gossip.ts'
@@ -59,7 +60,7 @@ async function openAgent(sandbox: Sandbox, number: number): Promise<Agent> {
       ...['--gossip-key-file', join(sandbox.stateDirectory, 'cluster.key')],
       ...['--gossip-seed', '10.99.0.1,10.99.0.2', '--mesos-poll-interval-ms', '500'],
       ...['--overlay-store', join(sandbox.stateDirectory, 'claims.db')],
-      ...['--docker-ipam-socket', join(dockerDirectory, 'plugins/navstar.sock')],
+      ...['--docker-host', join(dockerDirectory, 'docker.sock')],
     )
     await host.waitFor('/readyz')
   }
@@ -72,7 +73,9 @@ async function openAgent(sandbox: Sandbox, number: number): Promise<Agent> {
     ),
   )
   await installMesosBridge(mesosDirectory)
-  for (const name of ['dcos', 'dcos6']) await createDockerNetwork(host, dockerDirectory, name)
+  await writeFile(dockerNetworksMarkerPath(host.statePath), '')
+  const listNetworks = () => docker(dockerDirectory, 'network', 'ls', '--format', '{{.Name}}')
+  await expect.poll(listNetworks, SOON).toMatch(/dcos\ndcos6/)
   return { host, restartDaemon }
 }
 
@@ -92,24 +95,4 @@ async function installMesosBridge(directory: string): Promise<void> {
   const program = `${process.execPath} ${join(import.meta.dirname, 'port-mapper-main.ts')}`
   const script = `#!/bin/sh\nCNI_PATH=/usr/lib/cni PATH=/usr/sbin:/usr/bin exec ${program}\n`
   await writeFile(join(directory, 'bin', type), script, { mode: 0o755 })
-}
-
-/** Follows the recipe of `docs/guides/cni.md`. */
-async function createDockerNetwork(host: ClusterHost, directory: string, name: string) {
-  const listSubnets = async () => {
-    const families = ['-4', '-6'].map((family) =>
-      host.run(['ip', family, 'route', 'show', 'dev', `m-${name}`]).catch(() => ''),
-    )
-    return (await Promise.all(families)).join('').match(/^(?!fe80)\S+\/\d+/gm) ?? []
-  }
-  await expect.poll(listSubnets, SOON).toHaveLength(name === 'dcos6' ? 2 : 1)
-  await docker(
-    directory,
-    ...['network', 'create', '--ipam-driver', 'navstar', '--ipam-opt', `network=${name}`],
-    ...(await listSubnets()).flatMap((subnet) => ['--subnet', subnet]),
-    ...(name === 'dcos6' ? ['--ipv6'] : []),
-    ...['--opt', `com.docker.network.bridge.name=m-${name}`],
-    ...['--opt', 'com.docker.network.driver.mtu=1420'],
-    ...['--opt', 'com.docker.network.bridge.enable_ip_masquerade=false', name],
-  )
 }

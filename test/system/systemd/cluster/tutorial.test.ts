@@ -4,6 +4,7 @@
  * host, and depend on their order.
  */
 import { readFile, writeFile } from 'node:fs/promises'
+import { describeCompose } from './compose-cases.ts'
 import { join } from 'node:path'
 import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
@@ -208,6 +209,8 @@ describe('host firewalls', { timeout: LONG_TEST_MS }, () => {
   })
 })
 
+describeCompose(() => lan)
+
 describe('navstar join', () => {
   const dropOn = (host: number, rule: string) =>
     lan
@@ -387,7 +390,11 @@ test(
     const [peer, host] = [lan.host(1), lan.host(3)]
     const listTunnels = () => peer.sh('bridge fdb show dev vtep1024')
     expect(await listTunnels()).toContain('dst 10.99.1.3 ')
-    await host.sh('docker rm -f web3 site; dpkg --purge navstar')
+    await host.sh(`docker rm -f web3 site; docker network create plain
+      docker run -d --name outsider --network plain nginx; docker run -d --name bridged nginx
+      dpkg --purge navstar`)
+    for (const container of ['outsider', 'bridged'])
+      expect(await host.sh(`docker exec ${container} ask-musl wiki.corp.example`)).toBe('192.0.2.7')
     await expect
       .poll(() => peer.sh('navstar nodes list'), POLL_OPTIONS)
       .toMatch(/10\.99\.1\.3\b.* left /)
@@ -412,6 +419,8 @@ test(
     // A script does not pause between these commands.
     await host.sh('systemctl restart navstar; navstar setup --yes')
     await expect.poll(() => host.sh(QUERY_DATABASE), POLL_OPTIONS).toBe('42')
+    expect(await host.sh('docker exec outsider ask-musl db.navstar.internal')).toMatch(/^10\./)
+    expect(await host.sh('ps -o comm= -p $(systemctl show --value -p MainPID navstar)')).toBe('navstar')
   },
   LONG_TEST_MS,
 )
