@@ -38,6 +38,7 @@ services:
   db:
     image: postgres:alpine
     environment: {POSTGRES_HOST_AUTH_METHOD: trust} # only the network `back` reaches it
+    volumes: [data:/var/lib/postgresql]
     networks: [back]
 
   queue:
@@ -47,6 +48,9 @@ services:
 networks:
   front:
   back: {internal: true}
+
+volumes:
+  data:
 
 configs:
   proxy:

@@ -237,6 +237,12 @@ const CATALOG = {
     hint: 'See `navstar services list`.',
     gossip: 'sampled',
   },
+  SERVICE_DUPLICATED: {
+    part: 'vips',
+    summary: 'A Compose service has separate data on several hosts',
+    hint: 'Its clients reach either copy. Remove the one that `docker compose up` started without `--no-deps`. If the copies are intended, give the service a VIP label.',
+    gossip: 'sampled',
+  },
   STORE_FAILED: {
     part: 'overlay',
     summary: 'The allocation store has a problem',

@@ -354,6 +354,8 @@ export interface TaskRow {
   readonly name: string
   /** E.g. `marathon`, `docker` or `nomad`. It is `cni` for a container that belongs to no task. */
   readonly framework: string
+  /** The names of a container within its Compose project. */
+  readonly aliases?: readonly string[] | undefined
   /** The address of the node that runs the task. */
   readonly host: string
   readonly phase: TaskPhase

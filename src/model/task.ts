@@ -163,6 +163,13 @@ export interface ComposeNames {
   readonly names: readonly string[]
   /** True on a network of `navstar compose init`. The container then has no cluster-wide short name. */
   readonly isIsolated: boolean
+  /** Its service, if it is isolated and has a volume but no VIP. A copy on another host has other data. */
+  readonly statefulService?: string
+}
+
+/** True for a path such as Docker's socket, which a container mounts for its host and not for data. */
+export function isSystemPath(path: string): boolean {
+  return /^\/(var\/run|run|etc|dev|proc|sys)(\/|$)/.test(path)
 }
 
 /** The namespaces that navstar and the usual frameworks use. A Compose project must not join their VIPs. */

@@ -60,9 +60,9 @@ export function taskRoutes(components: LocalTaskInputs): ApiRoutes {
     [LOCAL_TASKS_PATH]: (query): TaskList => {
       const { text, network, limit } = parseFilter(query)
       const tasks = listLocalTasks(components).filter(
-        ({ id, name, framework, addresses, networks }) =>
-          (matchesText(text, [id, name, ...addresses]) ||
-            `${name}.${framework}`.toLowerCase() === text) &&
+        ({ id, name, aliases = [], framework, addresses, networks }) =>
+          (matchesText(text, [id, name, ...aliases, ...addresses]) ||
+            [name, ...aliases].some((each) => `${each}.${framework}`.toLowerCase() === text)) &&
           (network === undefined || networks.includes(network)),
       )
       return { total: tasks.length, tasks: sortAndCut(tasks, limit), missing: [] }
@@ -81,7 +81,7 @@ function listLocalTasks(components: LocalTaskInputs): TaskRow[] {
     const services = (backends.get(key) ?? []).map(serviceIdOfBackend)
     const networks = findNetworks(components, addresses)
     const row = { id, name, framework, host, phase, health, addresses, networks }
-    return { ...row, services: [...new Set(services)].sort() }
+    return { ...row, aliases: task.compose?.names, services: [...new Set(services)].sort() }
   })
   const known = new Set(tasks.flatMap(({ addresses }) => addresses))
   const others = [...(overlay?.addresses.attachments.snapshot.rows.values() ?? [])].filter(
@@ -128,6 +128,7 @@ const peerTasksSchema = v.object({
       v.object({
         id: textSchema,
         name: textSchema,
+        aliases: v.optional(textsSchema),
         framework: textSchema,
         phase: v.fallback(v.picklist(['running', 'killing', 'other']), 'other'),
         health: v.fallback(v.picklist(['healthy', 'unhealthy', 'unchecked']), 'unchecked'),

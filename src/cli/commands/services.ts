@@ -4,6 +4,7 @@
  * in one place. The output names any node whose figures are missing.
  */
 import type { VipDetailsView, VipsView } from '../../api/routes/vips.ts'
+import { waitCommand } from './wait.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { formatCount } from '../../base/text.ts'
 import type {
@@ -99,7 +100,7 @@ export const servicesGroup: CliGroup = {
     'p50, p99  Connect time; only the ebpf dataplane measures it.',
   ].join('\n'),
   defaultCommand: listServicesCommand,
-  commands: [listServicesCommand, showServiceCommand, drainBackendCommand, undrainBackendCommand],
+  commands: [listServicesCommand, showServiceCommand, waitCommand, drainBackendCommand, undrainBackendCommand],
 }
 
 interface ServiceList extends ServicesView {

@@ -1,5 +1,6 @@
 /** Finds the keys of a Compose file that work only on one host, and gives advice for each. */
 import { formatList } from '../../base/text.ts'
+import { isSystemPath } from '../../model/task.ts'
 import type { ComposeProject, ComposeService } from './config.ts'
 import { RESOLV_CONF } from './override.ts'
 import { isManaged, listServiceNames } from './plan.ts'
@@ -46,8 +47,7 @@ function listServiceObstacles(project: ComposeProject, service: ComposeService):
 function listSharedVolumes({ services }: ComposeProject): readonly string[] {
   const mounts = Object.entries(services).flatMap(([name, { volumes }]) =>
     volumes.flatMap(({ type, source, read_only }) => {
-      const isOfHost = /^\/(var\/run|run|etc|dev|proc|sys)(\/|$)/.test(source ?? '')
-      const isData = type === 'volume' || (type === 'bind' && !isOfHost)
+      const isData = type === 'volume' || (type === 'bind' && !isSystemPath(source ?? ''))
       return source && isData ? { name, source, isWritten: type === 'volume' || !read_only } : []
     }),
   )

@@ -13,6 +13,7 @@
  * host, an address such as 172.17.0.2 would lead to a different container.
  */
 import { constants } from 'node:os'
+import { isSystemPath } from '../../model/task.ts'
 import { MAX_NAMES_PER_TASK } from '../../model/limits.ts'
 import { RESERVED_NAMESPACES } from '../../model/task.ts'
 import { isHostName, toDnsLabel } from '../../model/dns-name.ts'
@@ -35,6 +36,7 @@ export const BRIDGE_OPTION = 'com.docker.network.bridge.name'
 export const PROJECT_LABEL = 'navstar.project'
 export const NOMAD_ALLOCATION_LABEL = 'com.hashicorp.nomad.alloc_id'
 const COMPOSE_PROJECT_LABEL = 'com.docker.compose.project'
+export const COMPOSE_SERVICE_LABEL = 'com.docker.compose.service'
 const ICC_OPTION = 'com.docker.network.bridge.enable_icc'
 /** Compose sets this label on the containers of `compose run`, which inherit their service's labels. */
 const ONE_OFF_LABEL = 'com.docker.compose.oneoff'
@@ -112,12 +114,14 @@ export function containerToTask(
   const parentId = Config.Labels?.[NOMAD_ALLOCATION_LABEL]
   const project = network.project ?? findComposeProject(Config.Labels)
   const isIsolated = network.project !== undefined
+  const statefulService = isIsolated && !isOneOff && ports.length === 0 && findStatefulService(container)
+  const compose = { names: listNames(container, network), isIsolated, ...(statefulService && { statefulService }) }
   return {
     key: taskKeyOf(FRAMEWORK, id),
     id,
     source: 'docker',
     namespace: project ?? FRAMEWORK,
-    ...(project && { compose: { names: listNames(container, network), isIsolated } }),
+    ...(project && { compose }),
     name: Name.replace(/^\//, ''),
     runtime: 'docker',
     addresses: network.overlayAddresses,
@@ -133,6 +137,13 @@ export function findComposeProject(labels: DockerLabels | null | undefined): str
   const project = labels?.[COMPOSE_PROJECT_LABEL]?.toLowerCase() ?? ''
   if (!isHostName(project) || project.includes('.')) return undefined
   return RESERVED_NAMESPACES.includes(toDnsLabel(project)) ? `compose-${project}` : project
+}
+
+function findStatefulService({ Config, Mounts }: DockerContainer): string | undefined {
+  const hasData = Mounts?.some(
+    ({ Type, Source, RW }) => RW && (Type === 'volume' || (Type === 'bind' && !isSystemPath(Source ?? ''))),
+  )
+  return hasData ? Config.Labels?.[COMPOSE_SERVICE_LABEL] : undefined
 }
 
 /** Lists the names under which Docker's resolver knows a container on its overlay networks. */

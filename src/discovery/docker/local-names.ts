@@ -4,6 +4,7 @@
  * another project's service (ADR 46).
  */
 import { isHostName, toDnsLabel } from '../../model/dns-name.ts'
+import { COMPOSE_SERVICE_LABEL } from './container.ts'
 import type { ContainerSummary, DockerNetwork } from './api.ts'
 import { findComposeProject, hasVipLabels, isOverlayNetwork, PROJECT_LABEL } from './container.ts'
 
@@ -68,7 +69,7 @@ function toNetworkScope(name: string): string {
 }
 
 function listNames({ Names, Labels }: ContainerSummary): readonly string[] {
-  const service = Labels?.['com.docker.compose.service']
+  const service = Labels?.[COMPOSE_SERVICE_LABEL]
   // E.g. `db:service_healthy:false,cache:service_started:false`.
   const dependencies = Labels?.['com.docker.compose.depends_on']?.split(',') ?? []
   const names = [service, ...dependencies.map((each) => each.split(':')[0]), Names?.[0]?.slice(1)]

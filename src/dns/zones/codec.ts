@@ -11,7 +11,7 @@
  * | task name | scheduler count (1), then address list and framework name of each | |
  * | address list, agent first | | |
  * | port count (1), then each port | | |
- * | with the flag Compose: name count (1), then each name | | |
+ * | with the flag Compose: name count (1), each name, stateful service or '' | | |
  * | time count (1), then each time (8) | | |
  * | address list with the addresses that get no PTR record; absent if empty | | |
  *
@@ -21,6 +21,7 @@
  * versions may append fields.
  */
 import { FieldReader, FieldWriter } from '../../base/bytes.ts'
+import { type ComposeNames } from '../../model/task.ts'
 import { MAX_NAMES_PER_TASK } from '../../model/limits.ts'
 import { isHostName } from '../../model/dns-name.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
@@ -131,7 +132,10 @@ function writeTask(writer: FieldWriter, task: TaskPayload): void {
     writer.shortText(name ?? '')
     writeList(writer, vips, (vip) => writer.shortText(vip))
   })
-  if (compose) writeList(writer, compose.names, (name) => writer.shortText(name))
+  if (compose) {
+    writeList(writer, compose.names, (name) => writer.shortText(name))
+    writer.shortText(compose.statefulService ?? '')
+  }
   const { claimTimesMs, addressesWithoutPtr } = task
   if (claimTimesMs || addressesWithoutPtr)
     writeList(writer, claimTimesMs ?? [], (sinceMs) => writer.u53(sinceMs))
@@ -209,11 +213,7 @@ function readTask(reader: FieldReader): TaskPayload | undefined {
     addresses,
     ports,
   }
-  if (flags & COMPOSE) {
-    const names = readList(reader, () => reader.shortText())
-    const valid = names.filter(isHostName).slice(0, MAX_NAMES_PER_TASK)
-    Object.assign(task, { compose: { names: valid, isIsolated: (flags & ISOLATED) !== 0 } })
-  }
+  if (flags & COMPOSE) Object.assign(task, { compose: readCompose(reader, flags) })
   if (reader.remainingBytes === 0) return task
   // The remaining fields are optional, so a fault in them does not invalidate the record.
   const rest = reader.subReader(reader.remainingBytes)
@@ -224,6 +224,16 @@ function readTask(reader: FieldReader): TaskPayload | undefined {
   const addressesWithoutPtr = readAddresses(rest)
   if (rest.hasFailed || addressesWithoutPtr.length === 0) return task
   return Object.assign(task, { addressesWithoutPtr })
+}
+
+function readCompose(reader: FieldReader, flags: number): ComposeNames {
+  const names = readList(reader, () => reader.shortText())
+  const statefulService = reader.shortText()
+  return {
+    names: names.filter(isHostName).slice(0, MAX_NAMES_PER_TASK),
+    isIsolated: (flags & ISOLATED) !== 0,
+    ...(isHostName(statefulService) && { statefulService }),
+  }
 }
 
 function readPort(reader: FieldReader): ReportedPort | undefined {

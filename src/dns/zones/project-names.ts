@@ -1,5 +1,6 @@
 /** The names of containers in the domain of their Compose project, `NAME.PROJECT.<domain>` (ADR 46). */
 import { isHostName, toDnsLabel, toDnsName } from '../../model/dns-name.ts'
+import { formatList } from '../../base/text.ts'
 import { splitVipLabel } from '../../model/vip-label.ts'
 import type { TaskPayload } from './codec.ts'
 import { buildAddressRecords, buildCnameRecords, type DnsNameClaim, VIP_DNS_ZONE } from './records.ts'
@@ -9,7 +10,7 @@ import { buildAddressRecords, buildCnameRecords, type DnsNameClaim, VIP_DNS_ZONE
  * and any other to the container. As in Swarm, `tasks.NAME` always lists the containers.
  */
 export function buildProjectClaims(
-  { compose, namespace, addresses, ports }: TaskPayload,
+  { compose, namespace, nodeIp, addresses, ports }: TaskPayload,
   domain: string,
 ): readonly DnsNameClaim[] {
   if (compose === undefined || !isHostName(namespace)) return []
@@ -20,7 +21,7 @@ export function buildProjectClaims(
     .filter((name) => isHostName(name) && toDnsName(name) !== '')
   // `/events-db` is the VIP of the service `events_db` too.
   const vipNames = new Set(vips.map(toDnsName))
-  return [...new Set([...compose.names, ...vips])].map((name) => {
+  const names = [...new Set([...compose.names, ...vips])].map((name) => {
     const full = `${name}.${namespace}.${domain}`
     const vip = `${toDnsName(name)}.${toDnsLabel(namespace)}.${VIP_DNS_ZONE}`
     const own = vipNames.has(toDnsName(name))
@@ -29,4 +30,19 @@ export function buildProjectClaims(
     const records = [...own, ...buildAddressRecords(`tasks.${full}`, addresses)]
     return { subject: `project ${name}.${namespace}`, claimant: '', records }
   })
+  if (compose.statefulService === undefined) return names
+  // This claim has no records. It only makes the arbiter list the hosts of the service.
+  const subject = `${STATEFUL_PREFIX}${compose.statefulService}.${namespace}`
+  return [...names, { subject, claimant: nodeIp, records: [] }]
+}
+
+const STATEFUL_PREFIX = 'stateful '
+
+/** Describes each service that has data of its own on several hosts, among the contested claims. */
+export function describeDuplicates(conflicts: Iterable<readonly [string, readonly string[]]>): readonly string[] {
+  return [...conflicts].flatMap(([subject, hosts]) =>
+    subject.startsWith(STATEFUL_PREFIX) && hosts.length > 1
+      ? `${subject.slice(STATEFUL_PREFIX.length)} has a volume and no VIP, but runs on ${formatList(hosts)}`
+      : [],
+  )
 }

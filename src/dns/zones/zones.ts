@@ -8,6 +8,7 @@
  */
 
 import type { DaemonContext } from '../../base/context.ts'
+import { describeDuplicates } from './project-names.ts'
 import { isDeepStrictEqual } from 'node:util'
 import { type Network, type NetworkName } from '../../model/network.ts'
 import type { CacheEntry } from '../../base/entry-cache.ts'
@@ -92,8 +93,10 @@ export function maintainZones(
   let areTasksKnown = false
   /** The search visits every name, so its result is kept until the zones change. */
   let collisions: readonly NavstarError[] | undefined
+  let duplicates: readonly string[] | undefined
   const publish = (): void => {
     collisions = undefined
+    duplicates = undefined
     const areVipsKnown = areTasksKnown && vips.snapshot.isComplete
     const zones = buildZones(areTasksKnown, areVipsKnown, domain).filter(
       ({ key }) => !hasMesosDns || key !== MESOS_ZONE,
@@ -136,6 +139,10 @@ export function maintainZones(
         .sort(),
     ),
   )
+  health.watch('SERVICE_DUPLICATED', () => {
+    duplicates ??= describeDuplicates(claims.conflicts())
+    return summarizeCauses(duplicates)
+  })
   return { entries: sets, problems }
 }
 

@@ -68,6 +68,7 @@ export function describeCompose(getLan: () => Lan): void {
       await init('--yes -p staging')
       for (const project of ['shop', 'staging'] as const)
         await onMembers((number) => `${compose(project)} up -d --no-deps ${PLACEMENT[project][number - 1]}`)
+      await host(3).sh('timeout 60 navstar services wait db.shop; timeout 60 navstar services wait web.staging')
       await expectOrders(1)
     })
 
@@ -106,8 +107,17 @@ export function describeCompose(getLan: () => Lan): void {
       expect(await resolve('db.corp.example')).toBe('192.0.2.8\n192.0.2.8')
       await host(2).sh('docker stop shop-db-1')
       await expect.poll(() => resolve('db'), POLL_OPTIONS).not.toMatch(/\d+\.\d+/)
+      expect(await host(1).try('timeout 3 navstar services wait db.shop')).toMatchObject({ exitCode: 124 })
       await host(2).sh('docker start shop-db-1')
       await getLan().setNames([])
+    })
+
+    test('is reported if a forgotten --no-deps starts a second database', async () => {
+      const readStatus = async () => (await host(1).try('navstar status')).output
+      await host(3).sh(`${compose('shop')} up -d db`)
+      await expect.poll(readStatus, POLL_OPTIONS).toContain('db.shop has a volume and no VIP')
+      await host(3).sh('docker rm -f shop-db-1')
+      await expect.poll(readStatus, POLL_OPTIONS).not.toContain('db.shop')
     })
 
     test('that does not use navstar reaches no other `db` either, and that is reported', async () => {
