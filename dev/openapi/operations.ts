@@ -3,9 +3,6 @@
  */
 
 import type { ApiAccess } from '../../src/api/client.ts'
-import { type ProjectRequest } from '../../src/overlay/overlay.ts'
-import { type ProjectView } from '../../src/api/routes/networks.ts'
-import { type DockerNetworksView } from '../../src/discovery/discovery.ts'
 import type { DataplaneView } from '../../src/api/routes/dataplane.ts'
 import type {
   DcosHost,
@@ -17,13 +14,19 @@ import type { DnsRecordsView } from '../../src/api/routes/dns.ts'
 import type { PacketView } from '../../src/api/routes/explain-packet.ts'
 import type { ExplainTaskResponse } from '../../src/api/routes/explain-task.ts'
 import type { HealthView } from '../../src/api/routes/health.ts'
-import type { NetworkDetails, NetworksView, NetworkView } from '../../src/api/routes/networks.ts'
+import type {
+  NetworkDetails,
+  NetworksView,
+  NetworkView,
+  ProjectView,
+} from '../../src/api/routes/networks.ts'
 import type { ForgetResult, MembersView } from '../../src/api/routes/nodes.ts'
 import type { KernelPlan } from '../../src/api/routes/plan.ts'
 import type { ReadinessView } from '../../src/api/routes/ready.ts'
 import type { StatusView } from '../../src/api/routes/status-view.ts'
 import type { StoreView } from '../../src/api/routes/store.ts'
 import type { VipDetailsView, VipsView } from '../../src/api/routes/vips.ts'
+import type { DockerNetworksView } from '../../src/discovery/discovery.ts'
 import type { NameExplanation } from '../../src/dns/dns.ts'
 import type { DataplaneKind } from '../../src/l4lb/dataplane/dataplane.ts'
 import type { SwitchResult } from '../../src/l4lb/dataplane/migration.ts'
@@ -31,7 +34,7 @@ import type * as cluster from '../../src/model/cluster-view.ts'
 import type { ConnectReport, ConnectRequest } from '../../src/model/connect-view.ts'
 import type { MigrationCheck, MigrationView } from '../../src/model/migration.ts'
 import type { NetworkJson } from '../../src/overlay/config.ts'
-import type { MoveResult } from '../../src/overlay/overlay.ts'
+import type { MoveResult, ProjectRequest } from '../../src/overlay/overlay.ts'
 
 interface OfNode {
   /** The address of another node to which the request is forwarded. */

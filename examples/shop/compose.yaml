@@ -4,7 +4,7 @@ services:
   proxy:
     image: nginx
     command: [nginx, -g, daemon off;]
-    configs: [{source: proxy, target: /etc/nginx/nginx.conf}]
+    configs: [{ source: proxy, target: /etc/nginx/nginx.conf }]
     ports: ["${PORT:-8000}:80"]
     networks: [front]
     depends_on: [web]
@@ -13,9 +13,9 @@ services:
     image: busybox
     command: [httpd, -f, -h, /www]
     stop_signal: SIGKILL
-    configs: [{source: order, target: /www/cgi-bin/order, mode: 0755}]
-    environment: {PROJECT: "${COMPOSE_PROJECT_NAME}"}
-    labels: {VIP_0: "/web:80"} # optional: balances the replicas in the kernel
+    configs: [{ source: order, target: /www/cgi-bin/order, mode: 0755 }]
+    environment: { PROJECT: "${COMPOSE_PROJECT_NAME}" }
+    labels: { VIP_0: "/web:80" } # optional: balances the replicas in the kernel
     networks: [front, back]
     depends_on: [queue]
 
@@ -31,13 +31,13 @@ services:
           if [ -n "$$order" ]; then psql -c "insert into orders values ('$$order')"; else sleep 1; fi
         done
     stop_signal: SIGKILL
-    environment: {PGHOST: db, PGUSER: postgres}
+    environment: { PGHOST: db, PGUSER: postgres }
     networks: [back]
     depends_on: [db, queue]
 
   db:
     image: postgres:alpine
-    environment: {POSTGRES_HOST_AUTH_METHOD: trust} # only the network `back` reaches it
+    environment: { POSTGRES_HOST_AUTH_METHOD: trust } # only the network `back` reaches it
     volumes: [data:/var/lib/postgresql]
     networks: [back]
 
@@ -47,7 +47,7 @@ services:
 
 networks:
   front:
-  back: {internal: true}
+  back: { internal: true }
 
 volumes:
   data:

@@ -9,7 +9,6 @@
  * 3. Create the routes (`apiRoutes`).
  */
 import type { ClusterMonitor } from '../monitor/monitor.ts'
-import { dockerRoutes } from './routes/docker.ts'
 import type { Components } from './components.ts'
 import type { ApiRoutes } from './route.ts'
 import { clusterRoutes, relayRoutes, serveRelayed } from './routes/cluster.ts'
@@ -17,6 +16,7 @@ import { connectRoutes } from './routes/connect.ts'
 import { dataplaneRoutes } from './routes/dataplane.ts'
 import { dcosNetRoutes, dcosOverlayRoutes } from './routes/dcos-compat.ts'
 import { dnsRoutes, listOwnRecords } from './routes/dns.ts'
+import { dockerRoutes } from './routes/docker.ts'
 import { packetRoutes } from './routes/explain-packet.ts'
 import { explainRoutes } from './routes/explain-task.ts'
 import { evaluateNodeHealth } from './routes/health.ts'

@@ -222,7 +222,8 @@ const CATALOG = {
   },
   SHORT_NAME_AMBIGUOUS: {
     part: 'dns',
-    summary: 'A short name is not answered on this host, because it could lead to the wrong project',
+    summary:
+      'A short name is not answered on this host, because it could lead to the wrong project',
     hint: 'Run `navstar compose init` next to the project’s Compose file, or use the full name.',
   },
   VIPS_NOT_SERVED: {

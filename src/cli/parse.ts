@@ -59,7 +59,10 @@ function tokenize(flags: readonly CliFlag[], argv: readonly string[]) {
   const options = Object.fromEntries(
     flags.map(({ name, placeholder, short }) => [
       name,
-      { type: placeholder === undefined ? ('boolean' as const) : ('string' as const), ...(short && { short }) },
+      {
+        type: placeholder === undefined ? ('boolean' as const) : ('string' as const),
+        ...(short && { short }),
+      },
     ]),
   )
   return parseArgs({ args: [...argv], options, strict: false, tokens: true }).tokens

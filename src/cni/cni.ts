@@ -4,12 +4,12 @@
  * and installs or removes the plugin's files.
  */
 import { constants, existsSync, lstatSync } from 'node:fs'
-import { type ContainerIpam } from '../model/attachment.ts'
 import { access, mkdir, readdir, readFile, rename, rm, symlink } from 'node:fs/promises'
 import { join, resolve } from 'node:path'
 import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 import { replaceFile } from '../base/files.ts'
+import type { ContainerIpam } from '../model/attachment.ts'
 import type { NetworkName } from '../model/network.ts'
 import { CNI_DEFAULTS, type CniOptions } from './config.ts'
 import { CNI_TYPE, getObjects, type JsonObject } from './request.ts'

@@ -152,7 +152,11 @@ export function chooseProjectBlock(inUse: readonly RangeInUse[], first: Cidr): C
   return CANDIDATE_BLOCKS.find((block) => !cidrsOverlap(block, first) && !findUserOf(block, inUse))
 }
 
-function findUserOf(block: Cidr, inUse: readonly RangeInUse[], minLength = MIN_ROUTE_PREFIX_LENGTH) {
+function findUserOf(
+  block: Cidr,
+  inUse: readonly RangeInUse[],
+  minLength = MIN_ROUTE_PREFIX_LENGTH,
+) {
   return inUse.find(
     ({ cidr, kind }) =>
       (kind !== 'route' || cidr.prefixLength >= minLength) && cidrsOverlap(cidr, block),

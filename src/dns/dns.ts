@@ -11,8 +11,6 @@
  */
 
 import { join } from 'node:path'
-import { forwardFormerClients, removeForwarding } from './resolver/former-clients.ts'
-import { type ProjectSources, serveProjects } from './projects.ts'
 import type { Clock } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import type { NameSeniority } from '../cluster/name-seniority.ts'
@@ -22,11 +20,13 @@ import type { OwnedObjects } from '../kernel/owned.ts'
 import type { Ip } from '../model/ip.ts'
 import { RECORD_KINDS } from '../model/record.ts'
 import type { DnsOptions } from './config.ts'
+import { type ProjectSources, serveProjects } from './projects.ts'
 import {
   FINISH_UNDO_COMMAND,
   isDockerdBypassing,
   planInterimResolvConf,
 } from './resolver/dockerd.ts'
+import { forwardFormerClients, removeForwarding } from './resolver/former-clients.ts'
 import {
   ROUTE_PROTOCOL as DNS_ROUTE_PROTOCOL,
   findListenerObjects,
@@ -124,11 +124,12 @@ export async function startDns(
     clusterId,
     whenJoinSettled,
     nodeIp,
-  }: DnsZoneSources & Pick<ProjectSources, 'localNames'> & {
-    readonly clusterId: string | undefined
-    readonly nodeIp: () => Ip | undefined
-    readonly whenJoinSettled?: Promise<void>
-  },
+  }: DnsZoneSources &
+    Pick<ProjectSources, 'localNames'> & {
+      readonly clusterId: string | undefined
+      readonly nodeIp: () => Ip | undefined
+      readonly whenJoinSettled?: Promise<void>
+    },
 ): Promise<DnsComponent> {
   const running = await readBoundListeners(options, ctx.stateDirectory)
   if (options.listen.length > 0)
@@ -151,7 +152,11 @@ export async function startDns(
     },
     { gossip, ownRecords, vips, networks, seniority },
   )
-  const projectEntries = await serveProjects(ctx, options, { networks, localNames, zones: zones.entries })
+  const projectEntries = await serveProjects(ctx, options, {
+    networks,
+    localNames,
+    zones: zones.entries,
+  })
   const server = await superviseDnsServer(
     ctx,
     { ...options, listen },

@@ -67,10 +67,7 @@ export async function serveProjects(
       value: names.join(),
     }))
     const all = [...buildViews(listNetworks(), domain), ...scopes]
-    // The server keeps its views until the networks are known, if only from the saved copy.
-    const { isComplete = true, rows } = networks?.snapshot ?? {}
-    const byKey = new Map(all.map((entry) => [`${entry.table} ${entry.key}`, entry]))
-    syncRows(entries, byKey, isComplete || Boolean(rows?.size))
+    syncRows(entries, new Map(all.map((entry) => [`${entry.table} ${entry.key}`, entry])))
   }
   const wakeup = new Wakeup()
   publish()
@@ -98,7 +95,9 @@ function listProjectNetworks(
   domain: string,
   hostDomains: readonly string[],
 ): readonly ProjectNetwork[] {
-  const outside = hostDomains.filter((each) => isHostName(each) && !`.${each}`.endsWith(`.${domain}`))
+  const outside = hostDomains.filter(
+    (each) => isHostName(each) && !`.${each}`.endsWith(`.${domain}`),
+  )
   return [...(networks?.snapshot.rows.values() ?? [])].flatMap((network) => {
     const { project, isInternal } = network
     if (project === undefined) return []

@@ -9,9 +9,9 @@
  */
 
 import * as v from 'valibot'
-import { isHostName } from '../model/dns-name.ts'
 import { parsedString } from '../base/schema.ts'
 import { type Cidr, formatCidr, parseCidr } from '../model/cidr.ts'
+import { isHostName } from '../model/dns-name.ts'
 import { familyOf, type Ipv4, type Ipv6, isIpv4 } from '../model/ip.ts'
 import {
   type NetworkName,

@@ -100,7 +100,9 @@ interface NodeDependencies extends Pick<OverlayTables, 'nodeIp' | 'host'> {
   readonly servers?: ServerAddresses
 }
 
-interface OverlayDependencies extends NodeDependencies, Pick<IpamSources, 'portMappingRefusalOf' | 'docker'> {
+interface OverlayDependencies
+  extends NodeDependencies,
+    Pick<IpamSources, 'portMappingRefusalOf' | 'docker'> {
   /** Address ranges reserved for VIPs, e.g. 11.0.0.0/8. */
   readonly vipRanges: readonly Cidr[]
   /**

@@ -8,10 +8,16 @@ import { planNetworks } from '../../src/cli/compose/plan.ts'
 const HOST = { resolver: '198.51.100.1', stateDirectory: '/var/lib/navstar' }
 
 const on = (...keys: string[]) => ({ networks: Object.fromEntries(keys.map((key) => [key, null])) })
-const projectOf = (services: object, networks: object = {}) => parseComposeProject({ name: 'shop', services, networks })
+const projectOf = (services: object, networks: object = {}) =>
+  parseComposeProject({ name: 'shop', services, networks })
 
 test('services reach each other exactly if they share a network', () => {
-  const services = { proxy: on('front'), web: on('front', 'back'), db: on('back'), cron: { network_mode: 'host' } }
+  const services = {
+    proxy: on('front'),
+    web: on('front', 'back'),
+    db: on('back'),
+    cron: { network_mode: 'host' },
+  }
   expect(planNetworks(projectOf(services, { back: { internal: true } }))).toMatchObject([
     { name: 'shop.front', allow: ['shop.back.front'], internal: false },
     { name: 'shop.back.front', allow: ['shop.back', 'shop.front'], internal: false },
@@ -22,13 +28,19 @@ test('services reach each other exactly if they share a network', () => {
 test('a service keeps its aliases, external networks and DNS settings', () => {
   const project = projectOf(
     {
-      db: { networks: { default: { aliases: ['Store'] }, edge: { aliases: ['public'] } }, hostname: 'node1' },
+      db: {
+        networks: { default: { aliases: ['Store'] }, edge: { aliases: ['public'] } },
+        hostname: 'node1',
+      },
       app: { ...on('default'), links: ['db:database'], dns: ['10.0.0.2'], dns_opt: ['ndots:2'] },
     },
     { edge: { external: true } },
   )
   const [plain, own] = planNetworks(project)
-  expect(plain).toMatchObject({ allow: [own?.name], project: { names: ['database', 'db', 'node1', 'store'] } })
+  expect(plain).toMatchObject({
+    allow: [own?.name],
+    project: { names: ['database', 'db', 'node1', 'store'] },
+  })
   expect(own?.project).toMatchObject({ options: ['ndots:2'], ownDns: true })
   const { services } = parse(formatOverride(project, HOST), { logLevel: 'error' })
   expect(services.db.networks).toEqual({
@@ -41,7 +53,9 @@ test('a service keeps its aliases, external networks and DNS settings', () => {
 test('an edit of the generated file is detected', () => {
   const text = formatOverride(projectOf({ db: on('default') }), HOST)
   const edited = text.replace('read_only: true', 'read_only: false')
-  expect([text, edited, 'services: {}'].map((each) => [isGenerated(each), isUnedited(each)])).toEqual([
+  expect(
+    [text, edited, 'services: {}'].map((each) => [isGenerated(each), isUnedited(each)]),
+  ).toEqual([
     [true, true],
     [true, false],
     [false, false],
@@ -52,12 +66,22 @@ test('each key that cannot span hosts is named, and no other', () => {
   const mount = (type: string, source: string, read_only = false) => ({ type, source, read_only })
   const harmless = [mount('bind', '/var/run/docker.sock'), mount('bind', '/srv/app.conf', true)]
   const project = projectOf({
-    db: { networks: { default: { ipv4_address: '172.20.0.5' } }, volumes: [mount('volume', 'data')] },
+    db: {
+      networks: { default: { ipv4_address: '172.20.0.5' } },
+      volumes: [mount('volume', 'data')],
+    },
     web: { ...on('default'), volumes: [mount('volume', 'uploads'), ...harmless] },
     cron: { ...on('default'), volumes: [mount('volume', 'uploads', true), ...harmless] },
     vpn: { network_mode: 'service:web', volumes_from: ['web'] },
   })
-  expect(listObstacles(project).map((text) => text.split(/: |, /).slice(0, text.startsWith('volumes') ? 3 : 1).join())).toEqual([
+  expect(
+    listObstacles(project).map((text) =>
+      text
+        .split(/: |, /)
+        .slice(0, text.startsWith('volumes') ? 3 : 1)
+        .join(),
+    ),
+  ).toEqual([
     'services.db.networks.default.ipv4_address',
     'services.vpn.network_mode',
     'services.vpn.volumes_from',

@@ -4,6 +4,8 @@
  * Packets and time are not modelled, so no entry ever sees a reply or expires. Tests create entries
  * with {@link FakeConntrack.insert}.
  */
+
+import { isDeepStrictEqual } from 'node:util'
 import {
   type ConntrackApi,
   type ConntrackEntry,
@@ -11,8 +13,7 @@ import {
   type ConntrackTuple,
   matchesFilter,
 } from '../../src/kernel/conntrack.ts'
-import { type Ip } from '../../src/model/ip.ts'
-import { isDeepStrictEqual } from 'node:util'
+import type { Ip } from '../../src/model/ip.ts'
 
 /** Returns the original and reply tuples, under both of which the kernel indexes an entry. */
 function directionsOf({ protocol, original, reply }: ConntrackEntry): string[] {
@@ -47,7 +48,10 @@ export class FakeConntrack implements ConntrackApi {
 
   async direct(sources: readonly Ip[]): Promise<readonly ConntrackTuple[]> {
     return this.#entries.flatMap(({ protocol, original, reply, isOver }) => {
-      const isDirect = isDeepStrictEqual(original, { source: reply.destination, destination: reply.source })
+      const isDirect = isDeepStrictEqual(original, {
+        source: reply.destination,
+        destination: reply.source,
+      })
       const isWanted = protocol === 'tcp' && sources.includes(original.source.address)
       return isDirect && isWanted && !isOver ? original : []
     })

@@ -43,7 +43,10 @@ impl NetworkNamespace {
     ) -> Result<PromiseRaw<'env, String>> {
         self.read(env, move |sockets| {
             let sources = parse_json_argument(&sources)?;
-            Ok(kernel::list_direct_connections(sockets.netfilter()?, &sources)?)
+            Ok(kernel::list_direct_connections(
+                sockets.netfilter()?,
+                &sources,
+            )?)
         })
     }
 

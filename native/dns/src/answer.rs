@@ -125,7 +125,11 @@ pub fn answer_as<'a, Upstreams>(
         name_at: DNS_HEADER_BYTES,
         name_bytes: query.name().len(),
         // The zone's apex is no suffix of the queried name if another name is looked up.
-        alias_bytes: if first_name == query.name() { 0 } else { query.name().len() },
+        alias_bytes: if first_name == query.name() {
+            0
+        } else {
+            query.name().len()
+        },
     };
     let mut visited: Vec<DomainName> = Vec::new();
     let mut renamed: DomainName;

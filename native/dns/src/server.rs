@@ -321,8 +321,9 @@ impl ConfigSource for Arc<DnsServer> {
             .map(|path| DnsConfigEntry::new("search", "cluster".to_owned(), path.to_string()));
         let views = (records.views.iter())
             .map(|(range, view)| DnsConfigEntry::new("view", range.to_string(), view.to_string()));
-        let scopes = (records.scopes.iter())
-            .map(|(scope, names)| DnsConfigEntry::new("scope", scope.to_string(), format_names(names)));
+        let scopes = (records.scopes.iter()).map(|(scope, names)| {
+            DnsConfigEntry::new("scope", scope.to_string(), format_names(names))
+        });
         let records = records.names().flat_map(|(name, node)| {
             node.sets.iter().map(move |set| {
                 let key = format!("{name} {}", format_rtype(set.rtype));

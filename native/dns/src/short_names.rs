@@ -111,9 +111,13 @@ impl ShortName {
         records.scopes.iter().any(|(scope, names)| {
             let scope = first_label(scope.wire());
             // The owner is a DNS label, in which an underscore has become a hyphen.
-            let as_label = scope.iter().map(|byte| if *byte == b'_' { b'-' } else { *byte });
+            let as_label = scope
+                .iter()
+                .map(|byte| if *byte == b'_' { b'-' } else { *byte });
             !as_label.eq(first_label(owner).iter().copied())
-                && (names.iter().any(|name| name.wire().strip_suffix(ROOT) == Some(label))
+                && (names
+                    .iter()
+                    .any(|name| name.wire().strip_suffix(ROOT) == Some(label))
                     || records.has_records(&[label, scope, domain].concat()))
         })
     }
@@ -121,7 +125,9 @@ impl ShortName {
 
 /// Returns the first label of a name in wire format, with its length byte.
 fn first_label(name: &[u8]) -> &[u8] {
-    let label = name.first().and_then(|size| name.get(..=usize::from(*size)));
+    let label = name
+        .first()
+        .and_then(|size| name.get(..=usize::from(*size)));
     label.unwrap_or_default()
 }
 

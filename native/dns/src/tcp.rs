@@ -49,7 +49,12 @@ async fn read(
             return;
         };
         let mut out = Vec::new();
-        let response = server.respond(&server.records(), &packet, (client, Transport::Tcp), &mut out);
+        let response = server.respond(
+            &server.records(),
+            &packet,
+            (client, Transport::Tcp),
+            &mut out,
+        );
         let server = server.clone();
         match response {
             Immediate::Drop => return,

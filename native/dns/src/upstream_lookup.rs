@@ -49,7 +49,7 @@ impl PendingLookup {
         };
         if view.is_some_and(|view| !view.is_forwarding) {
             // Docker then asks the container's next server.
-            DnsResponseBuilder::start(query, out).finish(Rcode::Refused);
+            let _ = DnsResponseBuilder::start(query, out).finish(Rcode::Refused);
             return None;
         }
         Some(lookup)
@@ -93,7 +93,9 @@ impl DnsServer {
             });
             let lookup = query::parse_query(&packet, Transport::Tcp)
                 .ok()
-                .and_then(|query| PendingLookup::answer_or_defer(&records, &query, LOCALHOST, &mut written));
+                .and_then(|query| {
+                    PendingLookup::answer_or_defer(&records, &query, LOCALHOST, &mut written)
+                });
             (decider, lookup)
         };
         let found = match lookup {

@@ -37,7 +37,8 @@ impl AddressRange {
     }
 
     fn contains(self, address: IpAddr) -> bool {
-        (to_number(self.base) ^ to_number(address)) >> (self.address_bits() - self.prefix_length) == 0
+        (to_number(self.base) ^ to_number(address)) >> (self.address_bits() - self.prefix_length)
+            == 0
     }
 }
 
@@ -93,19 +94,32 @@ impl View {
         }
         // A resolver reaches its other search domains only if the project's domain lacks the name.
         // While the service runs, the same query therefore asks for an outside name on purpose.
-        let is_searched = |suffix: &&[u8]| self.search_domains.iter().any(|each| each.wire() == *suffix);
-        iter_name_suffixes(name).filter(is_searched).find_map(|suffix| {
-            let short = read_lowercase_name(ROOT)?.replace_suffix(name, suffix)?;
-            let own = self.domain.replace_suffix(name, suffix)?;
-            (is_declared(short.wire()) && !records.has_records(own.wire())).then_some(own)
-        })
+        let is_searched = |suffix: &&[u8]| {
+            self.search_domains
+                .iter()
+                .any(|each| each.wire() == *suffix)
+        };
+        iter_name_suffixes(name)
+            .filter(is_searched)
+            .find_map(|suffix| {
+                let short = read_lowercase_name(ROOT)?.replace_suffix(name, suffix)?;
+                let own = self.domain.replace_suffix(name, suffix)?;
+                (is_declared(short.wire()) && !records.has_records(own.wire())).then_some(own)
+            })
     }
 }
 
 impl fmt::Display for View {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mode = if self.is_forwarding { "forward" } else { "refuse" };
-        let (search, names) = (format_names(&self.search_domains), format_names(&self.names));
+        let mode = if self.is_forwarding {
+            "forward"
+        } else {
+            "refuse"
+        };
+        let (search, names) = (
+            format_names(&self.search_domains),
+            format_names(&self.names),
+        );
         write!(out, "{} {mode} {search} {names}", self.domain)
     }
 }

@@ -12,7 +12,13 @@ import { formatCidr } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet } from '../../model/network.ts'
 import { type NetworkJson, toNetworkJson } from '../../overlay/config.ts'
-import type { FastPathStatus, Overlay, ProjectNetwork, RepairSummary, StoreStatus } from '../../overlay/overlay.ts'
+import type {
+  FastPathStatus,
+  Overlay,
+  ProjectNetwork,
+  RepairSummary,
+  StoreStatus,
+} from '../../overlay/overlay.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** A network as `navstar networks list` shows it. */
@@ -171,7 +177,8 @@ export function networkRoutes(components: NetworkRouteInputs): ApiRoutes {
     },
     'POST /v1/navstar/networks/project': async (_query, body): Promise<ProjectView> => {
       const request = v.safeParse(projectRequestSchema, body)
-      if (request.success) return { networks: (await networks().setProject(request.output)).map(viewOf) }
+      if (request.success)
+        return { networks: (await networks().setProject(request.output)).map(viewOf) }
       const cause = 'expected an object with name and networks'
       throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'change a project', cause })
     },

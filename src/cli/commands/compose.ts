@@ -14,8 +14,21 @@ import { RESOLVER_IPS } from '../../dns/config.ts'
 import { toDnsLabel } from '../../model/dns-name.ts'
 import { RESERVED_NAMESPACES } from '../../model/task.ts'
 import type { ProjectNetwork, ProjectRequest } from '../../overlay/overlay.ts'
-import { CLIENT_FLAGS, type CliCommand, type CliFlag, type CliGroup, callDaemonApi, loadConfig, type ParsedArgs } from '../command.ts'
-import { type ComposeProject, findProjectFiles, type ProjectFiles, readComposeProject } from '../compose/config.ts'
+import {
+  CLIENT_FLAGS,
+  type CliCommand,
+  type CliFlag,
+  type CliGroup,
+  callDaemonApi,
+  loadConfig,
+  type ParsedArgs,
+} from '../command.ts'
+import {
+  type ComposeProject,
+  findProjectFiles,
+  type ProjectFiles,
+  readComposeProject,
+} from '../compose/config.ts'
 import { waitForHosts } from '../compose/hosts.ts'
 import { listObstacles } from '../compose/obstacles.ts'
 import { formatOverride, isGenerated, isUnedited } from '../compose/override.ts'
@@ -25,9 +38,25 @@ import { formatSection, formatTable } from '../format.ts'
 import { runViewCommand, VIEW_FLAGS } from '../watch.ts'
 
 const FILE_FLAGS: readonly CliFlag[] = [
-  { name: 'file', short: 'f', placeholder: 'FILE', isRepeatable: true, help: 'A Compose file, as for docker compose; can be repeated' },
-  { name: 'project-name', short: 'p', placeholder: 'NAME', help: 'The project, as for docker compose' },
-  { name: 'output', placeholder: 'FILE', help: 'The generated file', defaultText: 'compose.override.yaml' },
+  {
+    name: 'file',
+    short: 'f',
+    placeholder: 'FILE',
+    isRepeatable: true,
+    help: 'A Compose file, as for docker compose; can be repeated',
+  },
+  {
+    name: 'project-name',
+    short: 'p',
+    placeholder: 'NAME',
+    help: 'The project, as for docker compose',
+  },
+  {
+    name: 'output',
+    placeholder: 'FILE',
+    help: 'The generated file',
+    defaultText: 'compose.override.yaml',
+  },
 ]
 const FLAGS = [...FILE_FLAGS, YES_FLAG, ...CLIENT_FLAGS.filter(({ name }) => name !== 'json')]
 
@@ -77,10 +106,16 @@ export const composeGroup: CliGroup = {
 
 async function readProject({ values }: ParsedArgs) {
   const files = await findProjectFiles(values['file']?.split('\n') ?? [], values['output'])
-  return { files, project: await readComposeProject(files.inputs, { name: values['project-name'] }) }
+  return {
+    files,
+    project: await readComposeProject(files.inputs, { name: values['project-name'] }),
+  }
 }
 
-async function fetchProjectNetworks(args: ParsedArgs, name?: string): Promise<readonly NetworkView[]> {
+async function fetchProjectNetworks(
+  args: ParsedArgs,
+  name?: string,
+): Promise<readonly NetworkView[]> {
   const { networks } = await callDaemonApi<NetworksView>(args, 'networks')
   return networks.filter(({ project }) => project && (name === undefined || project.name === name))
 }
@@ -108,7 +143,9 @@ async function init(args: ParsedArgs): Promise<number> {
     ...(text === before ? [] : [`${before === undefined ? 'write' : 'replace'} ${files.output}`]),
   ]
   print([
-    changes.length > 0 ? `For project ${name}, this command will:` : `Project ${name} is up to date.`,
+    changes.length > 0
+      ? `For project ${name}, this command will:`
+      : `Project ${name} is up to date.`,
     ...changes.map((change) => `  ${change}`),
     ...formatSection('These keys cannot span hosts', listObstacles(project)),
   ])
@@ -126,13 +163,17 @@ function assertUsable({ name }: ComposeProject, networks: readonly ProjectNetwor
   if (RESERVED_NAMESPACES.includes(toDnsLabel(name)) || name.length > 63)
     throw new NavstarError('PROJECT_INVALID', {
       attempt,
-      cause: name.length > 63 ? 'its name is too long for DNS' : `names that end in .${name} are reserved`,
+      cause:
+        name.length > 63
+          ? 'its name is too long for DNS'
+          : `names that end in .${name} are reserved`,
       hint: 'Compose takes the name from the directory. Add a line such as `name: shop` to the Compose file.',
     })
   if (networks.length === 0)
     throw new NavstarError('PROJECT_INVALID', {
       attempt,
-      cause: 'each of its services has a network_mode, or only networks that are external or no bridges',
+      cause:
+        'each of its services has a network_mode, or only networks that are external or no bridges',
       hint: 'Remove `external: true` or `network_mode` for the services that should reach each other across hosts.',
     })
 }
@@ -168,7 +209,11 @@ async function readOutput({ inputs, output }: ProjectFiles): Promise<string | un
     })
   }
   await access(dirname(output), constants.W_OK).catch((cause: unknown) => {
-    throw new NavstarError('PROJECT_INVALID', { attempt, cause, hint: 'Choose another file with --output.' })
+    throw new NavstarError('PROJECT_INVALID', {
+      attempt,
+      cause,
+      hint: 'Choose another file with --output.',
+    })
   })
   return text
 }
@@ -205,16 +250,35 @@ function describeChanges(
 
 /** @throws NavstarError `PROJECT_NOT_READY` */
 async function reportHosts(args: ParsedArgs, networks: readonly ProjectNetwork[]): Promise<void> {
-  const hosts = await waitForHosts(args, networks.map(({ name }) => name))
+  const hosts = await waitForHosts(
+    args,
+    networks.map(({ name }) => name),
+  )
   const describe = (state: string) => {
-    const byReason = Map.groupBy(hosts.filter((each) => each.state === state), ({ reason }) => reason)
+    const byReason = Map.groupBy(
+      hosts.filter((each) => each.state === state),
+      ({ reason }) => reason,
+    )
     return [...byReason].map(([reason, all]) =>
-      [formatList(all.map(({ host }) => host), 8), reason].filter(Boolean).join(': '),
+      [
+        formatList(
+          all.map(({ host }) => host),
+          8,
+        ),
+        reason,
+      ]
+        .filter(Boolean)
+        .join(': '),
     )
   }
-  print(['', ...describe('ready').map((text) => `Ready: ${text}`), ...describe('skipped').map((text) => `Skipped ${text}`)])
+  print([
+    '',
+    ...describe('ready').map((text) => `Ready: ${text}`),
+    ...describe('skipped').map((text) => `Skipped ${text}`),
+  ])
   const cause = describe('pending').join('; ')
-  if (cause !== '') throw new NavstarError('PROJECT_NOT_READY', { attempt: 'prepare all hosts', cause })
+  if (cause !== '')
+    throw new NavstarError('PROJECT_NOT_READY', { attempt: 'prepare all hosts', cause })
 }
 
 function describeNextSteps(
@@ -225,7 +289,9 @@ function describeNextSteps(
   const flags = files.isDefault ? [] : paths.map((path) => `-f ${path}`)
   const compose = ['docker compose', ...(isNamed ? [`-p ${name}`] : []), ...flags].join(' ')
   const names = sortByDependencies(services)
-  const hasDependencies = Object.values(services).some(({ depends_on }) => Object.keys(depends_on).length > 0)
+  const hasDependencies = Object.values(services).some(
+    ({ depends_on }) => Object.keys(depends_on).length > 0,
+  )
   return [
     '',
     `Copy ${paths.join(' and ')} to each host, and start each service where you want it:`,
@@ -262,14 +328,20 @@ async function remove(args: ParsedArgs): Promise<number> {
       cause: 'the cluster has no such project',
       hint: 'See navstar compose list.',
     })
-  await confirmIfRefused(args, 'NETWORK_IN_USE', (isForced) => setProject(args, { name, networks: [], isForced }))
+  await confirmIfRefused(args, 'NETWORK_IN_USE', (isForced) =>
+    setProject(args, { name, networks: [], isForced }),
+  )
   if (file !== undefined) await rm(file)
-  print([...networks.map((each) => `removed network ${each.name}`), ...(file ? [`removed ${file}`] : [])])
+  print([
+    ...networks.map((each) => `removed network ${each.name}`),
+    ...(file ? [`removed ${file}`] : []),
+  ])
   return 0
 }
 
 function formatProjects(networks: readonly NetworkView[]): string {
-  if (networks.length === 0) return 'There are no projects. Run navstar compose init next to a Compose file.'
+  if (networks.length === 0)
+    return 'There are no projects. Run navstar compose init next to a Compose file.'
   const rows = networks.map(({ project, name, subnets, nodes, used }) => [
     project?.name ?? '',
     name,
@@ -278,5 +350,7 @@ function formatProjects(networks: readonly NetworkView[]): string {
     String(used),
     formatList(project?.names ?? [], 6),
   ])
-  return formatTable(['project', 'network', 'subnets', 'nodes', 'containers', 'names'], rows).join('\n')
+  return formatTable(['project', 'network', 'subnets', 'nodes', 'containers', 'names'], rows).join(
+    '\n',
+  )
 }

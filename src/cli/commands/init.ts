@@ -193,7 +193,11 @@ async function chooseRanges({ config, status }: HostState, range?: Cidr): Promis
   if (hasMesos && range === undefined) return {}
   const inUse = [...(await readRangesInUse(toHostOptions(config))).snapshot.rows.values()]
   const block = chooseBlock(inUse, range)
-  const ranges = divideBlock(block, NETWORK_NAME, range ? undefined : chooseProjectBlock(inUse, block))
+  const ranges = divideBlock(
+    block,
+    NETWORK_NAME,
+    range ? undefined : chooseProjectBlock(inUse, block),
+  )
   const kept = [
     ...(range === undefined && (status?.vips.count ?? 0) > 0 ? ['vip-range'] : []),
     ...(config.overlay.store === undefined ? [] : ['networks', 'vtep-range']),

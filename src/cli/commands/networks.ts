@@ -40,7 +40,11 @@ const DEFINITION_FLAGS: readonly CliFlag[] = [
     help: 'Networks that are exempt from isolation',
   },
   { name: 'encrypted', placeholder: 'yes|no', help: 'Encrypt traffic between nodes' },
-  { name: 'internal', placeholder: 'yes|no', help: 'Block traffic to machines outside the cluster' },
+  {
+    name: 'internal',
+    placeholder: 'yes|no',
+    help: 'Block traffic to machines outside the cluster',
+  },
   {
     name: 'fast-path',
     placeholder: 'yes|no',
@@ -256,7 +260,14 @@ function nodeRows(node: LeasesView): string[][] {
   ])
 }
 
-function optionsText({ mtu, isolated, allow = [], encrypted, internal, fastPath }: NetworkView): string {
+function optionsText({
+  mtu,
+  isolated,
+  allow = [],
+  encrypted,
+  internal,
+  fastPath,
+}: NetworkView): string {
   const options = [
     isolated && 'isolated',
     allow.length > 0 && `allows ${allow.join(' ')}`,

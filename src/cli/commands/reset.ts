@@ -5,7 +5,6 @@
  */
 
 import { existsSync } from 'node:fs'
-import { keepContainerDns } from './resolver.ts'
 import { fetchApi } from '../../api/client.ts'
 import { systemClock } from '../../base/clock.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
@@ -29,6 +28,7 @@ import {
   requireRoot,
 } from '../command.ts'
 import { previewThenApply, YES_FLAG } from '../confirm.ts'
+import { keepContainerDns } from './resolver.ts'
 
 const OPTION_NAMES = [
   'bpf-pin-directory',
@@ -49,7 +49,14 @@ export const resetCommand: CliCommand = {
     'Stop the daemon first. Connections to VIPs may break, and containers on overlay networks lose their',
     'network. Files and sysctls are kept. Exits with 1 if something could not be removed; it is safe to retry.',
   ].join('\n'),
-  flags: [YES_FLAG, { name: 'keep-container-dns', help: 'Forward the queries of running containers to the host’s resolvers until the next boot' }, ...CONFIG_FLAGS.filter(({ name }) => OPTION_NAMES.includes(name))],
+  flags: [
+    YES_FLAG,
+    {
+      name: 'keep-container-dns',
+      help: 'Forward the queries of running containers to the host’s resolvers until the next boot',
+    },
+    ...CONFIG_FLAGS.filter(({ name }) => OPTION_NAMES.includes(name)),
+  ],
   run,
 }
 
@@ -60,7 +67,11 @@ async function run(args: ParsedArgs): Promise<number> {
   return previewThenApply(args, (isWriting) => reset(config, args, isWriting))
 }
 
-async function reset(config: DaemonConfig, { switches }: ParsedArgs, isWriting: boolean): Promise<number> {
+async function reset(
+  config: DaemonConfig,
+  { switches }: ParsedArgs,
+  isWriting: boolean,
+): Promise<number> {
   const scope = new Scope(console.error)
   try {
     if (isWriting) await excludeDaemon(config, scope)

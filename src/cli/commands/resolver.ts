@@ -3,7 +3,6 @@
  * files, or restores them. It also finds the containers that need a restart afterwards.
  */
 import { readFile } from 'node:fs/promises'
-import { forwardFormerClients } from '../../dns/dns.ts'
 import { fetchApi } from '../../api/client.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import type { DaemonConfig } from '../../config/config.ts'
@@ -13,6 +12,7 @@ import {
   FINISH_UNDO_COMMAND,
   type FileChange,
   findLookupFailure,
+  forwardFormerClients,
   isDockerdBypassing,
   isNavstarHostResolver,
   isTakenOver,

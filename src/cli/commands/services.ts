@@ -4,7 +4,6 @@
  * in one place. The output names any node whose figures are missing.
  */
 import type { VipDetailsView, VipsView } from '../../api/routes/vips.ts'
-import { waitCommand } from './wait.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { formatCount } from '../../base/text.ts'
 import type {
@@ -40,6 +39,7 @@ import { formatCalls } from '../format-calls.ts'
 import { NODE_FLAG, runViewCommand, VIEW_FLAGS, withQuery } from '../watch.ts'
 import { drainBackendCommand, undrainBackendCommand } from './drain.ts'
 import { formatFaults, formatVip } from './vip-details.ts'
+import { waitCommand } from './wait.ts'
 
 /**
  * The number of 10-second samples per sparkline bar. One hour then takes 45 bars, which fit into 80
@@ -100,7 +100,13 @@ export const servicesGroup: CliGroup = {
     'p50, p99  Connect time; only the ebpf dataplane measures it.',
   ].join('\n'),
   defaultCommand: listServicesCommand,
-  commands: [listServicesCommand, showServiceCommand, waitCommand, drainBackendCommand, undrainBackendCommand],
+  commands: [
+    listServicesCommand,
+    showServiceCommand,
+    waitCommand,
+    drainBackendCommand,
+    undrainBackendCommand,
+  ],
 }
 
 interface ServiceList extends ServicesView {

@@ -38,6 +38,7 @@ export async function setUpDocker(
 ): Promise<readonly string[]> {
   if (docker === undefined) return []
   const podman = describePodman(docker)
+  if (store?.kind === 'mesos') return podman
   // The daemon may take its options from flags.
   const status = fetchApi<StatusView>(api.listen, '/v1/navstar/status')
   const { overlay } = (await (store ? status : status.catch(() => undefined))) ?? {}

@@ -209,7 +209,8 @@ async function findAgentDirectories({ values }: ParsedArgs) {
  */
 async function fetchNetworkNames({ api }: DaemonConfig): Promise<readonly NetworkName[]> {
   const view = await fetchApi<NetworksView>(api.listen, '/v1/navstar/networks')
-  if (view.isComplete) return view.networks.flatMap(({ name, project }) => (project ? [] : parseNetworkNames(name)))
+  if (view.isComplete)
+    return view.networks.flatMap(({ name, project }) => (project ? [] : parseNetworkNames(name)))
   throw new NavstarError('CNI_INSTALL_FAILED', {
     attempt: 'list the networks',
     cause: 'the daemon has not read the allocation store yet',

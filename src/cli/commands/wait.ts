@@ -7,7 +7,13 @@ import { escapeControls, formatList } from '../../base/text.ts'
 import type { ServicesView, TaskList } from '../../model/cluster-view.ts'
 import { toDnsName } from '../../model/dns-name.ts'
 import { VIP_DNS_ZONE } from '../../model/vip.ts'
-import { CLIENT_FLAGS, type CliCommand, callDaemonApi, loadConfig, type ParsedArgs } from '../command.ts'
+import {
+  CLIENT_FLAGS,
+  type CliCommand,
+  callDaemonApi,
+  loadConfig,
+  type ParsedArgs,
+} from '../command.ts'
 import { withQuery } from '../watch.ts'
 
 const POLL_MS = 500
@@ -46,17 +52,26 @@ interface Readiness {
 }
 
 /** Returns undefined if the name is no VIP. */
-async function checkVip(args: ParsedArgs, name: string, port?: string): Promise<Readiness | undefined> {
+async function checkVip(
+  args: ParsedArgs,
+  name: string,
+  port?: string,
+): Promise<Readiness | undefined> {
   const q = toDnsName(name)
   const { services } = await callDaemonApi<ServicesView>(args, withQuery('cluster/services', { q }))
   const nameOf = ({ id }: { id: string }) => id.replace(/:\d+(\/udp)?$/, '')
-  const named = selectNamed(name, services, (each) => (isNamed(nameOf(each), q) ? [nameOf(each)] : []))
+  const named = selectNamed(name, services, (each) =>
+    isNamed(nameOf(each), q) ? [nameOf(each)] : [],
+  )
   if (named.length === 0) return undefined
   const wanted = named.filter(({ id }) => port === undefined || id.match(/:(\d+)/)?.[1] === port)
   if (wanted.length === 0) return { obstacle: `it has no port ${port}` }
-  if (wanted.some(({ backends }) => backends.active === 0)) return { obstacle: 'no backend is ready' }
+  if (wanted.some(({ backends }) => backends.active === 0))
+    return { obstacle: 'no backend is ready' }
   const { vips } = await callDaemonApi<VipsView>(args, 'vips')
-  const isServed = wanted.every(({ id }) => vips.some(({ service, state }) => service === id && state === 'served'))
+  const isServed = wanted.every(({ id }) =>
+    vips.some(({ service, state }) => service === id && state === 'served'),
+  )
   return isServed ? {} : { obstacle: 'this host does not serve it yet' }
 }
 
@@ -82,7 +97,11 @@ function isNamed(full: string, name: string): boolean {
 }
 
 /** @throws NavstarError `USAGE_INVALID` if the name has a meaning in several namespaces */
-function selectNamed<T>(name: string, items: readonly T[], matchesOf: (item: T) => readonly string[]): T[] {
+function selectNamed<T>(
+  name: string,
+  items: readonly T[],
+  matchesOf: (item: T) => readonly string[],
+): T[] {
   const names = [...new Set(items.flatMap(matchesOf))].sort()
   if (names.length <= 1) return items.filter((item) => matchesOf(item).length > 0)
   throw new NavstarError('USAGE_INVALID', {

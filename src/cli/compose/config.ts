@@ -126,7 +126,10 @@ function chooseOutput(input: string): string {
   const base = BASE_NAMES.find((name) => existsSync(inFolder(name)))
   if (base !== undefined && base !== basename(input))
     return inFolder(`${basename(input, extname(input))}.override.yaml`)
-  return OVERRIDE_NAMES.map(inFolder).find((path) => existsSync(path)) ?? inFolder('compose.override.yaml')
+  return (
+    OVERRIDE_NAMES.map(inFolder).find((path) => existsSync(path)) ??
+    inFolder('compose.override.yaml')
+  )
 }
 
 /**

@@ -18,7 +18,10 @@ const POLL_MS = 250
 const CONCURRENCY = 16
 
 /** Returns the state of each host once none is pending, or after a minute. */
-export async function waitForHosts(args: ParsedArgs, networks: readonly string[]): Promise<readonly HostState[]> {
+export async function waitForHosts(
+  args: ParsedArgs,
+  networks: readonly string[],
+): Promise<readonly HostState[]> {
   const { nodes } = await callDaemonApi<NodesView>(args, 'cluster/nodes')
   const deadlineMs = systemClock.nowMs() + TIMEOUT_MS
   const { signal } = new AbortController()

@@ -38,7 +38,9 @@ function listServiceObstacles(project: ComposeProject, service: ComposeService):
       (other) => `volumes_from: it uses the volumes of ${other}. Start both on the same host.`,
     ),
     ...(hasResolvConf
-      ? [`volumes: it mounts its own ${RESOLV_CONF}, so a local replica hides the others. Use dns instead.`]
+      ? [
+          `volumes: it mounts its own ${RESOLV_CONF}, so a local replica hides the others. Use dns instead.`,
+        ]
       : []),
   ]
 }
@@ -72,10 +74,16 @@ function listNetworkObstacles(project: ComposeProject): readonly string[] {
 /** Docker keeps the aliases of different networks apart, but a project has one domain. */
 function listSharedNames(project: ComposeProject): readonly string[] {
   const uses = Object.entries(project.services).flatMap(([service, { networks }]) =>
-    listServiceNames(project, service).map((name) => ({ name, service, networks: Object.keys(networks) })),
+    listServiceNames(project, service).map((name) => ({
+      name,
+      service,
+      networks: Object.keys(networks),
+    })),
   )
   return [...Map.groupBy(uses, ({ name }) => name)].flatMap(([name, all]) => {
-    const hasCommonNetwork = all[0]?.networks.some((key) => all.every(({ networks }) => networks.includes(key)))
+    const hasCommonNetwork = all[0]?.networks.some((key) =>
+      all.every(({ networks }) => networks.includes(key)),
+    )
     if (all.length < 2 || hasCommonNetwork) return []
     return `aliases: ${name} leads to ${formatList(all.map(({ service }) => service))} from every network. Give each service its own name.`
   })

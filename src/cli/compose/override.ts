@@ -39,14 +39,25 @@ export function formatOverride(project: ComposeProject, host: HostFacts): string
   const groups = groupServices(project)
   const lines = [
     'services:',
-    ...groups.flatMap((group) => group.services.flatMap((name) => formatService(project, name, group, host))),
+    ...groups.flatMap((group) =>
+      group.services.flatMap((name) => formatService(project, name, group, host)),
+    ),
     'networks:',
-    ...groups.flatMap(({ key }) => [`  navstar.${key}:`, `    name: ${PROJECT}.${key}`, '    external: true']),
+    ...groups.flatMap(({ key }) => [
+      `  navstar.${key}:`,
+      `    name: ${PROJECT}.${key}`,
+      '    external: true',
+    ]),
   ]
   return withHeader(`${lines.join('\n')}\n`)
 }
 
-function formatService(project: ComposeProject, name: string, group: ServiceGroup, host: HostFacts) {
+function formatService(
+  project: ComposeProject,
+  name: string,
+  group: ServiceGroup,
+  host: HostFacts,
+) {
   const service = project.services[name] as ComposeService
   const endpoints = Object.entries(service.networks)
   const aliases = listAliases(project, name)
@@ -60,7 +71,8 @@ function formatService(project: ComposeProject, name: string, group: ServiceGrou
     '        read_only: true',
     '        bind: {create_host_path: false}',
   ]
-  const dropDefaults = (_: string, value: unknown) => (Array.isArray(value) && value.length === 0 ? undefined : value)
+  const dropDefaults = (_: string, value: unknown) =>
+    Array.isArray(value) && value.length === 0 ? undefined : value
   return [
     `  ${quote(name)}:`,
     '    networks: !override',

@@ -29,7 +29,9 @@ export function isManaged({ networks }: ComposeProject, key: string): boolean {
 export function groupServices(project: ComposeProject): readonly ServiceGroup[] {
   const groups = new Map<string, ServiceGroup>()
   for (const [name, service] of Object.entries(project.services)) {
-    const networks = Object.keys(service.networks).filter((key) => isManaged(project, key)).sort()
+    const networks = Object.keys(service.networks)
+      .filter((key) => isManaged(project, key))
+      .sort()
     if (networks.length === 0 || service.network_mode !== undefined) continue
     const key = toGroupKey(networks, service)
     groups.set(key, { key, networks, services: [...(groups.get(key)?.services ?? []), name] })
@@ -40,11 +42,16 @@ export function groupServices(project: ComposeProject): readonly ServiceGroup[] 
 /** With the project's name, a key must fit into a network's name. */
 const MAX_KEY_LENGTH = 50
 
-function toGroupKey(networks: readonly string[], { dns, dns_search, dns_opt }: ComposeService): string {
+function toGroupKey(
+  networks: readonly string[],
+  { dns, dns_search, dns_opt }: ComposeService,
+): string {
   const digest = (value: unknown) => hash('sha256', JSON.stringify(value)).slice(0, 6)
   const joined = networks.join('.')
   const isPlain = joined.length <= MAX_KEY_LENGTH && networks.every((key) => /^[\w-]+$/.test(key))
-  const base = isPlain ? joined : `${joined.replaceAll(/[^\w.-]/g, '-').slice(0, 40)}-${digest(networks)}`
+  const base = isPlain
+    ? joined
+    : `${joined.replaceAll(/[^\w.-]/g, '-').slice(0, 40)}-${digest(networks)}`
   const hasSettings = dns.length + dns_search.length + dns_opt.length > 0
   return hasSettings ? `${base}.dns-${digest([dns.length > 0, dns_search, dns_opt])}` : base
 }

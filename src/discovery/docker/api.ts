@@ -72,7 +72,9 @@ const containerSchema = v.object({
     StopSignal: v.nullish(v.union([v.string(), v.pipe(v.number(), v.transform(String))])),
   }),
   HostConfig: v.object({ NetworkMode: optionalText }),
-  Mounts: v.nullish(v.array(v.object({ Type: optionalText, Source: optionalText, RW: v.nullish(v.boolean()) }))),
+  Mounts: v.nullish(
+    v.array(v.object({ Type: optionalText, Source: optionalText, RW: v.nullish(v.boolean()) })),
+  ),
   NetworkSettings: v.object({
     /** Keyed by container port, such as `80/tcp`. Null means exposed but not published. */
     Ports: v.nullish(v.record(v.string(), v.nullable(v.array(bindingSchema)))),
@@ -117,7 +119,13 @@ const networkSchema = v.object({
   Containers: v.nullish(
     v.record(
       v.string(),
-      v.object({ Name: optionalText, EndpointID: optionalText, MacAddress: optionalText, IPv4Address: optionalText, IPv6Address: optionalText }),
+      v.object({
+        Name: optionalText,
+        EndpointID: optionalText,
+        MacAddress: optionalText,
+        IPv4Address: optionalText,
+        IPv6Address: optionalText,
+      }),
     ),
   ),
 })
@@ -165,8 +173,15 @@ export async function readEngineFacts(engine: EngineConnection): Promise<EngineF
 }
 
 /** Lists the running containers, and with `isAll` the stopped ones too. */
-export function listContainers(engine: EngineConnection, isAll = false): Promise<ContainerSummary[]> {
-  return getJson(engine, `/containers/json${isAll ? '?all=1' : ''}`, v.array(containerSummarySchema))
+export function listContainers(
+  engine: EngineConnection,
+  isAll = false,
+): Promise<ContainerSummary[]> {
+  return getJson(
+    engine,
+    `/containers/json${isAll ? '?all=1' : ''}`,
+    v.array(containerSummarySchema),
+  )
 }
 
 /** Returns undefined if the container has been removed. */

@@ -13,15 +13,15 @@
  * host, an address such as 172.17.0.2 would lead to a different container.
  */
 import { constants } from 'node:os'
-import { isSystemPath } from '../../model/task.ts'
-import { MAX_NAMES_PER_TASK } from '../../model/limits.ts'
-import { RESERVED_NAMESPACES } from '../../model/task.ts'
-import { isHostName, toDnsLabel } from '../../model/dns-name.ts'
 import { type Cidr, cidrContains, isHostDependentAddress } from '../../model/cidr.ts'
+import { isHostName, toDnsLabel } from '../../model/dns-name.ts'
 import { type Ip, isIpv4, isWildcard, parseIp } from '../../model/ip.ts'
+import { MAX_NAMES_PER_TASK } from '../../model/limits.ts'
 import { OVERLAY_LINK_NAME } from '../../model/network.ts'
 import { type Port, type Protocol, parsePort, parseProtocol } from '../../model/port.ts'
 import {
+  isSystemPath,
+  RESERVED_NAMESPACES,
   type ReportedPort,
   type ReportedTask,
   type TaskHealth,
@@ -114,8 +114,13 @@ export function containerToTask(
   const parentId = Config.Labels?.[NOMAD_ALLOCATION_LABEL]
   const project = network.project ?? findComposeProject(Config.Labels)
   const isIsolated = network.project !== undefined
-  const statefulService = isIsolated && !isOneOff && ports.length === 0 && findStatefulService(container)
-  const compose = { names: listNames(container, network), isIsolated, ...(statefulService && { statefulService }) }
+  const statefulService =
+    isIsolated && !isOneOff && ports.length === 0 && findStatefulService(container)
+  const compose = {
+    names: listNames(container, network),
+    isIsolated,
+    ...(statefulService && { statefulService }),
+  }
   return {
     key: taskKeyOf(FRAMEWORK, id),
     id,
@@ -132,16 +137,22 @@ export function containerToTask(
   }
 }
 
-/** Returns the namespace of a Compose project's container. A reserved name gets a prefix. */
+/** Returns the namespace of a Compose project's container or network. A reserved name gets a prefix. */
 export function findComposeProject(labels: DockerLabels | null | undefined): string | undefined {
   const project = labels?.[COMPOSE_PROJECT_LABEL]?.toLowerCase() ?? ''
-  if (!isHostName(project) || project.includes('.')) return undefined
+  // An image that Compose has built passes the project's label on to `docker run`, but not these.
+  const isOfCompose =
+    labels?.['com.docker.compose.container-number'] ??
+    labels?.[ONE_OFF_LABEL] ??
+    labels?.['com.docker.compose.network']
+  if (!isOfCompose || !isHostName(project) || project.includes('.')) return undefined
   return RESERVED_NAMESPACES.includes(toDnsLabel(project)) ? `compose-${project}` : project
 }
 
 function findStatefulService({ Config, Mounts }: DockerContainer): string | undefined {
   const hasData = Mounts?.some(
-    ({ Type, Source, RW }) => RW && (Type === 'volume' || (Type === 'bind' && !isSystemPath(Source ?? ''))),
+    ({ Type, Source, RW }) =>
+      RW && (Type === 'volume' || (Type === 'bind' && !isSystemPath(Source ?? ''))),
   )
   return hasData ? Config.Labels?.[COMPOSE_SERVICE_LABEL] : undefined
 }
@@ -200,7 +211,10 @@ interface ContainerNetwork {
 export function classifyAddresses(
   endpoints: DockerContainer['NetworkSettings']['Networks'],
   { networks, isProxyOff }: ContainerHost,
-): Pick<ContainerNetwork, 'project' | 'overlayAddresses' | 'aliases' | 'bridgeAddresses' | 'mappedAddresses'> {
+): Pick<
+  ContainerNetwork,
+  'project' | 'overlayAddresses' | 'aliases' | 'bridgeAddresses' | 'mappedAddresses'
+> {
   // Docker takes the default route from the external network with the highest priority, and then by name.
   const interfaces = Object.entries(endpoints ?? {})
     .flatMap(([name, endpoint]) => {
@@ -208,7 +222,9 @@ export function classifyAddresses(
       const addresses = texts.flatMap((text) => parseIp(text ?? '') ?? [])
       const network = networks.get(name)
       const rank = network?.Internal ? Number.MIN_SAFE_INTEGER : (endpoint?.GwPriority ?? 0)
-      return addresses.length === 0 ? [] : [{ network, addresses, rank, aliases: endpoint?.Aliases ?? [] }]
+      return addresses.length === 0
+        ? []
+        : [{ network, addresses, rank, aliases: endpoint?.Aliases ?? [] }]
     })
     .sort((left, right) => right.rank - left.rank)
   const projectOf = ({ network }: (typeof interfaces)[number]) => network?.Labels?.[PROJECT_LABEL]

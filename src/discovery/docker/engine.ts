@@ -11,13 +11,11 @@
  * the new state takes effect at once.
  */
 import { timeToNextPeriodMs, Wakeup } from '../../base/clock.ts'
-import { LocalNames } from './local-names.ts'
-import { type DockerEndpoint } from '../../model/attachment.ts'
-import { EndpointMirror } from './endpoints.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { type HostLink, listSubnets } from '../../kernel/host-links.ts'
 import { routesLoopbackAddresses } from '../../kernel/procfs.ts'
+import type { DockerEndpoint } from '../../model/attachment.ts'
 import type { LocalContainer } from '../../model/caller.ts'
 import { type Cidr, parseCidr } from '../../model/cidr.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
@@ -45,6 +43,8 @@ import {
   isStopSignal,
   networkOwnerOf,
 } from './container.ts'
+import { EndpointMirror } from './endpoints.ts'
+import { LocalNames } from './local-names.ts'
 import { hasProcessEnded, identifyContainerProcess, type ProcessId } from './processes.ts'
 import { listPublishedPorts, type PortTarget } from './published-ports.ts'
 

@@ -4,9 +4,14 @@
  * another project's service (ADR 46).
  */
 import { isHostName, toDnsLabel } from '../../model/dns-name.ts'
-import { COMPOSE_SERVICE_LABEL } from './container.ts'
 import type { ContainerSummary, DockerNetwork } from './api.ts'
-import { findComposeProject, hasVipLabels, isOverlayNetwork, PROJECT_LABEL } from './container.ts'
+import {
+  COMPOSE_SERVICE_LABEL,
+  findComposeProject,
+  hasVipLabels,
+  isOverlayNetwork,
+  PROJECT_LABEL,
+} from './container.ts'
 
 /** A scope keeps only its latest names, because one-off containers have random ones. */
 const MAX_NAMES_PER_SCOPE = 256

@@ -11,18 +11,30 @@ import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
 import { replaceFile } from '../../base/files.ts'
-import type { Table } from '../../base/table.ts'
 import { SerialQueue } from '../../base/state-dir.ts'
+import type { Table } from '../../base/table.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { isUsablePrefix } from '../../kernel/procfs.ts'
 import type { Attachment, AttachmentKey } from '../../model/attachment.ts'
 import type { Cidr } from '../../model/cidr.ts'
-import { bridgeNameOf, type Network, type NetworkName, type NodeSubnet, type SubnetKey } from '../../model/network.ts'
+import {
+  bridgeNameOf,
+  type Network,
+  type NetworkName,
+  type NodeSubnet,
+  type SubnetKey,
+} from '../../model/network.ts'
 import { listNetworks } from './api.ts'
 import { routeOverlay } from './container-routes.ts'
 import type { DockerSource } from './docker.ts'
 import type { EngineSnapshot } from './engine.ts'
-import { applyNetworkChange, isOwn, type NetworkChange, planDockerNetworks, readDocker } from './networks.ts'
+import {
+  applyNetworkChange,
+  isOwn,
+  type NetworkChange,
+  planDockerNetworks,
+  readDocker,
+} from './networks.ts'
 
 /** Returns the file whose presence tells the daemon to maintain the Docker networks. */
 export function dockerNetworksMarkerPath(stateDirectory: string): string {
@@ -133,7 +145,9 @@ export class NetworkKeeper {
     await this.#routeContainers(engine)
     const errors = await this.#updateNetworks(engine).catch((error: unknown) => [error])
     // If Docker has stopped, its task source reports that.
-    const problems = signal.aborted ? [] : errors.map((each) => toNavstarError(each, 'update Docker'))
+    const problems = signal.aborted
+      ? []
+      : errors.map((each) => toNavstarError(each, 'update Docker'))
     for (const error of problems)
       if (!this.#problems.some(({ message }) => message === error.message))
         this.#ctx.log.warn('failed to update a Docker network', { error })

@@ -145,7 +145,8 @@ function findDefect(
   const range = (project === undefined ? actual : [])
     .map((subnet) => formatCidr(dockerRangeOf(subnet)))
     .find((wanted) => !IPAM.Config?.some(({ IPRange }) => IPRange === wanted))
-  if (range !== undefined) return `its IP range is not ${range}, so it may assign the addresses of CNI`
+  if (range !== undefined)
+    return `its IP range is not ${range}, so it may assign the addresses of CNI`
   // Containers that have a smaller MTU than their bridge work.
   if (!(Number(Options[MTU_OPTION]) <= mtu)) return `its MTU exceeds the tunnel’s ${mtu}`
   const isFiltered = actual.some(
@@ -156,7 +157,11 @@ function findDefect(
     : undefined
 }
 
-function buildRequest(bridge: OverlayBridge, prefixes: readonly Cidr[], facts: EngineFacts): object {
+function buildRequest(
+  bridge: OverlayBridge,
+  prefixes: readonly Cidr[],
+  facts: EngineFacts,
+): object {
   const { network: name, mtu, project } = bridge
   const families = prefixes.map(({ base }) => familyOf(base))
   // An older Docker would store the option without applying it, also after an upgrade.

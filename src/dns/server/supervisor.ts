@@ -29,10 +29,10 @@ import {
   formatNameserver,
   type HostResolvers,
   isWrittenByNavstar,
-  readSearchDomains,
   RESOLV_CONF_PATH,
   readHostResolvers,
   readOriginalResolvConf,
+  readSearchDomains,
   tryReadText,
 } from '../resolver/resolv-conf.ts'
 import { findWantedVip, listVipSpellings, toSearchEntry, VIP_ZONES } from '../zones/short-names.ts'

@@ -21,16 +21,16 @@
  * versions may append fields.
  */
 import { FieldReader, FieldWriter } from '../../base/bytes.ts'
-import { type ComposeNames } from '../../model/task.ts'
-import { MAX_NAMES_PER_TASK } from '../../model/limits.ts'
 import { isHostName } from '../../model/dns-name.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
+import { MAX_NAMES_PER_TASK } from '../../model/limits.ts'
 import { type Port, protocolFromNumber, protocolToNumber } from '../../model/port.ts'
 import { type LocalRecord, RECORD_KINDS } from '../../model/record.ts'
-import type { ReportedPort, Task } from '../../model/task.ts'
+import type { ComposeNames, ReportedPort, Task } from '../../model/task.ts'
 
 /** The fields of a task from which its DNS records are built. */
-export interface TaskPayload extends Pick<Task, 'namespace' | 'name' | 'nodeIp' | 'addresses' | 'compose'> {
+export interface TaskPayload
+  extends Pick<Task, 'namespace' | 'name' | 'nodeIp' | 'addresses' | 'compose'> {
   readonly kind: 'task'
   readonly ports: readonly ReportedPort[]
   readonly isUnhealthy: boolean
@@ -122,7 +122,9 @@ export function encodePayload(key: string, source: DnsPayload): LocalRecord {
 
 function writeTask(writer: FieldWriter, task: TaskPayload): void {
   const { isUnhealthy, compose } = task
-  writer.u8((isUnhealthy ? UNHEALTHY : 0) | (compose ? COMPOSE : 0) | (compose?.isIsolated ? ISOLATED : 0))
+  writer.u8(
+    (isUnhealthy ? UNHEALTHY : 0) | (compose ? COMPOSE : 0) | (compose?.isIsolated ? ISOLATED : 0),
+  )
   for (const text of [task.suffix, task.namespace, task.name]) writer.shortText(text)
   writeAddresses(writer, [task.nodeIp, ...task.addresses])
   writeList(writer, task.ports, ({ protocol, port, hostPort, name, vips }) => {

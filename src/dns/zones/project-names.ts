@@ -1,9 +1,15 @@
 /** The names of containers in the domain of their Compose project, `NAME.PROJECT.<domain>` (ADR 46). */
-import { isHostName, toDnsLabel, toDnsName } from '../../model/dns-name.ts'
+
 import { formatList } from '../../base/text.ts'
+import { isHostName, toDnsLabel, toDnsName } from '../../model/dns-name.ts'
 import { splitVipLabel } from '../../model/vip-label.ts'
 import type { TaskPayload } from './codec.ts'
-import { buildAddressRecords, buildCnameRecords, type DnsNameClaim, VIP_DNS_ZONE } from './records.ts'
+import {
+  buildAddressRecords,
+  buildCnameRecords,
+  type DnsNameClaim,
+  VIP_DNS_ZONE,
+} from './records.ts'
 
 /**
  * Returns one claim for each name of a container and of its VIPs. The name of a VIP leads to the VIP,
@@ -39,7 +45,9 @@ export function buildProjectClaims(
 const STATEFUL_PREFIX = 'stateful '
 
 /** Describes each service that has data of its own on several hosts, among the contested claims. */
-export function describeDuplicates(conflicts: Iterable<readonly [string, readonly string[]]>): readonly string[] {
+export function describeDuplicates(
+  conflicts: Iterable<readonly [string, readonly string[]]>,
+): readonly string[] {
   return [...conflicts].flatMap(([subject, hosts]) =>
     subject.startsWith(STATEFUL_PREFIX) && hosts.length > 1
       ? `${subject.slice(STATEFUL_PREFIX.length)} has a volume and no VIP, but runs on ${formatList(hosts)}`

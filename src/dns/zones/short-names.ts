@@ -63,13 +63,19 @@ export function buildShortNameClaims(
  *
  * @param projects the isolated Compose projects as DNS labels. Their VIPs get no short name.
  */
-export function buildVipAliases(vip: string, domain: string, projects?: ReadonlySet<string>): readonly ResourceRecord[] {
+export function buildVipAliases(
+  vip: string,
+  domain: string,
+  projects?: ReadonlySet<string>,
+): readonly ResourceRecord[] {
   const target = `${vip}.${VIP_DNS_ZONE}`
   const [label, framework = '', ...more] = vip.split('.')
   const rank = framework === 'services' ? RANKS.servicesFile : RANKS.vipWithoutTasks
   return [
     ...buildCnameRecords(`${vip}.${domain}`, target, 0),
-    ...(more.length === 0 && !projects?.has(framework) ? buildCnameRecords(`${label}.${domain}`, target, rank) : []),
+    ...(more.length === 0 && !projects?.has(framework)
+      ? buildCnameRecords(`${label}.${domain}`, target, rank)
+      : []),
   ]
 }
 

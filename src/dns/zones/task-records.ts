@@ -8,7 +8,6 @@
  */
 
 import { type DatedNameClaim, LAST_RANK_MS } from '../../cluster/name-seniority.ts'
-import { buildProjectClaims } from './project-names.ts'
 import { toDnsLabel, toDnsName } from '../../model/dns-name.ts'
 import { familyOf } from '../../model/ip.ts'
 import { MAX_LABELS_PER_NAME } from '../../model/limits.ts'
@@ -17,6 +16,7 @@ import type { Port } from '../../model/port.ts'
 import type { ReportedPort } from '../../model/task.ts'
 import { splitVipLabel } from '../../model/vip-label.ts'
 import type { MasterReport, NodeFields, TaskPayload } from './codec.ts'
+import { buildProjectClaims } from './project-names.ts'
 import {
   buildAddressRecords,
   buildPtrRecords,
@@ -93,7 +93,8 @@ function listShortNames(
   vips: readonly DnsNameClaim[],
 ): readonly ShortNameCandidate[] {
   // Docker reports only overlay addresses, which every host reaches even if a port is published too.
-  const ownZone = (compose || namespace === 'docker') && addresses.length > 0 ? 'containerip' : 'autoip'
+  const ownZone =
+    (compose || namespace === 'docker') && addresses.length > 0 ? 'containerip' : 'autoip'
   const isReachable = addresses.length + ports.length > 0
   const names = [
     ...vips

@@ -7,10 +7,8 @@
  * return NXDOMAIN for a name that merely has not arrived yet.
  */
 
-import type { DaemonContext } from '../../base/context.ts'
-import { describeDuplicates } from './project-names.ts'
 import { isDeepStrictEqual } from 'node:util'
-import { type Network, type NetworkName } from '../../model/network.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import type { CacheEntry } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { summarizeCauses } from '../../base/health.ts'
@@ -19,10 +17,12 @@ import { formatList } from '../../base/text.ts'
 import type { NameSeniority } from '../../cluster/name-seniority.ts'
 import { DNS_TTL_SECONDS, toDnsLabel, type VipDnsName } from '../../model/dns-name.ts'
 import type { Ip } from '../../model/ip.ts'
+import type { Network, NetworkName } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Cname } from '../config.ts'
 import type { DnsConfigTable } from '../server/sync.ts'
 import { decodePayload } from './codec.ts'
+import { describeDuplicates } from './project-names.ts'
 import {
   buildAddressRecords,
   buildPtrRecords,

@@ -6,7 +6,7 @@
  * **Source:** the structs in `native/bpf/src/overlay_flow.h`
  */
 import type { CacheEntry } from '../../base/entry-cache.ts'
-import { type ConntrackTuple } from '../../kernel/conntrack.ts'
+import type { ConntrackTuple } from '../../kernel/conntrack.ts'
 import { addressToHex, uint32ToHex } from '../../kernel/nftables-expr.ts'
 import type { Link } from '../../kernel/routes.ts'
 import { type Cidr, cidrContains, cidrsOverlap, toHostPrefix } from '../../model/cidr.ts'

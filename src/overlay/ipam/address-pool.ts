@@ -4,7 +4,6 @@
  * number in its IPv4 and IPv6 subnets whenever possible.
  */
 import { NavstarError } from '../../base/errors.ts'
-import { dockerRangeOf } from '../../model/network.ts'
 import {
   type AttachedAddress,
   type AttachmentKey,
@@ -14,6 +13,7 @@ import {
 import { addressBitsOf, type Cidr, cidrContains, formatCidr } from '../../model/cidr.ts'
 import { familyOf, type Ip, ipFromBigint, ipToBigint } from '../../model/ip.ts'
 import type { NodeSubnet } from '../../model/network.ts'
+import { dockerRangeOf } from '../../model/network.ts'
 import type { SubnetUsage } from '../subnets/demand.ts'
 
 /**
@@ -44,7 +44,12 @@ export class AddressPool {
    *
    * @param isShared returns true while the upper half of the subnet is Docker's
    */
-  constructor(subnet: NodeSubnet, used: Iterable<Ip>, released: Iterable<readonly [Ip, number]>, isShared = () => false) {
+  constructor(
+    subnet: NodeSubnet,
+    used: Iterable<Ip>,
+    released: Iterable<readonly [Ip, number]>,
+    isShared = () => false,
+  ) {
     this.#isShared = isShared
     this.subnet = subnet
     this.#end = hostNumberLimit(subnet)

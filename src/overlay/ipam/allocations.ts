@@ -6,7 +6,6 @@
  */
 
 import { DatabaseSync, type StatementSync } from 'node:sqlite'
-import { bridgeNameOf, findByBridge } from '../../model/network.ts'
 import { isDeepStrictEqual } from 'node:util'
 import { NavstarError } from '../../base/errors.ts'
 import { syncRows, type Table } from '../../base/table.ts'
@@ -23,6 +22,7 @@ import { type Cidr, cidrContains, cidrsOverlap } from '../../model/cidr.ts'
 import { type Ip, writeIp16 } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 import type { Network, NetworkId, NetworkName, NodeSubnet, SubnetKey } from '../../model/network.ts'
+import { bridgeNameOf, findByBridge } from '../../model/network.ts'
 import type { BootClock } from '../context.ts'
 import type { FoundAttachment, KernelOverlay } from '../recovery.ts'
 import type { SubnetUsage } from '../subnets/demand.ts'
@@ -127,7 +127,10 @@ export class IpAllocator {
     // just found in the kernel, or if the address database lists it and it is still running.
     const incomplete = bridges.filter(({ network, portCount }) => {
       const recorded = unseen.filter(
-        (each) => bridgeNameOf(each.attachment.network) === bridgeNameOf(network) && !isRecovered(each) && this.#isAlive(each),
+        (each) =>
+          bridgeNameOf(each.attachment.network) === bridgeNameOf(network) &&
+          !isRecovered(each) &&
+          this.#isAlive(each),
       )
       return (
         portCount > containers.filter((each) => each.network === network).length + recorded.length
@@ -158,7 +161,10 @@ export class IpAllocator {
     networks: ReadonlyMap<NetworkName, Network>,
   ): readonly Attachment[] {
     return containers.flatMap((container) =>
-      this.#recoverContainer(container, findByBridge(networks.values(), container.network)?.id ?? UNKNOWN_NETWORK_ID),
+      this.#recoverContainer(
+        container,
+        findByBridge(networks.values(), container.network)?.id ?? UNKNOWN_NETWORK_ID,
+      ),
     )
   }
 
@@ -275,7 +281,10 @@ export class IpAllocator {
       if (pool !== undefined) pool.subnet = subnet
       else {
         const isShared = () => this.#options.isShared?.(subnet.network) ?? false
-        this.#pools.set(key, new AddressPool(subnet, this.#holders.keys(), this.#released, isShared))
+        this.#pools.set(
+          key,
+          new AddressPool(subnet, this.#holders.keys(), this.#released, isShared),
+        )
       }
     }
     this.refreshUsage()
@@ -381,7 +390,8 @@ export class IpAllocator {
     if (!isFresh) throw new NavstarError('ALLOCATION_UNCONFIRMED', { attempt: `attach ${key}` })
     const { boot, cooldownMs, describeOwner } = this.#options
     const pools = [...this.#pools.values()].filter(
-      (pool) => pool.subnet.isOpen && pool.subnet.network === request.network && !this.#isUncertain(pool),
+      (pool) =>
+        pool.subnet.isOpen && pool.subnet.network === request.network && !this.#isUncertain(pool),
     )
     const cooldownCutoffMs = boot.uptimeMs() - cooldownMs
     const choice = { pools, holders: this.#holders, describeOwner, cooldownCutoffMs }

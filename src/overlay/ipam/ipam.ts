@@ -7,11 +7,6 @@
  */
 
 import { statfsSync, statSync } from 'node:fs'
-import { parseCidr, toHostPrefix } from '../../model/cidr.ts'
-import { bridgeNameOf } from '../../model/network.ts'
-import { addressInSubnet } from './address-pool.ts'
-import { deriveMac } from './allocations.ts'
-import { type DockerEndpoint } from '../../model/attachment.ts'
 import { rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
@@ -28,16 +23,20 @@ import {
   type AttachmentKey,
   type AttachRequest,
   attachmentKeyOf,
+  type DockerEndpoint,
   type PortMapping,
 } from '../../model/attachment.ts'
+import { parseCidr, toHostPrefix } from '../../model/cidr.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey } from '../../model/network.ts'
+import { bridgeNameOf } from '../../model/network.ts'
 import { type BootClock, GracePeriod, type RepairLog } from '../context.ts'
 import { type OverlayMetrics, overlayMetrics } from '../metrics.ts'
 import type { KernelOverlay } from '../recovery.ts'
 import { isDatabaseDamaged, moveAside } from '../store/sqlite.ts'
 import type { SubnetUsage } from '../subnets/demand.ts'
 import type { DescribeOwner } from './address-pool.ts'
-import { AttachmentDb, IpAllocator } from './allocations.ts'
+import { addressInSubnet } from './address-pool.ts'
+import { AttachmentDb, deriveMac, IpAllocator } from './allocations.ts'
 
 type IpamContext = Omit<DaemonContext, 'random'>
 
@@ -396,7 +395,10 @@ export class Ipam implements ContainerIpam {
   }
 }
 
-function toAttachment({ containerId, mac, addresses }: DockerEndpoint, { name }: Network): Attachment {
+function toAttachment(
+  { containerId, mac, addresses }: DockerEndpoint,
+  { name }: Network,
+): Attachment {
   const attached = addresses.map(({ address, prefixLength }) => {
     const subnet = parseCidr(`${address}/${prefixLength}`) ?? toHostPrefix(address)
     return { ...addressInSubnet(subnet, 0n), address }

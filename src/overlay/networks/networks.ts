@@ -10,7 +10,6 @@
  */
 
 import { hash } from 'node:crypto'
-import { type ProjectRequest, type ProjectSpace, withProject } from './projects.ts'
 import { isDeepStrictEqual } from 'node:util'
 import * as v from 'valibot'
 import { Wakeup } from '../../base/clock.ts'
@@ -34,6 +33,7 @@ import type { RepairLog } from '../context.ts'
 import type { KeyValueStore } from '../store/store.ts'
 import { CATALOG_PATH, RELEASED, SUBNETS_PATH, subnetsPathOf } from '../subnets/schema.ts'
 import { CatalogAuthenticator, type CatalogTrust } from './authentication.ts'
+import { type ProjectRequest, type ProjectSpace, withProject } from './projects.ts'
 import {
   addConfiguredNetworks,
   addNetwork,
@@ -235,7 +235,11 @@ export class NetworkRegistry {
    */
   async setProject(request: ProjectRequest): Promise<readonly Network[]> {
     const { projectSpace, describeUsers } = this.#deps
-    const space = projectSpace?.() ?? { range: OVERLAY_DEFAULTS.projectRange, nodeCount: 1, inUse: [] }
+    const space = projectSpace?.() ?? {
+      range: OVERLAY_DEFAULTS.projectRange,
+      nodeCount: 1,
+      inUse: [],
+    }
     const isKept = (network: Network) => {
       if (request.networks.length > 0) return describeUsers(network).length > 0
       if (!request.isForced) this.#assertUnused(network, `remove network ${network.name}`)

@@ -1,11 +1,23 @@
 /** Edits the catalog so that a Compose project has exactly the networks that it needs (ADR 46). */
 import { hash } from 'node:crypto'
 import { NavstarError } from '../../base/errors.ts'
-import { cidrsOverlap, type Cidr, findUsedParts, formatCidr, type RangeInUse } from '../../model/cidr.ts'
+import {
+  type Cidr,
+  cidrsOverlap,
+  findUsedParts,
+  formatCidr,
+  type RangeInUse,
+} from '../../model/cidr.ts'
 import { toDnsLabel } from '../../model/dns-name.ts'
 import { type Network, subnetCidrsOf } from '../../model/network.ts'
 import type { NetworkJson } from '../config.ts'
-import { addNetwork, type Catalog, type CatalogRules, requireNetworkSpec, updateNetwork } from './registry.ts'
+import {
+  addNetwork,
+  type Catalog,
+  type CatalogRules,
+  requireNetworkSpec,
+  updateNetwork,
+} from './registry.ts'
 
 /** A network that a project needs. It is isolated, and the daemon chooses its address range. */
 export interface ProjectNetwork extends Pick<NetworkJson, 'name' | 'allow' | 'internal'> {
@@ -42,7 +54,11 @@ const MIN_SUBNETS = 32
  *
  * @throws NavstarError `NETWORK_EXISTS`, `NETWORK_INVALID`, `PROJECT_RANGE_EXHAUSTED`
  */
-export function withProject(catalog: Catalog, request: ProjectRequest, rules: ProjectRules): Catalog {
+export function withProject(
+  catalog: Catalog,
+  request: ProjectRequest,
+  rules: ProjectRules,
+): Catalog {
   const all = [...catalog.networks.values()]
   assertDistinct(request, all)
   const isWanted = (name: string) => request.networks.some((each) => each.name === name)
@@ -53,7 +69,8 @@ export function withProject(catalog: Catalog, request: ProjectRequest, rules: Pr
   for (const { ipv6, allow = [], internal = false, ...wanted } of request.networks) {
     const existing = [...next.networks.values()].find(({ name }) => name === wanted.name)
     const [range4] = existing?.ranges ?? []
-    const cidr = range4?.cidr ?? chooseRange(wanted.name, [...all, ...next.networks.values()], rules)
+    const cidr =
+      range4?.cidr ?? chooseRange(wanted.name, [...all, ...next.networks.values()], rules)
     const subnets = [`${formatCidr(cidr)}/${range4?.blockLength ?? subnetLengthOf(rules.space)}`]
     const json = {
       ...wanted,

@@ -17,8 +17,6 @@
  */
 
 import { networkInterfaces } from 'node:os'
-import { findByBridge } from '../../model/network.ts'
-import { NETWORK_FIELDS } from '../config.ts'
 import { isDeepStrictEqual } from 'node:util'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
 import {
@@ -30,6 +28,7 @@ import {
   type ReservedRange,
 } from '../../model/cidr.ts'
 import {
+  findByBridge,
   type Network,
   type NetworkId,
   type NetworkName,
@@ -37,7 +36,13 @@ import {
   OVERLAY_LINK_NAME,
   parseNetworkId,
 } from '../../model/network.ts'
-import { formatNetworkRange, parseNetwork, parseNetworks, toNetworkJson } from '../config.ts'
+import {
+  formatNetworkRange,
+  NETWORK_FIELDS,
+  parseNetwork,
+  parseNetworks,
+  toNetworkJson,
+} from '../config.ts'
 
 type Fields = Readonly<Record<string, unknown>>
 
@@ -406,7 +411,10 @@ export function addNetwork(
   const attempt = `add network ${definition.name}`
   const existing = document.networks.get(definition.name)
   if (existing !== undefined && matchesDefinition(existing, definition)) return document
-  if (findByBridge(document.networks.values(), definition.name) || document.unusable.has(definition.name))
+  if (
+    findByBridge(document.networks.values(), definition.name) ||
+    document.unusable.has(definition.name)
+  )
     throw new NavstarError('NETWORK_EXISTS', { attempt })
   assertNoOverlaps(
     attempt,

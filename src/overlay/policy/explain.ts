@@ -160,7 +160,13 @@ function explainTranslated(
 function evaluate(from: AddressLocation, to: AddressLocation): PacketVerdict {
   const rule = ruleBetween(from, to)
   const isMasqueraded = rule === 'masquerade'
-  return { from, to, rule, passes: rule !== 'isolated' && rule !== 'internal', ...(isMasqueraded && { isMasqueraded }) }
+  return {
+    from,
+    to,
+    rule,
+    passes: rule !== 'isolated' && rule !== 'internal',
+    ...(isMasqueraded && { isMasqueraded }),
+  }
 }
 
 function ruleBetween(from: AddressLocation, to: AddressLocation): Rule {

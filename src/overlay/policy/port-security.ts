@@ -20,7 +20,7 @@ import {
 import { assertApplied } from '../../kernel/operation.ts'
 import type { Link, LinkOperation } from '../../kernel/routes.ts'
 import { type Attachment, type AttachmentKey, hostVethNameOf } from '../../model/attachment.ts'
-import { type Mac } from '../../model/mac.ts'
+import type { Mac } from '../../model/mac.ts'
 import { bridgeNameOf } from '../../model/network.ts'
 import type { OverlayContext } from '../context.ts'
 import {

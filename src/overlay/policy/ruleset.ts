@@ -308,13 +308,23 @@ function foreignBridgeRules(family: IpFamily): NftRule[] {
   )
 }
 
-function matchSet(family: IpFamily, end: 'source' | 'destination', set: string, isInverted = false): NftRule {
-  return [loadIp(family, end), { ...lookupInSet(`${set}${family}`), ...(isInverted && { isInverted }) }]
+function matchSet(
+  family: IpFamily,
+  end: 'source' | 'destination',
+  set: string,
+  isInverted = false,
+): NftRule {
+  return [
+    loadIp(family, end),
+    { ...lookupInSet(`${set}${family}`), ...(isInverted && { isInverted }) },
+  ]
 }
 
 /** Matches packets to an address that belongs to neither a container nor a node. */
 function matchOutside(family: IpFamily): NftRule {
-  return ['networks', 'tunnels', 'nodes'].flatMap((set) => matchSet(family, 'destination', set, true))
+  return ['networks', 'tunnels', 'nodes'].flatMap((set) =>
+    matchSet(family, 'destination', set, true),
+  )
 }
 
 /** These rules and the anti-spoofing rules see only packets to an overlay network. */
@@ -388,9 +398,10 @@ function matchMasqueradedPackets(family: IpFamily): NftRule[] {
     [...fromOverlay, ...matchOutside(family)],
     [...fromOverlay, ...matchSet(family, 'destination', 'unverified')],
     // Other nodes have no route through the tunnel to bridges such as `docker0`.
-    ...matchContainerLinks([...matchFamily(family), ...matchSet(family, 'source', 'networks', true)]).map(
-      (rule) => [...toTunnel, ...rule],
-    ),
+    ...matchContainerLinks([
+      ...matchFamily(family),
+      ...matchSet(family, 'source', 'networks', true),
+    ]).map((rule) => [...toTunnel, ...rule]),
   ]
 }
 
@@ -493,7 +504,10 @@ function buildElements(
     [`isolated${family}`, toOwnedElements(isolated)],
     [`internal${family}`, toOwnedElements(networks.filter(({ network }) => network.isInternal))],
     [`projects${family}`, toOwnedElements(projects)],
-    [`vips${family}`, toSetElements(projects.length > 0 ? spans(facts.vipRanges ?? []).map(spanHex) : [])],
+    [
+      `vips${family}`,
+      toSetElements(projects.length > 0 ? spans(facts.vipRanges ?? []).map(spanHex) : []),
+    ],
     [`accelerated${family}`, toOwnedElements(accelerated)],
     [`allowed${family}`, toSetElements(allowedPairs(networks))],
     [`sources${family}`, toSetElements(networks.map(sourceHex))],

@@ -6,7 +6,6 @@
  */
 
 import * as v from 'valibot'
-import { findByBridge } from '../../model/network.ts'
 import type { Clock } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
@@ -19,6 +18,7 @@ import { familyOf, type Ipv4, type Ipv6, ipFromBigint, ipToBigint } from '../../
 import { deriveVtepMac, type Mac } from '../../model/mac.ts'
 import {
   countSubnets,
+  findByBridge,
   type Network,
   type NetworkName,
   type NodeSubnet,

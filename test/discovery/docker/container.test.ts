@@ -183,7 +183,10 @@ test('only the addresses on overlay networks become addresses of the task', () =
 
 test('a container of Compose belongs to its project, and has Docker’s names there', () => {
   const toTask = (project: string, Networks: DockerContainer['NetworkSettings']['Networks']) => {
-    const Config = { Hostname: 'Node1', Labels: { 'com.docker.compose.project': project } }
+    const Config = {
+      Hostname: 'Node1',
+      Labels: { 'com.docker.compose.project': project, 'com.docker.compose.container-number': '1' },
+    }
     return containerToTask({ ...WEB, Config, NetworkSettings: { Networks } }, false, SURROUNDINGS)
   }
   const shared = { navstar: { IPAddress: '9.0.1.2', Aliases: ['public'] } }
@@ -193,7 +196,10 @@ test('a container of Compose belongs to its project, and has Docker’s names th
     addresses: ['10.56.0.2'],
     compose: { names: ['events_db', 'node1', 'web-1', 'a'.repeat(12)], isIsolated: true },
   })
-  expect(toTask('blog', shared)).toMatchObject({ namespace: 'blog', compose: { isIsolated: false } })
+  expect(toTask('blog', shared)).toMatchObject({
+    namespace: 'blog',
+    compose: { isIsolated: false },
+  })
   expect(toTask('marathon', shared)?.namespace).toBe('compose-marathon')
 })
 

@@ -7,12 +7,8 @@ import {
   dockerNetworksMarkerPath,
   NetworkKeeper,
 } from '../../../src/discovery/docker/network-keeper.ts'
-import type { RuntimeKind } from '../../../src/model/attachment.ts'
-import type { Network, NetworkName } from '../../../src/model/network.ts'
-import { VirtualClock } from '../../../testbed/fakes/clock.ts'
-import { openAddresses } from '../../cni/calls.ts'
 import { testContext } from '../../context.ts'
-import { DCOS, tableOfBlocks } from '../../overlay/cluster.ts'
+import { tableOfBlocks } from '../../overlay/cluster.ts'
 import { FakeEngine } from './fake-engine.ts'
 
 test('a new node that finds a network of navstar restores the marker', async () => {

@@ -1,5 +1,4 @@
 import { join } from 'node:path'
-import { ip } from '../../l4lb/records.ts'
 import { expect, test } from 'vitest'
 import {
   applyNetworkChange,
@@ -10,6 +9,7 @@ import {
 import { parseCidr } from '../../../src/model/cidr.ts'
 import type { NetworkName } from '../../../src/model/network.ts'
 import { testDirectory } from '../../context.ts'
+import { ip } from '../../l4lb/records.ts'
 import { FakeEngine } from './fake-engine.ts'
 
 function bridge(subnets: readonly string[], mtu = 1450): OverlayBridge {

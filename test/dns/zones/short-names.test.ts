@@ -54,7 +54,11 @@ test('a container of a project has its names in the project’s domain only', as
   await run({ ...taskOf('my_app', 'my_app-events-1', '/events-db:80'), compose, addresses })
   const addressesOf = (name: string) => cluster.answers(`${name}.my_app.${DOMAIN}`, 'A')
   expect(targetsOf('events_db.my_app')).toEqual([vip('events-db.my-app')])
-  expect(['events_db', 'tasks.events_db', 'tenant.search'].map(addressesOf)).toEqual([[], addresses, addresses])
+  expect(['events_db', 'tasks.events_db', 'tenant.search'].map(addressesOf)).toEqual([
+    [],
+    addresses,
+    addresses,
+  ])
   expect(['events-db', 'my-app-events-1'].flatMap(targetsOf)).toEqual([])
 })
 

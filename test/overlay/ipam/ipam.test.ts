@@ -1,23 +1,22 @@
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { ip } from '../../l4lb/records.ts'
-import { type Mac } from '../../../src/model/mac.ts'
-import { type DockerEndpoint } from '../../../src/model/attachment.ts'
-import { type DockerAddresses } from '../../../src/overlay/ipam/ipam.ts'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { beforeEach, describe, expect, test } from 'vitest'
 import type { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
-import type { AttachRequest } from '../../../src/model/attachment.ts'
+import type { AttachRequest, DockerEndpoint } from '../../../src/model/attachment.ts'
 import { parseIp } from '../../../src/model/ip.ts'
+import type { Mac } from '../../../src/model/mac.ts'
 import type { Network, NetworkName } from '../../../src/model/network.ts'
 import { type NodeSubnet, type SubnetKey, subnetKeyOf } from '../../../src/model/network.ts'
 import { toPort } from '../../../src/model/port.ts'
 import { AttachmentDb } from '../../../src/overlay/ipam/allocations.ts'
+import type { DockerAddresses } from '../../../src/overlay/ipam/ipam.ts'
 import type { KernelOverlay } from '../../../src/overlay/recovery.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { recordedAddresses } from '../../cni/recorded-addresses.ts'
 import { testContext, testDirectory } from '../../context.ts'
+import { ip } from '../../l4lb/records.ts'
 import { blockOf, DCOS, networkOf, tableOfNetworks } from '../cluster.ts'
 
 /** Each /29 subnet has five container addresses. */
@@ -127,7 +126,9 @@ describe('next to Docker', () => {
     expect(() => service.assertReady(LARGER.name)).toThrow('all addresses are in use')
     expect([...usage.snapshot.rows.values()]).toMatchObject([{ used: 7, free: 6, reserved: 6 }])
     const fixed = { ...smallOf('f'), addresses: [ip('10.1.0.9')] }
-    await expect(service.attach(fixed)).rejects.toThrow('Docker assigns the addresses in 10.1.0.8/29')
+    await expect(service.attach(fixed)).rejects.toThrow(
+      'Docker assigns the addresses in 10.1.0.8/29',
+    )
     connect()
     expect(service.attachmentsOf(LARGER.name)).toHaveLength(5)
   })

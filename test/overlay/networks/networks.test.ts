@@ -1,5 +1,4 @@
 import { describe, expect, test, vi } from 'vitest'
-import { countSubnets } from '../../../src/model/network.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { seededRandom } from '../../../src/base/random.ts'
 import { Table } from '../../../src/base/table.ts'
@@ -10,6 +9,7 @@ import {
 } from '../../../src/gossip/identity/keyring.ts'
 import { parseCidr } from '../../../src/model/cidr.ts'
 import type { Network, NetworkName, NetworkSpec } from '../../../src/model/network.ts'
+import { countSubnets } from '../../../src/model/network.ts'
 import { parseNetwork } from '../../../src/overlay/config.ts'
 import { RepairLog } from '../../../src/overlay/context.ts'
 import type { CatalogTrust } from '../../../src/overlay/networks/authentication.ts'
@@ -558,7 +558,9 @@ describe('a Compose project', () => {
       { ...first, mtu: 1300, allows: ['dcos'] },
       { name: 'shop.old' },
     ])
-    await expect(networks.setProject(requestOf('shop'))).rejects.toMatchObject({ code: 'NETWORK_IN_USE' })
+    await expect(networks.setProject(requestOf('shop'))).rejects.toMatchObject({
+      code: 'NETWORK_IN_USE',
+    })
     expect(await networks.setProject({ ...requestOf('shop'), isForced: true })).toEqual([])
   })
 

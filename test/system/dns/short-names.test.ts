@@ -1,10 +1,10 @@
 import { createSocket } from 'node:dgram'
 import { Resolver } from 'node:dns/promises'
-import { type CacheEntry } from '../../../src/base/entry-cache.ts'
 import { once } from 'node:events'
 import { writeFile } from 'node:fs/promises'
 import { decode, encode } from 'dns-packet'
 import { expect, onTestFinished, test } from 'vitest'
+import type { CacheEntry } from '../../../src/base/entry-cache.ts'
 import { buildCnameRecords } from '../../../src/dns/zones/records.ts'
 import { buildZones } from '../../../src/dns/zones/zones.ts'
 import { entriesOf, startNode, ZONE } from './running-node.ts'
@@ -85,8 +85,16 @@ test('while the upstream is down, short names work and known outside names stay 
 })
 
 test('a client on a project’s network gets the project’s names, even those of stopped services', async () => {
-  const view = (key: string, mode: string) => ({ table: 'view', key, value: `shop.${DOMAIN} ${mode} corp.example db,nas,wiki,six` })
-  const record = (name: string) => ({ table: 'record', key: `${name}.shop.${DOMAIN} A`, value: '5 CjgAAg==' })
+  const view = (key: string, mode: string) => ({
+    table: 'view',
+    key,
+    value: `shop.${DOMAIN} ${mode} corp.example db,nas,wiki,six`,
+  })
+  const record = (name: string) => ({
+    table: 'record',
+    key: `${name}.shop.${DOMAIN} A`,
+    value: '5 CjgAAg==',
+  })
   const dotted = 'a-name-that-is-longer.than-the-domain.example'
   const { resolver } = await startWithUpstream([
     ...[view('127.0.1.0/24', 'forward'), view('127.0.2.0/24', 'refuse')],
@@ -103,7 +111,14 @@ test('a client on a project’s network gets the project’s names, even those o
   const own = ['10.56.0.2', '10.56.0.2', 'ENOTFOUND', 'ENOTFOUND']
   expect(await resolveFrom('127.0.1.9')).toEqual([...own, 'ENODATA', VIP])
   expect(await resolveFrom('127.0.2.9')).toEqual([...own, 'EREFUSED', 'EREFUSED'])
-  expect(await resolveFrom('127.0.3.9')).toEqual([VIP, 'ENOTFOUND', OUTSIDE, OUTSIDE, 'ENODATA', VIP])
+  expect(await resolveFrom('127.0.3.9')).toEqual([
+    VIP,
+    'ENOTFOUND',
+    OUTSIDE,
+    OUTSIDE,
+    'ENODATA',
+    VIP,
+  ])
 })
 
 test('a short name is withheld where another project on the host has that name', async () => {
@@ -111,7 +126,11 @@ test('a short name is withheld where another project on the host has that name',
   const { resolve } = await startWithUpstream([
     ...[scope('docker', 'db,app,free'), scope('shop', 'db')],
     { table: 'record', key: `app.shop.${DOMAIN} A`, value: '5 CjgAAg==' },
-    ...buildCnameRecords(`free.${DOMAIN}`, `vip.docker.${ZONE}`, 0).map(({ key, data }) => ({ table: 'record', key, value: `5 ${data}` })),
+    ...buildCnameRecords(`free.${DOMAIN}`, `vip.docker.${ZONE}`, 0).map(({ key, data }) => ({
+      table: 'record',
+      key,
+      value: `5 ${data}`,
+    })),
   ])
   const names = ['db', 'app', 'free', `db.${DOMAIN}`]
   expect(await Promise.all(names.map(resolve))).toEqual(['ENOTFOUND', 'ENODATA', VIP, VIP])

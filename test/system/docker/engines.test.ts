@@ -228,7 +228,8 @@ test('a pruned network returns, and its stopped containers can start', async () 
 }, 120_000)
 
 test('a container starts without the daemon, and is bound to its address once the daemon is back', async () => {
-  const addressOf = (name: string) => one.run(`docker inspect -f {{.NetworkSettings.Networks.navstar.IPAddress}} ${name}`)
+  const addressOf = (name: string) =>
+    one.run(`docker inspect -f {{.NetworkSettings.Networks.navstar.IPAddress}} ${name}`)
   const before = await addressOf('db')
   await one.daemon?.stop('SIGTERM')
   await one.run('docker restart db')

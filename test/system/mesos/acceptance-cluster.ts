@@ -4,9 +4,9 @@
  * firewall rule that accepts all forwarded traffic.
  */
 import { mkdir, writeFile } from 'node:fs/promises'
-import { dockerNetworksMarkerPath } from '../../../src/discovery/discovery.ts'
 import { join } from 'node:path'
 import { expect } from 'vitest'
+import { dockerNetworksMarkerPath } from '../../../src/discovery/discovery.ts'
 import { rotateKeys } from '../../../src/gossip/gossip.ts'
 import { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { navstarCommand } from '../../../testbed/host/host-process.ts'

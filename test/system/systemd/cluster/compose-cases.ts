@@ -48,27 +48,43 @@ export function describeCompose(getLan: () => Lan): void {
     test('is prepared only with valid input, and never over a file of the user', async () => {
       const text = await readFile(join(CHECKOUT, 'examples/shop/compose.yaml'), 'utf8')
       for (const number of MEMBERS)
-        await host(number).sh('docker tag postgres postgres:alpine; mkdir /root/shop; cat >/root/shop/compose.yaml', text)
+        await host(number).sh(
+          'docker tag postgres postgres:alpine; mkdir /root/shop; cat >/root/shop/compose.yaml',
+          text,
+        )
       const init = async (script: string) => (await host(1).try(`cd /root/shop; ${script}`)).output
-      expect(await init('navstar compose init')).toMatch(/internal network shop\.back .*NOT_CONFIRMED/s)
+      expect(await init('navstar compose init')).toMatch(
+        /internal network shop\.back .*NOT_CONFIRMED/s,
+      )
       expect(await init('navstar compose init --yes -p marathon')).toContain('reserved')
-      expect(await init('echo "services: {}" >compose.override.yaml; navstar compose init --yes')).toContain('navstar did not write')
-      expect(await init('echo "services: 7" >compose.override.yaml; navstar compose init --yes')).toContain('PROJECT_INVALID')
+      expect(
+        await init('echo "services: {}" >compose.override.yaml; navstar compose init --yes'),
+      ).toContain('navstar did not write')
+      expect(
+        await init('echo "services: 7" >compose.override.yaml; navstar compose init --yes'),
+      ).toContain('PROJECT_INVALID')
       expect(await init('rm compose.override.yaml; navstar compose list')).toContain('no projects')
     })
 
     test('runs as two projects across three hosts, without edits', async () => {
       const init = (flags: string) => host(1).sh(`cd /root/shop; navstar compose init ${flags}`)
-      expect(await init('--yes')).toMatch(/Ready: host1, host2, host3.*--no-deps queue.*--no-deps web/s)
+      expect(await init('--yes')).toMatch(
+        /Ready: host1, host2, host3.*--no-deps queue.*--no-deps web/s,
+      )
       expect(await init('')).toContain('up to date')
       const override = await host(1).sh('cat /root/shop/compose.override.yaml')
-      for (const number of [2, 3]) await host(number).write('/root/shop/compose.override.yaml', override)
+      for (const number of [2, 3])
+        await host(number).write('/root/shop/compose.override.yaml', override)
       const early = await host(2).try(`${compose('staging')} up -d --no-deps queue`)
       expect(early.output).toContain('staging.back declared as external')
       await init('--yes -p staging')
       for (const project of ['shop', 'staging'] as const)
-        await onMembers((number) => `${compose(project)} up -d --no-deps ${PLACEMENT[project][number - 1]}`)
-      await host(3).sh('timeout 60 navstar services wait db.shop; timeout 60 navstar services wait web.staging')
+        await onMembers(
+          (number) => `${compose(project)} up -d --no-deps ${PLACEMENT[project][number - 1]}`,
+        )
+      await host(3).sh(
+        'timeout 60 navstar services wait db.shop; timeout 60 navstar services wait web.staging',
+      )
       await expectOrders(1)
     })
 
@@ -80,12 +96,20 @@ export function describeCompose(getLan: () => Lan): void {
       for (const ask of ['ask-glibc', 'ask-musl']) {
         const script = `${ask} web; ${ask} db; ${ask} shop-db-1; ${ask} tasks.web | sort`
         for (const number of [2, 3])
-          expect((await inside(number, 'shop-web-1', script)).split('\n')).toEqual([vip, db, db, ...replicas.toSorted()])
+          expect((await inside(number, 'shop-web-1', script)).split('\n')).toEqual([
+            vip,
+            db,
+            db,
+            ...replicas.toSorted(),
+          ])
       }
     })
 
     test('is isolated from other projects, and by its own networks', async () => {
-      const [shopQueue, stagingQueue] = [await addressOf(3, 'shop-queue-1'), await addressOf(2, 'staging-queue-1')]
+      const [shopQueue, stagingQueue] = [
+        await addressOf(3, 'shop-queue-1'),
+        await addressOf(2, 'staging-queue-1'),
+      ]
       const ping = (address: string) => `timeout 3 redis-cli -h ${address} ping`
       const outside = 'timeout 3 nc 10.99.0.254 53 -e true; echo $?'
       const results = await Promise.all([
@@ -93,9 +117,19 @@ export function describeCompose(getLan: () => Lan): void {
         inside(1, 'shop-worker-1', ping(stagingQueue)),
         inside(1, 'shop-proxy-1', ping(shopQueue)),
         inside(3, 'site', ping(shopQueue)),
-        ...[1, 3].map(async (number) => (await host(number).try(`docker run --rm redis ${ping(shopQueue)}`)).output),
+        ...[1, 3].map(
+          async (number) =>
+            (await host(number).try(`docker run --rm redis ${ping(shopQueue)}`)).output,
+        ),
       ])
-      expect(results.map((text) => text.includes('PONG'))).toEqual([true, false, false, false, false, false])
+      expect(results.map((text) => text.includes('PONG'))).toEqual([
+        true,
+        false,
+        false,
+        false,
+        false,
+        false,
+      ])
       expect(await inside(1, 'shop-proxy-1', outside)).toBe('0')
       expect(await inside(1, 'shop-worker-1', outside)).toMatch(/[1-9]$/)
     })
@@ -103,11 +137,14 @@ export function describeCompose(getLan: () => Lan): void {
     test('reaches no other `db` while its own is stopped', async () => {
       // The tutorial's cluster has a `db` of its own, and the LAN gets one too.
       await getLan().setNames(['192.0.2.8 db.corp.example'])
-      const resolve = (name: string) => inside(1, 'shop-proxy-1', `ask-glibc ${name}; ask-musl ${name}`)
+      const resolve = (name: string) =>
+        inside(1, 'shop-proxy-1', `ask-glibc ${name}; ask-musl ${name}`)
       expect(await resolve('db.corp.example')).toBe('192.0.2.8\n192.0.2.8')
       await host(2).sh('docker stop shop-db-1')
       await expect.poll(() => resolve('db'), POLL_OPTIONS).not.toMatch(/\d+\.\d+/)
-      expect(await host(1).try('timeout 3 navstar services wait db.shop')).toMatchObject({ exitCode: 124 })
+      expect(await host(1).try('timeout 3 navstar services wait db.shop')).toMatchObject({
+        exitCode: 124,
+      })
       await host(2).sh('docker start shop-db-1')
       await getLan().setNames([])
     })
@@ -124,7 +161,9 @@ export function describeCompose(getLan: () => Lan): void {
       const plain = `echo '{services: {db: {image: nginx}, app: {image: nginx}}}' | docker compose --progress quiet -p blog -f -`
       await host(1).sh(`${plain} up -d`)
       const readStatus = async () => (await host(1).try('navstar status')).output
-      await expect.poll(readStatus, POLL_OPTIONS).toContain('db would lead to db.docker, but blog has')
+      await expect
+        .poll(readStatus, POLL_OPTIONS)
+        .toContain('db would lead to db.docker, but blog has')
       await host(1).sh(`${plain} stop db`)
       expect(await inside(1, 'blog-app-1', 'ask-musl db')).not.toMatch(/\d+\.\d+/)
       await host(1).sh(`${plain} down`)
@@ -143,10 +182,15 @@ export function describeCompose(getLan: () => Lan): void {
     test('is removed from all hosts', async () => {
       const refused = await host(1).try('cd /root/shop; navstar compose remove')
       expect(refused.output).toContain('NETWORK_IN_USE')
-      await onMembers(() => 'docker ps -aq -f label=com.docker.compose.project | xargs docker rm -f')
-      await host(1).sh('cd /root/shop; navstar compose remove --yes; navstar compose remove --yes staging')
+      await onMembers(
+        () => 'docker ps -aq -f label=com.docker.compose.project | xargs docker rm -f',
+      )
+      await host(1).sh(
+        'cd /root/shop; navstar compose remove --yes; navstar compose remove --yes staging',
+      )
       expect(await host(1).sh('ls /root/shop')).toBe('compose.yaml')
-      const listLeft = () => onMembers(() => 'docker network ls; ip link; ls /var/lib/navstar/projects').then(String)
+      const listLeft = () =>
+        onMembers(() => 'docker network ls; ip link; ls /var/lib/navstar/projects').then(String)
       await expect.poll(listLeft, POLL_OPTIONS).not.toMatch(/shop|stagin/)
     })
   })

@@ -4,13 +4,13 @@
  * host, and depend on their order.
  */
 import { readFile, writeFile } from 'node:fs/promises'
-import { describeCompose } from './compose-cases.ts'
 import { join } from 'node:path'
 import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
 import { Lan, USE_FIREWALLD, USE_RESOLVED, USE_UFW } from '../../../../testbed/lan/lan.ts'
 import type { Machine } from '../../../../testbed/lan/machine.ts'
 import { requireFeature } from '../../../feature.ts'
+import { describeCompose } from './compose-cases.ts'
 
 const POLL_OPTIONS = { timeout: 30_000, interval: 300 } as const
 const LONG_TEST_MS = 240_000
@@ -420,7 +420,9 @@ test(
     await host.sh('systemctl restart navstar; navstar setup --yes')
     await expect.poll(() => host.sh(QUERY_DATABASE), POLL_OPTIONS).toBe('42')
     expect(await host.sh('docker exec outsider ask-musl db.navstar.internal')).toMatch(/^10\./)
-    expect(await host.sh('ps -o comm= -p $(systemctl show --value -p MainPID navstar)')).toBe('navstar')
+    expect(await host.sh('ps -o comm= -p $(systemctl show --value -p MainPID navstar)')).toBe(
+      'navstar',
+    )
   },
   LONG_TEST_MS,
 )
