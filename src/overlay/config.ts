@@ -213,7 +213,7 @@ export function parseNetwork(json: unknown, isStrict = true): ParsedNetwork {
     ...(isEncrypted && { isEncrypted }),
     ...(fields['fastPath'] === false && { avoidsFastPath: true }),
     ...(isInternal && { isInternal }),
-    ...(project && { project }),
+    ...project,
   }
   return { kind: 'definition', definition }
 }
@@ -281,11 +281,11 @@ function parseAllowed(value: unknown, problems: string[]): readonly NetworkName[
   return [...new Set(known)].sort()
 }
 
-function parseProject(value: unknown, problems: string[]): ProjectSettings | undefined {
+function parseProject(value: unknown, problems: string[]): Pick<NetworkSpec, 'project'> {
   const { success, output, issues } = v.safeParse(projectSchema, value)
-  if (success) return output
+  if (success) return output ? { project: output } : {}
   problems.push(...issues.map((issue) => `project: ${v.getDotPath(issue)} is ${issue.received}`))
-  return undefined
+  return {}
 }
 
 function parseFlag(name: string, value: unknown, problems: string[]): true | undefined {

@@ -59,8 +59,8 @@ async function enableDocker(args: ParsedArgs): Promise<DockerNetworksView> {
   for (;;) {
     const view = await callDaemonApi<DockerNetworksView>(args, 'docker/networks', request)
     const missing = view.changes?.find(({ kind }) => kind === 'wait')
-    for (const change of view.changes ?? [])
-      if (change.kind !== 'wait' && !done.has(change.name)) done.set(change.name, change)
+    const ended = view.changes?.filter(({ kind, name }) => kind !== 'wait' && !done.has(name))
+    for (const change of ended ?? []) done.set(change.name, change)
     if (!view.isDockerRunning || (view.changes && !missing))
       return { ...view, changes: [...done.values()] }
     if (systemClock.nowMs() >= deadlineMs)

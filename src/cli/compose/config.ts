@@ -149,19 +149,20 @@ export async function readComposeProject(
     () => true,
     () => false,
   )
-  try {
-    const text = isPlugin
-      ? await execCommand('docker', ['compose', ...args], extra)
-      : await execCommand('docker-compose', args, extra)
-    return parseComposeProject(JSON.parse(text))
-  } catch (error) {
-    const isMissing = (error as NodeJS.ErrnoException).code === 'ENOENT'
-    throw new NavstarError('PROJECT_INVALID', {
-      attempt: `read ${inputs.join(', ')}${extra === undefined ? '' : ' with navstar’s additions'}`,
-      cause: isMissing
-        ? 'Docker Compose is not installed'
-        : errorMessageOf(error).replace(/^.*?: exit \d+: /s, ''),
-      ...((isMissing || extra !== undefined) && { hint: 'navstar needs Compose 2.24.4 or later.' }),
+  const [command, ...verb] = isPlugin ? (['docker', 'compose'] as const) : (['docker-compose'] as const)
+  return execCommand(command, [...verb, ...args], extra)
+    .then((text) => parseComposeProject(JSON.parse(text)))
+    .catch((error: unknown) => {
+      throw toReadError(error, inputs, extra !== undefined)
     })
-  }
+}
+
+function toReadError(error: unknown, inputs: readonly string[], hasExtra: boolean): NavstarError {
+  const isMissing = (error as NodeJS.ErrnoException).code === 'ENOENT'
+  const message = errorMessageOf(error).replace(/^.*?: exit \d+: /s, '')
+  return new NavstarError('PROJECT_INVALID', {
+    attempt: `read ${inputs.join(', ')}${hasExtra ? ' with navstar’s additions' : ''}`,
+    cause: isMissing ? 'Docker Compose is not installed' : message,
+    ...((isMissing || hasExtra) && { hint: 'navstar needs Compose 2.24.4 or later.' }),
+  })
 }

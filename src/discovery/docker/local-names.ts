@@ -18,7 +18,7 @@ const MAX_NAMES_PER_SCOPE = 256
 const DEFAULT_NETWORKS = ['bridge', 'host', 'none', 'podman']
 
 export class LocalNames {
-  #byScope = new Map<string, Set<string>>()
+  readonly #byScope = new Map<string, Set<string>>()
   #active: ReadonlySet<string> = new Set()
 
   /** The sorted names of each scope that has a running container: a Compose project, or a network. */
