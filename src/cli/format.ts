@@ -4,6 +4,7 @@
  * zero.
  */
 import type { UserFacingError } from '../base/errors.ts'
+import { BYPASS_HINT } from '../model/cluster-view.ts'
 import { formatCount, formatList, toSingleLine } from '../base/text.ts'
 import type {
   ClusterEvent,
@@ -113,6 +114,10 @@ export function formatEvents(events: readonly ClusterEvent[], ownService?: strin
   })
   const older = events.length - lines.length
   return older > 0 ? [...lines, `and ${older} older: see --json`] : lines
+}
+
+export function formatBypasses({ bypasses = [] }: { readonly bypasses?: readonly string[] }): string[] {
+  return bypasses.length > 0 ? [...bypasses.map(toSingleLine), BYPASS_HINT] : []
 }
 
 /** Lists the nodes that did not report traffic statistics, with one line per reason. */

@@ -35,6 +35,8 @@ export interface ClusterState {
   readonly services: readonly ServiceRow[]
   readonly nodes: readonly NodeRow[]
   recordsOf(service: string): readonly BackendRecord[]
+  /** Describes the hosts of these backends on which clients bypass the VIP. */
+  listBypasses(records: readonly BackendRecord[]): readonly string[]
   backendsOf(service: string): readonly Pick<BackendRow, 'address' | 'state' | 'reason'>[]
 }
 

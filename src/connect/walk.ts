@@ -4,12 +4,13 @@
  * also examined on its own node. No probe sends data to a TCP server.
  */
 import * as v from 'valibot'
+import { parseTaskKey } from '../model/task.ts'
 import { NavstarError } from '../base/errors.ts'
 import { formatCount, formatList } from '../base/text.ts'
 import { createPing, findPathMtu, testPathMtu } from '../kernel/path-mtu.ts'
 import type { ProbeResult } from '../kernel/probe.ts'
 import { isExternalBackend } from '../model/backend.ts'
-import type { BackendRow, NodeRow } from '../model/cluster-view.ts'
+import { type BackendRow, BYPASS_HINT, type NodeRow } from '../model/cluster-view.ts'
 import type { ConnectReport } from '../model/connect-view.ts'
 import { familyOf, type Ip, isLoopback } from '../model/ip.ts'
 import type { NodeId } from '../model/node.ts'
@@ -101,6 +102,8 @@ async function testService(
 ): Promise<void> {
   const [first, ...others] = service?.served ?? []
   if (service === undefined || first === undefined) return
+  for (const message of walk.cluster.listBypasses(walk.cluster.recordsOf(service.id)))
+    walk.report.warn({ code: 'name', message, fix: BYPASS_HINT })
   await testPath(walk, listBackends(walk, service.id, first), first)
   // Clients prefer IPv4 to a private IPv6 address (RFC 6724 §2.1), so a fault of IPv6 is a warning.
   const other = others.find(({ address }) => familyOf(address) !== familyOf(first.address))
@@ -157,7 +160,7 @@ function listBackends(walk: Walk, id: string, vip: Service): Backend[] {
     const isUnused = record.weight === 0 || record.reachability !== undefined
     return {
       destination: { address, port, protocol: record.protocol },
-      task: record.taskKey.slice(record.taskKey.indexOf('/') + 1),
+      task: parseTaskKey(record.taskKey).name,
       node: isExternalBackend(record)
         ? findNodeAt(walk, address)
         : nodes.get(record.node ?? inputs.self),

@@ -427,6 +427,8 @@ function serveApi(
     zone: components.config.l4lb.zone,
     version: VERSION,
     dataplane: l4lb.dataplane.kind,
+    exits: components.discovery.docker.exits,
+    shadowedVips: components.discovery.docker.shadowedVips,
   })
   const read = createPeerHandler(components)
   const workloads = () => ({

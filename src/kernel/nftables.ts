@@ -90,6 +90,7 @@ export type NftExpression =
       readonly lastPortRegister?: NftRegister
     }
   | { readonly expr: 'masquerade' }
+  | { readonly expr: 'redirect' }
   | { readonly expr: 'notrack' }
   /** Overwrites the source port (offset 0) or the destination port (2), without conntrack. */
   | { readonly expr: 'setport'; readonly offset: 0 | 2; readonly sreg: NftRegister }

@@ -89,6 +89,8 @@ export interface ClusterEvent {
   readonly service?: string | undefined
   readonly host?: string | undefined
   readonly backend?: string | undefined
+  /** The name of a task that has ended. */
+  readonly task?: string | undefined
 }
 
 /** The response of `/v1/navstar/cluster`. It is built without querying other nodes. */
@@ -177,6 +179,8 @@ export interface ServiceReport {
   /** The services that this service's backends call, in the same order. */
   readonly dependencies: readonly DependencyRow[]
   readonly causes: readonly RootCause[]
+  /** Describes each host on which Docker answers the service's short name, so that clients bypass the VIP. */
+  readonly bypasses: readonly string[]
   /** The service's recent events, newest first. */
   readonly events: readonly ClusterEvent[]
   readonly missing: readonly MissingNode[]
@@ -344,6 +348,8 @@ export interface DrainsView {
      * drain is incomplete, and `openConnections` is absent.
      */
     readonly stillActive?: readonly { readonly backend: string; readonly listedBy: string }[]
+    /** Describes the clients that bypass the target's VIPs. They are neither drained nor counted. */
+    readonly bypasses?: readonly string[]
   }[]
   readonly missing: readonly MissingNode[]
 }
@@ -377,3 +383,7 @@ export interface TaskList {
   readonly tasks: readonly TaskRow[]
   readonly missing: readonly MissingNode[]
 }
+
+/** The remedy for the `bypasses` of a service or a drain. */
+export const BYPASS_HINT =
+  'Give those clients the full name of the service, or run `navstar compose init` for their project.'

@@ -12,7 +12,10 @@ export const SOURCE_NAMES = ['mesos', 'nomad', 'docker', 'services'] as const
 /** `services` is the services file. */
 export type TaskSourceName = (typeof SOURCE_NAMES)[number]
 
-/** Identifies a task in the cluster: `<source>/<task id>`, or for Mesos `<framework id>/<task id>`. */
+/**
+ * Identifies a task in the cluster: `<source>/<task id>`, for Mesos `<framework id>/<task id>`, and for a
+ * container `docker/<name>.<id>`.
+ */
 export type TaskKey = Brand<string, 'TaskKey'>
 
 /** The containerizer that runs the task. It determines how port mappings are implemented. */
@@ -137,6 +140,8 @@ export interface Task {
   readonly name: string
   /** Set on a container of a Compose project. */
   readonly compose?: ComposeNames
+  /** The names of its VIPs that Docker's resolver answers with the container's own address, e.g. `web`. */
+  readonly shadowedVips?: readonly string[]
   /**
    * The suffix that makes the task's DNS label unique. It is set only on a task that was rebuilt
    * from gossip records; otherwise the suffix is derived from `id` and `agentId`.
@@ -201,4 +206,18 @@ export function taskKeyOf(scope: string, taskId: string): TaskKey {
 
 export function sourceOfTaskKey(key: string): TaskSourceName {
   return SOURCE_NAMES.find((name) => key.startsWith(`${name}/`)) ?? 'mesos'
+}
+
+/** Splits off a task's id, and the name by which its users know it. Only a container's differ. */
+export function parseTaskKey(key: string): { readonly id: string; readonly name: string } {
+  const rest = key.slice(key.indexOf('/') + 1)
+  const [, name = rest, id = rest] = /^docker\/(.+)\.([\da-f]{12})$/.exec(key) ?? []
+  return { id, name }
+}
+
+/** The end of a container whose exit code was not 0. */
+export interface TaskExit {
+  readonly key: string
+  readonly code: number
+  readonly atMs: number
 }

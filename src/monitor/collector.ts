@@ -119,7 +119,7 @@ export class ClusterMonitor {
       log: log.child('cluster'),
     })
     this.prober = new ServiceProber(this.inventory, l4lb)
-    this.#meter = new TrafficMeter(l4lb, clock)
+    this.#meter = new TrafficMeter(l4lb, clock, () => this.#failureWatcher?.rejected ?? [])
     this.#callers = new CallerTable(l4lb, workloads, this.inventory.lost.idsByKey)
     const sources = {
       self: peers.self,

@@ -85,8 +85,11 @@ export async function listDrains(monitor: ClusterMonitor): Promise<DrainsView> {
   const drains = new Map<string, DrainsView['drains'][number]>()
   for (const [id, { host }] of [...nodes].filter(([, { state }]) => state !== 'left')) {
     for (const { target, sinceMs, origin } of summaries.get(id)?.drains ?? []) {
-      if (target === WHOLE_HOST) drains.set(host, { target: host, kind: 'host', sinceMs, origin })
-      else drains.set(target, { target, kind: 'backend', sinceMs, origin })
+      const isHost = target === WHOLE_HOST
+      const drain = { target: isHost ? host : target, kind: isHost ? 'host' : 'backend' } as const
+      const own = summaries.get(id)?.shadowedVips?.length ? monitor.l4lb.registry.publishedBy(id) : []
+      const bypasses = monitor.inventory.listBypasses(isHost ? own : findBackendsByEndpoint(target, own))
+      drains.set(drain.target, { ...drain, sinceMs, origin, ...(bypasses.length > 0 && { bypasses }) })
     }
   }
   if (drains.size === 0) return { drains: [], missing: [] }

@@ -6,6 +6,7 @@
  */
 
 import { isDeepStrictEqual } from 'node:util'
+import { type TaskExit } from '../model/task.ts'
 import * as v from 'valibot'
 import type { Repair } from '../base/health.ts'
 import { Table } from '../base/table.ts'
@@ -29,6 +30,9 @@ export interface NodeSummary {
   readonly dataplane?: string | undefined
   readonly problems: readonly NodeProblem[]
   readonly repair?: Repair | undefined
+  readonly exits?: readonly TaskExit[]
+  /** The VIPs whose short names Docker answers itself on the node, e.g. `web.blog`. */
+  readonly shadowedVips?: readonly string[]
   /**
    * The services that this node has trouble reaching. `percent` is a lower bound on the share of
    * its connections to the service that fail. A `service` without a port is a nonexistent VIP name.
@@ -70,6 +74,11 @@ const summarySchema = lenientObject({
     MAX_ENTRIES,
   ),
   repair: v.optional(lenientObject({ message: lenientText, atMs: lenientNumber })),
+  exits: lenientArray(
+    lenientObject({ key: lenientText, code: lenientNumber, atMs: lenientNumber }),
+    MAX_ENTRIES,
+  ),
+  shadowedVips: lenientArray(lenientText),
   failing: lenientArray(
     lenientObject({
       service: lenientText,
@@ -105,16 +114,12 @@ export function decodeSummary({ value }: LocalRecord, nowMs: number): NodeSummar
   } catch {
     json = { problems: [{ part: 'summary', message: 'its summary cannot be read' }] }
   }
-  const { hostname, zone, version, dataplane, problems, repair, failing, drains } = v.parse(
-    summarySchema,
-    json,
-  )
+  const { problems, repair, exits, shadowedVips, failing, drains, ...facts } = v.parse(summarySchema, json)
   const clamp = (sinceMs = nowMs) => Math.min(sinceMs, nowMs)
   return {
-    hostname,
-    zone,
-    version,
-    dataplane,
+    ...facts,
+    exits: exits.map(({ key = '', code = 0, atMs = 0 }) => ({ key, code, atMs })),
+    shadowedVips: shadowedVips.flatMap((name) => name ?? []),
     problems: problems.map(({ code = '', part = '', message = '', sinceMs }) => {
       return { code, part, message, sinceMs: clamp(sinceMs) }
     }),

@@ -35,3 +35,9 @@ export function serviceIdOfBackend({
 export function isNameReport(service: string): boolean {
   return !service.includes(':')
 }
+
+/** Sorts service ids by namespace, such as a Compose project, and then by name. Literal VIPs come first. */
+export function sortServiceIds(ids: Iterable<string>): string[] {
+  const groups = Map.groupBy(ids, (id) => /\.(\d*[a-z][^.:]*):/.exec(id)?.[1] ?? '')
+  return [...groups.keys()].sort().flatMap((namespace) => groups.get(namespace)?.sort() ?? [])
+}

@@ -8,6 +8,7 @@ import { NavstarError } from '../base/errors.ts'
 import { backendHostOf } from '../model/backend.ts'
 import { rateCluster } from '../model/cluster-health.ts'
 import type {
+  ClusterEvent,
   HistoryView,
   OverviewView,
   RootCause,
@@ -123,11 +124,7 @@ export async function listServices(
   }
 }
 
-/**
- * Converts a service's traffic counters for the API. The kernel counts connections per backend, so
- * it misses attempts to reach a service that has no usable backend. The rates of such a service are
- * reported as unknown instead of zero.
- */
+/** Not every dataplane counts failures, so a service that is down without any has unknown rates. */
 function serviceTraffic({ health }: ServiceRow, counts: TrafficCounts = {}): TrafficStats {
   return toTrafficStats(health === 'down' && !counts.failures ? { open: counts.open } : counts)
 }
@@ -205,6 +202,11 @@ export async function describeService(
   const clients = assessment.nodes.filter((node) => totals.has(node.id))
   const addresses = new Set(backends.flatMap(({ address, host }) => [address, host]))
   const service = await findService(monitor, id)
+  const tasks = new Set([...backends.map(({ task }) => task), ...(service.lastTasks ?? [])])
+  const isRelated = ({ service: own, task, backend, host = '' }: ClusterEvent) => {
+    if (task !== undefined) return tasks.has(task)
+    return own === undefined ? addresses.has(backend ?? host) : own === id
+  }
   return {
     service,
     name: vip?.kind === 'named' ? `${vip.name}.${zone}` : undefined,
@@ -219,9 +221,8 @@ export async function describeService(
     })),
     ...toServiceCalls(calls.totals, service, assessment.services),
     causes: assessment.causes.filter(({ services }) => services.includes(id)).map(truncateCause),
-    events: inventory.timeline.newest(({ service, backend, host = '' }) =>
-      service === undefined ? addresses.has(backend ?? host) : service === id,
-    ),
+    bypasses: inventory.listBypasses(assessment.recordsOf(id)),
+    events: inventory.timeline.newest(isRelated),
     missing,
   }
 }

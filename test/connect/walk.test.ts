@@ -33,6 +33,7 @@ const CLUSTER = {
     { id: 'one', host: '10.0.0.1', state: 'alive', isSelf: true, problems: [] },
     { id: 'two', host: '10.0.0.2', state: 'alive', isSelf: false, problems: [] },
   ],
+  listBypasses: () => [],
   recordsOf: () => [{ ...BACKEND, taskKey: 'docker/web-1', node: 'two', weight: 1 }],
   backendsOf: () => [{ address: '9.0.2.2:8080', state: 'active' }],
 } as unknown as ClusterState

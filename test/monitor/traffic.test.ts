@@ -73,6 +73,18 @@ it('the meter counts neither old counters nor a reset as traffic', async () => {
   expect(rates).toEqual([undefined, 10, undefined, 3, 2])
 })
 
+it('the history includes the attempts to reach a service without backends', async () => {
+  const clock = new VirtualClock()
+  const dataplane = { statistics: async () => new Map(), openConnections: async () => [] }
+  const rejected = new Map<string, number>()
+  const meter = new TrafficMeter({ services: new Table(), dataplane }, clock, () => rejected)
+  await meter.step()
+  rejected.set('db.shop:5432', 10)
+  clock.leap(10_000)
+  await meter.step()
+  expect(meter.history.of('db.shop:5432').get('0')).toEqual({ requests: 1, failures: 1 })
+})
+
 describe('a traffic query to 1,100 nodes', () => {
   const ids = Array.from({ length: 1100 }, (_, index) => nodeId(index + 1))
 

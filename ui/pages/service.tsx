@@ -1,5 +1,5 @@
 import type { VNode } from 'preact'
-import type { BackendRow, ServiceReport } from '../../src/model/cluster-view.ts'
+import { type BackendRow, BYPASS_HINT, type ServiceReport } from '../../src/model/cluster-view.ts'
 import { CallerAndDependencyCards } from '../components/calls.tsx'
 import { RootCauseList } from '../components/causes.tsx'
 import { TrafficCharts } from '../components/charts.tsx'
@@ -112,6 +112,7 @@ export function ServicePage({ name }: { name: string }): VNode {
         </p>
       )}
       <RootCauseList causes={view.causes} />
+      {view.bypasses.length > 0 && <p>{[...view.bypasses, BYPASS_HINT].join(' ')}</p>}
       <TrafficCharts name={service.id} now={view} />
       <DrainingBackendsAndHostsCard
         targets={backends.flatMap(({ address, host }) => [address, host])}

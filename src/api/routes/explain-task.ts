@@ -5,6 +5,7 @@
  */
 
 import { NavstarError } from '../../base/errors.ts'
+import { parseTaskKey } from '../../model/task.ts'
 import type { Table } from '../../base/table.ts'
 import type { LocalAgent, TaskSource } from '../../discovery/discovery.ts'
 import type { Gossip } from '../../gossip/gossip.ts'
@@ -128,7 +129,7 @@ function findKeys(
 ): readonly string[] {
   const keys = new Set<string>()
   for (const { key, name } of known) {
-    const id = key.slice(key.indexOf('/') + 1)
+    const { id } = parseTaskKey(key)
     if (matches(key) || matches(id) || (name !== undefined && matches(name))) keys.add(key)
   }
   return [...keys].sort()

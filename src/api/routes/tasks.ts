@@ -48,7 +48,7 @@ function matchesText(text: string, names: readonly string[]): boolean {
 }
 
 function sortAndCut(tasks: TaskRow[], limit: number): TaskRow[] {
-  const keyOf = ({ name, host, id }: TaskRow) => `${name} ${host} ${id}`
+  const keyOf = ({ framework, name, host, id }: TaskRow) => `${framework} ${name} ${host} ${id}`
   return tasks.sort((left, right) => (keyOf(left) < keyOf(right) ? -1 : 1)).slice(0, limit)
 }
 

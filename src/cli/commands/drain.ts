@@ -19,7 +19,7 @@ import {
   printView,
 } from '../command.ts'
 import { confirmIfRefused, YES_FLAG } from '../confirm.ts'
-import { formatMissing, formatTable, formatTime } from '../format.ts'
+import { formatBypasses, formatMissing, formatTable, formatTime } from '../format.ts'
 import { fetchNode } from '../names.ts'
 import { type PollResult, pollDaemon, runViewCommand, VIEW_FLAGS } from '../watch.ts'
 
@@ -162,6 +162,8 @@ async function drain(args: ParsedArgs): Promise<number> {
   const report = (text: string) =>
     log(escapeControls(`${formatTime(systemClock.wallMs())}  ${text}`))
   report(head)
+  for (const line of view.drains.filter((each) => each.target === target).flatMap(formatBypasses))
+    report(line)
   const last = await awaitDrained(
     target,
     pollDaemon(() => fetchDrains(args), systemClock),
@@ -223,6 +225,7 @@ function formatDrains({ drains, missing }: DrainsView): string {
   return [
     ...formatTable(['target', 'kind', 'since', 'open connections', 'ordered by'], rows),
     ...drains.flatMap(formatIncompleteDrain),
+    ...drains.flatMap(formatBypasses),
     ...formatMissing(missing),
   ].join('\n')
 }

@@ -22,6 +22,7 @@ import {
 import {
   findPeak,
   formatBackendCounts,
+  formatBypasses,
   formatCauses,
   formatEvents,
   formatMissing,
@@ -193,6 +194,7 @@ function serviceText({ history, kernel, ...view }: ServiceDetails): string {
     ...headLines(view),
     ...formatMissing([...view.missing, ...history.missing]),
     ...formatCauses(view.causes),
+    ...formatSection('Clients that bypass the VIP', formatBypasses(view)),
     ...formatSection(
       'Backends',
       formatTable(

@@ -9,6 +9,7 @@ import type {
   LocalTaskView,
   TaskExplanation,
 } from '../../api/routes/explain-task.ts'
+import { parseTaskKey } from '../../model/task.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import { suggestName } from '../../base/suggest.ts'
 import type { MissingNode, TaskList, TaskRow } from '../../model/cluster-view.ts'
@@ -106,7 +107,7 @@ async function fetchDetails(args: ParsedArgs): Promise<TaskDetails> {
   // This node knows the keys and addresses of all backends, and the entries of its services file.
   const local = await explain(text)
   const key = local.tasks.length === 1 && /[/:]/.test(text) ? local.tasks[0]?.key : undefined
-  const name = key?.slice(key.indexOf('/') + 1) ?? text
+  const name = key === undefined ? text : parseTaskKey(key).id
   const list = await fetchTasks(args, { q: parseEndpoint(name, 0)?.address ?? name })
   const rows = selectTasks(list.tasks, name)
   const missing = [...list.missing]

@@ -37,6 +37,8 @@ export const PROJECT_LABEL = 'navstar.project'
 export const NOMAD_ALLOCATION_LABEL = 'com.hashicorp.nomad.alloc_id'
 const COMPOSE_PROJECT_LABEL = 'com.docker.compose.project'
 export const COMPOSE_SERVICE_LABEL = 'com.docker.compose.service'
+/** Docker's resolver knows no names on these networks. */
+export const DEFAULT_NETWORKS: readonly string[] = ['bridge', 'host', 'none', 'podman']
 const ICC_OPTION = 'com.docker.network.bridge.enable_icc'
 /** Compose sets this label on the containers of `compose run`, which inherit their service's labels. */
 const ONE_OFF_LABEL = 'com.docker.compose.oneoff'
@@ -121,13 +123,16 @@ export function containerToTask(
     isIsolated,
     ...(statefulService && { statefulService }),
   }
+  const name = Name.replace(/^\//, '')
+  const shadowedVips = isIsolated ? [] : listShadowedVips(container, ports)
   return {
-    key: taskKeyOf(FRAMEWORK, id),
+    key: taskKeyOf(FRAMEWORK, `${name}.${id}`),
     id,
     source: 'docker',
     namespace: project ?? FRAMEWORK,
     ...(project && { compose }),
-    name: Name.replace(/^\//, ''),
+    ...(shadowedVips.length > 0 && { shadowedVips }),
+    name,
     runtime: 'docker',
     addresses: network.overlayAddresses,
     phase: isStopping || State.Status === 'stopping' ? 'killing' : 'running',
@@ -147,6 +152,18 @@ export function findComposeProject(labels: DockerLabels | null | undefined): str
     labels?.['com.docker.compose.network']
   if (!isOfCompose || !isHostName(project) || project.includes('.')) return undefined
   return RESERVED_NAMESPACES.includes(toDnsLabel(project)) ? `compose-${project}` : project
+}
+
+function listShadowedVips(
+  { Name, NetworkSettings }: DockerContainer,
+  ports: readonly ReportedPort[],
+): readonly string[] {
+  const names = Object.entries(NetworkSettings.Networks ?? {})
+    .filter(([network]) => !DEFAULT_NETWORKS.includes(network))
+    .flatMap(([, endpoint]) => [Name.replace(/^\//, ''), ...(endpoint?.Aliases ?? [])])
+  const vips = ports.flatMap(({ vips: labels }) => labels.map(splitVipLabel))
+  const own = new Set(vips.map(({ host }) => host.replace(/^\//, '')))
+  return [...own].filter((name) => names.includes(name))
 }
 
 function findStatefulService({ Config, Mounts }: DockerContainer): string | undefined {

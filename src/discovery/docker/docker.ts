@@ -4,6 +4,8 @@
  * their processes end.
  */
 import { existsSync, realpathSync, statSync } from 'node:fs'
+import { toDnsName } from '../../model/dns-name.ts'
+import { parseTaskKey, type TaskExit } from '../../model/task.ts'
 import { pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
@@ -30,6 +32,7 @@ const SHUTDOWN_MS = 30_000
 /** The interval at which the containers' processes are checked during that time. */
 const SHUTDOWN_POLL_MS = 100
 const FIND_TIMEOUT_MS = 1500
+const MAX_EXITS = 8
 const SHORT_ID_LENGTH = 12
 const DOCKERD_PID_FILE = '/run/docker.pid'
 
@@ -45,6 +48,9 @@ export class DockerSource extends TaskSource {
   readonly localNames: Table<string, readonly string[]> = new Table()
   /** The interfaces of all containers on overlay bridges, by endpoint id. */
   readonly endpoints: Table<string, DockerEndpoint> = new Table()
+
+  /** The latest containers that were tasks and failed, oldest first. */
+  exits: readonly TaskExit[] = []
 
   /** Finds a running container by its name or id, even one that is no task. An engine that fails has none. */
   async findContainer(
@@ -62,6 +68,14 @@ export class DockerSource extends TaskSource {
       if (process) return { name: found.Name.replace(/^\//, ''), pid: process.pid }
     }
     return undefined
+  }
+
+  /** The VIPs whose short names Docker answers itself on this host, e.g. `web.blog`. */
+  get shadowedVips(): readonly string[] {
+    const all = [...this.tasks.snapshot.rows.values()].flatMap(({ namespace, shadowedVips = [] }) =>
+      shadowedVips.map((name) => `${toDnsName(name)}.${toDnsName(namespace)}`),
+    )
+    return [...new Set(all)].sort()
   }
 
   override get origin(): string {
@@ -164,6 +178,10 @@ class EngineFollower {
         deps.publish()
       },
       onCompared: (snapshot) => deps.source.onCompared?.(snapshot),
+      onExit: (exit) => {
+        deps.source.exits = [...deps.source.exits, exit].slice(-MAX_EXITS)
+        ctx.log.warn('container exited', { task: parseTaskKey(exit.key).name, code: exit.code })
+      },
       onEndpoints: () => {
         const all = deps.source.mirrors.flatMap(({ endpoints }) => endpoints)
         syncRows(deps.source.endpoints, new Map(all))

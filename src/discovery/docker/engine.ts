@@ -19,7 +19,7 @@ import type { DockerEndpoint } from '../../model/attachment.ts'
 import type { LocalContainer } from '../../model/caller.ts'
 import { type Cidr, parseCidr } from '../../model/cidr.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
-import type { ReportedTask } from '../../model/task.ts'
+import type { ReportedTask, TaskExit } from '../../model/task.ts'
 import {
   type ContainerSummary,
   type DockerContainer,
@@ -77,6 +77,7 @@ export interface EngineListeners {
   ): void
   onCompared(snapshot: EngineSnapshot): void
   onEndpoints(): void
+  onExit(exit: TaskExit): void
 }
 
 interface MirroredContainer {
@@ -223,6 +224,9 @@ export class EngineMirror {
       return
     }
     if (hasDied) {
+      const key = known && this.#toTask(known)?.key
+      const code = Number(Attributes['exitCode'] ?? Attributes['containerExitCode'])
+      if (key && code > 0) this.#listeners.onExit({ key, code, atMs: this.#ctx.clock.wallMs() })
       this.#forget(id)
       if (running) this.#inspect(session, id).signals.clear()
     } else {

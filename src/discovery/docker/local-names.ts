@@ -7,6 +7,7 @@ import { isHostName, toDnsLabel } from '../../model/dns-name.ts'
 import type { ContainerSummary, DockerNetwork } from './api.ts'
 import {
   COMPOSE_SERVICE_LABEL,
+  DEFAULT_NETWORKS,
   findComposeProject,
   hasVipLabels,
   isOverlayNetwork,
@@ -15,7 +16,6 @@ import {
 
 /** A scope keeps only its latest names, because one-off containers have random ones. */
 const MAX_NAMES_PER_SCOPE = 256
-const DEFAULT_NETWORKS = ['bridge', 'host', 'none', 'podman']
 
 export class LocalNames {
   readonly #byScope = new Map<string, Set<string>>()

@@ -7,6 +7,7 @@
  */
 
 import type { DaemonContext } from '../../base/context.ts'
+import { parseTaskKey } from '../../model/task.ts'
 import { ERROR_CODES } from '../../base/error-codes.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -358,11 +359,11 @@ export class LocalBackends {
    * Logs a warning for each unusable VIP label or option of a task. Errors that are also in
    * `before` have already been logged, and are skipped.
    */
-  #report({ id }: Task, now: readonly NavstarError[], before: readonly NavstarError[] = []): void {
+  #report({ key }: Task, now: readonly NavstarError[], before: readonly NavstarError[] = []): void {
     if (now.length === 0) return
     const known = new Set(before.map(({ message }) => message))
     for (const error of now.filter(({ message }) => !known.has(message))) {
-      this.#log.warn('ignoring unusable VIP label or option of task', { task: id, error })
+      this.#log.warn('ignoring unusable VIP label or option of task', { task: parseTaskKey(key).name, error })
     }
   }
 }

@@ -6,6 +6,7 @@
  */
 
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
+import { parseTaskKey } from '../../model/task.ts'
 import { forEachYielding } from '../../base/time-slice.ts'
 import { type BackendRecord, backendHostOf, isExternalBackend } from '../../model/backend.ts'
 import type { NodeRow, RootCause, ServiceRow } from '../../model/cluster-view.ts'
@@ -13,7 +14,7 @@ import { parseEndpoint } from '../../model/endpoint.ts'
 import { type MemberState, type NodeId, visibilityOf } from '../../model/node.ts'
 import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
 import type { MonitorGossip, MonitorL4lb } from '../inputs.ts'
-import { serviceIdOfBackend } from '../service-id.ts'
+import { serviceIdOfBackend, sortServiceIds } from '../service-id.ts'
 import type { Inventory, ServiceBackendSet } from './inventory.ts'
 import { explainMissingServices } from './missing-services.ts'
 import { OUTAGE_PERCENT, type ServiceProber } from './probes.ts'
@@ -37,10 +38,11 @@ const STATE_RANK = { active: 0, draining: 1, inactive: 2 }
 
 /** The health of the whole cluster at one moment. */
 export interface Assessment extends Pick<HealthEvaluator, 'recordsOf' | 'backendsOf'> {
-  /** All services, sorted by health (worst first) and then by name. */
+  /** All services, sorted by health (worst first) and then by namespace and name. */
   readonly services: readonly ServiceRow[]
   /** All nodes, sorted by address, but with unreachable nodes and those with problems first. */
   readonly nodes: readonly NodeRow[]
+  readonly listBypasses: Inventory['listBypasses']
   /** The likely root causes, with complete lists of the affected services and hosts. */
   readonly causes: readonly RootCause[]
 }
@@ -67,6 +69,7 @@ export async function assessHealth(inputs: AssessmentInputs, nowMs: number): Pro
       ...(await findRootCauses({ nowMs, isIsolated, nodes, backends, failing })),
       ...explainMissingServices(inputs.inventory),
     ],
+    listBypasses: (records) => inputs.inventory.listBypasses(records),
     recordsOf: (id) => evaluator.recordsOf(id),
     backendsOf: (id) => evaluator.backendsOf(id),
   }
@@ -145,9 +148,9 @@ class HealthEvaluator {
     const rows: Record<ServiceRow['health'], ServiceRow[]> = { down: [], degraded: [], healthy: [] }
     for (const [id, own] of reports) {
       const lost = inventory.lost.byId.get(id)
-      if (lost !== undefined) rows.down.push(describeLostService(id, lost, own))
+      if (lost !== undefined) rows.down.push(describeLostService(id, lost, inventory.lost.describeTasks(lost), own))
     }
-    await forEachYielding([...inventory.services.keys()].sort(), (id) => {
+    await forEachYielding(sortServiceIds(inventory.services.keys()), (id) => {
       const row = rowOf(id)
       if (row !== undefined) rows[row.health].push(row)
     })
@@ -156,14 +159,13 @@ class HealthEvaluator {
 
   #evaluate(service: string, record: BackendRecord): BackendState {
     const { inventory } = this.#inputs
-    const { taskKey } = record
     const host = backendHostOf(record)
     const node = inventory.nodeRunning(record)
     const zone = isExternalBackend(record)
       ? node && inventory.summaries.get(node)?.zone
       : record.zone
     const { addedMs, changedMs: sinceMs } = inventory.times.get(record) ?? {}
-    const task = taskKey.slice(taskKey.indexOf('/') + 1)
+    const task = parseTaskKey(record.taskKey).name
     const address = formatEndpoint(record)
     return { service, address, host, zone, task, addedMs, sinceMs, ...this.#verdict(record) }
   }

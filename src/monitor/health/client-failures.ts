@@ -12,7 +12,7 @@ import type { FailureSources, MonitorL4lb } from '../inputs.ts'
 import type { NodeSummary } from '../node-summary.ts'
 import { formatServiceId } from '../service-id.ts'
 import { FailureTracker, type Outcomes } from './failure-tracker.ts'
-import type { LostServices } from './lost-services.ts'
+import { type LostServices, setNewest } from './lost-services.ts'
 import { UnknownNames } from './unknown-names.ts'
 
 const SAMPLE_MS = 1000
@@ -34,6 +34,8 @@ interface WatcherDependencies {
 
 /** Samples the failures of this node's clients. */
 export class FailureWatcher {
+  /** The attempts so far that reached no backend, by service id. */
+  readonly rejected: Map<string, number> = new Map()
   readonly #clock: Clock
   readonly #health: DaemonContext['health']
   readonly #inputs: WatcherDependencies
@@ -97,7 +99,7 @@ export class FailureWatcher {
         all.reduce((sum, each) => sum + each.count, 0),
       )
       const id = count > 0 && all[0] ? this.#identify(all[0]) : undefined
-      if (id !== undefined) this.#add(id, count, count)
+      if (id !== undefined) this.#addRejected(id, count)
     }
     // A counter is absent while its service is removed, and may return with its old value.
     const absent = [...(before ?? [])].filter(([key]) => key.endsWith('failed') && !totals.has(key))
@@ -153,9 +155,15 @@ export class FailureWatcher {
     })
   }
 
+  #addRejected(id: string, count: number): void {
+    this.#add(id, count, count)
+    setNewest(this.rejected, id, (this.rejected.get(id) ?? 0) + count)
+  }
+
   #addLookups(id: string, failures = 0): void {
-    this.#add(id, failures, failures)
-    if (failures > 0) this.#wakeup.wake()
+    if (failures === 0) return
+    this.#addRejected(id, failures)
+    this.#wakeup.wake()
   }
 
   /** Keeps one long poll open to the DNS server, and restarts it when the lost services change. */

@@ -25,7 +25,7 @@ import { decodeSummary, type NodeSummary } from '../node-summary.ts'
 import { serviceIdOfBackend } from '../service-id.ts'
 import { LostServices } from './lost-services.ts'
 import type { FailureReport } from './service-health.ts'
-import { backendEvent, describeRecovery, memberEvent, statusEvents, Timeline } from './timeline.ts'
+import { backendEvent, describeRecovery, exitEvents, memberEvent, statusEvents, Timeline } from './timeline.ts'
 
 /** A gossip member's address and state. */
 export interface KnownNode {
@@ -56,6 +56,7 @@ export interface ServiceBackendSet {
 const MAX_EVENTS_AT_ONCE = 200
 /** A backend that fails again within this time has not recovered, and the timeline shows one failure. */
 const FLAP_MS = 10_000
+const MAX_BYPASSES = 5
 
 /** Keeps an up-to-date index of the cluster's nodes, services and reported backend failures. */
 export class Inventory {
@@ -151,6 +152,16 @@ export class Inventory {
     })
   }
 
+  /** Describes the hosts of these backends on which Docker answers the short name of their VIP. */
+  listBypasses(records: readonly BackendRecord[]): string[] {
+    const texts = records.flatMap(({ vip, node = this.#peers.self }) => {
+      const { hostname = this.hostOf(node), shadowedVips } = this.summaries.get(node) ?? {}
+      if (vip.kind !== 'named' || !shadowedVips?.includes(vip.name)) return []
+      return `On ${hostname}, Docker resolves ${vip.label} to the local container for clients on its Docker network, even if it is unhealthy or drained.`
+    })
+    return [...new Set(texts)].slice(0, MAX_BYPASSES)
+  }
+
   /** Counts the backends that a node publishes. Both addresses of a dual-stack task count as one. */
   countBackendsOf(node: NodeId): number {
     const records = this.#registry.countPublishedBy(node)
@@ -209,6 +220,10 @@ export class Inventory {
     else this.summaries.set(node, summary)
     if (before === undefined || summary === undefined) return
     for (const event of statusEvents(this.hostOf(node), before, summary)) this.#addEvent(event)
+    for (const { key, event } of exitEvents(this.hostOf(node), before, summary)) {
+      this.#addEvent(event)
+      this.lost.addExit(key, event.text, this.#clock.wallMs())
+    }
   }
 
   #updateFailureReport(key: string, node: NodeId, isReported: boolean): void {

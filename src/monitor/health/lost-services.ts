@@ -4,6 +4,7 @@
  * difference: the service is down while they still call it, and is otherwise never displayed.
  */
 import type { TableChange } from '../../base/table.ts'
+import { parseTaskKey } from '../../model/task.ts'
 import type { BackendRecord } from '../../model/backend.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import { formatServiceId } from '../service-id.ts'
@@ -12,6 +13,9 @@ import { formatServiceId } from '../service-id.ts'
 export interface LostService {
   /** The VIP's DNS name without the zone. Absent for a literal VIP. */
   readonly name: string | undefined
+  /** The keys of its last tasks, newest first. */
+  readonly taskKeys: readonly string[]
+  /** Their names. */
   readonly tasks: readonly string[]
   /** The wall time at which the last backend was removed. */
   readonly sinceMs: number
@@ -30,16 +34,30 @@ export class LostServices {
   /** Called when a service is lost or returns. */
   onChange: (() => void) | undefined
   readonly #shrinking = new Map<string, LostService>()
+  readonly #exits = new Map<string, { readonly text: string; readonly atMs: number }>()
 
   /** Records that a backend was removed. `isLast` is true if the service has no other. */
   removeBackend(id: string, { taskKey, vip }: BackendRecord, isLast: boolean, nowMs: number): void {
     const before = this.#shrinking.get(id)
-    const earlier = before && nowMs - before.sinceMs < LAST_TASKS_WINDOW_MS ? before.tasks : []
-    const task = taskKey.slice(taskKey.indexOf('/') + 1)
-    const tasks = [...new Set([task, ...earlier])].slice(0, MAX_TASKS)
-    const entry = { name: vip.kind === 'named' ? vip.name : undefined, tasks, sinceMs: nowMs }
+    const earlier = before && nowMs - before.sinceMs < LAST_TASKS_WINDOW_MS ? before.taskKeys : []
+    const taskKeys = [...new Set([taskKey, ...earlier])].slice(0, MAX_TASKS)
+    const tasks = [...new Set(taskKeys.map((key) => parseTaskKey(key).name))]
+    const entry = { name: vip.kind === 'named' ? vip.name : undefined, taskKeys, tasks, sinceMs: nowMs }
     setNewest(isLast ? this.byId : this.#shrinking, id, entry)
     if (isLast) this.onChange?.()
+  }
+
+  /** Records how a task ended. That may become known before or after its backend is removed. */
+  addExit(taskKey: string, text: string, atMs: number): void {
+    setNewest(this.#exits, taskKey, { text, atMs })
+  }
+
+  /** Names a service's last tasks, each with its exit code if it failed. */
+  describeTasks({ taskKeys, sinceMs }: LostService): string[] {
+    return taskKeys.map((key) => {
+      const exit = this.#exits.get(key)
+      return exit && sinceMs - exit.atMs < LAST_TASKS_WINDOW_MS ? exit.text : parseTaskKey(key).name
+    })
   }
 
   /** Records that a service has a backend. */
@@ -57,7 +75,8 @@ export class LostServices {
   }
 }
 
-function setNewest<Key, Value>(map: Map<Key, Value>, key: Key, value: Value): void {
+/** Sets an entry, and drops the oldest one if the map has more than 1,000. */
+export function setNewest<Key, Value>(map: Map<Key, Value>, key: Key, value: Value): void {
   map.delete(key)
   map.set(key, value)
   const [oldest = key] = map.keys()

@@ -28,7 +28,7 @@ export function explainMissingServices(inventory: Inventory): RootCause[] {
         kind: 'deployment',
         title: `${id} has lost its last task`,
         sinceMs: lost.sinceMs,
-        evidence: [`Last tasks: ${formatList(lost.tasks)}.`, clients],
+        evidence: [`Last tasks: ${formatList(inventory.lost.describeTasks(lost))}.`, clients],
         hint: 'Read the logs of these tasks and start the service again, or stop its clients.',
         services: [id],
         hosts,

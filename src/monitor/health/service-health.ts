@@ -90,13 +90,14 @@ function taskPortOf({ host, task, address }: BackendState): string {
 export function describeLostService(
   id: string,
   { tasks, sinceMs }: LostService,
+  endings: readonly string[],
   reports: readonly FailureReport[],
 ): ServiceRow {
   const refused = reports.reduce((sum, { failures = 0 }) => sum + failures, 0)
   return {
     id,
     health: 'down',
-    reason: `its last tasks have ended (${formatList(tasks)}); at least ${formatCount(refused, 'connection')} refused`,
+    reason: `its last tasks have ended (${formatList(endings)}); at least ${formatCount(refused, 'connection')} refused`,
     sinceMs,
     backends: { active: 0, draining: 0, inactive: 0 },
     lastTasks: tasks,

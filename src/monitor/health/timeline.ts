@@ -3,6 +3,7 @@
  * functions that turn changes of nodes and backends into such events.
  */
 import type { BackendRecord } from '../../model/backend.ts'
+import { parseTaskKey, type TaskExit } from '../../model/task.ts'
 import type { ClusterEvent } from '../../model/cluster-view.ts'
 import type { MemberState } from '../../model/node.ts'
 import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
@@ -68,7 +69,7 @@ export function backendEvent(
   now: BackendRecord | undefined,
 ): Change | undefined {
   const event = (record: BackendRecord, change: string): Change => ({
-    text: `backend ${formatEndpoint(record)} ${change}`,
+    text: `backend ${formatBackend(record)} ${change}`,
     isWarning: now?.drainReason === 'unhealthy',
   })
   if (now === undefined) return old && event(old, 'was removed')
@@ -76,6 +77,22 @@ export function backendEvent(
   if (old.weight === now.weight && old.drainReason === now.drainReason) return undefined
   if (now.weight > 0) return event(now, 'takes connections')
   return event(now, `takes no new connections: ${describeDrainReason(now)}`)
+}
+
+function formatBackend(record: BackendRecord): string {
+  const { id, name } = parseTaskKey(record.taskKey)
+  return id === name ? formatEndpoint(record) : `${name} at ${formatEndpoint(record)}`
+}
+
+/** Returns the exits that a node's previous status lacked, each with its timeline event. */
+export function exitEvents(host: string, before: NodeSummary, now: NodeSummary): { key: string; event: Change }[] {
+  const isNew = ({ key, atMs }: TaskExit) =>
+    !before.exits?.some((each) => each.key === key && each.atMs === atMs)
+  return (now.exits ?? []).filter(isNew).map(({ key, code }) => {
+    const task = parseTaskKey(key).name
+    const text = `${task} on ${now.hostname ?? host} exited with ${code}`
+    return { key, event: { text, task, host, isWarning: true } }
+  })
 }
 
 /**

@@ -33,8 +33,14 @@ interface Snapshot {
 
 interface Row {
   readonly service: string
-  readonly counters: BackendTrafficCounters
+  readonly backend: string
+  readonly counters: Counters
 }
+
+type Counters = Omit<BackendTrafficCounters, 'address' | 'port'>
+
+/** Stands for the backend of the attempts that reached none. */
+const NO_BACKEND = 'none'
 
 /** The traffic to one backend of a service. */
 interface BackendTraffic {
@@ -55,12 +61,15 @@ export class TrafficMeter {
   readonly history: TrafficHistory = new TrafficHistory()
   readonly #l4lb: Pick<MonitorL4lb, 'services' | 'dataplane'>
   readonly #clock: Clock
+  readonly #listRejected: () => Iterable<[string, number]>
   readonly #cache: TtlCache<Promise<readonly BackendTraffic[]>>
   /** The last two periodic readings of the kernel's counters, oldest first. */
   #snapshots: readonly Snapshot[] = []
   #idleSteps = Number.POSITIVE_INFINITY
 
-  constructor(l4lb: Pick<MonitorL4lb, 'services' | 'dataplane'>, clock: Clock) {
+  /** @param listRejected returns the attempts so far that reached no backend, by service id */
+  constructor(l4lb: Pick<MonitorL4lb, 'services' | 'dataplane'>, clock: Clock, listRejected: () => Iterable<[string, number]> = () => []) {
+    this.#listRejected = listRejected
     this.#l4lb = l4lb
     this.#clock = clock
     this.#cache = new TtlCache(clock)
@@ -72,8 +81,8 @@ export class TrafficMeter {
   }
 
   /**
-   * Reads the kernel's counters, and returns each service's traffic since the previous call. The
-   * result is also added to the one-hour traffic history.
+   * Reads the kernel's counters, and returns the traffic to each service's backends since the previous
+   * call. The one-hour traffic history also gets the attempts that reached no backend.
    *
    * @throws NavstarError if the kernel's counters cannot be read
    */
@@ -82,13 +91,14 @@ export class TrafficMeter {
     let totals: CounterMap = new Map()
     try {
       const now = await this.#read()
-      if (before !== undefined) totals = byService(trafficBetween(before, now))
+      const traffic = before && trafficBetween(before, now)
+      if (traffic) totals = byService(traffic)
       const limit = now.rows.size + MAX_REMOVED_BACKENDS
       for (const [key, row] of before?.rows ?? []) {
         if (!now.rows.has(key) && now.rows.size < limit) now.rows.set(key, row)
       }
       this.#snapshots = [before ?? now, now]
-      return totals
+      return traffic ? byService(traffic.filter(({ backend }) => backend !== NO_BACKEND)) : totals
     } finally {
       this.#idleSteps = totals.get(TOTAL_ID)?.requests ? 0 : this.#idleSteps + 1
       this.#cache.sweep()
@@ -120,8 +130,15 @@ export class TrafficMeter {
       if (served === undefined) continue
       const service = formatServiceId(served)
       for (const counters of all.filter(({ connections }) => connections)) {
-        rows.set(`${key} ${formatEndpoint(counters)}`, { service, counters })
+        const backend = formatEndpoint(counters)
+        rows.set(`${key} ${backend}`, { service, backend, counters })
       }
+    }
+    // If the dataplane counts no failures, these would make the other services appear to have none.
+    if (rows.values().some(({ counters }) => counters.failures === undefined)) return { atMs, rows }
+    for (const [service, count] of this.#listRejected()) {
+      const counters = { connections: count, failures: count }
+      rows.set(service, { service, backend: NO_BACKEND, counters })
     }
     return { atMs, rows }
   }
@@ -146,17 +163,17 @@ function isUsed({ requests, failures, open }: TrafficCounts): boolean {
 
 function trafficBetween(before: Snapshot, now: Snapshot): BackendTraffic[] {
   const seconds = Math.max(1, (now.atMs - before.atMs) / 1000)
-  return [...now.rows].map(([key, { service, counters }]) => {
+  return [...now.rows].map(([key, { service, backend, counters }]) => {
     const old = before.rows.get(key)?.counters
     const isReset = (old?.connections ?? 0) > (counters.connections ?? 0)
     const counts = countsBetween(isReset ? undefined : old, counters, seconds)
-    return { service, backend: formatEndpoint(counters), counts }
+    return { service, backend, counts }
   })
 }
 
 function countsBetween(
-  old: BackendTrafficCounters | undefined,
-  now: BackendTrafficCounters,
+  old: Counters | undefined,
+  now: Counters,
   seconds: number,
 ): TrafficCounts {
   const rate = (to: number, from = 0) => roundToThousandths(Math.max(0, to - from) / seconds)

@@ -203,6 +203,16 @@ test('a container of Compose belongs to its project, and has Docker’s names th
   expect(toTask('marathon', shared)?.namespace).toBe('compose-marathon')
 })
 
+test.each([
+  ['navstar', ['web']],
+  ['bridge', undefined],
+  ['shop.default', undefined],
+])('an alias on the network %s hides the VIPs %j', (name, expected) => {
+  const Networks = { [name]: { IPAddress: '9.0.1.2', Aliases: ['web'] } }
+  const task = containerToTask({ ...WEB, NetworkSettings: { Networks } }, false, SURROUNDINGS)
+  expect([task?.name, task?.shadowedVips]).toEqual(['web-1', expected])
+})
+
 test('a label that only begins with the letters of VIP is not a VIP label', () => {
   const keys = ['VIP', 'VIP0', 'vip_web', 'VIPER_URL', 'vipps.team']
   expect(keys.filter((key) => hasVipLabels({ [key]: '/web:80' }))).toEqual(keys.slice(0, 3))

@@ -1,4 +1,7 @@
 import { describe, expect, it } from 'vitest'
+import { type Ip } from '../../../src/model/ip.ts'
+import { sendProbe } from '../../../src/kernel/probe.ts'
+import { createPing, SMALL_PACKET_BYTES } from '../../../src/kernel/path-mtu.ts'
 import type { Service } from '../../../src/model/vip.ts'
 import { hasNftables } from './masquerade.ts'
 import { ADDRESSES, BRIDGE, type Site, UPLINK } from './network.ts'
@@ -84,6 +87,12 @@ describe.each(VARIANTS)('the $kind dataplane on $network', (variant) => {
       expect(exchange?.client.address, 'client as the backend sees it').toBe(expected)
     },
   )
+
+  it.each([4, 6] as const)('answers an IPv%i ping to a VIP from a container', async (family) => {
+    const namespace = fixture().sandbox.namespacePath('c2')
+    const ping = createPing(sendProbe, VIPS.remote.address[family] as Ip, namespace)
+    await expect.poll(() => ping(SMALL_PACKET_BYTES), { timeout: 10_000 }).toBe('answered')
+  })
 
   /** With eBPF, the backend sees the same client address as on a direct connection. */
   async function clientAsSeenDirectly({ transport, family, prefix, client, backend }: Cell) {

@@ -101,6 +101,7 @@ fn decode_known(name: &str, body: &NftObjectAttributes<'_>) -> Option<Expression
         "hash" => hash(body),
         "nat" => nat(body),
         "masq" => body.is_empty().then_some(Expression::Masquerade {}),
+        "redir" => body.is_empty().then_some(Expression::Redirect {}),
         "notrack" => Some(Expression::Notrack {}),
         "reject" => reject(body),
         "ct" => ct(body),

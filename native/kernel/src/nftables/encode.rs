@@ -215,6 +215,7 @@ fn put_action(writer: &mut AttributeListBuilder, expression: &Expression) {
             }
         }),
         Expression::Masquerade {} => put_named(writer, "masq", |_| {}),
+        Expression::Redirect {} => put_named(writer, "redir", |_| {}),
         Expression::Notrack {} => put_named(writer, "notrack", |_| {}),
         Expression::Setport { offset, sreg } => put_named(writer, "payload", |writer| {
             put_register(writer, 5, *sreg);

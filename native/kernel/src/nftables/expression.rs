@@ -155,6 +155,8 @@ pub enum Expression {
     },
     /// Translates the connection's source to the address of the outgoing interface.
     Masquerade {},
+    /// Translates the connection's destination to an address of this host.
+    Redirect {},
     /// Keeps the packet out of connection tracking.
     Notrack {},
     /// Overwrites a TCP or UDP port without connection tracking, and updates the checksum.

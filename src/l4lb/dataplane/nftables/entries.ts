@@ -40,8 +40,11 @@ import { encodeSelector } from './slot-selector.ts'
  */
 export const CHAINS_SET = 'classes'
 
+/** The sets of addresses, which several services can have in common. */
+const SHARED_SETS = ['self4', 'self6', 'served4', 'served6'] as const
+
 /** The nftables sets and maps whose elements are derived from the VIPs and their backends. */
-const SERVICE_SETS = ['vips4', 'slots4', 'self4', 'vips6', 'slots6', 'self6'] as const
+const SERVICE_SETS = ['vips4', 'slots4', 'vips6', 'slots6', ...SHARED_SETS] as const
 
 /**
  * Tells the daemon's cache of nftables set elements how to handle deletions. In the sets listed
@@ -50,7 +53,7 @@ const SERVICE_SETS = ['vips4', 'slots4', 'self4', 'vips6', 'slots6', 'self6'] as
  * removed.
  */
 export const NFT_CACHE_OPTIONS: CacheOptions = {
-  shared: [CHAINS_SET, 'self4', 'self6'],
+  shared: [CHAINS_SET, ...SHARED_SETS],
   retained: [CHAINS_SET],
 }
 
@@ -88,11 +91,10 @@ export function toNftEntries(service: Service): readonly CacheEntry[] {
     entries.push({ table: selfTable, key: address + address, value: '' })
   }
   if (slots.length > 0)
-    entries.push({
-      table: CHAINS_SET,
-      key: toSlotChainId(family, selector),
-      value: '',
-    })
+    entries.push(
+      { table: CHAINS_SET, key: toSlotChainId(family, selector), value: '' },
+      { table: `served${family}`, key: vip.slice(0, addressBytes), value: '' },
+    )
   return entries
 }
 
@@ -135,12 +137,9 @@ export async function readNftEntries(
   return found
 }
 
-/**
- * Returns the service to which an nftables set element belongs. Returns undefined for the sets
- * `self4` and `self6`, which hold backend addresses that several services can share.
- */
+/** Returns the service to which an nftables set element belongs, unless its set is shared. */
 function findOwner(set: (typeof SERVICE_SETS)[number], vip: string): ServiceKey | undefined {
-  if (set.startsWith('self')) return undefined
+  if (SHARED_SETS.some((each) => each === set)) return undefined
   const address = decodeSetKey(binaryStringsToBytes([vip]), 0, familyIn(set))
   return address && serviceKeyOf(address)
 }

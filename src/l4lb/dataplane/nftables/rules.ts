@@ -131,6 +131,17 @@ export function vipJumpRules(chain: string): NftRule[] {
   return ([4, 6] as const).map((family) => [...matchVip(family), jumpToChain(chain)])
 }
 
+/** Builds the rules that let this host answer a ping to a VIP with backends, as it does with IPVS. */
+export function pingRules(): NftRule[] {
+  return ([4, 6] as const).map((family) => [
+    ...matchProtocol(family === 4 ? '01' : '3a'),
+    ...matchFamily(family),
+    loadIp(family, 'destination'),
+    lookupInSet(`served${family}`),
+    { expr: 'redirect' },
+  ])
+}
+
 /** Sends the first packet of a connection, and any untracked packet, to `chain`. */
 export function newFlowRule(chain: string): NftRule {
   const { established, related, invalid } = CT_STATE

@@ -11,7 +11,8 @@
  * slow, because the kernel walks it on every commit. A map from N to chain crashes Debian 12's
  * `nft` when it lists the table.
  *
- * Other connections never reach `services`, so they cost one lookup in `vips4`.
+ * Other connections never reach `services`, so they cost one lookup in `vips4`. The host itself answers
+ * pings to the addresses in `served4`, which are the VIPs that have an active backend.
  *
  * A commit between two lookups can make a packet pick a slot that no longer exists. Untranslated
  * packets therefore pass through `services` a second time. A packet that is still addressed to a
@@ -55,6 +56,7 @@ import {
   invalidGotoRule,
   masqueradeRules,
   newFlowRule,
+  pingRules,
   refusalRule,
   rejectionActivityRule,
   rejectionCounterRules,
@@ -107,7 +109,7 @@ const MAX_COUNTED = 16_384
 /** Returns the declarations of all sets and maps in the table. */
 export function buildSets(): NftSetDefinition[] {
   const families = ([4, 6] as const).flatMap((family): NftSetDefinition[] => {
-    const { addressType } = NFT_FAMILIES[family]
+    const { addressType, addressBytes } = NFT_FAMILIES[family]
     const vipType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
     const { vipKey, slotKey, endpoint, memberKey } = ELEMENT_BYTES[family]
     const shared = { isMap: true } as const
@@ -152,6 +154,7 @@ export function buildSets(): NftSetDefinition[] {
           keyType: concatNftTypes(addressType, addressType),
         },
       },
+      { name: `served${family}`, spec: { keyLength: addressBytes, keyType: addressType } },
       {
         name: `strays${family}`,
         spec: { ...flowSetSpec(family), isDynamic: true, sizeHint: MAX_STRAYS },
@@ -213,7 +216,7 @@ export const DISPATCH_CHAIN = 'services'
  */
 export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
   const dispatch = [jumpToChain(DISPATCH_CHAIN)]
-  const translate = vipJumpRules(TRANSLATE_CHAIN)
+  const translate = [...vipJumpRules(TRANSLATE_CHAIN), ...pingRules()]
   const count = [acceptUntranslatedRule(), counterRule(4), counterRule(6)]
   const refused = {
     name: REFUSED_CHAIN,

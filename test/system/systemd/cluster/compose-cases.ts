@@ -140,7 +140,10 @@ export function describeCompose(getLan: () => Lan): void {
       const resolve = (name: string) =>
         inside(1, 'shop-proxy-1', `ask-glibc ${name}; ask-musl ${name}`)
       expect(await resolve('db.corp.example')).toBe('192.0.2.8\n192.0.2.8')
-      await host(2).sh('docker stop shop-db-1')
+      await host(2).sh('docker kill shop-db-1')
+      await expect
+        .poll(async () => (await host(1).try('navstar status --cluster')).output, POLL_OPTIONS)
+        .toContain('shop-db-1 on host2 exited with 137')
       await expect.poll(() => resolve('db'), POLL_OPTIONS).not.toMatch(/\d+\.\d+/)
       expect(await host(1).try('timeout 3 navstar services wait db.shop')).toMatchObject({
         exitCode: 124,
