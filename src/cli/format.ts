@@ -4,7 +4,6 @@
  * zero.
  */
 import type { UserFacingError } from '../base/errors.ts'
-import { BYPASS_HINT } from '../model/cluster-view.ts'
 import { formatCount, formatList, toSingleLine } from '../base/text.ts'
 import type {
   ClusterEvent,
@@ -13,6 +12,7 @@ import type {
   ServiceRow,
   TrafficStats,
 } from '../model/cluster-view.ts'
+import { BYPASS_HINT } from '../model/cluster-view.ts'
 import { alignColumns } from './command.ts'
 
 /** The column headings for {@link trafficCells}. */
@@ -116,7 +116,11 @@ export function formatEvents(events: readonly ClusterEvent[], ownService?: strin
   return older > 0 ? [...lines, `and ${older} older: see --json`] : lines
 }
 
-export function formatBypasses({ bypasses = [] }: { readonly bypasses?: readonly string[] }): string[] {
+export function formatBypasses({
+  bypasses = [],
+}: {
+  readonly bypasses?: readonly string[]
+}): string[] {
   return bypasses.length > 0 ? [...bypasses.map(toSingleLine), BYPASS_HINT] : []
 }
 

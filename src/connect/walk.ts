@@ -4,7 +4,6 @@
  * also examined on its own node. No probe sends data to a TCP server.
  */
 import * as v from 'valibot'
-import { parseTaskKey } from '../model/task.ts'
 import { NavstarError } from '../base/errors.ts'
 import { formatCount, formatList } from '../base/text.ts'
 import { createPing, findPathMtu, testPathMtu } from '../kernel/path-mtu.ts'
@@ -14,6 +13,7 @@ import { type BackendRow, BYPASS_HINT, type NodeRow } from '../model/cluster-vie
 import type { ConnectReport } from '../model/connect-view.ts'
 import { familyOf, type Ip, isLoopback } from '../model/ip.ts'
 import type { NodeId } from '../model/node.ts'
+import { parseTaskKey } from '../model/task.ts'
 import { formatEndpoint, type Service } from '../model/vip.ts'
 import {
   type BackendEvidence,

@@ -85,11 +85,9 @@ export async function listDrains(monitor: ClusterMonitor): Promise<DrainsView> {
   const drains = new Map<string, DrainsView['drains'][number]>()
   for (const [id, { host }] of [...nodes].filter(([, { state }]) => state !== 'left')) {
     for (const { target, sinceMs, origin } of summaries.get(id)?.drains ?? []) {
-      const isHost = target === WHOLE_HOST
-      const drain = { target: isHost ? host : target, kind: isHost ? 'host' : 'backend' } as const
-      const own = summaries.get(id)?.shadowedVips?.length ? monitor.l4lb.registry.publishedBy(id) : []
-      const bypasses = monitor.inventory.listBypasses(isHost ? own : findBackendsByEndpoint(target, own))
-      drains.set(drain.target, { ...drain, sinceMs, origin, ...(bypasses.length > 0 && { bypasses }) })
+      const notes = { sinceMs, origin, ...findBypasses(monitor, id, target) }
+      if (target === WHOLE_HOST) drains.set(host, { target: host, kind: 'host', ...notes })
+      else drains.set(target, { target, kind: 'backend', ...notes })
     }
   }
   if (drains.size === 0) return { drains: [], missing: [] }
@@ -109,6 +107,13 @@ export async function listDrains(monitor: ClusterMonitor): Promise<DrainsView> {
     }),
     missing,
   }
+}
+
+function findBypasses({ inventory, l4lb }: ClusterMonitor, node: NodeId, target: string) {
+  if (!inventory.summaries.get(node)?.shadowedVips?.length) return undefined
+  const own = l4lb.registry.publishedBy(node)
+  const drained = target === WHOLE_HOST ? own : findBackendsByEndpoint(target, own)
+  return { bypasses: inventory.listBypasses(drained) }
 }
 
 function listExternalBackends({ l4lb }: ClusterMonitor): BackendRecord[] {

@@ -6,12 +6,12 @@
  */
 
 import { isDeepStrictEqual } from 'node:util'
-import { type TaskExit } from '../model/task.ts'
 import * as v from 'valibot'
 import type { Repair } from '../base/health.ts'
 import { Table } from '../base/table.ts'
 import type { NodeProblem } from '../model/cluster-view.ts'
 import { type LocalRecord, type LocalRecordId, localIdOf, RECORD_KINDS } from '../model/record.ts'
+import type { TaskExit } from '../model/task.ts'
 import { lenientArray, lenientNumber, lenientObject, lenientText } from './json.ts'
 import { isNameReport } from './service-id.ts'
 
@@ -114,7 +114,10 @@ export function decodeSummary({ value }: LocalRecord, nowMs: number): NodeSummar
   } catch {
     json = { problems: [{ part: 'summary', message: 'its summary cannot be read' }] }
   }
-  const { problems, repair, exits, shadowedVips, failing, drains, ...facts } = v.parse(summarySchema, json)
+  const { problems, repair, exits, shadowedVips, failing, drains, ...facts } = v.parse(
+    summarySchema,
+    json,
+  )
   const clamp = (sinceMs = nowMs) => Math.min(sinceMs, nowMs)
   return {
     ...facts,

@@ -65,6 +65,7 @@ export const FAKE_CLUSTER_API_ROUTES: ApiRoutes = {
     return { total: 99, offset: 0, services, traffic, missing: SAMPLE_UNREACHABLE_NODES }
   },
   '/v1/navstar/cluster/services/show': (): ServiceReport => ({
+    bypasses: [],
     service: WEB,
     addresses: ['11.0.0.1:80'],
     options: '',

@@ -5,13 +5,13 @@
  */
 
 import { NavstarError } from '../../base/errors.ts'
-import { parseTaskKey } from '../../model/task.ts'
 import type { Table } from '../../base/table.ts'
 import type { LocalAgent, TaskSource } from '../../discovery/discovery.ts'
 import type { Gossip } from '../../gossip/gossip.ts'
 import { type AddressPolicy, explainPort, type PortExplanation } from '../../l4lb/l4lb.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { Task, TaskKey } from '../../model/task.ts'
+import { parseTaskKey } from '../../model/task.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import type { ApiRoutes } from '../route.ts'
 import { type DiscoveryView, describeSource } from './discovery.ts'

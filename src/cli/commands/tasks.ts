@@ -9,11 +9,11 @@ import type {
   LocalTaskView,
   TaskExplanation,
 } from '../../api/routes/explain-task.ts'
-import { parseTaskKey } from '../../model/task.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import { suggestName } from '../../base/suggest.ts'
 import type { MissingNode, TaskList, TaskRow } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
+import { parseTaskKey } from '../../model/task.ts'
 import { type CliCommand, type CliGroup, callDaemonApi, type ParsedArgs } from '../command.ts'
 import { formatListedCount, formatMissing, formatTable } from '../format.ts'
 import { fetchNetworkName } from '../names.ts'

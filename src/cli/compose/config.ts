@@ -149,7 +149,9 @@ export async function readComposeProject(
     () => true,
     () => false,
   )
-  const [command, ...verb] = isPlugin ? (['docker', 'compose'] as const) : (['docker-compose'] as const)
+  const [command, ...verb] = isPlugin
+    ? (['docker', 'compose'] as const)
+    : (['docker-compose'] as const)
   return execCommand(command, [...verb, ...args], extra)
     .then((text) => parseComposeProject(JSON.parse(text)))
     .catch((error: unknown) => {

@@ -4,14 +4,14 @@
  * their processes end.
  */
 import { existsSync, realpathSync, statSync } from 'node:fs'
-import { toDnsName } from '../../model/dns-name.ts'
-import { parseTaskKey, type TaskExit } from '../../model/task.ts'
 import { pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { syncRows, Table } from '../../base/table.ts'
 import type { HostLink } from '../../kernel/host-links.ts'
 import type { DockerEndpoint } from '../../model/attachment.ts'
+import { toDnsName } from '../../model/dns-name.ts'
+import { parseTaskKey, type TaskExit } from '../../model/task.ts'
 import { DOCKER_SOCKET, PODMAN_SOCKET } from '../config.ts'
 import { type SourcePast, TaskSource } from '../source.ts'
 import { type DockerContainer, inspectContainer, isEngineDown, listEngineSockets } from './api.ts'

@@ -224,9 +224,7 @@ export class EngineMirror {
       return
     }
     if (hasDied) {
-      const key = known && this.#toTask(known)?.key
-      const code = Number(Attributes['exitCode'] ?? Attributes['containerExitCode'])
-      if (key && code > 0) this.#listeners.onExit({ key, code, atMs: this.#ctx.clock.wallMs() })
+      if (known) this.#reportExit(known, event)
       this.#forget(id)
       if (running) this.#inspect(session, id).signals.clear()
     } else {
@@ -235,6 +233,12 @@ export class EngineMirror {
       else if (Action === 'kill') signals.add(Attributes['signal'] ?? '')
     }
     if (known) this.#report(session)
+  }
+
+  #reportExit(known: MirroredContainer, { Actor: { Attributes } }: DockerEvent): void {
+    const key = this.#toTask(known)?.key
+    const code = Number(Attributes['exitCode'] ?? Attributes['containerExitCode'])
+    if (key && code > 0) this.#listeners.onExit({ key, code, atMs: this.#ctx.clock.wallMs() })
   }
 
   /** Reads the engine's lists, and inspects the containers that differ from the mirror. */

@@ -7,7 +7,6 @@
  */
 
 import type { DaemonContext } from '../../base/context.ts'
-import { parseTaskKey } from '../../model/task.ts'
 import { ERROR_CODES } from '../../base/error-codes.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -28,6 +27,7 @@ import {
 } from '../../model/limits.ts'
 import type { LocalityZone } from '../../model/node.ts'
 import type { Task, TaskKey, TaskPort, VipBinding, VipLabel } from '../../model/task.ts'
+import { parseTaskKey } from '../../model/task.ts'
 import { type DrainReason, formatEndpoint, type VipOptions } from '../../model/vip.ts'
 import type { AddressPolicy } from '../vips/address-policy.ts'
 
@@ -363,7 +363,10 @@ export class LocalBackends {
     if (now.length === 0) return
     const known = new Set(before.map(({ message }) => message))
     for (const error of now.filter(({ message }) => !known.has(message))) {
-      this.#log.warn('ignoring unusable VIP label or option of task', { task: parseTaskKey(key).name, error })
+      this.#log.warn('ignoring unusable VIP label or option of task', {
+        task: parseTaskKey(key).name,
+        error,
+      })
     }
   }
 }

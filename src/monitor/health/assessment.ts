@@ -6,12 +6,12 @@
  */
 
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
-import { parseTaskKey } from '../../model/task.ts'
 import { forEachYielding } from '../../base/time-slice.ts'
 import { type BackendRecord, backendHostOf, isExternalBackend } from '../../model/backend.ts'
 import type { NodeRow, RootCause, ServiceRow } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { type MemberState, type NodeId, visibilityOf } from '../../model/node.ts'
+import { parseTaskKey } from '../../model/task.ts'
 import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
 import type { MonitorGossip, MonitorL4lb } from '../inputs.ts'
 import { serviceIdOfBackend, sortServiceIds } from '../service-id.ts'
@@ -148,7 +148,8 @@ class HealthEvaluator {
     const rows: Record<ServiceRow['health'], ServiceRow[]> = { down: [], degraded: [], healthy: [] }
     for (const [id, own] of reports) {
       const lost = inventory.lost.byId.get(id)
-      if (lost !== undefined) rows.down.push(describeLostService(id, lost, inventory.lost.describeTasks(lost), own))
+      if (lost !== undefined)
+        rows.down.push(describeLostService(id, lost, inventory.lost.describeTasks(lost), own))
     }
     await forEachYielding(sortServiceIds(inventory.services.keys()), (id) => {
       const row = rowOf(id)

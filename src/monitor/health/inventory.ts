@@ -25,7 +25,14 @@ import { decodeSummary, type NodeSummary } from '../node-summary.ts'
 import { serviceIdOfBackend } from '../service-id.ts'
 import { LostServices } from './lost-services.ts'
 import type { FailureReport } from './service-health.ts'
-import { backendEvent, describeRecovery, exitEvents, memberEvent, statusEvents, Timeline } from './timeline.ts'
+import {
+  backendEvent,
+  describeRecovery,
+  exitEvents,
+  memberEvent,
+  statusEvents,
+  Timeline,
+} from './timeline.ts'
 
 /** A gossip member's address and state. */
 export interface KnownNode {

@@ -4,8 +4,8 @@
  * difference: the service is down while they still call it, and is otherwise never displayed.
  */
 import type { TableChange } from '../../base/table.ts'
-import { parseTaskKey } from '../../model/task.ts'
 import type { BackendRecord } from '../../model/backend.ts'
+import { parseTaskKey } from '../../model/task.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import { formatServiceId } from '../service-id.ts'
 
@@ -42,7 +42,12 @@ export class LostServices {
     const earlier = before && nowMs - before.sinceMs < LAST_TASKS_WINDOW_MS ? before.taskKeys : []
     const taskKeys = [...new Set([taskKey, ...earlier])].slice(0, MAX_TASKS)
     const tasks = [...new Set(taskKeys.map((key) => parseTaskKey(key).name))]
-    const entry = { name: vip.kind === 'named' ? vip.name : undefined, taskKeys, tasks, sinceMs: nowMs }
+    const entry = {
+      name: vip.kind === 'named' ? vip.name : undefined,
+      taskKeys,
+      tasks,
+      sinceMs: nowMs,
+    }
     setNewest(isLast ? this.byId : this.#shrinking, id, entry)
     if (isLast) this.onChange?.()
   }

@@ -3,9 +3,9 @@
  * functions that turn changes of nodes and backends into such events.
  */
 import type { BackendRecord } from '../../model/backend.ts'
-import { parseTaskKey, type TaskExit } from '../../model/task.ts'
 import type { ClusterEvent } from '../../model/cluster-view.ts'
 import type { MemberState } from '../../model/node.ts'
+import { parseTaskKey, type TaskExit } from '../../model/task.ts'
 import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
 import { isSameProblem, type NodeSummary, WHOLE_HOST } from '../node-summary.ts'
 
@@ -85,7 +85,11 @@ function formatBackend(record: BackendRecord): string {
 }
 
 /** Returns the exits that a node's previous status lacked, each with its timeline event. */
-export function exitEvents(host: string, before: NodeSummary, now: NodeSummary): { key: string; event: Change }[] {
+export function exitEvents(
+  host: string,
+  before: NodeSummary,
+  now: NodeSummary,
+): { key: string; event: Change }[] {
   const isNew = ({ key, atMs }: TaskExit) =>
     !before.exits?.some((each) => each.key === key && each.atMs === atMs)
   return (now.exits ?? []).filter(isNew).map(({ key, code }) => {

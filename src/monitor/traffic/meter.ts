@@ -68,7 +68,11 @@ export class TrafficMeter {
   #idleSteps = Number.POSITIVE_INFINITY
 
   /** @param listRejected returns the attempts so far that reached no backend, by service id */
-  constructor(l4lb: Pick<MonitorL4lb, 'services' | 'dataplane'>, clock: Clock, listRejected: () => Iterable<[string, number]> = () => []) {
+  constructor(
+    l4lb: Pick<MonitorL4lb, 'services' | 'dataplane'>,
+    clock: Clock,
+    listRejected: () => Iterable<[string, number]> = () => [],
+  ) {
     this.#listRejected = listRejected
     this.#l4lb = l4lb
     this.#clock = clock
@@ -135,7 +139,8 @@ export class TrafficMeter {
       }
     }
     // If the dataplane counts no failures, these would make the other services appear to have none.
-    if (rows.values().some(({ counters }) => counters.failures === undefined)) return { atMs, rows }
+    if ([...rows.values()].some(({ counters }) => counters.failures === undefined))
+      return { atMs, rows }
     for (const [service, count] of this.#listRejected()) {
       const counters = { connections: count, failures: count }
       rows.set(service, { service, backend: NO_BACKEND, counters })
@@ -171,11 +176,7 @@ function trafficBetween(before: Snapshot, now: Snapshot): BackendTraffic[] {
   })
 }
 
-function countsBetween(
-  old: Counters | undefined,
-  now: Counters,
-  seconds: number,
-): TrafficCounts {
+function countsBetween(old: Counters | undefined, now: Counters, seconds: number): TrafficCounts {
   const rate = (to: number, from = 0) => roundToThousandths(Math.max(0, to - from) / seconds)
   const times: Record<string, number> = {}
   for (const [power, count] of now.connectTimes?.entries() ?? []) {
