@@ -134,18 +134,6 @@ export const OVERLAY_ERRORS = {
     summary: 'A network’s definition differs from this node’s configuration',
     hint: 'The cluster’s definition applies. Change it with navstar networks set, or correct the configuration.',
   },
-  PROJECT_INVALID: {
-    summary: 'A Compose project cannot be prepared',
-    hint: 'Check the files with `docker compose config`.',
-  },
-  PROJECT_NOT_READY: {
-    summary: 'Some hosts do not have the networks of a Compose project yet',
-    hint: 'See `navstar status --cluster`. The hosts keep trying, and the command can be repeated.',
-  },
-  PROJECT_RANGE_EXHAUSTED: {
-    summary: 'No address range is free for a network of a Compose project',
-    hint: 'Remove a project that `navstar compose list` shows as unused, or set project-range to another unused block on this host and run `navstar config reload`.',
-  },
   NETWORK_EXISTS: {
     summary: 'A network with this name already exists',
     hint: 'See navstar networks show NETWORK; change it with navstar networks set.',
@@ -185,6 +173,18 @@ export const OVERLAY_ERRORS = {
   PORT_TAKEN: {
     summary: 'The host port is in use by the host or by another container',
     hint: 'Choose another host port; the cause shows what uses this one.',
+  },
+  PROJECT_INVALID: {
+    summary: 'A Compose project cannot be prepared',
+    hint: 'Check the files with `docker compose config`.',
+  },
+  PROJECT_NOT_READY: {
+    summary: 'Some hosts do not have the networks of a Compose project yet',
+    hint: 'See `navstar status --cluster`. The hosts keep trying, and the command can be repeated.',
+  },
+  PROJECT_RANGE_EXHAUSTED: {
+    summary: 'No address range is free for a network of a Compose project',
+    hint: 'Remove a project that `navstar compose list` shows as unused, or set project-range to another unused block on this host and run `navstar config reload`.',
   },
   STORE_FORBIDDEN: {
     summary: 'The allocation store denied access to this node',

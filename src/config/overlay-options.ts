@@ -56,7 +56,7 @@ export const OVERLAY_OPTIONS: SectionOptions<OverlayOptions> = {
   projectRange: {
     name: 'project-range',
     placeholder: 'CIDR',
-    help: 'The IPv4 block from which navstar compose init takes the ranges of a project’s networks',
+    help: 'The IPv4 block for the networks of Compose projects',
     defaultText: formatCidr(OVERLAY_DEFAULTS.projectRange),
     parse: parseProjectRange,
   },

@@ -29,7 +29,6 @@ import { watchMasters, watchSource } from './problems.ts'
 import type { SourceContext, TaskSource } from './source.ts'
 
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
-export { isEngineDown } from './docker/api.ts'
 export type { DockerSource } from './docker/docker.ts'
 export {
   type DockerNetworksView,

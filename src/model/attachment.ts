@@ -3,6 +3,7 @@
  * runtimes (CNI and Docker) to the overlay's address management.
  */
 import type { Brand } from './brand.ts'
+import { fnv1a } from './fnv.ts'
 import type { Ip } from './ip.ts'
 import type { Mac } from './mac.ts'
 import type { NetworkName } from './network.ts'
@@ -34,13 +35,7 @@ export function attachmentKeyOf(id: AttachmentId): AttachmentKey {
  * **Source:** `derive_host_veth_name` in `native/cni/src/call.rs`
  */
 export function hostVethNameOf({ containerId, interfaceName }: AttachmentId): string {
-  let hash = 0xcbf2_9ce4_8422_2325n
-  for (const byte of Buffer.from(`${containerId}/${interfaceName}`)) {
-    hash = BigInt.asUintN(64, (hash ^ BigInt(byte)) * 0x0100_0000_01b3n)
-  }
-  return `nv${BigInt.asUintN(52, hash ^ (hash >> 52n))
-    .toString(16)
-    .padStart(13, '0')}`
+  return `nv${fnv1a(`${containerId}/${interfaceName}`, 13)}`
 }
 
 /** Forwards a port of the host to a port of the container. */

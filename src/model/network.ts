@@ -3,8 +3,8 @@
  * subnets of equal size. Each node leases subnets for its containers and reaches other nodes
  * through its VTEP.
  */
-import { hash } from 'node:crypto'
 import type { Brand } from './brand.ts'
+import { fnv1a } from './fnv.ts'
 import { addressBitsOf, type Cidr } from './cidr.ts'
 import { familyOf, type Ip, type Ipv4, type Ipv6, ipFromBigint, ipToBigint } from './ip.ts'
 import type { Mac } from './mac.ts'
@@ -31,7 +31,7 @@ export function parseNetworkName(text: string): NetworkName | undefined {
  */
 export function bridgeNameOf(network: string): string {
   if (network.length <= 13) return `m-${network}`
-  return `m-${network.slice(0, 6)}-${hash('sha256', network).slice(0, 6)}`
+  return `m-${network.slice(0, 6)}-${fnv1a(network, 6)}`
 }
 
 /** Finds the network that has the same bridge as `name`, which may have been read from a bridge. */

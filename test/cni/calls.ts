@@ -65,7 +65,7 @@ export interface CniFixture extends Omit<OpenAddresses, 'directory' | 'ctx'> {
 }
 
 /** Creates an address allocator whose state directory is removed after the test. */
-export function openAddresses(): OpenAddresses {
+function openAddresses(): OpenAddresses {
   const directory = testDirectory()
   const ctx = testContext()
   const addresses = recordedAddresses({ ...ctx, stateDirectory: directory })

@@ -84,6 +84,7 @@ describe('the configuration', () => {
         vtepRange6: { base: 'fd01:a::', prefixLength: 64 },
         leaseMs: 86_400_000,
         blockRestMs: 600_000,
+        projectRange: { base: '10.56.0.0', prefixLength: 13 },
         fastPath: 'auto',
       },
       cni: { socketPath: '/run/navstar/cni.sock', queueDirectory: '/var/lib/navstar/cni' },

@@ -39,11 +39,11 @@ test('drains.json and the summary record keep their formats', async () => {
   expect([...drains.summary.records.snapshot.rows.values()]).toEqual([
     { kind: 5, schema: 1, key: '', value: new TextEncoder().encode(SUMMARY) },
   ])
-  expect(decode(SUMMARY)).toEqual(JSON.parse(SUMMARY))
+  expect(decode(SUMMARY)).toEqual({ exits: [], shadowedVips: [], ...JSON.parse(SUMMARY) })
 })
 
 test('a summary field of an unexpected type is treated as absent', () => {
-  const empty = { problems: [], failing: [], drains: [] }
+  const empty = { problems: [], failing: [], drains: [], exits: [], shadowedVips: [] }
   expect(decode('null')).toEqual(empty)
   expect(decode('{"zone":1,"problems":{},"drains":[7,{"target":"host","sinceMs":9000}]}')).toEqual({
     ...empty,

@@ -23,12 +23,8 @@ import {
   loadConfig,
   type ParsedArgs,
 } from '../command.ts'
-import {
-  type ComposeProject,
-  findProjectFiles,
-  type ProjectFiles,
-  readComposeProject,
-} from '../compose/config.ts'
+import { type ComposeProject, readComposeProject } from '../compose/config.ts'
+import { findProjectFiles, type ProjectFiles } from '../compose/files.ts'
 import { waitForHosts } from '../compose/hosts.ts'
 import { listObstacles } from '../compose/obstacles.ts'
 import { formatOverride, isGenerated, isUnedited } from '../compose/override.ts'
@@ -199,13 +195,12 @@ async function readOutput({ inputs, output }: ProjectFiles): Promise<string | un
   const attempt = `write ${output}`
   const text = await readOptionalFile(output)
   if (text !== undefined && !isUnedited(text)) {
-    const flags = inputs.map((path) => `-f ${path}`).join(' ')
     throw new NavstarError('PROJECT_INVALID', {
       attempt,
       cause: isGenerated(text) ? 'someone has edited it' : 'navstar did not write that file',
       hint: isGenerated(text)
         ? `Move the edits to ${inputs[0]}, remove ${output}, and repeat the command.`
-        : `Choose another file: navstar compose init ${flags} --output compose.navstar.yaml`,
+        : `Choose another file: navstar compose init -f ${inputs.join(' -f ')} --output compose.navstar.yaml`,
     })
   }
   await access(dirname(output), constants.W_OK).catch((cause: unknown) => {

@@ -224,7 +224,7 @@ export class EngineMirror {
       return
     }
     if (hasDied) {
-      if (known) this.#reportExit(known, event)
+      this.#reportExit(known, event)
       this.#forget(id)
       if (running) this.#inspect(session, id).signals.clear()
     } else {
@@ -235,8 +235,8 @@ export class EngineMirror {
     if (known) this.#report(session)
   }
 
-  #reportExit(known: MirroredContainer, { Actor: { Attributes } }: DockerEvent): void {
-    const key = this.#toTask(known)?.key
+  #reportExit(known: MirroredContainer | undefined, { Actor: { Attributes } }: DockerEvent): void {
+    const key = known && this.#toTask(known)?.key
     const code = Number(Attributes['exitCode'] ?? Attributes['containerExitCode'])
     if (key && code > 0) this.#listeners.onExit({ key, code, atMs: this.#ctx.clock.wallMs() })
   }

@@ -125,7 +125,7 @@ export function findSearchDomains(text: string): readonly string[] {
 }
 
 /** Returns the search domains of several files. For a file without any, the C library uses the host's domain. */
-export function listEffectiveSearchDomains(texts: readonly string[]): readonly string[] {
+function listEffectiveSearchDomains(texts: readonly string[]): readonly string[] {
   const own = /\.(\w.*?)\.?$/.exec(hostname())?.slice(1) ?? []
   const lists = texts.map(findSearchDomains).map((domains) => (domains.length > 0 ? domains : own))
   return [...new Set(lists.flat().map((domain) => domain.toLowerCase()))]

@@ -24,7 +24,7 @@ describe('a definition', () => {
     [null, 'expected an object'],
     [['web'], 'expected an object'],
     [{ subnets: NET.subnets }, 'name: expected'],
-    [{ ...NET, name: 'fourteen-chars' }, 'name: expected'],
+    [{ ...NET, name: 'n'.repeat(129) }, 'name: expected'],
     [{ ...NET, name: 'host' }, 'name: expected'],
     [{ name: 'web' }, 'subnets: expected a list'],
     [{ ...NET, subnets: [] }, 'subnets: expected a list'],
