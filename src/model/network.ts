@@ -4,8 +4,8 @@
  * through its VTEP.
  */
 import type { Brand } from './brand.ts'
-import { fnv1a } from './fnv.ts'
 import { addressBitsOf, type Cidr } from './cidr.ts'
+import { fnv1a } from './fnv.ts'
 import { familyOf, type Ip, type Ipv4, type Ipv6, ipFromBigint, ipToBigint } from './ip.ts'
 import type { Mac } from './mac.ts'
 import type { NodeId } from './node.ts'
