@@ -28,8 +28,8 @@ import { NomadSource } from './nomad/nomad.ts'
 import { watchMasters, watchSource } from './problems.ts'
 import type { SourceContext, TaskSource } from './source.ts'
 
-// biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
 export type { DockerSource } from './docker/docker.ts'
+// biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
 export {
   type DockerNetworksView,
   dockerNetworksMarkerPath,
