@@ -2,7 +2,7 @@ import { createSocket } from 'node:dgram'
 import { Resolver } from 'node:dns/promises'
 import { once } from 'node:events'
 import { writeFile } from 'node:fs/promises'
-import { decode, encode } from 'dns-packet'
+import { decode, encode, RECURSION_AVAILABLE } from 'dns-packet'
 import { expect, onTestFinished, test } from 'vitest'
 import type { CacheEntry } from '../../../src/base/entry-cache.ts'
 import { buildCnameRecords } from '../../../src/dns/zones/records.ts'
@@ -30,7 +30,7 @@ async function startWithUpstream(extra: readonly CacheEntry[] = []) {
     const { name = '', type } = questions[0] ?? {}
     const record = OUTSIDE_RECORDS[name]
     const answers = record && record.type === type ? [{ ...record, name, ttl: 1 }] : []
-    const flags = name in OUTSIDE_RECORDS ? 0 : NXDOMAIN
+    const flags = RECURSION_AVAILABLE | (name in OUTSIDE_RECORDS ? 0 : NXDOMAIN)
     const response = encode({ id, type: 'response', flags, questions, answers })
     if (!upstream.isSilent) socket.send(response, from.port, from.address)
   })
