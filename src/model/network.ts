@@ -143,10 +143,12 @@ export interface NodeSubnet {
 
 /**
  * Returns the part of a node's subnet from which Docker assigns addresses if it shares the network
- * with CNI: the upper half, as in DC/OS.
+ * with CNI: the upper half, as in DC/OS. Of a large subnet, it is the upper half of the first 2²⁴ addresses,
+ * because older engines reject an offset that needs more than 32 bits.
  */
 export function dockerRangeOf({ base, prefixLength }: Cidr): Cidr {
-  return subnetOf({ cidr: { base, prefixLength }, blockLength: prefixLength + 1 }, 1)
+  const blockLength = Math.max(prefixLength, addressBitsOf(familyOf(base)) - 24) + 1
+  return subnetOf({ cidr: { base, prefixLength }, blockLength }, 1)
 }
 
 /** Identifies a subnet by network id and index, e.g. `3f9a01c2d5e6f708/5`. */
