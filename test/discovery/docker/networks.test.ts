@@ -69,6 +69,8 @@ test('gives Docker the upper half of a subnet that it shares with CNI, and all o
   expect(readPools()).toEqual([
     { ...whole, IPRange: '10.200.1.128/25', AuxiliaryAddresses: { cni0: '10.200.1.130' } },
   ])
+  await sync(bridge(['fd01::/80']))
+  expect(readPools()).toMatchObject([{ IPRange: 'fd01::80:0/105' }])
 })
 
 test('never changes a network that the operator has created', async () => {
