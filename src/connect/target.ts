@@ -124,12 +124,34 @@ export async function resolveTarget(walk: Walk, target: Target): Promise<Resolut
     }
     return found
   }
+  const container = vip === undefined && (await resolveInDomain(walk, name))
+  if (container) return container
   if (vip === undefined || vips.length > 1) {
     report.step('name', 'failed', describeLookup(name, lookup))
     report.fail(await diagnoseUnknownName(walk, target, { lookup, vips }))
     return undefined
   }
   return resolveFullName(walk, { name, lookup }, vip)
+}
+
+/** An operator may abbreviate the name of a Compose service without a VIP, as in `db.shop`. */
+async function resolveInDomain(walk: Walk, name: string): Promise<Resolution | undefined> {
+  const { inputs, report, resolver } = walk
+  if (inputs.dns.domain === undefined || !/^[\w-]+\.[\w-]+$/.test(name)) return undefined
+  const fullName = `${name}.${inputs.dns.domain}`
+  const lookup = await resolver.lookUp(`${fullName}.`)
+  if (lookup.addresses.length === 0) return undefined
+  report.step('name', 'warning', `${name} does not resolve; ${describeLookup(fullName, lookup)}`)
+  report.warn(describeAbbreviation(name, fullName))
+  return identifyAddresses(walk, lookup.addresses)
+}
+
+function describeAbbreviation(name: string, fullName: string): Finding {
+  return {
+    code: 'short-name',
+    message: `The client cannot resolve ${name}, so the test used the service's full name.`,
+    fix: `Programs must connect to ${fullName}.`,
+  }
 }
 
 /** Continues with the full name of the VIP that an unresolved name denotes. */
@@ -150,11 +172,7 @@ async function resolveFullName(
       typed.name === vip || (walk.client.kind === 'host' && inputs.dns.domain === undefined)
     const text = `${typed.name} does not resolve; ${describeLookup(fullName, lookup)}`
     report.step('name', isAbbreviation ? 'warning' : 'failed', text)
-    report[isAbbreviation ? 'warn' : 'fail']({
-      code: 'short-name',
-      message: `The client cannot resolve ${typed.name}, so the test used the service's full name.`,
-      fix: `Programs must connect to ${fullName}.`,
-    })
+    report[isAbbreviation ? 'warn' : 'fail'](describeAbbreviation(typed.name, fullName))
     return { addresses: lookup.addresses, vip }
   }
   report.step('name', 'failed', describeLookup(fullName, lookup))

@@ -120,7 +120,8 @@ export async function startDaemon(
   const names = publishNames(ctx, config, base)
   const readServedNames = () => readServedVipNames(ctx, config.dns)
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
-  const l4lb = await startL4lb(ctx, config.l4lb, { ...l4lbInputs, links })
+  const networks = networking.overlay?.networks.table
+  const l4lb = await startL4lb(ctx, config.l4lb, { ...l4lbInputs, links, networks })
   cluster.publish(l4lb, [discovery, networking, drains, names, l4lb, migration])
   await startHostFirewall(ctx, config, { ...base, l4lb }, host.trackingNeeds)
   const dns = await startResolver(ctx, config, { ...base, l4lb }, names)

@@ -16,6 +16,7 @@ import type { HostLink } from '../kernel/host-links.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
+import { listProjects, type Network, type NetworkName } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
 import { RECORD_KINDS } from '../model/record.ts'
 import type { Task, TaskKey } from '../model/task.ts'
@@ -112,6 +113,7 @@ export interface L4lbInputs {
    * networks, so that a failure to load it leaves the host unchanged.
    */
   readonly opened: Awaited<ReturnType<typeof openDataplane>>
+  readonly networks?: Table<NetworkName, Network> | undefined
   /** Reads the VIP name that the DNS server currently gives for each address. */
   readonly readServedNames?: () => Promise<ReadonlyMap<Ip, string>>
 }
@@ -197,6 +199,7 @@ export async function startL4lb(
     nodeIp,
     failureReports,
     quarantine,
+    listProjects: () => listProjects(dependencies.networks?.snapshot.rows.values()),
     nameOwners,
     startup: {
       inherited,

@@ -5,6 +5,7 @@
  */
 import type { Brand } from './brand.ts'
 import { addressBitsOf, type Cidr } from './cidr.ts'
+import { toDnsLabel } from './dns-name.ts'
 import { fnv1a } from './fnv.ts'
 import { familyOf, type Ip, type Ipv4, type Ipv6, ipFromBigint, ipToBigint } from './ip.ts'
 import type { Mac } from './mac.ts'
@@ -113,6 +114,11 @@ export interface Network extends NetworkSpec {
    * network's addresses. No node gets a subnet of this network until those leases are released.
    */
   readonly awaits?: readonly string[]
+}
+
+/** Returns the Compose projects that own these networks, as DNS labels. */
+export function listProjects(networks: Iterable<NetworkSpec> = []): ReadonlySet<string> {
+  return new Set([...networks].flatMap(({ project }) => (project ? toDnsLabel(project.name) : [])))
 }
 
 /** Returns the resolv.conf that the containers of a project's network mount, within the state directory. */

@@ -55,6 +55,7 @@ async function start(
     nodeIp: () => nodeIp,
     allocator: addresses,
     policy: rules,
+    listProjects: () => new Set(['shop']),
   })
   await clock.advance(0)
   return l4lb
@@ -82,6 +83,14 @@ describe('VIPs', () => {
     expect(namesOf(l4lb)).toEqual({ 'web.marathon': [key?.split('/')[1]] })
     expect(l4lb.names.snapshot.isComplete).toBe(true)
     expect(l4lb.statusOf(key as ServiceKey)).toMatchObject({ isServed: true })
+  })
+
+  test('of a Compose project have their names at once, because depends_on waits for no kernel', async () => {
+    put(record({ vip: vip('/api', 'shop') }), record())
+    kernel.refusedProgram = 'connect4'
+    const l4lb = await start()
+    expect(Object.keys(namesOf(l4lb))).toEqual(['api.shop'])
+    expect(l4lb.names.snapshot.isComplete).toBe(false)
   })
 
   test('of a previous daemon stay until the records are complete', async () => {

@@ -18,6 +18,7 @@ import type { NameSeniority } from '../../cluster/name-seniority.ts'
 import { DNS_TTL_SECONDS, toDnsLabel, type VipDnsName } from '../../model/dns-name.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Network, NetworkName } from '../../model/network.ts'
+import { listProjects } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Cname } from '../config.ts'
 import type { DnsConfigTable } from '../server/sync.ts'
@@ -103,7 +104,7 @@ export function maintainZones(
     )
     sets.flush([...aliases, ...zones], areVipsKnown)
   }
-  let projects = listProjects(networks)
+  let projects = listProjects(networks?.snapshot.rows.values())
   const applyVips = (names: Iterable<string>, current = projects): void => {
     const { rows } = vips.snapshot
     for (const name of names) {
@@ -114,7 +115,7 @@ export function maintainZones(
     publish()
   }
   const applyProjects = (): void => {
-    const current = listProjects(networks)
+    const current = listProjects(networks?.snapshot.rows.values())
     if (!isDeepStrictEqual(current, projects)) applyVips(served.keys(), current)
   }
   if (networks) scope.defer(networks.onChange(applyProjects))
@@ -144,11 +145,6 @@ export function maintainZones(
     return summarizeCauses(duplicates)
   })
   return { entries: sets, problems }
-}
-
-function listProjects(networks: DnsZoneSources['networks']): ReadonlySet<string> {
-  const all = [...(networks?.snapshot.rows.values() ?? [])]
-  return new Set(all.flatMap(({ project }) => (project ? toDnsLabel(project.name) : [])))
 }
 
 function vipRecords(

@@ -4,7 +4,8 @@
  * `DesiredState` groups the records into services, `WeightCalculator` adjusts
  * their weights for health, locality and slow start, and a reconciler programs the result into the
  * dataplane. A DNS name is published only after its service is programmed, so DNS never returns a
- * VIP that does not work.
+ * VIP that does not work. The names of a Compose project are the exception: with `depends_on`, a program
+ * such as nginx starts right after its upstream, and exits if it cannot resolve it.
  */
 
 import { pollUntil, Wakeup } from '../../base/clock.ts'
@@ -67,6 +68,8 @@ export interface BalancerInputs {
   readonly onRemoteFailure?: (node: NodeId) => void
   readonly failureReports?: Pick<FailureReports, 'reportedByPeers' | 'publish' | 'onChange'>
   readonly quarantine?: VipQuarantine
+  /** Returns the Compose projects, as DNS labels. */
+  readonly listProjects?: (() => ReadonlySet<string>) | undefined
   readonly nameOwners?: Pick<VipNameOwners, 'labelTimesOf' | 'onChange'>
   readonly startup?: {
     /** The services that an earlier daemon left in the kernel. */
@@ -190,6 +193,9 @@ export class Balancer {
     )
     this.#unsubscribers = [
       this.#sync.subscribe(this.#reconciler),
+      services.onChange(({ keys }) =>
+        this.#publishProjectNames(keys, dependencies.listProjects?.()),
+      ),
       records.onChange((change) => this.#applyChanges(toBackendRecordChanges(change))),
       allocator.onMoved(
         (names, cause) => cause === 'claims' && this.#applyChanges([], { moved: names }),
@@ -302,6 +308,15 @@ export class Balancer {
     for (const stop of this.#unsubscribers) stop()
     await this.#sync.close()
     await this.dataplane.close()
+  }
+
+  #publishProjectNames(keys: Iterable<ServiceKey>, projects?: ReadonlySet<string>): void {
+    if (!projects?.size) return
+    const { rows } = this.services.snapshot
+    const own = [...keys].filter((key) =>
+      projects.has(rows.get(key)?.name?.split('.').at(-1) ?? ''),
+    )
+    this.#namePublisher.publish(own, { rows, isComplete: this.names.snapshot.isComplete })
   }
 
   /** Removes inherited backends of ended local tasks, even if no backend record has changed. */

@@ -93,6 +93,7 @@ export function describeCompose(getLan: () => Lan): void {
       const vip = await host(1).sh('ask-glibc web.shop.navstar.internal')
       expect(replicas).not.toContain(vip)
       const db = await addressOf(2, 'shop-db-1')
+      expect(await host(1).sh('navstar connect db.shop:5432')).toContain(db)
       for (const ask of ['ask-glibc', 'ask-musl']) {
         const script = `${ask} web; ${ask} db; ${ask} shop-db-1; ${ask} tasks.web | sort`
         for (const number of [2, 3])
