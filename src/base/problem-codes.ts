@@ -263,6 +263,11 @@ const CATALOG = {
     hint: 'See `navstar networks list`.',
     blocks: 'overlay',
   },
+  CONTAINER_OUTSIDE_PROJECT: {
+    part: 'overlay',
+    summary: 'A container does not reach the other hosts of its Compose project',
+    hint: 'Repeat `navstar compose init`, copy the generated file to this host, and start the service again with it.',
+  },
   DOCKER_NETWORK_OUTDATED: {
     part: 'overlay',
     summary: 'Docker’s networks do not match the overlay',

@@ -116,6 +116,10 @@ export async function startNetworking(
     networks: overlay.networks.table,
     ownSubnets: leases,
     vtepRanges: [widenVtepRange(config.overlay), config.overlay.vtepRange6],
+    serviceRanges: [
+      ...parseDnsAddresses(config.dns.listen).map(toHostPrefix),
+      ...config.l4lb.ranges,
+    ],
     isNewNode,
     attachments: addresses.attachments,
   })

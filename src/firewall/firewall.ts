@@ -46,6 +46,7 @@ import {
   buildRawAcceptRules,
   type FirewallInputs,
   type ForwardedTraffic,
+  OVERLAY_BRIDGE_RULES,
   SKIP_RULES,
   watchBridgeBackends,
   watchTraffic,
@@ -301,7 +302,7 @@ export class FirewallSync implements Reconcilable<Step> {
     this.#links = links
     this.#localRules = [
       ...buildLocalAcceptRules(untracked),
-      ...(probes ? buildProbeRules(probes) : []),
+      ...(probes ? [...buildProbeRules(probes), ...OVERLAY_BRIDGE_RULES] : []),
     ]
     this.#onObserved = onObserved
     this.#run = run

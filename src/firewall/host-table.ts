@@ -98,7 +98,7 @@ export interface FirewallUpdate {
 /**
  * The names of navstar's chains in a host firewall, by which a restarted daemon finds them.
  * `NAVSTAR` accepts forwarded traffic. `NAVSTAR-LOCAL` accepts only tunnel probes and the traffic of local
- * containers to the resolver and to VIPs, and `NAVSTAR-RAW` only their traffic to backends on local bridges.
+ * containers to the resolver, to VIPs and to each other, and `NAVSTAR-RAW` only their traffic to backends on local bridges.
  * `NAVSTAR-SKIP` only returns. A goto to it skips the rest of the calling chain.
  */
 export const OWN_CHAINS = ['NAVSTAR', 'NAVSTAR-LOCAL', 'NAVSTAR-RAW', 'NAVSTAR-SKIP'] as const

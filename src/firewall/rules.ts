@@ -123,6 +123,26 @@ export function buildProbeRules({ vtepRange, port }: TunnelProbes): readonly Acc
   }))
 }
 
+/**
+ * Exempts the overlay from Docker's isolation of its bridges, so that a container's host makes no
+ * difference. The overlay's own rules decide between its networks. Docker's userland proxy would serve
+ * a published port to another bridge, but only to one that Docker masquerades.
+ */
+export const OVERLAY_BRIDGE_RULES: readonly AcceptRule[] = [
+  acceptRule('-i m-+ -o m-+', 'iifname "m-*" oifname "m-*"'),
+  ...BRIDGE_PREFIXES.docker
+    .flatMap((prefix) => [
+      ['m-', prefix],
+      [prefix, 'm-'],
+    ])
+    .map(([from, to]) =>
+      acceptRule(
+        `-i ${from}+ -o ${to}+ -m conntrack --ctstate DNAT`,
+        `iifname "${from}*" oifname "${to}*" ct status dnat`,
+      ),
+    ),
+]
+
 /** The content of the chain `NAVSTAR-SKIP`. */
 export const SKIP_RULES: readonly AcceptRule[] = [{ iptables: '-j RETURN', nft: 'return' }]
 

@@ -50,6 +50,40 @@ test('a service keeps its aliases, external networks and DNS settings', () => {
   expect(services.app).toMatchObject({ dns: ['198.51.100.1', '10.0.0.2'], dns_opt: [] })
 })
 
+test('a service with an external network is not confined by its internal one', () => {
+  const networks = { back: { internal: true }, edge: { external: true } }
+  expect(
+    planNetworks(projectOf({ db: on('back'), web: on('back', 'edge') }, networks)),
+  ).toMatchObject([
+    { name: 'shop.back', internal: true, allow: ['shop.back.open'] },
+    { name: 'shop.back.open', internal: false },
+  ])
+})
+
+test('settings that would silently change their meaning are named', () => {
+  const check = (url: string) => ({
+    labels: { VIP_0: '/web:80' },
+    healthcheck: { test: ['CMD', 'curl', url] },
+  })
+  const project = projectOf(
+    {
+      web: { ...on('default'), ...check('http://web/ok'), links: ['one:db'] },
+      two: { ...on('default'), ...check('http://localhost/web'), links: ['two:db'] },
+    },
+    {
+      default: {
+        name: 'shop_default',
+        driver_opts: { 'com.docker.network.bridge.host_binding_ipv4': '127.0.0.1' },
+      },
+    },
+  )
+  expect(listObstacles(project).map((text) => text.split(':')[0])).toEqual([
+    'services.web.healthcheck',
+    'networks.default.driver_opts',
+    'links',
+  ])
+})
+
 test('an edit of the generated file is detected', () => {
   const text = formatOverride(projectOf({ db: on('default') }), HOST)
   const edited = text.replace('read_only: true', 'read_only: false')

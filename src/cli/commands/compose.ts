@@ -90,8 +90,8 @@ export const composeGroup: CliGroup = {
       name: 'compose remove',
       summary: 'Remove a project’s networks from all hosts',
       description: [
-        'Without PROJECT, it removes the project in this directory, and its generated file. Asks first if',
-        'containers use the networks, because they are disconnected.',
+        'Without PROJECT, it removes the project in this directory, and its generated file unless another project',
+        'uses it. Asks first if containers use the networks, because they are disconnected.',
       ].join('\n'),
       operands: ['', 'PROJECT'],
       flags: FLAGS.map((flag) => (FILE_FLAGS.includes(flag) ? { ...flag, forms: [''] } : flag)),
@@ -314,9 +314,11 @@ async function remove(args: ParsedArgs): Promise<number> {
   const [operand] = args.operands
   const local = operand === undefined ? await readProject(args) : undefined
   const name = operand ?? local?.project.name ?? ''
-  const networks = await fetchProjectNetworks(args, name)
+  const all = await fetchProjectNetworks(args)
+  const networks = all.filter(({ project }) => project?.name === name)
   const text = local && (await readOptionalFile(local.files.output))
-  const file = text !== undefined && isUnedited(text) ? local?.files.output : undefined
+  const isShared = local && hasTwin(local.project, all)
+  const file = text && isUnedited(text) && !isShared ? local?.files.output : undefined
   if (networks.length === 0 && file === undefined)
     throw new NavstarError('PROJECT_INVALID', {
       attempt: `remove project ${name}`,
@@ -332,6 +334,15 @@ async function remove(args: ParsedArgs): Promise<number> {
     ...(file ? [`removed ${file}`] : []),
   ])
   return 0
+}
+
+/** True if another project has the same networks and services, and so probably uses the same files. */
+function hasTwin(own: ComposeProject, all: readonly NetworkView[]): boolean {
+  const others = new Set(all.flatMap(({ project }) => project?.name ?? []))
+  others.delete(own.name)
+  const exists = ({ name, project }: ProjectNetwork) =>
+    all.some((each) => each.name === name && String(each.project?.names) === String(project.names))
+  return [...others].some((name) => planNetworks({ ...own, name }).every(exists))
 }
 
 function formatProjects(networks: readonly NetworkView[]): string {

@@ -25,6 +25,8 @@ const serviceSchema = v.object({
   ipc: optionalText,
   networks: v.optional(v.record(v.string(), v.nullable(v.looseObject(endpointSchema.entries))), {}),
   links: texts,
+  labels: v.optional(v.record(v.string(), v.string()), {}),
+  healthcheck: v.optional(v.object({ test: texts })),
   dns: texts,
   dns_search: texts,
   dns_opt: texts,
@@ -46,6 +48,7 @@ const serviceSchema = v.object({
 const networkSchema = v.object({
   name: optionalText,
   driver: optionalText,
+  driver_opts: v.optional(v.record(v.string(), v.unknown()), {}),
   external: v.optional(v.unknown()),
   internal: v.optional(v.boolean()),
   enable_ipv6: v.optional(v.boolean()),

@@ -13,7 +13,9 @@ export function listObstacles(project: ComposeProject): readonly string[] {
     ),
     ...listSharedVolumes(project),
     ...listNetworkObstacles(project),
+    ...listDriverOptions(project),
     ...listSharedNames(project),
+    ...listSharedLinks(project),
   ]
 }
 
@@ -34,6 +36,7 @@ function listServiceObstacles(project: ComposeProject, service: ComposeService):
   return [
     ...namespaces,
     ...addresses,
+    ...listCircularChecks(service),
     ...service.volumes_from.map(
       (other) => `volumes_from: it uses the volumes of ${other}. Start both on the same host.`,
     ),
@@ -43,6 +46,45 @@ function listServiceObstacles(project: ComposeProject, service: ComposeService):
         ]
       : []),
   ]
+}
+
+/** A VIP serves only healthy replicas, so a check that calls it could never pass. */
+function listCircularChecks({ labels, healthcheck }: ComposeService): readonly string[] {
+  const words =
+    healthcheck?.test
+      .slice(1)
+      .join(' ')
+      .match(/(?<=\/\/|@|-h ?|--host[= ])[\w.-]+/g) ?? []
+  return Object.entries(labels)
+    .filter(([key]) => /^vip_?\d*$/i.test(key))
+    .map(([, value]) => value.replace(/^\/|:\d+$/g, ''))
+    .filter((name) => words.some((word) => word === name))
+    .map(
+      (name) =>
+        `healthcheck: ${name} is the VIP, which serves only healthy replicas. Check localhost instead.`,
+    )
+}
+
+function listDriverOptions(project: ComposeProject): readonly string[] {
+  return Object.entries(project.networks).flatMap(([key, { driver_opts }]) =>
+    Object.keys(isManaged(project, key) ? driver_opts : {}).map((option) => {
+      const advice = option.includes('host_binding')
+        ? 'Its ports are published on all addresses, unless each entry of `ports` names one.'
+        : 'See `navstar networks set --help` for the settings of a network.'
+      return `networks.${key}.driver_opts: ${option} is dropped. ${advice}`
+    }),
+  )
+}
+
+/** The alias of a link applies to one client in Docker, but to the whole project here. */
+function listSharedLinks({ services }: ComposeProject): readonly string[] {
+  const links = new Set(Object.values(services).flatMap((service) => service.links))
+  const pairs = [...links].map((link) => link.split(':')).filter((pair) => pair.length > 1)
+  return [...Map.groupBy(pairs, ([, alias]) => alias)].flatMap(([alias, all]) =>
+    all.length > 1
+      ? `links: ${alias} leads to ${formatList(all.map(([target = '']) => target))} for every client. Give each link its own alias.`
+      : [],
+  )
 }
 
 /** A file that every service only reads, or one such as Docker's socket, is the same on each host. */

@@ -17,6 +17,8 @@ export interface ServiceGroup {
   /** The keys of the Compose networks for which it stands, sorted. */
   readonly networks: readonly string[]
   readonly services: readonly string[]
+  /** False for services that also have an external network, because that leads outside. */
+  readonly isInternal: boolean
 }
 
 /** External networks and those of other drivers, such as macvlan, stay as they are. */
@@ -33,14 +35,17 @@ export function groupServices(project: ComposeProject): readonly ServiceGroup[] 
       .filter((key) => isManaged(project, key))
       .sort()
     if (networks.length === 0 || service.network_mode !== undefined) continue
-    const key = toGroupKey(networks, service)
-    groups.set(key, { key, networks, services: [...(groups.get(key)?.services ?? []), name] })
+    const areInternal = networks.every((key) => project.networks[key]?.internal)
+    const isInternal = areInternal && networks.length === Object.keys(service.networks).length
+    const key = `${toGroupKey(networks, service)}${areInternal && !isInternal ? '.open' : ''}`
+    const services = [...(groups.get(key)?.services ?? []), name]
+    groups.set(key, { key, networks, services, isInternal })
   }
   return [...groups.values()]
 }
 
 /** With the project's name, a key must fit into a network's name. */
-const MAX_KEY_LENGTH = 50
+const MAX_KEY_LENGTH = 48
 
 function toGroupKey(
   networks: readonly string[],
@@ -88,7 +93,7 @@ export function planNetworks(project: ComposeProject): readonly ProjectNetwork[]
     return {
       name: nameOf(group),
       allow: neighbours.map(nameOf).sort(),
-      internal: networks.every((key) => project.networks[key]?.internal),
+      internal: group.isInternal,
       ipv6: networks.some((key) => project.networks[key]?.enable_ipv6),
       project: {
         name: project.name,

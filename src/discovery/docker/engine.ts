@@ -42,6 +42,7 @@ import {
   isRunning,
   isStopSignal,
   networkOwnerOf,
+  PROJECT_LABEL,
 } from './container.ts'
 import { EndpointMirror } from './endpoints.ts'
 import { LocalNames } from './local-names.ts'
@@ -61,7 +62,15 @@ export interface EngineSnapshot {
   readonly facts: EngineFacts
   readonly networks: readonly DockerNetwork[]
   /** The containers that are on an overlay network and on at least one other network. */
-  readonly multihomed: readonly { readonly pid: number; readonly addresses: readonly Ip[] }[]
+  readonly multihomed: readonly MultihomedContainer[]
+  readonly running?: readonly ContainerSummary[]
+}
+
+interface MultihomedContainer {
+  readonly pid: number
+  /** Its overlay addresses. Those on a project's network come first. */
+  readonly addresses: readonly Ip[]
+  readonly isOfProject: boolean
 }
 
 /** The receivers of a mirror's results. */
@@ -196,7 +205,7 @@ export class EngineMirror {
       session.isLoaded = true
       this.#report(session)
       const multihomed = this.#listMultihomed()
-      this.#listeners.onCompared({ connection, facts, networks, multihomed })
+      this.#listeners.onCompared({ connection, facts, networks, multihomed, running: this.#listed })
       const timeoutMs = timeToNextPeriodMs(clock, COMPARISON_INTERVAL_MS)
       await comparisonWakeup.wait({ signal: connection.signal, limit: { clock, timeoutMs } })
     }
@@ -360,11 +369,14 @@ export class EngineMirror {
     return [...this.#containers.values()].flatMap(({ container, process }) => {
       const endpoints = Object.entries(container.NetworkSettings.Networks ?? {})
       if (endpoints.length < 2) return []
-      const addresses = endpoints
+      const own = endpoints.filter(([name]) => this.#networks.get(name)?.Labels?.[PROJECT_LABEL])
+      const addresses = [...new Set([...own, ...endpoints])]
         .filter(([name]) => isOverlayNetwork(this.#networks.get(name)))
         .flatMap(([, endpoint]) => [endpoint?.IPAddress, endpoint?.GlobalIPv6Address])
         .flatMap((text) => parseIp(text ?? '') ?? [])
-      return process && addresses.length > 0 ? { pid: process.pid, addresses } : []
+      return process && addresses.length > 0
+        ? { pid: process.pid, addresses, isOfProject: own.length > 0 }
+        : []
     })
   }
 

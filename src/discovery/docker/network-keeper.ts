@@ -11,20 +11,24 @@ import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
 import { replaceFile } from '../../base/files.ts'
+import { summarizeCauses } from '../../base/health.ts'
 import { SerialQueue } from '../../base/state-dir.ts'
 import type { Table } from '../../base/table.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { isUsablePrefix } from '../../kernel/procfs.ts'
 import type { Attachment, AttachmentKey } from '../../model/attachment.ts'
 import type { Cidr } from '../../model/cidr.ts'
+import { toDnsLabel } from '../../model/dns-name.ts'
 import {
   bridgeNameOf,
+  listProjects,
   type Network,
   type NetworkName,
   type NodeSubnet,
   type SubnetKey,
 } from '../../model/network.ts'
-import { listNetworks } from './api.ts'
+import { type DockerNetwork, listNetworks } from './api.ts'
+import { findComposeProject } from './container.ts'
 import { routeOverlay } from './container-routes.ts'
 import type { DockerSource } from './docker.ts'
 import type { EngineSnapshot } from './engine.ts'
@@ -53,6 +57,8 @@ export interface KeeperInputs {
   readonly networks: Table<NetworkName, Network>
   readonly ownSubnets: Table<SubnetKey, NodeSubnet>
   readonly vtepRanges: readonly Cidr[]
+  /** The resolver and the VIP ranges, which recognize a project's container by its address. */
+  readonly serviceRanges: readonly Cidr[]
   /** True at the node's first start. If Docker then has navstar's networks, the marker was lost. */
   readonly isNewNode: boolean
   readonly attachments: Table<AttachmentKey, Attachment>
@@ -99,6 +105,7 @@ export class NetworkKeeper {
       'DOCKER_NETWORK_OUTDATED',
       () => !this.#latest?.connection.signal.aborted && this.#problems,
     )
+    ctx.health.watch('CONTAINER_OUTSIDE_PROJECT', () => summarizeCauses(this.#findStrays()))
     scope.run(async (signal) => {
       for (;;) {
         await wakeup.wait({ signal })
@@ -130,6 +137,20 @@ export class NetworkKeeper {
     })
   }
 
+  /** Describes the containers that Compose has started without their project's generated file. */
+  #findStrays(): readonly string[] {
+    const { running = [], networks = [], connection } = this.#latest ?? {}
+    const prepared = listProjects(this.#deps.networks.snapshot.rows.values())
+    const isPrepared = ({ Labels }: DockerNetwork) =>
+      prepared.has(toDnsLabel(findComposeProject(Labels) ?? ''))
+    const plain = networks.filter((each) => each.Driver === 'bridge' && isPrepared(each))
+    return (connection?.signal.aborted ? [] : plain).flatMap(({ Name }) =>
+      running
+        .filter(({ NetworkSettings }) => NetworkSettings?.Networks?.[Name] !== undefined)
+        .map(({ Names }) => `${Names?.[0]?.slice(1)} is on Docker’s own network ${Name}`),
+    )
+  }
+
   #toView(engine: EngineSnapshot | undefined, changes: DockerNetworksView['changes']) {
     const isEnabled = isDockerEnabled(this.#ctx.stateDirectory)
     return { isEnabled, isDockerRunning: engine !== undefined, ...(changes && { changes }) }
@@ -155,12 +176,13 @@ export class NetworkKeeper {
   }
 
   async #routeContainers({ multihomed }: EngineSnapshot): Promise<void> {
-    const { networks, vtepRanges } = this.#deps
+    const { networks, vtepRanges, serviceRanges } = this.#deps
     const overlayRanges = [...networks.snapshot.rows.values()].flatMap(({ ranges }) => ranges)
     const ranges = [...overlayRanges.map(({ cidr }) => cidr), ...vtepRanges]
-    for (const { pid, addresses } of multihomed) {
+    for (const { pid, addresses, isOfProject } of multihomed) {
+      const routed = isOfProject ? [...ranges, ...serviceRanges] : ranges
       // The container may have just stopped. Otherwise the next comparison tries again.
-      await routeOverlay(pid, addresses, ranges).catch((error: unknown) =>
+      await routeOverlay(pid, addresses, routed).catch((error: unknown) =>
         this.#ctx.log.debug('failed to add routes in a container', { pid, error }),
       )
     }

@@ -11,7 +11,7 @@ import type { Network } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Protocol } from '../../model/port.ts'
 import type { Service } from '../../model/vip.ts'
-import type { PolicySnapshot } from './model.ts'
+import { isClosed, type PolicySnapshot } from './model.ts'
 
 /**
  * The addresses, port and protocol of a hypothetical packet. An operator supplies them to find out
@@ -122,7 +122,7 @@ export function explainPacket(
     ({ host, ...each }) => each.protocol === protocol && host.address === to && host.port === port,
   )
   if (map !== undefined) {
-    const translated = explainTranslated(facts, between, [map.container])
+    const translated = explainTranslated(facts, between, [map.container], true)
     // A connection to a mapped host port is masqueraded if the client is in the same subnet as the
     // target container (hairpin NAT). Otherwise the reply would go directly to the client and
     // bypass the host's NAT.
@@ -142,9 +142,10 @@ function explainTranslated(
   facts: PolicySnapshot,
   { from, to }: PacketVerdict,
   endpoints: readonly Endpoint[],
+  isPublished = false,
 ): PacketVerdict {
   const destinations = endpoints.map(({ address, port }) => ({
-    ...evaluate(from, locate(facts, address)),
+    ...evaluate(from, locate(facts, address), isPublished),
     port,
   }))
   const deciding = destinations.find(({ passes }) => passes) ?? destinations[0]
@@ -157,8 +158,10 @@ function explainTranslated(
  * Predicts whether a packet from one address to another passes and whether it is masqueraded. VIPs
  * and port mappings are not considered.
  */
-function evaluate(from: AddressLocation, to: AddressLocation): PacketVerdict {
-  const rule = ruleBetween(from, to)
+function evaluate(from: AddressLocation, to: AddressLocation, isPublished = false): PacketVerdict {
+  const direct = ruleBetween(from, to)
+  const isOpen = isPublished && !isClosed(from.network) && !isClosed(to.network)
+  const rule = direct === 'isolated' && isOpen ? 'node' : direct
   const isMasqueraded = rule === 'masquerade'
   return {
     from,

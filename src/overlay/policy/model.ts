@@ -78,6 +78,11 @@ export interface PolicySnapshot {
   readonly problems: readonly NavstarError[]
 }
 
+/** True if the network's isolation also applies to published ports, which that of a project does not. */
+export function isClosed(network: Network | undefined): boolean {
+  return network?.isInternal === true || (network?.isIsolated === true && !network.project)
+}
+
 /**
  * Takes a snapshot of the state that determines the nftables rules. Returns undefined until
  * networks, subnets and container interfaces are fully loaded; the kernel must not be changed

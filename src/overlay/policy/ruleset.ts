@@ -67,7 +67,7 @@ import { allowsFastPath, bridgeNameOf, type Network } from '../../model/network.
 import { protocolToNumber } from '../../model/port.ts'
 import { buildUnknownConnectionRules, FAST_PATH_CHAINS } from '../fast-path/conntrack-rules.ts'
 import { PLAIN_VXLAN, selectDevice } from '../vxlan/devices.ts'
-import type { HostMapping, PolicySnapshot } from './model.ts'
+import { type HostMapping, isClosed, type PolicySnapshot } from './model.ts'
 import { buildTunnelChains, buildTunnelHookRules, TUNNEL_SETS } from './tunnel-rules.ts'
 
 /**
@@ -177,6 +177,9 @@ function defineSets(family: IpFamily): Record<string, NftSetSpec> {
     [`isolated${family}`]: intervals,
     [`internal${family}`]: intervals,
     [`projects${family}`]: intervals,
+    // The networks whose isolation also covers published ports.
+    [`closed${family}`]: intervals,
+    [`host${family}`]: { keyLength: length, keyType: type },
     [`vips${family}`]: intervals,
     [`accelerated${family}`]: intervals,
     [`allowed${family}`]: pairs,
@@ -215,12 +218,26 @@ function verdictChain(family: IpFamily): NftChain {
         lookupInSet(`allowed${family}`),
         { expr: 'verdict', code: 'return' },
       ],
+      publishedPortRule(family),
       rejectionCounterRule(family, 'original'),
       restoreDestinationRule(family),
       [...matchProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
       [{ expr: 'reject', type: 'icmpx', code: REJECT_CODES.prohibited }],
     ],
   }
+}
+
+/** As on one Docker host, a project's published ports are open to all, and it reaches those of others. */
+function publishedPortRule(family: IpFamily): NftRule {
+  return [
+    ...matchFamily(family),
+    ...matchAnyCtBit('status', CT_STATUS.destinationNat),
+    { expr: 'ct', key: NFT_FAMILIES[family].originalDaddr, direction: 'original', dreg: R0 },
+    lookupInSet(`host${family}`),
+    ...matchSet(family, 'source', 'closed', true),
+    ...matchSet(family, 'destination', 'closed', true),
+    { expr: 'verdict', code: 'return' },
+  ]
 }
 
 /**
@@ -487,6 +504,7 @@ function buildElements(
   const networks = disjointSpans(facts.networks, family)
   const isolated = networks.filter(({ network }) => network.isIsolated)
   const projects = isolated.filter(({ network }) => network.project)
+  const host = projects.length > 0 ? facts.hostAddresses.filter(isOwn) : []
   const encrypted = networks.filter(({ network }) => network.isEncrypted)
   const accelerated = networks.filter(({ network }) => facts.hasFastPath && allowsFastPath(network))
   const toOwnedElements = (selected: readonly NetworkSpan[]) =>
@@ -504,6 +522,8 @@ function buildElements(
     [`isolated${family}`, toOwnedElements(isolated)],
     [`internal${family}`, toOwnedElements(networks.filter(({ network }) => network.isInternal))],
     [`projects${family}`, toOwnedElements(projects)],
+    [`closed${family}`, toOwnedElements(networks.filter(({ network }) => isClosed(network)))],
+    [`host${family}`, toSetElements(host.map(addressToHex))],
     [
       `vips${family}`,
       toSetElements(projects.length > 0 ? spans(facts.vipRanges ?? []).map(spanHex) : []),

@@ -488,7 +488,8 @@ function linkCreationSteps(operation: TunnelChange): Step[] {
   const { name, kind: linkKind, mtu, mac, vxlan } = link
   const old: Step[] =
     replaces === undefined ? [] : [[operation, { kind: 'deleteLink', index: replaces }]]
-  const addition = { kind: 'addLink', name, linkKind, mtu, mac, ...(vxlan && { vxlan }) } as const
+  // A bridge returns to 1500 when its last port leaves, unless its MTU was changed after its creation.
+  const addition = { kind: 'addLink', name, linkKind, mac, ...(vxlan && { vxlan, mtu }) } as const
   return [...old, [operation, addition]]
 }
 

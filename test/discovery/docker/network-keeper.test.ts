@@ -23,6 +23,7 @@ test('a new node that finds a network of navstar restores the marker', async () 
     attachments: new Table(),
     networks: new Table(),
     ownSubnets: tableOfBlocks([]),
+    serviceRanges: [],
     vtepRanges: [],
     isNewNode: true,
   })

@@ -135,6 +135,54 @@ export function describeCompose(getLan: () => Lan): void {
       expect(await inside(1, 'shop-worker-1', outside)).toMatch(/[1-9]$/)
     })
 
+    test('reaches its other networks on the same host, although Docker isolates bridges', async () => {
+      expect(await inside(3, 'shop-web-1', 'timeout 5 redis-cli -h queue ping')).toBe('PONG')
+    })
+
+    test('reaches the published ports of other projects and of plain containers', async () => {
+      await host(1).sh('docker run -d --name published --hostname published -p 8100:80 nginx')
+      const request = (port: number) => `curl -sm5 10.99.0.1:${port}/order`
+      await expect
+        .poll(() => inside(1, 'shop-proxy-1', request(8100)), POLL_OPTIONS)
+        .toBe('published')
+      const probe = `curl -sm5 -o /dev/null -w '%{http_code}' 10.99.0.1:${PORTS.staging}`
+      const clients = [
+        [1, 'shop-proxy-1'],
+        [3, 'shop-web-1'],
+        [3, 'site'],
+        [1, 'published'],
+        [1, 'shop-worker-1'],
+      ] as const
+      const codes = await Promise.all(clients.map(([number, name]) => inside(number, name, probe)))
+      expect(codes).toEqual(['404', '404', '404', '404', '000'])
+      await host(1).sh('docker rm -f published')
+    })
+
+    test('keeps its names and VIPs for a container that also has an external network', async () => {
+      await host(1).sh('docker network create a-proxy; docker network connect a-proxy shop-proxy-1')
+      const routeTo = (address: string) => inside(1, 'shop-proxy-1', `ip route get ${address}`)
+      const own = await host(1).sh(
+        `docker inspect -f '{{(index .NetworkSettings.Networks "shop.front").IPAddress}}' shop-proxy-1`,
+      )
+      expect(await routeTo('192.0.2.1')).not.toContain(own)
+      for (const address of [
+        '198.51.100.1',
+        await host(1).sh('ask-glibc web.shop.navstar.internal'),
+      ])
+        await expect.poll(() => routeTo(address), POLL_OPTIONS).toContain(own)
+      await host(1).sh('docker network disconnect a-proxy shop-proxy-1; docker network rm a-proxy')
+    })
+
+    test('is reported if a service was started without the generated file', async () => {
+      const readStatus = async () => (await host(1).try('navstar status')).output
+      await host(1).sh(`${compose('shop')} -f compose.yaml up -d --no-deps queue`)
+      await expect
+        .poll(readStatus, POLL_OPTIONS)
+        .toContain('shop-queue-1 is on Docker’s own network')
+      await host(1).sh('docker rm -f shop-queue-1; docker network rm shop_back')
+      await expect.poll(readStatus, POLL_OPTIONS).not.toContain('shop-queue-1 is on')
+    })
+
     test('reaches no other `db` while its own is stopped', async () => {
       // The tutorial's cluster has a `db` of its own, and the LAN gets one too.
       await getLan().setNames(['192.0.2.8 db.corp.example'])
@@ -189,9 +237,11 @@ export function describeCompose(getLan: () => Lan): void {
       await onMembers(
         () => 'docker ps -aq -f label=com.docker.compose.project | xargs docker rm -f',
       )
-      await host(1).sh(
-        'cd /root/shop; navstar compose remove --yes; navstar compose remove --yes staging',
-      )
+      await host(1).sh('cd /root/shop; navstar compose remove --yes -p staging')
+      expect(await host(1).sh('ls /root/shop')).toContain('compose.override.yaml')
+      await host(1).sh('cd /root/shop; navstar compose remove --yes')
+      for (const log of await onMembers(() => 'journalctl -u navstar -o cat'))
+        expect(log).not.toMatch(/repaired.*link m-s/)
       expect(await host(1).sh('ls /root/shop')).toBe('compose.yaml')
       const listLeft = () =>
         onMembers(() => 'docker network ls; ip link; ls /var/lib/navstar/projects').then(String)
