@@ -492,7 +492,7 @@ export const GENERAL_ERRORS = {
   },
   VIP_OPTION_INVALID: {
     summary: 'A VIP option is invalid',
-    hint: 'Correct the label; the VIP is served without the option until then.',
+    hint: 'Correct the label, or the node’s option that the cause names. The VIP is served without the option until then.',
   },
   VIP_OPTION_UNSUPPORTED: {
     summary: 'This node’s dataplane does not support a VIP option',

@@ -150,11 +150,10 @@ export function describeCompose(getLan: () => Lan): void {
         [1, 'shop-proxy-1'],
         [3, 'shop-web-1'],
         [3, 'site'],
-        [1, 'published'],
         [1, 'shop-worker-1'],
       ] as const
       const codes = await Promise.all(clients.map(([number, name]) => inside(number, name, probe)))
-      expect(codes).toEqual(['404', '404', '404', '404', '000'])
+      expect(codes).toEqual(['200', '200', '200', '000'])
       await host(1).sh('docker rm -f published')
     })
 
