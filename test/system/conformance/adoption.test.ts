@@ -69,7 +69,9 @@ describe.each(DATAPLANES)('the %s dataplane', (kind) => {
     const next = await fixture().openDataplane()
     fixture().adopt(next)
     const plan = await fixture().plan()
-    expect(plan).toEqual([{ kind: 'remove', key: 'tcp/11.3.0.9/80' }])
+    // The table also loses the VIP's address, which is not owned by one service.
+    const sweep = fixture().kind === 'ipvs' ? [] : [{ kind: 'sweep', entries: 1 }]
+    expect(plan).toEqual([{ kind: 'remove', key: 'tcp/11.3.0.9/80' }, ...sweep])
     await fixture().reconcile()
     expect(await fixture().plan()).toEqual([])
   })
