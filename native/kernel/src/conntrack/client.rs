@@ -1,7 +1,7 @@
 //! Lists and deletes conntrack entries. The kernel filters each dump as far as it can, and this
 //! module then matches the entries exactly.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 
 use super::codec;
@@ -67,13 +67,14 @@ pub fn list_unreplied_entries(
 /// Returns the same errors as [`NetlinkSocket::dump`].
 pub fn list_direct_connections(
     socket: &mut NetlinkSocket,
-    sources: &HashSet<IpAddr>,
+    sources: &BTreeSet<IpAddr>,
 ) -> Result<HashSet<ConnectionTuple>, NetlinkError> {
     let is_exact = sources.len() <= MAX_SEPARATE_DUMPS;
     let mut dumped_families = HashSet::new();
     let mut found = HashSet::new();
     for source in sources {
-        if !dumped_families.insert(source.is_ipv4()) && !(is_exact && source.is_ipv4()) {
+        let has_own_dump = is_exact && source.is_ipv4();
+        if !dumped_families.insert(source.is_ipv4()) && !has_own_dump {
             continue;
         }
         for message in socket.dump(&codec::build_source_dump_request(*source, is_exact)?)? {
