@@ -209,7 +209,10 @@ export class NetworkKeeper {
     if (!networks.snapshot.isComplete || !ownSubnets.snapshot.isComplete) return undefined
     const host = await openNamespace()
     const links = await host.routes.links().finally(() => host.close())
-    const mtus = new Map(links.map(({ name, mtu }) => [name, mtu]))
+    // A new bridge gets its MTU when it is brought up.
+    const mtus = new Map(
+      links.flatMap(({ name, mtu, isUp }) => (isUp ? [[name, mtu] as const] : [])),
+    )
     const leases = Map.groupBy(ownSubnets.snapshot.rows.values(), ({ networkId }) => networkId)
     const taken = [...attachments.snapshot.rows.values()]
       .filter(({ runtime }) => runtime !== 'docker')

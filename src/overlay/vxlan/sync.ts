@@ -472,6 +472,8 @@ async function applyLinks(
       ...(mac !== actual?.mac && { mac }),
     }
     const steps: Step[] = [[operation, change]]
+    // A bridge returns to 1500 when its last port leaves, unless its MTU has been changed once.
+    if (!actual && !vxlan) steps.unshift([operation, { kind: 'setLink', index, mtu: mtu + 1 }])
     // The kernel rejects a request that has both an MTU and VXLAN parameters.
     if (actual && vxlan && !isDeepStrictEqual(vxlan, actual.vxlan))
       steps.push([operation, { kind: 'setLink', index, vxlan }])
@@ -488,8 +490,7 @@ function linkCreationSteps(operation: TunnelChange): Step[] {
   const { name, kind: linkKind, mtu, mac, vxlan } = link
   const old: Step[] =
     replaces === undefined ? [] : [[operation, { kind: 'deleteLink', index: replaces }]]
-  // A bridge returns to 1500 when its last port leaves, unless its MTU was changed after its creation.
-  const addition = { kind: 'addLink', name, linkKind, mac, ...(vxlan && { vxlan, mtu }) } as const
+  const addition = { kind: 'addLink', name, linkKind, mtu, mac, ...(vxlan && { vxlan }) } as const
   return [...old, [operation, addition]]
 }
 

@@ -143,6 +143,19 @@ describe('the tunnel', () => {
     await node?.settled()
   })
 
+  test('counts no repair when the last port leaves a new bridge', async () => {
+    const drifts = node?.tunnel.status().drifts
+    const join = 'ip link add port0 mtu 1450 master m-dcos type veth peer name port1'
+    const shown = await fabric.on(
+      1,
+      'sh',
+      '-c',
+      `${join}; ip link delete port0; ip link show m-dcos`,
+    )
+    await node?.settled()
+    expect([shown.includes('mtu 1450'), node?.tunnel.status().drifts]).toEqual([true, drifts])
+  })
+
   test('follows the MTU of the underlay', async () => {
     const mtuOf = async (link: string) =>
       /mtu (\d+)/.exec(await fabric.on(1, 'ip', 'link', 'show', link))?.[1]
