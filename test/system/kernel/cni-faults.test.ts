@@ -18,6 +18,9 @@ beforeEach(async (ctx) => {
   container = await host.addContainer()
   add = { verb: 'ADD', configuration: host.configuration(), container }
   if (calls.length > 0) return
+  // A host's first ADD may wait for its bridge, with system calls that no later ADD makes.
+  await host.call(add)
+  await host.call({ ...add, verb: 'DEL' })
   const file = join(host.directory, 'trace')
   const { code } = await host.call({ ...add, command: traced(file, EXECUTABLE) })
   expect(code).toBe(0)
