@@ -5,6 +5,7 @@
  */
 import '../src/cli/node-version.ts'
 import { parseArgs } from 'node:util'
+import { measureDeploy } from './deploy.ts'
 import { measureChange } from './change.ts'
 import { measureChoice } from './choice.ts'
 import { measureCluster } from './cluster.ts'
@@ -32,6 +33,7 @@ const MEASURES: Readonly<Record<string, Measure>> = {
   connect: measureConnect,
   ipvs: measureIpvs,
   forward: measureForwarded,
+  deploy: measureDeploy,
   choice: measureChoice,
   change: measureChange,
   sync: measureSync,

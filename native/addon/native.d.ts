@@ -291,6 +291,12 @@ export declare class NetworkNamespace {
    */
   openConnections(): Promise<string>
   /**
+   * Resolves with the addresses and ports of the TCP listeners as JSON.
+   *
+   * Rejects with code `SOCK_DIAG_NOT_SUPPORTED`, `NETLINK_…` or `NAMESPACE_…`.
+   */
+  listeners(): Promise<string>
+  /**
    * Reads sysctls by their paths below `/proc/sys/net`, e.g. `ipv4/vs/conntrack`. Resolves with
    * the values in the same order, and `null` for a sysctl that this kernel does not have.
    */

@@ -76,6 +76,7 @@ function createLocalRoutes(components: Components): ApiRoutes {
       sources,
       gossip,
       rules: addressPolicy,
+      sockets: l4lb.sockets,
       backends: l4lb.backends,
     }),
     ...packetRoutes({ overlay, l4lb }),

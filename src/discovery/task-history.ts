@@ -150,6 +150,13 @@ function isBoundTo({ target }: VipBinding, { vip, vipPort }: BackendRecord): boo
   return isDeepStrictEqual(target, { vip, port: vipPort })
 }
 
+const HEALTH_BY_REASON: Partial<Record<string, Task['health']>> = {
+  unhealthy: 'unhealthy',
+  standby: 'unhealthy',
+  unchecked: 'unchecked',
+  starting: 'unchecked',
+}
+
 function backendToTask(backend: BackendRecord): Task | [] {
   const { vip, vipPort, protocol, address, port, drainReason, options } = backend
   const source = sourceOfTaskKey(backend.taskKey)
@@ -164,7 +171,7 @@ function backendToTask(backend: BackendRecord): Task | [] {
     namespace,
     name: label,
     isNameless: true,
-    health: drainReason === 'unhealthy' || drainReason === 'unchecked' ? drainReason : 'healthy',
+    health: HEALTH_BY_REASON[drainReason ?? ''] ?? 'healthy',
     runtime: 'unknown',
     nodeIp: backend.nodeIp,
     addresses: [address],

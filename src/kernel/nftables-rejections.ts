@@ -25,14 +25,16 @@ const MAX_DESTINATIONS = 4096
 const TIMEOUT_MS = 60_000
 const R0 = FIRST_REGISTER
 
-/** The sets that a table with counting rules must declare. Keys are address, protocol and port. */
+/** Declares a set of counters whose keys are address, protocol and port. */
+export function destinationSetSpec(family: IpFamily): NftSetSpec {
+  const { addressBytes, addressType } = NFT_FAMILIES[family]
+  const keyType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
+  return { keyLength: addressBytes + 8, keyType, isDynamic: true, sizeHint: MAX_DESTINATIONS }
+}
+
+/** The sets that a table with counting rules must declare. */
 export const REJECTION_SETS: Readonly<Record<string, NftSetSpec>> = Object.fromEntries(
-  FAMILIES.map((family) => {
-    const { addressBytes, addressType } = NFT_FAMILIES[family]
-    const keyType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
-    const spec = { keyLength: addressBytes + 8, keyType, isDynamic: true }
-    return [`rejected${family}`, { ...spec, sizeHint: MAX_DESTINATIONS }]
-  }),
+  FAMILIES.map((family) => [`rejected${family}`, destinationSetSpec(family)]),
 )
 
 /**
@@ -74,7 +76,8 @@ export async function readRejections(
   const reads = FAMILIES.map(async (family) => {
     const { addressBytes } = NFT_FAMILIES[family]
     const keyLength = addressBytes + 8
-    const request = { table, set: `rejected${family}`, keyLength, valueLength: 0 }
+    const set = `${cause === 'retry' ? 'retried' : 'rejected'}${family}`
+    const request = { table, set, keyLength, valueLength: 0 }
     // The table's reconciler reports and repairs whatever makes this read fail.
     const found = await nftables.elements(request).catch(() => undefined)
     if (found === undefined) return []

@@ -150,6 +150,8 @@ export interface NftSetSpec {
    * dynamic set requires `sizeHint`.
    */
   readonly isDynamic?: boolean
+  /** True if `addElements` may give a timeout. */
+  readonly hasTimeouts?: boolean
   /** The maximum number of elements. */
   readonly sizeHint?: number
 }
@@ -198,6 +200,8 @@ export type NftOperation =
       readonly setSpec: NftSetSpec
       readonly keys: Uint8Array
       readonly values?: Uint8Array
+      /** The time after which the added elements expire. */
+      readonly timeoutMs?: number
     }
 
 /** A table as read from the kernel, without set elements. */

@@ -6,7 +6,9 @@
  * **Source:** `include/uapi/linux/sock_diag.h`, `SOCK_DESTROY`; proc(5), `/proc/[pid]/ns`
  */
 
-import { readdir, readlink } from 'node:fs/promises'
+import { readlinkSync } from 'node:fs'
+import { forEachYielding } from '../base/time-slice.ts'
+import { readdir } from 'node:fs/promises'
 import type * as native from '../../native/addon/native.d.ts'
 import { NavstarError } from '../base/errors.ts'
 import type { Ip } from '../model/ip.ts'
@@ -113,12 +115,13 @@ async function listOpenConnections(pids: readonly string[]): Promise<ConntrackTu
 /** Returns the PIDs of all processes, grouped by network namespace. */
 export async function listProcessesByNamespace(): Promise<readonly (readonly string[])[]> {
   const processes: { readonly pid: string; readonly namespace: string }[] = []
-  for (const pid of await readdir('/proc')) {
-    if (!/^\d+$/.test(pid)) continue
-    // The `/proc` symlink is unreadable if the process has exited since it was listed.
-    const namespace = await readlink(`/proc/${pid}/ns/net`).catch(() => undefined)
-    if (namespace !== undefined) processes.push({ pid, namespace })
-  }
+  await forEachYielding(await readdir('/proc'), (pid) => {
+    try {
+      if (/^\d+$/.test(pid)) processes.push({ pid, namespace: readlinkSync(`/proc/${pid}/ns/net`) })
+    } catch {
+      // The process has exited since it was listed.
+    }
+  })
   const groups = Map.groupBy(processes, ({ namespace }) => namespace).values()
   return Array.from(groups, (group) => group.map(({ pid }) => pid))
 }

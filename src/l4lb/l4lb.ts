@@ -9,6 +9,8 @@
  */
 
 import type { DaemonContext } from '../base/context.ts'
+import { NamespaceListeners } from '../kernel/namespace-listeners.ts'
+import { ListenWatcher } from './labels/listen-watcher.ts'
 import type { NavstarError } from '../base/errors.ts'
 import type { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
@@ -38,7 +40,7 @@ import { SwitchableDataplane } from './dataplane/switch.ts'
 import { FailureReports } from './health/failure-reports.ts'
 import { acceptsTcpConnection } from './health/monitor.ts'
 import { pingUdpHosts } from './health/udp-paths.ts'
-import { explainPort, LocalBackends } from './labels/local-backends.ts'
+import { explainPort, type LocalBackendInputs, LocalBackends } from './labels/local-backends.ts'
 import { watchProblems } from './problems.ts'
 import { AddressPolicy } from './vips/address-policy.ts'
 import { openQuarantine } from './vips/address-quarantine.ts'
@@ -124,6 +126,8 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
   readonly dataplaneSwitch: DataplaneSwitcher
   /** The backends of this node's tasks. Backends that an operator has drained have weight 0. */
   readonly localBackends: BackendTable
+  /** Whether the ports of this node's new tasks listen. */
+  readonly sockets: Pick<ListenWatcher, 'stateOf'>
   /** The backends of all nodes that are not dead, including this node. */
   readonly backends: BackendTable
   readonly registry: Pick<BackendRegistry, 'publishedBy' | 'countPublishedBy' | 'isStateChanging'>
@@ -165,7 +169,9 @@ export async function startL4lb(
   const inKernel = await InheritedServices.readKernel(opened)
   const quarantine = await openQuarantine(ctx, dependencies.readServedNames)
   const seniority = openVipNameSeniority(ctx, gossip)
-  const taskBackends = watchTaskBackends(ctx, options, { tasks, policy })
+  const sockets = new ListenWatcher(clock, new NamespaceListeners())
+  scope.run((signal) => sockets.run(signal))
+  const taskBackends = watchTaskBackends(ctx, options, { tasks, policy, sockets })
   const readLocalAddressTest = () => createLocalAddressTest(links.snapshot.rows.values())
   const localBackends = drains.apply(taskBackends.records, readLocalAddressTest)
 
@@ -231,6 +237,7 @@ export async function startL4lb(
     dataplane,
     dataplaneSwitch,
     localBackends,
+    sockets,
     backends: registry.records,
     registry,
     records: [
@@ -278,9 +285,9 @@ function createLocalBackendTest(
 export function watchTaskBackends(
   ctx: Pick<DaemonContext, 'log' | 'scope'>,
   options: Pick<L4lbOptions, 'zone'>,
-  { tasks, policy }: { readonly tasks: Table<TaskKey, Task>; readonly policy: AddressPolicy },
+  inputs: LocalBackendInputs,
 ): LocalBackends {
   return ctx.scope.own(
-    new LocalBackends({ log: ctx.log.child('l4lb') }, options, { tasks, policy }),
+    new LocalBackends({ log: ctx.log.child('l4lb') }, options, inputs),
   )
 }

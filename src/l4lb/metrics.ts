@@ -5,7 +5,7 @@
  */
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client'
 import type { ErrorCode } from '../base/error-codes.ts'
-import type { Service } from '../model/vip.ts'
+import { formatEndpoint, type RejectedDestination, type Service } from '../model/vip.ts'
 import type { CounterSource } from './traffic-metrics.ts'
 import { defineTrafficMetrics } from './traffic-metrics.ts'
 
@@ -33,6 +33,8 @@ interface MetricSources {
   readonly problems: () => Iterable<{ readonly code: ErrorCode }>
   /** The source of the dataplane's traffic counters. If absent, no traffic metrics are exported. */
   readonly traffic?: CounterSource
+  /** Returns the connects so far that had to wait for a backend, by service. */
+  readonly retries?: () => Promise<readonly (RejectedDestination & Pick<Service, 'name'>)[]>
   /**
    * Counts the IP addresses that this node reserves for named VIPs. An address is `held` if its VIP
    * has a backend on this node. It is `idle` if the VIP's last backend on this node was recently
@@ -117,6 +119,18 @@ function defineClusterMetrics(registry: Registry, claims: MetricSources['claims'
 
 function defineServiceGauges(registry: Registry, sources: () => MetricSources): void {
   const registers = [registry]
+  new Counter({
+    name: 'navstar_l4lb_retried_connects_total',
+    help: 'TCP connects that waited for a backend instead of being refused, for VIPs with a retry time',
+    labelNames: ['vip', 'name'],
+    registers,
+    async collect() {
+      const retries = (await sources().retries?.()) ?? []
+      this.reset()
+      for (const each of retries)
+        this.inc({ vip: formatEndpoint(each), name: each.name ?? '' }, each.count)
+    },
+  })
   new Gauge({
     name: 'navstar_l4lb_vips',
     help: 'Desired services (address, port, protocol) on this node',

@@ -59,6 +59,8 @@ export interface VipDnsName {
   readonly name: string
   /** The VIP's addresses, at most one per family. Several VIPs can share the same DNS name. */
   readonly addresses: readonly Ip[]
+  /** Set if the VIP has lost its last backend, and its address is still claimed. */
+  readonly isIdle?: true
 }
 
 /**

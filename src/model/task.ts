@@ -151,6 +151,7 @@ export interface Task {
   readonly isNameless?: true
   readonly phase: TaskPhase
   readonly health: TaskHealth
+  readonly hasHealthCheck?: true
   readonly runtime: ContainerRuntime
   readonly nodeIp: Ip
   /**

@@ -2,6 +2,8 @@
 import { ALGORITHMS, LOCALITIES, type VipOptions } from './vip.ts'
 
 const MAX_SECONDS = 7 * 86_400
+/** Linux sends the last SYN of a connect after about a minute. */
+export const MAX_RETRY_SECONDS = 60
 const MAX_CONNECTIONS = 1_000_000
 
 /** Parses one option's trimmed, lower-case value. Returns undefined if the value is invalid. */
@@ -39,6 +41,14 @@ export const VIP_OPTION_SYNTAX: ReadonlyMap<
     'SLOW_START',
     ['a time such as 30s, at most 7d', optionParser('slowStartSeconds', parseSeconds)],
   ],
+  [
+    'RETRY',
+    [
+      `a time such as 15s, at most ${MAX_RETRY_SECONDS}s`,
+      optionParser('retrySeconds', (text) => parseSeconds(text, MAX_RETRY_SECONDS)),
+    ],
+  ],
+  ['STANDBY', ['true or false', optionParser('standby', parseBoolean)]],
 ])
 
 function optionParser<Name extends keyof VipOptions>(
@@ -55,11 +65,15 @@ function oneOf<T extends string>(values: readonly T[]): (text: string) => T | un
   return (text) => values.find((value) => value === text)
 }
 
-function parseSeconds(text: string): number | undefined {
+function parseBoolean(text: string): boolean | undefined {
+  return ['true', 'false'].includes(text) ? text === 'true' : undefined
+}
+
+function parseSeconds(text: string, max = MAX_SECONDS): number | undefined {
   const [, digits, unit = ''] = /^(\d{1,7})([smhd]?)$/.exec(text) ?? []
   const factor = { '': 1, s: 1, m: 60, h: 3600, d: 86_400 }[unit] ?? 0
   const seconds = Number(digits) * factor
-  return seconds >= 1 && seconds <= MAX_SECONDS ? seconds : undefined
+  return seconds >= 1 && seconds <= max ? seconds : undefined
 }
 
 function parseConnectionLimit(text: string): number | undefined {

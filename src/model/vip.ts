@@ -41,17 +41,46 @@ export interface ServiceAddress {
   readonly protocol: Protocol
 }
 
-/**
- * The reasons why a task gets no new connections. `unchecked` means that its health check has no
- * result yet.
- */
-export const DRAIN_REASONS = ['killing', 'unhealthy', 'unchecked'] as const
+/** The reasons why a task gets no new connections. The order is part of the wire format. */
+const DRAIN_TEXTS = {
+  killing: 'its task is being killed',
+  unhealthy: 'its health check reports it as unhealthy',
+  unchecked: 'its health check has no result yet',
+  starting: 'it listens, but its health check has no result yet',
+  standby: 'its health check reports it as a standby',
+  unbound: 'it does not listen on its port yet',
+  stalled: 'it has not listened on its port since it started, over a minute ago',
+} as const
+
+export type DrainReason = keyof typeof DRAIN_TEXTS
+
+export const DRAIN_REASONS: readonly DrainReason[] = Object.keys(DRAIN_TEXTS) as DrainReason[]
+
+/** A port that seems closed comes last but still counts, because a redirect may serve it. */
+const LAST_RESORTS: Partial<Record<string, number>> = {
+  starting: 0,
+  killing: 1,
+  unbound: 2,
+  stalled: 2,
+}
 
 /**
- * Why a task gets no new connections: it is being killed, is unhealthy, or has no health check
- * result yet.
+ * If a service has no active backend, those with the lowest rank get its connections. Infinity means
+ * that the backend never does.
  */
-export type DrainReason = (typeof DRAIN_REASONS)[number]
+export function lastResortRankOf({ drainReason }: Pick<Backend, 'drainReason'>): number {
+  return LAST_RESORTS[drainReason ?? ''] ?? Number.POSITIVE_INFINITY
+}
+
+/** True for a backend that has no weight, but is expected to accept connections as a last resort. */
+export function isUsableLastResort(backend: Pick<Backend, 'drainReason'>): boolean {
+  return lastResortRankOf(backend) < 2
+}
+
+/** True if the backend of a service gets connections, and is not known to refuse them. */
+export function isListening(backend: Backend): boolean {
+  return backend.weight > 0 && (!backend.drainReason || isUsableLastResort(backend))
+}
 
 /** A backend (real server): an address and port to which a VIP's connections are forwarded. */
 export interface Backend {
@@ -64,8 +93,7 @@ export interface Backend {
   readonly weight: number
   /**
    * Why the backend should get no new connections. `suspect` means that it or its host has
-   * stopped answering probes. The other values describe its task. A task that is being killed still gets
-   * connections if the service has no better backend.
+   * stopped answering probes. The other values describe its task. See also {@link lastResortRankOf}.
    */
   readonly drainReason?: DrainReason | 'suspect'
   /**
@@ -82,20 +110,8 @@ export interface Backend {
 
 /** Explains why a backend has weight 0, as a phrase for operator messages. */
 export function describeDrainReason({ drainReason }: Backend): string {
-  switch (drainReason) {
-    case 'killing':
-      return 'its task is being killed'
-    case 'unhealthy':
-      return 'its health check reports it as unhealthy'
-    case 'unchecked':
-      return 'its health check has no result yet'
-    case 'suspect':
-      return 'it or its host does not respond'
-    case undefined:
-      return 'an operator drained it'
-    default:
-      return drainReason satisfies never
-  }
+  if (drainReason === 'suspect') return 'it or its host does not respond'
+  return drainReason === undefined ? 'an operator drained it' : DRAIN_TEXTS[drainReason]
 }
 
 /**
@@ -119,6 +135,8 @@ export interface Service extends ServiceAddress {
    * record.
    */
   readonly isQuarantined?: true
+  /** Set while refused connects are retried. `waiting` means that it has no backend, and ends soon. */
+  readonly retry?: 'ready' | 'waiting'
   readonly backends: readonly Backend[]
   /** The VIP options from the tasks' labels, if there are any. */
   readonly options?: VipOptions
@@ -209,6 +227,10 @@ export interface VipOptions {
   readonly connectionLimit?: number
   /** The time over which a new backend ramps up to its full weight. */
   readonly slowStartSeconds?: number
+  /** How long a refused TCP connect waits for a backend that accepts it. */
+  readonly retrySeconds?: number
+  /** The health check selects a primary. An unhealthy backend is normal, and an unchecked one is never used. */
+  readonly standby?: boolean
 }
 
 export type VipOptionName = keyof VipOptions
@@ -221,6 +243,8 @@ export const VIP_OPTION_NAMES: readonly VipOptionName[] = [
   'locality',
   'connectionLimit',
   'slowStartSeconds',
+  'retrySeconds',
+  'standby',
 ]
 
 /** Compares two sets of options. Undefined equals an empty set. */
@@ -248,8 +272,9 @@ export interface RejectedDestination extends ServiceAddress {
    * `udp-connect`: the same for `connect()` on a UDP socket. That call sends nothing, and
    * `getaddrinfo` makes it on every address in order to sort them.
    * `isolation`: the overlay's policy separates the client from the destination or its backend.
+   * `retry`: a connect was not refused, but waits for a backend.
    */
-  readonly cause: 'no-backend' | 'udp-connect' | 'isolation'
+  readonly cause: 'no-backend' | 'udp-connect' | 'isolation' | 'retry'
 }
 
 /** The DNS zone of named VIPs. */

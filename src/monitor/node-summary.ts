@@ -42,6 +42,8 @@ export interface NodeSummary {
     readonly percent: number
     /** The number of failures so far. It is republished only when it has doubled. */
     readonly failures?: number | undefined
+    /** Set if the connections do not fail, but are delayed by retries. */
+    readonly isWaiting?: true
     readonly sinceMs: number
   }[]
   /**
@@ -84,6 +86,7 @@ const summarySchema = lenientObject({
       service: lenientText,
       percent: lenientNumber,
       failures: lenientNumber,
+      isWaiting: v.optional(v.unknown()),
       sinceMs: lenientNumber,
     }),
     MAX_ENTRIES,
@@ -127,8 +130,9 @@ export function decodeSummary({ value }: LocalRecord, nowMs: number): NodeSummar
       return { code, part, message, sinceMs: clamp(sinceMs) }
     }),
     repair: repair && { message: repair.message ?? '', atMs: repair.atMs ?? 0 },
-    failing: failing.map(({ service = '', percent = 0, sinceMs, failures }) => {
-      return { service, percent, sinceMs: clamp(sinceMs), failures }
+    failing: failing.map(({ service = '', percent = 0, sinceMs, failures, isWaiting }) => {
+      const report = { service, percent, sinceMs: clamp(sinceMs), failures }
+      return isWaiting === true ? { ...report, isWaiting } : report
     }),
     drains: drains.map(({ target = '', sinceMs, origin }) => ({
       target,
@@ -177,6 +181,11 @@ export class StatusPublisher {
   }
 }
 
+/** Returns the verb for the connections of a report. */
+export function describeFailing(isWaiting: boolean | undefined): string {
+  return isWaiting ? 'wait for a backend' : 'fail'
+}
+
 /** True if both are the same problem of a node, though perhaps with different causes. */
 export function isSameProblem(one: NodeProblem, other: NodeProblem): boolean {
   return one.code === other.code && one.part === other.part
@@ -190,7 +199,7 @@ function selectReports(
   const failing = current.map((report) => {
     const old = before.find(({ service }) => service === report.service)
     const hasDoubled = (report.failures ?? 0) >= 2 * (old?.failures ?? 1)
-    return old?.percent === report.percent && !hasDoubled ? old : report
+    return old?.percent === report.percent && old.isWaiting === report.isWaiting && !hasDoubled ? old : report
   })
   failing.sort(
     (left, right) =>

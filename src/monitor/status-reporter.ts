@@ -14,7 +14,7 @@ import type { SkewDetector } from './clock-skew.ts'
 import type { Inventory } from './health/inventory.ts'
 import { sanitizeText } from './json.ts'
 import type { LocalStatus, NodeSummary, StatusPublisher } from './node-summary.ts'
-import { isSameProblem } from './node-summary.ts'
+import { describeFailing, isSameProblem } from './node-summary.ts'
 
 /** The pause after an update is 1 s for up to this many nodes, 2 s for twice as many, and so on. */
 export const NODES_PER_STEP = 250
@@ -46,7 +46,8 @@ export class StatusReporter {
     ctx.health.onChange(() => this.refresh())
     ctx.health.watch('CLIENTS_FAILING', () => {
       const services = this.#failing.map(({ service }) => service).sort()
-      return services.length > 0 && `connections from this node fail: ${formatList(services)}`
+      const verb = describeFailing(this.#failing.every(({ isWaiting }) => isWaiting))
+      return services.length > 0 && `connections from this node ${verb}: ${formatList(services)}`
     })
   }
 

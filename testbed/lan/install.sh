@@ -11,7 +11,7 @@ source=$(cd "$(dirname "$0")" && pwd)
 mkdir -p "$1/scratch"
 cd "$1"
 host_packages='systemd systemd-container systemd-resolved dbus network-manager isc-dhcp-client dnsmasq-base ufw firewalld
-  iproute2 iputils-ping nftables iptables bpftool procps curl openssl bind9-dnsutils man-db zsh fish busybox-static runc tini'
+  iproute2 iputils-ping nftables iptables bpftool procps curl openssl bind9-dnsutils man-db zsh fish busybox-static runc tini haproxy'
 image_packages='base-files busybox-static postgresql-17 redis-server nginx curl'
 
 # shellcheck disable=SC2016

@@ -127,6 +127,16 @@ export class Lan {
     await Promise.all(hosts.map((host) => host.sh(`dpkg --install '${this.deb}'`)))
   }
 
+  /** Installs the package, creates a cluster on host 1 and joins the other hosts to it. */
+  async createCluster(): Promise<void> {
+    await this.install()
+    await this.host(1).sh('navstar init')
+    for (const host of this.hosts.slice(1)) {
+      const { token } = JSON.parse(await this.host(1).sh('navstar cluster tokens create --json'))
+      await host.sh(`navstar join ${token}`)
+    }
+  }
+
   /** Replaces the names that the LAN's resolver knows, given as lines of a hosts file. */
   async setNames(lines: readonly string[]): Promise<void> {
     await this.router.sh(

@@ -18,8 +18,8 @@ use navstar_kernel::errno::Errno;
 use navstar_kernel::namespace::NamespaceError;
 use navstar_kernel::netlink::{NetlinkProtocol, NetlinkSocket};
 use navstar_kernel::sock_diag::{
-    SockDiagError, SocketSelection, check_socket_destroy_support, list_open_connections,
-    terminate_sockets_in_cgroup,
+    SockDiagError, SocketSelection, check_socket_destroy_support, list_listeners,
+    list_open_connections, terminate_sockets_in_cgroup,
 };
 
 use crate::namespace::NetworkNamespace;
@@ -121,7 +121,7 @@ pub fn try_destroying_sockets(env: &Env) -> Result<PromiseRaw<'_, ()>> {
     })
 }
 
-/// The method of `NetworkNamespace` that lists sockets.
+/// The methods of `NetworkNamespace` that list sockets.
 #[napi]
 impl NetworkNamespace {
     /// Resolves with the open TCP connections as JSON, each from the local socket to its peer.
@@ -132,6 +132,17 @@ impl NetworkNamespace {
         self.read(env, |_| {
             let mut netlink = NetlinkSocket::open(NetlinkProtocol::SockDiag)?;
             Ok(list_open_connections(&mut netlink)?)
+        })
+    }
+
+    /// Resolves with the addresses and ports of the TCP listeners as JSON.
+    ///
+    /// Rejects with code `SOCK_DIAG_NOT_SUPPORTED`, `NETLINK_…` or `NAMESPACE_…`.
+    #[napi(catch_unwind)]
+    pub fn listeners<'env>(&self, env: &'env Env) -> Result<PromiseRaw<'env, String>> {
+        self.read(env, |_| {
+            let mut netlink = NetlinkSocket::open(NetlinkProtocol::SockDiag)?;
+            Ok(list_listeners(&mut netlink)?)
         })
     }
 }

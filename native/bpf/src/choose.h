@@ -31,6 +31,14 @@ enum { ATTEMPTS = 3 };
 
 #define NS_PER_SECOND 1000000000ULL
 
+static __always_inline enum table_state read_table_state(void)
+{
+	__u32 index = TABLE_STATE;
+	const __u64 *state = bpf_map_lookup_elem(&fall_through, &index);
+
+	return state ? *state : TABLE_UNAVAILABLE;
+}
+
 static __always_inline int is_in_range(const struct vip_key *vip)
 {
 	for (__u32 index = 0; index < RANGE_COUNT; index++) {
@@ -172,6 +180,8 @@ static __always_inline enum verdict choose(struct bpf_sock_addr *client, const s
 			return TRANSLATE;
 		}
 		choice.vip = *entry;
+		if (choice.vip.is_retried && read_table_state() == TABLE_SERVING)
+			return UNTOUCHED;
 		if (choice.vip.slots == 0 || choice.vip.heads == 0)
 			break;
 		outcome = pick(client, &choice, &is_affinity_hit);

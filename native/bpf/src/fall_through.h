@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Decides which sockets fall through: they keep the VIP as their destination, and the kernel's
- * ordinary path handles their packets. There are four cases.
+ * ordinary path handles their packets. There are five cases.
  *
+ * - The VIP has a retry time, and the host has the nftables table, which balances every SYN anew.
+ *   choose.h makes this decision.
  * - The socket is outside the host's network namespace, and the operator has restricted translation
  *   to that namespace. The host's nftables table serves the socket.
  * - The source port already reaches the selected backend through another VIP. Both flows would have
@@ -50,14 +52,6 @@ static __always_inline int is_in_host_namespace(struct bpf_sock_addr *context)
 static __always_inline int is_namespace_excluded(struct bpf_sock_addr *context)
 {
 	return is_host_only && !is_in_host_namespace(context);
-}
-
-static __always_inline enum table_state read_table_state(void)
-{
-	__u32 index = TABLE_STATE;
-	const __u64 *state = bpf_map_lookup_elem(&fall_through, &index);
-
-	return state ? *state : TABLE_UNAVAILABLE;
 }
 
 /*

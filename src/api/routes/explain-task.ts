@@ -8,7 +8,7 @@ import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import type { LocalAgent, TaskSource } from '../../discovery/discovery.ts'
 import type { Gossip } from '../../gossip/gossip.ts'
-import { type AddressPolicy, explainPort, type PortExplanation } from '../../l4lb/l4lb.ts'
+import { type AddressPolicy, explainPort, type LoadBalancer, type PortExplanation } from '../../l4lb/l4lb.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { Task, TaskKey } from '../../model/task.ts'
 import { parseTaskKey } from '../../model/task.ts'
@@ -72,6 +72,7 @@ export interface ExplainInputs {
   readonly mesos: Pick<LocalAgent, 'skipped'>
   readonly gossip: Pick<Gossip, 'members'>
   readonly rules: AddressPolicy
+  readonly sockets?: LoadBalancer['sockets'] | undefined
   /** The VIP backends that all nodes publish by gossip. */
   readonly backends: Table<BackendRecordKey, BackendRecord>
 }
@@ -137,22 +138,22 @@ function findKeys(
 
 function explain(
   key: TaskKey,
-  { tasks, mesos, gossip, backends, rules }: ExplainInputs,
+  { tasks, mesos, gossip, backends, rules, sockets }: ExplainInputs,
 ): TaskExplanation {
   const task = tasks.snapshot.rows.get(key)
   const skipped = mesos.skipped.filter(({ owner }) => owner === key)
   const records = [...backends.snapshot.rows.values()].filter(({ taskKey }) => taskKey === key)
   return {
     key,
-    ...(task && { agent: describeLocalTask(task, rules) }),
+    ...(task && { agent: describeLocalTask(task, { rules, sockets }) }),
     skipped: skipped.map(({ detail }) => detail),
     published: records.map((record) => describePublishedBackend(record, gossip)),
   }
 }
 
-function describeLocalTask(task: Task, rules: AddressPolicy): LocalTaskView {
+function describeLocalTask(task: Task, { rules, sockets }: Pick<ExplainInputs, 'rules' | 'sockets'>): LocalTaskView {
   const { source, name, phase, health, runtime, nodeIp, addresses, namespace: framework } = task
-  const ports = explainPort(task, rules)
+  const ports = explainPort(task, rules, sockets)
   return { source, name, framework, phase, health, runtime, nodeIp, addresses, ports }
 }
 

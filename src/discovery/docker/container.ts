@@ -137,6 +137,7 @@ export function containerToTask(
     addresses: network.overlayAddresses,
     phase: isStopping || State.Status === 'stopping' ? 'killing' : 'running',
     health: toTaskHealth(container),
+    ...(State.Health?.Status && { hasHealthCheck: true }),
     ports,
     sandbox: { id, ...(parentId && { parentId }) },
   }

@@ -422,6 +422,7 @@ function backendToTask(
     namespace: settings?.framework ?? SOURCE,
     phase: 'running',
     health: isHealthy ? 'healthy' : 'unhealthy',
+    ...(backend.check && { hasHealthCheck: true }),
     runtime: 'unknown',
     addresses: [address],
     ports:

@@ -170,7 +170,7 @@ function parseOptions(fields: Readonly<Record<string, unknown>>, report: Report)
   const options: (readonly [option: string, value: string])[] = []
   for (const [key, option] of OPTION_KEYS) {
     if (!(key in fields)) continue
-    const value = typeof fields[key] === 'number' ? String(fields[key]) : asText(fields[key])
+    const value = typeof fields[key] === 'object' ? '' : String(fields[key])
     const [expected, parse] = VIP_OPTION_SYNTAX.get(option) ?? []
     if (parse?.(value.toLowerCase())) options.push([option, value])
     else report([key], `${key}: expected ${expected}`)

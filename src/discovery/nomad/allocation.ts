@@ -156,7 +156,9 @@ export function allocationToTasks(
     const health =
       checked ?? findPredecessor({ ...base, ...network }, previous)?.health ?? 'unchecked'
     const runtime = owners.some(({ Driver }) => Driver === 'docker') ? 'docker' : 'unknown'
-    return [{ ...base, phase: run.phase, health, runtime, ...network, owners } as const]
+    const isChecked = service.Checks.length > 0 && service.Provider === 'nomad'
+    const state = { phase: run.phase, health, ...(isChecked && { hasHealthCheck: true as const }) }
+    return [{ ...base, ...state, runtime, ...network, owners } as const]
   })
   const plain = mainTasks.flatMap((task): ReportedTask[] => {
     const [name, run] = [nameOf(task), describeRun(allocation, [task])]

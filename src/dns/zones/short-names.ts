@@ -20,6 +20,8 @@ const RANKS = {
   task: 2,
   /** A VIP keeps its short name while it drains, although its tasks have no DNS records then. */
   vipWithoutTasks: 3,
+  /** A VIP without backends yields its short name to any other. */
+  idleVip: 4,
 } as const
 
 /** Each search domain of the host costs two upstream queries per short name and TTL. */
@@ -67,10 +69,12 @@ export function buildVipAliases(
   vip: string,
   domain: string,
   projects?: ReadonlySet<string>,
+  isIdle = false,
 ): readonly ResourceRecord[] {
   const target = `${vip}.${VIP_DNS_ZONE}`
   const [label, framework = '', ...more] = vip.split('.')
-  const rank = framework === 'services' ? RANKS.servicesFile : RANKS.vipWithoutTasks
+  const liveRank = framework === 'services' ? RANKS.servicesFile : RANKS.vipWithoutTasks
+  const rank = isIdle ? RANKS.idleVip : liveRank
   return [
     ...buildCnameRecords(`${vip}.${domain}`, target, 0),
     ...(more.length === 0 && !projects?.has(framework)

@@ -157,7 +157,7 @@ function vipRecords(
   return [
     ...buildAddressRecords(name, vip.addresses),
     ...vip.addresses.flatMap((each) => buildPtrRecords(each, name)),
-    ...(domain === undefined ? [] : buildVipAliases(vip.name, domain, projects)),
+    ...(domain === undefined ? [] : buildVipAliases(vip.name, domain, projects, vip.isIdle)),
   ]
 }
 

@@ -8,7 +8,7 @@
  * | --- | --- | --- |
  * | header | 1 + n | length, then the fields of {@link SetHeader} |
  * | backend | 2 + n | length, then the rows below |
- * | flags | 1 | 1: IPv6 address, 2: node address present; bits 4 and 5: drain reason (1 killing, 2 unhealthy, 3 unchecked) |
+ * | flags | 1 | 1: IPv6 address, 2: node address present; bits 4 to 6: drain reason, as its position in `DRAIN_REASONS`, from 1 |
  * | weight | 2 | |
  * | address, port | 4 or 16, 2 | |
  * | node address | 16 | if flagged; overrides the address in the header |
@@ -19,6 +19,7 @@
  */
 
 import { isUtf8 } from 'node:buffer'
+import { MAX_RETRY_SECONDS } from '../../model/vip-options.ts'
 import { hash } from 'node:crypto'
 import { FieldReader, FieldWriter } from '../../base/bytes.ts'
 import { NavstarError } from '../../base/errors.ts'
@@ -235,7 +236,7 @@ function readEndpoints(part: FieldReader) {
   const address = part.ip((flags & FLAGS.ipv6) === 0 ? 4 : 6)
   const port = part.port()
   const nodeIp = (flags & FLAGS.nodeIp) === 0 ? undefined : part.ip16()
-  const drainReason = DRAIN_REASONS[((flags >> DRAIN_SHIFT) & 3) - 1]
+  const drainReason = DRAIN_REASONS[((flags >> DRAIN_SHIFT) & 7) - 1]
   return { weight, address, port, nodeIp, drainReason }
 }
 
@@ -309,7 +310,7 @@ export function peerBackendKey(node: NodeId, ownKey: BackendRecordKey): BackendR
  * | node address | 16 | IPv4 addresses are IPv4-mapped |
  * | count | 1 | number of option entries; absent if all further fields are |
  * | size | 1 | length of one entry; newer versions may append fields |
- * | entries | 18 each | see below |
+ * | entries | 20 each | see below |
  * | zone | 1 + n | length and text; empty or absent if the node has no zone |
  * | label time | 8 | Unix time in milliseconds of the label's claim on its DNS name; absent for a fixed address |
  *
@@ -324,6 +325,8 @@ export function peerBackendKey(node: NodeId, ownKey: BackendRecordKey): BackendR
  * | locality | 1 | 1 node, 2 zone, 3 none |
  * | connection limit | 4 | |
  * | slow start | 4 | seconds |
+ * | retry | 1 | seconds |
+ * | standby | 1 | 1 false, 2 true |
  */
 interface SetHeader {
   readonly nodeIp: Ip
@@ -369,13 +372,13 @@ export function decodeLabelSinceMs({ value }: Pick<LocalRecord, 'value'>): numbe
   return readHeader(new FieldReader(value))?.labelSinceMs ?? LAST_RANK_MS
 }
 
-const ENTRY_BYTES = 18
+const ENTRY_BYTES = 20
 /**
  * The maximum number of different option sets in one gossip record of backends. An option set is a
- * backend's VIP options, e.g. `algorithm=maglev drain=30`. Each set takes 18 bytes of the record's
+ * backend's VIP options, e.g. `algorithm=maglev drain=30`. Each set takes 20 bytes of the record's
  * 255-byte header, which also holds the node's address and zone.
  */
-const MAX_OPTION_ENTRIES = 9
+const MAX_OPTION_ENTRIES = 8
 const GRACEFUL = 0xffffffff
 const RESET = 0xfffffffe
 
@@ -405,6 +408,8 @@ function writeOptionTable(writer: FieldWriter, entries: SetHeader['options']): v
     writer.u8(encodeEnum(LOCALITIES, options.locality))
     writer.u32(options.connectionLimit ?? 0)
     writer.u32(options.slowStartSeconds ?? 0)
+    writer.u8(options.retrySeconds ?? 0)
+    writer.u8(encodeEnum([false, true], options.standby))
   }
 }
 
@@ -432,6 +437,8 @@ function readEntry(entry: FieldReader): VipOptions | undefined {
   const locality = LOCALITIES[entry.u8() - 1]
   const connectionLimit = entry.u32()
   const slowStartSeconds = entry.u32()
+  const retrySeconds = Math.min(entry.u8(), MAX_RETRY_SECONDS)
+  const standby = [false, true][entry.u8() - 1]
   const options: VipOptions = {
     ...(algorithm !== undefined && { algorithm }),
     ...(affinitySeconds > 0 && { affinitySeconds }),
@@ -439,6 +446,8 @@ function readEntry(entry: FieldReader): VipOptions | undefined {
     ...(locality !== undefined && { locality }),
     ...(connectionLimit > 0 && { connectionLimit }),
     ...(slowStartSeconds > 0 && { slowStartSeconds }),
+    ...(retrySeconds > 0 && { retrySeconds }),
+    ...(standby !== undefined && { standby }),
   }
   return Object.keys(options).length === 0 ? undefined : options
 }

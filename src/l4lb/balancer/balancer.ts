@@ -3,12 +3,13 @@
  *
  * `DesiredState` groups the records into services, `WeightCalculator` adjusts
  * their weights for health, locality and slow start, and a reconciler programs the result into the
- * dataplane. A DNS name is published only after its service is programmed, so DNS never returns a
- * VIP that does not work. The names of a Compose project are the exception: with `depends_on`, a program
- * such as nginx starts right after its upstream, and exits if it cannot resolve it.
+ * dataplane. A DNS name is published only after its service is programmed, and it outlives the
+ * service for as long as the VIP's address is claimed. The names of a Compose project do not wait: with
+ * `depends_on`, a program such as nginx starts right after its upstream, and exits if it cannot resolve it.
  */
 
 import { pollUntil, Wakeup } from '../../base/clock.ts'
+import { RetryWindows } from './retry-windows.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -24,7 +25,7 @@ import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { VipDnsName } from '../../model/dns-name.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import type { LocalityZone, NodeId } from '../../model/node.ts'
-import { formatEndpoint, type Service, type ServiceKey } from '../../model/vip.ts'
+import { formatEndpoint, type Service, type ServiceKey, serviceKeyOf } from '../../model/vip.ts'
 import { type BackendChanges, toBackendRecordChanges } from '../backends/registry.ts'
 import type { L4lbOptions } from '../config.ts'
 import type { Dataplane, DataplaneOperation } from '../dataplane/dataplane.ts'
@@ -37,7 +38,7 @@ import type { AddressPolicy } from '../vips/address-policy.ts'
 import type { VipQuarantine } from '../vips/address-quarantine.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
 import type { VipNameOwners } from '../vips/name-owners.ts'
-import { DesiredState, type UpdateOptions } from './desired-state.ts'
+import { DesiredState, type ServiceChanges, type UpdateOptions } from './desired-state.ts'
 import type { InheritedServices } from './inherited-services.ts'
 import { ServiceSync } from './sync.ts'
 import { type BackendStatus, listBackendStatuses, WeightCalculator } from './weights.ts'
@@ -132,7 +133,8 @@ export class Balancer {
   readonly #hasIpv6 = kernelHasIpv6()
   readonly #records: BalancerInputs['records']
   readonly #readNodeIp: BalancerInputs['nodeIp']
-  readonly #namePublisher = new VipNames()
+  readonly #namePublisher: VipNames
+  readonly #retries = new RetryWindows()
   readonly #desired: DesiredState
   readonly #sync: ServiceSync
   readonly #reconciler: Reconciler<DataplaneOperation>
@@ -162,6 +164,8 @@ export class Balancer {
       dependencies.quarantine,
     )
     this.#desired.nameOwners = dependencies.nameOwners
+    this.#namePublisher = new VipNames(this.#desired.idleAddresses)
+    allocator.onReleased = (moved) => this.#applyChanges([], { moved })
     this.#startup = dependencies.startup
     this.#sync = new ServiceSync(
       { clock, log },
@@ -187,8 +191,8 @@ export class Balancer {
         records,
         failureReports,
         onRemoteFailure,
-        onChange: (failing) =>
-          this.services.update(this.#weights.setFailing(failing, clock.nowMs())),
+        onChange: (failing, refusing) =>
+          this.#publish(this.#weights.setFailing(failing, clock.nowMs(), refusing)),
       },
     )
     this.#unsubscribers = [
@@ -208,11 +212,13 @@ export class Balancer {
       policy.onChange((isPolicyChanged) => this.#applyChanges([], { isPolicyChanged })),
       policy.onRangeConflictChange(() => this.#applyChanges([], { isEverythingStale: true })),
     ]
-    this.#applyChanges([...records.snapshot.rows.values()].map((record) => [record, true]))
+    const all = [...records.snapshot.rows.values()].map((record) => [record, true] as const)
+    this.#applyChanges(all, { moved: allocator.listReleased() })
     metrics.dataplane.set({ dataplane: dataplane.kind }, 1)
     metrics.watch({
       services: () => services.snapshot.rows.values(),
       problems: () => [...dependencies.problems(), ...this.problems()],
+      retries: () => this.#readRetries(),
       traffic: {
         clock,
         statistics: () => dataplane.statistics(),
@@ -329,6 +335,11 @@ export class Balancer {
     if (this.#nextTimerInMs() < Number.POSITIVE_INFINITY) this.#timer.wake()
   }
 
+  #publish(weighted: ServiceChanges, isComplete?: boolean): void {
+    const changes = this.#retries.update(weighted, this.#clock.nowMs(), this.hasStarted)
+    this.services.update(changes, isComplete)
+  }
+
   #update(changes: BackendChanges, inputs: Omit<UpdateOptions, 'nodeIp'>): void {
     const { isComplete } = this.#records.snapshot
     const nodeIp = this.#readNodeIp()
@@ -343,8 +354,14 @@ export class Balancer {
       isComplete,
       areLocalTasksKnown: this.#startup.areLocalTasksKnown(),
     })
-    this.services.update(this.#weights.update(merged ?? desired, nowMs), isComplete)
+    this.#publish(this.#weights.update(merged ?? desired, nowMs), isComplete)
     if (isComplete) this.#weights.finishInitialSync()
+  }
+
+  async #readRetries() {
+    const all = await this.dataplane.rejections().catch(() => [])
+    const { rows } = this.services.snapshot
+    return all.flatMap((each) => each.cause === 'retry' ? { ...each, name: rows.get(serviceKeyOf(each))?.name ?? '' } : [])
   }
 
   #unsupportedOptions(): readonly NavstarError[] {
@@ -381,11 +398,11 @@ export class Balancer {
 
   /**
    * Returns the time until the balancer must next recompute its services. That is when a named
-   * VIP's old address stops being served, or when a new backend's weight is raised (slow start).
+   * VIP's old address stops being served, when connects stop waiting, or when a new backend's weight is raised.
    */
   #nextTimerInMs(): number {
-    const drainedInMs = this.#desired.nextDueMs - this.#clock.nowMs()
-    return Math.min(drainedInMs, Math.max(this.#weights.tickMs, MIN_SLOW_START_STEP_MS))
+    const dueMs = Math.min(this.#desired.nextDueMs, this.#retries.nextDueMs)
+    return Math.min(dueMs - this.#clock.nowMs(), Math.max(this.#weights.tickMs, MIN_SLOW_START_STEP_MS))
   }
 
   /**
@@ -400,7 +417,7 @@ export class Balancer {
         const limit = timeoutMs < Number.POSITIVE_INFINITY && { limit: { clock, timeoutMs } }
         await this.#timer.wait({ signal, ...limit })
         this.#update([], {})
-        this.services.update(this.#weights.tick(clock.nowMs()))
+        this.#publish(this.#weights.tick(clock.nowMs()))
       }
     } catch (error) {
       if (!signal.aborted) throw error
@@ -444,6 +461,13 @@ export class VipNames {
   readonly #services = new Map<ServiceKey, Service>()
   /** Maps each VIP's DNS name to the keys of its services, usually only one or two. */
   readonly #byName = new Map<string, readonly ServiceKey[]>()
+  readonly #idle: Table<string, readonly Ip[]>
+
+  /** @param idle the addresses to which a name leads while it has no service */
+  constructor(idle: Table<string, readonly Ip[]> = new Table()) {
+    this.#idle = idle
+    idle.onChange(({ keys }) => this.names.update([...keys].map((name) => [name, this.#buildRecord(name)])))
+  }
 
   /**
    * Updates the VIPs' DNS names after the services in `keys` were added to or removed from the
@@ -484,7 +508,8 @@ export class VipNames {
     const addresses = [...selectAddresses(services, 4), ...selectAddresses(services, 6)]
     if (addresses.length > 0) return { name, addresses }
     this.#byName.delete(name)
-    return undefined
+    const idle = this.#idle.snapshot.rows.get(name)
+    return idle && { name, addresses: idle, isIdle: true }
   }
 }
 

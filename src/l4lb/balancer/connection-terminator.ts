@@ -247,7 +247,7 @@ function listBackends(key: ServiceKey, service: Service | undefined): readonly L
   // A backend on a node that is suspected of having failed has weight 0, but does not count as
   // draining. Its open connections may still work, so they must not be terminated.
   return backends.map(({ address, port, weight, drainReason }) => {
-    const isDraining = weight === 0 && drainReason !== 'suspect'
+    const isDraining = weight === 0 && drainReason !== 'suspect' && drainReason !== 'starting'
     return { key, backend: { address, port }, isDraining }
   })
 }

@@ -9,6 +9,7 @@
  */
 
 import { isDeepStrictEqual } from 'node:util'
+import { Table } from '../../base/table.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { type BackendRecord, vipKeyOf } from '../../model/backend.ts'
 import { isSameEndpoint } from '../../model/endpoint.ts'
@@ -17,6 +18,8 @@ import type { LocalityZone } from '../../model/node.ts'
 import {
   type Backend,
   compareEndpoints,
+  isUsableLastResort,
+  lastResortRankOf,
   type Service,
   type ServiceAddress,
   type ServiceKey,
@@ -42,6 +45,8 @@ interface Group {
   services: ReadonlyMap<ServiceKey, Service>
   problems: readonly NavstarError[]
   isContested: boolean
+  /** Its entry in `idleAddresses`. */
+  idle: readonly Ip[]
 }
 
 /**
@@ -77,6 +82,12 @@ export interface UpdateOptions extends Locality {
 export class DesiredState {
   /** Ranks the labels that map to one DNS name. Without it, the label that sorts first wins. */
   nameOwners: Pick<VipNameOwners, 'labelTimesOf'> | undefined
+  /**
+   * The addresses of the named VIPs that have lost their last backend, for as long as they are claimed.
+   * An entry stays when the backends return, because their services are not programmed at once.
+   */
+  readonly idleAddresses: Table<string, readonly Ip[]> = new Table()
+  readonly #idleChanges = new Map<string, readonly Ip[] | undefined>()
   readonly #allocator: VipAllocator
   readonly #policy: VipRules
   readonly #previous: PreviousVips
@@ -183,6 +194,8 @@ export class DesiredState {
     const before = new Map<ServiceKey, Service | undefined>()
     for (const key of [...this.#endQuarantines(nowMs), ...touched]) this.#rebuild(key, before)
     if (isComplete) this.#quarantine?.startPeriods(nowMs)
+    if (this.#idleChanges.size > 0) this.idleAddresses.update([...this.#idleChanges])
+    this.#idleChanges.clear()
     const services = new Map<ServiceKey, Service | undefined>()
     for (const [key, previous] of before) {
       const service = this.#candidates.get(key)?.[0]?.service
@@ -221,20 +234,16 @@ export class DesiredState {
     if (name === undefined) return []
     const addressesOf = (all: ReadonlyMap<ServiceKey, Service>) =>
       [...all.values()].filter((each) => !each.isQuarantined).map(({ address }) => address)
-    const served = addressesOf(services)
-    const released = addressesOf(group.services).filter((address) => !served.includes(address))
+    const served = [...addressesOf(services), ...group.idle]
+    const held = [...addressesOf(group.services), ...(this.idleAddresses.snapshot.rows.get(name) ?? [])]
+    const released = held.filter((address) => !served.includes(address))
     for (const address of served) quarantine.acquire(address, name)
     for (const address of released) quarantine.release(address)
     return [...served, ...released]
   }
 
   #put(key: GroupKey, changes: BackendChanges): void {
-    const group = this.#groups.get(key) ?? {
-      records: [],
-      services: NONE,
-      problems: [],
-      isContested: false,
-    }
+    const group = this.#groups.get(key) ?? createGroup()
     const records = new Map(group.records.map((record) => [record.key, record]))
     for (const [record, isPresent] of changes) {
       if (isPresent) records.set(record.key, record)
@@ -288,10 +297,12 @@ export class DesiredState {
    * service's old value is saved in `before`, so that the caller can tell which services changed.
    */
   #rebuild(key: GroupKey, before: Map<ServiceKey, Service | undefined>): void {
+    const address = literalAddressOf(key)
+    if (address === undefined && !this.#groups.has(key)) this.#put(key, [])
     const group = this.#groups.get(key)
     if (group === undefined) return
     const { records } = group
-    const address = literalAddressOf(key)
+    if (address === undefined) this.#updateIdleAddresses(key.slice(6), group)
     const { accepted, problems } = address
       ? this.#applyPolicy(address, records)
       : resolveNameCollision(key.slice(6), records, { isGone, owners: this.nameOwners })
@@ -309,9 +320,25 @@ export class DesiredState {
       const attempt = `serve ${address}`
       group.problems = [...group.problems, new NavstarError('VIP_ADDRESS_COLLISION', { attempt })]
     }
-    if (records.length === 0) this.#groups.delete(key)
+    if (records.length + group.idle.length === 0) this.#groups.delete(key)
     // A literal VIP at one of these addresses must not receive the connections to this VIP's name.
     for (const each of affected) this.#rebuild(`address:${each}`, before)
+  }
+
+  /** A claim without published backends counts only once released, because it may be for one host only. */
+  #updateIdleAddresses(name: string, group: Group): void {
+    const { records, services, idle: before } = group
+    if (records.length > 0 && before.length === 0) return
+    const served = [...before, ...Array.from(services.values(), ({ address }) => address)]
+    const idle = this.#allocator.addressesOf(name).filter((address) => {
+      const vip = { name, family: familyOf(address) }
+      if (vip.family === 6 && this.#location.hasIpv6 === false) return false
+      if (this.#policy.rangeConflictOf?.(address) || this.#quarantine?.allows(address, name) === false) return false
+      return served.includes(address) ? this.#allocator.claimOf(vip) : this.#allocator.isReleased(vip)
+    })
+    if (isDeepStrictEqual(idle, before)) return
+    group.idle = idle
+    this.#idleChanges.set(name, idle.length > 0 ? idle : undefined)
   }
 
   /**
@@ -364,6 +391,12 @@ export class DesiredState {
 
 /** One empty map that all VIPs without services share, to save memory. */
 const NONE: ReadonlyMap<ServiceKey, Service> = new Map()
+
+const NO_ADDRESSES: readonly Ip[] = []
+
+function createGroup(): Group {
+  return { records: [], services: NONE, problems: [], isContested: false, idle: NO_ADDRESSES }
+}
 
 /** A VIP's accepted backends, and errors that explain why the rest were rejected. */
 interface Accepted {
@@ -424,8 +457,8 @@ export type VipLookup = (name: string, family: IpFamily) => Ip | undefined
  * is kept.
  *
  * A backend that is suspected to be down gets weight 0, and a backend on a dead host is left out.
- * Both rules apply only if the service has a healthier backend. A task that is being killed gets
- * new connections only if the service has no active backend at all.
+ * Both rules apply only if the service has a healthier backend. A last resort, such as a task that is
+ * being killed, gets new connections only if the service has no active backend at all.
  */
 export function buildServices(
   records: Iterable<BackendRecord>,
@@ -476,7 +509,7 @@ function isGone({ reachability }: BackendRecord): boolean {
 function selectUsableRecords(records: readonly BackendRecord[]): readonly BackendRecord[] {
   if (!records.some(isGone)) return records
   const remaining = records.filter((record) => !isGone(record))
-  if (remaining.some(({ weight, drainReason }) => weight > 0 || drainReason === 'killing'))
+  if (remaining.some((record) => record.weight > 0 || isUsableLastResort(record)))
     return remaining
   return records.filter(({ reachability }) => reachability !== 'closed')
 }
@@ -493,12 +526,12 @@ function buildBackends(
   isLocal: boolean,
 ): Backend[] {
   const hasTrustedBackend = records.some(({ weight, reachability }) => weight > 0 && !reachability)
-  const hasNoActiveBackend = records.every(({ weight }) => weight === 0)
+  const lastResortRank = records.reduce((lowest, record) => Math.min(lowest, record.weight > 0 ? -1 : lastResortRankOf(record)), Number.MAX_SAFE_INTEGER)
   const backends = records.map((record): Backend => {
     const near = isLocal && proximityOf(record, location)
     const local = record.nodeIp === location.nodeIp && record.local
     const { address, port } = local || record
-    const { weight, drainReason } = effectiveWeight(record, hasTrustedBackend, hasNoActiveBackend)
+    const { weight, drainReason } = effectiveWeight(record, hasTrustedBackend, lastResortRank)
     // Omit unset optional fields to save memory, because there can be very many backends.
     const backend = { address, port, weight }
     if (drainReason) Object.assign(backend, { drainReason })
@@ -515,19 +548,19 @@ function buildBackends(
 
 /**
  * Returns a backend's weight, with two exceptions to the published value. A backend on a node that
- * gossip suspects to be down gets 0 if the service has a healthy alternative. A task that is being
- * killed gets 1 if the service has no active backend left.
+ * gossip suspects to be down gets 0 if the service has a healthy alternative. A last resort
+ * gets 1 if the service has nothing better.
  *
  * @param hasTrustedBackend true if the service has an active backend on a node that is not suspect
- * @param hasNoActiveBackend true if the service has no active backend at all
+ * @param lastResortRank the rank of the service's best last resort, or -1 if it has an active backend
  */
 function effectiveWeight(
   record: BackendRecord,
   hasTrustedBackend: boolean,
-  hasNoActiveBackend: boolean,
+  lastResortRank: number,
 ): Pick<Backend, 'weight' | 'drainReason'> {
   if (hasTrustedBackend && record.reachability && record.weight > 0) return ON_SUSPECT_NODE
-  return hasNoActiveBackend && record.drainReason === 'killing' ? { ...record, weight: 1 } : record
+  return lastResortRankOf(record) === lastResortRank ? { ...record, weight: 1 } : record
 }
 
 const ON_SUSPECT_NODE = { weight: 0, drainReason: 'suspect' } as const

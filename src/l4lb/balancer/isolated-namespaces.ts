@@ -3,7 +3,7 @@
  * default route. The host's nftables and IPVS rules never see the packets of such a container, so
  * the services are also programmed inside its network namespace. The `ebpf` dataplane does not need
  * this, because it translates addresses in `connect`, unless it is restricted to the host's
- * namespace.
+ * namespace or a service has a retry time.
  *
  * The program that creates such a container writes a file with the path of the namespace into
  * `namespaceDirectory`. It names the file after the container, and deletes the file before it
@@ -66,6 +66,8 @@ export class IsolatedBalancer {
   /** The paths of the namespaces that failed to open in the last poll. */
   #failed: ReadonlySet<string> = new Set()
   #hasFiles = true
+  /** It stays true, because the tables in the containers must be kept up to date. */
+  #hasRetries = false
 
   constructor(
     ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health'>,
@@ -86,6 +88,12 @@ export class IsolatedBalancer {
     if (this.#options.migration === 'observe') await this.#retireTables()
     if (isPassivePhase(this.#options.migration)) return
     const { clock } = this.#ctx
+    const { services } = this.#host
+    this.#hasRetries = [...services.snapshot.rows.values()].some(({ retry }) => retry)
+    const unsubscribe = services.onChange(({ keys, snapshot }) => {
+      for (const key of keys) this.#hasRetries ||= snapshot.rows.get(key)?.retry !== undefined
+    })
+    signal.addEventListener('abort', unsubscribe, { once: true })
     const hasChanged = createChangeDetector(this.#options.namespaceDirectory)
     // Each container has a file in the directory, containing the path of its network namespace.
     // Rescan periodically while any such file exists. The directory's modification time is not
@@ -141,7 +149,7 @@ export class IsolatedBalancer {
   #kind(): DesiredNamespace['kind'] | undefined {
     const { kind } = this.#host.dataplane
     if (kind !== 'ebpf') return kind
-    return this.#options.bpfNamespaces === 'host' ? 'nftables' : undefined
+    return this.#options.bpfNamespaces === 'host' || this.#hasRetries ? 'nftables' : undefined
   }
 
   /** Returns the network namespaces that need VIPs, as listed by files in `namespaceDirectory`. */

@@ -49,6 +49,7 @@ export class WeightCalculator {
   /** The services that have a backend in slow start. */
   readonly #inSlowStart = new Set<ServiceKey>()
   #failing: ReadonlySet<EndpointKey> = new Set()
+  #refusing: ReadonlySet<EndpointKey> = new Set()
   #isInitialSyncDone = false
 
   get(key: ServiceKey): WeightedService | undefined {
@@ -75,13 +76,15 @@ export class WeightCalculator {
     return weighted
   }
 
-  /** Replaces the set of ejected backends, and returns the services whose weights change. */
-  setFailing(failing: ReadonlySet<EndpointKey>, nowMs: number): ServiceChanges {
-    const before = this.#failing
-    const changed = new Set(
-      [...before, ...failing].filter((key) => before.has(key) !== failing.has(key)),
-    )
+  /**
+   * Replaces the set of ejected backends, and returns the services whose weights change.
+   *
+   * @param refusing those that have refused their last probe
+   */
+  setFailing(failing: ReadonlySet<EndpointKey>, nowMs: number, refusing: ReadonlySet<EndpointKey> = new Set()): ServiceChanges {
+    const changed = failing.symmetricDifference(this.#failing).union(refusing.symmetricDifference(this.#refusing))
     this.#failing = failing
+    this.#refusing = refusing
     if (changed.size === 0) return new Map()
     const addresses = new Set([...changed].map((key) => parseEndpointKey(key)?.address))
     const isTouched = ({ protocol, backends }: Service) =>
@@ -129,7 +132,8 @@ export class WeightCalculator {
   #calculate(key: ServiceKey, desired: Service, nowMs: number): Service {
     const isFailing = (backend: Backend) =>
       this.#failing.size > 0 && this.#failing.has(toEndpointKey(desired.protocol, backend))
-    const { service: healthy, isInPanicMode } = ejectFailing(desired, isFailing)
+    const isRefusing = (backend: Backend) => this.#refusing.has(toEndpointKey(desired.protocol, backend))
+    const { service: healthy, isInPanicMode } = ejectFailing(desired, isFailing, isRefusing)
     const near = preferNear(healthy)
     const transitionsMs = this.#updateTransitionTimes(key, near, nowMs)
     const weighted = applySlowStart(near, transitionsMs, nowMs)
@@ -165,16 +169,22 @@ const PANIC_THRESHOLD = 0.5
 /**
  * Sets the weight of failing backends to 0, unless more than half of the active backends fail. The
  * fault is then more likely in the network or on this node, and the few remaining backends would be
- * overloaded by all of the traffic.
+ * overloaded by all of the traffic. A refusal proves that the path works, so a refusing backend is
+ * ejected whenever another one may accept.
  */
 function ejectFailing(
   service: Service,
   isFailing: (backend: Backend) => boolean,
+  isRefusing: (backend: Backend) => boolean,
 ): { readonly service: Service; readonly isInPanicMode: boolean } {
   const active = service.backends.filter(({ weight }) => weight > 0)
   const failing = new Set(active.filter(isFailing))
   if (failing.size === 0) return { service, isInPanicMode: false }
-  if (failing.size > active.length * PANIC_THRESHOLD) return { service, isInPanicMode: true }
+  if (failing.size > active.length * PANIC_THRESHOLD) {
+    const refusing = [...failing].filter(isRefusing)
+    if (refusing.length === 0 || refusing.length === active.length) return { service, isInPanicMode: true }
+    return ejectFailing(zeroWeights(service, (each) => refusing.includes(each)), isFailing, isRefusing)
+  }
   return { service: zeroWeights(service, (each) => failing.has(each)), isInPanicMode: false }
 }
 

@@ -4,8 +4,8 @@
  * sockets that the hooks leave untranslated. A connection takes one of the two paths, because a
  * translated destination is no longer a VIP.
  *
- * The table needs conntrack, so it exists only while the host forwards packets or sockets have
- * recently fallen through. Afterwards it is kept up to date until its last connection has ended.
+ * The table needs conntrack, so it exists only while the host forwards packets, a service has a
+ * retry time, or sockets have recently fallen through. Afterwards it is kept up to date until its last connection has ended.
  * See `docs/design/adr/0026-ebpf-in-front-of-nftables.md`.
  */
 
@@ -119,11 +119,11 @@ export class AcceleratedDataplane implements Dataplane {
   }
 
   /**
-   * Returns the options that the hooks ignore. If all containers depend on the table, the options
-   * that the table ignores are included.
+   * Returns the options that the hooks ignore. If all containers or the service's retries depend on
+   * the table, the options that the table ignores are included.
    */
   unsupported(service: Service): readonly UnsupportedVipOption[] {
-    const parts = this.#options.isHostOnly ? this.#parts() : [this.#hooks]
+    const parts = this.#options.isHostOnly || service.retry ? this.#parts() : [this.#hooks]
     const options = parts.flatMap((part) => part.unsupported(service))
     return [...new Map(options.map((option) => [option.name, option])).values()]
   }
@@ -174,6 +174,8 @@ export class AcceleratedDataplane implements Dataplane {
     await Promise.allSettled(writes)
     const failed = (await Promise.all(writes)).flat().filter(({ error }) => error !== undefined)
     this.#areMapsKnown = wereMapsKnown && failed.length === 0
+    if (operations.some((each) => each.kind === 'put' && each.service.retry))
+      this.#requestTableIfNeeded()
     const failures = new Map(failed.map((outcome) => [outcome.operation, outcome]))
     return operations.map((operation) => failures.get(operation) ?? { operation })
   }
@@ -247,7 +249,8 @@ export class AcceleratedDataplane implements Dataplane {
   }
 
   #isTableNeeded(): boolean {
-    return this.#isForwarding || this.#hasRecentCollision || this.#options.isHostOnly
+    if (this.#isForwarding || this.#hasRecentCollision || this.#options.isHostOnly) return true
+    return Iterator.from(this.#hooks.programmed.objects()).some(({ retry }) => retry)
   }
 
   /**

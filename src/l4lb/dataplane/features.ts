@@ -25,6 +25,8 @@ const SAMPLES: Required<Omit<VipOptions, 'algorithm'>> = {
   locality: 'node',
   connectionLimit: 1,
   slowStartSeconds: 1,
+  retrySeconds: 1,
+  standby: true,
 }
 
 /** Each dataplane's limitations other than unsupported VIP options, as shown to operators. */

@@ -27,6 +27,8 @@ import {
   toEndpointKey,
 } from './outlier-detector.ts'
 
+export type ProbeResult = 'accepted' | 'refused' | 'unanswered'
+
 export interface HealthInputs {
   readonly dataplane: Pick<
     Dataplane,
@@ -41,13 +43,13 @@ export interface HealthInputs {
   readonly failureReports?:
     | Pick<FailureReports, 'reportedByPeers' | 'publish' | 'onChange'>
     | undefined
-  /** Resolves to true if the backend responds. The default opens a TCP connection. */
-  readonly probe?: (key: EndpointKey) => Promise<boolean>
+  /** The default opens a TCP connection. */
+  readonly probe?: (key: EndpointKey) => Promise<ProbeResult>
   /**
-   * Called whenever health checks take a backend out of rotation or put it back. The argument lists
-   * all backends that are currently out of rotation.
+   * Called whenever health checks take a backend out of rotation or put it back. The arguments list
+   * all backends that are currently out of rotation, and those of them that refuse connections.
    */
-  readonly onChange: (failing: ReadonlySet<EndpointKey>) => void
+  readonly onChange: (failing: ReadonlySet<EndpointKey>, refusing: ReadonlySet<EndpointKey>) => void
   /** Called when a backend on a peer fails health checks, because the whole peer may be down. */
   readonly onRemoteFailure?: ((node: NodeId) => void) | undefined
 }
@@ -91,10 +93,12 @@ export class HealthMonitor {
   readonly #dataplane: HealthInputs['dataplane']
   readonly #records: HealthInputs['records']
   readonly #failureReports: HealthInputs['failureReports']
-  readonly #probeEndpoint: (key: EndpointKey) => Promise<boolean>
+  readonly #probeEndpoint: (key: EndpointKey) => Promise<ProbeResult>
   readonly #onChange: HealthInputs['onChange']
   readonly #onRemoteFailure: HealthInputs['onRemoteFailure']
   readonly #probing = new Set<EndpointKey>()
+  /** The ejected backends that have refused their last probe. */
+  #refusing: ReadonlySet<EndpointKey> = new Set()
   readonly #wakeup = new Wakeup()
   /** Returns true if the kernel's latest counters show connections from this node to a backend. */
   #isInUse: (key: EndpointKey) => boolean = () => false
@@ -219,10 +223,13 @@ export class HealthMonitor {
     if (this.#probing.has(key)) return
     this.#probing.add(key)
     // A local error, such as running out of sockets, must not change the backend's state.
-    const isAnswered = await this.#probeEndpoint(key).catch(() => !this.detector.ejected.has(key))
+    const result = await this.#probeEndpoint(key).catch(() => (this.detector.ejected.has(key) ? 'unanswered' : 'accepted'))
     this.#probing.delete(key)
-    const transition = this.detector.recordProbe(key, isAnswered, this.#clock.nowMs())
+    const transition = this.detector.recordProbe(key, result === 'accepted', this.#clock.nowMs())
+    const hasChanged = this.#refusing.has(key) !== (result === 'refused')
+    if (hasChanged) this.#refusing = this.#refusing.symmetricDifference(new Set([key]))
     if (transition === 'out') this.#onEjected([key])
+    else if (hasChanged && transition === undefined) this.#notify()
     if (transition !== 'back') return
     this.#log.warn('backend recovered', { backend: key })
     this.#notify()
@@ -256,7 +263,9 @@ export class HealthMonitor {
   }
 
   #notify(): void {
-    this.#onChange(new Set(this.detector.ejected.keys()))
+    const failing = new Set(this.detector.ejected.keys())
+    this.#refusing = this.#refusing.intersection(failing)
+    this.#onChange(failing, this.#refusing)
   }
 
   /**
@@ -334,11 +343,13 @@ const TIMEOUT_MS = 300
  */
 const REACH_TIMEOUT_MS = 1_500
 
-/** Returns true if the backend accepts a TCP connection. UDP backends always pass. */
-export async function probeEndpoint(key: EndpointKey): Promise<boolean> {
+/** Tries a TCP connection to the backend. UDP backends always pass. */
+export async function probeEndpoint(key: EndpointKey): Promise<ProbeResult> {
   const endpoint = parseEndpointKey(key)
-  if (endpoint === undefined || !key.startsWith('tcp/')) return true
-  return acceptsTcpConnection(endpoint)
+  if (endpoint === undefined || !key.startsWith('tcp/')) return 'accepted'
+  const result = await probeTcpPort(endpoint, TIMEOUT_MS)
+  if (result === 'connected') return 'accepted'
+  return result === 'ECONNREFUSED' ? 'refused' : 'unanswered'
 }
 
 /** Opens and closes a TCP connection. Returns true if it was established within 300 ms. */

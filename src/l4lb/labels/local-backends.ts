@@ -1,12 +1,14 @@
 /**
  * Derives this node's backends from its tasks. A task's port becomes a backend if it has a VIP
- * label such as `/web:80`. The backend has weight 0 while the task is unhealthy, awaits its first
- * health check or is being killed. The same code explains to operators why a port is not a backend.
+ * label such as `/web:80`. `readiness.ts` decides whether the backend has weight 0.
+ * The same code explains to operators why a port is not a backend.
  *
  * **Source:** dcos-net `apps/dcos_l4lb/src/dcos_l4lb_mesos_poller.erl`
  */
 
 import type { DaemonContext } from '../../base/context.ts'
+import { type ListenWatcher, type PortEndpoints } from './listen-watcher.ts'
+import { dependsOnSockets, drainReasonOf } from './readiness.ts'
 import { ERROR_CODES } from '../../base/error-codes.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -28,7 +30,7 @@ import {
 import type { LocalityZone } from '../../model/node.ts'
 import type { Task, TaskKey, TaskPort, VipBinding, VipLabel } from '../../model/task.ts'
 import { parseTaskKey } from '../../model/task.ts'
-import { type DrainReason, formatEndpoint, type VipOptions } from '../../model/vip.ts'
+import { describeDrainReason, lastResortRankOf, type DrainReason, formatEndpoint, type VipOptions } from '../../model/vip.ts'
 import type { AddressPolicy } from '../vips/address-policy.ts'
 
 /** The backend records of one task, and an error for each label or option that is unusable. */
@@ -47,10 +49,11 @@ type Endpoint = Pick<BackendRecord, 'address' | 'port' | 'local' | 'isHostLocal'
 export interface BackendPolicy {
   readonly zone?: LocalityZone | undefined
   readonly rules: Pick<AddressPolicy, 'refusalOf' | 'backendRefusalOf'>
+  readonly sockets?: Pick<ListenWatcher, 'stateOf'> | undefined
 }
 
 /** Returns the backend records of a task. A task has none unless it is running or being killed. */
-export function buildTaskBackends(task: Task, { zone, rules }: BackendPolicy): TaskBackends {
+export function buildTaskBackends(task: Task, { zone, rules, sockets }: BackendPolicy): TaskBackends {
   if (task.phase === 'other') return { records: [], problems: [] }
   const records = new Map<string, BackendRecord>()
   const problems = (task.exceededLimits ?? []).map((cause) => quotaExceeded(task, cause))
@@ -58,9 +61,14 @@ export function buildTaskBackends(task: Task, { zone, rules }: BackendPolicy): T
     const { label, target, options, faults = [] } = binding
     problems.push(...faults.map(({ code, ...fault }) => new NavstarError(code, fault)))
     if (target === undefined) continue
+    const listenState = isWatched(task, port) ? sockets?.stateOf(task.key, findListenEndpoints(task, port)) : undefined
+    // Most ports listen already, so peers are spared a record that would change at once. A container
+    // has only just started, and its VIP's name must not wait.
+    if (listenState === 'unread' && task.source !== 'docker') continue
     try {
       assertAddressAllowed(label, target, rules)
-      for (const record of buildRecords(task, port, label, target)) {
+      const drainReason = drainReasonOf(task, listenState, options)
+      for (const record of buildRecords(task, port, { label, ...target }, drainReason)) {
         const refusal = checkBackendAddresses(task, record, rules)
         if (refusal === undefined) records.set(record.key, withSettings(record, options, zone))
         else problems.push(refusal)
@@ -125,8 +133,8 @@ function checkBackendAddresses(
 function buildRecords(
   task: Task,
   port: TaskPort,
-  label: string,
-  { vip, port: vipPort }: VipLabel,
+  { label, vip, port: vipPort }: VipLabel & { readonly label: string },
+  drainReason: DrainReason | undefined,
 ): BackendRecord[] {
   if (port.whyUnreachable !== undefined) {
     const attempt = `serve VIP label '${label}' of ${task.name}`
@@ -142,7 +150,6 @@ function buildRecords(
     const cause = 'no address of the task fits'
     throw new NavstarError('BACKEND_FAMILY_MISMATCH', { attempt, cause })
   }
-  const drainReason = drainReasonOf(task)
   const { protocol } = port
   const { key: taskKey, nodeIp } = task
   const weight = drainReason === undefined ? 1 : 0
@@ -155,10 +162,15 @@ function buildRecords(
   })
 }
 
-/** Returns the reason why a task must not get new connections, or undefined if it may get them. */
-function drainReasonOf(task: Task): DrainReason | undefined {
-  if (task.phase === 'killing') return 'killing'
-  return task.health === 'healthy' ? undefined : task.health
+/** The services file can list other machines, whose sockets cannot be read. */
+function isWatched(task: Task, { protocol, vips }: TaskPort): boolean {
+  const isLocal = task.source !== 'services' || task.addresses.includes(task.nodeIp)
+  return isLocal && protocol === 'tcp' && vips.length > 0 && dependsOnSockets(task)
+}
+
+/** Returns where the task's own process listens. Docker's proxy on a host port always accepts. */
+function findListenEndpoints(task: Task, port: TaskPort): PortEndpoints {
+  return findEndpoints(task, port).map((each) => each.local ?? each)
 }
 
 /**
@@ -227,6 +239,13 @@ class NodeBackendQuota {
   }
 }
 
+export interface LocalBackendInputs {
+  readonly tasks: Table<TaskKey, Task>
+  readonly policy: AddressPolicy
+  /** Without it, every port counts as listening. */
+  readonly sockets?: ListenWatcher
+}
+
 /** Keeps this node's backend records up to date as its tasks and the address policy change. */
 export class LocalBackends {
   /**
@@ -237,6 +256,7 @@ export class LocalBackends {
   readonly #log: Log
   readonly #tasks: Table<TaskKey, Task>
   readonly #node: BackendPolicy
+  readonly #sockets: ListenWatcher | undefined
   readonly #byTask = new Map<TaskKey, TaskBackends>()
   readonly #withProblems = new Set<TaskKey>()
   readonly #quota = new NodeBackendQuota()
@@ -247,11 +267,13 @@ export class LocalBackends {
   constructor(
     ctx: Pick<DaemonContext, 'log'>,
     { zone }: Pick<BackendPolicy, 'zone'>,
-    { tasks, policy }: { readonly tasks: Table<TaskKey, Task>; readonly policy: AddressPolicy },
+    { tasks, policy, sockets }: LocalBackendInputs,
   ) {
     this.#log = ctx.log
     this.#tasks = tasks
-    this.#node = { zone, rules: policy }
+    this.#node = { zone, rules: policy, sockets }
+    this.#sockets = sockets
+    if (sockets) sockets.onChange = (keys) => this.#refreshTasks(keys)
     this.#unsubscribers = [
       tasks.onChange(({ keys }) => this.#refreshTasks(keys)),
       policy.onChange((isAffected) => this.#refreshTasks(this.#tasksAt(isAffected))),
@@ -300,6 +322,7 @@ export class LocalBackends {
     let hasFreedQuota = false
     for (const key of keys) {
       const task = rows.get(key)
+      this.#watchPorts(key, task)
       const before = this.#byTask.get(key)?.records ?? []
       for (const record of before) changes.set(record.key, undefined)
       this.#quota.release(before)
@@ -318,6 +341,13 @@ export class LocalBackends {
     if (hasFreedQuota) this.#addWaitingTasks(applicants)
     this.#admit(applicants, changes)
     this.records.update(changes, isComplete)
+  }
+
+  /** The tasks that the daemon finds at its start stay in service until their sockets are read. */
+  #watchPorts(key: TaskKey, task: Task | undefined): void {
+    const ports = task?.ports.flatMap((port) => (isWatched(task, port) ? [findListenEndpoints(task, port)] : []))
+    const initial = this.#byTask.get(key)?.records.length ? 'closed' : 'unread'
+    this.#sockets?.watch(key, ports ?? [], this.records.snapshot.isComplete ? initial : undefined)
   }
 
   #addWaitingTasks(applicants: Map<TaskKey, TaskBackends>): void {
@@ -385,7 +415,7 @@ export interface PortExplanation {
 }
 
 /** Explains whether each port of a task is a backend, with one result per port and VIP label. */
-export function explainPort(task: Task, rules: BackendPolicy['rules']): readonly PortExplanation[] {
+export function explainPort(task: Task, rules: BackendPolicy['rules'], sockets?: BackendPolicy['sockets']): readonly PortExplanation[] {
   return task.ports.flatMap((port): PortExplanation[] => {
     const text = formatPort(port)
     const reason = 'it has no VIP label'
@@ -393,7 +423,7 @@ export function explainPort(task: Task, rules: BackendPolicy['rules']): readonly
     return port.vips.map((vip) => ({
       port: text,
       vip: vip.label,
-      ...explainLabel({ ...task, ports: [{ ...port, vips: [vip] }] }, rules),
+      ...explainLabel({ ...task, ports: [{ ...port, vips: [vip] }] }, { rules, sockets }),
     }))
   })
 }
@@ -403,21 +433,21 @@ const HOST_LOCAL_NOTE =
 
 function explainLabel(
   task: Task,
-  rules: BackendPolicy['rules'],
+  policy: BackendPolicy,
 ): Pick<PortExplanation, 'verdict' | 'reason' | 'endpoints'> {
   if (task.phase === 'other') {
     return { verdict: 'none', reason: 'the agent does not report it as running', endpoints: [] }
   }
   // Call the same function that builds the task's backends, so that the explanation is accurate.
-  const { records, problems } = buildTaskBackends(task, { rules })
+  const { records, problems } = buildTaskBackends(task, policy)
   const notes = problems.map(formatProblem)
   if (records.length === 0) return { verdict: 'none', reason: notes.join('; '), endpoints: [] }
   const endpoints = records.map(formatEndpoint)
-  const isActive = records.some(({ weight }) => weight > 0)
-  const summary = isActive ? 'the task runs and is healthy' : whyDraining(task)
+  const draining = records.find(({ weight }) => weight === 0)
+  const summary = draining ? explainDraining(draining) : 'the task runs and is healthy'
   if (records.some(({ isHostLocal }) => isHostLocal)) notes.unshift(HOST_LOCAL_NOTE)
   const reason = [summary, ...notes].join('; ')
-  return { verdict: isActive ? 'backend' : 'draining', reason, endpoints }
+  return { verdict: draining ? 'draining' : 'backend', reason, endpoints }
 }
 
 /** Formats only an error's code and cause, because the caller already shows the port and label. */
@@ -429,11 +459,10 @@ function formatProblem({ code, cause }: NavstarError): string {
   return cause === undefined ? text : `${text}: ${errorMessageOf(cause)}`
 }
 
-function whyDraining({ phase, health }: Task): string {
-  if (phase === 'killing') return 'the task is being killed'
-  return health === 'unchecked'
-    ? 'its health check has no result yet'
-    : 'its health check reports it as unhealthy'
+function explainDraining(record: BackendRecord): string {
+  const isLastResort = Number.isFinite(lastResortRankOf(record))
+  const note = isLastResort ? ', so it is used only if the service has no other backend' : ''
+  return `${describeDrainReason(record)}${note}`
 }
 
 function formatPort({ protocol, port, hostPort, name }: TaskPort): string {

@@ -60,6 +60,8 @@ export type VipListener = (names: ReadonlySet<string>, cause: 'claims' | 'names'
  * the same inputs agree.
  */
 export class VipAllocator {
+  /** Receives the names for which {@link isReleased} may have become true. */
+  onReleased: ((names: readonly string[]) => void) | undefined
   readonly #allocators: ReadonlyMap<IpFamily, FamilyAllocator>
   readonly #listeners = new Set<VipListener>()
 
@@ -99,6 +101,16 @@ export class VipAllocator {
     return this.#allocators.get(family)?.claimOf(name, except)
   }
 
+  /** Lists the names for which {@link isReleased} is true in any family. */
+  listReleased(): readonly string[] {
+    return [...this.#allocators.values()].flatMap((each) => each.listReleased())
+  }
+
+  /** True if a node that has lost its backends of this VIP still reserves its address. */
+  isReleased({ name, family }: VipClaimKey): boolean {
+    return this.#allocators.get(family)?.isReleased(name) ?? false
+  }
+
   /** True if the address reserved for this named VIP is also reserved for another VIP. */
   hasConflict({ name, family }: VipClaimKey): boolean {
     return this.#allocators.get(family)?.hasConflict(name) ?? false
@@ -111,10 +123,14 @@ export class VipAllocator {
 
   /** Applies changed address reservations, and returns the names of VIPs whose address changed. */
   claim(changes: Iterable<VipClaimChange>): ReadonlySet<string> {
+    const released: string[] = []
     for (const { family, name, node, claim } of changes) {
       this.#allocators.get(family)?.claim(name, node, claim)
+      if (claim?.releasedAtMs !== undefined) released.push(name)
     }
-    return this.#settle('claims')
+    const moved = this.#settle('claims')
+    if (released.length > 0) this.onReleased?.(released)
+    return moved
   }
 
   /** Updates which named VIPs need an address, and returns the VIP names whose address changed. */
@@ -147,6 +163,7 @@ interface Bid {
   readonly node: NodeId
   readonly offset: bigint
   readonly claimedAtMs: number
+  readonly isReleased: boolean
 }
 
 /**
@@ -220,8 +237,9 @@ export class FamilyAllocator {
     const claimed = claim && offsetInRange(claim.address, this.#space)
     // Nearly all reservations of a name are for one address, so they share one bigint in memory.
     const offset = claimed === before[0]?.offset ? before[0]?.offset : claimed
+    const isReleased = claim?.releasedAtMs !== undefined
     const own =
-      claim && offset !== undefined ? [{ node, offset, claimedAtMs: claim.claimedAtMs }] : []
+      claim && offset !== undefined ? [{ node, offset, claimedAtMs: claim.claimedAtMs, isReleased }] : []
     // Use `concat` to save memory. `push` would allocate spare array capacity, which adds up over
     // many VIPs.
     const bids = before
@@ -253,6 +271,14 @@ export class FamilyAllocator {
         claimedAtMs: bid.claimedAtMs,
       }
     )
+  }
+
+  listReleased(): readonly string[] {
+    return [...this.#bids.keys()].filter((name) => this.isReleased(name))
+  }
+
+  isReleased(name: string): boolean {
+    return this.#bids.get(name)?.some((bid) => bid.isReleased) ?? false
   }
 
   /** True if the address reserved for this named VIP is also reserved for another VIP. */

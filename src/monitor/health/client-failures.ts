@@ -40,6 +40,9 @@ export class FailureWatcher {
   readonly #health: DaemonContext['health']
   readonly #inputs: WatcherDependencies
   readonly #tracker = new FailureTracker()
+  /** The retries of a rolling deployment last for a moment, and are not reported. */
+  readonly #waits = new FailureTracker({ minSamples: 2 })
+  #retried = new Map<string, number>()
   readonly #unknownNames = new UnknownNames()
   readonly #wakeup = new Wakeup()
   /** The previous value of each kernel counter. Undefined until the first sample. */
@@ -73,12 +76,23 @@ export class FailureWatcher {
       const isRead = await this.#health.attempt('COUNTER_READ_FAILED', read, 'clients')
       durations = [...durations.slice(1), clock.nowMs() - startMs]
       const failing = this.#tracker.update(this.#outcomes, clock.wallMs())
+      const waiting = this.#updateWaits().filter(({ service }) => !failing.some((each) => each.service === service))
       this.#outcomes = new Map()
-      this.#inputs.onSample([...failing, ...this.#unknownNames.update(clock.wallMs())])
+      this.#inputs.onSample([...failing, ...waiting, ...this.#unknownNames.update(clock.wallMs())])
       await clock.sleep(Math.max(SAMPLE_MS, Math.min(...durations) / MAX_SHARE), { signal })
-      if (isRead && this.#tracker.isIdle && this.#unknownNames.isIdle)
+      if (isRead && this.#tracker.isIdle && this.#waits.isIdle && this.#unknownNames.isIdle)
         await this.#wakeup.wait({ signal })
     }
+  }
+
+  #updateWaits(): NodeSummary['failing'] {
+    const sample = new Map<string, Outcomes>()
+    for (const id of this.#retried.size > 0 || !this.#waits.isIdle ? new Set([...this.#outcomes.keys(), ...this.#retried.keys()]) : []) {
+      const failures = this.#retried.get(id) ?? 0
+      sample.set(id, { attempts: Math.max(failures, this.#outcomes.get(id)?.attempts ?? 0), failures })
+    }
+    this.#retried = new Map()
+    return this.#waits.update(sample, this.#clock.wallMs()).map((each) => ({ ...each, isWaiting: true }))
   }
 
   async #read(): Promise<void> {
@@ -99,7 +113,9 @@ export class FailureWatcher {
         all.reduce((sum, each) => sum + each.count, 0),
       )
       const id = count > 0 && all[0] ? this.#identify(all[0]) : undefined
-      if (id !== undefined) this.#addRejected(id, count)
+      if (id === undefined) continue
+      if (all[0]?.cause === 'retry') this.#retried.set(id, (this.#retried.get(id) ?? 0) + count)
+      else this.#addRejected(id, count)
     }
     // A counter is absent while its service is removed, and may return with its old value.
     const absent = [...(before ?? [])].filter(([key]) => key.endsWith('failed') && !totals.has(key))

@@ -4,6 +4,7 @@
  */
 
 import { formatCount, formatList, formatToBe } from '../../base/text.ts'
+import { describeFailing } from '../node-summary.ts'
 import type { BackendRow, ServiceRow } from '../../model/cluster-view.ts'
 import type { LostService } from './lost-services.ts'
 
@@ -18,8 +19,7 @@ export interface BackendState extends Omit<BackendRow, 'traffic'> {
   /** The client hosts that report the backend as failing. */
   readonly clients?: readonly string[]
   /**
-   * True if the backend's task is being killed. Such a backend gets new connections only if its
-   * service has no active backend.
+   * True if the backend accepts new connections, but gets them only if its service has no active backend.
    */
   readonly isLastResort?: boolean
   /** When the backend was added. Absent if that was before this daemon started. */
@@ -32,6 +32,7 @@ export interface FailureReport {
   readonly host: string
   readonly percent: number
   readonly failures?: number | undefined
+  readonly isWaiting?: true
   readonly sinceMs: number
 }
 
@@ -46,7 +47,9 @@ export function evaluateServiceHealth(
   const total = backends.active + backends.draining + backends.inactive
   if (backends.active === 0 && !all.some(({ isLastResort }) => isLastResort)) {
     const reasons = [...new Set(all.map(({ reason }) => reason))].slice(0, 2).join('; ')
-    const reason = `no backend takes connections (${reasons})`
+    const waiting = reports.filter(({ isWaiting }) => isWaiting)
+    const clients = waiting.length > 0 ? `; ${formatReports(waiting)}` : ''
+    const reason = `no backend takes connections (${reasons})${clients}`
     return { id, backends, health: 'down', reason, sinceMs: listStartTimes(all).at(-1) }
   }
   const failing = all.filter(({ fault }) => fault !== undefined)
@@ -93,11 +96,12 @@ export function describeLostService(
   endings: readonly string[],
   reports: readonly FailureReport[],
 ): ServiceRow {
-  const refused = reports.reduce((sum, { failures = 0 }) => sum + failures, 0)
+  const refused = reports.reduce((sum, { failures = 0, isWaiting }) => sum + (isWaiting ? 0 : failures), 0)
+  const clients = reports.every(({ isWaiting }) => isWaiting) ? formatReports(reports) : `at least ${formatCount(refused, 'connection')} refused`
   return {
     id,
     health: 'down',
-    reason: `its last tasks have ended (${formatList(endings)}); at least ${formatCount(refused, 'connection')} refused`,
+    reason: `its last tasks have ended (${formatList(endings)}); ${clients}`,
     sinceMs,
     backends: { active: 0, draining: 0, inactive: 0 },
     lastTasks: tasks,
@@ -108,7 +112,7 @@ export function describeLostService(
 function formatReports(reports: readonly FailureReport[]): string {
   const minPercent = Math.min(...reports.map(({ percent }) => percent))
   const hosts = reports.length === 1 ? `host ${reports[0]?.host}` : `${reports.length} hosts`
-  return `at least ${minPercent} % of the connections from ${hosts} fail`
+  return `at least ${minPercent} % of the connections from ${hosts} ${describeFailing(reports.every(({ isWaiting }) => isWaiting))}`
 }
 
 /** Returns the `sinceMs` timestamps of the given items, earliest first, skipping undefined ones. */

@@ -7,7 +7,7 @@ import type { ClusterEvent } from '../../model/cluster-view.ts'
 import type { MemberState } from '../../model/node.ts'
 import { parseTaskKey, type TaskExit } from '../../model/task.ts'
 import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
-import { isSameProblem, type NodeSummary, WHOLE_HOST } from '../node-summary.ts'
+import { describeFailing, isSameProblem, type NodeSummary, WHOLE_HOST } from '../node-summary.ts'
 
 /** When the timeline is full, the oldest event is dropped. */
 const MAX_EVENTS = 1_000
@@ -70,7 +70,7 @@ export function backendEvent(
 ): Change | undefined {
   const event = (record: BackendRecord, change: string): Change => ({
     text: `backend ${formatBackend(record)} ${change}`,
-    isWarning: now?.drainReason === 'unhealthy',
+    isWarning: now?.drainReason === 'unhealthy' || now?.drainReason === 'stalled',
   })
   if (now === undefined) return old && event(old, 'was removed')
   if (old === undefined) return event(now, 'was added')
@@ -113,8 +113,8 @@ export function statusEvents(host: string, before: NodeSummary, now: NodeSummary
   const events = [
     ...onlyIn(now, before).map(({ message }) => event(`host ${host}: ${message}`, true)),
     ...onlyIn(before, now).map(({ message }) => event(`resolved on host ${host}: ${message}`)),
-    ...fresh.map(({ service, percent }) => ({
-      ...event(`at least ${percent} % of the connections from host ${host} fail`, true),
+    ...fresh.map(({ service, percent, isWaiting }) => ({
+      ...event(`at least ${percent} % of the connections from host ${host} ${describeFailing(isWaiting)}`, true),
       service,
     })),
   ]

@@ -82,7 +82,7 @@ beforeEach(() => {
     },
     probe: async () => {
       probes++
-      return isAnswering
+      return isAnswering ? 'accepted' : 'unanswered'
     },
     failureReports: {
       reportedByPeers: () => reported,
@@ -291,9 +291,9 @@ test('a probe returns whether a TCP connection was established', async () => {
   server.listen(0, '127.0.0.1', resolve)
   await promise
   const at = { address: ip('127.0.0.1'), port: port((server.address() as AddressInfo).port) }
-  expect(await probeEndpoint(toEndpointKey('tcp', at))).toBe(true)
+  expect(await probeEndpoint(toEndpointKey('tcp', at))).toBe('accepted')
   const closed = Promise.withResolvers<void>()
   server.close(() => closed.resolve())
   await closed.promise
-  expect(await probeEndpoint(toEndpointKey('tcp', at))).toBe(false)
+  expect(await probeEndpoint(toEndpointKey('tcp', at))).toBe('refused')
 })

@@ -197,6 +197,7 @@ fn put_set(body: &mut AttributeListBuilder, spec: &NftSetDefinition, index: usiz
         (spec.is_map, set::MAP),
         (is_concatenation, set::CONCAT),
         (spec.is_dynamic, set::TIMEOUT | set::EVAL),
+        (spec.has_timeouts, set::TIMEOUT),
     ];
     let flags = flags.iter().fold(
         0,

@@ -45,7 +45,7 @@ codes! {
     /// **Source:** `enum nft_ct_keys`
     CtKey {
         State = 0 "state", Direction = 1 "direction", Status = 2 "status", Mark = 3 "mark",
-        ProtoSrc = 11 "protoSrc", ProtoDst = 12 "protoDst", SrcIp = 19 "srcIp",
+        Protocol = 10 "protocol", ProtoSrc = 11 "protoSrc", ProtoDst = 12 "protoDst", SrcIp = 19 "srcIp",
         DstIp = 20 "dstIp", SrcIp6 = 21 "srcIp6", DstIp6 = 22 "dstIp6",
     }
 }

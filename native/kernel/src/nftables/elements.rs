@@ -18,6 +18,7 @@ const ELEMENT: u16 = 1;
 const KEY: u16 = 1;
 const DATA: u16 = 2;
 const FLAGS: u16 = 3;
+const TIMEOUT: u16 = 4;
 const EXPRESSION: u16 = 7;
 const KEY_END: u16 = 10;
 
@@ -44,7 +45,7 @@ pub fn encode_element_messages(
         message.nest(LIST, |list| {
             for key in keys.by_ref().take(per_message) {
                 let value = values.next().filter(|_| value_length > 0);
-                put_element(list, spec, key, value);
+                put_element(list, elements, key, value);
             }
         });
         messages.push(message);
@@ -89,10 +90,11 @@ fn max_element_bytes(spec: &NftSetDefinition, value_length: usize) -> usize {
 
 fn put_element(
     target: &mut AttributeListBuilder,
-    spec: &NftSetDefinition,
+    elements: &PackedSetElements,
     record: &[u8],
     value: Option<&[u8]>,
 ) {
+    let spec = &elements.set_spec;
     let (first, last) = record.split_at(record.len().min(spec.key_length as usize));
     target.nest(ELEMENT, |element| {
         put_value(element, KEY, first);
@@ -101,6 +103,9 @@ fn put_element(
         }
         if let Some(value) = value {
             put_value(element, DATA, value);
+        }
+        if let Some(timeout_ms) = elements.timeout_ms {
+            element.put_u64_be(TIMEOUT, timeout_ms);
         }
     });
     if spec.is_interval

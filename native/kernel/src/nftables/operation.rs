@@ -57,6 +57,9 @@ pub struct NftSetDefinition {
     /// True for a dynamic set: rules add its elements, which then expire. Requires `size_hint`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_dynamic: bool,
+    /// True if the elements that user space adds may have a timeout.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_timeouts: bool,
     /// The maximum number of elements. If set, the kernel allocates a fixed-size hash table;
     /// otherwise the table grows on demand.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -93,6 +96,9 @@ pub struct PackedSetElements {
     /// The concatenated values, `value_length` bytes each. Only used when adding to a map.
     #[serde(skip)]
     pub values: Vec<u8>,
+    /// The time after which the added elements expire. The set needs `has_timeouts`.
+    #[serde(default)]
+    pub timeout_ms: Option<u64>,
 }
 
 /// One operation of a transaction.

@@ -290,6 +290,7 @@ fn decode_set(body: NftObjectAttributes<'_>) -> Option<ObservedSet> {
             is_map,
             is_interval: flags & set::INTERVAL != 0,
             is_dynamic: flags & set::EVAL != 0,
+            has_timeouts: flags & (set::TIMEOUT | set::EVAL) == set::TIMEOUT,
             size_hint: description.u32(1),
         },
     })

@@ -18,9 +18,26 @@ pub fn list_sockets(
     netlink: &mut NetlinkSocket,
     transport: TransportProtocol,
 ) -> Result<Vec<ConnectedSocket>, SockDiagError> {
+    list_in_states(netlink, transport, codec::connected(transport))
+}
+
+/// Lists the endpoints on which TCP sockets listen.
+///
+/// # Errors
+/// Returns [`SockDiagError::NotSupported`] or [`SockDiagError::Netlink`].
+pub fn list_listeners(netlink: &mut NetlinkSocket) -> Result<Vec<Endpoint>, SockDiagError> {
+    let sockets = list_in_states(netlink, TransportProtocol::Tcp, codec::LISTENING)?;
+    Ok(sockets.into_iter().map(|socket| socket.local).collect())
+}
+
+fn list_in_states(
+    netlink: &mut NetlinkSocket,
+    transport: TransportProtocol,
+    states: u32,
+) -> Result<Vec<ConnectedSocket>, SockDiagError> {
     let mut found = Vec::new();
     for family in [AddressFamily::V4, AddressFamily::V6] {
-        let listed = netlink.dump(&codec::build_list_request(transport, family));
+        let listed = netlink.dump(&codec::build_list_request(transport, family, states));
         let listed = listed.map_err(|source| failure("list sockets", source))?;
         found.extend(
             listed

@@ -23,7 +23,12 @@ const CONNECTED_TCP: u32 = 1 << 1 | 1 << 2 | 1 << 4 | 1 << 5 | 1 << 8 | 1 << 9 |
 /// The state mask for connected UDP sockets, which the kernel reports as `TCP_ESTABLISHED`.
 const CONNECTED_UDP: u32 = 1 << 1;
 
-const fn connected(transport: TransportProtocol) -> u32 {
+/// The state mask for `TCP_LISTEN`.
+pub const LISTENING: u32 = 1 << 10;
+
+/// Returns the state mask for a protocol's connected sockets.
+#[must_use]
+pub const fn connected(transport: TransportProtocol) -> u32 {
     match transport {
         TransportProtocol::Tcp => CONNECTED_TCP,
         TransportProtocol::Udp => CONNECTED_UDP,
@@ -67,11 +72,15 @@ impl ConnectedSocket {
     }
 }
 
-/// Builds a dump request for all connected sockets.
+/// Builds a dump request for the sockets whose state is in the mask `states`.
 #[must_use]
-pub fn build_list_request(transport: TransportProtocol, family: AddressFamily) -> NetlinkRequest {
+pub fn build_list_request(
+    transport: TransportProtocol,
+    family: AddressFamily,
+    states: u32,
+) -> NetlinkRequest {
     let mut payload = vec![family as u8, transport.number(), 0, 0];
-    payload.extend(connected(transport).to_ne_bytes());
+    payload.extend(states.to_ne_bytes());
     payload.resize(REQUEST_LENGTH, 0);
     NetlinkRequest {
         kind: LIST_SOCKETS_MESSAGE_TYPE,

@@ -15,7 +15,9 @@ pub mod error;
 mod owner;
 
 pub use cgroup::{TerminatedSocketCounts, terminate_sockets_in_cgroup};
-pub use client::{SocketSelection, check_socket_destroy_support, list_open_connections};
+pub use client::{
+    SocketSelection, check_socket_destroy_support, list_listeners, list_open_connections,
+};
 pub use error::SockDiagError;
 
 #[cfg(test)]

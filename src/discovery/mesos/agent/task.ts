@@ -98,6 +98,7 @@ function parseTask(
     name: getStringAt(task, ['discovery', 'name']) ?? getStringAt(task, ['name']) ?? '',
     phase: parsePhase(task),
     health: parseHealth(task, newest),
+    ...(getObjectAt(task, ['health_check']) && { hasHealthCheck: true }),
     runtime: parseRuntime(task),
     nodeIp,
     addresses,

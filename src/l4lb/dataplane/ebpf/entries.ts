@@ -77,7 +77,8 @@ export function toBpfEntries(service: Service, features: EbpfFeatures): readonly
   const { slots, value } = buildEbpfSlots(service.backends, resolveOptions(service, features))
   const texts = splitIntoBinaryStrings(encodeEndpoints(service.backends), STRUCT_SIZES.endpoint)
   const endpoints = new Map(service.backends.map((each, at) => [each, texts[at] ?? '']))
-  const entries = [{ table: 'vips', key: vip, value: toBinaryString(encodeVipValue(value)) }]
+  const settings = encodeVipValue(service.retry ? { ...value, isRetried: true } : value)
+  const entries = [{ table: 'vips', key: vip, value: toBinaryString(settings) }]
   for (const [slot, backend] of slots.entries()) {
     const key = vip + uint32ToBinaryString(slot)
     entries.push({ table: 'slots', key, value: endpoints.get(backend) ?? '' })
@@ -350,6 +351,7 @@ export function listSupportedVipOptions(
 ): readonly (keyof VipOptions)[] {
   const isTracked = protocol === 'tcp' && tracksConnections
   return [
+    'retrySeconds',
     ...(identifiesClients ? (['affinitySeconds'] as const) : []),
     ...(isTracked ? (['connectionLimit'] as const) : []),
     // The VIP option `drain` terminates connections to removed backends, so those connections must

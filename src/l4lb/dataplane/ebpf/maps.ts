@@ -17,7 +17,7 @@ import { packUint32s } from '../slots.ts'
 /** The sizes of the structs in `layout.h`, in bytes. */
 export const STRUCT_SIZES = {
   vipKey: 20,
-  vipValue: 24,
+  vipValue: 28,
   slotKey: 24,
   endpoint: 20,
   memberKey: 40,
@@ -51,6 +51,8 @@ export interface VipBpfMapValue {
   readonly heads: number
   readonly affinitySeconds: number
   readonly connectionLimit: number
+  /** Leaves the connects to the nftables table, if the host has one. */
+  readonly isRetried?: boolean
 }
 
 /** The index of each algorithm is its value in the C `enum algorithm`. */
@@ -84,7 +86,8 @@ export function decodeVipKey(bytes: Uint8Array, offset: number): ServiceAddress 
 export function encodeVipValue(value: VipBpfMapValue): Uint8Array {
   const { slots, firstHead, heads, affinitySeconds, connectionLimit } = value
   const algorithm = ALGORITHM_NUMBERS.indexOf(value.algorithm)
-  return packUint32s([slots, algorithm, firstHead, heads, affinitySeconds, connectionLimit])
+  const settings = [affinitySeconds, connectionLimit, Number(value.isRetried === true)]
+  return packUint32s([slots, algorithm, firstHead, heads, ...settings])
 }
 
 /** Encodes IP addresses and ports for a BPF map, as an array of the C `struct endpoint`. */

@@ -12,6 +12,7 @@ import type {
   OwnedEntry,
   TableRowDiff,
 } from '../../../base/entry-cache.ts'
+import { toRetryStep } from './retry.ts'
 import type { NftablesApi, NftOperation } from '../../../kernel/nftables.ts'
 import { NFT_FAMILIES } from '../../../kernel/nftables-expr.ts'
 import { familyOf, type IpFamily, readIp, writeIp } from '../../../model/ip.ts'
@@ -44,7 +45,21 @@ export const CHAINS_SET = 'classes'
 const SHARED_SETS = ['self4', 'self6', 'served4', 'served6'] as const
 
 /** The nftables sets and maps whose elements are derived from the VIPs and their backends. */
-const SERVICE_SETS = ['vips4', 'slots4', 'vips6', 'slots6', ...SHARED_SETS] as const
+const SERVICE_SETS = ['vips4', 'slots4', 'vips6', 'slots6', 'retry4', 'retry6', ...SHARED_SETS] as const
+
+/** The cache needs keys that are unique across sets, and `retry4` has the same keys as `vips4`. */
+const RETRY_SUFFIX = 'r'
+
+/** An element of `retry4` or `retry6`. The value's second byte is its timeout in seconds, or 0. */
+function toRetryEntry(service: Service, vip: string): CacheEntry {
+  const step = toRetryStep(service.options?.retrySeconds ?? 0)
+  const timeoutSeconds = service.retry === 'waiting' ? (service.options?.retrySeconds ?? 0) : 0
+  return {
+    table: `retry${familyOf(service.address)}`,
+    key: vip + RETRY_SUFFIX,
+    value: uint32ToBinaryString(step | (timeoutSeconds << 8)),
+  }
+}
 
 /**
  * Tells the daemon's cache of nftables set elements how to handle deletions. In the sets listed
@@ -75,6 +90,7 @@ export function toNftEntries(service: Service): readonly CacheEntry[] {
       value: uint32ToBinaryString(encodeSelector(selector)),
     },
   ]
+  if (service.retry) entries.push(toRetryEntry(service, vip))
   const { backends } = service
   const endpoints = splitIntoBinaryStrings(
     encodeEndpoints(backends, family),
@@ -131,7 +147,8 @@ export async function readNftEntries(
       const value = values.slice(at * valueLength, (at + 1) * valueLength)
       const vip = key.slice(0, vipKey)
       if (!owners.has(vip)) owners.set(vip, findOwner(set, vip))
-      found.push({ table: set, key, value, owner: owners.get(vip) })
+      const suffix = isRetrySet(set) ? RETRY_SUFFIX : ''
+      found.push({ table: set, key: key + suffix, value, owner: owners.get(vip) })
     }
   }
   return found
@@ -144,6 +161,10 @@ function findOwner(set: (typeof SERVICE_SETS)[number], vip: string): ServiceKey 
   return address && serviceKeyOf(address)
 }
 
+function isRetrySet(set: string): boolean {
+  return set.startsWith('retry')
+}
+
 function familyIn(set: (typeof SERVICE_SETS)[number]): IpFamily {
   return set.endsWith('4') ? 4 : 6
 }
@@ -152,9 +173,11 @@ function familyIn(set: (typeof SERVICE_SETS)[number]): IpFamily {
  * Converts a diff to nftables set operations. An element with a new value is deleted and re-added.
  */
 export function toSetOperations({ puts, drops }: TableRowDiff): SetOperation[] {
-  const isElement = ({ table }: CacheEntry) => table !== CHAINS_SET
+  const isElement = ({ table }: CacheEntry) => table !== CHAINS_SET && !isRetrySet(table)
   const stale = [...drops, ...puts.filter(({ before }) => before !== undefined)].filter(isElement)
   return [
+    ...[...drops, ...puts.flatMap(({ before }) => before ?? [])].flatMap(deleteRetryElement),
+    ...puts.flatMap(addRetryElement),
     ...[...Map.groupBy(stale, ({ table }) => table)].map(([set, own]) =>
       deleteElements(set, packKeys(own)),
     ),
@@ -166,6 +189,19 @@ export function toSetOperations({ puts, drops }: TableRowDiff): SetOperation[] {
       })
     }),
   ]
+}
+
+function addRetryElement({ table, key, value }: CacheEntry): SetOperation[] {
+  if (!isRetrySet(table)) return []
+  const keys = binaryStringsToBytes([key.slice(0, -RETRY_SUFFIX.length)])
+  const timeoutMs = value.charCodeAt(1) * 1000
+  const values = binaryStringsToBytes([value])
+  return [addElements(table, { keys, values, ...(timeoutMs > 0 && { timeoutMs }) })]
+}
+
+/** The element may have expired. Adding it first keeps the deletion from failing its transaction. */
+function deleteRetryElement(entry: CacheEntry): SetOperation[] {
+  return addRetryElement(entry).flatMap((added) => [added, deleteElements(added.set, added.keys)])
 }
 
 function packKeys(entries: readonly CacheEntry[]): Uint8Array {
@@ -250,13 +286,12 @@ function readPort(bytes: Uint8Array, offset: number): Port {
 }
 
 /**
- * Elements to add to an nftables set. `keys` and `values` are concatenated binary data; a verdict
- * map has target `chains` instead of values.
+ * Elements to add to an nftables set. `keys` and `values` are concatenated binary data.
  */
 export interface SetAdditions {
   readonly keys: Uint8Array
   readonly values?: Uint8Array
-  readonly chains?: readonly string[]
+  readonly timeoutMs?: number
 }
 
 /** Returns an operation that adds elements to a set of table `navstar`. */
@@ -290,13 +325,14 @@ export type SetOperation = Extract<
 /**
  * Merges the element changes of several services into one deletion and one addition per nftables
  * set, because each netlink operation has a fixed overhead. Deletions come first, because one
- * service may add an element that another has just deleted.
+ * service may add an element that another has just deleted. The elements of `retry4` keep their order.
  */
 export function mergeBySet(operations: readonly SetOperation[]): readonly SetOperation[] {
-  return ['deleteElements', 'addElements'].flatMap((kind) => {
-    const ofKind = operations.filter((each) => each.kind === kind)
+  const merged = ['deleteElements', 'addElements'].flatMap((kind) => {
+    const ofKind = operations.filter((each) => each.kind === kind && !isRetrySet(each.set))
     return [...Map.groupBy(ofKind, ({ set }) => set).values()].flatMap(merge)
   })
+  return [...merged, ...operations.filter(({ set }) => isRetrySet(set))]
 }
 
 function merge(operations: readonly SetOperation[]): readonly SetOperation[] {

@@ -155,8 +155,10 @@ export class NftablesDataplane implements Dataplane {
     return this.#reader.statistics()
   }
 
-  rejections(): Promise<readonly RejectedDestination[]> {
-    return readRejections(this.#kernel.nftables, NFT_TABLE_NAME, 'no-backend')
+  async rejections(): Promise<readonly RejectedDestination[]> {
+    const causes = ['no-backend', 'retry'] as const
+    const reads = causes.map((each) => readRejections(this.#kernel.nftables, NFT_TABLE_NAME, each))
+    return (await Promise.all(reads)).flat()
   }
 
   healthCounters(): Promise<ServiceStats> {

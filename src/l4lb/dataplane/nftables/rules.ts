@@ -162,15 +162,23 @@ export function invalidGotoRule(chain: string): NftRule {
   return [...matchAnyCtBit('state', CT_STATE.invalid), gotoChain(chain)]
 }
 
-/** Builds the nftables rule that records a backend in a set when it answers a SYN with a reset. */
-export function refusalRule(family: IpFamily, timeoutMs: number): NftRule {
-  return [
+/** Builds the rules that record a backend in a set when it answers a SYN with a reset. */
+export function refusalRules(timeoutMs: number): NftRule[] {
+  return ([4, 6] as const).map((family) => [
+    ...matchReset(),
+    ...loadVipAndBackend(family),
+    { expr: 'dynset', op: 'update', set: `refused${family}`, sreg: R0, timeoutMs },
+  ])
+}
+
+/** Builds the rules that count such a reset for its backend and for its client. */
+export function failureCounterRules(): NftRule[] {
+  return ([4, 6] as const).map((family) => [
     ...matchReset(),
     ...loadVipAndBackend(family),
     countBackend(`failed${family}`),
-    { expr: 'dynset', op: 'update', set: `refused${family}`, sreg: R0, timeoutMs },
     ...countCaller(family, 'callers-failed'),
-  ]
+  ])
 }
 
 /** Matches TCP segments that are resets, or with `isReset` false, all other TCP segments. */

@@ -22,7 +22,8 @@
  * total and refused connections. `refused4` lists the backends that refused one in the last second,
  * because conntrack forgets a refused connection at once. `begun` is empty while no connections are
  * starting. `callers.ts` describes the sets that count per client.
- * `rejected4` counts the packets that found no backend.
+ * `rejected4` counts the packets that found no backend. `retry.ts` describes the rules that spare a
+ * connect its refusal.
  *
  * A chain that the previous release lacks must not use a set that it lacks. After a rollback, that
  * release deletes unknown sets but keeps unknown chains. If the deletion fails, it recreates the whole
@@ -30,6 +31,7 @@
  */
 
 import type { NftHook, NftSetSpec } from '../../../kernel/nftables.ts'
+import { retryChains, retryRules, retrySets } from './retry.ts'
 import {
   concatNftTypes,
   flowSetSpec,
@@ -57,7 +59,8 @@ import {
   masqueradeRules,
   newFlowRule,
   pingRules,
-  refusalRule,
+  refusalRules,
+  failureCounterRules,
   rejectionActivityRule,
   rejectionCounterRules,
   rejectRules,
@@ -173,7 +176,7 @@ export function buildSets(): NftSetDefinition[] {
     spec,
   }))
   const begun = { keyLength: 1, keyType: NFT_DATA_TYPES.protocol, isDynamic: true, sizeHint: 256 }
-  return [...families, ...common, { name: 'begun', spec: begun }]
+  return [...families, ...common, ...retrySets(), { name: 'begun', spec: begun }]
 }
 
 /**
@@ -220,10 +223,11 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
   const count = [acceptUntranslatedRule(), counterRule(4), counterRule(6)]
   const refused = {
     name: REFUSED_CHAIN,
-    rules: [refusalRule(4, REFUSED_MS), refusalRule(6, REFUSED_MS)],
+    rules: [...refusalRules(REFUSED_MS), ...retryRules('reset'), ...failureCounterRules()],
   }
   return [
-    { name: REJECT_CHAIN, rules: [...rejectionCounterRules(), ...rejectRules()] },
+    ...retryChains(),
+    { name: REJECT_CHAIN, rules: [...retryRules('syn'), ...rejectionCounterRules(), ...rejectRules()] },
     {
       name: CLOSED_PORT_CHAIN,
       rules: [rejectionActivityRule(), ...closedPortRules()],
@@ -255,6 +259,7 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
         newFlowRule(UNTRANSLATED_CHAIN),
         dyingFlowRule(REFUSED_CHAIN),
         invalidGotoRule(INVALID_CHAIN),
+        ...retryRules('icmp'),
       ],
     })),
   ]

@@ -165,7 +165,7 @@ export interface NftSlots {
 }
 
 const ALGORITHMS: readonly Algorithm[] = ['random', 'rr', 'maglev']
-const OPTION_NAMES: readonly VipOptionName[] = ['affinitySeconds', 'drain']
+const OPTION_NAMES: readonly VipOptionName[] = ['affinitySeconds', 'drain', 'retrySeconds']
 
 /** For each VIP option that nftables cannot implement, the explanation shown to operators. */
 const REASONS: Readonly<Partial<Record<VipOptionName, string>>> = {

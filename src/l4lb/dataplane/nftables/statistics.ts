@@ -153,7 +153,7 @@ async function buildStatistics(
     if (!key || !service) return
     const connected = counted?.connected.get(key)
     const failed = counted?.failed.get(key)
-    const swept = counted?.swept.get(key)
+    const swept = service.options?.retrySeconds ? undefined : counted?.swept.get(key)
     const refusing = refused.get(key)
     const backends = service.backends.map(({ address, port }): BackendStats => {
       const endpoint = formatEndpoint({ address, port })

@@ -4,6 +4,7 @@
  * host, and depend on their order.
  */
 import { readFile, writeFile } from 'node:fs/promises'
+import { describeDeployments } from './deploy-cases.ts'
 import { join } from 'node:path'
 import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
@@ -209,6 +210,7 @@ describe('host firewalls', { timeout: LONG_TEST_MS }, () => {
   })
 })
 
+describeDeployments(() => lan)
 describeCompose(() => lan)
 
 describe('navstar join', () => {

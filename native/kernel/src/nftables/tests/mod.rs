@@ -23,6 +23,7 @@ fn add_set(set: &str, spec: &NftSetDefinition) -> NftOperation {
 
 fn elements(set: &str, spec: &NftSetDefinition, keys: &[u8], values: &[u8]) -> PackedSetElements {
     PackedSetElements {
+        timeout_ms: None,
         set: set.to_owned(),
         set_spec: spec.clone(),
         keys: keys.to_vec(),

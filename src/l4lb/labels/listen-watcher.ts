@@ -1,0 +1,133 @@
+/**
+ * Polls the sockets of new tasks until their ports listen. A port that has listened once is not read
+ * again; from then on, the clients' connections show its health.
+ */
+import { type Clock, Wakeup } from '../../base/clock.ts'
+import type { NamespaceListeners } from '../../kernel/namespace-listeners.ts'
+import type { Endpoint } from '../../model/endpoint.ts'
+import { type Ip, isIpv4 } from '../../model/ip.ts'
+import type { TaskKey } from '../../model/task.ts'
+import { formatEndpoint } from '../../model/vip.ts'
+import type { ListenState } from './readiness.ts'
+
+/** The addresses at which one port of a task is reached. It listens if any of them does. */
+export type PortEndpoints = readonly Endpoint[]
+
+interface Watch {
+  readonly task: TaskKey
+  readonly endpoints: PortEndpoints
+  readonly sinceMs: number
+  state: ListenState
+  /** The namespaces that have its addresses. Undefined until they are located. */
+  paths?: readonly string[] | undefined
+}
+
+const POLL_MS = 40
+const STALLED_MS = 60_000
+/** A port that has been closed for this long is read only every {@link SLOW_POLL_MS}. */
+const FAST_POLLING_MS = 600_000
+const SLOW_POLL_MS = 2000
+/** The maximum fraction of time spent on reads, if many containers start at once. */
+const MAX_SHARE = 0.2
+
+export class ListenWatcher {
+  /** Receives the tasks for which {@link stateOf} has changed. */
+  onChange: ((tasks: ReadonlySet<TaskKey>) => void) | undefined
+  readonly #clock: Clock
+  readonly #kernel: Pick<NamespaceListeners, 'locate' | 'read'>
+  readonly #watches = new Map<TaskKey, ReadonlyMap<string, Watch>>()
+  readonly #pending = new Set<Watch>()
+  readonly #wakeup = new Wakeup()
+
+  constructor(clock: Clock, kernel: Pick<NamespaceListeners, 'locate' | 'read'>) {
+    this.#clock = clock
+    this.#kernel = kernel
+  }
+
+  stateOf(task: TaskKey, endpoints: PortEndpoints): ListenState {
+    return this.#watches.get(task)?.get(keyOf(endpoints))?.state
+  }
+
+  /** Replaces the watched ports of a task. A port that is new has the state `initial` until it is read. */
+  watch(task: TaskKey, ports: readonly PortEndpoints[], initial: ListenState): void {
+    const before = this.#watches.get(task)
+    if (before === undefined && ports.length === 0) return
+    const watches = new Map(
+      [...new Map(ports.map((each) => [keyOf(each), each]))].map(([key, endpoints]) => [
+        key,
+        before?.get(key) ?? this.#start(task, endpoints, initial),
+      ]),
+    )
+    for (const [key, watch] of before ?? []) if (!watches.has(key)) this.#pending.delete(watch)
+    if (watches.size > 0) this.#watches.set(task, watches)
+    else this.#watches.delete(task)
+  }
+
+  async run(signal: AbortSignal): Promise<void> {
+    const clock = this.#clock
+    for (;;) {
+      if (this.#pending.size === 0) await this.#wakeup.wait({ signal })
+      await this.#locate([...this.#pending].filter(({ paths }) => paths === undefined))
+      const startMs = clock.nowMs()
+      await this.#read([...this.#pending].filter(({ paths }) => paths !== undefined))
+      const isFast = [...this.#pending].some(({ sinceMs }) => startMs - sinceMs < FAST_POLLING_MS)
+      const cooldownMs = (clock.nowMs() - startMs) / MAX_SHARE
+      const timeoutMs = Math.max(isFast ? POLL_MS : SLOW_POLL_MS, cooldownMs)
+      await this.#wakeup.wait({ signal, limit: { clock, timeoutMs } })
+    }
+  }
+
+  #start(task: TaskKey, endpoints: PortEndpoints, state: ListenState): Watch {
+    const watch = { task, endpoints, state, sinceMs: this.#clock.nowMs() }
+    this.#pending.add(watch)
+    this.#wakeup.wake()
+    return watch
+  }
+
+  async #locate(watches: readonly Watch[]): Promise<void> {
+    if (watches.length === 0) return
+    const addressesOf = ({ endpoints }: Watch) => endpoints.map(({ address }) => address)
+    const found = await this.#kernel
+      .locate(new Set(watches.flatMap(addressesOf)))
+      .catch(() => new Map<Ip, readonly string[]>())
+    for (const watch of watches)
+      watch.paths = addressesOf(watch).flatMap((address) => found.get(address) ?? [])
+  }
+
+  async #read(watches: readonly Watch[]): Promise<void> {
+    const listeners = new Map<string, ReadonlySet<string> | undefined>()
+    for (const path of new Set(watches.flatMap(({ paths = [] }) => paths))) {
+      const found = await this.#kernel.read(path)
+      listeners.set(path, found && new Set(found.map(formatEndpoint)))
+    }
+    const changed = new Set<TaskKey>()
+    for (const watch of watches) {
+      const state = judge(watch, listeners, this.#clock.nowMs())
+      if (state === 'open' || state === undefined) this.#pending.delete(watch)
+      if (state !== watch.state) changed.add(watch.task)
+      watch.state = state
+    }
+    if (changed.size > 0) this.onChange?.(changed)
+  }
+}
+
+function judge(
+  { endpoints, paths = [], sinceMs }: Watch,
+  listeners: ReadonlyMap<string, ReadonlySet<string> | undefined>,
+  nowMs: number,
+): ListenState {
+  const namespaces = paths.map((path) => listeners.get(path))
+  // The IPv6 wildcard usually takes IPv4 connections too.
+  const accepted = endpoints.flatMap(({ address, port }) =>
+    [address, '::', ...(isIpv4(address) ? ['0.0.0.0'] : [])].map((each) =>
+      formatEndpoint({ address: each as Ip, port }),
+    ),
+  )
+  if (namespaces.some((own) => accepted.some((each) => own?.has(each)))) return 'open'
+  if (namespaces.length === 0 || namespaces.includes(undefined)) return undefined
+  return nowMs - sinceMs < STALLED_MS ? 'closed' : 'stalled'
+}
+
+function keyOf(endpoints: PortEndpoints): string {
+  return endpoints.map(formatEndpoint).join()
+}

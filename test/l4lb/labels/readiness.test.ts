@@ -1,0 +1,20 @@
+import { expect, test } from 'vitest'
+import { drainReasonOf } from '../../../src/l4lb/labels/readiness.ts'
+
+test.for([
+  ['mesos', 'healthy', undefined, false, undefined],
+  ['mesos', 'healthy', 'open', false, undefined],
+  ['nomad', 'healthy', 'closed', false, 'unbound'],
+  ['services', 'healthy', 'stalled', false, 'stalled'],
+  ['docker', 'unchecked', 'open', false, 'starting'],
+  ['docker', 'unchecked', 'open', true, 'unchecked'],
+  ['docker', 'unchecked', 'closed', false, 'unchecked'],
+  ['docker', 'unchecked', undefined, false, 'unchecked'],
+  ['mesos', 'unchecked', 'open', false, 'unchecked'],
+  ['docker', 'unhealthy', 'open', false, 'unhealthy'],
+  ['mesos', 'unhealthy', undefined, true, 'standby'],
+] as const)('a task of %s that is %s, with sockets %s and standby %s, drains as %s', (row) => {
+  const [source, health, listenState, standby, reason] = row
+  expect(drainReasonOf({ source, health, phase: 'running' }, listenState, { standby })).toBe(reason)
+  expect(drainReasonOf({ source, health, phase: 'killing' }, listenState, { standby })).toBe('killing')
+})
