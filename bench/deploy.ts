@@ -114,14 +114,17 @@ async function runEvent(lan: Lan, { before, run }: DeploymentEvent): Promise<Htt
         await startReplica(hostOf(number), { name: `${id}${number}`, flags, delaySeconds })
         await waitUntilListening(hostOf(number), `${id}${number}`)
       },
-      docker: async (command, number) => void (await hostOf(number).sh(`docker ${command} ${id}${number}`)),
+      docker: async (command, number) =>
+        void (await hostOf(number).sh(`docker ${command} ${id}${number}`)),
       powerOff: () => {
         isOff = true
         return powerLoss()
       },
     }
   }
-  await Promise.all(SUBJECTS.flatMap((each) => before.map((number) => replicasOf(each).start(number))))
+  await Promise.all(
+    SUBJECTS.flatMap((each) => before.map((number) => replicasOf(each).start(number))),
+  )
   await lan.host(1).sh('systemctl restart haproxy')
   await sleep(AFTERMATH_MS)
   const loads = await Promise.all(
@@ -134,7 +137,9 @@ async function runEvent(lan: Lan, { before, run }: DeploymentEvent): Promise<Htt
     ),
   )
   if (isOff) await lan.host(3).boot()
-  await Promise.all([2, 3].map((number) => lan.host(number).sh('docker ps -aq | xargs -r docker rm -f')))
+  await Promise.all(
+    [2, 3].map((number) => lan.host(number).sh('docker ps -aq | xargs -r docker rm -f')),
+  )
   return loads
 }
 

@@ -5,12 +5,12 @@
  */
 import '../src/cli/node-version.ts'
 import { parseArgs } from 'node:util'
-import { measureDeploy } from './deploy.ts'
 import { measureChange } from './change.ts'
 import { measureChoice } from './choice.ts'
 import { measureCluster } from './cluster.ts'
 import { measureCni } from './cni.ts'
 import { measureConnect } from './connect.ts'
+import { measureDeploy } from './deploy.ts'
 import { measureDns } from './dns.ts'
 import { measureForwarded } from './forward.ts'
 import { measureGossip } from './gossip.ts'

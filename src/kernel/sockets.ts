@@ -7,10 +7,10 @@
  */
 
 import { readlinkSync } from 'node:fs'
-import { forEachYielding } from '../base/time-slice.ts'
 import { readdir } from 'node:fs/promises'
 import type * as native from '../../native/addon/native.d.ts'
 import { NavstarError } from '../base/errors.ts'
+import { forEachYielding } from '../base/time-slice.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Port, Protocol } from '../model/port.ts'
 import type { ConntrackEndpoint, ConntrackTuple } from './conntrack.ts'

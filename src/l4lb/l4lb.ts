@@ -9,12 +9,11 @@
  */
 
 import type { DaemonContext } from '../base/context.ts'
-import { NamespaceListeners } from '../kernel/namespace-listeners.ts'
-import { ListenWatcher } from './labels/listen-watcher.ts'
 import type { NavstarError } from '../base/errors.ts'
 import type { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
 import type { HostLink } from '../kernel/host-links.ts'
+import { NamespaceListeners } from '../kernel/namespace-listeners.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
@@ -40,6 +39,7 @@ import { SwitchableDataplane } from './dataplane/switch.ts'
 import { FailureReports } from './health/failure-reports.ts'
 import { acceptsTcpConnection } from './health/monitor.ts'
 import { pingUdpHosts } from './health/udp-paths.ts'
+import { ListenWatcher } from './labels/listen-watcher.ts'
 import { explainPort, type LocalBackendInputs, LocalBackends } from './labels/local-backends.ts'
 import { watchProblems } from './problems.ts'
 import { AddressPolicy } from './vips/address-policy.ts'
@@ -287,7 +287,5 @@ export function watchTaskBackends(
   options: Pick<L4lbOptions, 'zone'>,
   inputs: LocalBackendInputs,
 ): LocalBackends {
-  return ctx.scope.own(
-    new LocalBackends({ log: ctx.log.child('l4lb') }, options, inputs),
-  )
+  return ctx.scope.own(new LocalBackends({ log: ctx.log.child('l4lb') }, options, inputs))
 }

@@ -199,7 +199,9 @@ function selectReports(
   const failing = current.map((report) => {
     const old = before.find(({ service }) => service === report.service)
     const hasDoubled = (report.failures ?? 0) >= 2 * (old?.failures ?? 1)
-    return old?.percent === report.percent && old.isWaiting === report.isWaiting && !hasDoubled ? old : report
+    return old?.percent === report.percent && old.isWaiting === report.isWaiting && !hasDoubled
+      ? old
+      : report
   })
   failing.sort(
     (left, right) =>

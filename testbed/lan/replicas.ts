@@ -40,9 +40,14 @@ export async function countDuring(
 ): Promise<HttpLoad> {
   const file = `/run/load-${name}-${port}-${from ?? 'host'}`
   const enter = from ? `nsenter -n -t $(docker inspect -f '{{.State.Pid}}' ${from})` : ''
-  const output = client.sh(`${enter} '${process.execPath}' '${CLIENT}' ${name} ${port} ${perSecond} ${file}`)
+  const output = client.sh(
+    `${enter} '${process.execPath}' '${CLIENT}' ${name} ${port} ${perSecond} ${file}`,
+  )
   try {
-    await Promise.race([output, client.sh(`timeout 60 sh -c 'until [ -e ${file} ]; do sleep 0.1; done'`)])
+    await Promise.race([
+      output,
+      client.sh(`timeout 60 sh -c 'until [ -e ${file} ]; do sleep 0.1; done'`),
+    ])
     await event()
   } finally {
     await client.sh(`rm -f ${file}`)

@@ -49,9 +49,19 @@ const endMs = performance.now() + MAX_SECONDS * 1000
 while ((await request()) !== 'served' && performance.now() < endMs) await sleep(100)
 writeFileSync(file, '')
 
-const load: HttpLoad = { served: 0, failedLookups: 0, failedConnects: 0, lostRequests: 0, longestWaitMs: 0 }
+const load: HttpLoad = {
+  served: 0,
+  failedLookups: 0,
+  failedConnects: 0,
+  lostRequests: 0,
+  longestWaitMs: 0,
+}
 const requests: Promise<void>[] = []
-for (let dueMs = performance.now(); existsSync(file) && dueMs < endMs; dueMs += 1000 / Number(rate)) {
+for (
+  let dueMs = performance.now();
+  existsSync(file) && dueMs < endMs;
+  dueMs += 1000 / Number(rate)
+) {
   await sleep(Math.max(0, dueMs - performance.now()))
   const startMs = performance.now()
   const count = (outcome: Outcome) => {

@@ -8,7 +8,12 @@ import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import type { LocalAgent, TaskSource } from '../../discovery/discovery.ts'
 import type { Gossip } from '../../gossip/gossip.ts'
-import { type AddressPolicy, explainPort, type LoadBalancer, type PortExplanation } from '../../l4lb/l4lb.ts'
+import {
+  type AddressPolicy,
+  explainPort,
+  type LoadBalancer,
+  type PortExplanation,
+} from '../../l4lb/l4lb.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { Task, TaskKey } from '../../model/task.ts'
 import { parseTaskKey } from '../../model/task.ts'
@@ -151,7 +156,10 @@ function explain(
   }
 }
 
-function describeLocalTask(task: Task, { rules, sockets }: Pick<ExplainInputs, 'rules' | 'sockets'>): LocalTaskView {
+function describeLocalTask(
+  task: Task,
+  { rules, sockets }: Pick<ExplainInputs, 'rules' | 'sockets'>,
+): LocalTaskView {
   const { source, name, phase, health, runtime, nodeIp, addresses, namespace: framework } = task
   const ports = explainPort(task, rules, sockets)
   return { source, name, framework, phase, health, runtime, nodeIp, addresses, ports }

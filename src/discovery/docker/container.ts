@@ -136,8 +136,7 @@ export function containerToTask(
     runtime: 'docker',
     addresses: network.overlayAddresses,
     phase: isStopping || State.Status === 'stopping' ? 'killing' : 'running',
-    health: toTaskHealth(container),
-    ...(State.Health?.Status && { hasHealthCheck: true }),
+    ...describeHealth(container),
     ports,
     sandbox: { id, ...(parentId && { parentId }) },
   }
@@ -182,6 +181,11 @@ function listNames(container: DockerContainer, { aliases }: ContainerNetwork): r
   const all = [...aliases, Config.Hostname ?? '', Name.replace(/^\//, ''), Id.slice(0, 12)]
   const names = new Set(all.filter(isHostName).map((name) => name.toLowerCase()))
   return [...names].slice(0, MAX_NAMES_PER_TASK)
+}
+
+function describeHealth(container: DockerContainer): Pick<ReportedTask, 'health' | 'hasHealthCheck'> {
+  const health = toTaskHealth(container)
+  return container.State.Health?.Status ? { health, hasHealthCheck: true } : { health }
 }
 
 function toTaskHealth({ State: { Status, Health } }: DockerContainer): TaskHealth {

@@ -19,7 +19,6 @@
  */
 
 import { isUtf8 } from 'node:buffer'
-import { MAX_RETRY_SECONDS } from '../../model/vip-options.ts'
 import { hash } from 'node:crypto'
 import { FieldReader, FieldWriter } from '../../base/bytes.ts'
 import { NavstarError } from '../../base/errors.ts'
@@ -51,6 +50,7 @@ import {
   type VipOptions,
 } from '../../model/vip.ts'
 import { parseVipLabel } from '../../model/vip-binding.ts'
+import { MAX_RETRY_SECONDS } from '../../model/vip-options.ts'
 
 /** The format version of the gossip records that list backends. Other versions are rejected. */
 const BACKEND_SET_SCHEMA = 1

@@ -9,7 +9,6 @@
  */
 
 import { pollUntil, Wakeup } from '../../base/clock.ts'
-import { RetryWindows } from './retry-windows.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -40,6 +39,7 @@ import type { VipAllocator } from '../vips/allocator.ts'
 import type { VipNameOwners } from '../vips/name-owners.ts'
 import { DesiredState, type ServiceChanges, type UpdateOptions } from './desired-state.ts'
 import type { InheritedServices } from './inherited-services.ts'
+import { RetryWindows } from './retry-windows.ts'
 import { ServiceSync } from './sync.ts'
 import { type BackendStatus, listBackendStatuses, WeightCalculator } from './weights.ts'
 
@@ -361,7 +361,9 @@ export class Balancer {
   async #readRetries() {
     const all = await this.dataplane.rejections().catch(() => [])
     const { rows } = this.services.snapshot
-    return all.flatMap((each) => each.cause === 'retry' ? { ...each, name: rows.get(serviceKeyOf(each))?.name ?? '' } : [])
+    return all.flatMap((each) =>
+      each.cause === 'retry' ? { ...each, name: rows.get(serviceKeyOf(each))?.name ?? '' } : [],
+    )
   }
 
   #unsupportedOptions(): readonly NavstarError[] {
@@ -402,7 +404,10 @@ export class Balancer {
    */
   #nextTimerInMs(): number {
     const dueMs = Math.min(this.#desired.nextDueMs, this.#retries.nextDueMs)
-    return Math.min(dueMs - this.#clock.nowMs(), Math.max(this.#weights.tickMs, MIN_SLOW_START_STEP_MS))
+    return Math.min(
+      dueMs - this.#clock.nowMs(),
+      Math.max(this.#weights.tickMs, MIN_SLOW_START_STEP_MS),
+    )
   }
 
   /**
@@ -466,7 +471,9 @@ export class VipNames {
   /** @param idle the addresses to which a name leads while it has no service */
   constructor(idle: Table<string, readonly Ip[]> = new Table()) {
     this.#idle = idle
-    idle.onChange(({ keys }) => this.names.update([...keys].map((name) => [name, this.#buildRecord(name)])))
+    idle.onChange(({ keys }) =>
+      this.names.update([...keys].map((name) => [name, this.#buildRecord(name)])),
+    )
   }
 
   /**

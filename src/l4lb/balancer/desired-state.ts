@@ -9,8 +9,8 @@
  */
 
 import { isDeepStrictEqual } from 'node:util'
-import { Table } from '../../base/table.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { Table } from '../../base/table.ts'
 import { type BackendRecord, vipKeyOf } from '../../model/backend.ts'
 import { isSameEndpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, type IpFamily } from '../../model/ip.ts'
@@ -194,7 +194,7 @@ export class DesiredState {
     const before = new Map<ServiceKey, Service | undefined>()
     for (const key of [...this.#endQuarantines(nowMs), ...touched]) this.#rebuild(key, before)
     if (isComplete) this.#quarantine?.startPeriods(nowMs)
-    if (this.#idleChanges.size > 0) this.idleAddresses.update([...this.#idleChanges])
+    this.idleAddresses.update(this.#idleChanges)
     this.#idleChanges.clear()
     const services = new Map<ServiceKey, Service | undefined>()
     for (const [key, previous] of before) {
@@ -235,7 +235,10 @@ export class DesiredState {
     const addressesOf = (all: ReadonlyMap<ServiceKey, Service>) =>
       [...all.values()].filter((each) => !each.isQuarantined).map(({ address }) => address)
     const served = [...addressesOf(services), ...group.idle]
-    const held = [...addressesOf(group.services), ...(this.idleAddresses.snapshot.rows.get(name) ?? [])]
+    const held = [
+      ...addressesOf(group.services),
+      ...(this.idleAddresses.snapshot.rows.get(name) ?? []),
+    ]
     const released = held.filter((address) => !served.includes(address))
     for (const address of served) quarantine.acquire(address, name)
     for (const address of released) quarantine.release(address)
@@ -333,8 +336,14 @@ export class DesiredState {
     const idle = this.#allocator.addressesOf(name).filter((address) => {
       const vip = { name, family: familyOf(address) }
       if (vip.family === 6 && this.#location.hasIpv6 === false) return false
-      if (this.#policy.rangeConflictOf?.(address) || this.#quarantine?.allows(address, name) === false) return false
-      return served.includes(address) ? this.#allocator.claimOf(vip) : this.#allocator.isReleased(vip)
+      if (
+        this.#policy.rangeConflictOf?.(address) ||
+        this.#quarantine?.allows(address, name) === false
+      )
+        return false
+      return served.includes(address)
+        ? this.#allocator.claimOf(vip)
+        : this.#allocator.isReleased(vip)
     })
     if (isDeepStrictEqual(idle, before)) return
     group.idle = idle
@@ -509,8 +518,7 @@ function isGone({ reachability }: BackendRecord): boolean {
 function selectUsableRecords(records: readonly BackendRecord[]): readonly BackendRecord[] {
   if (!records.some(isGone)) return records
   const remaining = records.filter((record) => !isGone(record))
-  if (remaining.some((record) => record.weight > 0 || isUsableLastResort(record)))
-    return remaining
+  if (remaining.some((record) => record.weight > 0 || isUsableLastResort(record))) return remaining
   return records.filter(({ reachability }) => reachability !== 'closed')
 }
 
@@ -526,7 +534,10 @@ function buildBackends(
   isLocal: boolean,
 ): Backend[] {
   const hasTrustedBackend = records.some(({ weight, reachability }) => weight > 0 && !reachability)
-  const lastResortRank = records.reduce((lowest, record) => Math.min(lowest, record.weight > 0 ? -1 : lastResortRankOf(record)), Number.MAX_SAFE_INTEGER)
+  const lastResortRank = records.reduce(
+    (lowest, record) => Math.min(lowest, record.weight > 0 ? -1 : lastResortRankOf(record)),
+    Number.MAX_SAFE_INTEGER,
+  )
   const backends = records.map((record): Backend => {
     const near = isLocal && proximityOf(record, location)
     const local = record.nodeIp === location.nodeIp && record.local

@@ -29,7 +29,7 @@ export class RetryWindows {
    * @param isStarted false while the daemon loads its services. Their outages are not new then.
    */
   update(changes: ServiceChanges, nowMs: number, isStarted: boolean): ServiceChanges {
-    if (this.#windows.size === 0 && !changes.values().some(hasRetryTime)) return changes
+    if (this.#windows.size === 0 && ![...changes.values()].some(hasRetryTime)) return changes
     const result = new Map(changes)
     for (const [key, endMs] of this.#waiting) {
       const window = this.#windows.get(key)

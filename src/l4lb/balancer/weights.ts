@@ -81,8 +81,14 @@ export class WeightCalculator {
    *
    * @param refusing those that have refused their last probe
    */
-  setFailing(failing: ReadonlySet<EndpointKey>, nowMs: number, refusing: ReadonlySet<EndpointKey> = new Set()): ServiceChanges {
-    const changed = failing.symmetricDifference(this.#failing).union(refusing.symmetricDifference(this.#refusing))
+  setFailing(
+    failing: ReadonlySet<EndpointKey>,
+    nowMs: number,
+    refusing: ReadonlySet<EndpointKey> = new Set(),
+  ): ServiceChanges {
+    const changed = failing
+      .symmetricDifference(this.#failing)
+      .union(refusing.symmetricDifference(this.#refusing))
     this.#failing = failing
     this.#refusing = refusing
     if (changed.size === 0) return new Map()
@@ -132,7 +138,8 @@ export class WeightCalculator {
   #calculate(key: ServiceKey, desired: Service, nowMs: number): Service {
     const isFailing = (backend: Backend) =>
       this.#failing.size > 0 && this.#failing.has(toEndpointKey(desired.protocol, backend))
-    const isRefusing = (backend: Backend) => this.#refusing.has(toEndpointKey(desired.protocol, backend))
+    const isRefusing = (backend: Backend) =>
+      this.#refusing.has(toEndpointKey(desired.protocol, backend))
     const { service: healthy, isInPanicMode } = ejectFailing(desired, isFailing, isRefusing)
     const near = preferNear(healthy)
     const transitionsMs = this.#updateTransitionTimes(key, near, nowMs)
@@ -182,8 +189,13 @@ function ejectFailing(
   if (failing.size === 0) return { service, isInPanicMode: false }
   if (failing.size > active.length * PANIC_THRESHOLD) {
     const refusing = [...failing].filter(isRefusing)
-    if (refusing.length === 0 || refusing.length === active.length) return { service, isInPanicMode: true }
-    return ejectFailing(zeroWeights(service, (each) => refusing.includes(each)), isFailing, isRefusing)
+    if (refusing.length === 0 || refusing.length === active.length)
+      return { service, isInPanicMode: true }
+    return ejectFailing(
+      zeroWeights(service, (each) => refusing.includes(each)),
+      isFailing,
+      isRefusing,
+    )
   }
   return { service: zeroWeights(service, (each) => failing.has(each)), isInPanicMode: false }
 }

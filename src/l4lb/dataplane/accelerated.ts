@@ -250,7 +250,7 @@ export class AcceleratedDataplane implements Dataplane {
 
   #isTableNeeded(): boolean {
     if (this.#isForwarding || this.#hasRecentCollision || this.#options.isHostOnly) return true
-    return Iterator.from(this.#hooks.programmed.objects()).some(({ retry }) => retry)
+    return [...this.#hooks.programmed.objects()].some(({ retry }) => retry)
   }
 
   /**

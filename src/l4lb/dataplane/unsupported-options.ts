@@ -18,7 +18,11 @@ export interface SupportedVipOptions {
  * VIP options that work with every dataplane, because the daemon implements them by adjusting the
  * backend list and weights.
  */
-const BALANCER_OPTIONS: ReadonlySet<VipOptionName> = new Set(['locality', 'slowStartSeconds', 'standby'])
+const BALANCER_OPTIONS: ReadonlySet<VipOptionName> = new Set([
+  'locality',
+  'slowStartSeconds',
+  'standby',
+])
 
 /** Returns the options that the dataplane ignores. Every dataplane supports unweighted `random`. */
 export function findUnsupportedOptions(

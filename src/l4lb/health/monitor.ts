@@ -223,7 +223,9 @@ export class HealthMonitor {
     if (this.#probing.has(key)) return
     this.#probing.add(key)
     // A local error, such as running out of sockets, must not change the backend's state.
-    const result = await this.#probeEndpoint(key).catch(() => (this.detector.ejected.has(key) ? 'unanswered' : 'accepted'))
+    const result = await this.#probeEndpoint(key).catch(() =>
+      this.detector.ejected.has(key) ? 'unanswered' : 'accepted',
+    )
     this.#probing.delete(key)
     const transition = this.detector.recordProbe(key, result === 'accepted', this.#clock.nowMs())
     const hasChanged = this.#refusing.has(key) !== (result === 'refused')

@@ -7,8 +7,6 @@
  */
 
 import type { DaemonContext } from '../../base/context.ts'
-import { type ListenWatcher, type PortEndpoints } from './listen-watcher.ts'
-import { dependsOnSockets, drainReasonOf } from './readiness.ts'
 import { ERROR_CODES } from '../../base/error-codes.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -30,8 +28,16 @@ import {
 import type { LocalityZone } from '../../model/node.ts'
 import type { Task, TaskKey, TaskPort, VipBinding, VipLabel } from '../../model/task.ts'
 import { parseTaskKey } from '../../model/task.ts'
-import { describeDrainReason, lastResortRankOf, type DrainReason, formatEndpoint, type VipOptions } from '../../model/vip.ts'
+import {
+  type DrainReason,
+  describeDrainReason,
+  formatEndpoint,
+  lastResortRankOf,
+  type VipOptions,
+} from '../../model/vip.ts'
 import type { AddressPolicy } from '../vips/address-policy.ts'
+import type { ListenWatcher, PortEndpoints } from './listen-watcher.ts'
+import { dependsOnSockets, drainReasonOf } from './readiness.ts'
 
 /** The backend records of one task, and an error for each label or option that is unusable. */
 export interface TaskBackends {
@@ -53,24 +59,17 @@ export interface BackendPolicy {
 }
 
 /** Returns the backend records of a task. A task has none unless it is running or being killed. */
-export function buildTaskBackends(task: Task, { zone, rules, sockets }: BackendPolicy): TaskBackends {
+export function buildTaskBackends(task: Task, policy: BackendPolicy): TaskBackends {
   if (task.phase === 'other') return { records: [], problems: [] }
   const records = new Map<string, BackendRecord>()
   const problems = (task.exceededLimits ?? []).map((cause) => quotaExceeded(task, cause))
   for (const { port, binding } of listBindings(task)) {
-    const { label, target, options, faults = [] } = binding
+    const { options, faults = [] } = binding
     problems.push(...faults.map(({ code, ...fault }) => new NavstarError(code, fault)))
-    if (target === undefined) continue
-    const listenState = isWatched(task, port) ? sockets?.stateOf(task.key, findListenEndpoints(task, port)) : undefined
-    // Most ports listen already, so peers are spared a record that would change at once. A container
-    // has only just started, and its VIP's name must not wait.
-    if (listenState === 'unread' && task.source !== 'docker') continue
     try {
-      assertAddressAllowed(label, target, rules)
-      const drainReason = drainReasonOf(task, listenState, options)
-      for (const record of buildRecords(task, port, { label, ...target }, drainReason)) {
-        const refusal = checkBackendAddresses(task, record, rules)
-        if (refusal === undefined) records.set(record.key, withSettings(record, options, zone))
+      for (const record of bindPort(task, port, binding, policy)) {
+        const refusal = checkBackendAddresses(task, record, policy.rules)
+        if (refusal === undefined) records.set(record.key, withSettings(record, options, policy.zone))
         else problems.push(refusal)
       }
     } catch (error) {
@@ -79,6 +78,22 @@ export function buildTaskBackends(task: Task, { zone, rules, sockets }: BackendP
     }
   }
   return { records: [...records.values()], problems }
+}
+
+/** @throws NavstarError `VIP_ADDRESS_REFUSED`, or as {@link buildRecords} */
+function bindPort(
+  task: Task,
+  port: TaskPort,
+  { label, target, options }: VipBinding,
+  { rules, sockets }: BackendPolicy,
+): readonly BackendRecord[] {
+  if (target === undefined) return []
+  assertAddressAllowed(label, target, rules)
+  const listenState = isWatched(task, port) ? sockets?.stateOf(task.key, findListenEndpoints(task, port)) : undefined
+  // Most ports listen already, so peers are spared a record that would change at once. A container
+  // has only just started, and its VIP's name must not wait.
+  if (listenState === 'unread' && task.source !== 'docker') return []
+  return buildRecords(task, port, { label, ...target }, drainReasonOf(task, listenState, options))
 }
 
 function withSettings(
@@ -345,7 +360,9 @@ export class LocalBackends {
 
   /** The tasks that the daemon finds at its start stay in service until their sockets are read. */
   #watchPorts(key: TaskKey, task: Task | undefined): void {
-    const ports = task?.ports.flatMap((port) => (isWatched(task, port) ? [findListenEndpoints(task, port)] : []))
+    const ports = task?.ports.flatMap((port) =>
+      isWatched(task, port) ? [findListenEndpoints(task, port)] : [],
+    )
     const initial = this.#byTask.get(key)?.records.length ? 'closed' : 'unread'
     this.#sockets?.watch(key, ports ?? [], this.records.snapshot.isComplete ? initial : undefined)
   }
@@ -415,7 +432,11 @@ export interface PortExplanation {
 }
 
 /** Explains whether each port of a task is a backend, with one result per port and VIP label. */
-export function explainPort(task: Task, rules: BackendPolicy['rules'], sockets?: BackendPolicy['sockets']): readonly PortExplanation[] {
+export function explainPort(
+  task: Task,
+  rules: BackendPolicy['rules'],
+  sockets?: BackendPolicy['sockets'],
+): readonly PortExplanation[] {
   return task.ports.flatMap((port): PortExplanation[] => {
     const text = formatPort(port)
     const reason = 'it has no VIP label'

@@ -239,7 +239,9 @@ export class FamilyAllocator {
     const offset = claimed === before[0]?.offset ? before[0]?.offset : claimed
     const isReleased = claim?.releasedAtMs !== undefined
     const own =
-      claim && offset !== undefined ? [{ node, offset, claimedAtMs: claim.claimedAtMs, isReleased }] : []
+      claim && offset !== undefined
+        ? [{ node, offset, claimedAtMs: claim.claimedAtMs, isReleased }]
+        : []
     // Use `concat` to save memory. `push` would allocate spare array capacity, which adds up over
     // many VIPs.
     const bids = before

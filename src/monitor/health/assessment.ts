@@ -12,7 +12,7 @@ import type { NodeRow, RootCause, ServiceRow } from '../../model/cluster-view.ts
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { type MemberState, type NodeId, visibilityOf } from '../../model/node.ts'
 import { parseTaskKey } from '../../model/task.ts'
-import { isUsableLastResort, describeDrainReason, formatEndpoint } from '../../model/vip.ts'
+import { describeDrainReason, formatEndpoint, isUsableLastResort } from '../../model/vip.ts'
 import type { MonitorGossip, MonitorL4lb } from '../inputs.ts'
 import { serviceIdOfBackend, sortServiceIds } from '../service-id.ts'
 import type { Inventory, ServiceBackendSet } from './inventory.ts'
@@ -199,7 +199,8 @@ class HealthEvaluator {
     }
     if (weight > 0) return this.#verdictOfClients(record)
     const reason = describeDrainReason(record)
-    if (drainReason === 'unhealthy' || drainReason === 'stalled') return { state: 'inactive', reason, fault: 'unhealthy' }
+    if (drainReason === 'unhealthy' || drainReason === 'stalled')
+      return { state: 'inactive', reason, fault: 'unhealthy' }
     return { state: 'draining', reason, isLastResort: isUsableLastResort(record) }
   }
 

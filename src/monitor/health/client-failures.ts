@@ -76,7 +76,9 @@ export class FailureWatcher {
       const isRead = await this.#health.attempt('COUNTER_READ_FAILED', read, 'clients')
       durations = [...durations.slice(1), clock.nowMs() - startMs]
       const failing = this.#tracker.update(this.#outcomes, clock.wallMs())
-      const waiting = this.#updateWaits().filter(({ service }) => !failing.some((each) => each.service === service))
+      const waiting = this.#updateWaits().filter(
+        ({ service }) => !failing.some((each) => each.service === service),
+      )
       this.#outcomes = new Map()
       this.#inputs.onSample([...failing, ...waiting, ...this.#unknownNames.update(clock.wallMs())])
       await clock.sleep(Math.max(SAMPLE_MS, Math.min(...durations) / MAX_SHARE), { signal })
@@ -87,12 +89,19 @@ export class FailureWatcher {
 
   #updateWaits(): NodeSummary['failing'] {
     const sample = new Map<string, Outcomes>()
-    for (const id of this.#retried.size > 0 || !this.#waits.isIdle ? new Set([...this.#outcomes.keys(), ...this.#retried.keys()]) : []) {
+    for (const id of this.#retried.size > 0 || !this.#waits.isIdle
+      ? new Set([...this.#outcomes.keys(), ...this.#retried.keys()])
+      : []) {
       const failures = this.#retried.get(id) ?? 0
-      sample.set(id, { attempts: Math.max(failures, this.#outcomes.get(id)?.attempts ?? 0), failures })
+      sample.set(id, {
+        attempts: Math.max(failures, this.#outcomes.get(id)?.attempts ?? 0),
+        failures,
+      })
     }
     this.#retried = new Map()
-    return this.#waits.update(sample, this.#clock.wallMs()).map((each) => ({ ...each, isWaiting: true }))
+    return this.#waits
+      .update(sample, this.#clock.wallMs())
+      .map((each) => ({ ...each, isWaiting: true }))
   }
 
   async #read(): Promise<void> {

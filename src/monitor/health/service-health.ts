@@ -4,8 +4,8 @@
  */
 
 import { formatCount, formatList, formatToBe } from '../../base/text.ts'
-import { describeFailing } from '../node-summary.ts'
 import type { BackendRow, ServiceRow } from '../../model/cluster-view.ts'
+import { describeFailing } from '../node-summary.ts'
 import type { LostService } from './lost-services.ts'
 
 /** A backend with its state and, if it is failing, the kind of failure. */
@@ -96,8 +96,13 @@ export function describeLostService(
   endings: readonly string[],
   reports: readonly FailureReport[],
 ): ServiceRow {
-  const refused = reports.reduce((sum, { failures = 0, isWaiting }) => sum + (isWaiting ? 0 : failures), 0)
-  const clients = reports.every(({ isWaiting }) => isWaiting) ? formatReports(reports) : `at least ${formatCount(refused, 'connection')} refused`
+  const refused = reports.reduce(
+    (sum, { failures = 0, isWaiting }) => sum + (isWaiting ? 0 : failures),
+    0,
+  )
+  const clients = reports.every(({ isWaiting }) => isWaiting)
+    ? formatReports(reports)
+    : `at least ${formatCount(refused, 'connection')} refused`
   return {
     id,
     health: 'down',

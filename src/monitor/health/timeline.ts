@@ -114,7 +114,10 @@ export function statusEvents(host: string, before: NodeSummary, now: NodeSummary
     ...onlyIn(now, before).map(({ message }) => event(`host ${host}: ${message}`, true)),
     ...onlyIn(before, now).map(({ message }) => event(`resolved on host ${host}: ${message}`)),
     ...fresh.map(({ service, percent, isWaiting }) => ({
-      ...event(`at least ${percent} % of the connections from host ${host} ${describeFailing(isWaiting)}`, true),
+      ...event(
+        `at least ${percent} % of the connections from host ${host} ${describeFailing(isWaiting)}`,
+        true,
+      ),
       service,
     })),
   ]

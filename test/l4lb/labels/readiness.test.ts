@@ -16,5 +16,7 @@ test.for([
 ] as const)('a task of %s that is %s, with sockets %s and standby %s, drains as %s', (row) => {
   const [source, health, listenState, standby, reason] = row
   expect(drainReasonOf({ source, health, phase: 'running' }, listenState, { standby })).toBe(reason)
-  expect(drainReasonOf({ source, health, phase: 'killing' }, listenState, { standby })).toBe('killing')
+  expect(drainReasonOf({ source, health, phase: 'killing' }, listenState, { standby })).toBe(
+    'killing',
+  )
 })

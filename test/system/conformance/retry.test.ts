@@ -16,15 +16,23 @@ describe.each([{ kind: 'ebpf' }, { kind: 'nftables' }] as const)('retries on $ki
   const put = (retry: 'ready' | 'waiting', retrySeconds: number, backendPort?: number) =>
     fixture().put(
       ...([4, 6] as const).map((family): Service => {
-        const backends: BackendTuple[] = backendPort ? [[ADDRESSES.remote[family], backendPort]] : []
-        return { ...service('tcp', [VIPS[family], port], backends), retry, options: { retrySeconds } }
+        const backends: BackendTuple[] = backendPort
+          ? [[ADDRESSES.remote[family], backendPort]]
+          : []
+        return {
+          ...service('tcp', [VIPS[family], port], backends),
+          retry,
+          options: { retrySeconds },
+        }
       }),
     )
   const connectAll = () =>
     Promise.all(
       CLIENTS.flatMap((client) =>
         Object.values(VIPS).map(async (vip) => {
-          const { error, exchange } = await fixture().at(client).visit({ ...tcp(vip, port), timeoutMs: 20_000 })
+          const { error, exchange } = await fixture()
+            .at(client)
+            .visit({ ...tcp(vip, port), timeoutMs: 20_000 })
           return error ?? exchange?.server
         }),
       ),

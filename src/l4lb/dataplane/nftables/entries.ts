@@ -12,7 +12,6 @@ import type {
   OwnedEntry,
   TableRowDiff,
 } from '../../../base/entry-cache.ts'
-import { toRetryStep } from './retry.ts'
 import type { NftablesApi, NftOperation } from '../../../kernel/nftables.ts'
 import { NFT_FAMILIES } from '../../../kernel/nftables-expr.ts'
 import { familyOf, type IpFamily, readIp, writeIp } from '../../../model/ip.ts'
@@ -30,6 +29,7 @@ import {
   toBinaryString,
   uint32ToBinaryString,
 } from '../slots.ts'
+import { toRetryStep } from './retry.ts'
 import { ELEMENT_BYTES, getSetSpec, NFT_TABLE_NAME } from './ruleset.ts'
 import { buildNftSlots, toSlotChainId } from './slot-chains.ts'
 import { encodeSelector } from './slot-selector.ts'
@@ -45,7 +45,15 @@ export const CHAINS_SET = 'classes'
 const SHARED_SETS = ['self4', 'self6', 'served4', 'served6'] as const
 
 /** The nftables sets and maps whose elements are derived from the VIPs and their backends. */
-const SERVICE_SETS = ['vips4', 'slots4', 'vips6', 'slots6', 'retry4', 'retry6', ...SHARED_SETS] as const
+const SERVICE_SETS = [
+  'vips4',
+  'slots4',
+  'vips6',
+  'slots6',
+  'retry4',
+  'retry6',
+  ...SHARED_SETS,
+] as const
 
 /** The cache needs keys that are unique across sets, and `retry4` has the same keys as `vips4`. */
 const RETRY_SUFFIX = 'r'

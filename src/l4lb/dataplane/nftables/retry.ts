@@ -54,7 +54,10 @@ export function retrySets(): { name: string; spec: NftSetSpec }[] {
   const syns = { keyLength: 4, keyType: mark, isDynamic: true, sizeHint: MAX_CONNECTS }
   const maps = FAMILIES.flatMap((family) => {
     const { addressBytes, addressType } = NFT_FAMILIES[family]
-    const key = { keyLength: addressBytes + 8, keyType: concatNftTypes(addressType, protocol, port) }
+    const key = {
+      keyLength: addressBytes + 8,
+      keyType: concatNftTypes(addressType, protocol, port),
+    }
     const value = { isMap: true, valueLength: 4, valueType: mark }
     return [
       { name: `retry${family}`, spec: { ...key, ...value, hasTimeouts: true } },
@@ -83,7 +86,7 @@ function describeRefusal(kind: RefusalKind, family: IpFamily): Refusal {
   const service = loadOriginalDestination(family)
   // Only the reset to a SYN has an acknowledgement number (RFC 9293, section 3.5.2).
   if (kind === 'reset') return { chain, match: matchTcpFlags('14', '14'), service, offset: 8 }
-  const [protocol, unreachable, headerBytes] = family === 4 ? ['01', '03', 20] : ['3a', '01', 40]
+  const [protocol, unreachable, headerBytes] = family === 4 ? (['01', '03', 20] as const) : (['3a', '01', 40] as const)
   const key = service.key.map((each): NftExpression => {
     const isProtocol = each.expr === 'meta' && each.key === 'l4proto'
     return isProtocol ? { expr: 'ct', key: 'protocol', dreg: each.dreg } : each
@@ -134,7 +137,13 @@ export function retryChains(): NftChain[] {
 function buildChain(kind: RefusalKind, family: IpFamily): NftChain {
   const refusal = describeRefusal(kind, family)
   const { chain, service, offset } = refusal
-  const sequence: NftExpression = { expr: 'payload', base: 'transport', offset, length: 4, dreg: R0 }
+  const sequence: NftExpression = {
+    expr: 'payload',
+    base: 'transport',
+    offset,
+    length: 4,
+    dreg: R0,
+  }
   const add = (set: string, timeoutMs: number) =>
     ({ expr: 'dynset', op: 'update', set, sreg: R0, timeoutMs }) as const
   const isFirst: NftRule = [

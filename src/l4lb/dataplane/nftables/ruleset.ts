@@ -31,7 +31,6 @@
  */
 
 import type { NftHook, NftSetSpec } from '../../../kernel/nftables.ts'
-import { retryChains, retryRules, retrySets } from './retry.ts'
 import {
   concatNftTypes,
   flowSetSpec,
@@ -45,6 +44,7 @@ import type { Cidr } from '../../../model/cidr.ts'
 import type { IpFamily } from '../../../model/ip.ts'
 import { RETURN_SETS } from '../return-path.ts'
 import { callerSets } from './callers.ts'
+import { retryChains, retryRules, retrySets } from './retry.ts'
 import {
   acceptEstablishedRule,
   acceptTunnelRule,
@@ -54,13 +54,13 @@ import {
   counterRule,
   dnatRule,
   dyingFlowRule,
+  failureCounterRules,
   invalidDropRules,
   invalidGotoRule,
   masqueradeRules,
   newFlowRule,
   pingRules,
   refusalRules,
-  failureCounterRules,
   rejectionActivityRule,
   rejectionCounterRules,
   rejectRules,
@@ -227,7 +227,10 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
   }
   return [
     ...retryChains(),
-    { name: REJECT_CHAIN, rules: [...retryRules('syn'), ...rejectionCounterRules(), ...rejectRules()] },
+    {
+      name: REJECT_CHAIN,
+      rules: [...retryRules('syn'), ...rejectionCounterRules(), ...rejectRules()],
+    },
     {
       name: CLOSED_PORT_CHAIN,
       rules: [rejectionActivityRule(), ...closedPortRules()],

@@ -4,7 +4,6 @@
  * host, and depend on their order.
  */
 import { readFile, writeFile } from 'node:fs/promises'
-import { describeDeployments } from './deploy-cases.ts'
 import { join } from 'node:path'
 import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
@@ -12,6 +11,7 @@ import { Lan, USE_FIREWALLD, USE_RESOLVED, USE_UFW } from '../../../../testbed/l
 import type { Machine } from '../../../../testbed/lan/machine.ts'
 import { requireFeature } from '../../../feature.ts'
 import { describeCompose } from './compose-cases.ts'
+import { describeDeployments } from './deploy-cases.ts'
 
 const POLL_OPTIONS = { timeout: 30_000, interval: 300 } as const
 const LONG_TEST_MS = 240_000
