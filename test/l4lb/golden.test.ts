@@ -29,7 +29,7 @@ test('a backend set keeps its encoding', () => {
     schema: 1,
     key: 'tcp/named:/web@marathon:80',
     value:
-      '2600000000000000000000ffff0a0000010112050000012cfffffffe02000000070000001e016100110000010a0000011f9000000003662f7400002a230000fd000000000000000000000000000001238200000000000000000000ffff0a0000020200000175',
+      '2800000000000000000000ffff0a0000010114050000012cfffffffe02000000070000001e0f02016100110000010a0000011f9000000003662f7400002a230000fd000000000000000000000000000001238200000000000000000000ffff0a0000020200000175',
   }
   const zone = parseZone('a') as LocalityZone
   const options = {
@@ -39,6 +39,8 @@ test('a backend set keeps its encoding', () => {
     locality: 'zone',
     connectionLimit: 7,
     slowStartSeconds: 30,
+    retrySeconds: 15,
+    standby: true,
   } as const
   const fields = [
     { zone, options },

@@ -155,6 +155,31 @@ describe('VIPs', () => {
     expect(kernel.contents.members.entries.size).toBe(0)
   })
 
+  test('keep their name without backends for as long as their address is claimed', async () => {
+    const addresses = new VipAllocator(RANGES.map(cidrToVipRange))
+    const l4lb = await start(addresses)
+    const claim = (name: string, change?: { releasedAtMs?: number }) => {
+      const address = ip(name === 'web.marathon' ? '11.0.0.200' : '11.0.0.201')
+      addresses.claim([{ family: 4, name, node: nodeId(2), claim: change && { address, claimedAtMs: 1, ...change } }])
+    }
+    claim('web.marathon', {})
+    claim('db.marathon', {})
+    put(record())
+    await clock.advance(0)
+    const published: string[] = []
+    l4lb.names.onChange(() => published.push(String(namesOf(l4lb)['web.marathon'])))
+    for (const backends of [[], [record()], []]) {
+      put(...backends)
+      await clock.advance(60_000)
+    }
+    expect(new Set(published)).toEqual(new Set(['11.0.0.200']))
+    expect(kernel.contents.vips.entries.size).toBe(0)
+    expect(Object.keys(namesOf(l4lb))).toEqual(['web.marathon'])
+    claim('web.marathon')
+    claim('db.marathon', { releasedAtMs: 2 })
+    expect(namesOf(l4lb)).toEqual({ 'db.marathon': ['11.0.0.201'] })
+  })
+
   test('are removed when their address becomes reserved', async () => {
     const taken: ReservedRanges = new Table()
     const l4lb = await start(undefined, new AddressPolicy(L4LB_DEFAULTS, taken))

@@ -36,7 +36,7 @@ const OPTIONS: readonly VipOptions[] = [
   { algorithm: 'random' },
   { algorithm: 'maglev', drain: 'graceful', locality: 'none', connectionLimit: 1_000_000 },
   { affinitySeconds: 604_800, drain: 'reset', slowStartSeconds: 1 },
-  { drain: 604_800, locality: 'node' },
+  { drain: 604_800, locality: 'node', retrySeconds: 60, standby: false },
 ]
 
 /** Generates at least one backend of the given VIP. */

@@ -82,10 +82,10 @@ describe('a backend set', () => {
       record({ port: port(8000 + index), options: { drain: 10 + index } }),
     )
     const { record: own, problem } = encodeBackends(backends)
-    expect(problem?.message).toContain('3 sets of options do not fit')
+    expect(problem?.message).toContain('4 sets of options do not fit')
     const found = own === undefined ? [] : read(own).backends
     expect(found).toHaveLength(12)
-    expect(found.filter(({ options }) => options !== undefined)).toHaveLength(9)
+    expect(found.filter(({ options }) => options !== undefined)).toHaveLength(8)
   })
 
   test('skips fields that newer versions append to backends and to the header', () => {

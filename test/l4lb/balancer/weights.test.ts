@@ -69,6 +69,13 @@ describe('health', () => {
     expect(calculator.get(KEY)?.isInPanicMode).toBe(true)
   })
 
+  test('ejects backends that refuse even if most do, unless all do', () => {
+    give(serviceWith([[1], [1], [1]]))
+    expect(weightsIn(calculator.setFailing(fail(0, 1), 1, fail(0, 1)))).toEqual([0, 0, 1])
+    expect(weightsIn(calculator.setFailing(fail(0, 1, 2), 2, fail(0)))).toEqual([0, 1, 1])
+    expect(weightsIn(calculator.setFailing(fail(0, 1, 2), 3, fail(0, 1, 2)))).toEqual([1, 1, 1])
+  })
+
   test('does not count draining backends towards the panic threshold', () => {
     give(serviceWith([[1], [0], [0], [1]]))
     expect(weightsIn(calculator.setFailing(fail(0, 1), 1))).toEqual([0, 0, 0, 1])

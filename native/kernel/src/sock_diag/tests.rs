@@ -10,9 +10,7 @@ use super::client::{
     SocketSelection, WILDCARD_SOCKET_COOKIE, check_socket_destroy_support, list_sockets,
     terminate_sockets,
 };
-use super::codec::{
-    AddressFamily, build_destroy_request, build_list_request, connected, decode_socket,
-};
+use super::codec::{AddressFamily, build_destroy_request, build_list_request, decode_socket};
 use crate::connection::{Endpoint, TransportProtocol};
 use crate::fresh_namespace::in_test_namespace;
 use crate::netlink::{NetlinkProtocol, NetlinkSocket};
@@ -35,16 +33,24 @@ fn open() -> NetlinkSocket {
 
 #[test]
 fn a_dump_request_selects_connected_sockets() {
-    let request = build_list_request(TransportProtocol::Udp, AddressFamily::V6, connected(TransportProtocol::Udp));
+    let request = build_list_request(
+        TransportProtocol::Udp,
+        AddressFamily::V6,
+        super::codec::connected(TransportProtocol::Udp),
+    );
     assert_eq!(request.payload.len(), 56);
     assert_eq!(
         request.payload.get(..8),
         Some(&[10, 17, 0, 0, 2, 0, 0, 0][..])
     );
     assert_eq!(
-        build_list_request(TransportProtocol::Tcp, AddressFamily::V4, connected(TransportProtocol::Tcp))
-            .payload
-            .get(4..8),
+        build_list_request(
+            TransportProtocol::Tcp,
+            AddressFamily::V4,
+            super::codec::connected(TransportProtocol::Tcp)
+        )
+        .payload
+        .get(4..8),
         Some(&0xb36_u32.to_ne_bytes()[..])
     );
 }
