@@ -160,7 +160,14 @@ describe('VIPs', () => {
     const l4lb = await start(addresses)
     const claim = (name: string, change?: { releasedAtMs?: number }) => {
       const address = ip(name === 'web.marathon' ? '11.0.0.200' : '11.0.0.201')
-      addresses.claim([{ family: 4, name, node: nodeId(2), claim: change && { address, claimedAtMs: 1, ...change } }])
+      addresses.claim([
+        {
+          family: 4,
+          name,
+          node: nodeId(2),
+          claim: change && { address, claimedAtMs: 1, ...change },
+        },
+      ])
     }
     claim('web.marathon', {})
     claim('db.marathon', {})

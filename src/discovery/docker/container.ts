@@ -183,7 +183,9 @@ function listNames(container: DockerContainer, { aliases }: ContainerNetwork): r
   return [...names].slice(0, MAX_NAMES_PER_TASK)
 }
 
-function describeHealth(container: DockerContainer): Pick<ReportedTask, 'health' | 'hasHealthCheck'> {
+function describeHealth(
+  container: DockerContainer,
+): Pick<ReportedTask, 'health' | 'hasHealthCheck'> {
   const health = toTaskHealth(container)
   return container.State.Health?.Status ? { health, hasHealthCheck: true } : { health }
 }

@@ -69,7 +69,8 @@ export function buildTaskBackends(task: Task, policy: BackendPolicy): TaskBacken
     try {
       for (const record of bindPort(task, port, binding, policy)) {
         const refusal = checkBackendAddresses(task, record, policy.rules)
-        if (refusal === undefined) records.set(record.key, withSettings(record, options, policy.zone))
+        if (refusal === undefined)
+          records.set(record.key, withSettings(record, options, policy.zone))
         else problems.push(refusal)
       }
     } catch (error) {
@@ -89,7 +90,9 @@ function bindPort(
 ): readonly BackendRecord[] {
   if (target === undefined) return []
   assertAddressAllowed(label, target, rules)
-  const listenState = isWatched(task, port) ? sockets?.stateOf(task.key, findListenEndpoints(task, port)) : undefined
+  const listenState = isWatched(task, port)
+    ? sockets?.stateOf(task.key, findListenEndpoints(task, port))
+    : undefined
   // Most ports listen already, so peers are spared a record that would change at once. A container
   // has only just started, and its VIP's name must not wait.
   if (listenState === 'unread' && task.source !== 'docker') return []

@@ -30,8 +30,13 @@ describe('desired services', () => {
     [['stalled', 'unhealthy', 'unbound'], '101'],
     [['standby', 'unhealthy', 'unchecked'], '000'],
   ])('without an active backend use the best last resorts of %s', ([reasons, expected]) => {
-    const records = reasons.map((drainReason, at) => record({ port: port(8001 + at), weight: 0, drainReason }))
-    const weightsOf = (all: BackendRecord[]) => desired(...all)['tcp/11.0.0.37/80']?.map((each) => each.at(-1)).join('')
+    const records = reasons.map((drainReason, at) =>
+      record({ port: port(8001 + at), weight: 0, drainReason }),
+    )
+    const weightsOf = (all: BackendRecord[]) =>
+      desired(...all)
+        ['tcp/11.0.0.37/80']?.map((each) => each.at(-1))
+        .join('')
     expect(weightsOf(records)).toBe(expected)
     expect(weightsOf([...records, record()])).toBe('0001')
   })

@@ -11,7 +11,12 @@ test.for<readonly [name: string, Partial<ReportedTask>, Partial<ReportedPort>, e
   ['a healthy task', {}, {}, /^tcp 80: backend at 9\.0\.1\.5:80, the task runs and is healthy$/],
   ['a mapped port', {}, NAMED, /^tcp 80 \(host port 31000, http\): backend at 10\.0\.0\.1:31000,/],
   ['no label', {}, { vips: [] }, /: none at , it has no VIP label$/],
-  ['a task that is killed', { phase: 'killing' }, {}, /: draining at .* is being killed, .* no other backend$/],
+  [
+    'a task that is killed',
+    { phase: 'killing' },
+    {},
+    /: draining at .* is being killed, .* no other backend$/,
+  ],
   ['an unhealthy task', { health: 'unhealthy' }, {}, /: draining at .*unhealthy$/],
   ['an unchecked task', { health: 'unchecked' }, {}, /: draining at .*no result yet$/],
   ['a task that ended', { phase: 'other' }, {}, /: none at , .*does not report it as running$/],

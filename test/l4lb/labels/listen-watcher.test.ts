@@ -6,7 +6,10 @@ import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { ip, port } from '../records.ts'
 
 const TASK = taskKeyOf('docker', 'web')
-const at = (address: string, number = 80): Endpoint => ({ address: ip(address), port: port(number) })
+const at = (address: string, number = 80): Endpoint => ({
+  address: ip(address),
+  port: port(number),
+})
 const PORT = [at('9.0.0.2'), at('fd01::2')]
 
 /** `listeners` stands for the namespace of 9.0.0.2, and undefined for one that cannot be read. */

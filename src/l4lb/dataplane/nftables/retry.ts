@@ -86,7 +86,8 @@ function describeRefusal(kind: RefusalKind, family: IpFamily): Refusal {
   const service = loadOriginalDestination(family)
   // Only the reset to a SYN has an acknowledgement number (RFC 9293, section 3.5.2).
   if (kind === 'reset') return { chain, match: matchTcpFlags('14', '14'), service, offset: 8 }
-  const [protocol, unreachable, headerBytes] = family === 4 ? (['01', '03', 20] as const) : (['3a', '01', 40] as const)
+  const [protocol, unreachable, headerBytes] =
+    family === 4 ? (['01', '03', 20] as const) : (['3a', '01', 40] as const)
   const key = service.key.map((each): NftExpression => {
     const isProtocol = each.expr === 'meta' && each.key === 'l4proto'
     return isProtocol ? { expr: 'ct', key: 'protocol', dreg: each.dreg } : each
