@@ -170,8 +170,10 @@ export async function startL4lb(
   const quarantine = await openQuarantine(ctx, dependencies.readServedNames)
   const seniority = openVipNameSeniority(ctx, gossip)
   const sockets = new ListenWatcher(clock, new NamespaceListeners())
-  scope.run((signal) => sockets.run(signal))
   const taskBackends = watchTaskBackends(ctx, options, { tasks, policy, sockets })
+  // The first records that peers see must already reflect the sockets.
+  await sockets.poll()
+  scope.run((signal) => sockets.run(signal))
   const readLocalAddressTest = () => createLocalAddressTest(links.snapshot.rows.values())
   const localBackends = drains.apply(taskBackends.records, readLocalAddressTest)
 

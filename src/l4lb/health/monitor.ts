@@ -97,8 +97,6 @@ export class HealthMonitor {
   readonly #onChange: HealthInputs['onChange']
   readonly #onRemoteFailure: HealthInputs['onRemoteFailure']
   readonly #probing = new Set<EndpointKey>()
-  /** The ejected backends that have refused their last probe. */
-  #refusing: ReadonlySet<EndpointKey> = new Set()
   readonly #wakeup = new Wakeup()
   /** Returns true if the kernel's latest counters show connections from this node to a backend. */
   #isInUse: (key: EndpointKey) => boolean = () => false
@@ -227,9 +225,14 @@ export class HealthMonitor {
       this.detector.ejected.has(key) ? 'unanswered' : 'accepted',
     )
     this.#probing.delete(key)
-    const transition = this.detector.recordProbe(key, result === 'accepted', this.#clock.nowMs())
-    const hasChanged = this.#refusing.has(key) !== (result === 'refused')
-    if (hasChanged) this.#refusing = this.#refusing.symmetricDifference(new Set([key]))
+    const isRefusal = result === 'refused'
+    const hasChanged = (this.detector.ejected.get(key)?.isRefusal ?? false) !== isRefusal
+    const transition = this.detector.recordProbe(
+      key,
+      result === 'accepted',
+      this.#clock.nowMs(),
+      isRefusal,
+    )
     if (transition === 'out') this.#onEjected([key])
     else if (hasChanged && transition === undefined) this.#notify()
     if (transition !== 'back') return
@@ -265,9 +268,9 @@ export class HealthMonitor {
   }
 
   #notify(): void {
-    const failing = new Set(this.detector.ejected.keys())
-    this.#refusing = this.#refusing.intersection(failing)
-    this.#onChange(failing, this.#refusing)
+    const { ejected } = this.detector
+    const refusing = [...ejected.keys()].filter((key) => ejected.get(key)?.isRefusal)
+    this.#onChange(new Set(ejected.keys()), new Set(refusing))
   }
 
   /**

@@ -35,6 +35,8 @@ export interface Ejection {
   /** The number of health probes that have failed since this node stopped using the backend. */
   readonly probes: number
   readonly nextProbeMs: number
+  /** Set if the last probe was refused, which shows that the path to the backend works. */
+  readonly isRefusal?: true
 }
 
 /** The minimum number of recent connection failures for which a backend is ejected. */
@@ -86,7 +88,7 @@ export class OutlierDetector {
 
   /** True if most backends that this node uses are failing, which suggests a fault on this node. */
   get isCutOff(): boolean {
-    const { length } = this.#localEjections()
+    const { length } = this.#localEjections().filter((key) => !this.#ejected.get(key)?.isRefusal)
     const inUse = Math.max(this.#histories.size, this.backendsInUse)
     return length > MAX_COINCIDENTAL_EJECTIONS && length > inUse / 2
   }
@@ -148,7 +150,12 @@ export class OutlierDetector {
    * Records whether a backend answered a health probe. Returns `out` if this result takes the
    * backend out of load balancing, and `back` if it puts the backend back in.
    */
-  recordProbe(key: EndpointKey, isAnswered: boolean, nowMs: number): 'out' | 'back' | undefined {
+  recordProbe(
+    key: EndpointKey,
+    isAnswered: boolean,
+    nowMs: number,
+    isRefusal = false,
+  ): 'out' | 'back' | undefined {
     const ejection = this.#ejected.get(key)
     if (isAnswered) {
       const pending = this.#pending.get(key) ?? 0
@@ -161,12 +168,20 @@ export class OutlierDetector {
       return 'back'
     }
     if (ejection === undefined) {
-      this.#eject(key, this.#explainFailedProbe(key), nowMs)
+      this.#eject(key, this.#explainFailedProbe(key), nowMs, isRefusal)
       return 'out'
     }
     const probes = ejection.probes + 1
     const intervalMs = Math.min(FIRST_PROBE_MS * 2 ** probes, MAX_PROBE_INTERVAL_MS)
-    this.#ejected.set(key, { ...ejection, probes, nextProbeMs: nowMs + intervalMs })
+    const { sinceMs, reason } = ejection
+    const nextProbeMs = nowMs + intervalMs
+    this.#ejected.set(key, {
+      sinceMs,
+      reason,
+      probes,
+      nextProbeMs,
+      ...(isRefusal && { isRefusal }),
+    })
     return undefined
   }
 
@@ -213,9 +228,15 @@ export class OutlierDetector {
     return this.#refusing.has(key) ? 'it refuses connections' : 'it does not answer this node'
   }
 
-  #eject(key: EndpointKey, reason: string, nowMs: number): void {
+  #eject(key: EndpointKey, reason: string, nowMs: number, isRefusal = false): void {
     const nextProbeMs = nowMs + FIRST_PROBE_MS
-    this.#ejected.set(key, { sinceMs: nowMs, reason, probes: 0, nextProbeMs })
+    this.#ejected.set(key, {
+      sinceMs: nowMs,
+      reason,
+      probes: 0,
+      nextProbeMs,
+      ...(isRefusal && { isRefusal }),
+    })
   }
 
   /** True if this node has itself seen the backend fail, rather than only a peer reporting it. */

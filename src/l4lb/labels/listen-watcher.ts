@@ -1,14 +1,14 @@
 /**
- * Polls the sockets of new tasks until their ports listen. A port that has listened once is not read
- * again; from then on, the clients' connections show its health.
+ * Polls the sockets of new tasks until their ports listen. A port that has listened once is soon
+ * left alone; from then on, the clients' connections show its health.
  */
 import { type Clock, Wakeup } from '../../base/clock.ts'
 import type { NamespaceListeners } from '../../kernel/namespace-listeners.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
-import { type Ip, isIpv4 } from '../../model/ip.ts'
+import { familyOf, type Ip, type IpFamily, isIpv4 } from '../../model/ip.ts'
 import type { TaskKey } from '../../model/task.ts'
 import { formatEndpoint } from '../../model/vip.ts'
-import type { ListenState } from './readiness.ts'
+import type { ListenState, PortSockets } from './readiness.ts'
 
 /** The addresses at which one port of a task is reached. It listens if any of them does. */
 export type PortEndpoints = readonly Endpoint[]
@@ -18,11 +18,17 @@ interface Watch {
   readonly endpoints: PortEndpoints
   readonly sinceMs: number
   state: ListenState
+  /** The address families in which it has listened. */
+  families: readonly IpFamily[]
+  openedMs?: number
+  wasRead?: true
   /** The namespaces that have its addresses. Undefined until they are located. */
   paths?: readonly string[] | undefined
 }
 
 const POLL_MS = 40
+/** A server that listens in one address family has this long to add the other. */
+const SECOND_FAMILY_MS = 30_000
 const STALLED_MS = 60_000
 /** A port that has been closed for this long is read only every {@link SLOW_POLL_MS}. */
 const FAST_POLLING_MS = 600_000
@@ -44,8 +50,8 @@ export class ListenWatcher {
     this.#kernel = kernel
   }
 
-  stateOf(task: TaskKey, endpoints: PortEndpoints): ListenState {
-    return this.#watches.get(task)?.get(keyOf(endpoints))?.state
+  stateOf(task: TaskKey, endpoints: PortEndpoints): PortSockets | undefined {
+    return this.#watches.get(task)?.get(keyOf(endpoints))
   }
 
   /** Replaces the watched ports of a task. A port that is new has the state `initial` until it is read. */
@@ -67,18 +73,25 @@ export class ListenWatcher {
     const clock = this.#clock
     for (;;) {
       if (this.#pending.size === 0) await this.#wakeup.wait({ signal })
-      await this.#locate([...this.#pending].filter(({ paths }) => paths === undefined))
-      const startMs = clock.nowMs()
-      await this.#read([...this.#pending].filter(({ paths }) => paths !== undefined))
-      const isFast = [...this.#pending].some(({ sinceMs }) => startMs - sinceMs < FAST_POLLING_MS)
-      const cooldownMs = (clock.nowMs() - startMs) / MAX_SHARE
-      const timeoutMs = Math.max(isFast ? POLL_MS : SLOW_POLL_MS, cooldownMs)
+      const readMs = await this.poll()
+      const isFast = [...this.#pending].some(
+        ({ sinceMs }) => clock.nowMs() - sinceMs < FAST_POLLING_MS,
+      )
+      const timeoutMs = Math.max(isFast ? POLL_MS : SLOW_POLL_MS, readMs / MAX_SHARE)
       await this.#wakeup.wait({ signal, limit: { clock, timeoutMs } })
     }
   }
 
+  /** Reads the sockets of all pending ports once, and returns the time that the reads took. */
+  async poll(): Promise<number> {
+    await this.#locate([...this.#pending].filter(({ paths }) => paths === undefined))
+    const startMs = this.#clock.nowMs()
+    await this.#read([...this.#pending].filter(({ paths }) => paths !== undefined))
+    return this.#clock.nowMs() - startMs
+  }
+
   #start(task: TaskKey, endpoints: PortEndpoints, state: ListenState): Watch {
-    const watch = { task, endpoints, state, sinceMs: this.#clock.nowMs() }
+    const watch = { task, endpoints, state, families: [], sinceMs: this.#clock.nowMs() }
     this.#pending.add(watch)
     this.#wakeup.wake()
     return watch
@@ -102,30 +115,43 @@ export class ListenWatcher {
     }
     const changed = new Set<TaskKey>()
     for (const watch of watches) {
-      const state = judge(watch, listeners, this.#clock.nowMs())
-      if (state === 'open' || state === undefined) this.#pending.delete(watch)
-      if (state !== watch.state) changed.add(watch.task)
-      watch.state = state
+      const before = `${watch.state} ${watch.families}`
+      const namespaces = watch.paths?.map((path) => listeners.get(path)) ?? []
+      if (!advance(watch, namespaces, this.#clock.nowMs())) this.#pending.delete(watch)
+      if (`${watch.state} ${watch.families}` !== before) changed.add(watch.task)
     }
     if (changed.size > 0) this.onChange?.(changed)
   }
 }
 
-function judge(
-  { endpoints, paths = [], sinceMs }: Watch,
-  listeners: ReadonlyMap<string, ReadonlySet<string> | undefined>,
+/** Updates a watch from the listeners of its namespaces. Returns true if it must be read again. */
+function advance(
+  watch: Watch,
+  namespaces: readonly (ReadonlySet<string> | undefined)[],
   nowMs: number,
-): ListenState {
-  const namespaces = paths.map((path) => listeners.get(path))
-  // The IPv6 wildcard usually takes IPv4 connections too.
-  const accepted = endpoints.flatMap(({ address, port }) =>
-    [address, '::', ...(isIpv4(address) ? ['0.0.0.0'] : [])].map((each) =>
-      formatEndpoint({ address: each as Ip, port }),
-    ),
-  )
-  if (namespaces.some((own) => accepted.some((each) => own?.has(each)))) return 'open'
-  if (namespaces.length === 0 || namespaces.includes(undefined)) return undefined
-  return nowMs - sinceMs < STALLED_MS ? 'closed' : 'stalled'
+): boolean {
+  const open = watch.endpoints.filter((each) => namespaces.some((own) => own && accepts(own, each)))
+  const families = open.map(({ address }) => familyOf(address))
+  watch.families = [...new Set([...watch.families, ...families])]
+  if (watch.families.length > 0) {
+    watch.state = 'open'
+    watch.openedMs ??= nowMs
+    return open.length < watch.endpoints.length && nowMs - watch.openedMs < SECOND_FAMILY_MS
+  }
+  if (namespaces.length > 0 && !namespaces.includes(undefined)) watch.wasRead = true
+  else if (!watch.wasRead) {
+    watch.state = undefined
+    return false
+  } else if (namespaces.length > 0) watch.paths = undefined
+  // The namespace of a task that exits disappears before its source reports that. The port stays closed.
+  watch.state = nowMs - watch.sinceMs < STALLED_MS ? 'closed' : 'stalled'
+  return true
+}
+
+/** The IPv6 wildcard usually takes IPv4 connections too. */
+function accepts(listeners: ReadonlySet<string>, { address, port }: Endpoint): boolean {
+  const bound = [address, '::', ...(isIpv4(address) ? ['0.0.0.0'] : [])] as Ip[]
+  return bound.some((each) => listeners.has(formatEndpoint({ address: each, port })))
 }
 
 function keyOf(endpoints: PortEndpoints): string {

@@ -37,7 +37,7 @@ import {
 } from '../../model/vip.ts'
 import type { AddressPolicy } from '../vips/address-policy.ts'
 import type { ListenWatcher, PortEndpoints } from './listen-watcher.ts'
-import { dependsOnSockets, drainReasonOf } from './readiness.ts'
+import { dependsOnSockets, drainReasonOf, selectFamilies } from './readiness.ts'
 
 /** The backend records of one task, and an error for each label or option that is unusable. */
 export interface TaskBackends {
@@ -90,13 +90,18 @@ function bindPort(
 ): readonly BackendRecord[] {
   if (target === undefined) return []
   assertAddressAllowed(label, target, rules)
-  const listenState = isWatched(task, port)
+  const found = isWatched(task, port)
     ? sockets?.stateOf(task.key, findListenEndpoints(task, port))
     : undefined
+  const state = dependsOnSockets(task) ? found?.state : undefined
   // Most ports listen already, so peers are spared a record that would change at once. A container
   // has only just started, and its VIP's name must not wait.
-  if (listenState === 'unread' && task.source !== 'docker') return []
-  return buildRecords(task, port, { label, ...target }, drainReasonOf(task, listenState, options))
+  if (state === 'unread' && task.source !== 'docker') return []
+  const drainReason = drainReasonOf(task, state, options)
+  const records = buildRecords(task, port, { label, ...target }, drainReason)
+  const families = found && selectFamilies(found, drainReason)
+  const selected = records.filter(({ address }) => families?.includes(familyOf(address)))
+  return selected.length > 0 ? selected : records
 }
 
 function withSettings(
@@ -181,9 +186,10 @@ function buildRecords(
 }
 
 /** The services file can list other machines, whose sockets cannot be read. */
-function isWatched(task: Task, { protocol, vips }: TaskPort): boolean {
+function isWatched(task: Task, port: TaskPort): boolean {
   const isLocal = task.source !== 'services' || task.addresses.includes(task.nodeIp)
-  return isLocal && protocol === 'tcp' && vips.length > 0 && dependsOnSockets(task)
+  if (!isLocal || port.protocol !== 'tcp' || port.vips.length === 0) return false
+  return dependsOnSockets(task) || (task.phase !== 'other' && findEndpoints(task, port).length > 1)
 }
 
 /** Returns where the task's own process listens. Docker's proxy on a host port always accepts. */
@@ -366,7 +372,10 @@ export class LocalBackends {
     const ports = task?.ports.flatMap((port) =>
       isWatched(task, port) ? [findListenEndpoints(task, port)] : [],
     )
-    const initial = this.#byTask.get(key)?.records.length ? 'closed' : 'unread'
+    const [known] = this.#byTask.get(key)?.records ?? []
+    const hasRestarted = known?.drainReason === 'killing' && task?.phase === 'running'
+    if (hasRestarted) this.#sockets?.watch(key, [], undefined)
+    const initial = known ? 'closed' : 'unread'
     this.#sockets?.watch(key, ports ?? [], this.records.snapshot.isComplete ? initial : undefined)
   }
 

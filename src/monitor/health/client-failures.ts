@@ -7,7 +7,12 @@
 
 import { type Clock, Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { formatEndpoint, type RejectedDestination, serviceKeyOf } from '../../model/vip.ts'
+import {
+  formatEndpoint,
+  type RejectedDestination,
+  type Service,
+  serviceKeyOf,
+} from '../../model/vip.ts'
 import type { FailureSources, MonitorL4lb } from '../inputs.ts'
 import type { NodeSummary } from '../node-summary.ts'
 import { formatServiceId } from '../service-id.ts'
@@ -123,7 +128,7 @@ export class FailureWatcher {
       )
       const id = count > 0 && all[0] ? this.#identify(all[0]) : undefined
       if (id === undefined) continue
-      if (all[0]?.cause === 'retry') this.#retried.set(id, (this.#retried.get(id) ?? 0) + count)
+      if (all[0]?.cause === 'retry') this.#addRetried(id, count)
       else this.#addRejected(id, count)
     }
     // A counter is absent while its service is removed, and may return with its old value.
@@ -146,14 +151,29 @@ export class FailureWatcher {
         const endpoint = formatEndpoint(backend)
         const counter = `${key} ${endpoint}`
         const attempts = increaseOf(counter, connections)
-        let failed = increaseOf(`${counter} failed`, failures)
+        const failed = increaseOf(`${counter} failed`, failures)
         // An ejected backend still gets connections if its service has no other. The socket hooks count
         // an unanswered one as failed only when its client gives up, and nftables never does.
         if (pendingConnections && l4lb.isEjected(`tcp/${endpoint}`)) this.#silent.add(counter)
-        if (this.#silent.has(counter) && wasSilent.has(counter)) failed = Math.max(failed, attempts)
-        this.#add(formatServiceId(service), attempts, failed)
+        const unanswered = this.#silent.has(counter) && wasSilent.has(counter) ? attempts : 0
+        this.#addAttempts(service, { attempts, failed, unanswered })
       }
     }
+  }
+
+  /** An unanswered connect has not failed while its service may still give it another backend. */
+  #addAttempts(
+    service: Service,
+    counts: Record<'attempts' | 'failed' | 'unanswered', number>,
+  ): void {
+    const { attempts, failed, unanswered } = counts
+    const id = formatServiceId(service)
+    if (service.retry && unanswered > 0) this.#addRetried(id, unanswered)
+    this.#add(id, attempts, service.retry ? failed : Math.max(failed, unanswered))
+  }
+
+  #addRetried(id: string, count: number): void {
+    this.#retried.set(id, (this.#retried.get(id) ?? 0) + count)
   }
 
   /** Returns the service id for a rejected destination, or undefined if no client has failed. */

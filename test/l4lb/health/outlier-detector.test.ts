@@ -40,6 +40,12 @@ function tick(...changes: readonly Partial<HealthCounters>[]): readonly Endpoint
   return detector.observe(new Map(counters), nowMs)
 }
 
+test.for([false, true])('refusals do not show that this node is cut off: %s', (isRefusal) => {
+  for (const number of [1, 2, 3])
+    detector.recordProbe(`tcp/10.1.0.${number}:80` as EndpointKey, false, nowMs, isRefusal)
+  expect(detector.isCutOff).toBe(!isRefusal)
+})
+
 describe('a backend is ejected', () => {
   test('when connections are refused and hardly any succeeds', () => {
     tick({ connections: 1, failures: 2 }, { connections: 3 })

@@ -16,20 +16,22 @@ const PORT = [at('9.0.0.2'), at('fd01::2')]
 async function watch(listeners: Endpoint[] | undefined, endpoints = PORT) {
   const clock = new VirtualClock()
   const reads: string[] = []
+  const namespace = { isGone: false }
   const watcher = new ListenWatcher(clock, {
     locate: async () => new Map([[ip('9.0.0.2'), ['web']]]),
     read: async (path) => {
       reads.push(path)
-      return listeners
+      return namespace.isGone ? undefined : listeners
     },
   })
   const abort = new AbortController()
   onTestFinished(() => abort.abort())
   watcher.run(abort.signal).catch(() => undefined)
   watcher.watch(TASK, [endpoints], 'unread')
-  const after = (ms: number) => clock.advance(ms).then(() => watcher.stateOf(TASK, endpoints))
+  const after = (ms: number) =>
+    clock.advance(ms).then(() => watcher.stateOf(TASK, endpoints)?.state)
   await after(0)
-  return { after, reads, watcher }
+  return { after, reads, watcher, namespace }
 }
 
 test.for([
@@ -51,9 +53,24 @@ test('a closed port stalls after a minute, opens within 50 ms, and is then left 
   const listeners: Endpoint[] = []
   const { after, reads, watcher } = await watch(listeners)
   expect([await after(59_000), await after(2000)]).toEqual(['closed', 'stalled'])
-  listeners.push(at('0.0.0.0'))
+  listeners.push(at('::'))
   expect(await after(50)).toBe('open')
   const { length } = reads
   watcher.watch(TASK, [PORT], 'closed')
   expect([await after(10_000), reads.length]).toEqual(['open', length])
+})
+
+test('a task that exits without having listened is never put into service', async () => {
+  const { after, namespace } = await watch([])
+  namespace.isGone = true
+  expect(await after(1000)).toBe('closed')
+})
+
+test('a port counts in the address families in which it listens', async () => {
+  const listeners = [at('0.0.0.0')]
+  const { after, watcher } = await watch(listeners)
+  expect(watcher.stateOf(TASK, PORT)?.families).toEqual([4])
+  listeners.push(at('fd01::2'))
+  await after(50)
+  expect(watcher.stateOf(TASK, PORT)?.families).toEqual([4, 6])
 })

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { drainReasonOf } from '../../../src/l4lb/labels/readiness.ts'
+import { drainReasonOf, selectFamilies } from '../../../src/l4lb/labels/readiness.ts'
 
 test.for([
   ['mesos', 'healthy', undefined, false, undefined],
@@ -19,4 +19,11 @@ test.for([
   expect(drainReasonOf({ source, health, phase: 'killing' }, listenState, { standby })).toBe(
     'killing',
   )
+})
+
+test('a dual-stack port has no IPv6 backend until it listens there, unless its check has passed', () => {
+  expect(selectFamilies({ state: 'closed', families: [] }, 'unbound')).toEqual([4])
+  expect(selectFamilies({ state: 'open', families: [4] }, undefined)).toEqual([4])
+  expect(selectFamilies({ state: 'closed', families: [] }, undefined)).toBeUndefined()
+  expect(selectFamilies({ state: undefined, families: [] }, 'unchecked')).toBeUndefined()
 })

@@ -20,8 +20,14 @@ describe.each([{ kind: 'ebpf' }, { kind: 'nftables' }] as const)('retries on $ki
   const put = (retry: 'ready' | 'waiting', retrySeconds: number, backendPort?: number) =>
     fixture().put(
       ...([4, 6] as const).map((family): Service => {
-        const backends: BackendTuple[] = backendPort ? [[ADDRESSES.remote[family], backendPort]] : []
-        return { ...service('tcp', [VIPS[family], port], backends), retry, options: { retrySeconds } }
+        const backends: BackendTuple[] = backendPort
+          ? [[ADDRESSES.remote[family], backendPort]]
+          : []
+        return {
+          ...service('tcp', [VIPS[family], port], backends),
+          retry,
+          options: { retrySeconds },
+        }
       }),
     )
   const connect = (clients: (typeof CLIENTS)[number]) =>
@@ -58,6 +64,9 @@ describe.each([{ kind: 'ebpf' }, { kind: 'nftables' }] as const)('retries on $ki
     await put('ready', 2, CLOSED)
     expect(await connect(CLIENTS[0])).toEqual(REFUSED)
     expect(await countWaiting()).toBe(2)
+    const statistics = await fixture().dataplane.statistics()
+    const used = [...statistics].flatMap(([key, rows]) => (key.endsWith(`/${port}`) ? rows : []))
+    expect(used).toMatchObject(Array(2).fill({ connections: 1, failures: 1 }))
   })
 
   it('a service without backends refuses at once after the retry time, and can be changed', async () => {

@@ -122,6 +122,12 @@ function matchStep({ service }: Refusal, family: IpFamily, step?: number): NftRu
   ]
 }
 
+/** Matches any packet except a repeated SYN of a refused connect, which is no new connection. */
+export const IS_FIRST_ATTEMPT: NftRule = [
+  { expr: 'payload', base: 'transport', offset: 4, length: 4, dreg: R0 },
+  { expr: 'lookup', set: 'syns-refused', sreg: R0, isInverted: true },
+]
+
 /** Builds the rules that drop a packet of this kind if its connect may wait. Other packets continue. */
 export function retryRules(kind: RefusalKind): NftRule[] {
   return FAMILIES.map((family) => {

@@ -35,6 +35,7 @@ import {
   concatNftTypes,
   flowSetSpec,
   jumpToChain,
+  matchFamily,
   NFT_DATA_TYPES,
   NFT_FAMILIES,
   type NftChain,
@@ -44,7 +45,7 @@ import type { Cidr } from '../../../model/cidr.ts'
 import type { IpFamily } from '../../../model/ip.ts'
 import { RETURN_SETS } from '../return-path.ts'
 import { callerSets } from './callers.ts'
-import { retryChains, retryRules, retrySets } from './retry.ts'
+import { IS_FIRST_ATTEMPT, retryChains, retryRules, retrySets } from './retry.ts'
 import {
   acceptEstablishedRule,
   acceptTunnelRule,
@@ -220,7 +221,14 @@ export const DISPATCH_CHAIN = 'services'
 export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
   const dispatch = [jumpToChain(DISPATCH_CHAIN)]
   const translate = [...vipJumpRules(TRANSLATE_CHAIN), ...pingRules()]
-  const count = [acceptUntranslatedRule(), counterRule(4), counterRule(6)]
+  const count = [
+    acceptUntranslatedRule(),
+    ...([4, 6] as const).map((family) => [
+      ...matchFamily(family),
+      ...IS_FIRST_ATTEMPT,
+      ...counterRule(family),
+    ]),
+  ]
   const refused = {
     name: REFUSED_CHAIN,
     rules: [...refusalRules(REFUSED_MS), ...retryRules('reset'), ...failureCounterRules()],
