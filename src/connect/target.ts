@@ -114,6 +114,7 @@ export async function resolveTarget(walk: Walk, target: Target): Promise<Resolut
   if (lookup.addresses.length > 0) {
     report.step('name', 'ok', describeLookup(name, lookup))
     warnOfDeadServers(walk)
+    if (isIdle(inputs, lookup.addresses)) return resolveIdleVip(walk, target, { lookup, vips })
     const found = identifyAddresses(walk, lookup.addresses)
     if (found !== undefined && found.vip === undefined && vip !== undefined) {
       report.warn({
@@ -132,6 +133,27 @@ export async function resolveTarget(walk: Walk, target: Target): Promise<Resolut
     return undefined
   }
   return resolveFullName(walk, { name, lookup }, vip)
+}
+
+/** True for the addresses of a VIP that has lost its last backend. Its name outlasts its service. */
+function isIdle(inputs: ConnectInputs, addresses: readonly Ip[]): boolean {
+  const isServed = [...inputs.services()].some(({ address }) => addresses.includes(address))
+  return !isServed && addresses.every(inputs.isVipAddress)
+}
+
+async function resolveIdleVip(
+  walk: Walk,
+  target: Target,
+  { lookup, vips }: { readonly lookup: Lookup; readonly vips: readonly string[] },
+): Promise<Resolution | undefined> {
+  const { inputs, cluster, report } = walk
+  if (vips.length === 1) return { addresses: lookup.addresses, vip: vips[0] }
+  const stem = stripZone(inputs, target.name)
+  const cause = diagnoseLabel(cluster, stem) ?? (await diagnoseAbsentService(inputs, stem))
+  if (cause === undefined) return identifyAddresses(walk, lookup.addresses)
+  report.step('vip', 'failed', `no service has the address ${lookup.addresses[0]}`)
+  report.fail(cause)
+  return undefined
 }
 
 /** An operator may abbreviate the name of a Compose service without a VIP, as in `db.shop`. */

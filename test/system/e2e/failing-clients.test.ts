@@ -32,7 +32,14 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
   }
 
   const ports = [{ port: 9000, vips: ['/db:80'] }]
-  const { taskId } = await third.launch({ name: 'db', network: 'host', ports })
+  // Its check passes although nothing listens, so only its clients can reveal the fault.
+  const { taskId } = await third.launch({
+    name: 'db',
+    network: 'host',
+    ports,
+    hasHealthCheck: true,
+  })
+  await cluster.mesos.report(taskId, { state: 'TASK_RUNNING', isHealthy: true })
   await second.waitFor('/v1/navstar/vips', (text) => text.includes('"served"'))
   const { vips } = JSON.parse(
     await first.waitFor('/v1/navstar/vips', (text) => text.includes(NAME)),
@@ -75,8 +82,8 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
   await untilWell()
   const lookUp = `new dns.Resolver()`
   await expectReport(
-    `${process.execPath} -e 'r=${lookUp};r.setServers(["198.51.100.1"]);for(i of [1,2,3])r.resolve4("${NAME}",()=>{})'`,
-    isLost,
+    `${process.execPath} -e 'r=${lookUp};r.setServers(["198.51.100.1"]);for(i of [1,2,3])r.resolve4("x${NAME}",()=>{})'`,
+    /Clients look up xdb.marathon.*keep getting NXDOMAIN/,
   )
   await untilWell()
   await third.navstar('status', '--cluster')
