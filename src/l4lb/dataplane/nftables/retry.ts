@@ -7,7 +7,7 @@
  *
  * - The map `retry4` lists the services, with their retry time. While a service has no backend, its
  *   element expires after that time.
- * - A connect is identified by its initial sequence number. Its first refusal adds it to `syns-refused`,
+ * - A connect is identified by its port and initial sequence number. Its first refusal adds it to `syns-refused`,
  *   and to `syns-waiting`, from which it expires after the retry time. Only waiting connects are retried.
  *
  * `retried4` counts the connects that had to wait.
@@ -51,7 +51,12 @@ export function toRetryStep(seconds: number): number {
 
 export function retrySets(): { name: string; spec: NftSetSpec }[] {
   const { mark, protocol, port } = NFT_DATA_TYPES
-  const syns = { keyLength: 4, keyType: mark, isDynamic: true, sizeHint: MAX_CONNECTS }
+  const syns = {
+    keyLength: 8,
+    keyType: concatNftTypes(port, mark),
+    isDynamic: true,
+    sizeHint: MAX_CONNECTS,
+  }
   const maps = FAMILIES.flatMap((family) => {
     const { addressBytes, addressType } = NFT_FAMILIES[family]
     const key = {
@@ -73,8 +78,8 @@ interface Refusal {
   readonly match: NftRule
   /** Loads the service into the first registers. */
   readonly service: { readonly key: NftRule; readonly next: number }
-  /** The position of the connect's sequence number, from the start of the transport header. */
-  readonly offset: number
+  /** Loads the connect's key into the first registers. */
+  readonly connect: NftRule
 }
 
 type RefusalKind = 'syn' | 'reset' | 'icmp'
@@ -82,10 +87,16 @@ type RefusalKind = 'syn' | 'reset' | 'icmp'
 function describeRefusal(kind: RefusalKind, family: IpFamily): Refusal {
   const chain = `retry-${kind}${family}`
   if (kind === 'syn')
-    return { chain, match: matchTcpFlags('12', '02'), service: loadServiceKey(family), offset: 4 }
+    return {
+      chain,
+      match: matchTcpFlags('12', '02'),
+      service: loadServiceKey(family),
+      connect: loadConnect(0, 4),
+    }
   const service = loadOriginalDestination(family)
   // Only the reset to a SYN has an acknowledgement number (RFC 9293, section 3.5.2).
-  if (kind === 'reset') return { chain, match: matchTcpFlags('14', '14'), service, offset: 8 }
+  if (kind === 'reset')
+    return { chain, match: matchTcpFlags('14', '14'), service, connect: loadConnect(2, 8) }
   const [protocol, unreachable, headerBytes] =
     family === 4 ? (['01', '03', 20] as const) : (['3a', '01', 40] as const)
   const key = service.key.map((each): NftExpression => {
@@ -99,7 +110,20 @@ function describeRefusal(kind: RefusalKind, family: IpFamily): Refusal {
     { expr: 'cmp', op: 'eq', sreg: R0, bytes: unreachable },
   ]
   // The error quotes the IP and TCP headers of the SYN.
-  return { chain, match, service: { ...service, key }, offset: 8 + headerBytes + 4 }
+  const quoted = 8 + headerBytes
+  return { chain, match, service: { ...service, key }, connect: loadConnect(quoted, quoted + 4) }
+}
+
+/**
+ * The offsets count from the transport header. A reset acknowledges the sequence number plus 1, so the
+ * last byte is left out. One connect in 256 then gets a second key, and is counted twice.
+ */
+function loadConnect(portOffset: number, sequenceOffset: number): NftRule {
+  return [
+    { expr: 'payload', base: 'transport', offset: portOffset, length: 2, dreg: R0 },
+    { expr: 'payload', base: 'transport', offset: sequenceOffset, length: 4, dreg: R0 + 1 },
+    { expr: 'bitwise', sreg: R0 + 1, dreg: R0 + 1, mask: 'ffffff00', xor: '00000000' },
+  ]
 }
 
 function matchTcpFlags(mask: string, bytes: string): NftRule {
@@ -124,7 +148,7 @@ function matchStep({ service }: Refusal, family: IpFamily, step?: number): NftRu
 
 /** Matches any packet except a repeated SYN of a refused connect, which is no new connection. */
 export const IS_FIRST_ATTEMPT: NftRule = [
-  { expr: 'payload', base: 'transport', offset: 4, length: 4, dreg: R0 },
+  ...loadConnect(0, 4),
   { expr: 'lookup', set: 'syns-refused', sreg: R0, isInverted: true },
 ]
 
@@ -143,18 +167,11 @@ export function retryChains(): NftChain[] {
 
 function buildChain(kind: RefusalKind, family: IpFamily): NftChain {
   const refusal = describeRefusal(kind, family)
-  const { chain, service, offset } = refusal
-  const sequence: NftExpression = {
-    expr: 'payload',
-    base: 'transport',
-    offset,
-    length: 4,
-    dreg: R0,
-  }
+  const { chain, service, connect } = refusal
   const add = (set: string, timeoutMs: number) =>
     ({ expr: 'dynset', op: 'update', set, sreg: R0, timeoutMs }) as const
   const isFirst: NftRule = [
-    sequence,
+    ...connect,
     { expr: 'lookup', set: 'syns-refused', sreg: R0, isInverted: true },
   ]
   const count = { ...add(`retried${family}`, COUNTER_TIMEOUT_MS), isCounting: true }
@@ -166,9 +183,9 @@ function buildChain(kind: RefusalKind, family: IpFamily): NftChain {
       add('syns-waiting', step * 1000),
     ]),
     [
-      sequence,
+      ...connect,
       add('syns-refused', REFUSED_MS),
-      sequence,
+      ...connect,
       lookupInSet('syns-waiting'),
       { expr: 'verdict', code: 'drop' },
     ],
