@@ -65,6 +65,8 @@ export interface ReportedPort {
   readonly localPort?: Port
   /** The reason why the port cannot be a backend, e.g. `port 80 is not published`. */
   readonly whyUnreachable?: string
+  /** Set if no label names the port. An image often exposes ports that its program does not use. */
+  readonly isOptional?: true
   readonly name?: string
   /**
    * The VIPs that this port serves, as written in its labels, e.g. `/web:80`. The list is sorted

@@ -45,9 +45,12 @@ export class StatusReporter {
     this.#inputs = dependencies
     ctx.health.onChange(() => this.refresh())
     ctx.health.watch('CLIENTS_FAILING', () => {
-      const services = this.#failing.map(({ service }) => service).sort()
-      const verb = describeFailing(this.#failing.every(({ isWaiting }) => isWaiting))
-      return services.length > 0 && `connections from this node ${verb}: ${formatList(services)}`
+      const byVerb = Map.groupBy(this.#failing, ({ isWaiting }) => describeFailing(isWaiting))
+      const texts = [...byVerb].map(([verb, own]) => {
+        const services = own.map(({ service }) => service).sort()
+        return `connections from this node ${verb}: ${formatList(services)}`
+      })
+      return texts.length > 0 && texts.join('; ')
     })
   }
 

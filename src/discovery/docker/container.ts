@@ -307,6 +307,7 @@ function buildVipPorts(
         : resolveDefaultPort(network, vip)
     return targets.map((target) => ({
       ...target,
+      ...(!Object.values(labels ?? {}).includes(vip) && { isOptional: true as const }),
       vips: [vip],
       ...(vipOptions.length > 0 && { vipOptions }),
     }))

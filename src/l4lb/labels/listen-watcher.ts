@@ -31,7 +31,7 @@ const POLL_MS = 40
 const SECOND_FAMILY_MS = 30_000
 const STALLED_MS = 60_000
 /** A port that has been closed for this long is read only every {@link SLOW_POLL_MS}. */
-const FAST_POLLING_MS = 600_000
+const FAST_POLLING_MS = 180_000
 const SLOW_POLL_MS = 2000
 /** The maximum fraction of time spent on reads, if many containers start at once. */
 const MAX_SHARE = 0.2

@@ -90,13 +90,15 @@ function bindPort(
 ): readonly BackendRecord[] {
   if (target === undefined) return []
   assertAddressAllowed(label, target, rules)
-  const found = isWatched(task, port)
-    ? sockets?.stateOf(task.key, findListenEndpoints(task, port))
-    : undefined
+  const socketsOf = (each: TaskPort) =>
+    isWatched(task, each) ? sockets?.stateOf(task.key, findListenEndpoints(task, each)) : undefined
+  const found = socketsOf(port)
   const state = dependsOnSockets(task) ? found?.state : undefined
   // Most ports listen already, so peers are spared a record that would change at once. A container
   // has only just started, and its VIP's name must not wait.
   if (state === 'unread' && task.source !== 'docker') return []
+  const isUnused = port.isOptional && state !== undefined && state !== 'open'
+  if (isUnused && task.ports.some((each) => socketsOf(each)?.state === 'open')) return []
   const drainReason = drainReasonOf(task, state, options)
   const records = buildRecords(task, port, { label, ...target }, drainReason)
   const families = found && selectFamilies(found, drainReason)

@@ -13,7 +13,7 @@ export function describeDeployments(getLan: () => Lan): void {
 
   describe('a deployment', { timeout: 120_000 }, () => {
     test('uses a new replica only once it listens', async () => {
-      const flags = '-l VIP_0=/scaled:80'
+      const flags = '-l VIP_0=/scaled --expose 443'
       await startReplica(host(2), { name: 'scaled1', flags })
       const counts = await countDuring(host(1), { ...load, name: 'scaled' }, async () => {
         await host(3).sh(
@@ -22,11 +22,12 @@ export function describeDeployments(getLan: () => Lan): void {
         await expect
           .poll(() => read(3, 'navstar tasks show scaled2'), POLL_OPTIONS)
           .toContain('does not listen')
-        expect(await read(1, 'navstar services show scaled')).toContain('healthy')
+        expect(await read(1, 'navstar services show scaled:80')).toContain('healthy')
         await host(3).sh('docker exec -d scaled2 nginx')
         await expect.poll(() => read(1, 'curl -s scaled'), POLL_OPTIONS).toBe('second')
       })
       expect(counts).toMatchObject({ ...NO_FAILURES, lostRequests: 0 })
+      expect(await read(1, 'navstar services list')).not.toContain('scaled.docker:443')
     })
 
     test('keeps the name of a service without backends, and refuses its connections', async () => {
