@@ -3,6 +3,7 @@
  */
 
 import type { ApiAccess } from '../../src/api/client.ts'
+import { type IngressView } from '../../src/model/ingress.ts'
 import type { DataplaneView } from '../../src/api/routes/dataplane.ts'
 import type {
   DcosHost,
@@ -83,6 +84,8 @@ export interface Operations {
   '/v1/navstar/cluster/history': { query: Partial<Named>; answer: cluster.HistoryView }
   /** All nodes with their problems. */
   '/v1/navstar/cluster/nodes': { answer: cluster.NodesView }
+  /** The entry hosts, the floating addresses and the published services. */
+  '/v1/navstar/cluster/ingress': { answer: IngressView }
   /** The tasks and containers of all nodes, or of one. */
   '/v1/navstar/cluster/tasks': {
     query: TaskFilter & { host?: string }

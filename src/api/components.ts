@@ -4,6 +4,7 @@
  */
 
 import type { Clock } from '../base/clock.ts'
+import { type Ingress } from '../ingress/ingress.ts'
 import type { HealthRegistry } from '../base/health.ts'
 import type { StateWriter } from '../base/state-dir.ts'
 import type { Table } from '../base/table.ts'
@@ -34,6 +35,7 @@ export interface Components {
   readonly isHostDrained?: () => boolean
   readonly discovery: Discovery
   readonly gossip: Gossip
+  readonly ingress: Pick<Ingress, 'describe'>
   readonly l4lb: LoadBalancer
   /** Decides which addresses a task may use, as a literal VIP or as a backend. */
   readonly addressPolicy: AddressPolicy

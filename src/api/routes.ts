@@ -32,12 +32,12 @@ import { vipRoutes } from './routes/vips.ts'
 
 /** Builds the HTTP API's route table from the daemon's running components. */
 export function apiRoutes(components: Components, monitor: ClusterMonitor): ApiRoutes {
-  const { config, gossip, overlay, health } = components
+  const { gossip, overlay, health } = components
   const localRoutes = createLocalRoutes(components)
   return {
     ...localRoutes,
     ...relayRoutes(monitor, localRoutes),
-    ...clusterRoutes(monitor, config.dns.zone, config.dns.domain),
+    ...clusterRoutes(components, monitor),
     ...clusterTaskRoutes(components, monitor),
     ...migrationRoutes(components),
     ...connectRoutes(components, monitor),

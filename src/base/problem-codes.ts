@@ -78,6 +78,21 @@ const CATALOG = {
     blocks: 'dataplane',
     kind: 'kernel',
   },
+  INGRESS_SYNC_FAILED: {
+    part: 'ingress',
+    summary: 'Failed to program the rules for published ports',
+    hint: 'Check whether another program owns the table: `nft list table inet navstar-ingress`.',
+    severity: 'critical',
+    blocks: 'dataplane',
+    kind: 'kernel',
+  },
+  FLOATING_SYNC_FAILED: {
+    part: 'ingress',
+    summary: 'Failed to watch or move a floating address',
+    hint: 'The daemon needs CAP_NET_RAW and packet sockets. Run `systemctl cat navstar`.',
+    severity: 'critical',
+    kind: 'kernel',
+  },
   TUNNEL_SYNC_FAILED: {
     part: 'overlay',
     summary: 'Failed to program VXLAN tunnels',
@@ -364,6 +379,26 @@ const CATALOG = {
     summary: 'The last good configuration is used',
     hint: 'Run `navstar config check`.',
     gossip: 'summary',
+  },
+  FLOATING_ADDRESS_UNUSABLE: {
+    part: 'ingress',
+    summary: 'This host cannot hold a floating address',
+    hint: 'Choose an unused address of the LAN for floating-addresses. An address that another program moves belongs in publish-addresses.',
+    isLogged: true,
+  },
+  FLOATING_ADDRESS_VACANT: {
+    part: 'ingress',
+    summary: 'A floating address has no holder',
+    hint: 'Outside clients cannot reach it. `navstar nodes ingress` shows its candidates.',
+    hiddenBy: ['PARTITIONED', 'NOT_JOINED'],
+    gossip: 'sampled',
+    isLogged: true,
+  },
+  PORT_TAKEN: {
+    part: 'ingress',
+    summary: 'A published port has two users',
+    hint: 'Change the label VIP_0_PUBLISH, or stop the other user. `ss -tulnp` lists the programs of the host.',
+    isLogged: true,
   },
   API_PORT_TAKEN: {
     part: 'api',

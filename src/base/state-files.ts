@@ -69,6 +69,10 @@ const DEFINITIONS = {
     isOfNode: true,
     isDurable: true,
   },
+  'published-ports.json': {
+    ifLost: 'The age of the claims on published ports is recovered from the other entry hosts. Without one, a contested port goes to the service that sorts first.',
+    minIntervalMs: 1000,
+  },
   'services-hosts.json': {
     ifLost: 'The host names of the services file have no backends until they resolve.',
   },

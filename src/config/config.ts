@@ -3,6 +3,8 @@
  * configuration file. Validation reports all problems together, and the result is deeply frozen.
  */
 import { join } from 'node:path'
+import { INGRESS_OPTIONS, INGRESS_PREREQUISITES } from './ingress-options.ts'
+import { INGRESS_DEFAULTS, type IngressOptions } from '../ingress/config.ts'
 import { CNI_DEFAULTS, type CniOptions } from '../cni/config.ts'
 import type { DiscoveryOptions, MesosOptions } from '../discovery/config.ts'
 import { DOCKER_SOCKET, type NomadOptions, SERVICES_FILE } from '../discovery/config.ts'
@@ -45,6 +47,7 @@ export interface DaemonConfig extends GeneralOptions, SourceOptions {
   readonly mesos: MesosOptions
   readonly nomad: NomadOptions
   readonly l4lb: L4lbOptions
+  readonly ingress: IngressOptions
   readonly overlay: OverlayOptions
   readonly cni: CniOptions
   readonly dns: DnsOptions
@@ -86,6 +89,7 @@ export function tryComposeConfig(sources: ConfigSources, problems: string[]): Da
     services: SERVICES_FILE,
     ...read(SOURCE_OPTIONS),
     l4lb: { ...L4LB_DEFAULTS, ...read<L4lbOptions>(L4LB_OPTIONS) },
+    ingress: { ...INGRESS_DEFAULTS, ...read<IngressOptions>(INGRESS_OPTIONS) },
     overlay: composeOverlayOptions(read),
     dns: { ...DNS_DEFAULTS, ...read<DnsOptions>(DNS_OPTIONS) },
     gossip,
@@ -116,7 +120,7 @@ export function parseSelectedOptions<Part>(
 }
 
 function checkDependencies(settings: RawOptions): string[] {
-  return [...GOSSIP_PREREQUISITES, ...API_PREREQUISITES, ...NOMAD_PREREQUISITES].flatMap(
+  return [...GOSSIP_PREREQUISITES, ...API_PREREQUISITES, ...NOMAD_PREREQUISITES, ...INGRESS_PREREQUISITES].flatMap(
     ([name, needed, reason]) => {
       const setting = settings.get(name)
       if (setting === undefined || settings.has(needed)) return []

@@ -4,6 +4,8 @@
  * help text and the JSON schema.
  */
 import { readFileSync, statSync } from 'node:fs'
+import { parseIp } from '../model/ip.ts'
+import { type Cidr, parseCidr, toHostPrefix } from '../model/cidr.ts'
 import { checkFileMode } from '../base/files.ts'
 
 /** The JSON Schema type names. */
@@ -157,4 +159,18 @@ export function readCertificates(path: string): string {
   const text = readFileSync(path, 'utf8')
   const isPem = text.includes('-----BEGIN CERTIFICATE-----')
   return isPem ? text : rejectValue('expected certificates in PEM')
+}
+
+export function parseCidrs(text: string): readonly Cidr[] {
+  return splitCommaList(text).map(
+    (part) => parseCidr(part) ?? rejectValue(`'${part}' is not a CIDR block`),
+  )
+}
+
+/** Parses a list of prefixes and single addresses. */
+export function parseClients(text: string): readonly Cidr[] {
+  return splitCommaList(text).flatMap((part) => {
+    const address = parseIp(part)
+    return address === undefined ? parseCidrs(part) : [toHostPrefix(address)]
+  })
 }

@@ -3,6 +3,8 @@
  * balancer and DNS. `ALL_OPTIONS` combines them with the options in the `*-options.ts` files.
  */
 import { LOG_FORMATS, LOG_LEVELS, type LogFormat, type LogLevel } from '../base/log.ts'
+import { INGRESS_OPTIONS } from './ingress-options.ts'
+import { parseCidrs, parseClients } from './option.ts'
 import { DOCKER_SOCKET, SERVICES_FILE } from '../discovery/config.ts'
 import {
   type Cname,
@@ -238,6 +240,7 @@ export const ALL_OPTIONS: readonly ConfigOption<unknown>[] = [
   SOURCE_OPTIONS,
   GENERAL_OPTIONS,
   L4LB_OPTIONS,
+  INGRESS_OPTIONS,
   OVERLAY_OPTIONS,
   VTEP_OPTIONS,
   CNI_OPTIONS,
@@ -294,18 +297,6 @@ function parseDomain(text: string): string {
   return reserved.test(domain) ? rejectValue('that domain is reserved') : domain
 }
 
-function parseCidrs(text: string): readonly Cidr[] {
-  return splitCommaList(text).map(
-    (part) => parseCidr(part) ?? rejectValue(`'${part}' is not a CIDR block`),
-  )
-}
-
-function parseClients(text: string): readonly Cidr[] {
-  return splitCommaList(text).flatMap((part) => {
-    const address = parseIp(part)
-    return address === undefined ? parseCidrs(part) : [toHostPrefix(address)]
-  })
-}
 
 function parseVipAllow(text: string): L4lbOptions['allowed'] {
   return splitCommaList(text).flatMap<L4lbOptions['allowed'][number]>(

@@ -1,5 +1,6 @@
 /** What a connection test reads from the other components. The API's routes supply it. */
 import type { Clock } from '../base/clock.ts'
+import { type IngressView } from '../model/ingress.ts'
 import type { Probe, ProbeResult } from '../kernel/probe.ts'
 import type { Attachment } from '../model/attachment.ts'
 import type { BackendRecord } from '../model/backend.ts'
@@ -63,6 +64,7 @@ export interface ConnectInputs {
   readonly isVipAddress: (address: Ip) => boolean
   /** Returns the services that this node programs into the kernel. */
   readonly services: () => Iterable<Service>
+  readonly describeIngress: () => IngressView
   readonly assess: () => Promise<ClusterState>
   /** Returns the services that have lost their last backend, by id, even those that no client calls. */
   readonly lostServices: () => ReadonlyMap<string, { readonly tasks: readonly string[] }>

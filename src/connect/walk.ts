@@ -4,6 +4,9 @@
  * also examined on its own node. No probe sends data to a TCP server.
  */
 import * as v from 'valibot'
+import { formatServiceId } from '../model/vip.ts'
+import { parseTarget } from './target.ts'
+import { checkPublication, checkPublishedPort } from './published.ts'
 import { NavstarError } from '../base/errors.ts'
 import { formatCount, formatList } from '../base/text.ts'
 import { createPing, findPathMtu, testPathMtu } from '../kernel/path-mtu.ts'
@@ -104,6 +107,7 @@ async function testService(
   if (service === undefined || first === undefined) return
   for (const message of walk.cluster.listBypasses(walk.cluster.recordsOf(service.id)))
     walk.report.warn({ code: 'name', message, fix: BYPASS_HINT })
+  checkPublication(walk, service.id)
   await testPath(walk, listBackends(walk, service.id, first), first)
   // Clients prefer IPv4 to a private IPv6 address (RFC 6724 §2.1), so a fault of IPv6 is a warning.
   const other = others.find(({ address }) => familyOf(address) !== familyOf(first.address))
@@ -122,11 +126,15 @@ async function testAddresses(
   const { name, port, protocol = 'tcp' } = target
   const attempt = `connect to ${name}`
   const cause = 'it is no service of the cluster'
-  if (!mayLeaveServices) throw new NavstarError('ADMIN_TOKEN_NEEDED', { attempt, cause })
+  const [first] = addresses
+  const published = first && port ? checkPublishedPort(walk, { address: first, port, protocol }) : undefined
+  if (published === false) return
+  if (!mayLeaveServices && !published) throw new NavstarError('ADMIN_TOKEN_NEEDED', { attempt, cause })
   if (port === undefined) {
     const hint = `Add the port, for example: navstar connect ${name}:80`
     throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt, cause, hint })
   }
+  if (first && published) return testPublishedPort(walk, { address: first, port, protocol }, published)
   walk.report.step('vip', 'ok', `${addresses[0]} is no VIP, so the client connects directly`)
   const family = familyOf(addresses[0] as Ip)
   const backends = addresses
@@ -137,6 +145,26 @@ async function testAddresses(
       node: findNodeAt(walk, address),
     }))
   await testPath(walk, backends, undefined)
+}
+
+/** A failure at the entry host is mostly one of the service, which is then tested through its VIP. */
+async function testPublishedPort(walk: Walk, destination: Destination, id: string): Promise<void> {
+  const { inputs, report } = walk
+  const where = formatEndpoint(destination)
+  const result = await connect(inputs, walk.namespacePath, destination)
+  if (result.error === undefined) return report.step('connect', 'ok', `${where} accepts`)
+  const isSilent = isSilentUdp(destination, result)
+  report.step('connect', isSilent ? 'warning' : 'failed', `${where}: ${describeError(result.error)}`)
+  const vips = [...inputs.services()].filter((each) => !each.aliasOf && formatServiceId(each) === id)
+  const addresses = vips.map(({ address }) => address).filter((each) => familyOf(each) === familyOf(destination.address))
+  const target = parseTarget(id)
+  await testService(walk, await selectService(walk, target, { vip: target.name, addresses }))
+  if (isSilent || report.hasFailed) return
+  report.fail({
+    code: 'firewall',
+    message: `${id} works, but this client cannot reach it at ${where}.`,
+    fix: 'Compare the client with publish-clients and publish-links (navstar nodes ingress), and check the firewalls in front of the entry host.',
+  })
 }
 
 function findNodeAt({ inputs, cluster, namespacePath }: Walk, address: Ip): NodeRow | undefined {

@@ -4,6 +4,8 @@
  */
 
 import { existsSync } from 'node:fs'
+import { listPortUses } from './ingress.ts'
+import { type Ingress, startIngress, watchEntryAddresses } from '../ingress/ingress.ts'
 import { hostname, networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import { Registry } from 'prom-client'
@@ -122,11 +124,12 @@ export async function startDaemon(
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
   const networks = networking.overlay?.networks.table
   const l4lb = await startL4lb(ctx, config.l4lb, { ...l4lbInputs, links, networks })
-  cluster.publish(l4lb, [discovery, networking, drains, names, l4lb, migration])
-  await startHostFirewall(ctx, config, { ...base, l4lb }, host.trackingNeeds)
-  const dns = await startResolver(ctx, config, { ...base, l4lb }, names)
+  const ingress = await publishPorts(ctx, config, { ...base, l4lb }, drains)
+  cluster.publish(l4lb, [discovery, networking, drains, names, l4lb, ingress, migration])
+  await startHostFirewall(ctx, config, { ...base, l4lb, ingress }, host.trackingNeeds)
+  const dns = await startResolver(ctx, config, { ...base, l4lb, ingress }, names)
   peerState.examineHost(ctx, { gossip, l4lb, dns })
-  const running = toDaemonComponents(ctx, config, loadStatus, { ...base, l4lb, dns })
+  const running = toDaemonComponents(ctx, config, loadStatus, { ...base, l4lb, ingress, dns })
   const components = {
     ...running,
     migration: migration?.start(toMigratingNode(running, configured, migration.hasNftables)),
@@ -192,7 +195,8 @@ async function examineHost(ctx: DaemonContext, configured: DaemonConfig) {
   const inPhase = applyMigrationPhase(configured, state?.phase)
   const api = await bindApiServer(ctx, inPhase.api)
   const hostAddresses = await HostWatcher.open(ctx, toHostOptions(inPhase))
-  const config = { ...inPhase, l4lb: { ...inPhase.l4lb, rangesInUse: hostAddresses.inUse } }
+  const isEntryAddress = watchEntryAddresses(ctx, inPhase.ingress, hostAddresses.links)
+  const config = { ...inPhase, l4lb: { ...inPhase.l4lb, rangesInUse: hostAddresses.inUse, isEntryAddress } }
   const selection = await chooseDataplane(ctx, config)
   const hasNftables = selection.probes.some(({ kind, isUsable }) => kind === 'nftables' && isUsable)
   const migration =
@@ -342,11 +346,30 @@ async function startResolver(
   return startDns(ctx, dns, sources).finally(releaseStartupGarbage)
 }
 
+function publishPorts(
+  ctx: DaemonContext,
+  config: DaemonConfig,
+  { discovery, gossip, networking, l4lb }: BaseComponents & { readonly l4lb: LoadBalancer },
+  drains: DrainStore,
+): Promise<Ingress> {
+  const { topology, peers } = networking
+  const vtepRanges = [widenVtepRange(config.overlay), config.overlay.vtepRange6]
+  return startIngress(ctx, config.ingress, {
+    gossip,
+    tasks: discovery.tasks,
+    nodeIp: discovery.nodeIp,
+    l4lb,
+    tunnel: topology && peers && { networks: topology.networks, peers, vtepRanges },
+    listPortUses: () => listPortUses(config, discovery, networking),
+    isDrained: () => drains.isHostDrained,
+  })
+}
+
 /** Maintains the rules that let VIP and overlay traffic pass the host's firewall. */
 async function startHostFirewall(
   ctx: DaemonContext,
   config: DaemonConfig,
-  { l4lb, networking, discovery, hostAddresses, gossip }: Omit<StartedComponents, 'dns'>,
+  { l4lb, ingress, networking, discovery, hostAddresses, gossip }: Omit<StartedComponents, 'dns'>,
   trackingNeeds: Table<'udp', boolean>,
 ): Promise<void> {
   if (isPassivePhase(config.l4lb.migration)) return
@@ -361,6 +384,9 @@ async function startHostFirewall(
     },
     routedClients: config.routedClients,
     usesDnat: () => l4lb.dataplane.kind === 'nftables',
+    usesIpvs: () => l4lb.dataplane.kind === 'ipvs',
+    published: l4lb.aliases,
+    entryMacs: ingress.entryMacs,
     resolver: listResolverEndpoints(config.dns),
     services: l4lb.services,
     backends: l4lb.localBackends,
@@ -378,18 +404,19 @@ interface StartedComponents {
   readonly networking: Networking
   readonly reserved: L4lbInputs['reserved']
   readonly l4lb: LoadBalancer
+  readonly ingress: Ingress
   readonly dns: DnsComponent
   readonly hostAddresses: HostWatcher
 }
 
-type BaseComponents = Omit<StartedComponents, 'l4lb' | 'dns'>
+type BaseComponents = Omit<StartedComponents, 'l4lb' | 'ingress' | 'dns'>
 
 /** Collects the running components and the configuration in the form that the API routes read. */
 function toDaemonComponents(
   { clock, state, health }: DaemonContext,
   config: DaemonConfig,
   { settings, lastReloadMs }: ConfigStatus,
-  { discovery, gossip, networking, reserved, l4lb, dns, hostAddresses }: StartedComponents,
+  { discovery, gossip, networking, reserved, l4lb, ingress, dns, hostAddresses }: StartedComponents,
 ): Components {
   return {
     clock,
@@ -401,6 +428,7 @@ function toDaemonComponents(
     discovery,
     gossip,
     l4lb,
+    ingress,
     addressPolicy: reserved.policy,
     rangeConflicts: () => hostAddresses.conflicts,
     dns,

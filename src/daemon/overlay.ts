@@ -60,6 +60,8 @@ export interface Networking {
    * The networks, subnets and VTEPs that the API shows. Absent if overlay networks are disabled.
    */
   readonly topology?: OverlayTopology
+  /** The other ends of the tunnels. Present whenever `topology` is. */
+  readonly peers?: Overlay['peers']['peers']
   /** Present whenever `overlay` is. */
   readonly dockerNetworks?: NetworkKeeper
   /** The overlay's gossip records, which the daemon must publish. */
@@ -132,7 +134,7 @@ export async function startNetworking(
     others,
     tunnel: overlay.tunnel,
   }
-  return { overlay, topology, dockerNetworks, records }
+  return { overlay, topology, peers: overlay.peers.peers, dockerNetworks, records }
 }
 
 /**
@@ -167,5 +169,5 @@ async function startWithDcosModules(
     isStandby,
   })
   const others = () => peers.snapshot.rows.values()
-  return { topology: { networks, leases, vteps, others, tunnel }, records }
+  return { topology: { networks, leases, vteps, others, tunnel }, peers, records }
 }

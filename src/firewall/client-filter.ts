@@ -11,6 +11,8 @@
  * link. It therefore exists on such a host even without the option, but leaves the VIPs open.
  */
 import type { DaemonContext } from '../base/context.ts'
+import { SERVICE_MARK, setCtMark } from '../kernel/marks.ts'
+import { declareEndpointSet, encodeEndpoint } from '../kernel/nftables-expr.ts'
 import type { NavstarError } from '../base/errors.ts'
 import { createReconciler, type Reconcilable } from '../base/reconciler.ts'
 import {
@@ -54,7 +56,6 @@ import {
 import { hasNftables } from '../kernel/owned.ts'
 import { type Cidr, cidrContains, lastAddressOf } from '../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
-import { declareEndpointSet, encodeEndpoint, SET_MARK } from './connection-marks.ts'
 import { listPolicyFiles } from './firewalld/policies.ts'
 import {
   type FirewallInputs,
@@ -255,7 +256,7 @@ function declareTable({ bridges, routedClients = [] }: FirewallInputs): NftTable
   const clients = [
     ...members,
     // The mark takes the connection through the host's firewall.
-    ...routedClients.map((range) => [...matchSource(range), ...SET_MARK, ACCEPT]),
+    ...routedClients.map((range) => [...matchSource(range), ...setCtMark(SERVICE_MARK), ACCEPT]),
     COUNT_AND_DROP,
   ]
   const natHook = { ...filterHook('prerouting', PRIORITY.prerouting), type: 'nat' } as const

@@ -7,6 +7,8 @@
  * a container link. Its chain has the type `nat`, so it sees only the first packet of a connection.
  */
 import type { DaemonContext } from '../base/context.ts'
+import { SERVICE_MARK, setCtMark } from '../kernel/marks.ts'
+import { declareEndpointSet, encodeEndpoint } from '../kernel/nftables-expr.ts'
 import type { NavstarError } from '../base/errors.ts'
 import { createReconciler, type Reconcilable, type Reconciler } from '../base/reconciler.ts'
 import {
@@ -47,7 +49,7 @@ import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
 import { protocolToNumber } from '../model/port.ts'
 import type { ServiceAddress } from '../model/vip.ts'
 import type { FilterChain } from './host-table.ts'
-import { SERVICE_MARK, type TrafficSources, watchUnusedVipPrefixes } from './rules.ts'
+import { type TrafficSources, watchUnusedVipPrefixes } from './rules.ts'
 
 export const MARKS_TABLE = 'navstar-firewall'
 
@@ -63,7 +65,6 @@ export interface MarkInputs
 
 type Kernel = Pick<NetNamespace, 'routes' | 'nftables' | 'watch'>
 
-const R0 = FIRST_REGISTER
 /** Runs before the dataplane translates VIPs, at -110. */
 const PRIORITY = -120
 const AUDIT = { minIntervalMs: 30_000, maxIntervalMs: 300_000, maxShare: 0.001 } as const
@@ -199,23 +200,17 @@ function* listEndpoints(
   }
 }
 
-/** Encodes a set key, whose fields are padded to four bytes. */
-export function encodeEndpoint({ address, protocol, port }: ServiceAddress): string {
-  const protocolHex = protocolToNumber(protocol).toString(16).padStart(2, '0')
-  return `${addressToHex(address)}${protocolHex}000000${port.toString(16).padStart(4, '0')}0000`
-}
-
 function declareTable(vipRanges: readonly Cidr[]): NftTableSpec {
   const toEndpoints = ([4, 6] as const).map((family): NftRule => {
     const { key } = loadServiceKey(family)
-    return [...key, lookupInSet(`services${family}`), ...SET_MARK]
+    return [...key, lookupInSet(`services${family}`), ...setCtMark(SERVICE_MARK)]
   })
   const toRanges = vipRanges.map((range): NftRule => {
     const family = familyOf(range.base)
     const destination = loadIp(family, 'destination')
     // An address of the host may lie in a VIP range, and must stay behind the firewall.
     const isNotHost = [destination, { ...lookupInSet(`host${family}`), isInverted: true }]
-    return [...matchFamily(family), destination, ...matchCidr(range), ...isNotHost, ...SET_MARK]
+    return [...matchFamily(family), destination, ...matchCidr(range), ...isNotHost, ...setCtMark(SERVICE_MARK)]
   })
   return {
     name: MARKS_TABLE,
@@ -231,13 +226,6 @@ function declareTable(vipRanges: readonly Cidr[]): NftTableSpec {
   }
 }
 
-/** Returns the type of a set whose keys come from {@link encodeEndpoint}. */
-export function declareEndpointSet(family: IpFamily): NftSetSpec {
-  const { addressBytes, addressType } = NFT_FAMILIES[family]
-  const keyType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
-  return { keyLength: addressBytes + 8, keyType }
-}
-
 function declareSets(family: IpFamily): Record<string, NftSetSpec> {
   const { addressBytes, addressType } = NFT_FAMILIES[family]
   return {
@@ -246,14 +234,3 @@ function declareSets(family: IpFamily): Record<string, NftSetSpec> {
   }
 }
 
-export const SET_MARK: NftRule = [
-  { expr: 'ct', key: 'mark', dreg: R0 },
-  {
-    expr: 'bitwise',
-    sreg: R0,
-    dreg: R0,
-    mask: uint32ToHex(~SERVICE_MARK >>> 0),
-    xor: uint32ToHex(SERVICE_MARK),
-  },
-  { expr: 'ctSet', key: 'mark', sreg: R0 },
-]

@@ -4,6 +4,8 @@
  */
 
 import type { Scope } from '../base/scope.ts'
+import { type Mac } from '../model/mac.ts'
+import { SERVICE_MARK } from '../kernel/marks.ts'
 import type { Table, TableChange } from '../base/table.ts'
 import { BRIDGE_PREFIXES, type HostLink } from '../kernel/host-links.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
@@ -57,12 +59,6 @@ export interface AcceptRule {
   /** The rule in nft syntax, e.g. `iifname "m-*" accept`. */
   readonly nft: string
 }
-
-/**
- * The bit of the conntrack mark that identifies a container's connection to a service; see
- * `connection-marks.ts`. `client-filter.ts` also sets it for the clients in `routed-clients`.
- */
-export const SERVICE_MARK = 0x1000
 
 const MARK = `0x${SERVICE_MARK.toString(16)}`
 const ACCEPT_MARKED = acceptRule(`-m connmark --mark ${MARK}/${MARK}`, `ct mark & ${MARK} != 0`)
@@ -283,6 +279,10 @@ export interface TrafficSources {
 export interface FirewallInputs extends TrafficSources {
   readonly nodeIp: () => Ip | undefined
   readonly links?: Table<string, HostLink>
+  /** The addresses and ports that this host publishes, by their key. */
+  readonly published?: Table<ServiceKey, unknown>
+  /** The VTEPs of the entry hosts that send outside clients to local backends. */
+  readonly entryMacs?: Table<NodeId, Mac>
   /** Absent without an overlay. */
   readonly probes?: TunnelProbes | undefined
   readonly members?: Table<NodeId, Member>
@@ -290,6 +290,7 @@ export interface FirewallInputs extends TrafficSources {
   readonly resolver: Readonly<Record<'tracked' | 'untracked', readonly ServiceAddress[]>>
   /** Whether this host's own connections to VIPs are translated by conntrack. */
   readonly usesDnat?: () => boolean
+  readonly usesIpvs?: () => boolean
   /** The other machines that may route to VIPs and containers. If absent, all may. */
   readonly routedClients?: readonly Cidr[] | undefined
 }
@@ -380,7 +381,7 @@ export function watchTraffic(
   })
   const recheckServices = watch(
     services,
-    ({ address }) => !vipPrefixes().some((range) => cidrContains(range, address)),
+    ({ address, aliasOf }) => !aliasOf && !vipPrefixes().some((range) => cidrContains(range, address)),
   )
   // A rule for a host-local backend would open it to every neighbour that routes its address.
   watch(

@@ -6,6 +6,8 @@
  * Lookup keys start at {@link FIRST_REGISTER}, with each field padded to four bytes.
  */
 import { addressBitsOf, type Cidr } from '../model/cidr.ts'
+import { type ServiceAddress } from '../model/vip.ts'
+import { protocolToNumber } from '../model/port.ts'
 import { familyOf, type Ip, type IpFamily, writeIp } from '../model/ip.ts'
 import type { NftExpression, NftHook, NftRegister, NftSetSpec } from './nftables.ts'
 
@@ -346,4 +348,17 @@ export function flowSetSpec(family: IpFamily): NftSetSpec {
   const { addressBytes, addressType } = NFT_FAMILIES[family]
   const endpoint = [addressType, NFT_DATA_TYPES.port]
   return { keyLength: 2 * (addressBytes + 4), keyType: concatNftTypes(...endpoint, ...endpoint) }
+}
+
+/** Encodes the key that {@link loadServiceKey} loads, whose fields are padded to four bytes. */
+export function encodeEndpoint({ address, protocol, port }: ServiceAddress): string {
+  const protocolHex = protocolToNumber(protocol).toString(16).padStart(2, '0')
+  return `${addressToHex(address)}${protocolHex}000000${port.toString(16).padStart(4, '0')}0000`
+}
+
+/** Returns the type of a set whose keys come from {@link encodeEndpoint}. */
+export function declareEndpointSet(family: IpFamily): NftSetSpec {
+  const { addressBytes, addressType } = NFT_FAMILIES[family]
+  const keyType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
+  return { keyLength: addressBytes + 8, keyType }
 }

@@ -113,7 +113,15 @@ export type NftExpression =
       readonly expr: 'reversePath'
       readonly dreg: NftRegister
     }
-  | { readonly expr: 'ctSet'; readonly key: 'mark'; readonly sreg: NftRegister }
+  | {
+      readonly expr: 'ctSet'
+      readonly key: 'mark' | 'zone'
+      readonly direction?: 'original'
+      readonly sreg: NftRegister
+    }
+  | { readonly expr: 'metaSet'; readonly key: 'mark'; readonly sreg: NftRegister }
+  /** Lowers a SYN's maximum segment size to the two bytes in the register. */
+  | { readonly expr: 'setmss'; readonly sreg: NftRegister }
   | { readonly expr: 'counter' }
   | { readonly expr: 'unknown'; readonly name: string }
 

@@ -51,10 +51,12 @@ export interface LinkAddress {
   readonly prefixLength: number
   /** `RT_SCOPE_…`: 0 global, 253 link, 254 host. */
   readonly scope: number
+  /** True if the kernel avoids this IPv6 address as a source. */
+  readonly isDeprecated?: boolean
 }
 
-/** The `RTPROT_…` numbers of navstar's routes: two dataplanes, the overlay and DNS. */
-export const OWN_PROTOCOLS: readonly number[] = [117, 118, 119, 120]
+/** The `RTPROT_…` numbers of navstar's routes: two dataplanes, the overlay, DNS and ingress. */
+export const OWN_PROTOCOLS: readonly number[] = [117, 118, 119, 120, 121]
 
 /** A route. The next hops of a multipath route are omitted. */
 export interface Route {
@@ -97,6 +99,9 @@ export interface RoutingRule {
   readonly destination?: string
   /** Matches only packets with this firewall mark. */
   readonly mark?: number
+  /** The bits of the mark that are compared. Absent if all are. */
+  readonly markMask?: number
+  readonly inputLink?: string
   /** `RTPROT_…`: identifies the rule's creator. */
   readonly protocol?: number
 }

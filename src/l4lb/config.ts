@@ -1,5 +1,6 @@
 /** The load balancer's options and their defaults. */
 import type { Table } from '../base/table.ts'
+import { type Ip } from '../model/ip.ts'
 import type { Cidr, RangeInUse } from '../model/cidr.ts'
 import { parseCidr } from '../model/cidr.ts'
 import type { MigrationPhase } from '../model/migration.ts'
@@ -34,6 +35,8 @@ export interface L4lbOptions {
   readonly ranges: readonly Cidr[]
   /** The addresses that this host needs for other purposes. The daemon keeps them up to date. */
   readonly rangesInUse?: Table<string, RangeInUse>
+  /** On an entry host, a test for the addresses on which it publishes ports. */
+  readonly isEntryAddress?: ((address: Ip) => boolean) | undefined
   /**
    * The address ranges in which a task's label may request a fixed IP address for a VIP. By
    * default, all private addresses are allowed and public addresses are not. Listing a public range

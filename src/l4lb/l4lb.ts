@@ -9,8 +9,10 @@
  */
 
 import type { DaemonContext } from '../base/context.ts'
+import { parseServiceKey, type ServiceKey } from '../model/vip.ts'
+import { type Alias } from '../model/ingress.ts'
 import type { NavstarError } from '../base/errors.ts'
-import type { Table } from '../base/table.ts'
+import { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
 import type { HostLink } from '../kernel/host-links.ts'
 import { NamespaceListeners } from '../kernel/namespace-listeners.ts'
@@ -124,6 +126,8 @@ export interface L4lbInputs {
 export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names' | 'dataplane'> {
   readonly balancer: RunningBalancer
   readonly dataplaneSwitch: DataplaneSwitcher
+  /** The published ports of this host, which the ingress component writes. */
+  readonly aliases: Table<ServiceKey, Alias>
   /** The backends of this node's tasks. Backends that an operator has drained have weight 0. */
   readonly localBackends: BackendTable
   /** Whether the ports of this node's new tasks listen. */
@@ -193,10 +197,12 @@ export async function startL4lb(
   const dataplane = new SwitchableDataplane(opened, clock)
   const failureReports = scope.own(new FailureReports(gossip, ctx.log.child('l4lb')))
   const inherited = new InheritedServices(
-    inKernel.splice(0),
+    inKernel.splice(0).filter(([key]) => !options.isEntryAddress?.(parseServiceKey(key).address)),
     [...localBackends.snapshot.rows.values()],
     createLocalBackendTest(gossip, nodeIp, readLocalAddressTest()),
   )
+  const aliases = new Table<ServiceKey, Alias>()
+  aliases.update([], options.isEntryAddress === undefined)
   const ping = (node: NodeId) => gossip.report(node)
   const balancer = startBalancer(ctx, options, {
     dataplane,
@@ -207,6 +213,7 @@ export async function startL4lb(
     nodeIp,
     failureReports,
     quarantine,
+    aliases,
     listProjects: () => listProjects(dependencies.networks?.snapshot.rows.values()),
     nameOwners,
     startup: {
@@ -238,6 +245,7 @@ export async function startL4lb(
     names,
     dataplane,
     dataplaneSwitch,
+    aliases,
     localBackends,
     sockets,
     backends: registry.records,

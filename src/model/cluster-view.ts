@@ -6,6 +6,7 @@
  * value is unknown, not that it is zero.
  */
 import type { MemberState } from './node.ts'
+import { type Publication } from './ingress.ts'
 import type { TaskHealth, TaskPhase } from './task.ts'
 
 /** Client traffic to a service or backend over the last 10 to 20 seconds. */
@@ -166,6 +167,8 @@ export interface ServiceReport {
    * none.
    */
   readonly options: string
+  /** One row per entry host, if the service asks to be published. */
+  readonly published: readonly Publication[]
   readonly traffic: TrafficStats
   readonly backends: readonly BackendRow[]
   /** The hosts that send traffic to the service. */

@@ -14,6 +14,7 @@ export interface ConnectRequest {
 export const CONNECT_STEPS = [
   'client',
   'name',
+  'publish',
   'vip',
   'policy',
   'route',
@@ -36,7 +37,8 @@ export interface ConnectCause {
   /**
    * One of `unknown-name`, `typo`, `short-name`, `resolver`, `not-joined`, `label`, `unpublished`, `wrong-port`,
    * `no-backend`, `isolation`, `no-route`, `host-down`, `loopback`, `bind-address`, `backend-port`,
-   * `refused`, `closed`, `overloaded`, `timeout`, `firewall`, `mtu`, `dataplane` and `client`. Later versions may add codes.
+   * `refused`, `closed`, `overloaded`, `timeout`, `firewall`, `mtu`, `dataplane`, `client`,
+   * `not-published` and `masqueraded`. Later versions may add codes.
    */
   readonly code: string
   /** True if the fault exists, but did not prevent the connection. */

@@ -230,3 +230,9 @@ export const OVERLAY_LINK_NAME: RegExp = /^(m-|d-|vtep\d)/
 export function allowsFastPath({ isEncrypted, avoidsFastPath }: Network): boolean {
   return !isEncrypted && !avoidsFastPath
 }
+
+/** The name of the VXLAN device for unencrypted networks, as in DC/OS. */
+export const TUNNEL_LINK = 'vtep1024'
+
+/** The routing table that leads to the addresses of other nodes through that device, as in DC/OS. */
+export const NODE_ROUTING_TABLE = 42

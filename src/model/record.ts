@@ -63,6 +63,8 @@ export const RECORD_KINDS = {
   store: 12,
   /** The node's phase in a migration from dcos-net, as text. The record's key is empty. */
   migration: 13,
+  /** An entry host's ports and floating addresses (key `entry`), or the paths to published backends (`backends`). */
+  ingress: 14,
 } as const
 
 /** A key-value record that this node publishes to all other nodes by gossip. */

@@ -160,6 +160,11 @@ export interface Task {
    * The task's IP addresses, if any are known. With host networking, this is the host's address.
    */
   readonly addresses: readonly Ip[]
+  /**
+   * Its addresses on the network that has its default route. Absent if that is its only network, and
+   * empty if it has no such route, or replies from its other addresses cannot return that way.
+   */
+  readonly primaryAddresses?: readonly Ip[]
   readonly ports: readonly TaskPort[]
   /** A description of each list of the task that was cut to its limit. Absent if none was. */
   readonly exceededLimits?: readonly string[]

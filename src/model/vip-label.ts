@@ -48,7 +48,7 @@ const MAX_PARSED_LABELS = 2048
  * Splits the labels of a task's port into VIPs and VIP options. Only labels whose key starts with
  * `VIP` or `vip` are considered, so `Vip_0` is ignored.
  *
- * - A label is a VIP if its value ends with `:<port>`, as in DC/OS.
+ * - A label is a VIP if its value ends with `:<port>`, as in DC/OS, unless its key ends with `_PUBLISH`.
  * - Otherwise it is an option if its key starts with a VIP's key, e.g. `VIP_0_ALGORITHM` for
  *   `VIP_0`.
  * - Any other label is returned as a VIP, so that later validation reports it as malformed.
@@ -66,11 +66,12 @@ export function parseVipLabels(
     if (typeof value === 'string') texts.push({ key, value })
     else skip(key, value)
   }
-  const vips = texts.filter(({ value }) => ENDS_WITH_PORT.test(value))
+  const isVip = ({ key, value }: TextLabel) => ENDS_WITH_PORT.test(value) && !/._publish$/i.test(key)
+  const vips = texts.filter(isVip)
   if (vips.length === texts.length) return { vips: vips.map(({ value }) => value) }
   return assignOptionsToVips(
     vips,
-    texts.filter(({ value }) => !ENDS_WITH_PORT.test(value)),
+    texts.filter((label) => !isVip(label)),
   )
 }
 

@@ -1,5 +1,6 @@
 /** The syntax of a VIP's options, which task labels and the services file share. */
 import { ALGORITHMS, LOCALITIES, type VipOptions } from './vip.ts'
+import { formatPublishTarget, parsePublishTarget } from './ingress.ts'
 
 const MAX_SECONDS = 7 * 86_400
 /** Linux sends the last SYN of a connect after about a minute. */
@@ -49,6 +50,7 @@ export const VIP_OPTION_SYNTAX: ReadonlyMap<
     ],
   ],
   ['STANDBY', ['true or false', optionParser('standby', parseBoolean)]],
+  ['PUBLISH', ['a port such as 443, or an address and port such as 192.168.1.50:443', optionParser('publish', parsePublish)]],
 ])
 
 function optionParser<Name extends keyof VipOptions>(
@@ -63,6 +65,11 @@ function optionParser<Name extends keyof VipOptions>(
 
 function oneOf<T extends string>(values: readonly T[]): (text: string) => T | undefined {
   return (text) => values.find((value) => value === text)
+}
+
+function parsePublish(text: string): string | undefined {
+  const target = parsePublishTarget(text)
+  return target && formatPublishTarget(target)
 }
 
 function parseBoolean(text: string): boolean | undefined {

@@ -137,6 +137,8 @@ export interface Service extends ServiceAddress {
   readonly isQuarantined?: true
   /** Set while refused connects are retried. `waiting` means that it has no backend, and ends soon. */
   readonly retry?: 'ready' | 'waiting'
+  /** Set if this is a published port of that VIP. The address is then one of an entry host. */
+  readonly aliasOf?: Pick<Service, 'name' | 'address' | 'port'>
   readonly backends: readonly Backend[]
   /** The VIP options from the tasks' labels, if there are any. */
   readonly options?: VipOptions
@@ -170,6 +172,13 @@ export function serviceKeyOf(service: ServiceAddress): ServiceKey {
 export function parseServiceKey(key: ServiceKey): ServiceAddress {
   const [protocol, address, port] = key.split('/')
   return { protocol: protocol as Protocol, address: address as Ip, port: Number(port) as Port }
+}
+
+/** Names a service as an operator would, e.g. `web.marathon:80` or `10.1.2.3:53/udp`. */
+export function formatServiceId(service: Omit<Service, 'backends'>): string {
+  const { name, address, port } = service.aliasOf ?? service
+  const endpoint = name === undefined ? formatEndpoint({ address, port }) : `${name}:${port}`
+  return service.protocol === 'tcp' ? endpoint : `${endpoint}/${service.protocol}`
 }
 
 /** Returns `address:port`, with brackets around an IPv6 address: `[fd01:c::5]:80`. */
@@ -231,6 +240,8 @@ export interface VipOptions {
   readonly retrySeconds?: number
   /** The health check selects a primary. An unhealthy backend is normal, and an unchecked one is never used. */
   readonly standby?: boolean
+  /** Where entry hosts offer the service to outside clients: `443`, or `192.168.1.50:443`. */
+  readonly publish?: string
 }
 
 export type VipOptionName = keyof VipOptions
@@ -245,6 +256,7 @@ export const VIP_OPTION_NAMES: readonly VipOptionName[] = [
   'slowStartSeconds',
   'retrySeconds',
   'standby',
+  'publish',
 ]
 
 /** Compares two sets of options. Undefined equals an empty set. */

@@ -3,21 +3,10 @@
  * `10.1.2.3:53/udp`. The IPv4 and IPv6 services of a named VIP share one id.
  */
 import type { BackendRecord } from '../model/backend.ts'
-import { formatEndpoint, type Service } from '../model/vip.ts'
+import { formatServiceId } from '../model/vip.ts'
 
 /** The special service id under which the traffic total of all services is stored. */
 export const TOTAL_ID = ''
-
-/** Formats the id of a service. The protocol is omitted for TCP. */
-export function formatServiceId({
-  name,
-  address,
-  port,
-  protocol,
-}: Omit<Service, 'backends'>): string {
-  const endpoint = name === undefined ? formatEndpoint({ address, port }) : `${name}:${port}`
-  return protocol === 'tcp' ? endpoint : `${endpoint}/${protocol}`
-}
 
 /** Returns the id of the service that a backend record belongs to. */
 export function serviceIdOfBackend({

@@ -5,6 +5,7 @@
  */
 
 import { NavstarError } from '../base/errors.ts'
+import { formatServiceId } from '../model/vip.ts'
 import { backendHostOf } from '../model/backend.ts'
 import { rateCluster } from '../model/cluster-health.ts'
 import type {
@@ -21,7 +22,7 @@ import type {
 import { formatEndpoint, formatVipOptions } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
 import { toSortKey } from './health/assessment.ts'
-import { formatServiceId, TOTAL_ID } from './service-id.ts'
+import {  TOTAL_ID } from './service-id.ts'
 import { resolveServiceName } from './service-names.ts'
 import { toServiceCalls, toServiceMap } from './traffic/call-graph.ts'
 import {
@@ -180,7 +181,7 @@ export async function describeService(
   monitor: ClusterMonitor,
   name: string,
   zone: string,
-): Promise<ServiceReport> {
+): Promise<Omit<ServiceReport, 'published'>> {
   const { inventory, l4lb } = monitor
   const { id } = await findService(monitor, name)
   const [{ totals, missing }, calls] = await Promise.all([
@@ -190,7 +191,7 @@ export async function describeService(
   const assessment = await monitor.assess()
   const vip = assessment.recordsOf(id)[0]?.vip
   const served = [...l4lb.services.snapshot.rows.values()].filter(
-    (each) => id.includes(each.name ?? each.address) && formatServiceId(each) === id,
+    (each) => !each.aliasOf && id.includes(each.name ?? each.address) && formatServiceId(each) === id,
   )
   const backends = assessment.backendsOf(id).map((backend) => {
     const { address, host, zone, task, state, reason, sinceMs, drained } = backend

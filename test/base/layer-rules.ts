@@ -14,6 +14,7 @@ const LAYERS: Readonly<Record<string, number>> = {
   overlay: 3,
   dns: 3,
   cni: 3,
+  ingress: 3,
   firewall: 3,
   monitor: 3,
   connect: 3,

@@ -91,6 +91,7 @@ async function diagnose(
     askAll: async () => undefined,
     whyAlone: () => undefined,
     checkPolicy: () => undefined,
+    describeIngress: () => ({ entryHosts: [], floating: [], publications: [] }),
     findTunnelEnd: () => undefined,
     call: async () => ({
       port: BACKEND.port,

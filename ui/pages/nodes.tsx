@@ -1,4 +1,5 @@
 import type { VNode } from 'preact'
+import { EntryHostsCard } from '../components/ingress.tsx'
 import type { NodeRow, NodesView } from '../../src/model/cluster-view.ts'
 import {
   formatCountWithNoun,
@@ -65,6 +66,7 @@ export function NodesPage(): VNode {
       <PageHeading title="Nodes" command="nodes list">
         {nodes && formatCountWithNoun(nodes.length, q === '' ? 'node' : 'matching node')}
       </PageHeading>
+      <EntryHostsCard />
       <TableFilterInput label="Filter by address, name, zone, version or state" />
       {nodes ? (
         <VirtualTable label="Nodes" columns={NODE_COLUMNS} rows={nodes} />

@@ -1,4 +1,5 @@
 import type { VNode } from 'preact'
+import { PublicationsCard } from '../components/ingress.tsx'
 import { type BackendRow, BYPASS_HINT, type ServiceReport } from '../../src/model/cluster-view.ts'
 import { CallerAndDependencyCards } from '../components/calls.tsx'
 import { RootCauseList } from '../components/causes.tsx'
@@ -125,6 +126,7 @@ export function ServicePage({ name }: { name: string }): VNode {
           empty="This service has no backends."
         />
       </Card>
+      <PublicationsCard rows={view.published} />
       <CallerAndDependencyCards view={view} />
       <div class="pair">
         <Card title="Client hosts">

@@ -21,6 +21,7 @@ mod ipvs;
 mod link_program;
 mod memory;
 mod namespace;
+mod neighbour_socket;
 mod nftables;
 mod operation;
 mod poll;

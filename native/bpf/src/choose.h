@@ -180,7 +180,7 @@ static __always_inline enum verdict choose(struct bpf_sock_addr *client, const s
 			return TRANSLATE;
 		}
 		choice.vip = *entry;
-		if (choice.vip.is_retried && read_table_state() == TABLE_SERVING)
+		if (choice.vip.is_for_table && read_table_state() == TABLE_SERVING)
 			return UNTOUCHED;
 		if (choice.vip.slots == 0 || choice.vip.heads == 0)
 			break;

@@ -3,7 +3,7 @@
  * Decides which sockets fall through: they keep the VIP as their destination, and the kernel's
  * ordinary path handles their packets. There are five cases.
  *
- * - The VIP has a retry time, and the host has the nftables table, which balances every SYN anew.
+ * - The VIP has a retry time or is a published port, and the host has the nftables table, which balances every SYN anew.
  *   choose.h makes this decision.
  * - The socket is outside the host's network namespace, and the operator has restricted translation
  *   to that namespace. The host's nftables table serves the socket.

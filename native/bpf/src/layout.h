@@ -41,7 +41,7 @@ struct vip {
 	__u32 heads;		/* 12: number of those slots */
 	__u32 affinity_seconds; /* 16: client affinity timeout; 0 disables affinity */
 	__u32 connection_limit; /* 20: maximum open connections per backend; 0 is unlimited */
-	__u32 is_retried;	/* 24: 1 if the nftables table is to serve and retry its connects */
+	__u32 is_for_table;	/* 24: 1 if the nftables table is to serve it */
 };
 _Static_assert(sizeof(struct vip) == 28, "vips: value");
 

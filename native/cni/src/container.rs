@@ -265,6 +265,7 @@ fn build_address(end: NetworkInterface, expected: &crate::daemon::AddressConfig)
         address: expected.address,
         prefix_length: expected.prefix_length,
         scope: 0,
+        is_deprecated: false,
     }
 }
 

@@ -9,6 +9,7 @@ pub mod conntrack;
 pub mod errno;
 pub mod ipvs;
 pub mod namespace;
+pub mod neighbour_socket;
 pub mod netlink;
 pub mod nftables;
 pub mod offload;

@@ -97,6 +97,21 @@ pub fn bind_netlink(fd: BorrowedFd<'_>) -> Result<u32, Errno> {
     Ok(address.nl_pid)
 }
 
+/// Binds a packet socket to a link and an Ethernet type, which starts reception.
+///
+/// # Errors
+/// Returns the errno of `bind`, e.g. `ENODEV`.
+pub fn bind_packet(fd: BorrowedFd<'_>, link_index: i32, ether_type: u16) -> Result<(), Errno> {
+    // SAFETY: sockaddr_ll is plain old data, for which all zeroes is a valid value.
+    let mut address: libc::sockaddr_ll = unsafe { MaybeUninit::zeroed().assume_init() };
+    address.sll_family = libc::AF_PACKET.try_into().unwrap_or_default();
+    address.sll_protocol = ether_type.to_be();
+    address.sll_ifindex = link_index;
+    let (raw, length) = ((&raw const address).cast(), socket_length::<libc::sockaddr_ll>());
+    // SAFETY: `raw` points to a live sockaddr_ll of `length` bytes.
+    check(unsafe { libc::bind(fd.as_raw_fd(), raw, length) }).map(drop)
+}
+
 /// Sends one datagram to the kernel and returns the number of bytes sent.
 ///
 /// # Errors

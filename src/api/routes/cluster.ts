@@ -4,6 +4,8 @@
  * peer by gossip RPC.
  */
 import { formatWallTime } from '../../base/clock.ts'
+import { type IngressView } from '../../model/ingress.ts'
+import { type Components } from '../components.ts'
 import { NavstarError } from '../../base/errors.ts'
 import {
   buildOverview,
@@ -34,9 +36,10 @@ const RELAYED_PATHS = [
 
 /**
  * Returns the routes for cluster-wide status (`/v1/navstar/cluster…`) and the dcos-net-compatible
- * node list (`/v1/nodes`). `zone` is the DNS domain under which VIP names are published.
+ * node list (`/v1/nodes`).
  */
-export function clusterRoutes(monitor: ClusterMonitor, zone: string, domain?: string): ApiRoutes {
+export function clusterRoutes(components: Components, monitor: ClusterMonitor): ApiRoutes {
+  const { zone, domain } = components.config.dns
   const nameOf = (query: URLSearchParams) => stripDomains(query.get('name') ?? '', [zone, domain])
   return {
     '/v1/navstar/cluster': async () => {
@@ -44,7 +47,12 @@ export function clusterRoutes(monitor: ClusterMonitor, zone: string, domain?: st
       return buildOverview(monitor)
     },
     '/v1/navstar/cluster/services': (query) => listServices(monitor, query),
-    '/v1/navstar/cluster/services/show': (query) => describeService(monitor, nameOf(query), zone),
+    '/v1/navstar/cluster/services/show': async (query) => {
+      const report = await describeService(monitor, nameOf(query), zone)
+      const { publications } = describeIngress(components, monitor)
+      return { ...report, published: publications.filter(({ service }) => service === report.service.id) }
+    },
+    '/v1/navstar/cluster/ingress': () => describeIngress(components, monitor),
     '/v1/navstar/cluster/history': (query) => queryHistory(monitor, nameOf(query)),
     '/v1/navstar/cluster/map': (query) => buildServiceMap(monitor, query),
     '/v1/navstar/cluster/nodes': async () => ({ nodes: (await monitor.assess()).nodes }),
@@ -52,6 +60,10 @@ export function clusterRoutes(monitor: ClusterMonitor, zone: string, domain?: st
     'POST /v1/navstar/cluster/drains': (_query, body) => requestDrain(monitor, body),
     '/v1/nodes': () => dcosNodes(monitor),
   }
+}
+
+export function describeIngress({ ingress }: Components, { inventory }: ClusterMonitor): IngressView {
+  return ingress.describe((node) => inventory.summaries.get(node)?.hostname)
 }
 
 /**

@@ -4,6 +4,7 @@
  * client's node, and connects the component `connect` to the others.
  */
 import { NavstarError } from '../../base/errors.ts'
+import { describeIngress } from './cluster.ts'
 import { formatList } from '../../base/text.ts'
 import {
   type ConnectInputs,
@@ -118,6 +119,7 @@ function toConnectInputs(components: Components, monitor: ClusterMonitor): Conne
     isOwnResolver: (address) => resolvers.some((each) => each.address === address),
     isVipAddress: (address) => config.l4lb.ranges.some((range) => cidrContains(range, address)),
     services: () => l4lb.services.snapshot.rows.values(),
+    describeIngress: () => describeIngress(components, monitor),
     assess: () => monitor.assess(),
     lostServices: () => monitor.inventory.lost.byId,
     askAll: async (request, onAnswer) => {

@@ -4,6 +4,7 @@
  */
 
 import type { ForgetResult, MembersView, NodeView } from '../../api/routes/nodes.ts'
+import { ingressCommand } from './ingress.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import type { StoreView } from '../../api/routes/store.ts'
 import { toNavstarError, type UserFacingError } from '../../base/errors.ts'
@@ -78,6 +79,7 @@ export const nodesGroup: CliGroup = {
             isWell(node) && status !== undefined && isNodeHealthy(status),
         }),
     },
+    ingressCommand,
     drainNodeCommand,
     undrainNodeCommand,
     {

@@ -5,6 +5,7 @@
  */
 
 import { existsSync } from 'node:fs'
+import { findIngressObjects } from '../../ingress/ingress.ts'
 import { fetchApi } from '../../api/client.ts'
 import { systemClock } from '../../base/clock.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
@@ -131,6 +132,7 @@ export async function forEachOwned(
   const host = await openNamespace()
   const searches = [
     findFirewallObjects(host),
+    findIngressObjects(host),
     findFastPathPins(config.l4lb.pinDirectory),
     ...(await findL4lbObjects(host, config.l4lb)),
     findOwnedTable(host, FLOW_TABLE),

@@ -4,6 +4,7 @@
  * in one place. The output names any node whose figures are missing.
  */
 import type { VipDetailsView, VipsView } from '../../api/routes/vips.ts'
+import { formatPublications } from './ingress.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { formatCount } from '../../base/text.ts'
 import type {
@@ -194,6 +195,7 @@ function serviceText({ history, kernel, ...view }: ServiceDetails): string {
     ...headLines(view),
     ...formatMissing([...view.missing, ...history.missing]),
     ...formatCauses(view.causes),
+    ...formatSection('Published', formatPublications(view.published)),
     ...formatSection('Clients that bypass the VIP', formatBypasses(view)),
     ...formatSection(
       'Backends',

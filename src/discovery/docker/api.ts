@@ -97,6 +97,7 @@ const containerSummarySchema = v.object({
         Type: v.optional(v.string(), 'tcp'),
         PrivatePort: v.optional(v.number()),
         PublicPort: v.nullish(v.number()),
+        IP: optionalText,
       }),
     ),
   ),

@@ -13,6 +13,8 @@
  * host, an address such as 172.17.0.2 would lead to a different container.
  */
 import { constants } from 'node:os'
+import { type VipOptionLabel } from '../../model/task.ts'
+import { parsePublishTarget } from '../../model/ingress.ts'
 import { type Cidr, cidrContains, isHostDependentAddress } from '../../model/cidr.ts'
 import { isHostName, toDnsLabel } from '../../model/dns-name.ts'
 import { type Ip, isIpv4, isWildcard, parseIp } from '../../model/ip.ts'
@@ -135,6 +137,7 @@ export function containerToTask(
     name,
     runtime: 'docker',
     addresses: network.overlayAddresses,
+    ...(network.primaryAddresses && { primaryAddresses: network.primaryAddresses }),
     phase: isStopping || State.Status === 'stopping' ? 'killing' : 'running',
     ...describeHealth(container),
     ports,
@@ -227,6 +230,7 @@ interface ContainerNetwork {
    * default route. Empty if some local containers can reach them only through the userland proxy.
    */
   readonly mappedAddresses: readonly Ip[]
+  readonly primaryAddresses: ReportedTask['primaryAddresses']
   readonly exposed: ReadonlySet<string>
   readonly published: ReadonlyMap<string, readonly DockerPort[]>
   readonly hostLocalSubnets: readonly Cidr[]
@@ -237,7 +241,7 @@ export function classifyAddresses(
   { networks, isProxyOff }: ContainerHost,
 ): Pick<
   ContainerNetwork,
-  'project' | 'overlayAddresses' | 'aliases' | 'bridgeAddresses' | 'mappedAddresses'
+  'project' | 'overlayAddresses' | 'aliases' | 'bridgeAddresses' | 'mappedAddresses' | 'primaryAddresses'
 > {
   // Docker takes the default route from the external network with the highest priority, and then by name.
   const interfaces = Object.entries(endpoints ?? {})
@@ -260,8 +264,12 @@ export function classifyAddresses(
   )
   const mapped = interfaces.find((each) => each === bridge || each === all[0])
   const needsProxy = mapped !== interfaces[0] || mapped?.network?.Options?.[ICC_OPTION] === 'false'
+  const [first] = interfaces
+  const isRouted = first && !first.network?.Internal && (first === bridge || overlays.includes(first))
+  const primary = isRouted ? first.addresses : []
   return {
     project,
+    primaryAddresses: interfaces.length === Number(isRouted === true) ? undefined : primary,
     overlayAddresses: overlays.flatMap(({ addresses }) => addresses),
     aliases: overlays.length > 0 ? overlays.flatMap(({ aliases }) => aliases) : undefined,
     bridgeAddresses: bridge?.addresses ?? [],
@@ -300,18 +308,29 @@ function buildVipPorts(
   return [...new Set(vips)].flatMap((vip) => {
     const own = all.filter((label) => label.vip === vip)
     const named = own.filter(({ option }) => option.toUpperCase() === 'PORT')
-    const vipOptions = own.filter((label) => !named.includes(label))
+    const isOptional = !Object.values(labels ?? {}).includes(vip)
+    const vipOptions = own.filter(
+      (label) => !named.includes(label) && !(isOptional && publishesOtherPort(label, network)),
+    )
     const targets =
       named.length > 0
         ? named.flatMap(({ value }) => resolvePort(network, value))
         : resolveDefaultPort(network, vip)
     return targets.map((target) => ({
       ...target,
-      ...(!Object.values(labels ?? {}).includes(vip) && { isOptional: true as const }),
+      ...(isOptional && { isOptional: true as const }),
       vips: [vip],
       ...(vipOptions.length > 0 && { vipOptions }),
     }))
   })
+}
+
+/** A VIP without a port publishes the exposed port with the same number, or else the lowest. */
+function publishesOtherPort({ vip, option, value }: VipOptionLabel, { exposed }: ContainerNetwork): boolean {
+  if (option.toUpperCase() !== 'PUBLISH') return false
+  const ports = [...exposed].map((port) => Number.parseInt(port, 10))
+  const same = ports.find((port) => port === parsePublishTarget(value.trim())?.port)
+  return splitVipLabel(vip).port !== (same ?? Math.min(...ports))
 }
 
 /**

@@ -11,6 +11,8 @@
  * the new state takes effect at once.
  */
 import { timeToNextPeriodMs, Wakeup } from '../../base/clock.ts'
+import { type PortUse } from '../../model/ingress.ts'
+import { listHostPorts } from './published-ports.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { type HostLink, listSubnets } from '../../kernel/host-links.ts'
@@ -164,6 +166,11 @@ export class EngineMirror {
   /** The published ports of the containers in {@link running}. */
   get publishedPorts(): readonly (readonly [string, PortTarget])[] {
     return this.#listed.flatMap((summary) => listPublishedPorts(summary, this.#surroundings))
+  }
+
+  /** The ports of the host that those containers occupy. */
+  get hostPorts(): readonly PortUse[] {
+    return this.#listed.flatMap(listHostPorts)
   }
 
   get #surroundings(): ContainerHost {

@@ -5,6 +5,9 @@
  * other containers may reach it. This file performs no I/O.
  */
 import { toPort } from '../../model/port.ts'
+import { parseProtocol } from '../../model/port.ts'
+import { parseIp } from '../../model/ip.ts'
+import { type PortUse } from '../../model/ingress.ts'
 import type { ReportedPort, ReportedTask } from '../../model/task.ts'
 import type { ContainerSummary } from './api.ts'
 import { type ContainerHost, classifyAddresses, NOMAD_ALLOCATION_LABEL } from './container.ts'
@@ -30,6 +33,14 @@ export function listPublishedPorts(
     const localPort = toPort(PrivatePort)
     if (!owner || !PublicPort || localPort === undefined) return []
     return [[keyOf(owner, Type, PublicPort), { localAddresses, localPort }] as const]
+  })
+}
+
+export function listHostPorts({ Id, Names, Ports }: ContainerSummary): PortUse[] {
+  const owner = `the container ${Names?.[0]?.replace(/^\//, '') ?? Id.slice(0, 12)}`
+  return (Ports ?? []).flatMap(({ Type, PublicPort: port, IP }) => {
+    const protocol = parseProtocol(Type)
+    return protocol && port ? [{ protocol, port, address: parseIp(IP ?? ''), owner }] : []
   })
 }
 

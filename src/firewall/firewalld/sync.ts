@@ -6,6 +6,7 @@
  * `client-filter.ts` checks the links instead. firewalld accepts replies and translated connections.
  */
 import { existsSync } from 'node:fs'
+import { parseServiceKey } from '../../model/vip.ts'
 import { connect } from 'node:net'
 import { text } from 'node:stream/consumers'
 import { isDeepStrictEqual } from 'node:util'
@@ -60,12 +61,12 @@ export async function startFirewalldSync(
       ctx.log.info('updated accept rules in host firewall', { firewall: 'firewalld' }),
   })
   ctx.health.watch('FIREWALLD_STRICT', () => {
-    const usesDnat = inputs.usesDnat?.() || Boolean(inputs.routedClients?.length)
-    return [target.isStrict && usesDnat && 'StrictForwardPorts is on']
+    const usesDnat = inputs.usesDnat?.() || inputs.routedClients?.length || inputs.published?.snapshot.rows.size
+    return [target.isStrict && Boolean(usesDnat) && 'StrictForwardPorts is on']
   })
   const wake = () => target.isRunning && loop.wake()
   const traffic = watchTraffic(ctx.scope, inputs, wake)
-  for (const table of [inputs.backends, inputs.links, inputs.rangesInUse])
+  for (const table of [inputs.backends, inputs.links, inputs.rangesInUse, inputs.published, inputs.entryMacs])
     if (table) ctx.scope.defer(table.onChange(wake))
   kernel.watchTables([TABLE_NAME], () => loop.refresh())
   // The first write reloads firewalld. A script's `navstar init` must not overtake it.
@@ -169,13 +170,16 @@ function buildPolicyRules(inputs: FirewallInputs, traffic: Traffic): PolicyRules
     ...overlay.map((range) => `${ruleFor(range)} ${matchSource(range)} accept`),
     ...acceptTo([...overlay, ...traffic.routedBackends]),
   ]
+  const onHost = [...inputs.backends.snapshot.rows.values()].filter(isOwn)
   const input = [
     ...acceptTo(resolver.untracked),
     ...acceptTo(resolver.tracked, subnetsOf(links)),
-    ...acceptTo([...inputs.backends.snapshot.rows.values()].filter(isOwn), containers),
+    ...acceptTo(onHost, containers),
+    ...acceptEntryHosts(onHost.filter(({ options }) => options?.publish), inputs),
     ...(probes ? [acceptProbes(probes)] : []),
     // IPVS receives connections on the input hook.
     ...acceptTo(vips, [...containers, ...routedClients]),
+    ...(inputs.usesIpvs?.() ? acceptTo([...(inputs.published?.snapshot.rows.keys() ?? [])].map(parseServiceKey)) : []),
   ]
   return {
     forward: forward.sort(),
@@ -199,6 +203,13 @@ function acceptTo(destinations: readonly Destination[], sources?: readonly Cidr[
     const ofFamily = sources.filter((from) => ruleFor(from) === rule)
     return ofFamily.map((from) => `${rule} ${matchSource(from)} ${match} accept`)
   })
+}
+
+/** Outside clients have any address, so the rules match the entry host's VTEP instead. */
+function acceptEntryHosts(backends: readonly ServiceAddress[], { entryMacs }: FirewallInputs): string[] {
+  return [...(entryMacs?.snapshot.rows.values() ?? [])].flatMap((mac) =>
+    acceptTo(backends).map((rule) => rule.replace(' destination', ` source mac="${mac.toUpperCase()}"$&`)),
+  )
 }
 
 function acceptProbes({ vtepRange, port }: TunnelProbes): string {

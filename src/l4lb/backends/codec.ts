@@ -6,7 +6,7 @@
  *
  * | field | bytes | |
  * | --- | --- | --- |
- * | header | 1 + n | length, then the fields of {@link SetHeader} |
+ * | header | 2 + n | length, then the fields of {@link SetHeader} |
  * | backend | 2 + n | length, then the rows below |
  * | flags | 1 | 1: IPv6 address, 2: node address present; bits 4 to 6: drain reason, as its position in `DRAIN_REASONS`, from 1 |
  * | weight | 2 | |
@@ -19,6 +19,8 @@
  */
 
 import { isUtf8 } from 'node:buffer'
+import { toPort } from '../../model/port.ts'
+import { formatPublishTarget, parsePublishTarget } from '../../model/ingress.ts'
 import { hash } from 'node:crypto'
 import { FieldReader, FieldWriter } from '../../base/bytes.ts'
 import { NavstarError } from '../../base/errors.ts'
@@ -306,11 +308,11 @@ export function peerBackendKey(node: NodeId, ownKey: BackendRecordKey): BackendR
  *
  * | field | bytes | |
  * | --- | --- | --- |
- * | size | 1 | length of the remaining header |
+ * | size | 2 | length of the remaining header |
  * | node address | 16 | IPv4 addresses are IPv4-mapped |
  * | count | 1 | number of option entries; absent if all further fields are |
  * | size | 1 | length of one entry; newer versions may append fields |
- * | entries | 20 each | see below |
+ * | entries | 38 each | see below |
  * | zone | 1 + n | length and text; empty or absent if the node has no zone |
  * | label time | 8 | Unix time in milliseconds of the label's claim on its DNS name; absent for a fixed address |
  *
@@ -327,6 +329,7 @@ export function peerBackendKey(node: NodeId, ownKey: BackendRecordKey): BackendR
  * | slow start | 4 | seconds |
  * | retry | 1 | seconds |
  * | standby | 1 | 1 false, 2 true |
+ * | publish | 2, 16 | the port, and the address or `::` for all |
  */
 interface SetHeader {
   readonly nodeIp: Ip
@@ -349,7 +352,7 @@ function writeHeader(
   if (options.length > 0 || hasZoneField) writeOptionTable(header, options)
   if (hasZoneField) header.shortText(zone ?? '')
   if (labelSinceMs !== undefined) header.u53(labelSinceMs)
-  writer.u8(header.sizeBytes)
+  writer.u16(header.sizeBytes)
   writer.bytes(header.finish())
 }
 
@@ -358,7 +361,7 @@ function writeHeader(
  * the publishing node's IP address.
  */
 function readHeader(reader: FieldReader): SetHeader | undefined {
-  const header = reader.subReader(reader.u8())
+  const header = reader.subReader(reader.u16())
   const nodeIp = header.ip16()
   if (header.hasFailed) return undefined
   const options = readOptionTable(header)
@@ -372,11 +375,10 @@ export function decodeLabelSinceMs({ value }: Pick<LocalRecord, 'value'>): numbe
   return readHeader(new FieldReader(value))?.labelSinceMs ?? LAST_RANK_MS
 }
 
-const ENTRY_BYTES = 20
+const ENTRY_BYTES = 38
 /**
  * The maximum number of different option sets in one gossip record of backends. An option set is a
- * backend's VIP options, e.g. `algorithm=maglev drain=30`. Each set takes 20 bytes of the record's
- * 255-byte header, which also holds the node's address and zone.
+ * backend's VIP options, e.g. `algorithm=maglev drain=30`.
  */
 const MAX_OPTION_ENTRIES = 8
 const GRACEFUL = 0xffffffff
@@ -410,6 +412,9 @@ function writeOptionTable(writer: FieldWriter, entries: SetHeader['options']): v
     writer.u32(options.slowStartSeconds ?? 0)
     writer.u8(options.retrySeconds ?? 0)
     writer.u8(encodeEnum([false, true], options.standby))
+    const target = parsePublishTarget(options.publish ?? '')
+    writer.u16(target?.port ?? 0)
+    writer.ip16(target?.address ?? ('::' as Ip))
   }
 }
 
@@ -439,6 +444,7 @@ function readEntry(entry: FieldReader): VipOptions | undefined {
   const slowStartSeconds = entry.u32()
   const retrySeconds = Math.min(entry.u8(), MAX_RETRY_SECONDS)
   const standby = [false, true][entry.u8() - 1]
+  const [port, address] = [toPort(entry.u16()), entry.ip16()]
   const options: VipOptions = {
     ...(algorithm !== undefined && { algorithm }),
     ...(affinitySeconds > 0 && { affinitySeconds }),
@@ -448,6 +454,7 @@ function readEntry(entry: FieldReader): VipOptions | undefined {
     ...(slowStartSeconds > 0 && { slowStartSeconds }),
     ...(retrySeconds > 0 && { retrySeconds }),
     ...(standby !== undefined && { standby }),
+    ...(port !== undefined && { publish: formatPublishTarget({ address, port }) }),
   }
   return Object.keys(options).length === 0 ? undefined : options
 }

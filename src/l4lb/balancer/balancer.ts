@@ -9,6 +9,8 @@
  */
 
 import { pollUntil, Wakeup } from '../../base/clock.ts'
+import { type Alias } from '../../model/ingress.ts'
+import { ServiceAliases } from './aliases.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -69,6 +71,8 @@ export interface BalancerInputs {
   readonly onRemoteFailure?: (node: NodeId) => void
   readonly failureReports?: Pick<FailureReports, 'reportedByPeers' | 'publish' | 'onChange'>
   readonly quarantine?: VipQuarantine
+  /** The published ports of this host. The services are incomplete until this table is complete. */
+  readonly aliases?: Table<ServiceKey, Alias>
   /** Returns the Compose projects, as DNS labels. */
   readonly listProjects?: (() => ReadonlySet<string>) | undefined
   readonly nameOwners?: Pick<VipNameOwners, 'labelTimesOf' | 'onChange'>
@@ -134,6 +138,8 @@ export class Balancer {
   readonly #records: BalancerInputs['records']
   readonly #readNodeIp: BalancerInputs['nodeIp']
   readonly #namePublisher: VipNames
+  readonly #aliasTable: BalancerInputs['aliases']
+  readonly #aliases = new ServiceAliases()
   readonly #retries = new RetryWindows()
   readonly #desired: DesiredState
   readonly #sync: ServiceSync
@@ -155,6 +161,7 @@ export class Balancer {
     this.#clock = clock
     this.#zone = options.zone
     this.#records = records
+    this.#aliasTable = dependencies.aliases
     this.#readNodeIp = dependencies.nodeIp
     this.dataplane = dataplane
     this.#desired = new DesiredState(
@@ -209,6 +216,7 @@ export class Balancer {
         if (moved.length > 0) this.#applyChanges([], { moved })
       }) ?? (() => undefined),
       this.#startup?.onLocalChange?.(() => this.#onLocalChange()) ?? (() => undefined),
+      this.#aliasTable?.onChange(() => this.#applyChanges([])) ?? (() => undefined),
       policy.onChange((isPolicyChanged) => this.#applyChanges([], { isPolicyChanged })),
       policy.onRangeConflictChange(() => this.#applyChanges([], { isEverythingStale: true })),
     ]
@@ -251,7 +259,7 @@ export class Balancer {
    */
   get hasStarted(): boolean {
     const areLocalTasksKnown = this.#startup?.areLocalTasksKnown() === true
-    return this.services.snapshot.isComplete || (this.#isJoinSettled && areLocalTasksKnown)
+    return this.#records.snapshot.isComplete || (this.#isJoinSettled && areLocalTasksKnown)
   }
 
   async run(signal: AbortSignal): Promise<void> {
@@ -336,8 +344,10 @@ export class Balancer {
   }
 
   #publish(weighted: ServiceChanges, isComplete?: boolean): void {
-    const changes = this.#retries.update(weighted, this.#clock.nowMs(), this.hasStarted)
-    this.services.update(changes, isComplete)
+    const aliases = this.#aliasTable?.snapshot
+    const all = this.#aliases.update(weighted, aliases?.rows)
+    const changes = this.#retries.update(all, this.#clock.nowMs(), this.hasStarted)
+    this.services.update(changes, isComplete && aliases?.isComplete !== false)
   }
 
   #update(changes: BackendChanges, inputs: Omit<UpdateOptions, 'nodeIp'>): void {
@@ -369,7 +379,7 @@ export class Balancer {
   #unsupportedOptions(): readonly NavstarError[] {
     const { dataplane } = this
     return [...this.services.snapshot.rows.values()].flatMap((service) => {
-      if (service.options === undefined) return []
+      if (service.options === undefined || service.aliasOf) return []
       return dataplane.unsupported(service).map(({ name, reason }) => {
         const attempt = `give ${service.name ?? formatEndpoint(service)} ${name}=${service.options?.[name]}`
         const cause = `dataplane ${dataplane.kind}: ${reason}`

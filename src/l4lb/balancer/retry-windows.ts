@@ -67,7 +67,7 @@ function toWindow(
   const service = changed ?? (before && { ...before.service, backends: [] })
   if (service === undefined || !hasRetryTime(service)) return undefined
   const isRemoved = changed === undefined
-  if (isRemoved && service.isPrevious) return undefined
+  if (isRemoved && (service.isPrevious || service.aliasOf)) return undefined
   if (service.backends.some(isListening)) return { service, isRemoved, endMs: undefined }
   const durationMs = before || isStarted ? (service.options?.retrySeconds ?? 0) * 1000 : 0
   return { service, isRemoved, endMs: before?.endMs ?? nowMs + durationMs }

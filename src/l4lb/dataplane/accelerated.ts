@@ -10,6 +10,7 @@
  */
 
 import { NavstarError } from '../../base/errors.ts'
+import { needsNftables } from './dataplane.ts'
 import type { Log } from '../../base/log.ts'
 import { SerialQueue } from '../../base/state-dir.ts'
 import type { CallerCounters } from '../../model/caller.ts'
@@ -174,7 +175,7 @@ export class AcceleratedDataplane implements Dataplane {
     await Promise.allSettled(writes)
     const failed = (await Promise.all(writes)).flat().filter(({ error }) => error !== undefined)
     this.#areMapsKnown = wereMapsKnown && failed.length === 0
-    if (operations.some((each) => each.kind === 'put' && each.service.retry))
+    if (operations.some((each) => each.kind === 'put' && needsNftables(each.service)))
       this.#requestTableIfNeeded()
     const failures = new Map(failed.map((outcome) => [outcome.operation, outcome]))
     return operations.map((operation) => failures.get(operation) ?? { operation })
@@ -250,7 +251,7 @@ export class AcceleratedDataplane implements Dataplane {
 
   #isTableNeeded(): boolean {
     if (this.#isForwarding || this.#hasRecentCollision || this.#options.isHostOnly) return true
-    return [...this.#hooks.programmed.objects()].some(({ retry }) => retry)
+    return [...this.#hooks.programmed.objects()].some(needsNftables)
   }
 
   /**

@@ -25,6 +25,11 @@ export function listManagedMechanisms(kind: DataplaneKind): readonly DataplaneKi
   return kind === 'ebpf' ? ['ebpf', 'nftables'] : [kind]
 }
 
+/** True if the socket hooks leave a service to the table, for its retries or for the rules of a published port. */
+export function needsNftables({ retry, aliasOf }: Service): boolean {
+  return retry !== undefined || aliasOf !== undefined
+}
+
 /** One change to the kernel that brings a dataplane closer to the desired services. */
 export type DataplaneOperation =
   /** Recreates missing or altered BPF programs, nftables tables, chains or routes. */

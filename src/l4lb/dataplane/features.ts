@@ -27,6 +27,7 @@ const SAMPLES: Required<Omit<VipOptions, 'algorithm'>> = {
   slowStartSeconds: 1,
   retrySeconds: 1,
   standby: true,
+  publish: '80',
 }
 
 /** Each dataplane's limitations other than unsupported VIP options, as shown to operators. */

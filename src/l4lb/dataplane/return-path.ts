@@ -56,6 +56,8 @@ export interface HostRanges {
   /** The ranges from which VIPs are allocated. Connections to unused addresses are rejected. */
   readonly ranges: readonly Cidr[]
   readonly rangesInUse?: Table<string, RangeInUse> | undefined
+  /** True for an address with published ports. A local route to it would make the host answer ARP. */
+  readonly isEntryAddress?: ((address: Ip) => boolean) | undefined
 }
 
 /** Returns the prefixes that a dataplane routes to itself and in which it rejects unused addresses. */
@@ -239,7 +241,7 @@ export function findVipSource(
 ): Pick<LinkAddress, 'address' | 'linkIndex'> | undefined {
   const { links, addresses, nodeIp } = host
   const ofFamily = addresses.filter(({ address }) => familyOf(address) === family)
-  const global = ofFamily.filter(({ scope }) => scope === SCOPE_UNIVERSE)
+  const global = ofFamily.filter(({ scope, isDeprecated }) => scope === SCOPE_UNIVERSE && !isDeprecated)
   // A VTEP has addresses of both IP versions, but leads to backends only if an overlay network has
   // this one. Without a route, clients fail at once and fall back to the other version.
   const hasNetwork = links.some(

@@ -22,6 +22,7 @@ const BALANCER_OPTIONS: ReadonlySet<VipOptionName> = new Set([
   'locality',
   'slowStartSeconds',
   'standby',
+  'publish',
 ])
 
 /** Returns the options that the dataplane ignores. Every dataplane supports unweighted `random`. */

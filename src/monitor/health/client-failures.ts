@@ -6,6 +6,7 @@
  */
 
 import { type Clock, Wakeup } from '../../base/clock.ts'
+import { formatServiceId } from '../../model/vip.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import {
   formatEndpoint,
@@ -15,7 +16,6 @@ import {
 } from '../../model/vip.ts'
 import type { FailureSources, MonitorL4lb } from '../inputs.ts'
 import type { NodeSummary } from '../node-summary.ts'
-import { formatServiceId } from '../service-id.ts'
 import { FailureTracker, type Outcomes } from './failure-tracker.ts'
 import { type LostServices, setNewest } from './lost-services.ts'
 import { UnknownNames } from './unknown-names.ts'

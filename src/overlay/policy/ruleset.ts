@@ -26,6 +26,7 @@
  */
 
 import { matchContainerLinks } from '../../kernel/host-links.ts'
+import { matchCtMark } from '../../kernel/marks.ts'
 import type { NftExpression, NftHook, NftSetSpec } from '../../kernel/nftables.ts'
 import {
   ACCEPT,
@@ -219,6 +220,7 @@ function verdictChain(family: IpFamily): NftChain {
         { expr: 'verdict', code: 'return' },
       ],
       publishedPortRule(family),
+      ingressRule(family),
       rejectionCounterRule(family, 'original'),
       restoreDestinationRule(family),
       [...matchProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
@@ -236,6 +238,18 @@ function publishedPortRule(family: IpFamily): NftRule {
     lookupInSet(`host${family}`),
     ...matchSet(family, 'source', 'closed', true),
     ...matchSet(family, 'destination', 'closed', true),
+    { expr: 'verdict', code: 'return' },
+  ]
+}
+
+/** A service that an entry host publishes is open to all, and replies even from an internal network. */
+function ingressRule(family: IpFamily): NftRule {
+  const key = NFT_FAMILIES[family].replySaddr
+  return [
+    ...matchFamily(family),
+    ...matchCtMark('neq', 0),
+    { expr: 'ct', key, direction: 'original', dreg: R0 },
+    ...['closed', 'internal'].map((set) => ({ ...lookupInSet(`${set}${family}`), isInverted: true })),
     { expr: 'verdict', code: 'return' },
   ]
 }

@@ -7,6 +7,7 @@
  * **Source:** `dcos_overlay_poller.erl`, `dcos_overlay_configure.erl`
  */
 import { familyOf, type Ip } from '../../model/ip.ts'
+import { NODE_ROUTING_TABLE, TUNNEL_LINK } from '../../model/network.ts'
 import { type Network, PLAINTEXT_VXLAN_PORT } from '../../model/network.ts'
 
 /** The interface name, VXLAN network identifier and UDP port of a VXLAN device. */
@@ -19,7 +20,7 @@ export interface VxlanDevice {
 
 /** The VXLAN device that carries the traffic of all unencrypted networks. */
 export const PLAIN_VXLAN: VxlanDevice = {
-  name: 'vtep1024',
+  name: TUNNEL_LINK,
   vni: 1024,
   port: PLAINTEXT_VXLAN_PORT,
 }
@@ -45,7 +46,7 @@ export const OVERLAY_PROTOCOL = 119
  * The routing table for packets from containers to the IP addresses of other nodes. It sends them
  * through the VXLAN tunnel without NAT, so that the receiving node sees the container's address.
  */
-export const NODE_TABLE = 42
+export const NODE_TABLE: number = NODE_ROUTING_TABLE
 
 /**
  * The routing table for packets from containers in encrypted overlay networks. It sends them to

@@ -4,6 +4,7 @@
  * netlink events require a new read. Only `readTunnels` performs I/O.
  */
 import type { TableRowDiff } from '../../base/entry-cache.ts'
+import { OWN_PROTOCOLS } from '../../kernel/routes.ts'
 import type { NetNamespace } from '../../kernel/namespace.ts'
 import type { KernelEvent } from '../../kernel/operation.ts'
 import type { Link, RoutingRule, VxlanParameters } from '../../kernel/routes.ts'
@@ -201,7 +202,7 @@ const DEFAULT_ROUTING_TABLE = 253
 export function chooseRulePriorities(rules: readonly RoutingRule[]): RulePriorities {
   const standard = [LOCAL_ROUTING_TABLE, MAIN_ROUTING_TABLE, DEFAULT_ROUTING_TABLE]
   const foreign = rules.filter(
-    ({ protocol, table }) => protocol !== OVERLAY_PROTOCOL && !standard.includes(table),
+    ({ protocol = 0, table }) => !OWN_PROTOCOLS.includes(protocol) && !standard.includes(table),
   )
   const first = Math.min(RULE_PRIORITY + 1, ...foreign.map(({ priority }) => priority))
   const source = Math.max(0, first - 1)

@@ -265,8 +265,18 @@ pub fn decode_entry(payload: &[u8]) -> Result<Option<ConntrackEntry>, NetlinkErr
         id: find_attribute(list, top::ID)?
             .map(|id| id.u32_be())
             .transpose()?,
-        zone: find_attribute(list, top::ZONE)?.map_or(Ok(0), |zone| zone.u16_be())?,
+        zone: read_zone(list)?,
     }))
+}
+
+/// A zone that applies only to the original direction is an attribute of that tuple.
+fn read_zone(list: &[u8]) -> Result<u16, NetlinkError> {
+    /// `CTA_TUPLE_ZONE`
+    const TUPLE_ZONE: u16 = 3;
+    let original = require_attribute(list, top::ORIGINAL)?;
+    find_attribute(list, top::ZONE)?
+        .or(find_attribute(original.payload, TUPLE_ZONE)?)
+        .map_or(Ok(0), |zone| zone.u16_be())
 }
 
 fn is_over(list: &[u8]) -> Result<bool, NetlinkError> {

@@ -45,8 +45,8 @@ codes! {
     /// **Source:** `enum nft_ct_keys`
     CtKey {
         State = 0 "state", Direction = 1 "direction", Status = 2 "status", Mark = 3 "mark",
-        Protocol = 10 "protocol", ProtoSrc = 11 "protoSrc", ProtoDst = 12 "protoDst", SrcIp = 19 "srcIp",
-        DstIp = 20 "dstIp", SrcIp6 = 21 "srcIp6", DstIp6 = 22 "dstIp6",
+        Protocol = 10 "protocol", ProtoSrc = 11 "protoSrc", ProtoDst = 12 "protoDst", Zone = 17 "zone",
+        SrcIp = 19 "srcIp", DstIp = 20 "dstIp", SrcIp6 = 21 "srcIp6", DstIp6 = 22 "dstIp6",
     }
 }
 

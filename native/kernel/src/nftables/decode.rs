@@ -60,6 +60,13 @@ fn expression(element: &Attribute<'_>) -> Expression {
 
 fn decode_known(name: &str, body: &NftObjectAttributes<'_>) -> Option<Expression> {
     match name {
+        "meta" if body.find(3).is_some() => Some(Expression::MetaSet {
+            key: MetaKey::from_code(body.u32(2)?)?,
+            sreg: register(body, 3)?,
+        }),
+        "exthdr" if body.find(2)?.payload == [2] && body.u32(6)? == 1 => Some(Expression::Setmss {
+            sreg: register(body, 7)?,
+        }),
         "meta" => Some(Expression::Meta {
             key: MetaKey::from_code(body.u32(2)?)?,
             dreg: register(body, 1)?,
@@ -220,13 +227,17 @@ fn reject(body: &NftObjectAttributes<'_>) -> Option<Expression> {
 
 fn ct(body: &NftObjectAttributes<'_>) -> Option<Expression> {
     let key = CtKey::from_code(body.u32(2)?)?;
-    if let Some(sreg) = register(body, 4) {
-        return Some(Expression::CtSet { key, sreg });
-    }
     let direction = match body.find(3) {
         None => None,
         Some(number) => Some(CtDirection::from_code(u32::from(*number.payload.first()?))?),
     };
+    if let Some(sreg) = register(body, 4) {
+        return Some(Expression::CtSet {
+            key,
+            direction,
+            sreg,
+        });
+    }
     Some(Expression::Ct {
         key,
         direction,

@@ -75,6 +75,11 @@ fn put_expression(writer: &mut AttributeListBuilder, expression: &Expression) {
         Expression::Cmp { .. } | Expression::Bitwise { .. } | Expression::Lookup { .. } => {
             put_match(writer, expression);
         }
+        Expression::CtSet { .. }
+        | Expression::MetaSet { .. }
+        | Expression::Setmss { .. }
+        | Expression::Setport { .. }
+        | Expression::Setdestination { .. } => put_store(writer, expression),
         _ => put_action(writer, expression),
     }
 }
@@ -186,37 +191,31 @@ fn put_match(writer: &mut AttributeListBuilder, expression: &Expression) {
     }
 }
 
-fn put_action(writer: &mut AttributeListBuilder, expression: &Expression) {
+fn put_store(writer: &mut AttributeListBuilder, expression: &Expression) {
     match expression {
-        Expression::Verdict { code, chain } => put_named(writer, "immediate", |writer| {
-            writer.put_u32_be(1, 0);
-            writer.nest(2, |writer| put_verdict(writer, *code, chain.as_deref()));
-        }),
-        Expression::CtSet { key, sreg } => put_named(writer, "ct", |writer| {
+        Expression::CtSet {
+            key,
+            direction,
+            sreg,
+        } => put_named(writer, "ct", |writer| {
             writer.put_u32_be(2, key.code());
             put_register(writer, 4, *sreg);
-        }),
-        Expression::Nat {
-            r#type,
-            family,
-            address_register,
-            port_register,
-            last_port_register,
-        } => put_named(writer, "nat", |writer| {
-            writer.put_u32_be(1, r#type.code());
-            writer.put_u32_be(2, family.code());
-            put_register(writer, 3, *address_register);
-            if let Some(port) = port_register {
-                put_register(writer, 5, *port);
-            }
-            if let Some(port) = last_port_register {
-                put_register(writer, 6, *port);
-                writer.put_u32_be(7, super::codes::NAT_PORT_OFFSET_FLAG);
+            if let Some(direction) = direction {
+                writer.put_u8(3, *direction as u8);
             }
         }),
-        Expression::Masquerade {} => put_named(writer, "masq", |_| {}),
-        Expression::Redirect {} => put_named(writer, "redir", |_| {}),
-        Expression::Notrack {} => put_named(writer, "notrack", |_| {}),
+        Expression::MetaSet { key, sreg } => put_named(writer, "meta", |writer| {
+            writer.put_u32_be(2, key.code());
+            put_register(writer, 3, *sreg);
+        }),
+        Expression::Setmss { sreg } => put_named(writer, "exthdr", |writer| {
+            put_register(writer, 7, *sreg);
+            // The option's kind, the offset and length of its value, and `NFT_EXTHDR_OP_TCPOPT`.
+            writer.put_u8(2, 2);
+            writer.put_u32_be(3, 2);
+            writer.put_u32_be(4, 2);
+            writer.put_u32_be(6, 1);
+        }),
         Expression::Setport { offset, sreg } => put_named(writer, "payload", |writer| {
             put_register(writer, 5, *sreg);
             writer.put_u32_be(2, super::codes::PayloadBase::Transport.code());
@@ -239,6 +238,37 @@ fn put_action(writer: &mut AttributeListBuilder, expression: &Expression) {
             // `NFT_PAYLOAD_L4CSUM_PSEUDOHDR`
             writer.put_u32_be(8, 1);
         }),
+        _ => {}
+    }
+}
+
+fn put_action(writer: &mut AttributeListBuilder, expression: &Expression) {
+    match expression {
+        Expression::Verdict { code, chain } => put_named(writer, "immediate", |writer| {
+            writer.put_u32_be(1, 0);
+            writer.nest(2, |writer| put_verdict(writer, *code, chain.as_deref()));
+        }),
+        Expression::Nat {
+            r#type,
+            family,
+            address_register,
+            port_register,
+            last_port_register,
+        } => put_named(writer, "nat", |writer| {
+            writer.put_u32_be(1, r#type.code());
+            writer.put_u32_be(2, family.code());
+            put_register(writer, 3, *address_register);
+            if let Some(port) = port_register {
+                put_register(writer, 5, *port);
+            }
+            if let Some(port) = last_port_register {
+                put_register(writer, 6, *port);
+                writer.put_u32_be(7, super::codes::NAT_PORT_OFFSET_FLAG);
+            }
+        }),
+        Expression::Masquerade {} => put_named(writer, "masq", |_| {}),
+        Expression::Redirect {} => put_named(writer, "redir", |_| {}),
+        Expression::Notrack {} => put_named(writer, "notrack", |_| {}),
         Expression::Reject { r#type, code } => put_named(writer, "reject", |writer| {
             writer.put_u32_be(
                 1,

@@ -197,7 +197,22 @@ pub enum Expression {
     CtSet {
         /// The property to change.
         key: CtKey,
+        /// Limits a zone to one direction of the connection.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        direction: Option<CtDirection>,
         /// The source register.
+        sreg: Register,
+    },
+    /// Stores a register in a property of the packet.
+    MetaSet {
+        /// The property to change.
+        key: MetaKey,
+        /// The source register.
+        sreg: Register,
+    },
+    /// Lowers the maximum segment size option of a TCP segment. The kernel never raises it.
+    Setmss {
+        /// The register that holds the size, as two bytes in network byte order.
         sreg: Register,
     },
     /// Looks up the route to the packet's source (`fib saddr . iif oif`). Loads the index of the

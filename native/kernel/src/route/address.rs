@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 
 use netlink_packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope,
+    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope, CacheInfo,
 };
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +23,9 @@ pub struct Address {
     pub prefix_length: u8,
     /// The address scope (`RT_SCOPE_…`): 0 for global, 253 for link, 254 for host.
     pub scope: u8,
+    /// True if the kernel avoids this IPv6 address as a source (RFC 6724, section 5).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_deprecated: bool,
 }
 
 impl Address {
@@ -42,6 +45,7 @@ impl Address {
             address: local.or(address)?,
             prefix_length: message.header.prefix_len,
             scope: message.header.scope.into(),
+            is_deprecated: message.header.flags.contains(AddressHeaderFlags::Deprecated),
         })
     }
 
@@ -70,6 +74,11 @@ impl Address {
             message
                 .attributes
                 .push(AddressAttribute::Flags(AddressFlags::Nodad));
+        }
+        if self.is_deprecated {
+            let mut lifetimes = CacheInfo::default();
+            lifetimes.ifa_valid = u32::MAX;
+            message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
         }
         message
     }

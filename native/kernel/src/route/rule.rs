@@ -30,6 +30,12 @@ pub struct PolicyRoutingRule {
     /// Matches packets with this firewall mark.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mark: Option<u32>,
+    /// The bits of the firewall mark that are compared. Absent if all are.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mark_mask: Option<u32>,
+    /// Matches packets that arrive on the link with this name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub input_link: Option<String>,
     /// The rule's origin as `RTPROT_…`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protocol: Option<u8>,
@@ -50,6 +56,8 @@ impl PolicyRoutingRule {
             source: None,
             destination: None,
             mark: None,
+            mark_mask: None,
+            input_link: None,
             protocol: None,
         };
         for attribute in &message.attributes {
@@ -61,6 +69,8 @@ impl PolicyRoutingRule {
                     rule.destination = Prefix::new(*ip, header.dst_len);
                 }
                 RuleAttribute::FwMark(mark) => rule.mark = Some(*mark),
+                RuleAttribute::FwMask(mask) if *mask != u32::MAX => rule.mark_mask = Some(*mask),
+                RuleAttribute::Iifname(name) => rule.input_link = Some(name.clone()),
                 RuleAttribute::Protocol(protocol) => rule.protocol = Some((*protocol).into()),
                 _ => {}
             }
@@ -85,6 +95,8 @@ impl PolicyRoutingRule {
         attributes.extend(prefix_address(self.source).map(RuleAttribute::Source));
         attributes.extend(prefix_address(self.destination).map(RuleAttribute::Destination));
         attributes.extend(self.mark.map(RuleAttribute::FwMark));
+        attributes.extend(self.mark_mask.map(RuleAttribute::FwMask));
+        attributes.extend(self.input_link.clone().map(RuleAttribute::Iifname));
         attributes.extend(
             self.protocol
                 .map(|value| RuleAttribute::Protocol(RouteProtocol::from(value))),

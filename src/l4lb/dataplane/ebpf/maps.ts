@@ -52,7 +52,7 @@ export interface VipBpfMapValue {
   readonly affinitySeconds: number
   readonly connectionLimit: number
   /** Leaves the connects to the nftables table, if the host has one. */
-  readonly isRetried?: boolean
+  readonly isForNftables?: boolean
 }
 
 /** The index of each algorithm is its value in the C `enum algorithm`. */
@@ -86,7 +86,7 @@ export function decodeVipKey(bytes: Uint8Array, offset: number): ServiceAddress 
 export function encodeVipValue(value: VipBpfMapValue): Uint8Array {
   const { slots, firstHead, heads, affinitySeconds, connectionLimit } = value
   const algorithm = ALGORITHM_NUMBERS.indexOf(value.algorithm)
-  const settings = [affinitySeconds, connectionLimit, Number(value.isRetried === true)]
+  const settings = [affinitySeconds, connectionLimit, Number(value.isForNftables === true)]
   return packUint32s([slots, algorithm, firstHead, heads, ...settings])
 }
 

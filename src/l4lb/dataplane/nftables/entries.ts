@@ -115,10 +115,9 @@ export function toNftEntries(service: Service): readonly CacheEntry[] {
     entries.push({ table: selfTable, key: address + address, value: '' })
   }
   if (slots.length > 0)
-    entries.push(
-      { table: CHAINS_SET, key: toSlotChainId(family, selector), value: '' },
-      { table: `served${family}`, key: vip.slice(0, addressBytes), value: '' },
-    )
+    entries.push({ table: CHAINS_SET, key: toSlotChainId(family, selector), value: '' })
+  if (slots.length > 0 && !service.aliasOf)
+    entries.push({ table: `served${family}`, key: vip.slice(0, addressBytes), value: '' })
   return entries
 }
 

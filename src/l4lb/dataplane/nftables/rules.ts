@@ -4,6 +4,9 @@
  */
 
 import type { NftExpression } from '../../../kernel/nftables.ts'
+import { TUNNEL_LINK } from '../../../model/network.ts'
+import { matchIfname } from '../../../kernel/nftables-expr.ts'
+import { ENTRY_MARKS, matchCtMark } from '../../../kernel/marks.ts'
 import {
   ACCEPT,
   addressToHex,
@@ -378,8 +381,22 @@ function vipLookup(family: IpFamily, value: number): NftExpression[] {
 export function masqueradeRules(): NftRule[] {
   const families = [4, 6] as const
   return [
+    ...families.flatMap(keepSourceRules),
     ...buildReturnPathRules(families.map((family) => ({ family, match: matchOwnDnat(family) }))),
     ...families.map(buildSelfConnectionMasqueradeRule),
+  ]
+}
+
+/** Translating an outside client's address to itself keeps every later chain from masquerading it. */
+function keepSourceRules(family: IpFamily): NftRule[] {
+  const keep: NftRule = [
+    ...matchFamily(family),
+    loadIp(family, 'source'),
+    { expr: 'nat', type: 'snat', family: NFT_FAMILIES[family].dnat, addressRegister: R0 },
+  ]
+  return [
+    [...matchCtMark('eq', ENTRY_MARKS.routed), ...keep],
+    [...matchCtMark('eq', ENTRY_MARKS.tunnelled), ...matchIfname('oifname', TUNNEL_LINK), ...keep],
   ]
 }
 

@@ -1,0 +1,241 @@
+/**
+ * Brings outside clients to services: published ports and floating addresses (ADR 48).
+ *
+ * `ports.ts` assigns the ports of an entry host, which the load balancer then serves as aliases.
+ * `ruleset.ts` and `routes.ts` carry the client's address to the backend and its replies back. `floating/`
+ * keeps an address on one entry host. Every node runs this component, but only entry hosts and the hosts
+ * of published backends change their kernel.
+ */
+import type { DaemonContext } from '../base/context.ts'
+import { runLoop } from '../base/health.ts'
+import { createReconciler } from '../base/reconciler.ts'
+import type { Table } from '../base/table.ts'
+import type { RecordSource } from '../cluster/record-source.ts'
+import { type HostLink, mayChangeLinks, readLinks } from '../kernel/host-links.ts'
+import { type NetNamespace, openNamespace } from '../kernel/namespace.ts'
+import { findOwnedRoutes, findOwnedTable, type OwnedObjects, toOwnedObject } from '../kernel/owned.ts'
+import type { IngressView } from '../model/ingress.ts'
+import type { Ip } from '../model/ip.ts'
+import type { Mac } from '../model/mac.ts'
+import type { NodeId } from '../model/node.ts'
+import { RECORD_KINDS } from '../model/record.ts'
+import { formatServiceId, type VipOptions } from '../model/vip.ts'
+import type { IngressOptions } from './config.ts'
+import { FloatingAddresses, LOCAL_ROUTE_TYPE, planRelease } from './floating/floating.ts'
+import { listLinkAddresses } from './plan.ts'
+import { IngressRecords } from './records.ts'
+import { INGRESS_PROTOCOL } from './routes.ts'
+import { INGRESS_TABLE } from './ruleset.ts'
+import { type IngressInputs, IngressSync } from './sync.ts'
+import { describeFloating, describeIngress, type Entry } from './view.ts'
+
+
+export interface Ingress {
+  readonly records: readonly RecordSource[]
+  /** The VTEPs of the entry hosts that send outside clients to this host's backends. */
+  readonly entryMacs: Table<NodeId, Mac>
+  /** @param nameOf returns the name of a host */
+  describe(nameOf: (node: NodeId) => string | undefined): IngressView
+}
+
+/** The loop below reads the kernel often enough on the hosts that have objects there. */
+const AUDIT = { minIntervalMs: 300_000, maxIntervalMs: 300_000, maxShare: 1 } as const
+const MAX_BACKOFF_MS = 10_000
+/** The kernel does not report new listening sockets, and claims expire. */
+const POLL_MS = 5_000
+/** An address that lacks a holder for less time is being taken. */
+const VACANCY_MS = 3_000
+
+/** Starts the component. Ports stay published and addresses stay held when the daemon stops. */
+export async function startIngress(
+  daemon: DaemonContext,
+  options: IngressOptions,
+  inputs: IngressInputs,
+): Promise<Ingress> {
+  const ctx = { ...daemon, log: daemon.log.child('ingress') }
+  const { scope, health } = ctx
+  const { gossip, l4lb, tunnel } = inputs
+  const kernel = scope.own(await openNamespace(undefined, INGRESS_TABLE))
+  const records = new IngressRecords(ctx, gossip)
+  const wake = () => sync.isActive && loop.wake()
+  const refresh = () => {
+    wake()
+    if (sync.isActive) loop.refresh()
+  }
+  const requests = trackPublished(ctx, l4lb.services, (isNew) => (isNew ? refresh() : wake()))
+  const backends = trackPublished(ctx, l4lb.localBackends, (isNew) => (isNew ? refresh() : wake()))
+  const floating = startFloating(ctx, options, { kernel, records, inputs, listServed: () => sync.servedFloating })
+  const tracked = { records, requests, backends, floating }
+  const sync: IngressSync = new IngressSync(ctx, options, { kernel, tracked }, inputs)
+  const loop = createReconciler(ctx, sync, {
+    audit: AUDIT,
+    maxBackoffMs: MAX_BACKOFF_MS,
+    code: 'INGRESS_SYNC_FAILED',
+    driftMessage: 'the rules for published ports were changed externally',
+  })
+  const entryNodes = () => [...records.entries.snapshot.rows.keys()]
+  const subscriptions = [
+    records.entries.onChange(({ keys, before, snapshot }) =>
+      [...keys].every((node) => before.has(node) && snapshot.rows.has(node)) ? wake() : refresh(),
+    ),
+    records.backends.onChange(() => options.ports.length > 0 && wake()),
+    floating?.statuses.onChange(wake),
+    tunnel?.networks.onChange(wake),
+    tunnel?.peers.onChange(({ keys }) => (entryNodes().some((node) => keys.has(node)) ? refresh() : wake())),
+    ...[l4lb.backends, l4lb.localBackends].map((table) => onComplete(table, () => loop.wake())),
+  ]
+  for (const unsubscribe of subscriptions) if (unsubscribe) scope.defer(unsubscribe)
+  void gossip.whenJoinSettled?.then(() => loop.wake())
+  let isWatching = false
+  runLoop(ctx, { code: 'INGRESS_SYNC_FAILED', subject: 'watch', pause: POLL_MS }, () => {
+    if (!sync.isActive) return
+    refresh()
+    if (isWatching) return
+    isWatching = true
+    kernel.watch((event) => {
+      if (event.kind === 'nftables' || event.kind === 'chains') loop.invalidate(`table ${event.subject}`)
+      else if (mayChangeLinks(event)) refresh()
+    })
+  })
+  loop.start(scope)
+
+  const listEntries = (nameOf: (node: NodeId) => string | undefined): readonly Entry[] =>
+    [...records.entries.snapshot.rows, ...(sync.entry ? [[gossip.self, sync.entry] as const] : [])]
+      .flatMap(([node, record]) => {
+        const member = gossip.members.snapshot.rows.get(node)
+        if (member === undefined || member.state === 'left') return []
+        const nodeIp = member.endpoint.address
+        return [{ node, nodeIp, host: nameOf(node) ?? nodeIp, state: member.state, record }]
+      })
+      .sort((left, right) => left.host.localeCompare(right.host, 'en', { numeric: true }))
+  health.watch('PORT_TAKEN', () => sync.conflicts)
+  watchFloating(ctx, floating, () => listEntries(() => undefined))
+  return {
+    records: [{ kinds: [RECORD_KINDS.ingress], records: records.own }],
+    entryMacs: sync.entryMacs,
+    describe: (nameOf) => {
+      const asked = [...requests.values()].map((each) => [formatServiceId(each), each.options?.publish ?? ''] as const)
+      return describeIngress(listEntries(nameOf), new Map(asked))
+    },
+  }
+}
+
+/** Mirrors the rows that have the option `publish`. The listener learns whether one is new. */
+function trackPublished<Key extends string, Row extends { readonly options?: VipOptions }>(
+  { scope }: Pick<DaemonContext, 'scope'>,
+  table: Table<Key, Row>,
+  listener: (isNew: boolean) => void,
+): ReadonlyMap<Key, Row> {
+  const tracked = new Map([...table.snapshot.rows].filter(([, row]) => row.options?.publish))
+  const unsubscribe = table.onChange(({ keys, snapshot }) => {
+    let [hasChanged, isNew] = [false, false]
+    for (const key of keys) {
+      const [before, row] = [tracked.get(key), snapshot.rows.get(key)]
+      if (row?.options?.publish) tracked.set(key, row)
+      else if (!tracked.delete(key)) continue
+      hasChanged = true
+      isNew ||= tracked.has(key) && before?.options?.publish !== row?.options?.publish
+    }
+    if (hasChanged) listener(isNew)
+  })
+  scope.defer(unsubscribe)
+  return tracked
+}
+
+function onComplete<Key extends string, Row>(table: Table<Key, Row>, listener: () => void): () => void {
+  const unsubscribe = table.onChange(({ snapshot }) => {
+    if (!snapshot.isComplete) return
+    unsubscribe()
+    listener()
+  })
+  return unsubscribe
+}
+
+function startFloating(
+  ctx: DaemonContext,
+  { floating: addresses }: IngressOptions,
+  parts: {
+    readonly kernel: NetNamespace
+    readonly records: IngressRecords
+    readonly inputs: IngressInputs
+    readonly listServed: () => readonly Ip[]
+  },
+): FloatingAddresses | undefined {
+  if (addresses.length === 0) return undefined
+  const { kernel, records, inputs, listServed } = parts
+  const { self, members } = inputs.gossip
+  const isAlive = (node: NodeId) => members.snapshot.rows.get(node)?.state === 'alive'
+  return new FloatingAddresses(ctx, kernel, {
+    addresses,
+    status: {
+      isReady: () => inputs.l4lb.balancer.hasStarted && listServed().length > 0,
+      isDrained: inputs.isDrained,
+      isInMinority: () => {
+        const all = [...members.snapshot.rows.values()].filter(({ state }) => state !== 'left')
+        return 2 * all.filter(({ state }) => state === 'alive' || state === 'unmanaged').length < all.length
+      },
+    },
+    listCandidates: (address) =>
+      [...records.entries.snapshot.rows].flatMap(([node, { floating, macs, isEligible }]) => {
+        const state = floating.find((each) => each.address === address)?.state
+        if (state === undefined) return []
+        const isUsable = state !== 'unusable' && state !== 'foreign'
+        return [{ macs, isEligible: isEligible && isUsable && isAlive(node), isEarlier: node < self }]
+      }),
+  })
+}
+
+/** Every node reports an address without a holder, because all of its candidates may be down. */
+function watchFloating(
+  { clock, health }: DaemonContext,
+  floating: FloatingAddresses | undefined,
+  listEntries: () => readonly Entry[],
+): void {
+  const lasting = (read: () => readonly string[]) => {
+    let sinceMs = new Map<string, number>()
+    return () => {
+      sinceMs = new Map(read().map((cause) => [cause, sinceMs.get(cause) ?? clock.nowMs()]))
+      return [...sinceMs].map(([cause, firstMs]) => clock.nowMs() - firstMs >= VACANCY_MS && cause)
+    }
+  }
+  const unusable = lasting(() =>
+    [...(floating?.statuses.snapshot.rows.values() ?? [])].flatMap(({ problem }) => problem ?? []),
+  )
+  const vacant = lasting(() =>
+    describeFloating(listEntries())
+      .filter(({ holder }) => holder === undefined)
+      .map(({ address }) => `no host holds the floating address ${address}`),
+  )
+  health.watch('FLOATING_ADDRESS_UNUSABLE', unusable)
+  health.watch('FLOATING_ADDRESS_VACANT', vacant)
+}
+
+/**
+ * Returns a test for the addresses on which this host publishes ports, or has done so since the daemon
+ * started. It is undefined unless this is an entry host.
+ */
+export function watchEntryAddresses(
+  { scope }: Pick<DaemonContext, 'scope'>,
+  options: IngressOptions,
+  links: Table<string, HostLink>,
+): ((address: Ip) => boolean) | undefined {
+  if (options.ports.length === 0) return undefined
+  const known = new Set([...options.floating, ...options.addresses])
+  const read = () => {
+    for (const address of listLinkAddresses(options, links.snapshot.rows.values())) known.add(address)
+  }
+  read()
+  scope.defer(links.onChange(read))
+  return (address) => known.has(address)
+}
+
+/** Finds the component's kernel objects for `navstar host reset`. */
+export async function* findIngressObjects(host: NetNamespace): OwnedObjects {
+  const links = await readLinks(host.routes)
+  for (const route of await host.routes.routes(INGRESS_PROTOCOL)) {
+    if (route.type === LOCAL_ROUTE_TYPE)
+      yield toOwnedObject(host, `floating address ${route.destination}`, planRelease(route, links))
+  }
+  yield* findOwnedRoutes(host, INGRESS_PROTOCOL)
+  yield* findOwnedTable(host, INGRESS_TABLE)
+}

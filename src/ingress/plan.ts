@@ -1,0 +1,157 @@
+/** Computes what the kernel, the load balancer and the peers need for published ports. It performs no I/O. */
+import { DCOS_LINKS, type HostLink, isContainerLink, listSubnets } from '../kernel/host-links.ts'
+import type { BackendRecord } from '../model/backend.ts'
+import { type Cidr, cidrContains, toHostPrefix } from '../model/cidr.ts'
+import type { Alias } from '../model/ingress.ts'
+import { type Ip, isLoopback } from '../model/ip.ts'
+import type { Network } from '../model/network.ts'
+import type { NodeId } from '../model/node.ts'
+import type { Task, TaskKey } from '../model/task.ts'
+import {
+  formatEndpoint,
+  parseServiceKey,
+  type Service,
+  type ServiceAddress,
+  type ServiceKey,
+  serviceKeyOf,
+} from '../model/vip.ts'
+import type { IngressOptions } from './config.ts'
+import { findPath, type Relation, whyMasqueraded } from './paths.ts'
+import type { Assignment } from './ports.ts'
+import { type BackendPath, type BackendsRecord, type EntryRecord, MAX_RECORD_ITEMS } from './records.ts'
+
+const SCOPE_UNIVERSE = 0
+const MAX_LISTED_BACKENDS = 3
+
+/** Lists the addresses of the host's own links on which ports are published. */
+export function listLinkAddresses(options: IngressOptions, links: Iterable<HostLink>): Ip[] {
+  const isPublic = ({ name, role }: HostLink) =>
+    options.links?.includes(name) ??
+    (role !== 'container' && role !== 'overlay' && name !== DCOS_LINKS.vips && name !== DCOS_LINKS.dns)
+  return [...links]
+    .filter(isPublic)
+    .flatMap(({ addresses }) => addresses)
+    .filter(({ address, scope }) => scope === SCOPE_UNIVERSE && !isLoopback(address))
+    .map(({ address }) => address)
+}
+
+/** This host's backends of published services. */
+export interface LocalBackends {
+  /** By the endpoint at which other hosts reach each. */
+  readonly paths: ReadonlyMap<ServiceKey, BackendPath>
+  /** The same by the endpoint at which this host does. */
+  readonly ownPaths: ReadonlyMap<ServiceKey, BackendPath>
+  /** The links on which replies arrive although their source belongs to another. */
+  readonly asymmetricLinks: readonly string[]
+}
+
+export function describeLocalBackends(
+  backends: Iterable<BackendRecord>,
+  host: {
+    readonly tasks: ReadonlyMap<TaskKey, Task>
+    readonly networks: readonly Network[]
+    readonly links: readonly HostLink[]
+  },
+): LocalBackends {
+  const [paths, ownPaths] = [new Map<ServiceKey, BackendPath>(), new Map<ServiceKey, BackendPath>()]
+  const primaries: Ip[] = []
+  for (const backend of backends) {
+    const task = host.tasks.get(backend.taskKey)
+    const path = findPath(backend, task, host.networks)
+    if (!backend.isHostLocal) paths.set(serviceKeyOf(backend), path)
+    ownPaths.set(serviceKeyOf({ ...backend, ...backend.local }), path)
+    const primary = task?.primaryAddresses ?? [backend.address]
+    if (path === 'overlay' && !primary.includes(backend.address)) primaries.push(...primary)
+  }
+  const asymmetric = host.links.filter((link) =>
+    listSubnets(link).some((subnet) => primaries.some((each) => cidrContains(subnet, each))),
+  )
+  return { paths, ownPaths, asymmetricLinks: asymmetric.map(({ name }) => name) }
+}
+
+/** Lists the addresses that this host does not route to another machine. */
+export function listOwnPrefixes(links: readonly HostLink[]): readonly Cidr[] {
+  return links
+    .filter(({ role }) => role !== 'overlay')
+    .flatMap((link) =>
+      isContainerLink(link)
+        ? listSubnets(link)
+        : link.addresses
+            .filter(({ scope }) => scope === SCOPE_UNIVERSE)
+            .map(({ address }) => toHostPrefix(address)),
+    )
+    .slice(0, MAX_RECORD_ITEMS)
+}
+
+export interface EntryInputs {
+  readonly self: NodeId
+  readonly assignments: readonly Assignment[]
+  readonly services: ReadonlyMap<ServiceKey, Service>
+  readonly local: LocalBackends
+  readonly hosts: ReadonlyMap<NodeId, BackendsRecord>
+  /** The nodes to which this host has a tunnel that accepts packets for their address. */
+  readonly hasTunnelTo: (node: NodeId) => boolean
+  readonly isIpvs: boolean
+}
+
+export interface EntryPlan {
+  readonly aliases: ReadonlyMap<ServiceKey, Alias>
+  readonly claims: EntryRecord['claims']
+  readonly routed: readonly ServiceAddress[]
+  readonly tunnelled: readonly ServiceAddress[]
+}
+
+export function planEntry(inputs: EntryInputs): EntryPlan {
+  const known = indexBackends(inputs)
+  const aliases = new Map<ServiceKey, Alias>()
+  const kept = { routed: [] as ServiceAddress[], tunnelled: [] as ServiceAddress[] }
+  const planSource = (source: ServiceKey) => {
+    const { backends = [], protocol = 'tcp' } = inputs.services.get(source) ?? {}
+    const excluded: string[] = []
+    const masqueraded: { backend: string; reason: string }[] = []
+    for (const { address, port } of backends) {
+      const endpoint = { address, port, protocol }
+      const backend = formatEndpoint(endpoint)
+      const { path, relation } = known.get(serviceKeyOf(endpoint)) ?? UNKNOWN
+      const reason = inputs.isIpvs ? 'the entry host uses IPVS' : whyMasqueraded(path, relation)
+      if (path === 'secondary') excluded.push(backend)
+      else if (reason !== undefined) masqueraded.push({ backend, reason })
+      else kept[path === 'host' && relation !== 'same' ? 'tunnelled' : 'routed'].push(endpoint)
+    }
+    return { alias: { source, excluded }, masqueraded }
+  }
+  const claims = inputs.assignments.map(({ service, target, sinceMs, endpoints, refusal }) => {
+    const bySource = Map.groupBy(endpoints, ([, source]) => source)
+    const masqueraded = [...bySource].flatMap(([source, own]) => {
+      const planned = planSource(source)
+      for (const [key] of own) aliases.set(key, planned.alias)
+      return planned.masqueraded
+    })
+    return {
+      service,
+      target,
+      sinceMs,
+      endpoints: [...endpoints.keys()].map((key) => formatEndpoint(parseServiceKey(key))),
+      ...(refusal !== undefined && { refusal }),
+      masqueraded: masqueraded.slice(0, MAX_LISTED_BACKENDS),
+    }
+  })
+  return { aliases, claims: claims.slice(0, MAX_RECORD_ITEMS), ...kept }
+}
+
+interface KnownBackend {
+  readonly path: BackendPath
+  readonly relation: Relation
+}
+
+const UNKNOWN: KnownBackend = { path: 'overlay', relation: 'other' }
+
+function indexBackends({ self, hosts, local, hasTunnelTo }: EntryInputs) {
+  const known = new Map<string, KnownBackend>()
+  for (const [node, { returnsTo, paths }] of hosts) {
+    const relation = returnsTo.includes(self) && hasTunnelTo(node) ? 'returning' : 'other'
+    for (const [key, path] of paths) known.set(key, { path, relation })
+  }
+  for (const [key, path] of local.ownPaths) known.set(key, { path, relation: 'same' })
+  return known
+}
