@@ -3,7 +3,6 @@
  */
 
 import type { ApiAccess } from '../../src/api/client.ts'
-import { type IngressView } from '../../src/model/ingress.ts'
 import type { DataplaneView } from '../../src/api/routes/dataplane.ts'
 import type {
   DcosHost,
@@ -33,6 +32,7 @@ import type { DataplaneKind } from '../../src/l4lb/dataplane/dataplane.ts'
 import type { SwitchResult } from '../../src/l4lb/dataplane/migration.ts'
 import type * as cluster from '../../src/model/cluster-view.ts'
 import type { ConnectReport, ConnectRequest } from '../../src/model/connect-view.ts'
+import type { IngressView } from '../../src/model/ingress.ts'
 import type { MigrationCheck, MigrationView } from '../../src/model/migration.ts'
 import type { NetworkJson } from '../../src/overlay/config.ts'
 import type { MoveResult, ProjectRequest } from '../../src/overlay/overlay.ts'

@@ -126,6 +126,18 @@ export declare class KernelWatch {
   close(): void
 }
 
+/** Shows which machines on a link of this process's namespace use one IP address. */
+export declare class NeighbourSocket {
+  /** Throws with code `INVALID_ARGUMENT`, or `SOCKET_SYSTEM` and an `errno`. */
+  static open(linkIndex: number, address: string): NeighbourSocket
+  /** Sends an Ethernet frame, or loses it if the link cannot send. */
+  send(frame: Uint8Array): void
+  /** Returns the MAC address of each machine that has claimed the address since the last call. */
+  readSenders(): Array<string>
+  /** Closes the socket. Idempotent. */
+  close(): void
+}
+
 /**
  * A handle to a network namespace. A dedicated native thread, named after the namespace, owns its
  * netlink sockets. The handle does not keep the process alive, but a pending promise does.

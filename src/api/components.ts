@@ -4,7 +4,6 @@
  */
 
 import type { Clock } from '../base/clock.ts'
-import { type Ingress } from '../ingress/ingress.ts'
 import type { HealthRegistry } from '../base/health.ts'
 import type { StateWriter } from '../base/state-dir.ts'
 import type { Table } from '../base/table.ts'
@@ -13,6 +12,7 @@ import type { OptionValue } from '../config/load.ts'
 import type { Discovery, NetworkKeeper } from '../discovery/discovery.ts'
 import type { DnsComponent } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
+import type { Ingress } from '../ingress/ingress.ts'
 import type { AddressPolicy, LoadBalancer } from '../l4lb/l4lb.ts'
 import type { RunningMigration } from '../migration/migration.ts'
 import type { RangeConflict } from '../model/cidr.ts'

@@ -70,7 +70,8 @@ const DEFINITIONS = {
     isDurable: true,
   },
   'published-ports.json': {
-    ifLost: 'The age of the claims on published ports is recovered from the other entry hosts. Without one, a contested port goes to the service that sorts first.',
+    ifLost:
+      'The age of the claims on published ports is recovered from the other entry hosts. Without one, a contested port goes to the service that sorts first.',
     minIntervalMs: 1000,
   },
   'services-hosts.json': {

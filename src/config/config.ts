@@ -3,18 +3,18 @@
  * configuration file. Validation reports all problems together, and the result is deeply frozen.
  */
 import { join } from 'node:path'
-import { INGRESS_OPTIONS, INGRESS_PREREQUISITES } from './ingress-options.ts'
-import { INGRESS_DEFAULTS, type IngressOptions } from '../ingress/config.ts'
 import { CNI_DEFAULTS, type CniOptions } from '../cni/config.ts'
 import type { DiscoveryOptions, MesosOptions } from '../discovery/config.ts'
 import { DOCKER_SOCKET, type NomadOptions, SERVICES_FILE } from '../discovery/config.ts'
 import { DNS_DEFAULTS, type DnsOptions, RESOLVER_IPS } from '../dns/config.ts'
 import { GOSSIP_DEFAULTS, type GossipOptions } from '../gossip/config.ts'
+import { INGRESS_DEFAULTS, type IngressOptions } from '../ingress/config.ts'
 import { L4LB_DEFAULTS, type L4lbOptions } from '../l4lb/config.ts'
 import type { ApiOptions } from '../model/api-options.ts'
 import type { OverlayOptions } from '../overlay/config.ts'
 import { API_PREREQUISITES, checkTlsKeyPair, parseApiOptions } from './api-options.ts'
 import { GOSSIP_OPTIONS, GOSSIP_PREREQUISITES, SEED_OPTIONS } from './gossip-options.ts'
+import { INGRESS_OPTIONS, INGRESS_PREREQUISITES } from './ingress-options.ts'
 import {
   type ConfigSources,
   collectOptions,
@@ -120,13 +120,16 @@ export function parseSelectedOptions<Part>(
 }
 
 function checkDependencies(settings: RawOptions): string[] {
-  return [...GOSSIP_PREREQUISITES, ...API_PREREQUISITES, ...NOMAD_PREREQUISITES, ...INGRESS_PREREQUISITES].flatMap(
-    ([name, needed, reason]) => {
-      const setting = settings.get(name)
-      if (setting === undefined || settings.has(needed)) return []
-      return `${setting.origin}: ${name} needs ${needed}${reason === undefined ? '' : `: ${reason}`}`
-    },
-  )
+  return [
+    ...GOSSIP_PREREQUISITES,
+    ...API_PREREQUISITES,
+    ...NOMAD_PREREQUISITES,
+    ...INGRESS_PREREQUISITES,
+  ].flatMap(([name, needed, reason]) => {
+    const setting = settings.get(name)
+    if (setting === undefined || settings.has(needed)) return []
+    return `${setting.origin}: ${name} needs ${needed}${reason === undefined ? '' : `: ${reason}`}`
+  })
 }
 
 /**

@@ -68,7 +68,8 @@ export const INGRESS_PREREQUISITES: readonly Prerequisite[] = [
 function parsePortRange(text: string): PortRange {
   const ends = text.split('-').map(parsePort)
   const [first, last] = [ends[0], ends.at(-1)]
-  if (first !== undefined && last !== undefined && first <= last && ends.length <= 2) return [first, last]
+  if (first !== undefined && last !== undefined && first <= last && ends.length <= 2)
+    return [first, last]
   return rejectValue('expected ports such as 443 or 8000-8099, without a protocol')
 }
 

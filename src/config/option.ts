@@ -4,9 +4,9 @@
  * help text and the JSON schema.
  */
 import { readFileSync, statSync } from 'node:fs'
-import { parseIp } from '../model/ip.ts'
-import { type Cidr, parseCidr, toHostPrefix } from '../model/cidr.ts'
 import { checkFileMode } from '../base/files.ts'
+import { type Cidr, parseCidr, toHostPrefix } from '../model/cidr.ts'
+import { parseIp } from '../model/ip.ts'
 
 /** The JSON Schema type names. */
 export type JsonType = 'string' | 'integer' | 'number' | 'boolean' | 'array' | 'object' | 'null'

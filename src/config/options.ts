@@ -3,8 +3,6 @@
  * balancer and DNS. `ALL_OPTIONS` combines them with the options in the `*-options.ts` files.
  */
 import { LOG_FORMATS, LOG_LEVELS, type LogFormat, type LogLevel } from '../base/log.ts'
-import { INGRESS_OPTIONS } from './ingress-options.ts'
-import { parseCidrs, parseClients } from './option.ts'
 import { DOCKER_SOCKET, SERVICES_FILE } from '../discovery/config.ts'
 import {
   type Cname,
@@ -19,7 +17,7 @@ import {
   type L4lbOptions,
   VIP_ALLOW_DEFAULTS,
 } from '../l4lb/config.ts'
-import { type Cidr, parseCidr, toHostPrefix } from '../model/cidr.ts'
+import type { Cidr } from '../model/cidr.ts'
 import { toDnsName } from '../model/dns-name.ts'
 import { parseEndpoint, parseHostName } from '../model/endpoint.ts'
 import { familyOf, type Ip, parseIp } from '../model/ip.ts'
@@ -27,12 +25,15 @@ import { parseZone } from '../model/node.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { API_OPTIONS } from './api-options.ts'
 import { GOSSIP_OPTIONS, SEED_OPTIONS } from './gossip-options.ts'
+import { INGRESS_OPTIONS } from './ingress-options.ts'
 import { MESOS_CREDENTIAL_OPTIONS, MESOS_OPTIONS } from './mesos-options.ts'
 import { NOMAD_OPTIONS } from './nomad-options.ts'
 import {
   type ConfigOption,
   enumOption,
   LIST_SCHEMA,
+  parseCidrs,
+  parseClients,
   rejectValue,
   requireNonEmpty,
   type SectionOptions,
@@ -296,7 +297,6 @@ function parseDomain(text: string): string {
   const reserved = /(^|\.)(local|localhost|mesos|spartan|zk|dcos\.directory|thisdcos\.\w+)$/
   return reserved.test(domain) ? rejectValue('that domain is reserved') : domain
 }
-
 
 function parseVipAllow(text: string): L4lbOptions['allowed'] {
   return splitCommaList(text).flatMap<L4lbOptions['allowed'][number]>(

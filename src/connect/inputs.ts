@@ -1,10 +1,10 @@
 /** What a connection test reads from the other components. The API's routes supply it. */
 import type { Clock } from '../base/clock.ts'
-import { type IngressView } from '../model/ingress.ts'
 import type { Probe, ProbeResult } from '../kernel/probe.ts'
 import type { Attachment } from '../model/attachment.ts'
 import type { BackendRecord } from '../model/backend.ts'
 import type { BackendRow, NodeRow, ServiceRow } from '../model/cluster-view.ts'
+import type { IngressView } from '../model/ingress.ts'
 import type { Ip } from '../model/ip.ts'
 import type { NodeId } from '../model/node.ts'
 import type { Protocol } from '../model/port.ts'

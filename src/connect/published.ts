@@ -1,6 +1,6 @@
 /** The step `publish` of a connection test: what the entry hosts do with an address and port. */
 import { formatList } from '../base/text.ts'
-import { type IngressView, type Publication, parsePublishTarget } from '../model/ingress.ts'
+import { type Publication, parsePublishTarget } from '../model/ingress.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import type { Destination } from './inputs.ts'
 import type { Finding } from './report.ts'
@@ -28,14 +28,19 @@ export function checkPublishedPort(
   if (floating && floating.holder === undefined) {
     const states = formatList(floating.candidates.map(({ host, state }) => `${host} (${state})`))
     const message = `No host holds the floating address ${address}. Its candidates are ${states}.`
-    return fail(`${address} has no holder`, { code: 'not-published', message, fix: 'See why: navstar status' })
+    return fail(`${address} has no holder`, {
+      code: 'not-published',
+      message,
+      fix: 'See why: navstar status',
+    })
   }
   const entry = view.entryHosts.find(({ host, addresses }) =>
     floating ? host === floating.holder : addresses.includes(address),
   )
   const wanted = view.publications.filter(
     ({ service, target }) =>
-      service.endsWith('/udp') === (protocol === 'udp') && parsePublishTarget(target)?.port === port,
+      service.endsWith('/udp') === (protocol === 'udp') &&
+      parsePublishTarget(target)?.port === port,
   )
   const here = wanted.filter(({ host }) => host === entry?.host)
   const served = here.find(({ endpoints }) => endpoints.includes(where))
@@ -48,7 +53,8 @@ export function checkPublishedPort(
   const [refused] = here
   if (refused) {
     const finding = explainRefusal(refused)
-    if (floating || !refused.refusal?.includes(where)) return fail(`${where} is not published`, finding)
+    if (floating || !refused.refusal?.includes(where))
+      return fail(`${where} is not published`, finding)
     // Another program has the port, and the test continues with it.
     report.warn(finding)
   } else if (floating) {
@@ -63,10 +69,15 @@ export function checkPublishedPort(
 export function checkPublication({ inputs, report }: Walk, id: string): void {
   const own = inputs.describeIngress().publications.filter(({ service }) => service === id)
   const [first] = own
-  if (first && own.every(({ endpoints }) => endpoints.length === 0)) report.warn(explainRefusal(first))
+  if (first && own.every(({ endpoints }) => endpoints.length === 0))
+    report.warn(explainRefusal(first))
 }
 
-function explainRefusal({ service, host, refusal = 'that address has another IP version' }: Publication): Finding {
+function explainRefusal({
+  service,
+  host,
+  refusal = 'that address has another IP version',
+}: Publication): Finding {
   return {
     code: 'not-published',
     message: `${service} is not published${host && ` on ${host}`}: ${refusal}.`,
@@ -74,7 +85,10 @@ function explainRefusal({ service, host, refusal = 'that address has another IP 
   }
 }
 
-function warnOfMasquerading({ report }: Pick<Walk, 'report'>, { service, masqueraded }: Publication): void {
+function warnOfMasquerading(
+  { report }: Pick<Walk, 'report'>,
+  { service, masqueraded }: Publication,
+): void {
   for (const { backend, reason } of masqueraded.slice(0, 1))
     report.warn({
       code: 'masqueraded',

@@ -4,9 +4,6 @@
  * also examined on its own node. No probe sends data to a TCP server.
  */
 import * as v from 'valibot'
-import { formatServiceId } from '../model/vip.ts'
-import { parseTarget } from './target.ts'
-import { checkPublication, checkPublishedPort } from './published.ts'
 import { NavstarError } from '../base/errors.ts'
 import { formatCount, formatList } from '../base/text.ts'
 import { createPing, findPathMtu, testPathMtu } from '../kernel/path-mtu.ts'
@@ -17,7 +14,7 @@ import type { ConnectReport } from '../model/connect-view.ts'
 import { familyOf, type Ip, isLoopback } from '../model/ip.ts'
 import type { NodeId } from '../model/node.ts'
 import { parseTaskKey } from '../model/task.ts'
-import { formatEndpoint, type Service } from '../model/vip.ts'
+import { formatEndpoint, formatServiceId, type Service } from '../model/vip.ts'
 import {
   type BackendEvidence,
   describeError,
@@ -27,9 +24,10 @@ import {
 import type { ConnectInputs, Destination, PolicyVerdict } from './inputs.ts'
 import { inspectionSchema } from './inspection.ts'
 import type { Client } from './namespaces.ts'
+import { checkPublication, checkPublishedPort } from './published.ts'
 import { type Finding, ReportBuilder } from './report.ts'
 import { ClientResolver, readResolverConfig } from './resolver.ts'
-import { resolveTarget, selectService, type Target, type Walk } from './target.ts'
+import { parseTarget, resolveTarget, selectService, type Target, type Walk } from './target.ts'
 
 /** Long enough for one retransmission of the SYN, which follows after 1 s (RFC 6298 §2.1). */
 const TCP_TIMEOUT_MS = 1500
@@ -127,14 +125,17 @@ async function testAddresses(
   const attempt = `connect to ${name}`
   const cause = 'it is no service of the cluster'
   const [first] = addresses
-  const published = first && port ? checkPublishedPort(walk, { address: first, port, protocol }) : undefined
+  const published =
+    first && port ? checkPublishedPort(walk, { address: first, port, protocol }) : undefined
   if (published === false) return
-  if (!mayLeaveServices && !published) throw new NavstarError('ADMIN_TOKEN_NEEDED', { attempt, cause })
+  if (!mayLeaveServices && !published)
+    throw new NavstarError('ADMIN_TOKEN_NEEDED', { attempt, cause })
   if (port === undefined) {
     const hint = `Add the port, for example: navstar connect ${name}:80`
     throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt, cause, hint })
   }
-  if (first && published) return testPublishedPort(walk, { address: first, port, protocol }, published)
+  if (first && published)
+    return testPublishedPort(walk, { address: first, port, protocol }, published)
   walk.report.step('vip', 'ok', `${addresses[0]} is no VIP, so the client connects directly`)
   const family = familyOf(addresses[0] as Ip)
   const backends = addresses
@@ -154,9 +155,17 @@ async function testPublishedPort(walk: Walk, destination: Destination, id: strin
   const result = await connect(inputs, walk.namespacePath, destination)
   if (result.error === undefined) return report.step('connect', 'ok', `${where} accepts`)
   const isSilent = isSilentUdp(destination, result)
-  report.step('connect', isSilent ? 'warning' : 'failed', `${where}: ${describeError(result.error)}`)
-  const vips = [...inputs.services()].filter((each) => !each.aliasOf && formatServiceId(each) === id)
-  const addresses = vips.map(({ address }) => address).filter((each) => familyOf(each) === familyOf(destination.address))
+  report.step(
+    'connect',
+    isSilent ? 'warning' : 'failed',
+    `${where}: ${describeError(result.error)}`,
+  )
+  const vips = [...inputs.services()].filter(
+    (each) => !each.aliasOf && formatServiceId(each) === id,
+  )
+  const addresses = vips
+    .map(({ address }) => address)
+    .filter((each) => familyOf(each) === familyOf(destination.address))
   const target = parseTarget(id)
   await testService(walk, await selectService(walk, target, { vip: target.name, addresses }))
   if (isSilent || report.hasFailed) return

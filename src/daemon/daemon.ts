@@ -4,8 +4,6 @@
  */
 
 import { existsSync } from 'node:fs'
-import { listPortUses } from './ingress.ts'
-import { type Ingress, startIngress, watchEntryAddresses } from '../ingress/ingress.ts'
 import { hostname, networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import { Registry } from 'prom-client'
@@ -47,6 +45,7 @@ import {
 import { startFirewall } from '../firewall/firewall.ts'
 import { type Gossip, PeerStateDetector, startGossip } from '../gossip/gossip.ts'
 import { HostWatcher } from '../host/host.ts'
+import { type Ingress, startIngress, watchEntryAddresses } from '../ingress/ingress.ts'
 import { OVERLAY_PINS } from '../kernel/bpf.ts'
 import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
 import { BRIDGE_PREFIXES, readOwnLinks } from '../kernel/host-links.ts'
@@ -68,6 +67,7 @@ import { DrainStore, startMonitor, toPathProbes } from '../monitor/monitor.ts'
 import { widenVtepRange } from '../overlay/config.ts'
 import { toFailureSources } from './client-failures.ts'
 import { isHeapLarge, releaseStartupGarbage } from './heap-growth.ts'
+import { listPortUses } from './ingress.ts'
 import { daemonMetrics, healthMetrics, registerProcess } from './metrics.ts'
 import { toMigratingNode } from './migration.ts'
 import type { Networking, NetworkingInputs } from './overlay.ts'
@@ -196,7 +196,10 @@ async function examineHost(ctx: DaemonContext, configured: DaemonConfig) {
   const api = await bindApiServer(ctx, inPhase.api)
   const hostAddresses = await HostWatcher.open(ctx, toHostOptions(inPhase))
   const isEntryAddress = watchEntryAddresses(ctx, inPhase.ingress, hostAddresses.links)
-  const config = { ...inPhase, l4lb: { ...inPhase.l4lb, rangesInUse: hostAddresses.inUse, isEntryAddress } }
+  const config = {
+    ...inPhase,
+    l4lb: { ...inPhase.l4lb, rangesInUse: hostAddresses.inUse, isEntryAddress },
+  }
   const selection = await chooseDataplane(ctx, config)
   const hasNftables = selection.probes.some(({ kind, isUsable }) => kind === 'nftables' && isUsable)
   const migration =

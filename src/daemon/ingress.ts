@@ -2,8 +2,8 @@
 import { listOwnPorts } from '../config/addresses.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import type { Discovery } from '../discovery/discovery.ts'
-import type { PortUse } from '../model/ingress.ts'
 import { mappingAddressOf } from '../model/attachment.ts'
+import type { PortUse } from '../model/ingress.ts'
 import type { Networking } from './overlay.ts'
 
 /** Lists the host's ports that are in use even without a listening socket. */

@@ -11,8 +11,6 @@
  * link. It therefore exists on such a host even without the option, but leaves the VIPs open.
  */
 import type { DaemonContext } from '../base/context.ts'
-import { SERVICE_MARK, setCtMark } from '../kernel/marks.ts'
-import { declareEndpointSet, encodeEndpoint } from '../kernel/nftables-expr.ts'
 import type { NavstarError } from '../base/errors.ts'
 import { createReconciler, type Reconcilable } from '../base/reconciler.ts'
 import {
@@ -25,6 +23,7 @@ import {
   readLinks,
   UPLINKS_SET,
 } from '../kernel/host-links.ts'
+import { SERVICE_MARK, setCtMark } from '../kernel/marks.ts'
 import type { NetNamespace } from '../kernel/namespace.ts'
 import type { NftSetSpec } from '../kernel/nftables.ts'
 import {
@@ -33,6 +32,8 @@ import {
   COUNT_AND_DROP,
   CT_STATE,
   CT_STATUS,
+  declareEndpointSet,
+  encodeEndpoint,
   FIRST_REGISTER,
   filterHook,
   gotoChain,

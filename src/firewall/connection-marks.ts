@@ -7,8 +7,6 @@
  * a container link. Its chain has the type `nat`, so it sees only the first packet of a connection.
  */
 import type { DaemonContext } from '../base/context.ts'
-import { SERVICE_MARK, setCtMark } from '../kernel/marks.ts'
-import { declareEndpointSet, encodeEndpoint } from '../kernel/nftables-expr.ts'
 import type { NavstarError } from '../base/errors.ts'
 import { createReconciler, type Reconcilable, type Reconciler } from '../base/reconciler.ts'
 import {
@@ -20,22 +18,21 @@ import {
   readLinks,
   UPLINKS_SET,
 } from '../kernel/host-links.ts'
+import { SERVICE_MARK, setCtMark } from '../kernel/marks.ts'
 import type { NetNamespace } from '../kernel/namespace.ts'
 import type { NftOperation, NftSetSpec } from '../kernel/nftables.ts'
 import {
   addressToHex,
-  concatNftTypes,
-  FIRST_REGISTER,
+  declareEndpointSet,
+  encodeEndpoint,
   gotoChain,
   loadIp,
   loadServiceKey,
   lookupInSet,
   matchCidr,
   matchFamily,
-  NFT_DATA_TYPES,
   NFT_FAMILIES,
   type NftRule,
-  uint32ToHex,
 } from '../kernel/nftables-expr.ts'
 import {
   ManagedNftTable,
@@ -46,7 +43,6 @@ import {
 import { hasNftables } from '../kernel/owned.ts'
 import { type Cidr, cidrContains } from '../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
-import { protocolToNumber } from '../model/port.ts'
 import type { ServiceAddress } from '../model/vip.ts'
 import type { FilterChain } from './host-table.ts'
 import { type TrafficSources, watchUnusedVipPrefixes } from './rules.ts'
@@ -210,7 +206,13 @@ function declareTable(vipRanges: readonly Cidr[]): NftTableSpec {
     const destination = loadIp(family, 'destination')
     // An address of the host may lie in a VIP range, and must stay behind the firewall.
     const isNotHost = [destination, { ...lookupInSet(`host${family}`), isInverted: true }]
-    return [...matchFamily(family), destination, ...matchCidr(range), ...isNotHost, ...setCtMark(SERVICE_MARK)]
+    return [
+      ...matchFamily(family),
+      destination,
+      ...matchCidr(range),
+      ...isNotHost,
+      ...setCtMark(SERVICE_MARK),
+    ]
   })
   return {
     name: MARKS_TABLE,
@@ -233,4 +235,3 @@ function declareSets(family: IpFamily): Record<string, NftSetSpec> {
     [`host${family}`]: { keyLength: addressBytes, keyType: addressType },
   }
 }
-

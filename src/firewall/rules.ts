@@ -4,10 +4,9 @@
  */
 
 import type { Scope } from '../base/scope.ts'
-import { type Mac } from '../model/mac.ts'
-import { SERVICE_MARK } from '../kernel/marks.ts'
 import type { Table, TableChange } from '../base/table.ts'
 import { BRIDGE_PREFIXES, type HostLink } from '../kernel/host-links.ts'
+import { SERVICE_MARK } from '../kernel/marks.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import {
   anyPrefixOverlaps,
@@ -19,7 +18,9 @@ import {
   type RangeInUse,
   subtractCidrs,
 } from '../model/cidr.ts'
+import type { Alias } from '../model/ingress.ts'
 import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
+import type { Mac } from '../model/mac.ts'
 import type { Network, NetworkName } from '../model/network.ts'
 import type { Member, NodeId } from '../model/node.ts'
 import { type Service, type ServiceAddress, type ServiceKey, serviceKeyOf } from '../model/vip.ts'
@@ -280,7 +281,7 @@ export interface FirewallInputs extends TrafficSources {
   readonly nodeIp: () => Ip | undefined
   readonly links?: Table<string, HostLink>
   /** The addresses and ports that this host publishes, by their key. */
-  readonly published?: Table<ServiceKey, unknown>
+  readonly published?: Table<ServiceKey, Alias>
   /** The VTEPs of the entry hosts that send outside clients to local backends. */
   readonly entryMacs?: Table<NodeId, Mac>
   /** Absent without an overlay. */
@@ -381,7 +382,8 @@ export function watchTraffic(
   })
   const recheckServices = watch(
     services,
-    ({ address, aliasOf }) => !aliasOf && !vipPrefixes().some((range) => cidrContains(range, address)),
+    ({ address, aliasOf }) =>
+      !aliasOf && !vipPrefixes().some((range) => cidrContains(range, address)),
   )
   // A rule for a host-local backend would open it to every neighbour that routes its address.
   watch(

@@ -1,6 +1,6 @@
+import { formatList } from '../base/text.ts'
 import type { Cidr } from '../model/cidr.ts'
 import { formatCidr } from '../model/cidr.ts'
-import { formatList } from '../base/text.ts'
 import type { Ip } from '../model/ip.ts'
 
 /** The first and the last port. */

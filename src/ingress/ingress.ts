@@ -13,7 +13,12 @@ import type { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
 import { type HostLink, mayChangeLinks, readLinks } from '../kernel/host-links.ts'
 import { type NetNamespace, openNamespace } from '../kernel/namespace.ts'
-import { findOwnedRoutes, findOwnedTable, type OwnedObjects, toOwnedObject } from '../kernel/owned.ts'
+import {
+  findOwnedRoutes,
+  findOwnedTable,
+  type OwnedObjects,
+  toOwnedObject,
+} from '../kernel/owned.ts'
 import type { IngressView } from '../model/ingress.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Mac } from '../model/mac.ts'
@@ -28,7 +33,6 @@ import { INGRESS_PROTOCOL } from './routes.ts'
 import { INGRESS_TABLE } from './ruleset.ts'
 import { type IngressInputs, IngressSync } from './sync.ts'
 import { describeFloating, describeIngress, type Entry } from './view.ts'
-
 
 export interface Ingress {
   readonly records: readonly RecordSource[]
@@ -64,7 +68,12 @@ export async function startIngress(
   }
   const requests = trackPublished(ctx, l4lb.services, (isNew) => (isNew ? refresh() : wake()))
   const backends = trackPublished(ctx, l4lb.localBackends, (isNew) => (isNew ? refresh() : wake()))
-  const floating = startFloating(ctx, options, { kernel, records, inputs, listServed: () => sync.servedFloating })
+  const floating = startFloating(ctx, options, {
+    kernel,
+    records,
+    inputs,
+    listServed: () => sync.servedFloating,
+  })
   const tracked = { records, requests, backends, floating }
   const sync: IngressSync = new IngressSync(ctx, options, { kernel, tracked }, inputs)
   const loop = createReconciler(ctx, sync, {
@@ -81,7 +90,9 @@ export async function startIngress(
     records.backends.onChange(() => options.ports.length > 0 && wake()),
     floating?.statuses.onChange(wake),
     tunnel?.networks.onChange(wake),
-    tunnel?.peers.onChange(({ keys }) => (entryNodes().some((node) => keys.has(node)) ? refresh() : wake())),
+    tunnel?.peers.onChange(({ keys }) =>
+      entryNodes().some((node) => keys.has(node)) ? refresh() : wake(),
+    ),
     ...[l4lb.backends, l4lb.localBackends].map((table) => onComplete(table, () => loop.wake())),
   ]
   for (const unsubscribe of subscriptions) if (unsubscribe) scope.defer(unsubscribe)
@@ -93,7 +104,8 @@ export async function startIngress(
     if (isWatching) return
     isWatching = true
     kernel.watch((event) => {
-      if (event.kind === 'nftables' || event.kind === 'chains') loop.invalidate(`table ${event.subject}`)
+      if (event.kind === 'nftables' || event.kind === 'chains')
+        loop.invalidate(`table ${event.subject}`)
       else if (mayChangeLinks(event)) refresh()
     })
   })
@@ -114,7 +126,9 @@ export async function startIngress(
     records: [{ kinds: [RECORD_KINDS.ingress], records: records.own }],
     entryMacs: sync.entryMacs,
     describe: (nameOf) => {
-      const asked = [...requests.values()].map((each) => [formatServiceId(each), each.options?.publish ?? ''] as const)
+      const asked = [...requests.values()].map(
+        (each) => [formatServiceId(each), each.options?.publish ?? ''] as const,
+      )
       return describeIngress(listEntries(nameOf), new Map(asked))
     },
   }
@@ -142,7 +156,10 @@ function trackPublished<Key extends string, Row extends { readonly options?: Vip
   return tracked
 }
 
-function onComplete<Key extends string, Row>(table: Table<Key, Row>, listener: () => void): () => void {
+function onComplete<Key extends string, Row>(
+  table: Table<Key, Row>,
+  listener: () => void,
+): () => void {
   const unsubscribe = table.onChange(({ snapshot }) => {
     if (!snapshot.isComplete) return
     unsubscribe()
@@ -172,7 +189,10 @@ function startFloating(
       isDrained: inputs.isDrained,
       isInMinority: () => {
         const all = [...members.snapshot.rows.values()].filter(({ state }) => state !== 'left')
-        return 2 * all.filter(({ state }) => state === 'alive' || state === 'unmanaged').length < all.length
+        return (
+          2 * all.filter(({ state }) => state === 'alive' || state === 'unmanaged').length <
+          all.length
+        )
       },
     },
     listCandidates: (address) =>
@@ -180,7 +200,9 @@ function startFloating(
         const state = floating.find((each) => each.address === address)?.state
         if (state === undefined) return []
         const isUsable = state !== 'unusable' && state !== 'foreign'
-        return [{ macs, isEligible: isEligible && isUsable && isAlive(node), isEarlier: node < self }]
+        return [
+          { macs, isEligible: isEligible && isUsable && isAlive(node), isEarlier: node < self },
+        ]
       }),
   })
 }
@@ -222,7 +244,8 @@ export function watchEntryAddresses(
   if (options.ports.length === 0) return undefined
   const known = new Set([...options.floating, ...options.addresses])
   const read = () => {
-    for (const address of listLinkAddresses(options, links.snapshot.rows.values())) known.add(address)
+    for (const address of listLinkAddresses(options, links.snapshot.rows.values()))
+      known.add(address)
   }
   read()
   scope.defer(links.onChange(read))

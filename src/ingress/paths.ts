@@ -28,7 +28,8 @@ export function findPath(
 function findObstacle({ address, protocol }: BackendRecord, task: Task): BackendPath | undefined {
   const isOfFamily = (each: Ip) => familyOf(each) === familyOf(address)
   const primary = task.primaryAddresses?.filter(isOfFamily)
-  if (primary === undefined) return task.addresses.filter(isOfFamily).length > 1 ? 'unrouted' : undefined
+  if (primary === undefined)
+    return task.addresses.filter(isOfFamily).length > 1 ? 'unrouted' : undefined
   if (primary.includes(address)) return undefined
   if (primary.some((each) => task.addresses.includes(each))) return 'secondary'
   if (primary.length === 0) return 'unrouted'

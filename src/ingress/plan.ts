@@ -1,5 +1,6 @@
 /** Computes what the kernel, the load balancer and the peers need for published ports. It performs no I/O. */
 import { DCOS_LINKS, type HostLink, isContainerLink, listSubnets } from '../kernel/host-links.ts'
+import type { ENTRY_MARKS } from '../kernel/marks.ts'
 import type { BackendRecord } from '../model/backend.ts'
 import { type Cidr, cidrContains, toHostPrefix } from '../model/cidr.ts'
 import type { Alias } from '../model/ingress.ts'
@@ -18,7 +19,12 @@ import {
 import type { IngressOptions } from './config.ts'
 import { findPath, type Relation, whyMasqueraded } from './paths.ts'
 import type { Assignment } from './ports.ts'
-import { type BackendPath, type BackendsRecord, type EntryRecord, MAX_RECORD_ITEMS } from './records.ts'
+import {
+  type BackendPath,
+  type BackendsRecord,
+  type EntryRecord,
+  MAX_RECORD_ITEMS,
+} from './records.ts'
 
 const SCOPE_UNIVERSE = 0
 const MAX_LISTED_BACKENDS = 3
@@ -27,7 +33,10 @@ const MAX_LISTED_BACKENDS = 3
 export function listLinkAddresses(options: IngressOptions, links: Iterable<HostLink>): Ip[] {
   const isPublic = ({ name, role }: HostLink) =>
     options.links?.includes(name) ??
-    (role !== 'container' && role !== 'overlay' && name !== DCOS_LINKS.vips && name !== DCOS_LINKS.dns)
+    (role !== 'container' &&
+      role !== 'overlay' &&
+      name !== DCOS_LINKS.vips &&
+      name !== DCOS_LINKS.dns)
   return [...links]
     .filter(isPublic)
     .flatMap(({ addresses }) => addresses)
@@ -104,39 +113,57 @@ export interface EntryPlan {
 export function planEntry(inputs: EntryInputs): EntryPlan {
   const known = indexBackends(inputs)
   const aliases = new Map<ServiceKey, Alias>()
-  const kept = { routed: [] as ServiceAddress[], tunnelled: [] as ServiceAddress[] }
-  const planSource = (source: ServiceKey) => {
-    const { backends = [], protocol = 'tcp' } = inputs.services.get(source) ?? {}
-    const excluded: string[] = []
-    const masqueraded: { backend: string; reason: string }[] = []
-    for (const { address, port } of backends) {
-      const endpoint = { address, port, protocol }
-      const backend = formatEndpoint(endpoint)
-      const { path, relation } = known.get(serviceKeyOf(endpoint)) ?? UNKNOWN
-      const reason = inputs.isIpvs ? 'the entry host uses IPVS' : whyMasqueraded(path, relation)
-      if (path === 'secondary') excluded.push(backend)
-      else if (reason !== undefined) masqueraded.push({ backend, reason })
-      else kept[path === 'host' && relation !== 'same' ? 'tunnelled' : 'routed'].push(endpoint)
-    }
-    return { alias: { source, excluded }, masqueraded }
-  }
+  const all: PlannedBackend[] = []
   const claims = inputs.assignments.map(({ service, target, sinceMs, endpoints, refusal }) => {
-    const bySource = Map.groupBy(endpoints, ([, source]) => source)
-    const masqueraded = [...bySource].flatMap(([source, own]) => {
-      const planned = planSource(source)
-      for (const [key] of own) aliases.set(key, planned.alias)
-      return planned.masqueraded
-    })
+    const backends = [...Map.groupBy(endpoints, ([, source]) => source)].flatMap(
+      ([source, own]) => {
+        const planned = planBackends(inputs.services.get(source), known, inputs.isIpvs)
+        const excluded = planned.filter(({ route }) => route === 'excluded').map(formatEndpoint)
+        for (const [key] of own) aliases.set(key, { source, excluded })
+        return planned
+      },
+    )
+    all.push(...backends)
+    const masqueraded = backends.flatMap(({ reason, ...backend }) =>
+      reason === undefined ? [] : { backend: formatEndpoint(backend), reason },
+    )
     return {
       service,
       target,
       sinceMs,
       endpoints: [...endpoints.keys()].map((key) => formatEndpoint(parseServiceKey(key))),
-      ...(refusal !== undefined && { refusal }),
+      refusal,
       masqueraded: masqueraded.slice(0, MAX_LISTED_BACKENDS),
     }
   })
-  return { aliases, claims: claims.slice(0, MAX_RECORD_ITEMS), ...kept }
+  return {
+    aliases,
+    claims: claims.slice(0, MAX_RECORD_ITEMS),
+    routed: all.filter(({ route }) => route === 'routed'),
+    tunnelled: all.filter(({ route }) => route === 'tunnelled'),
+  }
+}
+
+interface PlannedBackend extends ServiceAddress {
+  readonly route: keyof typeof ENTRY_MARKS | 'excluded'
+  /** Why it is masqueraded. */
+  readonly reason?: string
+}
+
+function planBackends(
+  service: Service | undefined,
+  known: ReadonlyMap<string, KnownBackend>,
+  isIpvs: boolean,
+): readonly PlannedBackend[] {
+  if (service === undefined) return []
+  return service.backends.map(({ address, port }) => {
+    const endpoint = { address, port, protocol: service.protocol }
+    const { path, relation } = known.get(serviceKeyOf(endpoint)) ?? UNKNOWN
+    if (path === 'secondary') return { ...endpoint, route: 'excluded' }
+    const reason = isIpvs ? 'the entry host uses IPVS' : whyMasqueraded(path, relation)
+    if (reason !== undefined) return { ...endpoint, route: 'masqueraded', reason }
+    return { ...endpoint, route: path === 'host' && relation !== 'same' ? 'tunnelled' : 'routed' }
+  })
 }
 
 interface KnownBackend {

@@ -7,14 +7,15 @@
  * published port does not get it.
  */
 import * as v from 'valibot'
-import { type PortUse } from '../model/ingress.ts'
-import { DEFAULT_PUBLISH_RETRY_SECONDS, parsePublishTarget } from '../model/ingress.ts'
+import {
+  DEFAULT_PUBLISH_RETRY_SECONDS,
+  type PortUse,
+  parsePublishTarget,
+} from '../model/ingress.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
-import type { Protocol } from '../model/port.ts'
 import {
   formatEndpoint,
   formatServiceId,
-  parseServiceKey,
   type Service,
   type ServiceAddress,
   type ServiceKey,
@@ -99,7 +100,8 @@ export class PortAssigner {
 
   /** Returns the claims, oldest first, with what each gets. */
   assign(inputs: PortInputs): readonly Assignment[] {
-    this.#updateClaims(inputs)
+    this.#addClaims(inputs)
+    this.#expireClaims(inputs)
     for (const [key, { endMs }] of this.#taken) if (endMs <= inputs.nowMs) this.#taken.delete(key)
     const owners = new Map<ServiceKey, string>()
     return [...this.#claims.values()]
@@ -107,26 +109,23 @@ export class PortAssigner {
       .map((claim) => this.#assignClaim(claim, owners, inputs))
   }
 
-  #updateClaims({ requests, exists, peerClaims, nowMs, wallMs }: PortInputs): void {
+  #addClaims({ requests, peerClaims, nowMs, wallMs }: PortInputs): void {
     // A new claim is the youngest even if the clock has been set back.
     const known = [...this.#claims.values(), ...peerClaims]
     const sinceMs = known.reduce((latest, each) => Math.max(latest, each.sinceMs + 1), wallMs)
-    const current = new Set(requests)
     for (const service of requests) {
       const named = { service: formatServiceId(service), target: service.options?.publish ?? '' }
       if (!isInRanges(this.#allowed, parsePublishTarget(named.target)?.port ?? 0)) continue
       const endMs = nowMs + Math.max(HOLD_MS, 1000 * (service.options?.retrySeconds ?? 0))
-      const claim = this.#claims.get(idOf(named)) ?? { ...named, sinceMs, endMs, sources: new Map() }
+      const claim = this.#claims.get(idOf(named)) ?? {
+        ...named,
+        sinceMs,
+        endMs,
+        sources: new Map(),
+      }
       claim.endMs = endMs
       claim.sources.set(serviceKeyOf(service), { service, endMs })
       this.#claims.set(idOf(named), claim)
-    }
-    for (const [id, claim] of this.#claims) {
-      const hadSources = claim.sources.size > 0
-      for (const [key, { service, endMs }] of claim.sources) {
-        if (!current.has(service) && (endMs <= nowMs || exists(key))) claim.sources.delete(key)
-      }
-      if (claim.endMs <= nowMs || (hadSources && claim.sources.size === 0)) this.#claims.delete(id)
     }
     for (const peer of peerClaims) {
       const own = this.#claims.get(idOf(peer))
@@ -134,34 +133,62 @@ export class PortAssigner {
     }
   }
 
+  /** A claim ends at once if its service still exists, but no longer asks for the port. */
+  #expireClaims({ requests, exists, nowMs }: PortInputs): void {
+    const current = new Set(requests)
+    for (const [id, claim] of this.#claims) {
+      const ended = [...claim.sources].filter(
+        ([key, { service, endMs }]) => !current.has(service) && (endMs <= nowMs || exists(key)),
+      )
+      for (const [key] of ended) claim.sources.delete(key)
+      if (claim.sources.size === 0 && (ended.length > 0 || claim.endMs <= nowMs))
+        this.#claims.delete(id)
+    }
+  }
+
   #assignClaim(claim: LiveClaim, owners: Map<ServiceKey, string>, inputs: PortInputs): Assignment {
     const { service, target, sinceMs } = claim
     const sources = [...claim.sources.values()].map((each) => each.service)
     const wanted = listEndpoints(claim, inputs.addresses)
-    const endpoints = new Map<ServiceKey, ServiceKey>()
-    let [refusal, conflict]: (string | undefined)[] = []
-    for (const key of wanted) {
-      const endpoint = parseServiceKey(key)
-      const where = formatEndpoint(endpoint)
+    const verdicts = wanted.flatMap((endpoint) => {
+      const key = serviceKeyOf(endpoint)
       const senior = owners.get(key)
-      if (senior === undefined) owners.set(key, service)
-      const source = sources.findLast(({ address }) => familyOf(address) === familyOf(endpoint.address))
-      if (source === undefined) continue
-      // Connections to the backend would otherwise be balanced a second time.
-      if (source.backends.some((each) => formatEndpoint(each.published ?? each) === where)) {
-        refusal ??= `its own backend answers at ${where}`
-        continue
-      }
-      const user = senior === undefined ? this.#findUser(endpoint, inputs) : undefined
-      const isKept = senior === undefined && (user === undefined || inputs.isServed(endpoint))
-      if (isKept) endpoints.set(key, serviceKeyOf(source))
-      if (isKept && user) conflict ??= `${user} gets no connections at ${where}, where ${service} is published`
-      if (isKept) continue
-      refusal = `PORT_TAKEN: ${where} belongs to ${senior ?? user}`
-      conflict = `${service} is not published at ${where}, which belongs to ${senior ?? user}`
+      owners.set(key, senior ?? service)
+      const source = sources.findLast(
+        ({ address }) => familyOf(address) === familyOf(endpoint.address),
+      )
+      return source ? { key, source, ...this.#judge(endpoint, { source, senior }, inputs) } : []
+    })
+    const granted = verdicts.filter(({ refusal }) => refusal === undefined)
+    const absence = verdicts.length === 0 ? explainAbsence(claim, wanted.length > 0) : undefined
+    return {
+      service,
+      target,
+      sinceMs,
+      endpoints: new Map(granted.map(({ key, source }) => [key, serviceKeyOf(source)])),
+      refusal: verdicts.find(({ refusal }) => refusal)?.refusal ?? absence,
+      conflict: verdicts.find(({ conflict }) => conflict)?.conflict,
     }
-    if (endpoints.size === 0) refusal ??= explainAbsence(claim, wanted.length > 0)
-    return { service, target, sinceMs, endpoints, refusal, conflict }
+  }
+
+  /** @param senior the service with an older claim on the endpoint */
+  #judge(
+    endpoint: ServiceAddress,
+    { source, senior }: { readonly source: Service; readonly senior: string | undefined },
+    inputs: PortInputs,
+  ): Pick<Assignment, 'refusal' | 'conflict'> {
+    const [service, where] = [formatServiceId(source), formatEndpoint(endpoint)]
+    // Connections to the backend would otherwise be balanced a second time.
+    if (source.backends.some((each) => formatEndpoint(each.published ?? each) === where))
+      return { refusal: `its own backend answers at ${where}` }
+    const owner = senior ?? this.#findUser(endpoint, inputs)
+    if (owner === undefined) return {}
+    if (senior === undefined && inputs.isServed(endpoint))
+      return { conflict: `${owner} gets no connections at ${where}, where ${service} is published` }
+    return {
+      refusal: `PORT_TAKEN: ${where} belongs to ${owner}`,
+      conflict: `${service} is not published at ${where}, which belongs to ${owner}`,
+    }
   }
 
   #findUser(endpoint: ServiceAddress, inputs: PortInputs): string | undefined {
@@ -178,13 +205,13 @@ function idOf({ service, target }: Omit<Claim, 'sinceMs'>): string {
   return `${service} ${target}`
 }
 
-function listEndpoints({ service, target }: Claim, addresses: readonly Ip[]): ServiceKey[] {
+function listEndpoints({ service, target }: Claim, addresses: readonly Ip[]): ServiceAddress[] {
   const parsed = parsePublishTarget(target)
   if (parsed === undefined) return []
   const protocol = service.endsWith('/udp') ? 'udp' : 'tcp'
   return addresses
     .filter((address) => (parsed.address ?? address) === address)
-    .map((address) => serviceKeyOf({ address, port: parsed.port, protocol }))
+    .map((address) => ({ address, port: parsed.port, protocol }))
 }
 
 function covers({ protocol, port, address }: PortUse, endpoint: ServiceAddress): boolean {

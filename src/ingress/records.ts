@@ -35,7 +35,15 @@ export const MAX_RECORD_ITEMS = 1024
  * - `secondary`: not at all, because the same container is a backend on the network of its default route.
  * - The others need masquerading; `paths.ts` has the reasons.
  */
-const PATHS = ['overlay', 'host', 'local', 'secondary', 'underlay', 'multihomed', 'unrouted'] as const
+const PATHS = [
+  'overlay',
+  'host',
+  'local',
+  'secondary',
+  'underlay',
+  'multihomed',
+  'unrouted',
+] as const
 
 export type BackendPath = (typeof PATHS)[number]
 
@@ -128,7 +136,9 @@ export class IngressRecords {
 
   #decode<Schema extends v.GenericSchema>(id: GossipRecordId, schema: Schema) {
     return this.#guard.decode(id, this.#gossip.records.snapshot.rows.get(id), (record) =>
-      record.schema === SCHEMA ? parseJson(schema, Buffer.from(record.value).toString()) : undefined,
+      record.schema === SCHEMA
+        ? parseJson(schema, Buffer.from(record.value).toString())
+        : undefined,
     )
   }
 }

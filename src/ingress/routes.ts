@@ -97,7 +97,9 @@ export function buildRouting(inputs: RoutingInputs): Routing {
       if (gateway === undefined) return []
       const destination = family === 4 ? '0.0.0.0/0' : '::/0'
       const via = { gateway, linkIndex: tunnelIndex, isOnlink: true }
-      return [{ destination, ...via, table: FIRST_TABLE + number, protocol, scope: 0, type: UNICAST }]
+      return [
+        { destination, ...via, table: FIRST_TABLE + number, protocol, scope: 0, type: UNICAST },
+      ]
     }),
   )
   return {
@@ -108,7 +110,11 @@ export function buildRouting(inputs: RoutingInputs): Routing {
 
 /** Returns the operations that turn `observed` into `desired`. */
 export function diffRouting(desired: Routing, observed: Routing): readonly RouteOperation[] {
-  const without = <Item>(all: readonly Item[], others: readonly Item[], key: (item: Item) => string) => {
+  const without = <Item>(
+    all: readonly Item[],
+    others: readonly Item[],
+    key: (item: Item) => string,
+  ) => {
     const keys = new Set(others.map(key))
     return all.filter((each) => !keys.has(key(each)))
   }
@@ -117,9 +123,17 @@ export function diffRouting(desired: Routing, observed: Routing): readonly Route
   const routeKey = ({ destination, gateway, linkIndex, table }: Route) =>
     [destination, gateway, linkIndex, table].join()
   return [
-    ...without(observed.rules, desired.rules, ruleKey).map((rule) => ({ kind: 'deleteRule', rule }) as const),
-    ...without(observed.routes, desired.routes, routeKey).map((route) => ({ kind: 'deleteRoute', route }) as const),
-    ...without(desired.routes, observed.routes, routeKey).map((route) => ({ kind: 'addRoute', route }) as const),
-    ...without(desired.rules, observed.rules, ruleKey).map((rule) => ({ kind: 'addRule', rule }) as const),
+    ...without(observed.rules, desired.rules, ruleKey).map(
+      (rule) => ({ kind: 'deleteRule', rule }) as const,
+    ),
+    ...without(observed.routes, desired.routes, routeKey).map(
+      (route) => ({ kind: 'deleteRoute', route }) as const,
+    ),
+    ...without(desired.routes, observed.routes, routeKey).map(
+      (route) => ({ kind: 'addRoute', route }) as const,
+    ),
+    ...without(desired.rules, observed.rules, ruleKey).map(
+      (rule) => ({ kind: 'addRule', rule }) as const,
+    ),
   ]
 }

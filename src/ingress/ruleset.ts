@@ -16,13 +16,7 @@
  * - `remember` copies the zone to the mark, which `routes.ts` routes back to that entry host.
  */
 import { matchContainerLinks, UPLINKS_SET } from '../kernel/host-links.ts'
-import {
-  ENTRY_MARKS,
-  INGRESS_MASK,
-  matchCtMark,
-  SERVICE_MARK,
-  setCtMark,
-} from '../kernel/marks.ts'
+import { ENTRY_MARKS, INGRESS_MASK, matchCtMark, SERVICE_MARK, setCtMark } from '../kernel/marks.ts'
 import type { NftExpression, NftHook, NftSetSpec } from '../kernel/nftables.ts'
 import {
   ACCEPT,
@@ -136,7 +130,11 @@ export function declareTable({ options, returnRoutes, tunnelMtu }: RuleInputs): 
       ...PREFIX_SETS.map((set) => [set, { keyLength, keyType, isInterval: true }] as const),
     ].map(([set, spec]) => [`${set}${family}`, spec])
   })
-  return { name: INGRESS_TABLE, sets: { uplinks: UPLINKS_SET, ...Object.fromEntries(sets) }, chains }
+  return {
+    name: INGRESS_TABLE,
+    sets: { uplinks: UPLINKS_SET, ...Object.fromEntries(sets) },
+    chains,
+  }
 }
 
 function admissionRules(): NftRule[] {
@@ -183,16 +181,20 @@ function entryChains({ links }: IngressOptions): NftChain[] {
 
 function returnChains(routes: readonly ReturnRoute[]): NftChain[] {
   const toZone = ({ number }: ReturnRoute) => uint32ToHex(number).slice(0, 4)
-  const zones = routes.map((route): NftRule => [
-    ...matchSender(route),
-    { expr: 'immediate', dreg: R0, bytes: toZone(route) },
-    { expr: 'ctSet', key: 'zone', direction: 'original', sreg: R0 },
-  ])
-  const remember = routes.map((route): NftRule => [
-    { expr: 'ct', key: 'zone', direction: 'original', dreg: R0 },
-    { expr: 'cmp', op: 'eq', sreg: R0, bytes: toZone(route) },
-    ...setCtMark(returnMarkOf(route), INGRESS_MASK),
-  ])
+  const zones = routes.map(
+    (route): NftRule => [
+      ...matchSender(route),
+      { expr: 'immediate', dreg: R0, bytes: toZone(route) },
+      { expr: 'ctSet', key: 'zone', direction: 'original', sreg: R0 },
+    ],
+  )
+  const remember = routes.map(
+    (route): NftRule => [
+      { expr: 'ct', key: 'zone', direction: 'original', dreg: R0 },
+      { expr: 'cmp', op: 'eq', sreg: R0, bytes: toZone(route) },
+      ...setCtMark(returnMarkOf(route), INGRESS_MASK),
+    ],
+  )
   return [
     {
       name: 'arrivals',
@@ -236,13 +238,23 @@ function departureRules(tunnelMtu: number | undefined): NftRule[] {
     { expr: 'payload', base: 'transport', offset: 13, length: 1, dreg: R0 },
     { expr: 'bitwise', sreg: R0, dreg: R0, mask: '02', xor: '00' },
     { expr: 'cmp', op: 'neq', sreg: R0, bytes: '00' },
-    { expr: 'immediate', dreg: R0, bytes: (mtu - (family === 4 ? 40 : 60)).toString(16).padStart(4, '0') },
+    {
+      expr: 'immediate',
+      dreg: R0,
+      bytes: (mtu - (family === 4 ? 40 : 60)).toString(16).padStart(4, '0'),
+    },
     { expr: 'setmss', sreg: R0 },
   ]
   return [
     [
       { expr: 'meta', key: 'mark', dreg: R0 },
-      { expr: 'bitwise', sreg: R0, dreg: R0, mask: uint32ToHex(~INGRESS_MASK), xor: uint32ToHex(0) },
+      {
+        expr: 'bitwise',
+        sreg: R0,
+        dreg: R0,
+        mask: uint32ToHex(~INGRESS_MASK),
+        xor: uint32ToHex(0),
+      },
       { expr: 'metaSet', key: 'mark', sreg: R0 },
     ],
     ...(tunnelMtu === undefined ? [] : FAMILIES.map((family) => clamp(family, tunnelMtu))),

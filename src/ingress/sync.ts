@@ -4,8 +4,6 @@
  * is therefore never served before its restrictions are in force.
  */
 import type { DaemonContext } from '../base/context.ts'
-import { formatClients } from './config.ts'
-import { type PortUse } from '../model/ingress.ts'
 import type { NavstarError } from '../base/errors.ts'
 import type { Reconcilable } from '../base/reconciler.ts'
 import { openStateFile, type StateFile } from '../base/state-files.ts'
@@ -19,7 +17,7 @@ import { hasNftables } from '../kernel/owned.ts'
 import type { Route, RouteOperation } from '../kernel/routes.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import { type Cidr, toHostPrefix } from '../model/cidr.ts'
-import type { Alias } from '../model/ingress.ts'
+import type { Alias, PortUse } from '../model/ingress.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
 import type { Mac } from '../model/mac.ts'
 import { type Network, type NetworkName, TUNNEL_LINK, type TunnelPeer } from '../model/network.ts'
@@ -27,6 +25,7 @@ import type { NodeId } from '../model/node.ts'
 import type { Task, TaskKey } from '../model/task.ts'
 import { parseServiceKey, type Service, type ServiceKey } from '../model/vip.ts'
 import type { IngressOptions } from './config.ts'
+import { formatClients } from './config.ts'
 import { type FloatingAddresses, LOCAL_ROUTE_TYPE, planRelease } from './floating/floating.ts'
 import {
   describeLocalBackends,
@@ -71,7 +70,10 @@ export interface IngressInputs {
   readonly tunnel?:
     | {
         readonly networks: Table<NetworkName, Network>
-        readonly peers: Table<NodeId, TunnelPeer & { readonly hasUnverifiedNodeIp?: true }>
+        readonly peers: Pick<
+          Table<NodeId, TunnelPeer & { readonly hasUnverifiedNodeIp?: true }>,
+          'snapshot' | 'onChange'
+        >
         readonly vtepRanges: readonly Cidr[]
       }
     | undefined
@@ -152,7 +154,9 @@ export class IngressSync implements Reconcilable<Step> {
   }
 
   get #hasBackends(): boolean {
-    return this.#tracked.backends.size > 0 || this.#ctx.clock.nowMs() < this.#lastBackendMs + LINGER_MS
+    return (
+      this.#tracked.backends.size > 0 || this.#ctx.clock.nowMs() < this.#lastBackendMs + LINGER_MS
+    )
   }
 
   async observe(): Promise<void> {
@@ -181,7 +185,8 @@ export class IngressSync implements Reconcilable<Step> {
 
   plan(): readonly Step[] {
     const { l4lb, tunnel, tasks } = this.#inputs
-    if (!l4lb.balancer.hasStarted || this.#tracked.floating?.statuses.snapshot.isComplete === false) return []
+    if (!l4lb.balancer.hasStarted || this.#tracked.floating?.statuses.snapshot.isComplete === false)
+      return []
     if (this.#tracked.backends.size > 0) this.#lastBackendMs = this.#ctx.clock.nowMs()
     const networks = [...(tunnel?.networks.snapshot.rows.values() ?? [])]
     const host = { tasks: tasks.snapshot.rows, networks, links: this.#links }
@@ -194,7 +199,11 @@ export class IngressSync implements Reconcilable<Step> {
       this.servedFloating = isApplied ? floating : []
       if (isApplied) this.#publish(entry, local)
     }
-    const steps = [...this.#planTable(entry, local, floating, networks), ...this.#planRoutes(), ...this.#planSysctls(local)]
+    const steps = [
+      ...this.#planTable(entry, local, floating, networks),
+      ...this.#planRoutes(),
+      ...this.#planSysctls(local),
+    ]
     if (steps.length === 0) this.#finish(true)
     return steps
   }
@@ -232,7 +241,9 @@ export class IngressSync implements Reconcilable<Step> {
   #listEntryPeers(): readonly TunnelPeer[] {
     const peers = this.#inputs.tunnel?.peers.snapshot.rows
     if (!this.#hasBackends || this.#findTunnel() === undefined) return []
-    return [...this.#tracked.records.entries.snapshot.rows.keys()].flatMap((node) => peers?.get(node) ?? [])
+    return [...this.#tracked.records.entries.snapshot.rows.keys()].flatMap(
+      (node) => peers?.get(node) ?? [],
+    )
   }
 
   #findTunnel(): HostLink | undefined {
@@ -247,7 +258,9 @@ export class IngressSync implements Reconcilable<Step> {
 
   #listAddresses(): readonly Ip[] {
     const own = listLinkAddresses(this.#options, this.#links)
-    return [...own, ...this.#options.addresses].filter((each) => !this.#options.floating.includes(each))
+    return [...own, ...this.#options.addresses].filter(
+      (each) => !this.#options.floating.includes(each),
+    )
   }
 
   /** An address is served once its link has shown that no other machine uses it. */
@@ -261,7 +274,8 @@ export class IngressSync implements Reconcilable<Step> {
     const { clock } = this.#ctx
     const { records, requests } = this.#tracked
     const services = l4lb.services.snapshot.rows
-    const assigner = this.#assigner ?? new PortAssigner(this.#options.ports, this.#file?.take(), clock.nowMs())
+    const assigner =
+      this.#assigner ?? new PortAssigner(this.#options.ports, this.#file?.take(), clock.nowMs())
     this.#assigner = assigner
     const assignments = assigner.assign({
       requests: [...requests.values()].filter(({ isPrevious }) => !isPrevious),
@@ -293,7 +307,12 @@ export class IngressSync implements Reconcilable<Step> {
     })
   }
 
-  #planTable(entry: EntryPlan, local: LocalBackends, floating: readonly Ip[], networks: readonly Network[]) {
+  #planTable(
+    entry: EntryPlan,
+    local: LocalBackends,
+    floating: readonly Ip[],
+    networks: readonly Network[],
+  ) {
     if (!this.#isEntry && this.#returnRoutes.length === 0) return this.#table.plan(undefined)
     const overlay = [
       ...networks.flatMap(({ ranges }) => ranges.map(({ cidr }) => cidr)),

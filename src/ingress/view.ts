@@ -5,7 +5,7 @@ import {
   type Publication,
   parsePublishTarget,
 } from '../model/ingress.ts'
-import { type Ip } from '../model/ip.ts'
+import type { Ip } from '../model/ip.ts'
 import type { MemberState, NodeId } from '../model/node.ts'
 import { formatRanges, isInRanges } from './config.ts'
 import type { EntryRecord } from './records.ts'
@@ -32,16 +32,35 @@ export function describeIngress(
     })),
     floating: describeFloating(entries),
     publications: [...requests].flatMap(([service, target]) =>
-      entries.length > 0 ? entries.map((entry) => describePublication(entry, service, target)) : [{ service, target, host: '', endpoints: [], masqueraded: [], refusal: 'no host has the option publish-ports' }],
+      entries.length > 0
+        ? entries.map((entry) => describePublication(entry, service, target))
+        : [
+            {
+              service,
+              target,
+              host: '',
+              endpoints: [],
+              masqueraded: [],
+              refusal: 'no host has the option publish-ports',
+            },
+          ],
     ),
   }
 }
 
 function describePublication(entry: Entry, service: string, target: string): Publication {
   const { host, state, record } = entry
-  const refuse = (refusal: string) => ({ service, target, host, endpoints: [], masqueraded: [], refusal })
+  const refuse = (refusal: string) => ({
+    service,
+    target,
+    host,
+    endpoints: [],
+    masqueraded: [],
+    refusal,
+  })
   const port = parsePublishTarget(target)?.port ?? 0
-  if (!isInRanges(record.ports, port)) return refuse(`its option publish-ports does not list ${port}`)
+  if (!isInRanges(record.ports, port))
+    return refuse(`its option publish-ports does not list ${port}`)
   if (!isUp(entry)) return refuse('the host is down')
   const claim = record.claims.find((each) => each.service === service && each.target === target)
   if (claim === undefined)

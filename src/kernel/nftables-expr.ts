@@ -6,9 +6,9 @@
  * Lookup keys start at {@link FIRST_REGISTER}, with each field padded to four bytes.
  */
 import { addressBitsOf, type Cidr } from '../model/cidr.ts'
-import { type ServiceAddress } from '../model/vip.ts'
-import { protocolToNumber } from '../model/port.ts'
 import { familyOf, type Ip, type IpFamily, writeIp } from '../model/ip.ts'
+import { protocolToNumber } from '../model/port.ts'
+import type { ServiceAddress } from '../model/vip.ts'
 import type { NftExpression, NftHook, NftRegister, NftSetSpec } from './nftables.ts'
 
 /** The expressions of one rule, in evaluation order. */

@@ -1,8 +1,8 @@
 /** The load balancer's options and their defaults. */
 import type { Table } from '../base/table.ts'
-import { type Ip } from '../model/ip.ts'
 import type { Cidr, RangeInUse } from '../model/cidr.ts'
 import { parseCidr } from '../model/cidr.ts'
+import type { Ip } from '../model/ip.ts'
 import type { MigrationPhase } from '../model/migration.ts'
 import type { LocalityZone } from '../model/node.ts'
 import type { DataplaneKind } from './dataplane/dataplane.ts'

@@ -5,8 +5,9 @@
  * Times are milliseconds since 1970 on the responding node's clock. An absent number means that the
  * value is unknown, not that it is zero.
  */
+
+import type { Publication } from './ingress.ts'
 import type { MemberState } from './node.ts'
-import { type Publication } from './ingress.ts'
 import type { TaskHealth, TaskPhase } from './task.ts'
 
 /** Client traffic to a service or backend over the last 10 to 20 seconds. */

@@ -1,12 +1,11 @@
 /** Published ports and floating addresses, as the load balancer and the API see them (ADR 48). */
 import { parseEndpoint } from './endpoint.ts'
-import { type Protocol } from './port.ts'
-import { isWildcard } from './ip.ts'
-import { formatEndpoint } from './vip.ts'
 import type { Ip } from './ip.ts'
+import { isWildcard } from './ip.ts'
 import type { MemberState, NodeId } from './node.ts'
-import { type Port, parsePort } from './port.ts'
+import { type Port, type Protocol, parsePort, toPort } from './port.ts'
 import type { ServiceKey } from './vip.ts'
+import { formatEndpoint } from './vip.ts'
 
 /** Also the time for which a published port stays with a service that has disappeared. */
 export const DEFAULT_PUBLISH_RETRY_SECONDS = 15
@@ -19,12 +18,15 @@ export interface PublishTarget {
 
 /** Parses the value of the option `PUBLISH`: `443`, `192.168.1.50:443` or `[fd00::50]:443`. */
 export function parsePublishTarget(text: string): PublishTarget | undefined {
-  const port = parsePort(text)
-  return port === undefined ? parseEndpoint(text) : { port }
+  const endpoint = parseEndpoint(text)
+  const port = endpoint ? toPort(endpoint.port) : parsePort(text)
+  return port && { ...endpoint, port }
 }
 
 export function formatPublishTarget({ address, port }: PublishTarget): string {
-  return address === undefined || isWildcard(address) ? String(port) : formatEndpoint({ address, port })
+  return address === undefined || isWildcard(address)
+    ? String(port)
+    : formatEndpoint({ address, port })
 }
 
 /** A use of a port by the host, or by a port mapping. */

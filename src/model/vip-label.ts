@@ -66,7 +66,8 @@ export function parseVipLabels(
     if (typeof value === 'string') texts.push({ key, value })
     else skip(key, value)
   }
-  const isVip = ({ key, value }: TextLabel) => ENDS_WITH_PORT.test(value) && !/._publish$/i.test(key)
+  const isVip = ({ key, value }: TextLabel) =>
+    ENDS_WITH_PORT.test(value) && !/._publish$/i.test(key)
   const vips = texts.filter(isVip)
   if (vips.length === texts.length) return { vips: vips.map(({ value }) => value) }
   return assignOptionsToVips(

@@ -1,6 +1,7 @@
 /** The syntax of a VIP's options, which task labels and the services file share. */
-import { ALGORITHMS, LOCALITIES, type VipOptions } from './vip.ts'
+
 import { formatPublishTarget, parsePublishTarget } from './ingress.ts'
+import { ALGORITHMS, LOCALITIES, type VipOptions } from './vip.ts'
 
 const MAX_SECONDS = 7 * 86_400
 /** Linux sends the last SYN of a connect after about a minute. */
@@ -50,7 +51,13 @@ export const VIP_OPTION_SYNTAX: ReadonlyMap<
     ],
   ],
   ['STANDBY', ['true or false', optionParser('standby', parseBoolean)]],
-  ['PUBLISH', ['a port such as 443, or an address and port such as 192.168.1.50:443', optionParser('publish', parsePublish)]],
+  [
+    'PUBLISH',
+    [
+      'a port such as 443, or an address and port such as 192.168.1.50:443',
+      optionParser('publish', parsePublish),
+    ],
+  ],
 ])
 
 function optionParser<Name extends keyof VipOptions>(

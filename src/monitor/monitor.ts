@@ -14,7 +14,7 @@ import { toPathProbes } from './health/path-probes.ts'
 import type { FailureSources, MonitorGossip, MonitorL4lb, PathProbes } from './inputs.ts'
 import { monitorMetrics } from './metrics.ts'
 import type { LocalStatus } from './node-summary.ts'
-import {  serviceIdOfBackend } from './service-id.ts'
+import { serviceIdOfBackend } from './service-id.ts'
 import { stripDomains } from './service-names.ts'
 import type { LocalWorkloads } from './traffic/attribution.ts'
 import {
@@ -32,7 +32,6 @@ export {
   buildServiceMap,
   DrainStore,
   describeService,
-  
   listDrains,
   listServices,
   queryHistory,

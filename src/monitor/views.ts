@@ -5,7 +5,6 @@
  */
 
 import { NavstarError } from '../base/errors.ts'
-import { formatServiceId } from '../model/vip.ts'
 import { backendHostOf } from '../model/backend.ts'
 import { rateCluster } from '../model/cluster-health.ts'
 import type {
@@ -19,10 +18,10 @@ import type {
   ServicesView,
   TrafficStats,
 } from '../model/cluster-view.ts'
-import { formatEndpoint, formatVipOptions } from '../model/vip.ts'
+import { formatEndpoint, formatServiceId, formatVipOptions } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
 import { toSortKey } from './health/assessment.ts'
-import {  TOTAL_ID } from './service-id.ts'
+import { TOTAL_ID } from './service-id.ts'
 import { resolveServiceName } from './service-names.ts'
 import { toServiceCalls, toServiceMap } from './traffic/call-graph.ts'
 import {
@@ -191,7 +190,8 @@ export async function describeService(
   const assessment = await monitor.assess()
   const vip = assessment.recordsOf(id)[0]?.vip
   const served = [...l4lb.services.snapshot.rows.values()].filter(
-    (each) => !each.aliasOf && id.includes(each.name ?? each.address) && formatServiceId(each) === id,
+    (each) =>
+      !each.aliasOf && id.includes(each.name ?? each.address) && formatServiceId(each) === id,
   )
   const backends = assessment.backendsOf(id).map((backend) => {
     const { address, host, zone, task, state, reason, sinceMs, drained } = backend

@@ -66,6 +66,7 @@ export const FAKE_CLUSTER_API_ROUTES: ApiRoutes = {
   },
   '/v1/navstar/cluster/services/show': (): ServiceReport => ({
     bypasses: [],
+    published: [],
     service: WEB,
     addresses: ['11.0.0.1:80'],
     options: '',

@@ -1,11 +1,11 @@
 import type { VNode } from 'preact'
-import { EntryHostsCard } from '../components/ingress.tsx'
 import type { NodeRow, NodesView } from '../../src/model/cluster-view.ts'
 import {
   formatCountWithNoun,
   formatNumber,
   UNKNOWN_VALUE_PLACEHOLDER,
 } from '../components/format.ts'
+import { EntryHostsCard } from '../components/ingress.tsx'
 import { NodeLink, SinceTimestampLabel, StatusBadge } from '../components/inline.tsx'
 import { LoadingOrErrorPlaceholder, PageHeading } from '../components/layout.tsx'
 import { filterNodes, summarizeNodeState } from '../components/node-state.ts'

@@ -1,5 +1,4 @@
 import type { VNode } from 'preact'
-import { PublicationsCard } from '../components/ingress.tsx'
 import { type BackendRow, BYPASS_HINT, type ServiceReport } from '../../src/model/cluster-view.ts'
 import { CallerAndDependencyCards } from '../components/calls.tsx'
 import { RootCauseList } from '../components/causes.tsx'
@@ -7,6 +6,7 @@ import { TrafficCharts } from '../components/charts.tsx'
 import { TRAFFIC_COLUMNS } from '../components/columns.tsx'
 import { DrainButton, DrainingBackendsAndHostsCard } from '../components/drains.tsx'
 import { quoteShellArgument } from '../components/format.ts'
+import { PublicationsCard } from '../components/ingress.tsx'
 import {
   CountsByStateLabel,
   NodeLink,

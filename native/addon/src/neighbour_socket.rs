@@ -41,7 +41,9 @@ impl NeighbourSocket {
     #[napi(catch_unwind)]
     pub fn read_senders(&self) -> Vec<String> {
         let socket = self.socket.borrow();
-        let senders = socket.iter().flat_map(kernel::NeighbourSocket::read_senders);
+        let senders = socket
+            .iter()
+            .flat_map(kernel::NeighbourSocket::read_senders);
         let format = |mac: [u8; 6]| mac.map(|byte| format!("{byte:02x}")).join(":");
         senders.map(format).collect()
     }

@@ -107,7 +107,10 @@ pub fn bind_packet(fd: BorrowedFd<'_>, link_index: i32, ether_type: u16) -> Resu
     address.sll_family = libc::AF_PACKET.try_into().unwrap_or_default();
     address.sll_protocol = ether_type.to_be();
     address.sll_ifindex = link_index;
-    let (raw, length) = ((&raw const address).cast(), socket_length::<libc::sockaddr_ll>());
+    let (raw, length) = (
+        (&raw const address).cast(),
+        socket_length::<libc::sockaddr_ll>(),
+    );
     // SAFETY: `raw` points to a live sockaddr_ll of `length` bytes.
     check(unsafe { libc::bind(fd.as_raw_fd(), raw, length) }).map(drop)
 }

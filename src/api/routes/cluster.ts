@@ -4,9 +4,8 @@
  * peer by gossip RPC.
  */
 import { formatWallTime } from '../../base/clock.ts'
-import { type IngressView } from '../../model/ingress.ts'
-import { type Components } from '../components.ts'
 import { NavstarError } from '../../base/errors.ts'
+import type { IngressView } from '../../model/ingress.ts'
 import {
   buildOverview,
   buildServiceMap,
@@ -18,6 +17,7 @@ import {
   requestDrain,
   stripDomains,
 } from '../../monitor/monitor.ts'
+import type { Components } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /**
@@ -50,7 +50,10 @@ export function clusterRoutes(components: Components, monitor: ClusterMonitor): 
     '/v1/navstar/cluster/services/show': async (query) => {
       const report = await describeService(monitor, nameOf(query), zone)
       const { publications } = describeIngress(components, monitor)
-      return { ...report, published: publications.filter(({ service }) => service === report.service.id) }
+      return {
+        ...report,
+        published: publications.filter(({ service }) => service === report.service.id),
+      }
     },
     '/v1/navstar/cluster/ingress': () => describeIngress(components, monitor),
     '/v1/navstar/cluster/history': (query) => queryHistory(monitor, nameOf(query)),
@@ -62,7 +65,10 @@ export function clusterRoutes(components: Components, monitor: ClusterMonitor): 
   }
 }
 
-export function describeIngress({ ingress }: Components, { inventory }: ClusterMonitor): IngressView {
+export function describeIngress(
+  { ingress }: Components,
+  { inventory }: ClusterMonitor,
+): IngressView {
   return ingress.describe((node) => inventory.summaries.get(node)?.hostname)
 }
 

@@ -4,7 +4,6 @@
  * client's node, and connects the component `connect` to the others.
  */
 import { NavstarError } from '../../base/errors.ts'
-import { describeIngress } from './cluster.ts'
 import { formatList } from '../../base/text.ts'
 import {
   type ConnectInputs,
@@ -22,6 +21,7 @@ import { askNodes, type ClusterMonitor } from '../../monitor/monitor.ts'
 import type { PacketVerdict } from '../../overlay/overlay.ts'
 import type { Components } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
+import { describeIngress } from './cluster.ts'
 import { describeRule } from './explain-packet.ts'
 import { describeJoinProblem } from './nodes.ts'
 import { rankNodesByTask } from './tasks.ts'

@@ -4,9 +4,14 @@
  */
 
 import { NavstarError, type UserFacingError } from '../../base/errors.ts'
-import { formatServiceId } from '../../model/vip.ts'
 import type { BackendStats, RunningBalancer, SyncStatus } from '../../l4lb/l4lb.ts'
-import { formatEndpoint, formatVipOptions, type Service, serviceKeyOf } from '../../model/vip.ts'
+import {
+  formatEndpoint,
+  formatServiceId,
+  formatVipOptions,
+  type Service,
+  serviceKeyOf,
+} from '../../model/vip.ts'
 import type { Components } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 

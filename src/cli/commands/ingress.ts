@@ -18,20 +18,28 @@ export const ingressCommand: CliCommand = {
 }
 
 function formatIngress({ entryHosts, floating, publications }: IngressView): string {
-  const hosts = entryHosts.map(({ host, state, ports, clients = 'all' }) => [host, state, ports, clients])
+  const hosts = entryHosts.map(({ host, state, ports, clients = 'all' }) => [
+    host,
+    state,
+    ports,
+    clients,
+  ])
   const addresses = floating.map(({ address, holder = 'none', candidates }) => [
     address,
     holder,
     candidates.map(({ host, state }) => `${host} (${state})`).join(', '),
   ])
-  const services = [...Map.groupBy(publications, ({ service }) => service)].flatMap(([service, own]) =>
-    formatSection(service, formatPublications(own)),
+  const services = [...Map.groupBy(publications, ({ service }) => service)].flatMap(
+    ([service, own]) => formatSection(service, formatPublications(own)),
   )
   return [
     ...(hosts.length > 0
       ? formatTable(['entry host', 'state', 'ports', 'clients'], hosts)
       : ['no entry hosts: set publish-ports on the hosts that outside clients connect to']),
-    ...formatSection('Floating addresses', formatTable(['address', 'holder', 'candidates'], addresses)),
+    ...formatSection(
+      'Floating addresses',
+      formatTable(['address', 'holder', 'candidates'], addresses),
+    ),
     ...services,
   ].join('\n')
 }

@@ -4,7 +4,6 @@
  */
 
 import type { ForgetResult, MembersView, NodeView } from '../../api/routes/nodes.ts'
-import { ingressCommand } from './ingress.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import type { StoreView } from '../../api/routes/store.ts'
 import { toNavstarError, type UserFacingError } from '../../base/errors.ts'
@@ -26,6 +25,7 @@ import { formatSection, formatSince, formatTable, formatTime } from '../format.t
 import { fetchNode } from '../names.ts'
 import { CLUSTER_FLAG, runViewCommand, VIEW_FLAGS, withQuery } from '../watch.ts'
 import { drainNodeCommand, undrainNodeCommand } from './drain.ts'
+import { ingressCommand } from './ingress.ts'
 import { formatStatus, isNodeHealthy } from './status.ts'
 
 const listNodesCommand: CliCommand = {

@@ -5,7 +5,6 @@
  */
 
 import { existsSync } from 'node:fs'
-import { findIngressObjects } from '../../ingress/ingress.ts'
 import { fetchApi } from '../../api/client.ts'
 import { systemClock } from '../../base/clock.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
@@ -15,6 +14,7 @@ import type { DaemonConfig } from '../../config/config.ts'
 import { lockStateDirectory } from '../../daemon/state-lock.ts'
 import { findDnsObjects, isNavstarHostResolver } from '../../dns/dns.ts'
 import { findFirewallObjects } from '../../firewall/firewall.ts'
+import { findIngressObjects } from '../../ingress/ingress.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { findOwnedTable, type OwnedObject } from '../../kernel/owned.ts'
 import { findL4lbObjects } from '../../l4lb/l4lb.ts'

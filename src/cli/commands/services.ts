@@ -4,7 +4,6 @@
  * in one place. The output names any node whose figures are missing.
  */
 import type { VipDetailsView, VipsView } from '../../api/routes/vips.ts'
-import { formatPublications } from './ingress.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { formatCount } from '../../base/text.ts'
 import type {
@@ -40,6 +39,7 @@ import {
 import { formatCalls } from '../format-calls.ts'
 import { NODE_FLAG, runViewCommand, VIEW_FLAGS, withQuery } from '../watch.ts'
 import { drainBackendCommand, undrainBackendCommand } from './drain.ts'
+import { formatPublications } from './ingress.ts'
 import { formatFaults, formatVip } from './vip-details.ts'
 import { waitCommand } from './wait.ts'
 

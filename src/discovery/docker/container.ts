@@ -13,10 +13,9 @@
  * host, an address such as 172.17.0.2 would lead to a different container.
  */
 import { constants } from 'node:os'
-import { type VipOptionLabel } from '../../model/task.ts'
-import { parsePublishTarget } from '../../model/ingress.ts'
 import { type Cidr, cidrContains, isHostDependentAddress } from '../../model/cidr.ts'
 import { isHostName, toDnsLabel } from '../../model/dns-name.ts'
+import { parsePublishTarget } from '../../model/ingress.ts'
 import { type Ip, isIpv4, isWildcard, parseIp } from '../../model/ip.ts'
 import { MAX_NAMES_PER_TASK } from '../../model/limits.ts'
 import { OVERLAY_LINK_NAME } from '../../model/network.ts'
@@ -28,6 +27,7 @@ import {
   type ReportedTask,
   type TaskHealth,
   taskKeyOf,
+  type VipOptionLabel,
 } from '../../model/task.ts'
 import { parseVipLabels, splitVipLabel } from '../../model/vip-label.ts'
 import type { DockerContainer, DockerLabels, DockerNetwork, DockerPort } from './api.ts'
@@ -136,8 +136,7 @@ export function containerToTask(
     ...(shadowedVips.length > 0 && { shadowedVips }),
     name,
     runtime: 'docker',
-    addresses: network.overlayAddresses,
-    ...(network.primaryAddresses && { primaryAddresses: network.primaryAddresses }),
+    ...describeAddresses(network),
     phase: isStopping || State.Status === 'stopping' ? 'killing' : 'running',
     ...describeHealth(container),
     ports,
@@ -184,6 +183,10 @@ function listNames(container: DockerContainer, { aliases }: ContainerNetwork): r
   const all = [...aliases, Config.Hostname ?? '', Name.replace(/^\//, ''), Id.slice(0, 12)]
   const names = new Set(all.filter(isHostName).map((name) => name.toLowerCase()))
   return [...names].slice(0, MAX_NAMES_PER_TASK)
+}
+
+function describeAddresses({ overlayAddresses: addresses, primaryAddresses }: ContainerNetwork) {
+  return primaryAddresses ? { addresses, primaryAddresses } : { addresses }
 }
 
 function describeHealth(
@@ -241,7 +244,12 @@ export function classifyAddresses(
   { networks, isProxyOff }: ContainerHost,
 ): Pick<
   ContainerNetwork,
-  'project' | 'overlayAddresses' | 'aliases' | 'bridgeAddresses' | 'mappedAddresses' | 'primaryAddresses'
+  | 'project'
+  | 'overlayAddresses'
+  | 'aliases'
+  | 'bridgeAddresses'
+  | 'mappedAddresses'
+  | 'primaryAddresses'
 > {
   // Docker takes the default route from the external network with the highest priority, and then by name.
   const interfaces = Object.entries(endpoints ?? {})
@@ -265,7 +273,8 @@ export function classifyAddresses(
   const mapped = interfaces.find((each) => each === bridge || each === all[0])
   const needsProxy = mapped !== interfaces[0] || mapped?.network?.Options?.[ICC_OPTION] === 'false'
   const [first] = interfaces
-  const isRouted = first && !first.network?.Internal && (first === bridge || overlays.includes(first))
+  const isRouted =
+    first && !first.network?.Internal && (first === bridge || overlays.includes(first))
   const primary = isRouted ? first.addresses : []
   return {
     project,
@@ -326,7 +335,10 @@ function buildVipPorts(
 }
 
 /** A VIP without a port publishes the exposed port with the same number, or else the lowest. */
-function publishesOtherPort({ vip, option, value }: VipOptionLabel, { exposed }: ContainerNetwork): boolean {
+function publishesOtherPort(
+  { vip, option, value }: VipOptionLabel,
+  { exposed }: ContainerNetwork,
+): boolean {
   if (option.toUpperCase() !== 'PUBLISH') return false
   const ports = [...exposed].map((port) => Number.parseInt(port, 10))
   const same = ports.find((port) => port === parsePublishTarget(value.trim())?.port)

@@ -11,8 +11,6 @@
  * the new state takes effect at once.
  */
 import { timeToNextPeriodMs, Wakeup } from '../../base/clock.ts'
-import { type PortUse } from '../../model/ingress.ts'
-import { listHostPorts } from './published-ports.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { type HostLink, listSubnets } from '../../kernel/host-links.ts'
@@ -20,6 +18,7 @@ import { routesLoopbackAddresses } from '../../kernel/procfs.ts'
 import type { DockerEndpoint } from '../../model/attachment.ts'
 import type { LocalContainer } from '../../model/caller.ts'
 import { type Cidr, parseCidr } from '../../model/cidr.ts'
+import type { PortUse } from '../../model/ingress.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
 import type { ReportedTask, TaskExit } from '../../model/task.ts'
 import {
@@ -49,7 +48,7 @@ import {
 import { EndpointMirror } from './endpoints.ts'
 import { LocalNames } from './local-names.ts'
 import { hasProcessEnded, identifyContainerProcess, type ProcessId } from './processes.ts'
-import { listPublishedPorts, type PortTarget } from './published-ports.ts'
+import { listHostPorts, listPublishedPorts, type PortTarget } from './published-ports.ts'
 
 /** A container as a task. The extra fields are saved with it, for use while its engine is down. */
 export interface ContainerTask extends ReportedTask {

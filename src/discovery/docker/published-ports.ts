@@ -4,10 +4,10 @@
  * Docker's NAT rule. Nomad does not report that address, and Mesos does not know whether the host's
  * other containers may reach it. This file performs no I/O.
  */
-import { toPort } from '../../model/port.ts'
-import { parseProtocol } from '../../model/port.ts'
+
+import type { PortUse } from '../../model/ingress.ts'
 import { parseIp } from '../../model/ip.ts'
-import { type PortUse } from '../../model/ingress.ts'
+import { parseProtocol, toPort } from '../../model/port.ts'
 import type { ReportedPort, ReportedTask } from '../../model/task.ts'
 import type { ContainerSummary } from './api.ts'
 import { type ContainerHost, classifyAddresses, NOMAD_ALLOCATION_LABEL } from './container.ts'

@@ -6,7 +6,6 @@
  * `client-filter.ts` checks the links instead. firewalld accepts replies and translated connections.
  */
 import { existsSync } from 'node:fs'
-import { parseServiceKey } from '../../model/vip.ts'
 import { connect } from 'node:net'
 import { text } from 'node:stream/consumers'
 import { isDeepStrictEqual } from 'node:util'
@@ -20,6 +19,7 @@ import { hasNftables } from '../../kernel/owned.ts'
 import { addressBitsOf, type Cidr, formatCidr, subtractCidrs } from '../../model/cidr.ts'
 import { familyOf } from '../../model/ip.ts'
 import type { ServiceAddress } from '../../model/vip.ts'
+import { parseServiceKey } from '../../model/vip.ts'
 import {
   type FirewallInputs,
   listOverlayPrefixes,
@@ -61,12 +61,19 @@ export async function startFirewalldSync(
       ctx.log.info('updated accept rules in host firewall', { firewall: 'firewalld' }),
   })
   ctx.health.watch('FIREWALLD_STRICT', () => {
-    const usesDnat = inputs.usesDnat?.() || inputs.routedClients?.length || inputs.published?.snapshot.rows.size
+    const usesDnat =
+      inputs.usesDnat?.() || inputs.routedClients?.length || inputs.published?.snapshot.rows.size
     return [target.isStrict && Boolean(usesDnat) && 'StrictForwardPorts is on']
   })
   const wake = () => target.isRunning && loop.wake()
   const traffic = watchTraffic(ctx.scope, inputs, wake)
-  for (const table of [inputs.backends, inputs.links, inputs.rangesInUse, inputs.published, inputs.entryMacs])
+  for (const table of [
+    inputs.backends,
+    inputs.links,
+    inputs.rangesInUse,
+    inputs.published,
+    inputs.entryMacs,
+  ])
     if (table) ctx.scope.defer(table.onChange(wake))
   kernel.watchTables([TABLE_NAME], () => loop.refresh())
   // The first write reloads firewalld. A script's `navstar init` must not overtake it.
@@ -175,11 +182,16 @@ function buildPolicyRules(inputs: FirewallInputs, traffic: Traffic): PolicyRules
     ...acceptTo(resolver.untracked),
     ...acceptTo(resolver.tracked, subnetsOf(links)),
     ...acceptTo(onHost, containers),
-    ...acceptEntryHosts(onHost.filter(({ options }) => options?.publish), inputs),
+    ...acceptEntryHosts(
+      onHost.filter(({ options }) => options?.publish),
+      inputs,
+    ),
     ...(probes ? [acceptProbes(probes)] : []),
     // IPVS receives connections on the input hook.
     ...acceptTo(vips, [...containers, ...routedClients]),
-    ...(inputs.usesIpvs?.() ? acceptTo([...(inputs.published?.snapshot.rows.keys() ?? [])].map(parseServiceKey)) : []),
+    ...(inputs.usesIpvs?.()
+      ? acceptTo([...(inputs.published?.snapshot.rows.keys() ?? [])].map(parseServiceKey))
+      : []),
   ]
   return {
     forward: forward.sort(),
@@ -206,9 +218,14 @@ function acceptTo(destinations: readonly Destination[], sources?: readonly Cidr[
 }
 
 /** Outside clients have any address, so the rules match the entry host's VTEP instead. */
-function acceptEntryHosts(backends: readonly ServiceAddress[], { entryMacs }: FirewallInputs): string[] {
+function acceptEntryHosts(
+  backends: readonly ServiceAddress[],
+  { entryMacs }: FirewallInputs,
+): string[] {
   return [...(entryMacs?.snapshot.rows.values() ?? [])].flatMap((mac) =>
-    acceptTo(backends).map((rule) => rule.replace(' destination', ` source mac="${mac.toUpperCase()}"$&`)),
+    acceptTo(backends).map((rule) =>
+      rule.replace(' destination', ` source mac="${mac.toUpperCase()}"$&`),
+    ),
   )
 }
 

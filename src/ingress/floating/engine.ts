@@ -62,7 +62,7 @@ export interface HostStatus {
 }
 
 export type Action =
-  | { readonly kind: 'probe'; readonly address: Ip; readonly to?: Mac }
+  | { readonly kind: 'probe'; readonly address: Ip; readonly to?: Mac | undefined }
   | { readonly kind: 'announce' | 'take' | 'release'; readonly address: Ip }
 
 /** Each number is a tick. */
@@ -95,7 +95,11 @@ export class FloatingEngine {
     )
   }
 
-  stateOf({ address, isHeld, candidates }: Omit<Observation, 'senders'>): FloatingState | undefined {
+  stateOf({
+    address,
+    isHeld,
+    candidates,
+  }: Omit<Observation, 'senders'>): FloatingState | undefined {
     if (isHeld) return 'held'
     const slot = this.#slots.get(address)
     if (slot === undefined) return undefined
@@ -120,22 +124,21 @@ export class FloatingEngine {
     return slot
   }
 
-  #defend({ address, mac, candidates }: Observation, slot: Slot, host: HostStatus): Action[] {
-    const now = this.#now
-    const rival = now - slot.heard <= TICKS.takeover ? slot.owner : undefined
-    if (rival === undefined && slot.conflictSince !== undefined) slot.heldSince = now - 1
-    slot.conflictSince = rival === undefined ? undefined : (slot.conflictSince ?? now)
-    if (rival !== undefined) {
-      const isAtOnce = host.isInMinority() || !isCandidate(rival, candidates)
-      const wait = isAtOnce ? 0 : rival < mac ? TICKS.yieldFirst : TICKS.yieldLast
-      if (slot.heard - (slot.conflictSince ?? now) >= wait) return [{ kind: 'release', address }]
-    }
+  #defend(observation: Observation, slot: Slot, host: HostStatus): Action[] {
+    const { address, candidates } = observation
+    const rival = this.#now - slot.heard <= TICKS.takeover ? slot.owner : undefined
     if (host.isDrained() && candidates.some(({ isEligible }) => isEligible))
       return [{ kind: 'release', address }]
-    const age = now - slot.heldSince
-    if (rival === undefined && (ANNOUNCEMENTS.includes(age) || age % TICKS.refresh === 0))
-      return [{ kind: 'announce', address }]
-    return this.#probe(address, slot, rival ? TICKS.probe : TICKS.slowProbe)
+    if (rival !== undefined) {
+      slot.conflictSince ??= this.#now
+      const mustYield = slot.heard - slot.conflictSince >= findPatience(observation, rival, host)
+      return mustYield ? [{ kind: 'release', address }] : this.#probe(address, slot, TICKS.probe)
+    }
+    if (slot.conflictSince !== undefined) slot.heldSince = this.#now - 1
+    slot.conflictSince = undefined
+    const age = this.#now - slot.heldSince
+    const isDue = ANNOUNCEMENTS.includes(age) || age % TICKS.refresh === 0
+    return isDue ? [{ kind: 'announce', address }] : this.#probe(address, slot, TICKS.slowProbe)
   }
 
   #watch({ address, candidates }: Observation, slot: Slot, host: HostStatus): Action[] {
@@ -144,24 +147,36 @@ export class FloatingEngine {
     const others = candidates.filter((each) => each.isEligible && !isCandidate(owner, [each]))
     const rank = others.filter(({ isEarlier }) => isEarlier).length
     const isEligible = host.isReady() && (!host.isDrained() || others.length === 0)
-    const siblings = [...this.#slots.values()].filter(
-      (each) => !each.wasHeld && each.owner === owner,
-    )
-    // The holder of one silent address may be down, so its other addresses are asked for too.
-    const suspect = siblings.find(({ silentSince }) => this.#now - (silentSince ?? NaN) === TICKS.probe)
-    if (slot.heard <= (suspect?.silentSince ?? NEVER - 1)) slot.silentSince ??= suspect?.silentSince
-    if (slot.silentSince === undefined && owner !== undefined) {
-      const period = isEligible && rank === 0 && !isForeign ? TICKS.probe : TICKS.slowProbe
-      const probes = siblings.map(({ probed }) => probed)
-      if (slot.probed > Math.min(...probes) || this.#now - Math.max(...probes) < period) return []
-      slot.probed = slot.silentSince = this.#now
-      return [{ kind: 'probe', address, to: owner }]
+    slot.silentSince ??= owner === undefined ? this.#now : this.#findSilenceOf(slot)
+    if (slot.silentSince === undefined) {
+      const isFirst = isEligible && rank === 0 && !isForeign
+      return this.#probeOwner(address, slot, isFirst ? TICKS.probe : TICKS.slowProbe)
     }
-    slot.silentSince ??= this.#now
     const silence = this.#now - slot.silentSince
-    const base = isForeign ? TICKS.foreignUse : owner ? TICKS.takeover : TICKS.firstUse
-    if (isEligible && silence >= base + rank * TICKS.perRank) return [{ kind: 'take', address }]
+    const limit = findSilenceLimit(owner, candidates) + rank * TICKS.perRank
+    if (isEligible && silence >= limit) return [{ kind: 'take', address }]
     return this.#probe(address, slot, silence > 3 * TICKS.slowProbe ? TICKS.slowProbe : TICKS.probe)
+  }
+
+  /** Lists the slots of all addresses that the same machine holds. */
+  #listSiblings({ owner }: Slot): readonly Slot[] {
+    return [...this.#slots.values()].filter((each) => !each.wasHeld && each.owner === owner)
+  }
+
+  /** The holder of one silent address may be down, so its other addresses count as silent too. */
+  #findSilenceOf(slot: Slot): number | undefined {
+    const since = this.#now - TICKS.probe
+    const isSuspect = this.#listSiblings(slot).some(({ silentSince }) => silentSince === since)
+    return isSuspect && slot.heard <= since ? since : undefined
+  }
+
+  /** The addresses of one holder take turns. */
+  #probeOwner(address: Ip, slot: Slot, period: number): Action[] {
+    const probes = this.#listSiblings(slot).map(({ probed }) => probed)
+    if (slot.probed > Math.min(...probes) || this.#now - Math.max(...probes) < period) return []
+    slot.probed = this.#now
+    slot.silentSince = this.#now
+    return [{ kind: 'probe', address, to: slot.owner }]
   }
 
   #probe(address: Ip, slot: Slot, period: number): Action[] {
@@ -169,6 +184,17 @@ export class FloatingEngine {
     slot.probed = this.#now
     return [{ kind: 'probe', address }]
   }
+}
+
+/** Returns for how many ticks a holder keeps an address that `rival` uses too. */
+function findPatience({ mac, candidates }: Observation, rival: Mac, host: HostStatus): number {
+  if (host.isInMinority() || !isCandidate(rival, candidates)) return 0
+  return rival < mac ? TICKS.yieldFirst : TICKS.yieldLast
+}
+
+function findSilenceLimit(owner: Mac | undefined, candidates: readonly Candidate[]): number {
+  if (owner === undefined) return TICKS.firstUse
+  return isCandidate(owner, candidates) ? TICKS.takeover : TICKS.foreignUse
 }
 
 function isCandidate(mac: Mac | undefined, candidates: readonly Candidate[]): boolean {

@@ -109,7 +109,10 @@ export class FloatingAddresses {
       await this.#perform(action)
     const statuses = this.#inputs.addresses.map((address) => {
       const observation = observations.find((each) => each.address === address)
-      return [address, this.#describe(address, observation && this.#engine.stateOf(observation))] as const
+      return [
+        address,
+        this.#describe(address, observation && this.#engine.stateOf(observation)),
+      ] as const
     })
     syncRows(this.statuses, new Map(statuses))
   }
@@ -119,8 +122,12 @@ export class FloatingAddresses {
       return { state, problem: `the machine ${this.#engine.ownerOf(address)} uses ${address}` }
     if (state !== undefined) return { state }
     const link = this.#findLinkWith(address)
-    if (link) return { state: 'foreign', problem: `another program has added ${address} to ${link.name}` }
-    return { state: 'unusable', problem: `no Ethernet link that is up has a subnet with ${address}` }
+    if (link)
+      return { state: 'foreign', problem: `another program has added ${address} to ${link.name}` }
+    return {
+      state: 'unusable',
+      problem: `no Ethernet link that is up has a subnet with ${address}`,
+    }
   }
 
   async #perform(action: Action): Promise<void> {

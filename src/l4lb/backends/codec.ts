@@ -19,8 +19,6 @@
  */
 
 import { isUtf8 } from 'node:buffer'
-import { toPort } from '../../model/port.ts'
-import { formatPublishTarget, parsePublishTarget } from '../../model/ingress.ts'
 import { hash } from 'node:crypto'
 import { FieldReader, FieldWriter } from '../../base/bytes.ts'
 import { NavstarError } from '../../base/errors.ts'
@@ -32,9 +30,10 @@ import {
   vipKeyOf,
 } from '../../model/backend.ts'
 import { isHostDependentAddress } from '../../model/cidr.ts'
+import { formatPublishTarget, parsePublishTarget } from '../../model/ingress.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import { type LocalityZone, type NodeId, parseZone } from '../../model/node.ts'
-import { parseProtocol } from '../../model/port.ts'
+import { parseProtocol, toPort } from '../../model/port.ts'
 import {
   type ClusterRecord,
   type LocalRecord,

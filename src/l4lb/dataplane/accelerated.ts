@@ -10,7 +10,6 @@
  */
 
 import { NavstarError } from '../../base/errors.ts'
-import { needsNftables } from './dataplane.ts'
 import type { Log } from '../../base/log.ts'
 import { SerialQueue } from '../../base/state-dir.ts'
 import type { CallerCounters } from '../../model/caller.ts'
@@ -27,6 +26,7 @@ import type {
   ServiceStats,
   UnsupportedVipOption,
 } from './dataplane.ts'
+import { needsNftables } from './dataplane.ts'
 import type { EbpfDataplane, NftTableState } from './ebpf/ebpf.ts'
 
 /** The nftables dataplane behind the socket hooks. */

@@ -59,7 +59,12 @@ export async function openDataplane(
   if (kind !== 'ebpf') {
     const namespace = await openNamespace(undefined, undefined, { hasConntrackThread: true })
     return kind === 'ipvs'
-      ? new IpvsDataplane(namespace, { ranges, rangesInUse, nodeIp, isEntryAddress: options.isEntryAddress })
+      ? new IpvsDataplane(namespace, {
+          ranges,
+          rangesInUse,
+          nodeIp,
+          isEntryAddress: options.isEntryAddress,
+        })
       : new NftablesDataplane(namespace, { ranges, rangesInUse, nodeIp })
   }
   const hooks = await resolveHookOptions(options)
@@ -161,7 +166,12 @@ export async function openReadOnly(
   kind: DataplaneKind,
   { options, nodeIp }: OpenOptions,
 ): Promise<Dataplane> {
-  const settings = { ranges: listClaimedRanges(options), rangesInUse: options.rangesInUse, isEntryAddress: options.isEntryAddress, nodeIp }
+  const settings = {
+    ranges: listClaimedRanges(options),
+    rangesInUse: options.rangesInUse,
+    isEntryAddress: options.isEntryAddress,
+    nodeIp,
+  }
   if (kind === 'nftables') return new NftablesDataplane(await openNamespace(), settings)
   if (kind === 'ipvs') return new IpvsDataplane(await openNamespace(), settings)
   const hooks = await resolveHookOptions(options)

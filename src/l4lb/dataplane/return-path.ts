@@ -241,7 +241,9 @@ export function findVipSource(
 ): Pick<LinkAddress, 'address' | 'linkIndex'> | undefined {
   const { links, addresses, nodeIp } = host
   const ofFamily = addresses.filter(({ address }) => familyOf(address) === family)
-  const global = ofFamily.filter(({ scope, isDeprecated }) => scope === SCOPE_UNIVERSE && !isDeprecated)
+  const global = ofFamily.filter(
+    ({ scope, isDeprecated }) => scope === SCOPE_UNIVERSE && !isDeprecated,
+  )
   // A VTEP has addresses of both IP versions, but leads to backends only if an overlay network has
   // this one. Without a route, clients fail at once and fall back to the other version.
   const hasNetwork = links.some(

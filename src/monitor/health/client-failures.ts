@@ -6,10 +6,10 @@
  */
 
 import { type Clock, Wakeup } from '../../base/clock.ts'
-import { formatServiceId } from '../../model/vip.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import {
   formatEndpoint,
+  formatServiceId,
   type RejectedDestination,
   type Service,
   serviceKeyOf,

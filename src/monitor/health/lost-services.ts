@@ -4,10 +4,10 @@
  * difference: the service is down while they still call it, and is otherwise never displayed.
  */
 import type { TableChange } from '../../base/table.ts'
-import { formatServiceId } from '../../model/vip.ts'
 import type { BackendRecord } from '../../model/backend.ts'
 import { parseTaskKey } from '../../model/task.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
+import { formatServiceId } from '../../model/vip.ts'
 
 /** A service without backends. */
 export interface LostService {

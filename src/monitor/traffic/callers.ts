@@ -9,10 +9,10 @@
  * quota, or finds the table full, is counted as the host, which has at most one row per service.
  */
 import type { CallerCounters } from '../../model/caller.ts'
-import { formatServiceId } from '../../model/vip.ts'
 import type { ServiceKey } from '../../model/vip.ts'
+import { formatServiceId } from '../../model/vip.ts'
 import type { MonitorL4lb } from '../inputs.ts'
-import {  TOTAL_ID } from '../service-id.ts'
+import { TOTAL_ID } from '../service-id.ts'
 import { type Caller, createAttribution, HOST_CALLER, type LocalWorkloads } from './attribution.ts'
 import { type CounterMap, roundToThousandths, type TrafficCounts } from './counts.ts'
 

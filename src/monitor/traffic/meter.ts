@@ -4,16 +4,15 @@
  */
 
 import type { Clock } from '../../base/clock.ts'
-import { formatServiceId } from '../../model/vip.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { TtlCache } from '../../base/ttl-cache.ts'
 import { isExternalBackend } from '../../model/backend.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
-import { formatEndpoint, serviceKeyOf } from '../../model/vip.ts'
+import { formatEndpoint, formatServiceId, serviceKeyOf } from '../../model/vip.ts'
 import { findBackendsByEndpoint, findBackendsOfDrainedHost } from '../drains.ts'
 import type { Inventory } from '../health/inventory.ts'
 import type { BackendTrafficCounters, MonitorL4lb } from '../inputs.ts'
-import {  serviceIdOfBackend, TOTAL_ID } from '../service-id.ts'
+import { serviceIdOfBackend, TOTAL_ID } from '../service-id.ts'
 import type { TrafficQuery } from './aggregate.ts'
 import {
   addCounts,

@@ -249,7 +249,10 @@ function ingressRule(family: IpFamily): NftRule {
     ...matchFamily(family),
     ...matchCtMark('neq', 0),
     { expr: 'ct', key, direction: 'original', dreg: R0 },
-    ...['closed', 'internal'].map((set) => ({ ...lookupInSet(`${set}${family}`), isInverted: true })),
+    ...['closed', 'internal'].map((set) => ({
+      ...lookupInSet(`${set}${family}`),
+      isInverted: true,
+    })),
     { expr: 'verdict', code: 'return' },
   ]
 }

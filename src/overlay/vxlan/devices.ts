@@ -7,8 +7,12 @@
  * **Source:** `dcos_overlay_poller.erl`, `dcos_overlay_configure.erl`
  */
 import { familyOf, type Ip } from '../../model/ip.ts'
-import { NODE_ROUTING_TABLE, TUNNEL_LINK } from '../../model/network.ts'
-import { type Network, PLAINTEXT_VXLAN_PORT } from '../../model/network.ts'
+import {
+  type Network,
+  NODE_ROUTING_TABLE,
+  PLAINTEXT_VXLAN_PORT,
+  TUNNEL_LINK,
+} from '../../model/network.ts'
 
 /** The interface name, VXLAN network identifier and UDP port of a VXLAN device. */
 export interface VxlanDevice {

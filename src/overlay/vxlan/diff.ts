@@ -4,10 +4,10 @@
  * netlink events require a new read. Only `readTunnels` performs I/O.
  */
 import type { TableRowDiff } from '../../base/entry-cache.ts'
-import { OWN_PROTOCOLS } from '../../kernel/routes.ts'
 import type { NetNamespace } from '../../kernel/namespace.ts'
 import type { KernelEvent } from '../../kernel/operation.ts'
 import type { Link, RoutingRule, VxlanParameters } from '../../kernel/routes.ts'
+import { OWN_PROTOCOLS } from '../../kernel/routes.ts'
 import { cidrContains, parseCidr } from '../../model/cidr.ts'
 import { type Ip, isIpv4 } from '../../model/ip.ts'
 import { LINK_ALIAS } from '../../model/network.ts'

@@ -45,7 +45,10 @@ impl Address {
             address: local.or(address)?,
             prefix_length: message.header.prefix_len,
             scope: message.header.scope.into(),
-            is_deprecated: message.header.flags.contains(AddressHeaderFlags::Deprecated),
+            is_deprecated: message
+                .header
+                .flags
+                .contains(AddressHeaderFlags::Deprecated),
         })
     }
 
@@ -78,7 +81,9 @@ impl Address {
         if self.is_deprecated {
             let mut lifetimes = CacheInfo::default();
             lifetimes.ifa_valid = u32::MAX;
-            message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
+            message
+                .attributes
+                .push(AddressAttribute::CacheInfo(lifetimes));
         }
         message
     }

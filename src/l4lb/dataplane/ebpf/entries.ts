@@ -8,7 +8,6 @@
  */
 
 import type { CacheEntry, OwnedEntry, TableRowDiff } from '../../../base/entry-cache.ts'
-import { needsNftables } from '../dataplane.ts'
 import { writeInBatches } from '../../../base/time-slice.ts'
 import type { BpfMap } from '../../../kernel/bpf.ts'
 import {
@@ -20,6 +19,7 @@ import {
   serviceKeyOf,
   type VipOptions,
 } from '../../../model/vip.ts'
+import { needsNftables } from '../dataplane.ts'
 import {
   binaryStringsToBytes,
   buildMaglev,
@@ -78,7 +78,9 @@ export function toBpfEntries(service: Service, features: EbpfFeatures): readonly
   const { slots, value } = buildEbpfSlots(service.backends, resolveOptions(service, features))
   const texts = splitIntoBinaryStrings(encodeEndpoints(service.backends), STRUCT_SIZES.endpoint)
   const endpoints = new Map(service.backends.map((each, at) => [each, texts[at] ?? '']))
-  const settings = encodeVipValue(needsNftables(service) ? { ...value, isForNftables: true } : value)
+  const settings = encodeVipValue(
+    needsNftables(service) ? { ...value, isForNftables: true } : value,
+  )
   const entries = [{ table: 'vips', key: vip, value: toBinaryString(settings) }]
   for (const [slot, backend] of slots.entries()) {
     const key = vip + uint32ToBinaryString(slot)

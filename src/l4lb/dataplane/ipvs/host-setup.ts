@@ -85,7 +85,9 @@ export class IpvsHostSetup {
     const ranges = listClaimedVipPrefixes(this.#options)
     const settings = await planSysctls(sysctls, ipvs)
     const host = await readHostTopology(routes, this.#options.nodeIp())
-    const literals = literalVips({ ranges, vips, host }).filter((vip) => !this.#options.isEntryAddress?.(vip))
+    const literals = literalVips({ ranges, vips, host }).filter(
+      (vip) => !this.#options.isEntryAddress?.(vip),
+    )
     const routePlan =
       host.nodeIp === undefined
         ? { defects: [], additions: [], removals: [] }

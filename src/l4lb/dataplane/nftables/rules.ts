@@ -3,10 +3,8 @@
  * into chains and describes the path of a packet.
  */
 
-import type { NftExpression } from '../../../kernel/nftables.ts'
-import { TUNNEL_LINK } from '../../../model/network.ts'
-import { matchIfname } from '../../../kernel/nftables-expr.ts'
 import { ENTRY_MARKS, matchCtMark } from '../../../kernel/marks.ts'
+import type { NftExpression } from '../../../kernel/nftables.ts'
 import {
   ACCEPT,
   addressToHex,
@@ -25,6 +23,7 @@ import {
   matchAnyCtBit,
   matchCtBits,
   matchFamily,
+  matchIfname,
   matchProtocol,
   matchRareRange,
   NFT_FAMILIES,
@@ -36,7 +35,7 @@ import {
 import { rejectionCounterRule } from '../../../kernel/nftables-rejections.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../../model/ip.ts'
-import { PLAINTEXT_VXLAN_PORT } from '../../../model/network.ts'
+import { PLAINTEXT_VXLAN_PORT, TUNNEL_LINK } from '../../../model/network.ts'
 import { buildReturnPathRules } from '../return-path.ts'
 import { buildRejectedCallerRule, countCaller } from './callers.ts'
 import { encodeSelector, formatSelector, type SlotSelector } from './slot-selector.ts'

@@ -1,0 +1,275 @@
+/**
+ * Publishes services on three installed hosts with strict reverse path filters, behind a switch that drops
+ * forged sources. Host 1 has no firewall, host 2 has ufw and host 3 has firewalld. Host 2 uses the nftables
+ * dataplane and the others eBPF. The tests depend on their order.
+ */
+import { join } from 'node:path'
+import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
+import { CHECKOUT } from '../../../../packaging/tree.ts'
+import { Lan, USE_FIREWALLD, USE_UFW } from '../../../../testbed/lan/lan.ts'
+import {
+  addOutsideClient,
+  configure,
+  FLOATING,
+  FROM_OUTSIDE,
+  OUTSIDE_CLIENT,
+  startEcho,
+} from '../../../../testbed/lan/outside.ts'
+import { requireFeature } from '../../../feature.ts'
+
+vi.setConfig({ testTimeout: 240_000, hookTimeout: 240_000 })
+
+const POLL_OPTIONS = { timeout: 40_000, interval: 300 } as const
+const EXCHANGE = `'${process.execPath}' '${join(CHECKOUT, 'testbed/load/exchange-main.ts')}'`
+const HOSTS = [1, 2, 3]
+const ENTRY_OPTIONS = [
+  'publish-ports: [80, 8000-8099]',
+  `floating-addresses: [${FLOATING[4]}, ${FLOATING[6]}]`,
+]
+const STRICT = 'for link in /proc/sys/net/ipv4/conf/*; do echo 1 >$link/rp_filter; done'
+
+let lan: Lan
+
+beforeEach(async (ctx) => {
+  for (const feature of ['root', 'ebpf', 'systemd', 'loop'] as const)
+    await requireFeature(ctx, feature)
+  if (lan !== undefined) return
+  lan = await Lan.start(3)
+  await addOutsideClient(lan)
+  await Promise.all([
+    lan.host(2).sh(`${USE_UFW}; ufw allow 62501; ufw allow 64000/udp`),
+    lan
+      .host(3)
+      .sh(`firewall-offline-cmd -q --add-port=62501/tcp --add-port=62501/udp --add-port=64000/udp
+      ${USE_FIREWALLD}; systemctl restart docker`),
+  ])
+  await lan.createCluster()
+  await Promise.all(
+    HOSTS.map((number) =>
+      configure(lan.host(number), [
+        ...ENTRY_OPTIONS,
+        `dataplane: ${number === 2 ? 'nftables' : 'ebpf'}`,
+      ]),
+    ),
+  )
+})
+afterAll(async () => {
+  if (process.env['HOLD']) {
+    const fs = await import('node:fs')
+    fs.writeFileSync('/tmp/lab/hold', [0, 1, 2, 3].map((n) => lan.host(n).systemd.pid).join(' '))
+    while (fs.existsSync('/tmp/lab/hold')) await new Promise((r) => setTimeout(r, 500))
+  }
+  await lan?.close()
+}, 3_000_000)
+
+const read = async (number: number, script: string) => (await lan.host(number).try(script)).output
+const onAll = (script: string) => Promise.all(lan.hosts.map((host) => host.sh(script)))
+
+async function exchange(urls: readonly string[], bytes = 100): Promise<Record<string, string>> {
+  const quoted = urls.map((url) => `'${url}'`).join(' ')
+  return JSON.parse(await lan.router.sh(`${FROM_OUTSIDE} ${EXCHANGE} ${bytes} ${quoted}`))
+}
+
+const ask = async (url: string) => (await exchange([url]))[url]
+
+/** Maps each URL to the address of the outside client. */
+const asOutsideClient = (urls: readonly string[]) =>
+  Object.fromEntries(urls.map((url) => [url, OUTSIDE_CLIENT[url.includes('[') ? 6 : 4]]))
+
+/** Each kind of backend runs on hosts 2 and 3, and is published on the port `80HK`. */
+const KINDS = [
+  { name: 'overlay', flags: '--network navstar' },
+  { name: 'mapped', flags: '-p 9001:9001 -p 9001:9001/udp' },
+  { name: 'host', flags: '--network host' },
+  { name: 'multihomed', flags: '--network name=plain,gw-priority=1 --network navstar' },
+]
+const BACKENDS = [2, 3].flatMap((host) =>
+  KINDS.map((kind, at) => ({ ...kind, host, port: 9000 + at, published: 8000 + 10 * host + at })),
+)
+const URLS = HOSTS.flatMap((entry) =>
+  BACKENDS.flatMap(({ name, published }) => [
+    `http://10.99.0.${entry}:${published}`,
+    ...(name === 'multihomed' ? [] : [`udp://10.99.0.${entry}:${published}`]),
+    ...(name === 'overlay' ? ['http', 'udp'] : []).map(
+      (scheme) => `${scheme}://[fd00:99::${entry}]:${published}`,
+    ),
+  ]),
+)
+
+describe('a published port', () => {
+  test('shows every kind of backend the client’s address, through every entry host', async () => {
+    await Promise.all([2, 3].map((number) => lan.host(number).sh('docker network create plain')))
+    await onAll(STRICT)
+    await Promise.all(
+      BACKENDS.map(({ name, flags, host, port, published }) =>
+        startEcho(
+          lan.host(host),
+          name,
+          port,
+          `${flags} -l VIP_0=/${name}${host}:${port} -l VIP_0_PUBLISH=${published}`,
+        ),
+      ),
+    )
+    await expect.poll(() => exchange(URLS), POLL_OPTIONS).toEqual(asOutsideClient(URLS))
+    expect(await exchange(URLS, 10 * 2 ** 20)).toEqual(asOutsideClient(URLS))
+    await expect
+      .poll(() => lan.host(1).try('navstar status --cluster'), POLL_OPTIONS)
+      .toMatchObject({ exitCode: 0 })
+  })
+
+  test('masquerades UDP to a container with two networks, and shows that', async () => {
+    expect(await ask('udp://10.99.0.1:8033')).toMatch(/^44\.128\./)
+    const shown = await read(2, 'navstar services show multihomed3:9003/udp')
+    expect(shown).toMatch(/host1: .*10\.99\.0\.1:8033/)
+    expect(shown).toMatch(/host1: \S+ is masqueraded: its container has two networks/)
+  })
+
+  test('keeps one client port apart that arrives through two entry hosts', async () => {
+    const send = (entry: number) =>
+      `(printf 'GET / HTTP/1.0\\r\\n'; sleep 1; printf '\\r\\n'; sleep 1) | busybox nc -p 40000 10.99.0.${entry} 8030`
+    const output = await lan.router.sh(`${FROM_OUTSIDE} sh -c "${send(1)} & ${send(2)}; wait"`)
+    expect(output.match(/^198\.18\.0\.2$/gm)).toHaveLength(2)
+  })
+
+  test('serves hosts and containers of the cluster, also the backend’s own', async () => {
+    const urls = [1, 3, 50].map((host) => `10.99.0.${host}:803{0,1,2}`).map((url) => `'${url}'`)
+    const script = `curl -sSm5 -w '%{http_code} ' ${urls.join(' ')}`
+    for (const number of HOSTS) expect((await read(number, script)).match(/200 ?/g)).toHaveLength(9)
+    expect((await read(3, `docker exec overlay ${script}`)).match(/200 ?/g)).toHaveLength(9)
+  })
+
+  test('stays with its owner, and opens nothing that the operator has not listed', async () => {
+    const labels = (name: string, port: number) =>
+      `--network navstar -l VIP_0=/${name} -l VIP_0_PUBLISH=${port}`
+    await lan.host(1).sh(`docker run -d --name own -p 8001:80 nginx
+      docker run -d --name a-rival ${labels('a-rival', 8030)} nginx
+      docker run -d --name late ${labels('late', 8001)} nginx
+      docker run -d --name unlisted ${labels('unlisted', 7000)} nginx`)
+    const show = (name: string) =>
+      expect.poll(() => read(3, `navstar services show ${name}`), POLL_OPTIONS)
+    await show('a-rival').toMatch(/host2: not published: PORT_TAKEN: \S+ belongs to overlay3/)
+    await show('late').toMatch(
+      /host1: not everywhere: PORT_TAKEN: \S+ belongs to the container own/,
+    )
+    await show('unlisted').toContain(
+      'host1: not published: its option publish-ports does not list 7000',
+    )
+    expect(await read(1, 'navstar status')).toContain('PORT_TAKEN')
+    expect(await ask('http://10.99.0.1:8030')).toBe(OUTSIDE_CLIENT[4])
+    const owner = await lan.host(1).sh('docker exec own hostname')
+    expect(await lan.router.sh('curl -sm2 10.99.0.1:8001')).toBe(owner)
+    expect(await read(3, 'navstar connect 10.99.0.1:7000')).toContain('does not list 7000')
+    expect(await lan.host(3).sh('navstar connect 10.99.0.1:8020')).toContain(
+      'host1 publishes overlay2',
+    )
+    const scan = (address: string) =>
+      lan.router.sh(`for port in 22 53 80 7000 8001 8020 8099 9000 9002 62080 62501; do
+        ${FROM_OUTSIDE} busybox nc -w 1 ${address} $port </dev/null >/dev/null 2>&1 && echo $port & done | sort -n | xargs`)
+    expect(await Promise.all(['10.99.0.2', '10.99.0.3', FLOATING[4]].map(scan))).toEqual([
+      '8001 8020 62501',
+      '8001 8020 62501',
+      '8001 8020',
+    ])
+    await lan.host(1).sh('docker rm -f own a-rival late unlisted')
+  })
+
+  test('lets a connect wait while the only replica moves', async () => {
+    const flags = '--network navstar -l VIP_0=/moving:9000 -l VIP_0_PUBLISH=80'
+    await startEcho(lan.host(2), 'moving', 9000, flags)
+    await expect.poll(() => ask('http://10.99.0.1'), POLL_OPTIONS).toBe(OUTSIDE_CLIENT[4])
+    await lan.host(2).sh('docker rm -f moving')
+    const waiting = lan.router.sh(`${FROM_OUTSIDE} curl -sSm30 10.99.0.1`)
+    await startEcho(lan.host(3), 'moving', 9000, flags)
+    expect(await waiting).toBe(OUTSIDE_CLIENT[4])
+  })
+
+  test('works on an address that another program adds', async () => {
+    await lan.host(2).sh('ip address add 10.99.0.60/32 dev eth0')
+    await expect.poll(() => ask('http://10.99.0.60'), POLL_OPTIONS).toBe(OUTSIDE_CLIENT[4])
+    await lan.host(2).sh('ip address delete 10.99.0.60/32 dev eth0')
+  })
+
+  test('keeps working while all daemons are stopped, and while they start', async () => {
+    const urls = [...URLS, `http://${FLOATING[4]}`, `http://[${FLOATING[6]}]`]
+    const holders = await listHolders()
+    await onAll('systemctl stop navstar')
+    expect(await exchange(urls, 100_000)).toEqual(asOutsideClient(urls))
+    let isStarted = false
+    const starting = onAll(
+      'systemctl start navstar; until navstar check dataplane; do sleep 0.2; done',
+    ).finally(() => {
+      isStarted = true
+    })
+    while (!isStarted) expect(await exchange(urls)).toEqual(asOutsideClient(urls))
+    await starting
+    expect(await listHolders()).toEqual(holders)
+  })
+
+  test('admits only the listed clients', async () => {
+    await configure(lan.host(1), ['publish-clients: [10.99.0.254]', 'publish-links: [eth0]'])
+    await expect.poll(() => ask('http://10.99.0.1'), POLL_OPTIONS).toBe('ABORT_ERR')
+    expect(await lan.router.sh('curl -sSm5 10.99.0.1')).toBe('10.99.0.254')
+    await configure(lan.host(1), ['publish-clients: [0.0.0.0/0, "::/0"]'])
+  })
+})
+
+/** Lists for each floating address the running hosts whose kernel answers for it. */
+async function listHolders(hosts = HOSTS): Promise<number[][]> {
+  const routes = await Promise.all(
+    hosts.map((number) => read(number, 'ip route show table all proto 121')),
+  )
+  return Object.values(FLOATING).map((address) =>
+    hosts.filter((_, at) => routes[at]?.includes(`local ${address} `)),
+  )
+}
+
+describe('a floating address', () => {
+  const urls = [`http://${FLOATING[4]}:8030`, `http://[${FLOATING[6]}]:8030`]
+
+  /** Waits until each address has one holder and works, and returns the holder of the first. */
+  async function expectOneHolder(among = HOSTS): Promise<number> {
+    const count = async () => (await listHolders(among)).map(({ length }) => length)
+    await expect.poll(count, POLL_OPTIONS).toEqual([1, 1])
+    await expect.poll(() => exchange(urls), POLL_OPTIONS).toEqual(asOutsideClient(urls))
+    return (await listHolders(among))[0]?.[0] ?? 0
+  }
+
+  test('moves when its holder is drained', async () => {
+    const holder = await expectOneHolder()
+    await expect
+      .poll(() => read(1, 'navstar nodes ingress'), POLL_OPTIONS)
+      .toMatch(new RegExp(`${FLOATING[4]} +host${holder} `))
+    await lan.host(holder).sh(`navstar nodes drain host${holder} --force`)
+    await expect.poll(() => listHolders([holder]), POLL_OPTIONS).toEqual([[], []])
+    await lan.host(holder).sh(`navstar nodes undrain host${holder}`)
+    expect(await expectOneHolder()).not.toBe(holder)
+  })
+
+  test('moves when its holder is cut off, and has one holder after the partition', async () => {
+    const holder = await expectOneHolder()
+    const others = HOSTS.filter((number) => number !== holder)
+    await lan.router.sh(`ip link set port0-${holder} nomaster`)
+    await expect.poll(async () => (await listHolders(others))[0], POLL_OPTIONS).toHaveLength(1)
+    await lan.router.sh(`ip link set port0-${holder} master br0`)
+    await expectOneHolder()
+  })
+
+  test('is left to a machine that uses it, which is reported', async () => {
+    await lan.router.sh(`ip address add ${FLOATING[4]}/32 dev br0`)
+    await expect.poll(async () => (await listHolders())[0], POLL_OPTIONS).toEqual([])
+    const status = expect.poll(() => read(1, 'navstar status'), POLL_OPTIONS)
+    await status.toMatch(
+      /the machine 02:00:00:00:00:fe uses 10\.99\.0\.50.*no host holds the floating address/s,
+    )
+    expect((await listHolders())[0]).toEqual([])
+    await lan.router.sh(`ip address delete ${FLOATING[4]}/32 dev br0`)
+    await expectOneHolder()
+  })
+
+  test('is removed with the other objects by a reset', async () => {
+    await onAll('systemctl stop navstar; navstar host reset --yes')
+    const leftovers = 'ip rule; ip -6 rule; ip route show table all; ip address; nft list tables'
+    for (const output of await onAll(leftovers))
+      expect(output).not.toMatch(/proto 121|fwmark|ingress|::50\b/)
+  })
+})
