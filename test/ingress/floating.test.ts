@@ -1,0 +1,144 @@
+/** Runs the engines of several candidates on a simulated link, on which a kernel answers by the next tick. */
+import { describe, expect, test } from 'vitest'
+import { FloatingEngine, TICK_MS } from '../../src/ingress/floating/engine.ts'
+import type { Ip } from '../../src/model/ip.ts'
+import type { Mac } from '../../src/model/mac.ts'
+
+const ADDRESSES = ['10.0.0.50', '10.0.0.51', '10.0.0.52'] as Ip[]
+const [ADDRESS] = ADDRESSES as [Ip]
+
+class Host {
+  readonly engine = new FloatingEngine()
+  readonly held = new Set<Ip>()
+  readonly mac: Mac
+  inbox: { address: Ip; sender: Mac }[] = []
+  /** Hosts reach each other if their segments are equal. */
+  segment = 0
+  hasDaemon = true
+  isDrained = false
+  isMember = true
+  packets = 0
+
+  constructor(number: number) {
+    this.mac = `02:00:00:00:00:0${number}` as Mac
+  }
+}
+
+function createLink(count: number, addresses = [ADDRESS]) {
+  const hosts = Array.from({ length: count }, (_, at) => new Host(at))
+  const send = (from: Host, to: Host, address: Ip) => to.inbox.push({ address, sender: from.mac })
+  const tick = (host: Host) => {
+    const others = hosts.filter((each) => each !== host)
+    const near = others.filter(({ segment }) => segment === host.segment)
+    const candidates = others.filter(({ isMember }) => isMember).map((each) => ({
+      macs: [each.mac],
+      isEligible: each.hasDaemon && !each.isDrained,
+      isEarlier: each.mac < host.mac,
+    }))
+    const received = host.inbox.splice(0)
+    const observations = addresses.map((address) => ({
+      address,
+      mac: host.mac,
+      isHeld: host.held.has(address),
+      senders: received.filter((each) => each.address === address).map(({ sender }) => sender),
+      candidates,
+    }))
+    const status = { isReady: () => true, isDrained: () => host.isDrained, isInMinority: () => false }
+    for (const { kind, address } of host.engine.tick(observations, status)) {
+      if (kind === 'release') host.held.delete(address)
+      else host.packets++
+      if (kind === 'take') host.held.add(address)
+      if (kind === 'take' || kind === 'announce') for (const each of near) send(host, each, address)
+      for (const each of near.filter(({ held }) => kind === 'probe' && held.has(address))) {
+        each.packets++
+        send(each, host, address)
+      }
+    }
+  }
+  const run = (durationMs: number, check = () => {}) => {
+    for (let ms = 0; ms < durationMs; ms += TICK_MS) {
+      for (const host of hosts.filter(({ hasDaemon }) => hasDaemon)) tick(host)
+      check()
+    }
+  }
+  const holders = (address = ADDRESS) => hosts.flatMap(({ held }, at) => (held.has(address) ? at : []))
+  return { hosts: hosts as [Host, Host, Host], run, holders }
+}
+
+describe('a floating address', () => {
+  test('gets exactly one holder when all candidates start together', () => {
+    const { run, holders } = createLink(3)
+    run(20_000, () => expect(holders().length).toBeLessThan(2))
+    expect(holders()).toEqual([0])
+  })
+
+  test.for([0, 100, 200, 300, 400, 500])('moves with its siblings within 800 ms of a power loss at +%i ms', (offsetMs) => {
+    const { hosts, run, holders } = createLink(3, ADDRESSES)
+    run(5000 + offsetMs)
+    Object.assign(hosts[0], { hasDaemon: false, held: new Set() })
+    run(800)
+    expect(ADDRESSES.map(holders)).toEqual([[1], [1], [1]])
+  })
+
+  test('stays with a holder whose daemon has stopped', () => {
+    const { hosts, run, holders } = createLink(3)
+    run(5000)
+    hosts[0].hasDaemon = false
+    run(60_000, () => expect(holders()).toEqual([0]))
+  })
+
+  test.for([true, false])('has one holder after a partition heals (old holder has a daemon: %s)', (hasDaemon) => {
+    for (const old of [0, 1] as const) {
+      const { hosts, run, holders } = createLink(2)
+      hosts[old].held.add(ADDRESS)
+      run(5000)
+      Object.assign(hosts[old], { segment: 1, hasDaemon })
+      run(5000)
+      expect(holders()).toEqual([0, 1])
+      hosts[old].segment = 0
+      run(3000, () => expect(holders()).not.toEqual([]))
+      expect(holders()).toEqual([hasDaemon ? 0 : old])
+    }
+  })
+
+  test('leaves a drained host, unless no other candidate would take it', () => {
+    const { hosts, run, holders } = createLink(2)
+    run(5000)
+    hosts[0].isDrained = true
+    run(1000)
+    expect(holders()).toEqual([1])
+    hosts[1].isDrained = true
+    run(10_000, () => expect(holders()).toEqual([1]))
+  })
+
+  test('is not taken from another machine, even one that is silent for some seconds', () => {
+    const { hosts, run, holders } = createLink(3)
+    Object.assign(hosts[2], { hasDaemon: false, isMember: false, held: new Set([ADDRESS]) })
+    for (const segment of [0, 1, 0]) {
+      hosts[2].segment = segment
+      run(8000, () => expect(holders()).toEqual([2]))
+    }
+    hosts[2].held.clear()
+    run(12_000)
+    expect(holders()).toEqual([0])
+  })
+
+  test('is released when another machine starts to use it', () => {
+    const { hosts, run, holders } = createLink(3)
+    Object.assign(hosts[2], { hasDaemon: false, isMember: false })
+    run(5000)
+    hosts[2].held.add(ADDRESS)
+    run(1500)
+    expect(holders()).toEqual([2])
+  })
+
+  test('stays below the rate limit of ARP inspection with three addresses', () => {
+    const { hosts, run } = createLink(3, ADDRESSES)
+    run(10_000)
+    for (let second = 0; second < 30; second++) {
+      for (const host of hosts) host.packets = 0
+      run(1000)
+      expect(Math.max(...hosts.map(({ packets }) => packets))).toBeLessThan(15)
+    }
+  })
+})
