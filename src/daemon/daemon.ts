@@ -389,7 +389,7 @@ async function startHostFirewall(
     usesDnat: () => l4lb.dataplane.kind === 'nftables',
     usesIpvs: () => l4lb.dataplane.kind === 'ipvs',
     published: l4lb.aliases,
-    entryMacs: ingress.entryMacs,
+    entryHosts: ingress.entryHosts,
     resolver: listResolverEndpoints(config.dns),
     services: l4lb.services,
     backends: l4lb.localBackends,

@@ -18,9 +18,8 @@ import {
   type RangeInUse,
   subtractCidrs,
 } from '../model/cidr.ts'
-import type { Alias } from '../model/ingress.ts'
+import type { Alias, EntrySource } from '../model/ingress.ts'
 import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
-import type { Mac } from '../model/mac.ts'
 import type { Network, NetworkName } from '../model/network.ts'
 import type { Member, NodeId } from '../model/node.ts'
 import { type Service, type ServiceAddress, type ServiceKey, serviceKeyOf } from '../model/vip.ts'
@@ -282,8 +281,8 @@ export interface FirewallInputs extends TrafficSources {
   readonly links?: Table<string, HostLink>
   /** The addresses and ports that this host publishes, by their key. */
   readonly published?: Table<ServiceKey, Alias>
-  /** The VTEPs of the entry hosts that send outside clients to local backends. */
-  readonly entryMacs?: Table<NodeId, Mac>
+  /** The entry hosts that send outside clients to local backends. */
+  readonly entryHosts?: Table<NodeId, EntrySource>
   /** Absent without an overlay. */
   readonly probes?: TunnelProbes | undefined
   readonly members?: Table<NodeId, Member>

@@ -19,9 +19,8 @@ import {
   type OwnedObjects,
   toOwnedObject,
 } from '../kernel/owned.ts'
-import type { IngressView } from '../model/ingress.ts'
+import type { EntrySource, IngressView } from '../model/ingress.ts'
 import type { Ip } from '../model/ip.ts'
-import type { Mac } from '../model/mac.ts'
 import type { NodeId } from '../model/node.ts'
 import { RECORD_KINDS } from '../model/record.ts'
 import { formatServiceId, type VipOptions } from '../model/vip.ts'
@@ -36,8 +35,8 @@ import { describeFloating, describeIngress, type Entry } from './view.ts'
 
 export interface Ingress {
   readonly records: readonly RecordSource[]
-  /** The VTEPs of the entry hosts that send outside clients to this host's backends. */
-  readonly entryMacs: Table<NodeId, Mac>
+  /** The entry hosts that send outside clients to this host's backends. */
+  readonly entryHosts: Table<NodeId, EntrySource>
   /** @param nameOf returns the name of a host */
   describe(nameOf: (node: NodeId) => string | undefined): IngressView
 }
@@ -124,7 +123,7 @@ export async function startIngress(
   watchFloating(ctx, floating, () => listEntries(() => undefined))
   return {
     records: [{ kinds: [RECORD_KINDS.ingress], records: records.own }],
-    entryMacs: sync.entryMacs,
+    entryHosts: sync.entryHosts,
     describe: (nameOf) => {
       const asked = [...requests.values()].map(
         (each) => [formatServiceId(each), each.options?.publish ?? ''] as const,

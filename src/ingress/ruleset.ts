@@ -79,12 +79,14 @@ export interface SetInputs {
   readonly ambiguous: readonly Cidr[]
   /** The sources with which an entry host sends its own and its containers' traffic. */
   readonly cluster: readonly Cidr[]
+  /** The addresses of the other entry hosts. */
+  readonly entries: readonly Cidr[]
   /** This host's backends of published services. */
   readonly backends: readonly ServiceAddress[]
 }
 
 const ENDPOINT_SETS = ['published', 'routed', 'tunnelled', 'backends'] as const
-const PREFIX_SETS = ['floating', 'ambiguous', 'cluster', 'clients'] as const
+const PREFIX_SETS = ['floating', 'ambiguous', 'cluster', 'entries', 'clients'] as const
 
 export function declareTable({ options, returnRoutes, tunnelMtu }: RuleInputs): NftTableSpec {
   const [isEntry, isReturning] = [options.ports.length > 0, returnRoutes.length > 0]
@@ -95,7 +97,11 @@ export function declareTable({ options, returnRoutes, tunnelMtu }: RuleInputs): 
       name: 'admit',
       hook: natHook('prerouting', PRIORITY.admit),
       // firewalld accepts the packets of entry hosts by their MAC address, on any link.
-      rules: [...forgedSenderRules(returnRoutes), ...when(isEntry, admissionRules())],
+      rules: [
+        ...forgedSenderRules(returnRoutes),
+        ...entryHostRules(),
+        ...when(isEntry, admissionRules()),
+      ],
     },
     {
       name: 'marks',
@@ -135,6 +141,15 @@ export function declareTable({ options, returnRoutes, tunnelMtu }: RuleInputs): 
     sets: { uplinks: UPLINKS_SET, ...Object.fromEntries(sets) },
     chains,
   }
+}
+
+/** Without these, the host's firewall would drop an entry host's probes, and the backend would stay ejected. */
+function entryHostRules(): NftRule[] {
+  return FAMILIES.map((family) => [
+    ...matchAddress(family, 'source', 'entries'),
+    ...matchEndpoint(family, 'backends'),
+    ...setCtMark(SERVICE_MARK),
+  ])
 }
 
 function admissionRules(): NftRule[] {

@@ -17,9 +17,8 @@ import { hasNftables } from '../kernel/owned.ts'
 import type { Route, RouteOperation } from '../kernel/routes.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import { type Cidr, toHostPrefix } from '../model/cidr.ts'
-import type { Alias, PortUse } from '../model/ingress.ts'
+import type { Alias, EntrySource, PortUse } from '../model/ingress.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
-import type { Mac } from '../model/mac.ts'
 import { type Network, type NetworkName, TUNNEL_LINK, type TunnelPeer } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
 import type { Task, TaskKey } from '../model/task.ts'
@@ -102,8 +101,8 @@ const MAX_PLANNING_SHARE = 0.1
 const VALID_MARK = `ipv4/conf/${TUNNEL_LINK}/src_valid_mark`
 
 export class IngressSync implements Reconcilable<Step> {
-  /** The VTEPs whose packets to published backends the host's firewall must accept. */
-  readonly entryMacs: Table<NodeId, Mac> = new Table()
+  /** The entry hosts whose packets to published backends the host's firewall must accept. */
+  readonly entryHosts: Table<NodeId, EntrySource> = new Table()
   conflicts: readonly string[] = []
   /** This host's latest record, if it is an entry host. */
   entry: EntryRecord | undefined
@@ -246,6 +245,18 @@ export class IngressSync implements Reconcilable<Step> {
     )
   }
 
+  #listEntrySources(): ReadonlyMap<NodeId, EntrySource> {
+    const members = this.#inputs.gossip.members.snapshot.rows
+    const nodes = this.#hasBackends ? [...this.#tracked.records.entries.snapshot.rows.keys()] : []
+    return new Map(
+      nodes.flatMap((node) => {
+        const peer = this.#returnRoutes.find((each) => each.peer.node === node)?.peer
+        const nodeIp = peer?.nodeIp ?? members.get(node)?.endpoint.address
+        return nodeIp === undefined ? [] : [[node, { nodeIp, mac: peer?.mac }] as const]
+      }),
+    )
+  }
+
   #findTunnel(): HostLink | undefined {
     const link = this.#links.find(({ name, isUp }) => name === TUNNEL_LINK && isUp)
     return this.#inputs.tunnel && link?.addresses.length ? link : undefined
@@ -313,7 +324,8 @@ export class IngressSync implements Reconcilable<Step> {
     floating: readonly Ip[],
     networks: readonly Network[],
   ) {
-    if (!this.#isEntry && this.#returnRoutes.length === 0) return this.#table.plan(undefined)
+    const entries = [...this.#listEntrySources().values()].map(({ nodeIp }) => toHostPrefix(nodeIp))
+    if (!this.#isEntry && entries.length === 0) return this.#table.plan(undefined)
     const overlay = [
       ...networks.flatMap(({ ranges }) => ranges.map(({ cidr }) => cidr)),
       ...(this.#inputs.tunnel?.vtepRanges ?? []),
@@ -325,7 +337,8 @@ export class IngressSync implements Reconcilable<Step> {
       routed: entry.routed,
       tunnelled: entry.tunnelled,
       ambiguous: [...overlay, ...hosts.flatMap(({ prefixes }) => prefixes)],
-      cluster: [...overlay, ...this.#returnRoutes.map(({ peer }) => toHostPrefix(peer.nodeIp))],
+      cluster: [...overlay, ...entries],
+      entries,
       backends: [...local.paths.keys(), ...local.ownPaths.keys()].map(parseServiceKey),
     }
     const uplinks = buildUplinkElements(this.#links)
@@ -389,7 +402,7 @@ export class IngressSync implements Reconcilable<Step> {
     }
     this.entry = this.#isEntry ? entry : undefined
     records.publish(this.entry, this.#hasBackends ? backends : undefined)
-    syncRows(this.entryMacs, new Map(this.#returnRoutes.map(({ peer }) => [peer.node, peer.mac])))
+    syncRows(this.entryHosts, this.#listEntrySources())
   }
 }
 

@@ -2,6 +2,7 @@
 import { parseEndpoint } from './endpoint.ts'
 import type { Ip } from './ip.ts'
 import { isWildcard } from './ip.ts'
+import type { Mac } from './mac.ts'
 import type { MemberState, NodeId } from './node.ts'
 import { type Port, type Protocol, parsePort, toPort } from './port.ts'
 import type { ServiceKey } from './vip.ts'
@@ -37,6 +38,14 @@ export interface PortUse {
   readonly address?: Ip | undefined
   /** For example `a process of user 33`. */
   readonly owner: string
+}
+
+/** An entry host, as the firewall of a backend's host recognises it. */
+export interface EntrySource {
+  /** The source of its masqueraded connections and its probes. */
+  readonly nodeIp: Ip
+  /** The MAC address of its VTEP, if it passes on the addresses of clients. */
+  readonly mac?: Mac | undefined
 }
 
 /** Says which service an address and port of this host lead to. */

@@ -30,11 +30,13 @@ function createLink(count: number, addresses = [ADDRESS]) {
   const tick = (host: Host) => {
     const others = hosts.filter((each) => each !== host)
     const near = others.filter(({ segment }) => segment === host.segment)
-    const candidates = others.filter(({ isMember }) => isMember).map((each) => ({
-      macs: [each.mac],
-      isEligible: each.hasDaemon && !each.isDrained,
-      isEarlier: each.mac < host.mac,
-    }))
+    const candidates = others
+      .filter(({ isMember }) => isMember)
+      .map((each) => ({
+        macs: [each.mac],
+        isEligible: each.hasDaemon && !each.isDrained,
+        isEarlier: each.mac < host.mac,
+      }))
     const received = host.inbox.splice(0)
     const observations = addresses.map((address) => ({
       address,
@@ -43,7 +45,11 @@ function createLink(count: number, addresses = [ADDRESS]) {
       senders: received.filter((each) => each.address === address).map(({ sender }) => sender),
       candidates,
     }))
-    const status = { isReady: () => true, isDrained: () => host.isDrained, isInMinority: () => false }
+    const status = {
+      isReady: () => true,
+      isDrained: () => host.isDrained,
+      isInMinority: () => false,
+    }
     for (const { kind, address } of host.engine.tick(observations, status)) {
       if (kind === 'release') host.held.delete(address)
       else host.packets++
@@ -61,7 +67,8 @@ function createLink(count: number, addresses = [ADDRESS]) {
       check()
     }
   }
-  const holders = (address = ADDRESS) => hosts.flatMap(({ held }, at) => (held.has(address) ? at : []))
+  const holders = (address = ADDRESS) =>
+    hosts.flatMap(({ held }, at) => (held.has(address) ? at : []))
   return { hosts: hosts as [Host, Host, Host], run, holders }
 }
 
@@ -72,13 +79,16 @@ describe('a floating address', () => {
     expect(holders()).toEqual([0])
   })
 
-  test.for([0, 100, 200, 300, 400, 500])('moves with its siblings within 800 ms of a power loss at +%i ms', (offsetMs) => {
-    const { hosts, run, holders } = createLink(3, ADDRESSES)
-    run(5000 + offsetMs)
-    Object.assign(hosts[0], { hasDaemon: false, held: new Set() })
-    run(800)
-    expect(ADDRESSES.map(holders)).toEqual([[1], [1], [1]])
-  })
+  test.for([0, 100, 200, 300, 400, 500])(
+    'moves with its siblings within 800 ms of a power loss at +%i ms',
+    (offsetMs) => {
+      const { hosts, run, holders } = createLink(3, ADDRESSES)
+      run(5000 + offsetMs)
+      Object.assign(hosts[0], { hasDaemon: false, held: new Set() })
+      run(800)
+      expect(ADDRESSES.map(holders)).toEqual([[1], [1], [1]])
+    },
+  )
 
   test('stays with a holder whose daemon has stopped', () => {
     const { hosts, run, holders } = createLink(3)
@@ -87,19 +97,22 @@ describe('a floating address', () => {
     run(60_000, () => expect(holders()).toEqual([0]))
   })
 
-  test.for([true, false])('has one holder after a partition heals (old holder has a daemon: %s)', (hasDaemon) => {
-    for (const old of [0, 1] as const) {
-      const { hosts, run, holders } = createLink(2)
-      hosts[old].held.add(ADDRESS)
-      run(5000)
-      Object.assign(hosts[old], { segment: 1, hasDaemon })
-      run(5000)
-      expect(holders()).toEqual([0, 1])
-      hosts[old].segment = 0
-      run(3000, () => expect(holders()).not.toEqual([]))
-      expect(holders()).toEqual([hasDaemon ? 0 : old])
-    }
-  })
+  test.for([true, false])(
+    'has one holder after a partition heals (old holder has a daemon: %s)',
+    (hasDaemon) => {
+      for (const old of [0, 1] as const) {
+        const { hosts, run, holders } = createLink(2)
+        hosts[old].held.add(ADDRESS)
+        run(5000)
+        Object.assign(hosts[old], { segment: 1, hasDaemon })
+        run(5000)
+        expect(holders()).toEqual([0, 1])
+        hosts[old].segment = 0
+        run(3000, () => expect(holders()).not.toEqual([]))
+        expect(holders()).toEqual([hasDaemon ? 0 : old])
+      }
+    },
+  )
 
   test('leaves a drained host, unless no other candidate would take it', () => {
     const { hosts, run, holders } = createLink(2)

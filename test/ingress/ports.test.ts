@@ -43,19 +43,24 @@ describe('a published port', () => {
 
   test('is served on the addresses of its IP version, if the operator lists it', () => {
     const requests = [a, request('b', '443'), request('c', `${FLOATING}:81`)]
-    expect(createAssigner().assign(0, requests).map(({ endpoints }) => [...endpoints.keys()])).toEqual([
-      [`tcp/${FLOATING}/80`, `tcp/${HOST}/80`],
-      [`tcp/${FLOATING}/81`],
-    ])
+    expect(
+      createAssigner()
+        .assign(0, requests)
+        .map(({ endpoints }) => [...endpoints.keys()]),
+    ).toEqual([[`tcp/${FLOATING}/80`, `tcp/${HOST}/80`], [`tcp/${FLOATING}/81`]])
   })
 
   test('stays with its first service through a redeployment, and then passes on', () => {
     const { owner, assign } = createAssigner()
     owner(0, [b])
     expect(assign(1, [a, b])[1]?.refusal).toMatch(/^PORT_TAKEN.*belongs to b:80/)
-    expect([owner(10, [a]), owner(12, [a, b]), owner(26, [a]), owner(28, [a]), owner(29, [a, b])]).toEqual(
-      ['b:80', 'b:80', 'b:80', 'a:80', 'a:80'],
-    )
+    expect([
+      owner(10, [a]),
+      owner(12, [a, b]),
+      owner(26, [a]),
+      owner(28, [a]),
+      owner(29, [a, b]),
+    ]).toEqual(['b:80', 'b:80', 'b:80', 'a:80', 'a:80'])
   })
 
   test('is closed at once when its service drops the label', () => {
@@ -74,7 +79,9 @@ describe('a published port', () => {
 
   test('stays with a program of the host through its restart and a reboot, except on a floating address', () => {
     const { assigner, assign, owner } = createAssigner()
-    expect([...(assign(0, [a], { uses: [NGINX] })[0]?.endpoints.keys() ?? [])]).toEqual([`tcp/${FLOATING}/80`])
+    expect([...(assign(0, [a], { uses: [NGINX] })[0]?.endpoints.keys() ?? [])]).toEqual([
+      `tcp/${FLOATING}/80`,
+    ])
     expect(createAssigner(assigner.save()).owner(50, [a])).toBeUndefined()
     expect([owner(10, [a]), owner(16, [a])]).toEqual([undefined, 'a:80'])
   })
@@ -87,7 +94,10 @@ describe('a published port', () => {
 
   test('is left to its own backend without a conflict', () => {
     const [assignment] = createAssigner().assign(0, [request('a', '80', HOST)], { uses: [NGINX] })
-    expect(assignment).toMatchObject({ refusal: `its own backend answers at ${HOST}:80`, conflict: undefined })
+    expect(assignment).toMatchObject({
+      refusal: `its own backend answers at ${HOST}:80`,
+      conflict: undefined,
+    })
   })
 
   test('may name an address, which is no VIP label', () => {

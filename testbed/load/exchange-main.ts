@@ -14,7 +14,7 @@ const [size = '0', ...urls] = process.argv.slice(2)
 const body = randomBytes(Number(size))
 
 async function exchangeHttp(url: string): Promise<Buffer> {
-  const signal = AbortSignal.timeout(3000 + body.length / 1000)
+  const signal = AbortSignal.timeout(3000 + Math.ceil(body.length / 200))
   const sent = request(url, { method: 'POST', agent: false, signal }).end(body)
   return buffer((await once(sent, 'response'))[0])
 }

@@ -16,7 +16,13 @@ import { type HostLink, isContainerLink, listSubnets } from '../../kernel/host-l
 import type { NetNamespace } from '../../kernel/namespace.ts'
 import type { NftablesApi } from '../../kernel/nftables.ts'
 import { hasNftables } from '../../kernel/owned.ts'
-import { addressBitsOf, type Cidr, formatCidr, subtractCidrs } from '../../model/cidr.ts'
+import {
+  addressBitsOf,
+  type Cidr,
+  formatCidr,
+  subtractCidrs,
+  toHostPrefix,
+} from '../../model/cidr.ts'
 import { familyOf } from '../../model/ip.ts'
 import type { ServiceAddress } from '../../model/vip.ts'
 import { parseServiceKey } from '../../model/vip.ts'
@@ -72,7 +78,7 @@ export async function startFirewalldSync(
     inputs.links,
     inputs.rangesInUse,
     inputs.published,
-    inputs.entryMacs,
+    inputs.entryHosts,
   ])
     if (table) ctx.scope.defer(table.onChange(wake))
   kernel.watchTables([TABLE_NAME], () => loop.refresh())
@@ -217,16 +223,17 @@ function acceptTo(destinations: readonly Destination[], sources?: readonly Cidr[
   })
 }
 
-/** Outside clients have any address, so the rules match the entry host's VTEP instead. */
+/** Outside clients have any address, so their rules match the entry host's VTEP instead. */
 function acceptEntryHosts(
   backends: readonly ServiceAddress[],
-  { entryMacs }: FirewallInputs,
+  { entryHosts }: FirewallInputs,
 ): string[] {
-  return [...(entryMacs?.snapshot.rows.values() ?? [])].flatMap((mac) =>
-    acceptTo(backends).map((rule) =>
-      rule.replace(' destination', ` source mac="${mac.toUpperCase()}"$&`),
+  return [...(entryHosts?.snapshot.rows.values() ?? [])].flatMap(({ nodeIp, mac }) => [
+    ...acceptTo(backends, [toHostPrefix(nodeIp)]),
+    ...(mac ? acceptTo(backends) : []).map((rule) =>
+      rule.replace(' destination', ` source mac="${mac?.toUpperCase()}"$&`),
     ),
-  )
+  ])
 }
 
 function acceptProbes({ vtepRange, port }: TunnelProbes): string {

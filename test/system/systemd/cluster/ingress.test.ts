@@ -44,6 +44,7 @@ beforeEach(async (ctx) => {
       ${USE_FIREWALLD}; systemctl restart docker`),
   ])
   await lan.createCluster()
+  await lan.host(1).sh('navstar networks add dual --subnet 10.7.0.0/16/24,fd07::/64/80')
   await Promise.all(
     HOSTS.map((number) =>
       configure(lan.host(number), [
@@ -78,7 +79,7 @@ const asOutsideClient = (urls: readonly string[]) =>
 
 /** Each kind of backend runs on hosts 2 and 3, and is published on the port `80HK`. */
 const KINDS = [
-  { name: 'overlay', flags: '--network navstar' },
+  { name: 'overlay', flags: '--network dual' },
   { name: 'mapped', flags: '-p 9001:9001 -p 9001:9001/udp' },
   { name: 'host', flags: '--network host' },
   { name: 'multihomed', flags: '--network name=plain,gw-priority=1 --network navstar' },
@@ -98,7 +99,15 @@ const URLS = HOSTS.flatMap((entry) =>
 
 describe('a published port', () => {
   test('shows every kind of backend the client’s address, through every entry host', async () => {
-    await Promise.all([2, 3].map((number) => lan.host(number).sh('docker network create plain')))
+    await Promise.all(
+      [2, 3].map((number) =>
+        lan
+          .host(number)
+          .sh(
+            `docker network create plain; timeout 60 sh -c 'until docker network inspect dual; do sleep 0.3; done'`,
+          ),
+      ),
+    )
     await onAll(STRICT)
     await Promise.all(
       BACKENDS.map(({ name, flags, host, port, published }) =>
@@ -118,7 +127,9 @@ describe('a published port', () => {
   })
 
   test('masquerades UDP to a container with two networks, and shows that', async () => {
-    expect(await ask('udp://10.99.0.1:8033')).toMatch(/^44\.128\./)
+    expect(await lan.host(1).sh('ip -4 address show vtep1024')).toContain(
+      `inet ${await ask('udp://10.99.0.1:8033')}/`,
+    )
     const shown = await read(2, 'navstar services show multihomed3:9003/udp')
     expect(shown).toMatch(/host1: .*10\.99\.0\.1:8033/)
     expect(shown).toMatch(/host1: \S+ is masqueraded: its container has two networks/)
@@ -154,7 +165,7 @@ describe('a published port', () => {
     await show('unlisted').toContain(
       'host1: not published: its option publish-ports does not list 7000',
     )
-    expect(await read(1, 'navstar status')).toContain('PORT_TAKEN')
+    expect(await read(1, 'navstar status --json')).toContain('PORT_TAKEN')
     expect(await ask('http://10.99.0.1:8030')).toBe(OUTSIDE_CLIENT[4])
     const owner = await lan.host(1).sh('docker exec own hostname')
     expect(await lan.router.sh('curl -sm2 10.99.0.1:8001')).toBe(owner)
@@ -174,7 +185,7 @@ describe('a published port', () => {
   })
 
   test('lets a connect wait while the only replica moves', async () => {
-    const flags = '--network navstar -l VIP_0=/moving:9000 -l VIP_0_PUBLISH=80'
+    const flags = '--network dual -l VIP_0=/moving:9000 -l VIP_0_PUBLISH=80'
     await startEcho(lan.host(2), 'moving', 9000, flags)
     await expect.poll(() => ask('http://10.99.0.1'), POLL_OPTIONS).toBe(OUTSIDE_CLIENT[4])
     await lan.host(2).sh('docker rm -f moving')
