@@ -120,7 +120,7 @@ export async function startIngress(
       })
       .sort((left, right) => left.host.localeCompare(right.host, 'en', { numeric: true }))
   health.watch('PORT_TAKEN', () => sync.conflicts)
-  watchFloating(ctx, floating, () => listEntries(() => undefined))
+  watchFloating(ctx, floating, () => (l4lb.balancer.hasStarted ? listEntries(() => undefined) : []))
   return {
     records: [{ kinds: [RECORD_KINDS.ingress], records: records.own }],
     entryHosts: sync.entryHosts,
@@ -222,9 +222,12 @@ function watchFloating(
   const unusable = lasting(() =>
     [...(floating?.statuses.snapshot.rows.values() ?? [])].flatMap(({ problem }) => problem ?? []),
   )
+  // The link is better evidence than the records, which lag while daemons start.
+  const isAnswered = (address: Ip) =>
+    ['held', 'standby'].includes(floating?.statuses.snapshot.rows.get(address)?.state ?? '')
   const vacant = lasting(() =>
     describeFloating(listEntries())
-      .filter(({ holder }) => holder === undefined)
+      .filter(({ address, holder }) => holder === undefined && !isAnswered(address))
       .map(({ address }) => `no host holds the floating address ${address}`),
   )
   health.watch('FLOATING_ADDRESS_UNUSABLE', unusable)

@@ -7,6 +7,8 @@
  * finds the same routes (`src_valid_mark`).
  */
 import { ENTRY_MARKS, INGRESS_MASK } from '../kernel/marks.ts'
+import { type HostLink, isContainerLink, listSubnets } from '../kernel/host-links.ts'
+import { type Cidr, formatCidr } from '../model/cidr.ts'
 import type { Route, RouteOperation, RoutingRule } from '../kernel/routes.ts'
 import type { IpFamily } from '../model/ip.ts'
 import { NODE_ROUTING_TABLE, TUNNEL_LINK, type TunnelPeer } from '../model/network.ts'
@@ -20,6 +22,7 @@ const RETURN_BIT = 0x8000_0000
 const FIRST_TABLE = 4200
 const MAIN_TABLE = 254
 const UNICAST = 1
+const SCOPE_LINK = 253
 /**
  * The marked rules precede those of the host, except for `replies`. That one only has to precede the
  * overlay's, and must leave the routes of a VPN to its clients in force.
@@ -60,6 +63,7 @@ export interface RoutingInputs {
   readonly tunnelIndex: number | undefined
   /** The IP versions that the tunnel has. */
   readonly families: readonly IpFamily[]
+  readonly links: readonly HostLink[]
 }
 
 export interface Routing {
@@ -68,7 +72,7 @@ export interface Routing {
 }
 
 export function buildRouting(inputs: RoutingInputs): Routing {
-  const { isEntry, returnRoutes, tunnelIndex, families } = inputs
+  const { isEntry, returnRoutes, tunnelIndex, families, links } = inputs
   if (tunnelIndex === undefined) return { rules: [], routes: [] }
   const toMain = (priority: number, mark: number, markMask: number) => ({
     priority,
@@ -102,9 +106,21 @@ export function buildRouting(inputs: RoutingInputs): Routing {
       ]
     }),
   )
+  // The reverse path of a reply leads to its container. The filter of firewalld ignores `throw` routes.
+  const subnets = new Map(
+    links
+      .filter((link) => link.isUp && isContainerLink(link))
+      .flatMap((link) => listSubnets(link).map((subnet) => [formatCidr(subnet), link.index] as const)),
+  )
+  const exceptions = returnRoutes.flatMap(({ number }) =>
+    [...subnets].map(([destination, linkIndex]) => {
+      const scope = destination.includes(':') ? 0 : SCOPE_LINK
+      return { destination, linkIndex, table: FIRST_TABLE + number, protocol, scope, type: UNICAST }
+    }),
+  )
   return {
     rules: families.flatMap((family) => rules.map((rule) => ({ ...rule, family, protocol }))),
-    routes,
+    routes: [...exceptions, ...routes],
   }
 }
 

@@ -4,6 +4,7 @@
  * is therefore never served before its restrictions are in force.
  */
 import type { DaemonContext } from '../base/context.ts'
+import { isContainerLink, listSubnets } from '../kernel/host-links.ts'
 import type { NavstarError } from '../base/errors.ts'
 import type { Reconcilable } from '../base/reconciler.ts'
 import { openStateFile, type StateFile } from '../base/state-files.ts'
@@ -351,6 +352,7 @@ export class IngressSync implements Reconcilable<Step> {
       isEntry: this.#isEntry,
       returnRoutes: this.#returnRoutes,
       tunnelIndex: tunnel?.index,
+      links: this.#links,
       families: [...new Set(tunnel?.addresses.map(({ address }) => familyOf(address)))],
     })
     const abandoned = this.#floatingRoutes.filter(({ destination }) =>

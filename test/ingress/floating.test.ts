@@ -1,6 +1,6 @@
 /** Runs the engines of several candidates on a simulated link, on which a kernel answers by the next tick. */
 import { describe, expect, test } from 'vitest'
-import { FloatingEngine, TICK_MS } from '../../src/ingress/floating/engine.ts'
+import { type Action, FloatingEngine, TICK_MS } from '../../src/ingress/floating/engine.ts'
 import type { Ip } from '../../src/model/ip.ts'
 import type { Mac } from '../../src/model/mac.ts'
 
@@ -27,9 +27,20 @@ class Host {
 function createLink(count: number, addresses = [ADDRESS]) {
   const hosts = Array.from({ length: count }, (_, at) => new Host(at))
   const send = (from: Host, to: Host, address: Ip) => to.inbox.push({ address, sender: from.mac })
+  const perform = (host: Host, { kind, address }: Action) => {
+    if (kind === 'release') return void host.held.delete(address)
+    if (kind === 'take') host.held.add(address)
+    host.packets++
+    for (const each of hosts.filter((other) => other !== host && other.segment === host.segment)) {
+      if (kind !== 'probe') send(host, each, address)
+      else if (each.held.has(address)) {
+        each.packets++
+        send(each, host, address)
+      }
+    }
+  }
   const tick = (host: Host) => {
     const others = hosts.filter((each) => each !== host)
-    const near = others.filter(({ segment }) => segment === host.segment)
     const candidates = others
       .filter(({ isMember }) => isMember)
       .map((each) => ({
@@ -50,16 +61,7 @@ function createLink(count: number, addresses = [ADDRESS]) {
       isDrained: () => host.isDrained,
       isInMinority: () => false,
     }
-    for (const { kind, address } of host.engine.tick(observations, status)) {
-      if (kind === 'release') host.held.delete(address)
-      else host.packets++
-      if (kind === 'take') host.held.add(address)
-      if (kind === 'take' || kind === 'announce') for (const each of near) send(host, each, address)
-      for (const each of near.filter(({ held }) => kind === 'probe' && held.has(address))) {
-        each.packets++
-        send(each, host, address)
-      }
-    }
+    for (const action of host.engine.tick(observations, status)) perform(host, action)
   }
   const run = (durationMs: number, check = () => {}) => {
     for (let ms = 0; ms < durationMs; ms += TICK_MS) {

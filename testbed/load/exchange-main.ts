@@ -24,8 +24,12 @@ async function exchangeUdp({ hostname, port }: URL, datagram: Buffer): Promise<B
   await using socket = createSocket(hostname.startsWith('[') ? 'udp6' : 'udp4')
   socket.connect(Number(port), hostname.replace(/^\[|\]$/g, ''))
   const sender = setInterval(() => socket.send(datagram), 100)
-  const reply = once(socket, 'message', { signal: AbortSignal.timeout(3000) })
-  return (await reply.finally(() => clearInterval(sender)))[0]
+  const reply = new Promise<Buffer>((resolve, reject) => {
+    socket.once('message', resolve)
+    socket.on('error', (error: NodeJS.ErrnoException) => error.code === 'EMSGSIZE' || reject(error))
+    setTimeout(reject, 3000, { code: 'ABORT_ERR' }).unref()
+  })
+  return await reply.finally(() => clearInterval(sender))
 }
 
 async function exchange(url: string): Promise<string> {

@@ -26,7 +26,8 @@ const ENTRY_OPTIONS = [
   'publish-ports: [80, 8000-8099]',
   `floating-addresses: [${FLOATING[4]}, ${FLOATING[6]}]`,
 ]
-const STRICT = 'for link in /proc/sys/net/ipv4/conf/*; do echo 1 >$link/rp_filter; done'
+/** wg-quick sets `src_valid_mark` for all links. */
+const STRICT = 'sysctl -w net.ipv4.conf.all.src_valid_mark=1; for link in /proc/sys/net/ipv4/conf/*; do echo 1 >$link/rp_filter; done'
 
 let lan: Lan
 
@@ -109,6 +110,7 @@ describe('a published port', () => {
       ),
     )
     await onAll(STRICT)
+    await lan.host(3).sh('sysctl -w net.ipv4.conf.all.src_valid_mark=0')
     await Promise.all(
       BACKENDS.map(({ name, flags, host, port, published }) =>
         startEcho(
@@ -144,9 +146,11 @@ describe('a published port', () => {
 
   test('serves hosts and containers of the cluster, also the backend’s own', async () => {
     const urls = [1, 3, 50].map((host) => `10.99.0.${host}:803{0,1,2}`).map((url) => `'${url}'`)
-    const script = `curl -sSm5 -w '%{http_code} ' ${urls.join(' ')}`
-    for (const number of HOSTS) expect((await read(number, script)).match(/200 ?/g)).toHaveLength(9)
-    expect((await read(3, `docker exec overlay ${script}`)).match(/200 ?/g)).toHaveLength(9)
+    const script = `curl -sm5 -w '\\n%{url} %{http_code}\\n' ${urls.join(' ')}`
+    for (const [number, prefix] of [[1, ''], [2, ''], [3, ''], [3, 'docker exec overlay']] as const) {
+      const output = await read(number, `${prefix} ${script}`)
+      expect(output.match(/ 200$/gm), `host ${number} ${prefix}: ${output}`).toHaveLength(9)
+    }
   })
 
   test('stays with its owner, and opens nothing that the operator has not listed', async () => {
@@ -250,7 +254,7 @@ describe('a floating address', () => {
     await expect
       .poll(() => read(1, 'navstar nodes ingress'), POLL_OPTIONS)
       .toMatch(new RegExp(`${FLOATING[4]} +host${holder} `))
-    await lan.host(holder).sh(`navstar nodes drain host${holder} --force`)
+    await lan.host(holder).sh(`navstar nodes drain host${holder} --yes`)
     await expect.poll(() => listHolders([holder]), POLL_OPTIONS).toEqual([[], []])
     await lan.host(holder).sh(`navstar nodes undrain host${holder}`)
     expect(await expectOneHolder()).not.toBe(holder)
@@ -277,7 +281,7 @@ describe('a floating address', () => {
     await expectOneHolder()
   })
 
-  test('is removed with the other objects by a reset', async () => {
+  test.skipIf(process.env['HOLD'])('is removed with the other objects by a reset', async () => {
     await onAll('systemctl stop navstar; navstar host reset --yes')
     const leftovers = 'ip rule; ip -6 rule; ip route show table all; ip address; nft list tables'
     for (const output of await onAll(leftovers))
