@@ -153,3 +153,29 @@ export function diffRouting(desired: Routing, observed: Routing): readonly Route
     ),
   ]
 }
+
+/** Lists the sysctls that {@link planReversePathFilters} reads. */
+export function listFilterSysctls(links: readonly HostLink[]): readonly string[] {
+  const names = ['all', ...links.filter(({ masterIndex }) => !masterIndex).map(({ name }) => name)]
+  return names.flatMap((link) => [`ipv4/conf/${link}/rp_filter`, `ipv4/conf/${link}/src_valid_mark`])
+}
+
+/**
+ * Returns the sysctls to write so that the reverse path filters pass published connections.
+ *
+ * @param links.nodeLink where other nodes arrive as clients. Without the mark, their reverse path would be
+ * the tunnel. Undefined if the host's own marks select routes, which the setting would affect too.
+ * @param links.asymmetricLinks where replies arrive whose source belongs to another link
+ */
+export function planReversePathFilters(
+  sysctls: ReadonlyMap<string, string>,
+  links: { readonly nodeLink: string | undefined; readonly asymmetricLinks: readonly string[] },
+): readonly { readonly name: string; readonly value: string }[] {
+  const modeOf = (link: string) => Number(sysctls.get(`ipv4/conf/${link}/rp_filter`))
+  const isStrict = (link: string) => Math.max(modeOf('all'), modeOf(link)) === 1
+  const marked = [TUNNEL_LINK, ...[links.nodeLink ?? []].flat().filter(isStrict)]
+  return [
+    ...marked.map((link) => ({ name: `ipv4/conf/${link}/src_valid_mark`, value: '1' })).filter(({ name }) => sysctls.get(name) === '0'),
+    ...links.asymmetricLinks.filter(isStrict).map((link) => ({ name: `ipv4/conf/${link}/rp_filter`, value: '2' })),
+  ]
+}

@@ -79,6 +79,8 @@ export interface SetInputs {
   readonly ambiguous: readonly Cidr[]
   /** The sources with which an entry host sends its own and its containers' traffic. */
   readonly cluster: readonly Cidr[]
+  /** The other nodes. The route to them for a backend in `tunnelled` would be the tunnel too. */
+  readonly nodes: readonly Cidr[]
   /** The addresses of the other entry hosts. */
   readonly entries: readonly Cidr[]
   /** This host's backends of published services. */
@@ -86,7 +88,7 @@ export interface SetInputs {
 }
 
 const ENDPOINT_SETS = ['published', 'routed', 'tunnelled', 'backends'] as const
-const PREFIX_SETS = ['floating', 'ambiguous', 'cluster', 'entries', 'clients'] as const
+const PREFIX_SETS = ['floating', 'ambiguous', 'cluster', 'nodes', 'entries', 'clients'] as const
 
 export function declareTable({ options, returnRoutes, tunnelMtu }: RuleInputs): NftTableSpec {
   const [isEntry, isReturning] = [options.ports.length > 0, returnRoutes.length > 0]
@@ -171,10 +173,9 @@ function entryChains({ links }: IngressOptions): NftChain[] {
   )
   const classify = FAMILIES.flatMap((family) => [
     [...matchAddress(family, 'source', 'ambiguous'), RETURN],
-    ...(['routed', 'tunnelled'] as const).map((set) => [
-      ...matchEndpoint(family, set),
-      ...setCtMark(ENTRY_MARKS[set], INGRESS_MASK),
-    ]),
+    [...matchEndpoint(family, 'routed'), ...setCtMark(ENTRY_MARKS.routed, INGRESS_MASK)],
+    [...matchAddress(family, 'source', 'nodes'), RETURN],
+    [...matchEndpoint(family, 'tunnelled'), ...setCtMark(ENTRY_MARKS.tunnelled, INGRESS_MASK)],
   ])
   const unpublished: NftRule[] = [
     [...matchProtocol('01'), ACCEPT],

@@ -4,6 +4,7 @@
  * is therefore never served before its restrictions are in force.
  */
 import type { DaemonContext } from '../base/context.ts'
+import { listFilterSysctls, planReversePathFilters } from './routes.ts'
 import { isContainerLink, listSubnets } from '../kernel/host-links.ts'
 import type { NavstarError } from '../base/errors.ts'
 import type { Reconcilable } from '../base/reconciler.ts'
@@ -99,7 +100,6 @@ type Step =
 /** The return routes outlive the last backend, for its open connections and for its successor. */
 const LINGER_MS = 600_000
 const MAX_PLANNING_SHARE = 0.1
-const VALID_MARK = `ipv4/conf/${TUNNEL_LINK}/src_valid_mark`
 
 export class IngressSync implements Reconcilable<Step> {
   /** The entry hosts whose packets to published backends the host's firewall must accept. */
@@ -124,6 +124,7 @@ export class IngressSync implements Reconcilable<Step> {
   #sysctls: ReadonlyMap<string, string> = new Map()
   #listeners: readonly PortUse[] = []
   #lastBackendMs = Number.NEGATIVE_INFINITY
+  #hasForeignMarks = false
   #isFirstRead = true
   /** Passes on the result of the latest plan. */
   #finish: (isApplied: boolean) => void = () => undefined
@@ -164,15 +165,16 @@ export class IngressSync implements Reconcilable<Step> {
     const { routes, nftables, sysctls } = this.#kernel
     this.#links = await readLinks(routes, this.#inputs.nodeIp())
     const own = await routes.routes(INGRESS_PROTOCOL)
-    const rules = (await routes.rules()).filter(({ protocol }) => protocol === INGRESS_PROTOCOL)
+    const allRules = await routes.rules()
+    const rules = allRules.filter(({ protocol }) => protocol === INGRESS_PROTOCOL)
+    this.#hasForeignMarks = allRules.some((rule) => rule.mark !== undefined && !rules.includes(rule))
     this.#routing = { rules, routes: own.filter(({ type }) => type !== LOCAL_ROUTE_TYPE) }
     this.#floatingRoutes = own.filter(({ type }) => type === LOCAL_ROUTE_TYPE)
     const hadBackends = this.#isFirstRead && this.#routing.routes.length > 0
     if (hadBackends) this.#lastBackendMs = this.#ctx.clock.nowMs()
     this.#isFirstRead = false
     this.#returnRoutes = numberEntryHosts(this.#listEntryPeers(), this.#routing.routes)
-    const bridges = this.#links.filter(({ kind }) => kind === 'bridge').map(({ name }) => name)
-    this.#sysctls = await sysctls.read([VALID_MARK, ...['all', ...bridges].map(toRpFilter)])
+    this.#sysctls = await sysctls.read(listFilterSysctls(this.#links))
     this.#listeners = this.#isEntry ? await readListeners(this.#tracked.requests.values()) : []
     this.#table.declaration = this.#declare()
     try {
@@ -263,6 +265,11 @@ export class IngressSync implements Reconcilable<Step> {
     return this.#inputs.tunnel && link?.addresses.length ? link : undefined
   }
 
+  #findNodeLink(): string | undefined {
+    const nodeIp = this.#findTunnel() && this.#inputs.nodeIp()
+    return this.#links.find(({ addresses }) => addresses.some(({ address }) => address === nodeIp))?.name
+  }
+
   #declare() {
     const tunnelMtu = this.#findTunnel()?.mtu
     return declareTable({ options: this.#options, returnRoutes: this.#returnRoutes, tunnelMtu })
@@ -332,6 +339,7 @@ export class IngressSync implements Reconcilable<Step> {
       ...(this.#inputs.tunnel?.vtepRanges ?? []),
     ]
     const hosts = this.#isEntry ? [...this.#tracked.records.backends.snapshot.rows.values()] : []
+    const peers = entry.tunnelled.length > 0 ? this.#inputs.tunnel?.peers.snapshot.rows.values() : []
     const sets = {
       published: [...entry.aliases.keys()].map(parseServiceKey),
       floating,
@@ -340,6 +348,7 @@ export class IngressSync implements Reconcilable<Step> {
       ambiguous: [...overlay, ...hosts.flatMap(({ prefixes }) => prefixes)],
       cluster: [...overlay, ...entries],
       entries,
+      nodes: [...(peers ?? [])].map(({ nodeIp }) => toHostPrefix(nodeIp)),
       backends: [...local.paths.keys(), ...local.ownPaths.keys()].map(parseServiceKey),
     }
     const uplinks = buildUplinkElements(this.#links)
@@ -367,12 +376,10 @@ export class IngressSync implements Reconcilable<Step> {
 
   #planSysctls({ asymmetricLinks }: LocalBackends): readonly Step[] {
     if (!this.#isEntry && this.#returnRoutes.length === 0) return []
-    const modeOf = (link: string) => Number(this.#sysctls.get(toRpFilter(link)))
-    const strict = asymmetricLinks.filter((link) => Math.max(modeOf('all'), modeOf(link)) === 1)
-    const settings = [
-      ...(this.#sysctls.get(VALID_MARK) === '0' ? [{ name: VALID_MARK, value: '1' }] : []),
-      ...strict.map((link) => ({ name: toRpFilter(link), value: '2' })),
-    ]
+    const settings = planReversePathFilters(this.#sysctls, {
+      nodeLink: this.#isEntry && !this.#hasForeignMarks ? this.#findNodeLink() : undefined,
+      asymmetricLinks,
+    })
     return settings.map((setting) => ({ kind: 'sysctl', ...setting }))
   }
 
@@ -406,10 +413,6 @@ export class IngressSync implements Reconcilable<Step> {
     records.publish(this.entry, this.#hasBackends ? backends : undefined)
     syncRows(this.entryHosts, this.#listEntrySources())
   }
-}
-
-function toRpFilter(link: string): string {
-  return `ipv4/conf/${link}/rp_filter`
 }
 
 async function readListeners(requests: Iterable<Service>): Promise<readonly PortUse[]> {

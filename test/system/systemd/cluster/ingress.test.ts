@@ -145,11 +145,11 @@ describe('a published port', () => {
   })
 
   test('serves hosts and containers of the cluster, also the backend’s own', async () => {
-    const urls = [1, 3, 50].map((host) => `10.99.0.${host}:803{0,1,2}`).map((url) => `'${url}'`)
+    const urls = [1, 3, 50].map((host) => `10.99.0.${host}:80{2,3}{0,1,2}`).map((url) => `'${url}'`)
     const script = `curl -sm5 -w '\\n%{url} %{http_code}\\n' ${urls.join(' ')}`
     for (const [number, prefix] of [[1, ''], [2, ''], [3, ''], [3, 'docker exec overlay']] as const) {
       const output = await read(number, `${prefix} ${script}`)
-      expect(output.match(/ 200$/gm), `host ${number} ${prefix}: ${output}`).toHaveLength(9)
+      expect(output.match(/ 200$/gm), `host ${number} ${prefix}: ${output}`).toHaveLength(18)
     }
   })
 
