@@ -6,10 +6,11 @@
  * default route to its VTEP. Packets have their mark in both directions, so a strict reverse path filter
  * finds the same routes (`src_valid_mark`).
  */
-import { ENTRY_MARKS, INGRESS_MASK } from '../kernel/marks.ts'
+
 import { type HostLink, isContainerLink, listSubnets } from '../kernel/host-links.ts'
-import { type Cidr, formatCidr } from '../model/cidr.ts'
+import { ENTRY_MARKS, INGRESS_MASK } from '../kernel/marks.ts'
 import type { Route, RouteOperation, RoutingRule } from '../kernel/routes.ts'
+import { formatCidr } from '../model/cidr.ts'
 import type { IpFamily } from '../model/ip.ts'
 import { NODE_ROUTING_TABLE, TUNNEL_LINK, type TunnelPeer } from '../model/network.ts'
 
@@ -110,7 +111,9 @@ export function buildRouting(inputs: RoutingInputs): Routing {
   const subnets = new Map(
     links
       .filter((link) => link.isUp && isContainerLink(link))
-      .flatMap((link) => listSubnets(link).map((subnet) => [formatCidr(subnet), link.index] as const)),
+      .flatMap((link) =>
+        listSubnets(link).map((subnet) => [formatCidr(subnet), link.index] as const),
+      ),
   )
   const exceptions = returnRoutes.flatMap(({ number }) =>
     [...subnets].map(([destination, linkIndex]) => {
@@ -157,7 +160,10 @@ export function diffRouting(desired: Routing, observed: Routing): readonly Route
 /** Lists the sysctls that {@link planReversePathFilters} reads. */
 export function listFilterSysctls(links: readonly HostLink[]): readonly string[] {
   const names = ['all', ...links.filter(({ masterIndex }) => !masterIndex).map(({ name }) => name)]
-  return names.flatMap((link) => [`ipv4/conf/${link}/rp_filter`, `ipv4/conf/${link}/src_valid_mark`])
+  return names.flatMap((link) => [
+    `ipv4/conf/${link}/rp_filter`,
+    `ipv4/conf/${link}/src_valid_mark`,
+  ])
 }
 
 /**
@@ -175,7 +181,11 @@ export function planReversePathFilters(
   const isStrict = (link: string) => Math.max(modeOf('all'), modeOf(link)) === 1
   const marked = [TUNNEL_LINK, ...[links.nodeLink ?? []].flat().filter(isStrict)]
   return [
-    ...marked.map((link) => ({ name: `ipv4/conf/${link}/src_valid_mark`, value: '1' })).filter(({ name }) => sysctls.get(name) === '0'),
-    ...links.asymmetricLinks.filter(isStrict).map((link) => ({ name: `ipv4/conf/${link}/rp_filter`, value: '2' })),
+    ...marked
+      .map((link) => ({ name: `ipv4/conf/${link}/src_valid_mark`, value: '1' }))
+      .filter(({ name }) => sysctls.get(name) === '0'),
+    ...links.asymmetricLinks
+      .filter(isStrict)
+      .map((link) => ({ name: `ipv4/conf/${link}/rp_filter`, value: '2' })),
   ]
 }

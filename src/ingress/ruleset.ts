@@ -77,7 +77,7 @@ export interface SetInputs {
   readonly tunnelled: readonly ServiceAddress[]
   /** The client addresses that some host with backends would not route back. */
   readonly ambiguous: readonly Cidr[]
-  /** The sources with which an entry host sends its own and its containers' traffic. */
+  /** The ranges of the containers and the VTEPs. */
   readonly cluster: readonly Cidr[]
   /** The other nodes. The route to them for a backend in `tunnelled` would be the tunnel too. */
   readonly nodes: readonly Cidr[]
@@ -204,6 +204,13 @@ function returnChains(routes: readonly ReturnRoute[]): NftChain[] {
       { expr: 'ctSet', key: 'zone', direction: 'original', sreg: R0 },
     ],
   )
+  const ownTraffic = routes.map((route): NftRule => [
+    ...matchSender(route),
+    ...matchFamily(familyOf(route.peer.nodeIp)),
+    loadIp(familyOf(route.peer.nodeIp), 'source'),
+    { expr: 'cmp', op: 'eq', sreg: R0, bytes: addressToHex(route.peer.nodeIp) },
+    RETURN,
+  ])
   const remember = routes.map(
     (route): NftRule => [
       { expr: 'ct', key: 'zone', direction: 'original', dreg: R0 },
@@ -221,6 +228,7 @@ function returnChains(routes: readonly ReturnRoute[]): NftChain[] {
       name: 'zones',
       rules: [
         ...FAMILIES.map((family) => [...matchAddress(family, 'source', 'cluster'), RETURN]),
+        ...ownTraffic,
         ...zones,
       ],
     },

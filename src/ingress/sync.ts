@@ -4,8 +4,6 @@
  * is therefore never served before its restrictions are in force.
  */
 import type { DaemonContext } from '../base/context.ts'
-import { listFilterSysctls, planReversePathFilters } from './routes.ts'
-import { isContainerLink, listSubnets } from '../kernel/host-links.ts'
 import type { NavstarError } from '../base/errors.ts'
 import type { Reconcilable } from '../base/reconciler.ts'
 import { openStateFile, type StateFile } from '../base/state-files.ts'
@@ -47,7 +45,9 @@ import {
   buildRouting,
   diffRouting,
   INGRESS_PROTOCOL,
+  listFilterSysctls,
   numberEntryHosts,
+  planReversePathFilters,
   type ReturnRoute,
   type Routing,
 } from './routes.ts'
@@ -167,7 +167,9 @@ export class IngressSync implements Reconcilable<Step> {
     const own = await routes.routes(INGRESS_PROTOCOL)
     const allRules = await routes.rules()
     const rules = allRules.filter(({ protocol }) => protocol === INGRESS_PROTOCOL)
-    this.#hasForeignMarks = allRules.some((rule) => rule.mark !== undefined && !rules.includes(rule))
+    this.#hasForeignMarks = allRules.some(
+      (rule) => rule.mark !== undefined && !rules.includes(rule),
+    )
     this.#routing = { rules, routes: own.filter(({ type }) => type !== LOCAL_ROUTE_TYPE) }
     this.#floatingRoutes = own.filter(({ type }) => type === LOCAL_ROUTE_TYPE)
     const hadBackends = this.#isFirstRead && this.#routing.routes.length > 0
@@ -267,7 +269,8 @@ export class IngressSync implements Reconcilable<Step> {
 
   #findNodeLink(): string | undefined {
     const nodeIp = this.#findTunnel() && this.#inputs.nodeIp()
-    return this.#links.find(({ addresses }) => addresses.some(({ address }) => address === nodeIp))?.name
+    return this.#links.find(({ addresses }) => addresses.some(({ address }) => address === nodeIp))
+      ?.name
   }
 
   #declare() {
@@ -339,14 +342,15 @@ export class IngressSync implements Reconcilable<Step> {
       ...(this.#inputs.tunnel?.vtepRanges ?? []),
     ]
     const hosts = this.#isEntry ? [...this.#tracked.records.backends.snapshot.rows.values()] : []
-    const peers = entry.tunnelled.length > 0 ? this.#inputs.tunnel?.peers.snapshot.rows.values() : []
+    const peers =
+      entry.tunnelled.length > 0 ? this.#inputs.tunnel?.peers.snapshot.rows.values() : []
     const sets = {
       published: [...entry.aliases.keys()].map(parseServiceKey),
       floating,
       routed: entry.routed,
       tunnelled: entry.tunnelled,
       ambiguous: [...overlay, ...hosts.flatMap(({ prefixes }) => prefixes)],
-      cluster: [...overlay, ...entries],
+      cluster: overlay,
       entries,
       nodes: [...(peers ?? [])].map(({ nodeIp }) => toHostPrefix(nodeIp)),
       backends: [...local.paths.keys(), ...local.ownPaths.keys()].map(parseServiceKey),

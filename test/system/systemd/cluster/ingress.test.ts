@@ -27,7 +27,8 @@ const ENTRY_OPTIONS = [
   `floating-addresses: [${FLOATING[4]}, ${FLOATING[6]}]`,
 ]
 /** wg-quick sets `src_valid_mark` for all links. */
-const STRICT = 'sysctl -w net.ipv4.conf.all.src_valid_mark=1; for link in /proc/sys/net/ipv4/conf/*; do echo 1 >$link/rp_filter; done'
+const STRICT =
+  'sysctl -w net.ipv4.conf.all.src_valid_mark=1; for link in /proc/sys/net/ipv4/conf/*; do echo 1 >$link/rp_filter; done'
 
 let lan: Lan
 
@@ -147,7 +148,12 @@ describe('a published port', () => {
   test('serves hosts and containers of the cluster, also the backend’s own', async () => {
     const urls = [1, 3, 50].map((host) => `10.99.0.${host}:80{2,3}{0,1,2}`).map((url) => `'${url}'`)
     const script = `curl -sm5 -w '\\n%{url} %{http_code}\\n' ${urls.join(' ')}`
-    for (const [number, prefix] of [[1, ''], [2, ''], [3, ''], [3, 'docker exec overlay']] as const) {
+    for (const [number, prefix] of [
+      [1, ''],
+      [2, ''],
+      [3, ''],
+      [3, 'docker exec overlay'],
+    ] as const) {
       const output = await read(number, `${prefix} ${script}`)
       expect(output.match(/ 200$/gm), `host ${number} ${prefix}: ${output}`).toHaveLength(18)
     }
