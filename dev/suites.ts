@@ -47,7 +47,7 @@ export const SUITES: readonly Suite[] = [
   {
     name: 'systemd',
     description: 'packages, upgrades and resolver set-up on a host that boots systemd',
-    tools: ['systemd', 'nfpm'],
+    tools: ['systemd', 'nfpm', 'traefik', 'prometheus'],
     fileLimitSeconds: IS_RELEASE ? 2500 : 800,
     workers: 2,
   },

@@ -1,6 +1,6 @@
 /** Generates the package's `config.example.yaml` from the definitions of the options. */
 import { stringify } from 'yaml'
-import { API_OPTIONS } from '../src/config/api-options.ts'
+import { API_OPTIONS, CATALOG_OPTIONS } from '../src/config/api-options.ts'
 import { GOSSIP_OPTIONS, SEED_OPTIONS } from '../src/config/gossip-options.ts'
 import { MESOS_CREDENTIAL_OPTIONS, MESOS_OPTIONS } from '../src/config/mesos-options.ts'
 import { NOMAD_OPTIONS } from '../src/config/nomad-options.ts'
@@ -31,6 +31,7 @@ const SECTIONS = {
   Mesos: [MESOS_OPTIONS, MESOS_CREDENTIAL_OPTIONS],
   Nomad: [NOMAD_OPTIONS],
   'UI, API and metrics': [API_OPTIONS],
+  'Traefik and Prometheus': [CATALOG_OPTIONS],
 }
 
 /** Returns a YAML file in which every option is explained and commented out, as `#name: value`. */

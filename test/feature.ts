@@ -18,6 +18,9 @@ export const MESOS_PROGRAM: string = join(import.meta.dirname, '../.build/mesos/
 /** The real Nomad executable, installed by `dev/tools.ts`. */
 export const NOMAD_PROGRAM: string = join(import.meta.dirname, '../.build/nomad/bin/nomad')
 
+/** The real Traefik executable, installed by `dev/tools.ts`. */
+export const TRAEFIK_PROGRAM: string = join(import.meta.dirname, '../.build/traefik/bin/traefik')
+
 /** Docker, unpacked there by `dev/tools.ts`. */
 export const DOCKER_PACKAGES: string = join(import.meta.dirname, '../.build/docker')
 
@@ -53,6 +56,7 @@ export type Feature =
   | 'docker'
   | 'engines'
   | 'prometheus'
+  | 'traefik'
   | 'knot'
   | 'dnsperf'
 
@@ -102,6 +106,7 @@ const PROBES: Readonly<Record<Feature, FeatureProbe>> = {
   mesos: async () =>
     [MESOS_PROGRAM, FREEZER].filter((path) => !existsSync(path)).join(' and ') || true,
   nomad: async () => existsSync(NOMAD_PROGRAM) || NOMAD_PROGRAM,
+  traefik: async () => existsSync(TRAEFIK_PROGRAM) || TRAEFIK_PROGRAM,
   systemd: async () => existsSync(HOST_FILES) || HOST_FILES,
   prometheus: async () => existsSync(PROMETHEUS_PROGRAMS) || PROMETHEUS_PROGRAMS,
   docker: async () =>

@@ -2,7 +2,8 @@
  * Access control for the API. Requests on the Unix socket may read and write. On loopback, reads
  * are open and writes need the API token. Over TLS, reads need the API token or the read-only
  * token, and writes need the API token. On all listeners, header checks stop a foreign web page
- * from using the operator's browser to reach the API.
+ * from using the operator's browser to reach the API. The catalog's listener has its own routes and
+ * its own token.
  */
 
 import { hash, randomBytes, timingSafeEqual } from 'node:crypto'
@@ -64,6 +65,18 @@ export function authorize(
   const cause =
     authorization === undefined ? 'no token was sent' : 'the token does not grant this access'
   throw new NavstarError('ADMIN_TOKEN_NEEDED', { attempt: isWrite ? 'write' : 'read', cause })
+}
+
+/**
+ * Traefik sends the catalog's token in Nomad's header, and Prometheus as a bearer token.
+ *
+ * @throws NavstarError `ADMIN_TOKEN_NEEDED`
+ */
+export function authorizeCatalog({ headers }: IncomingMessage, token: string): void {
+  const nomadToken = headers['x-nomad-token']
+  if (hasToken(nomadToken ? `Bearer ${nomadToken}` : headers.authorization, token)) return
+  const hint = 'Send the token of this host’s option catalog-token.'
+  throw new NavstarError('ADMIN_TOKEN_NEEDED', { attempt: 'read the catalog', hint })
 }
 
 function checkOrigin({ headers }: IncomingMessage, listener: ListenerKind): void {

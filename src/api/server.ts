@@ -12,6 +12,7 @@ import type { Registry } from 'prom-client'
 import type { DaemonContext } from '../base/context.ts'
 import type { ErrorCode } from '../base/error-codes.ts'
 import { NavstarError, toNavstarError } from '../base/errors.ts'
+import { runLoop } from '../base/health.ts'
 import type { Log } from '../base/log.ts'
 import { http, listenPrivate } from '../base/net.ts'
 import { OPENAPI_PATH, UI_DIRECTORY } from '../base/paths.ts'
@@ -22,6 +23,7 @@ import { formatEndpoint } from '../model/vip.ts'
 import {
   type ApiTokens,
   authorize,
+  authorizeCatalog,
   ensureApiToken,
   isDcosNetRead,
   type ListenerKind,
@@ -129,6 +131,33 @@ export async function bindApiServer(
     })
   }
   return { address, tlsAddress, serve }
+}
+
+/**
+ * Serves only the catalog's routes on `address`. The host gets that address with the resolver, so a
+ * failure to bind is reported and tried again.
+ */
+export function serveCatalog(
+  ctx: Pick<DaemonContext, 'clock' | 'log' | 'health' | 'scope'>,
+  { address, token }: { readonly address: string; readonly token: string },
+  routes: ApiRoutes,
+): Server {
+  const server = http.createServer(TIMEOUTS, async (request, response) => {
+    if (!(await waitForTurn(response))) return
+    await respond(response, ctx.log, () => {
+      authorizeCatalog(request, token)
+      return callRoute(response, routes)
+    })
+  })
+  server.maxConnections = MAX_CONNECTIONS
+  server.once('listening', () => {
+    server.on('error', (error) => ctx.log.warn('catalog server failed', { error }))
+  })
+  limitConnectionsPerAddress(server, createQuotaLogger(ctx))
+  closeWith(ctx.scope, server)
+  const retries = { code: 'CATALOG_LISTEN_FAILED', pause: BIND_RETRY_MS } as const
+  runLoop(ctx, retries, () => server.listening || listen(server, address))
+  return server
 }
 
 function createQuotaLogger({
@@ -270,24 +299,31 @@ const STATUS_BY_CODE: Partial<Record<ErrorCode, number>> = {
   VIP_UNKNOWN: 404,
 }
 
-/** Authorizes and dispatches a request. A thrown error becomes a JSON error response. */
-async function handleRequest(
+function handleRequest(
   response: ServerResponse,
   listener: ListenerKind,
   shared: ServerState,
 ): Promise<void> {
   const { req: request } = response
-  response.setHeaders(HEADERS)
-  try {
+  return respond(response, shared.log, () => {
     const isProxied =
       shared.isBehindAdminRouter && listener === 'loopback' && isDcosNetRead(request)
     if (!isProxied) authorize(request, listener, shared)
-    await dispatch(response, listener, shared)
+    return dispatch(response, listener, shared)
+  })
+}
+
+/** Runs `handle`, which sends the response. A thrown error becomes a JSON error response. */
+async function respond(response: ServerResponse, log: Log, handle: () => Promise<void>): Promise<void> {
+  const { req: request } = response
+  response.setHeaders(HEADERS)
+  try {
+    await handle()
   } catch (thrown) {
     // The URL's query string is left out of errors and logs, because it may contain a token.
     const attempt = `${request.method} ${request.url?.split('?')[0]}`
     const error = toNavstarError(thrown, attempt)
-    if (error.code === 'UNEXPECTED') shared.log.error('API request failed', { attempt, error })
+    if (error.code === 'UNEXPECTED') log.error('API request failed', { attempt, error })
     if (error.code === 'ADMIN_TOKEN_NEEDED') {
       // A `WWW-Authenticate: Basic` header makes the browser prompt for the API token. POST
       // requests get `Bearer` instead, because the web UI shows its own prompt for them.
@@ -303,8 +339,8 @@ async function dispatch(
   listener: ListenerKind,
   shared: ServerState,
 ): Promise<void> {
-  const { method = 'GET', url = '/', headers } = response.req
-  const { pathname, query, get, post } = findApiRoute(shared.routes, url)
+  const { method = 'GET', url = '/' } = response.req
+  const { pathname, query } = findApiRoute(shared.routes, url)
   const attempt = `${method} ${pathname}`
   if (attempt === `GET ${EVENTS_PATH}`) return shared.events.serve(query.getAll('path'), response)
   if (attempt === `GET ${ACCESS_PATH}`) {
@@ -314,6 +350,13 @@ async function dispatch(
     const token = listener === 'socket' ? shared.token : undefined
     return send(response, jsonResponse({ ...shared.access, token }))
   }
+  return callRoute(response, shared.routes)
+}
+
+async function callRoute(response: ServerResponse, routes: ApiRoutes): Promise<void> {
+  const { method = 'GET', url = '/', headers } = response.req
+  const { pathname, query, get, post } = findApiRoute(routes, url)
+  const attempt = `${method} ${pathname}`
   const handler = { GET: get, HEAD: get, POST: post }[method]
   if (handler === undefined) {
     const allowed = [get && 'GET, HEAD', post && 'POST'].filter((name) => name !== undefined)

@@ -371,6 +371,16 @@ const CATALOG = {
     hint: 'Find its owner with `ss -tlnp`, or change admin-listen.',
     delayMs: 0,
   },
+  CATALOG_LISTEN_FAILED: {
+    part: 'catalog',
+    summary: 'Failed to listen for Traefik and Prometheus',
+    hint: 'dns-listen must include 198.51.100.1. Look for another user of the port with `ss -tlnp`.',
+  },
+  CATALOG_ENTRIES_OMITTED: {
+    part: 'catalog',
+    summary: 'Tasks are not listed for Traefik or Prometheus',
+    hint: 'Correct the labels of the task. docs/guides/discovery.md describes them.',
+  },
   RANGE_IN_USE: {
     part: 'ranges',
     summary: 'An address range of navstar is used otherwise',

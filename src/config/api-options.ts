@@ -5,6 +5,9 @@
 import { createPrivateKey, X509Certificate } from 'node:crypto'
 import { join, resolve } from 'node:path'
 import { errorMessageOf } from '../base/errors.ts'
+import { CATALOG_ENDPOINT, type CatalogOptions } from '../catalog/config.ts'
+import { CATALOG_PREFIXES } from '../model/task.ts'
+import { formatEndpoint } from '../model/vip.ts'
 import { GOSSIP_DEFAULTS } from '../gossip/config.ts'
 import { type ApiOptions, isValidApiToken } from '../model/api-options.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
@@ -16,6 +19,8 @@ import {
   readSecret,
   redactSecret,
   rejectValue,
+  LIST_SCHEMA,
+  splitCommaList,
   requireNonEmpty,
   type SectionOptions,
   type SectionParser,
@@ -98,6 +103,28 @@ export const API_OPTIONS: SectionOptions<ApiOptions> = {
     example: '/etc/navstar/admin.key',
     parse: (text) =>
       text.startsWith('/') ? readSecret(text) : rejectValue('expected an absolute path'),
+  },
+}
+
+export const CATALOG_OPTIONS: SectionOptions<CatalogOptions> = {
+  labelPrefixes: {
+    name: 'catalog-labels',
+    placeholder: 'PREFIX,…',
+    help: 'Task labels to send to all nodes, for Traefik and Prometheus',
+    example: CATALOG_PREFIXES.join(),
+    schema: LIST_SCHEMA,
+    parse: (text) =>
+      splitCommaList(text).map((prefix) =>
+        CATALOG_PREFIXES.includes(prefix) ? prefix : rejectValue(`expected ${CATALOG_PREFIXES.join(' or ')}, with the dot`),
+      ),
+  },
+  token: {
+    name: 'catalog-token',
+    placeholder: 'FILE|TOKEN',
+    redact: redactSecret,
+    help: `Token with which Traefik and Prometheus on this host read ${formatEndpoint(CATALOG_ENDPOINT)}`,
+    example: '/etc/navstar/catalog-token',
+    parse: parseToken,
   },
 }
 

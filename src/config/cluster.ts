@@ -33,6 +33,7 @@ const SHARED_OPTIONS: readonly string[] = [
   'vtep-range',
   'networks',
   'project-range',
+  'catalog-labels',
 ]
 
 /** Returns the options that are set and that must be the same on every node. Secrets are included. */

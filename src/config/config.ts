@@ -3,6 +3,7 @@
  * configuration file. Validation reports all problems together, and the result is deeply frozen.
  */
 import { join } from 'node:path'
+import { CATALOG_ENDPOINT, type CatalogOptions } from '../catalog/config.ts'
 import { CNI_DEFAULTS, type CniOptions } from '../cni/config.ts'
 import type { DiscoveryOptions, MesosOptions } from '../discovery/config.ts'
 import { DOCKER_SOCKET, type NomadOptions, SERVICES_FILE } from '../discovery/config.ts'
@@ -11,7 +12,7 @@ import { GOSSIP_DEFAULTS, type GossipOptions } from '../gossip/config.ts'
 import { L4LB_DEFAULTS, type L4lbOptions } from '../l4lb/config.ts'
 import type { ApiOptions } from '../model/api-options.ts'
 import type { OverlayOptions } from '../overlay/config.ts'
-import { API_PREREQUISITES, checkTlsKeyPair, parseApiOptions } from './api-options.ts'
+import { API_PREREQUISITES, CATALOG_OPTIONS, checkTlsKeyPair, parseApiOptions } from './api-options.ts'
 import { GOSSIP_OPTIONS, GOSSIP_PREREQUISITES, SEED_OPTIONS } from './gossip-options.ts'
 import {
   type ConfigSources,
@@ -50,6 +51,7 @@ export interface DaemonConfig extends GeneralOptions, SourceOptions {
   readonly dns: DnsOptions
   readonly gossip: GossipOptions
   readonly api: ApiOptions
+  readonly catalog: CatalogOptions
 }
 
 /**
@@ -76,6 +78,7 @@ export function tryComposeConfig(sources: ConfigSources, problems: string[]): Da
     ...read<GossipOptions>(GOSSIP_OPTIONS),
     ...read(SEED_OPTIONS).seeds,
   }
+  const catalog = { labelPrefixes: [], ...read(CATALOG_OPTIONS) }
   const config: DaemonConfig = {
     logLevel: 'info',
     logFormat: 'auto',
@@ -87,7 +90,7 @@ export function tryComposeConfig(sources: ConfigSources, problems: string[]): Da
     ...read(SOURCE_OPTIONS),
     l4lb: { ...L4LB_DEFAULTS, ...read<L4lbOptions>(L4LB_OPTIONS) },
     overlay: composeOverlayOptions(read),
-    dns: { ...DNS_DEFAULTS, ...read<DnsOptions>(DNS_OPTIONS) },
+    dns: { ...DNS_DEFAULTS, ...read<DnsOptions>(DNS_OPTIONS), ...(catalog.token && { catalog: CATALOG_ENDPOINT }) },
     gossip,
     cni: {
       ...CNI_DEFAULTS,
@@ -95,6 +98,7 @@ export function tryComposeConfig(sources: ConfigSources, problems: string[]): Da
       ...read<CniOptions>(CNI_OPTIONS),
     },
     api: parseApiOptions(read, gossip.stateDirectory),
+    catalog,
   }
   problems.push(...checkDependencies(settings), ...checkTlsKeyPair(config.api))
   return deepFreeze(config)
@@ -172,6 +176,7 @@ export function toDiscoveryOptions(config: DaemonConfig): DiscoveryOptions {
     servicesFile: config.services,
     nomad: config.nomad,
     sharedFrameworks: config.sharedFrameworks ?? [],
+    labelPrefixes: config.catalog.labelPrefixes,
     vipRanges: config.l4lb.ranges,
     nodeIp: {
       configured: config.nodeIp,

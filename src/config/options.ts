@@ -23,7 +23,7 @@ import { parseEndpoint, parseHostName } from '../model/endpoint.ts'
 import { familyOf, type Ip, parseIp } from '../model/ip.ts'
 import { parseZone } from '../model/node.ts'
 import { formatEndpoint } from '../model/vip.ts'
-import { API_OPTIONS } from './api-options.ts'
+import { API_OPTIONS, CATALOG_OPTIONS } from './api-options.ts'
 import { GOSSIP_OPTIONS, SEED_OPTIONS } from './gossip-options.ts'
 import { MESOS_CREDENTIAL_OPTIONS, MESOS_OPTIONS } from './mesos-options.ts'
 import { NOMAD_OPTIONS } from './nomad-options.ts'
@@ -243,6 +243,7 @@ export const ALL_OPTIONS: readonly ConfigOption<unknown>[] = [
   CNI_OPTIONS,
   DNS_OPTIONS,
   API_OPTIONS,
+  CATALOG_OPTIONS,
   GOSSIP_OPTIONS,
   SEED_OPTIONS,
 ].flatMap((options) => Object.values<ConfigOption<unknown>>(options))

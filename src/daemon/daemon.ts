@@ -64,6 +64,7 @@ import type { Ip } from '../model/ip.ts'
 import { describeMigration, isDcosNetExpected, isPassivePhase } from '../model/migration.ts'
 import { DrainStore, startMonitor, toPathProbes } from '../monitor/monitor.ts'
 import { widenVtepRange } from '../overlay/config.ts'
+import { type RunningCatalog, startCatalog } from './catalog.ts'
 import { toFailureSources } from './client-failures.ts'
 import { isHeapLarge, releaseStartupGarbage } from './heap-growth.ts'
 import { daemonMetrics, healthMetrics, registerProcess } from './metrics.ts'
@@ -122,7 +123,8 @@ export async function startDaemon(
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
   const networks = networking.overlay?.networks.table
   const l4lb = await startL4lb(ctx, config.l4lb, { ...l4lbInputs, links, networks })
-  cluster.publish(l4lb, [discovery, networking, drains, names, l4lb, migration])
+  const catalog = startCatalog(ctx, config.catalog, { tasks, addressPolicy: reserved.policy })
+  cluster.publish(l4lb, [discovery, networking, drains, names, l4lb, catalog, migration])
   await startHostFirewall(ctx, config, { ...base, l4lb }, host.trackingNeeds)
   const dns = await startResolver(ctx, config, { ...base, l4lb }, names)
   peerState.examineHost(ctx, { gossip, l4lb, dns })
@@ -131,7 +133,7 @@ export async function startDaemon(
     ...running,
     migration: migration?.start(toMigratingNode(running, configured, migration.hasNftables)),
   }
-  serveApi(ctx, api, { components, drains })
+  serveApi(ctx, api, { components, drains, catalog })
   ctx.log.info('navstar is running', { admin: api.address, dataplane: selection.choice.kind })
   return components
 }
@@ -415,7 +417,7 @@ function toDaemonComponents(
 function serveApi(
   ctx: DaemonContext,
   api: ApiServer,
-  { components: started, drains }: { components: Components; drains: DrainStore },
+  { components: started, drains, catalog }: { components: Components; drains: DrainStore; catalog: RunningCatalog },
 ): void {
   const components = {
     ...started,
@@ -454,4 +456,5 @@ function serveApi(
   ctx.scope.defer(components.discovery.tasks.onChange(() => monitor.reporter.refresh()))
   healthMetrics(ctx.registry, () => describeStatus(components))
   api.serve(apiRoutes(components, monitor))
+  catalog.serve(components, monitor)
 }

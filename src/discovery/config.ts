@@ -19,6 +19,8 @@ export interface DiscoveryOptions {
   readonly servicesFile: string | undefined
   /** The frameworks whose named VIPs the tasks of other frameworks and sources may serve. */
   readonly sharedFrameworks: readonly string[]
+  /** The prefixes of the labels that tasks keep. The default is none. */
+  readonly labelPrefixes?: readonly string[]
   /** The ranges of named VIPs. A host name in the services file must not resolve into them. */
   readonly vipRanges: readonly Cidr[]
   readonly nodeIp: NodeIpOptions

@@ -13,7 +13,7 @@ import { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
 import type { Ip } from '../model/ip.ts'
 import { RECORD_KINDS } from '../model/record.ts'
-import type { ReportedTask, Task, TaskKey, TaskSourceName } from '../model/task.ts'
+import { type ReportedTask, selectLabels, type Task, type TaskKey, type TaskSourceName } from '../model/task.ts'
 import { parseTask } from '../model/vip-binding.ts'
 import type { DiscoveryOptions } from './config.ts'
 import { type DockerSource, watchDocker } from './docker/docker.ts'
@@ -151,7 +151,7 @@ async function startTaskSources(
     const nodeIp = found.nodeIp ?? knownIp
     if (nodeIp === undefined || isReportedByNomad(found, nomad)) return undefined
     const task = withPortTargets(found, docker.publishedPorts.snapshot.rows)
-    return parseTask(task, nodeIp, options.sharedFrameworks)
+    return parseTask(restrictLabels(task, options), nodeIp, options.sharedFrameworks)
   }
   const merge = (changed: Iterable<TaskKey> = []): void => {
     const address = nodeIp()
@@ -170,7 +170,7 @@ async function startTaskSources(
   }
   const save = ({ name, tasks: { snapshot } }: TaskSource): void => {
     if (snapshot.isComplete && recovery.isResolved(name))
-      files.get(name)?.file.saveSoon(() => [...snapshot.rows.values()])
+      files.get(name)?.file.saveSoon(() => [...snapshot.rows.values()].map((task) => restrictLabels(task, options)))
   }
   const nodeIp = await watchNodeIp(ctx, options.nodeIp, { mesos, readLinks, onPoll: merge })
   for (const source of sources) {
@@ -191,6 +191,13 @@ async function startTaskSources(
   }
   if (history !== undefined) recovery.start(ctx, sources, { history, onChange })
   return { tasks, sources, mesos, nomad, docker, services, nodeIp }
+}
+
+/** Labels can hold secrets, so those that the operator has not listed are neither passed on nor saved. */
+function restrictLabels(task: ReportedTask, { labelPrefixes = [] }: DiscoveryOptions): ReportedTask {
+  if (task.labels === undefined) return task
+  const { labels, ...rest } = task
+  return { ...rest, ...selectLabels(Object.entries(labels), labelPrefixes) }
 }
 
 function listDockerTasks({ tasks }: TaskSource): TaskKey[] {

@@ -3,6 +3,7 @@
  * DNS.
  */
 import type { Cidr } from '../model/cidr.ts'
+import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import type { MigrationPhase } from '../model/migration.ts'
 import { formatEndpoint } from '../model/vip.ts'
@@ -17,6 +18,8 @@ export interface DnsOptions {
   readonly listen: readonly string[]
   /** The clients that may query the resolver, besides this host and its containers. */
   readonly allowed?: readonly Cidr[]
+  /** The catalog's TCP listener on a well-known address. Only this host and its containers may reach it. */
+  readonly catalog?: Endpoint | undefined
   /** The DNS zone that holds the names of VIPs, without a trailing dot. */
   readonly zone: string
   /**

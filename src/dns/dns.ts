@@ -140,6 +140,7 @@ export async function startDns(
     migration,
     listen: options.listen,
     allowed: options.allowed ?? [],
+    catalog: options.catalog,
     nodeIp,
   })
   const zones = maintainZones(

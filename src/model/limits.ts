@@ -28,6 +28,10 @@ export const MAX_LABELS_PER_NAME = 2
 export const MAX_VIPS_PER_NODE = 16_384
 export const MAX_BACKENDS_PER_NODE = 100_000
 
+/** The most bytes of labels for Traefik and Prometheus, as JSON. */
+export const MAX_CATALOG_BYTES_PER_TASK: number = 16 * 1024
+export const MAX_CATALOG_BYTES_PER_NODE: number = 256 * 1024
+
 /**
  * A task with more than this many VIP labels, backends or ports is large. Large tasks together may
  * fill only {@link LARGE_TASK_QUOTA_SHARE} of a node's quotas, so that they cannot lock out the rest.

@@ -63,6 +63,8 @@ export const RECORD_KINDS = {
   store: 12,
   /** The node's phase in a migration from dcos-net, as text. The record's key is empty. */
   migration: 13,
+  /** The routes for Traefik and the targets for Prometheus of a node's tasks. The key is empty. */
+  catalog: 15,
 } as const
 
 /** A key-value record that this node publishes to all other nodes by gossip. */

@@ -161,8 +161,26 @@ export interface Task {
    */
   readonly addresses: readonly Ip[]
   readonly ports: readonly TaskPort[]
+  /** Its labels for Traefik and Prometheus, which can hold secrets. Absent if it has none. */
+  readonly labels?: TaskLabels
   /** A description of each list of the task that was cut to its limit. Absent if none was. */
   readonly exceededLimits?: readonly string[]
+}
+
+export type TaskLabels = Readonly<Record<string, string>>
+
+/** The prefixes of the labels that the sources read for the catalog. */
+export const CATALOG_PREFIXES: readonly string[] = ['traefik.', 'prometheus.']
+
+/** Returns the labels that have one of the prefixes, in a form to spread into a task. */
+export function selectLabels(
+  pairs: readonly (readonly [key: unknown, value: unknown])[],
+  prefixes: readonly string[] = CATALOG_PREFIXES,
+): Pick<Task, 'labels'> {
+  const selected = pairs.filter(
+    ([key, value]) => typeof key === 'string' && typeof value === 'string' && prefixes.some((prefix) => key.startsWith(prefix)),
+  )
+  return selected.length > 0 ? { labels: Object.fromEntries(selected) } : {}
 }
 
 /** The names of a container within its Compose project. */

@@ -18,6 +18,7 @@ const LAYERS: Readonly<Record<string, number>> = {
   monitor: 3,
   connect: 3,
   migration: 3,
+  catalog: 3,
   config: 4,
   api: 5,
   daemon: 6,

@@ -11,7 +11,9 @@ import { FakeEngine, runningContainer } from './docker/fake-engine.ts'
 import { HOST, openMesos } from './mesos/simulated-mesos.ts'
 import { allocationOf, startFakeNomad } from './nomad/fake-nomad.ts'
 
-/** A source that runs one task with the label `/web:80`. */
+const LABELS = { 'traefik.enable': 'true', 'prometheus.io/scrape': 'true' }
+
+/** A source that runs one task with the label `/web:80`, and with {@link LABELS}. */
 interface Fixture {
   readonly flags: Readonly<Record<string, string>>
   readonly namespace: string
@@ -24,6 +26,7 @@ const FIXTURES: Record<TaskSourceName, (directory: string) => Promise<Fixture>> 
     const { mesos, agentUrl } = await openMesos()
     const { taskId: id } = await mesos.launch(HOST, {
       name: 'web',
+      labels: LABELS,
       ports: [{ port: 80, vips: ['/web:80'] }],
     })
     return {
@@ -34,7 +37,8 @@ const FIXTURES: Record<TaskSourceName, (directory: string) => Promise<Fixture>> 
     }
   },
   nomad: async () => {
-    const nomad = await startFakeNomad({ allocations: [allocationOf()] })
+    const Tags = ['VIP_0=/web:80', ...Object.entries(LABELS).map((pair) => pair.join('='))]
+    const nomad = await startFakeNomad({ allocations: [allocationOf({ service: { Tags } })] })
     return {
       flags: { nomad: nomad.url, 'nomad-token': 'secret' },
       namespace: 'nomad',
@@ -45,7 +49,7 @@ const FIXTURES: Record<TaskSourceName, (directory: string) => Promise<Fixture>> 
   docker: async (directory) => {
     const path = join(directory, 'docker.sock')
     const engine = await new FakeEngine().listen(path)
-    engine.containers = [runningContainer('web')]
+    engine.containers = [runningContainer('web', { Config: { Labels: { VIP_0: '/web:80', ...LABELS } } })]
     return {
       flags: { 'docker-host': path },
       namespace: 'docker',
@@ -55,7 +59,8 @@ const FIXTURES: Record<TaskSourceName, (directory: string) => Promise<Fixture>> 
   },
   services: async (directory) => {
     const path = join(directory, 'services.yaml')
-    await replaceFile(path, 'services: [{ name: web, port: 80, backends: [10.0.0.5:80] }]')
+    const labels = 'labels: { traefik.enable: true, prometheus.io/scrape: true }'
+    await replaceFile(path, `services: [{ name: web, port: 80, backends: [10.0.0.5:80], ${labels} }]`)
     return {
       flags: { 'services-file': path },
       namespace: 'services',
@@ -69,7 +74,7 @@ async function start(stateDirectory: string, { flags }: Fixture) {
   const clock = new VirtualClock()
   const ctx = { ...testContext(clock), stateDirectory }
   const none = { mesos: 'none', nomad: 'none', 'docker-host': 'none', 'services-file': 'none' }
-  const config = composeConfig({ flags: { ...none, ip: HOST, ...flags }, environment: {} })
+  const config = composeConfig({ flags: { ...none, ip: HOST, 'catalog-labels': 'traefik.', ...flags }, environment: {} })
   const { tasks } = await startDiscovery(ctx, toDiscoveryOptions(config))
   const soon = <T>(read: () => T) =>
     expect.poll(() => clock.advance(200).then(read), { interval: 5, timeout: 10_000 })
@@ -101,6 +106,11 @@ describe.for(SOURCE_NAMES)('the source %s', (source) => {
     await node.soon(node.count).toBe(0)
   })
 
+  test('reports only the labels that catalog-labels lists', async () => {
+    const { node } = await open()
+    expect(node.withVips()[0]?.labels).toEqual({ 'traefik.enable': 'true' })
+  })
+
   test('keeps its task while it is unreadable, also across a restart, and is a problem', async () => {
     const { directory, fixture, node } = await open()
     await fixture.makeUnreadable()
@@ -110,6 +120,6 @@ describe.for(SOURCE_NAMES)('the source %s', (source) => {
     await node.ctx.scope.close()
     const next = await start(directory, fixture)
     await next.soon(next.problems).toEqual([`SOURCE_FAILED ${source}`])
-    expect(next.count()).toBe(1)
+    expect(next.withVips()).toMatchObject([{ labels: { 'traefik.enable': 'true' } }])
   })
 })

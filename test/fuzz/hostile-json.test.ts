@@ -6,6 +6,7 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { NavstarError } from '../../src/base/errors.ts'
+import { decodeEntries } from '../../src/catalog/entries.ts'
 import { parseCniArgs, parseCniConfig, parseCniRequest } from '../../src/cni/request.ts'
 import { parseServicesFile } from '../../src/discovery/file/parser.ts'
 import { parseAgentState } from '../../src/discovery/mesos/agent/state.ts'
@@ -164,6 +165,14 @@ const TARGETS: readonly (readonly [
         },
       ] as const,
   ),
+  [
+    'catalog record',
+    {
+      routes: [{ name: 'web.docker', port: 80, tags: ['traefik.enable=true'], replicas: 1 }],
+      targets: [{ endpoint: '9.0.1.5:80', task: 'web', namespace: 'docker', labels: { a: 'b' } }],
+    },
+    (text) => decodeEntries(recordOf(text)),
+  ],
   ['prober record', { stoppedIncarnation: 1 }, (text) => decodeProberAnnouncement(recordOf(text))],
   [
     'probe report',
@@ -293,6 +302,7 @@ test('the parser of the services file rejects hostile values with an error', asy
     framework: 'marathon',
     label: '/web',
     drain: 5,
+    labels: { 'traefik.enable': true },
   }
   const valid = { services: [service] }
   for (let position = 0; position < mutate(valid, new Map()).valueCount; position++) {

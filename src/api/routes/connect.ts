@@ -109,7 +109,7 @@ async function findNodeOfClient(
 
 function toConnectInputs(components: Components, monitor: ClusterMonitor): ConnectInputs {
   const { clock, config, gossip, l4lb, overlay } = components
-  const resolvers = Object.values(listResolverEndpoints(config.dns)).flat()
+  const resolvers = Object.values(listResolverEndpoints({ listen: config.dns.listen })).flat()
   return {
     clock,
     self: gossip.self,

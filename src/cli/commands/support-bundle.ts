@@ -49,6 +49,7 @@ export async function listSecrets({ sources, config }: LenientConfig): Promise<r
       'nomad-token',
       'admin-token',
       'admin-read-token',
+      'catalog-token',
     )),
     await readSecretValue(resolve(config.api.tokenPath)),
     ...listRawOptions(sources, ['mesos', 'nomad', 'masters', 'overlay-store']).map(

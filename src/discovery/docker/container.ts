@@ -24,6 +24,7 @@ import {
   RESERVED_NAMESPACES,
   type ReportedPort,
   type ReportedTask,
+  selectLabels,
   type TaskHealth,
   taskKeyOf,
 } from '../../model/task.ts'
@@ -138,6 +139,7 @@ export function containerToTask(
     phase: isStopping || State.Status === 'stopping' ? 'killing' : 'running',
     ...describeHealth(container),
     ports,
+    ...selectLabels(isOneOff ? [] : Object.entries(Config.Labels ?? {})),
     sandbox: { id, ...(parentId && { parentId }) },
   }
 }

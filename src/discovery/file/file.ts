@@ -425,6 +425,7 @@ function backendToTask(
     ...(backend.check && { hasHealthCheck: true }),
     runtime: 'unknown',
     addresses: [address],
+    ...(settings?.labels && { labels: settings.labels }),
     ports:
       previous && isSame
         ? previous.ports

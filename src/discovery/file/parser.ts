@@ -9,6 +9,7 @@ import { toDnsName } from '../../model/dns-name.ts'
 import { parseEndpoint, parseHostName } from '../../model/endpoint.ts'
 import { type Ip, isLoopback, isWildcard, parseIp } from '../../model/ip.ts'
 import { type Port, type Protocol, parsePort, parseProtocol, toPort } from '../../model/port.ts'
+import { selectLabels, type TaskLabels } from '../../model/task.ts'
 import { VIP_OPTION_SYNTAX } from '../../model/vip-options.ts'
 import { parseYamlItem, splitYamlList } from './yaml-list.ts'
 
@@ -32,6 +33,7 @@ interface VipSettings {
   readonly label: string | undefined
   /** The VIP options as in task labels, e.g. `['SLOW_START', '30s']`. */
   readonly options: readonly (readonly [option: string, value: string])[]
+  readonly labels?: TaskLabels | undefined
 }
 
 /** A backend as the file lists it, with either an address or a host name. */
@@ -56,6 +58,7 @@ const EXPECTED = {
   'health-check': 'tcp, http, or http with a path, such as http /healthz',
   framework: 'the name of a framework, such as marathon',
   label: 'a spelling of the name, such as /Web for the name web',
+  labels: 'labels for Traefik or Prometheus, such as { traefik.enable: true }',
 }
 
 /** Maps a key such as `slow-start` to the name of its VIP option. */
@@ -136,7 +139,8 @@ function parseService(service: unknown, report: Report): ListedEntry {
   const framework = 'framework' in fields ? read('framework', parseFramework) : undefined
   const label = 'label' in fields ? read('label', (value) => parseLabel(value, name)) : undefined
   const options = parseOptions(fields, report)
-  const settings = (framework || label || options.length > 0) && { framework, label, options }
+  const labels = 'labels' in fields ? read('labels', parseLabels) : undefined
+  const settings = (framework || label || labels || options.length > 0) && { framework, label, options, ...(labels && { labels }) }
   const backends = (read('backends', asList) ?? []).map((value, index) => {
     const target = parseBackend(asText(value))
     if (typeof target === 'string')
@@ -185,6 +189,12 @@ function parseFramework(value: unknown): string | undefined {
 function parseLabel(value: unknown, name: string | undefined): string | undefined {
   const text = asText(value)
   return toDnsName(text) === name && parseIp(text) === undefined ? text : undefined
+}
+
+function parseLabels(value: unknown): TaskLabels | undefined {
+  const pairs = Object.entries(value ?? {})
+  const { labels = {} } = selectLabels(pairs.map(([key, each]) => [key, typeof each === 'object' ? each : String(each)]))
+  return pairs.length > 0 && Object.keys(labels).length === pairs.length ? labels : undefined
 }
 
 function parseMapping(

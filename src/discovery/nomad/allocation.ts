@@ -12,8 +12,10 @@ import { toDnsLabel } from '../../model/dns-name.ts'
 import { type Ip, isWildcard, parseIp } from '../../model/ip.ts'
 import { type Port, parsePort, parseProtocol, toPort } from '../../model/port.ts'
 import {
+  CATALOG_PREFIXES,
   type ReportedPort,
   type ReportedTask,
+  selectLabels,
   type TaskHealth,
   type TaskKey,
   taskKeyOf,
@@ -158,7 +160,8 @@ export function allocationToTasks(
     const runtime = owners.some(({ Driver }) => Driver === 'docker') ? 'docker' : 'unknown'
     const isChecked = service.Checks.length > 0 && service.Provider === 'nomad'
     const state = { phase: run.phase, health, ...(isChecked && { hasHealthCheck: true as const }) }
-    return [{ ...base, ...state, runtime, ...network, owners } as const]
+    const labels = selectLabels(splitTags(service).map(({ key, value }) => [key, value]))
+    return [{ ...base, ...state, runtime, ...network, ...labels, owners } as const]
   })
   const plain = mainTasks.flatMap((task): ReportedTask[] => {
     const [name, run] = [nameOf(task), describeRun(allocation, [task])]
@@ -305,7 +308,7 @@ function interpolateService(service: Service, allocation: Allocation, task?: Nom
   const replace = (template: string) =>
     template.replaceAll(/\$\{([\w.-]+)\}/g, (all, key) => variables.get(key)?.slice(0, 300) ?? all)
   const isCanary = DeploymentStatus?.Canary && service.CanaryTags.length > 0
-  const tags = (isCanary ? service.CanaryTags : service.Tags).filter((tag) => /^vip/i.test(tag))
+  const tags = (isCanary ? service.CanaryTags : service.Tags).filter((tag) => /^vip/i.test(tag) || CATALOG_PREFIXES.some((prefix) => tag.startsWith(prefix)))
   return {
     ...service,
     Name: replace(service.Name),
@@ -313,6 +316,13 @@ function interpolateService(service: Service, allocation: Allocation, task?: Nom
     Address: replace(service.Address),
     Tags: tags.map(replace),
   }
+}
+
+function splitTags({ Tags }: Service) {
+  return Tags.flatMap((tag) => {
+    const [, key, value] = /^([^=]+)=(.*)$/s.exec(tag) ?? []
+    return key === undefined ? [] : { key, value }
+  })
 }
 
 function portsOf({ AllocatedResources }: Allocation) {
@@ -342,11 +352,7 @@ function describeNetwork(
   service: Service,
 ): Pick<ReportedTask, 'addresses' | 'ports'> {
   const { addresses = addressesOf(allocation), ...target } = findTarget(allocation, service)
-  const labels = service.Tags.flatMap((tag) => {
-    const [, key, value] = /^([^=]+)=(.*)$/s.exec(tag) ?? []
-    return key === undefined ? [] : { key, value }
-  })
-  const { vips, vipOptions: all = [] } = parseVipLabels(labels, () => undefined)
+  const { vips, vipOptions: all = [] } = parseVipLabels(splitTags(service), () => undefined)
   const optionsByVip = Map.groupBy(all, ({ vip }) => vip)
   const name = parsePort(service.PortLabel) === undefined && { name: service.PortLabel }
   const ports = [...new Set(vips)].flatMap((vip) => {

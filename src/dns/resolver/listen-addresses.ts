@@ -97,6 +97,7 @@ class AddressSync implements Reconcilable<AddressOperation> {
     const declaration = buildResolverTable({
       listen,
       allowed: options.allowed ?? [],
+      catalog: options.catalog,
       hasWellKnownAddress: this.#needsRoutes,
       isRedirected,
       isNextToDcosNet: isDcosNetExpected(options.migration),
@@ -220,7 +221,7 @@ function toRouteEntry(route: Route): RouteEntry {
   return { table: 'route', key: `${destination} ${table}`, value: `${type} ${linkIndex}`, route }
 }
 
-export interface ListenOptions extends Pick<DnsOptions, 'listen' | 'allowed' | 'migration'> {
+export interface ListenOptions extends Pick<DnsOptions, 'listen' | 'allowed' | 'catalog' | 'migration'> {
   readonly nodeIp?: () => Ip | undefined
   /** The path of the host's network namespace. Defaults to the namespace of this process. */
   readonly namespace?: string
@@ -355,10 +356,11 @@ export function expandWildcard(address: Ip): readonly Ip[] {
   return RESOLVER_IPS.filter((own) => familyOf(own) === familyOf(address))
 }
 
-/** Lists the endpoints at which containers can reach the resolver, by whether conntrack sees them. */
+/** Lists the endpoints at which containers can reach the resolver and the catalog, by whether conntrack sees them. */
 export function listResolverEndpoints({
   listen,
-}: Pick<DnsOptions, 'listen'>): Record<'tracked' | 'untracked', ServiceAddress[]> {
+  catalog,
+}: Pick<DnsOptions, 'listen' | 'catalog'>): Record<'tracked' | 'untracked', ServiceAddress[]> {
   const endpoints = listen
     .flatMap((text) => parseEndpoint(text, DNS_PORT) ?? [])
     .filter(isReachableFromOtherHosts)
@@ -366,6 +368,7 @@ export function listResolverEndpoints({
       expandWildcard(address).map((each) => ({ address: each, port: port as Port })),
     )
     .flatMap((endpoint) => (['udp', 'tcp'] as const).map((protocol) => ({ ...endpoint, protocol })))
+  if (catalog) endpoints.push({ ...catalog, port: catalog.port as Port, protocol: 'tcp' })
   return {
     tracked: endpoints.filter(({ address }) => !isResolverAddress(address)),
     untracked: endpoints.filter(({ address }) => isResolverAddress(address)),

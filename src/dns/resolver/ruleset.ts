@@ -97,6 +97,7 @@ interface TableSettings {
   readonly listen: readonly Endpoint[]
   /** The clients that may query, besides this host and its containers. */
   readonly allowed: readonly Cidr[]
+  readonly catalog?: Endpoint | undefined
   readonly hasWellKnownAddress: boolean
   /** True if the server binds {@link SUBSTITUTE_PORT} in place of 53. */
   readonly isRedirected: boolean
@@ -194,7 +195,7 @@ function buildRawChains({ listen, isRedirected }: TableSettings): NftChain[] {
 /** Returns the chains that drop queries from all clients except local and allowed ones. */
 function buildClientFilterChains(
   listen: readonly Endpoint[],
-  { allowed, isRedirected, isNextToDcosNet }: TableSettings,
+  { allowed, catalog, isRedirected, isNextToDcosNet }: TableSettings,
 ): NftChain[] {
   const accept = isRedirected ? gotoChain('queries') : ACCEPT
   const rewrite = buildPortRewriteRules(DESTINATION_PORT_OFFSET, DNS_PORT, SUBSTITUTE_PORT)
@@ -219,12 +220,19 @@ function buildClientFilterChains(
     ...allowed.map((range) => [...matchRange('source', range), accept]),
     COUNT_AND_DROP,
   ]
+  const toCatalog = (catalog ? [catalog] : []).map(({ address, port }) => [
+    ...matchPort(port),
+    ...matchRange('destination', toListenRange(address)),
+    gotoChain('catalog'),
+  ])
+  const localOnly = [[...matchIfname('iifname', 'lo'), ACCEPT], ...matchContainerLinks([ACCEPT]), COUNT_AND_DROP]
   return [
     {
       name: 'input',
       hook: filterHook('input', PRIORITY_AFTER_NAT),
-      rules: toPorts,
+      rules: [...toPorts, ...toCatalog],
     },
+    ...(catalog ? [{ name: 'catalog', rules: localOnly }] : []),
     {
       name: 'listeners',
       rules: [...(isNextToDcosNet ? buildHandoverRules() : []), ...toListeners],

@@ -2,6 +2,7 @@
  * Parses the agent's GET_STATE response into tasks and executors, and compares the tasks with those
  * of the previous poll. An invalid task or framework is skipped without failing the response.
  */
+import { isDeepStrictEqual } from 'node:util'
 import { NavstarError } from '../../../base/errors.ts'
 import { type Ip, parseIp } from '../../../model/ip.ts'
 import type { ReportedPort, ReportedTask, TaskKey, VipOptionLabel } from '../../../model/task.ts'
@@ -173,6 +174,7 @@ function isSameTask(left: ReportedTask, right: ReportedTask): boolean {
     left.health === right.health &&
     left.runtime === right.runtime &&
     left.nodeIp === right.nodeIp &&
+    isDeepStrictEqual(left.labels, right.labels) &&
     isSameList(left.addresses, right.addresses) &&
     isSameList(left.ports, right.ports, isSamePort)
   )

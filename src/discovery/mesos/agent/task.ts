@@ -12,6 +12,7 @@ import { type Ip, parseIp } from '../../../model/ip.ts'
 import {
   type ContainerRuntime,
   type ReportedTask,
+  selectLabels,
   type TaskHealth,
   type TaskPhase,
   taskKeyOf,
@@ -104,6 +105,16 @@ function parseTask(
     addresses,
     // A task that has the agent's own address uses host networking, and listens on the host ports.
     ports: addresses.includes(nodeIp) ? withHostPorts(ports) : ports,
+    ...selectLabels(listLabels(task)),
+  }
+}
+
+/** `parseTaskPorts` reports malformed labels, and the task remains usable. */
+function listLabels(task: JsonObject): (readonly [unknown, unknown])[] {
+  try {
+    return getObjectsAt(task, ['labels', 'labels']).map(({ key, value }) => [key, value])
+  } catch {
+    return []
   }
 }
 

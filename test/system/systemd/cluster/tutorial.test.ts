@@ -10,6 +10,7 @@ import { CHECKOUT } from '../../../../packaging/tree.ts'
 import { Lan, USE_FIREWALLD, USE_RESOLVED, USE_UFW } from '../../../../testbed/lan/lan.ts'
 import type { Machine } from '../../../../testbed/lan/machine.ts'
 import { requireFeature } from '../../../feature.ts'
+import { describeCatalog } from './catalog-cases.ts'
 import { describeCompose } from './compose-cases.ts'
 import { describeDeployments } from './deploy-cases.ts'
 
@@ -212,6 +213,7 @@ describe('host firewalls', { timeout: LONG_TEST_MS }, () => {
 
 describeDeployments(() => lan)
 describeCompose(() => lan)
+describeCatalog(() => lan)
 
 describe('navstar join', () => {
   const dropOn = (host: number, rule: string) =>
