@@ -84,7 +84,12 @@ const TOOLS: Readonly<Record<ToolName, Tool>> = {
     packages: ['mmdebstrap', 'musl-tools', 'e2fsprogs'],
     recipe: ['testbed/lan/install.sh', 'testbed/lan/ask.c'],
   },
-  traefik: { packages: [], recipe: ['test/system/systemd/install-traefik.sh'], installer: 'micromamba', isX64Only: true },
+  traefik: {
+    packages: [],
+    recipe: ['test/system/systemd/install-traefik.sh'],
+    installer: 'micromamba',
+    isX64Only: true,
+  },
   zig: { packages: ['python3-pip'], pypi: ['ziglang==0.15.2', 'cargo-zigbuild==0.24.1'] },
   zookeeper: { packages: ['zookeeper'] },
 }

@@ -314,7 +314,11 @@ function handleRequest(
 }
 
 /** Runs `handle`, which sends the response. A thrown error becomes a JSON error response. */
-async function respond(response: ServerResponse, log: Log, handle: () => Promise<void>): Promise<void> {
+async function respond(
+  response: ServerResponse,
+  log: Log,
+  handle: () => Promise<void>,
+): Promise<void> {
   const { req: request } = response
   response.setHeaders(HEADERS)
   try {

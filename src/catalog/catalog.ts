@@ -10,9 +10,23 @@ import type { VipDnsName } from '../model/dns-name.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import { isIpv4 } from '../model/ip.ts'
 import { type Member, type NodeId, visibilityOf } from '../model/node.ts'
-import { type ClusterRecord, type GossipRecordId, type LocalRecord, type LocalRecordId, parseRecordId, RECORD_KINDS } from '../model/record.ts'
+import {
+  type ClusterRecord,
+  type GossipRecordId,
+  type LocalRecord,
+  type LocalRecordId,
+  parseRecordId,
+  RECORD_KINDS,
+} from '../model/record.ts'
 import { isListening, type Service, type ServiceKey, serviceKeyOf } from '../model/vip.ts'
-import { decodeEntries, type NodeEntries, PORT_TAG, type Route, type Target } from './entries.ts'
+import {
+  addRoute,
+  decodeEntries,
+  type NodeEntries,
+  PORT_TAG,
+  type Route,
+  type Target,
+} from './entries.ts'
 import { publishEntries } from './publisher.ts'
 
 export { publishEntries }
@@ -69,7 +83,11 @@ export class Catalog {
     readPeers(gossip.records.snapshot.rows.keys())
     readOwn()
     ctx.scope.defer(gossip.records.onChange(({ keys }) => readPeers(keys)))
-    ctx.scope.defer(gossip.members.onChange(() => { this.#routes = undefined }))
+    ctx.scope.defer(
+      gossip.members.onChange(() => {
+        this.#routes = undefined
+      }),
+    )
     if (ownRecords) ctx.scope.defer(ownRecords.onChange(readOwn))
     ctx.health.watch('CATALOG_ENTRIES_OMITTED', () => guard.problems)
   }
@@ -80,7 +98,9 @@ export class Catalog {
     this.#routes ??= selectRoutes(
       this.listMembers().flatMap((member) => {
         const routes = this.#byNode.get(member.id)?.routes ?? []
-        return visibilityOf(member) === 'dead' ? routes.map((each) => ({ ...each, replicas: 0 })) : routes
+        return visibilityOf(member) === 'dead'
+          ? routes.map((each) => ({ ...each, replicas: 0 }))
+          : routes
       }),
     )
     return this.#routes
@@ -95,12 +115,16 @@ export class Catalog {
     if (route === undefined || address === undefined) return []
     const { port, tags } = route
     const service = services.snapshot.rows.get(serviceKeyOf({ address, port, protocol: 'tcp' }))
-    const backends = tags.some((tag) => STICKY_TAG.test(tag)) ? service?.backends.filter(isListening) : []
+    const backends = tags.some((tag) => STICKY_TAG.test(tag))
+      ? service?.backends.filter(isListening)
+      : []
     if (!backends?.length) return [{ address, port, tags }]
     return backends.map((backend) => ({
       address: backend.address,
       port: backend.port,
-      tags: tags.map((tag) => tag.endsWith(`=${port}`) ? tag.replace(PORT_TAG, `$1=${backend.port}`) : tag),
+      tags: tags.map((tag) =>
+        tag.endsWith(`=${port}`) ? tag.replace(PORT_TAG, `$1=${backend.port}`) : tag,
+      ),
     }))
   }
 
@@ -135,10 +159,9 @@ export class Catalog {
  * most of its healthy replicas have, and a VIP without any yields to one that has the same router.
  */
 function selectRoutes(all: readonly Route[]): ReadonlyMap<string, Route> {
-  const variants = Map.groupBy(all, ({ name, port, tags }) => JSON.stringify([name, port, tags]))
-  const ranked = [...variants.values()]
-    .map((same) => same.reduce((sum, each) => ({ ...sum, replicas: sum.replicas + each.replicas })))
-    .sort((left, right) => right.replicas - left.replicas)
+  const variants = new Map<string, Route>()
+  for (const route of all) addRoute(variants, route)
+  const ranked = [...variants.values()].sort((left, right) => right.replicas - left.replicas)
   const [selected, routers] = [new Map<string, Route>(), new Set<string>()]
   for (const route of ranked) {
     const own = route.tags.flatMap((tag) => ROUTER_TAG.exec(tag)?.[0] ?? [])

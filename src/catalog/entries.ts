@@ -41,7 +41,8 @@ export interface NodeEntries {
 export type AddressCheck = (address: Ip, nodeIp: Ip) => string | undefined
 
 /** Matches a tag that names a server's port. The groups are its key, its protocol and the port. */
-export const PORT_TAG = /^(traefik\.(http|tcp|udp)\.services\..+\.loadbalancer\.server\.port)=(.*)$/i
+export const PORT_TAG =
+  /^(traefik\.(http|tcp|udp)\.services\..+\.loadbalancer\.server\.port)=(.*)$/i
 /** Matches a tag whose value can refer to an object of a provider, as in `auth@docker`. */
 const REFERENCE_TAG = /^[^=]+\.(middlewares|service|serverstransport)(\[\d+\])?=/i
 
@@ -56,14 +57,22 @@ export function buildRoute(task: Task, labels: TaskLabels): Route | string | und
   const all = task.ports
     .flatMap(({ protocol, hostPort, port: own = hostPort, vips }) =>
       vips.flatMap(({ target }) =>
-        target?.vip.kind === 'named' ? { name: target.vip.name, protocol, own, port: target.port } : [],
+        target?.vip.kind === 'named'
+          ? { name: target.vip.name, protocol, own, port: target.port }
+          : [],
       ),
     )
-    .sort((left, right) => left.protocol.localeCompare(right.protocol) || (left.own ?? 0) - (right.own ?? 0))
+    .sort(
+      (left, right) =>
+        left.protocol.localeCompare(right.protocol) || (left.own ?? 0) - (right.own ?? 0),
+    )
   const find = (tag: string, ports: typeof all) => {
     const [, , kind, number] = PORT_TAG.exec(tag) ?? []
     const usable = ports.filter(({ protocol }) => protocol === (kind === 'udp' ? 'udp' : 'tcp'))
-    return usable.find(({ own }) => own === Number(number)) ?? usable.find(({ port }) => port === Number(number))
+    return (
+      usable.find(({ own }) => own === Number(number)) ??
+      usable.find(({ port }) => port === Number(number))
+    )
   }
   const portTags = written.filter((tag) => PORT_TAG.test(tag))
   const main = portTags.map((tag) => find(tag, all))[0] ?? all[0]
@@ -77,6 +86,17 @@ export function buildRoute(task: Task, labels: TaskLabels): Route | string | und
   })
   const replicas = task.phase === 'running' && task.health === 'healthy' ? 1 : 0
   return { name: main.name, port: main.port, tags, replicas }
+}
+
+/** Identifies a route apart from its replicas. */
+export function routeIdOf({ name, port, tags }: Route): string {
+  return JSON.stringify([name, port, tags])
+}
+
+/** Adds a route by its id, or only its replicas if an equal route is present. */
+export function addRoute(routes: Map<string, Route>, route: Route): void {
+  const id = routeIdOf(route)
+  routes.set(id, { ...route, replicas: route.replicas + (routes.get(id)?.replicas ?? 0) })
 }
 
 /** Returns undefined if the task is not to be scraped, and the reason if it cannot be. */
@@ -101,7 +121,9 @@ export function buildTarget(
     endpoint: formatEndpoint({ address, port: hostPort ?? port }),
     task: task.name,
     namespace: task.namespace,
-    labels: Object.fromEntries(Object.entries(labels).filter(([key]) => key.startsWith('prometheus.'))),
+    labels: Object.fromEntries(
+      Object.entries(labels).filter(([key]) => key.startsWith('prometheus.')),
+    ),
   }
 }
 

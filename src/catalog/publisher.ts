@@ -9,7 +9,16 @@ import { syncRows, Table } from '../base/table.ts'
 import { MAX_CATALOG_BYTES_PER_NODE, MAX_CATALOG_BYTES_PER_TASK } from '../model/limits.ts'
 import { type LocalRecord, type LocalRecordId, localIdOf } from '../model/record.ts'
 import type { Task, TaskKey } from '../model/task.ts'
-import { type AddressCheck, buildRoute, buildTarget, encodeEntries, type Route, type Target } from './entries.ts'
+import {
+  type AddressCheck,
+  addRoute,
+  buildRoute,
+  buildTarget,
+  encodeEntries,
+  type Route,
+  routeIdOf,
+  type Target,
+} from './entries.ts'
 
 /** The longest retry time of a VIP. */
 const LINGER_MS = 60_000
@@ -52,7 +61,10 @@ export function publishEntries(
     routes = now.routes
     const all = [...routes.values(), ...ended.map(({ route }) => route)]
     const record = encodeEntries({ routes: all, targets: now.targets })
-    syncRows(records, new Map(all.length + now.targets.length > 0 ? [[localIdOf(record), record]] : []))
+    syncRows(
+      records,
+      new Map(all.length + now.targets.length > 0 ? [[localIdOf(record), record]] : []),
+    )
     const hasChanged = !isDeepStrictEqual(problems, now.problems)
     problems = now.problems
     if (hasChanged) health.notify()
@@ -78,7 +90,11 @@ export function publishEntries(
 function collect(tasks: Iterable<Task>, policy: PublisherInputs['addressPolicy']) {
   const [routes, targets, problems] = [new Map<string, Route>(), [] as Target[], [] as string[]]
   const labelled = [...tasks]
-    .flatMap((task) => (task.labels && task.phase !== 'other' ? { task, labels: task.labels, size: sizeOf(task.labels) } : []))
+    .flatMap((task) =>
+      task.labels && task.phase !== 'other'
+        ? { task, labels: task.labels, size: sizeOf(task.labels) }
+        : [],
+    )
     .sort((left, right) => left.size - right.size)
   let sizeBytes = 0
   for (const { task, labels, size } of labelled) {
@@ -87,18 +103,18 @@ function collect(tasks: Iterable<Task>, policy: PublisherInputs['addressPolicy']
       report(`its labels exceed ${MAX_CATALOG_BYTES_PER_TASK / 1024} KiB`)
       continue
     }
-    const accept = <Entry>(entry: Entry | string) => (typeof entry === 'string' ? report(entry) : entry)
+    const accept = <Entry>(entry: Entry | string) =>
+      typeof entry === 'string' ? report(entry) : entry
     const route = accept(buildRoute(task, labels))
     const target = accept(buildTarget(task, labels, (...pair) => policy.backendRefusalOf(...pair)))
-    const id = JSON.stringify([route?.name, route?.port, route?.tags])
-    const known = routes.get(id)
-    const addedBytes = (route && !known ? sizeOf(route) : 0) + (target ? sizeOf(target) : 0)
+    const isNew = route && !routes.has(routeIdOf(route))
+    const addedBytes = (isNew ? sizeOf(route) : 0) + (target ? sizeOf(target) : 0)
     if (sizeBytes + addedBytes > MAX_CATALOG_BYTES_PER_NODE) {
       report(`the labels of this host’s tasks exceed ${MAX_CATALOG_BYTES_PER_NODE / 1024} KiB`)
       continue
     }
     sizeBytes += addedBytes
-    if (route) routes.set(id, { ...route, replicas: route.replicas + (known?.replicas ?? 0) })
+    if (route) addRoute(routes, route)
     if (target) targets.push(target)
   }
   return { routes, targets, problems, sizeBytes }

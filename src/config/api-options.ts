@@ -6,24 +6,24 @@ import { createPrivateKey, X509Certificate } from 'node:crypto'
 import { join, resolve } from 'node:path'
 import { errorMessageOf } from '../base/errors.ts'
 import { CATALOG_ENDPOINT, type CatalogOptions } from '../catalog/config.ts'
-import { CATALOG_PREFIXES } from '../model/task.ts'
-import { formatEndpoint } from '../model/vip.ts'
 import { GOSSIP_DEFAULTS } from '../gossip/config.ts'
 import { type ApiOptions, isValidApiToken } from '../model/api-options.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { isLoopback } from '../model/ip.ts'
+import { CATALOG_PREFIXES } from '../model/task.ts'
+import { formatEndpoint } from '../model/vip.ts'
 import {
   type ConfigOption,
+  LIST_SCHEMA,
   type Prerequisite,
   readCertificates,
   readSecret,
   redactSecret,
   rejectValue,
-  LIST_SCHEMA,
-  splitCommaList,
   requireNonEmpty,
   type SectionOptions,
   type SectionParser,
+  splitCommaList,
 } from './option.ts'
 
 /** The API's default address, the same as dcos-net's. **Source:** dcos-net `apps/dcos_rest` */
@@ -115,7 +115,9 @@ export const CATALOG_OPTIONS: SectionOptions<CatalogOptions> = {
     schema: LIST_SCHEMA,
     parse: (text) =>
       splitCommaList(text).map((prefix) =>
-        CATALOG_PREFIXES.includes(prefix) ? prefix : rejectValue(`expected ${CATALOG_PREFIXES.join(' or ')}, with the dot`),
+        CATALOG_PREFIXES.includes(prefix)
+          ? prefix
+          : rejectValue(`expected ${CATALOG_PREFIXES.join(' or ')}, with the dot`),
       ),
   },
   token: {

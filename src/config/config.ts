@@ -12,7 +12,12 @@ import { GOSSIP_DEFAULTS, type GossipOptions } from '../gossip/config.ts'
 import { L4LB_DEFAULTS, type L4lbOptions } from '../l4lb/config.ts'
 import type { ApiOptions } from '../model/api-options.ts'
 import type { OverlayOptions } from '../overlay/config.ts'
-import { API_PREREQUISITES, CATALOG_OPTIONS, checkTlsKeyPair, parseApiOptions } from './api-options.ts'
+import {
+  API_PREREQUISITES,
+  CATALOG_OPTIONS,
+  checkTlsKeyPair,
+  parseApiOptions,
+} from './api-options.ts'
 import { GOSSIP_OPTIONS, GOSSIP_PREREQUISITES, SEED_OPTIONS } from './gossip-options.ts'
 import {
   type ConfigSources,
@@ -90,7 +95,11 @@ export function tryComposeConfig(sources: ConfigSources, problems: string[]): Da
     ...read(SOURCE_OPTIONS),
     l4lb: { ...L4LB_DEFAULTS, ...read<L4lbOptions>(L4LB_OPTIONS) },
     overlay: composeOverlayOptions(read),
-    dns: { ...DNS_DEFAULTS, ...read<DnsOptions>(DNS_OPTIONS), ...(catalog.token && { catalog: CATALOG_ENDPOINT }) },
+    dns: {
+      ...DNS_DEFAULTS,
+      ...read<DnsOptions>(DNS_OPTIONS),
+      ...(catalog.token && { catalog: CATALOG_ENDPOINT }),
+    },
     gossip,
     cni: {
       ...CNI_DEFAULTS,

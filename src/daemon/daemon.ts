@@ -417,7 +417,11 @@ function toDaemonComponents(
 function serveApi(
   ctx: DaemonContext,
   api: ApiServer,
-  { components: started, drains, catalog }: { components: Components; drains: DrainStore; catalog: RunningCatalog },
+  {
+    components: started,
+    drains,
+    catalog,
+  }: { components: Components; drains: DrainStore; catalog: RunningCatalog },
 ): void {
   const components = {
     ...started,

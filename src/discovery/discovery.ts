@@ -13,7 +13,13 @@ import { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
 import type { Ip } from '../model/ip.ts'
 import { RECORD_KINDS } from '../model/record.ts'
-import { type ReportedTask, selectLabels, type Task, type TaskKey, type TaskSourceName } from '../model/task.ts'
+import {
+  type ReportedTask,
+  selectLabels,
+  type Task,
+  type TaskKey,
+  type TaskSourceName,
+} from '../model/task.ts'
 import { parseTask } from '../model/vip-binding.ts'
 import type { DiscoveryOptions } from './config.ts'
 import { type DockerSource, watchDocker } from './docker/docker.ts'
@@ -170,7 +176,11 @@ async function startTaskSources(
   }
   const save = ({ name, tasks: { snapshot } }: TaskSource): void => {
     if (snapshot.isComplete && recovery.isResolved(name))
-      files.get(name)?.file.saveSoon(() => [...snapshot.rows.values()].map((task) => restrictLabels(task, options)))
+      files
+        .get(name)
+        ?.file.saveSoon(() =>
+          [...snapshot.rows.values()].map((task) => restrictLabels(task, options)),
+        )
   }
   const nodeIp = await watchNodeIp(ctx, options.nodeIp, { mesos, readLinks, onPoll: merge })
   for (const source of sources) {
@@ -194,7 +204,10 @@ async function startTaskSources(
 }
 
 /** Labels can hold secrets, so those that the operator has not listed are neither passed on nor saved. */
-function restrictLabels(task: ReportedTask, { labelPrefixes = [] }: DiscoveryOptions): ReportedTask {
+function restrictLabels(
+  task: ReportedTask,
+  { labelPrefixes = [] }: DiscoveryOptions,
+): ReportedTask {
   if (task.labels === undefined) return task
   const { labels, ...rest } = task
   return { ...rest, ...selectLabels(Object.entries(labels), labelPrefixes) }

@@ -178,7 +178,10 @@ export function selectLabels(
   prefixes: readonly string[] = CATALOG_PREFIXES,
 ): Pick<Task, 'labels'> {
   const selected = pairs.filter(
-    ([key, value]) => typeof key === 'string' && typeof value === 'string' && prefixes.some((prefix) => key.startsWith(prefix)),
+    ([key, value]) =>
+      typeof key === 'string' &&
+      typeof value === 'string' &&
+      prefixes.some((prefix) => key.startsWith(prefix)),
   )
   return selected.length > 0 ? { labels: Object.fromEntries(selected) } : {}
 }

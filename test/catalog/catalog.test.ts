@@ -31,7 +31,11 @@ function labelled(labels: Record<string, string>, fields: Partial<ReportedTask> 
 /** Node 1 has the listener. The VIPs `web` and `shop` exist. */
 async function openCluster({ isComplete = true } = {}) {
   const clock = new VirtualClock()
-  const gossip: CatalogInputs['gossip'] = { self: nodeId(1), members: new Table(), records: new Table() }
+  const gossip: CatalogInputs['gossip'] = {
+    self: nodeId(1),
+    members: new Table(),
+    records: new Table(),
+  }
   const l4lb: CatalogInputs['l4lb'] = { names: new Table(), services: new Table() }
   const setState = (number: number, state: MemberState) => {
     const member = { id: nodeId(number), state, endpoint: { address: `10.0.0.${number}` } }
@@ -89,7 +93,12 @@ describe('the listener', () => {
   })
 
   test('answers 503 while any table is incomplete', async () => {
-    const paths = ['services', 'service/web.marathon', 'prometheus/tasks', 'prometheus/nodes?port=1']
+    const paths = [
+      'services',
+      'service/web.marathon',
+      'prometheus/tasks',
+      'prometheus/nodes?port=1',
+    ]
     for (let missing = 0; missing < 5; missing++) {
       const { inputs, request } = await openCluster({ isComplete: false })
       for (const [at, table] of inputs.entries()) table.update([], at !== missing)
@@ -104,8 +113,18 @@ describe('a route', () => {
   test.for<[string, Record<string, string>, ReportedPort[], string]>([
     ['a port label', { [PORT]: '8080' }, [tcp(8080, '/web:80')], `11.0.0.1:80 ${PORT}=80`],
     ['the VIP’s own port', { [PORT]: '80' }, [tcp(31_000, '/web:80')], `11.0.0.1:80 ${PORT}=80`],
-    ['several ports', { [RULE]: 'r' }, [tcp(443, '/web:443'), tcp(80, '/web:80')], `11.0.0.1:80 ${RULE}=r`],
-    ['several VIPs', { [PORT]: '90' }, [tcp(80, '/web:80'), tcp(90, '/shop:80')], `11.0.0.2:80 ${PORT}=80`],
+    [
+      'several ports',
+      { [RULE]: 'r' },
+      [tcp(443, '/web:443'), tcp(80, '/web:80')],
+      `11.0.0.1:80 ${RULE}=r`,
+    ],
+    [
+      'several VIPs',
+      { [PORT]: '90' },
+      [tcp(80, '/web:80'), tcp(90, '/shop:80')],
+      `11.0.0.2:80 ${PORT}=80`,
+    ],
     [
       'references to Docker',
       { 'traefik.http.routers.web.middlewares': 'a@docker, b@file,c@swarm', [RULE]: 'x@docker' },
@@ -129,7 +148,11 @@ describe('a route', () => {
     const sticky = 'traefik.http.services.web.loadbalancer.sticky.cookie'
     nodes[0].run(labelled({ [PORT]: '8080', [sticky]: 'true' }))
     expect(await load()).toEqual([`11.0.0.1:80 ${PORT}=80 ${sticky}=true`])
-    const backends = [1, 0].map((weight) => ({ address: ip(`10.0.0.${weight + 1}`), port: port(31_000), weight }))
+    const backends = [1, 0].map((weight) => ({
+      address: ip(`10.0.0.${weight + 1}`),
+      port: port(31_000),
+      weight,
+    }))
     const service = { address: ip('11.0.0.1'), port: port(80), protocol: 'tcp', backends } as const
     l4lb.services.update([[serviceKeyOf(service), service]])
     expect(await load()).toEqual([`10.0.0.2:31000 ${PORT}=31000 ${sticky}=true`])
@@ -147,7 +170,8 @@ describe('a route', () => {
 
   test('has the labels of most healthy replicas', async () => {
     const { nodes, load } = await openCluster()
-    const replica = (rule: string, id: string, fields = {}) => labelled({ [RULE]: rule }, { id, ...fields })
+    const replica = (rule: string, id: string, fields = {}) =>
+      labelled({ [RULE]: rule }, { id, ...fields })
     nodes[0].run(replica('old', 'a'))
     nodes[1].run(replica('new', 'b'), replica('new', 'c', { health: 'unchecked' }))
     nodes[2].run(replica('old', 'd'))
@@ -156,15 +180,18 @@ describe('a route', () => {
     expect(await load()).toEqual([`11.0.0.1:80 ${RULE}=new`])
   })
 
-  test.for(['has ended', 'is on a dead host'])('whose task %s yields its router to another VIP', async (event) => {
-    const { nodes, setState, load } = await openCluster()
-    nodes[1].run(labelled({ [RULE]: 'r' }))
-    if (event === 'has ended') nodes[1].run()
-    else setState(2, 'dead')
-    expect(await load()).toEqual([`11.0.0.1:80 ${RULE}=r`])
-    nodes[2].run(labelled({ [RULE]: 'r' }, { ports: [tcp(80, '/shop:80')] }))
-    expect(await load()).toEqual([`11.0.0.2:80 ${RULE}=r`])
-  })
+  test.for(['has ended', 'is on a dead host'])(
+    'whose task %s yields its router to another VIP',
+    async (event) => {
+      const { nodes, setState, load } = await openCluster()
+      nodes[1].run(labelled({ [RULE]: 'r' }))
+      if (event === 'has ended') nodes[1].run()
+      else setState(2, 'dead')
+      expect(await load()).toEqual([`11.0.0.1:80 ${RULE}=r`])
+      nodes[2].run(labelled({ [RULE]: 'r' }, { ports: [tcp(80, '/shop:80')] }))
+      expect(await load()).toEqual([`11.0.0.2:80 ${RULE}=r`])
+    },
+  )
 
   test('is not withdrawn by a daemon that has not read all its tasks', async () => {
     const { nodes } = await openCluster()
@@ -201,7 +228,8 @@ describe('Prometheus', () => {
 
   test('gets dead nodes and their tasks, but not those that have left', async () => {
     const { nodes, setState, get } = await openCluster()
-    for (const [at, node] of nodes.entries()) node.run(labelled(SCRAPE, { addresses: [ip(`9.0.${at}.5`)] }))
+    for (const [at, node] of nodes.entries())
+      node.run(labelled(SCRAPE, { addresses: [ip(`9.0.${at}.5`)] }))
     setState(2, 'dead')
     setState(3, 'left')
     const list = async (path: string) =>
@@ -231,7 +259,10 @@ describe('bad input', () => {
   test('of large tasks cannot use up the quota of a small one', async () => {
     const { nodes, load } = await openCluster()
     const large = Array.from({ length: 300 }, (_, at) =>
-      labelled({ [RULE]: 'r'.repeat(3000 - at * 9) }, { id: `${at}`, ports: [tcp(80, `/v${at}:80`)] }),
+      labelled(
+        { [RULE]: 'r'.repeat(3000 - at * 9) },
+        { id: `${at}`, ports: [tcp(80, `/v${at}:80`)] },
+      ),
     )
     nodes[1].run(...large, labelled({ [RULE]: 'small' }))
     expect(await load()).toEqual([`11.0.0.1:80 ${RULE}=small`])

@@ -49,7 +49,9 @@ const FIXTURES: Record<TaskSourceName, (directory: string) => Promise<Fixture>> 
   docker: async (directory) => {
     const path = join(directory, 'docker.sock')
     const engine = await new FakeEngine().listen(path)
-    engine.containers = [runningContainer('web', { Config: { Labels: { VIP_0: '/web:80', ...LABELS } } })]
+    engine.containers = [
+      runningContainer('web', { Config: { Labels: { VIP_0: '/web:80', ...LABELS } } }),
+    ]
     return {
       flags: { 'docker-host': path },
       namespace: 'docker',
@@ -60,7 +62,10 @@ const FIXTURES: Record<TaskSourceName, (directory: string) => Promise<Fixture>> 
   services: async (directory) => {
     const path = join(directory, 'services.yaml')
     const labels = 'labels: { traefik.enable: true, prometheus.io/scrape: true }'
-    await replaceFile(path, `services: [{ name: web, port: 80, backends: [10.0.0.5:80], ${labels} }]`)
+    await replaceFile(
+      path,
+      `services: [{ name: web, port: 80, backends: [10.0.0.5:80], ${labels} }]`,
+    )
     return {
       flags: { 'services-file': path },
       namespace: 'services',
@@ -74,7 +79,10 @@ async function start(stateDirectory: string, { flags }: Fixture) {
   const clock = new VirtualClock()
   const ctx = { ...testContext(clock), stateDirectory }
   const none = { mesos: 'none', nomad: 'none', 'docker-host': 'none', 'services-file': 'none' }
-  const config = composeConfig({ flags: { ...none, ip: HOST, 'catalog-labels': 'traefik.', ...flags }, environment: {} })
+  const config = composeConfig({
+    flags: { ...none, ip: HOST, 'catalog-labels': 'traefik.', ...flags },
+    environment: {},
+  })
   const { tasks } = await startDiscovery(ctx, toDiscoveryOptions(config))
   const soon = <T>(read: () => T) =>
     expect.poll(() => clock.advance(200).then(read), { interval: 5, timeout: 10_000 })

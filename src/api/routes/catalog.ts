@@ -2,7 +2,7 @@
  * The routes of the catalog's listener: the part of Nomad's service API that Traefik's Nomad provider
  * polls, and two lists for Prometheus. No other listener has them, because labels can hold secrets.
  *
- * **Source:** Traefik `pkg/provider/nomad/nomad.go`; Nomad `api/services.go`; Prometheus `docs/http_sd.md`
+ * **Source:** Traefik `pkg/provider/nomad/nomad.go`; Nomad `api/services.go`; Prometheus `discovery/http`
  */
 import { NavstarError } from '../../base/errors.ts'
 import type { Catalog } from '../../catalog/catalog.ts'
@@ -12,7 +12,11 @@ import { formatEndpoint } from '../../model/vip.ts'
 import { type ApiRoutes, RawResponse } from '../route.ts'
 
 /** Nomad's client library rejects a response without these. */
-const NOMAD_HEADERS = { 'x-nomad-index': '1', 'x-nomad-lastcontact': '0', 'x-nomad-knownleader': 'true' }
+const NOMAD_HEADERS = {
+  'x-nomad-index': '1',
+  'x-nomad-lastcontact': '0',
+  'x-nomad-knownleader': 'true',
+}
 
 export function catalogRoutes(catalog: Catalog, hostNameOf: (node: NodeId) => string): ApiRoutes {
   return {
@@ -38,7 +42,8 @@ export function catalogRoutes(catalog: Catalog, hostNameOf: (node: NodeId) => st
     '/v1/prometheus/nodes': (query) => {
       const port = parsePort(query.get('port') ?? '')
       const cause = 'add the port to scrape, such as ?port=62443'
-      if (port === undefined) throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'list nodes', cause })
+      if (port === undefined)
+        throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'list nodes', cause })
       return catalog.listMembers().map(({ id, endpoint: { address } }) => ({
         targets: [formatEndpoint({ address, port })],
         labels: toMetaLabels({ node: hostNameOf(id) }),
@@ -75,7 +80,10 @@ function refuseWatch(): never {
 }
 
 /** One invalid label name would make Prometheus reject the whole list. */
-function toMetaLabels(labels: Readonly<Record<string, string>>, prefix = ''): Record<string, string> {
+function toMetaLabels(
+  labels: Readonly<Record<string, string>>,
+  prefix = '',
+): Record<string, string> {
   const toName = (key: string) => `__meta_navstar_${prefix}${key.replaceAll(/\W/g, '_')}`
   return Object.fromEntries(Object.entries(labels).map(([key, value]) => [toName(key), value]))
 }

@@ -111,7 +111,8 @@ export function containerToTask(
   const network = describeNetwork(container, surroundings)
   // A one-off command does not run the service, unless it was started with `--service-ports`.
   const isOneOff = Config.Labels?.[ONE_OFF_LABEL] === 'True' && network.published.size === 0
-  const ports = isOneOff ? [] : buildVipPorts(Config.Labels, network)
+  const labels = isOneOff ? {} : Config.Labels
+  const ports = buildVipPorts(labels, network)
   if (ports.length + network.overlayAddresses.length === 0) return undefined
   const id = Id.slice(0, 12)
   const parentId = Config.Labels?.[NOMAD_ALLOCATION_LABEL]
@@ -139,7 +140,7 @@ export function containerToTask(
     phase: isStopping || State.Status === 'stopping' ? 'killing' : 'running',
     ...describeHealth(container),
     ports,
-    ...selectLabels(isOneOff ? [] : Object.entries(Config.Labels ?? {})),
+    ...selectLabels(Object.entries({ ...labels })),
     sandbox: { id, ...(parentId && { parentId }) },
   }
 }

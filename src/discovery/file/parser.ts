@@ -140,7 +140,12 @@ function parseService(service: unknown, report: Report): ListedEntry {
   const label = 'label' in fields ? read('label', (value) => parseLabel(value, name)) : undefined
   const options = parseOptions(fields, report)
   const labels = 'labels' in fields ? read('labels', parseLabels) : undefined
-  const settings = (framework || label || labels || options.length > 0) && { framework, label, options, ...(labels && { labels }) }
+  const settings = (framework || label || labels || options.length > 0) && {
+    framework,
+    label,
+    options,
+    ...(labels && { labels }),
+  }
   const backends = (read('backends', asList) ?? []).map((value, index) => {
     const target = parseBackend(asText(value))
     if (typeof target === 'string')
@@ -193,7 +198,9 @@ function parseLabel(value: unknown, name: string | undefined): string | undefine
 
 function parseLabels(value: unknown): TaskLabels | undefined {
   const pairs = Object.entries(value ?? {})
-  const { labels = {} } = selectLabels(pairs.map(([key, each]) => [key, typeof each === 'object' ? each : String(each)]))
+  const { labels = {} } = selectLabels(
+    pairs.map(([key, each]) => [key, typeof each === 'object' ? each : String(each)]),
+  )
   return pairs.length > 0 && Object.keys(labels).length === pairs.length ? labels : undefined
 }
 

@@ -308,7 +308,9 @@ function interpolateService(service: Service, allocation: Allocation, task?: Nom
   const replace = (template: string) =>
     template.replaceAll(/\$\{([\w.-]+)\}/g, (all, key) => variables.get(key)?.slice(0, 300) ?? all)
   const isCanary = DeploymentStatus?.Canary && service.CanaryTags.length > 0
-  const tags = (isCanary ? service.CanaryTags : service.Tags).filter((tag) => /^vip/i.test(tag) || CATALOG_PREFIXES.some((prefix) => tag.startsWith(prefix)))
+  const tags = (isCanary ? service.CanaryTags : service.Tags).filter(
+    (tag) => /^vip/i.test(tag) || CATALOG_PREFIXES.some((prefix) => tag.startsWith(prefix)),
+  )
   return {
     ...service,
     Name: replace(service.Name),

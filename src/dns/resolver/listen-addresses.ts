@@ -221,7 +221,8 @@ function toRouteEntry(route: Route): RouteEntry {
   return { table: 'route', key: `${destination} ${table}`, value: `${type} ${linkIndex}`, route }
 }
 
-export interface ListenOptions extends Pick<DnsOptions, 'listen' | 'allowed' | 'catalog' | 'migration'> {
+export interface ListenOptions
+  extends Pick<DnsOptions, 'listen' | 'allowed' | 'catalog' | 'migration'> {
   readonly nodeIp?: () => Ip | undefined
   /** The path of the host's network namespace. Defaults to the namespace of this process. */
   readonly namespace?: string

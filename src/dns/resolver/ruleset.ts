@@ -225,7 +225,11 @@ function buildClientFilterChains(
     ...matchRange('destination', toListenRange(address)),
     gotoChain('catalog'),
   ])
-  const localOnly = [[...matchIfname('iifname', 'lo'), ACCEPT], ...matchContainerLinks([ACCEPT]), COUNT_AND_DROP]
+  const localOnly = [
+    [...matchIfname('iifname', 'lo'), ACCEPT],
+    ...matchContainerLinks([ACCEPT]),
+    COUNT_AND_DROP,
+  ]
   return [
     {
       name: 'input',

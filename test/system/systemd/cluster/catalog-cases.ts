@@ -81,7 +81,8 @@ export function describeCatalog(getLan: () => Lan): void {
   /** Returns the node and the health of each of a job's current targets. */
   async function listTargets(job: string): Promise<string[]> {
     const text = await host(3).sh('docker exec prometheus curl -s 127.0.0.1:9090/api/v1/targets')
-    const targets: { labels: Record<string, string>; health: string }[] = JSON.parse(text).data.activeTargets
+    const targets: { labels: Record<string, string>; health: string }[] =
+      JSON.parse(text).data.activeTargets
     const own = targets.filter(({ labels }) => labels['job'] === job)
     return own.map(({ labels, health }) => `${labels['node']} ${health}`).sort()
   }
@@ -108,7 +109,8 @@ export function describeCatalog(getLan: () => Lan): void {
     })
 
     test('read labels that are closed to other containers, local users and other machines', async () => {
-      const statusOf = (url: string) => `curl -sm1 -o /dev/null -w '%{http_code}' ${url}/v1/services`
+      const statusOf = (url: string) =>
+        `curl -sm1 -o /dev/null -w '%{http_code}' ${url}/v1/services`
       const token = await host(2).sh('cat /etc/navstar/catalog-token')
       const withToken = `${statusOf(CATALOG)} -H 'X-Nomad-Token: ${token}'`
       const statuses = await Promise.all([
@@ -141,7 +143,8 @@ export function describeCatalog(getLan: () => Lan): void {
       await host(1).write('/root/wiki/compose.yaml', COMPOSE_FILE)
       await inProject(`navstar compose init --yes; docker compose --progress quiet up -d
         navstar networks set wiki.default --allow navstar`)
-      const request = 'curl -skim2 --resolve wiki.example.com:443:10.99.0.2 https://wiki.example.com'
+      const request =
+        'curl -skim2 --resolve wiki.example.com:443:10.99.0.2 https://wiki.example.com'
       await expect.poll(() => read(0, request), POLL_OPTIONS).toMatch(/ 200.*set-cookie/is)
       await Promise.all([
         inProject('docker rm -f wiki-web-1; navstar compose remove --yes'),
