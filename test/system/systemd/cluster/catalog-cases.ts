@@ -27,7 +27,7 @@ const scrapeJob = (name: string, path: string) => `
     scrape_interval: 500ms
     http_sd_configs:
       - url: ${CATALOG}/v1/prometheus/${path}
-        authorization: { credentials_file: /token }
+        authorization: { type: Bearer, credentials_file: /token }
         refresh_interval: 500ms
     relabel_configs:
       - { source_labels: [__meta_navstar_node], target_label: node }`
