@@ -37,6 +37,7 @@ describe('the configuration', () => {
     expect(compose()).toEqual({
       logLevel: 'info',
       logFormat: 'auto',
+      catalog: { labelPrefixes: [] },
       nomad: { url: 'auto' },
       docker: '/var/run/docker.sock',
       services: '/etc/navstar/services.yaml',
