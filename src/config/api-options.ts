@@ -5,12 +5,16 @@
 import { createPrivateKey, X509Certificate } from 'node:crypto'
 import { join, resolve } from 'node:path'
 import { errorMessageOf } from '../base/errors.ts'
+import { CATALOG_ENDPOINT, type CatalogOptions } from '../catalog/config.ts'
 import { GOSSIP_DEFAULTS } from '../gossip/config.ts'
 import { type ApiOptions, isValidApiToken } from '../model/api-options.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { isLoopback } from '../model/ip.ts'
+import { CATALOG_PREFIXES } from '../model/task.ts'
+import { formatEndpoint } from '../model/vip.ts'
 import {
   type ConfigOption,
+  LIST_SCHEMA,
   type Prerequisite,
   readCertificates,
   readSecret,
@@ -19,6 +23,7 @@ import {
   requireNonEmpty,
   type SectionOptions,
   type SectionParser,
+  splitCommaList,
 } from './option.ts'
 
 /** The API's default address, the same as dcos-net's. **Source:** dcos-net `apps/dcos_rest` */
@@ -98,6 +103,30 @@ export const API_OPTIONS: SectionOptions<ApiOptions> = {
     example: '/etc/navstar/admin.key',
     parse: (text) =>
       text.startsWith('/') ? readSecret(text) : rejectValue('expected an absolute path'),
+  },
+}
+
+export const CATALOG_OPTIONS: SectionOptions<CatalogOptions> = {
+  labelPrefixes: {
+    name: 'catalog-labels',
+    placeholder: 'PREFIX,…',
+    help: 'Task labels to send to all nodes, for Traefik and Prometheus',
+    example: CATALOG_PREFIXES.join(),
+    schema: LIST_SCHEMA,
+    parse: (text) =>
+      splitCommaList(text).map((prefix) =>
+        CATALOG_PREFIXES.includes(prefix)
+          ? prefix
+          : rejectValue(`expected ${CATALOG_PREFIXES.join(' or ')}, with the dot`),
+      ),
+  },
+  token: {
+    name: 'catalog-token',
+    placeholder: 'FILE|TOKEN',
+    redact: redactSecret,
+    help: `Token with which Traefik and Prometheus on this host read ${formatEndpoint(CATALOG_ENDPOINT)}`,
+    example: '/etc/navstar/catalog-token',
+    parse: parseToken,
   },
 }
 

@@ -65,6 +65,7 @@ import type { Ip } from '../model/ip.ts'
 import { describeMigration, isDcosNetExpected, isPassivePhase } from '../model/migration.ts'
 import { DrainStore, startMonitor, toPathProbes } from '../monitor/monitor.ts'
 import { widenVtepRange } from '../overlay/config.ts'
+import { type RunningCatalog, startCatalog } from './catalog.ts'
 import { toFailureSources } from './client-failures.ts'
 import { isHeapLarge, releaseStartupGarbage } from './heap-growth.ts'
 import { listPortUses } from './ingress.ts'
@@ -124,8 +125,9 @@ export async function startDaemon(
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
   const networks = networking.overlay?.networks.table
   const l4lb = await startL4lb(ctx, config.l4lb, { ...l4lbInputs, links, networks })
+  const catalog = startCatalog(ctx, config.catalog, { tasks, addressPolicy: reserved.policy })
   const ingress = await publishPorts(ctx, config, { ...base, l4lb }, drains)
-  cluster.publish(l4lb, [discovery, networking, drains, names, l4lb, ingress, migration])
+  cluster.publish(l4lb, [discovery, networking, drains, names, l4lb, ingress, catalog, migration])
   await startHostFirewall(ctx, config, { ...base, l4lb, ingress }, host.trackingNeeds)
   const dns = await startResolver(ctx, config, { ...base, l4lb, ingress }, names)
   peerState.examineHost(ctx, { gossip, l4lb, dns })
@@ -134,7 +136,7 @@ export async function startDaemon(
     ...running,
     migration: migration?.start(toMigratingNode(running, configured, migration.hasNftables)),
   }
-  serveApi(ctx, api, { components, drains })
+  serveApi(ctx, api, { components, drains, catalog })
   ctx.log.info('navstar is running', { admin: api.address, dataplane: selection.choice.kind })
   return components
 }
@@ -446,7 +448,11 @@ function toDaemonComponents(
 function serveApi(
   ctx: DaemonContext,
   api: ApiServer,
-  { components: started, drains }: { components: Components; drains: DrainStore },
+  {
+    components: started,
+    drains,
+    catalog,
+  }: { components: Components; drains: DrainStore; catalog: RunningCatalog },
 ): void {
   const components = {
     ...started,
@@ -485,4 +491,5 @@ function serveApi(
   ctx.scope.defer(components.discovery.tasks.onChange(() => monitor.reporter.refresh()))
   healthMetrics(ctx.registry, () => describeStatus(components))
   api.serve(apiRoutes(components, monitor))
+  catalog.serve(components, monitor)
 }

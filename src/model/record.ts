@@ -65,6 +65,8 @@ export const RECORD_KINDS = {
   migration: 13,
   /** An entry host's ports and floating addresses (key `entry`), or the paths to published backends (`backends`). */
   ingress: 14,
+  /** The routes for Traefik and the targets for Prometheus of a node's tasks. The key is empty. */
+  catalog: 15,
 } as const
 
 /** A key-value record that this node publishes to all other nodes by gossip. */
