@@ -2,6 +2,7 @@
 import { stringify } from 'yaml'
 import { API_OPTIONS, CATALOG_OPTIONS } from '../src/config/api-options.ts'
 import { GOSSIP_OPTIONS, SEED_OPTIONS } from '../src/config/gossip-options.ts'
+import { INGRESS_OPTIONS } from '../src/config/ingress-options.ts'
 import { MESOS_CREDENTIAL_OPTIONS, MESOS_OPTIONS } from '../src/config/mesos-options.ts'
 import { NOMAD_OPTIONS } from '../src/config/nomad-options.ts'
 import type { ConfigOption } from '../src/config/option.ts'
@@ -25,6 +26,7 @@ const SECTIONS = {
   'This host': [GENERAL_OPTIONS],
   Cluster: [SEED_OPTIONS, GOSSIP_OPTIONS],
   'Virtual IPs': [L4LB_OPTIONS],
+  'Published ports': [INGRESS_OPTIONS],
   DNS: [DNS_OPTIONS],
   'Container networks': [OVERLAY_OPTIONS, VTEP_OPTIONS, CNI_OPTIONS],
   'Docker, Podman and the services file': [SOURCE_OPTIONS],

@@ -101,6 +101,8 @@ export interface EntryInputs {
   /** The nodes to which this host has a tunnel that accepts packets for their address. */
   readonly hasTunnelTo: (node: NodeId) => boolean
   readonly isIpvs: boolean
+  /** True while the record that describes a new backend may still be on its way. */
+  readonly isRecent: (backend: ServiceKey) => boolean
 }
 
 export interface EntryPlan {
@@ -117,9 +119,9 @@ export function planEntry(inputs: EntryInputs): EntryPlan {
   const claims = inputs.assignments.map(({ service, target, sinceMs, endpoints, refusal }) => {
     const backends = [...Map.groupBy(endpoints, ([, source]) => source)].flatMap(
       ([source, own]) => {
-        const planned = planBackends(inputs.services.get(source), known, inputs.isIpvs)
-        const excluded = planned.filter(({ route }) => route === 'excluded').map(formatEndpoint)
-        for (const [key] of own) aliases.set(key, { source, excluded })
+        const planned = planBackends(inputs.services.get(source), known, inputs)
+        const admitted = planned.filter(({ route }) => route !== 'excluded').map(formatEndpoint)
+        for (const [key] of own) aliases.set(key, { source, admitted })
         return planned
       },
     )
@@ -153,13 +155,15 @@ interface PlannedBackend extends ServiceAddress {
 function planBackends(
   service: Service | undefined,
   known: ReadonlyMap<string, KnownBackend>,
-  isIpvs: boolean,
+  { isIpvs, isRecent }: EntryInputs,
 ): readonly PlannedBackend[] {
   if (service === undefined) return []
   return service.backends.map(({ address, port }) => {
     const endpoint = { address, port, protocol: service.protocol }
-    const { path, relation } = known.get(serviceKeyOf(endpoint)) ?? UNKNOWN
-    if (path === 'secondary') return { ...endpoint, route: 'excluded' }
+    const key = serviceKeyOf(endpoint)
+    const { path, relation } = known.get(key) ?? UNKNOWN
+    if (path === 'secondary' || (!known.has(key) && isRecent(key)))
+      return { ...endpoint, route: 'excluded' }
     const reason = isIpvs ? 'the entry host uses IPVS' : whyMasqueraded(path, relation)
     if (reason !== undefined) return { ...endpoint, route: 'masqueraded', reason }
     return { ...endpoint, route: path === 'host' && relation !== 'same' ? 'tunnelled' : 'routed' }

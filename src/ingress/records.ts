@@ -86,6 +86,9 @@ const backendsSchema = v.object({
 export type EntryRecord = v.InferOutput<typeof entrySchema>
 export type BackendsRecord = v.InferOutput<typeof backendsSchema>
 
+export const decodeEntry = (json: string) => parseJson(entrySchema, json)
+export const decodeBackends = (json: string) => parseJson(backendsSchema, json)
+
 export interface IngressGossip {
   readonly self: NodeId
   readonly records: Table<GossipRecordId, ClusterRecord>
@@ -129,16 +132,14 @@ export class IngressRecords {
     for (const id of ids) {
       const { node, kind, key } = parseRecordId(id)
       if (kind !== RECORD_KINDS.ingress || node === this.#gossip.self) continue
-      if (key === 'entry') this.entries.update([[node, this.#decode(id, entrySchema)]])
-      if (key === 'backends') this.backends.update([[node, this.#decode(id, backendsSchema)]])
+      if (key === 'entry') this.entries.update([[node, this.#decode(id, decodeEntry)]])
+      if (key === 'backends') this.backends.update([[node, this.#decode(id, decodeBackends)]])
     }
   }
 
-  #decode<Schema extends v.GenericSchema>(id: GossipRecordId, schema: Schema) {
+  #decode<Value>(id: GossipRecordId, decode: (json: string) => Value | undefined) {
     return this.#guard.decode(id, this.#gossip.records.snapshot.rows.get(id), (record) =>
-      record.schema === SCHEMA
-        ? parseJson(schema, Buffer.from(record.value).toString())
-        : undefined,
+      record.schema === SCHEMA ? decode(Buffer.from(record.value).toString()) : undefined,
     )
   }
 }

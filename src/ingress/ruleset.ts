@@ -204,13 +204,15 @@ function returnChains(routes: readonly ReturnRoute[]): NftChain[] {
       { expr: 'ctSet', key: 'zone', direction: 'original', sreg: R0 },
     ],
   )
-  const ownTraffic = routes.map((route): NftRule => [
-    ...matchSender(route),
-    ...matchFamily(familyOf(route.peer.nodeIp)),
-    loadIp(familyOf(route.peer.nodeIp), 'source'),
-    { expr: 'cmp', op: 'eq', sreg: R0, bytes: addressToHex(route.peer.nodeIp) },
-    RETURN,
-  ])
+  const ownTraffic = routes.map(
+    (route): NftRule => [
+      ...matchSender(route),
+      ...matchFamily(familyOf(route.peer.nodeIp)),
+      loadIp(familyOf(route.peer.nodeIp), 'source'),
+      { expr: 'cmp', op: 'eq', sreg: R0, bytes: addressToHex(route.peer.nodeIp) },
+      RETURN,
+    ],
+  )
   const remember = routes.map(
     (route): NftRule => [
       { expr: 'ct', key: 'zone', direction: 'original', dreg: R0 },

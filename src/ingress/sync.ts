@@ -22,7 +22,7 @@ import { familyOf, type Ip } from '../model/ip.ts'
 import { type Network, type NetworkName, TUNNEL_LINK, type TunnelPeer } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
 import type { Task, TaskKey } from '../model/task.ts'
-import { parseServiceKey, type Service, type ServiceKey } from '../model/vip.ts'
+import { parseServiceKey, type Service, type ServiceKey, serviceKeyOf } from '../model/vip.ts'
 import type { IngressOptions } from './config.ts'
 import { formatClients } from './config.ts'
 import { type FloatingAddresses, LOCAL_ROUTE_TYPE, planRelease } from './floating/floating.ts'
@@ -99,6 +99,8 @@ type Step =
 
 /** The return routes outlive the last backend, for its open connections and for its successor. */
 const LINGER_MS = 600_000
+/** A backend whose host has not described it after this time is masqueraded. */
+const RECORD_DELAY_MS = 2_000
 const MAX_PLANNING_SHARE = 0.1
 
 export class IngressSync implements Reconcilable<Step> {
@@ -124,6 +126,8 @@ export class IngressSync implements Reconcilable<Step> {
   #sysctls: ReadonlyMap<string, string> = new Map()
   #listeners: readonly PortUse[] = []
   #lastBackendMs = Number.NEGATIVE_INFINITY
+  /** When each backend of a published service appeared. Undefined before the first plan. */
+  #appearedMs: ReadonlyMap<ServiceKey, number> | undefined
   #hasForeignMarks = false
   #isFirstRead = true
   /** Passes on the result of the latest plan. */
@@ -326,7 +330,20 @@ export class IngressSync implements Reconcilable<Step> {
       hosts: this.#isEntry ? records.backends.snapshot.rows : new Map(),
       hasTunnelTo: (node) => peers?.has(node) === true && !peers.get(node)?.hasUnverifiedNodeIp,
       isIpvs: l4lb.dataplane.kind === 'ipvs',
+      isRecent: this.#trackBackends(),
     })
+  }
+
+  #trackBackends(): (backend: ServiceKey) => boolean {
+    const [before, nowMs] = [this.#appearedMs, this.#ctx.clock.nowMs()]
+    const services = this.#isEntry ? [...this.#tracked.requests.values()] : []
+    const keys = services.flatMap(({ backends, protocol }) =>
+      backends.map((backend) => serviceKeyOf({ ...backend, protocol })),
+    )
+    const firstMs = before ? nowMs : Number.NEGATIVE_INFINITY
+    const appearedMs = new Map(keys.map((key) => [key, before?.get(key) ?? firstMs]))
+    this.#appearedMs = appearedMs
+    return (key) => nowMs - (appearedMs.get(key) ?? nowMs) < RECORD_DELAY_MS
   }
 
   #planTable(
@@ -387,13 +404,21 @@ export class IngressSync implements Reconcilable<Step> {
     return settings.map((setting) => ({ kind: 'sysctl', ...setting }))
   }
 
-  /** A failure must not keep the load balancer from removing other services, so the table still completes. */
+  /**
+   * A failure must not keep the load balancer from removing other services or from using new backends, so
+   * the table still completes, and the ports that are guarded admit all backends.
+   */
   #setAliases(isApplied: boolean): void {
     const { aliases, backends } = this.#inputs.l4lb
-    const guarded = [...this.#aliases].filter(
-      ([key]) => isApplied || hasEndpoint(this.#table.elements, parseServiceKey(key)),
+    const guarded = () =>
+      [...this.#aliases]
+        .filter(([key]) => hasEndpoint(this.#table.elements, parseServiceKey(key)))
+        .map(([key, { source }]) => [key, { source }] as const)
+    syncRows(
+      aliases,
+      isApplied ? this.#aliases : new Map(guarded()),
+      aliases.snapshot.isComplete || backends.snapshot.isComplete,
     )
-    syncRows(aliases, new Map(guarded), aliases.snapshot.isComplete || backends.snapshot.isComplete)
   }
 
   #publish({ claims }: EntryPlan, { paths }: LocalBackends): void {

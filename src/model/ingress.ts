@@ -51,8 +51,8 @@ export interface EntrySource {
 /** Says which service an address and port of this host lead to. */
 export interface Alias {
   readonly source: ServiceKey
-  /** The backends, as `address:port`, that get no connections through the alias. */
-  readonly excluded: readonly string[]
+  /** The backends, as `address:port`, for which the routes are in place. Undefined admits all. */
+  readonly admitted?: readonly string[]
 }
 
 /**

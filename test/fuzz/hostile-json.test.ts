@@ -16,6 +16,7 @@ import {
   decodeHostProbeReport,
   decodeProberAnnouncement,
 } from '../../src/gossip/host-probes/records.ts'
+import { decodeBackends, decodeEntry } from '../../src/ingress/records.ts'
 import { buildTaskBackends } from '../../src/l4lb/labels/local-backends.ts'
 import { parseTask } from '../../src/model/vip-binding.ts'
 import { decodeSummary } from '../../src/monitor/node-summary.ts'
@@ -172,6 +173,31 @@ const TARGETS: readonly (readonly [
       targets: [{ endpoint: '9.0.1.5:80', task: 'web', namespace: 'docker', labels: { a: 'b' } }],
     },
     (text) => decodeEntries(recordOf(text)),
+  ],
+  [
+    'record of an entry host',
+    {
+      ports: [[80, 90]],
+      addresses: ['10.0.0.2'],
+      claims: [
+        {
+          service: 's',
+          target: '80',
+          sinceMs: 1,
+          endpoints: ['10.0.0.2:80'],
+          masqueraded: [{ backend: 'b', reason: 'r' }],
+        },
+      ],
+      floating: [{ address: '10.0.0.50', state: 'held' }],
+      isEligible: true,
+      macs: ['02:00:00:00:00:02'],
+    },
+    decodeEntry,
+  ],
+  [
+    'record of published backends',
+    { returnsTo: [nodeId(1)], prefixes: ['10.0.0.0/24'], paths: [['tcp/9.0.1.5/80', 'overlay']] },
+    decodeBackends,
   ],
   ['prober record', { stoppedIncarnation: 1 }, (text) => decodeProberAnnouncement(recordOf(text))],
   [

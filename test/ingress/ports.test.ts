@@ -113,7 +113,7 @@ describe('a published port', () => {
 
   test('follows its service, retries by default, and waits when the service is gone', () => {
     const [key, source] = [`tcp/${HOST}/80` as ServiceKey, serviceKeyOf(a)]
-    const [aliases, table] = [new ServiceAliases(), new Map([[key, { source, excluded: [] }]])]
+    const [aliases, table] = [new ServiceAliases(), new Map([[key, { source }]])]
     expect(aliases.update(new Map(), table).size).toBe(0)
     expect(aliases.update(new Map([[source, a]]), table).get(key)).toMatchObject({
       address: HOST,

@@ -49,14 +49,15 @@ export class ServiceAliases {
   }
 }
 
-function buildAlias(key: ServiceKey, { excluded }: Alias, source: Service): Service {
+function buildAlias(key: ServiceKey, { admitted }: Alias, source: Service): Service {
   const { name, address, port, protocol, backends, options } = source
   const retry = protocol === 'tcp' && { retrySeconds: DEFAULT_PUBLISH_RETRY_SECONDS }
+  const endpoints = admitted && new Set(admitted)
   const { publish: _, ...balancing } = options ?? {}
   return {
     ...parseServiceKey(key),
     aliasOf: { ...(name !== undefined && { name }), address, port },
-    backends: backends.filter((each) => !excluded.includes(formatEndpoint(each))),
+    backends: backends.filter((each) => endpoints?.has(formatEndpoint(each)) ?? true),
     options: { ...retry, ...balancing },
   }
 }

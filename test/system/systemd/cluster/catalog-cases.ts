@@ -5,6 +5,7 @@
 import { join } from 'node:path'
 import { beforeEach, describe, expect, test } from 'vitest'
 import type { Lan } from '../../../../testbed/lan/lan.ts'
+import { configure } from '../../../../testbed/lan/outside.ts'
 import { countDuring, startReplica } from '../../../../testbed/lan/replicas.ts'
 import { PROMETHEUS_PROGRAMS, requireFeature, TRAEFIK_PROGRAM } from '../../../feature.ts'
 
@@ -15,7 +16,8 @@ const ENABLE_LABELS = "echo 'catalog-labels: [traefik., prometheus.]' >>/etc/nav
 const ENABLE_LISTENER = `(umask 077; openssl rand -hex 32 >/etc/navstar/catalog-token)
   echo 'catalog-token: /etc/navstar/catalog-token' >>/etc/navstar/config.yaml`
 
-const START_TRAEFIK = `docker run -d --name traefik --network navstar -p 80:80 -p 443:443 \\
+const START_TRAEFIK = `docker run -d --name traefik --network navstar \\
+  -l VIP_0=/traefik:80 -l VIP_0_PUBLISH=80 -l VIP_1=/traefik:443 -l VIP_1_PUBLISH=443 \\
   -v ${TRAEFIK_PROGRAM}:/usr/bin/traefik busybox traefik \\
   --entryPoints.web.address=:80 --entryPoints.websecure.address=:443 \\
   --providers.nomad.endpoint.address=${CATALOG} \\
@@ -98,7 +100,9 @@ export function describeCatalog(getLan: () => Lan): void {
       const jobs = `scrape_configs:${scrapeJob('tasks', 'tasks')}${scrapeJob('nodes', 'nodes?port=62443')}`
       await Promise.all([
         enable(1).then(() => start(1, 'routed1')),
-        enable(2, ENABLE_LISTENER).then(() => host(2).sh(START_TRAEFIK)),
+        enable(2, ENABLE_LISTENER)
+          .then(() => configure(host(2), ['publish-ports: [80, 443]']))
+          .then(() => host(2).sh(START_TRAEFIK)),
         enable(3, ENABLE_LISTENER).then(() => host(3).sh(START_PROMETHEUS, jobs)),
       ])
       await expect

@@ -1,0 +1,56 @@
+import { expect, test } from 'vitest'
+import { type EntryInputs, planEntry } from '../../src/ingress/plan.ts'
+import type { BackendPath } from '../../src/ingress/records.ts'
+import { ServiceAliases } from '../../src/l4lb/balancer/aliases.ts'
+import type { Port } from '../../src/model/port.ts'
+import { type Service, type ServiceKey, serviceKeyOf } from '../../src/model/vip.ts'
+import { ip, nodeId } from '../l4lb/records.ts'
+
+const PUBLISHED = 'tcp/10.0.0.1/80' as ServiceKey
+const port = 80 as Port
+const SERVICE: Service = {
+  address: ip('11.0.0.1'),
+  port,
+  protocol: 'tcp',
+  backends: [{ address: ip('9.0.2.2'), port, weight: 1 }],
+  options: { publish: '80' },
+}
+
+/** Returns how the entry host serves the backend, whose host reports `path`. */
+function routeOf(path: BackendPath | undefined, overrides: Partial<EntryInputs> = {}): string {
+  const source = serviceKeyOf(SERVICE)
+  const paths = path ? [['tcp/9.0.2.2/80', path] as const] : []
+  const endpoints = new Map([[PUBLISHED, source]])
+  const { aliases, routed, tunnelled, claims } = planEntry({
+    self: nodeId(1),
+    assignments: [{ service: 'web', target: '80', sinceMs: 0, endpoints }],
+    services: new Map([[source, SERVICE]]),
+    local: { paths: new Map(), ownPaths: new Map(), asymmetricLinks: [] },
+    hosts: new Map([[nodeId(2), { returnsTo: [nodeId(1)], prefixes: [], paths }]]),
+    hasTunnelTo: () => true,
+    isIpvs: false,
+    isRecent: () => false,
+    ...overrides,
+  })
+  const served = new ServiceAliases().update(new Map([[source, SERVICE]]), aliases).get(PUBLISHED)
+  if (served?.backends.length === 0) return 'unused'
+  if (routed.length + tunnelled.length > 0) return routed.length > 0 ? 'routed' : 'tunnelled'
+  return `masqueraded: ${claims[0]?.masqueraded[0]?.reason}`
+}
+
+test.each([
+  ['overlay', {}, /^routed/],
+  ['host', {}, /^tunnelled/],
+  ['secondary', {}, /^unused/],
+  ['multihomed', {}, /^masqueraded: .*two networks/],
+  ['overlay', { isIpvs: true }, /^masqueraded: .*IPVS/],
+  ['overlay', { hasTunnelTo: () => false }, /^masqueraded: .*no tunnel/],
+] as const)('a backend with the path %s and %o matches %s', (path, overrides, expected) => {
+  expect(routeOf(path, overrides)).toMatch(expected)
+})
+
+test('a new backend is not masqueraded while its host’s record may be on its way', () => {
+  expect(routeOf(undefined, { isRecent: () => true })).toBe('unused')
+  expect(routeOf('overlay', { isRecent: () => true })).toBe('routed')
+  expect(routeOf(undefined)).toMatch(/^masqueraded/)
+})
