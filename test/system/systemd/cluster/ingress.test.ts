@@ -56,14 +56,7 @@ beforeEach(async (ctx) => {
     ),
   )
 })
-afterAll(async () => {
-  if (process.env['HOLD']) {
-    const fs = await import('node:fs')
-    fs.writeFileSync('/tmp/lab/hold', [0, 1, 2, 3].map((n) => lan.host(n).systemd.pid).join(' '))
-    while (fs.existsSync('/tmp/lab/hold')) await new Promise((r) => setTimeout(r, 500))
-  }
-  await lan?.close()
-}, 3_000_000)
+afterAll(() => lan?.close())
 
 const read = async (number: number, script: string) => (await lan.host(number).try(script)).output
 const onAll = (script: string) => Promise.all(lan.hosts.map((host) => host.sh(script)))
@@ -287,7 +280,7 @@ describe('a floating address', () => {
     await expectOneHolder()
   })
 
-  test.skipIf(process.env['HOLD'])('is removed with the other objects by a reset', async () => {
+  test('is removed with the other objects by a reset', async () => {
     await onAll('systemctl stop navstar; navstar host reset --yes')
     const leftovers = 'ip rule; ip -6 rule; ip route show table all; ip address; nft list tables'
     for (const output of await onAll(leftovers))
