@@ -43,7 +43,7 @@ export const INGRESS_OPTIONS: SectionOptions<IngressOptions> = {
   addresses: {
     name: 'publish-addresses',
     placeholder: 'ADDRESS,…',
-    help: 'Addresses that keepalived or a cloud moves to this host, served even if they arrive while the daemon is down',
+    help: 'Addresses that keepalived or a cloud may move to this host, even while the daemon is down',
     example: '203.0.113.7',
     schema: LIST_SCHEMA,
     parse: parseAddresses,

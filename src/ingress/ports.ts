@@ -23,7 +23,7 @@ import {
 } from '../model/vip.ts'
 import { isInRanges, type PortRange } from './config.ts'
 
-export interface Claim {
+interface Claim {
   readonly service: string
   readonly target: string
   /** Wall time. */

@@ -50,6 +50,7 @@ describe('the configuration', () => {
         timeoutMs: 10_000,
         maxStateBytes: 268_435_456,
       },
+      ingress: { ports: [], addresses: [], floating: [] },
       l4lb: {
         dataplane: 'auto',
         bpfNamespaces: 'all',

@@ -91,8 +91,8 @@ describe('a backend set', () => {
   test('skips fields that newer versions append to backends and to the header', () => {
     const { value, ...own } = written(record(), record({ port: port(8081) }))
     const appended = Buffer.from([7, 7, 7])
-    const fields: Uint8Array[] = [Buffer.from([19]), value.subarray(1, 17), appended]
-    for (let at = 17; at < value.length; ) {
+    const fields: Uint8Array[] = [Buffer.from([0, 19]), value.subarray(2, 18), appended]
+    for (let at = 18; at < value.length; ) {
       const size = Buffer.from(value).readUInt16BE(at)
       fields.push(Buffer.from([0, size + 3]), value.subarray(at + 2, at + 2 + size), appended)
       at += 2 + size
@@ -150,7 +150,7 @@ describe('a backend set', () => {
     for (const address of bad.map(ip)) {
       const hostile = written(record({ address: ip(isIpv4(address) ? '10.0.0.9' : 'fd00::9') }))
       // The address follows the header, the backend's length, its flags and its weight.
-      writeIp(address, hostile.value, 17 + 2 + 1 + 2)
+      writeIp(address, hostile.value, 18 + 2 + 1 + 2)
       const { backends, problem } = read(hostile)
       expect(backends).toEqual([])
       expect(problem?.message).toContain('1 cannot be used')

@@ -62,9 +62,9 @@ fn decodes_rules_written_by_nft() {
 
 #[test]
 fn decodes_unsupported_expressions_as_unknown() {
-    // Two unsupported expressions, captured with `nft --debug=mnl`: a `meta` with a source register
+    // Two unsupported expressions, captured with `nft --debug=mnl`: a `meta` of the key `priority`
     // and a `hash` with an offset.
-    let mark = "24000180090001006d657461000000001400028008000200000000030800030000000001";
+    let mark = "24000180090001006d657461000000001400028008000200000000020800030000000001";
     let hash = "4c0001800900010068617368000000003c0002800800010000000002080002000000000108000300\
                 0000000408000400000000100800050000000001080006000000000308000700000000 00";
     for (written, name) in [(mark, "meta"), (hash, "hash")] {
