@@ -43,8 +43,8 @@ impl NeighbourSocket {
     pub fn read_senders(&self) -> Vec<[u8; 6]> {
         let read = |_| {
             let mut header = [0; ETHERNET_HEADER_BYTES];
-            (&self.0).read(&mut header).ok()?;
-            header.get(6..12)?.try_into().ok()
+            let length = (&self.0).read(&mut header).ok()?;
+            header.get(..length)?.get(6..12)?.try_into().ok()
         };
         (0..MAX_FRAMES).map_while(read).collect()
     }
