@@ -102,6 +102,8 @@ const LINGER_MS = 600_000
 /** A backend whose host has not described it after this time is masqueraded. */
 const RECORD_DELAY_MS = 2_000
 const MAX_PLANNING_SHARE = 0.1
+/** A plan that a busy CPU has delayed must not hold back the next record beyond `RECORD_DELAY_MS`. */
+const MAX_PAUSE_MS = 500
 
 export class IngressSync implements Reconcilable<Step> {
   /** The entry hosts whose packets to published backends the host's firewall must accept. */
@@ -243,7 +245,7 @@ export class IngressSync implements Reconcilable<Step> {
   }
 
   pauseAfterRoundMs({ planMs }: { readonly planMs: number }): number {
-    return planMs / MAX_PLANNING_SHARE
+    return Math.min(planMs / MAX_PLANNING_SHARE, MAX_PAUSE_MS)
   }
 
   #listEntryPeers(): readonly TunnelPeer[] {
