@@ -18,9 +18,9 @@ export interface Attachment {
 }
 
 export interface NeighbourSocket {
-  /** Asks every machine, or only the one with the MAC address `to`. */
+  /** Both go to every machine, or only to the one with the MAC address `to`. */
   probe(to?: Mac): void
-  announce(): void
+  announce(to?: Mac): void
   /** Returns the machines that have used the address since the last call. */
   readSenders(): readonly Mac[]
   close(): void
@@ -45,9 +45,10 @@ export function openNeighbourSocket(link: Attachment, address: Ip): NeighbourSoc
       const destination = to ? target : SOLICITED_NODE_PREFIX + target.slice(-6)
       sendNdp([source, destination], `8700000000000000${target}0101${mac}`, to)
     },
-    announce: () => {
-      if (isIpv4(address)) sendArp(target)
-      else sendNdp([target, ALL_NODES], `8800000020000000${target}0201${mac}`)
+    announce: (rival) => {
+      const to = rival && toHex(rival)
+      if (isIpv4(address)) sendArp(target, to)
+      else sendNdp([target, ALL_NODES], `8800000020000000${target}0201${mac}`, to)
     },
     readSenders: () => socket.readSenders() as Mac[],
     close: () => socket.close(),

@@ -27,9 +27,13 @@ class Host {
 function createLink(count: number, addresses = [ADDRESS]) {
   const hosts = Array.from({ length: count }, (_, at) => new Host(at))
   const send = (from: Host, to: Host, address: Ip) => to.inbox.push({ address, sender: from.mac })
-  const perform = (host: Host, { kind, address }: Action) => {
+  /** The sender of the last broadcast announcement, to which a router would send. */
+  const router: { next?: Host } = {}
+  const perform = (host: Host, action: Action) => {
+    const { kind, address } = action
     if (kind === 'release') return void host.held.delete(address)
     if (kind === 'take') host.held.add(address)
+    if (action.kind === 'announce' && action.to === undefined) router.next = host
     host.packets++
     for (const each of hosts.filter((other) => other !== host && other.segment === host.segment)) {
       if (kind !== 'probe') send(host, each, address)
@@ -71,7 +75,7 @@ function createLink(count: number, addresses = [ADDRESS]) {
   }
   const holders = (address = ADDRESS) =>
     hosts.flatMap(({ held }, at) => (held.has(address) ? at : []))
-  return { hosts: hosts as [Host, Host, Host], run, holders }
+  return { hosts: hosts as [Host, Host, Host], run, holders, router }
 }
 
 describe('a floating address', () => {
@@ -113,6 +117,20 @@ describe('a floating address', () => {
         run(3000, () => expect(holders()).not.toEqual([]))
         expect(holders()).toEqual([hasDaemon ? 0 : old])
       }
+    },
+  )
+
+  test.for([0, 200, 400, 600, 800])(
+    'is announced by the remaining holder after a partition that began at +%i ms',
+    (offsetMs) => {
+      const { hosts, run, router } = createLink(2)
+      run(5000 + offsetMs)
+      hosts[1].segment = 1
+      run(5000 + 2 * offsetMs)
+      hosts[1].segment = 0
+      router.next = hosts[1]
+      run(2500)
+      expect(router.next).toBe(hosts[0])
     },
   )
 

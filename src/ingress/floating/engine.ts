@@ -62,8 +62,8 @@ export interface HostStatus {
 }
 
 export type Action =
-  | { readonly kind: 'probe'; readonly address: Ip; readonly to?: Mac | undefined }
-  | { readonly kind: 'announce' | 'take' | 'release'; readonly address: Ip }
+  | { readonly kind: 'probe' | 'announce'; readonly address: Ip; readonly to?: Mac | undefined }
+  | { readonly kind: 'take' | 'release'; readonly address: Ip }
 
 /** Each number is a tick. */
 interface Slot {
@@ -132,7 +132,10 @@ export class FloatingEngine {
     if (rival !== undefined) {
       slot.conflictSince ??= this.#now
       const mustYield = slot.heard - slot.conflictSince >= findPatience(observation, rival, host)
-      return mustYield ? [{ kind: 'release', address }] : this.#probe(address, slot, TICKS.probe)
+      if (!mustYield) return this.#probe(address, slot, TICKS.probe)
+      // The rival may not have noticed the conflict, and must announce itself to this host's clients.
+      const notice = { kind: 'announce', address, to: rival } as const
+      return [...(isCandidate(rival, candidates) ? [notice] : []), { kind: 'release', address }]
     }
     if (slot.conflictSince !== undefined) slot.heldSince = this.#now - 1
     slot.conflictSince = undefined

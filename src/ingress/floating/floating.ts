@@ -135,7 +135,7 @@ export class FloatingAddresses {
     const [site, route] = [this.#sites.get(address), this.#routeOf(address)]
     if (site === undefined) return
     if (kind === 'probe') return site.socket.probe(action.to)
-    if (kind === 'announce') return site.socket.announce()
+    if (kind === 'announce') return site.socket.announce(action.to)
     await this.#apply(route ? planRelease(route, this.#links) : planTake(address, site))
     if (kind === 'take') site.socket.announce()
     this.#ctx.log.info(`${kind === 'take' ? 'took' : 'released'} a floating address`, { address })
