@@ -1,12 +1,14 @@
 /**
  * Injects a seeded sequence of faults into a cluster of real daemons with a real ZooKeeper, while
- * clients on every host keep sending TCP, UDP, DNS and overlay requests. After each fault it checks:
+ * clients on every host keep sending TCP, UDP, DNS and overlay requests, and an outside client
+ * calls published ports. After each fault it checks:
  *
  * 1. No request has failed, except those that a data-path fault excuses.
  * 2. The cluster converges: all nodes are healthy and serve exactly the running tasks.
  * 3. A new container gets an address that no other container has.
  * 4. No VIP address has served another service.
  * 5. Clients that fail for 5 s are reported, and nothing is reported at rest (`health.ts`).
+ * 6. Each floating address has one holder, and no control-plane fault moves it (`ingress.ts`).
  *
  * The seed determines the faults and their targets, but not the timing of real processes.
  */
@@ -19,6 +21,7 @@ import { Cluster, type ClusterOptions } from '../cluster/cluster.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
 import { failOnCrash } from '../host/supervised-process.ts'
 import { monotonicMs } from '../load/monotonic.ts'
+import { addOutsideHost } from '../network/outside.ts'
 import { oneOf, shuffled } from '../random.ts'
 import type { Sandbox } from '../sandbox/layout.ts'
 import { createSandbox } from '../sandbox/sandbox.ts'
@@ -26,6 +29,13 @@ import { ZooKeeperServer } from '../zookeeper.ts'
 import { ChaosClients, type HostRequestFailure } from './clients.ts'
 import { FAULTS, type FaultTarget, type InjectedFault } from './faults.ts'
 import { awaitHealthAtRest, HealthObserver } from './health.ts'
+import {
+  findIngressDivergence,
+  formatHolders,
+  listHolders,
+  listIngressFlags,
+  listOutsideTargets,
+} from './ingress.ts'
 import { ChaosStore, type ChaosStoreKind } from './store.ts'
 import { ChaosWorkload } from './workload.ts'
 
@@ -47,6 +57,8 @@ export interface ChaosOptions extends Pick<ClusterOptions, 'hosts' | 'dataplane'
 export interface ChaosResult {
   readonly faults: number
   readonly requests: number
+  /** The part of `requests` that came from outside the cluster. */
+  readonly outsideRequests: number
   /** The number of requests that failed because of a data-path fault, as expected. */
   readonly excusedFailures: number
   /** One line for each check that failed. */
@@ -75,11 +87,15 @@ export async function runChaos(options: ChaosOptions): Promise<ChaosResult> {
     await close()
   }
   const { faults, excusedFailures, violations } = run
-  return { faults, requests: run.clients.requests, excusedFailures, violations }
+  const outsideRequests = run.outside.requests
+  const requests = run.clients.requests + outsideRequests
+  return { faults, requests, outsideRequests, excusedFailures, violations }
 }
 
 class ChaosRun {
+  /** Two per host: one in the host's network namespace and one in an overlay container. */
   readonly clients = new ChaosClients()
+  readonly outside = new ChaosClients()
   readonly violations: string[] = []
   zooKeeper: ZooKeeperServer | undefined
   faults = 0
@@ -100,14 +116,15 @@ class ChaosRun {
       const kind = deck.pop() ?? ''
       const inject = FAULTS[kind]
       if (inject === undefined) throw new Error(`there is no fault '${kind}'`)
+      const holders = formatHolders(await listHolders(target.cluster.hosts))
       const [startMs, time] = [monotonicMs(), new Date().toISOString().slice(11, 23)]
       this.lastFault = `fault ${this.faults + 1} (${kind})`
       const health = new HealthObserver(target.cluster)
       const fault = await inject(target).finally(() => health.stop())
       this.lastFault = `fault ${++this.faults} (${kind}: ${fault.details})`
-      const failed = await this.#verify(target, fault, { startMs, health })
+      const failed = await this.#verify(target, fault, { startMs, health, holders })
       const seconds = ((monotonicMs() - startMs) / 1000).toFixed(1)
-      print(`${time} ${this.lastFault}: ${seconds} s, ${failed} requests failed`)
+      print(`${time} ${this.lastFault}: ${seconds} s, ${failed}`)
     }
   }
 
@@ -123,14 +140,17 @@ class ChaosRun {
     zooKeeper.start()
     await zooKeeper.serving()
     const startDaemon = (host: ClusterHost): Promise<void> =>
-      cluster.startDaemon(host, { flags: ['--overlay-store', store.configured], seedsAll: true })
+      cluster.startDaemon(host, {
+        flags: ['--overlay-store', store.configured, ...listIngressFlags(host)],
+        seedsAll: true,
+      })
     const directory = sandbox.stateDirectory
     const store = new ChaosStore({ home, cluster, zooKeeper, directory, startDaemon })
     const workload = new ChaosWorkload(cluster)
     const target: FaultTarget = {
       random: seededRandom(seed),
       cluster,
-      fabric: sandbox.fabric,
+      sandbox,
       workload,
       store,
       outageMs: outageSeconds * 1000,
@@ -146,15 +166,18 @@ class ChaosRun {
     for (const host of rest) await target.startWorkload(host)
     await converge(target)
     this.clients.setTargets(await workload.listTargets())
+    const outside = await addOutsideHost(sandbox)
+    this.outside.setTargets({ calls: listOutsideTargets(cluster), lookups: [] })
+    this.outside.start({ name: outside.name, sandbox: outside }, [outside.namespace])
     return target
   }
 
-  /** Checks the cluster after a fault. Returns the number of requests that failed. */
+  /** Checks the cluster after a fault. Returns a summary of the failed requests. */
   async #verify(
     target: FaultTarget,
-    { excuses }: InjectedFault,
-    { startMs, health }: { startMs: number; health: HealthObserver },
-  ): Promise<number> {
+    { excuses, excusesOutside }: InjectedFault,
+    { startMs, health, holders }: { startMs: number; health: HealthObserver; holders: string },
+  ): Promise<string> {
     const { cluster, workload, random } = target
     await workload.replaceCanary(oneOf(random, cluster.hosts))
     await converge(target)
@@ -163,20 +186,29 @@ class ChaosRun {
     if (excuses !== undefined) {
       await sleep(RECOVERY_MS)
       this.clients.reconnect()
+      if (excusesOutside !== undefined) this.outside.reconnect()
       await sleep(POLL_MS)
     }
-    const failures = await this.clients.collectFailures()
-    const unexpected = failures.filter((failure) => excuses?.(failure) !== true)
+    const inside = await this.clients.collectFailures()
+    const outside = await this.outside.collectFailures()
+    const failures = [...inside, ...outside]
+    const unexpected = [
+      ...inside.filter((failure) => excuses?.(failure) !== true),
+      ...outside.filter((failure) => failure.isMisdirected || excusesOutside?.(failure) !== true),
+    ]
+    const after = formatHolders(await listHolders(cluster.hosts))
+    const hasMoved = excusesOutside === undefined && after !== holders
     this.excusedFailures += failures.length - unexpected.length
     for (const line of [
       ...describeFailures(unexpected, startMs),
       ...health.findUnreported(failures),
+      ...(hasMoved ? [`the holders changed from ${holders} to ${after}`] : []),
     ]) {
       this.violations.push(`${this.lastFault}: ${line}`)
       this.#options.print(`  VIOLATION: ${line}`)
     }
     await awaitHealthAtRest(cluster)
-    return failures.length
+    return `${failures.length} requests failed, ${outside.length} from outside`
   }
 }
 
@@ -185,7 +217,8 @@ async function converge({ cluster, workload }: FaultTarget): Promise<void> {
   const deadlineMs = monotonicMs() + CONVERGENCE_TIMEOUT_MS
   for (const host of cluster.hosts) {
     for (;;) {
-      const divergence = await workload.findDivergence(host)
+      const divergence =
+        (await workload.findDivergence(host)) ?? (await findIngressDivergence(cluster, host))
       if (divergence === undefined) break
       if (monotonicMs() > deadlineMs)
         throw new Error(`${host.name} did not converge: ${divergence}`)

@@ -11,7 +11,7 @@ export interface HostRequestFailure extends RequestFailure {
   readonly host: string
 }
 
-/** Two clients per host: one in the host's network namespace and one in an overlay container. */
+/** Clients that have the same targets. */
 export class ChaosClients {
   /** The number of requests that all clients have completed. */
   requests = 0
@@ -22,7 +22,7 @@ export class ChaosClients {
   readonly #events = new EventEmitter<{ change: [] }>()
 
   /** Starts the clients of a host. They end when the host loses power. */
-  start(host: ClusterHost, namespaces: readonly string[]): void {
+  start(host: Pick<ClusterHost, 'name' | 'sandbox'>, namespaces: readonly string[]): void {
     const { name, sandbox } = host
     for (const namespace of namespaces) {
       const command = testbedCommand('chaos/client-main.ts')

@@ -11,8 +11,11 @@ import type { Random } from '../../src/base/random.ts'
 import type { Cluster } from '../cluster/cluster.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
 import { monotonicMs } from '../load/monotonic.ts'
+import { setPortState } from '../network/fabric.ts'
 import { below, between, oneOf, shuffled } from '../random.ts'
+import type { Sandbox } from '../sandbox/layout.ts'
 import type { HostRequestFailure } from './clients.ts'
+import { FLOATING_ADDRESSES, formatHolders, isEntryHost, listHolders } from './ingress.ts'
 import type { ChaosStore, StoreDamage } from './store.ts'
 import type { ChaosWorkload } from './workload.ts'
 
@@ -20,8 +23,7 @@ import type { ChaosWorkload } from './workload.ts'
 export interface FaultTarget {
   readonly random: Random
   readonly cluster: Cluster
-  /** The network namespace of the bridge that connects the hosts. */
-  readonly fabric: string
+  readonly sandbox: Sandbox
   readonly workload: ChaosWorkload
   readonly store: ChaosStore
   /** How long the fault `all-daemons-down` waits before it starts the first daemon again. */
@@ -37,12 +39,16 @@ export interface InjectedFault {
   readonly details: string
   /** Returns true for a request that this fault may fail. Absent for a control-plane fault. */
   readonly excuses?: (failure: HostRequestFailure) => boolean
+  /** The same for the outside client. If absent, the floating addresses must not move either. */
+  readonly excusesOutside?: (failure: HostRequestFailure) => boolean
 }
 
 /** Long enough for gossip to declare a silent node dead in a small cluster. */
 const LONG_MS = 7000
 /** A generous limit for the time until clients stop using an unreachable backend. */
 const FAILOVER_MS = 4000
+/** The same until a floating address has one holder again. */
+const TAKEOVER_MS = 2500
 const BLOCK_GOSSIP = 'meta l4proto { tcp, udp } th dport 62501 drop'
 
 /** All kinds of faults, by the name that `--only` accepts. */
@@ -135,7 +141,7 @@ export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<In
     await store.returnHome(successor)
     return {
       details: `${host.name}, rebuilt on ${successor.name}`,
-      excuses: excusePowerLoss(host, offMs),
+      ...excusePowerLoss(host, offMs),
     }
   },
 
@@ -157,16 +163,7 @@ export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<In
     return { details: host.name }
   },
 
-  async 'power-loss'({ cluster, random, startDaemon, startWorkload }) {
-    const host = oneOf(random, cluster.hosts)
-    const offMs = monotonicMs()
-    await host.powerOff()
-    await sleep(between(random, 1000, LONG_MS))
-    await host.powerOn()
-    await startDaemon(host)
-    await startWorkload(host)
-    return { details: host.name, excuses: excusePowerLoss(host, offMs) }
-  },
+  'power-loss': (target) => losePower(target, oneOf(target.random, target.cluster.hosts)),
 
   partition(target) {
     const hosts = shuffled(target.random, target.cluster.hosts)
@@ -199,6 +196,69 @@ export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<In
       failure.label === `db-${host.name}` && (!failure.isMisdirected || failure.host === host.name)
     return { details: host.name, excuses }
   },
+
+  async 'holder-daemon-down'(target) {
+    const host = await pickHolder(target)
+    const signal = oneOf(target.random, ['SIGKILL', 'SIGTERM', 'SIGSTOP'] as const)
+    if (signal === 'SIGSTOP') host.signalDaemon(signal)
+    else await host.killDaemon(signal)
+    await sleep(LONG_MS)
+    if (signal === 'SIGSTOP') host.signalDaemon('SIGCONT')
+    else await target.startDaemon(host)
+    return { details: `${host.name}, ${signal}` }
+  },
+
+  'holder-power-loss': async (target) => losePower(target, await pickHolder(target)),
+
+  /** The holder loses contact to the hosts and the router, with or without losing its carrier. */
+  async 'holder-cut-off'(target) {
+    const { cluster, random, sandbox } = target
+    const host = await pickHolder(target)
+    const others = cluster.hosts.filter((each) => each !== host)
+    const isSilent = oneOf(random, [true, false])
+    const wait = () => Promise.all([sleep(LONG_MS), awaitOneHolder(others)]).then(() => undefined)
+    const cutMs = monotonicMs()
+    if (isSilent) {
+      const chains = Object.entries({ prerouting: 'iifname', postrouting: 'oifname' }).map(
+        ([hook, port]) =>
+          `chain ${hook} { type filter hook ${hook} priority 0; ${port} ${host.name} drop; }`,
+      )
+      await withNftTable([sandbox.fabric], { family: 'bridge', chains }, wait)
+    } else {
+      await setPortState(sandbox, host.name, 'down')
+      await wait()
+      await setPortState(sandbox, host.name, 'up')
+    }
+    const healedMs = monotonicMs()
+    const settledMs = await awaitOneHolder(cluster.hosts, FAILOVER_MS)
+    return {
+      details: `${host.name}, ${isSilent ? 'silently' : 'by its link'}`,
+      excuses: excuseCut([host], others, cutMs),
+      excusesOutside: (failure) =>
+        failure.label.endsWith(host.name) ||
+        isDuring(failure, cutMs, cutMs + FAILOVER_MS) ||
+        isDuringTakeover(failure, healedMs, settledMs),
+    }
+  },
+
+  /** The drain also leaves the host's `db` without a backend, and resets the connections to its `web`. */
+  async 'holder-drained'(target) {
+    const host = await pickHolder(target)
+    const startMs = monotonicMs()
+    await host.navstar('nodes', 'drain', host.ip, '--yes')
+    const drainedMs = monotonicMs()
+    await awaitOneHolder(target.cluster.hosts.filter((each) => each !== host))
+    await host.navstar('nodes', 'undrain', host.ip)
+    const isReset = ({ label, kind }: HostRequestFailure) => label === 'web' && kind === 'open tcp'
+    return {
+      details: host.name,
+      excuses: (failure) =>
+        isReset(failure) ||
+        (failure.label === `db-${host.name}` && failure.kind !== 'dns' && !failure.isMisdirected),
+      excusesOutside: (failure) =>
+        isReset(failure) || isDuringTakeover(failure, startMs, drainedMs),
+    }
+  },
 }
 
 const FILE_DAMAGE: Readonly<Record<string, (path: string, sizeBytes: number) => Promise<void>>> = {
@@ -208,26 +268,97 @@ const FILE_DAMAGE: Readonly<Record<string, (path: string, sizeBytes: number) => 
   'zero-filled': (path, sizeBytes) => writeFile(path, Buffer.alloc(sizeBytes)),
 }
 
-/** Drops all packets between two groups of hosts. */
+async function losePower(target: FaultTarget, host: ClusterHost): Promise<InjectedFault> {
+  const offMs = monotonicMs()
+  await host.powerOff()
+  await Promise.all([
+    sleep(between(target.random, 1000, LONG_MS)),
+    awaitOneHolder(target.cluster.running),
+  ])
+  await host.powerOn()
+  await target.startDaemon(host)
+  await target.startWorkload(host)
+  return { details: host.name, ...excusePowerLoss(host, offMs) }
+}
+
+async function pickHolder({ cluster, random }: FaultTarget): Promise<ClusterHost> {
+  return oneOf(random, (await listHolders(cluster.hosts)).flat())
+}
+
+/** Returns when each floating address had exactly one holder among these hosts. @throws Error if late */
+async function awaitOneHolder(
+  hosts: readonly ClusterHost[],
+  withinMs = TAKEOVER_MS,
+): Promise<number> {
+  const deadlineMs = monotonicMs() + withinMs
+  for (;;) {
+    const isLate = monotonicMs() > deadlineMs
+    const holders = await listHolders(hosts)
+    if (holders.every(({ length }) => length === 1)) return monotonicMs()
+    if (isLate) throw new Error(`the holders after ${withinMs} ms are ${formatHolders(holders)}`)
+    await sleep(250)
+  }
+}
+
+/** Drops all packets between two groups of hosts. The router still reaches both. */
 async function cutBetween(
-  { fabric }: FaultTarget,
+  { cluster, sandbox }: FaultTarget,
+  left: readonly ClusterHost[],
+  right: readonly ClusterHost[],
+): Promise<InjectedFault> {
+  const ports = (hosts: readonly ClusterHost[]) => `{ ${hosts.map(({ name }) => name)} }`
+  const rules = [[left, right] as const, [right, left] as const].map(
+    ([from, to]) => `iifname ${ports(from)} oifname ${ports(to)} drop;`,
+  )
+  const chains = [`chain forward { type filter hook forward priority 0; ${rules.join(' ')} }`]
+  const isSplit = (await listHolders(cluster.hosts))
+    .flat()
+    .some((holder) =>
+      (left.includes(holder) ? right : right.includes(holder) ? left : []).some(isEntryHost),
+    )
+  const cutMs = monotonicMs()
+  await withNftTable([sandbox.fabric], { family: 'bridge', chains }, () => sleep(LONG_MS))
+  const healedMs = monotonicMs()
+  const settledMs = await awaitOneHolder(cluster.hosts, FAILOVER_MS)
+  // Both sides may have a holder, and each announcement then moves the router's open connections.
+  const isMoved = (failure: HostRequestFailure) =>
+    isDuringTakeover(failure, failure.kind.startsWith('open') ? cutMs : healedMs, settledMs)
+  return {
+    details: `${namesOf(left)} | ${namesOf(right)}`,
+    excuses: excuseCut(left, right, cutMs),
+    excusesOutside: (failure) =>
+      isDuring(failure, cutMs, cutMs + FAILOVER_MS) || (isSplit && isMoved(failure)),
+  }
+}
+
+function excuseCut(
   leftHosts: readonly ClusterHost[],
   rightHosts: readonly ClusterHost[],
-): Promise<InjectedFault> {
+  cutMs: number,
+) {
   const [left, right] = [leftHosts.map(({ name }) => name), rightHosts.map(({ name }) => name)]
-  const drop = (from: string[], to: string[]) => `iifname { ${from} } oifname { ${to} } drop;`
-  const rules = `${drop(left, right)} ${drop(right, left)}`
-  const chains = [`chain forward { type filter hook forward priority 0; ${rules} }`]
-  const cutMs = monotonicMs()
-  await withNftTable([fabric], { family: 'bridge', chains }, () => sleep(LONG_MS))
-  const excuses = (failure: HostRequestFailure) => {
+  return (failure: HostRequestFailure) => {
     const { kind, host, label } = failure
     const across = left.includes(host) ? right : right.includes(host) ? left : []
     // Names must keep resolving, because silence never removes a service.
     if (kind === 'dns' || failure.isMisdirected || across.length === 0) return false
     return isBeforeFailover(failure, cutMs) || across.some((name) => label.endsWith(name))
   }
-  return { details: `${left.join(' ')} | ${right.join(' ')}`, excuses }
+}
+
+function isDuring(
+  { startedMs, endedMs }: HostRequestFailure,
+  fromMs: number,
+  toMs: number,
+): boolean {
+  return endedMs >= fromMs && startedMs < toMs
+}
+
+/** True for a request to a floating address that began to move between `fromMs` and `toMs`. */
+function isDuringTakeover(failure: HostRequestFailure, fromMs: number, toMs: number): boolean {
+  return (
+    FLOATING_ADDRESSES.includes(failure.address) && isDuring(failure, fromMs, toMs + TAKEOVER_MS)
+  )
 }
 
 /**
@@ -250,9 +381,13 @@ async function stopDaemons(target: FaultTarget, signal: NodeJS.Signals): Promise
 }
 
 function excusePowerLoss({ name }: ClusterHost, offMs: number) {
-  return (failure: HostRequestFailure) =>
-    !failure.isMisdirected &&
-    (failure.host === name || failure.label.endsWith(name) || isBeforeFailover(failure, offMs))
+  return {
+    excuses: (failure: HostRequestFailure) =>
+      !failure.isMisdirected &&
+      (failure.host === name || failure.label.endsWith(name) || isBeforeFailover(failure, offMs)),
+    excusesOutside: (failure: HostRequestFailure) =>
+      failure.label.endsWith(name) || isDuring(failure, offMs, offMs + FAILOVER_MS),
+  }
 }
 
 async function restartStore(

@@ -60,9 +60,9 @@ for (const seed of seeds) {
     logDirectory,
     print,
   })
-  const { requests, excusedFailures, violations } = result
+  const { requests, outsideRequests, excusedFailures, violations } = result
   print(
-    `seed ${seed}: ${result.faults} faults, ${requests} requests, ${excusedFailures} failed during data-path faults, ${violations.length} violations`,
+    `seed ${seed}: ${result.faults} faults, ${requests} requests (${outsideRequests} from outside), ${excusedFailures} failed during data-path faults, ${violations.length} violations`,
   )
   if (violations.length === 0) continue
   print([...violations, `The daemons' logs are in ${logDirectory}.`].join('\n'))

@@ -3,6 +3,8 @@
  *
  * - `web` has a backend on every host. It asks for connections to be reset when a backend drains,
  *   so a drain that starts by mistake breaks the clients' long-lived connections.
+ * - `shop` is for outside clients (`ingress.ts`). Its backends are in overlay containers on odd hosts,
+ *   and on the host's network on even ones.
  * - `db-hN` has a single backend, on host N.
  * - `overlay@hN` is a container on the overlay network, which clients call by its own address.
  * - `canary-N` is replaced after every fault, which shows that changes still reach every node.
@@ -17,19 +19,26 @@ import type { OverlayContainer } from '../host/host-overlay.ts'
 import { spawnOnHost, testbedCommand } from '../host/host-process.ts'
 import { SupervisedProcess } from '../host/supervised-process.ts'
 import type { CallTarget, ClientPlan, LookupTarget } from './client-protocol.ts'
+import { PUBLISHED_PORTS } from './ingress.ts'
 
-const PORTS = { web: 7000, db: 7001, canary: 7002, overlay: 7003 } as const
+const PORTS = { web: 7000, db: 7001, canary: 7002, overlay: 7003, shop: 7004 } as const
 const VIP_PORT = 80
 const VIP_ZONE = '.marathon.l4lb.thisdcos.directory'
 
 type ServerKind = keyof typeof PORTS
 
-/** A Mesos task whose server runs in its host's first container. */
+const LABELS: Partial<Record<ServerKind, Record<string, string>>> = {
+  web: { VIP_0_DRAIN: 'reset', VIP_0_PUBLISH: String(PUBLISHED_PORTS.web) },
+  shop: { VIP_0_PUBLISH: String(PUBLISHED_PORTS.shop) },
+}
+
+/** A Mesos task. Except for `shop`, its server runs in its host's first container. */
 interface RunningTask {
   readonly service: string
   readonly kind: ServerKind
   readonly host: ClusterHost
   readonly taskId: string
+  readonly addresses: readonly string[]
 }
 
 export class ChaosWorkload {
@@ -55,13 +64,16 @@ export class ChaosWorkload {
   async startOn(host: ClusterHost): Promise<readonly string[]> {
     const container = this.#containers.get(host) ?? (await this.attachContainer(host))
     this.#containers.set(host, container)
+    const shop = host.number % 2 === 1 ? container : { ...host.sandbox, address: host.ip }
     await Promise.all([
       ...(['web', 'db', 'canary'] as const).map((kind) => this.startServer(host, kind)),
       this.startServer(host, 'overlay', { namespace: container.namespace }),
+      this.startServer(host, 'shop', { namespace: shop.namespace }),
     ])
     this.#tasks = this.#tasks.filter((task) => task.host !== host)
     await this.#launch(host, 'web', 'web')
     await this.#launch(host, 'db', `db-${host.name}`)
+    await this.#launch(host, 'shop', 'shop', shop.address)
     return [host.sandbox.namespace, container.namespace]
   }
 
@@ -72,6 +84,7 @@ export class ChaosWorkload {
     { namespace = sandbox.container(1), name = `${kind}@${hostName}` } = {},
   ): Promise<void> {
     const flags = ['--port', String(PORTS[kind]), '--name', name]
+    if (kind === 'shop') flags.push('--shows-client')
     const command = testbedCommand('chaos/server-main.ts', ...flags)
     const child = spawnOnHost(sandbox, command, { namespace, stdio: 'capture' })
     const server = new SupervisedProcess(`server ${name}`, child, { cgroup: sandbox.cgroup })
@@ -120,7 +133,7 @@ export class ChaosWorkload {
   }
 
   /**
-   * Returns the targets for the clients, without the canary. Call it once the cluster has converged.
+   * Returns the targets for the clients, without the canary and `shop`. Call it after convergence.
    *
    * @throws Error if two hosts disagree about a VIP's address, or an address has changed service
    */
@@ -132,7 +145,7 @@ export class ChaosWorkload {
         const owner = this.#vipOwners.get(address) ?? service
         if (owner !== service) throw new Error(`${address} served ${owner} and now ${service}`)
         this.#vipOwners.set(address, service)
-        if (!service.startsWith('canary')) vips.set(address, service)
+        if (!/^(canary|shop)/.test(service)) vips.set(address, service)
       }
     }
     const services = new Set(vips.values())
@@ -158,21 +171,28 @@ export class ChaosWorkload {
     return { calls: [...calls, ...containers], lookups: [...vipNames, ...taskNames] }
   }
 
-  async #launch(host: ClusterHost, kind: ServerKind, service: string): Promise<void> {
+  async #launch(
+    host: ClusterHost,
+    kind: ServerKind,
+    service: string,
+    address?: string,
+  ): Promise<void> {
     const { ip, ip6 } = host.addresses.container(1)
-    const labels: Record<string, string> = kind === 'web' ? { VIP_0_DRAIN: 'reset' } : {}
+    const addresses = address === undefined ? [ip, ip6] : [address]
+    const labels = LABELS[kind] ?? {}
     const ports = (['tcp', 'udp'] as const).map((protocol) => {
       return { protocol, port: PORTS[kind], vips: [`/${service}:${VIP_PORT}`], labels }
     })
-    const task = { name: service, network: 'container', addresses: [ip, ip6], ports } as const
-    const { taskId } = await host.launch(task)
-    this.#tasks = [...this.#tasks, { service, kind, host, taskId }]
+    const network = address === host.ip ? 'host' : 'container'
+    const { taskId } = await host.launch({ name: service, network, addresses, ports })
+    this.#tasks = [...this.#tasks, { service, kind, host, taskId, addresses }]
   }
 }
 
+/** Leaves out the published ports, which have no name. */
 async function readVips(host: ClusterHost): Promise<readonly VipSummary[]> {
   const text = await host.ask('/v1/navstar/vips')
-  return text === undefined ? [] : (JSON.parse(text) as VipsView).vips
+  return text === undefined ? [] : (JSON.parse(text) as VipsView).vips.filter(({ name }) => name)
 }
 
 function serviceOf({ name = '' }: VipSummary): string {
@@ -185,9 +205,9 @@ function describeActiveBackends(vip: VipSummary): readonly string[] {
   return active.map(({ address }) => `${serviceOf(vip)} ${vip.protocol} ${address}`)
 }
 
-function describeTaskBackends({ service, kind, host }: RunningTask): readonly string[] {
-  const { ip, ip6 } = host.addresses.container(1)
+function describeTaskBackends({ service, kind, addresses }: RunningTask): readonly string[] {
+  const hosts = addresses.map((each) => (each.includes(':') ? `[${each}]` : each))
   return ['tcp', 'udp'].flatMap((protocol) =>
-    [ip, `[${ip6}]`].map((address) => `${service} ${protocol} ${address}:${PORTS[kind]}`),
+    hosts.map((address) => `${service} ${protocol} ${address}:${PORTS[kind]}`),
   )
 }

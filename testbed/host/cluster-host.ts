@@ -8,6 +8,7 @@ import { mkdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { execCommand } from '../../src/base/exec.ts'
+import { findIngressObjects } from '../../src/ingress/ingress.ts'
 import { openNamespace } from '../../src/kernel/namespace.ts'
 import type { LoadReport } from '../load/load-report.ts'
 import { monotonicMs } from '../load/monotonic.ts'
@@ -186,8 +187,8 @@ export class ClusterHost {
 
   /**
    * Simulates a power failure. The link goes down first, so that peers receive no FIN or RST when
-   * the processes are killed. BPF pins and the nftables table are then removed, because they would
-   * not survive a reboot. Files remain.
+   * the processes are killed. BPF pins, the nftables table and the objects of ingress are then
+   * removed, because they would not survive a reboot. Files remain.
    */
   async powerOff(): Promise<void> {
     const { name, cgroup, pinDirectory, namespacePath } = this.sandbox
@@ -198,6 +199,7 @@ export class ClusterHost {
     const namespace = await openNamespace(namespacePath)
     // The table may not exist.
     await namespace.nftables.transaction([{ kind: 'deleteTable', table: 'navstar' }])
+    for await (const object of findIngressObjects(namespace)) await object.remove()
     namespace.close()
     await this.#options.mesos.power(this.ip, 'off')
     this.#daemon = undefined

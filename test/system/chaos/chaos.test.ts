@@ -19,5 +19,6 @@ test('each kind of fault, once: no request fails during control-plane faults', a
   })
   expect(result).toMatchObject({ faults, violations: [] })
   expect(result.requests).toBeGreaterThan(10_000)
+  expect(result.outsideRequests).toBeGreaterThan(1000)
   expect(result.excusedFailures, 'the clients notice a power loss').toBeGreaterThan(0)
 })
