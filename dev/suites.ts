@@ -29,6 +29,7 @@ const RELEASE_FILES = [
   'e2e/restart',
   'guest/dataplanes',
   'guest/ipvs-all',
+  'guest/ipvs-ingress',
   'guest/migration',
   'guest/without-ipv6',
   'systemd/cluster/faults',
