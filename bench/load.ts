@@ -7,7 +7,7 @@ import { collectOutput, firstLine, spawnOnHost } from '../testbed/host/host-proc
 import type { HostSandbox } from '../testbed/sandbox/layout.ts'
 
 const ROOT = fileURLToPath(new URL('..', import.meta.url))
-const PROGRAM = `${ROOT}target/release/navstar-load`
+export const PROGRAM: string = `${ROOT}target/release/navstar-load`
 
 /** The result of one run of the load generator. */
 export interface LoadResult {

@@ -15,6 +15,7 @@ import { measureDns } from './dns.ts'
 import { measureForwarded } from './forward.ts'
 import { measureGossip } from './gossip.ts'
 import { measureIdle } from './idle.ts'
+import { measureIngress } from './ingress.ts'
 import { measureIpvs } from './ipvs.ts'
 import { measureMemory, measureScrape, measureSuspicion } from './loop.ts'
 import { describeLoad, describeMachine } from './machine.ts'
@@ -34,6 +35,7 @@ const MEASURES: Readonly<Record<string, Measure>> = {
   ipvs: measureIpvs,
   forward: measureForwarded,
   deploy: measureDeploy,
+  ingress: measureIngress,
   choice: measureChoice,
   change: measureChange,
   sync: measureSync,

@@ -44,7 +44,14 @@ export type ToolName =
 
 const TOOLS: Readonly<Record<ToolName, Tool>> = {
   benchmark: {
-    packages: ['haproxy', 'unbound', 'dnsmasq-base', 'nginx-light', 'libnginx-mod-stream'],
+    packages: [
+      'haproxy',
+      'keepalived',
+      'unbound',
+      'dnsmasq-base',
+      'nginx-light',
+      'libnginx-mod-stream',
+    ],
   },
   chromium: { packages: ['chromium'] },
   cni: { packages: ['containernetworking-plugins', 'strace'] },
