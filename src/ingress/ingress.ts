@@ -89,6 +89,7 @@ export async function startIngress(
     records.backends.onChange(() => options.ports.length > 0 && wake()),
     floating?.statuses.onChange(wake),
     tunnel?.networks.onChange(wake),
+    tunnel && onComplete(tunnel.peers, refresh),
     tunnel?.peers.onChange(({ keys }) =>
       entryNodes().some((node) => keys.has(node)) ? refresh() : wake(),
     ),
@@ -156,7 +157,7 @@ function trackPublished<Key extends string, Row extends { readonly options?: Vip
 }
 
 function onComplete<Key extends string, Row>(
-  table: Table<Key, Row>,
+  table: Pick<Table<Key, Row>, 'onChange'>,
   listener: () => void,
 ): () => void {
   const unsubscribe = table.onChange(({ snapshot }) => {

@@ -5,6 +5,7 @@ import type { BackendRecord } from '../model/backend.ts'
 import { type Cidr, cidrContains, toHostPrefix } from '../model/cidr.ts'
 import type { Alias } from '../model/ingress.ts'
 import { type Ip, isLoopback } from '../model/ip.ts'
+import type { Mac } from '../model/mac.ts'
 import type { Network } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
 import type { Task, TaskKey } from '../model/task.ts'
@@ -93,13 +94,16 @@ export function listOwnPrefixes(links: readonly HostLink[]): readonly Cidr[] {
 }
 
 export interface EntryInputs {
-  readonly self: NodeId
+  /** The MAC address of this host's VTEP. Unlike the node id, it survives the loss of the state directory. */
+  readonly mac: Mac | undefined
   readonly assignments: readonly Assignment[]
   readonly services: ReadonlyMap<ServiceKey, Service>
   readonly local: LocalBackends
   readonly hosts: ReadonlyMap<NodeId, BackendsRecord>
   /** The nodes to which this host has a tunnel that accepts packets for their address. */
   readonly hasTunnelTo: (node: NodeId) => boolean
+  /** Adds the backends that had a return path a short while ago. */
+  readonly withLingering: (current: ReadonlyMap<string, KnownBackend>) => typeof current
   readonly isIpvs: boolean
   /** True while the record that describes a new backend may still be on its way. */
   readonly isRecent: (backend: ServiceKey) => boolean
@@ -170,19 +174,31 @@ function planBackends(
   })
 }
 
-interface KnownBackend {
+export interface KnownBackend {
   readonly path: BackendPath
   readonly relation: Relation
 }
 
 const UNKNOWN: KnownBackend = { path: 'overlay', relation: 'other' }
 
-function indexBackends({ self, hosts, local, hasTunnelTo }: EntryInputs) {
-  const known = new Map<string, KnownBackend>()
+/** A host that gets a new node id has no record or no tunnel peer for a moment, but still returns replies. */
+function indexBackends({ mac, hosts, local, hasTunnelTo, withLingering }: EntryInputs) {
+  const lists = { returning: [], untunnelled: [], other: [] } as Record<
+    'returning' | 'untunnelled' | 'other',
+    (readonly [string, KnownBackend])[]
+  >
   for (const [node, { returnsTo, paths }] of hosts) {
-    const relation = returnsTo.includes(self) && hasTunnelTo(node) ? 'returning' : 'other'
-    for (const [key, path] of paths) known.set(key, { path, relation })
+    const isReturning = mac !== undefined && returnsTo.includes(mac)
+    const relation = isReturning && hasTunnelTo(node) ? 'returning' : 'other'
+    const list = isReturning && relation === 'other' ? lists.untunnelled : lists[relation]
+    for (const [key, path] of paths) list.push([key, { path, relation }])
   }
-  for (const [key, path] of local.ownPaths) known.set(key, { path, relation: 'same' })
-  return known
+  const own = [...local.ownPaths].map(([key, path]) => [key, { path, relation: 'same' }] as const)
+  // Later entries take precedence.
+  return new Map<string, KnownBackend>([
+    ...lists.untunnelled,
+    ...withLingering(new Map(lists.returning)),
+    ...lists.other,
+    ...own,
+  ])
 }

@@ -76,7 +76,8 @@ const entrySchema = v.object({
 })
 
 const backendsSchema = v.object({
-  returnsTo: listOf(text),
+  /** The MAC addresses of the entry hosts' VTEPs. */
+  returnsTo: listOf(parsedString(parseMac)),
   /** The client addresses that the host would not route back, because it has them itself. */
   prefixes: listOf(parsedString(parseCidr)),
   /** Each key has the form `tcp/10.0.0.1/8080`. */

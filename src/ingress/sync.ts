@@ -29,6 +29,7 @@ import { type FloatingAddresses, LOCAL_ROUTE_TYPE, planRelease } from './floatin
 import {
   describeLocalBackends,
   type EntryPlan,
+  type KnownBackend,
   type LocalBackends,
   listLinkAddresses,
   listOwnPrefixes,
@@ -101,9 +102,26 @@ type Step =
 const LINGER_MS = 600_000
 /** A backend whose host has not described it after this time is masqueraded. */
 const RECORD_DELAY_MS = 2_000
+/** How long a return path is trusted after the records or the tunnel peers have stopped showing it. */
+const PATH_LINGER_MS = 60_000
+/** How long a daemon leaves the rules of its predecessor alone while it loads the peers and the networks. */
+const MAX_LOADING_MS = 30_000
 const MAX_PLANNING_SHARE = 0.1
 /** A plan that a busy CPU has delayed must not hold back the next record beyond `RECORD_DELAY_MS`. */
 const MAX_PAUSE_MS = 500
+
+/** Returns the current rows, and those that were current within the last {@link PATH_LINGER_MS}. */
+type Linger<Key, Row> = (current: ReadonlyMap<Key, Row>) => ReadonlyMap<Key, Row>
+
+function createLinger<Key, Row>(clock: DaemonContext['clock']): Linger<Key, Row> {
+  const seen = new Map<Key, { readonly row: Row; readonly atMs: number }>()
+  return (current) => {
+    const atMs = clock.nowMs()
+    for (const [key, row] of current) seen.set(key, { row, atMs })
+    for (const [key, last] of seen) if (atMs - last.atMs > PATH_LINGER_MS) seen.delete(key)
+    return new Map([...seen].map(([key, { row }]) => [key, row]))
+  }
+}
 
 export class IngressSync implements Reconcilable<Step> {
   /** The entry hosts whose packets to published backends the host's firewall must accept. */
@@ -120,6 +138,9 @@ export class IngressSync implements Reconcilable<Step> {
   readonly #tracked: Tracked
   readonly #table: ManagedNftTable
   readonly #file: StateFile<ReturnType<PortAssigner['save']>> | undefined
+  readonly #startMs: number
+  readonly #withLingeringPeers: Linger<Ip, TunnelPeer>
+  readonly #withLingeringPaths: Linger<string, KnownBackend>
   #assigner: PortAssigner | undefined
   #links: readonly HostLink[] = []
   #routing: Routing = { rules: [], routes: [] }
@@ -147,6 +168,9 @@ export class IngressSync implements Reconcilable<Step> {
     this.#kernel = kernel
     this.#tracked = tracked
     this.#inputs = inputs
+    this.#startMs = ctx.clock.nowMs()
+    this.#withLingeringPeers = createLinger(ctx.clock)
+    this.#withLingeringPaths = createLinger(ctx.clock)
     this.#table = new ManagedNftTable(kernel.nftables, this.#declare())
     if (this.#isEntry) this.#file = openStateFile(ctx, 'published-ports.json', savedPortsSchema)
   }
@@ -164,6 +188,15 @@ export class IngressSync implements Reconcilable<Step> {
     return (
       this.#tracked.backends.size > 0 || this.#ctx.clock.nowMs() < this.#lastBackendMs + LINGER_MS
     )
+  }
+
+  get #isLoading(): boolean {
+    const { l4lb, tunnel } = this.#inputs
+    if (!l4lb.balancer.hasStarted || this.#tracked.floating?.statuses.snapshot.isComplete === false)
+      return true
+    if (!tunnel || !this.#table.exists || this.#appearedMs !== undefined) return false
+    const isLoaded = tunnel.peers.snapshot.isComplete && tunnel.networks.snapshot.isComplete
+    return !isLoaded && this.#ctx.clock.nowMs() < this.#startMs + MAX_LOADING_MS
   }
 
   async observe(): Promise<void> {
@@ -194,9 +227,8 @@ export class IngressSync implements Reconcilable<Step> {
   }
 
   plan(): readonly Step[] {
-    const { l4lb, tunnel, tasks } = this.#inputs
-    if (!l4lb.balancer.hasStarted || this.#tracked.floating?.statuses.snapshot.isComplete === false)
-      return []
+    const { tunnel, tasks } = this.#inputs
+    if (this.#isLoading) return []
     if (this.#tracked.backends.size > 0) this.#lastBackendMs = this.#ctx.clock.nowMs()
     const networks = [...(tunnel?.networks.snapshot.rows.values() ?? [])]
     const host = { tasks: tasks.snapshot.rows, networks, links: this.#links }
@@ -251,21 +283,25 @@ export class IngressSync implements Reconcilable<Step> {
   #listEntryPeers(): readonly TunnelPeer[] {
     const peers = this.#inputs.tunnel?.peers.snapshot.rows
     if (!this.#hasBackends || this.#findTunnel() === undefined) return []
-    return [...this.#tracked.records.entries.snapshot.rows.keys()].flatMap(
+    const current = [...this.#tracked.records.entries.snapshot.rows.keys()].flatMap(
       (node) => peers?.get(node) ?? [],
     )
+    return [
+      ...this.#withLingeringPeers(new Map(current.map((each) => [each.address, each]))).values(),
+    ]
   }
 
   #listEntrySources(): ReadonlyMap<NodeId, EntrySource> {
     const members = this.#inputs.gossip.members.snapshot.rows
     const nodes = this.#hasBackends ? [...this.#tracked.records.entries.snapshot.rows.keys()] : []
-    return new Map(
-      nodes.flatMap((node) => {
-        const peer = this.#returnRoutes.find((each) => each.peer.node === node)?.peer
-        const nodeIp = peer?.nodeIp ?? members.get(node)?.endpoint.address
-        return nodeIp === undefined ? [] : [[node, { nodeIp, mac: peer?.mac }] as const]
-      }),
+    const all = nodes.flatMap((node) => {
+      const nodeIp = members.get(node)?.endpoint.address
+      return nodeIp === undefined ? [] : [[node, { nodeIp }] as const]
+    })
+    const tunnelled = this.#returnRoutes.map(
+      ({ peer: { node, nodeIp, mac } }) => [node, { nodeIp, mac }] as const,
     )
+    return new Map<NodeId, EntrySource>([...all, ...tunnelled])
   }
 
   #findTunnel(): HostLink | undefined {
@@ -325,7 +361,8 @@ export class IngressSync implements Reconcilable<Step> {
     if (hasChanged) this.#ctx.health.notify()
     const peers = this.#findTunnel() && tunnel?.peers.snapshot.rows
     return planEntry({
-      self: gossip.self,
+      mac: this.#findTunnel()?.mac,
+      withLingering: this.#withLingeringPaths,
       assignments,
       services,
       local,
@@ -436,7 +473,7 @@ export class IngressSync implements Reconcilable<Step> {
       macs: floating?.macs ?? [],
     }
     const backends = {
-      returnsTo: this.#returnRoutes.map(({ peer }) => peer.node),
+      returnsTo: this.#returnRoutes.map(({ peer }) => peer.mac),
       prefixes: listOwnPrefixes(this.#links),
       paths: [...paths].slice(0, MAX_RECORD_ITEMS),
     }

@@ -196,7 +196,11 @@ const TARGETS: readonly (readonly [
   ],
   [
     'record of published backends',
-    { returnsTo: [nodeId(1)], prefixes: ['10.0.0.0/24'], paths: [['tcp/9.0.1.5/80', 'overlay']] },
+    {
+      returnsTo: ['02:00:00:00:00:01'],
+      prefixes: ['10.0.0.0/24'],
+      paths: [['tcp/9.0.1.5/80', 'overlay']],
+    },
     decodeBackends,
   ],
   ['prober record', { stoppedIncarnation: 1 }, (text) => decodeProberAnnouncement(recordOf(text))],

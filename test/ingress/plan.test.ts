@@ -2,11 +2,13 @@ import { expect, test } from 'vitest'
 import { type EntryInputs, planEntry } from '../../src/ingress/plan.ts'
 import type { BackendPath } from '../../src/ingress/records.ts'
 import { ServiceAliases } from '../../src/l4lb/balancer/aliases.ts'
+import type { Mac } from '../../src/model/mac.ts'
 import type { Port } from '../../src/model/port.ts'
 import { type Service, type ServiceKey, serviceKeyOf } from '../../src/model/vip.ts'
 import { ip, nodeId } from '../l4lb/records.ts'
 
 const PUBLISHED = 'tcp/10.0.0.1/80' as ServiceKey
+const MAC = '02:00:00:00:00:01' as Mac
 const port = 80 as Port
 const SERVICE: Service = {
   address: ip('11.0.0.1'),
@@ -22,11 +24,12 @@ function routeOf(path: BackendPath | undefined, overrides: Partial<EntryInputs> 
   const paths = path ? [['tcp/9.0.2.2/80', path] as const] : []
   const endpoints = new Map([[PUBLISHED, source]])
   const { aliases, routed, tunnelled, claims } = planEntry({
-    self: nodeId(1),
+    mac: MAC,
+    withLingering: (current) => current,
     assignments: [{ service: 'web', target: '80', sinceMs: 0, endpoints }],
     services: new Map([[source, SERVICE]]),
     local: { paths: new Map(), ownPaths: new Map(), asymmetricLinks: [] },
-    hosts: new Map([[nodeId(2), { returnsTo: [nodeId(1)], prefixes: [], paths }]]),
+    hosts: new Map([[nodeId(2), { returnsTo: [MAC], prefixes: [], paths }]]),
     hasTunnelTo: () => true,
     isIpvs: false,
     isRecent: () => false,
@@ -53,4 +56,12 @@ test('a new backend is not masqueraded while its host’s record may be on its w
   expect(routeOf(undefined, { isRecent: () => true })).toBe('unused')
   expect(routeOf('overlay', { isRecent: () => true })).toBe('routed')
   expect(routeOf(undefined)).toMatch(/^masqueraded/)
+})
+
+test('a return path lingers without a record or a tunnel peer, but not against the record', () => {
+  const known = { path: 'overlay', relation: 'returning' } as const
+  const withLingering = () => new Map([['tcp/9.0.2.2/80', known]])
+  expect(routeOf(undefined, { withLingering })).toBe('routed')
+  expect(routeOf('overlay', { withLingering, hasTunnelTo: () => false })).toBe('routed')
+  expect(routeOf('overlay', { withLingering, mac: undefined })).toMatch(/^masqueraded/)
 })
