@@ -23,7 +23,9 @@ export async function describeStatus(components: Components): Promise<StatusView
     problems,
     dataplane: { kind, reason },
     l4lb: { isInSync, failures, drifts },
-    vips: { count: l4lb.services.snapshot.rows.size - l4lb.aliases.snapshot.rows.size },
+    vips: {
+      count: [...l4lb.services.snapshot.rows.values()].filter(({ aliasOf }) => !aliasOf).length,
+    },
     gossip: describeGossip(gossip),
     ...(overlay && { overlay: describeOverlay(overlay) }),
     mesos: describeMesos(mesos, masters),

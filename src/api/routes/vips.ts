@@ -108,7 +108,7 @@ function vipsView({ l4lb, config, zones }: VipRouteInputs): VipsView {
   const { isComplete } = l4lb.services.snapshot
   const local = [...l4lb.localBackends.snapshot.rows.values()]
   const hostLocal = new Set(local.filter((each) => each.isHostLocal).map(formatEndpoint))
-  const vips = findServices(l4lb.balancer, () => true).map((status) => ({
+  const vips = findServices(l4lb.balancer, ({ aliasOf }) => !aliasOf).map((status) => ({
     ...describeVip(status, config.dns.zone),
     backends: status.service.backends.map(({ weight, ...endpoint }) => ({
       address: formatEndpoint(endpoint),
