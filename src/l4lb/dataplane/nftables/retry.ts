@@ -115,14 +115,15 @@ function describeRefusal(kind: RefusalKind, family: IpFamily): Refusal {
 }
 
 /**
- * The offsets count from the transport header. A reset acknowledges the sequence number plus 1, so the
- * last byte is left out. One connect in 256 then gets a second key, and is counted twice.
+ * The offsets count from the transport header. A reset acknowledges the sequence number plus 1, and
+ * nftables cannot subtract, so the key has only the upper half. Linux advances that half every 4 ms
+ * (RFC 6528). One connect in 65,536 gets a second key, and its repeated SYNs count as connections.
  */
 function loadConnect(portOffset: number, sequenceOffset: number): NftRule {
   return [
     { expr: 'payload', base: 'transport', offset: portOffset, length: 2, dreg: R0 },
     { expr: 'payload', base: 'transport', offset: sequenceOffset, length: 4, dreg: R0 + 1 },
-    { expr: 'bitwise', sreg: R0 + 1, dreg: R0 + 1, mask: 'ffffff00', xor: '00000000' },
+    { expr: 'bitwise', sreg: R0 + 1, dreg: R0 + 1, mask: 'ffff0000', xor: '00000000' },
   ]
 }
 
