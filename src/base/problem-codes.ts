@@ -394,6 +394,12 @@ const CATALOG = {
     gossip: 'sampled',
     isLogged: true,
   },
+  PUBLISH_LINK_MISSING: {
+    part: 'ingress',
+    summary: 'A link in the option publish-links does not exist',
+    hint: 'No port is published on it. `ip -brief link` lists the links.',
+    delayMs: 10_000,
+  },
   PORT_TAKEN: {
     part: 'ingress',
     summary: 'A published port has two users',

@@ -13,7 +13,7 @@ import type { Walk } from './target.ts'
  * destination has nothing to do with published ports
  */
 export function checkPublishedPort(
-  { inputs, report }: Walk,
+  { inputs, report, cluster }: Walk,
   destination: Destination,
 ): string | false | undefined {
   const { address, port, protocol } = destination
@@ -61,6 +61,13 @@ export function checkPublishedPort(
     const message = `${address} is a floating address, and no service is published on its port ${port}.`
     const fix = `Give the service the label VIP_0_PUBLISH=${port}, and list ${port} in publish-ports.`
     return fail(`${where} is not published`, { code: 'not-published', message, fix })
+  } else if (wanted[0] && cluster.nodes.some(({ host }) => host === address)) {
+    const { service } = wanted[0]
+    report.warn({
+      code: 'not-published',
+      message: `${service} asks for port ${port}, but ${address} is not an address on which an entry host publishes ports.`,
+      fix: `Set publish-ports on that host, or see where the service is published: navstar services show ${service}`,
+    })
   }
   return undefined
 }
@@ -76,7 +83,7 @@ export function checkPublication({ inputs, report }: Walk, id: string): void {
 function explainRefusal({
   service,
   host,
-  refusal = 'that address has another IP version',
+  refusal = 'the service has no backend with the IP version of that address',
 }: Publication): Finding {
   return {
     code: 'not-published',

@@ -172,7 +172,7 @@ async function testPublishedPort(walk: Walk, destination: Destination, id: strin
   report.fail({
     code: 'firewall',
     message: `${id} works, but this client cannot reach it at ${where}.`,
-    fix: 'Compare the client with publish-clients and publish-links (navstar nodes ingress), and check the firewalls in front of the entry host.',
+    fix: 'Compare the client with publish-clients and publish-links (navstar nodes ingress), and check the firewalls in front of the entry host. To test the way from there to the backend, repeat the command on the entry host.',
   })
 }
 

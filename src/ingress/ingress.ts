@@ -120,6 +120,9 @@ export async function startIngress(
         return [{ node, nodeIp, host: nameOf(node) ?? nodeIp, state: member.state, record }]
       })
       .sort((left, right) => left.host.localeCompare(right.host, 'en', { numeric: true }))
+  health.watch('PUBLISH_LINK_MISSING', () =>
+    sync.missingLinks.map((name) => `there is no link ${name}`),
+  )
   health.watch('PORT_TAKEN', () => sync.conflicts)
   watchFloating(ctx, floating, () => (l4lb.balancer.hasStarted ? listEntries(() => undefined) : []))
   return {
@@ -170,7 +173,7 @@ function onComplete<Key extends string, Row>(
 
 function startFloating(
   ctx: DaemonContext,
-  { floating: addresses }: IngressOptions,
+  { floating: addresses, links }: IngressOptions,
   parts: {
     readonly kernel: NetNamespace
     readonly records: IngressRecords
@@ -184,6 +187,7 @@ function startFloating(
   const isAlive = (node: NodeId) => members.snapshot.rows.get(node)?.state === 'alive'
   return new FloatingAddresses(ctx, kernel, {
     addresses,
+    links,
     status: {
       isReady: () => inputs.l4lb.balancer.hasStarted && listServed().length > 0,
       isDrained: inputs.isDrained,

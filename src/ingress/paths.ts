@@ -15,11 +15,12 @@ export function findPath(
   const { address, nodeIp, local, isHostLocal } = backend
   if (address === nodeIp) return 'host'
   if (local) return 'local'
-  const obstacle = task && findObstacle(backend, task)
-  if (obstacle) return obstacle
   const network = networks.find(({ ranges }) =>
     ranges.some(({ cidr }) => cidrContains(cidr, address)),
   )
+  if (network?.isInternal) return 'internal'
+  const obstacle = task && findObstacle(backend, task)
+  if (obstacle) return obstacle
   if (network === undefined) return isHostLocal ? 'local' : 'underlay'
   return network.isEncrypted ? 'local' : 'overlay'
 }

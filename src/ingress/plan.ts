@@ -130,6 +130,7 @@ export function planEntry(inputs: EntryInputs): EntryPlan {
       },
     )
     all.push(...backends)
+    const isInternal = backends.length > 0 && backends.every((each) => each.isInternal)
     const masqueraded = backends.flatMap(({ reason, ...backend }) =>
       reason === undefined ? [] : { backend: formatEndpoint(backend), reason },
     )
@@ -137,8 +138,10 @@ export function planEntry(inputs: EntryInputs): EntryPlan {
       service,
       target,
       sinceMs,
-      endpoints: [...endpoints.keys()].map((key) => formatEndpoint(parseServiceKey(key))),
-      refusal,
+      endpoints: isInternal
+        ? []
+        : [...endpoints.keys()].map((key) => formatEndpoint(parseServiceKey(key))),
+      refusal: isInternal ? 'its backends are on an internal network' : refusal,
       masqueraded: masqueraded.slice(0, MAX_LISTED_BACKENDS),
     }
   })
@@ -152,6 +155,7 @@ export function planEntry(inputs: EntryInputs): EntryPlan {
 
 interface PlannedBackend extends ServiceAddress {
   readonly route: keyof typeof ENTRY_MARKS | 'excluded'
+  readonly isInternal?: true
   /** Why it is masqueraded. */
   readonly reason?: string
 }
@@ -166,6 +170,7 @@ function planBackends(
     const endpoint = { address, port, protocol: service.protocol }
     const key = serviceKeyOf(endpoint)
     const { path, relation } = known.get(key) ?? UNKNOWN
+    if (path === 'internal') return { ...endpoint, route: 'excluded', isInternal: true }
     if (path === 'secondary' || (!known.has(key) && isRecent(key)))
       return { ...endpoint, route: 'excluded' }
     const reason = isIpvs ? 'the entry host uses IPVS' : whyMasqueraded(path, relation)

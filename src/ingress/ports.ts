@@ -56,6 +56,7 @@ export interface Assignment extends Claim {
 }
 
 export const savedPortsSchema = v.object({
+  boot: v.string(),
   claims: v.array(v.object({ service: v.string(), target: v.string(), sinceMs: v.number() })),
   taken: v.array(v.tuple([v.string(), v.string()])),
 })
@@ -75,13 +76,21 @@ const START_HOLD_MS = 60_000
 
 export class PortAssigner {
   readonly #allowed: readonly PortRange[]
+  readonly #boot: string
   readonly #claims = new Map<string, LiveClaim>()
   /** The requested endpoints that the host uses or has recently used. */
   readonly #taken = new Map<string, { readonly owner: string; readonly endMs: number }>()
 
-  constructor(allowed: readonly PortRange[], saved: SavedPorts | undefined, nowMs: number) {
+  /** @param boot the id of the host's current boot */
+  constructor(
+    allowed: readonly PortRange[],
+    saved: SavedPorts | undefined,
+    nowMs: number,
+    boot: string,
+  ) {
     this.#allowed = allowed
-    const endMs = nowMs + START_HOLD_MS
+    this.#boot = boot
+    const endMs = nowMs + (saved?.boot === boot ? HOLD_MS : START_HOLD_MS)
     for (const claim of saved?.claims ?? [])
       this.#claims.set(idOf(claim), { ...claim, endMs, sources: new Map() })
     for (const [key, owner] of saved?.taken ?? []) this.#taken.set(key, { owner, endMs })
@@ -89,6 +98,7 @@ export class PortAssigner {
 
   save(): SavedPorts {
     return {
+      boot: this.#boot,
       claims: [...this.#claims.values()].map(({ service, target, sinceMs }) => ({
         service,
         target,
@@ -180,7 +190,7 @@ export class PortAssigner {
     const [service, where] = [formatServiceId(source), formatEndpoint(endpoint)]
     // Connections to the backend would otherwise be balanced a second time.
     if (source.backends.some((each) => formatEndpoint(each.published ?? each) === where))
-      return { refusal: `its own backend answers at ${where}` }
+      return { refusal: `its own backend answers at ${where}, behind the host’s firewall` }
     const owner = senior ?? this.#findUser(endpoint, inputs)
     if (owner === undefined) return {}
     if (senior === undefined && inputs.isServed(endpoint))

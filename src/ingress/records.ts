@@ -33,6 +33,7 @@ export const MAX_RECORD_ITEMS = 1024
  * - `host`: at the address of its node.
  * - `local`: without masquerading only from its own host.
  * - `secondary`: not at all, because the same container is a backend on the network of its default route.
+ * - `internal`: not at all, because its network admits no outside machine.
  * - The others need masquerading; `paths.ts` has the reasons.
  */
 const PATHS = [
@@ -40,6 +41,7 @@ const PATHS = [
   'host',
   'local',
   'secondary',
+  'internal',
   'underlay',
   'multihomed',
   'unrouted',

@@ -6,7 +6,7 @@
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import type { Reconcilable } from '../base/reconciler.ts'
-import { openStateFile, type StateFile } from '../base/state-files.ts'
+import { openStateFile, readBootId, type StateFile } from '../base/state-files.ts'
 import { syncRows, Table } from '../base/table.ts'
 import { buildUplinkElements, type HostLink, readLinks } from '../kernel/host-links.ts'
 import { listListeners } from '../kernel/listeners.ts'
@@ -180,6 +180,12 @@ export class IngressSync implements Reconcilable<Step> {
     return this.#isEntry || this.#table.exists || this.#hasBackends
   }
 
+  /** The names in the option `publish-links` that no link has. */
+  get missingLinks(): readonly string[] {
+    const listed = this.#links.length > 0 ? (this.#options.links ?? []) : []
+    return listed.filter((name) => this.#links.every((link) => link.name !== name))
+  }
+
   get #isEntry(): boolean {
     return this.#options.ports.length > 0
   }
@@ -339,7 +345,8 @@ export class IngressSync implements Reconcilable<Step> {
     const { records, requests } = this.#tracked
     const services = l4lb.services.snapshot.rows
     const assigner =
-      this.#assigner ?? new PortAssigner(this.#options.ports, this.#file?.take(), clock.nowMs())
+      this.#assigner ??
+      new PortAssigner(this.#options.ports, this.#file?.take(), clock.nowMs(), readBootId())
     this.#assigner = assigner
     const assignments = assigner.assign({
       requests: [...requests.values()].filter(({ isPrevious }) => !isPrevious),

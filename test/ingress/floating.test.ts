@@ -17,7 +17,12 @@ class Host {
   hasDaemon = true
   isDrained = false
   isMember = true
+  dropsProbes = false
   packets = 0
+
+  answers(address: Ip): boolean {
+    return this.held.has(address) && !this.dropsProbes
+  }
 
   constructor(number: number) {
     this.mac = `02:00:00:00:00:0${number}` as Mac
@@ -37,7 +42,7 @@ function createLink(count: number, addresses = [ADDRESS]) {
     host.packets++
     for (const each of hosts.filter((other) => other !== host && other.segment === host.segment)) {
       if (kind !== 'probe') send(host, each, address)
-      else if (each.held.has(address)) {
+      else if (each.answers(address)) {
         each.packets++
         send(each, host, address)
       }
@@ -95,6 +100,17 @@ describe('a floating address', () => {
       expect(ADDRESSES.map(holders)).toEqual([[1], [1], [1]])
     },
   )
+
+  test('stays with a holder whose firewall drops NDP during a reload, and moves after a power loss', () => {
+    const address = 'fd00::50' as Ip
+    const { hosts, run, holders } = createLink(3, [address])
+    run(5000)
+    hosts[0].dropsProbes = true
+    run(3000, () => expect(holders(address)).toEqual([0]))
+    Object.assign(hosts[0], { hasDaemon: false, held: new Set() })
+    run(800)
+    expect(holders(address)).toEqual([1])
+  })
 
   test('stays with a holder whose daemon has stopped', () => {
     const { hosts, run, holders } = createLink(3)

@@ -45,6 +45,7 @@ test.each([
   ['overlay', {}, /^routed/],
   ['host', {}, /^tunnelled/],
   ['secondary', {}, /^unused/],
+  ['internal', {}, /^unused/],
   ['multihomed', {}, /^masqueraded: .*two networks/],
   ['overlay', { isIpvs: true }, /^masqueraded: .*IPVS/],
   ['overlay', { hasTunnelTo: () => false }, /^masqueraded: .*no tunnel/],

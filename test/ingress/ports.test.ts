@@ -17,8 +17,11 @@ function request(name: string, publish = '80', backend = '9.0.1.2'): Service {
   return { name, address, port, protocol: 'tcp', backends, options: { publish } }
 }
 
-function createAssigner(saved?: ReturnType<PortAssigner['save']>) {
-  const assigner = new PortAssigner([[80, 90]], saved, 0)
+function createAssigner(
+  saved?: ReturnType<PortAssigner['save']>,
+  boot = saved ? 'second' : 'first',
+) {
+  const assigner = new PortAssigner([[80, 90]], saved, 0, boot)
   const assign = (seconds: number, requests: Service[], inputs: Partial<PortInputs> = {}) =>
     assigner.assign({
       requests,
@@ -40,6 +43,16 @@ function createAssigner(saved?: ReturnType<PortAssigner['save']>) {
 
 describe('a published port', () => {
   const [a, b] = [request('a'), request('b')]
+
+  test('waits longer for its former service after a reboot than after a reload', () => {
+    const before = createAssigner()
+    before.assign(0, [a])
+    const ownerAfter = (boot: string) => createAssigner(before.assigner.save(), boot).owner(16, [b])
+    expect([ownerAfter('first'), ownerAfter('second')]).toEqual([
+      expect.stringMatching(/^b/),
+      undefined,
+    ])
+  })
 
   test('is served on the addresses of its IP version, if the operator lists it', () => {
     const requests = [a, request('b', '443'), request('c', `${FLOATING}:81`)]
@@ -95,7 +108,7 @@ describe('a published port', () => {
   test('is left to its own backend without a conflict', () => {
     const [assignment] = createAssigner().assign(0, [request('a', '80', HOST)], { uses: [NGINX] })
     expect(assignment).toMatchObject({
-      refusal: `its own backend answers at ${HOST}:80`,
+      refusal: `its own backend answers at ${HOST}:80, behind the host’s firewall`,
       conflict: undefined,
     })
   })

@@ -13,6 +13,7 @@
  * host, an address such as 172.17.0.2 would lead to a different container.
  */
 import { constants } from 'node:os'
+import { isDeepStrictEqual } from 'node:util'
 import { type Cidr, cidrContains, isHostDependentAddress } from '../../model/cidr.ts'
 import { isHostName, toDnsLabel } from '../../model/dns-name.ts'
 import { parsePublishTarget } from '../../model/ingress.ts'
@@ -320,14 +321,16 @@ function buildVipPorts(
   return [...new Set(vips)].flatMap((vip) => {
     const own = all.filter((label) => label.vip === vip)
     const named = own.filter(({ option }) => option.toUpperCase() === 'PORT')
-    const isOptional = !Object.values(labels ?? {}).includes(vip)
+    const count = Object.values(labels ?? {}).filter((value) => value === vip).length
+    const isOptional = count === 0
     const vipOptions = own.filter(
       (label) => !named.includes(label) && !(isOptional && publishesOtherPort(label, network)),
     )
-    const targets =
-      named.length > 0
-        ? named.flatMap(({ value }) => resolvePort(network, value))
-        : resolveDefaultPort(network, vip)
+    // Two labels may have the same VIP, one of them with another protocol.
+    const targets = [
+      ...named.flatMap(({ value }) => resolvePort(network, value)),
+      ...(named.length < Math.max(count, 1) ? resolveDefaultPort(network, vip) : []),
+    ].filter((target, at, list) => list.findIndex((each) => isDeepStrictEqual(each, target)) === at)
     return targets.map((target) => ({
       ...target,
       ...(isOptional && { isOptional: true as const }),

@@ -9,7 +9,7 @@
  * sends five probes a second to each holder, whatever the number of its addresses, and the others one.
  */
 import type { FloatingState } from '../../model/ingress.ts'
-import type { Ip } from '../../model/ip.ts'
+import { type Ip, isIpv4 } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 
 export const TICK_MS = 100
@@ -141,7 +141,15 @@ export class FloatingEngine {
     slot.conflictSince = undefined
     const age = this.#now - slot.heldSince
     const isDue = ANNOUNCEMENTS.includes(age) || age % TICKS.refresh === 0
-    return isDue ? [{ kind: 'announce', address }] : this.#probe(address, slot, TICKS.slowProbe)
+    if (isDue) return [{ kind: 'announce', address }]
+    // Unlike ARP, NDP passes the host's firewall, and firewalld drops the standbys' probes while it reloads.
+    const standbys = isIpv4(address) || age % TICKS.probe > 0 ? [] : candidates
+    return [
+      ...standbys
+        .flatMap(({ macs, isEligible }) => (isEligible ? macs : []))
+        .map((to) => ({ kind: 'announce', address, to }) as const),
+      ...this.#probe(address, slot, TICKS.slowProbe),
+    ]
   }
 
   #watch({ address, candidates }: Observation, slot: Slot, host: HostStatus): Action[] {

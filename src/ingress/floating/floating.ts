@@ -39,6 +39,8 @@ export interface FloatingStatus {
 
 export interface FloatingInputs {
   readonly addresses: readonly Ip[]
+  /** The only links on which clients are admitted. */
+  readonly links: readonly string[] | undefined
   readonly status: HostStatus
   readonly listCandidates: (address: Ip) => readonly Candidate[]
 }
@@ -126,7 +128,7 @@ export class FloatingAddresses {
       return { state: 'foreign', problem: `another program has added ${address} to ${link.name}` }
     return {
       state: 'unusable',
-      problem: `no Ethernet link that is up has a subnet with ${address}`,
+      problem: `no Ethernet link${this.#inputs.links ? ' in publish-links' : ''} that is up has a subnet with ${address}`,
     }
   }
 
@@ -161,7 +163,8 @@ export class FloatingAddresses {
 
   async #updateSite(address: Ip): Promise<void> {
     const [route, isOnLink] = [this.#routeOf(address), this.#findLinkWith(address) !== undefined]
-    const found = isOnLink && !route ? undefined : findAttachment(address, this.#links)
+    const admitting = this.#links.filter(({ name }) => this.#inputs.links?.includes(name) ?? true)
+    const found = isOnLink && !route ? undefined : findAttachment(address, admitting)
     const before = this.#sites.get(address)
     const isSame = isDeepStrictEqual(before?.link, found?.link)
     if (!isSame) this.#sites.delete(address)

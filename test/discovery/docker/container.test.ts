@@ -71,6 +71,11 @@ test.each<[string, DockerContainer, string]>([
   ['two other ports', container(TWO), 'port 80 is not published'],
   ['a named port', container(TWO, { VIP_0_PORT: '82' }), 'tcp 10.0.0.1:3000'],
   [
+    'a second label for UDP',
+    container({ '80/tcp': ANY, '53/udp': ANY }, { VIP_1: '/web:80', VIP_1_PORT: '53/udp' }),
+    'udp 10.0.0.1:3000, tcp 10.0.0.1:3000',
+  ],
+  [
     'a misnamed port',
     container(TWO, { VIP_0_PORT: 'x' }),
     "'x' is not a port such as 8080 or 53/udp",
