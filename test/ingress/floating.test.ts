@@ -66,7 +66,8 @@ function createLink(count: number, addresses = [ADDRESS]) {
       candidates,
     }))
     const status = {
-      isReady: () => true,
+      // An address is served only while it is not foreign.
+      isReady: () => observations.some((each) => host.engine.stateOf(each) !== 'foreign'),
       isDrained: () => host.isDrained,
       isInMinority: () => false,
     }

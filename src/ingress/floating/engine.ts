@@ -104,7 +104,8 @@ export class FloatingEngine {
     const slot = this.#slots.get(address)
     if (slot === undefined) return undefined
     const { owner, silentSince = this.#now } = slot
-    if (owner !== undefined && !isCandidate(owner, candidates)) return 'foreign'
+    const isForeign = owner !== undefined && !isCandidate(owner, candidates)
+    if (isForeign && this.#now - silentSince < TICKS.foreignUse) return 'foreign'
     return owner === undefined || this.#now - silentSince > TICKS.slowProbe ? 'vacant' : 'standby'
   }
 

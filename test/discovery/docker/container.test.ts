@@ -73,7 +73,7 @@ test.each<[string, DockerContainer, string]>([
   [
     'a second label for UDP',
     container({ '80/tcp': ANY, '53/udp': ANY }, { VIP_1: '/web:80', VIP_1_PORT: '53/udp' }),
-    'udp 10.0.0.1:3000, tcp 10.0.0.1:3000',
+    'udp 10.0.0.1:3000,tcp 10.0.0.1:3000',
   ],
   [
     'a misnamed port',
