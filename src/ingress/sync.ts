@@ -100,8 +100,8 @@ type Step =
 
 /** The return routes outlive the last backend, for its open connections and for its successor. */
 const LINGER_MS = 600_000
-/** A backend whose host has not described it after this time is masqueraded. */
-const RECORD_DELAY_MS = 2_000
+/** A backend whose host has not described it after this time is masqueraded. A busy host needs seconds. */
+const RECORD_DELAY_MS = 8_000
 /** How long a return path is trusted after the records or the tunnel peers have stopped showing it. */
 const PATH_LINGER_MS = 60_000
 /** How long a daemon leaves the rules of its predecessor alone while it loads the peers and the networks. */

@@ -152,13 +152,13 @@ describe('a published port', () => {
     }
   })
 
-  test('serves the containers of an isolated network, on an entry host and elsewhere', async () => {
-    await lan.host(1).sh('navstar networks add apart --subnet 10.6.0.0/16/24 --isolated yes')
+  test('serves the containers of a Compose project, whose network is isolated', async () => {
+    await lan.host(1).sh(`mkdir /root/apart; cd /root/apart
+      echo 'services: {app: {image: nginx}}' >compose.yaml; navstar compose init --yes`)
     const urls = [1, 3, 50].map((host) => `'10.99.0.${host}:80{2,3}{0,1,2}'`).join(' ')
     for (const number of [1, 3]) {
-      await vi.waitFor(() => lan.host(number).sh('docker network inspect apart'), POLL_OPTIONS)
       const curl = `curl -sm5 -w '\\n%{url} %{http_code}\\n' ${urls}`
-      const output = await read(number, `docker run --rm --network apart nginx ${curl}`)
+      const output = await read(number, `docker run --rm --network apart.default nginx ${curl}`)
       expect(output.match(/ 200$/gm), `host ${number}: ${output}`).toHaveLength(18)
     }
   })
