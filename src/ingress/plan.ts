@@ -187,7 +187,7 @@ export interface KnownBackend {
 const UNKNOWN: KnownBackend = { path: 'overlay', relation: 'other' }
 
 /** A host that gets a new node id has no record or no tunnel peer for a moment, but still returns replies. */
-function indexBackends({ mac, hosts, local, hasTunnelTo, withLingering }: EntryInputs) {
+function indexBackends({ mac, hosts, local, hasTunnelTo, withLingering, isRecent }: EntryInputs) {
   const lists = { returning: [], untunnelled: [], other: [] } as Record<
     'returning' | 'untunnelled' | 'other',
     (readonly [string, KnownBackend])[]
@@ -199,11 +199,11 @@ function indexBackends({ mac, hosts, local, hasTunnelTo, withLingering }: EntryI
     for (const [key, path] of paths) list.push([key, { path, relation }])
   }
   const own = [...local.ownPaths].map(([key, path]) => [key, { path, relation: 'same' }] as const)
+  const reported = new Set([...lists.returning, ...lists.untunnelled].map(([key]) => key))
+  // A backend that has just returned may be on a host that has rebooted, and has no return routes yet.
+  const lingering = [...withLingering(new Map(lists.returning))].filter(
+    ([key]) => reported.has(key) || !isRecent(key as ServiceKey),
+  )
   // Later entries take precedence.
-  return new Map<string, KnownBackend>([
-    ...lists.untunnelled,
-    ...withLingering(new Map(lists.returning)),
-    ...lists.other,
-    ...own,
-  ])
+  return new Map<string, KnownBackend>([...lists.untunnelled, ...lingering, ...lists.other, ...own])
 }

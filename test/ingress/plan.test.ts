@@ -63,6 +63,7 @@ test('a return path lingers without a record or a tunnel peer, but not against t
   const known = { path: 'overlay', relation: 'returning' } as const
   const withLingering = () => new Map([['tcp/9.0.2.2/80', known]])
   expect(routeOf(undefined, { withLingering })).toBe('routed')
+  expect(routeOf(undefined, { withLingering, isRecent: () => true })).toBe('unused')
   expect(routeOf('overlay', { withLingering, hasTunnelTo: () => false })).toBe('routed')
   expect(routeOf('overlay', { withLingering, mac: undefined })).toMatch(/^masqueraded/)
 })
