@@ -15,6 +15,12 @@ prototype.applyRoutes = async function (operations) {
   const isRefused = isActive('hairpin') && operations.includes('isHairpin')
   return isRefused ? REFUSAL : applyRoutes.call(this, operations)
 }
+const socket = loadAddon().NeighbourSocket.prototype
+const { readSenders } = socket
+socket.readSenders = function () {
+  if (isActive('neighbours')) throw new Error('ENOMEM')
+  return readSenders.call(this)
+}
 prototype.attachToLink = async function (options) {
   if (isActive('tcx')) throw new Error('ENOMEM')
   return attachToLink.call(this, options)

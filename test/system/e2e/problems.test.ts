@@ -46,6 +46,7 @@ beforeEach(async (ctx) => {
   vi.stubEnv('ADDON_FAULTS', pathOf('faults'))
   vi.stubEnv('NODE_OPTIONS', `--import ${join(import.meta.dirname, 'addon-faults-main.ts')}`)
   const flags = ['--overlay-fast-path', 'on', '--namespace-directory', pathOf('namespaces')]
+  flags.push('--publish-ports', '80', '--floating-addresses', '10.99.0.200')
   await cluster.startDaemon(host, { followsMasters: false, flags })
   vi.unstubAllEnvs()
   await host.overlay.attachEmpty('dcos', 'first')
@@ -73,6 +74,8 @@ const FAULTS: Partial<Record<ProblemCode, Fault>> = {
   POLICY_SYNC_FAILED: { cause: 'EPERM', start: () => seize('inet navstar-overlay') },
   PORT_SECURITY_SYNC_FAILED: { cause: 'EPERM', start: () => seize('bridge navstar-ports') },
   DNS_ADDRESS_SYNC_FAILED: { cause: 'EPERM', start: () => seize('inet navstar-dns') },
+  INGRESS_SYNC_FAILED: { cause: 'EPERM', start: () => seize('inet navstar-ingress') },
+  FLOATING_SYNC_FAILED: { cause: 'ENOMEM', start: () => inject('neighbours') },
   MARK_SYNC_FAILED: {
     cause: 'EPERM',
     start: () =>
