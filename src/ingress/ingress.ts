@@ -31,7 +31,7 @@ import { IngressRecords } from './records.ts'
 import { INGRESS_PROTOCOL } from './routes.ts'
 import { INGRESS_TABLE } from './ruleset.ts'
 import { type IngressInputs, IngressSync } from './sync.ts'
-import { describeFloating, describeIngress, type Entry } from './view.ts'
+import { describeFloating, describeIngress, type Entry, nameEntries } from './view.ts'
 
 export interface Ingress {
   readonly records: readonly RecordSource[]
@@ -111,15 +111,15 @@ export async function startIngress(
   })
   loop.start(scope)
 
-  const listEntries = (nameOf: (node: NodeId) => string | undefined): readonly Entry[] =>
-    [...records.entries.snapshot.rows, ...(sync.entry ? [[gossip.self, sync.entry] as const] : [])]
-      .flatMap(([node, record]) => {
-        const member = gossip.members.snapshot.rows.get(node)
-        if (member === undefined || member.state === 'left') return []
-        const nodeIp = member.endpoint.address
-        return [{ node, nodeIp, host: nameOf(node) ?? nodeIp, state: member.state, record }]
-      })
-      .sort((left, right) => left.host.localeCompare(right.host, 'en', { numeric: true }))
+  const listEntries = (nameOf: (node: NodeId) => string | undefined): readonly Entry[] => {
+    const own = sync.entry ? [[gossip.self, sync.entry] as const] : []
+    const all = [...records.entries.snapshot.rows, ...own].flatMap(([node, record]) => {
+      const member = gossip.members.snapshot.rows.get(node)
+      if (member === undefined || member.state === 'left') return []
+      return [{ node, nodeIp: member.endpoint.address, state: member.state, record }]
+    })
+    return nameEntries(all, nameOf)
+  }
   health.watch('PUBLISH_LINK_MISSING', () =>
     sync.missingLinks.map((name) => `there is no link ${name}`),
   )

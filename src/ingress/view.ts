@@ -18,6 +18,18 @@ export interface Entry {
   readonly record: EntryRecord
 }
 
+/** Names and sorts the hosts. The view refers to them by name, so hosts that share one get their addresses. */
+export function nameEntries(
+  entries: readonly Omit<Entry, 'host'>[],
+  nameOf: (node: NodeId) => string | undefined,
+): Entry[] {
+  return [...Map.groupBy(entries, ({ node }) => nameOf(node))]
+    .flatMap(([name, same]) =>
+      same.map((entry) => ({ ...entry, host: (same.length === 1 && name) || entry.nodeIp })),
+    )
+    .sort((left, right) => left.host.localeCompare(right.host, 'en', { numeric: true }))
+}
+
 /** @param requests maps the id of each service that asks to be published to the option's value */
 export function describeIngress(
   entries: readonly Entry[],

@@ -1,6 +1,7 @@
 import { expect, test } from 'vitest'
 import { type EntryInputs, planEntry } from '../../src/ingress/plan.ts'
 import type { BackendPath } from '../../src/ingress/records.ts'
+import { type Entry, nameEntries } from '../../src/ingress/view.ts'
 import { ServiceAliases } from '../../src/l4lb/balancer/aliases.ts'
 import type { Mac } from '../../src/model/mac.ts'
 import type { Port } from '../../src/model/port.ts'
@@ -66,4 +67,10 @@ test('a return path lingers without a record or a tunnel peer, but not against t
   expect(routeOf(undefined, { withLingering, isRecent: () => true })).toBe('unused')
   expect(routeOf('overlay', { withLingering, hasTunnelTo: () => false })).toBe('routed')
   expect(routeOf('overlay', { withLingering, mac: undefined })).toMatch(/^masqueraded/)
+})
+
+test('entry hosts that share a host name are named by their addresses', () => {
+  const entries = [1, 2, 3].map((n) => ({ node: nodeId(n), nodeIp: ip(`10.0.0.${n}`) }) as Entry)
+  const named = nameEntries(entries, (node) => (node === nodeId(1) ? 'edge' : 'localhost'))
+  expect(named.map(({ host }) => host)).toEqual(['10.0.0.2', '10.0.0.3', 'edge'])
 })
