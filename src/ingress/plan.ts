@@ -105,7 +105,7 @@ export interface EntryInputs {
   /** Adds the backends that had a return path a short while ago. */
   readonly withLingering: (current: ReadonlyMap<string, KnownBackend>) => typeof current
   readonly isIpvs: boolean
-  /** True while the record that describes a new backend may still be on its way. */
+  /** True while the record or the return path of a new backend may still be on its way. */
   readonly isRecent: (backend: ServiceKey) => boolean
 }
 
@@ -163,15 +163,22 @@ interface PlannedBackend extends ServiceAddress {
 function planBackends(
   service: Service | undefined,
   known: ReadonlyMap<string, KnownBackend>,
-  { isIpvs, isRecent }: EntryInputs,
+  { mac, isIpvs, isRecent }: EntryInputs,
 ): readonly PlannedBackend[] {
   if (service === undefined) return []
+  // A host that has just booted reports its backends before its tunnels exist.
+  const mayImprove = (backend: KnownBackend | undefined) =>
+    backend === undefined ||
+    (mac !== undefined &&
+      !isIpvs &&
+      backend.relation === 'other' &&
+      ['overlay', 'host'].includes(backend.path))
   return service.backends.map(({ address, port }) => {
     const endpoint = { address, port, protocol: service.protocol }
     const key = serviceKeyOf(endpoint)
     const { path, relation } = known.get(key) ?? UNKNOWN
     if (path === 'internal') return { ...endpoint, route: 'excluded', isInternal: true }
-    if (path === 'secondary' || (!known.has(key) && isRecent(key)))
+    if (path === 'secondary' || (mayImprove(known.get(key)) && isRecent(key)))
       return { ...endpoint, route: 'excluded' }
     const reason = isIpvs ? 'the entry host uses IPVS' : whyMasqueraded(path, relation)
     if (reason !== undefined) return { ...endpoint, route: 'masqueraded', reason }

@@ -58,6 +58,8 @@ test('a new backend is not masqueraded while its host’s record may be on its w
   expect(routeOf(undefined, { isRecent: () => true })).toBe('unused')
   expect(routeOf('overlay', { isRecent: () => true })).toBe('routed')
   expect(routeOf(undefined)).toMatch(/^masqueraded/)
+  expect(routeOf('host', { isRecent: () => true, hasTunnelTo: () => false })).toBe('unused')
+  expect(routeOf('host', { isRecent: () => true, mac: undefined })).toMatch(/^masqueraded/)
 })
 
 test('a return path lingers without a record or a tunnel peer, but not against the record', () => {
