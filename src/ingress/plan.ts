@@ -167,7 +167,7 @@ function planBackends(
 ): readonly PlannedBackend[] {
   if (service === undefined) return []
   // A host that has just booted reports its backends before its tunnels exist.
-  const mayImprove = (backend: KnownBackend | undefined) =>
+  const lacksReturnPath = (backend: KnownBackend | undefined) =>
     backend === undefined ||
     (mac !== undefined &&
       !isIpvs &&
@@ -178,7 +178,7 @@ function planBackends(
     const key = serviceKeyOf(endpoint)
     const { path, relation } = known.get(key) ?? UNKNOWN
     if (path === 'internal') return { ...endpoint, route: 'excluded', isInternal: true }
-    if (path === 'secondary' || (mayImprove(known.get(key)) && isRecent(key)))
+    if (path === 'secondary' || (lacksReturnPath(known.get(key)) && isRecent(key)))
       return { ...endpoint, route: 'excluded' }
     const reason = isIpvs ? 'the entry host uses IPVS' : whyMasqueraded(path, relation)
     if (reason !== undefined) return { ...endpoint, route: 'masqueraded', reason }

@@ -45,8 +45,8 @@ export function openNeighbourSocket(link: Attachment, address: Ip): NeighbourSoc
       const destination = to ? target : SOLICITED_NODE_PREFIX + target.slice(-6)
       sendNdp([source, destination], `8700000000000000${target}0101${mac}`, to)
     },
-    announce: (rival) => {
-      const to = rival && toHex(rival)
+    announce: (receiver) => {
+      const to = receiver && toHex(receiver)
       if (isIpv4(address)) sendArp(target, to)
       else sendNdp([target, ALL_NODES], `8800000020000000${target}0201${mac}`, to)
     },
