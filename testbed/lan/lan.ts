@@ -7,10 +7,12 @@
  * and the resolver, and serves as a machine outside the cluster. Nothing leads out of the LAN.
  * At each boot, `lan.service` configures a host's network with {@link NETWORK_SCRIPT}.
  */
+
 import { mkdtemp, rename, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { CHECKOUT } from '../../packaging/tree.ts'
 import { execCommand } from '../../src/base/exec.ts'
+import { dnsmasqCommand } from './dnsmasq.ts'
 import { Machine } from './machine.ts'
 import { makeDeb } from './releases.ts'
 
@@ -31,7 +33,7 @@ WantedBy=multi-user.target
 /** The resolver reads its names from /etc/lan-hosts on SIGHUP. It also has an SOA record for shop.example. */
 const START_RESOLVER = `
   touch /etc/lan-hosts
-  systemd-run --quiet --unit=lan-dns --property=Type=forking dnsmasq --no-resolv --no-hosts --local=/#/ --addn-hosts=/etc/lan-hosts \\
+  ${dnsmasqCommand('lan-dns')} --no-resolv --no-hosts --local=/#/ --addn-hosts=/etc/lan-hosts \\
     --dns-rr=shop.example,6,016100016200${'00000001'.repeat(5)}`
 
 const setUpHost = (number: number) => `

@@ -4,6 +4,7 @@
  */
 import { join } from 'node:path'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
+import { dnsmasqCommand } from '../../../testbed/lan/dnsmasq.ts'
 import { bootSystemd, type SystemdHost } from '../../../testbed/lan/systemd-host.ts'
 import { requireFeature } from '../../feature.ts'
 
@@ -360,17 +361,15 @@ ip -n lan link set vpn up
 /** The lease is long, because an automatic renewal would rewrite resolv.conf during a later test. */
 const DNSMASQ = `
 systemctl stop dnsmasq 2>/dev/null || true
-systemd-run --quiet --unit=dnsmasq --property=NetworkNamespacePath=/run/netns/lan --property=Type=forking \
-  dnsmasq --conf-file=/dev/null --user=root --no-resolv --no-hosts --address=/#/${LAN_ANSWER} --address=/#/2001:db8::7 \
+${dnsmasqCommand('dnsmasq', 'lan')} --no-resolv --no-hosts --address=/#/${LAN_ANSWER} --address=/#/2001:db8::7 \
   --bind-interfaces --listen-address=$resolver --dhcp-authoritative --no-ping --dhcp-leasefile=/tmp/leases \
   --dhcp-range=10.7.0.50,10.7.0.99,1h --dhcp-option=option:dns-server,$resolver \
   --dhcp-option=option:domain-name,corp.example
 `
 
 const VPN_RESOLVER = `
-systemd-run --quiet --unit=vpn-dnsmasq --property=NetworkNamespacePath=/run/netns/lan --property=Type=forking \
-  dnsmasq --conf-file=/dev/null --user=root --no-resolv --no-hosts --address=/#/${VPN.answer} --address=/#/2001:db8::8 \
-  --bind-interfaces --listen-address=10.9.0.1 --pid-file=
+${dnsmasqCommand('vpn-dnsmasq', 'lan')} --no-resolv --no-hosts --address=/#/${VPN.answer} --address=/#/2001:db8::8 \
+  --bind-interfaces --listen-address=10.9.0.1
 resolvectl domain vpn0 '~vpn.example'
 resolvectl dns vpn0 10.9.0.1
 `
@@ -378,8 +377,7 @@ resolvectl dns vpn0 10.9.0.1
 /** dnsmasq with its defaults: it binds the wildcard address, and reads its upstreams from resolv.conf. */
 const LOCAL_DNSMASQ = `
 sed -i '1i nameserver 127.0.0.1' /etc/resolv.conf
-systemd-run --quiet --unit=local-dnsmasq --property=Type=forking \
-  dnsmasq --conf-file=/dev/null --user=root --pid-file= --host-record=printer.lan,192.0.2.9
+${dnsmasqCommand('local-dnsmasq')} --host-record=printer.lan,192.0.2.9
 `
 
 /** It rejects after navstar's own firewall rules, and has no drop policy that navstar would open. */
@@ -390,8 +388,7 @@ const DENY_VETH = `table inet deny {
 /** A resolver that knows no name. The firewall rejects queries to navstar for `example.com`. */
 const ISOLATED_RESOLVER = `
 systemctl stop dnsmasq
-systemd-run --quiet --unit=isolated-dnsmasq --property=NetworkNamespacePath=/run/netns/lan --property=Type=forking \
-  dnsmasq --conf-file=/dev/null --user=root --no-resolv --no-hosts --address=/#/ --bind-interfaces --listen-address=10.7.0.2 --pid-file=
+${dnsmasqCommand('isolated-dnsmasq', 'lan')} --no-resolv --no-hosts --address=/#/ --bind-interfaces --listen-address=10.7.0.2
 nft -f - <<'X'
 table inet deny {
   chain output { type filter hook output priority 0; ip daddr 198.51.100.0/30 udp dport 53 @th,168,56 0x6578616d706c65 reject; }
