@@ -23,10 +23,11 @@ export interface UdpPathInputs {
 const INTERVAL_MS = 2000
 const HOSTS_PER_INTERVAL = 8
 /**
- * The maximum fraction of time spent finding out which UDP backends are in use. That search is
- * expensive, because it reads the traffic counters of all backends.
+ * Finding the UDP backends in use reads the traffic counters of all backends, so the pause between
+ * two searches grows with their number. The duration of a search is no measure of its cost: on a
+ * busy host it is mostly waiting.
  */
-const MAX_SHARE = 0.002
+const PAUSE_PER_BACKEND_MS = 20
 
 /**
  * Pings the hosts of the UDP backends that this node uses, in turn, until the signal aborts. The
@@ -37,7 +38,7 @@ export async function pingUdpHosts(
   dependencies: UdpPathInputs,
   signal: AbortSignal,
 ): Promise<void> {
-  const { services, ping } = dependencies
+  const { services, records, ping } = dependencies
   const withChoice = new Set<ServiceKey>()
   const wakeup = new Wakeup()
   const follow = (keys: Iterable<ServiceKey>) => {
@@ -62,7 +63,7 @@ export async function pingUdpHosts(
     if (startMs >= nextReadMs) {
       const read = () => findHostsInUse(dependencies, withChoice)
       hosts = (await health.attempt('COUNTER_READ_FAILED', read, 'UDP backends')) ?? hosts
-      nextReadMs = startMs + (clock.nowMs() - startMs) / MAX_SHARE
+      nextReadMs = startMs + records.snapshot.rows.size * PAUSE_PER_BACKEND_MS
     }
     const due = [...hosts, ...hosts].slice(turn, turn + Math.min(HOSTS_PER_INTERVAL, hosts.length))
     for (const node of due) ping(node)

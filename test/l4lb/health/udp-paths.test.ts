@@ -32,3 +32,28 @@ test('pings the hosts of used UDP backends in turn, and sleeps without UDP servi
   expect(pinged).toHaveLength(16)
   expect(new Set(pinged)).toEqual(new Set(numbers.slice(0, 12).map(nodeId)))
 })
+
+test('notices new use within one interval, however long the counters took to arrive', async () => {
+  const clock = new VirtualClock()
+  const ctx = testContext(clock)
+  const backend = record({ protocol: 'udp', address: ip('10.0.0.2'), node: nodeId(2) })
+  const records = new Table<BackendRecordKey, BackendRecord>()
+  records.update([[backend.key, backend]])
+  const statsd = service('udp/11.0.0.1/80', '10.0.0.2:8080', '10.0.0.3:8080')
+  const services = new Table<ServiceKey, Service>()
+  services.update([[serviceKeyOf(statsd), statsd]])
+  let connections = 0
+  const statistics = async () => {
+    await clock.sleep(100, { signal: ctx.scope.signal })
+    return new Map([[serviceKeyOf(statsd), [{ ...backend, connections }]]])
+  }
+  const pinged: NodeId[] = []
+  const ping = (node: NodeId) => void pinged.push(node)
+  const inputs = { services, records, dataplane: { statistics }, ping }
+  ctx.scope.run((signal) => pingUdpHosts(ctx, inputs, signal))
+  await clock.advance(3000)
+  expect(pinged).toEqual([])
+  connections = 1
+  await clock.advance(2000)
+  expect(pinged).toEqual([nodeId(2)])
+})
