@@ -218,8 +218,21 @@ function isTunnelDevice(name: string): boolean {
 }
 
 /** Returns the path of a link's `disable_ipv6` sysctl, relative to `/proc/sys/net`. */
-export function disableIpv6Sysctl(link: string): string {
+function disableIpv6Sysctl(link: string): string {
   return `ipv6/conf/${link.replaceAll('.', '/')}/disable_ipv6`
+}
+
+/**
+ * Returns the sysctls to set before a link is changed, with their values. The link announces a new
+ * MAC, because Docker can create a bridge and start containers on it before the daemon runs.
+ */
+export function listLinkSysctls(link: string): readonly (readonly [string, string])[] {
+  const directory = link.replaceAll('.', '/')
+  return [
+    [disableIpv6Sysctl(link), '0'],
+    [`ipv4/conf/${directory}/arp_notify`, '1'],
+    [`ipv6/conf/${directory}/ndisc_notify`, '1'],
+  ]
 }
 
 /**

@@ -29,11 +29,11 @@ import { ENCRYPTED_VXLAN, PLAIN_VXLAN, selectDevice } from './devices.ts'
 import {
   choosePathMtu,
   diffLinks,
-  disableIpv6Sysctl,
   findInvalidation,
   formatTunnelChange,
   type Invalidation,
   indexLinks,
+  listLinkSysctls,
   readTunnels,
   type TunnelChange,
   type TunnelSnapshot,
@@ -454,8 +454,11 @@ async function applyLinks(
   const failures = await run(kernel, operations.flatMap(linkCreationSteps))
   const indices = indexLinks(await routes.links())
   const wanted = operations.flatMap((operation) => ('link' in operation ? [operation.link] : []))
-  const settings = await sysctls.read(wanted.map(({ name }) => disableIpv6Sysctl(name)))
-  for (const [name, value] of settings) if (value === '1') await sysctls.write(name, '0')
+  const settings = new Map(wanted.flatMap(({ name }) => listLinkSysctls(name)))
+  for (const [name, value] of await sysctls.read([...settings.keys()])) {
+    const wantedValue = settings.get(name) ?? value
+    if (value !== wantedValue) await sysctls.write(name, wantedValue)
+  }
   const changes = operations.flatMap((operation): Step[] => {
     const index = 'link' in operation ? indices.get(operation.link.name) : undefined
     // Skip a link that has no ifindex because its creation failed. That failure is already

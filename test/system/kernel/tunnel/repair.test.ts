@@ -2,6 +2,9 @@
  * Checks that the VXLAN reconciler repairs external changes and leaves third-party objects alone.
  */
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest'
+import { execCommand } from '../../../../src/base/exec.ts'
+import { addBridgedNamespace } from '../../../../testbed/network/bridged-namespace.ts'
+import { removeNamespaces } from '../../../../testbed/network/ip-command.ts'
 import { requireFeature } from '../../../feature.ts'
 import { peerOf } from '../../../overlay/cluster.ts'
 import { type Fabric, openFabric } from './fabric.ts'
@@ -108,6 +111,30 @@ describe('the tunnel', () => {
     await node.settled()
     expect(await kernelState(fabric.hostName(1))).toEqual(before)
     expect(await metric(node, 'navstar_overlay_operations_total')).toBe(0)
+  })
+
+  // After a boot, Docker can create the bridge and start containers before the daemon runs.
+  test('tells running containers when it changes the MAC of their gateway', async (ctx) => {
+    await node?.close()
+    await fabric.on(1, 'sh', '-c', 'ip link set m-dcos address 02:00:00:00:00:99')
+    const namespace = `${fabric.hostName(1)}-c`
+    ctx.onTestFinished(() => removeNamespaces([namespace]))
+    await addBridgedNamespace({
+      namespace,
+      bridge: [fabric.hostName(1), 'm-dcos'],
+      port: 'c1',
+      addresses: ['9.10.1.2/24', 'fd0b:1:0:0:1::2/80'],
+    })
+    const gateways = ['9.10.1.1', 'fd0b:1:0:0:1::1']
+    const inContainer = (script: string) =>
+      execCommand('ip', ['netns', 'exec', namespace, 'bash', '-c', script])
+    const pollNeighbour = (gateway: string, before = ':') =>
+      expect.poll(() => inContainer(`${before}; ip neighbour show ${gateway}`), { timeout: 10_000 })
+    for (const gateway of gateways)
+      await pollNeighbour(gateway, `echo >/dev/udp/${gateway}/9`).toContain('02:00:00:00:00:99')
+    node = await startNode(path, SELF, CLUSTER)
+    await node.settled()
+    for (const gateway of gateways) await pollNeighbour(gateway).toContain(SELF.mac)
   })
 
   test('removes nothing until its tables are complete', async () => {
