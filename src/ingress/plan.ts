@@ -18,7 +18,8 @@ import {
   serviceKeyOf,
 } from '../model/vip.ts'
 import type { IngressOptions } from './config.ts'
-import { findPath, type Relation, whyMasqueraded } from './paths.ts'
+import type { KnownBackend, PathReport, PathTracker } from './path-tracker.ts'
+import { findPath, whyMasqueraded } from './paths.ts'
 import type { Assignment } from './ports.ts'
 import {
   type BackendPath,
@@ -102,11 +103,9 @@ export interface EntryInputs {
   readonly hosts: ReadonlyMap<NodeId, BackendsRecord>
   /** The nodes to which this host has a tunnel that accepts packets for their address. */
   readonly hasTunnelTo: (node: NodeId) => boolean
-  /** Adds the backends that had a return path a short while ago. */
-  readonly withLingering: (current: ReadonlyMap<string, KnownBackend>) => typeof current
   readonly isIpvs: boolean
-  /** True while the record or the return path of a new backend may still be on its way. */
-  readonly isRecent: (backend: ServiceKey) => boolean
+  readonly tracker: PathTracker
+  readonly nowMs: number
 }
 
 export interface EntryPlan {
@@ -117,7 +116,7 @@ export interface EntryPlan {
 }
 
 export function planEntry(inputs: EntryInputs): EntryPlan {
-  const known = indexBackends(inputs)
+  const known = inputs.tracker.update(collectReports(inputs), inputs.nowMs)
   const aliases = new Map<ServiceKey, Alias>()
   const all: PlannedBackend[] = []
   const claims = inputs.assignments.map(({ service, target, sinceMs, endpoints, refusal }) => {
@@ -162,55 +161,49 @@ interface PlannedBackend extends ServiceAddress {
 
 function planBackends(
   service: Service | undefined,
-  known: ReadonlyMap<string, KnownBackend>,
-  { mac, isIpvs, isRecent }: EntryInputs,
+  known: ReadonlyMap<ServiceKey, KnownBackend>,
+  { isIpvs }: EntryInputs,
 ): readonly PlannedBackend[] {
   if (service === undefined) return []
-  // A host that has just booted reports its backends before its tunnels exist.
-  const lacksReturnPath = (backend: KnownBackend | undefined) =>
-    backend === undefined ||
-    (mac !== undefined &&
-      !isIpvs &&
-      backend.relation === 'other' &&
-      ['overlay', 'host'].includes(backend.path))
   return service.backends.map(({ address, port }) => {
     const endpoint = { address, port, protocol: service.protocol }
-    const key = serviceKeyOf(endpoint)
-    const { path, relation } = known.get(key) ?? UNKNOWN
+    const backend = known.get(serviceKeyOf(endpoint))
+    if (backend === undefined) return { ...endpoint, route: 'excluded' }
+    const { path, relation } = backend
     if (path === 'internal') return { ...endpoint, route: 'excluded', isInternal: true }
-    if (path === 'secondary' || (lacksReturnPath(known.get(key)) && isRecent(key)))
-      return { ...endpoint, route: 'excluded' }
+    if (path === 'secondary') return { ...endpoint, route: 'excluded' }
     const reason = isIpvs ? 'the entry host uses IPVS' : whyMasqueraded(path, relation)
     if (reason !== undefined) return { ...endpoint, route: 'masqueraded', reason }
     return { ...endpoint, route: path === 'host' && relation !== 'same' ? 'tunnelled' : 'routed' }
   })
 }
 
-export interface KnownBackend {
-  readonly path: BackendPath
-  readonly relation: Relation
-}
-
-const UNKNOWN: KnownBackend = { path: 'overlay', relation: 'other' }
-
-/** A host that gets a new node id has no record or no tunnel peer for a moment, but still returns replies. */
-function indexBackends({ mac, hosts, local, hasTunnelTo, withLingering, isRecent }: EntryInputs) {
-  const lists = { returning: [], untunnelled: [], other: [] } as Record<
-    'returning' | 'untunnelled' | 'other',
-    (readonly [string, KnownBackend])[]
-  >
-  for (const [node, { returnsTo, paths }] of hosts) {
-    const isReturning = mac !== undefined && returnsTo.includes(mac)
-    const relation = isReturning && hasTunnelTo(node) ? 'returning' : 'other'
-    const list = isReturning && relation === 'other' ? lists.untunnelled : lists[relation]
-    for (const [key, path] of paths) list.push([key, { path, relation }])
-  }
-  const own = [...local.ownPaths].map(([key, path]) => [key, { path, relation: 'same' }] as const)
-  const reported = new Set([...lists.returning, ...lists.untunnelled].map(([key]) => key))
-  // A backend that has just returned may be on a host that has rebooted, and has no return routes yet.
-  const lingering = [...withLingering(new Map(lists.returning))].filter(
-    ([key]) => reported.has(key) || !isRecent(key as ServiceKey),
+/** Returns a key for each published backend, with the report of its host if there is one. */
+function collectReports(inputs: EntryInputs): ReadonlyMap<ServiceKey, PathReport | undefined> {
+  const { mac, isIpvs, assignments, services, hosts, local, hasTunnelTo } = inputs
+  const mayReturn = mac !== undefined && !isIpvs
+  const described = [...hosts].map(([node, { returnsTo, paths }]) => {
+    if (mac === undefined || !returnsTo.includes(mac)) return { paths, missing: 'route' } as const
+    return { paths, missing: hasTunnelTo(node) ? undefined : 'tunnel' } as const
+  })
+  // Later reports win. The record of a host's former node id has routes, but no tunnel.
+  const ordered = ['tunnel', 'route', undefined].flatMap((part) =>
+    described.filter(({ missing }) => missing === part),
   )
-  // Later entries take precedence.
-  return new Map<string, KnownBackend>([...lists.untunnelled, ...lingering, ...lists.other, ...own])
+  const reports = new Map<string, PathReport>()
+  for (const { paths, missing } of ordered) {
+    const relation = missing ? 'other' : 'returning'
+    for (const [key, path] of paths) {
+      const mayCome = mayReturn && ['overlay', 'host'].includes(path)
+      reports.set(key, { path, relation, ...(mayCome && missing && { missing }) })
+    }
+  }
+  for (const [key, path] of local.ownPaths) reports.set(key, { path, relation: 'same' })
+  const sources = new Set(assignments.flatMap(({ endpoints }) => [...endpoints.values()]))
+  const keys = [...sources]
+    .flatMap((source) => services.get(source) ?? [])
+    .flatMap(({ backends, protocol }) =>
+      backends.map((each) => serviceKeyOf({ ...each, protocol })),
+    )
+  return new Map(keys.map((key) => [key, reports.get(key)]))
 }

@@ -22,14 +22,14 @@ import { familyOf, type Ip } from '../model/ip.ts'
 import { type Network, type NetworkName, TUNNEL_LINK, type TunnelPeer } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
 import type { Task, TaskKey } from '../model/task.ts'
-import { parseServiceKey, type Service, type ServiceKey, serviceKeyOf } from '../model/vip.ts'
+import { parseServiceKey, type Service, type ServiceKey } from '../model/vip.ts'
 import type { IngressOptions } from './config.ts'
 import { formatClients } from './config.ts'
 import { type FloatingAddresses, LOCAL_ROUTE_TYPE, planRelease } from './floating/floating.ts'
+import { PATH_LINGER_MS, PathTracker } from './path-tracker.ts'
 import {
   describeLocalBackends,
   type EntryPlan,
-  type KnownBackend,
   type LocalBackends,
   listLinkAddresses,
   listOwnPrefixes,
@@ -100,28 +100,11 @@ type Step =
 
 /** The return routes outlive the last backend, for its open connections and for its successor. */
 const LINGER_MS = 600_000
-/** A backend whose host has not described it after this time is masqueraded. A busy host needs seconds. */
-const RECORD_DELAY_MS = 8_000
-/** How long a return path is trusted after the records or the tunnel peers have stopped showing it. */
-const PATH_LINGER_MS = 60_000
 /** How long a daemon leaves the rules of its predecessor alone while it loads the peers and the networks. */
 const MAX_LOADING_MS = 30_000
 const MAX_PLANNING_SHARE = 0.1
-/** A plan that a busy CPU has delayed must not hold back the next record beyond `RECORD_DELAY_MS`. */
+/** A plan that a busy CPU has delayed must not hold back the next record until its backend is masqueraded. */
 const MAX_PAUSE_MS = 500
-
-/** Returns the current rows, and those that were current within the last {@link PATH_LINGER_MS}. */
-type Linger<Key, Row> = (current: ReadonlyMap<Key, Row>) => ReadonlyMap<Key, Row>
-
-function createLinger<Key, Row>(clock: DaemonContext['clock']): Linger<Key, Row> {
-  const seen = new Map<Key, { readonly row: Row; readonly atMs: number }>()
-  return (current) => {
-    const atMs = clock.nowMs()
-    for (const [key, row] of current) seen.set(key, { row, atMs })
-    for (const [key, last] of seen) if (atMs - last.atMs > PATH_LINGER_MS) seen.delete(key)
-    return new Map([...seen].map(([key, { row }]) => [key, row]))
-  }
-}
 
 export class IngressSync implements Reconcilable<Step> {
   /** The entry hosts whose packets to published backends the host's firewall must accept. */
@@ -139,8 +122,9 @@ export class IngressSync implements Reconcilable<Step> {
   readonly #table: ManagedNftTable
   readonly #file: StateFile<ReturnType<PortAssigner['save']>> | undefined
   readonly #startMs: number
-  readonly #withLingeringPeers: Linger<Ip, TunnelPeer>
-  readonly #withLingeringPaths: Linger<string, KnownBackend>
+  /** The entry hosts by VTEP address, with the time at which each was last a tunnel peer. */
+  readonly #entryPeers = new Map<Ip, { readonly peer: TunnelPeer; readonly seenMs: number }>()
+  readonly #pathTracker = new PathTracker()
   #assigner: PortAssigner | undefined
   #links: readonly HostLink[] = []
   #routing: Routing = { rules: [], routes: [] }
@@ -149,8 +133,6 @@ export class IngressSync implements Reconcilable<Step> {
   #sysctls: ReadonlyMap<string, string> = new Map()
   #listeners: readonly PortUse[] = []
   #lastBackendMs = Number.NEGATIVE_INFINITY
-  /** When each backend of a published service appeared. Undefined before the first plan. */
-  #appearedMs: ReadonlyMap<ServiceKey, number> | undefined
   #hasForeignMarks = false
   #isFirstRead = true
   /** Passes on the result of the latest plan. */
@@ -169,8 +151,6 @@ export class IngressSync implements Reconcilable<Step> {
     this.#tracked = tracked
     this.#inputs = inputs
     this.#startMs = ctx.clock.nowMs()
-    this.#withLingeringPeers = createLinger(ctx.clock)
-    this.#withLingeringPaths = createLinger(ctx.clock)
     this.#table = new ManagedNftTable(kernel.nftables, this.#declare())
     if (this.#isEntry) this.#file = openStateFile(ctx, 'published-ports.json', savedPortsSchema)
   }
@@ -200,7 +180,7 @@ export class IngressSync implements Reconcilable<Step> {
     const { l4lb, tunnel } = this.#inputs
     if (!l4lb.balancer.hasStarted || this.#tracked.floating?.statuses.snapshot.isComplete === false)
       return true
-    if (!tunnel || !this.#table.exists || this.#appearedMs !== undefined) return false
+    if (!tunnel || !this.#table.exists || this.#assigner !== undefined) return false
     const isLoaded = tunnel.peers.snapshot.isComplete && tunnel.networks.snapshot.isComplete
     return !isLoaded && this.#ctx.clock.nowMs() < this.#startMs + MAX_LOADING_MS
   }
@@ -292,9 +272,11 @@ export class IngressSync implements Reconcilable<Step> {
     const current = [...this.#tracked.records.entries.snapshot.rows.keys()].flatMap(
       (node) => peers?.get(node) ?? [],
     )
-    return [
-      ...this.#withLingeringPeers(new Map(current.map((each) => [each.address, each]))).values(),
-    ]
+    const nowMs = this.#ctx.clock.nowMs()
+    for (const peer of current) this.#entryPeers.set(peer.address, { peer, seenMs: nowMs })
+    for (const [address, { seenMs }] of this.#entryPeers)
+      if (nowMs - seenMs > PATH_LINGER_MS) this.#entryPeers.delete(address)
+    return [...this.#entryPeers.values()].map(({ peer }) => peer)
   }
 
   #listEntrySources(): ReadonlyMap<NodeId, EntrySource> {
@@ -369,27 +351,15 @@ export class IngressSync implements Reconcilable<Step> {
     const peers = this.#findTunnel() && tunnel?.peers.snapshot.rows
     return planEntry({
       mac: this.#findTunnel()?.mac,
-      withLingering: this.#withLingeringPaths,
       assignments,
       services,
       local,
       hosts: this.#isEntry ? records.backends.snapshot.rows : new Map(),
       hasTunnelTo: (node) => peers?.has(node) === true && !peers.get(node)?.hasUnverifiedNodeIp,
       isIpvs: l4lb.dataplane.kind === 'ipvs',
-      isRecent: this.#trackBackends(),
+      tracker: this.#pathTracker,
+      nowMs: clock.nowMs(),
     })
-  }
-
-  #trackBackends(): (backend: ServiceKey) => boolean {
-    const [before, nowMs] = [this.#appearedMs, this.#ctx.clock.nowMs()]
-    const services = this.#isEntry ? [...this.#tracked.requests.values()] : []
-    const keys = services.flatMap(({ backends, protocol }) =>
-      backends.map((backend) => serviceKeyOf({ ...backend, protocol })),
-    )
-    const firstMs = before ? nowMs : Number.NEGATIVE_INFINITY
-    const appearedMs = new Map(keys.map((key) => [key, before?.get(key) ?? firstMs]))
-    this.#appearedMs = appearedMs
-    return (key) => nowMs - (appearedMs.get(key) ?? nowMs) < RECORD_DELAY_MS
   }
 
   #planTable(

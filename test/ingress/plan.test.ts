@@ -1,4 +1,5 @@
 import { expect, test } from 'vitest'
+import { PathTracker } from '../../src/ingress/path-tracker.ts'
 import { type EntryInputs, planEntry } from '../../src/ingress/plan.ts'
 import type { BackendPath } from '../../src/ingress/records.ts'
 import { type Entry, nameEntries } from '../../src/ingress/view.ts'
@@ -9,6 +10,7 @@ import { type Service, type ServiceKey, serviceKeyOf } from '../../src/model/vip
 import { ip, nodeId } from '../l4lb/records.ts'
 
 const PUBLISHED = 'tcp/10.0.0.1/80' as ServiceKey
+const BACKEND = 'tcp/9.0.2.2/80' as ServiceKey
 const MAC = '02:00:00:00:00:01' as Mac
 const port = 80 as Port
 const SERVICE: Service = {
@@ -20,20 +22,20 @@ const SERVICE: Service = {
 }
 
 /** Returns how the entry host serves the backend, whose host reports `path`. */
-function routeOf(path: BackendPath | undefined, overrides: Partial<EntryInputs> = {}): string {
+function routeOf(path: BackendPath, overrides: Partial<EntryInputs> = {}): string {
   const source = serviceKeyOf(SERVICE)
-  const paths = path ? [['tcp/9.0.2.2/80', path] as const] : []
+  const paths = [[BACKEND, path] as const]
   const endpoints = new Map([[PUBLISHED, source]])
   const { aliases, routed, tunnelled, claims } = planEntry({
     mac: MAC,
-    withLingering: (current) => current,
     assignments: [{ service: 'web', target: '80', sinceMs: 0, endpoints }],
     services: new Map([[source, SERVICE]]),
     local: { paths: new Map(), ownPaths: new Map(), asymmetricLinks: [] },
     hosts: new Map([[nodeId(2), { returnsTo: [MAC], prefixes: [], paths }]]),
     hasTunnelTo: () => true,
     isIpvs: false,
-    isRecent: () => false,
+    tracker: new PathTracker(),
+    nowMs: 0,
     ...overrides,
   })
   const served = new ServiceAliases().update(new Map([[source, SERVICE]]), aliases).get(PUBLISHED)
@@ -54,21 +56,58 @@ test.each([
   expect(routeOf(path, overrides)).toMatch(expected)
 })
 
-test('a new backend is not masqueraded while its host’s record may be on its way', () => {
-  expect(routeOf(undefined, { isRecent: () => true })).toBe('unused')
-  expect(routeOf('overlay', { isRecent: () => true })).toBe('routed')
-  expect(routeOf(undefined)).toMatch(/^masqueraded/)
-  expect(routeOf('host', { isRecent: () => true, hasTunnelTo: () => false })).toBe('unused')
-  expect(routeOf('host', { isRecent: () => true, mac: undefined })).toMatch(/^masqueraded/)
-})
+/** What the entry host knows about the backend. */
+const STATES = {
+  absent: { services: new Map() },
+  unreported: { hosts: new Map() },
+  returning: {},
+  'without a route': {
+    hosts: new Map([[nodeId(2), { returnsTo: [], prefixes: [], paths: [[BACKEND, 'overlay']] }]]),
+  },
+  'without a tunnel': { hasTunnelTo: () => false },
+  'without an own tunnel': { mac: undefined },
+} as const satisfies Record<string, Partial<EntryInputs>>
 
-test('a return path lingers without a record or a tunnel peer, but not against the record', () => {
-  const known = { path: 'overlay', relation: 'returning' } as const
-  const withLingering = () => new Map([['tcp/9.0.2.2/80', known]])
-  expect(routeOf(undefined, { withLingering })).toBe('routed')
-  expect(routeOf(undefined, { withLingering, isRecent: () => true })).toBe('unused')
-  expect(routeOf('overlay', { withLingering, hasTunnelTo: () => false })).toBe('routed')
-  expect(routeOf('overlay', { withLingering, mac: undefined })).toMatch(/^masqueraded/)
+/** Each step is a time in seconds, a state and the expected route. */
+const HISTORIES: Record<string, readonly (readonly [number, keyof typeof STATES, string])[]> = {
+  'a new backend waits for its record': [
+    [0, 'absent', 'unused'],
+    [1, 'unreported', 'unused'],
+    [8, 'without a tunnel', 'unused'],
+    [9, 'unreported', 'masqueraded'],
+    [10, 'returning', 'routed'],
+  ],
+  'it does not wait if the entry host has no tunnel': [
+    [0, 'absent', 'unused'],
+    [1, 'without an own tunnel', 'masqueraded'],
+  ],
+  'a restarted daemon keeps serving': [[0, 'unreported', 'masqueraded']],
+  'a return path lingers without a record or a tunnel peer': [
+    [0, 'returning', 'routed'],
+    [1, 'unreported', 'routed'],
+    [60, 'without a tunnel', 'routed'],
+    [61, 'unreported', 'masqueraded'],
+  ],
+  'it does not linger for a backend that was gone': [
+    [0, 'returning', 'routed'],
+    [1, 'absent', 'unused'],
+    [2, 'unreported', 'unused'],
+  ],
+  'a known backend waits while its rebooted host sets up its tunnels': [
+    [0, 'returning', 'routed'],
+    [1, 'unreported', 'routed'],
+    [30, 'without a route', 'unused'],
+    [37, 'without a route', 'unused'],
+    [38, 'without a route', 'masqueraded'],
+  ],
+}
+
+test.each(Object.entries(HISTORIES))('%s', (_name, steps) => {
+  const tracker = new PathTracker()
+  const routes = steps.map(([seconds, state]) =>
+    routeOf('overlay', { ...STATES[state], tracker, nowMs: seconds * 1000 }),
+  )
+  expect(routes.map((route) => route.split(':')[0])).toEqual(steps.map(([, , route]) => route))
 })
 
 test('entry hosts that share a host name are named by their addresses', () => {
