@@ -25,7 +25,9 @@ describe('a host whose address has changed', () => {
       () => expect(recordsStoredBy(witness)).toEqual([`${self} name original`]),
       SOON,
     )
-    await cp(join(nodes.directory, 'a'), join(nodes.directory, 'copy'), { recursive: true })
+    // The running node may rename a draft while it is copied.
+    const filter = (path: string) => !path.endsWith('.draft')
+    await cp(join(nodes.directory, 'a'), join(nodes.directory, 'copy'), { recursive: true, filter })
     const copy = await nodes.start('copy', { seeds: [seedOf(witness)] }, OTHER)
     expect(copy.gossip.self).not.toBe(self)
     expect(copy.gossip.note).toContain(`cloned from ${LOOPBACK}`)

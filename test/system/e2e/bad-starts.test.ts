@@ -75,7 +75,7 @@ describe('a daemon', () => {
     const cluster = await open(ctx)
     const [original, copy] = [cluster.host('h1'), cluster.host('h3')]
     const [id, leases] = [await idOf(original), await blocksOf(original)]
-    const isFile = (path: string) => !path.endsWith('.sock')
+    const isFile = (path: string) => !/\.(sock|draft)$/.test(path)
     await cp(original.statePath, copy.statePath, { recursive: true, filter: isFile })
     const setLink = async (state: 'up' | 'down') =>
       owned && setPortState(owned.sandbox, copy.name, state)

@@ -230,11 +230,12 @@ describe('a published port', () => {
     expect(await listHolders()).toEqual(holders)
   })
 
-  test('admits only the listed clients', async () => {
-    await configure(lan.host(1), ['publish-clients: [10.99.0.254]', 'publish-links: [eth0]'])
+  test('admits only the listed clients, and reports a missing link', async () => {
+    await configure(lan.host(1), ['publish-clients: [10.99.0.254]', 'publish-links: [eth0, eth9]'])
     await expect.poll(() => ask('http://10.99.0.1'), POLL_OPTIONS).toBe('ABORT_ERR')
     expect(await lan.router.sh('curl -sSm5 10.99.0.1')).toBe('10.99.0.254')
-    await configure(lan.host(1), ['publish-clients: [0.0.0.0/0, "::/0"]'])
+    await expect.poll(() => read(1, 'navstar status'), POLL_OPTIONS).toContain('no link eth9')
+    await configure(lan.host(1), ['publish-clients: [0.0.0.0/0, "::/0"]', 'publish-links: [eth0]'])
   })
 })
 
