@@ -204,9 +204,12 @@ function startFloating(
         const state = floating.find((each) => each.address === address)?.state
         if (state === undefined) return []
         const isUsable = state !== 'unusable' && state !== 'foreign'
-        return [
-          { macs, isEligible: isEligible && isUsable && isAlive(node), isEarlier: node < self },
-        ]
+        return {
+          macs,
+          isEligible: isEligible && isUsable && isAlive(node),
+          isEarlier: node < self,
+          isHolder: state === 'held' && isAlive(node),
+        }
       }),
   })
 }

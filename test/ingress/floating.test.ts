@@ -56,6 +56,7 @@ function createLink(count: number, addresses = [ADDRESS]) {
         macs: [each.mac],
         isEligible: each.hasDaemon && !each.isDrained,
         isEarlier: each.mac < host.mac,
+        isHolder: each.hasDaemon && each.held.size > 0,
       }))
     const received = host.inbox.splice(0)
     const observations = addresses.map((address) => ({
@@ -136,6 +137,15 @@ describe('a floating address', () => {
       }
     },
   )
+
+  test('does not move back and forth while its two holders cannot hear each other', () => {
+    const { hosts, run, holders, router } = createLink(2)
+    run(5000)
+    hosts[1].segment = 1
+    run(5000)
+    expect(holders()).toEqual([0, 1])
+    run(30_000, () => expect(router.next).toBe(hosts[1]))
+  })
 
   test.for([0, 200, 400, 600, 800])(
     'is announced by the remaining holder after a partition that began at +%i ms',

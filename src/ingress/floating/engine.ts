@@ -41,6 +41,8 @@ export interface Candidate {
   readonly isEligible: boolean
   /** True if it precedes this host in the order of the candidates. */
   readonly isEarlier: boolean
+  /** True if its daemon is alive and reports that it holds the address. */
+  readonly isHolder: boolean
 }
 
 /** One address on a link of this host, as of a tick. */
@@ -141,8 +143,9 @@ export class FloatingEngine {
     if (slot.conflictSince !== undefined) slot.heldSince = this.#now - 1
     slot.conflictSince = undefined
     const age = this.#now - slot.heldSince
-    const isDue = ANNOUNCEMENTS.includes(age) || age % TICKS.refresh === 0
-    if (isDue) return [{ kind: 'announce', address }]
+    // Two holders that cannot hear each other would take turns, and each turn resets all connections.
+    const isRefreshDue = age % TICKS.refresh === 0 && !candidates.some(({ isHolder }) => isHolder)
+    if (ANNOUNCEMENTS.includes(age) || isRefreshDue) return [{ kind: 'announce', address }]
     // Unlike ARP, NDP passes the host's firewall, and firewalld drops the standbys' probes while it reloads.
     const standbys = isIpv4(address) || age % TICKS.probe > 0 ? [] : candidates
     return [
