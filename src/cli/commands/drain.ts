@@ -186,8 +186,11 @@ async function undrain(args: ParsedArgs): Promise<number> {
   return 0
 }
 
+/** The daemon can wait 4 s for the coordinator, 2 s for gossip and 4 s for a slow node's counters. */
+const DRAIN_TIMEOUT_MS = 15_000
+
 function send(args: ParsedArgs, body: DrainRequest): Promise<DrainsView> {
-  return callDaemonApi(args, 'cluster/drains', { body })
+  return callDaemonApi(args, 'cluster/drains', { body, timeoutMs: DRAIN_TIMEOUT_MS })
 }
 
 /** The node or backend that the argument of a drain names. */
