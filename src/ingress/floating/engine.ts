@@ -2,8 +2,9 @@
  * Decides when this host takes and releases floating addresses (ADR 48). It performs no I/O.
  *
  * The link is the arbiter, so there is no election: a candidate takes an address for which no machine
- * answers, and releases one for which another does. Gossip only orders the candidates. Time is counted
- * in ticks, so a daemon that stalls does not mistake its own pause for the holder's silence.
+ * answers, and releases one for which another does. Gossip orders the candidates, and reveals a second
+ * holder that the link hides. Time is counted in ticks, so a daemon that stalls does not mistake its
+ * own pause for the holder's silence.
  *
  * Switches with ARP inspection disable a port above 15 packets per second. The first standby therefore
  * sends five probes a second to each holder, whatever the number of its addresses, and the others one.
