@@ -3,11 +3,7 @@ import { mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { execCommand } from '../../src/base/exec.ts'
-import {
-  createClusterKey,
-  createKeyRingSnapshot,
-  formatKeyFile,
-} from '../../src/gossip/identity/keyring.ts'
+import { createClusterKey, formatKeyFile } from '../../src/gossip/identity/keyring.ts'
 import { addressOf } from './network.ts'
 import type { FleetPlaces } from './places.ts'
 
@@ -40,7 +36,7 @@ export async function navstarProgram(places: FleetPlaces, label: string): Promis
   const keyFile = join(directory, 'keys')
   await mkdir(directory, { recursive: true })
   const key = createClusterKey(new Uint8Array(32).fill(7))
-  await writeFile(keyFile, formatKeyFile(createKeyRingSnapshot([key], key)), { mode: 0o600 })
+  await writeFile(keyFile, formatKeyFile({ keys: [key] }), { mode: 0o600 })
   const node = await compiled(fileURLToPath(new URL('node-main.ts', import.meta.url)), directory)
   return {
     name: 'navstar',

@@ -20,7 +20,12 @@ import type {
   NetworkView,
   ProjectView,
 } from '../../src/api/routes/networks.ts'
-import type { ForgetResult, MembersView } from '../../src/api/routes/nodes.ts'
+import type {
+  ForgetResult,
+  KeysView,
+  MembersView,
+  RotationResult,
+} from '../../src/api/routes/nodes.ts'
 import type { KernelPlan } from '../../src/api/routes/plan.ts'
 import type { ReadinessView } from '../../src/api/routes/ready.ts'
 import type { StatusView } from '../../src/api/routes/status-view.ts'
@@ -134,6 +139,10 @@ export interface Operations {
   'POST /v1/navstar/nodes/forget-unknown': { answer: { isForgotten: boolean } }
   /** Forgets a node that has been permanently removed. */
   'POST /v1/navstar/nodes/forget': { body: { node: string }; answer: ForgetResult }
+  /** The id of the cluster key, the members of the last rotation, and the revoked nodes. */
+  '/v1/navstar/keys': { answer: KeysView }
+  /** Replaces the cluster key, revokes the removed nodes, and gives the new key only to the members. */
+  'POST /v1/navstar/keys/rotate': { body: Omit<KeysView, 'keyId'>; answer: RotationResult }
   /** Removes this node from the cluster. */
   'POST /v1/navstar/leave': { body: object; answer: { left: string } }
   /** The overlay networks. */

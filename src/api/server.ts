@@ -276,7 +276,8 @@ const HEADERS = new Map([
   ['x-content-type-options', 'nosniff'],
 ])
 
-const MAX_BODY_BYTES = 64 * 1024
+/** A key rotation lists the ids of all members. */
+const MAX_BODY_BYTES = 1024 * 1024
 
 const STATUS_BY_CODE: Partial<Record<ErrorCode, number>> = {
   ADMIN_BUSY: 503,

@@ -53,10 +53,6 @@ export const API_ERRORS = {
     hint: 'See navstar nodes list, and try again. Nodes query each other over TCP on the gossip port.',
     effect: 'unknown',
   },
-  ORDER_REFUSED: {
-    summary: 'A node could not verify the sender of an order',
-    hint: 'Try again, or run the command on the affected node.',
-  },
 } as const
 
 /** The errors of overlay networks, IPAM and CNI. */
@@ -305,10 +301,6 @@ export const GENERAL_ERRORS = {
     summary: 'No such node is known here',
     hint: 'List them with `navstar nodes list`; the node may be forgotten already.',
   },
-  GOSSIP_REVOCATIONS_UNREADABLE: {
-    summary: 'The revocation list cannot be read',
-    hint: 'Only the revocations that this node has read before are in effect. Make the file readable for the daemon.',
-  },
   GOSSIP_STATE_UNUSABLE: {
     summary: 'The state directory of this node cannot be used',
     hint: 'The node needs it to keep its identity across restarts; see --state-directory.',
@@ -341,7 +333,7 @@ export const GENERAL_ERRORS = {
   },
   KEYRING_INVALID: {
     summary: 'The cluster’s key file is unusable',
-    hint: 'See `navstar cluster keys --help`; all nodes of a cluster need the same file.',
+    hint: 'Run `navstar join` with a new token, or copy the key file of a member, with mode 600.',
   },
   LABEL_COLLISION: {
     summary: 'Two VIP labels share one DNS name',

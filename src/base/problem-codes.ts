@@ -19,6 +19,12 @@ const CATALOG = {
     hint: 'Run `navstar doctor`.',
     severity: 'critical',
   },
+  KEY_OUTDATED: {
+    part: 'gossip',
+    summary: 'The node cannot obtain the cluster key of its peers',
+    hint: 'Join again on the host that is cut off, with the command that `navstar cluster tokens create` prints on a member.',
+    severity: 'critical',
+  },
   PARTITIONED: {
     part: 'gossip',
     summary: 'No peer answers the daemon',
@@ -355,7 +361,7 @@ const CATALOG = {
   },
   CREDENTIALS_UNUSABLE: {
     part: 'gossip',
-    summary: 'Keys, certificates or revocations have a problem',
+    summary: 'A node certificate has a problem',
     hint: 'Run `navstar doctor`.',
   },
   MIGRATION_INCOMPLETE: {

@@ -33,6 +33,6 @@ export function parseJson<Schema extends v.GenericSchema>(
   } catch {
     return undefined
   }
-  const result = v.safeParse(schema, json)
+  const result = v.safeParse(schema, json, { abortEarly: true })
   return result.success ? result.output : undefined
 }

@@ -17,7 +17,7 @@ export function canAsk(): boolean {
 }
 
 /** Returns true if `--yes` was given, or if the operator answers the question with yes. */
-async function confirm({ switches }: ParsedArgs, question: string): Promise<boolean> {
+export async function confirm({ switches }: ParsedArgs, question: string): Promise<boolean> {
   if (switches.has('yes')) return true
   if (!canAsk()) return false
   // The terminal stays in its line mode, so Ctrl-C ends the process as it does at any other time.

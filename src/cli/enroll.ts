@@ -28,7 +28,12 @@ import {
 import { findLockHolder } from '../daemon/state-lock.ts'
 import { planTakeover } from '../dns/dns.ts'
 import { describeClosedPorts } from '../doctor/node-ports.ts'
-import { revocationListPathOf, rotateKeys } from '../gossip/gossip.ts'
+import {
+  createKeyFile,
+  parseKeyFile,
+  readCurrentKeys,
+  rotatedKeysPathOf,
+} from '../gossip/gossip.ts'
 import { findRangeConflicts, listOwnRanges, readRangesInUse } from '../host/host.ts'
 import { assertNoDcosNet } from '../migration/migration.ts'
 import { findUsedParts, type RangeConflict } from '../model/cidr.ts'
@@ -64,8 +69,8 @@ export interface HostState {
 export interface Enrollment {
   /** The options to add. An option that the host has already set keeps its value, except for `ip`. */
   readonly options: OptionTexts
-  /** The content of the key file, and the revoked nodes. If absent, a missing key file is generated. */
-  readonly credentials?: { readonly keys: string; readonly revoked: readonly string[] }
+  /** The content of the key file. If absent, a missing key file is generated. */
+  readonly credentials?: { readonly keys: string }
   /** Waits for the node's peers, after the daemon has loaded the configuration. */
   readonly awaitPeers?: () => Promise<void>
   /** Waits for the tunnel to the peers, once the node has its subnets. */
@@ -171,11 +176,13 @@ async function planChanges(host: HostState, { options, credentials }: Enrollment
     if (after !== before) files.set(path, after)
   }
   if (credentials !== undefined) {
-    await change(keyFile, () => credentials.keys)
-    await change(revocationListPathOf(keyFile), (text) => {
-      const missing = credentials.revoked.filter((node) => !text.includes(node))
-      return missing.map((node) => `${node}\n`).join('') + text
-    })
+    const { stateDirectory } = config.gossip
+    const own = await readCurrentKeys({ keyFile, stateDirectory }).catch(() => undefined)
+    const [received] = parseKeyFile(credentials.keys)?.keys ?? []
+    const rotated = rotatedKeysPathOf(stateDirectory)
+    if (!received || !own?.keys[0].secret.equals(received.secret))
+      for (const path of existsSync(rotated) ? [rotated, keyFile] : [keyFile])
+        await change(path, () => credentials.keys)
   } else if (!existsSync(keyFile)) files.set(keyFile, undefined)
   await change(configPath, (text) => addOptionsToFile(text, added))
   const warnings = conflicts.map(({ message }) => `warning: ${message}; navstar leaves it out`)
@@ -252,7 +259,7 @@ async function writeFiles({ files, added }: Plan): Promise<() => Promise<void>> 
       // The configuration comes last. It stays readable, so that users can run `navstar status`.
       const isPublic = index === files.size - 1 && Object.keys(added).length > 0 && !hasSecret
       await mkdir(dirname(path), { recursive: true })
-      if (text === undefined) await rotateKeys(path, { kind: 'add' })
+      if (text === undefined) await createKeyFile(path)
       else await replaceFile(path, text, isPublic ? (modeBefore ?? 0o644) : 0o600)
       undoSteps.push(() =>
         before === undefined ? rm(path) : replaceFile(path, before, modeBefore),

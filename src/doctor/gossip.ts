@@ -7,7 +7,7 @@ import type { GossipView } from '../api/routes/nodes.ts'
 import { errorMessageOf } from '../base/errors.ts'
 import { checkFileMode } from '../base/files.ts'
 import type { DaemonConfig } from '../config/config.ts'
-import { checkConfiguredCertificate, readKeyIds } from '../gossip/gossip.ts'
+import { checkConfiguredCertificate, readKeyFile } from '../gossip/gossip.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import { type Ip, isIpv4, parseIp } from '../model/ip.ts'
 import { formatEndpoint } from '../model/vip.ts'
@@ -55,10 +55,7 @@ function clusterDiagnosis(running: GossipView | undefined): DoctorResult {
 async function checkKeyFile(path: string): Promise<DoctorResult> {
   const check = `gossip keys in ${path}`
   try {
-    const { used, all } = await readKeyIds(path)
-    const problem = checkFileMode(path, (await stat(path)).mode)
-    if (problem === undefined) return passCheck(check, `${all.join(', ')}; in use: ${used}`)
-    return failCheck(check, problem, 'The daemon does not start with such a file.')
+    return passCheck(check, (await readKeyFile(path)).keys[0].id)
   } catch (error) {
     const hint =
       'Copy the key file from another node. Only the first node of a cluster creates it, with `navstar cluster keys add --file FILE`.'

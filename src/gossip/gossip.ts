@@ -25,19 +25,25 @@ import {
   issueNodeCertificate,
   loadNodeId,
 } from './identity/certificates.ts'
-import { assertKeyFile, readKeyIds, rotateKeys } from './identity/keyring.ts'
-import { revocationListPathOf, revokeNode } from './identity/revocations.ts'
+import {
+  createKeyFile,
+  parseKeyFile,
+  readCurrentKeys,
+  readKeyFile,
+  rotatedKeysPathOf,
+  rotationSchema,
+} from './identity/keyring.ts'
 import type { SignatureVerifier } from './identity/signer.ts'
 import { GossipNode, type GossipRuntime, type UnknownPeers } from './node.ts'
 import { PeerStateDetector } from './peer-state.ts'
 import { SeedList } from './seeds.ts'
 
-export type { ClusterKeyIds, RotationStep } from './identity/keyring.ts'
+export type { Rotation } from './identity/keyring.ts'
 export type { ObservedEviction } from './runner.ts'
 export type { Admission, JoinToken }
 export {
-  assertKeyFile,
   checkConfiguredCertificate,
+  createKeyFile,
   formatJoinToken,
   formatSeed,
   issueNodeCertificate,
@@ -45,12 +51,13 @@ export {
   loadNodeId,
   PeerStateDetector,
   parseJoinToken,
+  parseKeyFile,
   parseSeed,
-  readKeyIds,
+  readCurrentKeys,
+  readKeyFile,
   redeemJoinToken,
-  revocationListPathOf,
-  revokeNode,
-  rotateKeys,
+  rotatedKeysPathOf,
+  rotationSchema,
   stateOfToken,
   TOKEN_ID_PATTERN,
 }
@@ -62,7 +69,7 @@ type NodeIpSource = Ip | (() => Ip | undefined)
 export type Gossip = Omit<
   GossipNode,
   | 'listen'
-  | 'checkClone'
+  | 'prepare'
   | 'joinBlocker'
   | 'completeWhenAlone'
   | 'admission'
@@ -125,7 +132,7 @@ export async function startGossip(
   node.unknownPeers = unknownPeers
   if (node.clusterId !== undefined) watchProblems(ctx.health, node)
   node.completeWhenAlone(whenHostHasNoPeerState)
-  if (typeof address === 'function' || node.isCloneCheckPending) {
+  if (typeof address === 'function' || node.isCloneCheckPending || !(await node.prepare(address))) {
     ctx.scope.run((signal) => watchAddress(gossipCtx, seeds, { node, currentAddress }, signal))
   } else await node.listen(address)
   return node
@@ -206,7 +213,7 @@ const NO_ADDRESS =
  * whether another host uses the same node id.
  */
 async function tryJoin(node: GossipNode, address: Ip, seeds: SeedList) {
-  if (!(await node.checkClone(address))) return undefined
+  if (!(await node.prepare(address))) return undefined
   try {
     await node.listen(address)
   } catch (error) {

@@ -6,8 +6,10 @@
  * The gossip node is created before its IP address is known. The first call of `listen` supplies
  * the address and starts the engine. A later call with a new address replaces only the transport.
  */
+import * as v from 'valibot'
 import type { DaemonContext } from '../base/context.ts'
-import type { Table } from '../base/table.ts'
+import { NavstarError } from '../base/errors.ts'
+import { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
 import { type Endpoint, isSameEndpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
@@ -23,10 +25,11 @@ import { tcpProbes } from './host-probes/probe.ts'
 import { CertificateProblems } from './identity/certificate-problems.ts'
 import { ClusterJournal } from './identity/cluster-journal.ts'
 import { loadIdentity, type NodeIdentity, retryCloneCheck } from './identity/identity.ts'
+import type { Rotation } from './identity/keyring.ts'
 import type { SignatureVerifier } from './identity/signer.ts'
 import { IdleDetector, watchIdle } from './idle-detector.ts'
 import { type GossipMetrics, gossipMetrics } from './metrics.ts'
-import { OrderEndpoint } from './orders.ts'
+import { KeyRotation } from './rotation.ts'
 import { RpcEndpoint } from './rpc.ts'
 import {
   createEngine,
@@ -80,7 +83,7 @@ const LEAVE_MS = 1000
  */
 const STOP_MS = 50
 const AGENT_GONE_TIMEOUT_MS = 4000
-const AGENT_ID = /^[!-~]{1,255}$/
+const agentGoneSchema = v.object({ agent: v.pipe(v.string(), v.regex(/^[!-~]{1,255}$/)) })
 
 /** The local member of the gossip cluster. It starts gossiping with {@link GossipNode.listen}. */
 export class GossipNode {
@@ -95,11 +98,12 @@ export class GossipNode {
   readonly rpc: RpcEndpoint
   readonly quotaProblems: QuotaProblems
   readonly certificates: CertificateProblems
-  /** Sends and handles the signed requests that change a node's state. */
-  readonly orders: Pick<OrderEndpoint, 'send' | 'handle'>
   readonly evictions: RecentEvictions
   /** Gives the cluster's credentials to the hosts that present a join token. */
   readonly admission: AdmissionServer
+  /** The cluster key by its id, from which other components derive theirs. Empty on a standalone node. */
+  readonly secrets: Table<string, SubkeyDeriver>
+  readonly #rotation: KeyRotation | undefined
   readonly #ctx: GossipRuntime
   readonly #options: GossipOptions
   readonly #identity: NodeIdentity
@@ -128,7 +132,7 @@ export class GossipNode {
     this.#options = options
     this.#identity = identity
     this.#seeds = options.seeds
-    this.admission = new AdmissionServer(ctx, options, identity)
+    this.admission = new AdmissionServer(ctx, options, identity.keys)
     this.quotaProblems = new QuotaProblems(ctx.log)
     this.#tables = new GossipTables(ctx.scope)
     this.#hostProber = new HostProber(ctx, {
@@ -143,22 +147,30 @@ export class GossipNode {
     this.certificates = new CertificateProblems(ctx, this.#tables.members, certificateError)
     if (clusterId !== undefined)
       this.#journal = new ClusterJournal(ctx, stateDirectory, clusterId, confirmedCaKeys)
-    this.rpc = new RpcEndpoint(this.members, ctx.clock, (to, message) =>
-      this.#running?.transport?.send(to, 'stream', [message]),
-    )
-    this.orders = new OrderEndpoint(ctx, {
-      rpc: this.rpc,
-      signer: identity.signer,
+    this.rpc = new RpcEndpoint(ctx, {
+      self: this.self,
       members: this.members,
-      publicKeyOf: (node) => this.#running?.engine.publicKeyOf(node),
+      send: (to, message) => this.#running?.transport?.send(to, 'stream', [message]),
     })
-    this.orders.handle('agent-gone', ({ agent }, { node }) => {
-      if (typeof agent !== 'string' || !AGENT_ID.test(agent)) return
+    const onAgentGone = ({ agent }: { agent: string }, { node }: { node: NodeId }): void => {
       for (const listener of this.#goneListeners) listener(agent, node)
-    })
+    }
+    this.rpc.define('agent-gone', agentGoneSchema, onAgentGone, 'logged')
     this.evictions = new RecentEvictions(ctx.clock, this.members)
-    const { nodes: revoked } = identity.revoked
-    revoked.onChange(() => this.#running?.runner.handle({ kind: 'revocations-changed' }))
+    const { keys, tls } = identity
+    this.secrets = keys?.secrets ?? new Table()
+    if (keys === undefined) this.secrets.replace(new Map())
+    this.secrets.onChange(() => this.#running?.runner.handle({ kind: 'revocations-changed' }))
+    if (keys !== undefined && tls !== undefined)
+      this.#rotation = new KeyRotation(ctx, {
+        keys,
+        tls,
+        rpc: this.rpc,
+        members: this.members,
+        saved: identity.state.members.saved,
+        hasCa: options.caKey !== undefined,
+        announce: (to) => this.#running?.transport?.announceKey(to),
+      })
     // This node must not join the cluster until a peer has helped it check that no other host uses
     // its private key. Reaching a peer may take long. Report the first join attempt as finished, so
     // that other components start serving the local tasks meanwhile.
@@ -194,12 +206,10 @@ export class GossipNode {
     return this.#identity.isCloneCheckPending
   }
 
-  /**
-   * The cluster's shared encryption keys by id, from which other components derive their own keys.
-   * The table is empty if this node is not in a cluster.
-   */
-  get secrets(): Table<string, SubkeyDeriver> {
-    return this.#identity.keys.secrets
+  /** The nodes that the last key rotation kept, and those that all rotations have revoked. */
+  get lastRotation(): Rotation {
+    const { members = [], removed = [] } = this.#identity.keys?.file ?? {}
+    return { members, removed }
   }
 
   /** This node's view of all members, including itself. */
@@ -282,7 +292,7 @@ export class GossipNode {
 
   /** Returns the number of the key with which this node encrypts, or undefined if it is standalone. */
   sendingKey(): number | undefined {
-    return this.#identity.keys.ring?.sending.number
+    return this.#identity.keys?.current.number
   }
 
   /** Replaces the addresses of the seeds. */
@@ -353,8 +363,8 @@ export class GossipNode {
    */
   agentGone(node: NodeId, agent: string): void {
     if (this.#running?.engine.member(node)?.state === 'alive')
-      this.orders
-        .send(node, { kind: 'agent-gone', agent }, AGENT_GONE_TIMEOUT_MS)
+      this.rpc
+        .call(node, { kind: 'agent-gone', agent }, AGENT_GONE_TIMEOUT_MS)
         .catch((error) => this.#ctx.log.warn('failed to report a removed agent', { node, error }))
     this.#running?.runner.handle({ kind: 'forget', node })
   }
@@ -379,6 +389,23 @@ export class GossipNode {
     return evictMember(this.#running, node)
   }
 
+  /**
+   * Replaces the cluster key. Only the given members can obtain the new one.
+   *
+   * @returns the members that have not confirmed the key
+   * @throws NavstarError `NOT_READY` if this node may not know all members; `NODE_TIMEOUT`
+   */
+  async rotateKey(rotation: Rotation): Promise<readonly NodeId[]> {
+    const knowsMembers = this.records.snapshot.isComplete || this.#journal?.wasComplete
+    const cause = this.joinBlocker ?? this.#rotation?.problem
+    if (this.#rotation && knowsMembers && cause === undefined)
+      return this.#rotation.rotate(rotation)
+    throw new NavstarError('NOT_READY', {
+      attempt: 'replace the cluster key',
+      cause: cause ?? (this.#rotation ? 'it does not know all members yet' : 'it is standalone'),
+    })
+  }
+
   /** Announces that this node leaves permanently, and waits for the message to spread. */
   async leave(): Promise<void> {
     const { clock, scope } = this.#ctx
@@ -388,13 +415,17 @@ export class GossipNode {
   }
 
   /**
-   * Repeats the start-up check for another host with this node's private key (a cloned disk), if
-   * the check has had no result yet. Returns true if this node may start gossiping.
+   * Fetches a newer cluster key, and repeats the start-up check for another host with this node's private
+   * key (a cloned disk) if that has had no result yet. Returns true if this node may start gossiping.
    *
    * @throws NavstarError `NODE_CLONED`
    */
-  async checkClone(address: Ip): Promise<boolean> {
+  async prepare(address: Ip): Promise<boolean> {
     if (this.#running !== undefined) return true
+    if ((await this.#rotation?.catchUp(address)) === false) {
+      this.#tables.markSettled()
+      return false
+    }
     return retryCloneCheck(
       this.#ctx,
       { ...this.#options, seeds: this.#seeds },
@@ -488,21 +519,22 @@ export class GossipNode {
   }
 
   async #openTransport(address: Ip): Promise<GossipTransport | undefined> {
-    const { ring } = this.#identity.keys
+    const { keys, tls } = this.#identity
     const { clusterId, listen, datagramBytes } = this.#options
-    if (clusterId === undefined || ring === undefined) return undefined
+    if (clusterId === undefined || keys === undefined || tls === undefined) return undefined
     return GossipTransport.open(this.#ctx, {
       listen: { address: listen.address ?? address, port: listen.port },
-      node: this.self,
+      identity: tls,
       clusterId,
-      keys: ring,
+      keys,
       datagramBytes,
-      onReceived: ({ from, endpoint, messages }) => {
-        if (this.#identity.revoked.nodes.snapshot.rows.has(from)) return
+      onReceived: ({ from, endpoint, messages, channel }) => {
+        if (keys.isRevoked(from)) return
         this.#running?.runner.handle({ kind: 'received', from, endpoint, messages })
-        this.rpc.receive(from, messages, endpoint.address)
+        if (channel === 'stream') this.rpc.receive(from, messages, endpoint.address)
       },
       onUnreachable: (to) => this.#running?.runner.handle({ kind: 'unreachable', to }),
+      onUnknownKey: (source) => this.#rotation?.onUnknownKey(source),
       onAdmissionRequest: (socket, start) => void this.admission.serve(socket, start),
       events: this.#metrics,
     })

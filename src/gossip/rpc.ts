@@ -1,15 +1,16 @@
 /**
- * Request and response calls between two members, sent as deflated JSON over the encrypted gossip
- * streams. The calls bypass the gossip engine and are never retransmitted: a lost request or
+ * Request and response calls between two members, sent as deflated JSON over the TLS streams, which
+ * authenticate both. The calls bypass the gossip engine and are never retransmitted: a lost request or
  * response ends in a timeout. A response body is `{ value }` or `{ error: { code, message } }`.
  */
 import { deflateRawSync, inflateRawSync } from 'node:zlib'
-import type { Clock } from '../base/clock.ts'
+import * as v from 'valibot'
+import type { DaemonContext } from '../base/context.ts'
 import { isErrorCode } from '../base/error-codes.ts'
 import { NavstarError, toNavstarError } from '../base/errors.ts'
 import type { Table } from '../base/table.ts'
 import type { Ip } from '../model/ip.ts'
-import type { Member, NodeId } from '../model/node.ts'
+import type { Member, NodeId, Rpc, RpcRequest, RpcSender } from '../model/node.ts'
 import type { Recipient } from './engine/effects.ts'
 import { MAX_RPC_BODY_BYTES } from './wire/codec.ts'
 import type { Message, RpcMessage } from './wire/messages.ts'
@@ -19,64 +20,56 @@ const MAX_JSON_BYTES = 16 * 2 ** 20
 /** The maximum number of requests handled concurrently. Further requests get an error. */
 const MAX_IN_FLIGHT = 64
 
-type Send = (to: Recipient, message: Message) => void
-
-/** The sender of a request. Any holder of the cluster key can put another node's id in a packet. */
-export interface RpcSender {
-  readonly node: NodeId
-  /** The source address of the packet. */
-  readonly address: Ip | undefined
+interface RpcDependencies {
+  readonly self: NodeId
+  readonly members: Table<NodeId, Member>
+  /** Sends a message on a stream. */
+  readonly send: (to: Recipient, message: Message) => void
 }
 
-type KindHandler = (request: Readonly<Record<string, unknown>>, sender: RpcSender) => unknown
-
 /** The RPC client and server of one node. */
-export class RpcEndpoint {
-  readonly #members: Table<NodeId, Member>
-  readonly #clock: Clock
-  readonly #send: Send
+export class RpcEndpoint implements Rpc {
+  readonly #ctx: Pick<DaemonContext, 'clock' | 'log'>
+  readonly #deps: RpcDependencies
   /** The callbacks of the requests that await a response, keyed by node id and sequence number. */
   readonly #pending = new Map<string, (body: Uint8Array) => void>()
-  readonly #handlersByKind = new Map<unknown, KindHandler>()
-  #handler: ((request: unknown) => unknown) | undefined
+  readonly #handlers = new Map<unknown, (request: RpcRequest, sender: RpcSender) => unknown>()
   #sequence: number
   #inFlight = 0
 
-  constructor(members: Table<NodeId, Member>, clock: Clock, send: Send) {
-    this.#members = members
-    this.#clock = clock
-    this.#send = send
+  constructor(ctx: Pick<DaemonContext, 'clock' | 'log'>, deps: RpcDependencies) {
+    this.#ctx = ctx
+    this.#deps = deps
     // Seed sequence numbers from the clock, so that a late response from before a restart matches
     // no new request.
-    this.#sequence = clock.wallMs() >>> 0
+    this.#sequence = ctx.clock.wallMs() >>> 0
   }
 
-  /** Sets the request handler. An error that it throws is rethrown on the calling node. */
-  handle(handler: (request: unknown) => unknown): void {
-    this.#handler = handler
+  readonly define: Rpc['define'] = (kind, schema, handler, audit) => {
+    this.#handlers.set(kind, (request, sender) => {
+      const parsed = v.safeParse(schema, request, { abortEarly: true })
+      if (!parsed.success) {
+        const cause = `${v.getDotPath(parsed.issues[0]) ?? 'the request'} is invalid`
+        throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: `handle ${kind}`, cause })
+      }
+      if (audit) this.#ctx.log.info('accepted an order', { ...describeOrder(request), ...sender })
+      return handler(parsed.output, sender)
+    })
   }
 
-  /** Sets the handler for requests with the given `kind` field, which then bypass {@link handle}. */
-  handleKind(kind: string, handler: KindHandler): void {
-    this.#handlersByKind.set(kind, handler)
-  }
-
-  /**
-   * Sends a request to a member and returns its response.
-   *
-   * @throws NavstarError `NODE_TIMEOUT` on a timeout or for an unknown node, or the remote error
-   */
-  async call(node: NodeId, request: unknown, timeoutMs: number): Promise<unknown> {
-    const endpoint = this.#members.snapshot.rows.get(node)?.endpoint
+  async call(node: NodeId, request: RpcRequest, timeoutMs: number): Promise<unknown> {
+    const endpoint = this.#deps.members.snapshot.rows.get(node)?.endpoint
+    if (node === this.#deps.self)
+      return this.#dispatch(request, { node, address: endpoint?.address })
     const attempt = `ask ${endpoint?.address ?? node}`
     if (endpoint === undefined) throw new NavstarError('NODE_TIMEOUT', { attempt })
     this.#sequence = (this.#sequence + 1) >>> 0
     const message = { kind: 'request', sequence: this.#sequence, body: encode(request) } as const
     const key = `${node} ${message.sequence}`
     const { promise, resolve } = Promise.withResolvers<Uint8Array | undefined>()
-    const cancel = this.#clock.after(timeoutMs, () => resolve(undefined))
+    const cancel = this.#ctx.clock.after(timeoutMs, () => resolve(undefined))
     this.#pending.set(key, resolve)
-    this.#send({ node, endpoint }, message)
+    this.#deps.send({ node, endpoint }, message)
     const body = await promise
     cancel()
     this.#pending.delete(key)
@@ -90,7 +83,7 @@ export class RpcEndpoint {
     })
   }
 
-  /** Handles the RPC messages of a packet. Requests from non-members are ignored. */
+  /** Handles the RPC messages of a stream's frame. Requests from non-members are ignored. */
   receive(from: NodeId, messages: readonly Message[], address?: Ip): void {
     for (const message of messages) {
       if (message.kind === 'response')
@@ -104,9 +97,9 @@ export class RpcEndpoint {
     { sequence, body }: RpcMessage<'request'>,
   ): Promise<void> {
     const { node } = sender
-    const endpoint = this.#members.snapshot.rows.get(node)?.endpoint
+    const endpoint = this.#deps.members.snapshot.rows.get(node)?.endpoint
     if (endpoint === undefined) return
-    this.#send(
+    this.#deps.send(
       { node, endpoint },
       { kind: 'response', sequence, body: await this.#buildResponse(body, sender) },
     )
@@ -116,14 +109,11 @@ export class RpcEndpoint {
     const attempt = 'answer another node'
     this.#inFlight++
     try {
-      const request = this.#inFlight > MAX_IN_FLIGHT ? undefined : decode(body)
-      const handler = this.#handlersByKind.get(request?.kind) ?? this.#handler
-      if (handler === undefined || request === undefined)
-        throw new NavstarError('NODE_TIMEOUT', {
-          attempt,
-          cause: 'the node is starting or busy',
-        })
-      return encode({ value: await handler(request, sender) })
+      // A member that floods this node with slow requests must not be able to prevent its own removal.
+      const request = decode(body)
+      if (this.#inFlight > MAX_IN_FLIGHT && request?.kind !== 'rotate-key')
+        throw new NavstarError('NODE_TIMEOUT', { attempt, cause: 'the node is busy' })
+      return encode({ value: await this.#dispatch(request, sender) })
     } catch (error) {
       const { code, message } = toNavstarError(error, attempt)
       return encode({ error: { code, message: message.slice(0, 1000) } })
@@ -131,6 +121,20 @@ export class RpcEndpoint {
       this.#inFlight--
     }
   }
+
+  #dispatch(request: RpcRequest, sender: RpcSender): unknown {
+    const handler = this.#handlers.get(request.kind)
+    if (handler !== undefined) return handler(request, sender)
+    const cause = 'the node is starting, or runs an older navstar'
+    throw new NavstarError('NOT_READY', { attempt: 'answer another node', cause })
+  }
+}
+
+/** Returns the log fields that name an order's action and its target. */
+function describeOrder({ kind, target, agent, isDrained }: RpcRequest) {
+  const subject = target ?? agent
+  const order = kind === 'drain' && isDrained === false ? 'undrain' : kind
+  return { order, ...(typeof subject === 'string' && { target: subject.slice(0, 300) }) }
 }
 
 function encode(value: unknown): Uint8Array {

@@ -209,7 +209,7 @@ const LOGGED_EVENTS: Partial<
   refuted: ['info', 'member refuted a suspicion and is alive'],
   dead: ['warn', 'member declared dead'],
   forgotten: ['info', 'member removed from the member list'],
-  revoked: ['warn', 'member is on the revocation list'],
+  revoked: ['warn', 'member removed by a key rotation'],
   'self-refuted': ['warn', 'refuted a suspicion about this node'],
   rejected: ['debug', 'rejected a gossip message'],
 }
@@ -348,7 +348,7 @@ export class QuotaProblems {
 export function createEngine(
   { clock, random }: Pick<DaemonContext, 'clock' | 'random'>,
   options: GossipOptions,
-  { state, signer, revoked }: NodeIdentity,
+  { state, signer, keys }: NodeIdentity,
   {
     endpoint,
     isHostUp,
@@ -363,7 +363,7 @@ export function createEngine(
     endpoint,
     isHostUp,
     hasUnknownPeers,
-    isRevoked: (node) => revoked.nodes.snapshot.rows.has(node),
+    isRevoked: (node, keyProof) => keys?.isRevoked(node, keyProof) === true,
     incarnation,
     firstVersion: version,
     seed: Math.floor(random.next() * 2 ** 32),

@@ -1,4 +1,5 @@
 /** Nodes and their membership state, as gossip presents them to the other components. */
+import type { GenericSchema } from 'valibot'
 import type { Brand } from './brand.ts'
 import type { Endpoint } from './endpoint.ts'
 
@@ -148,22 +149,41 @@ interface DerivationContext {
   readonly lengthBytes: number
 }
 
-/** A request that changes the state of the receiving node. Its other fields are not validated. */
-export interface Order {
+/** The member that sent a request. TLS has authenticated its id. */
+export interface RpcSender {
+  readonly node: NodeId
+  /** The request's source address. It is undefined until a standalone node knows its address. */
+  readonly address: Endpoint['address'] | undefined
+}
+
+/** A JSON object whose `kind` selects the handler. */
+export interface RpcRequest {
   readonly kind: string
   readonly [field: string]: unknown
 }
 
-/** The member that sent an order. */
-export interface OrderOrigin {
-  readonly node: NodeId
-  /** The order's source address. It is undefined until a standalone node knows its address. */
-  readonly address: Endpoint['address'] | undefined
+/** Requests and responses between members. */
+export interface Rpc {
+  /**
+   * Registers the handler of one kind of request. An error that it throws reaches the sender.
+   *
+   * @param audit `logged` for an order, which is a request that changes this node's state
+   */
+  define<Request>(
+    kind: string,
+    schema: GenericSchema<unknown, Request>,
+    handler: (request: Request, sender: RpcSender) => unknown,
+    audit?: 'logged',
+  ): void
+  /**
+   * Sends a request to a member, which may be this node, and returns the handler's unvalidated result.
+   *
+   * @throws NavstarError `NODE_TIMEOUT` on a timeout or for an unknown node, or the handler's error
+   */
+  call(node: NodeId, request: RpcRequest, timeoutMs: number): Promise<unknown>
 }
 
-export type OrderHandler = (order: Order, origin: OrderOrigin) => unknown
-
-/** Names the sender of an order for operators, e.g. `10.0.0.2 (3f9a01c2)`. */
-export function formatOrderOrigin({ node, address }: OrderOrigin): string {
+/** Names the sender of a request for operators, e.g. `10.0.0.2 (3f9a01c2)`. */
+export function formatSender({ node, address }: RpcSender): string {
   return `${address ?? 'node'} (${node.slice(0, 8)})`
 }

@@ -4,14 +4,14 @@
  */
 import { toNavstarError } from '../base/errors.ts'
 import type { MissingNode } from '../model/cluster-view.ts'
-import type { NodeId } from '../model/node.ts'
+import type { NodeId, RpcRequest } from '../model/node.ts'
 import type { ClusterMonitor } from './collector.ts'
 
 const MAX_NODES = 256
 const MAX_IN_FLIGHT = 32
 
 interface Survey {
-  readonly request: object
+  readonly request: RpcRequest
   /** Receives each node's unvalidated answer. If it throws, the node counts as missing. */
   readonly onAnswer: (node: NodeId, answer: unknown) => void
   /** Once this returns true, no further nodes are asked. */
@@ -47,6 +47,7 @@ export async function askNodes(
 function describeFailure(thrown: unknown): string {
   const { code, cause } = toNavstarError(thrown, 'ask a node')
   if (code === 'ADMIN_NOT_FOUND') return 'it runs an older navstar'
+  if (code === 'NOT_READY') return 'it is starting, or runs an older navstar'
   if (code !== 'NODE_TIMEOUT') return 'its answer is invalid'
   return typeof cause === 'string' ? cause : 'it did not respond in time'
 }

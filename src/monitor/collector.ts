@@ -6,6 +6,7 @@
  * answers such queries from other nodes.
  */
 
+import * as v from 'valibot'
 import type { Clock } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
@@ -13,7 +14,7 @@ import { SerialQueue } from '../base/state-dir.ts'
 import { TtlCache } from '../base/ttl-cache.ts'
 import { resolveNodeName } from '../cluster/node-names.ts'
 import type { MissingNode } from '../model/cluster-view.ts'
-import type { NodeId, Order } from '../model/node.ts'
+import type { NodeId, RpcRequest } from '../model/node.ts'
 import { SkewDetector } from './clock-skew.ts'
 import { type Assessment, assessHealth } from './health/assessment.ts'
 import { FailureWatcher } from './health/client-failures.ts'
@@ -21,7 +22,6 @@ import { Inventory } from './health/inventory.ts'
 import { MtuProber } from './health/large-packets.ts'
 import { ServiceProber } from './health/probes.ts'
 import type { FailureSources, MonitorGossip, MonitorL4lb, PathProbes } from './inputs.ts'
-import { coerceObject } from './json.ts'
 import type { LocalStatus, StatusPublisher } from './node-summary.ts'
 import { NODES_PER_STEP, StatusReporter } from './status-reporter.ts'
 import { Aggregator } from './traffic/aggregate.ts'
@@ -43,9 +43,6 @@ export interface CollectorInputs {
   readonly failures?: FailureSources
   readonly paths?: PathProbes
 }
-
-/** Handles an RPC request. Its fields come from a peer and have not been validated. */
-type RequestHandler = (request: Readonly<Record<string, unknown>>) => unknown
 
 /** The sum of all nodes' traffic counters, and the nodes whose counters could not be fetched. */
 export interface TrafficTotals {
@@ -84,7 +81,6 @@ export class ClusterMonitor {
   readonly reporter: StatusReporter
   readonly largePackets: MtuProber | undefined
   readonly #failureWatcher: FailureWatcher | undefined
-  readonly #handlers = new Map<unknown, RequestHandler>()
   readonly #assessments = new SerialQueue()
   readonly #health: DaemonContext['health']
   readonly #summary: StatusPublisher
@@ -167,9 +163,7 @@ export class ClusterMonitor {
         this.reporter.failingCount !== 1 &&
         'most backends that it uses do not answer',
     )
-    this.handle('survey', (request) => this.#aggregation.handleQuery(request))
-    this.handle('time', () => clock.wallMs())
-    peers.rpc.handle((body) => this.#dispatch(body))
+    peers.rpc.define('time', v.unknown(), () => clock.wallMs())
   }
 
   #createLargePacketProber(paths: PathProbes): MtuProber {
@@ -180,16 +174,8 @@ export class ClusterMonitor {
       askPacketBytes: (node) => this.call(node, { kind: 'packet-size' }),
       onChange: () => this.reporter.publish().catch(() => this.reporter.refresh()),
     })
-    this.handle('packet-size', () => prober.ownPacketBytes())
+    this.peers.rpc.define('packet-size', v.unknown(), () => prober.ownPacketBytes())
     return prober
-  }
-
-  /**
-   * Registers the handler for RPC requests whose `kind` field has the given value. The sender is not
-   * authenticated, so the handler must not change any state.
-   */
-  handle(kind: string, handler: RequestHandler): void {
-    this.#handlers.set(kind, handler)
   }
 
   /**
@@ -281,16 +267,9 @@ export class ClusterMonitor {
    *
    * @throws NavstarError `NODE_TIMEOUT`, or the error that the node returns
    */
-  async call(node: NodeId, body: object): Promise<unknown> {
-    if (node === this.peers.self) return this.#dispatch(body)
-    this.#assertAvailable(node)
-    return this.peers.rpc.call(node, body, RPC_TIMEOUT_MS)
-  }
-
-  /** Sends a signed order to a node, which may be this node. @throws NavstarError like {@link call} */
-  async order(node: NodeId, order: Order, timeoutMs = RPC_TIMEOUT_MS): Promise<unknown> {
+  async call(node: NodeId, request: RpcRequest, timeoutMs = RPC_TIMEOUT_MS): Promise<unknown> {
     if (node !== this.peers.self) this.#assertAvailable(node)
-    return this.peers.orders.send(node, order, timeoutMs)
+    return this.peers.rpc.call(node, request, timeoutMs)
   }
 
   #assertAvailable(node: NodeId): void {
@@ -368,13 +347,5 @@ export class ClusterMonitor {
     if (state === 'suspect' || state === 'dead') return `it is ${state}`
     if (state !== 'alive') return 'it is not a cluster member'
     return summaries.has(node) ? undefined : 'it is starting, or runs an older navstar'
-  }
-
-  #dispatch(body: unknown): unknown {
-    const request = coerceObject(body)
-    const { kind } = request
-    const handler = this.#handlers.get(kind)
-    if (handler !== undefined) return handler(request)
-    throw new NavstarError('ADMIN_NOT_FOUND', { attempt: `handle a request of kind ${kind}` })
   }
 }

@@ -14,12 +14,12 @@ import { formatList } from '../base/text.ts'
 import { type BackendRecord, isExternalBackend } from '../model/backend.ts'
 import type { DrainRequest, DrainsView } from '../model/cluster-view.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
-import { formatOrderOrigin, type NodeId, type OrderOrigin, visibilityOf } from '../model/node.ts'
+import { formatSender, type NodeId, type RpcSender, visibilityOf } from '../model/node.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
 import { type DrainStore, findBackendsByEndpoint, findBackendsOfDrainedHost } from './drains.ts'
 import { removeDuplicates } from './health/root-cause.ts'
-import { sanitizeText } from './json.ts'
+import { lenientText } from './json.ts'
 import { WHOLE_HOST } from './node-summary.ts'
 
 const requestSchema = v.object({
@@ -43,7 +43,7 @@ interface ResolvedTarget {
 
 /** The maximum time to wait until gossip confirms that a drain or undrain has been applied. */
 const GOSSIP_TIMEOUT_MS = 2_000
-/** The length of the longest result of `formatOrderOrigin`, which has an IPv6 address. */
+/** The length of the longest result of `formatSender`, which has an IPv6 address. */
 const MAX_REQUESTER_LENGTH = 60
 
 /**
@@ -56,25 +56,32 @@ export function serveDrains(
   drains: Pick<DrainStore, 'set' | 'listOwnListedAddresses'>,
 ): void {
   const guarded = new SerialQueue()
-  const { orders } = monitor.peers
-  monitor.handle('own-addresses', () => drains.listOwnListedAddresses())
-  orders.handle('drain', ({ target, isDrained, requester }, origin) =>
-    drains.set(sanitizeText(target) ?? '', isDrained === true, describeOrigin(origin, requester)),
+  const { rpc } = monitor.peers
+  rpc.define('own-addresses', v.unknown(), () => drains.listOwnListedAddresses())
+  rpc.define(
+    'drain',
+    v.object({ target: lenientText, isDrained: v.boolean(), requester: lenientText }),
+    ({ target = '', isDrained, requester }, origin) =>
+      drains.set(target, isDrained, describeOrigin(origin, requester)),
+    'logged',
   )
-  orders.handle('guarded-drain', ({ target }, origin) =>
-    guarded.run(() => drainGuarded(monitor, sanitizeText(target) ?? '', origin)),
+  rpc.define(
+    'guarded-drain',
+    v.object({ target: lenientText }),
+    ({ target = '' }, origin) => guarded.run(() => drainGuarded(monitor, target, origin)),
+    'logged',
   )
 }
 
 /**
- * Names the origin of a drain. The signer comes first, because only the signer is verified. A
+ * Names the origin of a drain. The sender comes first, because only the sender is verified. A
  * coordinator also states the node for which it acts.
  */
-function describeOrigin(signer: OrderOrigin, requester: unknown): string {
-  const name = sanitizeText(requester)?.slice(0, MAX_REQUESTER_LENGTH)
+function describeOrigin(sender: RpcSender, requester: string | undefined): string {
+  const name = requester?.slice(0, MAX_REQUESTER_LENGTH)
   return name === undefined
-    ? formatOrderOrigin(signer)
-    : `${formatOrderOrigin(signer)}, relaying a request from ${name}`
+    ? formatSender(sender)
+    : `${formatSender(sender)}, relaying a request from ${name}`
 }
 
 /**
@@ -149,7 +156,7 @@ export async function requestDrain(monitor: ClusterMonitor, body: unknown): Prom
   const { isDrained, isForced } = request
   const resolved = resolveTarget(monitor, request.target)
   if (isDrained && !isForced) {
-    await monitor.order(monitor.coordinator(), { kind: 'guarded-drain', target: request.target })
+    await monitor.call(monitor.coordinator(), { kind: 'guarded-drain', target: request.target })
     await waitForGossip(monitor, resolved, true)
   } else await sendDrain(monitor, resolved, isDrained)
   const { target, isTarget } = resolved
@@ -175,13 +182,13 @@ export async function requestDrain(monitor: ClusterMonitor, body: unknown): Prom
 async function drainGuarded(
   monitor: ClusterMonitor,
   target: string,
-  origin: OrderOrigin,
+  origin: RpcSender,
 ): Promise<void> {
   if (!monitor.peers.records.snapshot.isComplete)
     throw new NavstarError('NOT_READY', { attempt: `drain ${target}` })
   const resolved = resolveTarget(monitor, target)
   assertNoOutage(monitor, target, await excludeOtherMachines(monitor, resolved))
-  const requester = origin.node === monitor.peers.self ? undefined : formatOrderOrigin(origin)
+  const requester = origin.node === monitor.peers.self ? undefined : formatSender(origin)
   await sendDrain(monitor, resolved, true, requester)
 }
 
@@ -213,7 +220,7 @@ async function sendDrain(
 ): Promise<void> {
   const { nodes, target } = resolved
   const order = { kind: 'drain', target, isDrained, requester }
-  await Promise.all(nodes.map((node) => monitor.order(node, order)))
+  await Promise.all(nodes.map((node) => monitor.call(node, order)))
   await waitForGossip(monitor, resolved, isDrained)
 }
 

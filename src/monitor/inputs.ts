@@ -7,7 +7,7 @@ import type { Ping } from '../kernel/path-mtu.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { CallerCounters } from '../model/caller.ts'
 import type { Ip } from '../model/ip.ts'
-import type { Member, NodeId, Order, OrderHandler } from '../model/node.ts'
+import type { Member, NodeId, Rpc } from '../model/node.ts'
 import type { ClusterRecord, GossipRecordId } from '../model/record.ts'
 import type { Backend, RejectedDestination, Service, ServiceKey } from '../model/vip.ts'
 
@@ -22,15 +22,7 @@ export interface MonitorGossip {
   isHostBusy(): boolean
   /** Why this node cannot join its cluster. */
   readonly joinBlocker?: string | undefined
-  readonly rpc: {
-    call(node: NodeId, question: unknown, timeoutMs: number): Promise<unknown>
-    handle(respond: (question: unknown) => unknown): void
-  }
-  /** Signed requests. Every request that changes the receiver's state must be sent this way. */
-  readonly orders: {
-    send(node: NodeId, order: Order, timeoutMs: number): Promise<unknown>
-    handle(kind: string, handler: OrderHandler): void
-  }
+  readonly rpc: Rpc
 }
 
 type BackendAddress = Pick<Backend, 'address' | 'port'>

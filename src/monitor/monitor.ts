@@ -5,6 +5,7 @@
  * `startMonitor` after all other components have started.
  */
 
+import * as v from 'valibot'
 import type { DaemonContext } from '../base/context.ts'
 import { askNodes } from './ask-nodes.ts'
 import { ClusterMonitor } from './collector.ts'
@@ -77,7 +78,8 @@ export function startMonitor(
     }),
   )
   serveDrains(monitor, drains)
-  monitor.handle('read', ({ path, query }) => read(String(path), String(query)))
+  const readSchema = v.object({ path: v.string(), query: v.string() })
+  gossip.rpc.define('read', readSchema, ({ path, query }) => read(path, query))
   ctx.scope.run((signal) => monitor.run(signal))
   monitorMetrics(ctx.registry, () => buildOverview(monitor))
   return monitor

@@ -5,7 +5,7 @@ import { beforeEach, expect, test } from 'vitest'
 import { composeConfig } from '../../src/config/config.ts'
 import type { DoctorResult } from '../../src/doctor/check.ts'
 import { checkGossip } from '../../src/doctor/gossip.ts'
-import { rotateKeys } from '../../src/gossip/gossip.ts'
+import { createKeyFile } from '../../src/gossip/gossip.ts'
 import { testDirectory } from '../context.ts'
 
 let directory: string
@@ -14,7 +14,7 @@ let flags: Record<string, string>
 beforeEach(async () => {
   directory = testDirectory()
   const keys = join(directory, 'keys.json')
-  await rotateKeys(keys, { kind: 'add' })
+  await createKeyFile(keys)
   flags = {
     'cluster-id': 'blue',
     'gossip-key-file': keys,

@@ -7,6 +7,7 @@ import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { REQUEST_PREFIX } from '../../src/gossip/admission/protocol.ts'
 import {
+  createKeyFile,
   formatJoinToken,
   issueNodeCertificate,
   type JoinToken,
@@ -14,7 +15,6 @@ import {
   loadNodeId,
   parseJoinToken,
   redeemJoinToken,
-  rotateKeys,
 } from '../../src/gossip/gossip.ts'
 import { port } from '../l4lb/records.ts'
 import { LOOPBACK, type RunningNode, RunningNodes, seedOf, statesSeenBy } from './running-nodes.ts'
@@ -55,7 +55,7 @@ describe('a join token', () => {
   test('yields the current keys, and neither they nor the secret appear on the wire', async () => {
     const token = await issue()
     const keyFile = join(nodes.directory, 'keys.json')
-    await rotateKeys(keyFile, { kind: 'add' })
+    await createKeyFile(keyFile)
     let wire = ''
     const relay = createServer((client) => {
       const server = connect(seedOf(issuer).port, LOOPBACK)

@@ -8,7 +8,6 @@ import { CompactRecord, NodeRecordSet } from '../../src/gossip/engine/replicatio
 import {
   createClusterKey,
   createDerivers,
-  createKeyRingSnapshot,
   formatKeyFile,
 } from '../../src/gossip/identity/keyring.ts'
 import {
@@ -98,6 +97,7 @@ export const aliveMessage = signer.sign<AliveMessage>({
   incarnation: 1_800_000_000,
   isLeaving: false,
   certificate: signer.certificate,
+  keyProof: signer.keyProof,
 })
 const leaving = signer.sign<AliveMessage>({
   kind: 'alive',
@@ -108,6 +108,7 @@ const leaving = signer.sign<AliveMessage>({
   incarnation: 2 ** 33,
   isLeaving: true,
   certificate: signer.certificate,
+  keyProof: signer.keyProof,
 })
 const suspectMessage = signer.sign<SuspectMessage>({
   kind: 'suspect',

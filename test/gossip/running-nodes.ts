@@ -13,11 +13,7 @@ import { StateWriter } from '../../src/base/state-dir.ts'
 import { Table } from '../../src/base/table.ts'
 import { GOSSIP_DEFAULTS, type GossipOptions } from '../../src/gossip/config.ts'
 import { type Gossip, startGossip } from '../../src/gossip/gossip.ts'
-import {
-  createClusterKey,
-  createKeyRingSnapshot,
-  formatKeyFile,
-} from '../../src/gossip/identity/keyring.ts'
+import { createClusterKey, formatKeyFile } from '../../src/gossip/identity/keyring.ts'
 import { type Ip, parseIp } from '../../src/model/ip.ts'
 import { type LocalRecord, type LocalRecordId, localIdOf } from '../../src/model/record.ts'
 
@@ -53,7 +49,7 @@ export class RunningNodes {
   async writeKeys(name: string, byte: number): Promise<void> {
     const key = createClusterKey(Buffer.alloc(32, byte))
     const path = join(this.directory, name)
-    await writeFile(path, formatKeyFile(createKeyRingSnapshot([key], key)), { mode: 0o600 })
+    await writeFile(path, formatKeyFile({ keys: [key] }), { mode: 0o600 })
   }
 
   /** Returns the options of a node whose state directory is named after it. */

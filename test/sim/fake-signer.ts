@@ -24,6 +24,7 @@ export function createFakeSigner(identity: string): MessageSigner {
     node,
     publicKey,
     certificate: NO_CERTIFICATE,
+    keyProof: NO_CERTIFICATE,
     sign: <S extends SignedMessage>(unsigned: UnsignedMessage<S>): S => {
       const signature = signatureOf(unsigned, publicKey)
       const signedMessage = { ...unsigned, signature } as S

@@ -130,6 +130,7 @@ export class Simulation {
       incarnation: firstNumberOf(host, 'incarnation', this.#nowMs),
       isLeaving: false,
       certificate: signer.certificate,
+      keyProof: signer.keyProof,
     })
   }
 

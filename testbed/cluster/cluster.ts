@@ -5,7 +5,7 @@
  */
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { rotateKeys } from '../../src/gossip/gossip.ts'
+import { createKeyFile } from '../../src/gossip/gossip.ts'
 import { ClusterHost } from '../host/cluster-host.ts'
 import { MASTER_PORT } from '../mesos/mesos.ts'
 import { type MesosProxy, startMesos } from '../mesos/proxy.ts'
@@ -72,7 +72,7 @@ export class Cluster {
   static async open(options: ClusterOptions): Promise<Cluster> {
     await addFabric(options.sandbox)
     const cluster = new Cluster(options, await startMesos(options.sandbox))
-    await rotateKeys(cluster.#keyFile, { kind: 'add' })
+    await createKeyFile(cluster.#keyFile)
     const networks = join(options.sandbox.stateDirectory, 'networks.json')
     await writeFile(networks, JSON.stringify(options.networks ?? NETWORKS))
     const numbers = Array.from({ length: options.hosts }, (_, index) => index + 1)

@@ -9,7 +9,7 @@ import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { execCommand } from '../../src/base/exec.ts'
 import { RESOLVER_IPS } from '../../src/dns/config.ts'
-import { rotateKeys } from '../../src/gossip/gossip.ts'
+import { createKeyFile } from '../../src/gossip/gossip.ts'
 import { Cluster } from '../cluster/cluster.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
 import { firstLine, navstarCommand, spawnOnHost } from '../host/host-process.ts'
@@ -67,7 +67,7 @@ export class DcosCluster {
   static async open(sandbox: Sandbox, options: DcosOptions): Promise<DcosCluster> {
     const cluster = await Cluster.open({ sandbox, hosts: 3, backendsPerHost: 0, dataplane: 'auto' })
     const dcos = new DcosCluster(cluster, sandbox.stateDirectory, options)
-    await rotateKeys(join(sandbox.stateDirectory, 'keys.json'), { kind: 'add' })
+    await createKeyFile(join(sandbox.stateDirectory, 'keys.json'))
     for (const host of cluster.hosts) await addContainers(host)
     for (const agent of dcos.agents) await launchServerTask(agent)
     await dcos.#writeClusterFile()

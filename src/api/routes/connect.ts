@@ -3,6 +3,7 @@
  * needs the write token, may name any destination and any client in the cluster. This file finds the
  * client's node, and connects the component `connect` to the others.
  */
+import * as v from 'valibot'
 import { NavstarError } from '../../base/errors.ts'
 import { formatList } from '../../base/text.ts'
 import {
@@ -33,28 +34,18 @@ const REMOTE_TEST_TIMEOUT_MS = 25_000
 export function connectRoutes(components: Components, monitor: ClusterMonitor): ApiRoutes {
   const { gossip } = components
   const tester = new ConnectionTester(toConnectInputs(components, monitor))
-  monitor.handle('find-client', async ({ name }) => tester.hasClient(String(name)))
-  monitor.handle('inspect-backend', async (request) => tester.inspect(request))
-  monitor.handle('find-local-backend', async ({ name }) => tester.findLocalBackend(String(name)))
-  monitor.handle('find-unresolved-backend', async ({ name }) =>
-    tester.findUnresolvedBackend(String(name)),
-  )
-  gossip.orders.handle('connect', async (order) => {
-    return tester.test(parseConnectRequest(order), 'operator')
-  })
+  const { rpc } = gossip
+  const named = v.object({ name: v.string() })
+  rpc.define('find-client', named, ({ name }) => tester.hasClient(name))
+  rpc.define('find-local-backend', named, ({ name }) => tester.findLocalBackend(name))
+  rpc.define('find-unresolved-backend', named, ({ name }) => tester.findUnresolvedBackend(name))
+  rpc.define('inspect-backend', v.unknown(), (request) => tester.inspect(request))
+  const test = (request: unknown) => tester.test(parseConnectRequest(request), 'operator')
+  rpc.define('connect', v.unknown(), test, 'logged')
   const testOn = async (node: NodeId, request: ConnectRequest): Promise<ConnectReport> => {
     if (node === gossip.self) return tester.test(request, 'operator')
-    const answer = await monitor
-      .order(node, { kind: 'connect', ...request }, REMOTE_TEST_TIMEOUT_MS)
-      .catch((error) => {
-        if (!(error instanceof NavstarError) || error.code !== 'ADMIN_NOT_FOUND') throw error
-        throw new NavstarError('ADMIN_NOT_FOUND', {
-          attempt: 'test a connection',
-          message: `Host ${monitor.inventory.hostOf(node)} runs an older navstar, which cannot test connections`,
-          hint: 'Upgrade navstar on that host, or test from another one.',
-        })
-      })
-    return parseConnectReport(answer)
+    const order = { kind: 'connect', ...request }
+    return parseConnectReport(await monitor.call(node, order, REMOTE_TEST_TIMEOUT_MS))
   }
   return {
     '/v1/navstar/connect': async (query) => {

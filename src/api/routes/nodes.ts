@@ -1,11 +1,16 @@
 /**
- * Routes for gossip membership: list the members, leave the cluster, and forget a dead member. The
+ * Routes for gossip membership: list the members, leave the cluster, forget a dead member, and rotate the key. The
  * file also builds the gossip section of the node status.
  */
 
 import * as v from 'valibot'
 import { NavstarError } from '../../base/errors.ts'
-import type { Gossip, ObservedEviction } from '../../gossip/gossip.ts'
+import {
+  type Gossip,
+  type ObservedEviction,
+  type Rotation,
+  rotationSchema,
+} from '../../gossip/gossip.ts'
 import type { Member, MemberState } from '../../model/node.ts'
 import { type NodeId, parseNodeId } from '../../model/node.ts'
 import { formatEndpoint } from '../../model/vip.ts'
@@ -45,10 +50,24 @@ export interface ForgetResult {
   readonly state: 'forgotten' | 'pending'
 }
 
+/** The response of `/v1/navstar/keys`. */
+export interface KeysView extends Rotation {
+  /** The id of the cluster key. Absent on a standalone node. */
+  readonly keyId?: string | undefined
+}
+
+/** The response of `POST /v1/navstar/keys/rotate`, whose body is a {@link Rotation}. */
+export interface RotationResult {
+  readonly keyId?: string | undefined
+  /** The members that are down, or that have not answered under the new key. */
+  readonly pending: readonly string[]
+}
+
 /** The gossip section of `/v1/navstar/status`. */
 export interface GossipView {
   readonly self: string
   readonly clusterId?: string
+  readonly keyId?: string | undefined
   /**
    * The address and port on which this node listens for gossip. Absent until the socket is bound.
    */
@@ -70,6 +89,8 @@ export function nodeRoutes(gossip: Gossip): ApiRoutes {
   return {
     '/v1/navstar/nodes': () => nodesView(gossip),
     'POST /v1/navstar/leave': () => leave(gossip),
+    '/v1/navstar/keys': (): KeysView => ({ keyId: keyIdOf(gossip), ...gossip.lastRotation }),
+    'POST /v1/navstar/keys/rotate': (_query, body) => rotateKey(gossip, body),
     'POST /v1/navstar/nodes/forget-unknown': () => forgetUnknownPeers(gossip),
     'POST /v1/navstar/nodes/forget': (_query, body) => forget(gossip, body),
   }
@@ -84,6 +105,7 @@ export function describeGossip(gossip: Gossip): GossipView {
   return {
     self,
     ...(clusterId !== undefined && { clusterId }),
+    keyId: keyIdOf(gossip),
     ...(listen !== undefined && { listen: formatEndpoint(listen) }),
     ...(note !== undefined && { reason: note }),
     isIsolated: gossip.isIsolated(),
@@ -123,6 +145,19 @@ async function leave(gossip: Gossip): Promise<{ readonly left: string }> {
   }
   await gossip.leave()
   return { left: gossip.self }
+}
+
+function keyIdOf({ secrets }: Gossip): string | undefined {
+  return secrets.snapshot.rows.keys().next().value
+}
+
+async function rotateKey(gossip: Gossip, body: unknown): Promise<RotationResult> {
+  if (!v.is(rotationSchema, body) || !body.members.includes(gossip.self)) {
+    const cause = 'expected the lists members, with the id of this node, and removed'
+    throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'replace the cluster key', cause })
+  }
+  const pending = await gossip.rotateKey(v.parse(rotationSchema, body))
+  return { keyId: keyIdOf(gossip), pending }
 }
 
 function forget(gossip: Gossip, body: unknown): ForgetResult {

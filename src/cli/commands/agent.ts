@@ -28,7 +28,7 @@ import {
 } from '../../config/load.ts'
 import { startDaemon } from '../../daemon/daemon.ts'
 import { adjustHeapGrowth } from '../../daemon/heap-growth.ts'
-import { assertKeyFile } from '../../gossip/gossip.ts'
+import { readKeyFile } from '../../gossip/gossip.ts'
 import { notifySystemd } from '../../kernel/systemd.ts'
 import {
   addDetectedIp,
@@ -85,7 +85,8 @@ class ConfigLoader {
     const newest = await buildConfiguration(await loadSources(this.#args))
     // A reload stops the running components, so first rule out an error that would also keep the last
     // good configuration from starting again.
-    if (this.lastGood !== undefined) await assertKeyFile(newest.config.gossip.keyFile)
+    const { keyFile } = newest.config.gossip
+    if (this.lastGood !== undefined && keyFile !== undefined) await readKeyFile(keyFile)
     this.fallbackReason = undefined
     notifySystemd('STATUS=')
     return newest

@@ -10,7 +10,7 @@ import { buildConfigSchema, composeConfig } from '../../config/config.ts'
 import { DEFAULT_CONFIG_PATH, listOptions, type OptionValue } from '../../config/load.ts'
 import { ALL_OPTIONS } from '../../config/options.ts'
 import { checkServicesFile, findAgentUrl, findSourceAddress } from '../../discovery/discovery.ts'
-import { assertKeyFile, checkConfiguredCertificate } from '../../gossip/gossip.ts'
+import { checkConfiguredCertificate, readKeyFile } from '../../gossip/gossip.ts'
 import {
   alignColumns,
   type CliFlag,
@@ -113,7 +113,8 @@ async function check(args: ParsedArgs, isOfThisHost: boolean): Promise<number> {
     const sources = await loadSources(args)
     const { services, gossip } = composeConfig(sources)
     const { path } = sources.file ?? {}
-    if (isOfThisHost && process.getuid?.() === 0) await assertKeyFile(gossip.keyFile)
+    if (isOfThisHost && process.getuid?.() === 0 && gossip.keyFile)
+      await readKeyFile(gossip.keyFile)
     const certificate = await checkConfiguredCertificate(gossip)
     if (certificate instanceof NavstarError) {
       console.log(`${certificate.message}\n${certificate.hint}`)

@@ -1,7 +1,7 @@
 /**
- * Commands for the cluster's credentials. `navstar cluster keys` edits the shared gossip keyring, `navstar host
- * identity` prints this node's id, and `navstar cluster certify` signs a node id with the cluster's CA key.
- * All three work on local files and need no daemon.
+ * Commands for the cluster's credentials. `navstar cluster keys` creates, shows and rotates the cluster key,
+ * `navstar host identity` prints this node's id, and `navstar cluster certify` signs a node id with the
+ * cluster's CA key. Only a rotation needs the daemon.
  */
 
 import { NavstarError } from '../../base/errors.ts'
@@ -9,14 +9,11 @@ import { parseSelectedOptions } from '../../config/config.ts'
 import { GOSSIP_OPTIONS } from '../../config/gossip-options.ts'
 import { GOSSIP_DEFAULTS, type GossipOptions } from '../../gossip/config.ts'
 import {
-  type ClusterKeyIds,
+  createKeyFile,
   issueNodeCertificate,
   loadNodeId,
-  type RotationStep,
-  readKeyIds,
-  revocationListPathOf,
-  revokeNode,
-  rotateKeys,
+  readCurrentKeys,
+  readKeyFile,
 } from '../../gossip/gossip.ts'
 import { type NodeId, parseNodeId } from '../../model/node.ts'
 import {
@@ -30,7 +27,7 @@ import {
   type ParsedArgs,
   printView,
 } from '../command.ts'
-import { fetchNode } from '../names.ts'
+import { rotateKeyCommand } from './remove.ts'
 
 const KEY_FLAGS: readonly CliFlag[] = [
   {
@@ -44,51 +41,28 @@ const KEY_FLAGS: readonly CliFlag[] = [
 
 const listKeysCommand: CliCommand = {
   name: 'cluster keys list',
-  summary: 'List the keys by id',
+  summary: 'List the ids of the current key and of the former ones',
   flags: KEY_FLAGS,
-  run: async (args) => printKeyIds(args, await readKeyIds(await findKeyFile(args))),
+  run: listKeys,
 }
 
 export const keysGroup: CliGroup = {
   name: 'cluster keys',
-  summary: 'Create or edit the cluster’s key file',
-  description: [
-    'The key file is the same on every node. To rotate keys without packet loss, add a key, use it, then',
-    'remove the old one, and copy the file to every node after each step. Running daemons reload the file',
-    'within seconds.',
-  ].join('\n'),
+  summary: 'Create, list or rotate the cluster key',
   defaultCommand: listKeysCommand,
   commands: [
     listKeysCommand,
     {
       name: 'cluster keys add',
-      summary: 'Add a new key, creating the file if needed',
+      summary: 'Create a key file, for a cluster that is set up without navstar init',
+      description: 'Copy the file to every node, with mode 600. An existing file is not changed.',
       flags: KEY_FLAGS,
-      run: (args) => rotate(args, { kind: 'add' }),
+      run: async (args) => {
+        await createKeyFile(await findKeyFile(args))
+        return listKeys(args)
+      },
     },
-    {
-      name: 'cluster keys use',
-      summary: 'Encrypt with this key from now on',
-      operands: ['KEY'],
-      flags: KEY_FLAGS,
-      run: (args) => rotate(args, { kind: 'use', id: args.operands[0] ?? '' }),
-    },
-    {
-      name: 'cluster keys remove',
-      summary: 'Remove a key',
-      operands: ['KEY'],
-      flags: KEY_FLAGS,
-      run: (args) => rotate(args, { kind: 'remove', id: args.operands[0] ?? '' }),
-    },
-    {
-      name: 'cluster keys revoke',
-      summary: 'Revoke the certificate of a node',
-      description:
-        'Copy FILE.revoked to every node afterwards. Without a running daemon, NODE is the full id.',
-      operands: ['NODE'],
-      flags: KEY_FLAGS,
-      run: revoke,
-    },
+    rotateKeyCommand,
   ],
 }
 
@@ -109,29 +83,14 @@ async function loadGossipOptions(args: ParsedArgs): Promise<Partial<GossipOption
   return parseSelectedOptions<GossipOptions>(GOSSIP_OPTIONS, await loadSources(args))
 }
 
-async function rotate(args: ParsedArgs, step: RotationStep): Promise<number> {
-  return printKeyIds(args, await rotateKeys(await findKeyFile(args), step))
-}
-
-function printKeyIds(args: ParsedArgs, ids: ClusterKeyIds): number {
-  printView(args, ids, idsText)
-  return 0
-}
-
-async function revoke(args: ParsedArgs): Promise<number> {
-  const [name = ''] = args.operands
+async function listKeys(args: ParsedArgs): Promise<number> {
   const keyFile = await findKeyFile(args)
-  const node = parseNodeId(name) ?? ((await fetchNode(args, name)).id as NodeId)
-  // Reading the keys rejects a mistyped path, whose revocation list no daemon would read.
-  await readKeyIds(keyFile)
-  await revokeNode(keyFile, node)
-  const file = revocationListPathOf(keyFile)
-  printView(args, { node, file }, () => `revoked ${node}; copy ${file} to every node`)
+  const { keys } = args.values['file']
+    ? await readKeyFile(keyFile)
+    : await readCurrentKeys({ ...GOSSIP_DEFAULTS, ...(await loadGossipOptions(args)), keyFile })
+  const [used, ...former] = keys.map(({ id }) => id)
+  printView(args, { used, former }, () => [`${used}  in use`, ...former].join('\n'))
   return 0
-}
-
-function idsText({ used, all }: ClusterKeyIds): string {
-  return all.map((id) => (id === used ? `${id}  in use` : id)).join('\n')
 }
 
 export const identityCommand: CliCommand = {

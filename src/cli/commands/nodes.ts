@@ -26,6 +26,7 @@ import { fetchNode } from '../names.ts'
 import { CLUSTER_FLAG, runViewCommand, VIEW_FLAGS, withQuery } from '../watch.ts'
 import { drainNodeCommand, undrainNodeCommand } from './drain.ts'
 import { ingressCommand } from './ingress.ts'
+import { removeNodeCommand } from './remove.ts'
 import { formatStatus, isNodeHealthy } from './status.ts'
 
 const listNodesCommand: CliCommand = {
@@ -82,12 +83,13 @@ export const nodesGroup: CliGroup = {
     ingressCommand,
     drainNodeCommand,
     undrainNodeCommand,
+    removeNodeCommand,
     {
       name: 'nodes forget',
-      summary: 'Remove a lost node and its records from all nodes now, instead of after 24 h',
+      summary: 'Drop a lost node and its records from all nodes now, instead of after 24 h',
       description: [
         'A live node cannot be forgotten; a suspect node is forgotten once it is declared dead. A forgotten',
-        'node that comes back rejoins.',
+        'node that comes back rejoins; navstar nodes remove locks it out.',
         '',
         'With unknown as NODE, it removes the backends, names and tunnels of nodes that are not in the member',
         'list. Use that only if navstar status reports such nodes and they are permanently gone.',

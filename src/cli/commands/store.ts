@@ -56,10 +56,14 @@ const MOVE_TIMEOUT_MS = 120_000
 
 async function move(args: ParsedArgs): Promise<number> {
   const [operand = ''] = args.operands
-  const target = operand === '-' ? (await text(process.stdin)).trim() : operand
+  await moveStore(args, operand === '-' ? (await text(process.stdin)).trim() : operand)
+  return 0
+}
+
+/** Moves the store to a node or to ZooKeeper, and prints the outcome. */
+export async function moveStore(args: ParsedArgs, target: string): Promise<void> {
   const request = { body: { target }, timeoutMs: MOVE_TIMEOUT_MS }
   printView(args, await callDaemonApi<MoveResult>(args, 'store/move', request), formatMove)
-  return 0
 }
 
 const KIND_NAMES = { node: 'embedded', zookeeper: 'ZooKeeper', file: 'a file on this host' }

@@ -111,7 +111,7 @@ export function parseTokenFlags({ values: { ttl = DEFAULT_TTL, seed } }: ParsedA
 /** Issues a token for the running daemon's cluster. @throws NavstarError `ADMIN_UNREACHABLE`, `NOT_READY` */
 export async function issueToken(args: ParsedArgs, request: TokenRequest): Promise<JoinToken> {
   const { gossip, state } = await callDaemonApi<StatusView>(args, 'status')
-  const { clusterId } = gossip
+  const { clusterId, keyId = '' } = gossip
   const self = parseSeed(gossip.listen ?? '')
   if (clusterId === undefined || self === undefined) {
     const cause = clusterId === undefined ? 'this node is not in a cluster' : gossip.reason
@@ -122,6 +122,7 @@ export async function issueToken(args: ParsedArgs, request: TokenRequest): Promi
   const target = { clusterId, seeds: request.seeds ?? [self] }
   return new JoinTokenStore(state.directory).issue(target, {
     nowMs,
+    keyId,
     expiresMs: nowMs + request.ttlMs,
   })
 }
@@ -171,9 +172,10 @@ async function revoke(args: ParsedArgs): Promise<number> {
 
 async function list(args: ParsedArgs): Promise<number> {
   const store = await openStore(args)
+  const keyId = (await readStatus(args))?.gossip.keyId
   const tokens = (await store.list()).map((token) => ({
     id: token.id,
-    state: stateOfToken(token, systemClock.wallMs()),
+    state: stateOfToken(token, systemClock.wallMs(), keyId ?? token.keyId),
     expires: new Date(token.expiresMs).toISOString(),
   }))
   const rows = tokens.map(({ id, state, expires }) => [id, state, expires])

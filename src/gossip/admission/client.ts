@@ -5,6 +5,7 @@
 import { once } from 'node:events'
 import { createConnection, type Socket } from 'node:net'
 import { text as readText } from 'node:stream/consumers'
+import { connect } from 'node:tls'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { parseJson } from '../../base/schema.ts'
 import { formatHostPort, type HostPort } from '../../model/endpoint.ts'
@@ -72,7 +73,8 @@ export async function diagnoseSeed(
     )
     socket.destroy()
     if (verdict === 'other-cluster') return `its cluster id is not ${clusterId}`
-    if (verdict === 'unknown-key') return 'it does not have this node’s key; copy its key file here'
+    if (verdict === 'unknown-key')
+      return 'it does not have this node’s key; run navstar join with a new token, or copy its key file here and reload'
     return `it accepts the cluster id and the key; check that UDP and TCP ${seed.port} are open in both directions`
   } catch (error) {
     return errorMessageOf(error)
@@ -120,7 +122,6 @@ export async function redeemJoinToken(token: JoinToken): Promise<Admission> {
 }
 
 async function redeemAt(seed: HostPort, { clusterId, id, secret }: JoinToken): Promise<Admission> {
-  const { connect } = await import('node:tls')
   const attempt = `join ${clusterId} at ${formatHostPort(seed)} with token ${id}`
   const { socket, verdict } = await ask(seed, { cluster: digestOfClusterId(clusterId), token: id })
   try {

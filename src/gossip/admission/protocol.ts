@@ -12,7 +12,7 @@ import { hash } from 'node:crypto'
 import type { Socket } from 'node:net'
 import * as v from 'valibot'
 
-/** The start of a request. A gossip frame starts with a zero byte instead. */
+/** The start of a request. A TLS connection starts with another byte. */
 export const REQUEST_PREFIX = 'navstar-admission '
 
 export const requestSchema = v.object({
@@ -41,8 +41,6 @@ export type AdmissionVerdict = (typeof VERDICTS)[number]
 export const credentialsSchema = v.object({
   /** The content of the key file. */
   keys: v.string(),
-  /** The ids of the revoked nodes. */
-  revoked: v.array(v.string()),
   /** The options that are the same on every node, in their command-line form, by option name. */
   options: v.record(v.string(), v.string()),
 })

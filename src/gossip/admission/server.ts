@@ -2,14 +2,13 @@
  * The member's side of the admission protocol. It gives the cluster's credentials to the holder of a
  * valid join token, and tells a misconfigured node whether its cluster id or its key is wrong.
  */
-import { readFile } from 'node:fs/promises'
 import type { Socket } from 'node:net'
+import { createServer } from 'node:tls'
 import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import { parseJson } from '../../base/schema.ts'
 import type { GossipOptions } from '../config.ts'
-import type { NodeIdentity } from '../identity/identity.ts'
-import { parseKeyFile } from '../identity/keyring.ts'
+import { formatKeyFile, type KeyFile, type KeyRing } from '../identity/keyring.ts'
 import {
   type AdmissionRequest,
   type AdmissionVerdict,
@@ -31,17 +30,17 @@ export class AdmissionServer {
   sharedOptions: Credentials['options'] = {}
   readonly #ctx: Pick<DaemonContext, 'clock' | 'log'>
   readonly #options: GossipOptions
-  readonly #identity: Pick<NodeIdentity, 'keys' | 'revoked'>
+  readonly #keys: KeyRing | undefined
   #refusalLoggedMs = Number.NEGATIVE_INFINITY
 
   constructor(
     ctx: Pick<DaemonContext, 'clock' | 'log'>,
     options: GossipOptions,
-    identity: Pick<NodeIdentity, 'keys' | 'revoked'>,
+    keys: KeyRing | undefined,
   ) {
     this.#ctx = ctx
     this.#options = options
-    this.#identity = identity
+    this.#keys = keys
   }
 
   /** Answers the request that begins with `start`, and closes the connection. It never rejects. */
@@ -52,13 +51,15 @@ export class AdmissionServer {
     if (request === undefined) return void socket.destroy()
     const { token } = request
     try {
-      const { verdict, secret } = await this.#decide(request)
-      if (secret === undefined) {
+      // The token is checked against these keys, so a rotation in between gives away nothing newer.
+      const keys = this.#keys?.file
+      const { verdict, secret } = await this.#decide(request, keys?.keys[0].id)
+      if (secret === undefined || keys === undefined) {
         socket.end(`${verdict}\n`).resume()
         if (token !== undefined) this.#logRefusal(address, verdict)
         return
       }
-      await this.#sendCredentials(socket, secret)
+      await this.#sendCredentials(socket, secret, keys)
       this.#ctx.log.info('gave the cluster’s keys to a joining host', { address, token })
     } catch (error) {
       socket.destroy()
@@ -66,29 +67,27 @@ export class AdmissionServer {
     }
   }
 
-  async #decide({ cluster, token: id, key = 0 }: AdmissionRequest): Promise<{
+  async #decide(
+    { cluster, token: id, key = 0 }: AdmissionRequest,
+    keyId: string | undefined,
+  ): Promise<{
     readonly verdict: AdmissionVerdict
     readonly secret?: string | undefined
   }> {
     const { clusterId = '', stateDirectory, caKey } = this.#options
     if (cluster !== digestOfClusterId(clusterId)) return { verdict: 'other-cluster' }
     if (id === undefined)
-      return { verdict: this.#identity.keys.ring?.find(key) ? 'ok' : 'unknown-key' }
+      return { verdict: this.#keys?.current.number === key ? 'ok' : 'unknown-key' }
     const token = await new JoinTokenStore(stateDirectory).find(id)
     if (token?.clusterId !== clusterId) return { verdict: 'unknown-token' }
-    const state = stateOfToken(token, this.#ctx.clock.wallMs())
+    const state = stateOfToken(token, this.#ctx.clock.wallMs(), keyId)
     if (state !== 'valid') return { verdict: state }
     if (caKey !== undefined) return { verdict: 'certificate-needed' }
     return { verdict: 'ok', secret: token.secret }
   }
 
-  async #sendCredentials(socket: Socket, secret: string): Promise<void> {
-    const { keyFile = '' } = this.#options
-    const keys = await readFile(keyFile, 'utf8')
-    parseKeyFile(keys, keyFile)
-    const revoked = [...this.#identity.revoked.nodes.snapshot.rows.keys()]
-    const credentials: Credentials = { keys, revoked, options: this.sharedOptions }
-    const { createServer } = await import('node:tls')
+  async #sendCredentials(socket: Socket, secret: string, keys: KeyFile): Promise<void> {
+    const credentials: Credentials = { keys: formatKeyFile(keys), options: this.sharedOptions }
     const server = createServer({ ...TLS_OPTIONS, pskCallback: () => Buffer.from(secret, 'hex') })
     const channel = await new Promise<Socket>((resolve, reject) => {
       const fail = () => reject(new Error('the TLS handshake failed; the secret may be wrong'))

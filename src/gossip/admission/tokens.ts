@@ -2,6 +2,7 @@
  * Join tokens, with which a new host obtains the cluster's keys and settings from a member (ADR 31).
  * A token is valid only at the node that issued it. That node keeps one file per token in its state
  * directory and reads it for each request, so the CLI can issue and revoke tokens without the daemon.
+ * A token is bound to the cluster key, so a rotation revokes the tokens of all nodes.
  */
 import { randomBytes } from 'node:crypto'
 import { mkdir, readdir, rm } from 'node:fs/promises'
@@ -34,6 +35,8 @@ const issuedTokenSchema = v.looseObject({
   /** Absent once the token has been revoked. */
   secret: v.optional(v.string()),
   expiresMs: v.number(),
+  /** The cluster key that was in use when the token was issued. */
+  keyId: v.optional(v.string()),
 })
 
 export const TOKEN_ID_PATTERN = /^[\da-f]{8}$/
@@ -67,8 +70,13 @@ export function parseJoinToken(text: string): JoinToken {
   throw new NavstarError('JOIN_TOKEN_INVALID', { attempt: 'read the token', cause })
 }
 
-export function stateOfToken(token: IssuedToken, nowMs: number): 'valid' | 'expired' | 'revoked' {
-  if (token.secret === undefined) return 'revoked'
+/** @param keyId the id of the current cluster key */
+export function stateOfToken(
+  token: IssuedToken,
+  nowMs: number,
+  keyId: string | undefined,
+): 'valid' | 'expired' | 'revoked' {
+  if (token.secret === undefined || token.keyId !== keyId) return 'revoked'
   return nowMs < token.expiresMs ? 'valid' : 'expired'
 }
 
@@ -83,13 +91,13 @@ export class JoinTokenStore {
   /** Creates a token, and deletes the records of tokens that expired long ago. */
   async issue(
     { clusterId, seeds }: Pick<JoinToken, 'clusterId' | 'seeds'>,
-    { nowMs, expiresMs }: { readonly nowMs: number; readonly expiresMs: number },
+    { nowMs, expiresMs, keyId }: { nowMs: number; expiresMs: number; keyId: string },
   ): Promise<JoinToken> {
     await mkdir(this.#directory, { recursive: true, mode: 0o700 })
     for (const old of await this.list())
       if (old.expiresMs + RETENTION_MS < nowMs) await rm(this.#pathOf(old.id), { force: true })
     const [id, secret] = [randomBytes(4).toString('hex'), randomBytes(16).toString('hex')]
-    await replaceFile(this.#pathOf(id), JSON.stringify({ clusterId, secret, expiresMs }))
+    await replaceFile(this.#pathOf(id), JSON.stringify({ clusterId, secret, expiresMs, keyId }))
     return { clusterId, seeds, id, secret }
   }
 

@@ -43,8 +43,8 @@ export interface EngineOptions {
    * the member list. A peer that has just restarted cannot confirm that such a node is gone.
    */
   readonly hasUnknownPeers?: () => boolean
-  /** Returns true if an operator has revoked a node, which then cannot become a member. */
-  readonly isRevoked?: (node: NodeId) => boolean
+  /** Returns true if a key rotation has excluded a node, which then cannot become a member. */
+  readonly isRevoked?: (node: NodeId, keyProof?: Uint8Array) => boolean
 }
 
 /** The node id, settings, timers, outbox and member list that all gossip engine modules share. */
@@ -55,7 +55,7 @@ export class EngineContext {
   readonly random: Random
   readonly isHostUp: (node: NodeId) => boolean
   readonly hasUnknownPeers: () => boolean
-  readonly isRevoked: (node: NodeId) => boolean
+  readonly isRevoked: (node: NodeId, keyProof?: Uint8Array) => boolean
   readonly step: Outbox = new Outbox()
   readonly timers: TimerQueue = new TimerQueue(() => this.step.nowMs)
   readonly outbox: MessageOutbox
@@ -75,7 +75,8 @@ export class EngineContext {
     this.settings = settings
     this.isHostUp = options.isHostUp ?? (() => false)
     this.hasUnknownPeers = options.hasUnknownPeers ?? (() => false)
-    this.isRevoked = (node) => node !== signer.node && options.isRevoked?.(node) === true
+    this.isRevoked = (node, keyProof) =>
+      node !== signer.node && options.isRevoked?.(node, keyProof) === true
     this.random = seededRandom(seed)
     this.outbox = new MessageOutbox(settings, this.timers)
     this.membership = new MemberList((node) => this.step.touch(node), settings.maxReporters)

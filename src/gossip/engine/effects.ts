@@ -79,7 +79,7 @@ export type EngineInput =
    * removes it from the member lists of all nodes.
    */
   | { readonly kind: 'forget'; readonly node: NodeId }
-  /** The revocation list has changed. Revoked members are removed, whatever their state. */
+  /** The cluster key has been rotated. Revoked members are removed, whatever their state. */
   | { readonly kind: 'revocations-changed' }
   /** A TCP connection to a peer failed or broke, so messages sent over it may be lost. */
   | { readonly kind: 'unreachable'; readonly to: Recipient }

@@ -130,6 +130,7 @@ export class GossipEngine {
   restore(entries: Iterable<SavedMember>, nowMs: number): void {
     this.#ctx.step.begin(nowMs)
     for (const entry of entries) restoreMember(this.#ctx, this.#modules, entry)
+    this.#removeRevoked()
     this.#ctx.step.discardEvents()
   }
 
@@ -221,7 +222,8 @@ export class GossipEngine {
 
   #removeRevoked(): void {
     const { membership, isRevoked, step } = this.#ctx
-    for (const node of [...membership.nodes()].filter(isRevoked)) {
+    for (const { node, keyProof } of [...membership.aliveMessages()]) {
+      if (!isRevoked(node, keyProof)) continue
       step.emit({ kind: 'revoked', node })
       this.#modules.forget(node, false)
     }

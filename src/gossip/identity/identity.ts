@@ -15,11 +15,11 @@ import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { GossipOptions } from '../config.ts'
 import type { TransportMetrics } from '../transport/context.ts'
+import { TlsIdentity } from '../transport/tls.ts'
 import { GossipTransport } from '../transport/transport.ts'
 import type { MessageSigner } from '../wire/messages.ts'
 import { readGrant, verifyOwnCertificate } from './certificates.ts'
-import { type ClusterKeys, type KeyRing, loadClusterKeys } from './keyring.ts'
-import { type RevocationList, watchRevocationList } from './revocations.ts'
+import { KeyRing } from './keyring.ts'
 import { createMessageSigner, generateNodeKeyPair, type SignatureVerifier } from './signer.ts'
 import { type CounterFile, openStateDirectory, type SavedState } from './state.ts'
 
@@ -32,9 +32,9 @@ type IdentityContext = Pick<
 export interface NodeIdentity {
   readonly state: SavedState
   readonly signer: MessageSigner
-  readonly keys: ClusterKeys
-  /** The nodes on the revocation list. */
-  readonly revoked: RevocationList
+  /** This and `tls` are undefined on a standalone node. */
+  readonly keys: KeyRing | undefined
+  readonly tls: TlsIdentity | undefined
   /** Set if none of the configured CAs issued this node's certificate for its id. */
   readonly certificateError: NavstarError | undefined
   /**
@@ -70,17 +70,22 @@ export async function loadIdentity(
 ): Promise<NodeIdentity> {
   const { clusterId = '', keyFile, stateDirectory } = options
   const state = await openStateDirectory(ctx, stateDirectory, options.clusterId)
-  const keys = await loadClusterKeys(ctx, keyFile)
-  const revoked = await watchRevocationList(ctx, options)
+  const keys = keyFile ? await KeyRing.load(ctx, { keyFile, stateDirectory }) : undefined
   const credentials = await readGrant(options)
   const identityWithKey = (privateKey: string): NodeIdentity => {
-    const signer = createMessageSigner({ privateKey, clusterId, verifySignature, ...credentials })
+    const signer = createMessageSigner({
+      privateKey,
+      clusterId,
+      verifySignature,
+      proveKey: keys && ((node) => keys.proveKey(node)),
+      ...credentials,
+    })
     const certificateError = verifyOwnCertificate(credentials, signer.node, clusterId)
     const confirmedCaKeys = certificateError ? [] : (credentials.caKeys ?? [])
     return {
       state,
       keys,
-      revoked,
+      tls: keys && new TlsIdentity(privateKey, clusterId),
       signer,
       certificateError,
       confirmedCaKeys,
@@ -89,6 +94,13 @@ export async function loadIdentity(
     }
   }
   const identity = identityWithKey(state.privateKeyPem)
+  // A removed host has this list only if an operator has admitted it again. A thief may have its old key.
+  if (keys?.isRevoked(identity.signer.node)) {
+    const { node: self, privateKeyPem } = generateNodeKeyPair()
+    await state.replaceIdentity(privateKeyPem)
+    ctx.log.warn('this node was removed from the cluster, generated a new identity', { self })
+    return identityWithKey(privateKeyPem)
+  }
   if (!hasMoved(state.counters, address)) return identity
 
   const result = await checkForClone(ctx, options, identity, address)
@@ -158,8 +170,8 @@ async function checkForClone(
     // All nodes are configured with the same seed addresses, so skip this host's own.
     return member.port !== listen.port || !own.includes(member.address)
   })
-  if (keys.ring === undefined || members.length === 0) return { kind: 'original' }
-  const check = { node: signer.node, members, keys: keys.ring }
+  if (keys === undefined || members.length === 0) return { kind: 'original' }
+  const check = { node: signer.node, members, keys }
   const result = await queryForOriginal(ctx, options, check, address)
   // The only node of a cluster has no peer to wait for. An original would have answered as the seed.
   const isOnlyNode =
@@ -248,7 +260,7 @@ async function queryForOriginal(
   const opening = GossipTransport.open(
     { clock, random, log },
     {
-      node: generateNodeKeyPair().node,
+      identity: new TlsIdentity(generateNodeKeyPair().privateKeyPem, clusterId),
       clusterId,
       keys,
       datagramBytes,

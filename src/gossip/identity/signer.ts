@@ -47,6 +47,8 @@ export interface SignerOptions {
   readonly certificate?: Uint8Array
   /** The CAs' public keys, 32 bytes each. If set, a node needs a certificate from one of them. */
   readonly caKeys?: readonly Uint8Array[]
+  /** Returns the key proof of a node. The default is an empty one. */
+  readonly proveKey?: ((node: NodeId) => Uint8Array) | undefined
   /** The default uses `node:crypto`, which needs no native build but is slower. */
   readonly verifySignature?: SignatureVerifier | undefined
 }
@@ -65,7 +67,7 @@ export interface CertificateRequest {
   readonly node: NodeId
 }
 
-const NO_CERTIFICATE = new Uint8Array(0)
+const EMPTY = new Uint8Array(0)
 
 /** Generates a key pair from the operating system's random source. */
 export function generateNodeKeyPair(): NodeKeyPair {
@@ -92,7 +94,7 @@ export function signCertificate(request: CertificateRequest): Uint8Array {
  * @throws NavstarError `IDENTITY_KEY_INVALID`
  */
 export function createMessageSigner(options: SignerOptions): MessageSigner {
-  const { clusterId, certificate = NO_CERTIFICATE, caKeys = [] } = options
+  const { clusterId, certificate = EMPTY, caKeys = [] } = options
   const privateKey = parsePrivateKey(options.privateKey, 'read the private key of this node')
   const publicKey = exportPublicKey(createPublicKey(privateKey))
   const isSigned = options.verifySignature ?? verifyEd25519
@@ -116,10 +118,14 @@ export function createMessageSigner(options: SignerOptions): MessageSigner {
     }
   }
 
+  const node = deriveNodeId(publicKey)
   return {
-    node: deriveNodeId(publicKey),
+    node,
     publicKey,
     certificate,
+    get keyProof() {
+      return options.proveKey?.(node) ?? EMPTY
+    },
     sign: <S extends SignedMessage>(signedMessage: UnsignedMessage<S>): S => {
       const signature = signBytes(
         signedBytes(signedMessage as UnsignedMessage<SignedMessage>, clusterId),

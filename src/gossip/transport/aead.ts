@@ -1,5 +1,5 @@
 /**
- * The packet format and its AES-256-GCM encryption. A packet consists of a 32-byte plaintext header
+ * The format of UDP packets and its AES-256-GCM encryption. A packet consists of a 32-byte plaintext header
  * (magic, version, type, key number, session id, counter), the encrypted sender and content, and
  * the tag. Each session derives its own subkey from the cluster key, so the counter is a unique
  * nonce.
@@ -16,10 +16,10 @@ import {
 import type { NodeId } from '../../model/node.ts'
 import type { ClusterKey } from '../identity/keyring.ts'
 
-export type PacketType = 'messages' | 'challenge' | 'response' | 'open-stream'
+export type PacketType = 'messages' | 'challenge' | 'response'
 
 /** The packet types. Each type's index in this list is its number on the wire. */
-const TYPES: readonly PacketType[] = ['messages', 'challenge', 'response', 'open-stream']
+const TYPES: readonly PacketType[] = ['messages', 'challenge', 'response']
 
 /** Changes only if nodes can no longer understand each other. Format 1 was never published. */
 const FORMAT_VERSION = 2

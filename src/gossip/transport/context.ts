@@ -15,20 +15,21 @@ import type { Channel, Recipient } from '../engine/effects.ts'
 import type { KeyRing } from '../identity/keyring.ts'
 import { decodeMessages, messageSize } from '../wire/codec.ts'
 import type { Message, MessageKind } from '../wire/messages.ts'
-import { type DecryptedPacket, PacketCipher } from './aead.ts'
-import { encodeChallenge, type HandshakeChallenge, SendSession } from './handshake.ts'
+import { PacketCipher } from './aead.ts'
+import type { TlsIdentity } from './tls.ts'
 
 export interface TransportOptions {
   /** The endpoint to bind. Port 0 selects a port that is free for both UDP and TCP. */
   readonly listen: Endpoint
-  readonly node: NodeId
+  readonly identity: TlsIdentity
   readonly clusterId: string
   readonly keys: KeyRing
   /** The maximum UDP payload. Larger packets are sent over TCP. */
   readonly datagramBytes: number
   /**
    * Called with the messages of an authenticated packet. `endpoint` is the sender's gossip address
-   * and listening port.
+   * and listening port. Only a stream authenticates `from`: any holder of the cluster key can put
+   * another node's id in a datagram.
    */
   onReceived(received: {
     readonly from: NodeId
@@ -41,6 +42,8 @@ export interface TransportOptions {
    * {@link GossipTransport.send}.
    */
   onUnreachable(to: Recipient): void
+  /** Called with the source of a datagram under an unknown key, which may be a newer one. It may be spoofed. */
+  onUnknownKey?(source: Endpoint): void
   /** Takes over a TCP connection whose first bytes, `start`, begin an admission request. */
   onAdmissionRequest?(socket: Socket, start: Buffer): void
   readonly events: TransportMetrics
@@ -55,7 +58,7 @@ const WARNING_INTERVAL_MS = 60_000
  */
 const EXPLANATIONS: Partial<Record<PacketRejectionReason, string>> = {
   version: 'an unsupported version of navstar, or another program',
-  'unknown-key': 'its key is not in the key file',
+  'unknown-key': 'another cluster key',
   forged: 'another cluster id, or an altered packet',
   'own-node': 'this node’s identity, or its own packets sent back',
 }
@@ -69,12 +72,6 @@ export class TransportContext {
   readonly sealer: PacketCipher
   /** The bound endpoint, with the actual port if the options specify port 0. */
   readonly listen: Endpoint
-  /**
-   * The session that encrypts this node's outgoing challenges. A challenge consists of random bytes
-   * that a peer must echo, to prove that its packets are not replayed. Challenges to all peers
-   * share this session, because a replayed challenge is harmless.
-   */
-  #session: SendSession | undefined
   readonly #warnings = new Map<PacketRejectionReason, { untilMs: number; heldBack: number }>()
 
   constructor(
@@ -82,26 +79,21 @@ export class TransportContext {
     options: TransportOptions,
     listen: Endpoint,
   ) {
-    const { clusterId, node } = options
+    const { clusterId, identity } = options
     this.clock = ctx.clock
     this.random = ctx.random
     this.log = ctx.log
     this.options = options
     this.listen = listen
-    this.sealer = new PacketCipher({ clusterId, node, port: listen.port })
-  }
-
-  /** Builds an encrypted packet with random bytes that a peer must echo to rule out a replay. */
-  challenge(challenge: HandshakeChallenge): Buffer {
-    const { keys } = this.options
-    const nowMs = this.clock.nowMs()
-    if (this.#session?.key.id !== keys.sending.id)
-      this.#session = new SendSession(keys.sending, this.sealer, nowMs)
-    return this.#session.seal('challenge', encodeChallenge(challenge), nowMs)
+    this.sealer = new PacketCipher({ clusterId, node: identity.node, port: listen.port })
   }
 
   /** Decodes and delivers an authenticated packet. An error in the handler is only logged. */
-  deliver({ sender, content }: DecryptedPacket, endpoint: Endpoint, channel: Channel): void {
+  deliver(
+    { sender, content }: { readonly sender: NodeId; readonly content: Buffer },
+    endpoint: Endpoint,
+    channel: Channel,
+  ): void {
     const { events, onReceived } = this.options
     const { messages, unreadable } = decodeMessages(content)
     for (let count = 0; count < unreadable; count++) events.rejected('unreadable')
@@ -139,6 +131,8 @@ export type PacketRejectionReason =
   | 'version'
   /** The packet was encrypted with a cluster key that this node does not have. */
   | 'unknown-key'
+  /** The packet was encrypted with a cluster key that a rotation has replaced. */
+  | 'former-key'
   /**
    * The packet failed authentication: it was altered or is from another cluster. This also covers a
    * packet whose sender differs from the node that opened its encryption session.

@@ -1,14 +1,8 @@
-/** Framing for TCP: each frame is a big-endian u32 length followed by one encrypted packet. */
-import { PACKET_OVERHEAD_BYTES } from './aead.ts'
+/** Framing inside a TLS stream: each frame is a big-endian u32 length followed by its content. */
+import type { Writable } from 'node:stream'
 
 /** The maximum payload of a TCP frame: a 1 MiB record plus room for the enclosing message. */
-export const MAX_FRAME_CONTENT_BYTES: number = 1_048_576 + 4096
-
-/** The maximum size of an encrypted TCP frame, including the packet header and tag. */
-export const MAX_FRAME_BYTES: number = MAX_FRAME_CONTENT_BYTES + PACKET_OVERHEAD_BYTES
-
-/** The maximum size of a TCP frame before the peer has completed the anti-replay handshake. */
-export const MAX_HANDSHAKE_BYTES: number = PACKET_OVERHEAD_BYTES + 64
+export const MAX_FRAME_BYTES: number = 1_048_576 + 4096
 
 /**
  * Small messages are batched into frames of up to this size, so that the receiver can alternate
@@ -60,9 +54,8 @@ export class FrameReader {
   }
 }
 
-/** Encodes the length prefix of a frame. */
-export function encodeFrameLength(frame: Uint8Array): Buffer {
+export function writeFrame(socket: Writable, frame: Uint8Array): void {
   const prefix = Buffer.allocUnsafe(LENGTH_BYTES)
   prefix.writeUInt32BE(frame.length)
-  return prefix
+  socket.write(Buffer.concat([prefix, frame]))
 }

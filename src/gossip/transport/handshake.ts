@@ -76,12 +76,6 @@ export function isResponseValid(
 const MAX_SESSIONS = 4096
 
 /**
- * The maximum number of outgoing sessions that are kept after a key rotation has replaced them.
- * A peer may still challenge such a session before it accepts the packets already sent in it.
- */
-const MAX_RETIRED = 256
-
-/**
  * A receiver buffers the packets that arrive before the anti-replay handshake completes. It may
  * discard a buffered packet that was sent more than this many milliseconds before the handshake.
  */
@@ -159,11 +153,6 @@ export interface RoutedSession {
 export class SendSessions {
   readonly #byDestination = new Map<string, RoutedSession>()
   readonly #byId = new Map<string, RoutedSession>()
-  /**
-   * The encryption sessions that use a previous cluster key. They are kept after a key rotation, so
-   * that handshakes that have already begun can finish.
-   */
-  readonly #retired = new Map<string, RoutedSession>()
 
   /**
    * Returns the encryption session for a destination. Creates a new one if there is none, or if the
@@ -178,23 +167,15 @@ export class SendSessions {
       return known.session
     }
     const created = { to, session: create() }
-    if (known !== undefined) this.#retire(known)
+    if (known !== undefined) this.#byId.delete(textOf(known.session.id))
     this.#byDestination.set(name, created)
     this.#byId.set(textOf(created.session.id), created)
     if (this.#byDestination.size > MAX_SESSIONS) this.#evict()
     return created.session
   }
 
-  /** Looks up an outgoing session by its id, including sessions replaced by a key rotation. */
   find(id: Uint8Array): RoutedSession | undefined {
-    return this.#byId.get(textOf(id)) ?? this.#retired.get(textOf(id))
-  }
-
-  #retire(addressed: RoutedSession): void {
-    const id = textOf(addressed.session.id)
-    this.#byId.delete(id)
-    this.#retired.set(id, addressed)
-    if (this.#retired.size > MAX_RETIRED) this.#retired.delete(firstOf(this.#retired))
+    return this.#byId.get(textOf(id))
   }
 
   #evict(): void {

@@ -1,29 +1,19 @@
 /**
- * Sends gossip messages over TCP, with one connection per peer, opened on demand. After an
- * anti-replay handshake, data flows in one direction only. Frames wait in a bounded queue while the
+ * Sends gossip messages over TLS, with one connection per peer, opened on demand. After the
+ * handshake, data flows in one direction only. Frames wait in a bounded queue while the
  * socket is busy. After a failure, the queue is discarded, the peer is reported as unreachable, and
  * the next connection attempt is delayed by a backoff.
  */
-import { connect, type Socket } from 'node:net'
+import type { TLSSocket } from 'node:tls'
 import { nextBackoffMs } from '../../base/random.ts'
-import type { Endpoint } from '../../model/endpoint.ts'
-import { familyOf } from '../../model/ip.ts'
 import type { Recipient } from '../engine/effects.ts'
-import { deriveSessionKey, type PacketType, parsePacketHeader, readSessionId } from './aead.ts'
+import type { ClusterKey } from '../identity/keyring.ts'
 import type { TransportContext } from './context.ts'
-import { encodeFrameLength, FrameReader, MAX_HANDSHAKE_BYTES } from './framing.ts'
-import {
-  decodeChallenge,
-  destinationKey,
-  encodeChallengeResponse,
-  type HandshakeChallenge,
-  SendSession,
-} from './handshake.ts'
+import { FrameReader, writeFrame } from './framing.ts'
+import { destinationKey } from './handshake.ts'
+import { HELLO_BYTES, identifyPeer } from './tls.ts'
 
-/**
- * The timeout for establishing a TCP connection. The peer's first handshake message must then
- * arrive within the same time.
- */
+/** The timeout for each of three steps: the TCP handshake, the TLS handshake and the peer's hello. */
 const CONNECT_TIMEOUT_MS = 1000
 
 /** A connection without outgoing data for this long is closed. */
@@ -312,10 +302,7 @@ export class OutgoingTcpStreamPool {
   }
 }
 
-/**
- * The state of an outgoing TCP connection. `opening` is the challenge-response handshake, and
- * messages are sent only while `open`.
- */
+/** The state of an outgoing connection. Messages are sent only while it is `open`. */
 export type OutgoingConnectionState = 'connecting' | 'opening' | 'open' | 'ending'
 
 /** The callbacks of an {@link OutgoingConnection}. */
@@ -326,31 +313,27 @@ export interface OutgoingConnectionCallbacks {
   readonly onClosed: () => void
 }
 
-/** One outgoing TCP connection to a peer, with its own session key and anti-replay handshake. */
+/** One outgoing TLS connection. It opens once the peer has proved its id and the cluster key. */
 export class OutgoingConnection {
-  readonly #socket: Socket
+  readonly #socket: TLSSocket
   readonly #to: Recipient
   readonly #context: TransportContext
   readonly #events: OutgoingConnectionCallbacks
-  readonly #session: SendSession
+  readonly #key: ClusterKey
   readonly #frames = new FrameReader()
   #state: OutgoingConnectionState = 'connecting'
   #sinceMs: number
 
   constructor(to: Recipient, context: TransportContext, events: OutgoingConnectionCallbacks) {
-    const { clock } = context
-    const { keys } = context.options
+    const { keys, identity } = context.options
     this.#to = to
     this.#context = context
     this.#events = events
-    this.#sinceMs = clock.nowMs()
-    this.#session = new SendSession(keys.sending, context.sealer, this.#sinceMs)
-    this.#socket = connectTo(to.endpoint, context.listen)
-    this.#socket.on('error', () => undefined)
-    this.#socket.once('connect', () => {
-      this.#setState('opening')
-      this.#write('open-stream', new Uint8Array())
-    })
+    this.#sinceMs = context.clock.nowMs()
+    this.#key = keys.current
+    this.#socket = identity.connect(to.endpoint, context.listen.address)
+    this.#socket.once('connect', () => this.#setState('opening'))
+    this.#socket.once('secureConnect', () => this.#sendHello())
     this.#socket.on('data', (chunk: Buffer) => this.#onData(chunk))
     this.#socket.on('drain', () => this.#onDrain())
     this.#socket.once('end', () => events.onClosed())
@@ -381,13 +364,12 @@ export class OutgoingConnection {
 
   /** False if the cluster's encryption key has been rotated since this connection was opened. */
   get hasCurrentKey(): boolean {
-    return this.#session.key.id === this.#context.options.keys.sending.id
+    return this.#key === this.#context.options.keys.current
   }
 
-  /** Encrypts and writes one frame of encoded messages. */
   write(content: Uint8Array): void {
     this.#sinceMs = this.#context.clock.nowMs()
-    this.#write('messages', content)
+    writeFrame(this.#socket, content)
   }
 
   /** Closes the connection gracefully, after all written data. */
@@ -406,68 +388,36 @@ export class OutgoingConnection {
     this.#events.onWritable()
   }
 
-  /**
-   * Handles data from the peer. The only valid data is one anti-replay challenge (random bytes),
-   * which this node echoes. Any other data closes the connection.
-   */
-  #onData(chunk: Buffer): void {
-    this.#frames.push(chunk)
-    const frame = this.#frames.take(MAX_HANDSHAKE_BYTES)
-    if (frame === undefined) return
-    const isExpected = this.#state === 'opening' && frame !== 'too-large'
-    const challenge = isExpected ? this.#openChallenge(frame) : undefined
-    if (challenge === undefined) {
-      this.#context.reject(isExpected ? 'forged' : 'junk', this.#to.endpoint.address)
+  #sendHello(): void {
+    const { options, listen } = this.#context
+    const peer = identifyPeer(this.#socket)
+    if (peer === undefined || peer !== (this.#to.node ?? peer)) {
       this.destroy()
       return
     }
-    this.#write('response', encodeChallengeResponse({ random: challenge.random, freshFrom: 0 }))
-    this.#setState('open')
-    this.#events.onWritable()
+    const hello = { purpose: 'messages', port: listen.port, key: this.#key.number } as const
+    writeFrame(this.#socket, options.identity.encodeHello(this.#socket, 'client', hello, this.#key))
+    this.#setState('opening')
   }
 
-  /**
-   * Decrypts a handshake challenge. Returns undefined unless it is from the intended node and for
-   * this connection's session.
-   */
-  #openChallenge(frame: Buffer): HandshakeChallenge | undefined {
-    const { sealer, options } = this.#context
-    const { keys, node } = options
-    const header = parsePacketHeader(frame)
-    if (typeof header === 'string' || header.type !== 'challenge') return undefined
-    const key = keys.find(header.key)
-    const opened = key && sealer.open(frame, deriveSessionKey(key, readSessionId(frame)))
-    if (opened === undefined || opened.sender === node) return undefined
-    if (this.#to.node !== undefined && opened.sender !== this.#to.node) return undefined
-    const challenge = decodeChallenge(opened.content)
-    return challenge?.session.equals(this.#session.id) ? challenge : undefined
+  /** The peer sends nothing but its hello. Any other data closes the connection. */
+  #onData(chunk: Buffer): void {
+    this.#frames.push(chunk)
+    const frame = this.#frames.take(HELLO_BYTES)
+    if (frame === undefined) return
+    const isExpected = this.#state === 'opening' && frame !== 'too-large'
+    const { identity } = this.#context.options
+    if (isExpected && identity.isProven(this.#socket, 'server', frame, this.#key)) {
+      this.#setState('open')
+      this.#events.onWritable()
+      return
+    }
+    this.#context.reject(isExpected ? 'forged' : 'junk', this.#to.endpoint.address)
+    this.destroy()
   }
 
   #setState(state: OutgoingConnectionState): void {
     this.#state = state
     this.#sinceMs = this.#context.clock.nowMs()
   }
-
-  #write(type: PacketType, content: Uint8Array): void {
-    const packet = this.#session.seal(type, content, this.#sinceMs)
-    this.#socket.cork()
-    this.#socket.write(encodeFrameLength(packet))
-    this.#socket.write(packet)
-    this.#socket.uncork()
-  }
-}
-
-/**
- * Connects from the gossip listen address, because peers identify this node's endpoint by the
- * source address.
- */
-function connectTo({ address, port }: Endpoint, listen: Endpoint): Socket {
-  const isOwn = !['0.0.0.0', '::'].includes(listen.address)
-  const localAddress = isOwn && familyOf(listen.address) === familyOf(address)
-  return connect({
-    host: address,
-    port,
-    noDelay: true,
-    ...(localAddress && { localAddress: listen.address }),
-  })
 }

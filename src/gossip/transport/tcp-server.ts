@@ -1,22 +1,23 @@
 /**
- * Receives gossip messages over TCP. To rule out a replay, a connecting peer must echo random bytes
- * before it may send messages. Frame counters must be consecutive, and any invalid frame closes the
- * connection. The number of connections is limited in total, per address and per node. A connection
- * with an admission request is handed over, and counts as an unfinished handshake until it closes.
+ * Receives gossip messages over TLS. A peer must prove the current cluster key before it may send
+ * messages, and any invalid frame closes the connection. The number of connections is limited in total,
+ * per address and per node. A request for admission or for the current key counts as an unfinished
+ * handshake until it closes.
  */
-import type { KeyObject } from 'node:crypto'
 import type { Server, Socket } from 'node:net'
 import { setImmediate as nextIteration } from 'node:timers/promises'
+import type { TLSSocket } from 'node:tls'
 import type { Clock } from '../../base/clock.ts'
 import type { Scope } from '../../base/scope.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import { ADMISSION_TIMEOUT_MS, REQUEST_PREFIX } from '../admission/protocol.ts'
-import { type DecryptedPacket, deriveSessionKey, parsePacketHeader, readSessionId } from './aead.ts'
+import type { ClusterKey } from '../identity/keyring.ts'
 import type { PacketRejectionReason, TransportContext } from './context.ts'
-import { encodeFrameLength, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES } from './framing.ts'
-import { decodeChallengeResponse, generateHandshakeNonce, isResponseValid } from './handshake.ts'
+import { FrameReader, MAX_FRAME_BYTES, writeFrame } from './framing.ts'
+import { answerKeyRequest } from './key-transfer.ts'
+import { decodeHello, HELLO_BYTES, identifyPeer, TLS_HANDSHAKE_RECORD } from './tls.ts'
 
 /** A connection that does not complete the handshake within this time is closed. */
 const HANDSHAKE_TIMEOUT_MS = 2000
@@ -27,12 +28,11 @@ const FRAME_TIMEOUT_MS = 10_000
 /** An idle connection is closed after this time. The sender normally closes it earlier. */
 const IDLE_MS = 60_000
 
-interface StreamSession {
-  readonly id: string
+/** An authenticated sender, and the cluster key that it has proved. */
+interface Peer {
   readonly sender: NodeId
   readonly from: Endpoint
-  readonly subkey: KeyObject
-  readonly challenge: Buffer
+  readonly key: ClusterKey
 }
 
 interface IncomingStreamDependencies {
@@ -49,10 +49,9 @@ export class IncomingTcpConnection implements FrameSource {
   readonly #scheduler: FrameScheduler
   readonly #onAuthenticated: (sender: NodeId) => void
   readonly #frames = new FrameReader()
-  #session: StreamSession | undefined
-  #isAuthenticated = false
+  #stream: TLSSocket | undefined
+  #peer: Peer | undefined
   #handshakeTimeoutMs = HANDSHAKE_TIMEOUT_MS
-  #nextCounter = 0
   /**
    * The time at which this connection's current timeout (handshake, partial frame or idle) began.
    */
@@ -85,27 +84,32 @@ export class IncomingTcpConnection implements FrameSource {
   }
 
   handleFrame(): number {
-    if (this.#socket.destroyed) return 0
-    const frame = this.#frames.take(this.#isAuthenticated ? MAX_FRAME_BYTES : MAX_HANDSHAKE_BYTES)
+    const stream = this.#stream
+    if (stream === undefined || stream.destroyed) return 0
+    const frame = this.#frames.take(this.#peer ? MAX_FRAME_BYTES : HELLO_BYTES)
     if (frame === undefined) {
-      this.#socket.resume()
+      stream.resume()
       return 0
     }
-    const rejection = frame === 'too-large' ? frame : this.#handle(frame)
+    const rejection = frame === 'too-large' ? frame : this.#handle(stream, frame)
     if (rejection !== undefined) {
       this.reject(rejection)
       return 0
     }
-    return frame.length
+    return Math.max(1, frame.length)
   }
 
   /** Closes the connection if its handshake, frame or idle timeout has expired. */
   expire(nowMs: number): void {
     const ageMs = nowMs - this.#sinceMs
-    if (!this.#isAuthenticated && ageMs >= this.#handshakeTimeoutMs) this.reject('timeout')
+    if (!this.#peer && ageMs >= this.#handshakeTimeoutMs) this.reject('timeout')
     // A frame must arrive in full within its timeout, unless this node has paused reading from the
     // socket.
-    else if (this.#frames.waitingBytes > 0 && !this.#socket.isPaused() && ageMs >= FRAME_TIMEOUT_MS)
+    else if (
+      this.#frames.waitingBytes > 0 &&
+      !this.#stream?.isPaused() &&
+      ageMs >= FRAME_TIMEOUT_MS
+    )
       this.reject('timeout')
     else if (ageMs >= IDLE_MS) this.close()
   }
@@ -118,87 +122,69 @@ export class IncomingTcpConnection implements FrameSource {
 
   close(): void {
     this.#scheduler.remove(this)
+    this.#stream?.destroy()
     this.#socket.destroy()
   }
 
   #onFirstData(start: Buffer): void {
-    const { onAdmissionRequest } = this.#context.options
-    if (onAdmissionRequest && REQUEST_PREFIX.startsWith(start.toString('latin1', 0, 4))) {
+    const { onAdmissionRequest, identity } = this.#context.options
+    if (start[0] === TLS_HANDSHAKE_RECORD) {
+      this.#socket.pause().unshift(start)
+      const stream = identity.accept(this.#socket)
+      this.#stream = stream
+      stream.on('data', (chunk: Buffer) => this.#onData(stream, chunk))
+      stream.once('error', () => this.close())
+    } else if (onAdmissionRequest && REQUEST_PREFIX.startsWith(start.toString('latin1', 0, 4))) {
       this.#handshakeTimeoutMs = ADMISSION_TIMEOUT_MS
       onAdmissionRequest(this.#socket, start)
-      return
-    }
-    this.#socket.on('data', (chunk: Buffer) => this.#onData(chunk))
-    this.#onData(start)
+    } else this.reject('junk')
   }
 
-  #onData(chunk: Buffer): void {
+  #onData(stream: TLSSocket, chunk: Buffer): void {
     // The frame timeout starts with the frame's first byte, not at the end of the previous frame.
-    if (this.#isAuthenticated && this.#frames.waitingBytes === 0)
-      this.#sinceMs = this.#context.clock.nowMs()
+    if (this.#peer && this.#frames.waitingBytes === 0) this.#sinceMs = this.#context.clock.nowMs()
     this.#frames.push(chunk)
-    if (!this.#scheduler.add(this)) this.#socket.pause()
+    if (!this.#scheduler.add(this)) stream.pause()
   }
 
   /** Processes one frame. Returns the reason if the frame is rejected. */
-  #handle(frame: Buffer): PacketRejectionReason | undefined {
-    const header = parsePacketHeader(frame)
-    if (typeof header === 'string') return header
-    const { sealer, options } = this.#context
-    const key = options.keys.find(header.key)
-    if (key === undefined) return 'unknown-key'
-    const session = this.#session
-    if (session !== undefined && session.id !== header.sessionId) return 'forged'
-    if (header.counter !== this.#nextCounter) return 'replayed'
-    const subkey = session?.subkey ?? deriveSessionKey(key, readSessionId(frame))
-    const opened = sealer.open(frame, subkey)
-    if (opened === undefined) return 'forged'
-    this.#nextCounter++
-    if (session === undefined) {
-      if (header.type !== 'open-stream') return 'junk'
-      return this.#challenge(opened, {
-        subkey,
-        id: header.sessionId,
-        session: readSessionId(frame),
-      })
+  #handle(stream: TLSSocket, frame: Buffer): PacketRejectionReason | undefined {
+    const peer = this.#peer
+    if (peer === undefined) return this.#authenticate(stream, frame)
+    if (peer.key !== this.#context.options.keys.current) return 'former-key'
+    this.#sinceMs = this.#context.clock.nowMs()
+    this.#context.deliver({ sender: peer.sender, content: frame }, peer.from, 'stream')
+    return undefined
+  }
+
+  #authenticate(stream: TLSSocket, frame: Buffer): PacketRejectionReason | undefined {
+    const { options, listen, clock } = this.#context
+    const { identity, keys } = options
+    const [hello, sender] = [decodeHello(frame), identifyPeer(stream)]
+    if (hello === undefined || sender === undefined || stream.writableEnded) return 'junk'
+    const key = keys.find(hello.key)
+    if (key && !identity.isProven(stream, 'client', frame, key)) return 'forged'
+    const reply = identity.encodeHello(stream, 'server', { ...hello, port: listen.port }, key)
+    if (hello.purpose === 'keys') {
+      this.#handshakeTimeoutMs = ADMISSION_TIMEOUT_MS
+      writeFrame(stream, reply)
+      if (key) writeFrame(stream, answerKeyRequest(keys, sender, key))
+      stream.end()
+      return undefined
     }
-    if (opened.sender !== session.sender) return 'forged'
-    if (!this.#isAuthenticated)
-      return header.type === 'response' ? this.#authenticate(opened, session) : 'unproven'
-    if (header.type !== 'messages') return 'junk'
-    this.#sinceMs = this.#context.clock.nowMs()
-    this.#context.deliver(opened, session.from, 'stream')
-    return undefined
-  }
-
-  #challenge(
-    { sender, port }: DecryptedPacket,
-    { subkey, id, session }: { subkey: KeyObject; id: string; session: Buffer },
-  ): PacketRejectionReason | undefined {
-    if (sender === this.#context.options.node) return 'own-node'
-    if (port === 0) return 'junk'
-    const challenge = generateHandshakeNonce()
-    this.#session = { id, sender, from: { address: this.address, port }, subkey, challenge }
-    const packet = this.#context.challenge({ random: challenge, session })
-    this.#socket.write(Buffer.concat([encodeFrameLength(packet), packet]))
-    return undefined
-  }
-
-  #authenticate(
-    { content }: DecryptedPacket,
-    { challenge, sender }: StreamSession,
-  ): PacketRejectionReason | undefined {
-    const response = decodeChallengeResponse(content)
-    if (response === undefined || !isResponseValid(response, challenge)) return 'stray'
-    this.#isAuthenticated = true
-    this.#sinceMs = this.#context.clock.nowMs()
+    if (key !== keys.current) return key ? 'former-key' : 'unknown-key'
+    if (sender === identity.node) return 'own-node'
+    if (hello.port === 0) return 'junk'
+    writeFrame(stream, reply)
+    this.#peer = { sender, key, from: { address: this.address, port: hello.port } }
+    this.#sinceMs = clock.nowMs()
     this.#onAuthenticated(sender)
     return undefined
   }
 }
 
 /**
- * The maximum number of connections that have not completed the anti-replay handshake. At the
+ * The maximum number of connections that have not completed the handshake. At the
  * limit, the oldest is closed.
  */
 const MAX_TCP_HANDSHAKES = 128

@@ -1,7 +1,7 @@
 /**
  * Carries gossip messages between nodes: UDP for small, time-critical messages and TCP for large or
- * ordered ones. Both use the same port and are encrypted with the cluster's shared keys. To prevent
- * replay attacks, a sender must echo random bytes before its first messages are accepted.
+ * ordered ones. Both use the same port. Datagrams are encrypted with the cluster key, and streams use
+ * mutual TLS.
  */
 
 import { createSocket, type Socket } from 'node:dgram'
@@ -18,7 +18,7 @@ import { encodeMessages, messageSize } from '../wire/codec.ts'
 import type { Message } from '../wire/messages.ts'
 import { PACKET_OVERHEAD_BYTES } from './aead.ts'
 import { TransportContext, type TransportOptions } from './context.ts'
-import { MAX_BATCHED_FRAME_BYTES, MAX_FRAME_CONTENT_BYTES } from './framing.ts'
+import { MAX_BATCHED_FRAME_BYTES, MAX_FRAME_BYTES } from './framing.ts'
 import { OutgoingTcpStreamPool } from './tcp-client.ts'
 import { FrameScheduler, TcpConnectionAcceptor } from './tcp-server.ts'
 import { DatagramChannel } from './udp.ts'
@@ -83,6 +83,11 @@ export class GossipTransport {
     else this.#stream(to, messages, sizes)
   }
 
+  /** Makes a peer that still has a former cluster key ask for the current one. */
+  announceKey(to: Endpoint): void {
+    this.#datagrams.announceKey(to)
+  }
+
   async close(): Promise<void> {
     await this.#scope.close()
     this.#outgoing.close()
@@ -100,7 +105,7 @@ export class GossipTransport {
     }
     messages.forEach((message, index) => {
       const bytes = sizes[index] ?? 0
-      if (bytes > MAX_FRAME_CONTENT_BYTES) {
+      if (bytes > MAX_FRAME_BYTES) {
         this.#options.events.dropped('too-large')
         return
       }

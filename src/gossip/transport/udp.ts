@@ -5,7 +5,7 @@
  */
 import type { RemoteInfo, Socket } from 'node:dgram'
 import type { Endpoint } from '../../model/endpoint.ts'
-import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
+import { familyOf, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Recipient } from '../engine/effects.ts'
 import type { KeyRing } from '../identity/keyring.ts'
@@ -21,6 +21,7 @@ import type { PacketRejectionReason, TransportContext } from './context.ts'
 import {
   decodeChallenge,
   decodeChallengeResponse,
+  encodeChallenge,
   encodeChallengeResponse,
   generateHandshakeNonce,
   type HandshakeChallenge,
@@ -39,13 +40,15 @@ export class DatagramChannel {
   readonly #context: TransportContext
   readonly #sending = new SendSessions()
   readonly #receiver: PacketReceiver
+  /** All challenges share one session, because a replayed challenge is harmless. */
+  #challenges: SendSession | undefined
   #isOpen = true
 
   constructor(socket: Socket, context: TransportContext) {
     this.#socket = socket
     this.#context = context
     this.#receiver = new PacketReceiver({
-      node: context.options.node,
+      node: context.options.identity.node,
       keys: context.options.keys,
       sealer: context.sealer,
       randomChallenge: generateHandshakeNonce,
@@ -60,9 +63,14 @@ export class DatagramChannel {
     const { sealer, clock, options } = this.#context
     const { keys } = options
     const nowMs = clock.nowMs()
-    const key = keys.sending
+    const key = keys.current
     const session = this.#sending.to(to, key, () => new SendSession(key, sealer, nowMs))
     this.#sendPacket(session.seal('messages', messages, nowMs), to.endpoint)
+  }
+
+  /** Sends an empty packet under the current key. A peer that lacks the key then asks for it. */
+  announceKey(to: Endpoint): void {
+    this.#sendChallenge(new Uint8Array(), to)
   }
 
   /**
@@ -84,23 +92,28 @@ export class DatagramChannel {
   #receive(packet: Buffer, remote: RemoteInfo): void {
     const address = parseIp(remote.address)
     if (address === undefined || !this.#isOpen) return
-    this.#act(this.#receiver.receive(packet, address, this.#context.clock.nowMs()), address)
+    const action = this.#receiver.receive(packet, address, this.#context.clock.nowMs())
+    this.#act(action, { address, port: remote.port })
   }
 
-  #act(verdict: DatagramAction, address: Ip): void {
+  #act(verdict: DatagramAction, source: Endpoint): void {
     const context = this.#context
+    const { address } = source
     switch (verdict.kind) {
       case 'deliver':
         for (const { opened, from } of verdict.packets) context.deliver(opened, from, 'datagram')
         return
       case 'challenge':
-        this.#sendPacket(context.challenge(verdict.challenge), verdict.to)
+        this.#sendChallenge(encodeChallenge(verdict.challenge), verdict.to)
         return
       case 'respond':
         if (!this.#respond(verdict)) context.reject('stray', address)
         return
       case 'rejected':
         context.reject(verdict.reason, address)
+        if (verdict.reason === 'unknown-key') context.options.onUnknownKey?.(source)
+        // No packet is smaller than the reply, so a spoofed source gains no amplification.
+        if (verdict.reason === 'former-key' && source.port !== 0) this.announceKey(source)
         return
       case 'nothing':
         return
@@ -127,6 +140,13 @@ export class DatagramChannel {
       to.endpoint,
     )
     return true
+  }
+
+  #sendChallenge(content: Uint8Array, to: Endpoint): void {
+    const { clock, sealer, options } = this.#context
+    const [key, nowMs] = [options.keys.current, clock.nowMs()]
+    if (this.#challenges?.key !== key) this.#challenges = new SendSession(key, sealer, nowMs)
+    this.#sendPacket(this.#challenges.seal('challenge', content, nowMs), to)
   }
 
   #sendPacket(packet: Buffer, { address, port }: Recipient['endpoint']): void {
@@ -200,9 +220,11 @@ export class PacketReceiver {
   receive(packet: Buffer, address: Endpoint['address'], nowMs: number): DatagramAction {
     const header = parsePacketHeader(packet)
     if (typeof header === 'string') return rejected(header)
-    if (header.type === 'open-stream') return rejected('junk')
-    const key = this.#options.keys.find(header.key)
-    if (key === undefined) return rejected('unknown-key')
+    const key = this.#options.keys.current
+    if (header.key !== key.number) {
+      if (this.#options.keys.find(header.key) === undefined) return rejected('unknown-key')
+      return header.type === 'challenge' ? NOTHING : rejected('former-key')
+    }
     const session = this.#sessions.find(header.sessionId, nowMs)
     if (session?.window.isFresh(header.counter) === false) return rejected('replayed')
     const subkey = session?.subkey ?? deriveSessionKey(key, readSessionId(packet))
@@ -265,6 +287,7 @@ export class PacketReceiver {
 }
 
 function handleChallenge({ opened }: Arrival): DatagramAction {
+  if (opened.content.length === 0) return NOTHING
   const challenge = decodeChallenge(opened.content)
   return challenge === undefined
     ? rejected('junk')

@@ -68,6 +68,7 @@ const SIGNED: {
     incarnation: to.u53(value.incarnation),
     isLeaving: to.flag(value.isLeaving),
     certificate: to.bytes16(value.certificate),
+    keyProof: to.bytes16(value.keyProof),
   }),
   suspect: (to, value) => ({
     kind: 'suspect',
@@ -80,13 +81,6 @@ const SIGNED: {
     subject: to.node(value.subject),
     incarnation: to.u53(value.incarnation),
     issuer: to.node(value.issuer),
-  }),
-  order: (to, value) => ({
-    kind: 'order',
-    issuer: to.node(value.issuer),
-    receiver: to.node(value.receiver),
-    nonce: to.text(value.nonce, 0xffff),
-    body: to.text(value.body, 0xffff),
   }),
   digest: (to, value) => ({
     kind: 'digest',

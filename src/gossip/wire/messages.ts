@@ -237,6 +237,8 @@ export interface AliveMessage {
   readonly isLeaving: boolean
   /** The node's certificate from the cluster CA, or empty without a CA. */
   readonly certificate: Uint8Array
+  /** Shows which cluster key the node had when it signed the message. See `KeyRing.isRevoked`. */
+  readonly keyProof: Uint8Array
   /** The Ed25519 signature by {@link node} over all other fields. */
   readonly signature: Uint8Array
 }
@@ -290,26 +292,8 @@ export interface SignedDigest {
   readonly signature: Uint8Array
 }
 
-/** The signed content of an order. It is sent as an RPC request by `../orders.ts`. */
-export interface SignedOrder {
-  readonly kind: 'order'
-  readonly issuer: NodeId
-  readonly receiver: NodeId
-  /** A value that the receiver issued for this order, which prevents a replay. */
-  readonly nonce: string
-  /** The order as JSON. */
-  readonly body: string
-  /** The Ed25519 signature by {@link issuer}. */
-  readonly signature: Uint8Array
-}
-
 /** Any message that carries its author's signature. */
-export type SignedMessage =
-  | AliveMessage
-  | SuspectMessage
-  | EvictionMessage
-  | SignedDigest
-  | SignedOrder
+export type SignedMessage = AliveMessage | SuspectMessage | EvictionMessage | SignedDigest
 
 /** A signed message without its signature. */
 export type UnsignedMessage<S extends SignedMessage> = Omit<S, 'signature'>
@@ -320,6 +304,8 @@ export interface MessageSigner {
   readonly publicKey: Uint8Array
   /** This node's certificate from the cluster CA, or empty without a CA. */
   readonly certificate: Uint8Array
+  /** The value for this node's next alive message. It changes with the cluster key. */
+  readonly keyProof: Uint8Array
   sign<S extends SignedMessage>(signedMessage: UnsignedMessage<S>): S
   /**
    * Verifies the signature. For an alive message it also checks that the node id matches the key

@@ -3,8 +3,10 @@
  * node queries at most 32 peers, and each of those relays the query to a share of the remaining
  * nodes. This spreads the connections and the work, and reaches 1,000 nodes in two hops.
  */
+import * as v from 'valibot'
 import { toNavstarError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
+import { parsedString } from '../../base/schema.ts'
 import { type NodeId, parseNodeId } from '../../model/node.ts'
 import type { MonitorGossip } from '../inputs.ts'
 import { coerceArray, coerceObject, sanitizeText } from '../json.ts'
@@ -22,6 +24,13 @@ export interface TrafficQuery {
   readonly topic: string
   readonly subject: string
 }
+
+/** A peer's traffic query, which this node relays to `others`. */
+const surveySchema = v.object({
+  topic: v.string(),
+  subject: v.string(),
+  others: v.array(parsedString(parseNodeId)),
+})
 
 /** The summed traffic counters, and the nodes that supplied none, each with the reason. */
 interface AggregationResult {
@@ -49,6 +58,10 @@ export class Aggregator {
     this.#peers = peers
     this.#count = count
     this.#relayIndex = Math.floor(random.next() * FAN_OUT)
+    peers.rpc.define('survey', surveySchema, async ({ others, ...query }) => {
+      const found = await this.query(query, [...new Set(others)])
+      return { tally: [...found.tally], missing: [...found.missing] }
+    })
   }
 
   /**
@@ -66,17 +79,6 @@ export class Aggregator {
     }
     await Promise.all(requests)
     return result
-  }
-
-  /**
-   * Handles a peer's traffic query, and relays it to the nodes listed in the request. The JSON keys
-   * of the request and the response are part of the wire format.
-   */
-  async handleQuery(request: unknown): Promise<unknown> {
-    const { topic, subject, others } = coerceObject(request)
-    const nodes = new Set(coerceArray(others).flatMap((id) => parseNodeId(String(id)) ?? []))
-    const found = await this.query({ topic: String(topic), subject: String(subject) }, [...nodes])
-    return { tally: [...found.tally], missing: [...found.missing] }
   }
 
   async #queryGroup(
@@ -112,6 +114,5 @@ function hopsTo(nodes: number): number {
 function whyMissing(thrown: unknown): string {
   const { code, message } = toNavstarError(thrown, 'ask for traffic')
   if (code === 'NOT_READY') return 'it is starting'
-  if (code === 'ADMIN_NOT_FOUND') return 'it runs an older navstar'
   return code === 'NODE_TIMEOUT' ? 'it did not respond in time' : message
 }

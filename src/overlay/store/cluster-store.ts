@@ -13,7 +13,7 @@ import { pollUntil, withDeadline } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { syncRows, Table } from '../../base/table.ts'
-import type { Member, NodeId, Order, OrderHandler } from '../../model/node.ts'
+import type { Member, NodeId, Rpc } from '../../model/node.ts'
 import { type LocalRecord, type LocalRecordId, localIdOf } from '../../model/record.ts'
 import { parseZooKeeperUrl } from '../../zookeeper/url.ts'
 import type { StoreLocation } from '../config.ts'
@@ -21,7 +21,7 @@ import { type DissentingNode, followStoreId, StoreAgreement } from './agreement.
 import { dumpStore, restoreStore, type StoreContent } from './copy.ts'
 import { type DirectoryGossip, StoreDirectory } from './directory.ts'
 import { type HolderView, StoreClient } from './embedded-client.ts'
-import { SESSION_ORDER, STORE_RPC } from './embedded-protocol.ts'
+import { envelopeSchema, openSchema } from './embedded-protocol.ts'
 import { StoreServer } from './embedded-server.ts'
 import {
   encodeStoreRecord,
@@ -39,14 +39,7 @@ import { ZooKeeperStore } from './zookeeper.ts'
 
 /** The parts of gossip that the store uses. */
 export interface StoreGossip extends DirectoryGossip {
-  readonly rpc: {
-    call(node: NodeId, request: unknown, timeoutMs: number): Promise<unknown>
-    handleKind(kind: string, handler: (request: unknown, from: { node: NodeId }) => unknown): void
-  }
-  readonly orders: {
-    send(node: NodeId, order: Order, timeoutMs: number): Promise<unknown>
-    handle(kind: string, handler: OrderHandler): void
-  }
+  readonly rpc: Rpc
   /** Resolves once the first attempt to join the cluster has ended. */
   readonly whenJoinSettled: Promise<void>
 }
@@ -128,7 +121,7 @@ export class ClusterStore implements KeyValueStore {
 
   constructor(ctx: DaemonContext, configured: StoreLocation, deps: ClusterStoreDependencies) {
     const { gossip } = deps
-    const { self, members, records, orders, rpc } = gossip
+    const { self, members, records, rpc } = gossip
     this.#ctx = { ...ctx, log: ctx.log.child('overlay') }
     this.#configured = configured
     this.#deps = deps
@@ -138,11 +131,13 @@ export class ClusterStore implements KeyValueStore {
     this.#agreement = new StoreAgreement(ctx.clock, { self, members, records, advertisements })
     this.#backend = this.#open(false)
     this.#publish()
-    orders.handle(SESSION_ORDER, ({ client, server }, { node }) =>
-      this.#requireServer().openSession(node, { client, server }),
+    rpc.define('store-open', openSchema, ({ epoch }, { node }) =>
+      this.#requireServer().open(node, epoch),
     )
-    orders.handle(MOVE_ORDER, () => this.#moveHere())
-    rpc.handleKind(STORE_RPC, (message, { node }) => this.#requireServer().serve(node, message))
+    rpc.define('store', envelopeSchema, ({ token, request }, { node }) =>
+      this.#requireServer().serve(node, token, request),
+    )
+    rpc.define(MOVE_ORDER, v.unknown(), () => this.#moveHere(), 'logged')
     this.#directory.start({
       onPlacement: (isOwn) => this.#switch(isOwn),
       onNodes: (nodes) => this.#onNodes([...nodes]),
@@ -256,7 +251,7 @@ export class ClusterStore implements KeyValueStore {
 
   #open(isNew: boolean): Backend {
     const { clock, random, scope } = this.#ctx
-    const { self, rpc, orders } = this.#deps.gossip
+    const { self, rpc } = this.#deps.gossip
     const { placement } = this.#directory
     const location = placement === undefined ? this.#configured : locationOf(placement)
     const common = { location, closed: new AbortController(), watchedPaths: new Set<string>() }
@@ -265,7 +260,7 @@ export class ClusterStore implements KeyValueStore {
       const isHolder = placement !== undefined && holderOf(placement)?.node === self
       const server = isHolder ? this.#startServer(placement, isNew) : undefined
       const holder = () => this.#viewHolder({ server })
-      const store = new StoreClient(this.#ctx, { rpc, orders, holder })
+      const store = new StoreClient(this.#ctx, { rpc, holder })
       return { ...common, store, server, id: placement?.id ?? location.host }
     }
     const store =
@@ -342,7 +337,7 @@ export class ClusterStore implements KeyValueStore {
     if (closed.signal.aborted) return
     const { rows } = this.#deps.gossip.members.snapshot
     this.#agreement.compare(nodes)
-    for (const node of nodes) if (!rows.has(node)) server?.closeSession(node)
+    for (const node of nodes) if (!rows.has(node)) server?.release(node)
     server?.recountSoon()
     const holder = holderOf(this.#directory.placement)
     if (holder !== undefined && nodes.includes(holder.node)) this.#client?.refresh()
@@ -410,13 +405,13 @@ export class ClusterStore implements KeyValueStore {
   }
 
   async #orderMove(node: NodeId): Promise<MoveReply> {
-    const { self, members, orders } = this.#deps.gossip
+    const { self, members, rpc } = this.#deps.gossip
     const member = members.snapshot.rows.get(node)
     const name = `node ${member?.endpoint.address ?? node}`
     if (member?.state !== 'alive') throw toMoveError(`the daemon of ${name} does not respond`)
     if (node !== self && !this.#directory.advertisements.has(node))
       throw toMoveError(`${name} has no overlay-store of its own`)
-    return v.parse(moveReplySchema, await orders.send(node, { kind: MOVE_ORDER }, MOVE_TIMEOUT_MS))
+    return v.parse(moveReplySchema, await rpc.call(node, { kind: MOVE_ORDER }, MOVE_TIMEOUT_MS))
   }
 
   /** Makes this node the holder. On a fenced holder, it lifts the fence with a new placement. */

@@ -1,26 +1,18 @@
 /**
  * The client of the embedded store. On the node that holds the store it calls the server directly.
- * On any other node it keeps a session with the holder and sends one request at a time.
+ * On any other node it keeps a fencing token from the holder and sends one request at a time.
  *
  * Watches cost the holder nothing per client: its gossip record has a change counter for each
  * watched path. The listeners are also called when the store becomes available or unavailable.
  */
+import * as v from 'valibot'
 import { raceWithAbort, Wakeup, withDeadline } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { type BackoffPolicy, nextBackoffMs } from '../../base/random.ts'
-import { parseJson } from '../../base/schema.ts'
 import { SerialQueue } from '../../base/state-dir.ts'
-import type { MemberState, NodeId, Order } from '../../model/node.ts'
-import {
-  type EmbeddedRequest,
-  type EmbeddedResponse,
-  responseSchema,
-  SESSION_ORDER,
-  type SessionKey,
-  SessionKeyExchange,
-  STORE_RPC,
-} from './embedded-protocol.ts'
+import type { MemberState, NodeId, Rpc } from '../../model/node.ts'
+import { type EmbeddedRequest, type EmbeddedResponse, responseSchema } from './embedded-protocol.ts'
 import type { StoreServer } from './embedded-server.ts'
 import type { StoreService } from './placement.ts'
 import { type KeyValueStore, StoreListeners, type VersionedValue } from './store.ts'
@@ -38,17 +30,15 @@ export interface HolderView {
 }
 
 interface EmbeddedClientDependencies {
-  readonly rpc: { call(node: NodeId, request: unknown, timeoutMs: number): Promise<unknown> }
-  readonly orders: { send(node: NodeId, order: Order, timeoutMs: number): Promise<unknown> }
+  readonly rpc: Rpc
   /** Call {@link StoreClient.refresh} whenever the result may have changed. */
   readonly holder: () => HolderView
 }
 
-interface Session {
+interface Connection {
   readonly node: NodeId
-  readonly serverKey: string
-  readonly key: SessionKey
-  sequence: number
+  readonly epoch: string
+  readonly token: string
 }
 
 const REQUEST_TIMEOUT_MS = 5000
@@ -58,10 +48,10 @@ const REQUEST_TIMEOUT_MS = 5000
  */
 const GRACE_MS = 2500
 /**
- * The holder ignores a joining node until gossip has introduced it, so the first attempt to open a
- * session has a short timeout. Each further attempt doubles it.
+ * The holder ignores a joining node until gossip has introduced it, so the first attempt to
+ * connect has a short timeout. Each further attempt doubles it.
  */
-const FIRST_SESSION_TIMEOUT_MS = 300
+const FIRST_CONNECT_TIMEOUT_MS = 300
 /** A failed request is reported until a write succeeds, or for longer than any caller's backoff. */
 const FAILURE_REPORT_MS = 30_000
 const RECONNECT: BackoffPolicy = { baseMs: 50, maxMs: 5000 }
@@ -78,9 +68,9 @@ export class StoreClient implements KeyValueStore {
   readonly #closed = new AbortController()
   readonly #reconnect = new Wakeup()
   #refreshed = Promise.withResolvers<void>()
-  #session: Session | undefined
-  #sessionFailure = 'no session is open yet'
-  /** The number of attempts to open a session since the last successful request. */
+  #connection: Connection | undefined
+  #connectionFailure = 'it is not connected yet'
+  /** The number of attempts to connect since the last successful request. */
   #attempts = 0
   #holderState: MemberState | undefined
   /** The last request that the holder could not execute, for example because its disk is full. */
@@ -97,7 +87,7 @@ export class StoreClient implements KeyValueStore {
     this.#deps = deps
     this.#unavailableSinceMs = ctx.clock.nowMs()
     const { signal } = this.#closed
-    this.#keepSession(signal).catch((error: unknown) => {
+    this.#keepConnected(signal).catch((error: unknown) => {
       if (!signal.aborted) ctx.log.error('stopped connecting to the allocation store', { error })
     })
   }
@@ -150,8 +140,8 @@ export class StoreClient implements KeyValueStore {
     const { service, state } = this.#deps.holder()
     const before = this.#service
     this.#service = service
-    if (service?.key !== this.#session?.serverKey) this.#session = undefined
-    if (service?.key !== before?.key || state !== this.#holderState) {
+    if (service?.epoch !== this.#connection?.epoch) this.#connection = undefined
+    if (service?.epoch !== before?.epoch || state !== this.#holderState) {
       this.#holderState = state
       this.#attempts = 0
       this.#reconnect.wake()
@@ -198,7 +188,7 @@ export class StoreClient implements KeyValueStore {
       return `its node ${state === 'dead' ? 'is dead' : 'has left'}`
     if (service === undefined) return 'its node does not serve it'
     if (!service.isServing) return 'the store is fenced, because its node reaches too few peers'
-    return this.#session === undefined ? this.#sessionFailure : undefined
+    return this.#connection === undefined ? this.#connectionFailure : undefined
   }
 
   async #request(request: EmbeddedRequest): Promise<EmbeddedResponse> {
@@ -235,23 +225,22 @@ export class StoreClient implements KeyValueStore {
     }
   }
 
-  /** Sends a request in the current session, and ends the session if that fails. */
+  /** Sends a request with the current token, and discards the token if that fails. */
   async #send(request: EmbeddedRequest): Promise<EmbeddedResponse> {
-    const session = this.#session
-    if (session === undefined) throw new Error(this.#sessionFailure)
-    const sequence = ++session.sequence
-    const message = { kind: STORE_RPC, ...session.key.tag('request', sequence, request) }
+    const connection = this.#connection
+    if (connection === undefined) throw new Error(this.#connectionFailure)
+    const message = { kind: 'store', token: connection.token, request }
     try {
-      const call = this.#deps.rpc.call(session.node, message, REQUEST_TIMEOUT_MS)
-      const reply = session.key.verify('response', await raceWithAbort(call, this.#closed.signal))
-      const response = reply?.sequence === sequence && parseJson(responseSchema, reply.body)
-      if (!response) throw new Error('the response is not authentic')
+      const call = this.#deps.rpc.call(connection.node, message, REQUEST_TIMEOUT_MS)
+      const response = v.parse(responseSchema, await raceWithAbort(call, this.#closed.signal), {
+        abortEarly: true,
+      })
       this.#attempts = 0
       return response
     } catch (error) {
-      if (this.#session === session) {
-        this.#session = undefined
-        this.#sessionFailure = errorMessageOf(error)
+      if (this.#connection === connection) {
+        this.#connection = undefined
+        this.#connectionFailure = errorMessageOf(error)
         this.refresh()
         const { clock, random } = this.#ctx
         const delayMs = nextBackoffMs(RECONNECT, this.#attempts, random)
@@ -264,34 +253,31 @@ export class StoreClient implements KeyValueStore {
     }
   }
 
-  /** Opens a session whenever there is none, also with a fenced holder, which counts the sessions. */
-  async #keepSession(signal: AbortSignal): Promise<void> {
+  /** Obtains a token whenever there is none, also from a fenced holder, which counts the tokens. */
+  async #keepConnected(signal: AbortSignal): Promise<void> {
     const { clock, random } = this.#ctx
     for (;;) {
       const { node, state, service, server } = this.#deps.holder()
-      const isWanted = server === undefined && this.#session === undefined && state === 'alive'
+      const isWanted = server === undefined && this.#connection === undefined && state === 'alive'
       if (!isWanted || node === undefined || service === undefined) {
         await this.#reconnect.wait({ signal })
         continue
       }
-      await this.#openSession(node, service.key)
+      await this.#connect(node, service.epoch)
       const timeoutMs = nextBackoffMs(RECONNECT, this.#attempts++, random)
       await this.#reconnect.wait({ signal, limit: { clock, timeoutMs } })
       signal.throwIfAborted()
     }
   }
 
-  async #openSession(node: NodeId, serverKey: string): Promise<void> {
-    const timeoutMs = Math.min(FIRST_SESSION_TIMEOUT_MS * 2 ** this.#attempts, REQUEST_TIMEOUT_MS)
+  async #connect(node: NodeId, epoch: string): Promise<void> {
+    const timeoutMs = Math.min(FIRST_CONNECT_TIMEOUT_MS * 2 ** this.#attempts, REQUEST_TIMEOUT_MS)
     try {
-      const exchange = new SessionKeyExchange()
-      const key = exchange.agree(serverKey)
-      const order = { kind: SESSION_ORDER, client: exchange.publicKey, server: serverKey }
-      await this.#deps.orders.send(node, order, timeoutMs)
-      this.#session = { node, serverKey, key, sequence: 0 }
+      const token = await this.#deps.rpc.call(node, { kind: 'store-open', epoch }, timeoutMs)
+      this.#connection = { node, epoch, token: String(token) }
     } catch (error) {
-      this.#sessionFailure = errorMessageOf(error)
-      this.#ctx.log.debug('failed to open a session with the store, will retry', { error })
+      this.#connectionFailure = errorMessageOf(error)
+      this.#ctx.log.debug('failed to connect to the store, will retry', { error })
     }
     if (!this.#closed.signal.aborted) this.refresh()
   }

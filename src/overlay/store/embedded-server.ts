@@ -3,21 +3,14 @@
  *
  * An operator may have moved the store while this node was down or cut off, so the server fences
  * itself unless at least half of the nodes that use this store are alive. After a restart or a loss
- * of that quorum, the member list may be outdated. The server then waits until a majority has opened
- * new sessions, which shows that those nodes know of no move.
+ * of that quorum, the member list may be outdated. The server then waits until a majority has obtained
+ * new tokens, which shows that those nodes know of no move.
  */
+import { randomUUID } from 'node:crypto'
 import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
-import { parseJson } from '../../base/schema.ts'
 import type { Member, NodeId } from '../../model/node.ts'
-import {
-  type EmbeddedRequest,
-  type EmbeddedResponse,
-  requestSchema,
-  type SessionKey,
-  SessionKeyExchange,
-  type TaggedMessage,
-} from './embedded-protocol.ts'
+import type { EmbeddedRequest, EmbeddedResponse } from './embedded-protocol.ts'
 import type { StoreService } from './placement.ts'
 import { SqliteStore } from './sqlite.ts'
 
@@ -43,17 +36,17 @@ const ROW_BYTES = 256
 /** Membership changes within this interval cause a single count of the quorum. */
 const RECOUNT_DELAY_MS = 50
 
-/** The store's database, its peers' sessions and its fence. */
+/** The store's database, its peers' fencing tokens and its fence. */
 export class StoreServer {
   readonly #ctx: Pick<DaemonContext, 'clock' | 'log'>
   readonly #deps: EmbeddedServerDependencies
   /** Direct access bypasses the fence. It is meant for copying the store during a move. */
   readonly database: SqliteStore
-  readonly #sessions = new Map<NodeId, { readonly key: SessionKey; sequence: number }>()
+  readonly #tokens = new Map<NodeId, string>()
   readonly #changes = new Map<string, number>()
   readonly #growthBytes = new Map<NodeId, number>()
   #quotaEndsMs = 0
-  #exchange = new SessionKeyExchange()
+  #epoch = randomUUID()
   /** The reason why the store is fenced, or undefined while it is served. */
   fence: string | undefined
   #usersWhenFenced: ReadonlySet<NodeId> | undefined
@@ -70,50 +63,34 @@ export class StoreServer {
 
   get service(): StoreService {
     return {
-      key: this.#exchange.publicKey,
+      epoch: this.#epoch,
       isServing: this.fence === undefined,
       changes: Object.fromEntries(this.#changes),
     }
   }
 
-  /**
-   * Replaces a member's session. The caller has verified the signature of the member's order.
-   *
-   * @throws NavstarError `STORE_UNREACHABLE` if the order is for an earlier key of this server
-   */
-  openSession(node: NodeId, keys: { readonly client: unknown; readonly server: unknown }): void {
-    if (keys.server !== this.#exchange.publicKey || typeof keys.client !== 'string') {
+  /** Replaces a member's fencing token. @throws NavstarError `STORE_UNREACHABLE` for an earlier epoch */
+  open(node: NodeId, epoch: string): string {
+    if (epoch !== this.#epoch) {
       const cause = 'the store has restarted'
-      throw new NavstarError('STORE_UNREACHABLE', { attempt: 'open a session', cause })
+      throw new NavstarError('STORE_UNREACHABLE', { attempt: 'connect to the store', cause })
     }
-    this.#sessions.set(node, { key: this.#exchange.agree(keys.client), sequence: 0 })
+    const token = randomUUID()
+    this.#tokens.set(node, token)
     if (this.fence !== undefined) this.recountSoon()
+    return token
   }
 
-  /** Releases the session of a node that is no longer a member. */
-  closeSession(node: NodeId): void {
-    this.#sessions.delete(node)
+  /** Releases the token of a node that is no longer a member. */
+  release(node: NodeId): void {
+    this.#tokens.delete(node)
   }
 
-  /**
-   * Verifies and executes the request of a peer.
-   *
-   * @throws NavstarError `ORDER_REFUSED` for a forged or replayed request
-   */
-  async serve(node: NodeId, message: unknown): Promise<TaggedMessage> {
-    const session = this.#sessions.get(node)
-    const verified = session?.key.verify('request', message)
-    if (session === undefined || verified === undefined || verified.sequence <= session.sequence) {
-      const cause = 'it does not belong to a current session'
-      throw new NavstarError('ORDER_REFUSED', { attempt: 'serve a store request', cause })
-    }
-    session.sequence = verified.sequence
-    const request = parseJson(requestSchema, verified.body)
-    const response =
-      request === undefined
-        ? { failure: 'the request is malformed' }
-        : await this.execute(request, node)
-    return session.key.tag('response', verified.sequence, response)
+  /** Executes the request of a peer. @throws NavstarError `STORE_UNREACHABLE` if its token was replaced */
+  serve(node: NodeId, token: string, request: EmbeddedRequest): Promise<EmbeddedResponse> {
+    if (token === this.#tokens.get(node)) return this.execute(request, node)
+    const cause = 'its fencing token is outdated'
+    throw new NavstarError('STORE_UNREACHABLE', { attempt: 'serve a store request', cause })
   }
 
   /** Executes a request of a peer, or of this node if `peer` is undefined. It never throws. */
@@ -152,7 +129,7 @@ export class StoreServer {
     if (request.kind === 'list') return this.#list(path, request.after)
     if (request.kind === 'remove')
       return (await database.remove(path, request.version)) ? { version: request.version } : {}
-    // Both calls start in the same turn, so that no later request of the session overtakes the write.
+    // Both calls start in the same turn, so that no later request of the peer overtakes the write.
     const [before, written] = await Promise.all([
       database.read(path),
       request.kind === 'create'
@@ -209,7 +186,7 @@ export class StoreServer {
     const electorate = this.#usersWhenFenced ?? new Set(users.map(({ id }) => id))
     const voters = users.filter(({ id }) => electorate.has(id))
     const present = voters.filter(({ id, state }) =>
-      wasServing ? state === 'alive' : this.#sessions.has(id),
+      wasServing ? state === 'alive' : this.#tokens.has(id),
     ).length
     // Both counts include this node. Half is enough to keep serving, so that the store of a cluster
     // of two outlasts the failure of the other node.
@@ -224,8 +201,8 @@ export class StoreServer {
     if (hasQuorum) this.#ctx.log.info('serving the allocation store')
     else {
       this.#ctx.log.warn('fenced the allocation store', { cause: this.fence })
-      this.#sessions.clear()
-      this.#exchange = new SessionKeyExchange()
+      this.#tokens.clear()
+      this.#epoch = randomUUID()
     }
     this.#deps.onChange()
   }

@@ -6,7 +6,7 @@
  * ```
  * {"kind":"node","location":"node://10.0.0.2","id":"5f0c…",
  *  "placement":{"id":"5f0c…","moves":1,"generation":0,"target":{"node":"3f9a…","address":"10.0.0.2"}},
- *  "service":{"key":"…","isServing":true,"changes":{"":4}}}
+ *  "service":{"epoch":"…","isServing":true,"changes":{"":4}}}
  * ```
  *
  * Only the node that holds the store publishes `service`. See
@@ -44,8 +44,8 @@ export interface StorePlacement {
 
 /** The data that the holder publishes for the clients of its store. */
 export interface StoreService {
-  /** The holder's X25519 public key in base64url. When it changes, all sessions are void. */
-  readonly key: string
+  /** A random value that changes when the holder restarts or fences the store, which voids all tokens. */
+  readonly epoch: string
   /** False while the store is fenced. */
   readonly isServing: boolean
   /** A counter for each watched path, which increases when a direct child of the path changes. */
@@ -96,7 +96,7 @@ const advertisementSchema = v.object({
   placement: v.optional(placementSchema),
   service: v.optional(
     v.object({
-      key: boundedString(43),
+      epoch: boundedString(43),
       isServing: v.boolean(),
       changes: v.record(v.string(), countSchema),
     }),

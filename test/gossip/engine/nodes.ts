@@ -46,6 +46,7 @@ export function announce(
     incarnation,
     isLeaving,
     certificate: signer.certificate,
+    keyProof: signer.keyProof,
   })
 }
 

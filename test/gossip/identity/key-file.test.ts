@@ -7,7 +7,6 @@ import { createLog, type Log } from '../../../src/base/log.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import {
   type ClusterKey,
-  createKeyRingSnapshot,
   formatKeyFile,
   watchKeyFile,
 } from '../../../src/gossip/identity/keyring.ts'

@@ -1,7 +1,6 @@
 import { describe, expect, test } from 'vitest'
 import {
   createClusterKey,
-  createKeyRingSnapshot,
   formatKeyFile,
   parseKeyFile,
 } from '../../../src/gossip/identity/keyring.ts'

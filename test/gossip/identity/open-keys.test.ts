@@ -5,7 +5,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Scope } from '../../../src/base/scope.ts'
-import { rotateKeys } from '../../../src/gossip/gossip.ts'
+import { createKeyFile } from '../../../src/gossip/gossip.ts'
 import { loadClusterKeys } from '../../../src/gossip/identity/keyring.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { until } from '../transport/running-transport.ts'
@@ -18,7 +18,7 @@ test('the derived secrets track the key file', async () => {
     await rm(directory, { recursive: true })
   })
   const path = join(directory, 'keys.json')
-  const { used: first } = await rotateKeys(path, { kind: 'add' })
+  const { used: first } = await createKeyFile(path)
   const clock = new VirtualClock()
   const { secrets, ring } = await loadClusterKeys(
     withHealth({ clock, log: silentLog, scope }),
@@ -28,10 +28,10 @@ test('the derived secrets track the key file', async () => {
   expect(secrets.snapshot).toMatchObject({ isComplete: true })
   expect([...secrets.snapshot.rows.keys()]).toEqual([first])
 
-  await rotateKeys(path, { kind: 'add' })
-  const ids = await rotateKeys(path, { kind: 'add' })
+  await createKeyFile(path)
+  const ids = await createKeyFile(path)
   const [, second = ''] = ids.all
-  await rotateKeys(path, { kind: 'use', id: second })
+  await createKeyFile(path, { kind: 'use', id: second })
   await until(() => clock.sleeperCount > 0)
   await clock.advance(2000)
   await until(() => secrets.snapshot.rows.size === 3)

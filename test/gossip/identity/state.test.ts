@@ -198,5 +198,6 @@ function announce(privateKey: string): AliveMessage {
     incarnation: 7,
     isLeaving: false,
     certificate: new Uint8Array(0),
+    keyProof: new Uint8Array(0),
   })
 }

@@ -89,7 +89,7 @@ describe('datagrams', () => {
   })
 
   test.each([
-    ['another key', { keys: createKeyRingSnapshot([OTHER_KEY], OTHER_KEY) }, 'unknown-key'],
+    ['another key', { keys: new KeyRing({ keys: [OTHER_KEY] }) }, 'unknown-key'],
     ['another cluster id', { clusterId: 'green' }, 'forged'],
   ])('from a node with %s are rejected', async (_name, choice, reason) => {
     const [left, right] = [await startTransport(1, choice), await startTransport(2)]

@@ -1,5 +1,5 @@
 import { afterEach, expect, test } from 'vitest'
-import { createKeyRingSnapshot, type KeyRing } from '../../../src/gossip/identity/keyring.ts'
+import { KeyRing, type KeyRing } from '../../../src/gossip/identity/keyring.ts'
 import { closeAll, KEY, OTHER_KEY, ping, startTransport, until } from './running-transport.ts'
 
 afterEach(closeAll)
@@ -43,7 +43,7 @@ test('rotates keys without packet loss: add, use, remove', async () => {
 
 /** Returns a key ring whose keys the test can replace. */
 function changingRing() {
-  let keys = createKeyRingSnapshot([KEY], KEY)
+  let keys = new KeyRing({ keys: [KEY] })
   const ring: KeyRing = {
     get sending() {
       return keys.sending

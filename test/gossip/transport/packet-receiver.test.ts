@@ -30,7 +30,7 @@ function newReception(): PacketReceiver {
   const sealer = new PacketCipher({ clusterId: 'blue', node: SELF, port: 1 })
   return new PacketReceiver({
     node: SELF,
-    keys: createKeyRingSnapshot([KEY], KEY),
+    keys: new KeyRing({ keys: [KEY] }),
     sealer,
     randomChallenge: () => RANDOM,
   })

@@ -3,11 +3,7 @@ import { type Clock, systemClock } from '../../../src/base/clock.ts'
 import { type Log, silentLog } from '../../../src/base/log.ts'
 import { seededRandom } from '../../../src/base/random.ts'
 import type { Channel, Recipient } from '../../../src/gossip/engine/effects.ts'
-import {
-  type ClusterKey,
-  createClusterKey,
-  createKeyRingSnapshot,
-} from '../../../src/gossip/identity/keyring.ts'
+import { type ClusterKey, createClusterKey, KeyRing } from '../../../src/gossip/identity/keyring.ts'
 import type { TransportOptions } from '../../../src/gossip/transport/context.ts'
 import { GossipTransport } from '../../../src/gossip/transport/transport.ts'
 import type { DeltaMessage, Message, Ping } from '../../../src/gossip/wire/messages.ts'
@@ -62,7 +58,7 @@ export async function startTransport(
     listen: { address: LOOPBACK, port: 0 },
     node: id,
     clusterId: 'blue',
-    keys: createKeyRingSnapshot([KEY], KEY),
+    keys: new KeyRing({ keys: [KEY] }),
     datagramBytes: 1400,
     onReceived: (packet) => received.push(packet),
     onUnreachable: (to) => unreachable.push(to),

@@ -30,7 +30,7 @@ test('datagrams beyond the queue of a full socket are dropped and counted', () =
     listen,
     node: nodeId(1),
     clusterId: 'blue',
-    keys: createKeyRingSnapshot([KEY], KEY),
+    keys: new KeyRing({ keys: [KEY] }),
     datagramBytes: 1400,
     onReceived: () => undefined,
     onUnreachable: () => undefined,

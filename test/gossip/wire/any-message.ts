@@ -34,6 +34,7 @@ const aliveMessage = fc.record({
   endpoint: fc.record({ address: anyIp, port: u16 }),
   incarnation: u53,
   isLeaving: flag,
+  keyProof: fc.oneof(bytesOf(0), bytesOf(16)),
   certificate: fc.oneof(bytesOf(0), bytesOf(64), fc.uint8Array({ maxLength: 9 })),
   signature: bytesOf(64),
 })

@@ -44,6 +44,7 @@ const ALIVE: AliveMessage = {
   incarnation: 2 ** 32 + 5,
   isLeaving: true,
   certificate: new Uint8Array([0xca, 0xfe]),
+  keyProof: new Uint8Array([0xbe]),
   signature: new Uint8Array(64).fill(0x22),
 }
 

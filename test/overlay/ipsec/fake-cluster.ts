@@ -4,11 +4,7 @@
  */
 import { seededRandom } from '../../../src/base/random.ts'
 import { Table } from '../../../src/base/table.ts'
-import {
-  createClusterKey,
-  createDerivers,
-  createKeyRingSnapshot,
-} from '../../../src/gossip/identity/keyring.ts'
+import { createClusterKey, createDerivers } from '../../../src/gossip/identity/keyring.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { NodeId, SubkeyDeriver } from '../../../src/model/node.ts'
 import type { IpsecEndpoint, IpsecPeer } from '../../../src/overlay/ipsec/keys.ts'

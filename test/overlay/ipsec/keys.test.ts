@@ -1,10 +1,6 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import {
-  createClusterKey,
-  createDerivers,
-  createKeyRingSnapshot,
-} from '../../../src/gossip/identity/keyring.ts'
+import { createClusterKey, createDerivers, KeyRing } from '../../../src/gossip/identity/keyring.ts'
 import type { Ipv4 } from '../../../src/model/ip.ts'
 import type { NodeId, SubkeyDeriver } from '../../../src/model/node.ts'
 import {
@@ -22,7 +18,7 @@ const [A, B] = ['a', 'b'].map((digit) => digit.repeat(32) as NodeId) as [NodeId,
 
 function secret(byte: number): SubkeyDeriver {
   const key = createClusterKey(Buffer.alloc(32, byte))
-  const found = createDerivers(createKeyRingSnapshot([key], key)).get(key.id)
+  const found = createDerivers(new KeyRing({ keys: [key] })).get(key.id)
   if (found === undefined) throw new Error('no secret')
   return found
 }

@@ -2,11 +2,7 @@ import { describe, expect, test, vi } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import { seededRandom } from '../../../src/base/random.ts'
 import { Table } from '../../../src/base/table.ts'
-import {
-  createClusterKey,
-  createDerivers,
-  createKeyRingSnapshot,
-} from '../../../src/gossip/identity/keyring.ts'
+import { createClusterKey, createDerivers } from '../../../src/gossip/identity/keyring.ts'
 import { parseCidr } from '../../../src/model/cidr.ts'
 import type { Network, NetworkName, NetworkSpec } from '../../../src/model/network.ts'
 import { countSubnets } from '../../../src/model/network.ts'

@@ -7,7 +7,7 @@ import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, beforeEach, expect, test } from 'vitest'
 import type { VipsView } from '../../../src/api/routes/vips.ts'
-import { rotateKeys } from '../../../src/gossip/gossip.ts'
+import { createKeyFile } from '../../../src/gossip/gossip.ts'
 import type { ServiceReport } from '../../../src/model/cluster-view.ts'
 import { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { startMesos } from '../../../testbed/mesos/proxy.ts'
@@ -31,7 +31,7 @@ async function openHosts(): Promise<void> {
   await addFabric(sandbox)
   const mesos = await startMesos(sandbox)
   const keyFile = join(sandbox.stateDirectory, 'keys.json')
-  await rotateKeys(keyFile, { kind: 'add' })
+  await createKeyFile(keyFile)
   const open = async (number: number, dataplane: 'ebpf' | 'nftables') => {
     const hasMaster = number === 1
     const host = new ClusterHost(sandbox, { number, containers: 0, mesos, dataplane, hasMaster })

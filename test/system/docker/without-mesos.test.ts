@@ -3,7 +3,7 @@ import { readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import type { VipsView } from '../../../src/api/routes/vips.ts'
-import { rotateKeys } from '../../../src/gossip/gossip.ts'
+import { createKeyFile } from '../../../src/gossip/gossip.ts'
 import { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { navstarCommand } from '../../../testbed/host/host-process.ts'
 import { startMesos } from '../../../testbed/mesos/proxy.ts'
@@ -29,7 +29,7 @@ async function openHosts() {
   const directory = join(sandbox.stateDirectory, 'docker')
   const keys = join(sandbox.stateDirectory, 'keys.json')
   const services = join(sandbox.stateDirectory, 'services.yaml')
-  await rotateKeys(keys, { kind: 'add' })
+  await createKeyFile(keys)
   const clusterFlags = ['--cluster-id', 'blue', '--gossip-key-file', keys, '--gossip-seed', one.ip]
   const start = (host: ClusterHost) =>
     host.startDaemon(

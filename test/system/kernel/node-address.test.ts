@@ -9,7 +9,7 @@ import { expect, onTestFinished, test, vi } from 'vitest'
 import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import { execCommand } from '../../../src/base/exec.ts'
 import { runIpDetect } from '../../../src/discovery/node-ip.ts'
-import { rotateKeys } from '../../../src/gossip/gossip.ts'
+import { createKeyFile } from '../../../src/gossip/gossip.ts'
 import { SupervisedProcess } from '../../../testbed/host/supervised-process.ts'
 import { ipIn } from '../../../testbed/network/ip-command.ts'
 import { testDirectory } from '../../context.ts'
@@ -22,7 +22,7 @@ test('a node without an agent gossips from the source address of its default rou
   const command = ['netns', 'exec', path.replace('/run/netns/', ''), NAVSTAR] as const
   const directory = testDirectory()
   const keys = join(directory, 'keys.json')
-  await rotateKeys(keys, { kind: 'add' })
+  await createKeyFile(keys)
   const file = join(directory, 'config.yaml')
   const lines = [
     ...['mesos: none', 'dataplane: nftables', 'dns-listen: none', 'cluster-id: blue'],

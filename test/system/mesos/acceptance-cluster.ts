@@ -7,7 +7,7 @@ import { mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'vitest'
 import { dockerNetworksMarkerPath } from '../../../src/discovery/discovery.ts'
-import { rotateKeys } from '../../../src/gossip/gossip.ts'
+import { createKeyFile } from '../../../src/gossip/gossip.ts'
 import { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { navstarCommand } from '../../../testbed/host/host-process.ts'
 import { startMesos } from '../../../testbed/mesos/proxy.ts'
@@ -31,7 +31,7 @@ export function mesosCgroupOf({ id }: Sandbox, number: number): string {
 /** Starts both hosts, with daemons on the dataplane `nftables`. */
 export async function openAgents(sandbox: Sandbox): Promise<readonly [Agent, Agent]> {
   await addFabric(sandbox)
-  await rotateKeys(join(sandbox.stateDirectory, 'cluster.key'), { kind: 'add' })
+  await createKeyFile(join(sandbox.stateDirectory, 'cluster.key'))
   return await Promise.all([openAgent(sandbox, 1), openAgent(sandbox, 2)])
 }
 

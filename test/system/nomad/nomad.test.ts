@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
 import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import type { VipsView } from '../../../src/api/routes/vips.ts'
-import { rotateKeys } from '../../../src/gossip/gossip.ts'
+import { createKeyFile } from '../../../src/gossip/gossip.ts'
 import type { ServiceReport } from '../../../src/model/cluster-view.ts'
 import { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { navstarCommand } from '../../../testbed/host/host-process.ts'
@@ -32,7 +32,7 @@ async function openCluster() {
   const { sandbox } = owned
   const directory = sandbox.stateDirectory
   await addFabric(sandbox)
-  await rotateKeys(join(directory, 'cluster.key'), { kind: 'add' })
+  await createKeyFile(join(directory, 'cluster.key'))
   const { cgroup } = sandbox.host('h3')
   await mkdir(cgroup, { recursive: true })
   const mesos = await startMesos(sandbox, [

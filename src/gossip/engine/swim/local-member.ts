@@ -88,6 +88,7 @@ export class LocalMember {
       incarnation,
       isLeaving,
       certificate: signer.certificate,
+      keyProof: signer.keyProof,
     })
   }
 }

@@ -64,7 +64,7 @@ export class MemberUpdates {
       this.#onOwnAlive(aliveMessage)
       return
     }
-    if (this.#ctx.isRevoked(node)) {
+    if (this.#ctx.isRevoked(node, aliveMessage.keyProof)) {
       step.emit({ kind: 'rejected', from, reason: 'revoked-node', message: 'alive' })
       return
     }

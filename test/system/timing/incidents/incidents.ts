@@ -1,6 +1,6 @@
 /** The faults that `incidents.test.ts` stages, each with the cause that `navstar connect` must name. */
 import { join } from 'node:path'
-import { rotateKeys } from '../../../../src/gossip/gossip.ts'
+import { createKeyFile } from '../../../../src/gossip/gossip.ts'
 import type { SupervisedProcess } from '../../../../testbed/host/supervised-process.ts'
 import { ipIn } from '../../../../testbed/network/ip-command.ts'
 import { type Container, type Stage, ZONE } from './stage.ts'
@@ -188,7 +188,7 @@ export const INCIDENTS: readonly Incident[] = [
     async strike({ stage }) {
       const host = await stage.cluster.add()
       const keyFile = join(stage.sandbox.stateDirectory, `${host.name}.key`)
-      await rotateKeys(keyFile, { kind: 'add' })
+      await createKeyFile(keyFile)
       await stage.cluster.startDaemon(host, { flags: ['--gossip-key-file', keyFile] })
       stage.defer(() => stage.cluster.kill(host.name))
       return { client: { host, namespace: host.sandbox.namespace } }

@@ -10,11 +10,7 @@ import { createLog } from '../../../../../src/base/log.ts'
 import { systemRandom } from '../../../../../src/base/random.ts'
 import { Scope } from '../../../../../src/base/scope.ts'
 import { Table } from '../../../../../src/base/table.ts'
-import {
-  createClusterKey,
-  createDerivers,
-  createKeyRingSnapshot,
-} from '../../../../../src/gossip/identity/keyring.ts'
+import { createClusterKey, createDerivers } from '../../../../../src/gossip/identity/keyring.ts'
 import { openNamespace } from '../../../../../src/kernel/namespace.ts'
 import type { Member, NodeId, SubkeyDeriver } from '../../../../../src/model/node.ts'
 import {

@@ -1,0 +1,123 @@
+/**
+ * `navstar nodes remove` and `navstar cluster keys rotate` replace the cluster key. The operator confirms
+ * the list of members, and exactly those can obtain the new key. Both commands can be repeated.
+ */
+import type { KeysView, RotationResult } from '../../api/routes/nodes.ts'
+import type { StoreView } from '../../api/routes/store.ts'
+import { NavstarError } from '../../base/errors.ts'
+import { formatCount } from '../../base/text.ts'
+import { type NamedNode, resolveNodeName, shortenNodeId } from '../../cluster/node-names.ts'
+import type { NodeRow, NodesView } from '../../model/cluster-view.ts'
+import { parseNodeId } from '../../model/node.ts'
+import { CLIENT_FLAGS, type CliCommand, callDaemonApi, type ParsedArgs } from '../command.ts'
+import { confirm, requireConsent, YES_FLAG } from '../confirm.ts'
+import { moveStore } from './store.ts'
+
+const FLAGS = [YES_FLAG, ...CLIENT_FLAGS.filter(({ name }) => name !== 'json')]
+const ROTATION_TIMEOUT_MS = 60_000
+const MAX_SHOWN = 50
+
+export const removeNodeCommand: CliCommand = {
+  name: 'nodes remove',
+  summary: 'Lock a lost or stolen host out of the cluster',
+  description: [
+    'Revokes the node and all join tokens, and gives the other members a new cluster key. Members that are',
+    'offline fetch it when they return. Separate several nodes with commas. It is safe to repeat.',
+  ].join('\n'),
+  operands: ['NODE'],
+  flags: FLAGS,
+  run: (args) => rotate(args, args.operands[0]?.split(',') ?? []),
+}
+
+export const rotateKeyCommand: CliCommand = {
+  name: 'cluster keys rotate',
+  summary: 'Give the members a new cluster key, and revoke all join tokens',
+  flags: FLAGS,
+  run: (args) => rotate(args, []),
+}
+
+async function rotate(args: ParsedArgs, names: readonly string[]): Promise<number> {
+  const { nodes } = await callDaemonApi<NodesView>(args, 'cluster/nodes')
+  const before = await callDaemonApi<KeysView>(args, 'keys')
+  const removed = names.map((name) => findTarget(name, nodes, before))
+  const kept = nodes.filter(
+    ({ id, state }) => state !== 'left' && !removed.some((node) => node.id === id),
+  )
+  if (removed.length > 0) printNodes('These nodes will be removed and revoked:', removed)
+  printNodes('These members will get a new cluster key. Check that you know all of them:', kept)
+  await requireConsent(args, 'Replace the cluster key, and revoke all join tokens?')
+  const { keyId, pending } = await callDaemonApi<RotationResult>(args, 'keys/rotate', {
+    body: {
+      members: kept.map(({ id }) => id),
+      removed: removed.map(({ id, host, hostname }) => ({ id, host, hostname })),
+    },
+    timeoutMs: ROTATION_TIMEOUT_MS,
+  })
+  console.log(`The cluster key is now ${keyId}. All earlier join tokens are revoked.`)
+  const waiting = new Set<string>(pending)
+  if (waiting.size > 0)
+    printNodes(
+      'These members did not confirm it. They fetch it when they return, and trust the old key until then:',
+      kept.filter(({ id }) => waiting.has(id)),
+    )
+  await offerStoreMove(args, kept)
+  if (removed.length > 0)
+    console.log(
+      `Removed ${formatCount(removed.length, 'node')}. Review what it may have changed: navstar cluster drains; navstar networks list; navstar cluster store show`,
+    )
+  return 0
+}
+
+/**
+ * Finds a member, or a node that an interrupted run has removed already.
+ *
+ * @throws NavstarError `GOSSIP_MEMBER_UNKNOWN`, `USAGE_INVALID`
+ */
+function findTarget(name: string, nodes: readonly NodeRow[], { removed }: KeysView): NamedNode {
+  const attempt = `remove ${name}`
+  let node: NodeRow
+  try {
+    node = resolveNodeName(nodes, name, 'live')
+  } catch (error) {
+    const former = removed.find(
+      (each) => [each.host, each.hostname].includes(name) || shortenNodeId(each.id) === name,
+    )
+    const isAmbiguous = nodes.some(({ host, hostname }) => [host, hostname].includes(name))
+    const id = parseNodeId(name) ?? former?.id
+    if (id === undefined || isAmbiguous) throw error
+    return { id, host: former?.host ?? '', hostname: former?.hostname, state: 'left' }
+  }
+  const lost = resolveNodeName(nodes, name, 'lost')
+  if (lost !== node) {
+    const cause = `it may mean ${describeNode(node)} or ${describeNode(lost)}`
+    throw new NavstarError('USAGE_INVALID', { attempt, cause, hint: 'Give the id of the node.' })
+  }
+  if (!node.isSelf) return node
+  const hint = 'Run the command on another member, or run: navstar leave'
+  throw new NavstarError('USAGE_INVALID', { attempt, cause: 'it is this node', hint })
+}
+
+/** The store is rebuilt only after the rotation, so that a hostile holder neither is warned nor supplies the data. */
+async function offerStoreMove(args: ParsedArgs, members: readonly NodeRow[]): Promise<void> {
+  const { holder } = await callDaemonApi<StoreView>(args, 'store').catch(() => ({
+    holder: undefined,
+  }))
+  const self = members.find(({ isSelf }) => isSelf)
+  if (holder === undefined || self === undefined || members.some(({ id }) => id === holder.id))
+    return
+  if (await confirm(args, 'The allocation store was on a removed node. Rebuild it on this one?'))
+    await moveStore(args, self.id)
+  else console.log(`No host can join until you run: navstar cluster store move ${self.host}`)
+}
+
+function printNodes(title: string, nodes: readonly NamedNode[]): void {
+  const rest = nodes.length - MAX_SHOWN
+  console.log(title)
+  for (const node of nodes.slice(0, MAX_SHOWN)) console.log(`  ${describeNode(node)}`)
+  if (rest > 0) console.log(`  and ${rest} more; see navstar nodes list`)
+}
+
+/** The id is complete and comes first, because a hostile node chooses its names and a prefix of its id. */
+function describeNode({ id, host, hostname, state }: NamedNode): string {
+  return [id, state, host, hostname].filter(Boolean).join('  ')
+}
