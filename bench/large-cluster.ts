@@ -46,8 +46,7 @@ export class LargeCluster {
     records: new Table(),
     isIsolated: () => false,
     isHostBusy: () => false,
-    rpc: { call: async () => ({}), handle: () => undefined },
-    orders: { send: async () => ({}), handle: () => undefined },
+    rpc: { call: async () => ({}), define: () => undefined },
   }
 
   constructor(dataplane: Dataplane, scope: Scope) {

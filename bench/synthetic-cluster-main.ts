@@ -6,17 +6,16 @@
  */
 
 import { systemClock as clock } from '../src/base/clock.ts'
-import { withHealth } from '../src/base/health.ts'
 import { silentLog as log } from '../src/base/log.ts'
 import { systemRandom as random } from '../src/base/random.ts'
-import { Scope } from '../src/base/scope.ts'
 import { encodePayload } from '../src/dns/zones/codec.ts'
 import type { EngineInput } from '../src/gossip/engine/effects.ts'
 import { GossipEngine } from '../src/gossip/engine/engine.ts'
 import { CompactRecord, NodeRecordSet } from '../src/gossip/engine/replication/record-set.ts'
 import { ENGINE_DEFAULTS } from '../src/gossip/engine/settings.ts'
-import { loadClusterKeys } from '../src/gossip/identity/keyring.ts'
+import { KeyRing, readKeyFile } from '../src/gossip/identity/keyring.ts'
 import { createMessageSigner, generateNodeKeyPair } from '../src/gossip/identity/signer.ts'
+import { TlsIdentity } from '../src/gossip/transport/tls.ts'
 import { GossipTransport } from '../src/gossip/transport/transport.ts'
 import type { DeltaMessage, MessageSigner, SignedDigest } from '../src/gossip/wire/messages.ts'
 import { encodeVipClaim } from '../src/l4lb/vips/allocator.ts'
@@ -42,8 +41,8 @@ const [clusterId = '', keyFile = '', address = '', networkId = '', taken = '', .
   process.argv.slice(2)
 const [nodes = 0, tasksPerNode = 0] = sizes.map(Number)
 
-function createSigner(): MessageSigner {
-  return createMessageSigner({ privateKey: generateNodeKeyPair().privateKeyPem, clusterId })
+function createSigner(privateKey = generateNodeKeyPair().privateKeyPem): MessageSigner {
+  return createMessageSigner({ privateKey, clusterId })
 }
 
 /** Returns the last two octets of an IPv4 address. */
@@ -122,7 +121,8 @@ function signRecords(signer: MessageSigner, own: readonly LocalRecord[]): DeltaM
   return { kind: 'delta', signedDigest, from: 0, through: version, ageMs: 0, records }
 }
 
-const signer = createSigner()
+const { privateKeyPem } = generateNodeKeyPair()
+const signer = createSigner(privateKeyPem)
 const endpoint = { address: address as Ip, port: GOSSIP_PORT }
 const engine = new GossipEngine({
   // Only the daemon under test verifies signatures.
@@ -160,13 +160,12 @@ for (let index = 0; index < nodes; index++) {
   handle({ kind: 'received', from: peer.node, endpoint: at, messages })
 }
 
-const ctx = withHealth({ clock, random, log, scope: new Scope(console.error) })
-const { ring: keys } = await loadClusterKeys(ctx, keyFile)
-if (keys === undefined) throw new Error('the key file is missing')
+const ctx = { clock, random, log }
+const keys = new KeyRing(await readKeyFile(keyFile))
 const ignore = () => undefined
 transport = await GossipTransport.open(ctx, {
   listen: endpoint,
-  node: signer.node,
+  identity: new TlsIdentity(privateKeyPem, clusterId),
   clusterId,
   keys,
   datagramBytes: 1232,

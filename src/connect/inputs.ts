@@ -6,7 +6,7 @@ import type { BackendRecord } from '../model/backend.ts'
 import type { BackendRow, NodeRow, ServiceRow } from '../model/cluster-view.ts'
 import type { IngressView } from '../model/ingress.ts'
 import type { Ip } from '../model/ip.ts'
-import type { NodeId } from '../model/node.ts'
+import type { NodeId, RpcRequest } from '../model/node.ts'
 import type { Protocol } from '../model/port.ts'
 import type { Task, UnresolvedBackend } from '../model/task.ts'
 import type { Service } from '../model/vip.ts'
@@ -70,7 +70,7 @@ export interface ConnectInputs {
   readonly lostServices: () => ReadonlyMap<string, { readonly tasks: readonly string[] }>
   /** Sends a read-only request to the nodes until `onAnswer` returns true. Answers are not validated. */
   readonly askAll: (
-    request: object,
+    request: RpcRequest,
     onAnswer: (host: string, answer: unknown) => boolean,
   ) => Promise<void>
   /** Returns the reason why this node does not see the rest of the cluster, if that is so. */
@@ -80,6 +80,6 @@ export interface ConnectInputs {
   /** Returns the address of a node's end of the VXLAN tunnel, with a TCP port that is open there. */
   readonly findTunnelEnd: (node: NodeId) => Destination | undefined
   /** Sends a read-only request to a node, which may be this one. The answer is not validated. */
-  readonly call: (node: NodeId, request: object) => Promise<unknown>
+  readonly call: (node: NodeId, request: RpcRequest) => Promise<unknown>
   readonly probe: (namespacePath: string | undefined, probe: Probe) => Promise<ProbeResult>
 }

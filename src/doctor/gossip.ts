@@ -1,11 +1,10 @@
 /** The checks of `navstar doctor` that verify whether this host can join a gossip cluster. */
 import { constants, existsSync } from 'node:fs'
-import { access, readFile, stat } from 'node:fs/promises'
+import { access, readFile } from 'node:fs/promises'
 import { networkInterfaces } from 'node:os'
 import { dirname } from 'node:path'
 import type { GossipView } from '../api/routes/nodes.ts'
 import { errorMessageOf } from '../base/errors.ts'
-import { checkFileMode } from '../base/files.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { checkConfiguredCertificate, readKeyFile } from '../gossip/gossip.ts'
 import type { Endpoint } from '../model/endpoint.ts'

@@ -7,7 +7,6 @@ import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { REQUEST_PREFIX } from '../../src/gossip/admission/protocol.ts'
 import {
-  createKeyFile,
   formatJoinToken,
   issueNodeCertificate,
   type JoinToken,
@@ -37,7 +36,11 @@ function issue(lifetimeMs = HOUR_MS, node = issuer, from = store): Promise<JoinT
   const seeds = [{ host: LOOPBACK, port: port(seedOf(node).port) }]
   return from.issue(
     { clusterId: 'blue', seeds },
-    { nowMs: Date.now(), expiresMs: Date.now() + lifetimeMs },
+    {
+      nowMs: Date.now(),
+      expiresMs: Date.now() + lifetimeMs,
+      keyId: [...node.gossip.secrets.snapshot.rows.keys()].join(),
+    },
   )
 }
 
@@ -55,7 +58,6 @@ describe('a join token', () => {
   test('yields the current keys, and neither they nor the secret appear on the wire', async () => {
     const token = await issue()
     const keyFile = join(nodes.directory, 'keys.json')
-    await createKeyFile(keyFile)
     let wire = ''
     const relay = createServer((client) => {
       const server = connect(seedOf(issuer).port, LOOPBACK)

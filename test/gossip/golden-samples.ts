@@ -7,7 +7,7 @@ import { DigestTree } from '../../src/gossip/engine/replication/digest-tree.ts'
 import { CompactRecord, NodeRecordSet } from '../../src/gossip/engine/replication/record-set.ts'
 import {
   createClusterKey,
-  createDerivers,
+  createDeriver,
   formatKeyFile,
 } from '../../src/gossip/identity/keyring.ts'
 import {
@@ -16,7 +16,6 @@ import {
   signCertificate,
 } from '../../src/gossip/identity/signer.ts'
 import { deriveSessionKey, PacketCipher } from '../../src/gossip/transport/aead.ts'
-import { encodeFrameLength } from '../../src/gossip/transport/framing.ts'
 import { encodeChallenge, encodeChallengeResponse } from '../../src/gossip/transport/handshake.ts'
 import {
   encodeCertificatePayload,
@@ -54,6 +53,7 @@ export const signer = createMessageSigner({
   clusterId: CLUSTER_ID,
   caKeys: [exportPublicKey(createPublicKey(caPrivateKey))],
   certificate: signCertificate({ caPrivateKey, clusterId: CLUSTER_ID, node }),
+  proveKey: () => new Uint8Array(16).fill(8),
 })
 
 const records = [
@@ -169,7 +169,11 @@ export const MESSAGE_SAMPLES: readonly Message[] = [
 ]
 
 const key = createClusterKey(Buffer.alloc(32, 3))
-export const KEYS = createKeyRingSnapshot([createClusterKey(Buffer.alloc(32, 4)), key], key)
+export const KEYS = {
+  keys: [key, createClusterKey(Buffer.alloc(32, 4))],
+  members: [node],
+  removed: [{ id: PEER, host: '10.0.0.2', hostname: 'host2' }],
+} as const
 const session = Buffer.alloc(16, 5)
 const random = Buffer.alloc(16, 6)
 export const subkey = deriveSessionKey(key, session)
@@ -179,7 +183,6 @@ export const PACKET_SAMPLES = [
   { type: 'messages', content: encodeMessages([{ kind: 'hint' }]) },
   { type: 'challenge', content: encodeChallenge({ random, session }) },
   { type: 'response', content: encodeChallengeResponse({ random, freshFrom: 2 ** 32 + 9 }) },
-  { type: 'open-stream', content: new Uint8Array() },
 ] as const
 
 /** Encodes all samples. Binary values are returned as hex. */
@@ -194,8 +197,7 @@ export function encodeSamples() {
     signed: SIGNED_SAMPLES.map((message) => hex(signedBytes(message, CLUSTER_ID))),
     certified: hex(encodeCertificatePayload(node, CLUSTER_ID)),
     packets: packets.map(hex),
-    framePrefixes: packets.map((packet) => hex(encodeFrameLength(packet))),
     keyFile: formatKeyFile(KEYS),
-    secrets: [...createDerivers(KEYS).values()].map((secret) => hex(secret.derive(derivation))),
+    secrets: KEYS.keys.map((each) => hex(createDeriver(each).derive(derivation))),
   }
 }

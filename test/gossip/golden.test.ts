@@ -2,6 +2,7 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { inflateRawSync } from 'node:zlib'
+import * as v from 'valibot'
 import { expect, test, vi } from 'vitest'
 import { NavstarError } from '../../src/base/errors.ts'
 import { Table } from '../../src/base/table.ts'
@@ -55,7 +56,7 @@ test('decodes every message and verifies its signature', () => {
 test('opens every type of sealed packet', () => {
   for (const [index, { type, content }] of PACKET_SAMPLES.entries()) {
     const packet = fromHex(golden.samples.packets[index])
-    const header = { type, key: KEYS.sending.number, counter: 2 ** 32 + index }
+    const header = { type, key: KEYS.keys[0].number, counter: 2 ** 32 + index }
     expect(parsePacketHeader(packet)).toMatchObject(header)
     const opened = { sender: golden.samples.node, port: 62_501, content: Buffer.from(content) }
     expect(sealer.open(packet, subkey)).toEqual(opened)
@@ -63,9 +64,9 @@ test('opens every type of sealed packet', () => {
 })
 
 test('parses the key file', () => {
-  const { keys, sending } = parseKeyFile(golden.samples.keyFile, 'keys.json')
+  const { keys = [], ...rotation } = parseKeyFile(golden.samples.keyFile) ?? {}
   expect(keys.map(({ id }) => id)).toEqual(KEYS.keys.map(({ id }) => id))
-  expect(sending.id).toBe(KEYS.sending.id)
+  expect(rotation).toEqual({ members: KEYS.members, removed: KEYS.removed })
 })
 
 test('writes the state files byte for byte', async () => {
@@ -96,8 +97,12 @@ test('exchanges RPC requests, results and errors as deflated JSON', async () => 
   const members = new Table<NodeId, Member>()
   members.update([[PEER, { endpoint: aliveMessage.endpoint } as Member]])
   const sent: Extract<Message, { body: unknown }>[] = []
-  const rpc = new RpcEndpoint(members, new VirtualClock(), (_, message) => {
-    if ('body' in message) sent.push(message)
+  const rpc = new RpcEndpoint(testContext(new VirtualClock()), {
+    self: signer.node,
+    members,
+    send: (_, message) => {
+      if ('body' in message) sent.push(message)
+    },
   })
   // The deflated bytes depend on the version of zlib, so only the JSON is compared.
   const inflate = (body = '') => inflateRawSync(fromHex(body)).toString()
@@ -113,10 +118,10 @@ test('exchanges RPC requests, results and errors as deflated JSON', async () => 
   expect(lastSent()).toBe(inflate(golden.rpc.request))
 
   const request = { kind: 'request', sequence: 1, body: fromHex(golden.rpc.request) } as const
-  rpc.handle((body) => body)
+  rpc.define('echo', v.unknown(), (body) => body)
   rpc.receive(PEER, [request])
   await vi.waitFor(() => expect(lastSent()).toBe(inflate(golden.rpc.value)))
-  rpc.handle(() => {
+  rpc.define('echo', v.unknown(), () => {
     throw new NavstarError('UNEXPECTED', { attempt: 'echo', message: 'failed' })
   })
   rpc.receive(PEER, [request])

@@ -1,4 +1,5 @@
 /** Fixed JSON. Old and new daemons must agree on it. */
+
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
@@ -7,6 +8,7 @@ import { DrainStore } from '../../src/monitor/monitor.ts'
 import { decodeSummary } from '../../src/monitor/node-summary.ts'
 import { Aggregator } from '../../src/monitor/traffic/aggregate.ts'
 import { testContext } from '../context.ts'
+import { localRpc } from '../gossip/local-rpc.ts'
 import { nodeId } from '../l4lb/records.ts'
 
 const DRAINS =
@@ -60,9 +62,9 @@ test('a traffic query and its response keep their formats', async () => {
     sent.push(JSON.stringify(request))
     return JSON.parse(RESPONSE)
   }
-  const peers = { self: nodeId(1), rpc: { call, handle: () => undefined } }
-  const aggregation = new Aggregator(peers, seededRandom(1), async () => new Map())
-  const response = await aggregation.handleQuery({ ...JSON.parse(REQUEST), others: [nodeId(2)] })
+  const { define, call: callSelf } = localRpc(nodeId(1))
+  new Aggregator({ self: nodeId(1), rpc: { call, define } }, seededRandom(1), async () => new Map())
+  const response = await callSelf(nodeId(1), { ...JSON.parse(REQUEST), others: [nodeId(2)] }, 1000)
   expect(sent).toEqual([REQUEST])
   expect(JSON.stringify(response)).toBe(RESPONSE)
 })

@@ -20,7 +20,7 @@ it.each([
 ])('a node evaluates its clock when %s', async (_, offsetsMs, problem) => {
   const clock = new VirtualClock()
   const call = async (node: string) => clock.wallMs() + Number(offsetsMs[Number(node) - 1])
-  const check = new SkewDetector({ call, handle: () => undefined }, clock, seededRandom(1))
+  const check = new SkewDetector({ call, define: () => undefined }, clock, seededRandom(1))
   await check.check(offsetsMs.map((_, index) => nodeId(index + 1)))
   expect(check.problem).toBe(problem)
 })

@@ -8,7 +8,7 @@ import { silentLog } from '../../src/base/log.ts'
 import { seededRandom } from '../../src/base/random.ts'
 import { Table } from '../../src/base/table.ts'
 import type { BackendRecord } from '../../src/model/backend.ts'
-import type { MemberState, NodeId, OrderHandler } from '../../src/model/node.ts'
+import type { MemberState, NodeId } from '../../src/model/node.ts'
 import { type LocalRecord, localIdOf, RECORD_KINDS, toRecordId } from '../../src/model/record.ts'
 import { taskKeyOf } from '../../src/model/task.ts'
 import { formatEndpoint } from '../../src/model/vip.ts'
@@ -16,6 +16,7 @@ import { ClusterMonitor } from '../../src/monitor/collector.ts'
 import { serveDrains } from '../../src/monitor/drain-requests.ts'
 import type { MonitorGossip, MonitorL4lb } from '../../src/monitor/inputs.ts'
 import { encodeSummary, type NodeSummary, StatusPublisher } from '../../src/monitor/node-summary.ts'
+import { localRpc } from '../gossip/local-rpc.ts'
 import { ip, nodeId, port, record, vip } from '../l4lb/records.ts'
 
 const hostIp = (host: number) => ip(`10.0.${host >> 8}.${host & 255}`)
@@ -40,7 +41,6 @@ export class Scene {
       this.turn(host, 'alive')
       this.publishSummary(host, {})
     }
-    const orderHandlers = new Map<string, OrderHandler>()
     this.monitor = new ClusterMonitor(
       withHealth({ clock, log: silentLog, random: seededRandom(1) }),
       {
@@ -53,17 +53,7 @@ export class Scene {
           records: this.#records,
           isIsolated: () => this.isIsolated,
           isHostBusy: () => false,
-          rpc: { call: async () => ({}), handle: () => undefined },
-          orders: {
-            send: async (node, order) =>
-              node === nodeId(1)
-                ? orderHandlers.get(order.kind)?.(order, {
-                    node,
-                    address: undefined,
-                  })
-                : {},
-            handle: (kind, handler) => void orderHandlers.set(kind, handler),
-          },
+          rpc: localRpc(nodeId(1), async () => ({})),
         },
         l4lb: {
           backends: this.#backends,

@@ -1,5 +1,6 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
+import { silentLog } from '../../src/base/log.ts'
 import { seededRandom } from '../../src/base/random.ts'
 import { Table } from '../../src/base/table.ts'
 import { RpcEndpoint } from '../../src/gossip/rpc.ts'
@@ -98,18 +99,23 @@ describe('a traffic query to 1,100 nodes', () => {
     const all = new Map<NodeId | undefined, RpcEndpoint>()
     const sent = new Map<NodeId, number>()
     const [first] = ids.map((self) => {
-      const rpc = new RpcEndpoint(members, clock, ({ node }, message) => {
-        sent.set(self, (sent.get(self) ?? 0) + 1)
-        all.get(node)?.receive(self, [message])
-      })
+      const rpc = new RpcEndpoint(
+        { clock, log: silentLog },
+        {
+          self,
+          members,
+          send: ({ node }, message) => {
+            sent.set(self, (sent.get(self) ?? 0) + 1)
+            all.get(node)?.receive(self, [message])
+          },
+        },
+      )
       if (!isDeaf(self)) all.set(self, rpc)
-      const survey = new Aggregator(
+      return new Aggregator(
         { self, rpc },
         seededRandom(1),
         async () => new Map([['web', { requests: 1 }]]),
       )
-      rpc.handle((question) => survey.handleQuery(question))
-      return survey
     })
     const asked = first?.query({ topic: 'services', subject: '' }, ids.slice(1))
     await clock.advance(3_000)

@@ -83,8 +83,6 @@ function textOf(signedMessage: SignedMessage): string {
       return `suspect ${signedMessage.subject} ${signedMessage.incarnation} ${signedMessage.reporter}`
     case 'eviction':
       return `eviction ${signedMessage.subject} ${signedMessage.incarnation} ${signedMessage.issuer}`
-    case 'order':
-      return `order ${signedMessage.issuer} ${signedMessage.receiver} ${signedMessage.nonce} ${signedMessage.body}`
     case 'digest':
       return `head ${signedMessage.node} ${signedMessage.version} ${signedMessage.tombstoneHorizon} ${signedMessage.bucketBits}`
   }

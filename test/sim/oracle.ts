@@ -41,9 +41,6 @@ export class Oracle {
       case 'digest':
         this.#newHeads.push(signedMessage)
         return
-      case 'order':
-        // Orders are not replicated, so they are no part of the state that the nodes must agree on.
-        return
     }
   }
 

@@ -44,7 +44,7 @@ export function createClusterKey(bytes: Uint8Array = randomBytes(KEY_BYTES)): Cl
   }
 }
 
-const nodeIdSchema = parsedString(parseNodeId)
+const nodeIdSchema: v.GenericSchema<string, NodeId> = parsedString(parseNodeId)
 const nameSchema = v.optional(v.pipe(v.string(), v.regex(/^[\w.:-]{1,64}$/)))
 export const keySchema = v.pipe(
   v.string(),

@@ -34,8 +34,12 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
   const records: Gossip['records'] = new Table()
   records.replace(new Map())
   return {
-    rpc: new RpcEndpoint(new Table(), systemClock, () => undefined),
-    orders: { send: async () => undefined, handle: () => undefined },
+    rpc: new RpcEndpoint(
+      { clock: systemClock, log: silentLog },
+      { self: SELF, members: new Table(), send: () => undefined },
+    ),
+    lastRotation: { members: [], removed: [] },
+    rotateKey: async () => [],
     evictions: new RecentEvictions(systemClock, new Table()),
     certificates: new CertificateProblems(
       { clock: systemClock, log: silentLog },

@@ -1,66 +1,102 @@
+import { chmodSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import {
   createClusterKey,
+  createKeyFile,
   formatKeyFile,
-  parseKeyFile,
+  KeyRing,
+  readKeyFile,
+  rotatedKeysPathOf,
 } from '../../../src/gossip/identity/keyring.ts'
+import type { NodeId } from '../../../src/model/node.ts'
+import { testContext, testDirectory } from '../../context.ts'
 
-const FIRST = Buffer.alloc(32, 1).toString('base64')
-const SECOND = Buffer.alloc(32, 2).toString('base64')
-const FIRST_ID = createClusterKey(Buffer.alloc(32, 1)).id
+const SECRET = Buffer.alloc(32, 1).toString('base64')
+const [KEPT, REMOVED, OTHER] = ['a', 'b', 'c'].map((digit) => digit.repeat(32)) as [
+  NodeId,
+  NodeId,
+  NodeId,
+]
+const ROTATION = { members: [KEPT], removed: [{ id: REMOVED }] }
 
 describe('a key file', () => {
   test('identifies its keys by a hash', () => {
     // python3: hashlib.sha256(b'navstar key id' + b'\1' * 32).hexdigest()[:8]
-    expect(FIRST_ID).toBe('0e787629')
-  })
-
-  test('survives a round trip', () => {
-    const keys = [
-      createClusterKey(Buffer.alloc(32, 1)),
-      createClusterKey(Buffer.alloc(32, 2)),
-    ] as const
-    const text = formatKeyFile(createKeyRingSnapshot(keys, keys[1]))
-    const parsed = parseKeyFile(text, 'keys.json')
-    expect(parsed.sending.id).toBe(keys[1].id)
-    expect(parsed.keys.map(({ id }) => id)).toEqual(keys.map(({ id }) => id))
-    expect(parsed.find(keys[0].number)?.secret.export()).toEqual(Buffer.alloc(32, 1))
-    expect(parsed.find(7)).toBeUndefined()
-    expect(formatKeyFile(parsed)).toBe(text)
+    expect(createClusterKey(Buffer.alloc(32, 1)).id).toBe('0e787629')
   })
 
   test.each([
-    ['', 'not a JSON object'],
-    [FIRST, 'not a JSON object'],
-    ['[]', 'not a JSON object'],
-    [JSON.stringify({ use: FIRST_ID, keys: [] }), 'list of 1 to 16 keys'],
-    [JSON.stringify({ use: FIRST_ID, keys: [FIRST, 'AAAA'] }), 'key 2 is not'],
-    [JSON.stringify({ use: FIRST_ID, keys: [FIRST.replace('=', '')] }), 'key 1 is not'],
-    [JSON.stringify({ use: FIRST_ID, keys: [7] }), 'key 1 is not'],
-    [JSON.stringify({ use: FIRST_ID, keys: [FIRST, FIRST] }), 'twice'],
-    [JSON.stringify({ use: FIRST_ID, keys: [SECOND] }), '"use" must be'],
-    [JSON.stringify({ keys: [FIRST] }), '"use" must be'],
-    [JSON.stringify({ use: FIRST_ID, keys: [FIRST], used: 1 }), 'unknown field "used"'],
-  ])('%j is invalid', (text, message) => {
-    const parse = () => parseKeyFile(text, '/etc/keys.json')
-    expect(parse).toThrow(expect.objectContaining({ code: 'KEYRING_INVALID' }))
-    expect(parse).toThrow(message)
-    expect(parse).toThrow('/etc/keys.json')
+    '',
+    SECRET,
+    '[]',
+    '{"keys":[]}',
+    `{"keys":["${SECRET}","AAAA"]}`,
+    `{"keys":["${SECRET}"`,
+  ])('%j is invalid, and the error shows no key', async (text) => {
+    const path = join(testDirectory(), 'keys.json')
+    writeFileSync(path, text, { mode: 0o600 })
+    const { code, message } = await readKeyFile(path).catch((error) => error)
+    expect([code, message.includes(path), message.includes(SECRET.slice(0, 4))]).toEqual([
+      'KEYRING_INVALID',
+      true,
+      false,
+    ])
   })
 
-  test('is not written with more keys than can be parsed', () => {
-    const keys = Array.from({ length: 17 }, (_, byte) => createClusterKey(Buffer.alloc(32, byte)))
-    const [first] = keys
-    if (first === undefined) throw new Error('there are 17')
-    expect(() => formatKeyFile(createKeyRingSnapshot(keys, first))).toThrow('more than 16 keys')
-    expect(
-      parseKeyFile(formatKeyFile(createKeyRingSnapshot(keys.slice(0, 16), first)), 'k').keys,
-    ).toHaveLength(16)
+  test('is created once, and refused if others can read it', async () => {
+    const path = join(testDirectory(), 'keys.json')
+    await createKeyFile(path)
+    const first = formatKeyFile(await readKeyFile(path))
+    await createKeyFile(path)
+    expect(formatKeyFile(await readKeyFile(path))).toBe(first)
+    chmodSync(path, 0o644)
+    await expect(readKeyFile(path)).rejects.toThrow('chmod')
+  })
+})
+
+describe('after a rotation', () => {
+  async function rotate() {
+    const ctx = testContext()
+    const paths = {
+      keyFile: join(testDirectory(), 'keys.json'),
+      stateDirectory: ctx.stateDirectory,
+    }
+    await createKeyFile(paths.keyFile)
+    const ring = await KeyRing.load(ctx, paths)
+    const oldProof = ring.proveKey(OTHER)
+    ring.rotate(createClusterKey(), ROTATION)
+    const restart = async () => (await KeyRing.load(ctx, paths)).current.id
+    return { ctx, paths, ring, oldProof, restart }
+  }
+
+  test('a member is listed or proves the new key', async () => {
+    const { ring, oldProof } = await rotate()
+    expect(ring.isRevoked(KEPT, oldProof)).toBe(false)
+    expect(ring.isRevoked(OTHER, oldProof)).toBe(true)
+    expect(ring.isRevoked(OTHER, ring.proveKey(KEPT))).toBe(true)
+    expect(ring.isRevoked(OTHER, ring.proveKey(OTHER))).toBe(false)
+    expect(ring.isRevoked(REMOVED, ring.proveKey(REMOVED))).toBe(true)
   })
 
-  test('shows no key in its errors', () => {
-    expect(() => parseKeyFile(`{"keys": ["${FIRST}"`, 'keys.json')).toThrow(
-      expect.objectContaining({ message: expect.not.stringContaining(FIRST.slice(0, 4)) }),
-    )
+  test('a restart keeps the new key, unless the key file has another one', async () => {
+    const { paths, ring, restart } = await rotate()
+    expect(await restart()).toBe(ring.current.id)
+    const key = createClusterKey()
+    writeFileSync(paths.keyFile, formatKeyFile({ keys: [key, ...ring.file.keys] }))
+    expect(await restart()).toBe(key.id)
+  })
+
+  test('a peer that drops the history cannot bring back the key file’s key', async () => {
+    const { ring, restart } = await rotate()
+    ring.adopt({ keys: [createClusterKey(), ring.current], ...ROTATION })
+    expect(await restart()).toBe(ring.current.id)
+  })
+
+  test('the loss of the new key is reported', async () => {
+    const { ctx, ring, restart } = await rotate()
+    writeFileSync(rotatedKeysPathOf(ctx.stateDirectory), '{')
+    expect(await restart()).toBe(ring.file.keys[1]?.id)
+    expect(ctx.state.losses()).toMatchObject([{ code: 'STATE_FILE_LOST' }])
   })
 })

@@ -41,6 +41,7 @@ function aliveMessageOf({
     incarnation,
     isLeaving: false,
     certificate,
+    keyProof: new Uint8Array(16),
   }
 }
 

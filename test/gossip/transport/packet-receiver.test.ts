@@ -1,5 +1,5 @@
 import { beforeEach, describe, expect, test } from 'vitest'
-import { type ClusterKey, createKeyRingSnapshot } from '../../../src/gossip/identity/keyring.ts'
+import { type ClusterKey, KeyRing } from '../../../src/gossip/identity/keyring.ts'
 import { deriveSessionKey, PacketCipher } from '../../../src/gossip/transport/aead.ts'
 import {
   encodeChallenge,
@@ -185,10 +185,6 @@ describe('a packet', () => {
     expect(textsOf(receive(altered))).toBe('forged')
     // A forged packet does not consume its counter.
     expect(textsOf(receive(packet))).toEqual(['a'])
-  })
-
-  test('that opens a stream is rejected as a datagram', () => {
-    expect(textsOf(receive(sessionOf(PEER).seal('open-stream', Buffer.alloc(0), 0)))).toBe('junk')
   })
 
   test('with a challenge is returned together with its sender', () => {

@@ -4,7 +4,9 @@ import { type Log, silentLog } from '../../../src/base/log.ts'
 import { seededRandom } from '../../../src/base/random.ts'
 import type { Channel, Recipient } from '../../../src/gossip/engine/effects.ts'
 import { type ClusterKey, createClusterKey, KeyRing } from '../../../src/gossip/identity/keyring.ts'
+import { generateNodeKeyPair } from '../../../src/gossip/identity/signer.ts'
 import type { TransportOptions } from '../../../src/gossip/transport/context.ts'
+import { TlsIdentity } from '../../../src/gossip/transport/tls.ts'
 import { GossipTransport } from '../../../src/gossip/transport/transport.ts'
 import type { DeltaMessage, Message, Ping } from '../../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
@@ -56,7 +58,7 @@ export async function startTransport(
   const ctx = { clock, random: seededRandom(node), log }
   const transport = await GossipTransport.open(ctx, {
     listen: { address: LOOPBACK, port: 0 },
-    node: id,
+    identity: identityOf(node, choice.clusterId),
     clusterId: 'blue',
     keys: new KeyRing({ keys: [KEY] }),
     datagramBytes: 1400,
@@ -94,8 +96,17 @@ export async function closeAll(): Promise<void> {
   await Promise.allSettled(open.splice(0).map((transport) => transport.close()))
 }
 
+const privateKeys = new Map<number, string>()
+
+/** Returns an identity whose key depends only on `node`. */
+export function identityOf(node: number, clusterId = 'blue'): TlsIdentity {
+  const pem = privateKeys.get(node) ?? generateNodeKeyPair().privateKeyPem
+  privateKeys.set(node, pem)
+  return new TlsIdentity(pem, clusterId)
+}
+
 export function nodeId(node: number): NodeId {
-  return node.toString(16).padStart(32, '0') as NodeId
+  return identityOf(node).node
 }
 
 export function ping(sequence: number): Ping {
@@ -106,7 +117,7 @@ export function ping(sequence: number): Ping {
 export function delta(bytes: number): DeltaMessage {
   const signedDigest = {
     kind: 'digest',
-    node: nodeId(1),
+    node: 'ab'.repeat(16) as NodeId,
     version: 2,
     tombstoneHorizon: 1,
     bucketBits: 0,

@@ -2,13 +2,17 @@ import { once } from 'node:events'
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 import { afterEach, describe, expect, test } from 'vitest'
 import type { Recipient } from '../../../src/gossip/engine/effects.ts'
+import { KeyRing } from '../../../src/gossip/identity/keyring.ts'
 import { MAX_TCP_HANDSHAKES_PER_ADDRESS } from '../../../src/gossip/transport/tcp-server.ts'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
 import {
   closeAll,
   delta,
+  identityOf,
+  KEY,
   LOOPBACK,
   nodeId,
+  OTHER_KEY,
   ping,
   startTransport,
   until,
@@ -82,7 +86,6 @@ describe('a stream', () => {
     const replay = await connectTo(right.endpoint)
     replay.write(recording)
     await once(replay, 'close')
-    expect(right.rejected.get('stray')).toBe(1)
     expect(right.sequences()).toEqual([1])
   })
 
@@ -101,18 +104,14 @@ describe('a stream', () => {
       outgoing.on('error', () => undefined)
       closing.push(() => outgoing.destroy())
       outgoing.on('close', () => socket.destroy())
-      let passed = 0
       socket.on('data', (chunk: Buffer) => {
-        // Flip a bit after the handshake, in the ciphertext of the first frame.
-        for (let index = 0; index < chunk.length; index++)
-          if (passed + index === 70 + 94 + 4 + 40) chunk[index] = (chunk[index] ?? 0) ^ 1
-        passed += chunk.length
+        // Only the frame with the messages is this large.
+        if (chunk.length > 2000) chunk[1500] = (chunk[1500] ?? 0) ^ 1
         outgoing.write(chunk)
       })
       outgoing.pipe(socket)
     })
-    left.send({ node: right.node, endpoint: relay.endpoint }, 'stream', [ping(1), ping(2)])
-    await until(() => right.rejected.get('forged') === 1)
+    left.send({ node: right.node, endpoint: relay.endpoint }, 'stream', [ping(1), delta(4000)])
     await until(() => left.unreachable.length === 1)
     expect(right.received).toEqual([])
   })
@@ -141,7 +140,7 @@ describe('a stream', () => {
     await until(() => back.sequences().length === 1)
   })
 
-  test('to a peer that never sends a challenge fails after a second', async () => {
+  test('to a peer that never answers the handshake fails after a second', async () => {
     const left = await startTransport(1)
     const silent = await serve(() => undefined)
     const startMs = performance.now()
@@ -154,26 +153,19 @@ describe('a stream', () => {
   test('to a peer that never reads drops the oldest frames and reports that once', async () => {
     const [left, right] = [await startTransport(1), await startTransport(2)]
     const proven = Promise.withResolvers<Socket>()
-    let isLate = false
     // Pass the handshake through, then stop reading until the test resumes.
     const lazy = await serve((socket) => {
       const outgoing = connect(right.endpoint.port, right.endpoint.address)
       outgoing.on('error', () => undefined)
       closing.push(() => outgoing.destroy())
       outgoing.pipe(socket)
-      let passed = 0
-      socket.on('data', (chunk: Buffer) => {
-        passed += chunk.length
-        outgoing.write(chunk)
-        if (passed < 170 || isLate) return
-        isLate = true
-        socket.pause()
-        proven.resolve(socket)
-      })
+      socket.on('data', (chunk: Buffer) => outgoing.write(chunk))
+      proven.resolve(socket)
     })
     const to = { node: right.node, endpoint: lazy.endpoint }
     left.send(to, 'stream', [ping(1)])
-    await proven.promise
+    await until(() => right.sequences().length === 1)
+    ;(await proven.promise).pause()
     for (let count = 0; count < 60; count++) left.send(to, 'stream', [delta(500_000)])
     await until(() => (left.dropped.get('queue-full') ?? 0) > 0)
     expect(left.unreachable).toEqual([to])
@@ -187,12 +179,64 @@ describe('a stream', () => {
   })
 })
 
+describe('a peer', () => {
+  test.each([
+    ['another key', { keys: new KeyRing({ keys: [OTHER_KEY] }) }, 'unknown-key'],
+    ['another cluster id', { clusterId: 'green' }, 'forged'],
+    [
+      'the key’s number alone',
+      { keys: new KeyRing({ keys: [{ ...OTHER_KEY, number: KEY.number }] }) },
+      'forged',
+    ],
+  ])('with %s neither sends nor receives', async (_name, options, reason) => {
+    const [left, right] = [await startTransport(1, options), await startTransport(2)]
+    left.send(right.destination, 'stream', [ping(1)])
+    right.send(left.destination, 'stream', [ping(2)])
+    await until(() => left.unreachable.length + right.unreachable.length === 2)
+    expect(right.rejected.get(reason)).toBe(1)
+    expect([...left.received, ...right.received]).toEqual([])
+  })
+
+  test('cannot relay the hello that a member has sent to it', async () => {
+    const [left, right, thief] = [await startTransport(1), await startTransport(2), identityOf(3)]
+    const hello = Promise.withResolvers<Buffer>()
+    const { endpoint } = await serve((socket) => thief.accept(socket).once('data', hello.resolve))
+    left.send({ endpoint }, 'stream', [ping(1)])
+    const stream = thief.connect(right.endpoint, undefined)
+    stream.resume().write(await hello.promise)
+    await until(() => stream.destroyed)
+    expect([...right.rejected]).toEqual([['forged', 1]])
+  })
+
+  test('gets no message for reflecting a hello', async () => {
+    const left = await startTransport(1)
+    const frames: Buffer[] = []
+    const { endpoint } = await serve((socket) => {
+      const stream = identityOf(3).accept(socket)
+      stream.on('data', (chunk: Buffer) => frames.push(chunk) && stream.write(chunk))
+    })
+    left.send({ endpoint }, 'stream', [ping(1)])
+    await until(() => left.unreachable.length === 1)
+    expect([frames.length, left.rejected.get('forged')]).toEqual([1, 1])
+  })
+
+  test('is cut off on its open stream by a rotation', async () => {
+    const keys = new KeyRing({ keys: [KEY] })
+    const [left, right] = [await startTransport(1), await startTransport(2, { keys })]
+    left.send(right.destination, 'stream', [ping(1)])
+    await until(() => right.sequences().length === 1)
+    keys.rotate(OTHER_KEY, { members: [right.node], removed: [] })
+    for (const channel of ['stream', 'datagram'] as const)
+      left.send(right.destination, channel, [ping(2)])
+    await until(() => right.rejected.get('former-key') === 2)
+    expect(right.sequences()).toEqual([1])
+  })
+})
+
 describe('unauthenticated connections', () => {
   test.each([
-    ['no frame of ours', Buffer.from('GET / HTTP/1.1\r\nHost: navstar\r\n\r\n'), 'too-large'],
-    ['a huge frame', Buffer.from([0x7f, 0xff, 0xff, 0xff]), 'too-large'],
-    ['an empty frame', Buffer.from([0, 0, 0, 0]), 'junk'],
-    ['junk', Buffer.concat([Buffer.from([0, 0, 0, 100]), Buffer.alloc(100)]), 'junk'],
+    ['another protocol', Buffer.from('GET / HTTP/1.1\r\nHost: navstar\r\n\r\n'), 'junk'],
+    ['zeros', Buffer.alloc(100), 'junk'],
   ])('are closed immediately for %s', async (_name, bytes, reason) => {
     const right = await startTransport(2)
     const socket = await connectTo(right.endpoint)
@@ -205,7 +249,7 @@ describe('unauthenticated connections', () => {
     const right = await startTransport(2)
     const silent = await connectTo(right.endpoint)
     const slow = await connectTo(right.endpoint)
-    slow.write(Buffer.from([0, 0]))
+    slow.write(Buffer.from([22, 3]))
     await Promise.all([once(silent, 'close'), once(slow, 'close')])
     expect(right.rejected.get('timeout')).toBe(2)
   })

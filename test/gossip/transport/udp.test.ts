@@ -4,10 +4,10 @@ import { expect, test } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { seededRandom } from '../../../src/base/random.ts'
-import { createKeyRingSnapshot } from '../../../src/gossip/identity/keyring.ts'
+import { KeyRing } from '../../../src/gossip/identity/keyring.ts'
 import { TransportContext } from '../../../src/gossip/transport/context.ts'
 import { DatagramChannel, MAX_QUEUED_DATAGRAMS } from '../../../src/gossip/transport/udp.ts'
-import { KEY, LOOPBACK, nodeId } from './running-transport.ts'
+import { identityOf, KEY, LOOPBACK } from './running-transport.ts'
 
 /** A fake socket whose send queue never drains, since a loopback socket is never full. */
 class FullSocket extends EventEmitter {
@@ -28,7 +28,7 @@ test('datagrams beyond the queue of a full socket are dropped and counted', () =
   const listen = { address: LOOPBACK, port: 1 }
   const options = {
     listen,
-    node: nodeId(1),
+    identity: identityOf(1),
     clusterId: 'blue',
     keys: new KeyRing({ keys: [KEY] }),
     datagramBytes: 1400,

@@ -2,7 +2,7 @@ import { describe, expect, test, vi } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import { seededRandom } from '../../../src/base/random.ts'
 import { Table } from '../../../src/base/table.ts'
-import { createClusterKey, createDerivers } from '../../../src/gossip/identity/keyring.ts'
+import { createClusterKey, createDeriver } from '../../../src/gossip/identity/keyring.ts'
 import { parseCidr } from '../../../src/model/cidr.ts'
 import type { Network, NetworkName, NetworkSpec } from '../../../src/model/network.ts'
 import { countSubnets } from '../../../src/model/network.ts'
@@ -45,7 +45,7 @@ function trustWith(keyBytes: readonly number[], given: Partial<CatalogTrust> = {
 
 function secretsOf(keyBytes: readonly number[]) {
   const keys = keyBytes.map((byte) => createClusterKey(Buffer.alloc(32, byte)))
-  return keys[0] ? createDerivers(createKeyRingSnapshot(keys, keys[0])) : new Map()
+  return new Map(keys.map((key, index) => [key.id, { ...createDeriver(key), isUsed: index === 0 }]))
 }
 
 async function start(tree: MemoryTree, given: Overrides = {}): Promise<Node> {

@@ -198,23 +198,17 @@ describe('the store’s node', () => {
 })
 
 describe('a member with the cluster key', () => {
-  test('cannot replay, alter or misattribute the request of another node', async () => {
+  test('cannot use the fencing token of another node, or one that it has replaced', async () => {
     const { nodes, a, b, c } = await startThree()
-    const sent = nodes.requests.at(-1) as { body: string; sequence: number }
-    const serve = async (message: object, { id }: StoreNode) =>
-      a.rpcHandlers.get('store')?.(message, { node: id })
-    const body = JSON.stringify({ kind: 'remove', path: 'vteps', version: 0 })
-    const refused = { code: 'ORDER_REFUSED' }
-    await expect(serve(sent, b)).rejects.toMatchObject(refused)
-    await expect(serve({ ...sent, body, sequence: 1000 }, b)).rejects.toMatchObject(refused)
-    await expect(serve(sent, c)).rejects.toMatchObject(refused)
-    expect(await b.store.read('vteps/1')).toEqual({ value: 'b', version: 1 })
-  })
-
-  test('cannot forge a response', async () => {
-    const { nodes, b } = await startThree()
-    nodes.forge = (response) => ({ ...(response as object), body: '{"version":0}' })
-    await expect(b.store.create('vteps/1', 'taken')).rejects.toThrow('not authentic')
+    const [open, sent] = ['store-open', 'store'].map((kind) =>
+      nodes.requests.findLast((each) => each.kind === kind),
+    )
+    const serve = async (request: typeof sent, { id, address }: StoreNode) =>
+      request && a.rpcHandlers.get(request.kind)?.(request, { node: id, address })
+    await expect(serve(sent, b)).resolves.toBeDefined()
+    await expect(serve(sent, c)).rejects.toThrow('fencing token')
+    await serve(open, b)
+    await expect(serve(sent, b)).rejects.toThrow('fencing token')
   })
 
   test('exhausts only its own quota, and reports that', async () => {

@@ -4,12 +4,13 @@
  */
 import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
+import * as v from 'valibot'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { createLog } from '../../../src/base/log.ts'
 import { StateWriter } from '../../../src/base/state-dir.ts'
 import { syncRows, Table } from '../../../src/base/table.ts'
 import type { Ip } from '../../../src/model/ip.ts'
-import type { Member, NodeId, OrderHandler } from '../../../src/model/node.ts'
+import type { Member, NodeId, RpcRequest, RpcSender } from '../../../src/model/node.ts'
 import {
   type ClusterRecord,
   type GossipRecordId,
@@ -23,7 +24,7 @@ import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
 import { nodeIdOf } from '../cluster.ts'
 
-type RpcHandler = Parameters<StoreGossip['rpc']['handleKind']>[1]
+type RpcHandler = (request: RpcRequest, sender: RpcSender) => unknown
 
 /** A host with its disk. Its member list and records survive a restart, as with gossip's journal. */
 export class StoreNode {
@@ -32,7 +33,6 @@ export class StoreNode {
   readonly members: Table<NodeId, Member> = new Table()
   readonly records: Table<GossipRecordId, ClusterRecord> = new Table()
   readonly rpcHandlers: Map<string, RpcHandler> = new Map()
-  readonly orderHandlers: Map<string, OrderHandler> = new Map()
   /** Nodes reach each other if they are on the same side. */
   side = 0
   running: { readonly store: ClusterStore; stop(): Promise<void> } | undefined
@@ -69,11 +69,8 @@ const STEP_MS = 50
 export class StoreNodes {
   readonly clock: VirtualClock = new VirtualClock()
   readonly directory: string = testDirectory()
-  /** All RPC requests so far, as an eavesdropper with the cluster key sees them. */
-  readonly requests: unknown[] = []
+  readonly requests: RpcRequest[] = []
   readonly logLines: string[] = []
-  /** Replaces RPC responses, as a holder of the cluster key can. */
-  forge: (response: unknown) => unknown = (response) => response
   clusterId = 'blue'
   readonly #nodes: StoreNode[] = []
 
@@ -153,15 +150,14 @@ export class StoreNodes {
       records: node.records,
       whenJoinSettled: Promise.resolve(),
       rpc: {
-        handleKind: (kind, handler) => void node.rpcHandlers.set(kind, handler),
+        define: (kind, schema, handler) =>
+          node.rpcHandlers.set(kind, (request, sender) =>
+            handler(v.parse(schema, request), sender),
+          ),
         call: async (id, request) => {
           this.requests.push(request)
-          return this.forge(await reach(id).rpcHandlers.get('store')?.(request, origin))
+          return reach(id).rpcHandlers.get(request.kind)?.(request, origin)
         },
-      },
-      orders: {
-        handle: (kind, handler) => void node.orderHandlers.set(kind, handler),
-        send: async (id, order) => reach(id).orderHandlers.get(order.kind)?.(order, origin),
       },
     }
   }

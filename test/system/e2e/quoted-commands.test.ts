@@ -196,7 +196,6 @@ async function openExample(): Promise<{ host: ClusterHost; values: Values }> {
     '--mtu': '1300',
     '--allow': 'web',
     'cluster certify --node': nodeId,
-    'cluster keys revoke NODE': 'ab'.repeat(16),
   }
   return { host, values }
 }

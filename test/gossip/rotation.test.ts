@@ -1,0 +1,165 @@
+/** Removes a node from a cluster of real gossip nodes, and lets it use everything that it still has. */
+import { copyFile, rm } from 'node:fs/promises'
+import { join } from 'node:path'
+import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
+import { JoinTokenStore, redeemJoinToken } from '../../src/gossip/gossip.ts'
+import { rotatedKeysPathOf } from '../../src/gossip/identity/keyring.ts'
+import { port } from '../l4lb/records.ts'
+import {
+  fact,
+  LOOPBACK,
+  type RunningNode,
+  RunningNodes,
+  recordsStoredBy,
+  seedOf,
+  startThree,
+} from './running-nodes.ts'
+
+const SOON = { timeout: 50_000, interval: 10 }
+
+let nodes: RunningNodes
+let a: RunningNode
+let b: RunningNode
+let thief: RunningNode
+
+const keyOf = ({ gossip }: RunningNode) => [...gossip.secrets.snapshot.rows.keys()].join()
+const idsOf = (all: readonly RunningNode[]) => all.map(({ gossip }) => gossip.self).sort()
+const remove = (on: RunningNode, kept: RunningNode[], removed: RunningNode[]) =>
+  on.gossip.rotateKey({ members: idsOf(kept), removed: idsOf(removed).map((id) => ({ id })) })
+
+/** Waits until each of the nodes lists exactly these, all alive, and has all their records. */
+function expectCluster(...all: RunningNode[]): Promise<void> {
+  return vi.waitFor(() => {
+    for (const { gossip } of all) {
+      const members = [...gossip.members.snapshot.rows.values()]
+      expect(members.map(({ id, state }) => `${id} ${state}`).sort()).toEqual(
+        idsOf(all).map((id) => `${id} alive`),
+      )
+      expect(gossip.records.snapshot.isComplete).toBe(true)
+    }
+  }, SOON)
+}
+
+function expectOutdated({ health }: RunningNode, text: string): Promise<void> {
+  const problem = { code: 'KEY_OUTDATED', message: expect.stringContaining(text) }
+  return vi.waitFor(
+    () => expect(health.list()).toContainEqual(expect.objectContaining(problem)),
+    SOON,
+  )
+}
+
+/** Stops a node, and returns a function that starts it again on the same port. */
+async function stop(node: RunningNode, name: string): Promise<() => Promise<RunningNode>> {
+  const listen = { port: seedOf(node).port }
+  await node.stop()
+  return () => nodes.start(name, { listen, seeds: [seedOf(a)] })
+}
+
+beforeEach(async () => {
+  nodes = await RunningNodes.open()
+  ;[a, b, thief] = await startThree(nodes)
+  thief.own.update([fact('name', 'x')], true)
+  await expectCluster(a, b, thief)
+  await vi.waitFor(() => expect([a, b].flatMap(recordsStoredBy)).toHaveLength(2), SOON)
+})
+afterEach(() => nodes.close())
+
+describe('a removed node', () => {
+  test('loses its membership and records, gets no key, and is told so', async () => {
+    const before = keyOf(a)
+    expect(await remove(a, [a, b], [thief])).toEqual([])
+    await expectCluster(a, b)
+    await expectOutdated(thief, 'it was removed')
+    expect([a, b].flatMap(recordsStoredBy)).toEqual([])
+    expect([keyOf(b), keyOf(thief)]).toEqual([keyOf(a), before])
+    expect(keyOf(a)).not.toBe(before)
+  })
+
+  test('gets no key under a new identity, or with an earlier token of any member', async () => {
+    const seeds = [{ host: LOOPBACK, port: port(seedOf(b).port) }]
+    const token = await new JoinTokenStore(nodes.options('b').stateDirectory).issue(
+      { clusterId: 'blue', seeds },
+      { nowMs: 0, expiresMs: Date.now() + 3_600_000, keyId: keyOf(b) },
+    )
+    await redeemJoinToken(token)
+    await remove(a, [a, b], [thief])
+    await expect(redeemJoinToken(token)).rejects.toMatchObject({ code: 'JOIN_TOKEN_REVOKED' })
+    const disguised = await nodes.start('d', { seeds: [seedOf(a)] })
+    await expectOutdated(disguised, 'was not a member')
+    expect(keyOf(disguised)).toBe(keyOf(thief))
+  })
+
+  test('returns under a new identity if an operator gives it the key', async () => {
+    await remove(a, [a, b], [thief])
+    await thief.stop()
+    const keyFile = join(nodes.directory, 'new.json')
+    await copyFile(rotatedKeysPathOf(nodes.options('a').stateDirectory), keyFile)
+    const back = await nodes.start('c', { keyFile, seeds: [seedOf(a)] })
+    await expectCluster(a, b, back)
+    expect(back.gossip.self).not.toBe(thief.gossip.self)
+  })
+})
+
+describe('a member that was offline', () => {
+  test('is named, and catches up over two rotations', async () => {
+    const start = await stop(b, 'b')
+    await vi.waitFor(
+      () => expect(a.gossip.members.snapshot.rows.get(b.gossip.self)?.state).not.toBe('alive'),
+      SOON,
+    )
+    expect(await remove(a, [a, b], [thief])).toEqual([b.gossip.self])
+    await remove(a, [a, b], [])
+    await expectCluster(a, await start())
+  })
+
+  test('does not introduce a node that it met under the old key', async () => {
+    const stateOf = (name: string) => nodes.options(name).stateDirectory
+    const [startB, startA] = [await stop(b, 'b'), () => stop(a, 'a')]
+    await vi.waitFor(
+      () => expect(a.gossip.members.snapshot.rows.get(b.gossip.self)?.state).not.toBe('alive'),
+      SOON,
+    )
+    await remove(a, [a, b], [thief])
+    const restartA = await startA()
+    await rm(join(stateOf('a'), 'members.json'))
+    const stale = await startB()
+    const disguised = await nodes.start('d', { seeds: [seedOf(stale)] })
+    disguised.own.update([fact('name', 'y')], true)
+    await vi.waitFor(() => expect(recordsStoredBy(stale)).toHaveLength(2), SOON)
+    a = await restartA()
+    await expectCluster(a, stale)
+    expect([a, stale].flatMap(recordsStoredBy)).toEqual([])
+  })
+
+  test('does not follow the removed node’s own rotation while a member contradicts it', async () => {
+    const before = keyOf(b)
+    const start = await stop(b, 'b')
+    for (const { gossip } of [a, thief])
+      await vi.waitFor(
+        () => expect(gossip.members.snapshot.rows.get(b.gossip.self)?.state).not.toBe('alive'),
+        SOON,
+      )
+    await Promise.all([remove(a, [a, b], [thief]), remove(thief, [thief, b], [a])])
+    const stale = await start()
+    await expectOutdated(stale, 'different cluster keys')
+    expect([keyOf(stale), stale.gossip.endpoint()]).toEqual([before, undefined])
+    await thief.stop()
+    await expectCluster(a, stale)
+  })
+})
+
+test('concurrent rotations end with one key, and with the removals of both', async () => {
+  const other = await nodes.start('d', { seeds: [seedOf(a)] })
+  await expectCluster(a, b, thief, other)
+  const [first, second, ...rest] = [a, b, thief, other].sort((x, y) =>
+    x.gossip.self < y.gossip.self ? -1 : 1,
+  )
+  if (!first || !second) throw new Error('four nodes run')
+  await Promise.all(
+    [first, second].map((on, index) =>
+      remove(on, [first, second, ...rest.toSpliced(index, 1)], rest.slice(index, index + 1)),
+    ),
+  )
+  await expectCluster(first, second)
+  expect(first.gossip.lastRotation.removed.map(({ id }) => id).sort()).toEqual(idsOf(rest))
+})
