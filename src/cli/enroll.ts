@@ -175,18 +175,24 @@ async function planChanges(host: HostState, { options, credentials }: Enrollment
     const after = await edit(before)
     if (after !== before) files.set(path, after)
   }
-  if (credentials !== undefined) {
-    const { stateDirectory } = config.gossip
-    const own = await readCurrentKeys({ keyFile, stateDirectory }).catch(() => undefined)
-    const [received] = parseKeyFile(credentials.keys)?.keys ?? []
-    const rotated = rotatedKeysPathOf(stateDirectory)
-    if (!received || !own?.keys[0].secret.equals(received.secret))
-      for (const path of existsSync(rotated) ? [rotated, keyFile] : [keyFile])
-        await change(path, () => credentials.keys)
-  } else if (!existsSync(keyFile)) files.set(keyFile, undefined)
+  const keyPaths = { keyFile, stateDirectory: config.gossip.stateDirectory }
+  if (credentials !== undefined)
+    for (const path of await listOutdatedKeyFiles(keyPaths, credentials.keys))
+      files.set(path, credentials.keys)
+  else if (!existsSync(keyFile)) files.set(keyFile, undefined)
   await change(configPath, (text) => addOptionsToFile(text, added))
   const warnings = conflicts.map(({ message }) => `warning: ${message}; navstar leaves it out`)
   return { added, files, config, warnings }
+}
+
+/** Returns the files to replace with the received keys: none if the daemon has their current key already. */
+async function listOutdatedKeyFiles(
+  paths: Parameters<typeof readCurrentKeys>[0],
+  received: string,
+): Promise<readonly string[]> {
+  const own = await readCurrentKeys(paths).catch(() => undefined)
+  if (own && parseKeyFile(received)?.keys[0].secret.equals(own.keys[0].secret)) return []
+  return [...[rotatedKeysPathOf(paths.stateDirectory)].filter(existsSync), paths.keyFile]
 }
 
 /**

@@ -20,9 +20,8 @@ import {
   descendsFrom,
   type KeyFile,
   type KeyRing,
-  keySchema,
+  orderSchema,
   type Rotation,
-  rotationSchema,
 } from './identity/keyring.ts'
 import { type KeyAnswer, requestKeys } from './transport/key-transfer.ts'
 import type { TlsIdentity } from './transport/tls.ts'
@@ -55,8 +54,6 @@ const REPEAT_MS = 500
 const CONFIRMATION_ATTEMPTS = 10
 /** In a larger cluster, the failure detector reveals the other members that lack the key. */
 const MAX_CONFIRMATIONS = 128
-
-const orderSchema = v.object({ ...rotationSchema.entries, key: keySchema })
 
 const DIVERGED = 'members offer different cluster keys, so one of them may have been removed'
 

@@ -1,5 +1,5 @@
 /** Removes a node from a cluster of real gossip nodes, and lets it use everything that it still has. */
-import { copyFile, rm } from 'node:fs/promises'
+import { copyFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { JoinTokenStore, redeemJoinToken } from '../../src/gossip/gossip.ts'
@@ -43,7 +43,7 @@ function expectCluster(...all: RunningNode[]): Promise<void> {
 function expectOutdated({ health }: RunningNode, text: string): Promise<void> {
   const problem = { code: 'KEY_OUTDATED', message: expect.stringContaining(text) }
   return vi.waitFor(
-    () => expect(health.list()).toContainEqual(expect.objectContaining(problem)),
+    async () => expect(await health.list()).toContainEqual(expect.objectContaining(problem)),
     SOON,
   )
 }
@@ -113,20 +113,18 @@ describe('a member that was offline', () => {
   })
 
   test('does not introduce a node that it met under the old key', async () => {
-    const stateOf = (name: string) => nodes.options(name).stateDirectory
-    const [startB, startA] = [await stop(b, 'b'), () => stop(a, 'a')]
+    const startB = await stop(b, 'b')
     await vi.waitFor(
       () => expect(a.gossip.members.snapshot.rows.get(b.gossip.self)?.state).not.toBe('alive'),
       SOON,
     )
     await remove(a, [a, b], [thief])
-    const restartA = await startA()
-    await rm(join(stateOf('a'), 'members.json'))
+    const startA = await stop(a, 'a')
     const stale = await startB()
     const disguised = await nodes.start('d', { seeds: [seedOf(stale)] })
     disguised.own.update([fact('name', 'y')], true)
     await vi.waitFor(() => expect(recordsStoredBy(stale)).toHaveLength(2), SOON)
-    a = await restartA()
+    a = await startA()
     await expectCluster(a, stale)
     expect([a, stale].flatMap(recordsStoredBy)).toEqual([])
   })

@@ -152,11 +152,12 @@ function keyIdOf({ secrets }: Gossip): string | undefined {
 }
 
 async function rotateKey(gossip: Gossip, body: unknown): Promise<RotationResult> {
-  if (!v.is(rotationSchema, body) || !body.members.includes(gossip.self)) {
+  const parsed = v.safeParse(rotationSchema, body)
+  if (!parsed.success || !parsed.output.members.includes(gossip.self)) {
     const cause = 'expected the lists members, with the id of this node, and removed'
     throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'replace the cluster key', cause })
   }
-  const pending = await gossip.rotateKey(v.parse(rotationSchema, body))
+  const pending = await gossip.rotateKey(parsed.output)
   return { keyId: keyIdOf(gossip), pending }
 }
 

@@ -80,9 +80,13 @@ function findTarget(name: string, nodes: readonly NodeRow[], { removed }: KeysVi
     node = resolveNodeName(nodes, name, 'live')
   } catch (error) {
     const former = removed.find(
-      (each) => [each.host, each.hostname].includes(name) || shortenNodeId(each.id) === name,
+      (each) =>
+        [each.host, each.hostname, each.hostname?.split('.')[0]].includes(name) ||
+        shortenNodeId(each.id) === name,
     )
-    const isAmbiguous = nodes.some(({ host, hostname }) => [host, hostname].includes(name))
+    const isAmbiguous = nodes.some(({ host, hostname }) =>
+      [host, hostname, hostname?.split('.')[0]].includes(name),
+    )
     const id = parseNodeId(name) ?? former?.id
     if (id === undefined || isAmbiguous) throw error
     return { id, host: former?.host ?? '', hostname: former?.hostname, state: 'left' }

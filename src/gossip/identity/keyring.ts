@@ -46,14 +46,13 @@ export function createClusterKey(bytes: Uint8Array = randomBytes(KEY_BYTES)): Cl
 
 const nodeIdSchema: v.GenericSchema<string, NodeId> = parsedString(parseNodeId)
 const nameSchema = v.optional(v.pipe(v.string(), v.regex(/^[\w.:-]{1,64}$/)))
-export const keySchema = v.pipe(
+const keySchema = v.pipe(
   v.string(),
   v.regex(/^[A-Za-z0-9+/]{43}=$/),
   v.transform((text) => createClusterKey(Buffer.from(text, 'base64'))),
 )
 
-/** The members that a rotation keeps, and the nodes that it revokes. */
-export const rotationSchema = v.object({
+const rotationEntries = {
   members: v.pipe(v.array(nodeIdSchema), v.maxLength(MAX_MEMBERS)),
   /** The names let an operator repeat a command for a node that is no longer listed. */
   removed: v.pipe(
@@ -66,8 +65,15 @@ export const rotationSchema = v.object({
     ),
     v.maxLength(MAX_HISTORY),
   ),
-})
+}
 
+export const rotationSchema: v.GenericSchema<unknown, Rotation> = v.object(rotationEntries)
+
+/** The request `rotate-key`. */
+export const orderSchema: v.GenericSchema<unknown, Rotation & { readonly key: ClusterKey }> =
+  v.object({ ...rotationEntries, key: keySchema })
+
+/** The members that a rotation keeps, and the nodes that it revokes. */
 export interface Rotation {
   readonly members: readonly NodeId[]
   readonly removed: readonly {
@@ -79,8 +85,8 @@ export interface Rotation {
 
 const keyFileSchema = v.object({
   keys: v.pipe(v.tupleWithRest([keySchema], keySchema), v.maxLength(MAX_HISTORY)),
-  members: v.optional(rotationSchema.entries.members),
-  removed: v.optional(rotationSchema.entries.removed),
+  members: v.optional(rotationEntries.members),
+  removed: v.optional(rotationEntries.removed),
   origin: v.optional(v.string()),
 })
 

@@ -130,10 +130,9 @@ export class IncomingTcpConnection implements FrameSource {
     const { onAdmissionRequest, identity } = this.#context.options
     if (start[0] === TLS_HANDSHAKE_RECORD) {
       this.#socket.pause().unshift(start)
-      const stream = identity.accept(this.#socket)
-      this.#stream = stream
-      stream.on('data', (chunk: Buffer) => this.#onData(stream, chunk))
-      stream.once('error', () => this.close())
+      identity.accept(this.#socket, (stream) => {
+        this.#stream = stream.on('data', (chunk: Buffer) => this.#onData(stream, chunk))
+      })
     } else if (onAdmissionRequest && REQUEST_PREFIX.startsWith(start.toString('latin1', 0, 4))) {
       this.#handshakeTimeoutMs = ADMISSION_TIMEOUT_MS
       onAdmissionRequest(this.#socket, start)

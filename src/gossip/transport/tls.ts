@@ -8,7 +8,14 @@
  */
 import { createHmac, createPrivateKey, createPublicKey, sign, timingSafeEqual } from 'node:crypto'
 import type { Socket } from 'node:net'
-import { connect, createSecureContext, type SecureContext, TLSSocket } from 'node:tls'
+import {
+  connect,
+  createSecureContext,
+  createServer,
+  type SecureContext,
+  type Server,
+  type TLSSocket,
+} from 'node:tls'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
@@ -40,19 +47,29 @@ export class TlsIdentity {
   readonly node: NodeId
   readonly #clusterId: string
   readonly #secureContext: SecureContext
+  /** It does not listen, because the admission protocol shares the port. */
+  readonly #server: Server
+  /** The callbacks of the connections that {@link accept} has passed to the server. */
+  readonly #accepted = new Map<string, (stream: TLSSocket) => void>()
 
   /** @param privateKeyPem the node's Ed25519 identity key */
   constructor(privateKeyPem: string, clusterId: string) {
     const cert = createCertificate(privateKeyPem)
     this.node = deriveNodeId(exportPublicKey(createPublicKey(privateKeyPem)))
     this.#clusterId = clusterId
-    this.#secureContext = createSecureContext({
+    const options = {
       key: privateKeyPem,
       cert,
       ca: cert, // Without it, Node loads all public root certificates.
       minVersion: 'TLSv1.3',
       sigalgs: 'ed25519',
       ecdhCurve: 'X25519',
+    } as const
+    this.#secureContext = createSecureContext(options)
+    this.#server = createServer({ ...options, requestCert: true, rejectUnauthorized: false })
+    this.#server.on('secureConnection', (stream) => {
+      stream.on('error', () => stream.destroy())
+      this.#accepted.get(nameConnection(stream))?.(stream)
     })
   }
 
@@ -72,11 +89,12 @@ export class TlsIdentity {
     return socket.setNoDelay().on('error', () => undefined)
   }
 
-  /** Starts the server's handshake. The result emits `secure` once that has succeeded. */
-  accept(socket: Socket): TLSSocket {
-    const secureContext = this.#secureContext
-    const options = { isServer: true, requestCert: true, rejectUnauthorized: false, secureContext }
-    return new TLSSocket(socket, options).on('error', () => undefined)
+  /** Performs the server's handshake. If that fails, the socket is closed. */
+  accept(socket: Socket, onSecure: (stream: TLSSocket) => void): void {
+    const name = nameConnection(socket)
+    this.#accepted.set(name, onSecure)
+    socket.once('close', () => this.#accepted.get(name) === onSecure && this.#accepted.delete(name))
+    this.#server.emit('connection', socket)
   }
 
   /** Encodes a hello. Without `key`, its proof is invalid, which tells the client that the key is unknown. */
@@ -104,6 +122,10 @@ export class TlsIdentity {
       .update(frame.subarray(0, PROOF_AT))
       .digest()
   }
+}
+
+function nameConnection({ localAddress, remoteAddress, remotePort }: Socket): string {
+  return `${localAddress} ${remoteAddress} ${remotePort}`
 }
 
 /** Returns undefined if the frame is not a hello. The proof is not verified. */

@@ -223,3 +223,41 @@ describe('nodes forget', () => {
     expect(() => call?.(new URLSearchParams(), undefined)).toThrow('not a node id')
   })
 })
+
+describe('nodes remove', () => {
+  const members = [
+    member('a', 'alive'),
+    member('b', 'dead'),
+    member('c', 'dead'),
+    member('d', 'left'),
+  ]
+  const [, lost, offline] = members.map(({ id }) => id)
+
+  test('gives the key to the other members, names those that are offline, and can be repeated', async () => {
+    const rotations: Gossip['lastRotation'][] = []
+    const rotateKey: Gossip['rotateKey'] = async (rotation) => {
+      rotations.push(rotation)
+      return rotation.members.slice(1)
+    }
+    const first = await run(gossipOf(members, { rotateKey }), 'nodes', 'remove', 'host-b', '--yes')
+    expect(first.stdout).toMatch(new RegExp(`did not confirm it.*\\n  ${offline}`))
+    expect(rotations).toMatchObject([{ members: [SELF, offline], removed: [{ id: lost }] }])
+    const later = gossipOf(members.toSpliced(1, 1), {
+      rotateKey,
+      lastRotation: rotations[0] as never,
+    })
+    expect((await run(later, 'nodes', 'remove', 'host-b', '--yes')).status).toBe(0)
+    expect(rotations[1]).toEqual(rotations[0])
+  })
+
+  test.each([
+    [['host-a', '--yes'], 'navstar leave'],
+    [['fd00::1', '--yes'], 'may mean'],
+    [['nobody', '--yes'], 'GOSSIP_MEMBER_UNKNOWN'],
+    [['host-b'], 'NOT_CONFIRMED'],
+  ])('changes nothing for %j', async (words, text) => {
+    const rotateKey = () => Promise.reject(new Error('asked'))
+    const { stderr } = await run(gossipOf(members, { rotateKey }), 'nodes', 'remove', ...words)
+    expect(stderr).toContain(text)
+  })
+})

@@ -200,7 +200,9 @@ describe('a peer', () => {
   test('cannot relay the hello that a member has sent to it', async () => {
     const [left, right, thief] = [await startTransport(1), await startTransport(2), identityOf(3)]
     const hello = Promise.withResolvers<Buffer>()
-    const { endpoint } = await serve((socket) => thief.accept(socket).once('data', hello.resolve))
+    const { endpoint } = await serve((socket) =>
+      thief.accept(socket, (stream) => stream.once('data', hello.resolve)),
+    )
     left.send({ endpoint }, 'stream', [ping(1)])
     const stream = thief.connect(right.endpoint, undefined)
     stream.resume().write(await hello.promise)
@@ -212,8 +214,9 @@ describe('a peer', () => {
     const left = await startTransport(1)
     const frames: Buffer[] = []
     const { endpoint } = await serve((socket) => {
-      const stream = identityOf(3).accept(socket)
-      stream.on('data', (chunk: Buffer) => frames.push(chunk) && stream.write(chunk))
+      identityOf(3).accept(socket, (stream) =>
+        stream.on('data', (chunk: Buffer) => frames.push(chunk) && stream.write(chunk)),
+      )
     })
     left.send({ endpoint }, 'stream', [ping(1)])
     await until(() => left.unreachable.length === 1)
