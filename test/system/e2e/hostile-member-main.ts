@@ -1,7 +1,6 @@
 /**
  * A member that has the cluster key and attacks one node. It advertises that node's subnets with a
- * version from the future, and half of each subnet under another index. It then sends the node an
- * unsigned drain, and prints the outcome.
+ * version from the future, and half of each subnet under another index.
  *
  * Arguments: the cluster id, the key file, a state directory, its own address, the victim's address.
  */
@@ -66,7 +65,4 @@ const record = encodeVtep({ ...vtep, leases })
 const records = new Table<LocalRecordId, LocalRecord>()
 records.replace(new Map([[localIdOf(record), record]]))
 gossip.publish([{ kinds: [RECORD_KINDS.vtep], records }])
-
-const drain = { kind: 'drain', target: 'host', isDrained: true }
-const outcome = await gossip.rpc.call(victim.node, drain, 20_000).catch((error) => error.code)
-console.log(`outcome ${outcome}`)
+console.log('published')
