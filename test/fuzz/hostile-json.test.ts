@@ -156,7 +156,7 @@ const TARGETS: readonly (readonly [
           location: 'node://10.0.0.2',
           id: NETWORK_ID,
           placement: { id: NETWORK_ID, moves: 1, generation: 0, origin: 'a', target, future: 1 },
-          service: { key: 'k', isServing: true, changes: { '': 1 } },
+          service: { epoch: 'k', isServing: true, changes: { '': 1 } },
         },
         (text: string) => {
           const { placement } = decodeStoreRecord(recordOf(text)) ?? {}
