@@ -1,6 +1,6 @@
 /**
  * Tests a connection from any client in the cluster, and diagnoses its failure (ADR 36). The node that
- * runs the client does the work, so a request for a client elsewhere is sent there as a signed order.
+ * runs the client does the work, so a request for a client elsewhere is sent there by RPC.
  */
 import * as v from 'valibot'
 import { NavstarError } from '../base/errors.ts'
