@@ -25,7 +25,11 @@ const demoCommand: CliCommand = {
   flags: [
     {
       name: 'once',
-      help: 'Lose masters, kill, return, add and partition hosts, and end; exit with 1 when a bound is missed by far',
+      help: 'End after the last step; exit with 1 if a step has failed',
+    },
+    {
+      name: 'verbose',
+      help: 'Add measurements; with --once also lose masters, and kill, add and partition hosts',
     },
     {
       name: 'migration',
@@ -69,6 +73,7 @@ async function run({ switches, values }: ParsedArgs): Promise<number> {
   const isFine = await runDemo({
     hosts: hostsOf(values['hosts']),
     isOnce: switches.has('once'),
+    isVerbose: switches.has('verbose'),
     isMigration: switches.has('migration'),
     dataplane: dataplaneOf(values['dataplane']),
     interrupted: awaitStopSignal(),

@@ -393,11 +393,11 @@ export class GossipNode {
    * Replaces the cluster key. Only the given members can obtain the new one.
    *
    * @returns the members that have not confirmed the key
-   * @throws NavstarError `NOT_READY` if this node may not know all members; `NODE_TIMEOUT`
+   * @throws NavstarError `NOT_READY` if this node may not know all members
    */
   async rotateKey(rotation: Rotation): Promise<readonly NodeId[]> {
     const knowsMembers = this.records.snapshot.isComplete || this.#journal?.wasComplete
-    const cause = this.joinBlocker ?? this.#rotation?.problem
+    const cause = this.joinBlocker
     if (this.#rotation && knowsMembers && cause === undefined)
       return this.#rotation.rotate(rotation)
     throw new NavstarError('NOT_READY', {

@@ -1,26 +1,24 @@
 /**
- * Rotates the cluster key, and spreads the new one (ADR 50). One node switches to the new key
- * at once. A node that receives a packet under an unknown key asks the sender for it, and announces
- * it to some peers in turn. A rotation therefore completes without its initiator, and a member that was
- * offline catches up with its first packets.
+ * Rotates the cluster key, and spreads the new one (ADR 50). One node generates the key and offers it to the
+ * members, and all switch a second later. A node that receives a packet under an unknown key asks the sender
+ * for it, and announces it to some peers in turn. A rotation therefore completes without its initiator,
+ * and a member that was offline catches up with its first packets.
  */
-import { randomBytes } from 'node:crypto'
 import * as v from 'valibot'
-import { Wakeup, withDeadline } from '../base/clock.ts'
+import { withDeadline } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
-import { NavstarError } from '../base/errors.ts'
+import { parsedString } from '../base/schema.ts'
 import type { Table } from '../base/table.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
-import type { Member, NodeId, Rpc } from '../model/node.ts'
+import type { Member, NodeId, Rpc, RpcSender } from '../model/node.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import {
-  type ClusterKey,
-  createClusterKey,
   descendsFrom,
+  formatKeyFile,
   type KeyFile,
   type KeyRing,
-  orderSchema,
+  parseKeyFile,
   type Rotation,
 } from './identity/keyring.ts'
 import { type KeyAnswer, requestKeys } from './transport/key-transfer.ts'
@@ -46,16 +44,29 @@ const REQUEST_TIMEOUT_MS = 10_000
 const RETRY_MS = 2000
 /** A refusal is reported for this long. The peer's packets renew it. */
 const REPORT_MS = 60_000
-const STARTUP_PEERS = 4
+const STARTUP_PEERS = 8
 const STARTUP_TIMEOUT_MS = 1000
-const ROTATION_TIMEOUT_MS = 10_000
-/** The interval at which a request for a rotation or for a confirmation is repeated. */
+/**
+ * The time from an offer to the switch. A removed host notices nothing before the first switch, and by
+ * then the members have the offer and ignore any other.
+ */
+const SWITCH_DELAY_MS = 1000
+/** The right to rotate lapses after this time, or with the key. */
+const LOCK_MS = 3000
+/** A node then rotates without the lock, so that a hostile member cannot prevent its removal. */
+const LOCK_TIMEOUT_MS = 8000
+/** The timeout of a request for the lock or for a confirmation, and the pause before the next one. */
 const REPEAT_MS = 500
 const CONFIRMATION_ATTEMPTS = 10
-/** In a larger cluster, the failure detector reveals the other members that lack the key. */
-const MAX_CONFIRMATIONS = 128
+/** In a larger cluster the other members fetch the key, and the failure detector reveals those that lack it. */
+const MAX_OFFERS = 128
 
-const DIVERGED = 'members offer different cluster keys, so one of them may have been removed'
+const offerSchema = v.object({ file: parsedString(parseKeyFile) })
+
+/** A peer's answer, with its authenticated id. */
+interface Reply extends RpcSender {
+  readonly answer: KeyAnswer
+}
 
 export class KeyRotation {
   readonly #ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>
@@ -66,6 +77,9 @@ export class KeyRotation {
   #refusal: { readonly message: string; readonly untilMs: number } | undefined
   #startup: { readonly isClear: boolean; readonly untilMs: number } | undefined
   #address: Ip | undefined
+  /** Resolves when this node has switched to the key that it was offered. */
+  #switch: Promise<void> | undefined
+  #lockedUntilMs = 0
 
   constructor(
     ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope' | 'health'>,
@@ -74,8 +88,10 @@ export class KeyRotation {
     this.#ctx = ctx
     this.#deps = deps
     ctx.health.watch('KEY_OUTDATED', () => this.problem)
-    deps.rpc.define('rotate-key', orderSchema, (order) => this.#rotateHere(order), 'logged')
-    deps.rpc.define('confirm-key', v.unknown(), () => true)
+    const { rpc, keys } = deps
+    rpc.define('lock-key', v.unknown(), () => this.#grantLock())
+    rpc.define('offer-key', offerSchema, ({ file }, from) => this.#onOffer(file, from), 'logged')
+    rpc.define('confirm-key', v.unknown(), () => keys.isSaved)
   }
 
   /** Why this node cannot obtain the key that its peers use. */
@@ -84,45 +100,26 @@ export class KeyRotation {
     return refusal && this.#ctx.clock.nowMs() < refusal.untilMs ? refusal.message : undefined
   }
 
-  /**
-   * Replaces the cluster key with one that this node generates. The alive member with the lowest id
-   * applies it, so that concurrent rotations form a sequence.
-   *
-   * @returns the members that have not confirmed the key
-   * @throws NavstarError `NODE_TIMEOUT` if the key has not come back to this node in time
-   */
+  /** Replaces the cluster key. Returns the members that have not confirmed that they have saved the new one. */
   async rotate(rotation: Rotation): Promise<readonly NodeId[]> {
     const { keys, rpc, members, tls } = this.#deps
-    const { clock, scope } = this.#ctx
-    const alive = rotation.members.filter((id) => members.snapshot.rows.get(id)?.state === 'alive')
-    const [coordinator = tls.node] = alive.toSorted()
-    const bytes = randomBytes(32)
-    const order = { kind: 'rotate-key', ...rotation, key: bytes.toString('base64') }
-    const deadlineMs = clock.nowMs() + ROTATION_TIMEOUT_MS
-    const wakeup = new Wakeup()
-    using _ = { [Symbol.dispose]: keys.secrets.onChange(() => wakeup.wake()) }
-    while (!descendsFrom(keys.file, { keys: [createClusterKey(bytes)] })) {
-      if (clock.nowMs() >= deadlineMs)
-        throw new NavstarError('NODE_TIMEOUT', {
-          attempt: `have node ${coordinator} replace the cluster key`,
-          hint: 'Repeat the command. If that node keeps failing, stop its daemon or remove it too.',
-        })
-      // The response is sent under the new key, so this node may be unable to receive it.
-      rpc.call(coordinator, order, REPEAT_MS).catch(() => undefined)
-      await wakeup.wait({ signal: scope.signal, limit: { clock, timeoutMs: REPEAT_MS } })
-    }
-    const confirmed = new Set(alive)
-    const confirm = async (node: NodeId): Promise<void> => {
-      for (let attempts = 0; attempts < CONFIRMATION_ATTEMPTS; attempts++)
-        if (
-          await rpc
-            .call(node, { kind: 'confirm-key' }, REPEAT_MS + attempts * 100)
-            .catch(() => false)
-        )
-          return
-      confirmed.delete(node)
-    }
-    await Promise.all(this.#sample(alive, MAX_CONFIRMATIONS).map(confirm))
+    const isAlive = (node: NodeId) => members.snapshot.rows.get(node)?.state === 'alive'
+    await this.#acquireLock(() => rotation.members.filter(isAlive).sort()[0] ?? tls.node)
+    while (this.#switch !== undefined) await this.#switch
+    // A concurrent rotation may have excluded some of the members meanwhile.
+    const kept = rotation.members.filter(
+      (id) => members.snapshot.rows.has(id) && !keys.isRevoked(id),
+    )
+    const file = keys.next({ ...rotation, members: kept })
+    const others = kept.filter((node) => node !== tls.node && isAlive(node))
+    const asked = [tls.node, ...this.#sample(others, MAX_OFFERS)]
+    const offer = { kind: 'offer-key', file: formatKeyFile(file) }
+    for (const node of asked) rpc.call(node, offer, SWITCH_DELAY_MS).catch(() => undefined)
+    await this.#switch
+    const confirmed = new Set([tls.node, ...others])
+    await Promise.all(
+      asked.map(async (node) => (await this.#confirm(node)) || confirmed.delete(node)),
+    )
     return rotation.members.filter((node) => !confirmed.has(node))
   }
 
@@ -136,7 +133,7 @@ export class KeyRotation {
       const reply = await withDeadline({ clock, timeoutMs: REQUEST_TIMEOUT_MS, signal }, (limit) =>
         this.#ask(source, limit),
       ).catch(() => undefined)
-      if (reply !== undefined && this.#accept(reply.answer, source)) this.#asked.delete(name)
+      if (reply !== undefined && this.#accept(reply)) this.#asked.delete(name)
       else clock.after(RETRY_MS, () => this.#asked.delete(name))
     })
   }
@@ -155,74 +152,111 @@ export class KeyRotation {
       this.#deps.saved.filter(({ node }) => this.#isKnown(node)),
       STARTUP_PEERS,
     )
-    const answers: (readonly [KeyAnswer, Endpoint])[] = []
-    const enough = new AbortController()
-    const signal = AbortSignal.any([scope.signal, enough.signal])
-    await withDeadline({ clock, timeoutMs: STARTUP_TIMEOUT_MS, signal }, (limit) =>
-      Promise.all(
-        peers.map(async ({ node, endpoint }) => {
-          const reply = await this.#ask(endpoint, limit)
-          if (reply?.node !== node || reply.answer === 'unrelated') return
-          if (answers.push([reply.answer, endpoint]) === 2) enough.abort()
-        }),
-      ),
-    ).catch(() => undefined) // Peers that are down must not keep this node from starting.
-    const [one, other] = answers.flatMap(([answer]) => (typeof answer === 'string' ? [] : [answer]))
-    const isClear = !one || !other || descendsFrom(one, other) || descendsFrom(other, one)
-    if (isClear) for (const [answer, endpoint] of answers) this.#accept(answer, endpoint)
-    else this.#refusal = { message: DIVERGED, untilMs: clock.nowMs() + REPORT_MS }
+    const limit = { clock, timeoutMs: STARTUP_TIMEOUT_MS, signal: scope.signal }
+    const all = await withDeadline(limit, (signal) =>
+      Promise.all(peers.map(({ endpoint }) => this.#ask(endpoint, signal))),
+    )
+    const replies = all.flatMap((reply) => (reply && reply.answer !== 'unrelated' ? [reply] : []))
+    const offers = replies.flatMap(({ answer, address }) =>
+      typeof answer === 'string' ? [] : [{ file: answer, address }],
+    )
+    const isClear = offers.every(({ file: one }) =>
+      offers.every(({ file: other }) => descendsFrom(one, other) || descendsFrom(other, one)),
+    )
+    const hosts = offers.map(({ address }) => address).join(', ')
+    if (isClear) for (const reply of replies) this.#accept(reply)
+    else this.#report(`${hosts} offer different cluster keys, so one of them may have been removed`)
     this.#startup = { isClear, untilMs: clock.nowMs() + RETRY_MS }
     return isClear
   }
 
-  #rotateHere({ key, ...rotation }: Rotation & { readonly key: ClusterKey }): void {
-    const { keys, members, tls } = this.#deps
-    if (keys.find(key.number) !== undefined) return
-    // The request may be older than a concurrent rotation, whose exclusions must last.
-    const kept = rotation.members.filter(
-      (node) => members.snapshot.rows.has(node) || keys.isListed(node) || !keys.file.members,
-    )
-    if (!kept.includes(tls.node) || rotation.removed.some(({ id }) => id === tls.node)) return
-    keys.rotate(key, { members: kept, removed: rotation.removed })
-    this.#onNewKey('this node')
+  /** The alive member with the lowest id has the lock, so that concurrent rotations form a sequence. */
+  async #acquireLock(findCoordinator: () => NodeId): Promise<void> {
+    const { keys, rpc } = this.#deps
+    const { clock, scope } = this.#ctx
+    let [key, sinceMs] = [keys.current, clock.nowMs()]
+    while (clock.nowMs() - sinceMs < LOCK_TIMEOUT_MS) {
+      const request = rpc.call(findCoordinator(), { kind: 'lock-key' }, LOCK_MS / 2)
+      if ((await request.catch(() => false)) === true) return
+      await clock.sleep(REPEAT_MS, { signal: scope.signal })
+      if (key !== keys.current) [key, sinceMs] = [keys.current, clock.nowMs()]
+    }
   }
 
-  /** Returns undefined unless the answer is from a peer that may give it, and concerns the current key. */
-  async #ask(to: Endpoint, signal: AbortSignal): ReturnType<typeof requestKeys> {
-    const { keys, tls: identity, hasCa } = this.#deps
-    const key = keys.current
-    const reply = await requestKeys(to, { identity, key, from: this.#address }, signal)
-    if (reply === undefined || key !== keys.current) return undefined
-    const isTrusted = this.#isKnown(reply.node) || (!hasCa && reply.answer !== 'unrelated')
-    return isTrusted ? reply : undefined
-  }
-
-  /** Adopts a newer key, or reports a refusal. Returns true if the key has changed. */
-  #accept(answer: KeyAnswer, from: Endpoint): boolean {
-    if (typeof answer !== 'string') return this.#adopt(answer, from)
-    if (answer === 'current') return false
-    const message =
-      answer === 'refused'
-        ? `${from.address} has a newer cluster key, which this node may not have: it was removed, or was not a member at the time`
-        : `${from.address} and this node have different cluster keys, and neither can catch up`
-    this.#refusal = { message, untilMs: this.#ctx.clock.nowMs() + REPORT_MS }
-    return false
-  }
-
-  #adopt(file: KeyFile, from: Endpoint): boolean {
-    const { keys, tls } = this.#deps
-    const isListed =
-      file.members?.includes(tls.node) && !file.removed?.some(({ id }) => id === tls.node)
-    if (!isListed || keys.find(file.keys[0].number) || !descendsFrom(file, keys.file)) return false
-    keys.adopt(file)
-    this.#onNewKey(formatEndpoint(from))
+  #grantLock(): boolean {
+    const nowMs = this.#ctx.clock.nowMs()
+    if (nowMs < this.#lockedUntilMs) return false
+    this.#lockedUntilMs = nowMs + LOCK_MS
     return true
   }
 
-  #onNewKey(from: string): void {
+  #onOffer(file: KeyFile, from: RpcSender): void {
+    const { clock, scope } = this.#ctx
+    if (!this.#isAcceptable(file)) return
+    const { promise, resolve } = Promise.withResolvers<void>()
+    this.#switch = promise
+    clock.after(SWITCH_DELAY_MS, () => {
+      this.#switch = undefined
+      if (!scope.signal.aborted) this.#adopt(file, from)
+      resolve()
+    })
+  }
+
+  async #confirm(node: NodeId): Promise<boolean> {
+    for (let attempts = 0; attempts < CONFIRMATION_ATTEMPTS; attempts++) {
+      const call = this.#deps.rpc.call(node, { kind: 'confirm-key' }, REPEAT_MS + attempts * 100)
+      const answer = await call.catch(() => undefined)
+      if (answer !== undefined) return answer === true
+    }
+    return false
+  }
+
+  /** Returns undefined unless the answer is from a peer that may give it, and concerns the current key. */
+  async #ask(to: Endpoint, signal: AbortSignal): Promise<Reply | undefined> {
+    const { keys, tls: identity, hasCa, members } = this.#deps
+    const key = keys.current
+    const reply = await requestKeys(to, { identity, key, from: this.#address }, signal)
+    if (reply === undefined || key !== keys.current) return undefined
+    // A stranger may be a member that joined while this node was away.
+    const isNews = typeof reply.answer !== 'string' && !hasCa
+    const isOnlyWord = reply.answer === 'refused' && members.snapshot.rows.size <= 1
+    const isTrusted = this.#isKnown(reply.node) || isNews || isOnlyWord
+    return isTrusted ? { ...reply, address: to.address } : undefined
+  }
+
+  /** Adopts a newer key, or reports a refusal. Returns true if the key has changed. */
+  #accept({ answer, ...from }: Reply): boolean {
+    if (answer === 'refused')
+      this.#report(
+        `${from.address} has a newer cluster key, which this node may not have: it was removed, or was not a member at the time`,
+      )
+    if (answer === 'unrelated')
+      this.#report(
+        `${from.address} and this node have different cluster keys, and neither can catch up`,
+      )
+    if (typeof answer === 'string' || !this.#isAcceptable(answer)) return false
+    this.#adopt(answer, from)
+    return true
+  }
+
+  #report(message: string): void {
+    this.#refusal = { message, untilMs: this.#ctx.clock.nowMs() + REPORT_MS }
+  }
+
+  /** True if the file follows from the current key and keeps this node, and no other offer came first. */
+  #isAcceptable(file: KeyFile): boolean {
+    const { keys, tls } = this.#deps
+    if (this.#switch !== undefined || keys.find(file.keys[0].number)) return false
+    if (!file.members?.includes(tls.node)) return false
+    return !file.removed?.some(({ id }) => id === tls.node) && descendsFrom(file, keys.file)
+  }
+
+  #adopt(file: KeyFile, from: RpcSender): void {
     const { keys, members, announce } = this.#deps
+    keys.adopt(file)
     this.#refusal = undefined
-    this.#ctx.log.warn('the cluster key was replaced', { key: keys.current.id, from })
+    this.#lockedUntilMs = 0
+    this.#ctx.log.warn('the cluster key was replaced', { key: keys.current.id, ...from })
     const peers = [...members.snapshot.rows.values()].filter(
       ({ id, isSelf, state }) => !isSelf && state === 'alive' && keys.isListed(id),
     )

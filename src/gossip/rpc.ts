@@ -111,7 +111,7 @@ export class RpcEndpoint implements Rpc {
     try {
       // A member that floods this node with slow requests must not be able to prevent its own removal.
       const request = decode(body)
-      if (this.#inFlight > MAX_IN_FLIGHT && request?.kind !== 'rotate-key')
+      if (this.#inFlight > MAX_IN_FLIGHT && !/^(offer|confirm)-key$/.test(request?.kind))
         throw new NavstarError('NODE_TIMEOUT', { attempt, cause: 'the node is busy' })
       return encode({ value: await this.#dispatch(request, sender) })
     } catch (error) {

@@ -1,7 +1,7 @@
 /** Removes a node from a cluster of real gossip nodes, and lets it use everything that it still has. */
-import { copyFile } from 'node:fs/promises'
+import { copyFile, mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
-import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
+import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { JoinTokenStore, redeemJoinToken } from '../../src/gossip/gossip.ts'
 import { rotatedKeysPathOf } from '../../src/gossip/identity/keyring.ts'
 import { port } from '../l4lb/records.ts'
@@ -87,6 +87,31 @@ describe('a removed node', () => {
     const disguised = await nodes.start('d', { seeds: [seedOf(a)] })
     await expectOutdated(disguised, 'was not a member')
     expect(keyOf(disguised)).toBe(keyOf(thief))
+  })
+
+  test('cannot win a member over with a rotation of its own once it notices the new key', async () => {
+    const stop = a.gossip.secrets.onChange(() => {
+      stop()
+      void remove(thief, [thief, b], [a]).catch(() => undefined)
+    })
+    expect(await remove(a, [a, b], [thief])).toEqual([])
+    await expectCluster(a, b)
+  })
+
+  test('cannot prevent its removal by holding the lock', async () => {
+    const lock = () =>
+      [a, b].map(({ gossip }) =>
+        thief.gossip.rpc.call(gossip.self, { kind: 'lock-key' }, 500).catch(() => undefined),
+      )
+    await Promise.all(lock())
+    const timer = setInterval(lock, 20)
+    onTestFinished(() => clearInterval(timer))
+    expect(await remove(a, [a, b], [thief])).toEqual([])
+  })
+
+  test('is not reported as locked out of a member that cannot save the key', async () => {
+    await mkdir(rotatedKeysPathOf(nodes.options('b').stateDirectory))
+    expect(await remove(a, [a, b], [thief])).toEqual([b.gossip.self])
   })
 
   test('returns under a new identity if an operator gives it the key', async () => {

@@ -1,13 +1,14 @@
 /**
- * Runs the demo: starts a cluster in network namespaces and measures load balancing, task start-up
- * and overlay networks. With `--once` it then runs the failure scenarios and exits. Otherwise the
- * cluster stays up, with a control socket and the UI, until the user interrupts it.
+ * Runs the demo: starts a cluster in network namespaces and tells the story of `story.ts`. `--verbose` adds
+ * measurements, and with `--once` further failures. Without `--once`, the cluster then stays up, with a
+ * control socket and the UI, until the user interrupts it.
  */
 import { readFile } from 'node:fs/promises'
 import { Cluster } from '../cluster/cluster.ts'
 import { backendAddresses, untilServed } from '../cluster/convergence.ts'
 import { openControl } from '../control/control-socket.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
+import type { Sandbox } from '../sandbox/layout.ts'
 import { killProcesses } from '../sandbox/processes.ts'
 import { createSandbox, type OwnedSandbox } from '../sandbox/sandbox.ts'
 import { relayUi } from '../ui/relay.ts'
@@ -23,13 +24,15 @@ import { showOverlay } from './overlay.ts'
 import { showPartition } from './partition.ts'
 import { measureReach, reachDirectly, showRoutedClient } from './reachability.ts'
 import { type CheckFailure, formatDuration, type ScenarioContext } from './scenario.ts'
+import { PUBLISHED_PORT, Story } from './story.ts'
 import { showTaskStartup } from './task-startup.ts'
 
 export interface DemoOptions {
   /** The number of hosts, at least 1. */
   readonly hosts: number
-  /** Run the failure scenarios and exit, instead of leaving the cluster up. */
+  /** Exit, instead of leaving the cluster up. */
   readonly isOnce: boolean
+  readonly isVerbose: boolean
   /** Show the migration from dcos-net instead of the other scenarios. */
   readonly isMigration: boolean
   readonly dataplane: 'auto' | 'ebpf' | 'nftables' | 'ipvs'
@@ -62,15 +65,19 @@ export async function runDemo(options: DemoOptions): Promise<boolean> {
     throw error
   } finally {
     await owned.close()
-    print('everything is removed')
+    print('\nEverything is removed.')
   }
 }
 
 type RunOptions = DemoOptions & { readonly signal: AbortSignal }
 
 async function show({ sandbox }: OwnedSandbox, options: RunOptions): Promise<boolean> {
-  const { print, dataplane, isOnce, hosts, interrupted, signal } = options
+  const { print, dataplane, isOnce, isVerbose, hosts, interrupted, signal } = options
   const backendsPerHost = hosts === 1 ? 3 : 2
+  const printDetail = isVerbose ? print : () => undefined
+  print(
+    `Starting ${hosts} hosts in network namespaces, each with navstar and a simulated Mesos agent.`,
+  )
   const cluster = await Cluster.open({
     domain: DOMAIN,
     sandbox,
@@ -79,36 +86,28 @@ async function show({ sandbox }: OwnedSandbox, options: RunOptions): Promise<boo
     dataplane,
     signal,
   })
-  print(
-    `${hosts} hosts, each with a Mesos agent, ${backendsPerHost} tasks labelled VIP_0: /web:80, and a daemon:`,
-  )
-  for (const host of cluster.hosts) {
-    print(`  host ${host.name} is namespace ${host.sandbox.namespace}, address ${host.ip}`)
-  }
+  for (const host of cluster.hosts)
+    printDetail(`  host ${host.name} is namespace ${host.sandbox.namespace}, address ${host.ip}`)
   const { requests } = await reachDirectly(cluster)
-  print(
+  printDetail(
     `without navstar, containers reach the backends of all hosts by IPv4 and IPv6 (${requests} requests)`,
   )
-  const scenario = await startDaemons(cluster, print)
+  const scenario = { ...(await startDaemons(cluster, printDetail)), print }
   signal.throwIfAborted()
-  const invitation = isOnce
-    ? ''
-    : `\nSee the cluster in a browser: ${await relayUi(scenario.first)}\n`
-  if (!isOnce) print(invitation)
-  const checks: CheckFailure[] = [
-    await measureReach(scenario),
-    await showRoutedClient(scenario, sandbox),
-  ]
-  checks.push(await showTaskStartup(scenario))
-  checks.push(...(await showOverlay(scenario)))
-  checks.push(await showConnect(scenario))
-  if (isOnce) checks.push(...(await showFailures(scenario, signal)))
+  const story = new Story(scenario, sandbox)
+  const checks = [await story.showVip(), await story.showContainers()]
+  checks.push(await story.showOutsideClient(), await story.showDeployment())
+  if (isVerbose) checks.push(...(await showDetails(scenario, sandbox)))
+  if (hosts > 1) checks.push(await story.showHostFailure())
+  for (const { name, isPoweredOn } of cluster.hosts)
+    if (!isPoweredOn && (isVerbose || !isOnce)) await cluster.return(name)
+  if (isOnce && isVerbose) checks.push(...(await showFailures(scenario, signal)))
   const found = checks.filter((failure) => failure !== undefined)
   for (const failure of found) print(failure)
   if (isOnce) return found.length === 0
   const control = await openControl(cluster, sandbox, print)
-  print(formatInstructions(cluster, sandbox, NAME))
-  print(invitation)
+  print(formatInstructions(cluster, sandbox, { name: NAME, isVerbose }))
+  print(`See the cluster in a browser: ${await relayUi(scenario.first)}`)
   const visitors = startBackgroundTraffic(cluster, ['web', 'api'])
   for (const host of cluster.hosts.slice(0, 2)) {
     startCalls(host, host.sandbox.container(1), ['api'])
@@ -126,7 +125,7 @@ async function startDaemons(
 ): Promise<ScenarioContext> {
   const [first] = cluster.hosts
   if (first === undefined) throw new Error('a demo needs a host')
-  await cluster.startDaemons()
+  await cluster.startDaemons({ flags: ['--publish-ports', String(PUBLISHED_PORT)] })
   const wanted = backendAddresses(cluster.hosts)
   const boundMs = START_BOUND_MS + START_BOUND_PER_HOST_MS * cluster.hosts.length
   const servedMs = await untilServed(cluster.hosts, wanted, boundMs)
@@ -144,6 +143,17 @@ async function startDaemons(
   const short = (await first.run(['dig', '+short', 'web'])).trim().split('\n').at(-1)
   print(`its short name web is ${short}, as is web.${DOMAIN}`)
   return { cluster, first, url: `http://${addresses[0]}/`, print }
+}
+
+async function showDetails(scenario: ScenarioContext, sandbox: Sandbox): Promise<CheckFailure[]> {
+  scenario.print('')
+  return [
+    await measureReach(scenario),
+    await showRoutedClient(scenario, sandbox),
+    await showTaskStartup(scenario),
+    ...(await showOverlay(scenario)),
+    await showConnect(scenario),
+  ]
 }
 
 /** Runs the failure scenarios, skipping those that need more hosts than the cluster has. */

@@ -15,7 +15,7 @@ function fromIsolated({ overlay, sandbox }: ClusterHost): string {
 export function formatInstructions(
   { hosts }: Cluster,
   { stateDirectory }: Sandbox,
-  name: string,
+  { name, isVerbose }: { readonly name: string; readonly isVerbose: boolean },
 ): string {
   const names = hosts.map((host) => host.name)
   const [first = 'h1'] = names
@@ -26,19 +26,22 @@ export function formatInstructions(
   })
   const width = Math.max(...rows.map(([typed]) => typed.length))
   const commands = rows.map(([typed, summary]) => `  ${typed.padEnd(width)}  ${summary}`)
+  const navstar = `./${first} ${process.cwd()}/navstar`
+  const details = [
+    `  ./${first} dig ${name}`,
+    `  ${navstar} nodes list`,
+    `  ${navstar} networks show dcos`,
+  ]
   return [
     '',
-    'The cluster stays up. Try, in another terminal:',
+    'All hosts run again, until you press Ctrl-C. Try, in another terminal:',
     `  cd ${stateDirectory}`,
     `  ./${first} curl http://${name}/`,
-    `  ./${first} dig ${name}`,
-    `  ./${first} ${process.cwd()}/navstar services list`,
-    `  ./${first} ${process.cwd()}/navstar nodes list`,
-    `  ./${first} ${process.cwd()}/navstar status`,
-    `  ./${first} ${process.cwd()}/navstar networks show dcos`,
-    ...hosts.slice(0, 1).map(fromIsolated),
-    ...commands,
-    'For a migration from DC/OS, run: npm run demo -- --migration',
-    'Ctrl-C ends it and removes everything.',
+    `  ${navstar} services list`,
+    ...(isVerbose
+      ? [...details, ...hosts.slice(0, 1).map(fromIsolated), ...commands]
+      : commands.slice(0, 2)),
+    '',
+    'Add -- --verbose for measurements and more failures, or -- --migration for a move from DC/OS.',
   ].join('\n')
 }

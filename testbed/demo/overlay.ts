@@ -9,17 +9,14 @@ const ISOLATED = 'blue'
 const REQUESTS_PER_TARGET = 10
 const VIP = 'http://api.marathon.l4lb.thisdcos.directory/'
 
-/** Attaches one container per network on every host and checks connectivity between them. */
+/** Adds an isolated container to every host, next to that of the story, and checks connectivity. */
 export async function showOverlay({
   cluster,
   first,
   print,
 }: ScenarioContext): Promise<CheckFailure[]> {
   const hosts = cluster.running
-  for (const network of [OPEN, ISOLATED]) {
-    const vips = network === OPEN ? ['/api:80'] : []
-    await Promise.all(hosts.map((host) => host.overlay.attach(network, vips)))
-  }
+  await Promise.all(hosts.map((host) => host.overlay.attach(ISOLATED, [])))
   const addresses = hosts.map((host) => `${host.name} ${host.overlay.containerIn(OPEN).address}`)
   print(`each host has a container in network ${OPEN} and one in ${ISOLATED}, which is isolated:`)
   print(`  ${OPEN}: ${addresses.join(', ')}`)

@@ -7,7 +7,7 @@ import { parseArgs } from 'node:util'
 
 const { values } = parseArgs({ options: { port: { type: 'string' }, name: { type: 'string' } } })
 const server = createServer((request, response) => {
-  const client = request.socket.remoteAddress ?? ''
+  const client = request.socket.remoteAddress?.replace('::ffff:', '') ?? ''
   response.setHeader('x-backend', values.name ?? '')
   response.end(`hello from ${values.name}, you are ${client}\n`)
 })

@@ -49,11 +49,12 @@ export async function startBackendProcess(
   host: HostSandbox,
   namespace: string,
   { name, port }: { readonly name: string; readonly port: number },
-): Promise<void> {
+): Promise<SupervisedProcess> {
   const program = testbedCommand('host/backend-main.ts', '--port', String(port), '--name', name)
   const child = spawnOnHost(host, program, { namespace, stdio: 'capture' })
   const backend = new SupervisedProcess(`backend ${name}`, child, { cgroup: host.cgroup })
   await backend.waitForOutput(/^ready/m)
+  return backend
 }
 
 /** Returns the command line for a script in `testbed/`, e.g. `load/load-main.ts`. */

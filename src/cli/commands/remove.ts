@@ -6,7 +6,7 @@ import type { KeysView, RotationResult } from '../../api/routes/nodes.ts'
 import type { StoreView } from '../../api/routes/store.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { formatCount } from '../../base/text.ts'
-import { type NamedNode, resolveNodeName, shortenNodeId } from '../../cluster/node-names.ts'
+import { type NamedNode, resolveNodeName } from '../../cluster/node-names.ts'
 import type { NodeRow, NodesView } from '../../model/cluster-view.ts'
 import { parseNodeId } from '../../model/node.ts'
 import { CLIENT_FLAGS, type CliCommand, callDaemonApi, type ParsedArgs } from '../command.ts'
@@ -15,7 +15,6 @@ import { moveStore } from './store.ts'
 
 const FLAGS = [YES_FLAG, ...CLIENT_FLAGS.filter(({ name }) => name !== 'json')]
 const ROTATION_TIMEOUT_MS = 60_000
-const MAX_SHOWN = 50
 
 export const removeNodeCommand: CliCommand = {
   name: 'nodes remove',
@@ -43,7 +42,7 @@ async function rotate(args: ParsedArgs, names: readonly string[]): Promise<numbe
   const kept = nodes.filter(
     ({ id, state }) => state !== 'left' && !removed.some((node) => node.id === id),
   )
-  if (removed.length > 0) printNodes('These nodes will be removed and revoked:', removed)
+  printNodes('These nodes will be removed and revoked:', removed)
   printNodes('These members will get a new cluster key. Check that you know all of them:', kept)
   await requireConsent(args, 'Replace the cluster key, and revoke all join tokens?')
   const { keyId, pending } = await callDaemonApi<RotationResult>(args, 'keys/rotate', {
@@ -55,12 +54,19 @@ async function rotate(args: ParsedArgs, names: readonly string[]): Promise<numbe
   })
   console.log(`The cluster key is now ${keyId}. All earlier join tokens are revoked.`)
   const waiting = new Set<string>(pending)
-  if (waiting.size > 0)
-    printNodes(
-      'These members did not confirm it. They fetch it when they return, and trust the old key until then:',
-      kept.filter(({ id }) => waiting.has(id)),
-    )
+  const unconfirmed = kept.filter(({ id }) => waiting.has(id))
+  const offline = unconfirmed.filter(({ state }) => state !== 'alive')
+  const failed = unconfirmed.filter(({ state }) => state === 'alive')
+  printNodes(
+    'These members are offline. They trust the old key until they have fetched the new one:',
+    offline,
+  )
+  printNodes(
+    'These members run, but did not confirm that they saved the key. Run navstar status on them, and repeat this command:',
+    failed,
+  )
   await offerStoreMove(args, kept)
+  if (failed.length > 0) return 1
   if (removed.length > 0)
     console.log(
       `Removed ${formatCount(removed.length, 'node')}. Review what it may have changed: navstar cluster drains; navstar networks list; navstar cluster store show`,
@@ -69,36 +75,41 @@ async function rotate(args: ParsedArgs, names: readonly string[]): Promise<numbe
 }
 
 /**
- * Finds a member, or a node that an interrupted run has removed already.
+ * Finds a member, or a node that an interrupted run has removed already. A hostile node chooses its own
+ * names, so a full id decides, and any other name must fit exactly one node.
  *
  * @throws NavstarError `GOSSIP_MEMBER_UNKNOWN`, `USAGE_INVALID`
  */
 function findTarget(name: string, nodes: readonly NodeRow[], { removed }: KeysView): NamedNode {
   const attempt = `remove ${name}`
-  let node: NodeRow
-  try {
-    node = resolveNodeName(nodes, name, 'live')
-  } catch (error) {
-    const former = removed.find(
-      (each) =>
-        [each.host, each.hostname, each.hostname?.split('.')[0]].includes(name) ||
-        shortenNodeId(each.id) === name,
-    )
-    const isAmbiguous = nodes.some(({ host, hostname }) =>
-      [host, hostname, hostname?.split('.')[0]].includes(name),
-    )
-    const id = parseNodeId(name) ?? former?.id
-    if (id === undefined || isAmbiguous) throw error
-    return { id, host: former?.host ?? '', hostname: former?.hostname, state: 'left' }
+  const fits = (node: NamedNode): boolean => {
+    if (parseNodeId(name) !== undefined) return node.id === name
+    try {
+      return Boolean(resolveNodeName([node], name))
+    } catch {
+      return false
+    }
   }
-  const lost = resolveNodeName(nodes, name, 'lost')
-  if (lost !== node) {
-    const cause = `it may mean ${describeNode(node)} or ${describeNode(lost)}`
-    throw new NavstarError('USAGE_INVALID', { attempt, cause, hint: 'Give the id of the node.' })
+  const [node, ...others] = nodes.filter(fits)
+  if (others.length > 0 && node !== undefined) {
+    const cause = `it may mean ${[node, ...others].map(describeNode).join(' or ')}`
+    throw new NavstarError('USAGE_INVALID', {
+      attempt,
+      cause,
+      hint: 'Give the full id of the node.',
+    })
   }
-  if (!node.isSelf) return node
-  const hint = 'Run the command on another member, or run: navstar leave'
-  throw new NavstarError('USAGE_INVALID', { attempt, cause: 'it is this node', hint })
+  if (node?.isSelf) {
+    const hint = 'Run the command on another member, or run: navstar leave'
+    throw new NavstarError('USAGE_INVALID', { attempt, cause: 'it is this node', hint })
+  }
+  const target =
+    node ??
+    removed.map(({ host = '', ...each }) => ({ ...each, host, state: 'left' as const })).find(fits)
+  if (target !== undefined) return target
+  const hint =
+    'See navstar nodes list. To lock out a node that is no longer listed: navstar cluster keys rotate'
+  throw new NavstarError('GOSSIP_MEMBER_UNKNOWN', { attempt, hint })
 }
 
 /** The store is rebuilt only after the rotation, so that a hostile holder neither is warned nor supplies the data. */
@@ -115,10 +126,8 @@ async function offerStoreMove(args: ParsedArgs, members: readonly NodeRow[]): Pr
 }
 
 function printNodes(title: string, nodes: readonly NamedNode[]): void {
-  const rest = nodes.length - MAX_SHOWN
-  console.log(title)
-  for (const node of nodes.slice(0, MAX_SHOWN)) console.log(`  ${describeNode(node)}`)
-  if (rest > 0) console.log(`  and ${rest} more; see navstar nodes list`)
+  if (nodes.length > 0) console.log(title)
+  for (const node of nodes) console.log(`  ${describeNode(node)}`)
 }
 
 /** The id is complete and comes first, because a hostile node chooses its names and a prefix of its id. */

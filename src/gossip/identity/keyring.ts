@@ -69,20 +69,6 @@ const rotationEntries = {
 
 export const rotationSchema: v.GenericSchema<unknown, Rotation> = v.object(rotationEntries)
 
-/** The request `rotate-key`. */
-export const orderSchema: v.GenericSchema<unknown, Rotation & { readonly key: ClusterKey }> =
-  v.object({ ...rotationEntries, key: keySchema })
-
-/** The members that a rotation keeps, and the nodes that it revokes. */
-export interface Rotation {
-  readonly members: readonly NodeId[]
-  readonly removed: readonly {
-    readonly id: NodeId
-    readonly host?: string | undefined
-    readonly hostname?: string | undefined
-  }[]
-}
-
 const keyFileSchema = v.object({
   keys: v.pipe(v.tupleWithRest([keySchema], keySchema), v.maxLength(MAX_HISTORY)),
   members: v.optional(rotationEntries.members),
@@ -163,6 +149,8 @@ export async function readCurrentKeys(
 export class KeyRing {
   /** The current key by its id, from which other components derive theirs. It changes with each rotation. */
   readonly secrets: Table<string, SubkeyDeriver> = new Table()
+  /** False while a restart would lose the current key. */
+  isSaved = true
   readonly #save: ((file: KeyFile) => void) | undefined
   #file: KeyFile
   #members: ReadonlySet<NodeId> | undefined
@@ -181,9 +169,14 @@ export class KeyRing {
   ): Promise<KeyRing> {
     const path = rotatedKeysPathOf(paths.stateDirectory)
     const file = await readCurrentKeys(paths, (cause) => state.reportLoss(ROTATED_FILE, cause))
-    return new KeyRing(file, (next) =>
-      state.writeSync(ROTATED_FILE, () => replaceFileSync(path, formatKeyFile(next), true)),
-    )
+    const ring: KeyRing = new KeyRing(file, (next) => {
+      ring.isSaved = false
+      state.writeSync(ROTATED_FILE, () => {
+        replaceFileSync(path, formatKeyFile(next), true)
+        ring.isSaved = true
+      })
+    })
+    return ring
   }
 
   get current(): ClusterKey {
@@ -223,15 +216,14 @@ export class KeyRing {
     return Buffer.compare(keyProof, this.proveKey(node)) !== 0
   }
 
-  rotate(key: ClusterKey, { members, removed }: Rotation): void {
-    this.adopt({
-      keys: [key, ...this.#file.keys.slice(0, MAX_HISTORY - 1)],
+  /** Returns the result of a rotation to a new random key. */
+  next({ members, removed }: Rotation): KeyFile {
+    const added = removed.filter(({ id }) => !this.#removed.has(id))
+    return {
+      keys: [createClusterKey(), ...this.#file.keys.slice(0, MAX_HISTORY - 1)],
       members,
-      removed: [
-        ...removed.filter(({ id }) => !this.#removed.has(id)),
-        ...(this.#file.removed ?? []),
-      ].slice(0, MAX_HISTORY),
-    })
+      removed: [...added, ...(this.#file.removed ?? [])].slice(0, MAX_HISTORY),
+    }
   }
 
   /** Switches to the result of a rotation. It is saved before any packet uses the new key. */

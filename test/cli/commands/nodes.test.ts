@@ -240,7 +240,7 @@ describe('nodes remove', () => {
       return rotation.members.slice(1)
     }
     const first = await run(gossipOf(members, { rotateKey }), 'nodes', 'remove', 'host-b', '--yes')
-    expect(first.stdout).toMatch(new RegExp(`did not confirm it.*\\n  ${offline}`))
+    expect(first.stdout).toMatch(new RegExp(`are offline.*\\n  ${offline}`))
     expect(rotations).toMatchObject([{ members: [SELF, offline], removed: [{ id: lost }] }])
     const later = gossipOf(members.toSpliced(1, 1), {
       rotateKey,
@@ -250,9 +250,16 @@ describe('nodes remove', () => {
     expect(rotations[1]).toEqual(rotations[0])
   })
 
+  test('fails if a running member does not confirm the key', async () => {
+    const gossip = gossipOf(members, { rotateKey: async () => [SELF] })
+    const { status, stdout } = await run(gossip, 'nodes', 'remove', 'host-b', '--yes')
+    expect([status, stdout.includes('did not confirm')]).toEqual([1, true])
+  })
+
   test.each([
     [['host-a', '--yes'], 'navstar leave'],
     [['fd00::1', '--yes'], 'may mean'],
+    [['e'.repeat(32), '--yes'], 'GOSSIP_MEMBER_UNKNOWN'],
     [['nobody', '--yes'], 'GOSSIP_MEMBER_UNKNOWN'],
     [['host-b'], 'NOT_CONFIRMED'],
   ])('changes nothing for %j', async (words, text) => {

@@ -65,7 +65,7 @@ describe('after a rotation', () => {
     await createKeyFile(paths.keyFile)
     const ring = await KeyRing.load(ctx, paths)
     const oldProof = ring.proveKey(OTHER)
-    ring.rotate(createClusterKey(), ROTATION)
+    ring.adopt(ring.next(ROTATION))
     const restart = async () => (await KeyRing.load(ctx, paths)).current.id
     return { ctx, paths, ring, oldProof, restart }
   }

@@ -228,7 +228,7 @@ describe('a peer', () => {
     const [left, right] = [await startTransport(1), await startTransport(2, { keys })]
     left.send(right.destination, 'stream', [ping(1)])
     await until(() => right.sequences().length === 1)
-    keys.rotate(OTHER_KEY, { members: [right.node], removed: [] })
+    keys.adopt(keys.next({ members: [right.node], removed: [] }))
     for (const channel of ['stream', 'datagram'] as const)
       left.send(right.destination, channel, [ping(2)])
     await until(() => right.rejected.get('former-key') === 2)

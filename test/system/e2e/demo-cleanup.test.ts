@@ -10,7 +10,7 @@ it.for([
   { signal: 'SIGKILL', when: 'when its daemon runs' },
 ] as const)('a demo leaks nothing if it receives $signal $when', async ({ signal, when }, ctx) => {
   await requireFeature(ctx, 'root')
-  const [command = '', ...args] = testbedCommand('main.ts', '--hosts', '1')
+  const [command = '', ...args] = testbedCommand('main.ts', '--hosts', '1', '--verbose')
   const demo = spawn(command, args, { stdio: ['ignore', 'pipe', 'inherit'] })
   const id = parseSandboxId(await firstLine(demo, '  host h1'))
   if (when === 'when its daemon runs') await firstLine(demo, 'the daemons are cluster')

@@ -10,9 +10,12 @@ import { findLeaksAfterCleanup, parseSandboxId } from '../e2e/demo-leaks.ts'
  */
 it('the demo runs all scenarios within their limits and leaks nothing', async (ctx) => {
   for (const feature of ['root', 'ebpf'] as const) await requireFeature(ctx, feature)
-  const [command = '', ...args] = testbedCommand('main.ts', '--once')
+  const [command = '', ...args] = testbedCommand('main.ts', '--once', '--verbose')
   // If a limit is exceeded, the failure includes the demo's full output.
   const output = await collectOutput(spawn(command, args, { stdio: ['ignore', 'pipe', 'inherit'] }))
+  expect(output).toMatch(/outside\$ curl .*\n +hello from h3-shop-v1, you are 198\.18\.0\.2\n/)
+  expect(output).toMatch(/\d+ requests during the deployment, 0 failed/)
+  expect(output).toMatch(/\$ navstar status --cluster\n.*10\.99\.0\.3/)
   expect(output).toContain('the daemon chose dataplane ebpf')
   expect(output).toMatch(/web\.marathon\.l4lb\.thisdcos\.directory is 11\.\S+ and fd01:c::/)
   expect(output).toMatch(/its short name web is 11\./)
