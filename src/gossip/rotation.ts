@@ -115,6 +115,7 @@ export class KeyRotation {
     const asked = [tls.node, ...this.#sample(others, MAX_OFFERS)]
     const offer = { kind: 'offer-key', file: formatKeyFile(file) }
     for (const node of asked) rpc.call(node, offer, SWITCH_DELAY_MS).catch(() => undefined)
+    if (this.#switch === undefined) return rotation.members // The rotation excludes this node.
     await this.#switch
     const confirmed = new Set([tls.node, ...others])
     await Promise.all(

@@ -69,6 +69,16 @@ const rotationEntries = {
 
 export const rotationSchema: v.GenericSchema<unknown, Rotation> = v.object(rotationEntries)
 
+/** The members that a rotation keeps, and the nodes that it revokes. */
+export interface Rotation {
+  readonly members: readonly NodeId[]
+  readonly removed: readonly {
+    readonly id: NodeId
+    readonly host?: string | undefined
+    readonly hostname?: string | undefined
+  }[]
+}
+
 const keyFileSchema = v.object({
   keys: v.pipe(v.tupleWithRest([keySchema], keySchema), v.maxLength(MAX_HISTORY)),
   members: v.optional(rotationEntries.members),
