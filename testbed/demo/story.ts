@@ -98,12 +98,13 @@ export class Story {
     this.#begin(`Host ${name} (${ip}) loses power, and status explains it`)
     this.#printCommand(first.name, 'navstar status --cluster')
     await cluster.kill(name)
+    const cause = `${ip}, which is unreachable`
     const readCause = async () => {
       const ignoreStatus = ['sh', '-c', '"$@" || true', 'sh']
       const text = await first.run([...ignoreStatus, ...navstarCommand('status', '--cluster')])
-      return text.split('\n').find((line) => line.includes(ip)) ?? text
+      return text.split('\n').find((line) => line.includes(cause)) ?? text
     }
-    return this.#printOnceItSays(readCause, ip)
+    return this.#printOnceItSays(readCause, cause)
   }
 
   /** Starts one version of `shop` in every host's overlay container. */
