@@ -5,6 +5,7 @@
  */
 import '../src/cli/node-version.ts'
 import { parseArgs } from 'node:util'
+import { measureApplications } from './applications.ts'
 import { measureChange } from './change.ts'
 import { measureChoice } from './choice.ts'
 import { measureCluster } from './cluster.ts'
@@ -31,6 +32,7 @@ import { formatTable, type Row } from './table.ts'
 import { measureUi } from './ui.ts'
 
 const MEASURES: Readonly<Record<string, Measure>> = {
+  applications: measureApplications,
   connect: measureConnect,
   ipvs: measureIpvs,
   forward: measureForwarded,

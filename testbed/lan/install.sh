@@ -12,7 +12,7 @@ mkdir -p "$1/scratch"
 cd "$1"
 host_packages='systemd systemd-container systemd-resolved dbus network-manager isc-dhcp-client dnsmasq-base ufw firewalld
   iproute2 iputils-ping nftables iptables bpftool procps curl openssl bind9-dnsutils man-db zsh fish busybox-static runc tini haproxy'
-image_packages='base-files busybox-static postgresql-17 redis-server nginx curl'
+image_packages='base-files busybox-static postgresql-17 redis-server nginx curl wrk'
 
 # shellcheck disable=SC2016
 mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)

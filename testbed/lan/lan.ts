@@ -129,11 +129,11 @@ export class Lan {
     await Promise.all(hosts.map((host) => host.sh(`dpkg --install '${this.deb}'`)))
   }
 
-  /** Installs the package, creates a cluster on host 1 and joins the other hosts to it. */
-  async createCluster(): Promise<void> {
-    await this.install()
+  /** Installs the package, creates a cluster on host 1 and joins the other hosts to it, by default all. */
+  async createCluster(hosts: readonly Machine[] = this.hosts): Promise<void> {
+    await this.install(hosts)
     await this.host(1).sh('navstar init')
-    for (const host of this.hosts.slice(1)) {
+    for (const host of hosts.slice(1)) {
       const { token } = JSON.parse(await this.host(1).sh('navstar cluster tokens create --json'))
       await host.sh(`navstar join ${token}`)
     }
