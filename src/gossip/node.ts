@@ -29,7 +29,7 @@ import type { Rotation } from './identity/keyring.ts'
 import type { SignatureVerifier } from './identity/signer.ts'
 import { IdleDetector, watchIdle } from './idle-detector.ts'
 import { type GossipMetrics, gossipMetrics } from './metrics.ts'
-import { KeyRotation } from './rotation.ts'
+import { KeyRotation, type Unconfirmed } from './rotation.ts'
 import { RpcEndpoint } from './rpc.ts'
 import {
   createEngine,
@@ -392,10 +392,9 @@ export class GossipNode {
   /**
    * Replaces the cluster key. Only the given members can obtain the new one.
    *
-   * @returns the members that have not confirmed the key
    * @throws NavstarError `NOT_READY` if this node may not know all members
    */
-  async rotateKey(rotation: Rotation): Promise<readonly NodeId[]> {
+  async rotateKey(rotation: Rotation): Promise<Unconfirmed> {
     const knowsMembers = this.records.snapshot.isComplete || this.#journal?.wasComplete
     const cause = this.joinBlocker
     if (this.#rotation && knowsMembers && cause === undefined)
@@ -534,7 +533,7 @@ export class GossipNode {
         if (channel === 'stream') this.rpc.receive(from, messages, endpoint.address)
       },
       onUnreachable: (to) => this.#running?.runner.handle({ kind: 'unreachable', to }),
-      onUnknownKey: (source) => this.#rotation?.onUnknownKey(source),
+      onUnknownKey: (source, key) => this.#rotation?.onUnknownKey(source, key),
       onAdmissionRequest: (socket, start) => void this.admission.serve(socket, start),
       events: this.#metrics,
     })

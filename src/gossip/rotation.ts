@@ -1,17 +1,17 @@
 /**
  * Rotates the cluster key, and spreads the new one (ADR 50). One node generates the key and offers it to the
- * members, and all switch a second later. A node that receives a packet under an unknown key asks the sender
+ * members, and switches once they have it. They follow with its first packet. A node that receives a packet under an unknown key asks the sender
  * for it, and announces it to some peers in turn. A rotation therefore completes without its initiator,
  * and a member that was offline catches up with its first packets.
  */
 import * as v from 'valibot'
-import { withDeadline } from '../base/clock.ts'
+import { Wakeup, withDeadline } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { parsedString } from '../base/schema.ts'
 import type { Table } from '../base/table.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
-import type { Member, NodeId, Rpc, RpcSender } from '../model/node.ts'
+import type { Member, NodeId, Rpc, RpcRequest, RpcSender } from '../model/node.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import {
   descendsFrom,
@@ -47,21 +47,29 @@ const REPORT_MS = 60_000
 const STARTUP_PEERS = 8
 const STARTUP_TIMEOUT_MS = 1000
 /**
- * The time from an offer to the switch. A removed host notices nothing before the first switch, and by
- * then the members have the offer and ignore any other.
+ * How long an offer is repeated. A removed host notices nothing before the first switch, and by then the
+ * members have the offer and ignore any other.
  */
-const SWITCH_DELAY_MS = 1000
+const OFFER_TIMEOUT_MS = 2000
+/** A member switches to an offered key after this time even if the initiator has not. */
+const SWITCH_DELAY_MS = 4000
 /** The right to rotate lapses after this time, or with the key. */
-const LOCK_MS = 3000
+const LOCK_MS = 5000
 /** A node then rotates without the lock, so that a hostile member cannot prevent its removal. */
 const LOCK_TIMEOUT_MS = 8000
-/** The timeout of a request for the lock or for a confirmation, and the pause before the next one. */
-const REPEAT_MS = 500
-const CONFIRMATION_ATTEMPTS = 10
+const CONFIRMATION_TIMEOUT_MS = 6000
+const REPEAT_MS = 250
 /** In a larger cluster the other members fetch the key, and the failure detector reveals those that lack it. */
 const MAX_OFFERS = 128
 
 const offerSchema = v.object({ file: parsedString(parseKeyFile) })
+
+/** The members that have not confirmed that they saved a new key. */
+export interface Unconfirmed {
+  /** Those whose daemon does not answer. They fetch the key when they return. */
+  readonly offline: readonly NodeId[]
+  readonly failed: readonly NodeId[]
+}
 
 /** A peer's answer, with its authenticated id. */
 interface Reply extends RpcSender {
@@ -77,8 +85,8 @@ export class KeyRotation {
   #refusal: { readonly message: string; readonly untilMs: number } | undefined
   #startup: { readonly isClear: boolean; readonly untilMs: number } | undefined
   #address: Ip | undefined
-  /** Resolves when this node has switched to the key that it was offered. */
-  #switch: Promise<void> | undefined
+  /** The offer that this node has accepted. `done` resolves when it has switched to that key. */
+  #offer: { readonly key: number; readonly done: Promise<void>; switchNow(): void } | undefined
   #lockedUntilMs = 0
 
   constructor(
@@ -90,7 +98,7 @@ export class KeyRotation {
     ctx.health.watch('KEY_OUTDATED', () => this.problem)
     const { rpc, keys } = deps
     rpc.define('lock-key', v.unknown(), () => this.#grantLock())
-    rpc.define('offer-key', offerSchema, ({ file }, from) => this.#onOffer(file, from), 'logged')
+    rpc.define('offer-key', offerSchema, ({ file }, from) => !!this.#onOffer(file, from), 'logged')
     rpc.define('confirm-key', v.unknown(), () => keys.isSaved)
   }
 
@@ -100,33 +108,52 @@ export class KeyRotation {
     return refusal && this.#ctx.clock.nowMs() < refusal.untilMs ? refusal.message : undefined
   }
 
-  /** Replaces the cluster key. Returns the members that have not confirmed that they have saved the new one. */
-  async rotate(rotation: Rotation): Promise<readonly NodeId[]> {
-    const { keys, rpc, members, tls } = this.#deps
+  /** Replaces the cluster key, which only `rotation.members` get. They must include this node. */
+  async rotate(rotation: Rotation): Promise<Unconfirmed> {
+    const { keys, members, tls } = this.#deps
     const isAlive = (node: NodeId) => members.snapshot.rows.get(node)?.state === 'alive'
-    await this.#acquireLock(() => rotation.members.filter(isAlive).sort()[0] ?? tls.node)
-    while (this.#switch !== undefined) await this.#switch
+    // The alive member with the lowest id has the lock, so that concurrent rotations form a sequence.
+    const findCoordinator = () => rotation.members.filter(isAlive).sort()[0] ?? tls.node
+    await this.#repeat(findCoordinator, { kind: 'lock-key' }, LOCK_TIMEOUT_MS)
+    while (this.#offer !== undefined) await this.#offer.done
     // A concurrent rotation may have excluded some of the members meanwhile.
     const kept = rotation.members.filter(
       (id) => members.snapshot.rows.has(id) && !keys.isRevoked(id),
     )
     const file = keys.next({ ...rotation, members: kept })
-    const others = kept.filter((node) => node !== tls.node && isAlive(node))
-    const asked = [tls.node, ...this.#sample(others, MAX_OFFERS)]
+    const own = this.#onOffer(file, { node: tls.node, address: this.#address })
+    if (own === undefined) return { offline: [], failed: [tls.node] }
+    // A hostile member can make another look suspect, so the state only decides the order.
+    const others = this.#sample(kept, kept.length).filter((node) => node !== tls.node)
+    others.sort((a, b) => Number(isAlive(b)) - Number(isAlive(a)))
+    const asked = others.slice(0, MAX_OFFERS)
     const offer = { kind: 'offer-key', file: formatKeyFile(file) }
-    for (const node of asked) rpc.call(node, offer, SWITCH_DELAY_MS).catch(() => undefined)
-    if (this.#switch === undefined) return rotation.members // The rotation excludes this node.
-    await this.#switch
-    const confirmed = new Set([tls.node, ...others])
-    await Promise.all(
-      asked.map(async (node) => (await this.#confirm(node)) || confirmed.delete(node)),
+    const acks = await Promise.all(
+      asked.map((node) => this.#repeat(() => node, offer, OFFER_TIMEOUT_MS)),
     )
-    return rotation.members.filter((node) => !confirmed.has(node))
+    own.switchNow()
+    const outcomes = await Promise.all(
+      asked.map((node, at) => this.#confirm(node, acks[at] === true)),
+    )
+    return {
+      offline: [
+        ...asked.filter((_, at) => outcomes[at] === 'offline'),
+        ...others.slice(MAX_OFFERS).filter((node) => !isAlive(node)),
+      ],
+      failed: [
+        ...asked.filter((_, at) => outcomes[at] === 'failed'),
+        ...(keys.isSaved ? [] : [tls.node]),
+      ],
+    }
   }
 
-  /** Asks the source of a packet under an unknown key whether that is a newer one. */
-  onUnknownKey(source: Endpoint): void {
+  /** Handles a packet under an unknown key: switches to it if it was offered, or else asks the source for it. */
+  onUnknownKey(source: Endpoint, key: number): void {
     const { clock, scope } = this.#ctx
+    if (this.#offer?.key === key) {
+      this.#offer.switchNow()
+      return
+    }
     const name = this.#listEndpoints().has(formatEndpoint(source)) ? formatEndpoint(source) : ''
     if (this.#asked.has(name) || scope.signal.aborted) return
     this.#asked.add(name)
@@ -171,17 +198,24 @@ export class KeyRotation {
     return isClear
   }
 
-  /** The alive member with the lowest id has the lock, so that concurrent rotations form a sequence. */
-  async #acquireLock(findCoordinator: () => NodeId): Promise<void> {
-    const { keys, rpc } = this.#deps
+  /** Repeats a request until its result is true, and returns false if it is not in time. */
+  async #repeat(to: () => NodeId, request: RpcRequest, timeoutMs: number): Promise<boolean> {
     const { clock, scope } = this.#ctx
-    let [key, sinceMs] = [keys.current, clock.nowMs()]
-    while (clock.nowMs() - sinceMs < LOCK_TIMEOUT_MS) {
-      const request = rpc.call(findCoordinator(), { kind: 'lock-key' }, LOCK_MS / 2)
-      if ((await request.catch(() => false)) === true) return
-      await clock.sleep(REPEAT_MS, { signal: scope.signal })
-      if (key !== keys.current) [key, sinceMs] = [keys.current, clock.nowMs()]
+    const deadlineMs = clock.nowMs() + timeoutMs
+    const granted = new Wakeup()
+    let isGranted = false
+    while (!isGranted && clock.nowMs() < deadlineMs) {
+      // A request on a broken connection is lost, so the next one does not wait for its timeout.
+      this.#deps.rpc.call(to(), request, timeoutMs).then(
+        (result) => {
+          isGranted ||= result === true
+          if (isGranted) granted.wake()
+        },
+        () => undefined,
+      )
+      await granted.wait({ signal: scope.signal, limit: { clock, timeoutMs: REPEAT_MS } })
     }
+    return isGranted
   }
 
   #grantLock(): boolean {
@@ -191,25 +225,36 @@ export class KeyRotation {
     return true
   }
 
-  #onOffer(file: KeyFile, from: RpcSender): void {
+  /** Returns the offer, unless it is refused. */
+  #onOffer(file: KeyFile, from: RpcSender) {
     const { clock, scope } = this.#ctx
-    if (!this.#isAcceptable(file)) return
-    const { promise, resolve } = Promise.withResolvers<void>()
-    this.#switch = promise
-    clock.after(SWITCH_DELAY_MS, () => {
-      this.#switch = undefined
+    const key = file.keys[0].number
+    if (!this.#isAcceptable(file)) return this.#offer?.key === key ? this.#offer : undefined
+    const { promise: done, resolve } = Promise.withResolvers<void>()
+    const switchNow = (): void => {
+      if (this.#offer?.done !== done) return
+      this.#offer = undefined
       if (!scope.signal.aborted) this.#adopt(file, from)
       resolve()
-    })
+    }
+    clock.after(SWITCH_DELAY_MS, switchNow)
+    this.#offer = { key, done, switchNow }
+    return this.#offer
   }
 
-  async #confirm(node: NodeId): Promise<boolean> {
-    for (let attempts = 0; attempts < CONFIRMATION_ATTEMPTS; attempts++) {
-      const call = this.#deps.rpc.call(node, { kind: 'confirm-key' }, REPEAT_MS + attempts * 100)
-      const answer = await call.catch(() => undefined)
-      if (answer !== undefined) return answer === true
+  /** A daemon that completes a TLS handshake runs, whichever key it has. */
+  async #confirm(node: NodeId, hasOffer: boolean): Promise<'confirmed' | 'offline' | 'failed'> {
+    const { clock, scope } = this.#ctx
+    const { members, keys, tls: identity } = this.#deps
+    const endpoint = members.snapshot.rows.get(node)?.endpoint
+    if (!hasOffer && endpoint !== undefined) {
+      const limit = { clock, timeoutMs: OFFER_TIMEOUT_MS, signal: scope.signal }
+      const client = { identity, key: keys.current, from: this.#address }
+      const reply = await withDeadline(limit, (signal) => requestKeys(endpoint, client, signal))
+      if (reply?.node !== node) return 'offline'
     }
-    return false
+    const isSaved = await this.#repeat(() => node, { kind: 'confirm-key' }, CONFIRMATION_TIMEOUT_MS)
+    return isSaved ? 'confirmed' : 'failed'
   }
 
   /** Returns undefined unless the answer is from a peer that may give it, and concerns the current key. */
@@ -218,18 +263,18 @@ export class KeyRotation {
     const key = keys.current
     const reply = await requestKeys(to, { identity, key, from: this.#address }, signal)
     if (reply === undefined || key !== keys.current) return undefined
+    const known = { ...reply, address: to.address }
+    if (this.#isKnown(reply.node)) return known
     // A stranger may be a member that joined while this node was away.
-    const isNews = typeof reply.answer !== 'string' && !hasCa
-    const isOnlyWord = reply.answer === 'refused' && members.snapshot.rows.size <= 1
-    const isTrusted = this.#isKnown(reply.node) || isNews || isOnlyWord
-    return isTrusted ? { ...reply, address: to.address } : undefined
+    if (typeof reply.answer !== 'string') return hasCa ? { ...known, answer: 'refused' } : known
+    return reply.answer === 'refused' && members.snapshot.rows.size <= 1 ? known : undefined
   }
 
   /** Adopts a newer key, or reports a refusal. Returns true if the key has changed. */
   #accept({ answer, ...from }: Reply): boolean {
     if (answer === 'refused')
       this.#report(
-        `${from.address} has a newer cluster key, which this node may not have: it was removed, or was not a member at the time`,
+        `${from.address} has a newer cluster key, which this node cannot obtain: it was removed, was not a member at the time, or knows no current member`,
       )
     if (answer === 'unrelated')
       this.#report(
@@ -247,7 +292,7 @@ export class KeyRotation {
   /** True if the file follows from the current key and keeps this node, and no other offer came first. */
   #isAcceptable(file: KeyFile): boolean {
     const { keys, tls } = this.#deps
-    if (this.#switch !== undefined || keys.find(file.keys[0].number)) return false
+    if (this.#offer !== undefined || keys.find(file.keys[0].number)) return false
     if (!file.members?.includes(tls.node)) return false
     return !file.removed?.some(({ id }) => id === tls.node) && descendsFrom(file, keys.file)
   }
@@ -282,7 +327,7 @@ export class KeyRotation {
     return this.#endpoints.all
   }
 
-  #sample<T>(items: readonly T[], count: number): readonly T[] {
+  #sample<T>(items: readonly T[], count: number): T[] {
     const ranked = items.map((item) => ({ item, rank: this.#ctx.random.next() }))
     return ranked
       .sort((a, b) => a.rank - b.rank)

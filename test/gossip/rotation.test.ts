@@ -16,6 +16,7 @@ import {
 } from './running-nodes.ts'
 
 const SOON = { timeout: 50_000, interval: 10 }
+const CONFIRMED = { offline: [], failed: [] }
 
 let nodes: RunningNodes
 let a: RunningNode
@@ -67,7 +68,7 @@ afterEach(() => nodes.close())
 describe('a removed node', () => {
   test('loses its membership and records, gets no key, and is told so', async () => {
     const before = keyOf(a)
-    expect(await remove(a, [a, b], [thief])).toEqual([])
+    expect(await remove(a, [a, b], [thief])).toEqual(CONFIRMED)
     await expectCluster(a, b)
     await expectOutdated(thief, 'it was removed')
     expect([a, b].flatMap(recordsStoredBy)).toEqual([])
@@ -90,12 +91,24 @@ describe('a removed node', () => {
   })
 
   test('cannot win a member over with a rotation of its own once it notices the new key', async () => {
+    // The first offer is lost.
+    const call = a.gossip.rpc.call.bind(a.gossip.rpc)
+    let offers = 0
+    a.gossip.rpc.call = (node, request, timeoutMs) =>
+      request.kind === 'offer-key' && offers++ === 0
+        ? Promise.reject(new Error('lost'))
+        : call(node, request, timeoutMs)
     const stop = a.gossip.secrets.onChange(() => {
       stop()
       void remove(thief, [thief, b], [a]).catch(() => undefined)
     })
-    expect(await remove(a, [a, b], [thief])).toEqual([])
+    expect(await remove(a, [a, b], [thief])).toEqual(CONFIRMED)
     await expectCluster(a, b)
+  })
+
+  test('is not reported as locked out after it has split the cluster', async () => {
+    await remove(thief, [thief, b], [a])
+    expect(await remove(a, [a, b], [thief])).toEqual({ offline: [], failed: [b.gossip.self] })
   })
 
   test('cannot prevent its removal by holding the lock', async () => {
@@ -106,12 +119,12 @@ describe('a removed node', () => {
     await Promise.all(lock())
     const timer = setInterval(lock, 20)
     onTestFinished(() => clearInterval(timer))
-    expect(await remove(a, [a, b], [thief])).toEqual([])
+    expect(await remove(a, [a, b], [thief])).toEqual(CONFIRMED)
   })
 
   test('is not reported as locked out of a member that cannot save the key', async () => {
     await mkdir(rotatedKeysPathOf(nodes.options('b').stateDirectory))
-    expect(await remove(a, [a, b], [thief])).toEqual([b.gossip.self])
+    expect(await remove(a, [a, b], [thief])).toEqual({ offline: [], failed: [b.gossip.self] })
   })
 
   test('returns under a new identity if an operator gives it the key', async () => {
@@ -132,7 +145,7 @@ describe('a member that was offline', () => {
       () => expect(a.gossip.members.snapshot.rows.get(b.gossip.self)?.state).not.toBe('alive'),
       SOON,
     )
-    expect(await remove(a, [a, b], [thief])).toEqual([b.gossip.self])
+    expect(await remove(a, [a, b], [thief])).toEqual({ offline: [b.gossip.self], failed: [] })
     await remove(a, [a, b], [])
     await expectCluster(a, await start())
   })

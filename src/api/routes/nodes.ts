@@ -59,8 +59,10 @@ export interface KeysView extends Rotation {
 /** The response of `POST /v1/navstar/keys/rotate`, whose body is a {@link Rotation}. */
 export interface RotationResult {
   readonly keyId?: string | undefined
-  /** The members that are down, or that have not answered under the new key. */
-  readonly pending: readonly string[]
+  /** The members whose daemon does not answer. They fetch the key when they return. */
+  readonly offline: readonly string[]
+  /** The members that run, but have not confirmed that they saved the key. */
+  readonly failed: readonly string[]
 }
 
 /** The gossip section of `/v1/navstar/status`. */
@@ -157,8 +159,8 @@ async function rotateKey(gossip: Gossip, body: unknown): Promise<RotationResult>
     const cause = 'expected the lists members, with the id of this node, and removed'
     throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'replace the cluster key', cause })
   }
-  const pending = await gossip.rotateKey(parsed.output)
-  return { keyId: keyIdOf(gossip), pending }
+  const unconfirmed = await gossip.rotateKey(parsed.output)
+  return { keyId: keyIdOf(gossip), ...unconfirmed }
 }
 
 function forget(gossip: Gossip, body: unknown): ForgetResult {

@@ -45,7 +45,7 @@ async function rotate(args: ParsedArgs, names: readonly string[]): Promise<numbe
   printNodes('These nodes will be removed and revoked:', removed)
   printNodes('These members will get a new cluster key. Check that you know all of them:', kept)
   await requireConsent(args, 'Replace the cluster key, and revoke all join tokens?')
-  const { keyId, pending } = await callDaemonApi<RotationResult>(args, 'keys/rotate', {
+  const { keyId, ...result } = await callDaemonApi<RotationResult>(args, 'keys/rotate', {
     body: {
       members: kept.map(({ id }) => id),
       removed: removed.map(({ id, host, hostname }) => ({ id, host, hostname })),
@@ -53,10 +53,8 @@ async function rotate(args: ParsedArgs, names: readonly string[]): Promise<numbe
     timeoutMs: ROTATION_TIMEOUT_MS,
   })
   console.log(`The cluster key is now ${keyId}. All earlier join tokens are revoked.`)
-  const waiting = new Set<string>(pending)
-  const unconfirmed = kept.filter(({ id }) => waiting.has(id))
-  const offline = unconfirmed.filter(({ state }) => state !== 'alive')
-  const failed = unconfirmed.filter(({ state }) => state === 'alive')
+  const offline = kept.filter(({ id }) => result.offline.includes(id))
+  const failed = kept.filter(({ id }) => result.failed.includes(id))
   printNodes(
     'These members are offline. They trust the old key until they have fetched the new one:',
     offline,

@@ -80,7 +80,13 @@ export interface Rotation {
 }
 
 const keyFileSchema = v.object({
-  keys: v.pipe(v.tupleWithRest([keySchema], keySchema), v.maxLength(MAX_HISTORY)),
+  // The length is checked first, because each key costs a hash and a key object.
+  keys: v.pipe(
+    v.array(v.any()),
+    v.maxLength(MAX_HISTORY),
+    v.any(),
+    v.tupleWithRest([keySchema], keySchema),
+  ),
   members: v.optional(rotationEntries.members),
   removed: v.optional(rotationEntries.removed),
   origin: v.optional(v.string()),
@@ -98,7 +104,7 @@ export interface KeyFile {
 
 /** Parses `{"keys": ["<base64 of 32 bytes>", …], …}`. Returns undefined if the text is invalid. */
 export function parseKeyFile(text: string | Uint8Array): KeyFile | undefined {
-  return parseJson(keyFileSchema, text)
+  return text.length > MAX_FILE_BYTES ? undefined : parseJson(keyFileSchema, text)
 }
 
 export function formatKeyFile({ keys, ...rest }: KeyFile): string {

@@ -43,7 +43,7 @@ export interface TransportOptions {
    */
   onUnreachable(to: Recipient): void
   /** Called with the source of a datagram under an unknown key, which may be a newer one. It may be spoofed. */
-  onUnknownKey?(source: Endpoint): void
+  onUnknownKey?(source: Endpoint, key: number): void
   /** Takes over a TCP connection whose first bytes, `start`, begin an admission request. */
   onAdmissionRequest?(socket: Socket, start: Buffer): void
   readonly events: TransportMetrics

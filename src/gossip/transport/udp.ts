@@ -111,7 +111,7 @@ export class DatagramChannel {
         return
       case 'rejected':
         context.reject(verdict.reason, address)
-        if (verdict.reason === 'unknown-key') context.options.onUnknownKey?.(source)
+        if (verdict.key !== undefined) context.options.onUnknownKey?.(source, verdict.key)
         // No packet is smaller than the reply, so a spoofed source gains no amplification.
         if (verdict.reason === 'former-key' && source.port !== 0) this.announceKey(source)
         return
@@ -179,7 +179,8 @@ export type DatagramAction =
    * peer that this node's packets are not replayed.
    */
   | { readonly kind: 'respond'; readonly by: NodeId; readonly challenge: HandshakeChallenge }
-  | { readonly kind: 'rejected'; readonly reason: PacketRejectionReason }
+  /** `key` is the number of the packet's cluster key, if that is unknown. */
+  | { readonly kind: 'rejected'; readonly reason: PacketRejectionReason; readonly key?: number }
   | { readonly kind: 'nothing' }
 
 export interface PacketReceiverOptions {
@@ -222,7 +223,8 @@ export class PacketReceiver {
     if (typeof header === 'string') return rejected(header)
     const key = this.#options.keys.current
     if (header.key !== key.number) {
-      if (this.#options.keys.find(header.key) === undefined) return rejected('unknown-key')
+      if (this.#options.keys.find(header.key) === undefined)
+        return { kind: 'rejected', reason: 'unknown-key', key: header.key }
       return header.type === 'challenge' ? NOTHING : rejected('former-key')
     }
     const session = this.#sessions.find(header.sessionId, nowMs)

@@ -39,7 +39,7 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
       { self: SELF, members: new Table(), send: () => undefined },
     ),
     lastRotation: { members: [], removed: [] },
-    rotateKey: async () => [],
+    rotateKey: async () => ({ offline: [], failed: [] }),
     evictions: new RecentEvictions(systemClock, new Table()),
     certificates: new CertificateProblems(
       { clock: systemClock, log: silentLog },
@@ -237,7 +237,7 @@ describe('nodes remove', () => {
     const rotations: Gossip['lastRotation'][] = []
     const rotateKey: Gossip['rotateKey'] = async (rotation) => {
       rotations.push(rotation)
-      return rotation.members.slice(1)
+      return { offline: rotation.members.slice(1), failed: [] }
     }
     const first = await run(gossipOf(members, { rotateKey }), 'nodes', 'remove', 'host-b', '--yes')
     expect(first.stdout).toMatch(new RegExp(`are offline.*\\n  ${offline}`))
@@ -251,7 +251,7 @@ describe('nodes remove', () => {
   })
 
   test('fails if a running member does not confirm the key', async () => {
-    const gossip = gossipOf(members, { rotateKey: async () => [SELF] })
+    const gossip = gossipOf(members, { rotateKey: async () => ({ offline: [], failed: [SELF] }) })
     const { status, stdout } = await run(gossip, 'nodes', 'remove', 'host-b', '--yes')
     expect([status, stdout.includes('did not confirm')]).toEqual([1, true])
   })
