@@ -110,13 +110,9 @@ export const OVERLAY_ERRORS = {
     summary: 'A network configuration specifies an unknown CNI version',
     hint: 'Use a cniVersion from 0.1.0 to 1.1.0, or none for Mesos.',
   },
-  ENCRYPTION_KEY_MISSING: {
-    summary: 'Encrypted networks cannot reach some nodes: there is no shared key',
-    hint: 'Copy the same key file to all nodes (navstar cluster keys list). New nodes take about a second. Until then packets are dropped.',
-  },
   ENCRYPTION_UNSUPPORTED: {
-    summary: 'This kernel cannot encrypt, so encrypted networks are unavailable on this node',
-    hint: 'It needs ESP with AES-GCM: modules esp4, esp6, gcm (CONFIG_INET_ESP, CONFIG_INET6_ESP, CONFIG_CRYPTO_GCM).',
+    summary: 'This host cannot encrypt, because it has no WireGuard',
+    hint: 'Use a kernel with the module wireguard, or run: apt install wireguard-go',
   },
   FAST_PATH_FAILED: {
     summary: 'The eBPF fast path of the overlay does not work on this node',

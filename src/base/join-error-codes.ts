@@ -28,7 +28,7 @@ export const JOIN_ERRORS = {
   },
   JOIN_SEED_UNREACHABLE: {
     summary: 'The node that issued the token cannot be reached',
-    hint: 'Open UDP and TCP 62501 and UDP 64000 between all hosts. If that node is down, run navstar cluster tokens create on another member.',
+    hint: 'Open UDP and TCP 62501 and UDP 64000 and 64001 between all hosts. If that node is down, run navstar cluster tokens create on another member.',
   },
   JOIN_TOKEN_EXPIRED: {
     summary: 'The join token has expired',

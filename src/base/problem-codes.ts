@@ -111,10 +111,10 @@ const CATALOG = {
     kind: 'kernel',
     dropsTraffic: true,
   },
-  IPSEC_SYNC_FAILED: {
+  ENCRYPTION_SYNC_FAILED: {
     part: 'overlay',
-    summary: 'Failed to program IPsec',
-    hint: 'Encrypted networks may drop packets. Check `ip xfrm policy`, and run `navstar doctor`.',
+    summary: 'Failed to set up WireGuard',
+    hint: 'An encrypted node drops the traffic that it cannot encrypt. Run `navstar doctor`.',
     severity: 'critical',
     blocks: 'overlay',
     kind: 'kernel',
@@ -149,10 +149,16 @@ const CATALOG = {
     summary: 'Tasks have unusable VIP labels',
     hint: 'Correct the label and restart the task.',
   },
+  ENCRYPTION_PENDING: {
+    part: 'overlay',
+    summary: 'Traffic is not encrypted yet',
+    hint: 'Every node needs a running daemon, WireGuard and an open UDP port 64001. Run `navstar doctor` on the named hosts.',
+    hiddenBy: ['ENCRYPTION_SYNC_FAILED'],
+  },
   TUNNEL_BLOCKED: {
     part: 'tunnel',
     summary: 'Tunnels to other nodes are broken',
-    hint: 'Let UDP port 64000 pass between the nodes.',
+    hint: 'Let UDP port 64000 pass between the nodes, or 64001 if the cluster is encrypted.',
     hiddenBy: ['TUNNEL_SYNC_FAILED'],
     dropsTraffic: true,
   },

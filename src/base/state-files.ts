@@ -89,6 +89,11 @@ const DEFINITIONS = {
       'Nothing while `navstar-dns` runs; its records show the name that last used each VIP address.',
     minIntervalMs: 1000,
   },
+  'wireguard.json': {
+    ifLost: 'The node learns from its peers that the cluster is encrypted, and publishes a new key.',
+    isOfNode: true,
+    isDurable: true,
+  },
 } as const
 
 export type StateFileName = keyof typeof DEFINITIONS

@@ -34,6 +34,7 @@ const SHARED_OPTIONS: readonly string[] = [
   'networks',
   'project-range',
   'catalog-labels',
+  'encrypt',
 ]
 
 /** Returns the options that are set and that must be the same on every node. Secrets are included. */
@@ -66,8 +67,8 @@ export function assertCompatibleOptions(local: ConfigSources, cluster: OptionTex
     const { parse, redact = String, defaultText } = optionNamed(name)
     const wanted = cluster[name] ?? defaultText
     const isSame = wanted !== undefined && isDeepStrictEqual(parse(text), parse(wanted))
-    // Seeds and routed clients may differ, and an option that the cluster leaves unset without a default is additive.
-    if (isSame || ['gossip-seed', 'routed-clients'].includes(name) || wanted === undefined)
+    // Seeds, routed clients and `encrypt` may differ, and an option that the cluster leaves unset without a default is additive.
+    if (isSame || ['gossip-seed', 'routed-clients', 'encrypt'].includes(name) || wanted === undefined)
       return []
     return `${origins.get(name)?.origin}: ${name} is ${redact(text)}, but the cluster has ${redact(wanted)}`
   })

@@ -66,6 +66,12 @@ export const OVERLAY_OPTIONS: SectionOptions<OverlayOptions> = {
     defaultText: OVERLAY_DEFAULTS.fastPath,
     ...enumOption(['auto', 'on', 'off'] as const),
   },
+  encrypt: {
+    name: 'encrypt',
+    help: 'on: encrypt the traffic between all nodes with WireGuard, for good; auto: as the other nodes do',
+    defaultText: OVERLAY_DEFAULTS.encrypt,
+    ...enumOption(['auto', 'on'] as const),
+  },
 }
 
 /**

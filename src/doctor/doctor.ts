@@ -23,10 +23,8 @@ import { DNS_PORT, RESOLVER_IPS } from '../dns/config.ts'
 import { isNavstarHostResolver, readDnsListeners } from '../dns/dns.ts'
 import { findDenyChains } from '../firewall/firewall.ts'
 import { readRangeConflicts } from '../host/host.ts'
-import { probeEsp } from '../kernel/esp-probe.ts'
 import { openNamespace } from '../kernel/namespace.ts'
 import { loadAddon } from '../kernel/native.ts'
-import type { IpsecXfrmApi } from '../kernel/xfrm.ts'
 import { selectDataplane } from '../l4lb/l4lb.ts'
 import { detectDcosNet } from '../migration/migration.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
@@ -55,7 +53,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
   dataplanes: checkDataplanes,
   forwarding: checkForwarding,
   'address ranges': checkRanges,
-  'encrypted networks': checkEncryption,
+  encryption: checkEncryption,
   'neighbour tables': (_, running) => checkNeighbourTables(running?.gossip.members.alive ?? 0),
   'overlay store': ({ overlay }, running) =>
     checkStoreAccess(overlay.store, running?.overlay?.store),
@@ -254,26 +252,12 @@ export async function checkStoreAccess(
   }
 }
 
+/** Missing support is only a warning, because the daemon of an encrypted node reports it as a problem. */
 async function checkEncryption(): Promise<DoctorResult[]> {
-  const namespace = await openNamespace()
-  try {
-    return [await checkIpsec(namespace.xfrm)]
-  } finally {
-    namespace.close()
-  }
-}
-
-/**
- * Checks that the kernel supports IPsec ESP. Missing support is only a warning, because unencrypted
- * overlay networks still work.
- */
-export async function checkIpsec(xfrm: IpsecXfrmApi): Promise<DoctorResult> {
-  const lack = await probeEsp(xfrm)
-  const check = 'encrypted networks'
-  if (lack === undefined) return passCheck(check, 'possible: the kernel has ESP with AES-GCM')
-  const hint =
-    'Encrypted networks are blocked on this node until modules esp4, esp6 and gcm are available.'
-  return warnCheck(check, `no ESP with AES-GCM: ${lack}`, hint)
+  const found = await findWireguard()
+  if (found !== undefined) return [passCheck('encryption', `possible with ${found}`)]
+  const hint = 'An encrypted cluster needs the module wireguard, or: apt install wireguard-go'
+  return [warnCheck('encryption', 'this host has no WireGuard', hint)]
 }
 
 /** A missing fast path is only a warning, because the kernel path carries all traffic. */
@@ -292,7 +276,7 @@ async function checkFastPath(
     const { containers = 0, skippedContainers = 0 } = status ?? {}
     const parts = [
       status ? `on for ${containers} of ${containers + skippedContainers} containers` : 'possible',
-      skippedContainers > 0 && 'it skips those with a qdisc, encryption or fast-path no',
+      skippedContainers > 0 && 'it skips those with a qdisc or fast-path no',
       reason,
       'FORWARD rules do not see its packets',
     ]

@@ -1,4 +1,5 @@
 /** Checks that the host's firewall lets the nodes reach each other, for `navstar doctor`, `init` and `join`. */
+import { existsSync } from 'node:fs'
 import { errorMessageOf } from '../base/errors.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { findSourceAddress } from '../discovery/discovery.ts'
@@ -10,7 +11,7 @@ import {
 } from '../firewall/firewall.ts'
 import type { HostPort } from '../model/endpoint.ts'
 import { parseIp } from '../model/ip.ts'
-import { PLAINTEXT_VXLAN_PORT } from '../model/network.ts'
+import { VXLAN_PORT, WIREGUARD_LINK, WIREGUARD_PORT } from '../model/network.ts'
 import { type DoctorResult, warnCheck } from './check.ts'
 
 /** @param agentIp the address that the running daemon has from its Mesos agent or `ip-detect` */
@@ -20,14 +21,16 @@ async function findForNode({ nodeIp, gossip, overlay }: DaemonConfig, agentIp = 
   const ip = nodeIp ?? parseIp(agentIp) ?? (await findSourceAddress(gossip))
   if (ip === undefined) return []
   const hasOverlay = overlay.store !== undefined
-  return findClosedPorts(ip, listPorts(port, hasOverlay), hasOverlay ? ['vtep+', 'm-+'] : [])
+  const isEncrypted = overlay.encrypt === 'on' || existsSync(`/sys/class/net/${WIREGUARD_LINK}`)
+  const ports = listPorts(port, hasOverlay ? [isEncrypted ? WIREGUARD_PORT : VXLAN_PORT] : [])
+  return findClosedPorts(ip, ports, hasOverlay ? ['vtep+', 'm-+'] : [])
 }
 
-function listPorts(port: number, hasOverlay: boolean): readonly NodePort[] {
+function listPorts(port: number, tunnelPorts: readonly number[]): readonly NodePort[] {
   return [
     { port, protocol: 'tcp' },
     { port, protocol: 'udp' },
-    ...(hasOverlay ? [{ port: PLAINTEXT_VXLAN_PORT, protocol: 'udp' } as const] : []),
+    ...tunnelPorts.map((each) => ({ port: each, protocol: 'udp' }) as const),
   ]
 }
 
@@ -57,7 +60,7 @@ export async function describeClosedPorts(
 export async function describeBlockedSeed(seed: HostPort | undefined): Promise<readonly string[]> {
   if (seed === undefined) return []
   const family = seed.host.includes(':') ? 6 : 4
-  return (await findClosedOutgoingPorts(family, listPorts(seed.port, true))).flatMap(formatWarning)
+  return (await findClosedOutgoingPorts(family, listPorts(seed.port, [VXLAN_PORT]))).flatMap(formatWarning)
 }
 
 function formatWarning({ problem, commands }: ClosedPorts): string[] {

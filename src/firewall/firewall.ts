@@ -47,6 +47,7 @@ import {
   type FirewallInputs,
   type ForwardedTraffic,
   OVERLAY_BRIDGE_RULES,
+  WIREGUARD_RULES,
   SKIP_RULES,
   watchBridgeBackends,
   watchTraffic,
@@ -302,7 +303,7 @@ export class FirewallSync implements Reconcilable<Step> {
     this.#links = links
     this.#localRules = [
       ...buildLocalAcceptRules(untracked),
-      ...(probes ? [...buildProbeRules(probes), ...OVERLAY_BRIDGE_RULES] : []),
+      ...(probes ? [...buildProbeRules(probes), ...OVERLAY_BRIDGE_RULES, ...WIREGUARD_RULES] : []),
     ]
     this.#onObserved = onObserved
     this.#run = run

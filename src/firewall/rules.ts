@@ -20,7 +20,7 @@ import {
 } from '../model/cidr.ts'
 import type { Alias, EntrySource } from '../model/ingress.ts'
 import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
-import type { Network, NetworkName } from '../model/network.ts'
+import { type Network, type NetworkName, VXLAN_PORT, WIREGUARD_LINK } from '../model/network.ts'
 import type { Member, NodeId } from '../model/node.ts'
 import { type Service, type ServiceAddress, type ServiceKey, serviceKeyOf } from '../model/vip.ts'
 
@@ -118,6 +118,15 @@ export function buildProbeRules({ vtepRange, port }: TunnelProbes): readonly Acc
     ),
   }))
 }
+
+/** Accepts VXLAN inside WireGuard, which has authenticated it. Backends are accepted by their mark. */
+export const WIREGUARD_RULES: readonly AcceptRule[] = [
+  acceptRule(
+    `-i ${WIREGUARD_LINK} -p udp --dport ${VXLAN_PORT}`,
+    `iifname "${WIREGUARD_LINK}" udp dport ${VXLAN_PORT}`,
+  ),
+  acceptRule(`-o ${WIREGUARD_LINK}`, `oifname "${WIREGUARD_LINK}"`),
+]
 
 /**
  * Exempts the overlay from Docker's isolation of its bridges, so that a container's host makes no

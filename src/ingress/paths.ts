@@ -22,7 +22,7 @@ export function findPath(
   const obstacle = task && findObstacle(backend, task)
   if (obstacle) return obstacle
   if (network === undefined) return isHostLocal ? 'local' : 'underlay'
-  return network.isEncrypted ? 'local' : 'overlay'
+  return 'overlay'
 }
 
 /** A container sends its replies to an outside client by its default route. */
@@ -50,6 +50,6 @@ export type Relation = 'same' | 'returning' | 'other'
 export function whyMasqueraded(path: BackendPath, relation: Relation): string | undefined {
   const reason = REASONS[path]
   if (reason !== undefined || relation === 'same') return reason
-  if (path === 'local') return 'the unencrypted tunnel does not lead to its address'
+  if (path === 'local') return 'the tunnel does not lead to its address'
   return relation === 'other' ? 'its host has no tunnel back to this entry host' : undefined
 }

@@ -29,7 +29,7 @@ export const MAX_RECORD_ITEMS = 1024
 /**
  * How a backend is reached.
  *
- * - `overlay`: at its address on an unencrypted overlay network.
+ * - `overlay`: at its address on an overlay network.
  * - `host`: at the address of its node.
  * - `local`: without masquerading only from its own host.
  * - `secondary`: not at all, because the same container is a backend on the network of its default route.

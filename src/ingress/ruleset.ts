@@ -23,6 +23,7 @@ import {
   addressToHex,
   COUNT_AND_DROP,
   CT_STATUS,
+  clampMss,
   declareEndpointSet,
   encodeEndpoint,
   FIRST_REGISTER,
@@ -259,17 +260,7 @@ function forgedSenderRules(routes: readonly ReturnRoute[]): NftRule[] {
 function departureRules(tunnelMtu: number | undefined): NftRule[] {
   const clamp = (family: IpFamily, mtu: number): NftRule => [
     ...matchIfname('oifname', TUNNEL_LINK),
-    ...matchFamily(family),
-    ...matchProtocol('06'),
-    { expr: 'payload', base: 'transport', offset: 13, length: 1, dreg: R0 },
-    { expr: 'bitwise', sreg: R0, dreg: R0, mask: '02', xor: '00' },
-    { expr: 'cmp', op: 'neq', sreg: R0, bytes: '00' },
-    {
-      expr: 'immediate',
-      dreg: R0,
-      bytes: (mtu - (family === 4 ? 40 : 60)).toString(16).padStart(4, '0'),
-    },
-    { expr: 'setmss', sreg: R0 },
+    ...clampMss(family, mtu),
   ]
   return [
     [

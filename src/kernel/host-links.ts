@@ -7,7 +7,7 @@
  */
 import { addressBitsOf, type Cidr, parseCidr } from '../model/cidr.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
-import { LINK_ALIAS, OVERLAY_LINK_NAME } from '../model/network.ts'
+import { LINK_ALIAS, OVERLAY_LINK_NAME, WIREGUARD_LINK } from '../model/network.ts'
 import { openNamespace } from './namespace.ts'
 import type { NftExpression, NftSetSpec } from './nftables.ts'
 import {
@@ -49,7 +49,7 @@ export interface HostLink extends Link {
    * - `uplink` leads to other machines directly.
    * - `tunnel` leads to them through a VPN. A link of an unknown kind also has this role.
    * - `container` leads only to containers and virtual machines of this host.
-   * - `overlay` is a bridge or VXLAN device of an overlay network.
+   * - `overlay` is a bridge, the VXLAN device or the WireGuard device of the overlay.
    * - `other` leads nowhere, like loopback and dummy links.
    */
   readonly role: 'uplink' | 'tunnel' | 'container' | 'overlay' | 'other'
@@ -94,6 +94,7 @@ export function classifyLinks(state: LinkState, nodeIp?: Ip): readonly HostLink[
 
 function roleOf({ name, kind, alias, isLoopback }: Link, isExternal: boolean): HostLink['role'] {
   if (isLoopback || kind === 'dummy') return 'other'
+  if (name === WIREGUARD_LINK) return 'overlay'
   // The links of DC/OS have no alias, and an operator may name a bridge to the LAN `m-lan`.
   const mayBeOverlay = alias === LINK_ALIAS || kind === 'vxlan' || !isExternal
   if (mayBeOverlay && OVERLAY_LINK_NAME.test(name)) return 'overlay'

@@ -6,6 +6,9 @@ const R0 = FIRST_REGISTER
 /** Takes a connection to a service through the host's firewall. */
 export const SERVICE_MARK = 0x1000
 
+/** The directions in which this host sends a connection's packets through WireGuard (ADR 51). */
+export const ENCRYPTED_MARKS = { original: 0x0400, reply: 0x0800 } as const
+
 /** The byte that marks a connection to a published port (ADR 48). Routing rules match it too. */
 export const INGRESS_MASK = 0xff00_0000
 

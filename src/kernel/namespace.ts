@@ -1,5 +1,5 @@
 /**
- * The entry point to the kernel's networking state: routes, nftables, IPVS, IPsec, conntrack and
+ * The entry point to the kernel's networking state: routes, nftables, IPVS, WireGuard, conntrack and
  * sysctls of one network namespace.
  *
  * The addon runs one native thread inside the namespace, which executes requests in order. This
@@ -21,7 +21,7 @@ import {
 } from './operation.ts'
 import type { RtnetlinkApi } from './routes.ts'
 import type { SysctlApi } from './sysctls.ts'
-import type { IpsecXfrmApi, ObservedEspSa, XfrmOperation } from './xfrm.ts'
+import { type WireguardApi, wrapWireguard } from './wireguard.ts'
 
 /**
  * Provides access to the routes, nftables, IPVS and other kernel state of one network namespace.
@@ -33,7 +33,7 @@ export interface NetNamespace {
   readonly ipvs: IpvsApi
   readonly conntrack: ConntrackApi
   readonly sysctls: SysctlApi
-  readonly xfrm: IpsecXfrmApi
+  readonly wireguard: WireguardApi
   readonly linkPrograms: TcProgramApi
   /**
    * Returns whether transmit checksum offload is enabled on a link. If `change` is given, sets the
@@ -113,7 +113,7 @@ export async function openNamespace(
     ipvs: wrapIpvs(native),
     conntrack: wrapConntrack(conntrackNative),
     sysctls: wrapSysctls(native),
-    xfrm: wrapXfrm(native),
+    wireguard: wrapWireguard(native),
     linkPrograms: wrapLinkPrograms(native),
     checksumOffload: (link, isOn) =>
       change(`change checksum offload of ${link}`, () => native.checksumOffload(link, isOn)),
@@ -276,32 +276,6 @@ function wrapIpvs(native: NativeNamespace): IpvsApi {
     setTcpTimeout: (seconds) =>
       change('set IPVS timeouts', () => native.ipvsSetTcpTimeout(seconds)),
   }
-}
-
-function wrapXfrm(native: NativeNamespace): IpsecXfrmApi {
-  return {
-    states: async (requestId) => {
-      const request = () => native.espStates(requestId)
-      const states = await readJson<ObservedEspSa[]>('ESP states', request)
-      return states.map((state) => ({ ...state, secret: Uint8Array.from(state.secret) }))
-    },
-    policies: (port) => readJson('IPsec policies', () => native.espPolicies(port)),
-    apply: async (operations) =>
-      toOutcomes(
-        operations,
-        await native.xfrmApply(JSON.stringify(operations.map(withPlainSecret))),
-      ),
-  }
-}
-
-/**
- * Converts an SA's encryption key to an array of numbers, because JSON cannot represent a
- * `Uint8Array`.
- */
-function withPlainSecret(operation: XfrmOperation): object {
-  if (!('state' in operation)) return operation
-  const { kind, state } = operation
-  return { kind, state: { ...state, secret: [...state.secret] } }
 }
 
 function wrapConntrack(native: NativeNamespace): ConntrackApi {

@@ -362,3 +362,17 @@ export function declareEndpointSet(family: IpFamily): NftSetSpec {
   const keyType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
   return { keyLength: addressBytes + 8, keyType }
 }
+
+/** Lowers the MSS of a TCP SYN, so that the segments in the other direction fit into `mtu` bytes. */
+export function clampMss(family: IpFamily, mtu: number): NftRule {
+  const mss = mtu - (family === 4 ? 40 : 60)
+  return [
+    ...matchFamily(family),
+    ...matchProtocol('06'),
+    { expr: 'payload', base: 'transport', offset: 13, length: 1, dreg: R0 },
+    { expr: 'bitwise', sreg: R0, dreg: R0, mask: '02', xor: '00' },
+    { expr: 'cmp', op: 'neq', sreg: R0, bytes: '00' },
+    { expr: 'immediate', dreg: R0, bytes: mss.toString(16).padStart(4, '0') },
+    { expr: 'setmss', sreg: R0 },
+  ]
+}

@@ -102,6 +102,8 @@ export interface RoutingRule {
   /** The bits of the mark that are compared. Absent if all are. */
   readonly markMask?: number
   readonly inputLink?: string
+  /** Matches only UDP packets to this port. */
+  readonly udpPort?: number
   /** `RTPROT_…`: identifies the rule's creator. */
   readonly protocol?: number
 }
@@ -132,7 +134,7 @@ export type LinkOperation =
       readonly kind: 'addLink'
       /** The interface name, at most 15 bytes. */
       readonly name: string
-      readonly linkKind: 'bridge' | 'vxlan'
+      readonly linkKind: 'bridge' | 'vxlan' | 'wireguard'
       readonly mtu?: number
       /** The link's MAC address. If absent, the kernel picks a random one. */
       readonly mac?: Mac

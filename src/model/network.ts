@@ -79,11 +79,6 @@ export interface NetworkSpec {
    * either network is isolated.
    */
   readonly allows?: readonly NetworkName[]
-  /**
-   * Set if the network's traffic between nodes is encrypted. While no key is available, that
-   * traffic is dropped instead of being sent in the clear.
-   */
-  readonly isEncrypted?: true
   /** Keeps the network's traffic on the kernel path, where the host's own firewall rules see it. */
   readonly avoidsFastPath?: true
   /** Its containers reach only other containers and the cluster's hosts. */
@@ -217,8 +212,13 @@ export interface NodeAllocation {
   readonly vtep?: Vtep
 }
 
-/** The UDP port of the tunnel for unencrypted networks, which is the same as in DC/OS. */
-export const PLAINTEXT_VXLAN_PORT = 64_000
+/** The UDP port of the VXLAN tunnels, which is the same as in DC/OS. */
+export const VXLAN_PORT = 64_000
+
+/** The UDP port of WireGuard, which carries the VXLAN packets of an encrypted cluster. */
+export const WIREGUARD_PORT = 64_001
+
+export const WIREGUARD_LINK = 'navstar-wg'
 
 /** The interface alias that marks a link as navstar's. `ip link` shows it. */
 export const LINK_ALIAS = 'navstar'
@@ -227,11 +227,11 @@ export const LINK_ALIAS = 'navstar'
 export const OVERLAY_LINK_NAME: RegExp = /^(m-|d-|vtep\d)/
 
 /** True if the network's traffic may use the eBPF fast path on the nodes that have it. */
-export function allowsFastPath({ isEncrypted, avoidsFastPath }: Network): boolean {
-  return !isEncrypted && !avoidsFastPath
+export function allowsFastPath({ avoidsFastPath }: Network): boolean {
+  return !avoidsFastPath
 }
 
-/** The name of the VXLAN device for unencrypted networks, as in DC/OS. */
+/** The name of the VXLAN device, as in DC/OS. */
 export const TUNNEL_LINK = 'vtep1024'
 
 /** The routing table that leads to the addresses of other nodes through that device, as in DC/OS. */

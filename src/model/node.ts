@@ -139,7 +139,7 @@ export interface SubkeyDeriver {
 /** The inputs of a key derivation. */
 interface DerivationContext {
   /**
-   * The purpose of the derived key, e.g. `overlay esp`. Different purposes yield different keys
+   * The purpose of the derived key, e.g. `overlay networks`. Different purposes yield different keys
    * from the same cluster key.
    */
   readonly purpose: string

@@ -14,7 +14,7 @@ export const RECORD_KINDS = {
    * The backends of one VIP on one node. The record's key identifies the VIP, protocol and port.
    */
   backends: 1,
-  /** A node's VTEP and its overlay subnets. The record's key is the fixed string `node`. */
+  /** A node's VTEP, overlay subnets and WireGuard key. The record's key is the fixed string `node`. */
   vtep: 2,
   /**
    * The data from which every node builds its DNS records. The gossip record's key is `task/…` for
@@ -40,11 +40,6 @@ export const RECORD_KINDS = {
    * the backend, e.g. `tcp/10.0.0.1:8080`.
    */
   failureReport: 7,
-  /**
-   * Advertises a node's encryption keys for the overlay. Each node has one such record, whose
-   * record key is the empty string.
-   */
-  encryption: 8,
   /**
    * The VTEP of a Mesos agent that does not run navstar. Nodes that poll the Mesos master publish
    * it on that agent's behalf. The record's key is the agent's address.

@@ -21,10 +21,6 @@ import {
   parseNetworkName,
 } from '../model/network.ts'
 import type { ZooKeeperUrl } from '../zookeeper/url.ts'
-import { ENCRYPTED_VXLAN, PLAIN_VXLAN } from './vxlan/devices.ts'
-
-/** The UDP ports on which a node receives tunnel packets. */
-export const VXLAN_PORTS: readonly number[] = [PLAIN_VXLAN.port, ENCRYPTED_VXLAN.port]
 
 /**
  * The location of the shared database (SQLite or ZooKeeper) in which nodes reserve subnets and VTEP
@@ -77,6 +73,8 @@ export interface OverlayOptions extends VtepRanges {
    * unless the operator has chosen a dataplane other than `ebpf`.
    */
   readonly fastPath: 'auto' | 'on' | 'off'
+  /** `on` turns encryption on for the whole cluster. With `auto`, this node follows its peers. */
+  readonly encrypt: 'auto' | 'on'
   /** The IPv4 block from which the networks of Compose projects take their ranges. */
   readonly projectRange: Cidr
 }
@@ -92,6 +90,7 @@ export const OVERLAY_DEFAULTS: OverlayOptions = Object.freeze({
   leaseMs: 24 * 3_600_000,
   blockRestMs: 600_000,
   fastPath: 'auto',
+  encrypt: 'auto',
   projectRange: { base: '10.56.0.0' as Ipv4, prefixLength: 13 },
 })
 
@@ -120,7 +119,6 @@ export interface NetworkJson {
   readonly mtu?: number
   readonly isolated?: boolean
   readonly allow?: readonly string[]
-  readonly encrypted?: boolean
   /** False keeps the network off the eBPF fast path. */
   readonly fastPath?: boolean
   readonly internal?: boolean
@@ -135,7 +133,7 @@ export type ParsedNetwork =
 /** The fields of a definition that this version knows. */
 export const NETWORK_FIELDS: readonly string[] = [
   ...['name', 'subnets', 'mtu', 'isolated', 'allow'],
-  ...['encrypted', 'fastPath', 'internal', 'project'],
+  ...['fastPath', 'internal', 'project'],
 ]
 
 /** The minimum link MTU of IPv6. **Source:** RFC 8200 §5 */
@@ -198,7 +196,6 @@ export function parseNetwork(json: unknown, isStrict = true): ParsedNetwork {
   const mtu = parseMtu(fields['mtu'], problems)
   const allows = parseAllowed(fields['allow'], problems)
   const isIsolated = parseFlag('isolated', fields['isolated'], problems)
-  const isEncrypted = parseFlag('encrypted', fields['encrypted'], problems)
   parseFlag('fastPath', fields['fastPath'], problems)
   const isInternal = parseFlag('internal', fields['internal'], problems)
   const project = parseProject(fields['project'], problems)
@@ -210,7 +207,6 @@ export function parseNetwork(json: unknown, isStrict = true): ParsedNetwork {
     ...(mtu !== undefined && { mtu }),
     ...(isIsolated && { isIsolated }),
     ...(allows.length > 0 && { allows }),
-    ...(isEncrypted && { isEncrypted }),
     ...(fields['fastPath'] === false && { avoidsFastPath: true }),
     ...(isInternal && { isInternal }),
     ...project,
@@ -220,14 +216,13 @@ export function parseNetwork(json: unknown, isStrict = true): ParsedNetwork {
 
 /** Converts a definition to the JSON that {@link parseNetwork} accepts. */
 export function toNetworkJson(definition: NetworkSpec): NetworkJson {
-  const { name, ranges, mtu, isIsolated, allows, isEncrypted, avoidsFastPath } = definition
+  const { name, ranges, mtu, isIsolated, allows, avoidsFastPath } = definition
   return {
     name,
     subnets: ranges.map(formatNetworkRange),
     ...(mtu !== undefined && { mtu }),
     ...(isIsolated && { isolated: true }),
     ...(allows !== undefined && { allow: allows }),
-    ...(isEncrypted && { encrypted: true }),
     ...(avoidsFastPath && { fastPath: false }),
     ...(definition.isInternal && { internal: true }),
     ...(definition.project && { project: definition.project }),

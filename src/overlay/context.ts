@@ -8,13 +8,13 @@ import type { Ip } from '../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey, Vtep } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
 import { overlayMetrics } from './metrics.ts'
-import type { OverlayPeer } from './peers/peer.ts'
+import type { NodeEncryption, OverlayPeer } from './peers/peer.ts'
 
 /** The daemon's shared services, such as its clock and logger, without access to state files. */
 export type OverlayContext = Omit<DaemonContext, 'state' | 'stateDirectory'>
 
 /**
- * The networks, subnets, VTEPs and peers from which this node's VXLAN, nftables and IPsec
+ * The networks, subnets, VTEPs and peers from which this node's VXLAN, nftables and WireGuard
  * configuration is computed. The tables load gradually at start-up, and nothing is deleted from the
  * kernel until they have loaded.
  */
@@ -29,6 +29,8 @@ export interface OverlayTables {
    * allocated a VTEP address.
    */
   readonly vteps: Table<NodeId, Vtep>
+  /** This node's public key and stage, as a table that is empty while the node does not encrypt. */
+  readonly encryption?: Table<NodeId, NodeEncryption>
   /** The VTEPs and subnets of all nodes except this one. */
   readonly peers: Table<NodeId, OverlayPeer>
   /** Returns this node's underlay address, or undefined until it is known. It can change. */

@@ -14,7 +14,7 @@ import type { SubnetUsage } from './subnets/demand.ts'
 interface GaugeSources {
   peers: () => number
   unreachablePeers: () => number
-  espPeers: () => { readonly open: number; readonly closed: number }
+  isEncrypted: () => boolean
   portMaps: () => { readonly mapped: number; readonly refused: number }
   areClaimsConfirmed: () => boolean
   fastPathContainers: () => number
@@ -30,7 +30,6 @@ export interface OverlayMetrics {
   readonly applySeconds: Histogram
   readonly tunnel: ReconcileMetrics
   readonly policy: ReconcileMetrics
-  readonly encryption: ReconcileMetrics
   readonly fastPath: ReconcileMetrics
   readonly leakedAddresses: Counter
   readonly storeFailures: Counter
@@ -95,15 +94,6 @@ function defineMetrics(registry: Registry): OverlayMetrics {
         'code',
       ),
     },
-    encryption: {
-      operations: counter('esp_operations', 'Changes to IPsec SAs and SPs, by kind', 'kind'),
-      drifts: counter('esp_drifts', 'External changes to IPsec SAs or SPs that were repaired'),
-      failures: counter(
-        'esp_failures',
-        'Failed attempts to read or change IPsec, by error code',
-        'code',
-      ),
-    },
     fastPath: {
       operations: counter(
         'fast_path_operations',
@@ -138,7 +128,7 @@ function defineGauges(registry: Registry): GaugeSources {
   const sources: GaugeSources = {
     peers: () => 0,
     unreachablePeers: () => 0,
-    espPeers: () => ({ open: 0, closed: 0 }),
+    isEncrypted: () => false,
     portMaps: () => ({ mapped: 0, refused: 0 }),
     areClaimsConfirmed: () => false,
     fastPathContainers: () => 0,
@@ -168,9 +158,8 @@ function defineGauges(registry: Registry): GaugeSources {
     'Peers that respond on the underlay but not through the tunnel',
     { read: () => [[{}, sources.unreachablePeers()]] },
   )
-  gauge('navstar_overlay_esp_peers', 'Peers by whether encrypted traffic can be sent to them', {
-    labels: ['state'],
-    read: () => toGaugeRows(sources.espPeers()),
+  gauge('navstar_overlay_encrypted', '1 if this node neither sends nor accepts plain VXLAN', {
+    read: () => [[{}, Number(sources.isEncrypted())]],
   })
   gauge(
     'navstar_overlay_port_maps',

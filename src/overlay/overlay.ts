@@ -4,8 +4,8 @@
  * A shared store (`store/`) holds the network definitions (`networks/`) and each node's
  * claims on subnets and a VTEP address (`subnets/`). `ipam/` assigns container addresses from this
  * node's subnets, and `peers/` exchanges VTEPs and subnets by gossip. Three reconcilers program the
- * result into the kernel: `vxlan/` (devices, routes, FDB), `policy/` (nftables) and `ipsec/`
- * (xfrm). `fast-path/` puts eBPF in front of them. Stopping the daemon leaves the kernel's state in
+ * result into the kernel: `vxlan/` (devices, routes, FDB), `policy/` (nftables) and
+ * `encryption/` (WireGuard). `fast-path/` puts eBPF in front of them. Stopping the daemon leaves the kernel's state in
  * place, so containers stay connected.
  */
 
@@ -16,7 +16,6 @@ import { type NetNamespace, openNamespace } from '../kernel/namespace.ts'
 import {
   findOwnedRoutes,
   findOwnedTable,
-  hasSubsystem,
   type OwnedObjects,
   toOwnedObject,
 } from '../kernel/owned.ts'
@@ -41,11 +40,13 @@ import {
   startFastPath,
 } from './fast-path/fast-path.ts'
 import { Ipam, type IpamSources } from './ipam/ipam.ts'
-import { SaCache } from './ipsec/desired-state.ts'
-import { type IpsecTables, startIpsec } from './ipsec/ipsec.ts'
+import { findWireguard, findWireguardDevice } from './encryption/device.ts'
+import { type Encryption, startEncryption } from './encryption/encryption.ts'
+import { ENCRYPTION_TABLE } from './encryption/ruleset.ts'
+import type { SubkeyDeriver } from '../model/node.ts'
 import { NetworkRegistry } from './networks/networks.ts'
 import { listHostSubnets } from './networks/registry.ts'
-import type { ServerAddresses } from './peers/conflicts.ts'
+import type { PeerGossip, ServerAddresses } from './peers/conflicts.ts'
 import { arbitrateByStore } from './peers/ownership.ts'
 import { describeAddressOwner, describeUsage } from './peers/peer.ts'
 import {
@@ -66,19 +67,22 @@ import { ZooKeeperStore } from './store/zookeeper.ts'
 import { SubnetAllocator } from './subnets/allocator.ts'
 import type { SubnetUsage } from './subnets/demand.ts'
 import { ROOT_PATHS } from './subnets/schema.ts'
-import { ENCRYPTED_VXLAN, OVERLAY_PROTOCOL } from './vxlan/devices.ts'
+import { OVERLAY_PROTOCOL } from './vxlan/devices.ts'
 import { startVxlan, type VxlanTunnels } from './vxlan/vxlan.ts'
 
 export type { HostConstraints, RepairSummary } from './context.ts'
+export type { EncryptionStatus } from './encryption/encryption.ts'
 export type { FastPathStatus } from './fast-path/fast-path.ts'
 export type { ProjectNetwork, ProjectRequest } from './networks/projects.ts'
 export type { PacketQuery, PacketVerdict } from './policy/explain.ts'
 export type { MoveResult, StoreStatus } from './store/cluster-store.ts'
-export { findFastPathObstacle, findFastPathPins, removeFastPath }
+export { findFastPathObstacle, findFastPathPins, findWireguard, removeFastPath }
 
 interface NodeDependencies extends Pick<OverlayTables, 'nodeIp' | 'host'> {
-  readonly gossip: IpsecTables &
+  readonly gossip: PeerGossip &
     StoreGossip & {
+      /** The cluster keys, by key id. */
+      readonly secrets: Table<string, SubkeyDeriver>
       /**
        * True while gossip checks whether another host, such as a cloned VM, is running with the same
        * node id.
@@ -129,6 +133,7 @@ export interface Overlay {
   readonly addresses: Ipam
   readonly peers: VtepGossip
   readonly tunnel: VxlanTunnels
+  readonly encryption: Encryption
   readonly policy: PolicyEnforcer
   readonly fastPath: FastPath
   readonly records: readonly RecordSource[]
@@ -246,6 +251,7 @@ export async function startOverlay(
     },
   })
   const portSecurity: PortSecurity = await startPortSecurity(ctx, ipam.attachments)
+  const encryption = await startEncryption(ctx, options, { gossip, nodeIp, peers: tracker.peers })
   const peers: VtepGossip = exchangeVteps(ctx, {
     gossip,
     nodeIp,
@@ -253,9 +259,8 @@ export async function startOverlay(
     vteps,
     usage,
     tracker,
+    encryption: encryption.own,
   })
-  const { xfrm } = host
-  const ipsec = startIpsec(ctx, { xfrm, gossip, nodeIp, networks, vteps, peers: peers.peers })
   const fastPathOptions = { ...bpf, mode: options.fastPath }
   const policy: PolicyEnforcer = await enforcePolicy(ctx, {
     networks,
@@ -273,9 +278,7 @@ export async function startOverlay(
   const tunnel = await startVxlan(
     ctx,
     { ranges: options, probePort: gossipPort },
-    // Give VXLAN only the networks that the IPsec component has approved. An encrypted network is
-    // approved once the kernel has IPsec policies that drop its unencrypted packets.
-    { networks: ipsec.networks, ownSubnets, vteps, peers: peers.peers, nodeIp, host: constraints },
+    { networks, encryption: encryption.own, ownSubnets, vteps, peers: peers.peers, nodeIp, host: constraints },
   )
   const fastPath = await startFastPath(ctx, fastPathOptions, {
     networks,
@@ -292,13 +295,13 @@ export async function startOverlay(
     addresses: ipam,
     peers,
     tunnel,
+    encryption,
     policy,
     fastPath,
     repairs,
     records: [
       { kinds: [RECORD_KINDS.vtep], records: peers.records },
       { kinds: [RECORD_KINDS.store], records: store.records },
-      { kinds: [RECORD_KINDS.encryption], records: ipsec.records },
     ],
   }
 }
@@ -463,8 +466,9 @@ const CONTAINER_LINK = /^nv[0-9a-f]{13}$/
 export function findOverlayObjects(host: NetNamespace): OwnedObjects[] {
   return [
     findLinks(host),
+    findWireguardDevice(host),
     findOwnedRoutes(host, OVERLAY_PROTOCOL),
-    findIpsecObjects(host),
+    findOwnedTable(host, ENCRYPTION_TABLE),
     findOwnedTable(host, POLICY_TABLE),
     findOwnedTable(host, FORWARDING_TABLE),
     findOwnedTable(host, PORT_SECURITY_TABLE.name),
@@ -475,23 +479,5 @@ async function* findLinks(host: NetNamespace): OwnedObjects {
   for (const { name, index, kind, alias } of await host.routes.links()) {
     if (alias === LINK_ALIAS || (kind === 'veth' && CONTAINER_LINK.test(name)))
       yield toOwnedObject(host, `link ${name}`, [{ kind: 'deleteLink', index }])
-  }
-}
-
-async function* findIpsecObjects({ xfrm }: NetNamespace): OwnedObjects {
-  const found = new SaCache(xfrm, ENCRYPTED_VXLAN.port)
-  if (!(await hasSubsystem(found.observe()))) return
-  const [states, policies] = [[...found.states.values()], [...found.policies.values()]]
-  if (states.length + policies.length === 0) return
-  yield {
-    name: `ESP states (${states.length}) and policies (${policies.length})`,
-    read: () => ({ states: states.map(({ secret, ...state }) => state), policies }),
-    remove: async () => {
-      const [error] = await found.apply([
-        ...states.map((state) => ({ kind: 'deleteState', state }) as const),
-        ...policies.map((policy) => ({ kind: 'deletePolicy', policy }) as const),
-      ])
-      if (error) throw error
-    },
   }
 }

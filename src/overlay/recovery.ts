@@ -16,7 +16,7 @@ import type { Mac } from '../model/mac.ts'
 import { LINK_ALIAS, type NetworkName, parseNetworkName } from '../model/network.ts'
 import { protocolFromNumber, toPort } from '../model/port.ts'
 import { POLICY_TABLE } from './policy/ruleset.ts'
-import { PLAIN_VXLAN } from './vxlan/devices.ts'
+import { VXLAN_DEVICE } from './vxlan/devices.ts'
 
 /** The bridge of an overlay network, as found in the kernel. */
 interface ObservedBridge {
@@ -64,7 +64,7 @@ export async function observeOverlay(host: NetNamespace): Promise<KernelOverlay>
   // Ignore the VXLAN device's VTEP if the device's source address does not belong to this host.
   // That happens after a running VM is cloned: the clone inherits the device, but gets a different
   // IP address.
-  const device = own.find(({ name }) => name === PLAIN_VXLAN.name)
+  const device = own.find(({ name }) => name === VXLAN_DEVICE.name)
   const local = device?.vxlan?.local
   const isOwn = local === undefined || addresses.some(({ address }) => address === local)
   const address = device && addressesOf(device).find((each) => isIpv4(each.address))?.address

@@ -117,9 +117,9 @@ export function NetworksPage(): VNode {
   )
 }
 
-function formatPolicy({ isolated, allow = [], encrypted }: NetworkView): string {
+function formatPolicy({ isolated, allow = [] }: NetworkView): string {
   const words = [isolated ? 'isolated' : 'open', ...allow.map((other) => `allows ${other}`)]
-  return [...words, ...(encrypted ? ['encrypted'] : [])].join(', ')
+  return words.join(', ')
 }
 
 function NodeSubnets({ name }: { name: string }): VNode {

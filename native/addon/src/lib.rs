@@ -31,4 +31,4 @@ mod sock_diag;
 mod sysctl;
 mod systemd;
 mod watch;
-mod xfrm;
+mod wireguard;

@@ -19,7 +19,7 @@
 #define KERNEL_PATH (-1)
 #define DROP 2
 
-/* Source: `PLAIN_VXLAN` in `src/overlay/vxlan/devices.ts`, RFC 7348 section 5 */
+/* Source: `VXLAN_DEVICE` in `src/overlay/vxlan/devices.ts`, RFC 7348 section 5 */
 #define VXLAN_PORT bpf_htons(64000)
 #define VXLAN_VNI bpf_htonl(1024 << 8)
 #define VXLAN_FLAGS bpf_htonl(1 << 27)

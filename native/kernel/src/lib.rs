@@ -1,5 +1,5 @@
 //! Rust bindings for the Linux networking interfaces that navstar uses: netlink, nf_tables, IPVS,
-//! conntrack, XFRM, BPF and network namespaces. The crate does not depend on Node; the addon and
+//! conntrack, `WireGuard`, BPF and network namespaces. The crate does not depend on Node; the addon and
 //! the CNI plugin both build on it.
 #![deny(unsafe_code)]
 
@@ -20,7 +20,7 @@ pub mod sock_diag;
 pub mod sys;
 pub mod sysctl;
 pub mod watch;
-pub mod xfrm;
+pub mod wireguard;
 
 #[cfg(test)]
 mod fresh_namespace;

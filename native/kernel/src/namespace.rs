@@ -56,7 +56,6 @@ pub enum NamespaceError {
 pub struct NetlinkSockets {
     route: Option<NetlinkSocket>,
     netfilter: Option<NetlinkSocket>,
-    xfrm: Option<NetlinkSocket>,
     ipvs: Option<ipvs::IpvsClient>,
 }
 
@@ -83,14 +82,6 @@ impl NetlinkSockets {
     /// Returns the same errors as [`NetlinkSocket::open`].
     pub fn netfilter(&mut self) -> Result<&mut NetlinkSocket, NetlinkError> {
         get_or_open(&mut self.netfilter, NetlinkProtocol::Netfilter)
-    }
-
-    /// The XFRM socket, for `IPsec`.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`NetlinkSocket::open`].
-    pub fn xfrm(&mut self) -> Result<&mut NetlinkSocket, NetlinkError> {
-        get_or_open(&mut self.xfrm, NetlinkProtocol::Xfrm)
     }
 
     /// The IPVS client, through which all our IPVS changes in this namespace are made.

@@ -86,7 +86,7 @@ function findFastPathObstacle({ network, isBridge }: Location): string | undefin
   if (network === undefined || isBridge)
     return 'the fast path serves only traffic between containers'
   if (allowsFastPath(network)) return undefined
-  return `network ${network.name} ${network.isEncrypted ? 'is encrypted' : 'has fast-path no'}`
+  return `network ${network.name} has fast-path no`
 }
 
 function toView(explanation: PacketVerdict, isInSync: boolean): PacketView {

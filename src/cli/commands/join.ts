@@ -180,6 +180,6 @@ function awaitTunnel({ args, config }: HostState): Promise<void> {
     const isAnswered = outcomes.some((each) => each === 'connected' || each === 'ECONNREFUSED')
     if (peers.length === 0 || isAnswered) return undefined
     const addresses = peers.map(({ address }) => address).join(', ')
-    return `no response from ${addresses} through VXLAN; open UDP 64000 between all hosts`
+    return `no response from ${addresses} through VXLAN; open UDP 64000 and 64001 between all hosts`
   })
 }

@@ -39,7 +39,6 @@ const DEFINITION_FLAGS: readonly CliFlag[] = [
     placeholder: 'NAME,…|none',
     help: 'Networks that are exempt from isolation',
   },
-  { name: 'encrypted', placeholder: 'yes|no', help: 'Encrypt traffic between nodes' },
   {
     name: 'internal',
     placeholder: 'yes|no',
@@ -99,7 +98,7 @@ export const networksGroup: CliGroup = {
       name: 'networks set',
       summary: 'Change the settings of a network',
       description: [
-        'Subnets and encryption can change only while no container uses the network. If the option networks',
+        'Subnets can change only while no container uses the network. If the option networks',
         'defines the network, make the same change there.',
       ].join('\n'),
       operands: ['NETWORK'],
@@ -124,7 +123,6 @@ const FIELDS: Readonly<Record<string, { readonly field: string; parse(text: stri
   mtu: { field: 'mtu', parse: (text) => (text === 'auto' ? null : Number(text)) },
   isolated: { field: 'isolated', parse: parseYesNo },
   allow: { field: 'allow', parse: parseList },
-  encrypted: { field: 'encrypted', parse: parseYesNo },
   internal: { field: 'internal', parse: parseYesNo },
   'fast-path': { field: 'fastPath', parse: parseYesNo },
 }
@@ -264,14 +262,12 @@ function optionsText({
   mtu,
   isolated,
   allow = [],
-  encrypted,
   internal,
   fastPath,
 }: NetworkView): string {
   const options = [
     isolated && 'isolated',
     allow.length > 0 && `allows ${allow.join(' ')}`,
-    encrypted && 'encrypted',
     internal && 'internal',
     fastPath === false && 'no fast path',
     mtu !== undefined && `mtu ${mtu}`,

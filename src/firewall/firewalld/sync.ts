@@ -193,6 +193,10 @@ function buildPolicyRules(inputs: FirewallInputs, traffic: Traffic): PolicyRules
       inputs,
     ),
     ...(probes ? [acceptProbes(probes)] : []),
+    // A rich rule cannot name a link. The overlay's own rules accept VXLAN only from nodes.
+    ...(links.some(({ name }) => name === WIREGUARD_LINK)
+      ? [`rule port port="${VXLAN_PORT}" protocol="udp" accept`]
+      : []),
     // IPVS receives connections on the input hook.
     ...acceptTo(vips, [...containers, ...routedClients]),
     ...(inputs.usesIpvs?.()

@@ -14,7 +14,7 @@ import { familyOf, type Ip, isIpv4 } from '../../model/ip.ts'
 import { bridgeNameOf, type Network, type NodeSubnet } from '../../model/network.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import type { PortBinding } from '../policy/port-security-rules.ts'
-import { PLAIN_VXLAN } from '../vxlan/devices.ts'
+import { VXLAN_DEVICE } from '../vxlan/devices.ts'
 
 /** The labels of the map `counters`, in the order of `enum counter` in `overlay.bpf.c`. */
 export const PACKET_COUNTERS = [
@@ -59,7 +59,7 @@ export interface Hook {
 }
 
 function findVtep(links: readonly Link[]): Link | undefined {
-  return links.find(({ name }) => name === PLAIN_VXLAN.name)
+  return links.find(({ name }) => name === VXLAN_DEVICE.name)
 }
 
 /** Returns the VXLAN device if the fast path may send packets past it. */

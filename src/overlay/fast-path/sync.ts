@@ -23,7 +23,7 @@ import type { NodeId } from '../../model/node.ts'
 import type { OverlayTables } from '../context.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import type { PortBinding } from '../policy/port-security-rules.ts'
-import { PLAIN_VXLAN } from '../vxlan/devices.ts'
+import { VXLAN_DEVICE } from '../vxlan/devices.ts'
 import {
   type AcceleratedNetworks,
   buildFlowEntry,
@@ -289,7 +289,7 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
       routes.paths(sample.filter(isIpv4)),
       sysctls.read([PORT_RANGE_SYSCTL]),
       // The offload is off if the NIC corrupts the checksums of tunnelled packets.
-      this.#kernel.checksumOffload(PLAIN_VXLAN.name).catch(() => false),
+      this.#kernel.checksumOffload(VXLAN_DEVICE.name).catch(() => false),
     ])
     const nodeLink = addresses.find(({ address }) => address === nodeIp)?.linkIndex
     const used = new Set([nodeLink, ...paths.flatMap(({ linkIndexes }) => linkIndexes)])

@@ -189,7 +189,7 @@ export class NetworkRegistry {
   /**
    * Changes fields of an overlay network's definition. A value of `null` removes the field.
    *
-   * The address ranges and encryption can be changed only while the network has no containers. Such
+   * The address ranges can be changed only while the network has no containers. Such
    * a change recreates the network's bridge, which would disconnect them.
    *
    * @throws NavstarError `NETWORK_UNKNOWN`, `NETWORK_IN_USE`, and the errors of {@link
@@ -200,9 +200,7 @@ export class NetworkRegistry {
     const document = await this.#shared.change((current) => {
       const next = updateNetwork(current, { ...fields, name }, this.#rules(current))
       const network = getNetwork(current, name, attempt)
-      const { isEncrypted } = getNetwork(next, name, attempt)
-      const isRecreated = !next.ids.has(network.id) || isEncrypted !== network.isEncrypted
-      if (isRecreated) this.#assertUnused(network, attempt)
+      if (!next.ids.has(network.id)) this.#assertUnused(network, attempt)
       return next
     })
     return getNetwork(document, name, attempt)

@@ -86,7 +86,7 @@ export interface Candidate {
   readonly hasIndependentFamilies?: boolean | undefined
 }
 
-/** Assigns each advertised subnet, VTEP address, MAC and node IP to exactly one node. */
+/** Assigns each advertised subnet, VTEP address, MAC, node IP and public key to exactly one node. */
 export class ConflictResolver {
   /** The resources that several nodes advertise. */
   readonly contested: Set<string> = new Set()
@@ -148,7 +148,7 @@ export class ConflictResolver {
    *
    * - `lost` lists the subnets and addresses that were awarded to another node.
    * - `peer` describes `node` without the lost subnets. It is absent if `node` lost its VTEP
-   *   address, node IP or MAC, because a tunnel needs all three.
+   *   address, node IP, MAC or public key, because a tunnel needs them all.
    */
   resolve(node: NodeId): { readonly peer?: OverlayPeer; readonly lost: readonly LostConflict[] } {
     const candidate = this.#candidates.get(node)
@@ -224,12 +224,13 @@ export interface LostConflict {
 function listResources(candidate: Candidate | undefined): ReadonlySet<string> {
   if (candidate === undefined) return new Set()
   const { peer, resourceAtNodeIp } = candidate
-  const { mac, address, address6, nodeIp, leases } = peer
+  const { mac, address, address6, nodeIp, leases, encryption } = peer
   return new Set([
     `MAC ${mac}`,
     ADDRESS_PREFIX + address,
     ...(address6 === undefined ? [] : [ADDRESS_PREFIX + address6]),
     `node ${nodeIp}`,
+    ...(encryption === undefined ? [] : [`key ${encryption.publicKey}`]),
     ...leases.flatMap((subnet) => listSubnetResources(subnet, candidate)),
     ...(resourceAtNodeIp === undefined ? [] : [resourceAtNodeIp]),
   ])

@@ -5,7 +5,8 @@
  * ```
  * {"nodeIp":"10.0.0.1","address":"44.128.0.1","address6":"fd01:a::1","mac":"02:00:5e:00:00:01",
  * "blocks":[{"network":"dcos","id":"3f9a01c2d5e6f708","index":5,"version":1,
- * "subnets":["9.0.5.0/24"],"used":3,"leaked":1,"free":250}]}
+ * "subnets":["9.0.5.0/24"],"used":3,"leaked":1,"free":250}],
+ * "encryption":{"publicKey":"…","stage":"enforcing"}}
  * ```
  */
 import * as v from 'valibot'
@@ -32,9 +33,28 @@ interface PeerSubnet extends NodeSubnet {
   readonly usage?: Pick<SubnetUsage, 'used' | 'leaked' | 'free'>
 }
 
+/**
+ * The stages through which a node turns encryption on. It never returns to an earlier one.
+ *
+ * - `preparing`: it has a WireGuard device, but still sends plain text.
+ * - `sending`: it sends only through that device, but still accepts plain VXLAN.
+ * - `enforcing`: it also drops plain VXLAN.
+ */
+export const ENCRYPTION_STAGES = ['preparing', 'sending', 'enforcing'] as const
+
+export type EncryptionStage = (typeof ENCRYPTION_STAGES)[number]
+
+export interface NodeEncryption {
+  /** The node's WireGuard key, 32 bytes in hexadecimal. */
+  readonly publicKey: string
+  readonly stage: EncryptionStage
+}
+
 /** Another node of the overlay, with its VTEP and the subnets leased to it. */
 export interface OverlayPeer extends TunnelPeer {
   readonly leases: readonly PeerSubnet[]
+  /** Absent while the node does not encrypt. */
+  readonly encryption?: NodeEncryption
   /**
    * Set if the node IP is known to be a server's, and the peer gossips from another address.
    * Containers then reach that address by the underlay, because it may have no tunnel endpoint.
@@ -93,6 +113,9 @@ const KEY = 'node'
 /** The maximum number of subnets that are read from one peer's gossip record. */
 const MAX_SUBNETS = 4096
 
+/** X25519 ignores the highest bit, which would give one key two spellings. **Source:** RFC 7748 §5 */
+const PUBLIC_KEY = /^[\da-f]{62}[0-7][\da-f]$/
+
 const vtepSchema = v.object({
   nodeIp: parsedString(parseUnicastIp),
   address: parsedString((text) => {
@@ -102,6 +125,9 @@ const vtepSchema = v.object({
   address6: v.fallback(v.optional(parsedString(parseUnicastIp)), undefined),
   mac: v.pipe(parsedString(parseMac), v.check(isUnicast)),
   leases: v.fallback(v.array(v.unknown()), []),
+  encryption: v.optional(
+    v.object({ publicKey: v.pipe(v.string(), v.regex(PUBLIC_KEY)), stage: v.picklist(ENCRYPTION_STAGES) }),
+  ),
 })
 
 /** The schema of one subnet in a peer's gossip record. Malformed address counts are ignored. */
@@ -123,6 +149,7 @@ export function encodeVtep({
   address6,
   mac,
   leases,
+  encryption,
 }: Omit<OverlayPeer, 'node'>): LocalRecord {
   const content = {
     nodeIp,
@@ -137,6 +164,7 @@ export function encodeVtep({
       subnets: subnets.map(formatCidr),
       ...(usage && { used: usage.used, leaked: usage.leaked, free: usage.free }),
     })),
+    encryption,
   }
   const value = Buffer.from(JSON.stringify(content))
   return { kind: RECORD_KINDS.vtep, schema: PEER_SCHEMA, key: KEY, value }
@@ -167,10 +195,10 @@ export function decodeVtep({
   if (schema !== PEER_SCHEMA) return { problem: invalid(`unsupported format version ${schema}`) }
   const json = parseJson(vtepSchema, value)
   if (json === undefined) return { problem: invalid('its addresses are missing or invalid') }
-  const { nodeIp, address, address6, mac } = json
+  const { nodeIp, address, address6, mac, encryption } = json
   const hasIpv6 = address6 !== undefined && !isIpv4(address6)
   const leases = json.leases.slice(0, MAX_SUBNETS).flatMap(decodeSubnet)
-  const peer = { node, nodeIp, address, ...(hasIpv6 && { address6 }), mac, leases }
+  const peer = { node, nodeIp, address, ...(hasIpv6 && { address6 }), mac, leases, ...(encryption && { encryption }) }
   const skipped = json.leases.length - leases.length
   return skipped === 0 ? { peer } : { peer, problem: invalid(`${skipped} subnets are invalid`) }
 }

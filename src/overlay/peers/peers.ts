@@ -77,7 +77,7 @@ export function startPeerTracker(
  */
 export function exchangeVteps(
   ctx: OverlayContext,
-  { gossip, vteps, ownSubnets, usage = new Table(), nodeIp, tracker }: PeersDependencies,
+  { gossip, vteps, ownSubnets, usage = new Table(), nodeIp, tracker, encryption }: PeersDependencies,
 ): VtepGossip {
   const { clock, scope } = ctx
   const set = tracker ?? startPeerTracker(ctx, gossip)
@@ -90,7 +90,8 @@ export function exchangeVteps(
       const used = publishedUsage.get(key)
       return used === undefined ? subnet : { ...subnet, usage: used }
     })
-    const own = vtep && ip && { ...vtep, node: gossip.self, nodeIp: ip, leases: leased }
+    const [key] = encryption?.snapshot.rows.values() ?? []
+    const own = vtep && ip && { ...vtep, node: gossip.self, nodeIp: ip, leases: leased, ...(key && { encryption: key }) }
     // If this host has a new node id, keep advertising the VTEP and subnets of its old id until the
     // database confirms them for the new id. Peers then keep their routes even while the database
     // is unreachable.
@@ -112,6 +113,7 @@ export function exchangeVteps(
     )
   }
   scope.defer(vteps.onChange(publish))
+  if (encryption) scope.defer(encryption.onChange(publish))
   scope.defer(
     set.onAdvertisement(() => {
       if (records.snapshot.rows.size === 0 && set.inherited !== undefined) publish()

@@ -34,7 +34,7 @@ import {
 } from '../../kernel/nftables-table.ts'
 import type { Link } from '../../kernel/routes.ts'
 import type { IpFamily } from '../../model/ip.ts'
-import { ENCRYPTED_VXLAN, PLAIN_VXLAN } from '../vxlan/devices.ts'
+import { VXLAN_DEVICE } from '../vxlan/devices.ts'
 
 /** The name of the nftables table that restricts forwarding between external links. */
 export const FORWARDING_TABLE = 'navstar-forwarding'
@@ -87,10 +87,7 @@ const STRUCTURE: NftTableSpec = {
         [load('iifname'), load('nfproto', AFTER_NAME), lookupInSet('routed'), ACCEPT],
         [load('iifname'), load('oifname', AFTER_NAME), lookupInSet('bridged'), ACCEPT],
         [load('oifname'), lookupInSet('external'), ...COUNT_AND_DROP],
-        ...[PLAIN_VXLAN, ENCRYPTED_VXLAN].map(({ name }) => [
-          ...matchIfname('oifname', name),
-          ...COUNT_AND_DROP,
-        ]),
+        [...matchIfname('oifname', VXLAN_DEVICE.name), ...COUNT_AND_DROP],
       ],
     },
   ],

@@ -57,7 +57,7 @@ export interface PolicySnapshot {
   readonly hasAllNodes: boolean
   readonly hostAddresses: readonly Ip[]
   /**
-   * This node's end of the tunnels: its node IP or, if no link has that address because the host is
+   * This node's end of the tunnels: its node IP and, if no link has that address because the host is
    * behind NAT, all of the host's addresses.
    */
   readonly tunnelAddresses: readonly Ip[]
@@ -118,7 +118,7 @@ export function snapshotPolicy(
     peers: [...peers.rows.values()],
     hasAllNodes: peers.isComplete,
     hostAddresses,
-    tunnelAddresses: nodeIp && !isBehindNat ? [nodeIp] : hostAddresses,
+    tunnelAddresses: nodeIp ? [nodeIp, ...(isBehindNat ? hostAddresses : [])] : hostAddresses,
     uplinks: buildUplinkElements(links),
     otherLinks: listOtherLinks(links, nodeIp),
     isTunnelUntracked: needsTracking === undefined ? undefined : !needsTracking,

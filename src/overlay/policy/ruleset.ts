@@ -67,7 +67,7 @@ import { familyOf, type Ip, type IpFamily, type Ipv4 } from '../../model/ip.ts'
 import { allowsFastPath, bridgeNameOf, type Network } from '../../model/network.ts'
 import { protocolToNumber } from '../../model/port.ts'
 import { buildUnknownConnectionRules, FAST_PATH_CHAINS } from '../fast-path/conntrack-rules.ts'
-import { PLAIN_VXLAN, selectDevice } from '../vxlan/devices.ts'
+import { VXLAN_DEVICE } from '../vxlan/devices.ts'
 import { type HostMapping, isClosed, type PolicySnapshot } from './model.ts'
 import { buildTunnelChains, buildTunnelHookRules, TUNNEL_SETS } from './tunnel-rules.ts'
 
@@ -493,8 +493,7 @@ export function buildPolicySets(facts: PolicySnapshot, programmed: NftElements):
     : [...programmed].filter(([set]) => set.startsWith('nodes'))
   const elements = [...buildElements(4, facts, programmed), ...buildElements(6, facts, programmed)]
   const known = new Map(retained)
-  const devices = [PLAIN_VXLAN, ...facts.networks.map(selectDevice)]
-  const ports = toSetElements(devices.map(({ port }) => port.toString(16).padStart(4, '0')))
+  const ports = toSetElements([VXLAN_DEVICE.port.toString(16)])
   const isUntracked = facts.isTunnelUntracked ?? Boolean(programmed.get('untracked-ports')?.size)
   return new Map([
     ['isolated-bridges', toSetElements(bridges)],
@@ -522,7 +521,6 @@ function buildElements(
   const isolated = networks.filter(({ network }) => network.isIsolated)
   const projects = isolated.filter(({ network }) => network.project)
   const host = projects.length > 0 ? facts.hostAddresses.filter(isOwn) : []
-  const encrypted = networks.filter(({ network }) => network.isEncrypted)
   const accelerated = networks.filter(({ network }) => facts.hasFastPath && allowsFastPath(network))
   const toOwnedElements = (selected: readonly NetworkSpan[]) =>
     toSetElements(
@@ -552,7 +550,6 @@ function buildElements(
     [`nodes${family}`, toSetElements(nodes.filter(isOwn).map(addressToHex))],
     [`unverified${family}`, toSetElements(unverified.map(({ nodeIp }) => addressToHex(nodeIp)))],
     [`local${family}`, toSetElements(facts.tunnelAddresses.filter(isOwn).map(addressToHex))],
-    [`encrypted${family}`, toOwnedElements(encrypted)],
     [`neighbours${family}`, toSetElements(intervals.map((subnet) => pairHex(subnet, subnet)))],
     [`ports${family}`, new Map(ports.map(portElement))],
   ]

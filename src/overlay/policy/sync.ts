@@ -22,7 +22,7 @@ import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, type IpFamily, readIp } from '../../model/ip.ts'
 import { bridgeNameOf, type Network } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
-import { ENCRYPTED_VXLAN, PLAIN_VXLAN } from '../vxlan/devices.ts'
+import { VXLAN_DEVICE } from '../vxlan/devices.ts'
 import { FORWARDING_SYSCTLS, ForwardingGuard } from './forwarding.ts'
 import { type PolicyInputs, type PolicySnapshot, snapshotPolicy } from './model.ts'
 import { buildNodeElements, buildPolicySets, buildPolicyTable } from './ruleset.ts'
@@ -317,10 +317,9 @@ export class PolicySync implements Reconcilable<PolicyChange> {
   }
 }
 
-/** Returns the remote addresses in the FDB entries of navstar's VXLAN devices. */
+/** Returns the remote addresses in the FDB entries of navstar's VXLAN device. */
 async function listTunnelPeers(routes: RtnetlinkApi, links: readonly Link[]): Promise<Ip[]> {
-  const names = [PLAIN_VXLAN.name, ENCRYPTED_VXLAN.name]
-  const devices = links.filter(({ name }) => names.includes(name)).map(({ index }) => index)
+  const devices = links.filter(({ name }) => name === VXLAN_DEVICE.name).map(({ index }) => index)
   const entries = devices.length > 0 ? await routes.neighbours(devices) : []
   return entries.flatMap(({ isForwarding, address }) => (isForwarding && address ? [address] : []))
 }

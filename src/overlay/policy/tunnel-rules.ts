@@ -7,7 +7,6 @@
  * - The sender's host drops VXLAN that it would relay to a node for any other sender. Masquerading
  *   would otherwise give a container's packet the address of a node.
  * - A container on a bridge without port security, such as `docker0`, cannot use a node's address.
- * - Addresses of encrypted networks never pass the plaintext VXLAN device.
  *
  * Tunnel packets between nodes bypass conntrack, because each inner flow has its own outer source port
  * and would take two more entries. The set `untracked-ports` is empty if the host's firewall needs them
@@ -34,8 +33,6 @@ import {
   lookupInSet,
   matchAnyCtBit,
   matchFamily,
-  matchIfname,
-  matchIifPrefix,
   matchProtocol,
   NFT_DATA_TYPES,
   NFT_FAMILIES,
@@ -46,7 +43,7 @@ import {
 } from '../../kernel/nftables-expr.ts'
 import { cidrContains } from '../../model/cidr.ts'
 import type { Ip, IpFamily } from '../../model/ip.ts'
-import { ENCRYPTED_VXLAN, PLAIN_VXLAN } from '../vxlan/devices.ts'
+import { VXLAN_DEVICE } from '../vxlan/devices.ts'
 
 const R0 = FIRST_REGISTER
 const UDP = matchProtocol('11')
@@ -59,7 +56,7 @@ const MAY_BE_UDP = {
 
 /**
  * The sets of the tunnel rules, besides `nodes4` and `nodes6`. `local…` holds this node's end of
- * the tunnels, and `encrypted…` the address ranges of encrypted networks.
+ * the tunnels.
  */
 export const TUNNEL_SETS: Readonly<Record<string, NftSetSpec>> = {
   'tunnel-ports': { keyLength: 2, keyType: NFT_DATA_TYPES.port },
@@ -69,10 +66,7 @@ export const TUNNEL_SETS: Readonly<Record<string, NftSetSpec>> = {
   ...Object.fromEntries(
     forBothFamilies((family) => {
       const { addressBytes: keyLength, addressType: keyType } = NFT_FAMILIES[family]
-      return [
-        [`local${family}`, { keyLength, keyType }],
-        [`encrypted${family}`, { keyLength, keyType, isInterval: true }],
-      ]
+      return [[`local${family}`, { keyLength, keyType }]]
     }),
   ),
 }
@@ -106,8 +100,6 @@ export function buildTunnelHookRules() {
         ...matchAddress(family, 'source', 'nodes'),
         jumpToChain('from-node-address'),
       ],
-      ...plaintextRules('iifname', family),
-      [...matchAddress(family, 'source', 'encrypted'), gotoChain('from-encrypted-address')],
     ]),
     input: [[...toTunnelPort, gotoChain('tunnel-sender')]],
     forward: [[...toTunnelPort, gotoChain('tunnel-transit')]],
@@ -123,7 +115,6 @@ export function buildTunnelHookRules() {
     output: [[...matchPort('destination'), gotoChain('to-tunnel-port')]],
     postrouting: [
       [...matchPort('source'), ...UDP, jumpToChain('from-tunnel-port')],
-      ...forBothFamilies((family) => plaintextRules('oifname', family)),
     ],
   }
 }
@@ -132,7 +123,6 @@ export function buildTunnelHookRules() {
 export function buildTunnelChains(): NftChain[] {
   return [
     { name: 'from-node-address', rules: [...nodeAddressRules(), ...arrivalNotrackRules()] },
-    { name: 'from-encrypted-address', rules: encryptedAddressRules() },
     { name: 'to-tunnel-port', rules: departureRules() },
     { name: 'tunnel-sender', rules: senderRules('local') },
     {
@@ -191,23 +181,11 @@ function arrivalNotrackRules(): NftRule[] {
   ])
 }
 
-/** A packet from an encrypted network is genuine only if it is local or has arrived in ESP. */
-function encryptedAddressRules(): NftRule[] {
-  return [
-    [...matchIifPrefix('m-'), ACCEPT],
-    [...matchIfname('iifname', ENCRYPTED_VXLAN.name), ACCEPT],
-    [...matchIfname('iifname', 'lo'), ACCEPT],
-    COUNT_AND_DROP,
-  ]
-}
-
 /** Accepts a VXLAN packet only if a node has sent it directly to an address in `destinations`. */
 function senderRules(destinations: 'local' | 'nodes'): NftRule[] {
   const outsideTunnels: NftRule = [
     { expr: 'meta', key: 'iifname', dreg: R0 },
-    ...[PLAIN_VXLAN, ENCRYPTED_VXLAN].map(
-      ({ name }) => ({ expr: 'cmp', op: 'neq', sreg: R0, bytes: ifnameToHex(name) }) as const,
-    ),
+    { expr: 'cmp', op: 'neq', sreg: R0, bytes: ifnameToHex(VXLAN_DEVICE.name) },
   ]
   return [
     [...matchAnyCtBit('status', CT_STATUS.destinationNat), ...COUNT_AND_DROP],
@@ -232,21 +210,13 @@ function masqueradedTunnelPortRule(family: IpFamily): NftRule {
   ]
 }
 
-function plaintextRules(link: 'iifname' | 'oifname', family: IpFamily): NftRule[] {
-  return (['source', 'destination'] as const).map((end) => [
-    ...matchIfname(link, PLAIN_VXLAN.name),
-    ...matchAddress(family, end, 'encrypted'),
-    ...COUNT_AND_DROP,
-  ])
-}
-
 /** Matches a tunnel port in any protocol. The test is cheap, so it precedes the test for UDP. */
 function matchPort(end: 'source' | 'destination', set = 'tunnel-ports'): NftExpression[] {
   const offset = end === 'source' ? 0 : 2
   return [{ expr: 'payload', base: 'transport', offset, length: 2, dreg: R0 }, lookupInSet(set)]
 }
 
-type AddressSet = 'nodes' | 'local' | 'encrypted'
+type AddressSet = 'nodes' | 'local'
 
 function matchAddress(
   family: IpFamily,

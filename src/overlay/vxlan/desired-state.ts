@@ -1,7 +1,7 @@
 /**
- * Computes the kernel objects that the tunnels need, without any I/O. This node needs VXLAN
- * devices, bridges, their addresses, and rules and a reject route per network. Each peer needs
- * static neighbour and FDB entries and routes, so the devices never flood or learn.
+ * Computes the kernel objects that the tunnels need, without any I/O. This node needs a VXLAN
+ * device, bridges, their addresses, and rules and a reject route per network. Each peer needs
+ * static neighbour and FDB entries and routes, so the device never floods or learns.
  */
 
 import { BlockList } from 'node:net'
@@ -19,26 +19,25 @@ import {
   toHostPrefix,
 } from '../../model/cidr.ts'
 import { familyOf, type Ip, ipFromBigint, ipToBigint, isIpv4 } from '../../model/ip.ts'
-import { linkLocalOf, type Mac } from '../../model/mac.ts'
+import type { Mac } from '../../model/mac.ts'
 import {
   bridgeNameOf,
   type Network,
   type NetworkName,
   type NodeSubnet,
   type Vtep,
+  WIREGUARD_LINK,
 } from '../../model/network.ts'
 import { type VtepRanges, widenVtepRange } from '../config.ts'
-import type { OverlayPeer } from '../peers/peer.ts'
+import type { EncryptionStage, OverlayPeer } from '../peers/peer.ts'
 import {
   computeTunnelMtu,
+  ENCRYPTED_MARK,
   ENCRYPTED_TABLE,
-  ENCRYPTED_VXLAN,
   MAIN_ROUTING_TABLE,
   NODE_TABLE,
-  PLAIN_VXLAN,
   RULE_PRIORITY,
-  selectDevice,
-  type VxlanDevice,
+  VXLAN_DEVICE,
 } from './devices.ts'
 import type { RouteSpec, RoutingSpec } from './entries.ts'
 
@@ -68,11 +67,14 @@ export interface TunnelConfig {
   readonly rangesInUse?: readonly RangeInUse[]
   /** The keys of the kernel's entries. They are listed only if `rangesInUse` is not empty. */
   readonly existingRoutes?: ReadonlySet<string>
-  /**
-   * The VXLAN devices that this node needs. One device carries all unencrypted overlay networks,
-   * and a second carries all encrypted ones.
-   */
-  readonly devices: readonly VxlanDevice[]
+  /** Undefined while this node does not encrypt. */
+  readonly stage?: EncryptionStage | undefined
+  readonly isWireguardUp?: boolean
+}
+
+/** True if VXLAN packets leave only through WireGuard. */
+export function isSendingEncrypted(stage: EncryptionStage | undefined): boolean {
+  return stage === 'sending' || stage === 'enforcing'
 }
 
 /**
@@ -90,33 +92,31 @@ export interface DesiredLink {
 /** **Source:** RFC 8200 §5 */
 const MIN_IPV6_MTU = 1280
 
-/** Returns the VXLAN devices, and a bridge for each network in which this node has a subnet. */
+/** Returns the VXLAN device, and a bridge for each network in which this node has a subnet. */
 export function buildLinks(node: TunnelConfig): readonly DesiredLink[] {
-  const { networks, ownSubnets, vtep, nodeIp, underlay, devices } = node
+  const { networks, ownSubnets, vtep, nodeIp, underlay, stage } = node
+  if (networks.size === 0) return []
   const leasedNetworks = new Set(ownSubnets.map(({ networkId }) => networkId))
   // Linux removes IPv6 from a link whose MTU is too small. A link with IPv6 addresses therefore keeps
   // the minimum, and the underlay fragments its largest packets (RFC 8200 §5).
-  const mtuOf = (device: VxlanDevice, hasIpv6 = true) =>
+  const mtuOf = (hasIpv6: boolean) =>
     Math.max(
-      computeTunnelMtu(node.pathMtu ?? underlay?.mtu, nodeIp, device),
+      computeTunnelMtu(node.pathMtu ?? underlay?.mtu, nodeIp, isSendingEncrypted(stage)),
       hasIpv6 ? MIN_IPV6_MTU : 0,
     )
-  const tunnels = devices.map((device): DesiredLink => {
-    const { name, vni, port } = device
-    const vxlan = { vni, port, ...(underlay && { local: nodeIp }), isLearning: false }
-    const mtu = Math.min(mtuOf(device), node.maxTunnelMtu ?? Number.POSITIVE_INFINITY)
-    return { name, kind: 'vxlan', mac: vtep.mac, mtu, vxlan }
-  })
+  const { name, vni, port } = VXLAN_DEVICE
+  const vxlan = { vni, port, ...(underlay && { local: nodeIp }), isLearning: false }
+  const tunnelMtu = Math.min(mtuOf(true), node.maxTunnelMtu ?? Number.POSITIVE_INFINITY)
   const bridges = [...networks.values()]
     .filter(({ id }) => leasedNetworks.has(id))
     .map((network): DesiredLink => {
       const hasIpv6 = network.ranges.some(({ cidr }) => !isIpv4(cidr.base))
-      const maxMtu = mtuOf(selectDevice(network), hasIpv6)
+      const maxMtu = mtuOf(hasIpv6)
       const mtu = Math.min(network.mtu ?? maxMtu, maxMtu)
       // Without a fixed MAC, the gateway's MAC would change as ports join and leave the bridge.
       return { name: bridgeNameOf(network.name), kind: 'bridge', mac: vtep.mac, mtu }
     })
-  return [...tunnels, ...bridges]
+  return [{ name, kind: 'vxlan', mac: vtep.mac, mtu: tunnelMtu, vxlan }, ...bridges]
 }
 
 /**
@@ -125,7 +125,8 @@ export function buildLinks(node: TunnelConfig): readonly DesiredLink[] {
  */
 export function buildLocalRoutes(node: TunnelConfig): readonly RoutingSpec[] {
   return [
-    ...node.devices.flatMap((device) => vtepAddresses(device, node)),
+    ...encryptionRules(node),
+    ...vtepAddresses(node),
     ...node.ownSubnets.flatMap((subnet) => gatewayAddresses(subnet, node)),
     ...[...node.networks.values()].flatMap((network) => networkEntries(network, node)),
     ...destinationRules(node),
@@ -139,22 +140,28 @@ function isSupported(entry: RoutingSpec, { hasIpv6 = true }: TunnelConfig): bool
   return !(entry.kind === 'route' ? entry.destination : entry.address).includes(':')
 }
 
-/**
- * Returns this node's VTEP addresses for one VXLAN device. The devices for unencrypted and
- * encrypted networks both get the same addresses. The latter gets them as /32 and /128, so that the
- * kernel creates only one connected route for the VTEP range.
- */
-function vtepAddresses(
-  device: VxlanDevice,
-  { vtep, ranges }: TunnelConfig,
-): readonly RoutingSpec[] {
-  const isPlaintext = device === PLAIN_VXLAN
-  const { address, address6 } = vtep
-  return [address, ...(address6 === undefined ? [] : [address6])].map((each) => {
-    const [range, whole] = isIpv4(each) ? [ranges.vtepRange, 32] : [ranges.vtepRange6, 128]
-    const prefixLength = isPlaintext ? range.prefixLength : whole
-    return { kind: 'address', link: device.name, address: each, prefixLength }
+function vtepAddresses({ networks, vtep, ranges }: TunnelConfig): readonly RoutingSpec[] {
+  if (networks.size === 0) return []
+  return [vtep.address, ...(vtep.address6 ? [vtep.address6] : [])].map((address) => {
+    const { prefixLength } = isIpv4(address) ? ranges.vtepRange : ranges.vtepRange6
+    return { kind: 'address', link: VXLAN_DEVICE.name, address, prefixLength }
   })
+}
+
+/**
+ * Returns the rules that send VXLAN and marked packets to {@link ENCRYPTED_TABLE}. They precede those of
+ * ingress and of the host. The first rule matches only the reverse path check of a packet that is
+ * forwarded into WireGuard, whose sender may be another node on the underlay.
+ */
+function encryptionRules({ stage, nodeIp }: TunnelConfig): readonly RoutingSpec[] {
+  if (stage === undefined) return []
+  const rule = { kind: 'rule', family: familyOf(nodeIp), table: ENCRYPTED_TABLE, priority: 7 } as const
+  const marked = { ...rule, mark: ENCRYPTED_MARK }
+  return [
+    { ...marked, inputLink: WIREGUARD_LINK, table: MAIN_ROUTING_TABLE, priority: 6 },
+    marked,
+    ...(isSendingEncrypted(stage) ? [{ ...rule, inputLink: 'lo', udpPort: VXLAN_DEVICE.port }] : []),
+  ]
 }
 
 /**
@@ -178,10 +185,9 @@ function networkEntries(
   network: Network,
   { rulePriorities, rangesInUse = [] }: TunnelConfig,
 ): readonly RoutingSpec[] {
-  const table = selectDevice(network) === PLAIN_VXLAN ? NODE_TABLE : ENCRYPTED_TABLE
   const priority = rulePriorities?.source ?? RULE_PRIORITY
   return network.ranges.flatMap(({ cidr }): readonly RoutingSpec[] => [
-    { kind: 'rule', family: familyOf(cidr.base), source: formatCidr(cidr), table, priority },
+    { kind: 'rule', family: familyOf(cidr.base), source: formatCidr(cidr), table: NODE_TABLE, priority },
     ...listUnusedPrefixes(cidr, rangesInUse).map(
       (prefix) =>
         ({ kind: 'route', destination: formatCidr(prefix), table: MAIN_ROUTING_TABLE }) as const,
@@ -212,7 +218,7 @@ function destinationRules(node: TunnelConfig): readonly RoutingSpec[] {
 }
 
 /**
- * Returns the rules that take traffic within an unencrypted network straight to the main table. They
+ * Returns the rules that take traffic within a network straight to the main table. They
  * change no route, but save a vain lookup in the table of node IPs. The kernel would make it twice for
  * each forwarded packet, because it also validates the source address.
  */
@@ -221,7 +227,7 @@ function internalRules(
   { rulePriorities, rangesInUse = [] }: TunnelConfig,
 ): readonly RoutingSpec[] {
   const priority = rulePriorities?.internal
-  if (priority === undefined || network.isEncrypted) return []
+  if (priority === undefined) return []
   return network.ranges
     .filter(({ cidr }) => findUsedParts(cidr, rangesInUse).length === 0)
     .map(({ cidr }) => ({
@@ -245,44 +251,31 @@ export function hasSameUnderlayFamily(peer: OverlayPeer, { nodeIp }: TunnelConfi
 /**
  * Returns the neighbour entries, FDB entries and routes needed to reach one peer over VXLAN. There
  * is a route to each of the peer's subnets, and one to its node IP for traffic from containers.
- * Packets from an encrypted network are routed through the IPsec-protected VXLAN device, even if
- * their destination network is unencrypted.
  */
 export function buildPeerRoutes(peer: OverlayPeer, here: TunnelConfig): readonly RoutingSpec[] {
   if (!hasSameUnderlayFamily(peer, here)) return []
-  const { plaintext, encrypted } = groupSubnetsByDevice(peer, here)
   const node = peer.hasUnverifiedNodeIp ? [] : [toHostPrefix(peer.nodeIp)]
   const vtep = needsHostRoute(peer, here) ? [toHostPrefix(peer.address)] : []
-  return here.devices.flatMap((device) => {
-    const isPlaintext = device === PLAIN_VXLAN
-    const [table, others] = isPlaintext
-      ? [NODE_TABLE, []]
-      : [ENCRYPTED_TABLE, [...listVtepPrefixes(peer, here), ...plaintext]]
-    return [
-      ...vtepEntries(peer, device),
-      ...routes(
-        peer,
-        device,
-        MAIN_ROUTING_TABLE,
-        isPlaintext ? [...plaintext, ...vtep] : encrypted,
-      ),
-      ...routes(peer, device, table, [...node, ...others]),
-    ].filter((entry) => isSupported(entry, here))
-  })
+  const tunnel = [
+    ...vtepEntries(peer),
+    ...routes(peer, MAIN_ROUTING_TABLE, [...listRoutedSubnets(peer, here), ...vtep]),
+    ...routes(peer, NODE_TABLE, node),
+  ]
+  return [...encryptedRoutes(peer, here), ...(here.networks.size > 0 ? tunnel : [])].filter((entry) =>
+    isSupported(entry, here),
+  )
 }
 
 /**
- * Returns a peer's VTEP addresses as host prefixes. An address outside the VTEP ranges is skipped,
- * because a route to it would divert the traffic of a container or another host.
+ * Returns the route to a peer through WireGuard, and the `unreachable` route that remains if the device
+ * is lost. Peers accept only the node IP as a source, which the kernel does not choose behind NAT.
  */
-function listVtepPrefixes(
-  { address, address6 }: OverlayPeer,
-  { ranges }: TunnelConfig,
-): readonly Cidr[] {
-  return [
-    ...(cidrContains(widenVtepRange(ranges), address) ? [address] : []),
-    ...(address6 !== undefined && cidrContains(ranges.vtepRange6, address6) ? [address6] : []),
-  ].map(toHostPrefix)
+function encryptedRoutes({ nodeIp }: OverlayPeer, here: TunnelConfig): readonly RouteSpec[] {
+  if (here.stage === undefined) return []
+  const destination = formatCidr(toHostPrefix(nodeIp))
+  const reject = { kind: 'route', destination, table: ENCRYPTED_TABLE } as const
+  const via = { link: WIREGUARD_LINK, ...(!here.underlay && { source: here.nodeIp }) }
+  return here.isWireguardUp ? [reject, { ...reject, via }] : [reject]
 }
 
 /**
@@ -296,25 +289,16 @@ function needsHostRoute({ address }: OverlayPeer, { vtep, ranges }: TunnelConfig
 }
 
 /**
- * Splits a peer's subnets into those of unencrypted and those of encrypted networks, which use
- * different VXLAN devices. A subnet is skipped if this node does not know its network, or if it
- * lies outside that network's address range. It is also skipped if its route would cut the host off
- * from one of its links.
+ * Lists the subnets of a peer that get a route. A subnet is skipped if this node does not know its
+ * network, or if it lies outside that network's address range. It is also skipped if its route would
+ * cut the host off from one of its links.
  */
-function groupSubnetsByDevice({ leases }: OverlayPeer, here: TunnelConfig) {
-  const { networks } = here
-  const subnets = { plaintext: [] as Cidr[], encrypted: [] as Cidr[] }
-  for (const { network: name, networkId, subnets: advertised } of leases) {
-    const network = networks.get(name)
-    if (network === undefined || network.id !== networkId) continue
-    const side = selectDevice(network) === PLAIN_VXLAN ? subnets.plaintext : subnets.encrypted
-    side.push(
-      ...advertised.filter(
-        (subnet) => isWithin(subnet, network) && !wouldCaptureLink(subnet, here),
-      ),
-    )
-  }
-  return subnets
+function listRoutedSubnets({ leases }: OverlayPeer, here: TunnelConfig): readonly Cidr[] {
+  return leases.flatMap(({ network: name, networkId, subnets }) => {
+    const network = here.networks.get(name)
+    if (network?.id !== networkId) return []
+    return subnets.filter((subnet) => isWithin(subnet, network) && !wouldCaptureLink(subnet, here))
+  })
 }
 
 /**
@@ -355,23 +339,11 @@ function blockListOf(network: Network): BlockList {
   return list
 }
 
-/**
- * Returns the next-hop addresses for routes to a peer through a VXLAN device. These are normally
- * the peer's VTEP addresses. On the VXLAN device for encrypted networks, the IPv6 next hop is the
- * peer's link-local address instead. Linux would reject the IPv6 VTEP address there, because its
- * prefix is on the other VXLAN device.
- */
-function gatewaysOf({ address, address6, mac }: OverlayPeer, device: VxlanDevice): readonly Ip[] {
-  if (device === ENCRYPTED_VXLAN) return [address, linkLocalOf(mac)]
-  return address6 === undefined ? [address] : [address, address6]
-}
-
-function vtepEntries(peer: OverlayPeer, device: VxlanDevice): readonly RoutingSpec[] {
-  const { mac, nodeIp } = peer
-  const { name: link } = device
+function vtepEntries({ address, address6, mac, nodeIp }: OverlayPeer): readonly RoutingSpec[] {
+  const { name: link } = VXLAN_DEVICE
   return [
-    ...gatewaysOf(peer, device).map(
-      (address) => ({ kind: 'neighbour', link, address, mac }) as const,
+    ...[address, ...(address6 ? [address6] : [])].map(
+      (each) => ({ kind: 'neighbour', link, address: each, mac }) as const,
     ),
     { kind: 'forwarding', link, mac, nodeIp },
   ]
@@ -383,15 +355,13 @@ function vtepEntries(peer: OverlayPeer, device: VxlanDevice): readonly RoutingSp
  */
 function routes(
   peer: OverlayPeer,
-  device: VxlanDevice,
   table: number,
   subnets: readonly Cidr[],
 ): readonly RouteSpec[] {
-  const [gateway4, gateway6] = gatewaysOf(peer, device)
   return subnets.flatMap((subnet) => {
-    const gateway = isIpv4(subnet.base) ? gateway4 : gateway6
+    const gateway = isIpv4(subnet.base) ? peer.address : peer.address6
     if (gateway === undefined) return []
-    const via = { gateway, link: device.name }
+    const via = { gateway, link: VXLAN_DEVICE.name }
     return [{ kind: 'route', destination: formatCidr(subnet), table, via }]
   })
 }

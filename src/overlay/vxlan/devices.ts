@@ -8,37 +8,13 @@
  */
 import { familyOf, type Ip } from '../../model/ip.ts'
 import {
-  type Network,
   NODE_ROUTING_TABLE,
-  PLAINTEXT_VXLAN_PORT,
+  VXLAN_PORT,
   TUNNEL_LINK,
 } from '../../model/network.ts'
 
-/** The interface name, VXLAN network identifier and UDP port of a VXLAN device. */
-export interface VxlanDevice {
-  readonly name: string
-  readonly vni: number
-  /** The UDP destination port, which is the same on all nodes. */
-  readonly port: number
-}
-
-/** The VXLAN device that carries the traffic of all unencrypted networks. */
-export const PLAIN_VXLAN: VxlanDevice = {
-  name: TUNNEL_LINK,
-  vni: 1024,
-  port: PLAINTEXT_VXLAN_PORT,
-}
-
-/**
- * The VXLAN device that carries traffic from or to encrypted networks. The IPsec policies match its
- * UDP port.
- */
-export const ENCRYPTED_VXLAN: VxlanDevice = { name: 'vtep1025', vni: 1025, port: 64_001 }
-
-/** Returns the VXLAN device that carries packets to a network. */
-export function selectDevice({ isEncrypted }: Pick<Network, 'isEncrypted'>): VxlanDevice {
-  return isEncrypted ? ENCRYPTED_VXLAN : PLAIN_VXLAN
-}
+/** The interface name, VXLAN network identifier and UDP port of the device that carries all networks. */
+export const VXLAN_DEVICE = { name: TUNNEL_LINK, vni: 1024, port: VXLAN_PORT } as const
 
 /**
  * The routing protocol number (`proto` in `ip route`) that marks routes and rules as belonging to
@@ -52,11 +28,14 @@ export const OVERLAY_PROTOCOL = 119
  */
 export const NODE_TABLE: number = NODE_ROUTING_TABLE
 
-/**
- * The routing table for packets from containers in encrypted overlay networks. It sends them to
- * other nodes through the VXLAN device that IPsec protects.
- */
+/** The routing table that leads to the IP addresses of other nodes through WireGuard, or nowhere. */
 export const ENCRYPTED_TABLE = 43
+
+/**
+ * The packet mark that selects that table. All of its bits are compared, and it has none with which
+ * Kubernetes or CNI plugins request masquerading.
+ */
+export const ENCRYPTED_MARK = 0x1043
 
 /** The kernel's main routing table (`RT_TABLE_MAIN`). */
 export const MAIN_ROUTING_TABLE = 254
@@ -73,22 +52,25 @@ export const REJECT_METRIC = 65_535
 /** The size of the inner Ethernet, VXLAN and UDP headers. **Source:** RFC 7348 §5 */
 const VXLAN_BYTES = 14 + 8 + 8
 const IP_BYTES = { 4: 20, 6: 40 } as const
-/** ESP overhead: header 8, IV 8, trailer up to 5, ICV 16. **Source:** RFC 4303 §2, RFC 4106 */
-const ESP_BYTES = 37
+/** The UDP header, and the header and tag of WireGuard. **Source:** its whitepaper, §5.4.6 */
+const WIREGUARD_BYTES = 8 + 16 + 16
+const WIREGUARD_PADDING = 16
 
 /** The MTU to assume if the underlay link is unknown. */
 export const ETHERNET_MTU = 1500
 
 /**
- * Returns the underlay MTU minus the encapsulation overhead, e.g. 1450 for 1500.
+ * Returns the underlay MTU minus the encapsulation overhead, e.g. 1450 for 1500, or 1390 with
+ * encryption.
  *
  * @param underlayMtu the smallest MTU on the way to the peers
  */
 export function computeTunnelMtu(
   underlayMtu: number | undefined,
   nodeIp: Ip,
-  device: VxlanDevice,
+  isEncrypted = false,
 ): number {
-  const esp = device === ENCRYPTED_VXLAN ? ESP_BYTES : 0
-  return (underlayMtu ?? ETHERNET_MTU) - IP_BYTES[familyOf(nodeIp)] - VXLAN_BYTES - esp
+  const [mtu, ipBytes] = [underlayMtu ?? ETHERNET_MTU, IP_BYTES[familyOf(nodeIp)]]
+  const payload = mtu - ipBytes - WIREGUARD_BYTES
+  return (isEncrypted ? payload - (payload % WIREGUARD_PADDING) : mtu) - ipBytes - VXLAN_BYTES
 }

@@ -10,17 +10,15 @@ import type { Link, RoutingRule, VxlanParameters } from '../../kernel/routes.ts'
 import { OWN_PROTOCOLS } from '../../kernel/routes.ts'
 import { cidrContains, parseCidr } from '../../model/cidr.ts'
 import { type Ip, isIpv4 } from '../../model/ip.ts'
-import { LINK_ALIAS } from '../../model/network.ts'
+import { LINK_ALIAS, TUNNEL_LINK, WIREGUARD_LINK } from '../../model/network.ts'
 import type { DesiredLink } from './desired-state.ts'
 import {
   computeTunnelMtu,
   ENCRYPTED_TABLE,
-  ENCRYPTED_VXLAN,
   ETHERNET_MTU,
   MAIN_ROUTING_TABLE,
   NODE_TABLE,
   OVERLAY_PROTOCOL,
-  PLAIN_VXLAN,
   RULE_PRIORITY,
 } from './devices.ts'
 import {
@@ -30,7 +28,7 @@ import {
   neighbourToEntry,
   type RoutingEntry,
   routeToEntry,
-  rulesToEntries,
+  ruleToEntry,
 } from './entries.ts'
 
 /**
@@ -166,8 +164,8 @@ export interface ObservedLink extends Link {
 /** A snapshot of the tunnels' state in the kernel. */
 export interface TunnelSnapshot {
   /**
-   * The overlay's network interfaces, by name: VXLAN devices, bridges (`m-*`), and any other
-   * interface whose alias is `navstar`.
+   * The overlay's network interfaces, by name: the VXLAN and WireGuard devices, bridges (`m-*`), and
+   * any other interface whose alias is `navstar`.
    */
   readonly links: ReadonlyMap<string, ObservedLink>
   readonly entries: readonly RoutingEntry[]
@@ -212,11 +210,6 @@ export function chooseRulePriorities(rules: readonly RoutingRule[]): RulePriorit
   return { source, destination: Math.max(source, local), internal }
 }
 
-/** Returns true if the interface name is that of one of the overlay's two VXLAN devices. */
-function isTunnelDevice(name: string): boolean {
-  return name === PLAIN_VXLAN.name || name === ENCRYPTED_VXLAN.name
-}
-
 /** Returns the path of a link's `disable_ipv6` sysctl, relative to `/proc/sys/net`. */
 function disableIpv6Sysctl(link: string): string {
   return `ipv6/conf/${link.replaceAll('.', '/')}/disable_ipv6`
@@ -251,7 +244,7 @@ export async function readTunnels(
     routes.rules(),
   ])
   const ours = all.filter(({ name, alias }) => {
-    return alias === LINK_ALIAS || isTunnelDevice(name) || name.startsWith('m-')
+    return alias === LINK_ALIAS || DEVICES.includes(name) || name.startsWith('m-')
   })
   const settings = await sysctls.read(ours.map(({ name }) => disableIpv6Sysctl(name)))
   const links = ours.map((link): readonly [string, ObservedLink] => {
@@ -317,10 +310,10 @@ async function readPath(
 export function choosePathMtu(
   { path, links }: TunnelSnapshot,
   nodeIp: Ip,
-  hasAllPeers: boolean,
+  { hasAllPeers, isEncrypted }: { hasAllPeers: boolean; isEncrypted: boolean },
 ): number {
-  const device = links.get(PLAIN_VXLAN.name)
-  const overhead = ETHERNET_MTU - computeTunnelMtu(ETHERNET_MTU, nodeIp, PLAIN_VXLAN)
+  const device = links.get(TUNNEL_LINK)
+  const overhead = ETHERNET_MTU - computeTunnelMtu(ETHERNET_MTU, nodeIp, isEncrypted)
   const current = device && device.mtu + overhead
   if (path.mtu === undefined) return current ?? ETHERNET_MTU
   return hasAllPeers ? path.mtu : Math.min(path.mtu, current ?? path.mtu)
@@ -331,14 +324,14 @@ async function readTables(
   names: ReadonlyMap<number, string>,
   rules: readonly RoutingRule[],
 ): Promise<readonly RoutingEntry[]> {
-  const devices = [...names].filter(([, name]) => isTunnelDevice(name)).map(([index]) => index)
+  const devices = [...names].filter(([, name]) => name === TUNNEL_LINK).map(([index]) => index)
   const [actual, neighbours] = await Promise.all([
     routes.routes(OVERLAY_PROTOCOL),
     devices.length === 0 ? [] : routes.neighbours(devices),
   ])
   return [
     ...actual.map((route) => routeToEntry(route, names)),
-    ...rulesToEntries(rules),
+    ...rules.map(ruleToEntry),
     ...neighbours.flatMap((each) => neighbourToEntry(each, names.get(each.linkIndex) ?? '') ?? []),
   ]
 }
@@ -373,7 +366,7 @@ interface ExpectedState {
  */
 export type Invalidation = 'tables' | 'links' | 'underlay'
 
-const DEVICES = [PLAIN_VXLAN, ENCRYPTED_VXLAN]
+const DEVICES = [TUNNEL_LINK, WIREGUARD_LINK]
 const TABLES = [MAIN_ROUTING_TABLE, NODE_TABLE, ENCRYPTED_TABLE]
 
 /**
@@ -409,7 +402,7 @@ export function findInvalidation(
 }
 
 function classifyLinkEvent(name: string, { underlay }: ExpectedState): Invalidation | undefined {
-  if (isTunnelDevice(name)) return 'tables'
+  if (DEVICES.includes(name)) return 'tables'
   if (underlay.includes(name)) return 'underlay'
   return name.startsWith('m-') ? 'links' : undefined
 }
@@ -445,11 +438,9 @@ function isExpectedNeighbour(
 ): boolean {
   const { known, indices } = expected
   const [number, address, mac] = subject.split(' ')
-  const device = DEVICES.find(({ name }) => indices.get(name) === Number(number))
-  if (device === undefined) return true
-  const { name: link } = device
-  const neighbour = known.get(`neighbour ${address} dev ${link}`)
-  const isForwarding = known.get(`forwarding ${mac} dev ${link}`) === `dst ${address}`
+  if (indices.get(TUNNEL_LINK) !== Number(number)) return true
+  const neighbour = known.get(`neighbour ${address} dev ${TUNNEL_LINK}`)
+  const isForwarding = known.get(`forwarding ${mac} dev ${TUNNEL_LINK}`) === `dst ${address}`
   if (isRemoval) return neighbour === undefined && !isForwarding
   if (mac === '-') return neighbour === undefined
   return isForwarding || neighbour === `lladdr ${mac}`

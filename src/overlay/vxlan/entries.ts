@@ -12,11 +12,10 @@ import type {
   RouteOperation,
   RoutingRule,
 } from '../../kernel/routes.ts'
-import type { Ip, IpFamily } from '../../model/ip.ts'
+import type { Ip } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 import {
-  ENCRYPTED_TABLE,
-  MAIN_ROUTING_TABLE,
+  NODE_TABLE,
   OVERLAY_PROTOCOL,
   REJECT_METRIC,
   RULE_PRIORITY,
@@ -31,16 +30,7 @@ export type RoutingSpec =
       readonly prefixLength: number
     }
   | RouteSpec
-  | {
-      readonly kind: 'rule'
-      readonly family: IpFamily
-      /** The source prefix that the rule matches, in CIDR notation. */
-      readonly source?: string
-      /** The destination prefix that the rule matches. A rule has this, `source` or both. */
-      readonly destination?: string
-      readonly table: number
-      readonly priority: number
-    }
+  | ({ readonly kind: 'rule' } & RoutingRule)
   /** A static ARP or NDP entry that maps a VTEP address to its MAC. */
   | { readonly kind: 'neighbour'; readonly link: string; readonly address: Ip; readonly mac: Mac }
   /** An FDB entry that maps a VTEP's MAC to its node's underlay address. */
@@ -53,7 +43,7 @@ export interface RouteSpec {
   readonly destination: string
   readonly table: number
   /** The next hop. Absent for an `unreachable` route. */
-  readonly via?: { readonly gateway: Ip; readonly link: string }
+  readonly via?: { readonly gateway?: Ip; readonly link: string; readonly source?: Ip }
 }
 
 /**
@@ -105,12 +95,12 @@ function toKeyAndValue(spec: RoutingSpec): readonly [key: string, state: string]
       if (via === undefined) return [`reject ${destination} table ${table}`, '']
       return [
         words('route', destination, 'table', table),
-        words('via', via.gateway, 'dev', via.link),
+        words(...(via.gateway ? ['via', via.gateway] : []), 'dev', via.link, ...(via.source ? ['src', via.source] : [])),
       ]
     }
     case 'rule': {
-      const { source, destination, table, priority } = spec
-      const selectors = [source && `from ${source}`, destination && `to ${destination}`]
+      const { source, destination, mark, inputLink, udpPort, table, priority } = spec
+      const selectors = [source && `from ${source}`, destination && `to ${destination}`, mark && `fwmark ${mark}`, inputLink && `iif ${inputLink}`, udpPort && `dport ${udpPort}`]
       const match = selectors.filter(Boolean).join(' ') || 'from anywhere'
       const value = priority === RULE_PRIORITY ? '' : `priority ${priority}`
       return [`rule ${match} lookup ${table}`, value]
@@ -169,14 +159,14 @@ function toRoute({ destination, table, via }: RouteSpec, indices: LinkIndexes): 
   const common = { destination, table, protocol: OVERLAY_PROTOCOL, scope: 0 }
   if (via === undefined) return { ...common, type: UNREACHABLE, priority: REJECT_METRIC }
   const linkIndex = indices.get(via.link)
-  const { gateway } = via
+  const { gateway, source } = via
   if (linkIndex === undefined) return undefined
   const priority = metricOf(destination, table)
-  return { ...common, type: UNICAST, gateway, linkIndex, isOnlink: true, priority }
+  return { ...common, type: UNICAST, linkIndex, priority, ...(gateway && { gateway, isOnlink: true }), ...(source && { preferredSource: source }) }
 }
 
 /**
- * Returns the metric for a route through a VXLAN tunnel. IPv4 routes outside the main table get a
+ * Returns the metric for a route through a VXLAN tunnel. IPv4 routes to node IPs get a
  * metric that is derived from their destination, purely for performance. Linux hashes next hops by
  * link, protocol and metric. With equal metrics, thousands of routes would share one hash bucket
  * and take seconds to add.
@@ -185,7 +175,7 @@ function toRoute({ destination, table, via }: RouteSpec, indices: LinkIndexes): 
  */
 function metricOf(destination: string, table: number): number {
   if (destination.includes(':')) return IPV6_METRIC
-  if (table === MAIN_ROUTING_TABLE) return 0
+  if (table !== NODE_TABLE) return 0
   const [, high = 0, low = 0] = /(\d+)\.(\d+)\/\d+$/.exec(destination) ?? []
   return 1 + Number(high) * 256 + Number(low)
 }
@@ -200,36 +190,18 @@ function observedEntry(spec: RoutingSpec, removal: RouteOperation, difference = 
  * The text includes the route's metric only if that metric is wrong.
  */
 export function routeToEntry(route: Route, names: ReadonlyMap<number, string>): RoutingEntry {
-  const { destination, table, gateway, linkIndex = 0, priority = 0, type } = route
+  const { destination, table, gateway, preferredSource, linkIndex = 0, priority = 0, type } = route
   const isReject = type === UNREACHABLE
   const usual = isReject ? REJECT_METRIC : metricOf(destination, table)
-  const via = { gateway: (gateway ?? 'nothing') as Ip, link: names.get(linkIndex) ?? 'no link' }
+  const via = { link: names.get(linkIndex) ?? 'no link', ...(gateway && { gateway: gateway as Ip }), ...(preferredSource && { source: preferredSource as Ip }) }
   const spec: RoutingSpec = { kind: 'route', destination, table, ...(isReject ? {} : { via }) }
   const difference = priority === usual ? '' : ` metric ${priority}`
   return observedEntry(spec, { kind: 'deleteRoute', route }, difference)
 }
 
-/**
- * Converts navstar's routing rules, in the kernel's order, to text form for comparison.
- *
- * A rule for a destination must follow the rules of encrypted networks, which would otherwise send
- * through the plaintext device. Rules of equal priority apply in the order of their creation, so a
- * misplaced rule is marked as different and thereby recreated.
- */
-export function rulesToEntries(rules: readonly RoutingRule[]): readonly RoutingEntry[] {
-  return rules.map((rule, position) => {
-    const isMisplaced =
-      rule.destination !== undefined &&
-      rule.source === undefined &&
-      rules
-        .slice(position)
-        .some(({ family, table }) => family === rule.family && table === ENCRYPTED_TABLE)
-    return observedEntry(
-      { kind: 'rule', ...rule },
-      { kind: 'deleteRule', rule },
-      isMisplaced ? ' too early' : '',
-    )
-  })
+/** Converts a routing rule that was read from the kernel to text form for comparison. */
+export function ruleToEntry(rule: RoutingRule): RoutingEntry {
+  return observedEntry({ kind: 'rule', ...rule }, { kind: 'deleteRule', rule })
 }
 
 /**

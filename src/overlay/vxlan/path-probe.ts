@@ -8,9 +8,9 @@
 import type { DaemonContext } from '../../base/context.ts'
 import { runLoop } from '../../base/health.ts'
 import type { Ip } from '../../model/ip.ts'
-import type { TunnelPeer } from '../../model/network.ts'
+import { type TunnelPeer, WIREGUARD_PORT } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
-import { PLAIN_VXLAN } from './devices.ts'
+import { VXLAN_DEVICE } from './devices.ts'
 
 type ProbeContext = Pick<DaemonContext, 'clock' | 'random' | 'log'>
 
@@ -29,7 +29,7 @@ const RETRY_MS = 3000
 /** The interval between probe attempts while this node has no peers yet. */
 const FIRST_INTERVAL_MS = 1_000
 
-const { name: DEVICE, port: PORT } = PLAIN_VXLAN
+const { name: DEVICE, port: PORT } = VXLAN_DEVICE
 
 /**
  * Tests the VXLAN tunnel to one random peer every 30 seconds with a TCP connection. This detects
@@ -95,7 +95,7 @@ export class PathProbe {
     this.#ctx.log.warn('peer responds on the underlay but not through the VXLAN tunnel', {
       node,
       address: nodeIp,
-      hint: `Do firewalls between the nodes let UDP port ${PORT} pass, and those on the node its address ${address}?`,
+      hint: `Do firewalls between the nodes let UDP ports ${PORT} and ${WIREGUARD_PORT} pass, and those on the node its address ${address}?`,
     })
   }
 

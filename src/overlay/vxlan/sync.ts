@@ -13,7 +13,7 @@ import { kernelHasIpv6 } from '../../kernel/procfs.ts'
 import type { RouteOperation } from '../../kernel/routes.ts'
 import { type Cidr, findUsedParts } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
-import { LINK_ALIAS } from '../../model/network.ts'
+import { LINK_ALIAS, WIREGUARD_LINK } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import { type VtepRanges, widenVtepRange } from '../config.ts'
 import type { OverlayTables } from '../context.ts'
@@ -23,9 +23,9 @@ import {
   buildLocalRoutes,
   buildPeerRoutes,
   hasSameUnderlayFamily,
+  isSendingEncrypted,
   type TunnelConfig,
 } from './desired-state.ts'
-import { ENCRYPTED_VXLAN, PLAIN_VXLAN, selectDevice } from './devices.ts'
 import {
   choosePathMtu,
   diffLinks,
@@ -204,14 +204,15 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
     this.#observation = isIntact ? undefined : observation
     this.#indices = indexLinks(observation.links.values())
     this.#underlay = observation.underlay ?? this.#underlay
-    this.hasNewInputs = !isDeepStrictEqual(observation.path, this.#path)
+    this.hasNewInputs = !isDeepStrictEqual(observation.path, this.#path) || isWireguardUp(observation) !== (this.#node?.isWireguardUp ?? false)
     this.#path = observation.path
   }
 
   plan(): readonly TunnelChange[] {
     const observation = this.#observation
     this.#observation = undefined
-    if (observation === undefined) return this.#planPeers([...this.#dirty])
+    // The routes to a new peer wait for the read that a new stage of encryption has requested.
+    if (observation === undefined) return this.#isFullDumpDue ? [] : this.#planPeers([...this.#dirty])
     const node = this.#thisNode(observation)
     if (node === undefined) return []
     this.#node = node
@@ -368,15 +369,14 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
     const [vtep] = vteps.snapshot.rows.values()
     const nodeIp = this.#tables.nodeIp()
     if (vtep === undefined || nodeIp === undefined) return undefined
-    const used = new Set([...networks.values()].map(selectDevice))
-    const devices = [PLAIN_VXLAN, ENCRYPTED_VXLAN].filter((device) => used.has(device))
+    const [{ stage } = { stage: undefined }] = this.#tables.encryption?.snapshot.rows.values() ?? []
     const leased = [...ownSubnets.snapshot.rows.values()]
     const inUse = [...(this.#tables.host?.rangesInUse.snapshot.rows.values() ?? [])]
     const rangesInUse = this.ownRanges.flatMap((range) => findUsedParts(range, inUse))
     const existingRoutes = new Set(
       rangesInUse.length > 0 ? observation.entries.map(({ key }) => key) : [],
     )
-    const pathMtu = choosePathMtu(observation, nodeIp, this.#tables.peers.snapshot.isComplete)
+    const pathMtu = choosePathMtu(observation, nodeIp, { hasAllPeers: this.#tables.peers.snapshot.isComplete, isEncrypted: isSendingEncrypted(stage) })
     return {
       networks,
       ownSubnets: leased,
@@ -385,7 +385,8 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
       nodeIp,
       hasIpv6: kernelHasIpv6(),
       underlay,
-      devices,
+      stage,
+      isWireguardUp: isWireguardUp(observation),
       pathMtu,
       maxTunnelMtu: this.#tables.maxTunnelMtu?.(),
       rulePriorities,
@@ -393,6 +394,10 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
       existingRoutes,
     }
   }
+}
+
+function isWireguardUp({ links }: TunnelSnapshot): boolean {
+  return links.get(WIREGUARD_LINK)?.isUp === true
 }
 
 /**

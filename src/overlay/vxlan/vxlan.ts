@@ -101,6 +101,7 @@ export async function startVxlan(
     else if (invalidation !== undefined) loop.invalidate(`${event.kind} ${event.subject}`)
   }, 'tunnels')
   for (const table of [networks, ownSubnets, vteps]) scope.defer(table.onChange(readAll))
+  if (tables.encryption) scope.defer(tables.encryption.onChange(readAll))
   const onRangeUse = tables.host?.rangesInUse.onChange(({ keys }) => {
     if (anyPrefixOverlaps(keys, sync.ownRanges)) readAll()
   })

@@ -11,8 +11,6 @@ pub enum NetlinkProtocol {
     Generic,
     /// `NETLINK_SOCK_DIAG`: lists and destroys sockets.
     SockDiag,
-    /// `IPsec`: security associations and policies.
-    Xfrm,
 }
 
 impl NetlinkProtocol {
@@ -22,7 +20,6 @@ impl NetlinkProtocol {
             Self::Netfilter => libc::NETLINK_NETFILTER,
             Self::Generic => libc::NETLINK_GENERIC,
             Self::SockDiag => libc::NETLINK_SOCK_DIAG,
-            Self::Xfrm => libc::NETLINK_XFRM,
         }
     }
 
@@ -32,7 +29,6 @@ impl NetlinkProtocol {
             Self::Netfilter => "netfilter",
             Self::Generic => "generic",
             Self::SockDiag => "sock_diag",
-            Self::Xfrm => "xfrm",
         }
     }
 }

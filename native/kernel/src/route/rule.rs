@@ -4,9 +4,9 @@
 
 use std::net::IpAddr;
 
-use netlink_packet_route::AddressFamily;
+use netlink_packet_route::{AddressFamily, IpProtocol};
 use netlink_packet_route::route::{RouteHeader, RouteProtocol};
-use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
+use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RulePortRange};
 use serde::{Deserialize, Serialize};
 
 use super::Prefix;
@@ -36,6 +36,9 @@ pub struct PolicyRoutingRule {
     /// Matches packets that arrive on the link with this name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub input_link: Option<String>,
+    /// Matches UDP packets to this port.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub udp_port: Option<u16>,
     /// The rule's origin as `RTPROT_…`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protocol: Option<u8>,
@@ -58,6 +61,7 @@ impl PolicyRoutingRule {
             mark: None,
             mark_mask: None,
             input_link: None,
+            udp_port: None,
             protocol: None,
         };
         for attribute in &message.attributes {
@@ -71,6 +75,7 @@ impl PolicyRoutingRule {
                 RuleAttribute::FwMark(mark) => rule.mark = Some(*mark),
                 RuleAttribute::FwMask(mask) if *mask != u32::MAX => rule.mark_mask = Some(*mask),
                 RuleAttribute::Iifname(name) => rule.input_link = Some(name.clone()),
+                RuleAttribute::DestinationPortRange(ports) => rule.udp_port = Some(ports.start),
                 RuleAttribute::Protocol(protocol) => rule.protocol = Some((*protocol).into()),
                 _ => {}
             }
@@ -97,6 +102,11 @@ impl PolicyRoutingRule {
         attributes.extend(self.mark.map(RuleAttribute::FwMark));
         attributes.extend(self.mark_mask.map(RuleAttribute::FwMask));
         attributes.extend(self.input_link.clone().map(RuleAttribute::Iifname));
+        if let Some(port) = self.udp_port {
+            let (start, end) = (port, port);
+            attributes.push(RuleAttribute::IpProtocol(IpProtocol::Udp));
+            attributes.push(RuleAttribute::DestinationPortRange(RulePortRange { start, end }));
+        }
         attributes.extend(
             self.protocol
                 .map(|value| RuleAttribute::Protocol(RouteProtocol::from(value))),

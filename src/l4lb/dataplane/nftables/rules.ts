@@ -35,7 +35,7 @@ import {
 import { rejectionCounterRule } from '../../../kernel/nftables-rejections.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../../model/ip.ts'
-import { PLAINTEXT_VXLAN_PORT, TUNNEL_LINK } from '../../../model/network.ts'
+import { VXLAN_PORT, TUNNEL_LINK } from '../../../model/network.ts'
 import { buildReturnPathRules } from '../return-path.ts'
 import { buildRejectedCallerRule, countCaller } from './callers.ts'
 import { encodeSelector, formatSelector, type SlotSelector } from './slot-selector.ts'
@@ -117,7 +117,7 @@ export function acceptEstablishedRule(): NftRule {
 /** Accepts the overlay's untracked tunnel packets, which would all be looked up as possible VIPs. */
 export function acceptTunnelRule(): NftRule {
   return [
-    ...prefilterHeader('transport', 2, PLAINTEXT_VXLAN_PORT.toString(16)),
+    ...prefilterHeader('transport', 2, VXLAN_PORT.toString(16)),
     ...matchAnyCtBit('state', CT_STATE.untracked),
     ACCEPT,
   ]

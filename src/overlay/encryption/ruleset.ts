@@ -1,0 +1,213 @@
+/**
+ * The nftables table `inet navstar-encryption`. Routing rules send VXLAN through WireGuard; this table
+ * does the same for the connections to backends at the addresses of nodes, whichever dataplane has
+ * chosen them. All other traffic between the hosts, including gossip, stays on the underlay.
+ *
+ * - `classify` finds those connections by their destination after NAT, in the set `backends`.
+ * - `from-tunnel` records in the conntrack mark that a connection's replies must be encrypted.
+ * - `steer` turns the conntrack marks into the packet mark that selects the encrypted routes.
+ * - `postrouting`, `output` and `input` drop whatever would otherwise pass in plain text.
+ */
+import {
+  ENCRYPTED_MARKS,
+  ENTRY_MARKS,
+  matchCtMark,
+  SERVICE_MARK,
+  setCtMark,
+} from '../../kernel/marks.ts'
+import type { NftExpression, NftHook } from '../../kernel/nftables.ts'
+import {
+  ACCEPT,
+  addressToHex,
+  COUNT_AND_DROP,
+  CT_STATUS,
+  clampMss,
+  declareEndpointSet,
+  FIRST_REGISTER,
+  filterHook,
+  gotoChain,
+  ifnameToHex,
+  jumpToChain,
+  loadIp,
+  loadOriginalDestination,
+  loadServiceKey,
+  lookupInSet,
+  matchCtBits,
+  matchFamily,
+  matchIfname,
+  matchIifPrefix,
+  matchProtocol,
+  NFT_FAMILIES,
+  type NftChain,
+  type NftRule,
+  uint32ToHex,
+} from '../../kernel/nftables-expr.ts'
+import type { NftTableSpec } from '../../kernel/nftables-table.ts'
+import { familyOf, type Ip } from '../../model/ip.ts'
+import { WIREGUARD_LINK } from '../../model/network.ts'
+import type { EncryptionStage } from '../peers/peer.ts'
+import { ENCRYPTED_MARK, VXLAN_DEVICE } from '../vxlan/devices.ts'
+
+export const ENCRYPTION_TABLE = 'navstar-encryption'
+export const BACKENDS_SET = 'backends'
+
+const R0 = FIRST_REGISTER
+/**
+ * `arrivals` follows all destination NAT and the marks of ingress. The reverse path filter of firewalld
+ * runs between it and `steer`. `source` precedes all masquerading.
+ */
+const PRIORITY = { translate: -95, arrivals: -80, steer: 20, source: 95 } as const
+/** With WireGuard's headers, a packet of this size fits every underlay with an MTU of 1360. */
+const TCP_PACKET_BYTES = 1280
+
+const FROM_TUNNEL = matchIfname('iifname', WIREGUARD_LINK)
+const TO_TUNNEL = matchIfname('oifname', WIREGUARD_LINK)
+const RETURN: NftExpression = { expr: 'verdict', code: 'return' }
+const TO_VXLAN_PORT: NftRule = [
+  ...matchProtocol('11'),
+  ...matchTransport(2, VXLAN_DEVICE.port.toString(16)),
+]
+/** The flags and the VNI. **Source:** RFC 7348 §5 */
+const HAS_VXLAN_HEADER = matchTransport(8, `08000000${VXLAN_DEVICE.vni.toString(16).padStart(6, '0')}00`)
+
+export interface RuleInputs {
+  readonly stage: EncryptionStage
+  readonly nodeIp: Ip
+  /** The address into which a 1:1 NAT translates the node IP. Undefined if a link has the node IP. */
+  readonly localIp: Ip | undefined
+}
+
+export function declareTable(inputs: RuleInputs): NftTableSpec {
+  const { stage, nodeIp, localIp } = inputs
+  const family = familyOf(nodeIp)
+  const enforced = (rule: NftRule) => (stage === 'enforcing' ? [[...rule, ...COUNT_AND_DROP]] : [])
+  // The reverse path of an IPv6 packet from the device is found only with the mark.
+  const markForFilter = (mark: number) => (family === 6 ? setMark(mark) : [])
+  const toBackend = [...loadOriginalDestination(family).key, lookupInSet(BACKENDS_SET)]
+  const chains: NftChain[] = [
+    baseChain('arrivals', filterHook('prerouting', PRIORITY.arrivals), [
+      [...FROM_TUNNEL, gotoChain('from-tunnel')],
+    ]),
+    {
+      name: 'from-tunnel',
+      rules: [
+        [...markForFilter(ENCRYPTED_MARK), ...matchDirection('original'), ...setCtMark(ENCRYPTED_MARKS.reply)],
+        [...matchDirection('reply'), ...setCtMark(ENCRYPTED_MARKS.original)],
+        // The host's firewall may have opened the backend's port only on the underlay's link.
+        [...toBackend, ...setCtMark(SERVICE_MARK)],
+      ],
+    },
+    baseChain('prerouting', filterHook('prerouting', PRIORITY.steer), [
+      [...FROM_TUNNEL, ...markForFilter(0), ACCEPT],
+      // Containers reach node IPs through VXLAN, except by way of a published port.
+      [...matchIifPrefix('m-'), ...matchCtMark('eq', 0), gotoChain('steer')],
+      [jumpToChain('classify')],
+      [gotoChain('steer')],
+    ]),
+    baseChain('output', { ...filterHook('output', PRIORITY.steer), type: 'route' }, [
+      ...enforced([...TO_VXLAN_PORT, ...HAS_VXLAN_HEADER, ...matchOutsideTunnel('oifname')]),
+      [jumpToChain('classify')],
+      [gotoChain('steer')],
+    ]),
+    { name: 'classify', rules: stage === 'preparing' ? [] : classificationRules(nodeIp) },
+    {
+      name: 'steer',
+      rules: (['original', 'reply'] as const).map((direction) => [
+        ...matchCtMark('neq', 0, ENCRYPTED_MARKS[direction]),
+        ...matchDirection(direction),
+        ...setMark(ENCRYPTED_MARK),
+      ]),
+    },
+    baseChain('input', filterHook('input', PRIORITY.steer), [
+      ...enforced([...TO_VXLAN_PORT, ...matchOutsideTunnel('iifname')]),
+    ]),
+    baseChain('postrouting', filterHook('postrouting', PRIORITY.source), [
+      [...TO_TUNNEL, ...clampMss(family, TCP_PACKET_BYTES)],
+      [
+        { expr: 'meta', key: 'mark', dreg: R0 },
+        { expr: 'cmp', op: 'eq', sreg: R0, bytes: uint32ToHex(ENCRYPTED_MARK) },
+        ...matchOutsideTunnel('oifname'),
+        ...COUNT_AND_DROP,
+      ],
+    ]),
+    // The node IP is the only source address that the peers accept.
+    baseChain('source', { ...filterHook('postrouting', PRIORITY.source), type: 'nat' }, [
+      [...TO_TUNNEL, ...translate('snat', nodeIp)],
+    ]),
+    // A backend sees the same destination as if the connection had passed the NAT.
+    baseChain('translate', { ...filterHook('prerouting', PRIORITY.translate), type: 'nat' },
+      localIp ? [[...FROM_TUNNEL, ...toBackend, ...translate('dnat', localIp)]] : [],
+    ),
+  ]
+  return { name: ENCRYPTION_TABLE, sets: { [BACKENDS_SET]: declareEndpointSet(family) }, chains }
+}
+
+/**
+ * A connection that already exists moves into the tunnel only if this host's own process has opened it.
+ * The kernel would end a masqueraded connection whose link changes.
+ */
+function classificationRules(nodeIp: Ip): NftRule[] {
+  const family = familyOf(nodeIp)
+  const matchNodeIp = (end: 'source' | 'destination'): NftRule => [
+    ...matchFamily(family),
+    loadIp(family, end),
+    { expr: 'cmp', op: 'eq', sreg: R0, bytes: addressToHex(nodeIp) },
+  ]
+  return [
+    [...matchNodeIp('destination'), RETURN],
+    [...matchCtMark('eq', ENTRY_MARKS.tunnelled), RETURN],
+    [
+      ...matchCtBits('status', CT_STATUS.confirmed, 0),
+      ...loadServiceKey(family).key,
+      lookupInSet(BACKENDS_SET),
+      ...setCtMark(ENCRYPTED_MARKS.original),
+    ],
+    [
+      ...matchNodeIp('source'),
+      ...loadServiceKey(family).key,
+      lookupInSet(BACKENDS_SET),
+      ...setMark(ENCRYPTED_MARK),
+    ],
+  ]
+}
+
+function baseChain(name: string, hook: NftHook, rules: readonly NftRule[]): NftChain {
+  return { name, hook, rules }
+}
+
+function matchTransport(offset: number, bytes: string): NftRule {
+  return [
+    { expr: 'payload', base: 'transport', offset, length: bytes.length / 2, dreg: R0 },
+    { expr: 'cmp', op: 'eq', sreg: R0, bytes },
+  ]
+}
+
+function matchOutsideTunnel(key: 'iifname' | 'oifname'): NftRule {
+  return [
+    { expr: 'meta', key, dreg: R0 },
+    { expr: 'cmp', op: 'neq', sreg: R0, bytes: ifnameToHex(WIREGUARD_LINK) },
+  ]
+}
+
+function matchDirection(direction: 'original' | 'reply'): NftRule {
+  return [
+    { expr: 'ct', key: 'direction', dreg: R0 },
+    { expr: 'cmp', op: 'eq', sreg: R0, bytes: direction === 'original' ? '00' : '01' },
+  ]
+}
+
+function setMark(mark: number): NftRule {
+  return [
+    { expr: 'immediate', dreg: R0, bytes: uint32ToHex(mark) },
+    { expr: 'metaSet', key: 'mark', sreg: R0 },
+  ]
+}
+
+function translate(type: 'snat' | 'dnat', address: Ip): NftRule {
+  const family = familyOf(address)
+  return [
+    ...matchFamily(family),
+    { expr: 'immediate', dreg: R0, bytes: addressToHex(address) },
+    { expr: 'nat', type, family: NFT_FAMILIES[family].dnat, addressRegister: R0 },
+  ]
+}
