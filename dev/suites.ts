@@ -31,7 +31,9 @@ const RELEASE_FILES = [
   'guest/ipvs-all',
   'guest/ipvs-ingress',
   'guest/migration',
+  'guest/wireguard',
   'guest/without-ipv6',
+  'systemd/cluster/encryption',
   'systemd/cluster/faults',
   'systemd/cluster/upgrade',
   'systemd/package/power-loss',
@@ -60,7 +62,7 @@ export const SUITES: readonly Suite[] = [
   },
   {
     name: 'guest',
-    description: 'IPVS, IPsec and the BPF programs on Debian kernels, in UML and QEMU',
+    description: 'IPVS, WireGuard and the BPF programs on Debian kernels, in UML and QEMU',
     tools: ['netfilter', 'guest'],
     fileLimitSeconds: IS_RELEASE ? 3600 : 1200,
     workers: IS_RELEASE ? 2 : 1,

@@ -88,7 +88,7 @@ const TOOLS: Readonly<Record<ToolName, Tool>> = {
   prometheus: { packages: [], recipe: ['test/system/prometheus/install.sh'] },
   shells: { packages: ['tmux', 'zsh', 'fish', 'man-db', 'openssl', 'curl', 'git'] },
   systemd: {
-    packages: ['mmdebstrap', 'musl-tools', 'e2fsprogs'],
+    packages: ['mmdebstrap', 'musl-tools', 'e2fsprogs', 'tcpdump', 'wireguard-go'],
     recipe: ['testbed/lan/install.sh', 'testbed/lan/ask.c'],
   },
   traefik: {

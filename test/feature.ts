@@ -7,7 +7,6 @@ import { debianKernel } from '../dev/guest/debian-kernel.ts'
 import { missingFor } from '../dev/guest/kinds.ts'
 import { execCommand } from '../src/base/exec.ts'
 import { probeBpfFeatures } from '../src/kernel/bpf.ts'
-import { probeEsp } from '../src/kernel/esp-probe.ts'
 import { openNamespace } from '../src/kernel/namespace.ts'
 import { ensureBpfMount } from '../src/kernel/procfs.ts'
 import { HOST_FILES } from '../testbed/lan/systemd-host.ts'
@@ -40,7 +39,6 @@ export type Feature =
   | 'tcx'
   | 'nftables'
   | 'ipvs'
-  | 'esp'
   | 'conntrack'
   | 'zookeeper'
   | 'uml'
@@ -87,12 +85,6 @@ const PROBES: Readonly<Record<Feature, FeatureProbe>> = {
     const version = await namespace.ipvs.version()
     namespace.close()
     return version !== undefined
-  },
-  esp: async () => {
-    const namespace = await openNamespace()
-    const lack = await probeEsp(namespace.xfrm)
-    namespace.close()
-    return lack ?? true
   },
   conntrack: async () => existsSync('/usr/sbin/conntrack'),
   zookeeper: async () => ['/usr/bin/java', '/usr/share/java/zookeeper.jar'].every(existsSync),

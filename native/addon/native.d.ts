@@ -323,17 +323,12 @@ export declare class NetworkNamespace {
    * Throws with code `NAMESPACE_…` or `WATCH_SYSTEM`.
    */
   watch(options: KernelWatchOptions, callback: (event: NetlinkEvent) => void): KernelWatch
-  /** Lists the ESP security associations with this request id. */
-  espStates(requestId: number): Promise<string>
-  /** Lists the security policies that select UDP packets to this port. */
-  espPolicies(port: number): Promise<string>
-  /**
-   * Applies operations in order and resolves with the failed ones. A failure does not stop later
-   * operations.
-   *
-   * Rejects with code `INVALID_ARGUMENT` before sending anything.
-   */
-  xfrmApply(operations: string): Promise<Array<KernelRejection>>
+  /** Resolves with true if the kernel has `WireGuard`. */
+  hasWireguard(): Promise<boolean>
+  /** Reads the settings and the peers of a device. */
+  wireguardRead(name: string, isUserspace: boolean): Promise<string>
+  /** Changes the settings and the peers that `change` lists. */
+  wireguardChange(name: string, isUserspace: boolean, change: string): Promise<undefined>
 }
 
 /** Resolves with true if every path in `pins` is a pinned BPF link that is still attached. */

@@ -90,7 +90,8 @@ const DEFINITIONS = {
     minIntervalMs: 1000,
   },
   'wireguard.json': {
-    ifLost: 'The node learns from its peers that the cluster is encrypted, and publishes a new key.',
+    ifLost:
+      'The node learns from its peers that the cluster is encrypted, and publishes a new key.',
     isOfNode: true,
     isDurable: true,
   },

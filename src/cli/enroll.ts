@@ -135,6 +135,13 @@ export async function enroll(
     await loadConfiguration(host, plan.config, undo)
   await enrollment.awaitPeers?.()
   await awaitReady(host.args)
+  // A host may learn only from its peers that the cluster is encrypted, and needs another port.
+  if (
+    plan.config.overlay.encrypt !== 'on' &&
+    (await readStatus(host.args))?.overlay?.encryption?.implementation
+  )
+    for (const line of await describeClosedPorts(plan.config, host.status?.agentIp))
+      console.log(line)
   await enrollment.awaitTunnel?.()
   return setupCommand.run({ ...host.args, switches: new Set(['yes']) })
 }

@@ -6,8 +6,8 @@ import { type Cidr, MESOS_MASTER_NAME, toHostPrefix } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import { isPassivePhase } from '../model/migration.ts'
-import type { Protocol } from '../model/port.ts'
 import { VXLAN_PORT, WIREGUARD_PORT } from '../model/network.ts'
+import type { Protocol } from '../model/port.ts'
 import type { DaemonConfig } from './config.ts'
 
 export function toHostOptions(config: DaemonConfig): HostOptions {
@@ -55,7 +55,10 @@ export function listOwnPorts({
   const apiPorts = [api.listen, api.tlsListen ?? ''].flatMap(
     (text) => parseEndpoint(text)?.port ?? [],
   )
-  return { tcp: [gossip.listen.port, ...apiPorts], udp: [gossip.listen.port, VXLAN_PORT, WIREGUARD_PORT] }
+  return {
+    tcp: [gossip.listen.port, ...apiPorts],
+    udp: [gossip.listen.port, VXLAN_PORT, WIREGUARD_PORT],
+  }
 }
 
 /**

@@ -68,7 +68,11 @@ export function assertCompatibleOptions(local: ConfigSources, cluster: OptionTex
     const wanted = cluster[name] ?? defaultText
     const isSame = wanted !== undefined && isDeepStrictEqual(parse(text), parse(wanted))
     // Seeds, routed clients and `encrypt` may differ, and an option that the cluster leaves unset without a default is additive.
-    if (isSame || ['gossip-seed', 'routed-clients', 'encrypt'].includes(name) || wanted === undefined)
+    if (
+      isSame ||
+      ['gossip-seed', 'routed-clients', 'encrypt'].includes(name) ||
+      wanted === undefined
+    )
       return []
     return `${origins.get(name)?.origin}: ${name} is ${redact(text)}, but the cluster has ${redact(wanted)}`
   })

@@ -114,6 +114,8 @@ export function tryComposeConfig(sources: ConfigSources, problems: string[]): Da
     catalog,
   }
   problems.push(...checkDependencies(settings), ...checkTlsKeyPair(config.api))
+  if (config.overlay.encrypt === 'on' && [undefined, 'mesos'].includes(config.overlay.store?.kind))
+    problems.push('encrypt: needs overlay-store, with a store other than mesos')
   return deepFreeze(config)
 }
 

@@ -123,8 +123,8 @@ export async function startDaemon(
   const names = publishNames(ctx, config, base)
   const readServedNames = () => readServedVipNames(ctx, config.dns)
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
-  const networks = networking.overlay?.networks.table
-  const l4lb = await startL4lb(ctx, config.l4lb, { ...l4lbInputs, links, networks })
+  const { networks: { table: networks } = {}, encryption } = networking.overlay ?? {}
+  const l4lb = await startL4lb(ctx, config.l4lb, { ...l4lbInputs, links, networks, encryption })
   const catalog = startCatalog(ctx, config.catalog, { tasks, addressPolicy: reserved.policy })
   const ingress = await publishPorts(ctx, config, { ...base, l4lb }, drains)
   cluster.publish(l4lb, [discovery, networking, drains, names, l4lb, ingress, catalog, migration])

@@ -23,13 +23,17 @@ import { DNS_PORT, RESOLVER_IPS } from '../dns/config.ts'
 import { isNavstarHostResolver, readDnsListeners } from '../dns/dns.ts'
 import { findDenyChains } from '../firewall/firewall.ts'
 import { readRangeConflicts } from '../host/host.ts'
-import { openNamespace } from '../kernel/namespace.ts'
 import { loadAddon } from '../kernel/native.ts'
 import { selectDataplane } from '../l4lb/l4lb.ts'
 import { detectDcosNet } from '../migration/migration.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { MIGRATION_GUIDE } from '../model/migration.ts'
-import { findFastPathObstacle, findStoreExposure, type StoreStatus } from '../overlay/overlay.ts'
+import {
+  findFastPathObstacle,
+  findStoreExposure,
+  findWireguard,
+  type StoreStatus,
+} from '../overlay/overlay.ts'
 import { type DoctorResult, failCheck, passCheck, tryBindTcp, warnCheck } from './check.ts'
 import { checkGossip } from './gossip.ts'
 import { checkNodePorts } from './node-ports.ts'

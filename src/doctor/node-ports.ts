@@ -60,7 +60,9 @@ export async function describeClosedPorts(
 export async function describeBlockedSeed(seed: HostPort | undefined): Promise<readonly string[]> {
   if (seed === undefined) return []
   const family = seed.host.includes(':') ? 6 : 4
-  return (await findClosedOutgoingPorts(family, listPorts(seed.port, [VXLAN_PORT]))).flatMap(formatWarning)
+  return (await findClosedOutgoingPorts(family, listPorts(seed.port, [VXLAN_PORT]))).flatMap(
+    formatWarning,
+  )
 }
 
 function formatWarning({ problem, commands }: ClosedPorts): string[] {

@@ -57,6 +57,7 @@ import {
 import { hasNftables } from '../kernel/owned.ts'
 import { type Cidr, cidrContains, lastAddressOf } from '../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
+import { TUNNEL_LINK } from '../model/network.ts'
 import { listPolicyFiles } from './firewalld/policies.ts'
 import {
   type FirewallInputs,
@@ -73,8 +74,6 @@ type Kernel = Pick<NetNamespace, 'routes' | 'nftables' | 'watch' | 'watchTables'
 const FAMILIES = [4, 6] as const
 /** Before the dataplanes (-110), and before the overlay's filters (-11) and the host's firewall. */
 const PRIORITY = { prerouting: -130, forward: -12 } as const
-/** Only members can send through the VXLAN devices; see `src/overlay/policy/tunnel-rules.ts`. */
-const TUNNEL_PREFIX = 'vtep102'
 const AUDIT = { minIntervalMs: 30_000, maxIntervalMs: 300_000, maxShare: 0.001 } as const
 const MAX_BACKOFF_MS = 30_000
 const MAX_PLANNING_SHARE = 0.1
@@ -236,7 +235,7 @@ function declareTable({ bridges, routedClients = [] }: FirewallInputs): NftTable
   const forward = [
     [...matchAnyCtBit('state', CT_STATE.established | CT_STATE.related), ACCEPT],
     [...matchAnyCtBit('status', CT_STATUS.destinationNat), ACCEPT],
-    ...[...bridges, TUNNEL_PREFIX].map((prefix) => [...matchOverlayOutput(prefix), check]),
+    ...[...bridges, TUNNEL_LINK].map((prefix) => [...matchOverlayOutput(prefix), check]),
     ...FAMILIES.flatMap((family) => [
       [...loadAddress(family, 'destination'), isIn('overlay', family), check],
       // Members reach a backend on another bridge without the tunnel.
@@ -251,7 +250,8 @@ function declareTable({ bridges, routedClients = [] }: FirewallInputs): NftTable
   ]
   const members = [
     ...matchContainerLinks([ACCEPT]),
-    [...matchIifPrefix(TUNNEL_PREFIX), ACCEPT],
+    // Only members can send through the VXLAN device; see `src/overlay/policy/tunnel-rules.ts`.
+    [...matchIifPrefix(TUNNEL_LINK), ACCEPT],
     [...matchIfname('iifname', 'lo'), ACCEPT],
   ]
   const clients = [

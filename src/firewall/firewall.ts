@@ -47,8 +47,8 @@ import {
   type FirewallInputs,
   type ForwardedTraffic,
   OVERLAY_BRIDGE_RULES,
-  WIREGUARD_RULES,
   SKIP_RULES,
+  WIREGUARD_RULES,
   watchBridgeBackends,
   watchTraffic,
 } from './rules.ts'

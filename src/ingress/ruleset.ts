@@ -36,7 +36,6 @@ import {
   matchCtBits,
   matchFamily,
   matchIfname,
-  matchIifPrefix,
   matchProtocol,
   NFT_FAMILIES,
   type NftChain,
@@ -166,7 +165,7 @@ function entryChains({ links }: IngressOptions): NftChain[] {
   const mark = setCtMark(ENTRY_MARKS.masqueraded | SERVICE_MARK, INGRESS_MASK | SERVICE_MARK)
   const fromCluster = (end: NftExpression) => [
     ...matchContainerLinks([end]),
-    [...matchIifPrefix('vtep102'), end],
+    [...FROM_TUNNEL, end],
   ]
   const onLinks = links?.map((name) => matchIfname('iifname', name)) ?? [[]]
   const allowed = FAMILIES.flatMap((family) =>
@@ -250,7 +249,7 @@ function returnChains(routes: readonly ReturnRoute[]): NftChain[] {
 }
 
 function forgedSenderRules(routes: readonly ReturnRoute[]): NftRule[] {
-  const outsideTunnel = matchIifPrefix('vtep102').map((each) =>
+  const outsideTunnel = FROM_TUNNEL.map((each) =>
     each.expr === 'cmp' ? ({ ...each, op: 'neq' } as const) : each,
   )
   return routes.map((route) => [...outsideTunnel, ...matchSender(route), ...COUNT_AND_DROP])

@@ -1,4 +1,5 @@
 /** Reads and changes a WireGuard device, which is either the kernel's or a TUN device of `wireguard-go`. */
+import { systemClock } from '../base/clock.ts'
 import type { Ip } from '../model/ip.ts'
 import type { NativeAddon } from './native.ts'
 import { readKernel, runKernelWrite } from './operation.ts'
@@ -45,7 +46,9 @@ export function wrapWireguard(
     read: ({ name, kind }) =>
       readKernel(`the WireGuard device ${name}`, async () =>
         JSON.parse(await withTimeout(native.wireguardRead(name, kind === 'tun')), (field, value) =>
-          value && KEY_FIELDS.includes(field) ? Buffer.from(value).toString('hex') : (value ?? undefined),
+          value && KEY_FIELDS.includes(field)
+            ? Buffer.from(value).toString('hex')
+            : (value ?? undefined),
         ),
       ),
     change: ({ name, kind }, change) => {
@@ -61,6 +64,6 @@ export function wrapWireguard(
 
 function withTimeout<T>(request: Promise<T>): Promise<T> {
   const { promise, reject } = Promise.withResolvers<never>()
-  const timer = setTimeout(() => reject(new Error('it does not answer')), TIMEOUT_MS)
-  return Promise.race([request, promise]).finally(() => clearTimeout(timer))
+  const cancel = systemClock.after(TIMEOUT_MS, () => reject(new Error('it does not answer')))
+  return Promise.race([request, promise]).finally(cancel)
 }

@@ -117,6 +117,10 @@ export interface L4lbInputs {
    */
   readonly opened: Awaited<ReturnType<typeof openDataplane>>
   readonly networks?: Table<NetworkName, Network> | undefined
+  /** The dataplane gets a backend only once `applied` has resolved, so that no connection is too early. */
+  readonly encryption?:
+    | { cover(backends: BackendTable): void; applied(): Promise<void> }
+    | undefined
   /** Reads the VIP name that the DNS server currently gives for each address. */
   readonly readServedNames?: () => Promise<ReadonlyMap<Ip, string>>
 }
@@ -203,7 +207,10 @@ export async function startL4lb(
   const aliases = new Table<ServiceKey, Alias>()
   aliases.update([], options.isEntryAddress === undefined)
   const ping = (node: NodeId) => gossip.report(node)
+  const { encryption } = dependencies
+  encryption?.cover(registry.records)
   const balancer = startBalancer(ctx, options, {
+    beforeApply: encryption && (() => encryption.applied()),
     dataplane,
     records: registry.records,
     allocator,

@@ -23,6 +23,7 @@ import type { Cidr, ReservedRange } from '../model/cidr.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import { LINK_ALIAS, type NodeAllocation, type SubnetKey, subnetKeyOf } from '../model/network.ts'
+import type { SubkeyDeriver } from '../model/node.ts'
 import { RECORD_KINDS } from '../model/record.ts'
 import {
   type OverlayOptions,
@@ -31,6 +32,9 @@ import {
   widenVtepRange,
 } from './config.ts'
 import { type OverlayTables, RepairLog, readBootClock } from './context.ts'
+import { findWireguard, findWireguardDevice } from './encryption/device.ts'
+import { type Encryption, startEncryption } from './encryption/encryption.ts'
+import { ENCRYPTION_TABLE } from './encryption/ruleset.ts'
 import {
   type FastPath,
   type FastPathOptions,
@@ -40,10 +44,6 @@ import {
   startFastPath,
 } from './fast-path/fast-path.ts'
 import { Ipam, type IpamSources } from './ipam/ipam.ts'
-import { findWireguard, findWireguardDevice } from './encryption/device.ts'
-import { type Encryption, startEncryption } from './encryption/encryption.ts'
-import { ENCRYPTION_TABLE } from './encryption/ruleset.ts'
-import type { SubkeyDeriver } from '../model/node.ts'
 import { NetworkRegistry } from './networks/networks.ts'
 import { listHostSubnets } from './networks/registry.ts'
 import type { PeerGossip, ServerAddresses } from './peers/conflicts.ts'
@@ -278,7 +278,15 @@ export async function startOverlay(
   const tunnel = await startVxlan(
     ctx,
     { ranges: options, probePort: gossipPort },
-    { networks, encryption: encryption.own, ownSubnets, vteps, peers: peers.peers, nodeIp, host: constraints },
+    {
+      networks,
+      encryption: encryption.own,
+      ownSubnets,
+      vteps,
+      peers: peers.peers,
+      nodeIp,
+      host: constraints,
+    },
   )
   const fastPath = await startFastPath(ctx, fastPathOptions, {
     networks,

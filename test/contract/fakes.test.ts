@@ -6,7 +6,6 @@ import { FakeIpvs } from '../../testbed/fakes/ipvs.ts'
 import { FakeNftables } from '../../testbed/fakes/nftables.ts'
 import { FakeRouteTables } from '../../testbed/fakes/routes.ts'
 import { FakeSysctls } from '../../testbed/fakes/sysctls.ts'
-import { FakeXfrm } from '../../testbed/fakes/xfrm.ts'
 import { ARRAY_SHAPE, bpfMapContract, HASH_SHAPE } from './bpf-map-contract.ts'
 import { conntrackContract } from './conntrack-contract.ts'
 import { ONE, PREPARATION, set, TWO, WEB } from './ipvs-cases.ts'
@@ -15,7 +14,6 @@ import { nftablesContract } from './nftables-contract.ts'
 import { addPairs, addSet, addTable, deleteKeys, MAP } from './nftables-steps.ts'
 import { routesContract } from './routes-contract.ts'
 import { sysctlsContract } from './sysctls-contract.ts'
-import { xfrmContract } from './xfrm-contract.ts'
 
 bpfMapContract('a BPF map in memory', async () => {
   const hash = new FakeBpfContent(HASH_SHAPE)
@@ -37,7 +35,6 @@ routesContract(
   async () => new FakeRouteTables({ links: [], addresses: [], routes: [] }),
 )
 sysctlsContract('settings in memory', async () => new FakeSysctls({ 'ipv4/ip_default_ttl': '64' }))
-xfrmContract('IPsec in memory', async () => new FakeXfrm())
 
 test('fake IPVS reports the counters that a test sets and keeps them when the destination changes', async () => {
   const ipvs = new FakeIpvs()

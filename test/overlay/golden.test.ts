@@ -2,16 +2,9 @@
  * Pins the formats that daemons of different versions share. The literals are the output.
  * A failure means that a mixed cluster or an upgrade would break.
  */
-import { createPrivateKey } from 'node:crypto'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import type { SubkeyDeriver } from '../../src/model/node.ts'
-import {
-  decodeKeyAdvertisement,
-  deriveEspSecret,
-  encodeKeyAdvertisement,
-} from '../../src/overlay/ipsec/keys.ts'
 import { Catalog } from '../../src/overlay/networks/registry.ts'
 import { decodeVtep, encodeVtep } from '../../src/overlay/peers/peer.ts'
 import { LeaseFile } from '../../src/overlay/subnets/allocator.ts'
@@ -39,34 +32,14 @@ test('encodes and decodes the VTEP record', () => {
   expect(decodeVtep({ node: peer.node, schema: 1, value })).toStrictEqual({ peer })
 })
 
-test('encodes and decodes the key advertisement', () => {
-  const hex =
-    '07abababababababababababababababababababababababababababababababab02033f010901020304cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd'
-  const advertisement = {
-    sending: { number: 7, hex: 'ab'.repeat(32) },
-    previous: [3, 63],
-    offers: [{ number: 9, secretId: '01020304', hex: 'cd'.repeat(32) }],
-  }
-  expect(Buffer.from(encodeKeyAdvertisement(advertisement)).toString('hex')).toBe(hex)
-  expect(decodeKeyAdvertisement(Buffer.from(hex, 'hex'))).toEqual(advertisement)
-})
-
-test('derives the ESP secret', () => {
-  const der = Buffer.from(`302e020100300506032b656e04220420${'11'.repeat(32)}`, 'hex')
-  const privateKey = createPrivateKey({ key: der, format: 'der', type: 'pkcs8' })
-  const derive: SubkeyDeriver['derive'] = ({ purpose, lengthBytes }) =>
-    Buffer.alloc(lengthBytes, purpose)
-  const bytes = deriveEspSecret({
-    own: { number: 1, hex: 'ab'.repeat(32), privateKey },
-    theirs: { number: 2, hex: '09'.padEnd(64, '0') },
-    secret: { derive } as SubkeyDeriver,
-    sender: nodeIdOf(1),
-    receiver: nodeIdOf(2),
-    isSender: true,
-  })
-  expect(Buffer.from(bytes).toString('hex')).toBe(
-    'fc603f235587a94c83c1b3934576649ab27a5be220e93aa11fc0210fd030284bac1706c8',
+test('encodes and decodes the WireGuard key in the VTEP record', () => {
+  const encryption = { publicKey: '0b'.repeat(32), stage: 'sending' } as const
+  const peer = peerOf(5, [], { encryption })
+  const record = encodeVtep(peer)
+  expect(`${record.value}`).toContain(
+    `"encryption":{"publicKey":"${'0b'.repeat(32)}","stage":"sending"}`,
   )
+  expect(decodeVtep({ ...record, node: peer.node })).toStrictEqual({ peer })
 })
 
 test('keeps the paths and claim values of the store', () => {
@@ -102,8 +75,8 @@ test('encodes and decodes a lease', () => {
 
 test('encodes and decodes the network catalog', () => {
   const json =
-    '{"networks":{"dcos":{"id":"477051318e2d74b3","subnets":["9.0.0.0/8/24","fd01:b::/64/80"],"mtu":1400,"isolated":true,"encrypted":true}},"former":{}}'
-  const network = { ...DCOS, mtu: 1400, isIsolated: true, isEncrypted: true } as const
+    '{"networks":{"dcos":{"id":"477051318e2d74b3","subnets":["9.0.0.0/8/24","fd01:b::/64/80"],"mtu":1400,"isolated":true}},"former":{}}'
+  const network = { ...DCOS, mtu: 1400, isIsolated: true } as const
   expect(documentOf([network]).text).toBe(json)
   expect([...Catalog.parse(json).networks.values()]).toEqual([network])
 })

@@ -6,7 +6,8 @@ import type { Vtep } from '../../src/model/network.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import { OVERLAY_DEFAULTS } from '../../src/overlay/config.ts'
 import type { HostConstraints } from '../../src/overlay/context.ts'
-import type { OverlayPeer } from '../../src/overlay/peers/peer.ts'
+import type { NodeEncryption, OverlayPeer } from '../../src/overlay/peers/peer.ts'
+import { computeTunnelMtu } from '../../src/overlay/vxlan/devices.ts'
 import {
   chooseRulePriorities,
   formatTunnelChange,
@@ -20,6 +21,7 @@ import { DCOS, nodeIdOf, peerOf, tableOfBlocks, tableOfNetworks } from './cluste
 async function startPlanning(
   network = DCOS,
   host?: HostConstraints,
+  encryption: Table<NodeId, NodeEncryption> = new Table(),
 ): Promise<(...peers: OverlayPeer[]) => string[]> {
   const routes = new FakeRouteTables({ links: [], addresses: [], routes: [] })
   const kernel = { routes, sysctls: { read: async () => new Map() } } as unknown as VxlanKernelApi
@@ -36,6 +38,7 @@ async function startPlanning(
     peers,
     nodeIp: () => self.nodeIp,
     host,
+    encryption,
   })
   peers.onChange(({ keys }) => sync.markDirty(keys))
   await sync.observe()
@@ -60,10 +63,10 @@ test('adds a host route only for a VTEP address beyond the default range', async
 })
 
 test('adds no host route for a VTEP address that lies in the subnet of another node', async () => {
-  const plan = await startPlanning({ ...DCOS, isEncrypted: true })
+  const plan = await startPlanning()
   const stolen = { address: '9.0.2.5' as Ipv4, address6: 'fd01:b:0:0:2::5' as Ipv6 }
   const changes = plan(peerOf(2), peerOf(3, [DCOS], stolen)).join('\n')
-  expect(changes).toContain('44.128.0.2/32')
+  expect(changes).toContain('9.0.2.0/24')
   expect(changes).not.toMatch(/9\.0\.2\.5\/32|:5\/128/)
 })
 
@@ -74,6 +77,23 @@ test('routes containers to a node IP through the tunnel, unless that address is 
   expect(changes).toContain(`route ${verified.nodeIp}/32`)
   expect(changes).toContain('route 9.0.3.0/24')
   expect(changes).not.toContain(`route ${unverified.nodeIp}/32`)
+})
+
+test('an encrypted node without a WireGuard device blocks the way to a peer before it adds the tunnel', async () => {
+  const encryption = new Table<NodeId, NodeEncryption>()
+  encryption.replace(new Map([[nodeIdOf(1), { publicKey: '', stage: 'enforcing' }]]))
+  const plan = await startPlanning(DCOS, undefined, encryption)
+  const changes = plan(peerOf(2))
+  expect(changes[0]).toBe('put reject 10.99.0.2/32 table 43')
+  expect(changes.join()).not.toContain('navstar-wg')
+})
+
+test.each([
+  [1500, '10.0.0.1', 1390],
+  [1500, 'fd00::1', 1338],
+  [1400, '10.0.0.1', 1278],
+])('an underlay of %i bytes at %s leaves %i for encrypted containers', (mtu, address, expected) => {
+  expect(computeTunnelMtu(mtu, address as Ipv4, true)).toBe(expected)
 })
 
 test.each([

@@ -97,7 +97,11 @@ fn decode_peer(peer: &get::Peer) -> Peer {
 ///
 /// # Errors
 /// Returns [`WireguardError`], after which a part of the change may be in force.
-pub fn change_device(name: &str, is_userspace: bool, change: &Device) -> Result<(), WireguardError> {
+pub fn change_device(
+    name: &str,
+    is_userspace: bool,
+    change: &Device,
+) -> Result<(), WireguardError> {
     if is_userspace {
         let request = xplatform::set::Device {
             private_key: change.private_key,

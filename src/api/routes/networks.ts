@@ -13,6 +13,7 @@ import type { Ip } from '../../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet } from '../../model/network.ts'
 import { type NetworkJson, toNetworkJson } from '../../overlay/config.ts'
 import type {
+  EncryptionStatus,
   FastPathStatus,
   Overlay,
   ProjectNetwork,
@@ -97,6 +98,8 @@ export interface OverlayView {
   readonly repairs?: RepairSummary | undefined
   /** The state of the eBPF fast path. */
   readonly fastPath?: FastPathStatus | undefined
+  /** Whether the traffic between the nodes is encrypted. */
+  readonly encryption?: EncryptionStatus | undefined
   /** The allocation store in use. */
   readonly store?: StoreStatus | undefined
 }
@@ -106,6 +109,7 @@ export function describeOverlay({
   peers,
   repairs,
   fastPath,
+  encryption,
   store,
 }: OverlayReader): OverlayView {
   return {
@@ -113,6 +117,7 @@ export function describeOverlay({
     nodes: peers.peers.snapshot.rows.size,
     repairs: repairs?.summary,
     fastPath: fastPath?.status(),
+    encryption: encryption?.status(),
     store: store?.status(),
   }
 }
@@ -121,6 +126,7 @@ export function describeOverlay({
 export interface OverlayReader extends Pick<Overlay, 'networks'> {
   readonly repairs?: Pick<Overlay['repairs'], 'summary'>
   readonly fastPath?: Pick<Overlay['fastPath'], 'status'>
+  readonly encryption?: Pick<Overlay['encryption'], 'status'>
   readonly store?: Pick<Overlay['store'], 'status'>
   readonly allocation: Pick<Overlay['allocation'], 'ownSubnets' | 'vteps'>
   readonly addresses: Pick<Overlay['addresses'], 'usage'>

@@ -23,6 +23,7 @@ import { type Cidr, cidrsOverlap, NON_UNICAST_RANGES, parseCidr } from '../../mo
 import { type Ip, isIpv4, parseIp } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 import { addDetectedIp, type CliCommand, type ParsedArgs, requireRoot } from '../command.ts'
+import { awaitEncryption, chooseEncryption } from '../encryption.ts'
 import { ENROLL_FLAGS, enroll, type HostState, readHostState } from '../enroll.ts'
 import { describeJoinCommand, issueToken, parseTokenFlags, TOKEN_FLAGS } from './tokens.ts'
 
@@ -36,7 +37,7 @@ export const initCommand: CliCommand = {
     'Shows and then applies the changes: a cluster key, the configuration file, the host’s resolver and',
     'the container network “navstar”. Options that the configuration already sets are kept. The cluster',
     'gets private addresses that this host does not use; next to a Mesos agent it keeps those of DC/OS.',
-    'On a member, the command only completes the set-up and prints a new token.',
+    'On a member, the command only completes the set-up, applies --encrypt and prints a new token.',
   ].join('\n'),
   flags: [
     { name: 'cluster-id', placeholder: 'NAME', help: 'The cluster’s name; default: a random one' },
@@ -51,6 +52,11 @@ export const initCommand: CliCommand = {
       placeholder: 'CIDR',
       help: `The IPv4 block for containers, VIPs and tunnels, /${MAX_BLOCK_PREFIX_LENGTH} or larger; default: two free /13`,
     },
+    {
+      name: 'encrypt',
+      help: 'Encrypt the traffic between all nodes, also on a member; default if the address is public',
+    },
+    { name: 'no-encrypt', help: 'Do not encrypt, although the address is public' },
     ...TOKEN_FLAGS,
     ...ENROLL_FLAGS,
   ],
@@ -73,8 +79,10 @@ async function run(args: ParsedArgs): Promise<number> {
   const options = isMember
     ? { 'cluster-id': clusterId ?? '', ...(ip && { ip }) }
     : await chooseOptions(host, args, { range, seeds })
-  const exitCode = await enroll(host, { options }, args)
+  const encrypt = await chooseEncryption(host, options, args)
+  const exitCode = await enroll(host, { options: { ...options, ...encrypt } }, args)
   if (exitCode === undefined) return 0
+  if ('encrypt' in encrypt) await awaitEncryption(host.args)
   const token = await issueToken(host.args, request)
   const outcome =
     exitCode === 0 ? 'is ready' : 'is running; repeat navstar init to finish the set-up'

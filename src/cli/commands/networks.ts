@@ -258,13 +258,7 @@ function nodeRows(node: LeasesView): string[][] {
   ])
 }
 
-function optionsText({
-  mtu,
-  isolated,
-  allow = [],
-  internal,
-  fastPath,
-}: NetworkView): string {
+function optionsText({ mtu, isolated, allow = [], internal, fastPath }: NetworkView): string {
   const options = [
     isolated && 'isolated',
     allow.length > 0 && `allows ${allow.join(' ')}`,

@@ -264,7 +264,7 @@ function taskSourceText({
   return `${from}: ${tasks} ${source === 'docker' ? `container${plural} with VIP labels or overlay addresses` : `backend${plural}`}`
 }
 
-function overlayCells({ networks, nodes, repairs, fastPath }: OverlayView): string[] {
+function overlayCells({ networks, nodes, repairs, fastPath, encryption }: OverlayView): string[] {
   const repaired = repairs
     ? `; ${repairs.count} repairs, last at ${repairs.lastAt}: ${repairs.last}`
     : ''
@@ -273,8 +273,16 @@ function overlayCells({ networks, nodes, repairs, fastPath }: OverlayView): stri
   return [
     'overlay',
     'current',
-    `${formatCount(networks, 'network')}, tunnels to ${formatCount(nodes, 'node')}${path}${repaired}`,
+    `${formatCount(networks, 'network')}, tunnels to ${formatCount(nodes, 'node')}${describeEncryption(encryption)}${path}${repaired}`,
   ]
+}
+
+function describeEncryption(encryption: OverlayView['encryption']): string {
+  if (encryption === undefined) return ''
+  if (encryption.state === 'off') return ', not encrypted'
+  if (encryption.state === 'starting') return ', not encrypted yet'
+  const { implementation } = encryption
+  return implementation ? `, encrypted by ${implementation}` : ', blocked for lack of WireGuard'
 }
 
 function dnsCells({ dns, missing }: StatusView): string[] {

@@ -25,6 +25,11 @@ import { BRIDGE_OPTION, PROJECT_LABEL } from './container.ts'
 import type { EngineSnapshot } from './engine.ts'
 
 const OWNER_LABEL = 'navstar.managed'
+/**
+ * Encryption lowers the tunnel's MTU by up to this much. The containers that already run adapt by path MTU
+ * discovery, so their network is replaced only once it is idle.
+ */
+const MTU_TOLERANCE = 95
 const MTU_OPTION = 'com.docker.network.driver.mtu'
 const GATEWAY_MODE_OPTION = 'com.docker.network.bridge.gateway_mode_ipv'
 /** From this version on, Docker drops packets from other links to a container's own address. */
@@ -86,22 +91,21 @@ export async function readDocker(socketPath: string): Promise<EngineSnapshot | u
  * @param bridges all overlay networks. navstar's Docker networks for any other name are removed.
  */
 export function planDockerNetworks(
-  { facts, networks }: Pick<EngineSnapshot, 'facts' | 'networks'>,
+  engine: Pick<EngineSnapshot, 'facts' | 'networks' | 'running'>,
   bridges: readonly OverlayBridge[],
 ): readonly NetworkChange[] {
-  const surplus = networks.filter(
+  const surplus = engine.networks.filter(
     (each) => isOwn(each) && !bridges.some(({ network }) => network === each.Name),
   )
   return [
     ...surplus.map(({ Name: name, Id: id }) => ({ kind: 'remove', name, id }) as const),
-    ...bridges.map((bridge) => planNetwork(bridge, networks, facts)),
+    ...bridges.map((bridge) => planNetwork(bridge, engine)),
   ]
 }
 
 function planNetwork(
   bridge: OverlayBridge,
-  networks: readonly DockerNetwork[],
-  facts: EngineFacts,
+  { facts, networks, running }: Parameters<typeof planDockerNetworks>[0],
 ): NetworkChange {
   const { network: name, mtu } = bridge
   const [prefixes] = bridge.subnets
@@ -118,7 +122,10 @@ function planNetwork(
     networks.find(({ Options }) => Options?.[BRIDGE_OPTION] === bridgeNameOf(name)) ??
     networks.find(({ Name }) => Name === name)
   if (existing === undefined) return { kind: 'create', name, ...creation }
-  const reason = findDefect(existing, bridge, facts)
+  const isIdle = running?.every(
+    ({ NetworkSettings }) => !NetworkSettings?.Networks?.[existing.Name],
+  )
+  const reason = findDefect(existing, { ...bridge, mtu: mtu + (isIdle ? 0 : MTU_TOLERANCE) }, facts)
   if (reason === undefined) return { kind: 'keep', name: existing.Name }
   if (isOwn(existing)) return { kind: 'replace', name, id: existing.Id, reason, ...creation }
   const conflict = `Docker has a network ${existing.Name} that navstar did not create, and ${reason}`
@@ -148,7 +155,7 @@ function findDefect(
   if (range !== undefined)
     return `its IP range is not ${range}, so it may assign the addresses of CNI`
   // Containers that have a smaller MTU than their bridge work.
-  if (!(Number(Options[MTU_OPTION]) <= mtu)) return `its MTU exceeds the tunnel’s ${mtu}`
+  if (!(Number(Options[MTU_OPTION]) <= mtu)) return 'its MTU exceeds that of the tunnel'
   const isFiltered = actual.some(
     ({ base }) => Options[GATEWAY_MODE_OPTION + familyOf(base)] !== 'nat-unprotected',
   )

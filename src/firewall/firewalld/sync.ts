@@ -24,6 +24,7 @@ import {
   toHostPrefix,
 } from '../../model/cidr.ts'
 import { familyOf } from '../../model/ip.ts'
+import { VXLAN_PORT, WIREGUARD_LINK } from '../../model/network.ts'
 import type { ServiceAddress } from '../../model/vip.ts'
 import { parseServiceKey } from '../../model/vip.ts'
 import {

@@ -169,7 +169,9 @@ export class DeviceSync implements Reconcilable<DeviceChange> {
     const { routes, sysctls } = this.#kernel
     await sysctls.write(RP_FILTER, '2')
     // The address may exist already. If it is still missing, the next round finds that.
-    await routes.applyRoutes([{ kind: 'addAddress', address: { linkIndex: index, ...DUMMY_ADDRESS } }])
+    await routes.applyRoutes([
+      { kind: 'addAddress', address: { linkIndex: index, ...DUMMY_ADDRESS } },
+    ])
     await this.#change({ kind: 'setLink', index, mtu: MTU, isUp: true })
   }
 

@@ -105,7 +105,11 @@ export class Encryption {
       peers: [...peers.snapshot.rows.values()].flatMap((peer) => this.#toDevicePeer(peer)),
       hasAllPeers: peers.snapshot.isComplete,
     }))
-    this.#table = new TableSync(forTable, { nodeIp, peers, stage: () => this.#stage ?? 'preparing' })
+    this.#table = new TableSync(forTable, {
+      nodeIp,
+      peers,
+      stage: () => this.#stage ?? 'preparing',
+    })
     this.#deviceLoop = createReconciler(this.#ctx, this.#device, {
       ...SETTINGS,
       subject: 'device',
@@ -145,7 +149,8 @@ export class Encryption {
 
   #follow(nodes: Iterable<NodeId>): void {
     const { rows } = this.#inputs.peers.snapshot
-    for (const node of nodes) this.#enter(followPeer(this.#stage, rows.get(node)?.encryption?.stage))
+    for (const node of nodes)
+      this.#enter(followPeer(this.#stage, rows.get(node)?.encryption?.stage))
     this.#deviceLoop.wake()
   }
 
@@ -195,7 +200,8 @@ export class Encryption {
   }
 
   #isReady(): boolean {
-    const isWorking = this.#device.observed.port === WIREGUARD_PORT && !this.#tableLoop.status.lastError
+    const isWorking =
+      this.#device.observed.port === WIREGUARD_PORT && !this.#tableLoop.status.lastError
     return isWorking && this.#inputs.peers.snapshot.isComplete && this.#listLaggards().length === 0
   }
 

@@ -32,6 +32,7 @@ import {
   loadOriginalDestination,
   loadServiceKey,
   lookupInSet,
+  matchAnyCtBit,
   matchCtBits,
   matchFamily,
   matchIfname,
@@ -44,7 +45,7 @@ import {
 } from '../../kernel/nftables-expr.ts'
 import type { NftTableSpec } from '../../kernel/nftables-table.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
-import { WIREGUARD_LINK } from '../../model/network.ts'
+import { WIREGUARD_LINK, WIREGUARD_PORT } from '../../model/network.ts'
 import type { EncryptionStage } from '../peers/peer.ts'
 import { ENCRYPTED_MARK, VXLAN_DEVICE } from '../vxlan/devices.ts'
 
@@ -56,7 +57,7 @@ const R0 = FIRST_REGISTER
  * `arrivals` follows all destination NAT and the marks of ingress. The reverse path filter of firewalld
  * runs between it and `steer`. `source` precedes all masquerading.
  */
-const PRIORITY = { translate: -95, arrivals: -80, steer: 20, source: 95 } as const
+const PRIORITY = { translate: -95, arrivals: -80, steer: 20, source: 95, afterNat: 200 } as const
 /** With WireGuard's headers, a packet of this size fits every underlay with an MTU of 1360. */
 const TCP_PACKET_BYTES = 1280
 
@@ -68,7 +69,10 @@ const TO_VXLAN_PORT: NftRule = [
   ...matchTransport(2, VXLAN_DEVICE.port.toString(16)),
 ]
 /** The flags and the VNI. **Source:** RFC 7348 §5 */
-const HAS_VXLAN_HEADER = matchTransport(8, `08000000${VXLAN_DEVICE.vni.toString(16).padStart(6, '0')}00`)
+const HAS_VXLAN_HEADER = matchTransport(
+  8,
+  `08000000${VXLAN_DEVICE.vni.toString(16).padStart(6, '0')}00`,
+)
 
 export interface RuleInputs {
   readonly stage: EncryptionStage
@@ -91,7 +95,11 @@ export function declareTable(inputs: RuleInputs): NftTableSpec {
     {
       name: 'from-tunnel',
       rules: [
-        [...markForFilter(ENCRYPTED_MARK), ...matchDirection('original'), ...setCtMark(ENCRYPTED_MARKS.reply)],
+        [
+          ...markForFilter(ENCRYPTED_MARK),
+          ...matchDirection('original'),
+          ...setCtMark(ENCRYPTED_MARKS.reply),
+        ],
         [...matchDirection('reply'), ...setCtMark(ENCRYPTED_MARKS.original)],
         // The host's firewall may have opened the backend's port only on the underlay's link.
         [...toBackend, ...setCtMark(SERVICE_MARK)],
@@ -121,8 +129,16 @@ export function declareTable(inputs: RuleInputs): NftTableSpec {
     baseChain('input', filterHook('input', PRIORITY.steer), [
       ...enforced([...TO_VXLAN_PORT, ...matchOutsideTunnel('iifname')]),
     ]),
-    baseChain('postrouting', filterHook('postrouting', PRIORITY.source), [
+    baseChain('postrouting', filterHook('postrouting', PRIORITY.afterNat), [
       [...TO_TUNNEL, ...clampMss(family, TCP_PACKET_BYTES)],
+      // A masqueraded container would receive a peer's WireGuard packets as its replies.
+      [
+        ...matchTransport(0, WIREGUARD_PORT.toString(16).repeat(2)),
+        ...matchAnyCtBit('status', CT_STATUS.sourceNat),
+        { expr: 'meta', key: 'iif', dreg: R0 },
+        { expr: 'cmp', op: 'neq', sreg: R0, bytes: uint32ToHex(0) },
+        ...COUNT_AND_DROP,
+      ],
       [
         { expr: 'meta', key: 'mark', dreg: R0 },
         { expr: 'cmp', op: 'eq', sreg: R0, bytes: uint32ToHex(ENCRYPTED_MARK) },
@@ -135,7 +151,9 @@ export function declareTable(inputs: RuleInputs): NftTableSpec {
       [...TO_TUNNEL, ...translate('snat', nodeIp)],
     ]),
     // A backend sees the same destination as if the connection had passed the NAT.
-    baseChain('translate', { ...filterHook('prerouting', PRIORITY.translate), type: 'nat' },
+    baseChain(
+      'translate',
+      { ...filterHook('prerouting', PRIORITY.translate), type: 'nat' },
       localIp ? [[...FROM_TUNNEL, ...toBackend, ...translate('dnat', localIp)]] : [],
     ),
   ]

@@ -67,7 +67,7 @@ export class TableSync implements Reconcilable<NftTableChange> {
     const peers = this.#inputs.peers.snapshot.rows
     const keys = new Map(this.#hasAllBackends ? [] : this.#table.elements.get(BACKENDS_SET))
     for (const backend of this.#backends.values()) {
-      const isServer = peers.get(backend.node)?.hasUnverifiedNodeIp
+      const isServer = backend.node && peers.get(backend.node)?.hasUnverifiedNodeIp
       if (familyOf(backend.address) === familyOf(nodeIp) && !isServer)
         keys.set(encodeEndpoint(backend), '')
     }

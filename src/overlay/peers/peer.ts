@@ -126,7 +126,10 @@ const vtepSchema = v.object({
   mac: v.pipe(parsedString(parseMac), v.check(isUnicast)),
   leases: v.fallback(v.array(v.unknown()), []),
   encryption: v.optional(
-    v.object({ publicKey: v.pipe(v.string(), v.regex(PUBLIC_KEY)), stage: v.picklist(ENCRYPTION_STAGES) }),
+    v.object({
+      publicKey: v.pipe(v.string(), v.regex(PUBLIC_KEY)),
+      stage: v.picklist(ENCRYPTION_STAGES),
+    }),
   ),
 })
 
@@ -198,7 +201,15 @@ export function decodeVtep({
   const { nodeIp, address, address6, mac, encryption } = json
   const hasIpv6 = address6 !== undefined && !isIpv4(address6)
   const leases = json.leases.slice(0, MAX_SUBNETS).flatMap(decodeSubnet)
-  const peer = { node, nodeIp, address, ...(hasIpv6 && { address6 }), mac, leases, ...(encryption && { encryption }) }
+  const peer = {
+    node,
+    nodeIp,
+    address,
+    ...(hasIpv6 && { address6 }),
+    mac,
+    leases,
+    ...(encryption && { encryption }),
+  }
   const skipped = json.leases.length - leases.length
   return skipped === 0 ? { peer } : { peer, problem: invalid(`${skipped} subnets are invalid`) }
 }

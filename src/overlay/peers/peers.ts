@@ -77,7 +77,15 @@ export function startPeerTracker(
  */
 export function exchangeVteps(
   ctx: OverlayContext,
-  { gossip, vteps, ownSubnets, usage = new Table(), nodeIp, tracker, encryption }: PeersDependencies,
+  {
+    gossip,
+    vteps,
+    ownSubnets,
+    usage = new Table(),
+    nodeIp,
+    tracker,
+    encryption,
+  }: PeersDependencies,
 ): VtepGossip {
   const { clock, scope } = ctx
   const set = tracker ?? startPeerTracker(ctx, gossip)
@@ -91,7 +99,14 @@ export function exchangeVteps(
       return used === undefined ? subnet : { ...subnet, usage: used }
     })
     const [key] = encryption?.snapshot.rows.values() ?? []
-    const own = vtep && ip && { ...vtep, node: gossip.self, nodeIp: ip, leases: leased, ...(key && { encryption: key }) }
+    const own = vtep &&
+      ip && {
+        ...vtep,
+        node: gossip.self,
+        nodeIp: ip,
+        leases: leased,
+        ...(key && { encryption: key }),
+      }
     // If this host has a new node id, keep advertising the VTEP and subnets of its old id until the
     // database confirms them for the new id. Peers then keep their routes even while the database
     // is unreachable.

@@ -113,9 +113,7 @@ export function buildTunnelHookRules() {
     ]),
     // IPVS relays packets through the output hook instead of the forward hook.
     output: [[...matchPort('destination'), gotoChain('to-tunnel-port')]],
-    postrouting: [
-      [...matchPort('source'), ...UDP, jumpToChain('from-tunnel-port')],
-    ],
+    postrouting: [[...matchPort('source'), ...UDP, jumpToChain('from-tunnel-port')]],
   }
 }
 

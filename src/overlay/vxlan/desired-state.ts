@@ -155,12 +155,19 @@ function vtepAddresses({ networks, vtep, ranges }: TunnelConfig): readonly Routi
  */
 function encryptionRules({ stage, nodeIp }: TunnelConfig): readonly RoutingSpec[] {
   if (stage === undefined) return []
-  const rule = { kind: 'rule', family: familyOf(nodeIp), table: ENCRYPTED_TABLE, priority: 7 } as const
+  const rule = {
+    kind: 'rule',
+    family: familyOf(nodeIp),
+    table: ENCRYPTED_TABLE,
+    priority: 7,
+  } as const
   const marked = { ...rule, mark: ENCRYPTED_MARK }
   return [
     { ...marked, inputLink: WIREGUARD_LINK, table: MAIN_ROUTING_TABLE, priority: 6 },
     marked,
-    ...(isSendingEncrypted(stage) ? [{ ...rule, inputLink: 'lo', udpPort: VXLAN_DEVICE.port }] : []),
+    ...(isSendingEncrypted(stage)
+      ? [{ ...rule, inputLink: 'lo', udpPort: VXLAN_DEVICE.port }]
+      : []),
   ]
 }
 
@@ -187,7 +194,13 @@ function networkEntries(
 ): readonly RoutingSpec[] {
   const priority = rulePriorities?.source ?? RULE_PRIORITY
   return network.ranges.flatMap(({ cidr }): readonly RoutingSpec[] => [
-    { kind: 'rule', family: familyOf(cidr.base), source: formatCidr(cidr), table: NODE_TABLE, priority },
+    {
+      kind: 'rule',
+      family: familyOf(cidr.base),
+      source: formatCidr(cidr),
+      table: NODE_TABLE,
+      priority,
+    },
     ...listUnusedPrefixes(cidr, rangesInUse).map(
       (prefix) =>
         ({ kind: 'route', destination: formatCidr(prefix), table: MAIN_ROUTING_TABLE }) as const,
@@ -261,8 +274,8 @@ export function buildPeerRoutes(peer: OverlayPeer, here: TunnelConfig): readonly
     ...routes(peer, MAIN_ROUTING_TABLE, [...listRoutedSubnets(peer, here), ...vtep]),
     ...routes(peer, NODE_TABLE, node),
   ]
-  return [...encryptedRoutes(peer, here), ...(here.networks.size > 0 ? tunnel : [])].filter((entry) =>
-    isSupported(entry, here),
+  return [...encryptedRoutes(peer, here), ...(here.networks.size > 0 ? tunnel : [])].filter(
+    (entry) => isSupported(entry, here),
   )
 }
 
@@ -353,11 +366,7 @@ function vtepEntries({ address, address6, mac, nodeIp }: OverlayPeer): readonly 
  * Returns a route through the VXLAN tunnel to a peer for each of the given subnets. An IPv6 subnet
  * is skipped if the peer has no IPv6 next-hop address.
  */
-function routes(
-  peer: OverlayPeer,
-  table: number,
-  subnets: readonly Cidr[],
-): readonly RouteSpec[] {
+function routes(peer: OverlayPeer, table: number, subnets: readonly Cidr[]): readonly RouteSpec[] {
   return subnets.flatMap((subnet) => {
     const gateway = isIpv4(subnet.base) ? peer.address : peer.address6
     if (gateway === undefined) return []

@@ -7,11 +7,7 @@
  * **Source:** `dcos_overlay_poller.erl`, `dcos_overlay_configure.erl`
  */
 import { familyOf, type Ip } from '../../model/ip.ts'
-import {
-  NODE_ROUTING_TABLE,
-  VXLAN_PORT,
-  TUNNEL_LINK,
-} from '../../model/network.ts'
+import { NODE_ROUTING_TABLE, TUNNEL_LINK, VXLAN_PORT } from '../../model/network.ts'
 
 /** The interface name, VXLAN network identifier and UDP port of the device that carries all networks. */
 export const VXLAN_DEVICE = { name: TUNNEL_LINK, vni: 1024, port: VXLAN_PORT } as const

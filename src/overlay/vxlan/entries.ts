@@ -14,12 +14,7 @@ import type {
 } from '../../kernel/routes.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
-import {
-  NODE_TABLE,
-  OVERLAY_PROTOCOL,
-  REJECT_METRIC,
-  RULE_PRIORITY,
-} from './devices.ts'
+import { NODE_TABLE, OVERLAY_PROTOCOL, REJECT_METRIC, RULE_PRIORITY } from './devices.ts'
 
 /** Describes one address, route, routing rule, neighbour or FDB entry. */
 export type RoutingSpec =
@@ -95,12 +90,23 @@ function toKeyAndValue(spec: RoutingSpec): readonly [key: string, state: string]
       if (via === undefined) return [`reject ${destination} table ${table}`, '']
       return [
         words('route', destination, 'table', table),
-        words(...(via.gateway ? ['via', via.gateway] : []), 'dev', via.link, ...(via.source ? ['src', via.source] : [])),
+        words(
+          ...(via.gateway ? ['via', via.gateway] : []),
+          'dev',
+          via.link,
+          ...(via.source ? ['src', via.source] : []),
+        ),
       ]
     }
     case 'rule': {
       const { source, destination, mark, inputLink, udpPort, table, priority } = spec
-      const selectors = [source && `from ${source}`, destination && `to ${destination}`, mark && `fwmark ${mark}`, inputLink && `iif ${inputLink}`, udpPort && `dport ${udpPort}`]
+      const selectors = [
+        source && `from ${source}`,
+        destination && `to ${destination}`,
+        mark && `fwmark ${mark}`,
+        inputLink && `iif ${inputLink}`,
+        udpPort && `dport ${udpPort}`,
+      ]
       const match = selectors.filter(Boolean).join(' ') || 'from anywhere'
       const value = priority === RULE_PRIORITY ? '' : `priority ${priority}`
       return [`rule ${match} lookup ${table}`, value]
@@ -162,7 +168,14 @@ function toRoute({ destination, table, via }: RouteSpec, indices: LinkIndexes): 
   const { gateway, source } = via
   if (linkIndex === undefined) return undefined
   const priority = metricOf(destination, table)
-  return { ...common, type: UNICAST, linkIndex, priority, ...(gateway && { gateway, isOnlink: true }), ...(source && { preferredSource: source }) }
+  return {
+    ...common,
+    type: UNICAST,
+    linkIndex,
+    priority,
+    ...(gateway && { gateway, isOnlink: true }),
+    ...(source && { preferredSource: source }),
+  }
 }
 
 /**
@@ -193,7 +206,11 @@ export function routeToEntry(route: Route, names: ReadonlyMap<number, string>): 
   const { destination, table, gateway, preferredSource, linkIndex = 0, priority = 0, type } = route
   const isReject = type === UNREACHABLE
   const usual = isReject ? REJECT_METRIC : metricOf(destination, table)
-  const via = { link: names.get(linkIndex) ?? 'no link', ...(gateway && { gateway: gateway as Ip }), ...(preferredSource && { source: preferredSource as Ip }) }
+  const via = {
+    link: names.get(linkIndex) ?? 'no link',
+    ...(gateway && { gateway: gateway as Ip }),
+    ...(preferredSource && { source: preferredSource as Ip }),
+  }
   const spec: RoutingSpec = { kind: 'route', destination, table, ...(isReject ? {} : { via }) }
   const difference = priority === usual ? '' : ` metric ${priority}`
   return observedEntry(spec, { kind: 'deleteRoute', route }, difference)

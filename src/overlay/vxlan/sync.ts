@@ -204,7 +204,9 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
     this.#observation = isIntact ? undefined : observation
     this.#indices = indexLinks(observation.links.values())
     this.#underlay = observation.underlay ?? this.#underlay
-    this.hasNewInputs = !isDeepStrictEqual(observation.path, this.#path) || isWireguardUp(observation) !== (this.#node?.isWireguardUp ?? false)
+    this.hasNewInputs =
+      !isDeepStrictEqual(observation.path, this.#path) ||
+      isWireguardUp(observation) !== (this.#node?.isWireguardUp ?? false)
     this.#path = observation.path
   }
 
@@ -212,7 +214,8 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
     const observation = this.#observation
     this.#observation = undefined
     // The routes to a new peer wait for the read that a new stage of encryption has requested.
-    if (observation === undefined) return this.#isFullDumpDue ? [] : this.#planPeers([...this.#dirty])
+    if (observation === undefined)
+      return this.#isFullDumpDue ? [] : this.#planPeers([...this.#dirty])
     const node = this.#thisNode(observation)
     if (node === undefined) return []
     this.#node = node
@@ -376,7 +379,10 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
     const existingRoutes = new Set(
       rangesInUse.length > 0 ? observation.entries.map(({ key }) => key) : [],
     )
-    const pathMtu = choosePathMtu(observation, nodeIp, { hasAllPeers: this.#tables.peers.snapshot.isComplete, isEncrypted: isSendingEncrypted(stage) })
+    const pathMtu = choosePathMtu(observation, nodeIp, {
+      hasAllPeers: this.#tables.peers.snapshot.isComplete,
+      isEncrypted: isSendingEncrypted(stage),
+    })
     return {
       networks,
       ownSubnets: leased,

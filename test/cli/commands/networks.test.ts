@@ -23,7 +23,7 @@ import { navstar, serveRoutes } from '../run-navstar.ts'
 const DCOS = networkOf('dcos', ['9.0.0.0/8 24'])
 const WEB: Network = {
   ...networkOf('web', ['10.7.0.0/16 24', 'fd07::/64 80']),
-  ...({ isIsolated: true, allows: [DCOS.name], isEncrypted: true, mtu: 1400 } as const),
+  ...({ isIsolated: true, allows: [DCOS.name], mtu: 1400 } as const),
 }
 const SELF = peerOf(1)
 const OTHER = peerOf(2)
@@ -100,7 +100,7 @@ test('lists networks by name, with their usage and problems', async () => {
   const lines = [
     'network  subnets                      nodes  used  options',
     'dcos     9.0.0.0/8/24                 3      5',
-    'web      10.7.0.0/16/24 fd07::/64/80  1      0     isolated, allows dcos, encrypted, mtu 1400',
+    'web      10.7.0.0/16/24 fd07::/64/80  1      0     isolated, allows dcos, mtu 1400',
   ]
   expect(await run('list')).toMatchObject({ status: 0, stdout: lines.join('\n') })
   expect(JSON.parse((await run('list --json')).stdout)).toMatchObject({ networks: [{}, {}] })
@@ -137,8 +137,8 @@ describe('a change request', () => {
     ],
     ['add web --mtu auto', ['add', { name: 'web' }]],
     [
-      'set web --mtu auto --allow none --encrypted no',
-      ['set', 'web', { mtu: null, allow: [], encrypted: false }],
+      'set web --mtu auto --allow none --isolated no',
+      ['set', 'web', { mtu: null, allow: [], isolated: false }],
     ],
     [
       'set web --fast-path off --isolated true',

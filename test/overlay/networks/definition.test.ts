@@ -48,7 +48,7 @@ describe('a definition', () => {
   })
 
   test('reports all errors at once', () => {
-    const json = { name: '-', subnets: ['x', '10.7.0.0/16/8'], mtu: 0, encrypted: 1, a: 1 }
+    const json = { name: '-', subnets: ['x', '10.7.0.0/16/8'], mtu: 0, isolated: 1, a: 1 }
     expect(parseNetwork(json)).toMatchObject({
       problems: { length: 6 },
     })

@@ -205,8 +205,8 @@ describe('a network', () => {
     const { networks } = node
     await networks.add(WEB)
     const refusal = { code: 'NETWORK_IN_USE', message: expect.stringContaining('3 containers') }
-    for (const change of [{ subnets: ['10.9.0.0/16/24'] }, { encrypted: true }])
-      await expect(networks.set('web', change)).rejects.toMatchObject(refusal)
+    const change = { subnets: ['10.9.0.0/16/24'] }
+    await expect(networks.set('web', change)).rejects.toMatchObject(refusal)
     await expect(networks.remove('web', { isForced: false })).rejects.toMatchObject(refusal)
     await networks.set('web', { isolated: true })
     expect(namesOf(node)).toContain('web')

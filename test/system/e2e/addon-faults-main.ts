@@ -8,7 +8,7 @@ import { loadAddon } from '../../../src/kernel/native.ts'
 
 const isActive = (fault: string) => existsSync(join(process.env['ADDON_FAULTS'] ?? '', fault))
 const { prototype } = loadAddon().NetworkNamespace
-const { applyRoutes, attachToLink, xfrmApply } = prototype
+const { applyRoutes, attachToLink } = prototype
 const REFUSAL = [{ index: 0, errno: 12, name: 'ENOMEM' }]
 
 prototype.applyRoutes = async function (operations) {
@@ -24,9 +24,4 @@ socket.readSenders = function () {
 prototype.attachToLink = async function (options) {
   if (isActive('tcx')) throw new Error('ENOMEM')
   return attachToLink.call(this, options)
-}
-prototype.xfrmApply = async function (operations) {
-  if (!isActive('xfrm')) return xfrmApply.call(this, operations)
-  // The probe for ESP succeeds, also on a kernel without it.
-  return operations.includes('192.0.2.1') ? [] : REFUSAL
 }

@@ -145,25 +145,10 @@ const FAULTS: Partial<Record<ProblemCode, Fault>> = {
     },
     stop: () => sh('ip link delete other'),
   },
-  IPSEC_SYNC_FAILED: {
-    cause: 'ENOMEM',
-    start: () =>
-      inject('xfrm').then(() =>
-        host.navstar(
-          'networks',
-          'add',
-          'secret',
-          '--subnet',
-          '10.201.0.0/16/24',
-          '--encrypted',
-          'yes',
-        ),
-      ),
-    stop: () => host.navstar('networks', 'remove', 'secret', '--yes'),
-  },
 }
 
-test.for(PROBLEM_CODES.filter((code) => code.endsWith('_SYNC_FAILED')))(
+// Encryption cannot be turned off again, so `systemd/cluster/ingress.test.ts` tests its failure.
+test.for(PROBLEM_CODES.filter((code) => /(?<!ENCRYPTION)_SYNC_FAILED$/.test(code)))(
   'another host names the cause of %s within 15 s',
   async (code) => {
     const { cause, start, stop } = FAULTS[code] ?? expect.fail('this reconciler has no fault yet')

@@ -1,4 +1,4 @@
-/** Runs the IPVS and IPsec tests, which the host's kernel may not support, in one guest. */
+/** Runs the IPVS tests, which the host's kernel may not support, in one guest. */
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, test } from 'vitest'
@@ -18,7 +18,7 @@ const PROGRAMS = [
   'testbed/mesos/main.ts',
 ]
 
-test('IPVS, its dataplane, encrypted networks and the BPF programs pass in User Mode Linux', {
+test('IPVS, its dataplane and the BPF programs pass in User Mode Linux', {
   timeout: TIMEOUT_MS,
 }, async (ctx) => {
   await requireFeature(ctx, 'uml')
@@ -26,14 +26,14 @@ test('IPVS, its dataplane, encrypted networks and the BPF programs pass in User 
   const script = `
     modprobe -a ipv6 nf_conntrack && sysctl -qw net.netfilter.nf_conntrack_max=262144
     ${await nativeTests()} ipvs::tests::kernel --nocapture --test-threads 1 || exit
-    export NO_COLOR=1 REQUIRE_FEATURES=root,ipvs,esp KILLS=2 NODE_COMPILE_CACHE='${cache}'
+    export NO_COLOR=1 REQUIRE_FEATURES=root,ipvs KILLS=2 NODE_COMPILE_CACHE='${cache}'
     vitest run --project inside-guest --reporter verbose`
   const options = { memoryMib: 2048, timeoutMs: TIMEOUT_MS - 10_000 }
   const result = await runScript('uml', script, options)
   expect(result.end, formatFailure(result)).toEqual({ kind: 'exited', code: 0 })
   const { stdout } = result
   expect(stdout.match(/SKIPPED \w+/g)).toEqual(['SKIPPED reports_a_kernel_without_ipvs'])
-  expect(stdout).toMatch(/Test Files +6 passed \(6\)/)
+  expect(stdout).toMatch(/Test Files +3 passed \(3\)/)
   // Cases are selected by name, so check the count: a rename must not silently deselect them.
   const [, passed] = /Tests +(\d+) passed/.exec(stdout) ?? []
   expect(Number(passed), stdout).toBeGreaterThanOrEqual(150)

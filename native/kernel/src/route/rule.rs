@@ -4,9 +4,9 @@
 
 use std::net::IpAddr;
 
-use netlink_packet_route::{AddressFamily, IpProtocol};
 use netlink_packet_route::route::{RouteHeader, RouteProtocol};
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RulePortRange};
+use netlink_packet_route::{AddressFamily, IpProtocol};
 use serde::{Deserialize, Serialize};
 
 use super::Prefix;
@@ -105,7 +105,10 @@ impl PolicyRoutingRule {
         if let Some(port) = self.udp_port {
             let (start, end) = (port, port);
             attributes.push(RuleAttribute::IpProtocol(IpProtocol::Udp));
-            attributes.push(RuleAttribute::DestinationPortRange(RulePortRange { start, end }));
+            attributes.push(RuleAttribute::DestinationPortRange(RulePortRange {
+                start,
+                end,
+            }));
         }
         attributes.extend(
             self.protocol

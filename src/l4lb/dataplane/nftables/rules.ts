@@ -35,7 +35,7 @@ import {
 import { rejectionCounterRule } from '../../../kernel/nftables-rejections.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../../model/ip.ts'
-import { VXLAN_PORT, TUNNEL_LINK } from '../../../model/network.ts'
+import { TUNNEL_LINK, VXLAN_PORT } from '../../../model/network.ts'
 import { buildReturnPathRules } from '../return-path.ts'
 import { buildRejectedCallerRule, countCaller } from './callers.ts'
 import { encodeSelector, formatSelector, type SlotSelector } from './slot-selector.ts'

@@ -15,7 +15,6 @@ import { usePolicyFixture } from './fixture.ts'
 import { addressOf, type Site } from './network.ts'
 
 const VXLAN_PORT = 64_000
-const ESP_VXLAN_PORT = 64_001
 const OTHER_PORT = 9000
 /** A second address of h2, a node that does not exist, and a VIP on h1 that leads to h2. */
 const SECOND = { 4: '10.99.0.22', 6: 'fd99::22' } as const
@@ -182,65 +181,6 @@ describe('the VXLAN port', () => {
       expect(await findArrivingDatagrams(at(site), VXLAN_PORT, { probe })).toEqual(['probe'])
     }
   })
-
-  test('of encrypted networks is guarded only if there is such a network', async () => {
-    const docker = await openDocker()
-    await useUnderlay(4)
-    const to = [addressOf('h2', 4), ESP_VXLAN_PORT] as const
-    const probes = { container: { from: docker, to }, node: { from: at('h1'), to } }
-    expect(await findArrivingDatagrams(at('h2'), ESP_VXLAN_PORT, probes)).toEqual([
-      'container',
-      'node',
-    ])
-    await fixture().change((tables) => tables.setNetwork('red', { isEncrypted: true }))
-    expect(await findArrivingDatagrams(at('h2'), ESP_VXLAN_PORT, probes)).toEqual(['node'])
-  })
-
-  test.for([4, 6] as const)(
-    'of plaintext networks carries no address of an encrypted one, on IPv%i',
-    async (family) => {
-      await useUnderlay(4)
-      await fixture().change((tables) => tables.setNetwork('red', {}))
-      const [red, blue] = [addressOf('red-h2', family), addressOf('blue-h2', family)]
-      const gateway = family === 4 ? '44.128.0.2' : 'fd01:a::2'
-      for (const [host, other, number] of [
-        ['h1', 'h2', 1],
-        ['h2', 'h1', 2],
-      ] as const) {
-        await ipIn(basename(at(host)), [
-          `link add vtep1024 type vxlan id 1024 dstport ${VXLAN_PORT} remote ${addressOf(other, 4)}`,
-          'link set vtep1024 up',
-          `address add 44.128.0.${number}/20 dev vtep1024`,
-          `address add fd01:a::${number}/64 dev vtep1024 nodad`,
-        ])
-        onTestFinished(async () => void (await ipIn(basename(at(host)), ['link delete vtep1024'])))
-      }
-      await ipIn(
-        basename(at('h1')),
-        [red, blue].map((address) => `route add ${address} via ${gateway}`),
-      )
-      const send = (from: Site, to: string) => ({ from: at(from), to: [to, OTHER_PORT] }) as const
-      const intoRed = { plaintext: send('open-h1', red), local: send('open-h2', red) }
-      const outOfRed = { plaintext: send('red-h1', blue), open: send('open-h1', blue) }
-      const arrivals = async (site: Site, probes: Record<string, DatagramProbe>) =>
-        findArrivingDatagrams(at(site), OTHER_PORT, probes)
-      for (const [site, probes] of [
-        ['red-h2', intoRed],
-        ['blue-h2', outOfRed],
-      ] as const) {
-        for (const probe of Object.values(probes))
-          expect(await arrivals(site, { probe })).toEqual(['probe'])
-      }
-      // Each host must enforce the rule alone, because the other may run an older version.
-      for (const enforcer of ['h1', 'h2']) {
-        await fixture().change((tables) =>
-          tables.setNetwork('red', tables.host === enforcer ? { isEncrypted: true } : {}),
-        )
-        expect(await arrivals('red-h2', intoRed)).toEqual(['local'])
-        expect(await arrivals('blue-h2', outOfRed)).toEqual(['open'])
-      }
-    },
-  )
 
   test('accepts a new node of a large cluster without waiting for a reconcile round', async () => {
     await useUnderlay(4)

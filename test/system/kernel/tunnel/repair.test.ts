@@ -11,7 +11,7 @@ import { type Fabric, openFabric } from './fabric.ts'
 import { kernelState } from './kernel-state.ts'
 import { network, startNode, type TestNode, until } from './node.ts'
 
-const NETWORKS = [network('dcos', 1), network('vault', 2, { isEncrypted: true })]
+const NETWORKS = [network('dcos', 1), network('vault', 2)]
 const [SELF, ...PEERS] = [1, 2, 3, 4].map((number) => peerOf(number, NETWORKS))
 const [SECOND, THIRD] = PEERS
 if (SELF === undefined || SECOND === undefined || THIRD === undefined) throw new Error('no peers')
@@ -20,7 +20,6 @@ const CLUSTER = { networks: NETWORKS, peers: PEERS }
 /** Commands that each damage one of the reconciler's kernel objects. */
 const EDITS: readonly (readonly [string, string])[] = [
   ['the device is deleted', 'ip link delete vtep1024'],
-  ['both devices are deleted', 'ip link delete vtep1024; ip link delete vtep1025'],
   ['a bridge is deleted', 'ip link delete m-dcos'],
   ['the device is switched off and on', 'ip link set vtep1024 down; ip link set vtep1024 up'],
   ['a bridge is switched off', 'ip link set m-dcos down'],
@@ -186,11 +185,11 @@ describe('the tunnel', () => {
   test('follows the MTU of the underlay', async () => {
     const mtuOf = async (link: string) =>
       /mtu (\d+)/.exec(await fabric.on(1, 'ip', 'link', 'show', link))?.[1]
-    const mtus = () => Promise.all(['vtep1024', 'm-dcos', 'vtep1025', 'm-vault'].map(mtuOf))
-    expect(await mtus()).toEqual(['1450', '1450', '1413', '1413'])
+    const mtus = () => Promise.all(['vtep1024', 'm-dcos', 'm-vault'].map(mtuOf))
+    expect(await mtus()).toEqual(['1450', '1450', '1450'])
     await fabric.on(1, 'ip', 'link', 'set', 'eth0', 'mtu', '9000')
-    await until(async () => (await mtuOf('m-vault')) === '8913')
-    expect(await mtus()).toEqual(['8950', '8950', '8913', '8913'])
+    await until(async () => (await mtuOf('m-vault')) === '8950')
+    expect(await mtus()).toEqual(['8950', '8950', '8950'])
     await fabric.on(1, 'ip', 'link', 'set', 'eth0', 'mtu', '1500')
     await node?.settled()
   })

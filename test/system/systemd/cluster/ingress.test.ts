@@ -1,7 +1,7 @@
 /**
  * Publishes services on three installed hosts with strict reverse path filters, behind a switch that drops
  * forged sources. Host 1 has no firewall, host 2 has ufw and host 3 has firewalld. Host 2 uses the nftables
- * dataplane and the others eBPF. The tests depend on their order.
+ * dataplane and the others eBPF. Halfway, the cluster turns encryption on. The tests depend on their order.
  */
 import { join } from 'node:path'
 import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
@@ -15,6 +15,7 @@ import {
   OUTSIDE_CLIENT,
   startEcho,
 } from '../../../../testbed/lan/outside.ts'
+import { capture, installWireguardGo } from '../../../../testbed/lan/wireguard.ts'
 import { requireFeature } from '../../../feature.ts'
 
 vi.setConfig({ testTimeout: 240_000, hookTimeout: 240_000 })
@@ -239,6 +240,93 @@ describe('a published port', () => {
   })
 })
 
+describe('encryption', () => {
+  const BETWEEN_HOSTS = 'src net 10.99.0.0/30 and dst net 10.99.0.0/30'
+  const vips = BACKENDS.map(({ name, host, port }) => `${name}${host}.navstar.internal:${port}`)
+  /** Processes and both kinds of containers, with both dataplanes. */
+  const CLIENTS = [
+    [1, ''],
+    [2, ''],
+    [2, 'docker exec mapped'],
+    [2, 'docker exec overlay'],
+    [3, 'docker exec mapped'],
+    [3, 'docker exec overlay'],
+  ] as const
+  const published = [1, 2].flatMap((entry) =>
+    [8022, 8031].map((port) => `10.99.0.${entry}:${port}`),
+  )
+  const curl = (targets: readonly string[]) =>
+    `curl -sSfm4 --fail-early ${targets.map((each) => `${each}/swordfish`).join(' ')} >/dev/null`
+  const askAll = () =>
+    Promise.all(CLIENTS.map(([number, prefix]) => lan.host(number).sh(`${prefix} ${curl(vips)}`)))
+
+  test('is turned on under load without a failed request, once every host has WireGuard', async () => {
+    await lan.host(2).sh('ufw allow 64001/udp')
+    await lan
+      .host(3)
+      .sh('firewall-cmd --add-port=64001/udp; firewall-cmd --permanent --add-port=64001/udp')
+    expect(await capture(lan, BETWEEN_HOSTS, askAll)).toContain('swordfish')
+    expect(await read(1, 'navstar init --encrypt')).toContain('apt install wireguard-go')
+    await installWireguardGo(lan, [lan.host(1), lan.host(2)])
+
+    let isDone = false
+    const repeat = async (work: () => Promise<unknown>) => {
+      while (!isDone) await work()
+    }
+    const turnOn = async () => {
+      const init = lan.host(1).sh('navstar init --encrypt')
+      await expect
+        .poll(() => read(2, 'navstar status --cluster'), POLL_OPTIONS)
+        .toMatch(/Failed to set up WireGuard on host.*3/)
+      expect(await read(2, 'navstar status')).toMatch(
+        /not encrypted yet.*waits for 10\.99\.0\.3|waits for 10\.99\.0\.3.*not encrypted yet/s,
+      )
+      await installWireguardGo(lan, [lan.host(3)])
+      expect(await init).toContain('Traffic between the hosts is encrypted')
+    }
+    await Promise.all([
+      turnOn().finally(() => (isDone = true)),
+      repeat(askAll),
+      repeat(async () => expect(await exchange(URLS)).toEqual(asOutsideClient(URLS))),
+    ])
+    for (const status of await onAll('navstar status'))
+      expect(status).toContain('encrypted by wireguard-go')
+  })
+
+  test('hides every payload from the switch, and carries large transfers of older containers', async () => {
+    const seen = await capture(lan, BETWEEN_HOSTS, async () => {
+      await askAll()
+      for (const number of HOSTS) await lan.host(number).sh(curl(published))
+      await lan.host(3).sh(`docker exec overlay ${curl(published)}`)
+      await lan.router.sh(`${FROM_OUTSIDE} ${curl(published)}`)
+    })
+    expect(seen).toContain('.64001 > ')
+    expect(seen).not.toMatch(/swordfish|\.64000: /)
+    const mtus = 'docker exec overlay cat /sys/class/net/eth0/mtu; cat /sys/class/net/vtep1024/mtu'
+    expect(await lan.host(2).sh(mtus)).toBe('1450\n1390')
+    const urls = vips.map((vip) => `http://${vip}`).join(' ')
+    for (const prefix of ['', 'docker exec overlay', 'docker exec mapped'])
+      expect(await lan.host(2).sh(`${prefix} ${EXCHANGE} 1000000 ${urls}`)).not.toMatch(/:"[A-Z]/)
+    expect(await exchange(URLS, 100_000)).toEqual(asOutsideClient(URLS))
+  })
+
+  test('outlives the daemon, and sends no plain text when wireguard-go is gone', async () => {
+    await lan.host(2).sh('systemctl stop navstar')
+    await askAll()
+    await lan.host(2).sh('systemctl kill --signal=KILL navstar-wireguard')
+    const remote = vips.filter((vip) => vip.includes('3.'))
+    const seen = await capture(lan, BETWEEN_HOSTS, async () => {
+      const attempts = ['', 'docker exec overlay', 'docker exec mapped'].flatMap((prefix) =>
+        remote.map((vip) => `${prefix} curl -sm1 ${vip}/swordfish &`),
+      )
+      expect(await read(2, `${attempts.join(' ')} wait`)).toBe('')
+    })
+    expect(seen).not.toMatch(/\.(64000|900\d): /)
+    await lan.host(2).sh('systemctl start navstar')
+    await expect.poll(askAll, POLL_OPTIONS).toBeDefined()
+  })
+})
+
 /** Lists for each floating address the running hosts whose kernel answers for it. */
 async function listHolders(hosts = HOSTS): Promise<number[][]> {
   const routes = await Promise.all(
@@ -296,6 +384,6 @@ describe('a floating address', () => {
     await onAll('systemctl stop navstar; navstar host reset --yes')
     const leftovers = 'ip rule; ip -6 rule; ip route show table all; ip address; nft list tables'
     for (const output of await onAll(leftovers))
-      expect(output).not.toMatch(/proto 121|fwmark|ingress|::50\b/)
+      expect(output).not.toMatch(/proto 121|fwmark|ingress|::50\b|navstar-wg|encryption/)
   })
 })

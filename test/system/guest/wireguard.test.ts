@@ -1,0 +1,20 @@
+/** Runs `wireguard-main.ts` in QEMU, whose kernel has both WireGuard and IPVS. */
+import { expect, test } from 'vitest'
+import { BUNDLED_MAIN } from '../../../dev/build.ts'
+import { requireFeature } from '../../feature.ts'
+import { compile, formatFailure, runScript } from './run.ts'
+
+const TIMEOUT_MS = 900_000
+
+test('the kernel’s WireGuard carries the overlay and the VIPs of IPVS and nftables', {
+  timeout: TIMEOUT_MS,
+}, async (ctx) => {
+  await requireFeature(ctx, 'qemu')
+  const cache = await compile(`${BUNDLED_MAIN} agent --help`, 'testbed/mesos/main.ts')
+  const script = `
+    export BUNDLED_MAIN='${BUNDLED_MAIN}' NODE_COMPILE_CACHE='${cache}'
+    node test/system/guest/wireguard-main.ts`
+  const options = { memoryMib: 2048, hasVirtualClock: true, timeoutMs: TIMEOUT_MS - 10_000 }
+  const result = await runScript('qemu', script, options)
+  expect(result.end, formatFailure(result)).toEqual({ kind: 'exited', code: 0 })
+})

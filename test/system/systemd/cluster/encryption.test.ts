@@ -1,0 +1,125 @@
+/**
+ * Follows a cluster on public IPv6 addresses through its life, with `wireguard-go`. Host 2 has firewalld,
+ * whose reverse path filter is strict. The tests depend on their order.
+ */
+import { afterAll, beforeEach, expect, test, vi } from 'vitest'
+import { Lan, USE_FIREWALLD } from '../../../../testbed/lan/lan.ts'
+import { capture, installWireguardGo } from '../../../../testbed/lan/wireguard.ts'
+import { requireFeature } from '../../../feature.ts'
+
+vi.setConfig({ testTimeout: 240_000, hookTimeout: 240_000 })
+
+const POLL_OPTIONS = { timeout: 60_000, interval: 300 } as const
+const PLAIN_TEXT = /swordfish|\.(64000|80): /
+const addressOf = (number: number) => `2001:db8::${number}`
+
+let lan: Lan
+
+beforeEach(async (ctx) => {
+  for (const feature of ['root', 'ebpf', 'systemd', 'loop'] as const)
+    await requireFeature(ctx, feature)
+  if (lan !== undefined) return
+  lan = await Lan.start(3)
+  for (const [at, host] of lan.hosts.entries())
+    await host.sh(
+      'tee -a /etc/lan.sh | sh -e; sync /etc/lan.sh',
+      `ip address add ${addressOf(at + 1)}/64 dev eth0 nodad\n`,
+    )
+  await lan
+    .host(2)
+    .sh(`firewall-offline-cmd -q --add-port=62501/tcp --add-port=62501/udp --add-port=64001/udp --add-port=80/tcp
+    ${USE_FIREWALLD}; systemctl restart docker`)
+  await lan.install()
+})
+afterAll(() => lan?.close())
+
+const read = async (number: number, script: string) => (await lan.host(number).try(script)).output
+
+async function join(number: number): Promise<string> {
+  const { token } = JSON.parse(await lan.host(1).sh('navstar cluster tokens create --json'))
+  return read(number, `navstar join --ip ${addressOf(number)} ${token}`)
+}
+
+/** Asks a container and a host port of one host, from a container and a process of the other. */
+function ask(from: number, to: number): Promise<string> {
+  const curl = `curl -sSfm4 --fail-early web${to}.navstar.internal/swordfish port${to}.navstar.internal/swordfish`
+  return lan.host(from).sh(`docker exec web ${curl} && ${curl}`)
+}
+
+test('init warns on a public address if WireGuard is missing or declined', async () => {
+  const init = `navstar init --dry-run --ip ${addressOf(1)}`
+  expect(await read(1, init)).toMatch(/not encrypted.*apt install wireguard-go/)
+  await installWireguardGo(lan, lan.hosts.slice(0, 2))
+  expect(await read(1, `${init} --no-encrypt`)).toContain('not encrypted')
+  expect(await read(1, 'navstar init --dry-run --ip 10.99.0.1')).not.toContain('encrypt')
+})
+
+test('init encrypts by default on a public address, also for a host that joins later', async () => {
+  const seen = await capture(lan, 'ip6', async () => {
+    expect(await lan.host(1).sh(`navstar init --ip ${addressOf(1)}`)).toContain('is encrypted')
+    expect(await join(2)).not.toMatch(/error|warning/)
+    for (const number of [1, 2])
+      await lan.host(number).sh(`run='docker run -d --restart always'
+        $run --name web --network navstar -l VIP_0=/web${number}:80 nginx
+        $run --name port --network host -l VIP_0=/port${number}:80 nginx; sync`)
+    await expect.poll(() => Promise.all([ask(1, 2), ask(2, 1)]), POLL_OPTIONS).toBeDefined()
+  })
+  expect(seen).toContain('.64001 > ')
+  expect(seen).not.toMatch(PLAIN_TEXT)
+})
+
+test('a host without WireGuard cannot finish its join, and sends no plain text', async () => {
+  const seen = await capture(lan, 'ip6', async () => {
+    expect(await join(3)).toContain('apt install wireguard-go')
+    expect(await read(3, 'navstar status')).toContain('blocked for lack of WireGuard')
+    await read(
+      3,
+      'curl -m1 web1.navstar.internal/swordfish; curl -m1 port1.navstar.internal/swordfish',
+    )
+  })
+  expect(seen).not.toMatch(PLAIN_TEXT)
+})
+
+test('a host that leaves is no longer a WireGuard peer', async () => {
+  const peers = () =>
+    read(
+      1,
+      `printf 'get=1\\n\\n' | curl -sm1 --unix-socket /run/wireguard/navstar-wg.sock telnet://x`,
+    )
+  expect(await peers()).toContain(`allowed_ip=${addressOf(3)}/128`)
+  await lan.host(3).sh('dpkg --remove navstar')
+  await expect.poll(peers, POLL_OPTIONS).not.toContain(addressOf(3))
+  expect(await peers()).toContain(`allowed_ip=${addressOf(2)}/128`)
+})
+
+test('a host encrypts after a reboot without its option and without any peer’s daemon', async () => {
+  await lan.host(1).sh('systemctl stop navstar')
+  await lan
+    .host(2)
+    .sh(`sed -i /^encrypt:/d /etc/navstar/config.yaml; systemctl restart navstar; sync`)
+  const seen = await capture(lan, 'ip6', async () => {
+    await lan.host(2).reboot()
+    await expect.poll(() => Promise.all([ask(2, 1), ask(1, 2)]), POLL_OPTIONS).toBeDefined()
+  })
+  expect(seen).not.toMatch(PLAIN_TEXT)
+})
+
+test('a host drops plain VXLAN from the address of a member', async () => {
+  const vtep = await lan.host(2).sh(`ip -4 -br address show vtep1024 | grep -oE '[0-9.]{7,}'`)
+  const count = async () =>
+    Number(await read(2, 'cat /sys/class/net/vtep1024/statistics/rx_packets'))
+  await lan.host(1).sh(`ping -c1 -W5 ${vtep}; docker stop -t0 web port
+    nft delete table inet navstar-encryption; ip -6 rule delete iif lo ipproto udp dport 64000`)
+  await lan.host(2).sh('firewall-cmd --add-port=64000/udp')
+  const before = await count()
+  expect(
+    await capture(lan, 'udp port 64000', () => read(1, `ping -c2 -i0.2 -W1 ${vtep}`)),
+  ).toContain('.64000: ')
+  expect(await count()).toBe(before)
+})
+
+test('removing the package ends wireguard-go', async () => {
+  await lan.host(2).sh('dpkg --remove navstar')
+  const leftovers = 'pgrep -a wireguard; ip link; ip -6 rule; nft list tables'
+  expect(await read(2, leftovers)).not.toMatch(/wireguard|navstar|lookup 43/)
+})
