@@ -2,9 +2,8 @@
 import type { StatusView } from '../api/routes/status-view.ts'
 import { NavstarError } from '../base/errors.ts'
 import type { OptionTexts } from '../config/cluster.ts'
-import { composeConfig } from '../config/config.ts'
 import { cidrContains, PRIVATE_RANGES } from '../model/cidr.ts'
-import { type Ip, parseIp } from '../model/ip.ts'
+import type { Ip } from '../model/ip.ts'
 import { findWireguard } from '../overlay/overlay.ts'
 import { callDaemonApi, type ParsedArgs } from './command.ts'
 import { type HostState, waitFor } from './enroll.ts'
@@ -22,16 +21,15 @@ function isPrivateAddress(address: Ip): boolean {
  * Returns the option that turns encryption on, or none. Warns if a public address is left without it.
  * A member is never encrypted by default, because its peers may not be ready.
  *
- * @param options the other options that `navstar init` adds
+ * @param address this node's address, if it is known
  * @throws NavstarError `USAGE_INVALID`, or `ENCRYPTION_UNSUPPORTED` if `--encrypt` cannot be followed
  */
 export async function chooseEncryption(
-  { sources, status, clusterId }: HostState,
-  options: OptionTexts,
+  { config, status, clusterId }: HostState,
+  address: Ip | undefined,
   { switches }: ParsedArgs,
 ): Promise<OptionTexts> {
-  const { overlay, nodeIp } = composeConfig({ ...sources, flags: options })
-  const isOn = overlay.encrypt === 'on' || (status?.overlay?.encryption?.state ?? 'off') !== 'off'
+  const isOn = config.overlay.encrypt === 'on' || (status?.overlay?.encryption?.state ?? 'off') !== 'off'
   const isDeclined = switches.has('no-encrypt')
   if (isDeclined) assertDeclinable(isOn, switches)
   const isAvailable = (await findWireguard()) !== undefined
@@ -39,10 +37,6 @@ export async function chooseEncryption(
     if (isAvailable) return { encrypt: 'on' }
     throw new NavstarError('ENCRYPTION_UNSUPPORTED', { attempt: 'use --encrypt' })
   }
-  // A new cluster's store is at this node's address.
-  const firstAddress = overlay.store?.kind === 'node' ? overlay.store.host : ''
-  const address =
-    nodeIp ?? parseIp(clusterId === undefined ? firstAddress : (status?.agentIp ?? ''))
   if (isOn || address === undefined || isPrivateAddress(address)) return {}
   if (isAvailable && !isDeclined && clusterId === undefined) return { encrypt: 'on' }
   const install = isAvailable ? '' : 'apt install wireguard-go; '

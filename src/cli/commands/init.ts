@@ -76,10 +76,11 @@ async function run(args: ParsedArgs): Promise<number> {
   const isMember = host.clusterId !== undefined
   if (isMember) console.log(`This host is already a member of ${clusterId}, and keeps its options.`)
   const seeds = request.seeds?.map(formatSeed).join()
-  const options = isMember
+  const node = isMember ? undefined : await chooseNodeIp(host, ip)
+  const options = node === undefined
     ? { 'cluster-id': clusterId ?? '', ...(ip && { ip }) }
-    : await chooseOptions(host, args, { range, seeds })
-  const encrypt = await chooseEncryption(host, options, args)
+    : await chooseOptions(host, args, { ...node, range, seeds })
+  const encrypt = await chooseEncryption(host, node?.address ?? host.config.nodeIp, args)
   const exitCode = await enroll(host, { options: { ...options, ...encrypt } }, args)
   if (exitCode === undefined) return 0
   if ('encrypt' in encrypt) await awaitEncryption(host.args)
@@ -109,9 +110,8 @@ function parseRange(text: string | undefined): Cidr | undefined {
 async function chooseOptions(
   host: HostState,
   { values }: ParsedArgs,
-  { range, seeds }: { readonly range: Cidr | undefined; readonly seeds: string | undefined },
+  { address, isPinned, range, seeds }: { address: Ip; isPinned: boolean; range: Cidr | undefined; seeds: string | undefined },
 ): Promise<OptionTexts> {
-  const { address, isPinned } = await chooseNodeIp(host, values['ip'])
   return {
     'cluster-id': values['cluster-id'] ?? `navstar-${randomBytes(3).toString('hex')}`,
     'gossip-seed':
