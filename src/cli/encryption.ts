@@ -29,7 +29,8 @@ export async function chooseEncryption(
   address: Ip | undefined,
   { switches }: ParsedArgs,
 ): Promise<OptionTexts> {
-  const isOn = config.overlay.encrypt === 'on' || (status?.overlay?.encryption?.state ?? 'off') !== 'off'
+  const isOn =
+    config.overlay.encrypt === 'on' || (status?.overlay?.encryption?.state ?? 'off') !== 'off'
   const isDeclined = switches.has('no-encrypt')
   if (isDeclined) assertDeclinable(isOn, switches)
   const isAvailable = (await findWireguard()) !== undefined

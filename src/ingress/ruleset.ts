@@ -163,10 +163,7 @@ function admissionRules(): NftRule[] {
 
 function entryChains({ links }: IngressOptions): NftChain[] {
   const mark = setCtMark(ENTRY_MARKS.masqueraded | SERVICE_MARK, INGRESS_MASK | SERVICE_MARK)
-  const fromCluster = (end: NftExpression) => [
-    ...matchContainerLinks([end]),
-    [...FROM_TUNNEL, end],
-  ]
+  const fromCluster = (end: NftExpression) => [...matchContainerLinks([end]), [...FROM_TUNNEL, end]]
   const onLinks = links?.map((name) => matchIfname('iifname', name)) ?? [[]]
   const allowed = FAMILIES.flatMap((family) =>
     onLinks.map((link) => [...link, ...matchAddress(family, 'source', 'clients'), ACCEPT]),

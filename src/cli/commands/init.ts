@@ -77,9 +77,10 @@ async function run(args: ParsedArgs): Promise<number> {
   if (isMember) console.log(`This host is already a member of ${clusterId}, and keeps its options.`)
   const seeds = request.seeds?.map(formatSeed).join()
   const node = isMember ? undefined : await chooseNodeIp(host, ip)
-  const options = node === undefined
-    ? { 'cluster-id': clusterId ?? '', ...(ip && { ip }) }
-    : await chooseOptions(host, args, { ...node, range, seeds })
+  const options =
+    node === undefined
+      ? { 'cluster-id': clusterId ?? '', ...(ip && { ip }) }
+      : await chooseOptions(host, args, { ...node, range, seeds })
   const encrypt = await chooseEncryption(host, node?.address ?? host.config.nodeIp, args)
   const exitCode = await enroll(host, { options: { ...options, ...encrypt } }, args)
   if (exitCode === undefined) return 0
@@ -110,7 +111,12 @@ function parseRange(text: string | undefined): Cidr | undefined {
 async function chooseOptions(
   host: HostState,
   { values }: ParsedArgs,
-  { address, isPinned, range, seeds }: { address: Ip; isPinned: boolean; range: Cidr | undefined; seeds: string | undefined },
+  {
+    address,
+    isPinned,
+    range,
+    seeds,
+  }: { address: Ip; isPinned: boolean; range: Cidr | undefined; seeds: string | undefined },
 ): Promise<OptionTexts> {
   return {
     'cluster-id': values['cluster-id'] ?? `navstar-${randomBytes(3).toString('hex')}`,

@@ -29,7 +29,6 @@ import {
   ifnameToHex,
   jumpToChain,
   loadIp,
-  loadOriginalDestination,
   loadServiceKey,
   lookupInSet,
   matchAnyCtBit,
@@ -87,7 +86,7 @@ export function declareTable(inputs: RuleInputs): NftTableSpec {
   const enforced = (rule: NftRule) => (stage === 'enforcing' ? [[...rule, ...COUNT_AND_DROP]] : [])
   // The reverse path of an IPv6 packet from the device is found only with the mark.
   const markForFilter = (mark: number) => (family === 6 ? setMark(mark) : [])
-  const toBackend = [...loadOriginalDestination(family).key, lookupInSet(BACKENDS_SET)]
+  const toBackend = [...loadServiceKey(family).key, lookupInSet(BACKENDS_SET)]
   const chains: NftChain[] = [
     baseChain('arrivals', filterHook('prerouting', PRIORITY.arrivals), [
       [...FROM_TUNNEL, gotoChain('from-tunnel')],

@@ -261,10 +261,12 @@ describe('encryption', () => {
     Promise.all(CLIENTS.map(([number, prefix]) => lan.host(number).sh(`${prefix} ${curl(vips)}`)))
 
   test('is turned on under load without a failed request, once every host has WireGuard', async () => {
-    await lan.host(2).sh('ufw allow 64001/udp')
-    await lan
-      .host(3)
-      .sh('firewall-cmd --add-port=64001/udp; firewall-cmd --permanent --add-port=64001/udp')
+    // ufw's rule for the backend's port does not cover the WireGuard device.
+    await Promise.all([
+      lan.host(2).sh('ufw allow 64001/udp; for link in eth0 vtep1024; do ufw allow in on $link to any port 9002; done'),
+      lan.host(3).sh(`ports='--add-port=64001/udp --add-port=9002/tcp'
+        firewall-cmd $ports; firewall-cmd --permanent $ports`),
+    ])
     expect(await capture(lan, BETWEEN_HOSTS, askAll)).toContain('swordfish')
     expect(await read(1, 'navstar init --encrypt')).toContain('apt install wireguard-go')
     await installWireguardGo(lan, [lan.host(1), lan.host(2)])
