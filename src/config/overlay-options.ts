@@ -68,7 +68,7 @@ export const OVERLAY_OPTIONS: SectionOptions<OverlayOptions> = {
   },
   encrypt: {
     name: 'encrypt',
-    help: 'on: encrypt the traffic between all nodes with WireGuard, for good; auto: as the other nodes do',
+    help: 'on: encrypt between all nodes with WireGuard, for good; auto: as the others do',
     defaultText: OVERLAY_DEFAULTS.encrypt,
     ...enumOption(['auto', 'on'] as const),
   },

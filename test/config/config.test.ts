@@ -88,6 +88,7 @@ describe('the configuration', () => {
         blockRestMs: 600_000,
         projectRange: { base: '10.56.0.0', prefixLength: 13 },
         fastPath: 'auto',
+        encrypt: 'auto',
       },
       cni: { socketPath: '/run/navstar/cni.sock', queueDirectory: '/var/lib/navstar/cni' },
       api: {

@@ -120,7 +120,7 @@ export class Encryption {
     this.#follow(peers.snapshot.rows.keys())
     ctx.scope.defer(peers.onChange(({ keys }) => this.#follow(keys)))
     ctx.health.watch('ENCRYPTION_PENDING', () =>
-      this.#listLaggards().map((peer) => `encryption waits for ${peer.nodeIp}`),
+      this.#listLaggards().map((peer) => `not encrypted yet: waiting for ${peer.nodeIp}`),
     )
     overlayMetrics(ctx.registry).gauges.isEncrypted = () => this.#stage === 'enforcing'
   }

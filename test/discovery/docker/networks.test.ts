@@ -22,15 +22,15 @@ const FIRST = bridge(['10.200.1.0/24'])
 async function open(version: string) {
   const socketPath = join(testDirectory(), 'docker.sock')
   const engine = await Object.assign(new FakeEngine(), { version }).listen(socketPath)
+  const read = async () => (await readDocker(socketPath)) ?? expect.fail('the engine is down')
   /** Applies the plan, and returns the kinds of its changes. */
   const sync = async (...bridges: OverlayBridge[]) => {
-    const snapshot = await readDocker(socketPath)
-    if (snapshot === undefined) throw new Error('the engine is down')
+    const snapshot = await read()
     const changes = planDockerNetworks(snapshot, bridges)
     for (const change of changes) await applyNetworkChange(snapshot, change)
     return changes.map(({ kind }) => kind).join()
   }
-  return { engine, sync }
+  return { engine, read, sync }
 }
 
 test.for<[string, OverlayBridge[], string]>([
@@ -39,13 +39,23 @@ test.for<[string, OverlayBridge[], string]>([
   ['the MTU has grown', [bridge(['10.200.1.0/24'], 8950)], 'keep'],
   ['the node has no subnet', [bridge([])], 'wait'],
   ['the node has another subnet', [bridge(['10.200.7.0/24'])], 'replace'],
-  ['the MTU has shrunk', [bridge(['10.200.1.0/24'], 1400)], 'replace'],
+  ['the MTU has shrunk', [bridge(['10.200.1.0/24'], 1300)], 'replace'],
   ['the overlay network is gone', [], 'remove'],
 ])('plans the right change if %s', async ([, bridges, expected]) => {
   const { sync } = await open('28.5.2')
   expect(await sync(FIRST)).toBe('create')
   expect(await sync(...bridges)).toBe(expected)
   expect(await sync(...bridges)).toMatch(/^(keep|wait|)$/)
+})
+
+test('gives a network the MTU of an encrypted tunnel only once it is idle', async () => {
+  const { read, sync } = await open('28.5.2')
+  await sync(FIRST)
+  const user = { Id: 'a', NetworkSettings: { Networks: { lab: {} } } }
+  const plan = async (running: (typeof user)[]) =>
+    planDockerNetworks({ ...(await read()), running }, [bridge(['10.200.1.0/24'], 1390)])
+  expect(await plan([user])).toMatchObject([{ kind: 'keep' }])
+  expect(await plan([])).toMatchObject([{ kind: 'replace' }])
 })
 
 test('replaces a network after an upgrade to Docker 28, once no container uses it', async () => {

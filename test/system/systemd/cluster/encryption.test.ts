@@ -71,7 +71,7 @@ test('init encrypts by default on a public address, also for a host that joins l
 test('a host without WireGuard cannot finish its join, and sends no plain text', async () => {
   const seen = await capture(lan, 'ip6', async () => {
     expect(await join(3)).toContain('apt install wireguard-go')
-    expect(await read(3, 'navstar status')).toContain('blocked for lack of WireGuard')
+    expect(await read(3, 'navstar status')).toContain('This host cannot encrypt')
     await read(
       3,
       'curl -m1 web1.navstar.internal/swordfish; curl -m1 port1.navstar.internal/swordfish',

@@ -280,9 +280,7 @@ describe('encryption', () => {
       await expect
         .poll(() => read(2, 'navstar status --cluster'), POLL_OPTIONS)
         .toMatch(/Failed to set up WireGuard on host.*3/)
-      expect(await read(2, 'navstar status')).toMatch(
-        /not encrypted yet.*waits for 10\.99\.0\.3|waits for 10\.99\.0\.3.*not encrypted yet/s,
-      )
+      expect(await read(2, 'navstar status')).toContain('not encrypted yet: waiting for 10.99.0.3')
       await installWireguardGo(lan, [lan.host(3)])
       expect(await init).toContain('Traffic between the hosts is encrypted')
     }
