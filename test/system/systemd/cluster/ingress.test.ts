@@ -294,7 +294,8 @@ describe('encryption', () => {
   })
 
   test('hides every payload from the switch, and carries large transfers of older containers', async () => {
-    const seen = await capture(lan, BETWEEN_HOSTS, async () => {
+    // A host that uses a published port is a client like any other, until it reaches the entry host.
+    const seen = await capture(lan, `${BETWEEN_HOSTS} and not portrange 8000-8099`, async () => {
       await askAll()
       for (const number of HOSTS) await lan.host(number).sh(curl(published))
       await lan.host(3).sh(`docker exec overlay ${curl(published)}`)
