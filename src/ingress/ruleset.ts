@@ -23,6 +23,7 @@ import {
   addressToHex,
   COUNT_AND_DROP,
   CT_STATUS,
+  clampMss,
   declareEndpointSet,
   encodeEndpoint,
   FIRST_REGISTER,
@@ -35,7 +36,6 @@ import {
   matchCtBits,
   matchFamily,
   matchIfname,
-  matchIifPrefix,
   matchProtocol,
   NFT_FAMILIES,
   type NftChain,
@@ -163,10 +163,7 @@ function admissionRules(): NftRule[] {
 
 function entryChains({ links }: IngressOptions): NftChain[] {
   const mark = setCtMark(ENTRY_MARKS.masqueraded | SERVICE_MARK, INGRESS_MASK | SERVICE_MARK)
-  const fromCluster = (end: NftExpression) => [
-    ...matchContainerLinks([end]),
-    [...matchIifPrefix('vtep102'), end],
-  ]
+  const fromCluster = (end: NftExpression) => [...matchContainerLinks([end]), [...FROM_TUNNEL, end]]
   const onLinks = links?.map((name) => matchIfname('iifname', name)) ?? [[]]
   const allowed = FAMILIES.flatMap((family) =>
     onLinks.map((link) => [...link, ...matchAddress(family, 'source', 'clients'), ACCEPT]),
@@ -249,7 +246,7 @@ function returnChains(routes: readonly ReturnRoute[]): NftChain[] {
 }
 
 function forgedSenderRules(routes: readonly ReturnRoute[]): NftRule[] {
-  const outsideTunnel = matchIifPrefix('vtep102').map((each) =>
+  const outsideTunnel = FROM_TUNNEL.map((each) =>
     each.expr === 'cmp' ? ({ ...each, op: 'neq' } as const) : each,
   )
   return routes.map((route) => [...outsideTunnel, ...matchSender(route), ...COUNT_AND_DROP])
@@ -259,17 +256,7 @@ function forgedSenderRules(routes: readonly ReturnRoute[]): NftRule[] {
 function departureRules(tunnelMtu: number | undefined): NftRule[] {
   const clamp = (family: IpFamily, mtu: number): NftRule => [
     ...matchIfname('oifname', TUNNEL_LINK),
-    ...matchFamily(family),
-    ...matchProtocol('06'),
-    { expr: 'payload', base: 'transport', offset: 13, length: 1, dreg: R0 },
-    { expr: 'bitwise', sreg: R0, dreg: R0, mask: '02', xor: '00' },
-    { expr: 'cmp', op: 'neq', sreg: R0, bytes: '00' },
-    {
-      expr: 'immediate',
-      dreg: R0,
-      bytes: (mtu - (family === 4 ? 40 : 60)).toString(16).padStart(4, '0'),
-    },
-    { expr: 'setmss', sreg: R0 },
+    ...clampMss(family, mtu),
   ]
   return [
     [

@@ -24,6 +24,7 @@ import {
   toHostPrefix,
 } from '../../model/cidr.ts'
 import { familyOf } from '../../model/ip.ts'
+import { VXLAN_PORT, WIREGUARD_LINK } from '../../model/network.ts'
 import type { ServiceAddress } from '../../model/vip.ts'
 import { parseServiceKey } from '../../model/vip.ts'
 import {
@@ -193,6 +194,10 @@ function buildPolicyRules(inputs: FirewallInputs, traffic: Traffic): PolicyRules
       inputs,
     ),
     ...(probes ? [acceptProbes(probes)] : []),
+    // A rich rule cannot name a link. The overlay's own rules accept VXLAN only from nodes.
+    ...(links.some(({ name }) => name === WIREGUARD_LINK)
+      ? [`rule port port="${VXLAN_PORT}" protocol="udp" accept`]
+      : []),
     // IPVS receives connections on the input hook.
     ...acceptTo(vips, [...containers, ...routedClients]),
     ...(inputs.usesIpvs?.()
