@@ -136,6 +136,8 @@ export interface Operations {
   'POST /v1/navstar/nodes/forget': { body: { node: string }; answer: ForgetResult }
   /** Removes this node from the cluster. */
   'POST /v1/navstar/leave': { body: object; answer: { left: string } }
+  /** Lets a node with a new address start although no peer answers its clone check. */
+  'POST /v1/navstar/confirm-identity': { body: object; answer: { self: string } }
   /** The overlay networks. */
   '/v1/navstar/networks': { answer: NetworksView }
   /** A network with the subnets of each node. */

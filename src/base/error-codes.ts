@@ -291,7 +291,7 @@ export const GENERAL_ERRORS = {
   },
   GOSSIP_BIND_FAILED: {
     summary: 'The gossip address cannot be bound',
-    hint: 'Another process holds the port, or the address is not on this host; see --gossip-listen.',
+    hint: 'Another process holds the port, or the address is not on this host. Behind 1:1 NAT, set gossip-listen to 0.0.0.0.',
   },
   GOSSIP_CERTIFICATE_INVALID: {
     summary: 'A node’s certificate does not match its id or the cluster’s CA',
@@ -299,7 +299,7 @@ export const GENERAL_ERRORS = {
   },
   GOSSIP_MEMBER_ALIVE: {
     summary: 'A node that is alive cannot be forgotten',
-    hint: 'To remove it for good, drain it, move its tasks, and then run `navstar nodes leave --yes` there.',
+    hint: 'To remove it for good, move its tasks, and then run `navstar leave` there.',
   },
   GOSSIP_MEMBER_UNKNOWN: {
     summary: 'No such node is known here',

@@ -1,13 +1,20 @@
-/** The errors of `navstar init`, `navstar join`, `navstar migrate` and `navstar cluster tokens list`. See `error-codes.ts`. */
+/** The errors of `navstar init`, `navstar join`, `navstar leave`, `navstar migrate` and `navstar cluster tokens list`. See `error-codes.ts`. */
 import { MIGRATION_GUIDE } from '../model/migration.ts'
 
 const NEW_TOKEN_HINT =
   'Run `navstar cluster tokens create` on any member to get a new join command.'
 
+export const NAT_HINT =
+  'If the NAT passes no inbound connections, as on a home router, connect the hosts with a VPN such as Tailscale: /opt/navstar/current/docs/guides/membership.md#hosts-behind-a-home-router'
+
 export const JOIN_ERRORS = {
   JOIN_ALREADY_MEMBER: {
     summary: 'This host belongs to another cluster',
-    hint: 'Nothing was changed. To take the host out of that cluster first, see "Removing a host" in /opt/navstar/current/docs/guides/cluster.md.',
+    hint: 'Nothing was changed. To take the host out of that cluster first, run: navstar leave',
+  },
+  JOIN_BEHIND_NAT: {
+    summary: 'This host is behind NAT, so other hosts cannot connect to its address',
+    hint: NAT_HINT,
   },
   JOIN_CERTIFICATE_NEEDED: {
     summary: 'The cluster admits only nodes with a certificate from its CA',
@@ -41,6 +48,10 @@ export const JOIN_ERRORS = {
   JOIN_TOKEN_REVOKED: {
     summary: 'The join token was revoked',
     hint: NEW_TOKEN_HINT,
+  },
+  LEAVE_REFUSED: {
+    summary: 'The host cannot leave its cluster in good order',
+    hint: 'Nothing was changed. Remove the cause, or leave regardless with: navstar leave --force',
   },
   MIGRATION_INCOMPLETE: {
     summary: 'A step of the migration from dcos-net is not complete',

@@ -380,6 +380,12 @@ const CATALOG = {
     hint: 'Run `navstar config check`.',
     gossip: 'summary',
   },
+  OPTIONS_DIFFER: {
+    part: 'config',
+    summary: 'An option that must be equal on all nodes differs',
+    hint: 'Compare the hosts with `navstar config show`, correct the option, and run `systemctl reload navstar`.',
+    gossip: 'sampled',
+  },
   FLOATING_ADDRESS_UNUSABLE: {
     part: 'ingress',
     summary: 'This host cannot hold a floating address',

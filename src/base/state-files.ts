@@ -20,6 +20,8 @@ export interface StateFileSpec {
   readonly isOfBoot?: true
   /** The file is in the subdirectory that is named after the node id. */
   readonly isOfNode?: true
+  /** The file describes the host and not its membership, so `navstar leave` keeps it. */
+  readonly isOfHost?: true
   /** The least time between two writes by {@link StateFile.saveSoon}. */
   readonly minIntervalMs?: number
   /** {@link StateFile.saveSync} waits for the disk, and leaves no outdated file behind if it fails. */
@@ -52,6 +54,11 @@ const DEFINITIONS = {
   'dataplane.json': {
     ifLost:
       'The node switches to the configured dataplane. Repeat `navstar host dataplane switch KIND`.',
+    isOfHost: true,
+  },
+  'disconnected-containers.json': {
+    ifLost: 'The containers that `navstar leave` disconnected need `docker network connect`.',
+    isOfHost: true,
   },
   'docker-tasks.json': TASKS,
   'drains.json': { ifLost: 'Nothing on this host is drained. Repeat `navstar nodes drain NODE`.' },
@@ -60,6 +67,7 @@ const DEFINITIONS = {
   'mesos-tasks.json': TASKS,
   'migration.json': {
     ifLost: 'The phase of a migration from dcos-net is recovered from the host.',
+    isOfHost: true,
   },
   'networks.json': { ifLost: 'The networks are read from the store.', isOfNode: true },
   'node-ip.json': { ifLost: 'The overlay and the VIPs of local tasks wait for a default route.' },

@@ -40,6 +40,7 @@ const SECTIONS: Readonly<Record<string, Loaders>> = {
   'Set up and maintain': {
     init: async () => (await import('./commands/init.ts')).initCommand,
     join: async () => (await import('./commands/join.ts')).joinCommand,
+    leave: async () => (await import('./commands/leave.ts')).leaveCommand,
     setup: async () => (await import('./commands/setup.ts')).setupCommand,
     migrate: async () => (await import('./commands/migrate.ts')).migrateGroup,
     agent: async () => (await import('./commands/agent.ts')).agentCommand,

@@ -31,10 +31,17 @@ import { describeClosedPorts } from '../doctor/node-ports.ts'
 import { revocationListPathOf, rotateKeys } from '../gossip/gossip.ts'
 import { findRangeConflicts, listOwnRanges, readRangesInUse } from '../host/host.ts'
 import { assertNoDcosNet } from '../migration/migration.ts'
-import { findUsedParts, type RangeConflict } from '../model/cidr.ts'
-import { type Ip, isLoopback, parseIp } from '../model/ip.ts'
+import {
+  cidrContains,
+  findUsedParts,
+  NON_UNICAST_RANGES,
+  parseCidr,
+  type RangeConflict,
+} from '../model/cidr.ts'
+import { type Ip, isIpv4, isLoopback, parseIp } from '../model/ip.ts'
 import { type CliFlag, CONFIG_FLAGS, callDaemonApi, type ParsedArgs } from './command.ts'
 import { setupCommand } from './commands/setup.ts'
+import { reconnectContainers } from './commands/setup-docker.ts'
 import { canAsk, requireConsent, YES_FLAG } from './confirm.ts'
 
 export const ENROLL_FLAGS: readonly CliFlag[] = [
@@ -62,8 +69,10 @@ export interface HostState {
 
 /** The changes that put a host into a cluster. */
 export interface Enrollment {
-  /** The options to add. An option that the host has already set keeps its value, except for `ip`. */
+  /** The options to add. An option that the host has already set keeps its value, except for its addresses. */
   readonly options: OptionTexts
+  /** The address from which the cluster sees this host connect. */
+  readonly seenAddress?: Ip | undefined
   /** The content of the key file, and the revoked nodes. If absent, a missing key file is generated. */
   readonly credentials?: { readonly keys: string; readonly revoked: readonly string[] }
   /** Waits for the node's peers, after the daemon has loaded the configuration. */
@@ -73,8 +82,11 @@ export interface Enrollment {
 }
 
 /** @throws NavstarError `MIGRATION_NEEDED`, `CONFIG_INVALID`, or `USAGE_INVALID` if a flag contradicts the configuration */
-export async function readHostState({ values }: ParsedArgs): Promise<HostState> {
-  await assertNoDcosNet('set up a cluster')
+export async function readHostState(
+  { values }: ParsedArgs,
+  { allowsDcosNet = false } = {},
+): Promise<HostState> {
+  if (!allowsDcosNet) await assertNoDcosNet('set up a cluster')
   const configPath = resolve(values['config'] ?? DEFAULT_CONFIG_PATH)
   const file = existsSync(configPath) ? await readConfigFile(configPath) : undefined
   const sources = { file, environment: process.env, flags: {} }
@@ -136,7 +148,8 @@ export async function enroll(
   await enrollment.awaitPeers?.()
   await awaitReady(host.args)
   await enrollment.awaitTunnel?.()
-  return setupCommand.run({ ...host.args, switches: new Set(['yes']) })
+  const exitCode = await setupCommand.run({ ...host.args, switches: new Set(['yes']) })
+  return Math.max(exitCode, await reconnectContainers(plan.config))
 }
 
 interface Plan {
@@ -149,19 +162,26 @@ interface Plan {
   readonly warnings: readonly string[]
 }
 
-async function planChanges(host: HostState, { options, credentials }: Enrollment): Promise<Plan> {
+async function planChanges(host: HostState, enrollment: Enrollment): Promise<Plan> {
+  const { options, credentials, seenAddress } = enrollment
   const { configPath, sources } = host
   const keyFile = host.config.gossip.keyFile ?? join(dirname(configPath), 'keys.json')
+  const { listen } = host.config.gossip
+  const ip = parseIp(options['ip'] ?? '')
+  const isTranslated = ip !== undefined && isBehindNat(ip, seenAddress)
   const wanted = {
     ...options,
+    ...(isTranslated && { 'gossip-listen': `${isIpv4(ip) ? '0.0.0.0' : '[::]'}:${listen.port}` }),
     'gossip-key-file': keyFile,
   }
   const existing = collectOptions(sources, [])
   const isNew = ([name, text]: [string, string]) =>
-    !existing.has(name) || (name === 'ip' && parseIp(text) !== host.config.nodeIp)
+    !existing.has(name) ||
+    (name === 'ip' && ip !== host.config.nodeIp) ||
+    (name === 'gossip-listen' && listen.address === undefined) ||
+    (name === 'gossip-seed' && host.clusterId !== undefined && text !== existing.get(name)?.text())
   const added = Object.fromEntries(Object.entries(wanted).filter(isNew))
   const config = composeConfig({ ...sources, flags: added })
-  if ('ip' in added) assertOwnAddress(config.nodeIp)
   const conflicts = host.clusterId === undefined ? await checkRanges(config) : []
 
   const files = new Map<string, string | undefined>()
@@ -179,6 +199,8 @@ async function planChanges(host: HostState, { options, credentials }: Enrollment
   } else if (!existsSync(keyFile)) files.set(keyFile, undefined)
   await change(configPath, (text) => addOptionsToFile(text, added))
   const warnings = conflicts.map(({ message }) => `warning: ${message}; navstar leaves it out`)
+  if (isTranslated)
+    warnings.push(`${ip} is not an address of this host, so navstar assumes 1:1 NAT.`)
   return { added, files, config, warnings }
 }
 
@@ -200,14 +222,29 @@ async function checkRanges(config: DaemonConfig): Promise<readonly RangeConflict
   throw new NavstarError('RANGE_CONFLICT', { attempt: 'join', cause })
 }
 
-/** A public address that a cloud translates is a common mistake, and gossip could not bind it. */
-function assertOwnAddress(address: Ip | undefined): void {
-  const own = Object.values(networkInterfaces()).flatMap((each) => each ?? [])
-  if (address && !isLoopback(address) && own.some((each) => each.address === address)) return
+function listOwnAddresses() {
+  return Object.values(networkInterfaces()).flatMap((link) => link ?? [])
+}
+
+export function isOwnAddress(address: Ip): boolean {
+  return listOwnAddresses().some((each) => each.address === address)
+}
+
+/**
+ * Returns true if a NAT must translate `address` to one of this host's own.
+ *
+ * @throws NavstarError `USAGE_INVALID` if it can be neither
+ */
+function isBehindNat(address: Ip, seenAddress: Ip | undefined): boolean {
+  if (isOwnAddress(address) && !isLoopback(address)) return false
+  const subnets = listOwnAddresses().flatMap(({ cidr }) => parseCidr(cidr ?? '') ?? [])
+  const impossible = [...subnets, ...NON_UNICAST_RANGES.map(({ cidr }) => cidr)]
+  const isRemote = !impossible.some((cidr) => cidrContains(cidr, address))
+  if (isRemote && address === (seenAddress ?? address)) return true
   throw new NavstarError('USAGE_INVALID', {
     attempt: `use --ip ${address}`,
-    cause: 'it is not an address of this host that other hosts can reach',
-    hint: 'Choose one from: ip -brief address',
+    cause: `it is not an address of this host that other hosts can reach${seenAddress ? `; the cluster sees it as ${seenAddress}` : ''}`,
+    hint: 'Give its public address behind 1:1 NAT, or else one from: ip -brief address',
   })
 }
 
@@ -333,12 +370,14 @@ function awaitReady(args: ParsedArgs): Promise<void> {
 /**
  * Repeats a check until it returns no obstacle. An API error counts as an obstacle.
  *
+ * @param hint replaces the default hint for an obstacle that is a text
  * @throws NavstarError `JOIN_INCOMPLETE` with the last obstacle, after the timeout
  */
 export async function waitFor(
   subject: string,
   timeoutMs: number,
   findObstacle: () => Promise<Problem | string | undefined>,
+  hint?: string,
 ): Promise<void> {
   const deadlineMs = systemClock.nowMs() + timeoutMs
   for (;;) {
@@ -350,7 +389,7 @@ export async function waitFor(
     if (systemClock.nowMs() >= deadlineMs) {
       const details =
         typeof cause === 'string'
-          ? { cause }
+          ? { cause, ...(hint && { hint }) }
           : { cause: describeProblem(cause), hint: `${cause.hint} Then repeat the command.` }
       throw new NavstarError('JOIN_INCOMPLETE', { attempt: `wait for ${subject}`, ...details })
     }

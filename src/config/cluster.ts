@@ -2,7 +2,7 @@
  * The configuration that all nodes of a cluster have in common. `navstar init` chooses it, members
  * pass it to the hosts that join, and both commands add it to the host's configuration file.
  */
-import { randomBytes } from 'node:crypto'
+import { hash, randomBytes } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { isDeepStrictEqual } from 'node:util'
 import { NavstarError } from '../base/errors.ts'
@@ -17,7 +17,7 @@ import { ALL_OPTIONS } from './options.ts'
 export type OptionTexts = Readonly<Record<string, string>>
 
 /** The options that a joining host receives. None of them names a file or a program of the host. */
-const SHARED_OPTIONS: readonly string[] = [
+export const SHARED_OPTIONS: readonly string[] = [
   'cluster-id',
   'gossip-seed',
   'gossip-datagram-bytes',
@@ -36,7 +36,31 @@ const SHARED_OPTIONS: readonly string[] = [
   'catalog-labels',
 ]
 
-/** Returns the options that are set and that must be the same on every node. Secrets are included. */
+/**
+ * The shared options in which members may differ. `networks` only fills the store, and nodes compare
+ * their stores by identity, because a move overrides `overlay-store`.
+ */
+const MAY_DIFFER = /^(cluster-id|gossip-.*|routed-clients|overlay-store|networks)$/
+
+/**
+ * Returns `NAME=DIGEST` for each option that must be equal on all nodes and is not at its default,
+ * separated by spaces. The spelling of a value and the order of a list do not matter.
+ */
+export function digestSharedOptions(options: OptionTexts): string {
+  const digests = Object.entries(options).flatMap(([name, text]) => {
+    if (MAY_DIFFER.test(name)) return []
+    const { parse, defaultText } = optionNamed(name)
+    const digestOf = (each: string) => {
+      const items = [parse(each)].flat().map((item) => JSON.stringify(item))
+      return hash('sha256', items.sort().join(), 'base64url').slice(0, 6)
+    }
+    const digest = digestOf(text)
+    return digest === (defaultText && digestOf(defaultText)) ? [] : `${name}=${digest}`
+  })
+  return digests.sort().join(' ')
+}
+
+/** Returns the shared options that are set. Secrets are included. */
 export function readSharedOptions(sources: ConfigSources): OptionTexts {
   const settings = collectOptions(sources, [])
   const entries = SHARED_OPTIONS.flatMap((name) => {
@@ -105,6 +129,26 @@ export async function addOptionsToFile(text: string, options: OptionTexts): Prom
   for (const name of Object.keys(options)) document.delete(name)
   document.contents.items.push(...added.items)
   return document.toString({ flowCollectionPadding: false, lineWidth: 0 })
+}
+
+/** Removes options from the text of a configuration file, which keeps its comments. */
+export async function removeOptionsFromFile(
+  text: string,
+  names: readonly string[],
+): Promise<string> {
+  const { isMap, isNode } = await import('yaml')
+  const { document } = await parseYaml(text, '')
+  if (!isMap(document.contents)) return text
+  // The comments above an option would be deleted with it.
+  const removed = document.contents.items.filter(({ key }) => names.includes(String(key)))
+  const comments = [
+    document.commentBefore,
+    ...removed.map(({ key }) => isNode(key) && key.commentBefore),
+  ]
+  document.commentBefore = comments.filter(Boolean).join('\n') || null
+  for (const name of names) document.delete(name)
+  // An empty mapping is written as `{}`, after which an appended line would be invalid.
+  return document.toString({ flowCollectionPadding: false, lineWidth: 0 }).replace(/^\{\}\n/m, '')
 }
 
 /**

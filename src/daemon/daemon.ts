@@ -20,6 +20,7 @@ import { assertStateSupported } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
 import { listOwnPorts, listServers, toHostOptions } from '../config/addresses.ts'
+import { digestSharedOptions } from '../config/cluster.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../config/config.ts'
 import { applyMigrationPhase } from '../config/migration.ts'
 import {
@@ -136,7 +137,7 @@ export async function startDaemon(
     ...running,
     migration: migration?.start(toMigratingNode(running, configured, migration.hasNftables)),
   }
-  serveApi(ctx, api, { components, drains, catalog })
+  serveApi(ctx, api, { components, drains, catalog }, loadStatus)
   ctx.log.info('navstar is running', { admin: api.address, dataplane: selection.choice.kind })
   return components
 }
@@ -453,6 +454,7 @@ function serveApi(
     drains,
     catalog,
   }: { components: Components; drains: DrainStore; catalog: RunningCatalog },
+  { sharedOptions = {} }: ConfigStatus,
 ): void {
   const components = {
     ...started,
@@ -460,7 +462,9 @@ function serveApi(
   }
   const { gossip, l4lb } = components
   watchUdpRefusals(ctx, components)
+  const options = digestSharedOptions(sharedOptions)
   const facts = () => ({
+    options,
     hostname: hostname(),
     zone: components.config.l4lb.zone,
     version: VERSION,

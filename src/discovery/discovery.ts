@@ -34,8 +34,9 @@ import { NomadSource } from './nomad/nomad.ts'
 import { watchMasters, watchSource } from './problems.ts'
 import type { SourceContext, TaskSource } from './source.ts'
 
-export type { DockerSource } from './docker/docker.ts'
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
+export { changeEndpoint } from './docker/api.ts'
+export type { DockerSource } from './docker/docker.ts'
 export {
   type DockerNetworksView,
   dockerNetworksMarkerPath,
@@ -44,6 +45,7 @@ export {
 } from './docker/network-keeper.ts'
 export {
   applyNetworkChange,
+  listOwnEndpoints,
   type NetworkChange,
   planDockerNetworks,
   readDocker,

@@ -257,9 +257,10 @@ export class GossipNode {
     })
   }
 
-  /** Returns the bound endpoint, or undefined before binding and on a standalone node. */
+  /** Returns the endpoint that peers use, or undefined before binding and on a standalone node. */
   endpoint(): Endpoint | undefined {
-    return this.#running?.transport?.endpoint
+    const { address, transport } = this.#running ?? {}
+    return address && transport && { address, port: transport.endpoint.port }
   }
 
   /** True if all other members are suspect or dead, which means that this node is partitioned. */
@@ -401,6 +402,11 @@ export class GossipNode {
       this.#identity,
       address,
     )
+  }
+
+  /** Accepts an operator's statement that this host is no clone, in place of a peer's answer. */
+  confirmIdentity(): void {
+    this.#identity.isConfirmed = true
   }
 
   /** Binds gossip to this address, or rebinds it. @throws NavstarError `GOSSIP_BIND_FAILED` */

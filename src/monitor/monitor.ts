@@ -10,6 +10,7 @@ import { askNodes } from './ask-nodes.ts'
 import { ClusterMonitor } from './collector.ts'
 import { listDrains, requestDrain, serveDrains } from './drain-requests.ts'
 import { DrainStore } from './drains.ts'
+import { describeDifferingOptions } from './health/differing-options.ts'
 import { toPathProbes } from './health/path-probes.ts'
 import type { FailureSources, MonitorGossip, MonitorL4lb, PathProbes } from './inputs.ts'
 import { monitorMetrics } from './metrics.ts'
@@ -75,6 +76,11 @@ export function startMonitor(
       paths,
       workloads,
     }),
+  )
+  // Records that were restored from disk may be outdated.
+  ctx.health.watch(
+    'OPTIONS_DIFFER',
+    () => gossip.records.snapshot.isComplete && describeDifferingOptions(monitor.inventory),
   )
   serveDrains(monitor, drains)
   monitor.handle('read', ({ path, query }) => read(String(path), String(query)))

@@ -28,6 +28,8 @@ export interface NodeSummary {
   readonly version?: string | undefined
   /** The dataplane that the node uses: `ebpf`, `nftables` or `ipvs`. */
   readonly dataplane?: string | undefined
+  /** The options that must be equal on all nodes, as in `dns-domain=DIGEST vip-range=DIGEST`. */
+  readonly options?: string | undefined
   readonly problems: readonly NodeProblem[]
   readonly repair?: Repair | undefined
   readonly exits?: readonly TaskExit[]
@@ -66,6 +68,7 @@ const summarySchema = lenientObject({
   zone: lenientText,
   version: lenientText,
   dataplane: lenientText,
+  options: lenientText,
   problems: lenientArray(
     lenientObject({
       code: lenientText,

@@ -33,6 +33,8 @@ export interface OverlayTables {
   readonly peers: Table<NodeId, OverlayPeer>
   /** Returns this node's underlay address, or undefined until it is known. It can change. */
   readonly nodeIp: () => Ip | undefined
+  /** True if the node's IP may be on none of the host's links. */
+  readonly mayBeBehindNat?: boolean
   readonly host?: HostConstraints | undefined
 }
 

@@ -76,7 +76,7 @@ export type { PacketQuery, PacketVerdict } from './policy/explain.ts'
 export type { MoveResult, StoreStatus } from './store/cluster-store.ts'
 export { findFastPathObstacle, findFastPathPins, removeFastPath }
 
-interface NodeDependencies extends Pick<OverlayTables, 'nodeIp' | 'host'> {
+interface NodeDependencies extends Pick<OverlayTables, 'nodeIp' | 'mayBeBehindNat' | 'host'> {
   readonly gossip: IpsecTables &
     StoreGossip & {
       /**
@@ -112,8 +112,6 @@ interface OverlayDependencies
   readonly listenAddresses: readonly Cidr[]
   /** The load balancer's options that also apply to the fast path. */
   readonly bpf: Omit<FastPathOptions, 'mode'>
-  /** True if the node's IP may be on none of the host's links. */
-  readonly mayBeBehindNat?: boolean
 }
 
 /**
@@ -275,7 +273,15 @@ export async function startOverlay(
     { ranges: options, probePort: gossipPort },
     // Give VXLAN only the networks that the IPsec component has approved. An encrypted network is
     // approved once the kernel has IPsec policies that drop its unencrypted packets.
-    { networks: ipsec.networks, ownSubnets, vteps, peers: peers.peers, nodeIp, host: constraints },
+    {
+      networks: ipsec.networks,
+      ownSubnets,
+      vteps,
+      peers: peers.peers,
+      nodeIp,
+      mayBeBehindNat,
+      host: constraints,
+    },
   )
   const fastPath = await startFastPath(ctx, fastPathOptions, {
     networks,

@@ -49,12 +49,12 @@ export interface ForgetResult {
 export interface GossipView {
   readonly self: string
   readonly clusterId?: string
-  /**
-   * The address and port on which this node listens for gossip. Absent until the socket is bound.
-   */
+  /** The address and port at which peers reach this node. Absent until the socket is bound. */
   readonly listen?: string
   readonly isIsolated: boolean
   readonly isComplete: boolean
+  /** Set while the node has a new address, and waits for a peer to rule out that it is a clone. */
+  readonly isCloneCheckPending?: true
   /**
    * A diagnostic message for the operator, for example that another host uses this node's identity.
    */
@@ -70,6 +70,10 @@ export function nodeRoutes(gossip: Gossip): ApiRoutes {
   return {
     '/v1/navstar/nodes': () => nodesView(gossip),
     'POST /v1/navstar/leave': () => leave(gossip),
+    'POST /v1/navstar/confirm-identity': () => {
+      gossip.confirmIdentity()
+      return { self: gossip.self }
+    },
     'POST /v1/navstar/nodes/forget-unknown': () => forgetUnknownPeers(gossip),
     'POST /v1/navstar/nodes/forget': (_query, body) => forget(gossip, body),
   }
@@ -86,6 +90,7 @@ export function describeGossip(gossip: Gossip): GossipView {
     ...(clusterId !== undefined && { clusterId }),
     ...(listen !== undefined && { listen: formatEndpoint(listen) }),
     ...(note !== undefined && { reason: note }),
+    ...(gossip.isCloneCheckPending && { isCloneCheckPending: true }),
     isIsolated: gossip.isIsolated(),
     isComplete: records.snapshot.isComplete,
     members,

@@ -5,8 +5,9 @@
  */
 import type { MembersView } from '../../api/routes/nodes.ts'
 import { systemClock } from '../../base/clock.ts'
+import { errorMessageOf } from '../../base/errors.ts'
 import { escapeControls } from '../../base/text.ts'
-import type { DrainRequest, DrainsView, MissingNode } from '../../model/cluster-view.ts'
+import type { DrainRequest, DrainsView, MissingNode, NodeRow } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { parseIp } from '../../model/ip.ts'
 import { formatEndpoint } from '../../model/vip.ts'
@@ -172,6 +173,25 @@ async function drain(args: ParsedArgs): Promise<number> {
   if (last === undefined) return 1
   printView(args, last, () => `${target} is drained: no connection is open`)
   return 0
+}
+
+/**
+ * Drains a node, even if that leaves a service without backends, and waits for its connections to end.
+ * A failure or a timeout is only a warning.
+ */
+export async function drainNode(
+  args: ParsedArgs,
+  { id, host }: Pick<NodeRow, 'id' | 'host'>,
+  timeoutMs: number,
+): Promise<void> {
+  const deadlineMs = systemClock.nowMs() + timeoutMs
+  const poll = () => {
+    if (systemClock.nowMs() < deadlineMs) return fetchDrains(args)
+    throw new Error('the time is up')
+  }
+  await send(args, { target: id, isDrained: true, isForced: true })
+    .then(() => awaitDrained(host, pollDaemon(poll, systemClock), console.log))
+    .catch((error) => console.error(`warning: connections may break: ${errorMessageOf(error)}`))
 }
 
 async function undrain(args: ParsedArgs): Promise<number> {

@@ -23,7 +23,7 @@ import { type Cidr, cidrsOverlap, NON_UNICAST_RANGES, parseCidr } from '../../mo
 import { type Ip, isIpv4, parseIp } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 import { addDetectedIp, type CliCommand, type ParsedArgs, requireRoot } from '../command.ts'
-import { ENROLL_FLAGS, enroll, type HostState, readHostState } from '../enroll.ts'
+import { ENROLL_FLAGS, enroll, type HostState, readHostState, readStatus } from '../enroll.ts'
 import { describeJoinCommand, issueToken, parseTokenFlags, TOKEN_FLAGS } from './tokens.ts'
 
 const DEFAULT_DOMAIN = 'navstar.internal'
@@ -73,7 +73,13 @@ async function run(args: ParsedArgs): Promise<number> {
   const options = isMember
     ? { 'cluster-id': clusterId ?? '', ...(ip && { ip }) }
     : await chooseOptions(host, args, { range, seeds })
-  const exitCode = await enroll(host, { options }, args)
+  const exitCode = await enroll(host, { options }, args).catch(async (error: unknown) => {
+    // A member is not ready while it has lost its peers, and they may need a token to find it.
+    const { gossip } = (await readStatus(host.args)) ?? {}
+    if (gossip?.isIsolated || gossip?.isCloneCheckPending)
+      console.log(describeJoinCommand(await issueToken(host.args, request), request))
+    throw error
+  })
   if (exitCode === undefined) return 0
   const token = await issueToken(host.args, request)
   const outcome =

@@ -9,11 +9,13 @@ import type { MembersView } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import { systemClock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { NAT_HINT } from '../../base/join-error-codes.ts'
 import { probeTcpPort } from '../../base/net.ts'
 import { formatCount, formatToBe } from '../../base/text.ts'
 import {
   assertCompatibleOptions,
   type OptionTexts,
+  readSharedOptions,
   selectSharedOptions,
 } from '../../config/cluster.ts'
 import { findSourceAddress } from '../../discovery/discovery.ts'
@@ -27,11 +29,13 @@ import {
   redeemJoinToken,
 } from '../../gossip/gossip.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
+import { type Ip, parseIp } from '../../model/ip.ts'
 import { type CliCommand, callDaemonApi, type ParsedArgs, requireRoot } from '../command.ts'
 import {
   ENROLL_FLAGS,
   enroll,
   type HostState,
+  isOwnAddress,
   readHostState,
   readNetworks,
   waitFor,
@@ -45,13 +49,17 @@ const TUNNEL_TIMEOUT_MS = 8000
 const PROBE_TIMEOUT_MS = 1000
 const MAX_PROBED_PEERS = 3
 const MAX_LEARNED_SEEDS = 8
+const BEHIND_NAT = 'This host is behind NAT. Let those ports pass the NAT, and repeat the command.'
 
 export const joinCommand: CliCommand = {
   name: 'join',
   summary: 'Add this host to a cluster, with a token from navstar init',
   description: [
     'Fetches the cluster’s key and options from the node that issued the token, shows and then applies',
-    'the changes to this host, and waits until it reaches its peers. It is safe to repeat.',
+    'the changes to this host, and waits until it reaches its peers.',
+    '',
+    'On a member that reaches its peers, it succeeds even with an expired token. On one that has lost',
+    'them, for example because all addresses have changed, a new token leads it back.',
     '',
     'Other users can see a token on the command line. To avoid that, give --token-file, or - as the',
     'token to read it from standard input.',
@@ -72,21 +80,26 @@ async function run(args: ParsedArgs): Promise<number> {
     const cause = `it is a member of ${host.clusterId}`
     throw new NavstarError('JOIN_ALREADY_MEMBER', { attempt: `join ${token.clusterId}`, cause })
   }
+  const peers = await listLivePeers(host)
   const admission = await redeemJoinToken(token).catch(async (error: unknown) => {
-    if (error instanceof NavstarError && error.code === 'JOIN_SEED_UNREACHABLE')
+    if (!(error instanceof NavstarError)) throw error
+    if (peers.length > 0) return void console.log(`The token was not used: ${error.message}`)
+    if (error.code === 'JOIN_SEED_UNREACHABLE')
       for (const line of await describeBlockedSeed(token.seeds[0])) console.log(line)
     throw error
   })
-  const shared = { ...selectSharedOptions(admission.options), 'cluster-id': token.clusterId }
-  assertCompatibleOptions(host.sources, shared)
-  const seeds = listSeeds(token, shared)
-  const ip = args.values['ip'] ?? (await findNonDefaultAddress(host, admission, seeds))
-  const options = { ...shared, 'gossip-seed': seeds, ...(ip && { ip }) }
+  // A member that reaches the issuer, or any peer if it has no use for the token, keeps its options.
+  const isConnected = !admission || peers.some((peer) => peer === admission.issuerAddress)
+  if (isConnected) console.log(`This host is already a member of ${token.clusterId}.`)
+  const { ip } = args.values
+  const seenAddress = parseIp(admission?.seenAddress ?? '')
+  const hint = seenAddress === admission?.localAddress ? undefined : `${BEHIND_NAT} ${NAT_HINT}`
   const enrollment = {
-    options,
-    credentials: admission,
-    awaitPeers: () => awaitPeers(host),
-    awaitTunnel: () => awaitTunnel(host),
+    options: isConnected ? { ...(ip && { ip }) } : await chooseOptions(host, token, admission, ip),
+    seenAddress,
+    ...(admission && { credentials: admission }),
+    awaitPeers: () => awaitPeers(host, hint),
+    awaitTunnel: () => awaitTunnel(host, hint),
   }
   const exitCode = await enroll(host, enrollment, args)
   if (exitCode === undefined) return 0
@@ -116,24 +129,67 @@ async function readTokenText({ operands: [operand], values }: ParsedArgs): Promi
   })
 }
 
-/** Returns the issuer and its own seeds, so that the node can rejoin if the issuer is removed. */
-function listSeeds({ seeds }: JoinToken, shared: OptionTexts): string {
+/** Returns the addresses of the peers that answer the daemon. There are none outside a cluster. */
+async function listLivePeers({ args, status }: HostState): Promise<readonly (Ip | undefined)[]> {
+  if (status?.gossip.listen === undefined) return []
+  const { nodes } = await callDaemonApi<MembersView>(args, 'nodes')
+  const alive = nodes.filter(({ isSelf, state }) => !isSelf && state === 'alive')
+  return alive.map(({ address }) => parseEndpoint(address)?.address)
+}
+
+/**
+ * Returns the options of a new host, or of a member that has lost the cluster.
+ *
+ * @throws NavstarError `JOIN_CONFIG_CONFLICT`, `JOIN_BEHIND_NAT`
+ */
+async function chooseOptions(
+  host: HostState,
+  token: JoinToken,
+  admission: Admission,
+  flag: string | undefined,
+): Promise<OptionTexts> {
+  const shared: OptionTexts = {
+    ...selectSharedOptions(admission.options),
+    'cluster-id': token.clusterId,
+  }
+  const own = readSharedOptions(host.sources)
+  // A member knows the store by its node, whichever address the option names.
+  const store = host.clusterId && own['overlay-store']
+  assertCompatibleOptions(host.sources, { ...shared, ...(store && { 'overlay-store': store }) })
+  // The issuer's own seeds let the node rejoin if the issuer is removed, but they may be outdated.
   const learned = shared['gossip-seed']?.split(',').slice(0, MAX_LEARNED_SEEDS) ?? []
-  return [...new Set([...learned, ...seeds.map(formatSeed)])].join()
+  const kept = own['gossip-seed']?.split(',') ?? []
+  const seeds = [...new Set([...token.seeds.map(formatSeed), ...learned, ...kept])].join()
+  const ip = flag ?? (await chooseAddress(host, admission, seeds))
+  return { ...shared, 'gossip-seed': seeds, ...(ip && { ip }) }
 }
 
 /**
  * Returns the address from which this host reached the cluster, if the daemon would choose another.
- * That is the case if the nodes share a private network that does not have the default route.
+ * That is the case if the nodes share a private network that does not have the default route, or if a
+ * member no longer has the address in its option `ip`.
+ *
+ * @throws NavstarError `JOIN_BEHIND_NAT`
  */
-async function findNonDefaultAddress(
+async function chooseAddress(
   { config, status, clusterId }: HostState,
-  { localAddress }: Admission,
+  { localAddress, seenAddress = localAddress }: Admission,
   seeds: string,
 ): Promise<string | undefined> {
-  const isChosen =
-    config.nodeIp ?? config.ipDetect ?? config.gossip.listen.address ?? status?.agentIp ?? clusterId
-  if (isChosen !== undefined) return undefined
+  const { nodeIp } = config
+  const seen = parseIp(seenAddress ?? '')
+  if (nodeIp !== undefined && (nodeIp === seen || isOwnAddress(nodeIp))) return undefined
+  const isChosen = nodeIp
+    ? !clusterId
+    : (config.ipDetect ?? config.gossip.listen.address ?? status?.agentIp)
+  if (isChosen) return undefined
+  if (seen !== localAddress)
+    throw new NavstarError('JOIN_BEHIND_NAT', {
+      attempt: `join from ${localAddress}`,
+      cause: `the cluster sees this host as ${seen}`,
+      hint: `Nothing was changed. With 1:1 NAT, as in a cloud, repeat the command with --ip ${seen}. ${NAT_HINT}`,
+    })
+  if (nodeIp !== undefined) return localAddress
   const { listen } = config.gossip
   const peers = seeds.split(',').flatMap((seed) => parseEndpoint(seed, GOSSIP_PORT) ?? [])
   // The daemon falls back to the default route while the seeds have none.
@@ -141,45 +197,61 @@ async function findNonDefaultAddress(
   return found.every((address) => address === localAddress) ? undefined : localAddress
 }
 
-async function awaitPeers({ args, config }: HostState): Promise<void> {
+async function awaitPeers({ args, config }: HostState, hint?: string): Promise<void> {
   const { port } = config.gossip.listen
   const readGossip = async () => (await callDaemonApi<StatusView>(args, 'status')).gossip
-  await waitFor('a peer', GOSSIP_TIMEOUT_MS, async () => {
-    const { nodes } = await callDaemonApi<MembersView>(args, 'nodes')
-    const peers = nodes.filter(({ isSelf, state }) => !isSelf && state === 'alive')
-    if (peers.some(({ records }) => records > 0)) return undefined
-    // Replies to this host's UDP packets pass a stateful firewall, but records arrive over TCP.
-    if (peers.length > 0) return `peers cannot connect to this host; open TCP and UDP ${port} on it`
-    const { reason } = await readGossip()
-    return reason ?? `no peer answers; open UDP and TCP ${port} in both directions`
-  })
+  await waitFor(
+    'a peer',
+    GOSSIP_TIMEOUT_MS,
+    async () => {
+      const { nodes } = await callDaemonApi<MembersView>(args, 'nodes')
+      const peers = nodes.filter(({ isSelf, state }) => !isSelf && state === 'alive')
+      if (peers.some(({ records }) => records > 0)) return undefined
+      // Replies to this host's UDP packets pass a stateful firewall, but records arrive over TCP.
+      if (peers.length > 0)
+        return `peers cannot connect to this host; open TCP and UDP ${port} on it`
+      const { reason } = await readGossip()
+      return reason ?? `no peer answers; open UDP and TCP ${port} in both directions`
+    },
+    hint,
+  )
   // Some records arrive over UDP, so only a lack of progress shows that TCP is blocked.
   const deadlineMs = systemClock.nowMs() + SYNC_TIMEOUT_MS
   let { records: most, isComplete: isDone } = await readGossip()
   while (!isDone) {
-    await waitFor('the cluster’s records', GOSSIP_TIMEOUT_MS, async () => {
-      const { isComplete, records, reason } = await readGossip()
-      const hasGrown = records > most && systemClock.nowMs() < deadlineMs
-      most = Math.max(most, records)
-      isDone = isComplete
-      if (isComplete || hasGrown) return undefined
-      return reason ?? `some have not arrived; check that TCP ${port} is open on this host`
-    })
+    await waitFor(
+      'the cluster’s records',
+      GOSSIP_TIMEOUT_MS,
+      async () => {
+        const { isComplete, records, reason } = await readGossip()
+        const hasGrown = records > most && systemClock.nowMs() < deadlineMs
+        most = Math.max(most, records)
+        isDone = isComplete
+        if (isComplete || hasGrown) return undefined
+        return reason ?? `some have not arrived; check that TCP ${port} is open on this host`
+      },
+      hint,
+    )
   }
 }
 
 /** Waits until a peer answers through the VXLAN tunnel. A TCP reset is an answer. */
-function awaitTunnel({ args, config }: HostState): Promise<void> {
-  return waitFor('the tunnel', TUNNEL_TIMEOUT_MS, async () => {
-    const [network] = await readNetworks(args)
-    const peers = network?.nodes.filter(({ isSelf }) => !isSelf).slice(0, MAX_PROBED_PEERS) ?? []
-    const { port } = config.gossip.listen
-    const outcomes = await Promise.all(
-      peers.map(({ vtep: address = '' }) => probeTcpPort({ address, port }, PROBE_TIMEOUT_MS)),
-    )
-    const isAnswered = outcomes.some((each) => each === 'connected' || each === 'ECONNREFUSED')
-    if (peers.length === 0 || isAnswered) return undefined
-    const addresses = peers.map(({ address }) => address).join(', ')
-    return `no response from ${addresses} through VXLAN; open UDP 64000 between all hosts`
-  })
+function awaitTunnel({ args, config }: HostState, hint?: string): Promise<void> {
+  return waitFor(
+    'the tunnel',
+    TUNNEL_TIMEOUT_MS,
+    async () => {
+      const [network] = await readNetworks(args)
+      const peers = network?.nodes.filter(({ isSelf }) => !isSelf).slice(0, MAX_PROBED_PEERS) ?? []
+      const { port } = config.gossip.listen
+      const outcomes = await Promise.all(
+        peers.map(({ vtep: address = '' }) => probeTcpPort({ address, port }, PROBE_TIMEOUT_MS)),
+      )
+      const isAnswered = outcomes.some((each) => each === 'connected' || each === 'ECONNREFUSED')
+      if (peers.length === 0 || isAnswered) return undefined
+      const addresses = peers.map(({ address }) => address).join(', ')
+      return `no response from ${addresses} through VXLAN; open UDP 64000 between all hosts`
+    },
+    hint,
+  )
 }

@@ -5,7 +5,6 @@
 
 import type { ForgetResult, MembersView, NodeView } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
-import type { StoreView } from '../../api/routes/store.ts'
 import { toNavstarError, type UserFacingError } from '../../base/errors.ts'
 import { formatCount } from '../../base/text.ts'
 import { resolveNodeName, shortenNodeId } from '../../cluster/node-names.ts'
@@ -20,7 +19,6 @@ import {
   type ParsedArgs,
   printView,
 } from '../command.ts'
-import { requireConsent, YES_FLAG } from '../confirm.ts'
 import { formatSection, formatSince, formatTable, formatTime } from '../format.ts'
 import { fetchNode } from '../names.ts'
 import { CLUSTER_FLAG, runViewCommand, VIEW_FLAGS, withQuery } from '../watch.ts'
@@ -35,18 +33,6 @@ const listNodesCommand: CliCommand = {
     'This node is marked with *. Exits with 1 if a node is unreachable or has a problem.',
   flags: VIEW_FLAGS,
   run: (args) => list(args, ({ nodes }) => nodes.every(isWell)),
-}
-
-const leaveClusterCommand: CliCommand = {
-  name: 'nodes leave',
-  summary: 'Remove this node from the cluster permanently',
-  description: [
-    'Other nodes immediately stop sending connections here, and later forget the node. Stop the daemon',
-    'afterwards; starting it again rejoins the cluster. To restart or upgrade, just stop the daemon instead.',
-    'If this node has the allocation store, first move it: navstar cluster store move NODE',
-  ].join('\n'),
-  flags: [YES_FLAG, ...CLIENT_FLAGS],
-  run: leave,
 }
 
 export const nodesGroup: CliGroup = {
@@ -96,7 +82,6 @@ export const nodesGroup: CliGroup = {
       flags: CLIENT_FLAGS,
       run: (args) => (args.operands[0] === 'unknown' ? forgetUnknown(args) : forget(args)),
     },
-    leaveClusterCommand,
   ],
 }
 
@@ -161,21 +146,6 @@ async function forgetUnknown(args: ParsedArgs): Promise<number> {
   printView(args, view, ({ isForgotten }) =>
     isForgotten ? 'the unknown nodes are forgotten' : 'this host has no entries of unknown nodes',
   )
-  return 0
-}
-
-async function leave(args: ParsedArgs): Promise<number> {
-  const store = await callDaemonApi<StoreView>(args, 'store').catch(() => undefined)
-  // Only the node that holds the embedded store reports its file.
-  if (store?.holder?.file !== undefined && store.nodes > 1)
-    console.error(
-      'warning: this node has the allocation store, without which no host can join. On another node, run: navstar cluster store move NODE',
-    )
-  if (!args.switches.has('yes'))
-    console.error('The other nodes will drop everything that runs here.')
-  await requireConsent(args, 'Leave the cluster?')
-  const view = await callDaemonApi<{ readonly left: string }>(args, 'leave', { body: {} })
-  printView(args, view, ({ left }) => `node ${left} has left; stop the daemon now`)
   return 0
 }
 

@@ -68,7 +68,8 @@ async function run(args: ParsedArgs): Promise<number> {
   return previewThenApply(args, (isWriting) => reset(config, args, isWriting))
 }
 
-async function reset(
+/** Removes the kernel objects, or only lists them, and returns the exit code. @throws NavstarError `DAEMON_RUNNING` */
+export async function reset(
   config: DaemonConfig,
   { switches }: ParsedArgs,
   isWriting: boolean,

@@ -4,22 +4,27 @@
  */
 import { existsSync } from 'node:fs'
 import { rm } from 'node:fs/promises'
+import * as v from 'valibot'
 import { fetchApi } from '../../api/client.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import { systemClock } from '../../base/clock.ts'
 import { errorMessageOf, NavstarError, toNavstarError } from '../../base/errors.ts'
+import { replaceFile } from '../../base/files.ts'
+import { encodeState, openStateFile } from '../../base/state-files.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import { DOCKER_SOCKET, PODMAN_SOCKET } from '../../discovery/config.ts'
 import {
   applyNetworkChange,
+  changeEndpoint,
   type DockerNetworksView,
   dockerNetworksMarkerPath,
+  listOwnEndpoints,
   type NetworkChange,
   planDockerNetworks,
   readDocker,
   toConflictError,
 } from '../../discovery/discovery.ts'
-import { callDaemonApi, type ParsedArgs } from '../command.ts'
+import { callDaemonApi, type ParsedArgs, printErrors } from '../command.ts'
 
 /** How long the set-up waits for this node's subnets. */
 const SUBNET_TIMEOUT_MS = 60_000
@@ -135,4 +140,56 @@ export async function undoDocker(config: DaemonConfig): Promise<readonly string[
     lines.push(line)
   }
   return lines
+}
+
+const DISCONNECTED_FILE = 'disconnected-containers.json'
+
+const endpointsSchema = v.array(
+  v.object({ network: v.string(), id: v.string(), name: v.string(), settings: v.unknown() }),
+)
+
+/**
+ * Disconnects the running containers from navstar's networks, which Docker could otherwise not remove,
+ * and saves their endpoints. Returns their names. Without `isWriting`, it only lists them.
+ */
+export async function disconnectContainers(
+  { docker, gossip }: DaemonConfig,
+  isWriting: boolean,
+): Promise<readonly string[]> {
+  const engine = docker && (await readDocker(docker).catch(() => undefined))
+  const endpoints = engine ? await listOwnEndpoints(engine) : []
+  if (engine && isWriting && endpoints.length > 0) {
+    const file = openStateFile(gossip, DISCONNECTED_FILE, endpointsSchema)
+    const all = [...(file.take() ?? []), ...endpoints]
+    await replaceFile(file.path, encodeState(DISCONNECTED_FILE, all))
+    for (const each of endpoints) await changeEndpoint(engine.connection, 'disconnect', each)
+  }
+  return [...new Set(endpoints.map(({ name }) => name))]
+}
+
+/** Reverts {@link disconnectContainers} for the networks that exist again. Returns the exit code. */
+export async function reconnectContainers({ docker, gossip }: DaemonConfig): Promise<number> {
+  const file = openStateFile(gossip, DISCONNECTED_FILE, endpointsSchema)
+  const engine = file.status === 'valid' && docker && (await readDocker(docker))
+  if (!engine) return 0
+  const connected = (await listOwnEndpoints(engine)).map(({ network, id }) => network + id)
+  const failures: NavstarError[] = []
+  for (const endpoint of file.take() ?? []) {
+    const { network, id, name } = endpoint
+    if (connected.includes(network + id)) continue
+    try {
+      const isFound = await changeEndpoint(engine.connection, 'connect', endpoint)
+      const outcome = isFound ? 'is back on' : 'is gone, or has lost'
+      console.log(`Docker: container ${name} ${outcome} network ${network}.`)
+      connected.push(network + id)
+    } catch (cause) {
+      const [attempt, hint] = [
+        `reconnect ${name}`,
+        `Run: docker network connect ${network} ${name}`,
+      ]
+      failures.push(new NavstarError('DOCKER_NETWORK_FAILED', { attempt, cause, hint }))
+    }
+  }
+  await rm(file.path)
+  return printErrors(failures)
 }

@@ -57,6 +57,11 @@ const MOVE_TIMEOUT_MS = 120_000
 async function move(args: ParsedArgs): Promise<number> {
   const [operand = ''] = args.operands
   const target = operand === '-' ? (await text(process.stdin)).trim() : operand
+  return moveStore(args, target)
+}
+
+/** Moves the store and prints the result. @throws NavstarError `STORE_MOVE_FAILED` */
+export async function moveStore(args: ParsedArgs, target: string): Promise<number> {
   const request = { body: { target }, timeoutMs: MOVE_TIMEOUT_MS }
   printView(args, await callDaemonApi<MoveResult>(args, 'store/move', request), formatMove)
   return 0

@@ -28,7 +28,7 @@ import {
   printView,
   requireRoot,
 } from '../command.ts'
-import { readStatus } from '../enroll.ts'
+import { readStatus, waitFor } from '../enroll.ts'
 
 const DEFAULT_TTL = '24h'
 const UNIT_MS: Readonly<Record<string, number>> = {
@@ -108,8 +108,22 @@ export function parseTokenFlags({ values: { ttl = DEFAULT_TTL, seed } }: ParsedA
   return { ttlMs: Number(count) * unitMs, ttlText: ttl, seeds }
 }
 
-/** Issues a token for the running daemon's cluster. @throws NavstarError `ADMIN_UNREACHABLE`, `NOT_READY` */
+/** A clone check that reaches no peer takes three seconds, and one may be under way. */
+const CONFIRM_TIMEOUT_MS = 10_000
+
+/**
+ * Issues a token for the running daemon's cluster. After all addresses have changed, every node waits
+ * for a peer to rule out that it is a clone, so the issuer has to start without that.
+ *
+ * @throws NavstarError `ADMIN_UNREACHABLE`, `NOT_READY`
+ */
 export async function issueToken(args: ParsedArgs, request: TokenRequest): Promise<JoinToken> {
+  await waitFor('gossip', CONFIRM_TIMEOUT_MS, async () => {
+    const { gossip } = (await readStatus(args)) ?? {}
+    if (!gossip?.isCloneCheckPending) return undefined
+    await callDaemonApi(args, 'confirm-identity', { body: {} })
+    return gossip.reason ?? 'the clone check has not ended'
+  })
   const { gossip, state } = await callDaemonApi<StatusView>(args, 'status')
   const { clusterId } = gossip
   const self = parseSeed(gossip.listen ?? '')

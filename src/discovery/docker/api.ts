@@ -244,10 +244,33 @@ export async function reconnectStoppedContainers(
   const query = new URLSearchParams({ all: '1', filters: '{"status":["exited","created"]}' })
   const stopped = await getJson(engine, `/containers/json?${query}`, stoppedContainersSchema)
   for (const { Id } of stopped.filter(({ NetworkSettings }) => NetworkSettings?.Networks?.[name])) {
-    const found = await findJson(engine, `/containers/${Id}/json`, endpointSettingsSchema)
-    const body = { Container: Id, EndpointConfig: found?.NetworkSettings.Networks[name] }
-    if (found) (await send(engine, 'POST', `/networks/${name}/connect`, body)).resume()
+    const body = { Container: Id, EndpointConfig: await readEndpointSettings(engine, Id, name) }
+    if (body.EndpointConfig)
+      (await send(engine, 'POST', `/networks/${name}/connect`, body)).resume()
   }
+}
+
+/** Returns the `EndpointConfig` that would connect a container again, or undefined if it is gone. */
+export async function readEndpointSettings(
+  engine: EngineConnection,
+  container: string,
+  network: string,
+): Promise<object | undefined> {
+  const found = await findJson(engine, `/containers/${container}/json`, endpointSettingsSchema)
+  return found?.NetworkSettings.Networks[network]
+}
+
+/** Connects a container to a network or disconnects it. Returns false if either does not exist. */
+export async function changeEndpoint(
+  engine: EngineConnection,
+  action: 'connect' | 'disconnect',
+  { network, id, settings }: { network: string; id: string; settings?: unknown },
+): Promise<boolean> {
+  const body = { Container: id, EndpointConfig: settings }
+  const response = await send(engine, 'POST', `/networks/${network}/${action}`, body)
+  if (response.statusCode === 404) response.resume()
+  else await readBody(response)
+  return response.statusCode !== 404
 }
 
 /** Succeeds if the network is already gone. */

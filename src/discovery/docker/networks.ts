@@ -17,6 +17,7 @@ import {
   inspectNetwork,
   isEngineDown,
   listNetworks,
+  readEndpointSettings,
   readEngineFacts,
   reconnectStoppedContainers,
   removeNetwork,
@@ -128,6 +129,19 @@ function planNetwork(
 /** True if navstar has created the network. */
 export function isOwn({ Labels }: DockerNetwork): boolean {
   return Labels?.[OWNER_LABEL] === 'true'
+}
+
+/** Lists the running containers on navstar's networks, with the settings of each endpoint. */
+export async function listOwnEndpoints({ connection, networks }: EngineSnapshot) {
+  const endpoints = []
+  for (const { Id, Name: network } of networks.filter(isOwn)) {
+    const containers = (await inspectNetwork(connection, Id))?.Containers ?? {}
+    for (const [id, { Name }] of Object.entries(containers)) {
+      const settings = await readEndpointSettings(connection, id, network)
+      if (settings) endpoints.push({ network, id, name: Name ?? id, settings })
+    }
+  }
+  return endpoints
 }
 
 /** Returns the reason why a Docker network does not fit an overlay network, if it does not. */

@@ -83,6 +83,7 @@ export async function diagnoseSeed(
 export interface Admission extends Credentials {
   /** The address from which this host reached the issuer. */
   readonly localAddress: Ip | undefined
+  readonly issuerAddress: Ip | undefined
 }
 
 const REFUSALS = {
@@ -129,6 +130,7 @@ async function redeemAt(seed: HostPort, { clusterId, id, secret }: JoinToken): P
       throw new NavstarError(code, { attempt, cause })
     }
     const localAddress = parseIp(socket.localAddress ?? '')
+    const issuerAddress = parseIp(socket.remoteAddress ?? '')
     const channel = connect({
       ...TLS_OPTIONS,
       socket,
@@ -142,7 +144,7 @@ async function redeemAt(seed: HostPort, { clusterId, id, secret }: JoinToken): P
     })
     const credentials = parseJson(credentialsSchema, text)
     if (credentials === undefined) throw new Error('the connection broke during the transfer')
-    return { ...credentials, localAddress }
+    return { ...credentials, localAddress, issuerAddress }
   } finally {
     socket.destroy()
   }

@@ -45,6 +45,8 @@ export const credentialsSchema = v.object({
   revoked: v.array(v.string()),
   /** The options that are the same on every node, in their command-line form, by option name. */
   options: v.record(v.string(), v.string()),
+  /** The source address of the request. It is not one of the sender's own if that is behind NAT. */
+  seenAddress: v.optional(v.string()),
 })
 
 /** The secrets and settings that a new node needs. */

@@ -97,7 +97,7 @@ export class AdmissionServer {
       socket.write('ok\n', (error) => (error ? fail() : server.emit('connection', socket)))
     })
     channel.on('error', () => undefined)
-    channel.end(JSON.stringify(credentials)).resume()
+    channel.end(JSON.stringify({ ...credentials, seenAddress: socket.remoteAddress })).resume()
   }
 
   #logRefusal(address: string | undefined, cause: string): void {

@@ -47,6 +47,8 @@ export interface NodeIdentity {
    * after a disk was cloned. The check needs a reachable peer.
    */
   isCloneCheckPending: boolean
+  /** True if a clone check that reaches no peer counts as passed. */
+  isConfirmed?: boolean
   /** The address at which this host needs no further clone check. */
   checkedAddress: Ip | undefined
   /**
@@ -111,7 +113,7 @@ export async function loadIdentity(
 }
 
 const CLONE_CHECK_PENDING =
-  'waiting for a reachable peer to check whether this host is a clone of another node; the gossip port must be open for UDP'
+  'waiting for a reachable peer to check whether this host is a clone of another node; open the gossip port for UDP or, if all addresses have changed, run `navstar join` with a new token'
 
 /**
  * Checks for a clone again before the node first gossips. At startup, no peer may have been
@@ -133,7 +135,7 @@ export async function retryCloneCheck(
     const { kind } = await checkForClone(ctx, options, identity, address)
     const attempt = `join as ${identity.signer.node}`
     if (kind === 'clone') throw new NavstarError('NODE_CLONED', { attempt })
-    if (kind === 'unreachable') return false
+    if (kind === 'unreachable' && !identity.isConfirmed) return false
     identity.checkedAddress = address
   }
   if (identity.isCloneCheckPending) identity.note = undefined

@@ -33,6 +33,7 @@ import {
   computeTunnelMtu,
   ENCRYPTED_TABLE,
   ENCRYPTED_VXLAN,
+  LOCAL_ROUTING_TABLE,
   MAIN_ROUTING_TABLE,
   NODE_TABLE,
   PLAIN_VXLAN,
@@ -56,6 +57,7 @@ export interface TunnelConfig {
   readonly hasIpv6?: boolean
   /** The link that has the node's IP address. Undefined if no link has it, as behind some NATs. */
   readonly underlay: { readonly mtu: number } | undefined
+  readonly mayBeBehindNat?: boolean | undefined
   /** The smallest MTU on the way to the peers. The default is the MTU of `underlay`. */
   readonly pathMtu?: number | undefined
   readonly maxTunnelMtu?: number | undefined
@@ -129,8 +131,19 @@ export function buildLocalRoutes(node: TunnelConfig): readonly RoutingSpec[] {
     ...node.ownSubnets.flatMap((subnet) => gatewayAddresses(subnet, node)),
     ...[...node.networks.values()].flatMap((network) => networkEntries(network, node)),
     ...destinationRules(node),
+    ...translatedAddressRoutes(node),
     ...[...node.networks.values()].flatMap((network) => internalRules(network, node)),
   ].filter((entry) => isSupported(entry, node))
+}
+
+/**
+ * Makes the public address of a host behind 1:1 NAT local. Packets for it arrive untranslated from the
+ * tunnel and from this host's own clients. An address on a link would also be chosen as a source.
+ */
+function translatedAddressRoutes(node: TunnelConfig): readonly RoutingSpec[] {
+  if (!node.mayBeBehindNat || node.underlay !== undefined) return []
+  const destination = formatCidr(toHostPrefix(node.nodeIp))
+  return [{ kind: 'route', destination, table: LOCAL_ROUTING_TABLE }]
 }
 
 function isSupported(entry: RoutingSpec, { hasIpv6 = true }: TunnelConfig): boolean {

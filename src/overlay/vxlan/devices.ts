@@ -60,6 +60,8 @@ export const ENCRYPTED_TABLE = 43
 
 /** The kernel's main routing table (`RT_TABLE_MAIN`). */
 export const MAIN_ROUTING_TABLE = 254
+/** The table of the host's own addresses (`RT_TABLE_LOCAL`). */
+export const LOCAL_ROUTING_TABLE = 255
 
 /** The priority of the overlay's routing rules (`ip rule`), unless the host has earlier rules. */
 export const RULE_PRIORITY = 9999

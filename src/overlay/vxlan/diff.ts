@@ -17,6 +17,7 @@ import {
   ENCRYPTED_TABLE,
   ENCRYPTED_VXLAN,
   ETHERNET_MTU,
+  LOCAL_ROUTING_TABLE,
   MAIN_ROUTING_TABLE,
   NODE_TABLE,
   OVERLAY_PROTOCOL,
@@ -191,7 +192,6 @@ export interface RulePriorities {
   readonly internal: number | undefined
 }
 
-const LOCAL_ROUTING_TABLE = 255
 const DEFAULT_ROUTING_TABLE = 253
 
 /**
@@ -420,6 +420,7 @@ function isOurAddress(prefix: string, { known, indices }: ExpectedState): boolea
 }
 
 function isOurRoute(destination: string, { known }: ExpectedState): boolean {
+  if (known.has(`local ${destination} table ${LOCAL_ROUTING_TABLE}`)) return true
   const places = TABLES.map((table) => `${destination} table ${table}`)
   return places.some((place) => known.has(`route ${place}`) || known.has(`reject ${place}`))
 }

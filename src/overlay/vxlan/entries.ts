@@ -16,6 +16,7 @@ import type { Ip, IpFamily } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 import {
   ENCRYPTED_TABLE,
+  LOCAL_ROUTING_TABLE,
   MAIN_ROUTING_TABLE,
   OVERLAY_PROTOCOL,
   REJECT_METRIC,
@@ -46,13 +47,13 @@ export type RoutingSpec =
   /** An FDB entry that maps a VTEP's MAC to its node's underlay address. */
   | { readonly kind: 'forwarding'; readonly link: string; readonly mac: Mac; readonly nodeIp: Ip }
 
-/** A route through a tunnel, or an `unreachable` route. */
+/** A route through a tunnel, an `unreachable` route, or a `local` route. */
 export interface RouteSpec {
   readonly kind: 'route'
   /** The prefix in CIDR notation, e.g. `9.0.5.0/24`. */
   readonly destination: string
   readonly table: number
-  /** The next hop. Absent for an `unreachable` route. */
+  /** The next hop. Without one, the route is `local` in the local table, and otherwise `unreachable`. */
   readonly via?: { readonly gateway: Ip; readonly link: string }
 }
 
@@ -102,7 +103,8 @@ function toKeyAndValue(spec: RoutingSpec): readonly [key: string, state: string]
       return [`address ${spec.address} dev ${spec.link}`, `length ${spec.prefixLength}`]
     case 'route': {
       const { destination, table, via } = spec
-      if (via === undefined) return [`reject ${destination} table ${table}`, '']
+      const type = table === LOCAL_ROUTING_TABLE ? 'local' : 'reject'
+      if (via === undefined) return [`${type} ${destination} table ${table}`, '']
       return [
         words('route', destination, 'table', table),
         words('via', via.gateway, 'dev', via.link),
@@ -129,6 +131,9 @@ export type LinkIndexes = ReadonlyMap<string, number>
 
 const PERMANENT = 0x80
 const UNICAST = 1
+const LOCAL = 2
+const SCOPE_HOST = 254
+const LOOPBACK_INDEX = 1
 const UNREACHABLE = 7
 /** The metric that the kernel assigns to an IPv6 route without one. */
 const IPV6_METRIC = 1024
@@ -167,6 +172,8 @@ export function toNetlinkOperation(
 
 function toRoute({ destination, table, via }: RouteSpec, indices: LinkIndexes): Route | undefined {
   const common = { destination, table, protocol: OVERLAY_PROTOCOL, scope: 0 }
+  if (table === LOCAL_ROUTING_TABLE)
+    return { ...common, type: LOCAL, scope: SCOPE_HOST, linkIndex: LOOPBACK_INDEX }
   if (via === undefined) return { ...common, type: UNREACHABLE, priority: REJECT_METRIC }
   const linkIndex = indices.get(via.link)
   const { gateway } = via
@@ -185,7 +192,7 @@ function toRoute({ destination, table, via }: RouteSpec, indices: LinkIndexes): 
  */
 function metricOf(destination: string, table: number): number {
   if (destination.includes(':')) return IPV6_METRIC
-  if (table === MAIN_ROUTING_TABLE) return 0
+  if (table === MAIN_ROUTING_TABLE || table === LOCAL_ROUTING_TABLE) return 0
   const [, high = 0, low = 0] = /(\d+)\.(\d+)\/\d+$/.exec(destination) ?? []
   return 1 + Number(high) * 256 + Number(low)
 }
@@ -204,7 +211,12 @@ export function routeToEntry(route: Route, names: ReadonlyMap<number, string>): 
   const isReject = type === UNREACHABLE
   const usual = isReject ? REJECT_METRIC : metricOf(destination, table)
   const via = { gateway: (gateway ?? 'nothing') as Ip, link: names.get(linkIndex) ?? 'no link' }
-  const spec: RoutingSpec = { kind: 'route', destination, table, ...(isReject ? {} : { via }) }
+  const spec: RoutingSpec = {
+    kind: 'route',
+    destination,
+    table,
+    ...(!isReject && type !== LOCAL && { via }),
+  }
   const difference = priority === usual ? '' : ` metric ${priority}`
   return observedEntry(spec, { kind: 'deleteRoute', route }, difference)
 }

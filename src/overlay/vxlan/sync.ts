@@ -385,6 +385,7 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
       nodeIp,
       hasIpv6: kernelHasIpv6(),
       underlay,
+      mayBeBehindNat: this.#tables.mayBeBehindNat,
       devices,
       pathMtu,
       maxTunnelMtu: this.#tables.maxTunnelMtu?.(),
