@@ -33,6 +33,7 @@ const RELEASE_FILES = [
   'guest/migration',
   'guest/without-ipv6',
   'systemd/cluster/faults',
+  'systemd/cluster/membership',
   'systemd/cluster/upgrade',
   'systemd/package/power-loss',
 ].map((name) => `test/system/${name}.test.ts`)

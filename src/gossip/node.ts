@@ -447,6 +447,11 @@ export class GossipNode {
     return this.#identity.state.counters.seedAddress
   }
 
+  /** The address that this node had before its last move. Entries on this host may still name it. */
+  get formerAddress(): string | undefined {
+    return this.#identity.state.counters.formerAddress
+  }
+
   async #start(address: Ip): Promise<void> {
     const { clock, scope, log } = this.#ctx
     const options = this.#options

@@ -31,6 +31,7 @@ const CONTAINER_NAME = /\.containerip\./
 interface HostComponents {
   readonly gossip: {
     readonly clusterId: string | undefined
+    readonly formerAddress?: string | undefined
     readonly members: Table<NodeId, Member>
     readonly records: Table<GossipRecordId, ClusterRecord>
   }
@@ -133,7 +134,7 @@ export class PeerStateDetector {
     if (this.#host === undefined || this.#isForgotten) return []
     const { gossip, l4lb, dns } = this.#host
     if (gossip.records.snapshot.isComplete) return []
-    const known = new Set(this.#memberAddresses)
+    const known = new Set([...this.#memberAddresses, gossip.formerAddress])
     // A node's gossip address can differ from the address at which its tasks run.
     for (const { nodeIp, address } of l4lb.backends.snapshot.rows.values())
       known.add(nodeIp).add(address)

@@ -18,7 +18,7 @@ const [token, readToken] = ['the-token-for-writes', 'the-token-for-reads']
 const pem = selfSigned()
 const bearer = (text: string) => ({ authorization: `Bearer ${text}` })
 const basic = (text: string) => ({ authorization: `Basic ${btoa(`any:${text}`)}` })
-const leaving = (left: string) => ({ 'POST /v1/navstar/leave': () => ({ left }) })
+const moving = (location: string) => ({ 'POST /v1/navstar/store/move': () => ({ location }) })
 const tokenIn = (path: string) => readFileSync(path, 'utf8').trim()
 const configOf = (flags: Record<string, string>) => composeConfig({ environment: {}, flags })
 
@@ -96,14 +96,15 @@ describe('the API token', () => {
 })
 
 test('a command uses the socket only if it belongs to the addressed daemon, and otherwise the token', async () => {
-  const near = await startTestApi(leaving('near'))
-  const far = await startTestApi(leaving('far'), { socketPath: near.socketPath, token })
-  const leave = (address: string) => navstar('nodes', 'leave', '--yes', '--admin-listen', address)
-  expect((await leave(near.address)).stdout).toContain('near')
-  expect((await leave(far.address)).stderr).toContain('ADMIN_TOKEN_NEEDED')
+  const near = await startTestApi(moving('near'))
+  const far = await startTestApi(moving('far'), { socketPath: near.socketPath, token })
+  const move = (address: string) =>
+    navstar('cluster', 'store', 'move', 'host2', '--admin-listen', address)
+  expect((await move(near.address)).stdout).toContain('near')
+  expect((await move(far.address)).stderr).toContain('ADMIN_TOKEN_NEEDED')
   expect((await navstar('ui', '--admin-listen', far.address)).stdout).toBe(`http://${far.address}/`)
   vi.stubEnv('NAVSTAR_ADMIN_TOKEN', token)
-  expect((await leave(far.address)).stdout).toContain('far')
+  expect((await move(far.address)).stdout).toContain('far')
 })
 
 test('the TLS listener requires a certificate and its matching key', (ctx) => {

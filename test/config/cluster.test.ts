@@ -5,8 +5,10 @@ import {
   addOptionsToFile,
   assertCompatibleOptions,
   chooseBlock,
+  digestSharedOptions,
   divideBlock,
   formatOptions,
+  removeOptionsFromFile,
   selectSharedOptions,
 } from '../../src/config/cluster.ts'
 import { composeConfig } from '../../src/config/config.ts'
@@ -115,3 +117,44 @@ test.each(['internal', 'a.local', 'x.thisdcos.directory', 'a_b.example', 'a..b']
     expect(() => composeConfig(sourcesOf({ 'dns-domain': domain }))).toThrow('dns-domain')
   },
 )
+
+describe('the digests of the shared options', () => {
+  test.for([
+    ['dns-domain', 'a.internal', 'b.internal'],
+    ['dns-cname', 'a.thisdcos.directory=b.mesos', 'a.thisdcos.directory=c.mesos'],
+    ['vip-range', '10.1.0.0/16', '10.2.0.0/16'],
+    ['vip-allow', '10.1.0.0/16', '10.2.0.0/16'],
+    ['vtep-range', '10.1.0.0/20,fd01::/64', '10.2.0.0/20,fd01::/64'],
+    ['project-range', '10.8.0.0/13', '10.16.0.0/13'],
+    ['overlay-lease-hours', '1', '2'],
+    ['catalog-labels', 'traefik.', 'prometheus.'],
+  ] as const)('tell two values of %s apart', ([name, one, other]) => {
+    const [first, second] = [one, other].map((text) => digestSharedOptions({ [name]: text }))
+    expect(first).toMatch(new RegExp(`^${name}=[\\w-]{6}$`))
+    expect(first).not.toBe(second)
+  })
+
+  test('ignore spelling, order, defaults and the options that may differ', () => {
+    const mayDiffer = { 'gossip-seed': '10.0.0.1', 'overlay-store': 'zk://me:secret@a:2181/x' }
+    expect(
+      digestSharedOptions({
+        ...mayDiffer,
+        'vip-range': 'fd01:0::/64,10.1.0.0/16',
+        'dns-domain': 'Prod.Internal',
+        'overlay-lease-hours': '24',
+      }),
+    ).toBe(
+      digestSharedOptions({ 'dns-domain': 'prod.internal', 'vip-range': '10.1.0.0/16,fd01::/64' }),
+    )
+  })
+})
+
+test.for([
+  ['# mine\nzone: a # rack\n', { zone: 'a' }],
+  ['# mine\n', null],
+] as const)('removing added options from %j keeps the rest', async ([before, values]) => {
+  const joined = await addOptionsToFile(before, { 'cluster-id': 'blue', ip: '10.0.0.1' })
+  const left = await removeOptionsFromFile(joined, ['cluster-id', 'ip'])
+  expect(left.trim()).toBe(before.trim())
+  expect(parse(`${left}ip: 10.0.0.2\n`)).toEqual({ ...values, ip: '10.0.0.2' })
+})

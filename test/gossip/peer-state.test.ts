@@ -26,7 +26,7 @@ function examine(...backends: string[]) {
   expect(detector.exist()).toBe(true)
   detector.examineHost(ctx, host)
   const join = (address: string) => members.update([[address, { endpoint: { address } }]])
-  return { detector, join, members }
+  return { detector, join, members, host }
 }
 
 test('inherited entries count as unknown until their host has been a member', () => {
@@ -36,6 +36,13 @@ test('inherited entries count as unknown until their host has been a member', ()
   expect(detector.describe()).toContain('(backend 10.0.0.4)')
   join('10.0.0.4')
   members.update([['10.0.0.4', undefined]])
+  expect(detector.exist()).toBe(false)
+})
+
+test('entries with the former address of this host are not unknown', () => {
+  const { detector, host } = examine('10.0.0.3')
+  expect(detector.exist()).toBe(true)
+  Object.assign(host.gossip, { formerAddress: '10.0.0.3' })
   expect(detector.exist()).toBe(false)
 })
 

@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest'
 import { Table } from '../../src/base/table.ts'
+import type { Route } from '../../src/kernel/routes.ts'
 import { type Cidr, parseCidr, type RangeInUse } from '../../src/model/cidr.ts'
 import type { Ipv4, Ipv6 } from '../../src/model/ip.ts'
 import type { Vtep } from '../../src/model/network.ts'
@@ -7,11 +8,13 @@ import type { NodeId } from '../../src/model/node.ts'
 import { OVERLAY_DEFAULTS } from '../../src/overlay/config.ts'
 import type { HostConstraints } from '../../src/overlay/context.ts'
 import type { OverlayPeer } from '../../src/overlay/peers/peer.ts'
+import { buildLocalRoutes } from '../../src/overlay/vxlan/desired-state.ts'
 import {
   chooseRulePriorities,
   formatTunnelChange,
   type VxlanKernelApi,
 } from '../../src/overlay/vxlan/diff.ts'
+import { routeToEntry, specToEntry, toNetlinkOperation } from '../../src/overlay/vxlan/entries.ts'
 import { VxlanSync } from '../../src/overlay/vxlan/sync.ts'
 import { FakeRouteTables } from '../../testbed/fakes/routes.ts'
 import { DCOS, nodeIdOf, peerOf, tableOfBlocks, tableOfNetworks } from './cluster.ts'
@@ -74,6 +77,19 @@ test('routes containers to a node IP through the tunnel, unless that address is 
   expect(changes).toContain(`route ${verified.nodeIp}/32`)
   expect(changes).toContain('route 9.0.3.0/24')
   expect(changes).not.toContain(`route ${unverified.nodeIp}/32`)
+})
+
+test('makes the node IP local only if it is behind NAT, and recognizes that route', () => {
+  const vtep = peerOf(1)
+  const node = { networks: new Map(), ownSubnets: [], devices: [], ranges: OVERLAY_DEFAULTS }
+  const build = (mayBeBehindNat: boolean, underlay?: { mtu: number }) =>
+    buildLocalRoutes({ ...node, vtep, nodeIp: vtep.nodeIp, mayBeBehindNat, underlay })
+  expect([...build(false), ...build(true, { mtu: 1500 })]).toEqual([])
+  const [spec = expect.fail()] = build(true)
+  const { route } = toNetlinkOperation(spec, new Map(), 'add') as { route: Route }
+  expect(route).toMatchObject({ destination: `${vtep.nodeIp}/32`, table: 255, type: 2 })
+  const { key, value } = specToEntry(spec)
+  expect(routeToEntry(route, new Map())).toMatchObject({ key, value })
 })
 
 test.each([

@@ -1,4 +1,4 @@
-/** Tests `navstar nodes list` and `navstar nodes leave` together with the API routes that they call. */
+/** Tests `navstar nodes list` and `navstar nodes forget` together with the API routes that they call. */
 
 import { describe, expect, test } from 'vitest'
 import { describeGossip, nodeRoutes } from '../../../src/api/routes/nodes.ts'
@@ -46,6 +46,7 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
     self: SELF,
     clusterId: 'blue',
     note: undefined,
+    formerAddress: undefined,
     joinBlocker: undefined,
     isCloneCheckPending: false,
     whenJoinSettled: Promise.resolve(),
@@ -67,6 +68,7 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
     forget: () => {
       throw new Error('asked')
     },
+    confirmIdentity: () => undefined,
     leave: async () => undefined,
     ...given,
   }
@@ -156,14 +158,12 @@ test('the status counts members by state, and those with missing records', () =>
 
 test('a node leaves on request, unless it is standalone', async () => {
   let count = 0
-  const leave = async () => void count++
-  const { stdout } = await run(gossipOf([], { leave }), 'nodes', 'leave', '--yes')
-  expect({ stdout, count }).toEqual({
-    stdout: `node ${SELF} has left; stop the daemon now`,
-    count: 1,
-  })
-  const alone = await run(gossipOf([], { leave, clusterId: undefined }), 'nodes', 'leave', '--yes')
-  expect(alone).toMatchObject({ status: 1, stderr: expect.stringContaining('is standalone') })
+  const leave = async (given: Partial<Gossip>) => {
+    const routes = nodeRoutes(gossipOf([], { leave: async () => void count++, ...given }))
+    return routes['POST /v1/navstar/leave']?.(new URLSearchParams(), {})
+  }
+  expect(await leave({})).toEqual({ left: SELF })
+  await expect(leave({ clusterId: undefined })).rejects.toThrow('is standalone')
   expect(count).toBe(1)
 })
 
@@ -208,7 +208,7 @@ describe('nodes forget', () => {
     ['an ambiguous address', 'fd00::1', 'may mean bbbbbbbb at fd00::1, cccccccc'],
     ['an unknown prefix', 'f', 'GOSSIP_MEMBER_UNKNOWN: '],
     ['an unknown id', 'f'.repeat(32), 'GOSSIP_MEMBER_UNKNOWN: '],
-    ['the id of a live member', SELF, 'and then run `navstar nodes leave --yes` there'],
+    ['the id of a live member', SELF, 'and then run `navstar leave` there'],
   ])('rejects %s', async (_name, node, text) => {
     const answer = await run(gossip, 'nodes', 'forget', node)
     expect(answer).toMatchObject({ status: 1, stderr: expect.stringContaining(text) })

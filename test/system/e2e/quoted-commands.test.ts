@@ -214,7 +214,7 @@ test.for([
   'setup',
   'host reset',
   'host resolver install',
-  'nodes leave',
+  'leave --announce-only',
   'nodes drain NODE',
   'services drain BACKEND',
   'networks remove NETWORK',

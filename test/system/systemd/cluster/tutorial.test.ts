@@ -353,20 +353,16 @@ test('a reload without the key file fails, and the daemon keeps running', async 
   await host.sh('mv /root/keys.json /etc/navstar; systemctl reload navstar')
 })
 
-test('the node with the allocation store warns before it leaves', async () => {
-  expect((await lan.host(1).try('navstar nodes leave')).output).toContain(
-    'navstar cluster store move',
-  )
-  expect((await lan.host(2).try('navstar nodes leave')).output).not.toContain(
-    'navstar cluster store move',
-  )
+test('only the node with the allocation store plans to move it before it leaves', async () => {
+  expect((await lan.host(1).try('navstar leave')).output).toContain('move the allocation store')
+  expect((await lan.host(2).try('navstar leave')).output).not.toContain('move the allocation store')
 })
 
 test(
   'a host that was moved out of its cluster can create another',
   async () => {
     const host = lan.host(4)
-    for (const { command } of await readSteps('guides/cluster.md')) await host.sh(command)
+    expect(await host.sh('navstar leave --yes')).toMatch(/^open connections: 0$.*^Left /ms)
     const refusals = [
       ['--dns-domain Corp.Example', 'names in corp.example would stop resolving'],
       ['--dns-domain shop.example', 'names in shop.example would stop resolving'],
