@@ -29,7 +29,7 @@ import {
   redeemJoinToken,
 } from '../../gossip/gossip.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
-import { type Ip, parseIp } from '../../model/ip.ts'
+import { parseIp } from '../../model/ip.ts'
 import { type CliCommand, callDaemonApi, type ParsedArgs, requireRoot } from '../command.ts'
 import {
   ENROLL_FLAGS,
@@ -80,7 +80,7 @@ async function run(args: ParsedArgs): Promise<number> {
     const cause = `it is a member of ${host.clusterId}`
     throw new NavstarError('JOIN_ALREADY_MEMBER', { attempt: `join ${token.clusterId}`, cause })
   }
-  const peers = await listLivePeers(host)
+  const peers = host.status?.gossip.listen ? await listLivePeers(host.args) : []
   const admission = await redeemJoinToken(token).catch(async (error: unknown) => {
     if (!(error instanceof NavstarError)) throw error
     if (peers.length > 0) return void console.log(`The token was not used: ${error.message}`)
@@ -89,7 +89,8 @@ async function run(args: ParsedArgs): Promise<number> {
     throw error
   })
   // A member that reaches the issuer, or any peer if it has no use for the token, keeps its options.
-  const isConnected = !admission || peers.some((peer) => peer === admission.issuerAddress)
+  const reached = peers.length > 0 ? [...peers, admission?.localAddress] : []
+  const isConnected = !admission || reached.includes(admission.issuerAddress)
   if (isConnected) console.log(`This host is already a member of ${token.clusterId}.`)
   const { ip } = args.values
   const seenAddress = parseIp(admission?.seenAddress ?? '')
@@ -129,9 +130,8 @@ async function readTokenText({ operands: [operand], values }: ParsedArgs): Promi
   })
 }
 
-/** Returns the addresses of the peers that answer the daemon. There are none outside a cluster. */
-async function listLivePeers({ args, status }: HostState): Promise<readonly (Ip | undefined)[]> {
-  if (status?.gossip.listen === undefined) return []
+/** Returns the addresses of the peers that answer the daemon. */
+async function listLivePeers(args: ParsedArgs): Promise<readonly (string | undefined)[]> {
   const { nodes } = await callDaemonApi<MembersView>(args, 'nodes')
   const alive = nodes.filter(({ isSelf, state }) => !isSelf && state === 'alive')
   return alive.map(({ address }) => parseEndpoint(address)?.address)
@@ -242,7 +242,10 @@ function awaitTunnel({ args, config }: HostState, hint?: string): Promise<void> 
     TUNNEL_TIMEOUT_MS,
     async () => {
       const [network] = await readNetworks(args)
-      const peers = network?.nodes.filter(({ isSelf }) => !isSelf).slice(0, MAX_PROBED_PEERS) ?? []
+      const live = await listLivePeers(args)
+      const others = network?.nodes.filter(({ isSelf }) => !isSelf) ?? []
+      const rank = ({ address }: (typeof others)[number]) => Number(!live.includes(address))
+      const peers = others.sort((a, b) => rank(a) - rank(b)).slice(0, MAX_PROBED_PEERS)
       const { port } = config.gossip.listen
       const outcomes = await Promise.all(
         peers.map(({ vtep: address = '' }) => probeTcpPort({ address, port }, PROBE_TIMEOUT_MS)),
