@@ -5,12 +5,12 @@ const NEW_TOKEN_HINT =
   'Run `navstar cluster tokens create` on any member to get a new join command.'
 
 export const NAT_HINT =
-  'If the NAT passes no inbound connections, as on a home router, connect the hosts with a VPN such as Tailscale: /opt/navstar/current/docs/guides/membership.md#hosts-behind-a-home-router'
+  'If the NAT passes no inbound connections, as on a home router, connect the hosts with a VPN such as Tailscale; see /opt/navstar/current/docs/guides/membership.md.'
 
 export const JOIN_ERRORS = {
   JOIN_ALREADY_MEMBER: {
     summary: 'This host belongs to another cluster',
-    hint: 'Nothing was changed. To take the host out of that cluster first, run: navstar leave',
+    hint: 'Nothing was changed. To take the host out of that cluster first, run `navstar leave`.',
   },
   JOIN_BEHIND_NAT: {
     summary: 'This host is behind NAT, so other hosts cannot connect to its address',
@@ -51,7 +51,7 @@ export const JOIN_ERRORS = {
   },
   LEAVE_REFUSED: {
     summary: 'The host cannot leave its cluster in good order',
-    hint: 'Nothing was changed. Remove the cause, or leave regardless with: navstar leave --force',
+    hint: 'Nothing was changed. Remove the cause, or leave regardless with `navstar leave --force`.',
   },
   MIGRATION_INCOMPLETE: {
     summary: 'A step of the migration from dcos-net is not complete',
