@@ -91,7 +91,7 @@ export const GENERAL_OPTIONS: SectionOptions<GeneralOptions> = {
   nodeIp: {
     name: 'ip',
     placeholder: 'ADDRESS',
-    help: 'The address at which peers reach this node; default: its Mesos agent’s, or its source address to a seed',
+    help: 'The address that peers connect to; default: its Mesos agent’s, or its source address to a seed',
     example: '10.0.0.7',
     parse: (text) => parseIp(text) ?? rejectValue('expected an IP address'),
   },

@@ -86,6 +86,14 @@ test('init --ip moves the node to another link, on which a host with a /32 and a
   expect(await soon(2, 'curl -sSm2 web1.navstar.internal')).toContain('web1')
 })
 
+test('join on a member succeeds with a revoked token, and changes no file', async () => {
+  const { id, token } = JSON.parse(await lan.host(1).sh('navstar cluster tokens create --json'))
+  await lan.host(1).sh(`navstar cluster tokens revoke ${id}`)
+  const before = await lan.host(2).sh('sha256sum /etc/navstar/*')
+  expect(await lan.host(2).sh(`navstar join ${token}`)).toMatch(/revoked.*already a member/s)
+  expect(await lan.host(2).sh('sha256sum /etc/navstar/*')).toBe(before)
+})
+
 test('a host reaches a backend with a published port despite the anti-spoofing rule of a VPN', async () => {
   const rule = 'INPUT -s 10.99.1.0/24 ! -i eth1 -j DROP'
   await lan.host(1).sh(`iptables -I ${rule}`)
