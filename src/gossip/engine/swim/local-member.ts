@@ -161,8 +161,10 @@ export class StatusExchange {
       step.emit({ kind: 'cloned', endpoint: from.endpoint })
       return
     }
+    // A socket on the wildcard address sends from several addresses, but under one temporary id.
     const isHere = (candidate?: CloneCandidate) =>
-      candidate && isSameEndpoint(candidate.from.endpoint, from.endpoint)
+      candidate &&
+      (candidate.from.node === from.node || isSameEndpoint(candidate.from.endpoint, from.endpoint))
     const [last, earlier] = this.#candidates.filter((candidate) => {
       return candidate.node === node && step.nowMs - candidate.atMs <= CLONE_WINDOW_MS
     })

@@ -37,6 +37,11 @@ describe('a host that sends a clone query', () => {
     opened.harness.pass(6000)
     expect(ask(opened, 'one, at a new address', 71)).toEqual([])
   })
+
+  test('is not notified if one check sends from two addresses', () => {
+    const opened = open()
+    for (const number of [70, 71, 70, 71]) expect(ask(opened, 'one', number)).toEqual([])
+  })
 })
 
 describe('a member request', () => {
