@@ -35,6 +35,7 @@ const RELEASE_FILES = [
   'guest/without-ipv6',
   'systemd/cluster/encryption',
   'systemd/cluster/faults',
+  'systemd/cluster/membership',
   'systemd/cluster/upgrade',
   'systemd/package/power-loss',
 ].map((name) => `test/system/${name}.test.ts`)

@@ -267,9 +267,10 @@ export class GossipNode {
     })
   }
 
-  /** Returns the bound endpoint, or undefined before binding and on a standalone node. */
+  /** Returns the endpoint that peers use, or undefined before binding and on a standalone node. */
   endpoint(): Endpoint | undefined {
-    return this.#running?.transport?.endpoint
+    const { address, transport } = this.#running ?? {}
+    return address && transport && { address, port: transport.endpoint.port }
   }
 
   /** True if all other members are suspect or dead, which means that this node is partitioned. */
@@ -433,6 +434,11 @@ export class GossipNode {
     )
   }
 
+  /** Accepts an operator's statement that this host is no clone, in place of a peer's answer. */
+  confirmIdentity(): void {
+    this.#identity.isConfirmed = true
+  }
+
   /** Binds gossip to this address, or rebinds it. @throws NavstarError `GOSSIP_BIND_FAILED` */
   async listen(address: Ip): Promise<void> {
     const running = this.#running
@@ -469,6 +475,11 @@ export class GossipNode {
   /** The address by which the seeds name this node, even if the node has moved since. */
   get seedAddress(): string | undefined {
     return this.#identity.state.counters.seedAddress
+  }
+
+  /** The address that this node had before its last move. Entries on this host may still name it. */
+  get formerAddress(): string | undefined {
+    return this.#identity.state.counters.formerAddress
   }
 
   async #start(address: Ip): Promise<void> {

@@ -78,7 +78,7 @@ export type { PacketQuery, PacketVerdict } from './policy/explain.ts'
 export type { MoveResult, StoreStatus } from './store/cluster-store.ts'
 export { findFastPathObstacle, findFastPathPins, findWireguard, removeFastPath }
 
-interface NodeDependencies extends Pick<OverlayTables, 'nodeIp' | 'host'> {
+interface NodeDependencies extends Pick<OverlayTables, 'nodeIp' | 'mayBeBehindNat' | 'host'> {
   readonly gossip: PeerGossip &
     StoreGossip & {
       /** The cluster keys, by key id. */
@@ -116,8 +116,6 @@ interface OverlayDependencies
   readonly listenAddresses: readonly Cidr[]
   /** The load balancer's options that also apply to the fast path. */
   readonly bpf: Omit<FastPathOptions, 'mode'>
-  /** True if the node's IP may be on none of the host's links. */
-  readonly mayBeBehindNat?: boolean
 }
 
 /**
@@ -285,6 +283,7 @@ export async function startOverlay(
       vteps,
       peers: peers.peers,
       nodeIp,
+      mayBeBehindNat,
       host: constraints,
     },
   )

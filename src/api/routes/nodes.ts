@@ -70,12 +70,12 @@ export interface GossipView {
   readonly self: string
   readonly clusterId?: string
   readonly keyId?: string | undefined
-  /**
-   * The address and port on which this node listens for gossip. Absent until the socket is bound.
-   */
+  /** The address and port at which peers reach this node. Absent until the socket is bound. */
   readonly listen?: string
   readonly isIsolated: boolean
   readonly isComplete: boolean
+  /** Set while the node has a new address, and waits for a peer to rule out that it is a clone. */
+  readonly isCloneCheckPending?: true
   /**
    * A diagnostic message for the operator, for example that another host uses this node's identity.
    */
@@ -93,6 +93,10 @@ export function nodeRoutes(gossip: Gossip): ApiRoutes {
     'POST /v1/navstar/leave': () => leave(gossip),
     '/v1/navstar/keys': (): KeysView => ({ keyId: keyIdOf(gossip), ...gossip.lastRotation }),
     'POST /v1/navstar/keys/rotate': (_query, body) => rotateKey(gossip, body),
+    'POST /v1/navstar/confirm-identity': () => {
+      gossip.confirmIdentity()
+      return { self: gossip.self }
+    },
     'POST /v1/navstar/nodes/forget-unknown': () => forgetUnknownPeers(gossip),
     'POST /v1/navstar/nodes/forget': (_query, body) => forget(gossip, body),
   }
@@ -110,6 +114,7 @@ export function describeGossip(gossip: Gossip): GossipView {
     keyId: keyIdOf(gossip),
     ...(listen !== undefined && { listen: formatEndpoint(listen) }),
     ...(note !== undefined && { reason: note }),
+    ...(gossip.isCloneCheckPending && { isCloneCheckPending: true }),
     isIsolated: gossip.isIsolated(),
     isComplete: records.snapshot.isComplete,
     members,

@@ -24,7 +24,7 @@ import { type Ip, isIpv4, parseIp } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 import { addDetectedIp, type CliCommand, type ParsedArgs, requireRoot } from '../command.ts'
 import { awaitEncryption, chooseEncryption } from '../encryption.ts'
-import { ENROLL_FLAGS, enroll, type HostState, readHostState } from '../enroll.ts'
+import { ENROLL_FLAGS, enroll, type HostState, readHostState, readStatus } from '../enroll.ts'
 import { describeJoinCommand, issueToken, parseTokenFlags, TOKEN_FLAGS } from './tokens.ts'
 
 const DEFAULT_DOMAIN = 'navstar.internal'
@@ -82,7 +82,15 @@ async function run(args: ParsedArgs): Promise<number> {
       ? { 'cluster-id': clusterId ?? '', ...(ip && { ip }) }
       : await chooseOptions(host, args, { ...node, range, seeds })
   const encrypt = await chooseEncryption(host, node?.address ?? host.config.nodeIp, args)
-  const exitCode = await enroll(host, { options: { ...options, ...encrypt } }, args)
+  const exitCode = await enroll(host, { options: { ...options, ...encrypt } }, args).catch(
+    async (error: unknown) => {
+      // A member is not ready while it has lost its peers, and they may need a token to find it.
+      const { gossip } = (await readStatus(host.args)) ?? {}
+      if (gossip?.isIsolated || gossip?.isCloneCheckPending)
+        console.log(describeJoinCommand(await issueToken(host.args, request), request))
+      throw error
+    },
+  )
   if (exitCode === undefined) return 0
   if ('encrypt' in encrypt) await awaitEncryption(host.args)
   const token = await issueToken(host.args, request)

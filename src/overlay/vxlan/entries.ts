@@ -14,7 +14,13 @@ import type {
 } from '../../kernel/routes.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
-import { NODE_TABLE, OVERLAY_PROTOCOL, REJECT_METRIC, RULE_PRIORITY } from './devices.ts'
+import {
+  LOCAL_ROUTING_TABLE,
+  NODE_TABLE,
+  OVERLAY_PROTOCOL,
+  REJECT_METRIC,
+  RULE_PRIORITY,
+} from './devices.ts'
 
 /** Describes one address, route, routing rule, neighbour or FDB entry. */
 export type RoutingSpec =
@@ -31,13 +37,13 @@ export type RoutingSpec =
   /** An FDB entry that maps a VTEP's MAC to its node's underlay address. */
   | { readonly kind: 'forwarding'; readonly link: string; readonly mac: Mac; readonly nodeIp: Ip }
 
-/** A route through a tunnel, or an `unreachable` route. */
+/** A route through a tunnel, an `unreachable` route, or a `local` route. */
 export interface RouteSpec {
   readonly kind: 'route'
   /** The prefix in CIDR notation, e.g. `9.0.5.0/24`. */
   readonly destination: string
   readonly table: number
-  /** The next hop. Absent for an `unreachable` route. */
+  /** The next hop. Without one, the route is `local` in the local table, and otherwise `unreachable`. */
   readonly via?: { readonly gateway?: Ip; readonly link: string; readonly source?: Ip }
 }
 
@@ -81,23 +87,26 @@ function words(...parts: readonly (string | number)[]): string {
   return parts.join(' ')
 }
 
+function describeRoute({ destination, table, via }: RouteSpec): readonly [string, string] {
+  const type = table === LOCAL_ROUTING_TABLE ? 'local' : 'reject'
+  if (via === undefined) return [`${type} ${destination} table ${table}`, '']
+  return [
+    words('route', destination, 'table', table),
+    words(
+      ...(via.gateway ? ['via', via.gateway] : []),
+      'dev',
+      via.link,
+      ...(via.source ? ['src', via.source] : []),
+    ),
+  ]
+}
+
 function toKeyAndValue(spec: RoutingSpec): readonly [key: string, state: string] {
   switch (spec.kind) {
     case 'address':
       return [`address ${spec.address} dev ${spec.link}`, `length ${spec.prefixLength}`]
-    case 'route': {
-      const { destination, table, via } = spec
-      if (via === undefined) return [`reject ${destination} table ${table}`, '']
-      return [
-        words('route', destination, 'table', table),
-        words(
-          ...(via.gateway ? ['via', via.gateway] : []),
-          'dev',
-          via.link,
-          ...(via.source ? ['src', via.source] : []),
-        ),
-      ]
-    }
+    case 'route':
+      return describeRoute(spec)
     case 'rule': {
       const { source, destination, mark, inputLink, udpPort, table, priority } = spec
       const selectors = [
@@ -125,6 +134,9 @@ export type LinkIndexes = ReadonlyMap<string, number>
 
 const PERMANENT = 0x80
 const UNICAST = 1
+const LOCAL = 2
+const SCOPE_HOST = 254
+const LOOPBACK_INDEX = 1
 const UNREACHABLE = 7
 /** The metric that the kernel assigns to an IPv6 route without one. */
 const IPV6_METRIC = 1024
@@ -163,6 +175,8 @@ export function toNetlinkOperation(
 
 function toRoute({ destination, table, via }: RouteSpec, indices: LinkIndexes): Route | undefined {
   const common = { destination, table, protocol: OVERLAY_PROTOCOL, scope: 0 }
+  if (table === LOCAL_ROUTING_TABLE)
+    return { ...common, type: LOCAL, scope: SCOPE_HOST, linkIndex: LOOPBACK_INDEX }
   if (via === undefined) return { ...common, type: UNREACHABLE, priority: REJECT_METRIC }
   const linkIndex = indices.get(via.link)
   const { gateway, source } = via
@@ -211,7 +225,12 @@ export function routeToEntry(route: Route, names: ReadonlyMap<number, string>): 
     ...(gateway && { gateway: gateway as Ip }),
     ...(preferredSource && { source: preferredSource as Ip }),
   }
-  const spec: RoutingSpec = { kind: 'route', destination, table, ...(isReject ? {} : { via }) }
+  const spec: RoutingSpec = {
+    kind: 'route',
+    destination,
+    table,
+    ...(!isReject && type !== LOCAL && { via }),
+  }
   const difference = priority === usual ? '' : ` metric ${priority}`
   return observedEntry(spec, { kind: 'deleteRoute', route }, difference)
 }

@@ -393,6 +393,7 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
       underlay,
       stage,
       isWireguardUp: isWireguardUp(observation),
+      mayBeBehindNat: this.#tables.mayBeBehindNat,
       pathMtu,
       maxTunnelMtu: this.#tables.maxTunnelMtu?.(),
       rulePriorities,
