@@ -36,6 +36,7 @@ const RELEASE_FILES = [
   'systemd/cluster/encryption',
   'systemd/cluster/faults',
   'systemd/cluster/membership',
+  'systemd/cluster/removal',
   'systemd/cluster/upgrade',
   'systemd/package/power-loss',
 ].map((name) => `test/system/${name}.test.ts`)

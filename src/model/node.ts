@@ -128,8 +128,6 @@ export function parseZone(text: string): LocalityZone | undefined {
 export interface SubkeyDeriver {
   /** The key's id, 8 hex digits, as `navstar cluster keys list` lists it. */
   readonly id: string
-  /** True for the one cluster key with which this node encrypts outgoing gossip. */
-  readonly isUsed: boolean
   /**
    * Derives a key with HKDF-SHA-256. All nodes that have this cluster key get the same result for
    * the same `context`.

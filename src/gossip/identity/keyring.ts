@@ -262,7 +262,6 @@ export class KeyRing {
 export function createDeriver({ id, secret }: ClusterKey): SubkeyDeriver {
   return {
     id,
-    isUsed: true,
     derive: ({ purpose, salt, lengthBytes }) =>
       new Uint8Array(hkdfSync('sha256', secret, salt, `navstar secret ${purpose}`, lengthBytes)),
   }

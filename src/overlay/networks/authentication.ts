@@ -1,7 +1,7 @@
 /**
  * Authenticates the network catalog with the cluster key, so that write access to the store is not
- * enough to change a network. The catalog carries one HMAC-SHA-256 tag per cluster key. A node uses
- * a catalog if one tag is valid, or if the catalog equals the node's own copy.
+ * enough to change a network. The catalog carries HMAC-SHA-256 tags by key id. A node uses
+ * a catalog if the tag of its key is valid, or if the catalog equals the node's own copy.
  *
  * A catalog without a valid tag is adopted only by a cluster in which no node has a copy. In all
  * other cases the nodes ignore it and write their own copy back
@@ -16,7 +16,7 @@ import type { Catalog } from './registry.ts'
 
 /** The cluster keys, and the facts from gossip that decide on a catalog without a valid tag. */
 export interface CatalogTrust {
-  /** The cluster keys by id. A standalone node has none, and trusts its store. */
+  /** The cluster key by its id. A standalone node has none, and trusts its store. */
   readonly secrets: Table<string, SubkeyDeriver>
   /** The tags depend on the cluster id, because several clusters may share a key. */
   readonly clusterId: string | undefined
@@ -75,13 +75,13 @@ export class CatalogAuthenticator {
   }
 
   /**
-   * Returns the catalog with a tag for each cluster key, or the same object if the key in use has a
-   * valid tag. Tags of other keys are kept, so that nodes with different key files do not keep
+   * Returns the catalog with a tag for the cluster key, or the same object if it has a
+   * valid one. Tags of other keys are kept, so that nodes with different keys do not keep
    * rewriting the catalog.
    */
   withTags(catalog: Catalog): Catalog {
     const keys = this.#keys
-    if (keys.every((key) => !key.isUsed || this.#hasValidTag(catalog, key))) return catalog
+    if (keys.every((key) => this.#hasValidTag(catalog, key))) return catalog
     const foreignTags = Object.entries(catalog.tags).filter(
       ([id, tag]) => !keys.some((key) => key.id === id) && /^[0-9a-f]{8}$/.test(id) && isTag(tag),
     )

@@ -4,6 +4,7 @@
  */
 import { afterAll, beforeEach, expect, test, vi } from 'vitest'
 import { Lan } from '../../../../testbed/lan/lan.ts'
+import { installWireguardGo } from '../../../../testbed/lan/wireguard.ts'
 import { requireFeature } from '../../../feature.ts'
 
 vi.setConfig({ testTimeout: 300_000, hookTimeout: 300_000 })
@@ -64,12 +65,6 @@ test('join on a member changes nothing, whatever the state of the token', async 
   const unreachable = await createToken(1, '--seed 10.99.0.1:9')
   expect(await sh(2, `navstar join ${unreachable}`)).toContain('already a member')
   expect(await readFingerprint(2)).toBe(before)
-})
-
-test('join on a member stores the keys that it lacks', async () => {
-  await sh(1, 'navstar cluster keys add')
-  await sh(2, `navstar join ${await createToken(1)}`)
-  expect(await sh(2, 'cat /etc/navstar/keys.json')).toBe(await sh(1, 'cat /etc/navstar/keys.json'))
 })
 
 test('an option that differs on one host is reported by the others, until it is corrected', async () => {
@@ -201,6 +196,14 @@ test('hosts behind 1:1 NAT reach containers, host ports and the store', async ()
   expect(await sh(1, 'journalctl -b -u navstar')).not.toMatch(/tunnels were changed/)
 })
 
+test('hosts behind 1:1 NAT encrypt their traffic', async () => {
+  await installWireguardGo(lan)
+  await sh(1, 'navstar init --encrypt')
+  for (const prefix of ['web', 'mapped', 'bare']) await expectConnected([1, 2], prefix)
+  for (const host of [1, 2])
+    await soon(host, 'navstar status && navstar status | grep "encrypted by"')
+})
+
 test('a host behind a home router is told about NAT and the guide', async () => {
   const [token, before] = [await createToken(1), await readFingerprint(3)]
   await expectFailure(3, `navstar join ${token}`, /NAT.*VPN.*membership\.md/s)
@@ -211,6 +214,7 @@ test('a host behind a home router is told about NAT and the guide', async () => 
 test('that host joins over a link with the addresses, routes, MTU and firewall rule of Tailscale', async () => {
   for (const host of [3, 1, 2]) await sh(host, 'navstar leave --yes --force --timeout 0')
   expect(await sh(1, 'ip route show table local')).not.toContain('192.0.2.1')
+  expect(await sh(1, 'ip link; nft list tables')).not.toMatch(/navstar-wg|encryption/)
   await lan.addLink({ mtu: 1280 })
   await onEach(ALL, (host) =>
     sh(
