@@ -7,6 +7,7 @@
 import * as v from 'valibot'
 import { Wakeup, withDeadline } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
+import { NavstarError } from '../base/errors.ts'
 import { parsedString } from '../base/schema.ts'
 import type { Table } from '../base/table.ts'
 import type { Endpoint } from '../model/endpoint.ts'
@@ -66,7 +67,7 @@ const offerSchema = v.object({ file: parsedString(parseKeyFile) })
 
 /** The members that have not confirmed that they saved a new key. */
 export interface Unconfirmed {
-  /** Those whose daemon does not answer. They fetch the key when they return. */
+  /** Those whose host is down. They fetch the key when they return. */
   readonly offline: readonly NodeId[]
   readonly failed: readonly NodeId[]
 }
@@ -122,29 +123,31 @@ export class KeyRotation {
     )
     const file = keys.next({ ...rotation, members: kept })
     const own = this.#onOffer(file, { node: tls.node, address: this.#address })
-    if (own === undefined) return { offline: [], failed: [tls.node] }
+    if (own === undefined) {
+      const cause = 'this node is not among the members'
+      throw new NavstarError('NOT_READY', { attempt: 'replace the cluster key', cause })
+    }
     // A hostile member can make another look suspect, so the state only decides the order.
     const others = this.#sample(kept, kept.length).filter((node) => node !== tls.node)
     others.sort((a, b) => Number(isAlive(b)) - Number(isAlive(a)))
     const asked = others.slice(0, MAX_OFFERS)
+    keys.stage(file)
     const offer = { kind: 'offer-key', file: formatKeyFile(file) }
-    const acks = await Promise.all(
-      asked.map((node) => this.#repeat(() => node, offer, OFFER_TIMEOUT_MS)),
-    )
+    await Promise.all(asked.map((node) => this.#repeat(() => node, offer, OFFER_TIMEOUT_MS)))
     own.switchNow()
-    const outcomes = await Promise.all(
-      asked.map((node, at) => this.#confirm(node, acks[at] === true)),
-    )
-    return {
-      offline: [
-        ...asked.filter((_, at) => outcomes[at] === 'offline'),
-        ...others.slice(MAX_OFFERS).filter((node) => !isAlive(node)),
-      ],
-      failed: [
-        ...asked.filter((_, at) => outcomes[at] === 'failed'),
-        ...(keys.isSaved ? [] : [tls.node]),
-      ],
+    // Only a host that answers no probe counts as offline, because an attacker can block or forge the rest.
+    const isDead = (node: NodeId) => members.snapshot.rows.get(node)?.state === 'dead'
+    const confirmed = new Set([
+      ...others.slice(MAX_OFFERS).filter(isAlive),
+      ...(keys.isSaved ? [tls.node] : []),
+    ])
+    const confirm = async (node: NodeId): Promise<void> => {
+      if (await this.#repeat(() => node, { kind: 'confirm-key' }, CONFIRMATION_TIMEOUT_MS))
+        confirmed.add(node)
     }
+    await Promise.all(asked.filter((node) => !isDead(node)).map(confirm))
+    const rest = rotation.members.filter((node) => !confirmed.has(node))
+    return { offline: rest.filter(isDead), failed: rest.filter((node) => !isDead(node)) }
   }
 
   /** Handles a packet under an unknown key: switches to it if it was offered, or else asks the source for it. */
@@ -240,21 +243,6 @@ export class KeyRotation {
     clock.after(SWITCH_DELAY_MS, switchNow)
     this.#offer = { key, done, switchNow }
     return this.#offer
-  }
-
-  /** A daemon that completes a TLS handshake runs, whichever key it has. */
-  async #confirm(node: NodeId, hasOffer: boolean): Promise<'confirmed' | 'offline' | 'failed'> {
-    const { clock, scope } = this.#ctx
-    const { members, keys, tls: identity } = this.#deps
-    const endpoint = members.snapshot.rows.get(node)?.endpoint
-    if (!hasOffer && endpoint !== undefined) {
-      const limit = { clock, timeoutMs: OFFER_TIMEOUT_MS, signal: scope.signal }
-      const client = { identity, key: keys.current, from: this.#address }
-      const reply = await withDeadline(limit, (signal) => requestKeys(endpoint, client, signal))
-      if (reply?.node !== node) return 'offline'
-    }
-    const isSaved = await this.#repeat(() => node, { kind: 'confirm-key' }, CONFIRMATION_TIMEOUT_MS)
-    return isSaved ? 'confirmed' : 'failed'
   }
 
   /** Returns undefined unless the answer is from a peer that may give it, and concerns the current key. */

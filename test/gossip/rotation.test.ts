@@ -111,6 +111,11 @@ describe('a removed node', () => {
     expect(await remove(a, [a, b], [thief])).toEqual({ offline: [], failed: [b.gossip.self] })
   })
 
+  test('cannot hide that it has just excluded a member', async () => {
+    await remove(thief, [thief, a], [b])
+    expect(await remove(a, [a, b], [thief])).toEqual({ offline: [], failed: [b.gossip.self] })
+  })
+
   test('cannot prevent its removal by holding the lock', async () => {
     const lock = () =>
       [a, b].map(({ gossip }) =>
@@ -145,7 +150,7 @@ describe('a member that was offline', () => {
       () => expect(a.gossip.members.snapshot.rows.get(b.gossip.self)?.state).not.toBe('alive'),
       SOON,
     )
-    expect(await remove(a, [a, b], [thief])).toEqual({ offline: [b.gossip.self], failed: [] })
+    expect(await remove(a, [a, b], [thief])).toEqual({ offline: [], failed: [b.gossip.self] })
     await remove(a, [a, b], [])
     await expectCluster(a, await start())
   })

@@ -59,9 +59,9 @@ export interface KeysView extends Rotation {
 /** The response of `POST /v1/navstar/keys/rotate`, whose body is a {@link Rotation}. */
 export interface RotationResult {
   readonly keyId?: string | undefined
-  /** The members whose daemon does not answer. They fetch the key when they return. */
+  /** The members whose host is down. They fetch the key when they return. */
   readonly offline: readonly string[]
-  /** The members that run, but have not confirmed that they saved the key. */
+  /** The other members that have not confirmed that they saved the key. */
   readonly failed: readonly string[]
 }
 

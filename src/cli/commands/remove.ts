@@ -60,7 +60,7 @@ async function rotate(args: ParsedArgs, names: readonly string[]): Promise<numbe
     offline,
   )
   printNodes(
-    'These members run, but did not confirm that they saved the key. Run navstar status on them, and repeat this command:',
+    'These members did not confirm that they saved the key. Start navstar or run navstar status on them, and repeat this command:',
     failed,
   )
   await offerStoreMove(args, kept)

@@ -249,6 +249,11 @@ export class KeyRing {
     this.#index()
   }
 
+  /** Saves a key before it is offered, so that a restart continues with it. */
+  stage(file: KeyFile): void {
+    this.#save?.({ ...file, origin: this.#file.origin })
+  }
+
   #index(): void {
     const { members, removed = [] } = this.#file
     const { id } = this.current

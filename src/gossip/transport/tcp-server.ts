@@ -239,7 +239,11 @@ export class TcpConnectionAcceptor {
     }
     const ofAddress = [...this.#pending].filter((stream) => stream.address === address)
     if (ofAddress.length >= MAX_TCP_HANDSHAKES_PER_ADDRESS) evict(ofAddress)
-    else if (this.#pending.size >= MAX_TCP_HANDSHAKES) evict(this.#pending)
+    else if (this.#pending.size >= MAX_TCP_HANDSHAKES) {
+      // A flood from some addresses must not evict the handshake of a member at another.
+      const groups = [...Map.groupBy(this.#pending, (stream) => stream.address).values()]
+      evict(groups.reduce((most, group) => (group.length > most.length ? group : most)))
+    }
     const stream: IncomingTcpConnection = new IncomingTcpConnection(
       this.#context,
       socket,

@@ -27,8 +27,8 @@ afterEach(async () => {
 })
 
 /** A raw TCP client that sends arbitrary bytes. */
-async function connectTo({ address, port }: Endpoint): Promise<Socket> {
-  const socket = connect(port, address)
+async function connectTo({ address, port }: Endpoint, localAddress = '127.0.0.1'): Promise<Socket> {
+  const socket = connect({ port, host: address, localAddress })
   socket.on('error', () => undefined)
   // A socket that is not read never reports the end of the stream.
   socket.resume()
@@ -255,6 +255,19 @@ describe('unauthenticated connections', () => {
     slow.write(Buffer.from([22, 3]))
     await Promise.all([once(silent, 'close'), once(slow, 'close')])
     expect(right.rejected.get('timeout')).toBe(2)
+  })
+
+  test('from several addresses do not evict a slow handshake from another', async () => {
+    const right = await startTransport(2)
+    const slow = await connectTo(right.endpoint)
+    await Promise.all(
+      Array.from({ length: 127 }, (_, n) => connectTo(right.endpoint, `127.0.1.${1 + (n % 8)}`)),
+    )
+    await connectTo(right.endpoint, '127.0.1.1')
+    await until(() => right.rejected.get('connection-limit') === 1)
+    slow.write('junk')
+    await until(() => right.rejected.get('junk') === 1)
+    expect(right.rejected.get('timeout')).toBeUndefined()
   })
 
   test('cannot lock members out, however many there are', async () => {

@@ -143,7 +143,8 @@ export class JoinProtocol {
   onJoin(from: NodeId, aliveMessage: AliveMessage): void {
     if (aliveMessage.node !== from) return
     this.#updates.onAlive(from, aliveMessage)
-    this.#ctx.outbox.bulk({ node: from, endpoint: aliveMessage.endpoint }, this.welcome())
+    const to = this.#ctx.destinationOf(from) ?? { node: from, endpoint: aliveMessage.endpoint }
+    this.#ctx.outbox.bulk(to, this.welcome())
   }
 
   /**
