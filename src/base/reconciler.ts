@@ -60,7 +60,7 @@ export interface Reconcilable<Operation> {
  * Checks normally run every `minIntervalMs`. If they are expensive, the interval grows up to
  * `maxIntervalMs` in order to limit CPU use.
  */
-export interface AuditSchedule {
+interface AuditSchedule {
   readonly minIntervalMs: number
   readonly maxIntervalMs: number
   /**

@@ -82,26 +82,13 @@ export function toOwnedObject(
  *
  * **Source:** `net/netfilter/nfnetlink.c` (EINVAL for an unknown subsystem)
  */
-export function hasNftables(nftables: NftablesApi): Promise<boolean> {
-  return hasSubsystem(nftables.generation(), ['EPROTONOSUPPORT', 'EINVAL'])
-}
-
-/**
- * Returns whether the kernel supports a subsystem, such as nftables, judging by the outcome of
- * `request`, a read from that subsystem. Errors that do not indicate missing support are rethrown.
- *
- * @param absent the errno names that indicate a missing subsystem
- */
-export async function hasSubsystem(
-  request: Promise<unknown>,
-  absent: readonly string[] = ['EPROTONOSUPPORT'],
-): Promise<boolean> {
+export async function hasNftables(nftables: NftablesApi): Promise<boolean> {
   try {
-    await request
+    await nftables.generation()
     return true
   } catch (error) {
     const { cause } = error as { readonly cause?: { readonly errnoName?: string } }
-    if (absent.includes(cause?.errnoName ?? '')) return false
+    if (['EPROTONOSUPPORT', 'EINVAL'].includes(cause?.errnoName ?? '')) return false
     throw error
   }
 }

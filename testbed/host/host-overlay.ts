@@ -105,7 +105,7 @@ interface PluginResult {
  *
  * @param cniDirectory the directory that contains the daemon's `cni.sock`
  */
-export async function attachContainer(
+async function attachContainer(
   host: HostSandbox,
   network: string,
   cniDirectory: string,

@@ -80,6 +80,8 @@ export function diffDevice(
 
 /** The share of the time that a large cluster may spend on reading and comparing all peers. */
 const MAX_BUSY_SHARE = 0.1
+/** Each change causes another read, so a setting that the device does not keep must not cause a busy loop. */
+const MIN_PAUSE_MS = 20
 
 export class DeviceSync implements Reconcilable<DeviceChange> {
   /** As last read. It is empty while the link is not ready. */
@@ -142,7 +144,7 @@ export class DeviceSync implements Reconcilable<DeviceChange> {
   }
 
   pauseAfterRoundMs({ planMs }: { readonly planMs: number }): number {
-    return planMs / MAX_BUSY_SHARE
+    return Math.max(MIN_PAUSE_MS, planMs / MAX_BUSY_SHARE)
   }
 
   async #create(): Promise<void> {

@@ -85,6 +85,8 @@ export class Encryption {
   readonly #kernel: NetNamespace
   #stage: EncryptionStage | undefined
   #backends: BackendTable | undefined
+  /** The round that applies the latest change of the stage or the backends. */
+  #tableRound: Promise<void> | undefined
 
   constructor(
     ctx: DaemonContext,
@@ -142,9 +144,11 @@ export class Encryption {
    * rules fail, which is reported as a problem.
    */
   async applied(): Promise<void> {
-    const { isInSync, lastError } = this.#tableLoop.status
-    if (this.#stage === undefined || isInSync || lastError) return
-    await this.#tableLoop.waitUntilApplied().catch(() => undefined)
+    if (this.#tableLoop.status.lastError === undefined) await this.#tableRound
+  }
+
+  #updateTable(): void {
+    this.#tableRound = this.#tableLoop.waitUntilApplied().catch(() => undefined)
   }
 
   #follow(nodes: Iterable<NodeId>): void {
@@ -164,6 +168,7 @@ export class Encryption {
     if (isFirst) this.#start()
     this.#deviceLoop.wake()
     this.#tableLoop.refresh()
+    this.#updateTable()
     this.own.replace(new Map([[self, { publicKey: toPublicKey(this.#privateKey), stage }]]))
   }
 
@@ -175,6 +180,7 @@ export class Encryption {
       if (kind !== 'link' || subject === WIREGUARD_LINK) device.refresh()
       if (kind !== 'link' && !subject.startsWith('fe80:')) table.refresh()
     })
+    this.#kernel.watchNetconf(() => device.refresh()) // udev sets `rp_filter` on every new link.
     this.#kernel.watchTables([ENCRYPTION_TABLE], () => table.refresh())
     onNodeIpChange(this.#ctx, this.#inputs.nodeIp, () => table.refresh())
     device.start(scope)
@@ -193,7 +199,7 @@ export class Encryption {
 
   #watchBackends(backends: BackendTable): void {
     const update = (keys: Parameters<TableSync['update']>[1]): void => {
-      if (this.#table.update(backends, keys)) this.#tableLoop.wake()
+      if (this.#table.update(backends, keys)) this.#updateTable()
     }
     update(backends.snapshot.rows.keys())
     this.#ctx.scope.defer(backends.onChange(({ keys }) => update(keys)))

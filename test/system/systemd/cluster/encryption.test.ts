@@ -40,10 +40,10 @@ async function join(number: number): Promise<string> {
   return read(number, `navstar join --ip ${addressOf(number)} ${token}`)
 }
 
-/** Asks a container and a host port of one host, from a container and a process of the other. */
+/** Asks a container and a host port of another host. Containers have only IPv4, and cannot reach the port. */
 function ask(from: number, to: number): Promise<string> {
-  const curl = `curl -sSfm4 --fail-early web${to}.navstar.internal/swordfish port${to}.navstar.internal/swordfish`
-  return lan.host(from).sh(`docker exec web ${curl} && ${curl}`)
+  const curl = (name: string) => `curl -sSfm4 ${name}${to}.navstar.internal/swordfish`
+  return lan.host(from).sh(`docker exec web ${curl('web')} && ${curl('web')} && ${curl('port')}`)
 }
 
 test('init warns on a public address if WireGuard is missing or declined', async () => {
