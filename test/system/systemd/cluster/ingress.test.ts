@@ -263,7 +263,11 @@ describe('encryption', () => {
   test('is turned on under load without a failed request, once every host has WireGuard', async () => {
     // ufw's rule for the backend's port does not cover the WireGuard device.
     await Promise.all([
-      lan.host(2).sh('ufw allow 64001/udp; for link in eth0 vtep1024; do ufw allow in on $link to any port 9002; done'),
+      lan
+        .host(2)
+        .sh(
+          'ufw allow 64001/udp; for link in eth0 vtep1024; do ufw allow in on $link to any port 9002; done',
+        ),
       lan.host(3).sh(`ports='--add-port=64001/udp --add-port=9002/tcp'
         firewall-cmd $ports; firewall-cmd --permanent $ports`),
     ])
