@@ -112,7 +112,7 @@ export const OVERLAY_ERRORS = {
   },
   ENCRYPTION_UNSUPPORTED: {
     summary: 'This host cannot encrypt, because it has no WireGuard',
-    hint: 'Use a kernel with the module wireguard, or run: apt install wireguard-go',
+    hint: 'Run `apt install wireguard-go`, or use a kernel with the module wireguard.',
   },
   FAST_PATH_FAILED: {
     summary: 'The eBPF fast path of the overlay does not work on this node',
