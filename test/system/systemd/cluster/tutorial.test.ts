@@ -290,7 +290,7 @@ describe('navstar join', () => {
       await reopen(4)
       expect(await host.sh('navstar join --token-file /root/token')).toContain('4 nodes are alive')
       expect(await host.sh('cat /etc/navstar/config.yaml')).toContain(
-        '[10.99.1.1, second.corp.example]',
+        '[second.corp.example, 10.99.1.1]',
       )
     },
     LONG_TEST_MS,
