@@ -134,6 +134,12 @@ describe('a removed node', () => {
 
   test('returns under a new identity if an operator gives it the key', async () => {
     await remove(a, [a, b], [thief])
+    // It saves its suspicions of the others, which they must refute although they no longer know its key.
+    await vi.waitFor(
+      () => expect(thief.gossip.members.snapshot.rows.get(a.gossip.self)?.state).not.toBe('alive'),
+      SOON,
+    )
+    await vi.waitFor(() => expect(thief.lines.join().match(/declared dead/g)).toHaveLength(2), SOON)
     await thief.stop()
     const keyFile = join(nodes.directory, 'new.json')
     await copyFile(rotatedKeysPathOf(nodes.options('a').stateDirectory), keyFile)

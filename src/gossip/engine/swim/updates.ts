@@ -112,7 +112,11 @@ export class MemberUpdates {
       // one. This node may have used that number before a restart. Ask the peer for proof: this
       // node's own signed alive message with that number.
       if (incarnation > own) this.#memberRequests.want(from, self)
-      if (incarnation !== own || !this.#verifier.isSigned(from, suspectMessage)) return
+      if (incarnation !== own) return
+      // A member may still hold the suspicion of a reporter that has been removed, whose key is gone.
+      const isOrphan =
+        membership.stateOf(reporter) === undefined && membership.stateOf(from) !== undefined
+      if (!this.#verifier.isSigned(from, suspectMessage) && !isOrphan) return
       this.#localMember.refute(incarnation, reporter)
       this.#forgottenMembers.sendRefutation(reporter)
       return
