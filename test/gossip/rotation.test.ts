@@ -139,7 +139,10 @@ describe('a removed node', () => {
       () => expect(thief.gossip.members.snapshot.rows.get(a.gossip.self)?.state).not.toBe('alive'),
       SOON,
     )
-    await vi.waitFor(() => expect(thief.lines.join().match(/declared dead/g)).toHaveLength(2), SOON)
+    await vi.waitFor(
+      () => expect(thief.lines.join().match(/member is suspect/g)).toHaveLength(2),
+      SOON,
+    )
     await thief.stop()
     const keyFile = join(nodes.directory, 'new.json')
     await copyFile(rotatedKeysPathOf(nodes.options('a').stateDirectory), keyFile)

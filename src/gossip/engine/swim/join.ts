@@ -143,8 +143,7 @@ export class JoinProtocol {
   onJoin(from: NodeId, aliveMessage: AliveMessage): void {
     if (aliveMessage.node !== from) return
     this.#updates.onAlive(from, aliveMessage)
-    const to = this.#ctx.destinationOf(from) ?? { node: from, endpoint: aliveMessage.endpoint }
-    this.#ctx.outbox.bulk(to, this.welcome())
+    this.#ctx.outbox.bulk({ node: from, endpoint: aliveMessage.endpoint }, this.welcome())
   }
 
   /**
