@@ -12,7 +12,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "navstar check --cluster is critical on most nodes: a service is down, or they have not joined"
-          runbook: docs/guides/runbook.md#navstarclustercritical
+          runbook: docs/reference/runbook.md#navstarclustercritical
 
       - alert: NavstarServicesDegraded
         expr: floor(quantile by (job) (0.5, navstar_cluster_services{health="degraded"})) > 0
@@ -20,7 +20,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Services with failing backends: {{ $value }}"
-          runbook: docs/guides/runbook.md#navstarservicesdegraded
+          runbook: docs/reference/runbook.md#navstarservicesdegraded
 
       - alert: NavstarConnectionsFailing
         expr: |
@@ -31,7 +31,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value | humanizePercentage }} of connections through VIPs fail"
-          runbook: docs/guides/runbook.md#navstarconnectionsfailing
+          runbook: docs/reference/runbook.md#navstarconnectionsfailing
 
       - alert: NavstarNodesUnreachable
         expr: |
@@ -42,7 +42,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Nodes that their peers cannot reach: {{ $value }}"
-          runbook: docs/guides/runbook.md#navstarnodesunreachable
+          runbook: docs/reference/runbook.md#navstarnodesunreachable
 
       - alert: NavstarNodesUnmanaged
         expr: floor(quantile by (job) (0.5, navstar_gossip_members{state="unmanaged"})) > 0
@@ -50,7 +50,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Hosts that run without a responding daemon: {{ $value }}"
-          runbook: docs/guides/runbook.md#navstarnodesunmanaged
+          runbook: docs/reference/runbook.md#navstarnodesunmanaged
 
       - alert: NavstarManyNodesUnreachable
         expr: |
@@ -63,7 +63,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Over a fifth of the cluster is unreachable: {{ $value }} nodes"
-          runbook: docs/guides/runbook.md#navstarmanynodesunreachable
+          runbook: docs/reference/runbook.md#navstarmanynodesunreachable
 
       - alert: NavstarConntrackNearlyFull
         expr: count by (job) (navstar_daemon_conntrack_entries / (navstar_daemon_conntrack_entries_limit > 0) > 0.8)
@@ -71,7 +71,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Nodes whose conntrack table is over 80 % full: {{ $value }}"
-          runbook: docs/guides/runbook.md#navstarconntracknearlyfull
+          runbook: docs/reference/runbook.md#navstarconntracknearlyfull
 
       - alert: NavstarScrapesFailing
         expr: count by (job) (up{job=~"navstar.*"} == 0)
@@ -79,7 +79,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Daemons that Prometheus cannot scrape: {{ $value }}"
-          runbook: docs/guides/runbook.md#navstarscrapesfailing
+          runbook: docs/reference/runbook.md#navstarscrapesfailing
 
       - alert: NavstarMetricsMissing
         expr: absent(up{job=~"navstar.*"} == 1)
@@ -87,7 +87,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Prometheus scrapes no daemon, so most alerts cannot fire"
-          runbook: docs/guides/runbook.md#navstarmetricsmissing
+          runbook: docs/reference/runbook.md#navstarmetricsmissing
 
       - alert: NavstarDaemonsRestarting
         expr: count by (job) (changes(process_start_time_seconds{job=~"navstar.*"}[30m]) > 3)
@@ -95,7 +95,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Daemons that keep restarting: {{ $value }}"
-          runbook: docs/guides/runbook.md#navstardaemonsrestarting
+          runbook: docs/reference/runbook.md#navstardaemonsrestarting
 
       - alert: NavstarProgrammingFails
         expr: |
@@ -109,7 +109,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Nodes that cannot program their kernel: {{ $value }}"
-          runbook: docs/guides/runbook.md#navstarprogrammingfails
+          runbook: docs/reference/runbook.md#navstarprogrammingfails
 
       - alert: NavstarKernelEdited
         expr: |
@@ -123,7 +123,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Nodes where another program keeps changing kernel entries of navstar: {{ $value }}"
-          runbook: docs/guides/runbook.md#navstarkerneledited
+          runbook: docs/reference/runbook.md#navstarkerneledited
 
       - alert: NavstarDnsNotListening
         expr: |
@@ -134,7 +134,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Nodes that cannot listen on a DNS address: {{ $value }}"
-          runbook: docs/guides/runbook.md#navstardnsnotlistening
+          runbook: docs/reference/runbook.md#navstardnsnotlistening
 
       - alert: NavstarDnsFailing
         expr: |
@@ -145,7 +145,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value | humanizePercentage }} of DNS queries fail"
-          runbook: docs/guides/runbook.md#navstardnsfailing
+          runbook: docs/reference/runbook.md#navstardnsfailing
 
       - alert: NavstarTunnelsBroken
         expr: |
@@ -156,7 +156,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Nodes with a tunnel that carries no packets: {{ $value }}"
-          runbook: docs/guides/runbook.md#navstartunnelsbroken
+          runbook: docs/reference/runbook.md#navstartunnelsbroken
 
       - alert: NavstarContainersNotAttached
         expr: |
@@ -167,7 +167,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Nodes where new containers get no network: {{ $value }}"
-          runbook: docs/guides/runbook.md#navstarcontainersnotattached
+          runbook: docs/reference/runbook.md#navstarcontainersnotattached
 
       - alert: NavstarNodesNotJoined
         expr: count by (job) (navstar_cluster_joined == 0)
@@ -175,7 +175,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Nodes that have seeds but have not joined the cluster: {{ $value }}"
-          runbook: docs/guides/runbook.md#navstarnodesnotjoined
+          runbook: docs/reference/runbook.md#navstarnodesnotjoined
 
       # The offset keeps a series of brief problems on different nodes, as in a rolling restart, from adding up.
       - alert: NavstarNodesUnhealthy
@@ -184,7 +184,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Nodes on which navstar check {{ $labels.part }} fails with {{ $labels.code }}: {{ $value }}"
-          runbook: docs/guides/runbook.md#navstarnodesunhealthy
+          runbook: docs/reference/runbook.md#navstarnodesunhealthy
 
       # Whatever keeps `status`, `check` or `status --cluster` failing on any node raises at least one alert.
       - alert: NavstarUnhealthy
@@ -197,4 +197,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Nodes on which navstar status or status --cluster fails, with no other alert: {{ $value }}"
-          runbook: docs/guides/runbook.md#navstarunhealthy
+          runbook: docs/reference/runbook.md#navstarunhealthy

@@ -180,7 +180,7 @@ export const OVERLAY_ERRORS = {
   },
   STORE_FORBIDDEN: {
     summary: 'The allocation store denied access to this node',
-    hint: 'Use the same credentials as the other nodes, or fix the file’s permissions; see docs/guides/overlay.md.',
+    hint: 'Use the same credentials as the other nodes, or fix the file’s permissions; see docs/guides/store.md.',
   },
   STORE_MISMATCH: {
     summary: 'Nodes of this cluster use different allocation stores',
@@ -414,7 +414,7 @@ export const GENERAL_ERRORS = {
   },
   RANGE_CONFLICT: {
     summary: 'An address range of navstar overlaps addresses that this host uses',
-    hint: 'Choose unused addresses on all nodes with vip-range, vtep-range, dns-listen or the subnets of the network; see docs/guides/overlay.md, Address conflicts.',
+    hint: 'Choose unused addresses on all nodes with vip-range, vtep-range, dns-listen or the subnets of the network; see docs/guides/firewalls.md, Address conflicts.',
   },
   RECORD_INVALID: {
     summary: 'A record from another node is invalid',

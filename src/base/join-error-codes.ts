@@ -18,7 +18,7 @@ export const JOIN_ERRORS = {
   },
   JOIN_CERTIFICATE_NEEDED: {
     summary: 'The cluster admits only nodes with a certificate from its CA',
-    hint: 'A token cannot replace the certificate. Copy the configuration and run navstar cluster certify; see docs/guides/cluster.md.',
+    hint: 'A token cannot replace the certificate. Copy the configuration and run navstar cluster certify; see docs/guides/keys.md.',
   },
   JOIN_CLUSTER_MISMATCH: {
     summary: 'The cluster id in the token is wrong',

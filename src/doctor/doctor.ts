@@ -245,7 +245,7 @@ export async function checkStoreAccess(
   const hint =
     store.kind === 'file'
       ? 'Keep the file in a directory that only root can write to.'
-      : 'Set overlay-store to zk://USER:PASSWORD@HOSTS/PATH, and restrict existing znodes as docs/guides/overlay.md describes.'
+      : 'Set overlay-store to zk://USER:PASSWORD@HOSTS/PATH, and restrict existing znodes as docs/guides/store.md describes.'
   try {
     const exposure = await findStoreExposure({ clock: systemClock, random: systemRandom }, store)
     if (exposure !== undefined) return [warnCheck(check, exposure, hint)]

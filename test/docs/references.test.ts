@@ -90,7 +90,7 @@ test('every manual that a hint, an alert, a unit or a comment names exists', () 
   const named = SOURCES.flatMap((file) =>
     findManuals(readFileSync(file, 'utf8')).map((link) => ({ file, link })),
   )
-  expect(named.map(({ link }) => link)).toContain('docs/guides/runbook.md#navstarunhealthy')
+  expect(named.map(({ link }) => link)).toContain('docs/reference/runbook.md#navstarunhealthy')
   expect(named.filter(({ link }) => !linkResolves('README.md', link))).toEqual([])
 })
 

@@ -1,5 +1,5 @@
 /**
- * Reads the services file (YAML, see `docs/guides/without-mesos.md`), resolves its host names, runs
+ * Reads the services file (YAML, see `docs/guides/services-file.md`), resolves its host names, runs
  * the health checks that it defines, and reports one task per backend.
  *
  * An edit costs time in proportion to its size, apart from reading the file: only the changed

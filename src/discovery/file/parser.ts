@@ -1,5 +1,5 @@
 /**
- * Parses the services file (YAML, see `docs/guides/without-mesos.md`). The entries of a valid file
+ * Parses the services file (YAML, see `docs/guides/services-file.md`). The entries of a valid file
  * are parsed one by one, so that an edit reuses the unchanged ones. A file with any problem is
  * parsed as a whole, which gives each problem its line number.
  */

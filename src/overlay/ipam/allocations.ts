@@ -528,7 +528,7 @@ const SCHEMA = `
  * open at a time.
  *
  * A completed write survives a crash of the daemon, but not necessarily a power loss. That is
- * acceptable, because a power loss also stops every container (`docs/guides/overlay.md`,
+ * acceptable, because a power loss also stops every container (`docs/design/overlay.md`,
  * Addresses).
  */
 export class AttachmentDb {

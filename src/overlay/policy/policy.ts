@@ -83,7 +83,7 @@ export async function enforcePolicy(
         } else if (operation.kind === 'forwarding') {
           log.info('restricted forwarding between external links, because navstar enabled it', {
             defects: operation.change.defects,
-            hint: 'To make this host a router, see "Forwarding" in docs/guides/overlay.md.',
+            hint: 'To make this host a router, see "Forwarding" in docs/guides/firewalls.md.',
           })
         } else if (operation.kind === 'setting') {
           const { name, found, value, reason } = operation.setting

@@ -1,7 +1,7 @@
 /**
  * The state machine that reserves a VTEP address, and subnets of each overlay network, for this
  * node in the allocation store. It performs no I/O: it receives events and the time, and returns
- * actions. `docs/guides/overlay.md` describes the protocol.
+ * actions. `docs/design/overlay.md` describes the protocol.
  *
  * Each node has a lease, a database record that it renews periodically and that lists its
  * reservations. A subnet or VTEP address is added to the lease before it is reserved.

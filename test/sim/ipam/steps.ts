@@ -164,7 +164,7 @@ function nameOf(amount: number): SimulatedName {
 
 /**
  * Half of the hosts have wall clock jumps, and the rest get suspended. A host that suffers both
- * within one renewal interval cannot detect that time has passed (`docs/guides/overlay.md`, Rules).
+ * within one renewal interval cannot detect that time has passed (`docs/design/overlay.md`, Rules).
  */
 function hasOddClock({ hosts }: Cluster, host: Host): boolean {
   return hosts.indexOf(host) % 2 === 0

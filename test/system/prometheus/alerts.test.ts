@@ -173,10 +173,13 @@ test('every alert fires in a test', () => {
 })
 
 test('every alert links to a runbook section with checks and actions', () => {
-  const runbook = readFileSync(new URL('../../../docs/guides/runbook.md', import.meta.url), 'utf8')
+  const runbook = readFileSync(
+    new URL('../../../docs/reference/runbook.md', import.meta.url),
+    'utf8',
+  )
   const sections = runbook.split('\n## ').slice(1)
   expect(sections.map((text) => text.split('\n')[0])).toEqual(RULES.map(({ alert }) => alert))
   for (const text of sections) expect(text).toMatch(/\*\*Check:\*\*.+\*\*Do:\*\*/s)
   for (const { alert, annotations } of RULES)
-    expect(annotations.runbook).toBe(`docs/guides/runbook.md#${alert.toLowerCase()}`)
+    expect(annotations.runbook).toBe(`docs/reference/runbook.md#${alert.toLowerCase()}`)
 })
