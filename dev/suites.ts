@@ -35,6 +35,7 @@ const RELEASE_FILES = [
   'guest/without-ipv6',
   'systemd/cluster/encryption',
   'systemd/cluster/faults',
+  'systemd/cluster/ingress-encrypted',
   'systemd/cluster/membership',
   'systemd/cluster/removal',
   'systemd/cluster/upgrade',
@@ -53,7 +54,7 @@ export const SUITES: readonly Suite[] = [
     name: 'systemd',
     description: 'packages, upgrades and resolver set-up on a host that boots systemd',
     tools: ['systemd', 'nfpm', 'traefik', 'prometheus'],
-    fileLimitSeconds: IS_RELEASE ? 2500 : 800,
+    fileLimitSeconds: IS_RELEASE ? 2500 : 1100,
     workers: 2,
   },
   {

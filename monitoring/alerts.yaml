@@ -103,7 +103,6 @@ groups:
             rate(navstar_l4lb_failures_total[5m]) > 0
             or rate(navstar_overlay_failures_total[5m]) > 0
             or rate(navstar_overlay_policy_failures_total[5m]) > 0
-            or rate(navstar_overlay_esp_failures_total[5m]) > 0
           ))
         for: 10m
         labels: { severity: critical }
@@ -117,7 +116,6 @@ groups:
             increase(navstar_l4lb_drifts_total[15m]) > 3
             or increase(navstar_overlay_drifts_total[15m]) > 3
             or increase(navstar_overlay_policy_drifts_total[15m]) > 3
-            or increase(navstar_overlay_esp_drifts_total[15m]) > 3
           ))
         for: 15m
         labels: { severity: warning }

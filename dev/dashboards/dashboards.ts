@@ -15,7 +15,7 @@ const worstNodes = (query: string) => ({ '{{instance}}': top(query) })
 
 /** Returns one query per reconcile loop for the given counter. */
 function ofLoops(counter: string): Chart[2] {
-  const loops = ['l4lb', 'overlay', 'overlay_policy', 'overlay_esp']
+  const loops = ['l4lb', 'overlay', 'overlay_policy']
   return Object.fromEntries(
     loops.map((loop) => [
       `{{instance}} ${loop}`,

@@ -51,7 +51,7 @@ export const JOIN_ERRORS = {
   },
   LEAVE_REFUSED: {
     summary: 'The host cannot leave its cluster in good order',
-    hint: 'Nothing was changed. Remove the cause, or leave regardless with `navstar leave --force`.',
+    hint: 'Nothing was changed. Remove the cause, or run `navstar leave --regardless`.',
   },
   MIGRATION_INCOMPLETE: {
     summary: 'A step of the migration from dcos-net is not complete',

@@ -58,7 +58,10 @@ export const leaveCommand: CliCommand = {
       help: 'How long open connections may take to end',
       defaultText: DEFAULT_TIMEOUT,
     },
-    { name: 'force', help: 'Leave even if the daemon does not run or no node takes the store' },
+    {
+      name: 'regardless',
+      help: 'Leave even if the daemon does not run or no node takes the store',
+    },
     {
       name: 'announce-only',
       help: 'Only move the store and tell the other nodes; a restart of the daemon rejoins',
@@ -105,9 +108,10 @@ function parseTimeout({ values: { timeout = DEFAULT_TIMEOUT } }: ParsedArgs): nu
   throw new NavstarError('USAGE_INVALID', { attempt: 'navstar leave', cause, hint })
 }
 
-/** @throws NavstarError `LEAVE_REFUSED`, unless `--force` was given */
+/** @throws NavstarError `LEAVE_REFUSED`, unless `--regardless` was given */
 function refuse({ switches }: ParsedArgs, cause: string): void {
-  if (!switches.has('force')) throw new NavstarError('LEAVE_REFUSED', { attempt: 'leave', cause })
+  if (!switches.has('regardless'))
+    throw new NavstarError('LEAVE_REFUSED', { attempt: 'leave', cause })
   console.error(`warning: ${cause}`)
 }
 
@@ -182,7 +186,7 @@ function listKeyFiles({ config, configPath }: HostState): readonly string[] {
   return dirname(path) === dirname(configPath) ? [path] : []
 }
 
-/** The configuration changes last, so that `--force` can finish an interrupted run. Returns the exit code. */
+/** The configuration changes last, so that `--regardless` can finish an interrupted run. Returns the exit code. */
 async function cleanUp(host: HostState): Promise<number> {
   const { args, config } = host
   const { stateDirectory } = config.gossip

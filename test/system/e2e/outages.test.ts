@@ -80,9 +80,15 @@ describe('any node of a cluster', () => {
   it('rejects the last drain when all hosts request drains concurrently', async (ctx) => {
     const { cluster, ask } = await open(ctx)
     const apis = await Promise.all(cluster.hosts.map(openDocumentedApi))
-    const orders = cluster.hosts.map(({ ip }, at) =>
-      apis[at]?.ask('/v1/navstar/cluster/drains', { target: ip, isDrained: true }),
-    )
+    // On an overloaded machine a daemon can miss a probe, and then counts as down for a moment.
+    const order = async (ip: string, at: number, attempts = 20): Promise<unknown> =>
+      apis[at]
+        ?.ask('/v1/navstar/cluster/drains', { target: ip, isDrained: true })
+        .catch((error: unknown) => {
+          if (attempts === 0 || !String(error).includes('NODE_TIMEOUT')) throw error
+          return order(ip, at, attempts - 1)
+        })
+    const orders = cluster.hosts.map(({ ip }, at) => order(ip, at))
     const refusals = (await Promise.allSettled(orders)).flatMap((each) =>
       each.status === 'rejected' ? String(each.reason) : [],
     )

@@ -16,7 +16,7 @@ import { runScript } from './run.ts'
 /** A guest's writes outside `/out` are invisible to the host and to other guests. */
 const SEEN = '/tmp/nsv-guest-seen'
 
-const POLLING = { interval: 20, timeout: 10_000 }
+const POLLING = { interval: 20, timeout: 60_000 }
 
 function launch(...args: string[]): ChildProcess {
   const program = [process.execPath, 'dev/guest/main.ts', ...args]

@@ -1,7 +1,8 @@
 /**
  * Publishes services on three installed hosts with strict reverse path filters, behind a switch that drops
  * forged sources. Host 1 has no firewall, host 2 has ufw and host 3 has firewalld. Host 2 uses the nftables
- * dataplane and the others eBPF. Halfway, the cluster turns encryption on. The tests depend on their order.
+ * dataplane and the others eBPF. The tests depend on their order. In `ingress-encrypted.test.ts`, the cluster
+ * turns encryption on halfway.
  */
 import { join } from 'node:path'
 import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
@@ -240,7 +241,9 @@ describe('a published port', () => {
   })
 })
 
-describe('encryption', () => {
+if (process.env['ENCRYPT_HALFWAY'] === '1') describe('encryption', describeEncryption)
+
+function describeEncryption(): void {
   const BETWEEN_HOSTS = 'src net 10.99.0.0/30 and dst net 10.99.0.0/30'
   const vips = BACKENDS.map(({ name, host, port }) => `${name}${host}.navstar.internal:${port}`)
   /** Processes and both kinds of containers, with both dataplanes. */
@@ -330,7 +333,7 @@ describe('encryption', () => {
     await lan.host(2).sh('systemctl start navstar')
     await expect.poll(askAll, POLL_OPTIONS).toBeDefined()
   })
-})
+}
 
 /** Lists for each floating address the running hosts whose kernel answers for it. */
 async function listHolders(hosts = HOSTS): Promise<number[][]> {

@@ -212,7 +212,7 @@ test('a host behind a home router is told about NAT and the guide', async () => 
 })
 
 test('that host joins over a link with the addresses, routes, MTU and firewall rule of Tailscale', async () => {
-  for (const host of [3, 1, 2]) await sh(host, 'navstar leave --yes --force --timeout 0')
+  for (const host of [3, 1, 2]) await sh(host, 'navstar leave --yes --regardless --timeout 0')
   expect(await sh(1, 'ip route show table local')).not.toContain('192.0.2.1')
   expect(await sh(1, 'ip link; nft list tables')).not.toMatch(/navstar-wg|encryption/)
   await lan.addLink({ mtu: 1280 })
