@@ -112,7 +112,7 @@ export function describeCompose(getLan: () => Lan): void {
         await addressOf(2, 'staging-queue-1'),
       ]
       const ping = (address: string) => `timeout 3 redis-cli -h ${address} ping`
-      const outside = 'timeout 3 nc 10.99.0.254 53 -e true; echo $?'
+      const outside = 'timeout 3 nc 10.99.0.254 53 -e true 2>/dev/null; echo $?'
       const results = await Promise.all([
         inside(1, 'shop-worker-1', ping(shopQueue)),
         inside(1, 'shop-worker-1', ping(stagingQueue)),
