@@ -45,7 +45,7 @@ const WORKLOADS: readonly Workload[] = [
     title: 'pgbench selects',
     image: 'postgres',
     command: (host, seconds) =>
-      `pgbench -h ${host} -U postgres -n -S -M prepared -c 8 -T ${seconds}`,
+      `pgbench -h ${host} -U postgres -n -S -M prepared -c 8 -T ${seconds} postgres`,
     rate: /tps = ([\d.]+)/,
   },
   {
