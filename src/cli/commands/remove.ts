@@ -112,9 +112,12 @@ function findTarget(name: string, nodes: readonly NodeRow[], { removed }: KeysVi
 
 /** The store is rebuilt only after the rotation, so that a hostile holder neither is warned nor supplies the data. */
 async function offerStoreMove(args: ParsedArgs, members: readonly NodeRow[]): Promise<void> {
-  const { holder } = await callDaemonApi<StoreView>(args, 'store').catch(() => ({
-    holder: undefined,
-  }))
+  const store = await callDaemonApi<StoreView>(args, 'store').catch((error: unknown) => {
+    // A node without an overlay has no store.
+    if (error instanceof NavstarError && error.code === 'ADMIN_NOT_FOUND') return undefined
+    throw error
+  })
+  const holder = store?.holder
   const self = members.find(({ isSelf }) => isSelf)
   if (holder === undefined || self === undefined || members.some(({ id }) => id === holder.id))
     return

@@ -1,6 +1,7 @@
 /** Tests `navstar nodes list` and `navstar nodes forget` together with the API routes that they call. */
 
 import { describe, expect, test } from 'vitest'
+import type { ApiRoutes } from '../../../src/api/route.ts'
 import { describeGossip, nodeRoutes } from '../../../src/api/routes/nodes.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
@@ -79,13 +80,16 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
 }
 
 /** Runs a command against an API server that is backed by this gossip component. */
-async function run(gossip: Gossip, ...args: readonly string[]) {
+const run = (gossip: Gossip, ...args: readonly string[]) => runWith({}, gossip, ...args)
+
+async function runWith(otherRoutes: ApiRoutes, gossip: Gossip, ...args: readonly string[]) {
   const nodes = gossip.currentMembers().map(({ id, endpoint, state, isSelf }) => {
     const hostname = `host-${id[0]}.example`
     return { id, host: endpoint.address, hostname, state, isSelf, backends: 0, problems: [] }
   })
   const routes = {
     ...nodeRoutes(gossip),
+    ...otherRoutes,
     '/v1/navstar/cluster/nodes': () => ({ nodes }),
   }
   return navstar(...args, await serveRoutes(routes))
@@ -254,6 +258,13 @@ describe('nodes remove', () => {
     const gossip = gossipOf(members, { rotateKey: async () => ({ offline: [], failed: [SELF] }) })
     const { status, stdout } = await run(gossip, 'nodes', 'remove', 'host-b', '--yes')
     expect([status, stdout.includes('did not confirm')]).toEqual([1, true])
+  })
+
+  test('fails if it cannot find out whether the store was on the removed node', async () => {
+    const gossip = gossipOf(members, { rotateKey: async () => ({ offline: [], failed: [] }) })
+    const routes = { '/v1/navstar/store': () => Promise.reject(new Error('broken')) }
+    const { status, stdout } = await runWith(routes, gossip, 'nodes', 'remove', 'host-b', '--yes')
+    expect([status, stdout.includes('Removed')]).toEqual([1, false])
   })
 
   test.each([
