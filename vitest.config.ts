@@ -23,7 +23,7 @@ const unit: TestProjectInlineConfiguration = {
 }
 
 /** Each file gets its own process, so the sockets and namespaces that it holds end with it. */
-function withRealParts(name: string, folder: string, limitSeconds = 500) {
+function withRealParts(name: string, folder: string, limitSeconds = 500, testSeconds?: number) {
   return {
     test: {
       name,
@@ -32,8 +32,8 @@ function withRealParts(name: string, folder: string, limitSeconds = 500) {
       setupFiles,
       runner,
       pool: limited({ seconds: limitSeconds, mebibytes: 1024 }),
-      testTimeout: Math.min(420, limitSeconds - 60) * 1000,
-      hookTimeout: 120_000,
+      testTimeout: (testSeconds ?? Math.min(420, limitSeconds - 60)) * 1000,
+      hookTimeout: (testSeconds ?? 120) * 1000,
       // Vitest's default of 1 s is too short for a poll that starts a process on a busy machine.
       expect: { poll: { timeout: 10_000 } },
     },
@@ -64,8 +64,8 @@ const config: ReturnType<typeof defineConfig> = defineConfig({
     projects: [
       unit,
       withRealParts('smoke', 'test/smoke', 180),
-      ...SUITES.map(({ name, fileLimitSeconds }) =>
-        withRealParts(name, `test/system/${name}`, fileLimitSeconds),
+      ...SUITES.map(({ name, fileLimitSeconds, testLimitSeconds }) =>
+        withRealParts(name, `test/system/${name}`, fileLimitSeconds, testLimitSeconds),
       ),
       insideGuest,
     ],

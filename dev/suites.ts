@@ -13,6 +13,8 @@ export interface Suite {
   readonly workers?: number
   /** The time after which one of its test files is killed; default 500. */
   readonly fileLimitSeconds?: number
+  /** The limit of each test and hook, if they need more than those of other suites. */
+  readonly testLimitSeconds?: number
 }
 
 /** Set by `npm run test:release`, which runs {@link RELEASE_FILES} instead of the other files. */
@@ -54,7 +56,9 @@ export const SUITES: readonly Suite[] = [
     name: 'systemd',
     description: 'packages, upgrades and resolver set-up on a host that boots systemd',
     tools: ['systemd', 'nfpm', 'traefik', 'prometheus'],
-    fileLimitSeconds: IS_RELEASE ? 2500 : 1100,
+    fileLimitSeconds: IS_RELEASE ? 2500 : 1800,
+    // Installing a cluster takes two minutes on a slow machine, and more than four next to other suites.
+    testLimitSeconds: 600,
     workers: 2,
   },
   {

@@ -5,8 +5,7 @@
 import { afterAll, beforeEach, expect, test, vi } from 'vitest'
 import { Lan, USE_UFW } from '../../../../testbed/lan/lan.ts'
 import { requireFeature } from '../../../feature.ts'
-
-vi.setConfig({ testTimeout: 240_000, hookTimeout: 240_000 })
+import { POLL_OPTIONS } from './poll.ts'
 
 let lan: Lan
 
@@ -21,7 +20,7 @@ beforeEach(async (ctx) => {
 afterAll(() => lan?.close())
 
 const soon = (host: number, script: string) =>
-  vi.waitFor(() => lan.host(host).sh(script), { timeout: 40_000, interval: 500 })
+  vi.waitFor(() => lan.host(host).sh(script), POLL_OPTIONS)
 
 const serve = (host: number) =>
   lan

@@ -8,8 +8,8 @@ import type { Lan } from '../../../../testbed/lan/lan.ts'
 import { configure } from '../../../../testbed/lan/outside.ts'
 import { countDuring, startReplica } from '../../../../testbed/lan/replicas.ts'
 import { PROMETHEUS_PROGRAMS, requireFeature, TRAEFIK_PROGRAM } from '../../../feature.ts'
+import { POLL_OPTIONS } from './poll.ts'
 
-const POLL_OPTIONS = { timeout: 30_000, interval: 300 } as const
 const CATALOG = 'http://198.51.100.1:680'
 
 const ENABLE_LABELS = "echo 'catalog-labels: [traefik., prometheus.]' >>/etc/navstar/config.yaml"
@@ -89,7 +89,7 @@ export function describeCatalog(getLan: () => Lan): void {
     return own.map(({ labels, health }) => `${labels['node']} ${health}`).sort()
   }
 
-  describe('Traefik and Prometheus', { timeout: 120_000 }, () => {
+  describe('Traefik and Prometheus', () => {
     beforeEach(async (ctx) => {
       for (const feature of ['traefik', 'prometheus'] as const) await requireFeature(ctx, feature)
     })

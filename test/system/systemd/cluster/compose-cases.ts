@@ -7,8 +7,8 @@ import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
 import type { Lan } from '../../../../testbed/lan/lan.ts'
+import { POLL_OPTIONS } from './poll.ts'
 
-const POLL_OPTIONS = { timeout: 60_000, interval: 500 } as const
 const MEMBERS = [1, 2, 3]
 /** The services of each project on hosts 1, 2 and 3. Every call but one crosses hosts. */
 const PLACEMENT = {
@@ -44,7 +44,7 @@ export function describeCompose(getLan: () => Lan): void {
     }
   }
 
-  describe('a Compose application', { timeout: 240_000 }, () => {
+  describe('a Compose application', () => {
     test('is prepared only with valid input, and never over a file of the user', async () => {
       const text = await readFile(join(CHECKOUT, 'examples/shop/compose.yaml'), 'utf8')
       for (const number of MEMBERS)

@@ -2,8 +2,8 @@
 import { describe, expect, test } from 'vitest'
 import type { Lan } from '../../../../testbed/lan/lan.ts'
 import { countDuring, startReplica, waitUntilListening } from '../../../../testbed/lan/replicas.ts'
+import { POLL_OPTIONS } from './poll.ts'
 
-const POLL_OPTIONS = { timeout: 30_000, interval: 300 } as const
 const NO_FAILURES = { failedConnects: 0, failedLookups: 0 }
 
 export function describeDeployments(getLan: () => Lan): void {
@@ -11,7 +11,7 @@ export function describeDeployments(getLan: () => Lan): void {
   const read = async (number: number, script: string) => (await host(number).try(script)).output
   const load = { port: 80, perSecond: 40 }
 
-  describe('a deployment', { timeout: 120_000 }, () => {
+  describe('a deployment', () => {
     test('uses a new replica only once it listens', async () => {
       const flags = '-l VIP_0=/scaled --expose 443'
       await startReplica(host(2), { name: 'scaled1', flags })

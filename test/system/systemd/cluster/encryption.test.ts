@@ -2,14 +2,12 @@
  * Follows a cluster on public IPv6 addresses through its life, with `wireguard-go`. Host 2 has firewalld,
  * whose reverse path filter is strict. The tests depend on their order.
  */
-import { afterAll, beforeEach, expect, test, vi } from 'vitest'
+import { afterAll, beforeEach, expect, test } from 'vitest'
 import { Lan, USE_FIREWALLD } from '../../../../testbed/lan/lan.ts'
 import { capture, installWireguardGo } from '../../../../testbed/lan/wireguard.ts'
 import { requireFeature } from '../../../feature.ts'
+import { POLL_OPTIONS } from './poll.ts'
 
-vi.setConfig({ testTimeout: 240_000, hookTimeout: 240_000 })
-
-const POLL_OPTIONS = { timeout: 60_000, interval: 300 } as const
 const PLAIN_TEXT = /swordfish|\.(64000|80): /
 const addressOf = (number: number) => `2001:db8::${number}`
 

@@ -5,7 +5,7 @@
  * turns encryption on halfway.
  */
 import { join } from 'node:path'
-import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
+import { afterAll, beforeEach, describe, expect, test } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
 import { Lan, USE_FIREWALLD, USE_UFW } from '../../../../testbed/lan/lan.ts'
 import {
@@ -18,10 +18,8 @@ import {
 } from '../../../../testbed/lan/outside.ts'
 import { capture, installWireguardGo } from '../../../../testbed/lan/wireguard.ts'
 import { requireFeature } from '../../../feature.ts'
+import { POLL_OPTIONS } from './poll.ts'
 
-vi.setConfig({ testTimeout: 240_000, hookTimeout: 240_000 })
-
-const POLL_OPTIONS = { timeout: 40_000, interval: 300 } as const
 const EXCHANGE = `'${process.execPath}' '${join(CHECKOUT, 'testbed/load/exchange-main.ts')}'`
 const HOSTS = [1, 2, 3]
 const ENTRY_OPTIONS = [

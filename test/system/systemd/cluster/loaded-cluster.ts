@@ -23,9 +23,9 @@ import { quoteCommand, testbedCommand } from '../../../../testbed/host/host-proc
 import { SupervisedProcess } from '../../../../testbed/host/supervised-process.ts'
 import { type Lan, USE_RESOLVED } from '../../../../testbed/lan/lan.ts'
 import { ENTER_CGROUP } from '../../../../testbed/lan/machine.ts'
+import { POLL_OPTIONS } from './poll.ts'
 
 export const HOSTS: readonly number[] = [1, 2, 3]
-export const POLL_OPTIONS = { timeout: 90_000, interval: 500 } as const
 
 /** About ten seconds of load, in which the late effects of a step show. */
 const REQUESTS_AFTER_STEP = 10_000

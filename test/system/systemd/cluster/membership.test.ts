@@ -7,8 +7,6 @@ import { Lan } from '../../../../testbed/lan/lan.ts'
 import { installWireguardGo } from '../../../../testbed/lan/wireguard.ts'
 import { requireFeature } from '../../../feature.ts'
 
-vi.setConfig({ testTimeout: 300_000, hookTimeout: 300_000 })
-
 const ALL = [1, 2, 3]
 let lan: Lan
 

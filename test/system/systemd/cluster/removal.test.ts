@@ -7,8 +7,6 @@ import { Lan } from '../../../../testbed/lan/lan.ts'
 import { capture, installWireguardGo } from '../../../../testbed/lan/wireguard.ts'
 import { requireFeature } from '../../../feature.ts'
 
-vi.setConfig({ testTimeout: 300_000, hookTimeout: 400_000 })
-
 const KEPT = [2, 3, 4]
 let lan: Lan
 let oldToken: string

@@ -13,9 +13,8 @@ import { requireFeature } from '../../../feature.ts'
 import { describeCatalog } from './catalog-cases.ts'
 import { describeCompose } from './compose-cases.ts'
 import { describeDeployments } from './deploy-cases.ts'
+import { POLL_OPTIONS } from './poll.ts'
 
-const POLL_OPTIONS = { timeout: 30_000, interval: 300 } as const
-const LONG_TEST_MS = 240_000
 /** These commands only read, and may run before a change has reached their host. */
 const READING_COMMAND = /^(docker run --rm|getent|curl|navstar (services|status|nodes|connect))/
 const HOST_STATE =
@@ -36,7 +35,7 @@ beforeEach(async (ctx) => {
   for (const feature of ['root', 'ebpf', 'systemd', 'loop'] as const)
     await requireFeature(ctx, feature)
   lan ??= await Lan.start(4)
-}, LONG_TEST_MS)
+})
 afterAll(() => lan?.close())
 
 /** Returns each `hostN# COMMAND` of a manual's console blocks, with patterns for the lines after it. */
@@ -70,39 +69,35 @@ async function createToken(flags = '', issuer = 1): Promise<string> {
     .token
 }
 
-test(
-  'every command of the tutorial works as written',
-  async () => {
-    const steps = await readSteps('tutorial.md')
-    expect(steps.length).toBeGreaterThan(15)
-    await lan.addLink({ mtu: 1280 })
-    await Promise.all([
-      lan.host(2).sh(`${USE_UFW}; ${USE_RESOLVED}`),
-      lan.host(3).sh(`${USE_FIREWALLD}; systemctl restart docker; ${CONFIGURE_FIREWALLD}`),
-    ])
-    const transcript: string[] = []
-    const startMs = performance.now()
-    let token = ''
-    for (const { host, command, patterns } of steps) {
-      const typed = command.replace('TOKEN', token).replace(/^navstar init$/, '$& --ip 10.99.1.1')
-      if (command.includes('TOKEN')) await openPorts(host, typed)
-      const run = async () => {
-        const output = await lan.host(host).sh(`cd '${lan.folder}'; ${typed}`)
-        for (const pattern of patterns) expect(output).toMatch(pattern)
-        expect(output).not.toContain(' blocks ')
-        return output
-      }
-      const output = await (READING_COMMAND.test(command) ? vi.waitFor(run, POLL_OPTIONS) : run())
-      token = /nvs1\/\S+/.exec(output)?.[0] ?? token
-      const seconds = ((performance.now() - startMs) / 1000).toFixed(1)
-      transcript.push(`host${host}# ${command}    [done at ${seconds} s]`, output)
-      await writeFile(join(CHECKOUT, '.build/tutorial-transcript.txt'), transcript.join('\n'))
+test('every command of the tutorial works as written', async () => {
+  const steps = await readSteps('tutorial.md')
+  expect(steps.length).toBeGreaterThan(15)
+  await lan.addLink({ mtu: 1280 })
+  await Promise.all([
+    lan.host(2).sh(`${USE_UFW}; ${USE_RESOLVED}`),
+    lan.host(3).sh(`${USE_FIREWALLD}; systemctl restart docker; ${CONFIGURE_FIREWALLD}`),
+  ])
+  const transcript: string[] = []
+  const startMs = performance.now()
+  let token = ''
+  for (const { host, command, patterns } of steps) {
+    const typed = command.replace('TOKEN', token).replace(/^navstar init$/, '$& --ip 10.99.1.1')
+    if (command.includes('TOKEN')) await openPorts(host, typed)
+    const run = async () => {
+      const output = await lan.host(host).sh(`cd '${lan.folder}'; ${typed}`)
+      for (const pattern of patterns) expect(output).toMatch(pattern)
+      expect(output).not.toContain(' blocks ')
+      return output
     }
-  },
-  LONG_TEST_MS,
-)
+    const output = await (READING_COMMAND.test(command) ? vi.waitFor(run, POLL_OPTIONS) : run())
+    token = /nvs1\/\S+/.exec(output)?.[0] ?? token
+    const seconds = ((performance.now() - startMs) / 1000).toFixed(1)
+    transcript.push(`host${host}# ${command}    [done at ${seconds} s]`, output)
+    await writeFile(join(CHECKOUT, '.build/tutorial-transcript.txt'), transcript.join('\n'))
+  }
+})
 
-describe('host firewalls', { timeout: LONG_TEST_MS }, () => {
+describe('host firewalls', () => {
   const MEMBERS = [1, 2, 3]
   const SITES = MEMBERS.map((number) => `site${number}`)
   const onMembers = <T>(action: (host: Machine, number: number) => Promise<T>) =>
@@ -224,77 +219,67 @@ describe('navstar join', () => {
       )
   const reopen = (host: number) => lan.host(host).sh('nft delete table ip test')
 
-  test(
-    'names the reason for each refusal, and leaves the host unchanged',
-    async () => {
-      const host = lan.host(4)
-      await host.sh(USE_RESOLVED)
-      await lan.install([host])
-      const before = await host.sh(HOST_STATE)
-      const [expired, revoked, valid] = [
-        await createToken('--ttl 1s'),
-        await createToken(),
-        await createToken(),
-      ]
-      await lan.host(1).sh(`navstar cluster tokens revoke ${revoked}`)
-      await expect
-        .poll(() => lan.host(1).sh('navstar cluster tokens'), POLL_OPTIONS)
-        .toContain('expired')
-      const refusals = [
-        [expired, 'JOIN_TOKEN_EXPIRED'],
-        [revoked, 'JOIN_TOKEN_REVOKED'],
-        [valid.replace('/navstar-', '/other-'), 'JOIN_CLUSTER_MISMATCH'],
-        [valid.replace('10.99.1.1', '10.99.1.254'), 'the TCP port is closed'],
-        [valid.replace('10.99.1.1', '10.99.1.1:9'), 'a firewall rejects the packets'],
-      ]
-      for (const [token, message] of refusals)
-        expect(await host.try(`navstar join ${token}`)).toEqual({
-          exitCode: 1,
-          output: expect.stringContaining(message ?? ''),
-        })
-      expect((await host.try(`navstar join --ip 203.0.113.9 ${valid}`)).output).toContain(
-        'not an address of this host',
-      )
-      const misplaced = await host.try(`navstar join --token-file ${valid}`)
-      expect(misplaced.output).toContain('needs a file name')
-      expect(misplaced.output).not.toContain(valid)
-      await host.sh('ip address add 10.76.0.5/16 dev eth0')
-      expect((await host.try(`navstar join --dry-run ${valid}`)).output).toContain('RANGE_CONFLICT')
-      await host.sh(
-        'ip address delete 10.76.0.5/16 dev eth0; echo "ip: 10.99.0.44" >/root/old.yaml',
-      )
-      const contradicted = `navstar join --dry-run --config /root/old.yaml --ip 10.99.0.4 ${valid}`
-      expect((await host.try(contradicted)).output).toContain('sets ip to 10.99.0.44')
-      expect(await host.sh('navstar join --dry-run -', valid)).toContain(
-        'overlay-store: node://10.99.1.1',
-      )
-      expect(await host.sh(HOST_STATE)).toBe(before)
-    },
-    LONG_TEST_MS,
-  )
+  test('names the reason for each refusal, and leaves the host unchanged', async () => {
+    const host = lan.host(4)
+    await host.sh(USE_RESOLVED)
+    await lan.install([host])
+    const before = await host.sh(HOST_STATE)
+    const [expired, revoked, valid] = [
+      await createToken('--ttl 1s'),
+      await createToken(),
+      await createToken(),
+    ]
+    await lan.host(1).sh(`navstar cluster tokens revoke ${revoked}`)
+    await expect
+      .poll(() => lan.host(1).sh('navstar cluster tokens'), POLL_OPTIONS)
+      .toContain('expired')
+    const refusals = [
+      [expired, 'JOIN_TOKEN_EXPIRED'],
+      [revoked, 'JOIN_TOKEN_REVOKED'],
+      [valid.replace('/navstar-', '/other-'), 'JOIN_CLUSTER_MISMATCH'],
+      [valid.replace('10.99.1.1', '10.99.1.254'), 'the TCP port is closed'],
+      [valid.replace('10.99.1.1', '10.99.1.1:9'), 'a firewall rejects the packets'],
+    ]
+    for (const [token, message] of refusals)
+      expect(await host.try(`navstar join ${token}`)).toEqual({
+        exitCode: 1,
+        output: expect.stringContaining(message ?? ''),
+      })
+    expect((await host.try(`navstar join --ip 203.0.113.9 ${valid}`)).output).toContain(
+      'not an address of this host',
+    )
+    const misplaced = await host.try(`navstar join --token-file ${valid}`)
+    expect(misplaced.output).toContain('needs a file name')
+    expect(misplaced.output).not.toContain(valid)
+    await host.sh('ip address add 10.76.0.5/16 dev eth0')
+    expect((await host.try(`navstar join --dry-run ${valid}`)).output).toContain('RANGE_CONFLICT')
+    await host.sh('ip address delete 10.76.0.5/16 dev eth0; echo "ip: 10.99.0.44" >/root/old.yaml')
+    const contradicted = `navstar join --dry-run --config /root/old.yaml --ip 10.99.0.4 ${valid}`
+    expect((await host.try(contradicted)).output).toContain('sets ip to 10.99.0.44')
+    expect(await host.sh('navstar join --dry-run -', valid)).toContain(
+      'overlay-store: node://10.99.1.1',
+    )
+    expect(await host.sh(HOST_STATE)).toBe(before)
+  })
 
-  test(
-    'reports a closed gossip port and a closed tunnel port, and finishes when it is repeated',
-    async () => {
-      await lan.setNames(['10.99.1.2 second.corp.example'])
-      const token = await createToken('--seed second.corp.example', 2)
-      const host = lan.host(4)
-      await dropOn(4, 'tcp dport 62501 drop')
-      expect(
-        await host.try('cat >/root/token; navstar join --token-file /root/token', token),
-      ).toEqual({ exitCode: 1, output: expect.stringMatching(/TCP (and UDP )?62501/) })
-      await reopen(4)
-      await dropOn(4, 'udp dport 64000 drop')
-      const failed = await host.try('navstar join --token-file /root/token')
-      expect(failed).toEqual({ exitCode: 1, output: expect.stringContaining('open UDP 64000') })
-      await reopen(4)
-      expect(await host.sh('navstar join --token-file /root/token')).toContain('4 nodes are alive')
-      expect(await host.sh('cat /etc/navstar/config.yaml')).toContain(
-        '[second.corp.example, 10.99.1.1]',
-      )
-    },
-    LONG_TEST_MS,
-  )
+  test('reports a closed gossip port and a closed tunnel port, and finishes when it is repeated', async () => {
+    await lan.setNames(['10.99.1.2 second.corp.example'])
+    const token = await createToken('--seed second.corp.example', 2)
+    const host = lan.host(4)
+    await dropOn(4, 'tcp dport 62501 drop')
+    expect(
+      await host.try('cat >/root/token; navstar join --token-file /root/token', token),
+    ).toEqual({ exitCode: 1, output: expect.stringMatching(/TCP (and UDP )?62501/) })
+    await reopen(4)
+    await dropOn(4, 'udp dport 64000 drop')
+    const failed = await host.try('navstar join --token-file /root/token')
+    expect(failed).toEqual({ exitCode: 1, output: expect.stringContaining('open UDP 64000') })
+    await reopen(4)
+    expect(await host.sh('navstar join --token-file /root/token')).toContain('4 nodes are alive')
+    expect(await host.sh('cat /etc/navstar/config.yaml')).toContain(
+      '[second.corp.example, 10.99.1.1]',
+    )
+  })
 })
 
 describe('short names', () => {
@@ -358,71 +343,57 @@ test('only the node with the allocation store plans to move it before it leaves'
   expect((await lan.host(2).try('navstar leave')).output).not.toContain('move the allocation store')
 })
 
-test(
-  'a host that was moved out of its cluster can create another',
-  async () => {
-    const host = lan.host(4)
-    expect(await host.sh('navstar leave --yes')).toMatch(/^open connections: 0$.*^Left /ms)
-    const refusals = [
-      ['--dns-domain Corp.Example', 'names in corp.example would stop resolving'],
-      ['--dns-domain shop.example', 'names in shop.example would stop resolving'],
-      ['--range 169.254.0.0/16', 'overlaps link-local addresses'],
-    ]
-    for (const [flags, message] of refusals)
-      expect((await host.try(`navstar init --dry-run ${flags}`)).output).toContain(message)
-    await host.sh('navstar init --dry-run --dns-domain navstar.corp.example')
-    expect(await host.sh('navstar init --cluster-id green --range 10.8.0.0/16')).toContain(
-      'green is ready',
-    )
-    await expect
-      .poll(() => host.sh('docker run --rm --network navstar busybox hostname -i'), POLL_OPTIONS)
-      .toMatch(/^10\.8\./)
-    expect((await host.try(`navstar join ${await createToken()}`)).output).toContain(
-      'JOIN_ALREADY_MEMBER',
-    )
-  },
-  LONG_TEST_MS,
-)
+test('a host that was moved out of its cluster can create another', async () => {
+  const host = lan.host(4)
+  expect(await host.sh('navstar leave --yes')).toMatch(/^open connections: 0$.*^Left /ms)
+  const refusals = [
+    ['--dns-domain Corp.Example', 'names in corp.example would stop resolving'],
+    ['--dns-domain shop.example', 'names in shop.example would stop resolving'],
+    ['--range 169.254.0.0/16', 'overlaps link-local addresses'],
+  ]
+  for (const [flags, message] of refusals)
+    expect((await host.try(`navstar init --dry-run ${flags}`)).output).toContain(message)
+  await host.sh('navstar init --dry-run --dns-domain navstar.corp.example')
+  expect(await host.sh('navstar init --cluster-id green --range 10.8.0.0/16')).toContain(
+    'green is ready',
+  )
+  await expect
+    .poll(() => host.sh('docker run --rm --network navstar busybox hostname -i'), POLL_OPTIONS)
+    .toMatch(/^10\.8\./)
+  expect((await host.try(`navstar join ${await createToken()}`)).output).toContain(
+    'JOIN_ALREADY_MEMBER',
+  )
+})
 
-test(
-  'a purged host leaves its cluster, and gets its own resolvers back',
-  async () => {
-    const [peer, host] = [lan.host(1), lan.host(3)]
-    const listTunnels = () => peer.sh('bridge fdb show dev vtep1024')
-    expect(await listTunnels()).toContain('dst 10.99.1.3 ')
-    await host.sh(`docker rm -f web3 site; docker network create plain
+test('a purged host leaves its cluster, and gets its own resolvers back', async () => {
+  const [peer, host] = [lan.host(1), lan.host(3)]
+  const listTunnels = () => peer.sh('bridge fdb show dev vtep1024')
+  expect(await listTunnels()).toContain('dst 10.99.1.3 ')
+  await host.sh(`docker rm -f web3 site; docker network create plain
       docker run -d --name outsider --network plain nginx; docker run -d --name bridged nginx
       dpkg --purge navstar`)
-    for (const container of ['outsider', 'bridged'])
-      expect(await host.sh(`docker exec ${container} ask-musl wiki.corp.example`)).toBe('192.0.2.7')
-    await expect
-      .poll(() => peer.sh('navstar nodes list'), POLL_OPTIONS)
-      .toMatch(/10\.99\.1\.3\b.* left /)
-    await expect.poll(listTunnels, POLL_OPTIONS).not.toContain('dst 10.99.1.3 ')
-    expect(await host.sh('cat /etc/resolv.conf')).toBe(
-      'search corp.example\nnameserver 10.99.0.254',
-    )
-    expect(
-      await host.sh('docker network ls; ip link; nft list ruleset; ls -R /etc/firewalld'),
-    ).not.toMatch(/navstar|vtep/i)
-  },
-  LONG_TEST_MS,
-)
+  for (const container of ['outsider', 'bridged'])
+    expect(await host.sh(`docker exec ${container} ask-musl wiki.corp.example`)).toBe('192.0.2.7')
+  await expect
+    .poll(() => peer.sh('navstar nodes list'), POLL_OPTIONS)
+    .toMatch(/10\.99\.1\.3\b.* left /)
+  await expect.poll(listTunnels, POLL_OPTIONS).not.toContain('dst 10.99.1.3 ')
+  expect(await host.sh('cat /etc/resolv.conf')).toBe('search corp.example\nnameserver 10.99.0.254')
+  expect(
+    await host.sh('docker network ls; ip link; nft list ruleset; ls -R /etc/firewalld'),
+  ).not.toMatch(/navstar|vtep/i)
+})
 
-test(
-  'a host joins with the two files of the host that ran init',
-  async () => {
-    const [first, host] = [lan.host(1), lan.host(3)]
-    await lan.install([host])
-    for (const path of ['/etc/navstar/config.yaml', '/etc/navstar/keys.json'])
-      await host.sh(`umask 077; cat >${path}`, await first.sh(`sed '/^ip:/s/1$/3/' ${path}`))
-    // A script does not pause between these commands.
-    await host.sh('systemctl restart navstar; navstar setup --yes')
-    await expect.poll(() => host.sh(QUERY_DATABASE), POLL_OPTIONS).toBe('42')
-    expect(await host.sh('docker exec outsider ask-musl db.navstar.internal')).toMatch(/^10\./)
-    expect(await host.sh('ps -o comm= -p $(systemctl show --value -p MainPID navstar)')).toBe(
-      'navstar',
-    )
-  },
-  LONG_TEST_MS,
-)
+test('a host joins with the two files of the host that ran init', async () => {
+  const [first, host] = [lan.host(1), lan.host(3)]
+  await lan.install([host])
+  for (const path of ['/etc/navstar/config.yaml', '/etc/navstar/keys.json'])
+    await host.sh(`umask 077; cat >${path}`, await first.sh(`sed '/^ip:/s/1$/3/' ${path}`))
+  // A script does not pause between these commands.
+  await host.sh('systemctl restart navstar; navstar setup --yes')
+  await expect.poll(() => host.sh(QUERY_DATABASE), POLL_OPTIONS).toBe('42')
+  expect(await host.sh('docker exec outsider ask-musl db.navstar.internal')).toMatch(/^10\./)
+  expect(await host.sh('ps -o comm= -p $(systemctl show --value -p MainPID navstar)')).toBe(
+    'navstar',
+  )
+})

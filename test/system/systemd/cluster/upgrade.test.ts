@@ -2,7 +2,8 @@ import { expect, test, vi } from 'vitest'
 import { Lan } from '../../../../testbed/lan/lan.ts'
 import { makeDeb } from '../../../../testbed/lan/releases.ts'
 import { requireFeature } from '../../../feature.ts'
-import { HOSTS, LoadedCluster, POLL_OPTIONS } from './loaded-cluster.ts'
+import { HOSTS, LoadedCluster } from './loaded-cluster.ts'
+import { POLL_OPTIONS } from './poll.ts'
 
 const { PREVIOUS_PACKAGE, NEXT_PACKAGE } = process.env
 
