@@ -189,7 +189,7 @@ function diagnosePath(evidence: BackendEvidence): Finding | undefined {
   })
   if (evidence.isTunnelUp === false) {
     return firewall(
-      `The VXLAN tunnel between hosts ${clientHost} and ${node.host} is blocked, although the hosts reach each other.`,
+      `The tunnel between hosts ${clientHost} and ${node.host} is blocked, although the hosts reach each other.`,
       'Open UDP port 64000 between the two hosts, in both directions, or 64001 if the cluster is encrypted.',
     )
   }

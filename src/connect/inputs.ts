@@ -68,6 +68,8 @@ export interface ConnectInputs {
   readonly assess: () => Promise<ClusterState>
   /** Returns the services that have lost their last backend, by id, even those that no client calls. */
   readonly lostServices: () => ReadonlyMap<string, { readonly tasks: readonly string[] }>
+  /** True if connections to the ports of other hosts pass through WireGuard, like the tunnel's. */
+  readonly isEncrypted: () => boolean
   /** Sends a read-only request to the nodes until `onAnswer` returns true. Answers are not validated. */
   readonly askAll: (
     request: RpcRequest,

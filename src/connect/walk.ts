@@ -332,8 +332,9 @@ async function testBackend(walk: Walk, backend: RoutedBackend): Promise<TestedBa
   if (error === undefined) return { ...backend, result, finding: undefined }
   const succeeds = async (to: Destination) =>
     (await connect(inputs, undefined, to)).error === undefined
+  const usesTunnel = policy?.toNetwork || inputs.isEncrypted()
   const tunnelEnd =
-    node && !node.isSelf && policy?.toNetwork ? inputs.findTunnelEnd(node.id as NodeId) : undefined
+    node && !node.isSelf && usesTunnel ? inputs.findTunnelEnd(node.id as NodeId) : undefined
   const [inspection, isReachableFromHost, isTunnelUp] = await Promise.all([
     inspect(inputs, backend),
     namespacePath !== undefined && destination.protocol === 'tcp'

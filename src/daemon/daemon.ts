@@ -50,6 +50,7 @@ import { type Ingress, startIngress, watchEntryAddresses } from '../ingress/ingr
 import { OVERLAY_PINS } from '../kernel/bpf.ts'
 import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
 import { BRIDGE_PREFIXES, readOwnLinks } from '../kernel/host-links.ts'
+import { hasWireguardLink } from '../kernel/wireguard.ts'
 import {
   type DataplaneKind,
   type L4lbInputs,
@@ -286,7 +287,8 @@ async function joinCluster(
     nodeIp: discovery.nodeIp,
     whenHostHasNoPeerState: peerState.whenHostHasNoPeerState,
     unknownPeers: peerState,
-    sharedOptions,
+    // Another member's option may have turned encryption on.
+    sharedOptions: () => ({ ...sharedOptions, ...(hasWireguardLink() && { encrypt: 'on' }) }),
     verifySignature: verifyEd25519InAddon,
   })
   peerState.watchMembers(ctx, gossip)

@@ -1,5 +1,4 @@
 /** Checks that the host's firewall lets the nodes reach each other, for `navstar doctor`, `init` and `join`. */
-import { existsSync } from 'node:fs'
 import { errorMessageOf } from '../base/errors.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { findSourceAddress } from '../discovery/discovery.ts'
@@ -9,9 +8,10 @@ import {
   findClosedPorts,
   type NodePort,
 } from '../firewall/firewall.ts'
+import { hasWireguardLink } from '../kernel/wireguard.ts'
 import type { HostPort } from '../model/endpoint.ts'
 import { parseIp } from '../model/ip.ts'
-import { VXLAN_PORT, WIREGUARD_LINK, WIREGUARD_PORT } from '../model/network.ts'
+import { VXLAN_PORT, WIREGUARD_PORT } from '../model/network.ts'
 import { type DoctorResult, warnCheck } from './check.ts'
 
 /** @param agentIp the address that the running daemon has from its Mesos agent or `ip-detect` */
@@ -21,7 +21,7 @@ async function findForNode({ nodeIp, gossip, overlay }: DaemonConfig, agentIp = 
   const ip = nodeIp ?? parseIp(agentIp) ?? (await findSourceAddress(gossip))
   if (ip === undefined) return []
   const hasOverlay = overlay.store !== undefined
-  const isEncrypted = overlay.encrypt === 'on' || existsSync(`/sys/class/net/${WIREGUARD_LINK}`)
+  const isEncrypted = overlay.encrypt === 'on' || hasWireguardLink()
   const ports = listPorts(port, hasOverlay ? [isEncrypted ? WIREGUARD_PORT : VXLAN_PORT] : [])
   return findClosedPorts(ip, ports, hasOverlay ? ['vtep+', 'm-+'] : [])
 }

@@ -92,7 +92,7 @@ interface GossipDependencies {
   readonly whenHostHasNoPeerState?: Promise<void>
   readonly unknownPeers?: UnknownPeers
   /** The options that a host receives when it joins with a token, by option name. */
-  readonly sharedOptions?: Readonly<Record<string, string>> | undefined
+  readonly sharedOptions?: () => Readonly<Record<string, string>>
 }
 
 /** How often to check whether this node's IP address is available, until the sockets are bound. */
@@ -126,7 +126,7 @@ export async function startGossip(
   await seeds.resolve()
   const resolved = { ...options, seeds: seeds.endpoints }
   const node = await GossipNode.open(gossipCtx, resolved, currentAddress(), verifySignature)
-  node.admission.sharedOptions = sharedOptions ?? {}
+  if (sharedOptions) node.admission.sharedOptions = sharedOptions
   if (options.seeds.length > 0 || options.seedNames)
     ctx.scope.run((signal) => seeds.maintain(ctx, node, signal))
   node.unknownPeers = unknownPeers

@@ -422,7 +422,7 @@ export class GossipNode {
    */
   async prepare(address: Ip): Promise<boolean> {
     if (this.#running !== undefined) return true
-    if ((await this.#rotation?.catchUp(address)) === false) {
+    if ((await this.#rotation?.catchUp(this.#options.listen.address ?? address)) === false) {
       this.#tables.markSettled()
       return false
     }

@@ -173,6 +173,7 @@ export class KeyRotation {
    * Asks some former peers for a newer key before gossip starts. A host that was removed meanwhile still
    * has this node's key, and would otherwise be trusted until another member is heard.
    *
+   * @param address the local address of gossip, which behind a NAT is not the node's address
    * @returns false if gossip must not start, because the answers contradict each other
    */
   async catchUp(address: Ip): Promise<boolean> {

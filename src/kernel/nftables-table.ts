@@ -36,6 +36,8 @@ export interface NftTableSpec {
   readonly sets: Readonly<Record<string, NftSetSpec>>
   /** The sets for whose elements the chains are simplified. Only {@link diffNftTable} may change them. */
   readonly specializedSets?: readonly string[]
+  /** Other programs cannot change or flush an owned table, and it ends with its socket. Needs Linux 5.12. */
+  readonly isOwned?: true
 }
 
 /** The elements of each set, by set name. A set that is not listed is empty. */
@@ -284,10 +286,10 @@ function planRecreation(
   elements: NftElements,
   exists: boolean,
 ): NftOperation[] {
-  const { name: table, sets } = structure
+  const { name: table, sets, isOwned } = structure
   return [
     ...(exists ? [{ kind: 'deleteTable', table } as const] : []),
-    { kind: 'addTable', table },
+    { kind: 'addTable', table, ...(isOwned && { isOwned }) },
     ...Object.entries(sets).map(
       ([set, setSpec]) => ({ kind: 'addSet', table, set, setSpec }) as const,
     ),

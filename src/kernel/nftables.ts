@@ -176,7 +176,7 @@ export function setKeyBytes({ keyLength, isInterval }: NftSetSpec): number {
  * array, and so are their values.
  */
 export type NftOperation =
-  | { readonly kind: 'addTable' | 'deleteTable'; readonly table: string }
+  | { readonly kind: 'addTable' | 'deleteTable'; readonly table: string; readonly isOwned?: true }
   | {
       readonly kind: 'addChain'
       readonly table: string

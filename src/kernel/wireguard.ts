@@ -1,6 +1,8 @@
 /** Reads and changes a WireGuard device, which is either the kernel's or a TUN device of `wireguard-go`. */
+import { existsSync } from 'node:fs'
 import { systemClock } from '../base/clock.ts'
 import type { Ip } from '../model/ip.ts'
+import { WIREGUARD_LINK } from '../model/network.ts'
 import type { NativeAddon } from './native.ts'
 import { readKernel, runKernelWrite } from './operation.ts'
 import type { Link } from './routes.ts'
@@ -66,4 +68,9 @@ function withTimeout<T>(request: Promise<T>): Promise<T> {
   const { promise, reject } = Promise.withResolvers<never>()
   const cancel = systemClock.after(TIMEOUT_MS, () => reject(new Error('it does not answer')))
   return Promise.race([request, promise]).finally(cancel)
+}
+
+/** True if this host has begun to encrypt. The link also exists while the daemon is down. */
+export function hasWireguardLink(): boolean {
+  return existsSync(`/sys/class/net/${WIREGUARD_LINK}`)
 }

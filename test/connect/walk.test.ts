@@ -93,6 +93,7 @@ async function diagnose(
     checkPolicy: () => undefined,
     describeIngress: () => ({ entryHosts: [], floating: [], publications: [] }),
     findTunnelEnd: () => undefined,
+    isEncrypted: () => false,
     call: async () => ({
       port: BACKEND.port,
       listeners: [{ address: '0.0.0.0', port: BACKEND.port, pendingConnections: 0 }],

@@ -11,5 +11,6 @@ test('navstar-nftables.service removes every table of navstar, and none of the o
   expect(names.length).toBeGreaterThan(7)
   for (const table of [...names.map((name) => `inet ${name}`), 'bridge navstar-ports'])
     expect(`table ${table} {`).toMatch(pattern)
+  expect('table inet navstar-encryption-owned { # progname node').toMatch(pattern)
   expect('table inet navstar-own {').not.toMatch(pattern)
 })

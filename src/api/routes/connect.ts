@@ -138,6 +138,7 @@ function toConnectInputs(components: Components, monitor: ClusterMonitor): Conne
       const port = gossip.members.snapshot.rows.get(node)?.endpoint.port
       return address && port ? { address, port, protocol: 'tcp' } : undefined
     },
+    isEncrypted: () => overlay?.encryption?.status().state === 'on',
     call: (node, request) => monitor.call(node, request),
     probe: sendProbe,
   }

@@ -27,7 +27,7 @@ const REFUSAL_LOG_INTERVAL_MS = 10_000
 /** Serves admission requests. The gossip transport limits their number and duration. */
 export class AdmissionServer {
   /** The options to pass to a new node. */
-  sharedOptions: Credentials['options'] = {}
+  sharedOptions: () => Credentials['options'] = () => ({})
   readonly #ctx: Pick<DaemonContext, 'clock' | 'log'>
   readonly #options: GossipOptions
   readonly #keys: KeyRing | undefined
@@ -87,7 +87,7 @@ export class AdmissionServer {
   }
 
   async #sendCredentials(socket: Socket, secret: string, keys: KeyFile): Promise<void> {
-    const credentials: Credentials = { keys: formatKeyFile(keys), options: this.sharedOptions }
+    const credentials: Credentials = { keys: formatKeyFile(keys), options: this.sharedOptions() }
     const server = createServer({ ...TLS_OPTIONS, pskCallback: () => Buffer.from(secret, 'hex') })
     const channel = await new Promise<Socket>((resolve, reject) => {
       const fail = () => reject(new Error('the TLS handshake failed; the secret may be wrong'))

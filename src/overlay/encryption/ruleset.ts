@@ -56,7 +56,14 @@ const R0 = FIRST_REGISTER
  * `arrivals` follows all destination NAT and the marks of ingress. The reverse path filter of firewalld
  * runs between it and `steer`. `source` precedes all masquerading.
  */
-const PRIORITY = { translate: -95, arrivals: -80, steer: 20, source: 95, afterNat: 200 } as const
+const PRIORITY = {
+  raw: -300,
+  translate: -95,
+  arrivals: -80,
+  steer: 20,
+  source: 95,
+  afterNat: 200,
+} as const
 /** With WireGuard's headers, a packet of this size fits every underlay with an MTU of 1360. */
 const TCP_PACKET_BYTES = 1280
 
@@ -67,6 +74,7 @@ const TO_VXLAN_PORT: NftRule = [
   ...matchProtocol('11'),
   ...matchTransport(2, VXLAN_DEVICE.port.toString(16)),
 ]
+const BETWEEN_WIREGUARD_PORTS = matchTransport(0, WIREGUARD_PORT.toString(16).repeat(2))
 /** The flags and the VNI. **Source:** RFC 7348 §5 */
 const HAS_VXLAN_HEADER = matchTransport(
   8,
@@ -88,6 +96,11 @@ export function declareTable(inputs: RuleInputs): NftTableSpec {
   const markForFilter = (mark: number) => (family === 6 ? setMark(mark) : [])
   const toBackend = [...loadServiceKey(family).key, lookupInSet(BACKENDS_SET)]
   const chains: NftChain[] = [
+    // A firewall that closes the port would otherwise admit a peer's packets as replies. The handshakes
+    // would succeed, and the peer would be cut off after an idle minute.
+    baseChain('raw', filterHook('output', PRIORITY.raw), [
+      [...BETWEEN_WIREGUARD_PORTS, ...matchProtocol('11'), { expr: 'notrack' }],
+    ]),
     baseChain('arrivals', filterHook('prerouting', PRIORITY.arrivals), [
       [...FROM_TUNNEL, gotoChain('from-tunnel')],
     ]),
@@ -132,7 +145,7 @@ export function declareTable(inputs: RuleInputs): NftTableSpec {
       [...TO_TUNNEL, ...clampMss(family, TCP_PACKET_BYTES)],
       // A masqueraded container would receive a peer's WireGuard packets as its replies.
       [
-        ...matchTransport(0, WIREGUARD_PORT.toString(16).repeat(2)),
+        ...BETWEEN_WIREGUARD_PORTS,
         ...matchAnyCtBit('status', CT_STATUS.sourceNat),
         { expr: 'meta', key: 'iif', dreg: R0 },
         { expr: 'cmp', op: 'neq', sreg: R0, bytes: uint32ToHex(0) },

@@ -1,4 +1,9 @@
-/** The reconcile target of the table in `ruleset.ts`, and the index of the backends that it lists. */
+/**
+ * The reconcile target of the table in `ruleset.ts`, and the index of the backends that it lists.
+ *
+ * Without the table, connections to those backends would pass in plain text. It therefore exists twice:
+ * one outlives the daemon, and the other is owned by it and survives `nft flush ruleset`.
+ */
 import type { NavstarError } from '../../base/errors.ts'
 import type { Reconcilable } from '../../base/reconciler.ts'
 import type { Table } from '../../base/table.ts'
@@ -14,14 +19,22 @@ import { BACKENDS_SET, declareTable, ENCRYPTION_TABLE } from './ruleset.ts'
 
 export type BackendTable = Table<BackendRecordKey, BackendRecord>
 
+const OWNED = { name: `${ENCRYPTION_TABLE}-owned`, isOwned: true } as const
+
+interface TableChange {
+  readonly kind: 'table'
+  readonly table: ManagedNftTable
+  readonly change: NftTableChange
+}
+
 interface TableInputs extends Pick<OverlayTables, 'nodeIp' | 'peers'> {
   readonly stage: () => EncryptionStage
 }
 
-export class TableSync implements Reconcilable<NftTableChange> {
+export class TableSync implements Reconcilable<TableChange> {
   readonly #kernel: NetNamespace
   readonly #inputs: TableInputs
-  readonly #table: ManagedNftTable
+  #tables: readonly ManagedNftTable[] | undefined
   /** The backends at the addresses of their nodes. */
   readonly #backends = new Map<BackendRecordKey, BackendRecord>()
   #hasAllBackends = false
@@ -30,8 +43,6 @@ export class TableSync implements Reconcilable<NftTableChange> {
   constructor(kernel: NetNamespace, inputs: TableInputs) {
     this.#kernel = kernel
     this.#inputs = inputs
-    const empty = { name: ENCRYPTION_TABLE, chains: [], sets: {} }
-    this.#table = new ManagedNftTable(kernel.nftables, empty)
   }
 
   /** Takes note of changed backends. Returns true if the table may have to change. */
@@ -57,25 +68,45 @@ export class TableSync implements Reconcilable<NftTableChange> {
       .flatMap(({ role, addresses }) => (role === 'uplink' ? addresses : []))
       .find(({ address, scope }) => scope === 0 && familyOf(address) === familyOf(nodeIp))
     const localIp = isLocal ? undefined : uplink?.address
-    this.#table.declaration = declareTable({ stage: this.#inputs.stage(), nodeIp, localIp })
-    await this.#table.read()
+    const { chains, sets } = declareTable({ stage: this.#inputs.stage(), nodeIp, localIp })
+    this.#tables ??= await this.#createTables()
+    for (const table of this.#tables) {
+      table.declaration = { ...table.declaration, chains, sets }
+      await table.read()
+    }
   }
 
-  plan(): readonly NftTableChange[] {
-    const nodeIp = this.#nodeIp
+  /** A kernel without owned tables rejects the empty one. */
+  async #createTables(): Promise<readonly ManagedNftTable[]> {
+    const { nftables } = this.#kernel
+    const [outcome] = await nftables.transaction([
+      { kind: 'addTable', table: OWNED.name, isOwned: true },
+    ])
+    return [{ name: ENCRYPTION_TABLE }, ...(outcome?.applied ? [OWNED] : [])].map(
+      (each) => new ManagedNftTable(nftables, { ...each, chains: [], sets: {} }),
+    )
+  }
+
+  plan(): readonly TableChange[] {
+    const [nodeIp, tables = []] = [this.#nodeIp, this.#tables]
     if (nodeIp === undefined) return []
     const peers = this.#inputs.peers.snapshot.rows
-    const keys = new Map(this.#hasAllBackends ? [] : this.#table.elements.get(BACKENDS_SET))
+    const present = tables.flatMap(({ elements }) => [...(elements.get(BACKENDS_SET) ?? [])])
+    const keys = new Map(this.#hasAllBackends ? [] : present)
     for (const backend of this.#backends.values()) {
       const isServer = backend.node && peers.get(backend.node)?.hasUnverifiedNodeIp
       if (familyOf(backend.address) === familyOf(nodeIp) && !isServer)
         keys.set(encodeEndpoint(backend), '')
     }
-    return this.#table.plan(new Map([[BACKENDS_SET, keys]]))
+    return tables.flatMap((table) =>
+      table
+        .plan(new Map([[BACKENDS_SET, keys]]))
+        .map((change) => ({ kind: 'table', table, change }) as const),
+    )
   }
 
-  async apply(changes: readonly NftTableChange[]): Promise<readonly NavstarError[]> {
-    await this.#table.commit(...changes)
+  async apply(changes: readonly TableChange[]): Promise<readonly NavstarError[]> {
+    for (const { table, change } of changes) await table.commit(change)
     return []
   }
 

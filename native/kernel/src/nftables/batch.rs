@@ -13,6 +13,8 @@ use crate::netlink::{AttributeListBuilder, NetlinkError, NetlinkRequest};
 
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
+/// The table flag `NFT_TABLE_F_OWNER`.
+const OWNER: u32 = 2;
 /// The tag in a set's user data that tells `nft` the byte order of the keys
 /// (`NFTNL_UDATA_SET_KEYBYTEORDER`). Value 1 means host byte order, and 0 the key type's default.
 const USERDATA_KEY_ORDER: u8 = 0;
@@ -123,7 +125,7 @@ fn boundary(kind: u16) -> NetlinkRequest {
 
 const fn kind(action: &TableChange) -> (u16, u16) {
     match action {
-        TableChange::AddTable => (message::NEWTABLE, CREATE),
+        TableChange::AddTable { .. } => (message::NEWTABLE, CREATE),
         TableChange::DeleteTable => (message::DELTABLE, 0),
         TableChange::AddChain { .. } => (message::NEWCHAIN, CREATE),
         TableChange::DeleteChain { .. } => (message::DELCHAIN, 0),
@@ -144,8 +146,8 @@ fn bodies(
     let mut body = AttributeListBuilder::new();
     body.put_text(1, table);
     match action {
-        TableChange::AddTable => {
-            body.put_u32_be(2, 0);
+        TableChange::AddTable { is_owned } => {
+            body.put_u32_be(2, if *is_owned { OWNER } else { 0 });
         }
         TableChange::DeleteTable => {}
         TableChange::AddChain { chain, hook } => {

@@ -120,8 +120,12 @@ pub struct NftOperation {
 )]
 #[allow(missing_docs, reason = "the variant's documentation covers its fields")]
 pub enum TableChange {
-    /// Adds the table. Succeeds if it already exists.
-    AddTable,
+    /// Adds the table. Succeeds if it already exists. Only this socket can change or flush an
+    /// owned table, which is deleted when the socket closes. Linux has those since 5.12.
+    AddTable {
+        #[serde(default)]
+        is_owned: bool,
+    },
     /// Deletes the table and its content. Fails with `ENOENT` if it is missing.
     DeleteTable,
     /// Adds a base chain, or a regular chain if there is no hook. Succeeds if the chain already

@@ -66,6 +66,25 @@ test('init encrypts by default on a public address, also for a host that joins l
   expect(seen).not.toMatch(PLAIN_TEXT)
 })
 
+test('a reload of nftables lets no packet pass in plain text', async () => {
+  // The daemon is paused, because it would restore the tables within a moment.
+  const signal = (name: string) => `systemctl kill --kill-whom=main --signal=${name} navstar`
+  const seen = await capture(lan, 'ip6', () =>
+    lan.host(1).sh(`${signal('STOP')}; trap '${signal('CONT')}' EXIT
+      nft flush ruleset; curl -sSfm4 [${addressOf(2)}]/swordfish`),
+  )
+  expect(seen).not.toMatch(PLAIN_TEXT)
+  await lan.host(1).sh('systemctl restart docker')
+  await expect.poll(() => Promise.all([ask(1, 2), ask(2, 1)]), POLL_OPTIONS).toBeDefined()
+})
+
+test('a firewall that closes the WireGuard port admits no replies, and `connect` names the port', async () => {
+  await lan.host(2).sh('firewall-cmd --remove-port=64001/udp')
+  expect(await read(2, 'navstar connect port1:80')).toContain('64001')
+  await lan.host(2).sh('firewall-cmd --add-port=64001/udp')
+  await expect.poll(() => ask(2, 1), POLL_OPTIONS).toBeDefined()
+})
+
 test('a host without WireGuard cannot finish its join, and sends no plain text', async () => {
   const seen = await capture(lan, 'ip6', async () => {
     expect(await join(3)).toContain('apt install wireguard-go')

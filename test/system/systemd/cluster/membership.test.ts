@@ -202,6 +202,14 @@ test('hosts behind 1:1 NAT encrypt their traffic', async () => {
     await soon(host, 'navstar status && navstar status | grep "encrypted by"')
 })
 
+test('a host behind 1:1 NAT fetches a key that was replaced while its daemon was down', async () => {
+  await sh(2, 'systemctl stop navstar')
+  const { output } = await lan.host(1).try('navstar cluster keys rotate --yes')
+  expect(output).toContain('The cluster key is now')
+  await sh(2, 'systemctl start navstar')
+  for (const host of [1, 2]) await soon(host, 'navstar status && navstar status --cluster')
+})
+
 test('a host behind a home router is told about NAT and the guide', async () => {
   const [token, before] = [await createToken(1), await readFingerprint(3)]
   await expectFailure(3, `navstar join ${token}`, /NAT.*VPN.*membership\.md/s)

@@ -72,6 +72,13 @@ test('the removed host reaches no container, and is told why', async () => {
   await soon(1, `navstar status | grep 'it was removed'`)
 })
 
+test('a member that has only followed the others tells new hosts that the cluster is encrypted', async () => {
+  expect(await sh(3, 'cat /etc/navstar/config.yaml')).not.toMatch(/^encrypt:/m)
+  await sh(1, `ufw --force enable; ufw allow 62501`)
+  const plan = await sh(1, `navstar join --dry-run ${await createToken(3)}; ufw disable`)
+  expect(plan).toContain('blocks 64001/udp')
+})
+
 test('it gets no key with its token and a new identity', async () => {
   await sh(
     1,

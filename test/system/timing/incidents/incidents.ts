@@ -153,7 +153,7 @@ export const INCIDENTS: readonly Incident[] = [
       return undefined
     },
     code: 'firewall',
-    says: /VXLAN tunnel between hosts 10\.99\.0\.\d and 10\.99\.0\.2 is blocked.*UDP port 64000/,
+    says: /tunnel between hosts 10\.99\.0\.\d and 10\.99\.0\.2 is blocked.*UDP port 64000/,
   },
   {
     title: 'a switch port drops large packets',

@@ -78,7 +78,8 @@ fn rejects_a_rule_that_exceeds_a_netlink_attribute() {
         chain: "c".to_owned(),
         expressions: vec![Expression::Counter {}; 4_000],
     });
-    let error = encode_batch(&[operation(TableChange::AddTable), rule]).unwrap_err();
+    let error =
+        encode_batch(&[operation(TableChange::AddTable { is_owned: false }), rule]).unwrap_err();
     assert_eq!(error.index, 1);
 }
 

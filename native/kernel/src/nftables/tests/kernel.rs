@@ -39,7 +39,7 @@ fn the_nft_command_prints_elements_readably() {
         };
         let key = [11, 0, 0, 1, 6, 0, 0, 0, 0, 80, 0, 0];
         let operations = [
-            operation(TableChange::AddTable),
+            operation(TableChange::AddTable { is_owned: false }),
             add_set("vips4", &spec),
             add("vips4", &spec, &key, &2_u32.to_ne_bytes()),
         ];
@@ -70,7 +70,7 @@ fn foreign_tables_are_neither_read_nor_touched() {
             "the inet table does not exist"
         );
         let make = [
-            operation(TableChange::AddTable),
+            operation(TableChange::AddTable { is_owned: false }),
             add_set("numbers", &number_map()),
         ];
         assert_eq!(commit_all(&mut socket, &make), ["OK"; 2]);
@@ -96,7 +96,7 @@ fn many_elements_are_one_operation() {
         let map = number_map();
         let keys: Vec<u8> = (0u32..20_000).flat_map(u32::to_ne_bytes).collect();
         let operations = [
-            operation(TableChange::AddTable),
+            operation(TableChange::AddTable { is_owned: false }),
             add_set("m", &map),
             add("m", &map, &[9, 9, 9, 9], &[0; 4]),
             add("m", &map, &keys, &keys),
