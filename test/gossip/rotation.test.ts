@@ -1,8 +1,8 @@
 /** Removes a node from a cluster of real gossip nodes, and lets it use everything that it still has. */
-import { copyFile, mkdir } from 'node:fs/promises'
+import { copyFile, mkdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { JoinTokenStore, redeemJoinToken } from '../../src/gossip/gossip.ts'
+import { JoinTokenStore, readCurrentKeys, redeemJoinToken } from '../../src/gossip/gossip.ts'
 import { rotatedKeysPathOf } from '../../src/gossip/identity/keyring.ts'
 import { port } from '../l4lb/records.ts'
 import {
@@ -88,6 +88,28 @@ describe('a removed node', () => {
     const disguised = await nodes.start('d', { seeds: [seedOf(a)] })
     await expectOutdated(disguised, 'was not a member')
     expect(keyOf(disguised)).toBe(keyOf(thief))
+  })
+
+  test('cannot give a member another key with a token that a script repeats', async () => {
+    const issue = (keyId: string) =>
+      new JoinTokenStore(nodes.options('c').stateDirectory).issue(
+        { clusterId: 'blue', seeds: [{ host: LOOPBACK, port: port(seedOf(thief).port) }] },
+        { nowMs: 0, expiresMs: Date.now() + 3_600_000, keyId },
+      )
+    const keysOfB = () => readCurrentKeys({ keyFile: '', ...nodes.options('b') })
+    const token = await issue(keyOf(thief))
+    await redeemJoinToken(token, await keysOfB())
+    await remove(a, [a, b], [thief])
+    await redeemJoinToken(token)
+    await expect(redeemJoinToken(token, await keysOfB())).rejects.toMatchObject({
+      code: 'JOIN_TOKEN_REVOKED',
+    })
+
+    // The thief poses as the issuer of a leaked token from after its removal.
+    const leaked = await issue(keyOf(b))
+    const path = join(nodes.options('c').stateDirectory, 'join-tokens', `${leaked.id}.json`)
+    await writeFile(path, (await readFile(path, 'utf8')).replace(keyOf(b), keyOf(thief)))
+    await expect(redeemJoinToken(leaked, await keysOfB())).rejects.toThrow('lacks the cluster key')
   })
 
   test('cannot win a member over with a rotation of its own once it notices the new key', async () => {

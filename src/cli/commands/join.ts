@@ -26,6 +26,7 @@ import {
   formatSeed,
   type JoinToken,
   parseJoinToken,
+  readCurrentKeys,
   redeemJoinToken,
 } from '../../gossip/gossip.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
@@ -81,7 +82,9 @@ async function run(args: ParsedArgs): Promise<number> {
     throw new NavstarError('JOIN_ALREADY_MEMBER', { attempt: `join ${token.clusterId}`, cause })
   }
   const peers = host.status?.gossip.listen ? await listLivePeers(host.args) : []
-  const admission = await redeemJoinToken(token).catch(async (error: unknown) => {
+  const { keyFile = '', stateDirectory } = host.config.gossip
+  const ownKeys = await readCurrentKeys({ keyFile, stateDirectory }).catch(() => undefined)
+  const admission = await redeemJoinToken(token, ownKeys).catch(async (error: unknown) => {
     if (!(error instanceof NavstarError)) throw error
     if (peers.length > 0) return void console.log(`The token was not used: ${error.message}`)
     if (error.code === 'JOIN_SEED_UNREACHABLE')

@@ -10,6 +10,7 @@ import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { parseJson } from '../../base/schema.ts'
 import { formatHostPort, type HostPort } from '../../model/endpoint.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
+import { descendsFrom, type KeyFile, parseKeyFile } from '../identity/keyring.ts'
 import {
   ADMISSION_TIMEOUT_MS,
   type AdmissionRequest,
@@ -22,7 +23,7 @@ import {
   TLS_OPTIONS,
   VERDICTS,
 } from './protocol.ts'
-import type { JoinToken } from './tokens.ts'
+import { deriveTokenId, type JoinToken } from './tokens.ts'
 
 const CONNECT_TIMEOUT_MS = 4000
 
@@ -100,22 +101,34 @@ const REFUSALS = {
 /**
  * Obtains the cluster's credentials from the first of the token's seeds that accepts it.
  *
+ * Whoever knows a token can pose as its issuer. A host therefore refuses a token from before its last key
+ * rotation by itself, and with a token from after it accepts only keys that descend from its own.
+ *
+ * @param own the keys that this host has already
  * @throws NavstarError `JOIN_SEED_UNREACHABLE` if no seed answers, or else the first refusal:
  * `JOIN_CLUSTER_MISMATCH`, `JOIN_TOKEN_INVALID`, `JOIN_TOKEN_EXPIRED`, `JOIN_TOKEN_REVOKED` or
  * `JOIN_CERTIFICATE_NEEDED`
  */
-export async function redeemJoinToken(token: JoinToken): Promise<Admission> {
+export async function redeemJoinToken(token: JoinToken, own?: KeyFile): Promise<Admission> {
+  const attempt = `join ${token.clusterId}`
+  const keyIds = [...(own?.keys.map(({ id }) => id) ?? []), own?.origin ?? '']
+  const age = keyIds.findIndex((keyId) => deriveTokenId(keyId, token.secret) === token.id)
+  if (age > 0) throw new NavstarError('JOIN_TOKEN_REVOKED', { attempt })
   const refusals: NavstarError[] = []
   const failures: string[] = []
   for (const seed of token.seeds) {
     try {
-      return await redeemAt(seed, token)
+      const admission = await redeemAt(seed, token)
+      const received = parseKeyFile(admission.keys)
+      if (own === undefined || age < 0 || (received && descendsFrom(received, own)))
+        return admission
+      const cause = `the node at ${formatHostPort(seed)} lacks the cluster key`
+      throw new NavstarError('JOIN_TOKEN_INVALID', { attempt, cause })
     } catch (error) {
       if (error instanceof NavstarError) refusals.push(error)
       else failures.push(`${formatHostPort(seed)}: ${errorMessageOf(error)}`)
     }
   }
-  const attempt = `join ${token.clusterId}`
   throw (
     refusals[0] ??
     new NavstarError('JOIN_SEED_UNREACHABLE', { attempt, cause: failures.join('; ') })

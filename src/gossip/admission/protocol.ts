@@ -4,7 +4,7 @@
  * names a valid join token, a TLS handshake with the token's secret as the pre-shared key follows,
  * and the member sends the cluster's credentials.
  *
- * The verdict is not authenticated. A forged one can only cause a wrong error message.
+ * The verdict is not authenticated. Without the token, a forged one can only cause a wrong error message.
  *
  * **Source:** docs/design/gossip.md, Admission; RFC 5489 and RFC 7905 (ECDHE-PSK)
  */

@@ -4,7 +4,7 @@
  * directory and reads it for each request, so the CLI can issue and revoke tokens without the daemon.
  * A token is bound to the cluster key, so a rotation revokes the tokens of all nodes.
  */
-import { randomBytes } from 'node:crypto'
+import { hash, randomBytes } from 'node:crypto'
 import { mkdir, readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import * as v from 'valibot'
@@ -70,6 +70,11 @@ export function parseJoinToken(text: string): JoinToken {
   throw new NavstarError('JOIN_TOKEN_INVALID', { attempt: 'read the token', cause })
 }
 
+/** The id shows a member under which of its keys a token was issued, without asking the issuer. */
+export function deriveTokenId(keyId: string, secret: string): string {
+  return hash('sha256', `navstar token ${keyId} ${secret}`).slice(0, 8)
+}
+
 /** @param keyId the id of the current cluster key */
 export function stateOfToken(
   token: IssuedToken,
@@ -96,7 +101,8 @@ export class JoinTokenStore {
     await mkdir(this.#directory, { recursive: true, mode: 0o700 })
     for (const old of await this.list())
       if (old.expiresMs + RETENTION_MS < nowMs) await rm(this.#pathOf(old.id), { force: true })
-    const [id, secret] = [randomBytes(4).toString('hex'), randomBytes(16).toString('hex')]
+    const secret = randomBytes(16).toString('hex')
+    const id = deriveTokenId(keyId, secret)
     await replaceFile(this.#pathOf(id), JSON.stringify({ clusterId, secret, expiresMs, keyId }))
     return { clusterId, seeds, id, secret }
   }

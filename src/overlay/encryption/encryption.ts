@@ -156,6 +156,7 @@ export class Encryption {
     for (const node of nodes)
       this.#enter(followPeer(this.#stage, rows.get(node)?.encryption?.stage))
     this.#deviceLoop.wake()
+    this.#tableLoop.wake()
   }
 
   #enter(stage: EncryptionStage | undefined): void {

@@ -6,7 +6,7 @@
  * - `classify` finds those connections by their destination after NAT, in the set `backends`.
  * - `from-tunnel` records in the conntrack mark that a connection's replies must be encrypted.
  * - `steer` turns the conntrack marks into the packet mark that selects the encrypted routes.
- * - `postrouting`, `output` and `input` drop whatever would otherwise pass in plain text.
+ * - `plain`, `postrouting`, `output` and `input` drop whatever would otherwise pass in plain text.
  */
 import {
   ENCRYPTED_MARKS,
@@ -43,13 +43,15 @@ import {
   uint32ToHex,
 } from '../../kernel/nftables-expr.ts'
 import type { NftTableSpec } from '../../kernel/nftables-table.ts'
-import { familyOf, type Ip } from '../../model/ip.ts'
+import { familyOf, type Ip, type IpFamily } from '../../model/ip.ts'
 import { WIREGUARD_LINK, WIREGUARD_PORT } from '../../model/network.ts'
 import type { EncryptionStage } from '../peers/peer.ts'
 import { ENCRYPTED_MARK, VXLAN_DEVICE } from '../vxlan/devices.ts'
 
 export const ENCRYPTION_TABLE = 'navstar-encryption'
+/** Behind a 1:1 NAT, the sets list this node by its local address. */
 export const BACKENDS_SET = 'backends'
+export const NODES_SET = 'nodes'
 
 const R0 = FIRST_REGISTER
 /**
@@ -57,7 +59,7 @@ const R0 = FIRST_REGISTER
  * runs between it and `steer`. `source` precedes all masquerading.
  */
 const PRIORITY = {
-  raw: -300,
+  raw: -310,
   translate: -95,
   arrivals: -80,
   steer: 20,
@@ -95,10 +97,25 @@ export function declareTable(inputs: RuleInputs): NftTableSpec {
   // The reverse path of an IPv6 packet from the device is found only with the mark.
   const markForFilter = (mark: number) => (family === 6 ? setMark(mark) : [])
   const toBackend = [...loadServiceKey(family).key, lookupInSet(BACKENDS_SET)]
+  const ifPlainBetweenNodes = (key: 'iifname' | 'oifname'): NftRule => [
+    ...matchNode(family, 'source'),
+    ...matchNode(family, 'destination'),
+    ...[WIREGUARD_LINK, VXLAN_DEVICE.name, 'lo'].flatMap((link) => matchOutsideTunnel(key, link)),
+    jumpToChain('plain'),
+  ]
   const chains: NftChain[] = [
+    // These drops are stateless and precede conntrack. A forged SYN and RST could otherwise make it forget
+    // a connection and its mark, and the replies would leave in plain text.
+    baseChain('raw-prerouting', filterHook('prerouting', PRIORITY.raw), [
+      ifPlainBetweenNodes('iifname'),
+    ]),
+    {
+      name: 'plain',
+      rules: [toBackend, matchBackendSource(family)].flatMap(enforced),
+    },
     // A firewall that closes the port would otherwise admit a peer's packets as replies. The handshakes
     // would succeed, and the peer would be cut off after an idle minute.
-    baseChain('raw', filterHook('output', PRIORITY.raw), [
+    baseChain('raw-output', filterHook('output', PRIORITY.raw), [
       [...BETWEEN_WIREGUARD_PORTS, ...matchProtocol('11'), { expr: 'notrack' }],
     ]),
     baseChain('arrivals', filterHook('prerouting', PRIORITY.arrivals), [
@@ -129,7 +146,7 @@ export function declareTable(inputs: RuleInputs): NftTableSpec {
       [jumpToChain('classify')],
       [gotoChain('steer')],
     ]),
-    { name: 'classify', rules: stage === 'preparing' ? [] : classificationRules(nodeIp) },
+    { name: 'classify', rules: stage === 'preparing' ? [] : classificationRules(inputs) },
     {
       name: 'steer',
       rules: (['original', 'reply'] as const).map((direction) => [
@@ -142,6 +159,7 @@ export function declareTable(inputs: RuleInputs): NftTableSpec {
       ...enforced([...TO_VXLAN_PORT, ...matchOutsideTunnel('iifname')]),
     ]),
     baseChain('postrouting', filterHook('postrouting', PRIORITY.afterNat), [
+      ifPlainBetweenNodes('oifname'),
       [...TO_TUNNEL, ...clampMss(family, TCP_PACKET_BYTES)],
       // A masqueraded container would receive a peer's WireGuard packets as its replies.
       [
@@ -169,35 +187,70 @@ export function declareTable(inputs: RuleInputs): NftTableSpec {
       localIp ? [[...FROM_TUNNEL, ...toBackend, ...translate('dnat', localIp)]] : [],
     ),
   ]
-  return { name: ENCRYPTION_TABLE, sets: { [BACKENDS_SET]: declareEndpointSet(family) }, chains }
+  const { addressBytes: keyLength, addressType: keyType } = NFT_FAMILIES[family]
+  const sets = { [BACKENDS_SET]: declareEndpointSet(family), [NODES_SET]: { keyLength, keyType } }
+  return { name: ENCRYPTION_TABLE, sets, chains }
 }
 
 /**
- * A connection that already exists moves into the tunnel only if this host's own process has opened it.
- * The kernel would end a masqueraded connection whose link changes.
+ * The kernel forgets a masqueraded connection whose link changes. Until the node enforces encryption, an
+ * existing connection therefore moves into the tunnel only if this host's own process has opened it.
  */
-function classificationRules(nodeIp: Ip): NftRule[] {
+function classificationRules({ stage, nodeIp, localIp }: RuleInputs): NftRule[] {
   const family = familyOf(nodeIp)
-  const matchNodeIp = (end: 'source' | 'destination'): NftRule => [
+  const matchAddress = (end: 'source' | 'destination', address: Ip): NftRule => [
     ...matchFamily(family),
     loadIp(family, end),
-    { expr: 'cmp', op: 'eq', sreg: R0, bytes: addressToHex(nodeIp) },
+    { expr: 'cmp', op: 'eq', sreg: R0, bytes: addressToHex(address) },
+  ]
+  const toBackend = [...loadServiceKey(family).key, lookupInSet(BACKENDS_SET)]
+  const isEnforcing = stage === 'enforcing'
+  const movable = isEnforcing
+    ? matchDirection('original')
+    : matchCtBits('status', CT_STATUS.confirmed, 0)
+  // The backend of an older connection may send before its client does.
+  const reply = [
+    ...matchDirection('reply'),
+    ...matchNode(family, 'destination'),
+    ...matchOriginalBackend(family),
+    ...setCtMark(ENCRYPTED_MARKS.reply),
   ]
   return [
-    [...matchNodeIp('destination'), RETURN],
+    ...[nodeIp, ...(localIp ? [localIp] : [])].map((own) => [
+      ...matchAddress('destination', own),
+      RETURN,
+    ]),
     [...matchCtMark('eq', ENTRY_MARKS.tunnelled), RETURN],
-    [
-      ...matchCtBits('status', CT_STATUS.confirmed, 0),
-      ...loadServiceKey(family).key,
-      lookupInSet(BACKENDS_SET),
-      ...setCtMark(ENCRYPTED_MARKS.original),
-    ],
-    [
-      ...matchNodeIp('source'),
-      ...loadServiceKey(family).key,
-      lookupInSet(BACKENDS_SET),
-      ...setMark(ENCRYPTED_MARK),
-    ],
+    [...movable, ...toBackend, ...setCtMark(ENCRYPTED_MARKS.original)],
+    [...matchAddress('source', nodeIp), ...toBackend, ...setMark(ENCRYPTED_MARK)],
+    ...(isEnforcing ? [reply] : []),
+  ]
+}
+
+function matchNode(family: IpFamily, end: 'source' | 'destination'): NftRule {
+  return [...matchFamily(family), loadIp(family, end), lookupInSet(NODES_SET)]
+}
+
+function matchBackendSource(family: IpFamily): NftRule {
+  const protocol = R0 + NFT_FAMILIES[family].addressBytes / 4
+  return [
+    ...matchFamily(family),
+    loadIp(family, 'source'),
+    { expr: 'meta', key: 'l4proto', dreg: protocol },
+    { expr: 'payload', base: 'transport', offset: 0, length: 2, dreg: protocol + 1 },
+    lookupInSet(BACKENDS_SET),
+  ]
+}
+
+/** Matches a connection whose destination was a backend before this host translated it. */
+function matchOriginalBackend(family: IpFamily): NftRule {
+  const { addressBytes, originalDaddr } = NFT_FAMILIES[family]
+  const protocol = R0 + addressBytes / 4
+  return [
+    { expr: 'ct', key: originalDaddr, direction: 'original', dreg: R0 },
+    { expr: 'meta', key: 'l4proto', dreg: protocol },
+    { expr: 'ct', key: 'protoDst', direction: 'original', dreg: protocol + 1 },
+    lookupInSet(BACKENDS_SET),
   ]
 }
 
@@ -212,10 +265,10 @@ function matchTransport(offset: number, bytes: string): NftRule {
   ]
 }
 
-function matchOutsideTunnel(key: 'iifname' | 'oifname'): NftRule {
+function matchOutsideTunnel(key: 'iifname' | 'oifname', link: string = WIREGUARD_LINK): NftRule {
   return [
     { expr: 'meta', key, dreg: R0 },
-    { expr: 'cmp', op: 'neq', sreg: R0, bytes: ifnameToHex(WIREGUARD_LINK) },
+    { expr: 'cmp', op: 'neq', sreg: R0, bytes: ifnameToHex(link) },
   ]
 }
 

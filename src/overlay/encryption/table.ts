@@ -9,13 +9,13 @@ import type { Reconcilable } from '../../base/reconciler.ts'
 import type { Table } from '../../base/table.ts'
 import { readLinks } from '../../kernel/host-links.ts'
 import type { NetNamespace } from '../../kernel/namespace.ts'
-import { encodeEndpoint } from '../../kernel/nftables-expr.ts'
+import { addressToHex, encodeEndpoint } from '../../kernel/nftables-expr.ts'
 import { ManagedNftTable, type NftTableChange } from '../../kernel/nftables-table.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import type { OverlayTables } from '../context.ts'
 import type { EncryptionStage } from '../peers/peer.ts'
-import { BACKENDS_SET, declareTable, ENCRYPTION_TABLE } from './ruleset.ts'
+import { BACKENDS_SET, declareTable, ENCRYPTION_TABLE, NODES_SET } from './ruleset.ts'
 
 export type BackendTable = Table<BackendRecordKey, BackendRecord>
 
@@ -39,6 +39,7 @@ export class TableSync implements Reconcilable<TableChange> {
   readonly #backends = new Map<BackendRecordKey, BackendRecord>()
   #hasAllBackends = false
   #nodeIp: Ip | undefined
+  #localIp: Ip | undefined
 
   constructor(kernel: NetNamespace, inputs: TableInputs) {
     this.#kernel = kernel
@@ -68,6 +69,7 @@ export class TableSync implements Reconcilable<TableChange> {
       .flatMap(({ role, addresses }) => (role === 'uplink' ? addresses : []))
       .find(({ address, scope }) => scope === 0 && familyOf(address) === familyOf(nodeIp))
     const localIp = isLocal ? undefined : uplink?.address
+    this.#localIp = localIp
     const { chains, sets } = declareTable({ stage: this.#inputs.stage(), nodeIp, localIp })
     this.#tables ??= await this.#createTables()
     for (const table of this.#tables) {
@@ -90,18 +92,28 @@ export class TableSync implements Reconcilable<TableChange> {
   plan(): readonly TableChange[] {
     const [nodeIp, tables = []] = [this.#nodeIp, this.#tables]
     if (nodeIp === undefined) return []
-    const peers = this.#inputs.peers.snapshot.rows
-    const present = tables.flatMap(({ elements }) => [...(elements.get(BACKENDS_SET) ?? [])])
-    const keys = new Map(this.#hasAllBackends ? [] : present)
+    const { rows: peers, isComplete } = this.#inputs.peers.snapshot
+    const keep = (set: string) => tables.flatMap(({ elements }) => [...(elements.get(set) ?? [])])
+    const backends = new Map(this.#hasAllBackends ? [] : keep(BACKENDS_SET))
+    const nodes = new Map(isComplete ? [] : keep(NODES_SET))
+    const localIp = this.#localIp ?? nodeIp
     for (const backend of this.#backends.values()) {
       const isServer = backend.node && peers.get(backend.node)?.hasUnverifiedNodeIp
       if (familyOf(backend.address) === familyOf(nodeIp) && !isServer)
-        keys.set(encodeEndpoint(backend), '')
+        backends.set(encodeEndpoint(backend), '')
+      if (backend.address === nodeIp)
+        backends.set(encodeEndpoint({ ...backend, address: localIp }), '')
     }
+    nodes.set(addressToHex(localIp), '')
+    for (const peer of peers.values())
+      if (familyOf(peer.nodeIp) === familyOf(nodeIp) && !peer.hasUnverifiedNodeIp)
+        nodes.set(addressToHex(peer.nodeIp), '')
+    const elements = new Map([
+      [BACKENDS_SET, backends],
+      [NODES_SET, nodes],
+    ])
     return tables.flatMap((table) =>
-      table
-        .plan(new Map([[BACKENDS_SET, keys]]))
-        .map((change) => ({ kind: 'table', table, change }) as const),
+      table.plan(elements).map((change) => ({ kind: 'table', table, change }) as const),
     )
   }
 

@@ -78,6 +78,22 @@ test('a reload of nftables lets no packet pass in plain text', async () => {
   await expect.poll(() => Promise.all([ask(1, 2), ask(2, 1)]), POLL_OPTIONS).toBeDefined()
 })
 
+test('a plain packet with a member’s address does not reach the conntrack entries of a backend', async () => {
+  const send = (port: number) =>
+    `curl -sm1 --interface ${addressOf(2)} --local-port 5000 [${addressOf(1)}]:${port} || true`
+  await lan.router.sh(`ip address add ${addressOf(2)}/64 dev br0 nodad`)
+  await lan
+    .host(1)
+    .sh(`nft 'add table ip6 test; add chain ip6 test in { type filter hook prerouting priority -201; }'
+    for port in 80 81; do nft add rule ip6 test in tcp sport 5000 tcp dport $port counter; done`)
+  await lan.router.sh(`${send(80)}; ${send(81)}; ip address delete ${addressOf(2)}/64 dev br0`)
+  const counters = await lan
+    .host(1)
+    .sh('nft list table ip6 test; nft delete table ip6 test; ip -6 neigh flush dev eth0')
+  expect(counters).toMatch(/dport 80 counter packets 0 .*dport 81 counter packets [1-9]/s)
+  await expect.poll(() => ask(1, 2), POLL_OPTIONS).toBeDefined()
+})
+
 test('a firewall that closes the WireGuard port admits no replies, and `connect` names the port', async () => {
   await lan.host(2).sh('firewall-cmd --remove-port=64001/udp')
   expect(await read(2, 'navstar connect port1:80')).toContain('64001')
