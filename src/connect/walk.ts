@@ -12,6 +12,7 @@ import { isExternalBackend } from '../model/backend.ts'
 import { type BackendRow, BYPASS_HINT, type NodeRow } from '../model/cluster-view.ts'
 import type { ConnectReport } from '../model/connect-view.ts'
 import { familyOf, type Ip, isLoopback } from '../model/ip.ts'
+import { MIN_IPV6_MTU } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
 import { parseTaskKey } from '../model/task.ts'
 import { formatEndpoint, formatServiceId, type Service } from '../model/vip.ts'
@@ -477,13 +478,17 @@ async function testMtu(walk: Walk, backends: readonly TestedBackend[]): Promise<
       `packets of ${Math.min(...tested.map(({ packetBytes }) => packetBytes))} bytes pass`,
     )
   for (const { host, packetBytes, maxPacketBytes, network } of holes) {
+    const lowering =
+      maxPacketBytes >= MIN_IPV6_MTU
+        ? `lower the network's: navstar networks set ${network} --mtu ${maxPacketBytes}`
+        : `lower that of each host's link by ${packetBytes - maxPacketBytes} bytes`
     report.fail({
       code: 'mtu',
       message: `Connections to ${host} open, but hang on large transfers: the client sends packets of ${packetBytes} bytes, and the path silently drops pings above ${maxPacketBytes}.`,
       fix:
         network === undefined
           ? `Set the same MTU on all links between the hosts, or lower the client's to ${maxPacketBytes}.`
-          : `Set the same MTU on all links between the hosts, or lower the network's: navstar networks set ${network} --mtu ${maxPacketBytes}. Then, on each host, stop its containers, run navstar setup --yes, and start them.`,
+          : `Set the same MTU on all links between the hosts, or ${lowering}. Then, on each host, stop its containers, run navstar setup --yes, and start them.`,
     })
   }
 }

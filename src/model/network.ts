@@ -236,3 +236,6 @@ export const TUNNEL_LINK = 'vtep1024'
 
 /** The routing table that leads to the addresses of other nodes through that device, as in DC/OS. */
 export const NODE_ROUTING_TABLE = 42
+
+/** The least MTU of a link with IPv6, and so of a network. **Source:** RFC 8200 §5 */
+export const MIN_IPV6_MTU = 1280

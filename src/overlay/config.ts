@@ -14,6 +14,7 @@ import { type Cidr, formatCidr, parseCidr } from '../model/cidr.ts'
 import { isHostName } from '../model/dns-name.ts'
 import { familyOf, type Ipv4, type Ipv6, isIpv4 } from '../model/ip.ts'
 import {
+  MIN_IPV6_MTU,
   type NetworkName,
   type NetworkRange,
   type NetworkSpec,
@@ -136,8 +137,6 @@ export const NETWORK_FIELDS: readonly string[] = [
   ...['fastPath', 'internal', 'project'],
 ]
 
-/** The minimum link MTU of IPv6. **Source:** RFC 8200 §5 */
-const MIN_MTU = 1280
 const MAX_MTU = 65_535
 
 /**
@@ -149,7 +148,7 @@ const MAX_SUBNET_PREFIX_LENGTH = { 4: 30, 6: 126 } as const
 // Each field is parsed separately, so that one invalid field does not hide the errors of the rest.
 const nameSchema = parsedString(parseNetworkName)
 const mtuSchema = v.optional(
-  v.pipe(v.number(), v.integer(), v.minValue(MIN_MTU), v.maxValue(MAX_MTU)),
+  v.pipe(v.number(), v.integer(), v.minValue(MIN_IPV6_MTU), v.maxValue(MAX_MTU)),
 )
 const flagSchema = v.optional(v.boolean())
 /** The names and options become part of resolv.conf and of the DNS server's configuration. */
@@ -263,7 +262,7 @@ function parseRange(text: string): NetworkRange | string {
 
 function parseMtu(value: unknown, problems: string[]): number | undefined {
   if (v.is(mtuSchema, value)) return value
-  problems.push(`mtu: expected a whole number from ${MIN_MTU} to ${MAX_MTU}`)
+  problems.push(`mtu: expected a whole number from ${MIN_IPV6_MTU} to ${MAX_MTU}`)
   return undefined
 }
 

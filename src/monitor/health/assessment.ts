@@ -294,7 +294,7 @@ async function buildNodeRows({ inventory, peers }: AssessmentInputs): Promise<No
       zone,
       version,
       dataplane,
-      problems,
+      problems: node.state === 'left' ? [] : problems,
       isSelf: id === peers.self,
       isDrained: isWholeHostDrained(summary),
       backends: inventory.countBackendsOf(id),

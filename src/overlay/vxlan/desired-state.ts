@@ -22,6 +22,7 @@ import { familyOf, type Ip, ipFromBigint, ipToBigint, isIpv4 } from '../../model
 import type { Mac } from '../../model/mac.ts'
 import {
   bridgeNameOf,
+  MIN_IPV6_MTU,
   type Network,
   type NetworkName,
   type NodeSubnet,
@@ -90,9 +91,6 @@ export interface DesiredLink {
   readonly mtu: number
   readonly vxlan?: VxlanParameters
 }
-
-/** **Source:** RFC 8200 §5 */
-const MIN_IPV6_MTU = 1280
 
 /** Returns the VXLAN device, and a bridge for each network in which this node has a subnet. */
 export function buildLinks(node: TunnelConfig): readonly DesiredLink[] {
