@@ -329,7 +329,7 @@ export const GENERAL_ERRORS = {
   },
   KEYRING_INVALID: {
     summary: 'The cluster’s key file is unusable',
-    hint: 'Run `navstar join` with a new token, or copy the key file of a member, with mode 600.',
+    hint: 'Run `navstar join TOKEN` with a new token, or copy the key file of a member, with mode 600.',
   },
   LABEL_COLLISION: {
     summary: 'Two VIP labels share one DNS name',

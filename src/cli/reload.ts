@@ -4,7 +4,7 @@ import type { StatusView } from '../api/routes/status-view.ts'
 import { systemClock } from '../base/clock.ts'
 import { NavstarError } from '../base/errors.ts'
 import { findLockHolder } from '../daemon/state-lock.ts'
-import { callDaemonApi, loadConfig, type ParsedArgs } from './command.ts'
+import { callDaemonApi, loadConfig, type ParsedArgs, requireRoot } from './command.ts'
 
 /** Less than the time that the systemd unit allows for a start or a reload. */
 const TIMEOUT_MS = 170_000
@@ -20,7 +20,10 @@ export async function reloadDaemon(args: ParsedArgs): Promise<number> {
   const attempt = 'reload the configuration'
   const { api, gossip } = await loadConfig(args)
   const pid = Number(process.env['MAINPID'] ?? (await findLockHolder(gossip.stateDirectory)))
-  if (!(pid > 0)) throw new NavstarError('ADMIN_UNREACHABLE', { attempt, cause: 'no daemon runs' })
+  if (!(pid > 0)) {
+    requireRoot('navstar config reload') // Other users cannot see the lock.
+    throw new NavstarError('ADMIN_UNREACHABLE', { attempt, cause: 'no daemon runs' })
+  }
   const [sentMs, deadlineMs] = [systemClock.wallMs(), systemClock.nowMs() + TIMEOUT_MS]
   // If the new API address is refused, the daemon does not listen there, but still on its socket.
   const { socketPath } = api

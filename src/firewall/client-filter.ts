@@ -57,7 +57,7 @@ import {
 import { hasNftables } from '../kernel/owned.ts'
 import { type Cidr, cidrContains, lastAddressOf } from '../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
-import { TUNNEL_LINK } from '../model/network.ts'
+import { TUNNEL_LINK, WIREGUARD_LINK } from '../model/network.ts'
 import { listPolicyFiles } from './firewalld/policies.ts'
 import {
   type FirewallInputs,
@@ -235,6 +235,8 @@ function declareTable({ bridges, routedClients = [] }: FirewallInputs): NftTable
   const forward = [
     [...matchAnyCtBit('state', CT_STATE.established | CT_STATE.related), ACCEPT],
     [...matchAnyCtBit('status', CT_STATUS.destinationNat), ACCEPT],
+    // A peer takes whatever leaves through WireGuard for this node's own traffic.
+    [...matchIfname('oifname', WIREGUARD_LINK), check],
     ...[...bridges, TUNNEL_LINK].map((prefix) => [...matchOverlayOutput(prefix), check]),
     ...FAMILIES.flatMap((family) => [
       [...loadAddress(family, 'destination'), isIn('overlay', family), check],

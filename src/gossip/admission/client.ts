@@ -102,7 +102,7 @@ const REFUSALS = {
  * Obtains the cluster's credentials from the first of the token's seeds that accepts it.
  *
  * Whoever knows a token can pose as its issuer. A host therefore refuses a token from before its last key
- * rotation by itself, and with a token from after it accepts only keys that descend from its own.
+ * rotation by itself, and with a token from its current key it accepts only keys that descend from that one.
  *
  * @param own the keys that this host has already
  * @throws NavstarError `JOIN_SEED_UNREACHABLE` if no seed answers, or else the first refusal:

@@ -240,7 +240,7 @@ const NO_METRICS: TransportMetrics = {
 }
 
 /**
- * Asks peers, for up to three seconds, whether another host uses this node id. The queries are sent
+ * Asks peers, for up to four seconds, whether another host uses this node id. The queries are sent
  * under a temporary node id, so that they do not disturb that host.
  */
 async function queryForOriginal(
@@ -286,9 +286,12 @@ async function queryForOriginal(
   if (transport === undefined) return { kind: 'unreachable' }
   const startMs = clock.nowMs()
   try {
-    while (
-      clock.nowMs() < Math.min(startMs + PEER_TIMEOUT_MS, firstResponseMs + ORIGINAL_TIMEOUT_MS)
-    ) {
+    // The original gets its full time even if the network came up just before the first timeout.
+    const deadlineMs = () =>
+      Number.isFinite(firstResponseMs)
+        ? firstResponseMs + ORIGINAL_TIMEOUT_MS
+        : startMs + PEER_TIMEOUT_MS
+    while (clock.nowMs() < deadlineMs()) {
       const first = Math.floor(random.next() * members.length)
       const targets = [...members.slice(first), ...members.slice(0, first)].slice(0, QUERY_FANOUT)
       for (const endpoint of originalEndpoint === undefined

@@ -111,6 +111,9 @@ export class Encryption {
       nodeIp,
       peers,
       stage: () => this.#stage ?? 'preparing',
+      isReserved: ({ node = gossip.self, port, protocol }) =>
+        port === gossip.members.snapshot.rows.get(node)?.endpoint.port ||
+        (protocol === 'udp' && port === WIREGUARD_PORT),
     })
     this.#deviceLoop = createReconciler(this.#ctx, this.#device, {
       ...SETTINGS,

@@ -32,6 +32,7 @@ import {
   loadServiceKey,
   lookupInSet,
   matchAnyCtBit,
+  matchCidr,
   matchCtBits,
   matchFamily,
   matchIfname,
@@ -43,6 +44,7 @@ import {
   uint32ToHex,
 } from '../../kernel/nftables-expr.ts'
 import type { NftTableSpec } from '../../kernel/nftables-table.ts'
+import type { Cidr } from '../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../model/ip.ts'
 import { WIREGUARD_LINK, WIREGUARD_PORT } from '../../model/network.ts'
 import type { EncryptionStage } from '../peers/peer.ts'
@@ -88,6 +90,8 @@ export interface RuleInputs {
   readonly nodeIp: Ip
   /** The address into which a 1:1 NAT translates the node IP. Undefined if a link has the node IP. */
   readonly localIp: Ip | undefined
+  /** The subnets of this host's bridges outside the overlay, such as `docker0`. */
+  readonly containerSubnets: readonly Cidr[]
 }
 
 export function declareTable(inputs: RuleInputs): NftTableSpec {
@@ -108,6 +112,17 @@ export function declareTable(inputs: RuleInputs): NftTableSpec {
     // a connection and its mark, and the replies would leave in plain text.
     baseChain('raw-prerouting', filterHook('prerouting', PRIORITY.raw), [
       ifPlainBetweenNodes('iifname'),
+      // Conntrack also knows a connection by the address of a container at either end.
+      ...inputs.containerSubnets.flatMap((subnet) =>
+        enforced([
+          ...matchFamily(familyOf(subnet.base)),
+          loadIp(familyOf(subnet.base), 'source'),
+          ...matchCidr(subnet),
+          ...matchOutsideTunnel('iifname', 'lo'),
+          { expr: 'reversePath', dreg: R0 },
+          { expr: 'cmp', op: 'eq', sreg: R0, bytes: uint32ToHex(0) },
+        ]),
+      ),
     ]),
     {
       name: 'plain',

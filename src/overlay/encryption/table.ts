@@ -7,7 +7,7 @@
 import type { NavstarError } from '../../base/errors.ts'
 import type { Reconcilable } from '../../base/reconciler.ts'
 import type { Table } from '../../base/table.ts'
-import { readLinks } from '../../kernel/host-links.ts'
+import { listSubnets, readLinks } from '../../kernel/host-links.ts'
 import type { NetNamespace } from '../../kernel/namespace.ts'
 import { addressToHex, encodeEndpoint } from '../../kernel/nftables-expr.ts'
 import { ManagedNftTable, type NftTableChange } from '../../kernel/nftables-table.ts'
@@ -29,6 +29,8 @@ interface TableChange {
 
 interface TableInputs extends Pick<OverlayTables, 'nodeIp' | 'peers'> {
   readonly stage: () => EncryptionStage
+  /** True if the endpoint is one that the tunnel itself needs on the underlay. */
+  readonly isReserved: (backend: BackendRecord) => boolean
 }
 
 export class TableSync implements Reconcilable<TableChange> {
@@ -52,7 +54,10 @@ export class TableSync implements Reconcilable<TableChange> {
     this.#hasAllBackends = snapshot.isComplete
     for (const key of keys) {
       const backend = snapshot.rows.get(key)
-      const isAtNode = backend !== undefined && backend.address === backend.nodeIp
+      const isAtNode =
+        backend !== undefined &&
+        backend.address === backend.nodeIp &&
+        !this.#inputs.isReserved(backend)
       if (isAtNode) this.#backends.set(key, backend)
       if (isAtNode || this.#backends.delete(key)) isChanged = true
     }
@@ -70,7 +75,9 @@ export class TableSync implements Reconcilable<TableChange> {
       .find(({ address, scope }) => scope === 0 && familyOf(address) === familyOf(nodeIp))
     const localIp = isLocal ? undefined : uplink?.address
     this.#localIp = localIp
-    const { chains, sets } = declareTable({ stage: this.#inputs.stage(), nodeIp, localIp })
+    const containerSubnets = links.filter(({ role }) => role === 'container').flatMap(listSubnets)
+    const stage = this.#inputs.stage()
+    const { chains, sets } = declareTable({ stage, nodeIp, localIp, containerSubnets })
     this.#tables ??= await this.#createTables()
     for (const table of this.#tables) {
       table.declaration = { ...table.declaration, chains, sets }

@@ -24,6 +24,9 @@ const PEER = '10.99.0.2'
 const CRASH = /UNEXPECTED|^\s+at .*:\d+:\d+|\b(Type|Range|Reference)Error\b|\bundefined\b/m
 /** Prose names these commands without their required flags. Other quotations have the flags. */
 const NEEDS_FLAGS = ['cluster certify', 'networks add', 'networks set']
+/** These need a package, Docker, a Compose project or WireGuard. The systemd suite runs them. */
+const NEEDS_INSTALLED_HOST =
+  /^(host rollback|compose init|services wait \S+\.shop|init .*--encrypt)/
 
 /** `$1` is the sandbox's directory, and `$2` an empty directory in it. */
 const ISOLATE = `
@@ -54,7 +57,7 @@ type Values = Readonly<Record<string, string>>
 
 /** Replaces a placeholder or an example address, and keeps any other argument as it is quoted. */
 function substitute(text: string, value: string | undefined): string {
-  const isExample = /^[A-Z]{2}|VALUE|^10\.0\.0\.|^9\.|^11\.0\.0\.1|…/.test(text)
+  const isExample = /^[A-Z]{2}|VALUE|^10\.0\.0\.|^9\.|^192\.0\.2\.|^dcos$|^11\.0\.0\.1|…/.test(text)
   return isExample ? (value ?? text) : text
 }
 
@@ -69,8 +72,7 @@ async function listInvocations(values: Values): Promise<Invocation[]> {
     }
     const { name, operands: forms = [''], flags } = parsed.command
     const { operands, values: texts, switches } = parsed.args
-    // Only a package has `host rollback`, which the systemd suite runs.
-    if (name === 'host rollback') continue
+    if (NEEDS_INSTALLED_HOST.test(parsed.argv.join(' '))) continue
     if (NEEDS_FLAGS.includes(name) && Object.keys(texts).length === 0) continue
     const lookUp = (key = '') => values[`${name} ${key}`] ?? values[key]
     const form = forms

@@ -78,20 +78,48 @@ test('a reload of nftables lets no packet pass in plain text', async () => {
   await expect.poll(() => Promise.all([ask(1, 2), ask(2, 1)]), POLL_OPTIONS).toBeDefined()
 })
 
-test('a plain packet with a member’s address does not reach the conntrack entries of a backend', async () => {
-  const send = (port: number) =>
-    `curl -sm1 --interface ${addressOf(2)} --local-port 5000 [${addressOf(1)}]:${port} || true`
-  await lan.router.sh(`ip address add ${addressOf(2)}/64 dev br0 nodad`)
-  await lan
-    .host(1)
-    .sh(`nft 'add table ip6 test; add chain ip6 test in { type filter hook prerouting priority -201; }'
-    for port in 80 81; do nft add rule ip6 test in tcp sport 5000 tcp dport $port counter; done`)
-  await lan.router.sh(`${send(80)}; ${send(81)}; ip address delete ${addressOf(2)}/64 dev br0`)
-  const counters = await lan
-    .host(1)
-    .sh('nft list table ip6 test; nft delete table ip6 test; ip -6 neigh flush dev eth0')
-  expect(counters).toMatch(/dport 80 counter packets 0 .*dport 81 counter packets [1-9]/s)
+test('a plain packet with the address of a member or a container does not reach conntrack', async () => {
+  const attempts = [
+    { from: addressOf(2), to: `[${addressOf(1)}]:80` },
+    { from: '172.17.0.9', to: '10.99.0.1:80' },
+    { from: addressOf(2), to: `[${addressOf(1)}]:81` },
+    { from: '172.31.0.9', to: '10.99.0.1:80' },
+  ]
+  const host = lan.host(1)
+  await host.sh(`nft 'add table inet test; add chain inet test in { type filter hook prerouting priority -201; }'
+    for port in 5000 5001 5002 5003; do nft add rule inet test in tcp sport $port counter; done`)
+  for (const [at, { from, to }] of attempts.entries())
+    await lan.router.sh(`ip address add ${from}${from.includes(':') ? '/64 nodad' : ''} dev br0
+      curl -sm1 --interface ${from} --local-port ${5000 + at} ${to} || true
+      ip address flush dev br0 to ${from}`)
+  const listing = await host.sh(
+    'nft list table inet test; nft delete table inet test; ip -6 neigh flush dev eth0',
+  )
+  const arrived = [...listing.matchAll(/packets (\d+)/g)].map(([, count]) => count !== '0')
+  expect(arrived).toEqual([false, false, true, true])
   await expect.poll(() => ask(1, 2), POLL_OPTIONS).toBeDefined()
+})
+
+test('another machine cannot enter the tunnel by routing through a member', async () => {
+  const sent = `nft 'add table inet test; add chain inet test out { type filter hook postrouting priority 0; }
+      add rule inet test out oifname navstar-wg tcp sport 5000 counter'`
+  await lan.host(1).sh(`sysctl net.ipv6.conf.all.forwarding=1; ${sent}`)
+  await lan.router.sh(`ip address add ${addressOf(9)}/64 dev br0 nodad
+    ip route add ${addressOf(2)} via ${addressOf(1)}
+    curl -sm1 --local-port 5000 [${addressOf(2)}] || true; ip route delete ${addressOf(2)}`)
+  const count = () => lan.host(1).sh('nft list table inet test')
+  expect(await count()).toContain('packets 0 ')
+  await lan.host(1).sh(`curl -sSm4 --local-port 5000 [${addressOf(2)}]`)
+  expect(await count()).not.toContain('packets 0 ')
+  await lan.host(1).sh('nft delete table inet test')
+})
+
+test('a label cannot divert the packets of WireGuard itself', async () => {
+  const labels = '-l VIP_0=/divert:53 -l VIP_0_PORT=64001/udp'
+  await lan.host(2).sh(`docker run -d --name divert --network host ${labels} busybox sleep 600`)
+  await expect.poll(() => read(1, 'navstar services list'), POLL_OPTIONS).toContain('divert')
+  await ask(1, 2)
+  await lan.host(2).sh('docker rm -f divert')
 })
 
 test('a firewall that closes the WireGuard port admits no replies, and `connect` names the port', async () => {
