@@ -72,7 +72,7 @@ async function listInvocations(values: Values): Promise<Invocation[]> {
     }
     const { name, operands: forms = [''], flags } = parsed.command
     const { operands, values: texts, switches } = parsed.args
-    if (NEEDS_INSTALLED_HOST.test(parsed.argv.join(' '))) continue
+    if (NEEDS_INSTALLED_HOST.test(quoted.words.join(' '))) continue
     if (NEEDS_FLAGS.includes(name) && Object.keys(texts).length === 0) continue
     const lookUp = (key = '') => values[`${name} ${key}`] ?? values[key]
     const form = forms
