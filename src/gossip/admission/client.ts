@@ -75,7 +75,7 @@ export async function diagnoseSeed(
     socket.destroy()
     if (verdict === 'other-cluster') return `its cluster id is not ${clusterId}`
     if (verdict === 'unknown-key')
-      return 'it does not have this node’s key; run navstar join with a new token, or copy its key file here and reload'
+      return 'it does not have this node’s key; run navstar join TOKEN with a new token, or copy its key file here and reload'
     return `it accepts the cluster id and the key; check that UDP and TCP ${seed.port} are open in both directions`
   } catch (error) {
     return errorMessageOf(error)

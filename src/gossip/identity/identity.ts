@@ -125,7 +125,7 @@ export async function loadIdentity(
 }
 
 const CLONE_CHECK_PENDING =
-  'waiting for a reachable peer to check whether this host is a clone of another node; open the gossip port for UDP or, if all addresses have changed, run `navstar join` with a new token'
+  'waiting for a reachable peer to check whether this host is a clone of another node; open the gossip port for UDP or, if all addresses have changed, run `navstar join TOKEN` with a new token'
 
 /**
  * Checks for a clone again before the node first gossips. At startup, no peer may have been
