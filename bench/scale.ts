@@ -45,7 +45,9 @@ export async function measureScale(sandbox: BenchSandbox, settings: Settings): P
   for (const nodes of settings.nodes) {
     const subject = `${digits(nodes)} nodes, ${digits(nodes * TASKS_PER_NODE)} tasks`
     settings.say(subject)
-    const cluster = await Cluster.open({ sandbox, hosts: 2, backendsPerHost: 0, dataplane: 'ebpf' })
+    // The first host runs no daemon, so it cannot hold the store.
+    const options = { sandbox, hosts: 2, backendsPerHost: 0, hasFileStore: true }
+    const cluster = await Cluster.open({ ...options, dataplane: 'ebpf' })
     const seed = await startSyntheticCluster(cluster, sandbox, nodes)
     for (const { target, ...row } of await measureDaemon(cluster, nodes))
       rows.push({ ...row, subject, ...(target && nodes === TARGET_NODES && { target }) })
