@@ -23,6 +23,8 @@ import { UnknownNames } from './unknown-names.ts'
 const SAMPLE_MS = 1000
 /** The maximum fraction of time spent on samples, which are slow with many backends in use. */
 const MAX_SHARE = 0.02
+/** On an overloaded host, samples seem slow because they wait for the CPU. Failures must still be reported. */
+const MAX_PAUSE_MS = 8000
 /** The lookups of this many of the most recently lost services are watched. */
 const MAX_WATCHED_SERVICES = 200
 const MAX_ABSENT_COUNTERS = 1000
@@ -86,7 +88,8 @@ export class FailureWatcher {
       )
       this.#outcomes = new Map()
       this.#inputs.onSample([...failing, ...waiting, ...this.#unknownNames.update(clock.wallMs())])
-      await clock.sleep(Math.max(SAMPLE_MS, Math.min(...durations) / MAX_SHARE), { signal })
+      const pauseMs = Math.min(MAX_PAUSE_MS, Math.min(...durations) / MAX_SHARE)
+      await clock.sleep(Math.max(SAMPLE_MS, pauseMs), { signal })
       if (isRead && this.#tracker.isIdle && this.#waits.isIdle && this.#unknownNames.isIdle)
         await this.#wakeup.wait({ signal })
     }
