@@ -13,8 +13,21 @@ const MAX_DATAGRAM_BYTES = 3000
 const [size = '0', ...urls] = process.argv.slice(2)
 const body = randomBytes(Number(size))
 
+const TICK_MS = 50
+
+/** Counts timer ticks, so that the time in which an overloaded machine does not run this process is left out. */
+function timeout(durationMs: number): AbortSignal {
+  const controller = new AbortController()
+  let remainingMs = durationMs
+  setInterval(() => {
+    remainingMs -= TICK_MS
+    if (remainingMs <= 0) controller.abort()
+  }, TICK_MS).unref()
+  return controller.signal
+}
+
 async function exchangeHttp(url: string): Promise<Buffer> {
-  const signal = AbortSignal.timeout(3000 + Math.ceil(body.length / 200))
+  const signal = timeout(3000 + Math.ceil(body.length / 200))
   const sent = request(url, { method: 'POST', agent: false, signal }).end(body)
   return buffer((await once(sent, 'response'))[0])
 }
@@ -27,7 +40,7 @@ async function exchangeUdp({ hostname, port }: URL, datagram: Buffer): Promise<B
   const reply = new Promise<Buffer>((resolve, reject) => {
     socket.once('message', resolve)
     socket.on('error', (error: NodeJS.ErrnoException) => error.code === 'EMSGSIZE' || reject(error))
-    setTimeout(reject, 3000, { code: 'ABORT_ERR' }).unref()
+    timeout(3000).addEventListener('abort', () => reject({ code: 'ABORT_ERR' }))
   })
   return await reply.finally(() => clearInterval(sender))
 }
