@@ -100,7 +100,7 @@ describe('a session ends when the server', () => {
     ['sends half a watch', frame(notification(4).subarray(0, 22)), ''],
   ])('%s', async (_what, bytes, reason) => {
     const url = await serve((write, request) => write(request === 1 ? welcome() : bytes))
-    const session = await openAt(url)
+    const session = await openAt(url, { connectTimeoutMs: 25_000 })
     await expect(session.children('/mesos')).rejects.toEqual(unreachable(reason))
     expect(session.signal.aborted).toBe(true)
   })
