@@ -41,6 +41,8 @@ const RELEASE_FILES = [
   'systemd/cluster/membership',
   'systemd/cluster/removal',
   'systemd/cluster/upgrade',
+  'systemd/guides/guides',
+  'systemd/guides/mesos',
   'systemd/package/power-loss',
 ].map((name) => `test/system/${name}.test.ts`)
 
@@ -55,7 +57,13 @@ export const SUITES: readonly Suite[] = [
   {
     name: 'systemd',
     description: 'packages, upgrades and resolver set-up on a host that boots systemd',
-    tools: ['systemd', 'nfpm', 'traefik', 'prometheus'],
+    tools: [
+      'systemd',
+      'nfpm',
+      'traefik',
+      ...(IS_RELEASE ? (['mesos', 'nomad'] as const) : []),
+      'prometheus',
+    ],
     fileLimitSeconds: IS_RELEASE ? 2500 : 1800,
     // Installing a cluster takes two minutes on a slow machine, and more than four next to other suites.
     testLimitSeconds: 600,

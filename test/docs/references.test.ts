@@ -6,6 +6,7 @@
 import { existsSync, globSync, readFileSync } from 'node:fs'
 import { dirname, join, normalize } from 'node:path'
 import { expect, test } from 'vitest'
+import { toAnchor } from './manual.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
 const FOLDERS = '(?:src|native|test|testbed|dev|docs|packaging|bench|ui)'
@@ -50,15 +51,9 @@ function linkResolves(page: string, link: string): boolean {
   return anchor === undefined || findAnchors(readFileSync(target, 'utf8')).includes(anchor)
 }
 
-/** Derives the anchors of headings in the way GitHub does. */
 function findAnchors(markdown: string): readonly string[] {
   const headings = removeCodeBlocks(markdown).match(/(?<=^#+ ).*/gm) ?? []
-  return headings.map((heading) =>
-    heading
-      .toLowerCase()
-      .replaceAll(/[^\w -]/g, '')
-      .replaceAll(' ', '-'),
-  )
+  return headings.map(toAnchor)
 }
 
 /** Returns the files that links lead to from `start`. A link to a folder leads to its pages. */

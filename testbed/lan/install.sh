@@ -11,7 +11,8 @@ source=$(cd "$(dirname "$0")" && pwd)
 mkdir -p "$1/scratch"
 cd "$1"
 host_packages='systemd systemd-container systemd-resolved dbus network-manager isc-dhcp-client dnsmasq-base ufw firewalld
-  iproute2 iputils-ping nftables iptables bpftool procps curl openssl bind9-dnsutils man-db zsh fish busybox-static runc tini haproxy'
+  iproute2 iputils-ping nftables iptables bpftool procps curl openssl bind9-dnsutils man-db zsh fish busybox-static runc tini haproxy
+  tcpdump libsvn1 libsasl2-modules'
 image_packages='base-files busybox-static postgresql-17 redis-server nginx curl wrk'
 
 # shellcheck disable=SC2016

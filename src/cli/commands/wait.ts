@@ -28,7 +28,15 @@ export const waitCommand: CliCommand = {
     '  timeout 600 navstar services wait db.shop && docker compose up -d --no-deps web',
   ].join('\n'),
   operands: ['NAME'],
-  flags: CLIENT_FLAGS.filter(({ name }) => name !== 'json'),
+  flags: [
+    {
+      name: 'backends',
+      placeholder: 'COUNT',
+      help: 'Wait until the VIP has this many active backends',
+      defaultText: '1',
+    },
+    ...CLIENT_FLAGS.filter(({ name }) => name !== 'json'),
+  ],
   run,
 }
 
@@ -38,13 +46,23 @@ async function run(args: ParsedArgs): Promise<number> {
   const zones = [VIP_DNS_ZONE, (await loadConfig(args)).dns.domain]
   const zone = zones.find((each) => full.endsWith(`.${each}`))
   const name = zone === undefined ? full : full.slice(0, -zone.length - 1)
+  const count = parseCount(args)
   const { signal } = new AbortController()
   for (let shown = ''; ; await systemClock.sleep(POLL_MS, { signal })) {
-    const { obstacle } = (await checkVip(args, name, port)) ?? (await checkContainers(args, name))
+    const { obstacle } =
+      (await checkVip(args, name, { port, count: count ?? 1 })) ??
+      (count === undefined ? await checkContainers(args, name) : { obstacle: 'it is no VIP yet' })
     if (obstacle === undefined) return 0
     if (obstacle !== shown) console.error(escapeControls(`Waiting for ${text}: ${obstacle}.`))
     shown = obstacle
   }
+}
+
+function parseCount({ values: { backends } }: ParsedArgs): number | undefined {
+  if (backends === undefined) return undefined
+  if (/^[1-9]\d*$/.test(backends)) return Number(backends)
+  const [cause, hint] = ['--backends needs a positive number', 'For example: --backends 2']
+  throw new NavstarError('USAGE_INVALID', { attempt: 'wait for a service', cause, hint })
 }
 
 interface Readiness {
@@ -55,7 +73,7 @@ interface Readiness {
 async function checkVip(
   args: ParsedArgs,
   name: string,
-  port?: string,
+  { port, count }: { readonly port: string | undefined; readonly count: number },
 ): Promise<Readiness | undefined> {
   const q = toDnsName(name)
   const { services } = await callDaemonApi<ServicesView>(args, withQuery('cluster/services', { q }))
@@ -66,8 +84,9 @@ async function checkVip(
   if (named.length === 0) return undefined
   const wanted = named.filter(({ id }) => port === undefined || id.match(/:(\d+)/)?.[1] === port)
   if (wanted.length === 0) return { obstacle: `it has no port ${port}` }
-  if (wanted.some(({ backends }) => backends.active === 0))
-    return { obstacle: 'no backend is ready' }
+  const active = Math.min(...wanted.map(({ backends }) => backends.active))
+  if (active === 0) return { obstacle: 'no backend is ready' }
+  if (active < count) return { obstacle: `it has ${active} of ${count} backends` }
   const { vips } = await callDaemonApi<VipsView>(args, 'vips')
   const isServed = wanted.every(({ id }) =>
     vips.some(({ service, state }) => service === id && state === 'served'),

@@ -5,6 +5,7 @@
 import { afterAll, beforeEach, expect, test, vi } from 'vitest'
 import { Lan } from '../../../../testbed/lan/lan.ts'
 import { installWireguardGo } from '../../../../testbed/lan/wireguard.ts'
+import { follow } from '../../../docs/manual.ts'
 import { requireFeature } from '../../../feature.ts'
 
 const ALL = [1, 2, 3]
@@ -60,6 +61,9 @@ test('join on a member changes nothing, whatever the state of the token', async 
   const expired = await createToken(1, '--ttl 1s')
   await sh(2, `navstar join ${await createToken(3)}`)
   await soon(2, `navstar join ${expired} | grep 'token has expired'`)
+  await follow(lan, 'guides/membership.md#run-join-again', {
+    replace: { 'EXPIRED-TOKEN': expired },
+  })
   const unreachable = await createToken(1, '--seed 10.99.0.1:9')
   expect(await sh(2, `navstar join ${unreachable}`)).toContain('already a member')
   expect(await readFingerprint(2)).toBe(before)
@@ -69,6 +73,9 @@ test('an option that differs on one host is reported by the others, until it is 
   await sh(1, `echo 'overlay-lease-hours: 48' >>/etc/navstar/config.yaml; systemctl reload navstar`)
   const message = 'overlay-lease-hours differs: host1 | host2, host3'
   for (const flag of ['', '--cluster']) await soon(2, `navstar status ${flag} | grep '${message}'`)
+  await follow(lan, 'guides/membership.md#keep-the-options-equal', {
+    replace: { 'dns-domain': 'overlay-lease-hours' },
+  })
   await sh(1, `sed -i '/lease-hours/s/48/24/' /etc/navstar/config.yaml; systemctl reload navstar`)
   await soon(2, 'navstar status; navstar status --cluster')
 })
@@ -97,8 +104,9 @@ test('new tokens reunite running hosts whose addresses have all changed', async 
     sh(host, `ip address add 10.99.0.2${host}/24 dev eth0; ip route add default via 10.99.0.254`),
   )
   const token = findToken((await lan.host(1).try('navstar init --ip 10.99.0.21')).output)
-  for (const host of [2, 3])
-    expect(await sh(host, `navstar join ${token}`)).toContain(`as 10.99.0.2${host}:`)
+  const reunion = 'guides/membership.md#reunite-hosts-whose-addresses-have-all-changed'
+  expect(await follow(lan, reunion)).toContain('as 10.99.0.22:')
+  expect(await sh(3, `navstar join ${token}`)).toContain('as 10.99.0.23:')
   await expectConnected(ALL)
   await soon(3, 'navstar status --cluster')
 })
@@ -176,9 +184,12 @@ async function putBehindNat(host: number, isOneToOne: boolean): Promise<void> {
 test('hosts behind 1:1 NAT reach containers, host ports and the store', async () => {
   for (const host of ALL) await sh(host, 'navstar leave --yes')
   for (const host of ALL) await putBehindNat(host, host !== 3)
-  const token = findToken(await sh(1, 'navstar init --ip 192.0.2.1'))
-  await expectFailure(2, `navstar join ${token}`, /JOIN_BEHIND_NAT.*\n.*--ip 192.0.2.2/)
-  await sh(2, `navstar join --ip 192.0.2.2 ${token}`)
+  await follow(lan, 'guides/membership.md#hosts-in-different-clouds', {
+    before: async ({ host, command }) => {
+      const withoutIp = command.replace(/--ip \S+/, '')
+      if (host === 2) await expectFailure(2, withoutIp, /JOIN_BEHIND_NAT.*\n.*--ip 192.0.2.2/)
+    },
+  })
   await onEach([1, 2], (host) =>
     sh(
       host,
@@ -233,9 +244,8 @@ test('that host joins over a link with the addresses, routes, MTU and firewall r
       iptables -I INPUT -s 100.64.0.${host} -i lo -j ACCEPT`,
     ),
   )
-  const token = findToken(await sh(1, 'navstar init --ip 100.64.0.1'))
-  for (const host of [2, 3])
-    expect(await sh(host, `navstar join ${token}`)).toContain(`as 100.64.0.${host}:`)
+  const token = findToken(await follow(lan, 'guides/membership.md#hosts-behind-a-home-router'))
+  expect(await sh(3, `navstar join ${token}`)).toContain('as 100.64.0.3:')
   await expectConnected(ALL)
   await sh(3, 'docker exec web curl -sSm9 -H X:$(printf %07000d 0) web1.navstar.internal')
   await soon(3, 'navstar status --cluster')

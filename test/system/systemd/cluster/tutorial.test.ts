@@ -3,20 +3,16 @@
  * ufw and systemd-resolved, and host 3 has firewalld. The other tests use that cluster and a fourth
  * host, and depend on their order.
  */
-import { readFile, writeFile } from 'node:fs/promises'
-import { join } from 'node:path'
-import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
-import { CHECKOUT } from '../../../../packaging/tree.ts'
+import { afterAll, beforeEach, describe, expect, test } from 'vitest'
 import { Lan, USE_FIREWALLD, USE_RESOLVED, USE_UFW } from '../../../../testbed/lan/lan.ts'
 import type { Machine } from '../../../../testbed/lan/machine.ts'
+import { follow } from '../../../docs/manual.ts'
 import { requireFeature } from '../../../feature.ts'
 import { describeCatalog } from './catalog-cases.ts'
 import { describeCompose } from './compose-cases.ts'
 import { describeDeployments } from './deploy-cases.ts'
 import { POLL_OPTIONS } from './poll.ts'
 
-/** These commands only read, and may run before a change has reached their host. */
-const READING_COMMAND = /^(docker run --rm|getent|curl|navstar (services|status|nodes|connect))/
 const HOST_STATE =
   'cat /etc/resolv.conf; ls /etc/navstar; docker network ls; ip -4 route show table all'
 
@@ -38,24 +34,6 @@ beforeEach(async (ctx) => {
 })
 afterAll(() => lan?.close())
 
-/** Returns each `hostN# COMMAND` of a manual's console blocks, with patterns for the lines after it. */
-async function readSteps(manual: string) {
-  const text = await readFile(join(CHECKOUT, 'docs', manual), 'utf8')
-  const blocks = [...text.matchAll(/^```console\n(.*?)^```/gms)].map(([, block]) => block).join('')
-  return [...blocks.matchAll(/^host(\d)# (.*)\n((?:(?!host\d#).*\n)*)/gm)].map(
-    ([, host, command = '', lines = '']) => ({
-      host: Number(host),
-      command,
-      patterns: lines.split('\n').filter(Boolean).map(toPattern),
-    }),
-  )
-}
-
-function toPattern(line: string): RegExp {
-  const parts = line.split('…').map((part) => part.replaceAll(/[^\w ]/g, '\\$&'))
-  return new RegExp(`^${parts.join('.*')}$`, 'm')
-}
-
 /** Runs the commands that `init` or `join` prints for the host's firewall, as an operator would. */
 async function openPorts(number: number, command: string): Promise<void> {
   const host = lan.host(number)
@@ -70,31 +48,19 @@ async function createToken(flags = '', issuer = 1): Promise<string> {
 }
 
 test('every command of the tutorial works as written', async () => {
-  const steps = await readSteps('tutorial.md')
-  expect(steps.length).toBeGreaterThan(15)
   await lan.addLink({ mtu: 1280 })
   await Promise.all([
     lan.host(2).sh(`${USE_UFW}; ${USE_RESOLVED}`),
     lan.host(3).sh(`${USE_FIREWALLD}; systemctl restart docker; ${CONFIGURE_FIREWALLD}`),
   ])
-  const transcript: string[] = []
-  const startMs = performance.now()
-  let token = ''
-  for (const { host, command, patterns } of steps) {
-    const typed = command.replace('TOKEN', token).replace(/^navstar init$/, '$& --ip 10.99.1.1')
-    if (command.includes('TOKEN')) await openPorts(host, typed)
-    const run = async () => {
-      const output = await lan.host(host).sh(`cd '${lan.folder}'; ${typed}`)
-      for (const pattern of patterns) expect(output).toMatch(pattern)
-      expect(output).not.toContain(' blocks ')
-      return output
-    }
-    const output = await (READING_COMMAND.test(command) ? vi.waitFor(run, POLL_OPTIONS) : run())
-    token = /nvs1\/\S+/.exec(output)?.[0] ?? token
-    const seconds = ((performance.now() - startMs) / 1000).toFixed(1)
-    transcript.push(`host${host}# ${command}    [done at ${seconds} s]`, output)
-    await writeFile(join(CHECKOUT, '.build/tutorial-transcript.txt'), transcript.join('\n'))
-  }
+  const output = await follow(lan, 'tutorial.md', {
+    directory: lan.folder,
+    replace: { '# navstar init\n': '# navstar init --ip 10.99.1.1\n' },
+    before: async ({ host, command }) => {
+      if (command.startsWith('navstar join')) await openPorts(host, command)
+    },
+  })
+  expect(output).not.toContain(' blocks ')
 })
 
 describe('host firewalls', () => {

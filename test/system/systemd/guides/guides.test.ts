@@ -1,0 +1,131 @@
+/**
+ * Follows the guides on one cluster of three installed hosts. Each test starts with a healthy cluster
+ * without containers. The last tests change the cluster for good, so they depend on their order.
+ */
+import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
+import { CHECKOUT } from '../../../../packaging/tree.ts'
+import { Lan } from '../../../../testbed/lan/lan.ts'
+import { installWireguardGo } from '../../../../testbed/lan/wireguard.ts'
+import { follow, type Step } from '../../../docs/manual.ts'
+import { requireFeature, TRAEFIK_PROGRAM } from '../../../feature.ts'
+import { POLL_OPTIONS } from '../cluster/poll.ts'
+import { startNomad } from './schedulers.ts'
+
+/** There is no registry, so the images that the guides name are made from the hosts' own. */
+const PREPARE = `
+  cp /etc/navstar/config.yaml /root
+  docker tag postgres postgres:alpine
+  docker tag nginx nginx:alpine
+  mkdir /root/shop; cp '${CHECKOUT}/examples/shop/compose.yaml' /root/shop`
+
+const RESET = `
+  docker ps -aq | xargs -r docker rm -f
+  rm -f /etc/navstar/services.yaml
+  cmp -s /root/config.yaml /etc/navstar/config.yaml || { cp /root/config.yaml /etc/navstar; systemctl restart navstar; }`
+
+const CREATE_BLOG = `mkdir -p /root/blog; cd /root/blog
+  echo 'services: { web: { image: nginx } }' >compose.yaml; navstar compose init --yes`
+
+const WITH_TRAEFIK = {
+  replace: { 'traefik:v3': `-v ${TRAEFIK_PROGRAM}:/usr/bin/traefik busybox traefik` },
+}
+
+let lan: Lan
+const sh = (host: number, script: string) => lan.host(host).sh(script)
+const onAll = (script: string) => Promise.all(lan.hosts.map((host) => host.sh(script)))
+
+beforeEach(async (ctx) => {
+  for (const feature of ['root', 'ebpf', 'systemd', 'loop'] as const)
+    await requireFeature(ctx, feature)
+  if (lan !== undefined) return
+  lan = await Lan.start(3)
+  await lan.createCluster()
+  await onAll(PREPARE)
+})
+afterAll(() => lan?.close())
+
+describe('on the cluster of the tutorial', () => {
+  beforeEach(async () => {
+    await onAll(RESET)
+    await vi.waitFor(() => sh(1, 'navstar status --cluster'), POLL_OPTIONS)
+  })
+
+  test('Docker', async () => {
+    await follow(lan, 'guides/docker.md')
+    await follow(lan, 'guides/dns.md')
+    await follow(lan, 'guides/ui.md')
+    await follow(lan, 'guides/firewalls.md')
+  })
+
+  test('the services file', async () => {
+    await sh(0, 'mkdir /www; echo ok >/www/healthz; systemd-run busybox httpd -f -p 8080 -h /www')
+    await follow(lan, 'guides/services-file.md')
+  })
+
+  test('container networks', async () => {
+    await follow(lan, 'guides/overlay.md')
+  })
+
+  test('troubleshooting', async () => {
+    await follow(lan, 'guides/troubleshooting.md')
+  })
+
+  test('Compose', async () => {
+    const copyOverride = async ({ host, command }: Step) => {
+      const path = '/root/shop/compose.override.yaml'
+      if (host > 1 && command.startsWith('docker compose'))
+        await lan.host(host).write(path, await sh(1, `cat ${path}`))
+    }
+    await sh(1, CREATE_BLOG)
+    await follow(lan, 'guides/compose.md', { directory: '/root/shop', before: copyOverride })
+  })
+
+  test('discovery', async (ctx) => {
+    await requireFeature(ctx, 'traefik')
+    await sh(1, CREATE_BLOG)
+    await follow(lan, 'guides/discovery.md', WITH_TRAEFIK)
+  })
+
+  test('publishing', async (ctx) => {
+    await requireFeature(ctx, 'traefik')
+    await follow(lan, 'guides/discovery.md#enable-the-catalog')
+    await follow(lan, 'guides/publish.md', WITH_TRAEFIK)
+  })
+
+  test('Nomad', async (ctx) => {
+    await requireFeature(ctx, 'nomad')
+    await startNomad(lan.host(1))
+    await follow(lan, 'guides/nomad.md')
+    await sh(1, 'nomad job stop web')
+  })
+
+  test('the resolver and Docker’s networks', async () => {
+    await follow(lan, 'guides/resolver.md')
+    await follow(lan, 'guides/cni.md#docker')
+  })
+
+  test('the store', async () => {
+    await follow(lan, 'guides/store.md')
+  })
+
+  test('encryption', async () => {
+    await installWireguardGo(lan)
+    await follow(lan, 'guides/encryption.md')
+  })
+})
+
+test('keys', async () => {
+  const id = await sh(2, 'navstar host identity')
+  await follow(lan, 'guides/keys.md', { replace: { '--node ID': `--node ${id}` } })
+  expect(await sh(1, 'cat /root/ca /root/certificate')).toMatch(/^\S+\n\S+$/)
+})
+
+test('leaving', async () => {
+  await sh(1, 'docker run -d --network navstar --name web nginx')
+  await follow(lan, 'guides/membership.md#take-a-host-out')
+})
+
+test('installation', async () => {
+  await sh(1, 'apt purge --yes navstar')
+  await follow(lan, 'guides/install.md', { directory: lan.folder })
+})
