@@ -14,7 +14,7 @@ import { expect } from 'vitest'
 import type { Lan } from '../../testbed/lan/lan.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
-const HEADING_OR_BLOCK = /^#+ ([^\n]*)|^([^\n]*)\n\n```(\w*)\n(.*?)^```$/gms
+const HEADING_OR_BLOCK = /^#+ ([^\n]*)|^ *```(\w*)\n(.*?)^ *```$/gms
 const PROMPT = /^(?=(?:host|agent)\d# |laptop\$ )/m
 /** A command continues after a backslash, and to the end of a here-document. */
 const COMMAND = /^[a-z]+(\d?)[#$] ((?:.*\\\n)*(?:.*<<END\n[\s\S]*?\nEND|.*))\n([\s\S]*)/
@@ -24,8 +24,8 @@ const ANSWER = /(?<=\[y\/N\]) y$/m
 export interface Block {
   /** The page below `docs` and the anchor of the block's heading, e.g. `guides/dns.md#asking-why`. */
   readonly section: string
-  /** The last line of the paragraph before the block. */
-  readonly caption: string
+  /** The page's text up to the block. */
+  readonly preceding: string
   readonly language: string
   readonly text: string
 }
@@ -40,14 +40,15 @@ export interface Step {
 
 export function readBlocks(page: string, markdown = readPage(page)): Block[] {
   let anchor = ''
-  const spaced = markdown.replaceAll(/^#+ .*\n(?=\n```)/gm, '$&\n')
-  return [...spaced.matchAll(HEADING_OR_BLOCK)].flatMap(
-    ([, heading, caption = '', language = '', text = '']) => {
-      if (heading === undefined) return { section: `${page}#${anchor}`, caption, language, text }
+  return [...markdown.matchAll(HEADING_OR_BLOCK)].flatMap((match) => {
+    const [, heading, language = '', text = ''] = match
+    if (heading !== undefined) {
       anchor = toAnchor(heading)
       return []
-    },
-  )
+    }
+    const preceding = markdown.slice(0, match.index).trimEnd()
+    return { section: `${page}#${anchor}`, preceding, language, text }
+  })
 }
 
 /** Derives the anchor of a heading in the way GitHub does. */
@@ -63,9 +64,9 @@ function readPage(page: string): string {
 }
 
 /** @throws Error if a `console` block does not start with a prompt */
-export function toSteps({ section, caption, language, text }: Block): Step[] {
+export function toSteps({ section, preceding, language, text }: Block): Step[] {
   if (language !== 'console') {
-    const [, path, hosts = ''] = FILE_CAPTION.exec(caption) ?? []
+    const [, path, hosts = ''] = FILE_CAPTION.exec(preceding) ?? []
     const append = { command: `cat >>${path}`, input: text, expected: '' }
     return (hosts.match(/\d/g) ?? []).map((host) => ({ host: Number(host), ...append }))
   }
