@@ -101,6 +101,10 @@ async function startServers(lan: Lan): Promise<ReadonlyMap<string, string>> {
     const { server, client, ip } = hostsOf(lan, network)
     const run = `docker run --detach --network ${network}`
     await client.sh(`${run} --name client busybox sleep infinity`)
+    // redis-benchmark recommends this. Otherwise the later rounds run out of source ports.
+    await client.sh(
+      'nsenter -n -t $(docker inspect -f {{.State.Pid}} client) sysctl net.ipv4.tcp_tw_reuse=1',
+    )
     for (const [image, port] of Object.entries(PORTS)) {
       const flags = `-l VIP_0=/${image}:${port} -e POSTGRES_HOST_AUTH_METHOD=trust`
       await server.sh(`${run} --name ${image} ${flags} ${image}`)

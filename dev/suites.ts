@@ -20,6 +20,9 @@ export interface Suite {
 /** Set by `npm run test:release`, which runs {@link RELEASE_FILES} instead of the other files. */
 export const IS_RELEASE: boolean = process.env['RELEASE_TESTS'] === '1'
 
+/** The duration of the soak test on installed hosts. It always runs at least three rounds of events. */
+export const SOAK_MINUTES: number = Number(process.env['SOAK_MINUTES'] ?? 0)
+
 /** The files that take too long for every change. */
 const RELEASE_FILES = [
   'chaos/chaos',
@@ -40,6 +43,7 @@ const RELEASE_FILES = [
   'systemd/cluster/ingress-encrypted',
   'systemd/cluster/membership',
   'systemd/cluster/removal',
+  'systemd/cluster/soak',
   'systemd/cluster/upgrade',
   'systemd/package/power-loss',
 ].map((name) => `test/system/${name}.test.ts`)
@@ -55,8 +59,8 @@ export const SUITES: readonly Suite[] = [
   {
     name: 'systemd',
     description: 'packages, upgrades and resolver set-up on a host that boots systemd',
-    tools: ['systemd', 'nfpm', 'traefik', 'prometheus'],
-    fileLimitSeconds: IS_RELEASE ? 2500 : 1800,
+    tools: ['netfilter', 'systemd', 'nfpm', 'traefik', 'prometheus'],
+    fileLimitSeconds: IS_RELEASE ? 2500 + 60 * SOAK_MINUTES : 1800,
     // Installing a cluster takes two minutes on a slow machine, and more than four next to other suites.
     testLimitSeconds: 600,
     workers: 2,

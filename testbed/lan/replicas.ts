@@ -27,6 +27,8 @@ export async function waitUntilListening(host: Machine, name: string): Promise<v
 export interface LoadTarget {
   readonly name: string
   readonly port: number
+  /** Default `/`. */
+  readonly path?: string
   readonly perSecond: number
   /** A container whose network namespace the client enters. */
   readonly from?: string
@@ -35,13 +37,13 @@ export interface LoadTarget {
 /** Sends requests from before `event` starts until it has ended. */
 export async function countDuring(
   client: Machine,
-  { name, port, perSecond, from }: LoadTarget,
+  { name, port, path = '/', perSecond, from }: LoadTarget,
   event: () => Promise<void>,
 ): Promise<HttpLoad> {
   const file = `/run/load-${name}-${port}-${from ?? 'host'}`
   const enter = from ? `nsenter -n -t $(docker inspect -f '{{.State.Pid}}' ${from})` : ''
   const output = client.sh(
-    `${enter} '${process.execPath}' '${CLIENT}' ${name} ${port} ${perSecond} ${file}`,
+    `${enter} '${process.execPath}' '${CLIENT}' ${name} ${port} ${path} ${perSecond} ${file}`,
   )
   try {
     await Promise.race([

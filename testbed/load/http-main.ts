@@ -1,5 +1,5 @@
 /**
- * `http-main.ts HOST PORT RATE FILE` sends RATE requests a second, each with its own lookup and connection.
+ * `http-main.ts HOST PORT PATH RATE FILE` sends RATE requests a second, each with its own lookup and connection.
  * It creates FILE after the first response, and prints an {@link HttpLoad} as JSON once FILE is removed.
  */
 import { existsSync, writeFileSync } from 'node:fs'
@@ -20,7 +20,7 @@ type Outcome = Exclude<keyof HttpLoad, 'longestWaitMs'>
 
 const TIMEOUT_MS = 25_000
 const MAX_SECONDS = 600
-const [host = '', port = '', rate = '', file = ''] = process.argv.slice(2)
+const [host = '', port = '', path = '', rate = '', file = ''] = process.argv.slice(2)
 
 function request(): Promise<Outcome> {
   const { promise, resolve } = Promise.withResolvers<Outcome>()
@@ -28,7 +28,7 @@ function request(): Promise<Outcome> {
   let outcome: Outcome = 'failedConnects'
   socket.on('connect', () => {
     outcome = 'lostRequests'
-    socket.write('GET / HTTP/1.0\r\n\r\n')
+    socket.write(`GET ${path} HTTP/1.0\r\n\r\n`)
   })
   socket.once('data', (data) => {
     if (data.includes(' 200 ')) outcome = 'served'

@@ -49,12 +49,11 @@ function setsRead({ nftables }: FakeNetwork): string[] {
   return read
 }
 
-test('only every sixth audit dumps the table while nftables is unchanged', async () => {
+test('no audit dumps the table while nftables is unchanged', async () => {
   const { network, audits } = await repaired()
-  expect(await audits(12)).toBe(2)
+  expect(await audits(12)).toBe(0)
   await network.nftables.transaction([FOREIGN])
-  await audits(1)
-  expect(await audits(6)).toBe(1)
+  expect(await audits(7)).toBe(1)
 })
 
 test('an audit detects a change that raised no event', async () => {

@@ -11,6 +11,7 @@ import { join } from 'node:path'
 import { parseEnv } from 'node:util'
 import { NavstarError } from '../../../base/errors.ts'
 import type { Log } from '../../../base/log.ts'
+import { probeTcpPort } from '../../../base/net.ts'
 import { connectTrusted, UntrustedListenerError } from '../../../kernel/listeners.ts'
 import { type Ip, isIpv4, isLoopback, parseIp } from '../../../model/ip.ts'
 import { parsePort } from '../../../model/port.ts'
@@ -58,6 +59,8 @@ export async function findAgentUrl(
     .filter(isOwn)
     .map((address) => ({ address, port }))
   const isAgent = async (candidate: (typeof candidates)[number]): Promise<boolean> => {
+    // A refused connection costs far less than reading the kernel's list of listeners.
+    if ((await probeTcpPort(candidate, CONNECT_MS)) !== 'connected') return false
     const server = { host: candidate.address, port, connectTimeoutMs: CONNECT_MS }
     try {
       const socket = await connectTrusted(server, agentUids)

@@ -7,6 +7,7 @@
  * they may have changed.
  */
 
+import { isDeepStrictEqual } from 'node:util'
 import { EntryCache } from '../../../base/entry-cache.ts'
 import { toNavstarError } from '../../../base/errors.ts'
 import { forEachYielding, writeInBatches } from '../../../base/time-slice.ts'
@@ -320,16 +321,20 @@ export class NftablesDataplane implements Dataplane {
 
   async #inspect(): Promise<void> {
     const { nftables, routes } = this.#kernel
+    const previous = { generation: this.#inspected?.generation, claimed: this.#claimed }
     this.#inspected = undefined
     const nodeIp = this.#options.nodeIp()
     // Read the nftables generation ID before the table. A change during the read then leaves the
     // saved ID outdated, so the next periodic check reads the table again.
     const generation = await nftables.generation()
-    const table = await nftables.table(NFT_TABLE_NAME)
     const plan =
       this.#failures < FAILURES_BEFORE_RECREATION ? inspectNftTable : planNftTableRecreation
     this.#claimed = listClaimedVipPrefixes(this.#options)
-    const inspection = plan(table, this.#claimed)
+    const isUnchanged = isDeepStrictEqual(previous, { generation, claimed: this.#claimed })
+    const inspection =
+      isUnchanged && plan === inspectNftTable
+        ? this.#inspection
+        : plan(await nftables.table(NFT_TABLE_NAME), this.#claimed)
     const areElementsUnaffected =
       this.#haveChainsChanged && inspection.sets.size === NFT_SET_NAMES.size
     if (inspection.defects.length > 0 && !areElementsUnaffected) this.#areElementsStale = true
@@ -460,8 +465,8 @@ export class NftablesDataplane implements Dataplane {
 const OWN_EVENTS: ReadonlySet<KernelEvent['kind']> = new Set(['nftables', 'chains', 'route'])
 
 /**
- * Every sixth periodic check for changes by other programs rereads the nftables table, even if the
- * kernel has reported no change.
+ * Every sixth periodic check for changes by other programs rereads the host's links, routes and
+ * settings, even if the kernel has reported no change.
  */
 const AUDITS_PER_INSPECTION = 6
 
