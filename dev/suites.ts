@@ -32,6 +32,7 @@ const RELEASE_FILES = [
   'e2e/migration',
   'e2e/quoted-commands',
   'e2e/restart',
+  'guest/arm64',
   'guest/dataplanes',
   'guest/ipvs-all',
   'guest/ipvs-ingress',
@@ -74,7 +75,7 @@ export const SUITES: readonly Suite[] = [
   {
     name: 'guest',
     description: 'IPVS, WireGuard and the BPF programs on Debian kernels, in UML and QEMU',
-    tools: ['netfilter', 'guest'],
+    tools: ['netfilter', 'guest', ...(IS_RELEASE ? (['arm64', 'nfpm', 'zig'] as const) : [])],
     fileLimitSeconds: IS_RELEASE ? 3600 : 1200,
     workers: IS_RELEASE ? 2 : 1,
   },

@@ -23,6 +23,7 @@ interface Tool {
 }
 
 export type ToolName =
+  | 'arm64'
   | 'benchmark'
   | 'chromium'
   | 'cni'
@@ -43,6 +44,11 @@ export type ToolName =
   | 'zookeeper'
 
 const TOOLS: Readonly<Record<ToolName, Tool>> = {
+  arm64: {
+    packages: ['qemu-system-arm', 'mmdebstrap', 'e2fsprogs', 'kmod'],
+    recipe: ['test/system/guest/install-arm64.sh'],
+    isX64Only: true,
+  },
   benchmark: {
     packages: [
       'haproxy',

@@ -74,8 +74,8 @@ const EVENTS: readonly SoakEvent[] = [
     loses: 'outage',
     run: async (lan) => {
       await lan.router.sh(`nft 'add table bridge cut
-        add chain bridge cut all { type filter hook forward priority 0; }
-        add rule bridge cut all udp dport 64000 drop'`)
+        add chain bridge cut tunnel { type filter hook forward priority 0; }
+        add rule bridge cut tunnel udp dport 64000 drop'`)
       const readStatus = () => lan.host(1).try('navstar status --cluster')
       await expect.poll(readStatus, POLL_OPTIONS).toMatchObject({ exitCode: 1 })
       await expect
@@ -194,7 +194,7 @@ async function observe(lan: Lan, { name, loses, run }: SoakEvent): Promise<numbe
 /** Reads the cluster's status every second until `event` has ended. Returns the headlines that were red. */
 async function collectAlarms(lan: Lan, event: Promise<unknown>): Promise<readonly string[]> {
   const alarms = new Set<string>()
-  const end = event.then(() => true)
+  const end = Promise.allSettled([event])
   do {
     const { output, exitCode } = await lan
       .host(1)
@@ -204,6 +204,7 @@ async function collectAlarms(lan: Lan, event: Promise<unknown>): Promise<readonl
     const { verdict }: { verdict: ClusterVerdict } = JSON.parse(output)
     if (verdict.state !== 'ok') alarms.add(verdict.headline)
   } while (!(await Promise.race([end, sleep(1000, false)])))
+  await event
   return [...alarms]
 }
 
