@@ -46,6 +46,8 @@ const RELEASE_FILES = [
   'systemd/cluster/removal',
   'systemd/cluster/soak',
   'systemd/cluster/upgrade',
+  'systemd/guides/guides',
+  'systemd/guides/mesos',
   'systemd/package/power-loss',
 ].map((name) => `test/system/${name}.test.ts`)
 
@@ -60,7 +62,13 @@ export const SUITES: readonly Suite[] = [
   {
     name: 'systemd',
     description: 'packages, upgrades and resolver set-up on a host that boots systemd',
-    tools: ['netfilter', 'systemd', 'nfpm', 'traefik', 'prometheus'],
+    tools: [
+      'systemd',
+      'nfpm',
+      'traefik',
+      ...(IS_RELEASE ? (['netfilter', 'mesos', 'nomad'] as const) : []),
+      'prometheus',
+    ],
     fileLimitSeconds: IS_RELEASE ? 2500 + 60 * SOAK_MINUTES : 1800,
     // Installing a cluster takes two minutes on a slow machine, and more than four next to other suites.
     testLimitSeconds: 600,
