@@ -134,6 +134,10 @@ export const OVERLAY_ERRORS = {
     summary: 'The network definition is invalid',
     hint: 'Each problem is listed; see navstar networks --help.',
   },
+  NETWORK_NOT_READY: {
+    summary: 'Docker on some hosts does not have a new network yet',
+    hint: 'See `navstar status --cluster`. The network exists, and the hosts keep trying.',
+  },
   NETWORK_IN_USE: {
     summary: 'A network is in use',
     hint: 'Move its containers to another network first; navstar networks show NETWORK lists their nodes. With --yes, the network is removed anyway.',
@@ -169,10 +173,6 @@ export const OVERLAY_ERRORS = {
   PROJECT_INVALID: {
     summary: 'A Compose project cannot be prepared',
     hint: 'Check the files with `docker compose config`.',
-  },
-  PROJECT_NOT_READY: {
-    summary: 'Some hosts do not have the networks of a Compose project yet',
-    hint: 'See `navstar status --cluster`. The hosts keep trying, and the command can be repeated.',
   },
   PROJECT_RANGE_EXHAUSTED: {
     summary: 'No address range is free for a network of a Compose project',

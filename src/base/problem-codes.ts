@@ -274,7 +274,7 @@ const CATALOG = {
   STORE_FAILED: {
     part: 'overlay',
     summary: 'The allocation store has a problem',
-    hint: 'See `navstar cluster store show`.',
+    hint: 'See `navstar cluster store show`. If its node is gone for good, run `navstar cluster store move NODE`.',
     hiddenBy: ['NOT_JOINED'],
   },
   ALLOCATION_FAILED: {

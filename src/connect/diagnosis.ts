@@ -88,13 +88,13 @@ function nameBackend({ task, destination, node }: BackendEvidence): string {
 
 function diagnosePolicy(policy: PolicyVerdict | undefined): Finding | undefined {
   if (policy === undefined || policy.passes) return undefined
-  const { reason, fromNetwork, toNetwork, allowed } = policy
+  const { reason, fromNetwork, toNetwork } = policy
   return {
     code: 'isolation',
     message: `Network isolation blocks traffic from ${fromNetwork} to ${toNetwork}: ${reason}.`,
     fix:
       `Run the client in network ${toNetwork}, or allow the pair: ` +
-      `navstar networks set ${toNetwork} --allow ${[...allowed, fromNetwork].join()}`,
+      `navstar networks set ${toNetwork} --allow ${fromNetwork}`,
   }
 }
 

@@ -47,8 +47,6 @@ export interface PolicyVerdict {
   readonly reason: string
   readonly fromNetwork: string | undefined
   readonly toNetwork: string | undefined
-  /** The networks that `toNetwork` already allows. */
-  readonly allowed: readonly string[]
   /** The node that has the destination address, if it is known. */
   readonly node: NodeId | undefined
 }

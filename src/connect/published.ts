@@ -59,7 +59,7 @@ export function checkPublishedPort(
     report.warn(finding)
   } else if (floating) {
     const message = `${address} is a floating address, and no service is published on its port ${port}.`
-    const fix = `Give the service the label VIP_0_PUBLISH=${port}, and list ${port} in publish-ports.`
+    const fix = `Start a task with the label VIP_0_PUBLISH=${port}, and list ${port} in publish-ports. If it keeps exiting, navstar status --cluster shows that.`
     return fail(`${where} is not published`, { code: 'not-published', message, fix })
   } else if (wanted[0] && cluster.nodes.some(({ host }) => host === address)) {
     const { service } = wanted[0]

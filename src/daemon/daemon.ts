@@ -176,11 +176,12 @@ function watchClusterAddresses(
 function publishNames(
   ctx: DaemonContext,
   config: DaemonConfig,
-  { discovery: { tasks, nodeIp, mesos, masters }, gossip, reserved }: BaseComponents,
+  { discovery: { tasks, nodeIp, mesos, masters, hasRebooted }, gossip, reserved }: BaseComponents,
 ): OwnNames {
   return publishOwnNames(ctx, gossip, {
     tasks,
     nodeIp,
+    hasRebooted,
     hostName: hostname(),
     agentPort: () => parseUrlPort(mesos.url),
     masters: () => masters && listMasterIps(masters),
@@ -492,6 +493,7 @@ function serveApi(
     failures,
     paths,
     workloads,
+    listTaskNames: components.zones.listTaskNames,
     read,
   })
   ctx.scope.defer(components.discovery.tasks.onChange(() => monitor.reporter.refresh()))

@@ -85,6 +85,8 @@ interface LocalTaskSources {
   readonly services: FileSource
   /** Returns this node's IP address, or undefined until it is known. It can change at run time. */
   readonly nodeIp: () => Ip | undefined
+  /** True if the previous daemon ran before a reboot, so that the tasks that it published have ended. */
+  readonly hasRebooted: boolean
 }
 
 /** The running service discovery: this node's tasks, and its view of the Mesos masters. */
@@ -133,6 +135,7 @@ async function startTaskSources(
   const files = new Map(
     SAVED_SOURCES.map((name) => [name as TaskSourceName, openSavedTasks(ctx, name)]),
   )
+  const hasRebooted = [...files.values()].every(({ file }) => file.status === 'expired')
   const pastOf = (name: TaskSourceName) => ({
     savedTasks: files.get(name)?.tasks,
     isExpected: () => recovery.isExpected(name),
@@ -202,7 +205,7 @@ async function startTaskSources(
     for (const source of sources) save(source)
   }
   if (history !== undefined) recovery.start(ctx, sources, { history, onChange })
-  return { tasks, sources, mesos, nomad, docker, services, nodeIp }
+  return { tasks, sources, mesos, nomad, docker, services, nodeIp, hasRebooted }
 }
 
 /** Labels can hold secrets, so those that the operator has not listed are neither passed on nor saved. */

@@ -84,6 +84,8 @@ export interface Member {
    * `tcp/10.0.0.1:8080`. Backends are probed only while the member's daemon is down.
    */
   readonly backendVerdicts?: ReadonlyMap<string, BackendProbeVerdict>
+  /** The member is unmanaged, and its host answers again after an outage that may have ended its tasks. */
+  readonly mayHaveRebooted?: true
 }
 
 /**

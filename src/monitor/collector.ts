@@ -21,7 +21,13 @@ import { FailureWatcher } from './health/client-failures.ts'
 import { Inventory } from './health/inventory.ts'
 import { MtuProber } from './health/large-packets.ts'
 import { ServiceProber } from './health/probes.ts'
-import type { FailureSources, MonitorGossip, MonitorL4lb, PathProbes } from './inputs.ts'
+import type {
+  FailureSources,
+  MonitorGossip,
+  MonitorL4lb,
+  PathProbes,
+  TaskNameLister,
+} from './inputs.ts'
 import type { LocalStatus, StatusPublisher } from './node-summary.ts'
 import { NODES_PER_STEP, StatusReporter } from './status-reporter.ts'
 import { Aggregator } from './traffic/aggregate.ts'
@@ -40,6 +46,7 @@ export interface CollectorInputs {
   readonly facts: () => LocalStatus
   /** Returns the local tasks and containers, to which connections are attributed. */
   readonly workloads?: () => LocalWorkloads
+  readonly listTaskNames?: TaskNameLister
   readonly failures?: FailureSources
   readonly paths?: PathProbes
 }
@@ -84,6 +91,7 @@ export class ClusterMonitor {
   readonly #assessments = new SerialQueue()
   readonly #health: DaemonContext['health']
   readonly #summary: StatusPublisher
+  readonly #listTaskNames: TaskNameLister
   readonly #facts: CollectorInputs['facts']
   readonly #meter: TrafficMeter
   readonly #callers: CallerTable
@@ -102,11 +110,13 @@ export class ClusterMonitor {
       failures,
       paths,
       workloads = () => NO_WORKLOADS,
+      listTaskNames = () => [],
     }: CollectorInputs,
   ) {
     this.#health = health
     this.#summary = summary
     this.#facts = facts
+    this.#listTaskNames = listTaskNames
     this.peers = peers
     this.l4lb = l4lb
     this.clock = clock
@@ -239,7 +249,10 @@ export class ClusterMonitor {
       if (atMs - last.atMs < ttlMs) return last.assessment
     }
     const { inventory, prober } = this
-    const assessment = await assessHealth({ inventory, prober, peers, l4lb }, clock.wallMs())
+    const assessment = await assessHealth(
+      { inventory, prober, peers, l4lb, listTaskNames: this.#listTaskNames },
+      clock.wallMs(),
+    )
     const endMs = clock.nowMs()
     this.#last = { assessment, revision, atMs: endMs, cooldownMs: (endMs - atMs) * COOLDOWN_FACTOR }
     return assessment

@@ -25,6 +25,9 @@ export interface MonitorGossip {
   readonly rpc: Rpc
 }
 
+/** Returns the names of a node's tasks, such as `db.shop`, including those without a VIP. */
+export type TaskNameLister = (node: NodeId) => readonly string[]
+
 type BackendAddress = Pick<Backend, 'address' | 'port'>
 
 /** The kernel's connection counters for one backend. */

@@ -13,7 +13,13 @@ import { listDrains, requestDrain, serveDrains } from './drain-requests.ts'
 import { DrainStore } from './drains.ts'
 import { describeDifferingOptions } from './health/differing-options.ts'
 import { toPathProbes } from './health/path-probes.ts'
-import type { FailureSources, MonitorGossip, MonitorL4lb, PathProbes } from './inputs.ts'
+import type {
+  FailureSources,
+  MonitorGossip,
+  MonitorL4lb,
+  PathProbes,
+  TaskNameLister,
+} from './inputs.ts'
 import { monitorMetrics } from './metrics.ts'
 import type { LocalStatus } from './node-summary.ts'
 import { serviceIdOfBackend } from './service-id.ts'
@@ -53,6 +59,7 @@ export interface MonitorInputs {
   readonly facts: () => LocalStatus
   /** Returns the local tasks and containers, to which connections are attributed. */
   readonly workloads: () => LocalWorkloads
+  readonly listTaskNames: TaskNameLister
   /**
    * Serves a GET request that a peer forwards to this node's API, as in `navstar nodes show`.
    */
@@ -65,7 +72,7 @@ export interface MonitorInputs {
  */
 export function startMonitor(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'health' | 'registry' | 'scope'>,
-  { gossip, l4lb, drains, facts, failures, paths, workloads, read }: MonitorInputs,
+  { gossip, l4lb, drains, facts, failures, paths, workloads, listTaskNames, read }: MonitorInputs,
 ): ClusterMonitor {
   const monitor = ctx.scope.own(
     new ClusterMonitor(ctx, {
@@ -76,6 +83,7 @@ export function startMonitor(
       failures,
       paths,
       workloads,
+      listTaskNames,
     }),
   )
   // Records that were restored from disk may be outdated.

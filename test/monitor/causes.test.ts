@@ -15,7 +15,7 @@ import {
 } from '../../src/monitor/monitor.ts'
 import { countLocalTraffic, TrafficMeter } from '../../src/monitor/traffic/meter.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
-import { ip, port } from '../l4lb/records.ts'
+import { ip, nodeId, port } from '../l4lb/records.ts'
 import { Scene } from './scene.ts'
 
 const HOSTS = [1, 2, 3, 4, 5, 6, 7, 8, 9]
@@ -55,6 +55,15 @@ describe('the likely cause', () => {
       reason: '2 of 9 backends are inactive',
       sinceMs,
     })
+  })
+
+  it('names the tasks of a dead host, even if they have no VIP', async () => {
+    const scene = new Scene(3, new VirtualClock())
+    scene.taskNames.set(nodeId(2), ['db.shop', 'queue.shop'])
+    scene.begin()
+    scene.turn(2, 'dead')
+    const [cause] = (await buildOverview(scene.monitor)).causes
+    expect(cause?.evidence.at(-1)).toMatch(/^Tasks that ran there: db\.shop.* queue\.shop\.$/)
   })
 
   it('stops being a dead host after a while, unless a service has no other backend', async () => {

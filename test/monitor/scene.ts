@@ -26,6 +26,7 @@ export class Scene {
   readonly monitor: ClusterMonitor
   /** The backends that the first node has ejected. */
   readonly ejected: Set<string> = new Set()
+  readonly taskNames: Map<NodeId, readonly string[]> = new Map()
   isIsolated = false
   /** The result of the first node's probes. */
   isAccepted = true
@@ -46,6 +47,7 @@ export class Scene {
       {
         summary: new StatusPublisher(),
         facts: () => ({}),
+        listTaskNames: (node) => this.taskNames.get(node) ?? [],
         peers: {
           self: nodeId(1),
           clusterId: 'blue',

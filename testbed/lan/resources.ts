@@ -1,5 +1,5 @@
 /** Measures what navstar holds on an installed host, to find leaks. */
-import { glob } from 'node:fs/promises'
+import { readdir } from 'node:fs/promises'
 import { execCommand } from '../../src/base/exec.ts'
 import type { Machine } from './machine.ts'
 
@@ -21,9 +21,8 @@ const COUNT_ON_HOST = `
 /** Reads the memory and descriptors of both servers, and counts the kernel's objects. */
 export async function measureResources(host: Machine): Promise<Resources> {
   const lines = (await host.sh(COUNT_ON_HOST)).split('\n').map((line) => line.split('='))
-  const pins = await Array.fromAsync(
-    glob(`/proc/${host.systemd.pid}/root/sys/fs/bpf/navstar/**`, { withFileTypes: true }),
-  )
+  const folder = `/proc/${host.systemd.pid}/root/sys/fs/bpf/navstar`
+  const pins = await readdir(folder, { recursive: true, withFileTypes: true })
   let entries = 0
   for (const pin of pins.filter((each) => each.isFile()))
     entries += await countEntries(`${pin.parentPath}/${pin.name}`)

@@ -159,7 +159,6 @@ function toPolicyVerdict(explanation: PacketVerdict, self: NodeId): PolicyVerdic
     reason: describeRule(explanation),
     fromNetwork: from.network?.name,
     toNetwork: to.network?.name,
-    allowed: to.network?.allows ?? [],
     node: to.node === 'here' ? self : to.node,
   }
 }

@@ -25,12 +25,12 @@ import {
 } from '../command.ts'
 import { type ComposeProject, readComposeProject } from '../compose/config.ts'
 import { findProjectFiles, type ProjectFiles } from '../compose/files.ts'
-import { waitForHosts } from '../compose/hosts.ts'
 import { listObstacles } from '../compose/obstacles.ts'
 import { formatOverride, isGenerated, isUnedited } from '../compose/override.ts'
 import { groupServices, planNetworks } from '../compose/plan.ts'
 import { confirmIfRefused, requireConsent, YES_FLAG } from '../confirm.ts'
 import { formatSection, formatTable } from '../format.ts'
+import { assertNonePending, describeHosts, waitForHosts } from '../network-hosts.ts'
 import { runViewCommand, VIEW_FLAGS } from '../watch.ts'
 
 const FILE_FLAGS: readonly CliFlag[] = [
@@ -148,7 +148,12 @@ async function init(args: ParsedArgs): Promise<number> {
   if (changes.length > 0) await requireConsent(args, 'Apply these changes?')
   await setProject(args, { name, networks })
   if (text !== before) await replaceFile(files.output, text, 0o644)
-  await reportHosts(args, networks)
+  const hosts = await waitForHosts(
+    args,
+    networks.map((each) => each.name),
+  )
+  print(['', ...describeHosts(hosts)])
+  assertNonePending(hosts)
   print(describeNextSteps(project, { files, domain, isNamed: 'project-name' in args.values }))
   return 0
 }
@@ -241,39 +246,6 @@ function describeChanges(
         : `remove the network ${name}`,
     ),
   ]
-}
-
-/** @throws NavstarError `PROJECT_NOT_READY` */
-async function reportHosts(args: ParsedArgs, networks: readonly ProjectNetwork[]): Promise<void> {
-  const hosts = await waitForHosts(
-    args,
-    networks.map(({ name }) => name),
-  )
-  const describe = (state: string) => {
-    const byReason = Map.groupBy(
-      hosts.filter((each) => each.state === state),
-      ({ reason }) => reason,
-    )
-    return [...byReason].map(([reason, all]) =>
-      [
-        formatList(
-          all.map(({ host }) => host),
-          8,
-        ),
-        reason,
-      ]
-        .filter(Boolean)
-        .join(': '),
-    )
-  }
-  print([
-    '',
-    ...describe('ready').map((text) => `Ready: ${text}`),
-    ...describe('skipped').map((text) => `Skipped ${text}`),
-  ])
-  const cause = describe('pending').join('; ')
-  if (cause !== '')
-    throw new NavstarError('PROJECT_NOT_READY', { attempt: 'prepare all hosts', cause })
 }
 
 function describeNextSteps(

@@ -9,6 +9,7 @@ import type {
   NetworksView,
   NetworkView,
 } from '../../api/routes/networks.ts'
+import { NavstarError } from '../../base/errors.ts'
 import type { TaskList } from '../../model/cluster-view.ts'
 import {
   alignColumns,
@@ -23,6 +24,7 @@ import {
 import { confirmIfRefused, YES_FLAG } from '../confirm.ts'
 import { formatMissing, formatProblems, formatSection, formatTable } from '../format.ts'
 import { fetchNetworkName } from '../names.ts'
+import { assertNonePending, describeHosts, waitForHosts } from '../network-hosts.ts'
 import { runViewCommand, VIEW_FLAGS, withQuery } from '../watch.ts'
 import { packetCommand } from './explain.ts'
 
@@ -34,11 +36,7 @@ const DEFINITION_FLAGS: readonly CliFlag[] = [
   },
   { name: 'mtu', placeholder: 'BYTES|auto', help: 'The MTU of container interfaces' },
   { name: 'isolated', placeholder: 'yes|no', help: 'Block traffic to and from other networks' },
-  {
-    name: 'allow',
-    placeholder: 'NAME,…|none',
-    help: 'Networks that are exempt from isolation',
-  },
+  { name: 'allow', placeholder: 'NAME,…', help: 'Exempt these networks from isolation' },
   {
     name: 'internal',
     placeholder: 'yes|no',
@@ -87,6 +85,7 @@ export const networksGroup: CliGroup = {
       summary: 'Add a network',
       description: [
         'Needs --subnet CIDR/SUBNETLENGTH: each node leases subnets of that length from the CIDR.',
+        'Returns when Docker has the network on all hosts.',
         '',
         '  navstar networks add web --subnet 10.7.0.0/16/24,fd07::/64/80 --isolated yes',
       ].join('\n'),
@@ -102,7 +101,10 @@ export const networksGroup: CliGroup = {
         'defines the network, make the same change there.',
       ].join('\n'),
       operands: ['NETWORK'],
-      flags: DEFINITION_FLAGS,
+      flags: [
+        { name: 'disallow', placeholder: 'NAME,…', help: 'Undo --allow for these networks' },
+        ...DEFINITION_FLAGS,
+      ],
       run: set,
     },
     {
@@ -166,16 +168,34 @@ async function add(args: ParsedArgs): Promise<number> {
   const [name] = args.operands
   const fields = Object.entries({ name, ...parseFields(args) }).filter(([, each]) => each !== null)
   const view = await post(args, 'add', Object.fromEntries(fields))
-  const text = `network ${name} is added; all nodes will apply this shortly (${view.id})`
-  printView(args, view, () => text)
+  const hosts = await waitForHosts(args, [view.name])
+  printView(args, view, () => [`network ${name} is added`, ...describeHosts(hosts)].join('\n'))
+  assertNonePending(hosts)
   return 0
 }
 
 async function set(args: ParsedArgs): Promise<number> {
   const name = await fetchNetworkName(args, args.operands[0] ?? '')
-  const view = await post(args, 'set', { name, fields: parseFields(args) })
-  printView(args, view, () => `network ${name} is changed`)
+  const fields = { ...parseFields(args), ...(await updateAllowed(args, name)) }
+  const view = await post(args, 'set', { name, fields })
+  printView(args, view, () => `network ${name} is changed: ${optionsText(view) || 'no options'}`)
   return 0
+}
+
+/** Returns the network's new list of allowed networks, if a flag changes it. */
+async function updateAllowed(args: ParsedArgs, name: string): Promise<{ allow?: string[] }> {
+  const [added, removed] = [parseList(args.values['allow']), parseList(args.values['disallow'])]
+  if (added.length + removed.length === 0) return {}
+  const path = withQuery('networks/show', { name })
+  const { allow = [] } = (await callDaemonApi<NetworkDetails>(args, path)).network
+  const unknown = removed.find((each) => !allow.includes(each))
+  if (unknown !== undefined)
+    throw new NavstarError('USAGE_INVALID', {
+      attempt: `change network ${name}`,
+      cause: `it does not allow ${unknown}`,
+      hint: 'Either network of a pair can allow the other. See navstar networks list.',
+    })
+  return { allow: [...new Set([...allow, ...added]).difference(new Set(removed))] }
 }
 
 async function remove(args: ParsedArgs): Promise<number> {
@@ -196,8 +216,8 @@ function parseFields({ values }: ParsedArgs): Readonly<Record<string, unknown>> 
   return Object.fromEntries(fields)
 }
 
-function parseList(text: string): readonly string[] {
-  return text === 'none' ? [] : text.split(',').map((part) => part.trim())
+function parseList(text: string | undefined): readonly string[] {
+  return text?.split(',').map((part) => part.trim()) ?? []
 }
 
 /**

@@ -28,6 +28,7 @@ import {
   type ReportedTask,
   selectLabels,
   type TaskHealth,
+  type TaskKey,
   taskKeyOf,
   type VipOptionLabel,
 } from '../../model/task.ts'
@@ -131,7 +132,7 @@ export function containerToTask(
   const name = Name.replace(/^\//, '')
   const shadowedVips = isIsolated ? [] : listShadowedVips(container, ports)
   return {
-    key: taskKeyOf(FRAMEWORK, `${name}.${id}`),
+    key: toContainerKey(name, id),
     id,
     source: 'docker',
     namespace: project ?? FRAMEWORK,
@@ -429,4 +430,9 @@ function pickBinding(
   })
   const best = usable.find(({ hostIp }) => isIpv4(hostIp)) ?? usable[0]
   return best && isWildcard(best.hostIp) ? { hostPort: best.hostPort } : best
+}
+
+/** @param id the container's full or short id */
+export function toContainerKey(name: string, id: string): TaskKey {
+  return taskKeyOf(FRAMEWORK, `${name}.${id.slice(0, 12)}`)
 }

@@ -44,6 +44,7 @@ import {
   isStopSignal,
   networkOwnerOf,
   PROJECT_LABEL,
+  toContainerKey,
 } from './container.ts'
 import { EndpointMirror } from './endpoints.ts'
 import { LocalNames } from './local-names.ts'
@@ -250,8 +251,13 @@ export class EngineMirror {
     if (known) this.#report(session)
   }
 
-  #reportExit(known: MirroredContainer | undefined, { Actor: { Attributes } }: DockerEvent): void {
-    const key = known && this.#toTask(known)?.key
+  #reportExit(known: MirroredContainer | undefined, { Actor }: DockerEvent): void {
+    const { ID, Attributes } = Actor
+    // A container can exit before it has been inspected.
+    const labelled = hasVipLabels(Attributes)
+      ? toContainerKey(Attributes['name'] ?? '', ID)
+      : undefined
+    const key = (known && this.#toTask(known)?.key) ?? labelled
     const code = Number(Attributes['exitCode'] ?? Attributes['containerExitCode'])
     if (key && code > 0) this.#listeners.onExit({ key, code, atMs: this.#ctx.clock.wallMs() })
   }

@@ -51,6 +51,8 @@ export interface NameSources {
   readonly addressPolicy: TaskAddressPolicy
   /** Returns this node's address, or undefined until it is known. The address can change. */
   readonly nodeIp: () => Ip | undefined
+  /** The records of the previous daemon are then withdrawn at once, even if a task source is slow to start. */
+  readonly hasRebooted?: boolean
   readonly hostName: string
   /** The cluster's domain. If it is set, tasks also claim short names. */
   readonly domain?: string | undefined
@@ -154,7 +156,7 @@ export function publishDnsRecords(
       ['masters', sources.masters()],
     ]
     const changes = updates.map(([key, source]) => toRecordChange(records, key, source))
-    records.update(changes, isComplete)
+    records.update(changes, isComplete || sources.hasRebooted === true)
   }
   publish(tasks.snapshot.rows.keys())
   scope.defer(tasks.onChange(({ keys }) => publish(keys)))

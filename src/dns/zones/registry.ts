@@ -5,7 +5,7 @@
  * - While a node's host is running, its DNS records are served normally.
  * - While the node is suspected to be down, its records are listed last.
  * - Once the node is dead, its records are served only if no other node has records for the same
- *   task name.
+ *   task name. That also applies to its tasks while the host is back without its daemon.
  *
  * A change in a node's health can affect thousands of records, so it is applied in batches. As an
  * exception, records that had been withdrawn are restored immediately.
@@ -206,6 +206,14 @@ export class NameRegistry {
     this.#read((record ?? parseRecordId(id)).node, id, record)
   }
 
+  listTaskNames(node: NodeId): readonly string[] {
+    const names = [...(this.#published.get(node)?.values() ?? [])].flatMap(({ record }) => {
+      const payload = decodePayload(record)
+      return payload?.kind === 'task' ? `${payload.name}.${payload.namespace}` : []
+    })
+    return [...new Set(names)].sort()
+  }
+
   /**
    * Updates DNS records after membership changes. The records of a node that has rejoined are
    * restored immediately, so that queries for them do not get NXDOMAIN. All other changes are
@@ -236,8 +244,10 @@ export class NameRegistry {
     const ofPorts = verdicts ? listTaskPortVerdicts(record, verdicts) : []
     const isTaskGone =
       ofPorts.length > 0 && ofPorts.every((each) => each === 'closed' || each === 'dead')
-    if (!isTaskGone) return visibilityOf(member)
-    return ofPorts.includes('closed') ? 'hidden' : 'dead'
+    if (isTaskGone) return ofPorts.includes('closed') ? 'hidden' : 'dead'
+    // No probe shows whether a task without a VIP has survived.
+    const isDoubtful = member?.mayHaveRebooted && decodePayload(record)?.kind === 'task'
+    return isDoubtful ? 'dead' : visibilityOf(member)
   }
 
   #read(node: NodeId, id: GossipRecordId, record: LocalRecord | undefined): void {

@@ -75,6 +75,8 @@ export interface DnsZones {
    * name is taken by a different service (`NAME_COLLISION`).
    */
   problems(): readonly NavstarError[]
+  /** Returns the names of the tasks that a node has published, such as `db.shop`, even if it is dead. */
+  listTaskNames(node: NodeId): readonly string[]
 }
 
 /** Builds the DNS zones and keeps them up to date until `ctx.scope` closes. */
@@ -144,7 +146,7 @@ export function maintainZones(
     duplicates ??= describeDuplicates(claims.conflicts())
     return summarizeCauses(duplicates)
   })
-  return { entries: sets, problems }
+  return { entries: sets, problems, listTaskNames: (node) => registry.listTaskNames(node) }
 }
 
 function vipRecords(

@@ -218,6 +218,7 @@ export class HostWatch {
       version: this.#member.replicatedVersion,
       isReachable: isReachable ?? true,
       isAssigned,
+      ...(isReachable && this.#mayHaveRebooted && { mayHaveRebooted: true }),
       failing: listWithResult('refused', 'unanswered'),
       gone: [...gone].sort().slice(0, MAX_PROBED_BACKENDS),
       answering: isReachable === false ? listWithResult('accepted') : [],

@@ -293,6 +293,7 @@ export class MemberView {
       visibility: judged,
       state,
       backendVerdicts: current = [],
+      mayHaveRebooted,
     } = this.daemonless.has(id) ? this.#judgeHost(member, reports) : this.#judgeAliveMember(member)
     // A restarted daemon is often suspected again, and a first probe then finds its host alive.
     const carried = this.#carried.get(id)
@@ -309,6 +310,7 @@ export class MemberView {
       ...member,
       state,
       ...(limited && { visibility: limited }),
+      ...(mayHaveRebooted && { mayHaveRebooted }),
       ...(backendVerdicts.size > 0 && { backendVerdicts }),
     }
   }
@@ -331,8 +333,15 @@ export class MemberView {
     const isUp =
       reports.length > 0 ? reports.some(({ isReachable }) => isReachable) : this.#isStopped(member)
     const own = this.#ownVerdicts.get(member.id)
-    if (isUp || own === 'shown')
-      return { state: 'unmanaged', visibility: own, backendVerdicts: findFailingBackends(reports) }
+    if (isUp || own === 'shown') {
+      // One node's outage may have been its own.
+      const mayHaveRebooted =
+        isUp &&
+        reports.length > 0 &&
+        reports.every((each) => each.mayHaveRebooted || !each.isReachable)
+      const backendVerdicts = findFailingBackends(reports)
+      return { state: 'unmanaged', visibility: own, backendVerdicts, mayHaveRebooted }
+    }
     if (reports.length === 0)
       return { state: 'suspect', visibility: this.#isMassSilence ? 'shown' : undefined }
     const answering = reports.flatMap((report) => report.answering)
@@ -345,6 +354,7 @@ export class MemberView {
 
 interface HostVerdict extends Pick<Member, 'state' | 'backendVerdicts'> {
   readonly visibility?: Visibility | undefined
+  readonly mayHaveRebooted?: boolean
 }
 
 /**

@@ -47,6 +47,8 @@ const reportSchema = v.object({
    * of them.
    */
   isAssigned: v.boolean(),
+  /** True if the host has been unreachable for long enough to have lost its tasks. */
+  mayHaveRebooted: v.optional(v.literal(true)),
   /** The backends that did not accept the latest probe, as in `tcp/10.0.0.1:8080`. */
   failing: endpointsSchema,
   /**

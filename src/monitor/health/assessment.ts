@@ -13,7 +13,7 @@ import { parseEndpoint } from '../../model/endpoint.ts'
 import { type MemberState, type NodeId, visibilityOf } from '../../model/node.ts'
 import { parseTaskKey } from '../../model/task.ts'
 import { describeDrainReason, formatEndpoint, isUsableLastResort } from '../../model/vip.ts'
-import type { MonitorGossip, MonitorL4lb } from '../inputs.ts'
+import type { MonitorGossip, MonitorL4lb, TaskNameLister } from '../inputs.ts'
 import { serviceIdOfBackend, sortServiceIds } from '../service-id.ts'
 import type { Inventory, ServiceBackendSet } from './inventory.ts'
 import { explainMissingServices } from './missing-services.ts'
@@ -32,6 +32,7 @@ interface AssessmentInputs {
   readonly prober: ServiceProber
   readonly peers: MonitorGossip
   readonly l4lb: MonitorL4lb
+  readonly listTaskNames: TaskNameLister
 }
 
 const STATE_RANK = { active: 0, draining: 1, inactive: 2 }
@@ -52,6 +53,7 @@ export interface Assessment extends Pick<HealthEvaluator, 'recordsOf' | 'backend
  * change during the evaluation may be reflected in only part of the result.
  */
 export async function assessHealth(inputs: AssessmentInputs, nowMs: number): Promise<Assessment> {
+  const { listTaskNames } = inputs
   const isIsolated = inputs.peers.isIsolated()
   const nodes = await buildNodeRows(inputs)
   const evaluator = new HealthEvaluator(inputs, nowMs)
@@ -66,7 +68,7 @@ export async function assessHealth(inputs: AssessmentInputs, nowMs: number): Pro
     services,
     nodes,
     causes: [
-      ...(await findRootCauses({ nowMs, isIsolated, nodes, backends, failing })),
+      ...(await findRootCauses({ nowMs, isIsolated, nodes, backends, failing, listTaskNames })),
       ...explainMissingServices(inputs.inventory),
     ],
     listBypasses: (records) => inputs.inventory.listBypasses(records),

@@ -12,6 +12,8 @@ import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
 import { PROBLEMS, type ProblemSpec, toRemoteHint } from '../../base/problem-codes.ts'
 import { formatCount, formatList, formatToBe } from '../../base/text.ts'
 import type { NodeRow, RootCause } from '../../model/cluster-view.ts'
+import type { NodeId } from '../../model/node.ts'
+import type { TaskNameLister } from '../inputs.ts'
 import { type BackendState, listStartTimes } from './service-health.ts'
 
 /** The state of the cluster's nodes and backends, as input to the root cause analysis. */
@@ -27,6 +29,7 @@ export interface CauseInputs {
    * cannot connect to them.
    */
   readonly failing: readonly BackendState[]
+  readonly listTaskNames: TaskNameLister
 }
 
 /**
@@ -129,6 +132,11 @@ function findUnreachableHosts(failing: readonly BackendState[], facts: CauseInpu
     const explained = hosts.flatMap((host) => lost.get(host) ?? [])
     const [subject, verb] = [describeHosts(hosts, nodes), formatToBe(hosts.length)]
     const isZone = zones.includes(group)
+    // Tasks without a VIP are not monitored, but their clients fail too.
+    const tasks =
+      group.length > MAX_SEPARATE_HOSTS
+        ? []
+        : group.flatMap(({ id }) => facts.listTaskNames(id as NodeId))
     return {
       kind: isZone ? 'zone' : 'host',
       hosts,
@@ -140,7 +148,10 @@ function findUnreachableHosts(failing: readonly BackendState[], facts: CauseInpu
           : `No response from ${subject}`,
       evidence: [
         `Gossip gets no answer from ${formatList(hosts)}; ${formatCount(alive.length, 'other node')} ${formatToBe(alive.length)} alive.`,
-        explained.length > 0 ? describeImpact(explained) : 'No service depends on it.',
+        explained.length > 0 ? describeImpact(explained) : 'No VIP has a backend there.',
+        ...(tasks.length > 0
+          ? [`Tasks that ran there: ${formatList([...new Set(tasks)], 8)}.`]
+          : []),
       ],
       hint: isZone
         ? 'Check the power of the zone, and the network to it.'

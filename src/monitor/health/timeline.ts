@@ -44,7 +44,7 @@ type Change = Omit<ClusterEvent, 'atMs'>
 
 const STATE_TEXTS = {
   alive: 'is back',
-  unmanaged: 'is unmanaged: its daemon is down, but its tasks stay in service',
+  unmanaged: 'is unmanaged: its daemon does not respond, but its tasks stay in service',
   suspect: 'is suspect',
   dead: 'is dead',
   left: 'left the cluster',

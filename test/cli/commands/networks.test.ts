@@ -33,6 +33,7 @@ let asked: unknown[]
 let nodeIp: Ip | undefined
 let problems: NavstarError[]
 let server: string
+let dockerReads: number
 
 /**
  * Returns a fake overlay. The local node leases a subnet of every network. Its peers lease subnets
@@ -86,11 +87,18 @@ const resourcesOf = (shown: OverlayReader | undefined) =>
 
 beforeEach(async () => {
   asked = []
+  dockerReads = 0
   nodeIp = SELF.nodeIp
   problems = []
   server = await serveRoutes({
     ...resourcesOf(overlay()),
     '/v1/navstar/cluster/tasks': () => ({ tasks: [], total: 0, missing: [] }),
+    '/v1/navstar/cluster/nodes': () => ({ nodes: [{ host: 'h1', state: 'alive', isSelf: true }] }),
+    '/v1/navstar/docker/networks': () => ({
+      isDockerRunning: true,
+      isEnabled: true,
+      changes: [{ name: 'web', kind: ++dockerReads > 1 ? 'keep' : 'create' }],
+    }),
   })
 })
 
@@ -128,6 +136,11 @@ test('shows one row per subnet, and whether it is programmed in the kernel', asy
   expect((await run('show x')).stderr).toContain('no such network')
 })
 
+test('add returns once Docker has the network', async () => {
+  expect((await run('add web --subnet 10.7.0.0/16/24')).stdout).toContain('Ready: h1')
+  expect(dockerReads).toBe(2)
+})
+
 describe('a change request', () => {
   const subnets = ['10.7.0.0/16/24', 'fd07::/64/80']
   test.each([
@@ -137,9 +150,10 @@ describe('a change request', () => {
     ],
     ['add web --mtu auto', ['add', { name: 'web' }]],
     [
-      'set web --mtu auto --allow none --isolated no',
+      'set web --mtu auto --disallow dcos --isolated no',
       ['set', 'web', { mtu: null, allow: [], isolated: false }],
     ],
+    ['set web --allow db,dcos', ['set', 'web', { allow: ['dcos', 'db'] }]],
     [
       'set web --fast-path off --isolated true',
       ['set', 'web', { isolated: true, fastPath: false }],
@@ -152,7 +166,7 @@ describe('a change request', () => {
     expect(asked).toEqual([request])
   })
 
-  test.each(['add', 'list web', 'show', 'remove a b', 'rename web'])(
+  test.each(['add', 'list web', 'show', 'remove a b', 'set web --disallow db', 'rename web'])(
     '%s is no usage',
     async (text) => {
       expect(await run(text)).toMatchObject({ status: 64 })

@@ -49,6 +49,17 @@ test.for(['die', 'died'])('drains a container from its stop signal until %s', as
   await expect.poll(phases, SOON).toEqual([])
 })
 
+test('reports a labelled container that exits before it can be inspected', async () => {
+  const { source, socketPath, eventually } = open()
+  const engine = await new FakeEngine().listen(socketPath)
+  await eventually(() => source.status.state).toBe('current')
+  engine.emit('die', runningContainer('a', { Config: {} }), { name: 'plain', exitCode: '1' })
+  engine.emit('die', runningContainer('b'), { name: 'traefik', exitCode: '2' })
+  await expect
+    .poll(() => source.exits, SOON)
+    .toMatchObject([{ key: 'docker/traefik.b00000000000', code: 2 }])
+})
+
 test('a container that has restarted unnoticed stops draining', async () => {
   const { socketPath, phases, eventually } = open()
   const [engine, web] = [await new FakeEngine().listen(socketPath), runningContainer('web')]

@@ -101,19 +101,26 @@ test('removes the names of a node that left in slices, and restores them at once
   await cluster.close()
 })
 
-test('serves the tasks of a dead node only while their name has no other task', async () => {
-  const cluster = new DnsTestCluster()
-  const answers = () => cluster.answers('web.marathon.agentip.dcos.thisdcos.directory')
-  await cluster.receive(2, task({ name: 'web', nodeIp: ip('10.0.0.2') }))
-  const ofDeadNode = answers()
-  cluster.gossip.setState(nodeId(2), 'dead')
-  await settled()
-  expect(answers()).toEqual(ofDeadNode)
-  await cluster.receive(3, task({ name: 'web', nodeIp: ip('10.0.0.3') }))
-  expect(answers()).toEqual([expect.stringContaining('10.0.0.3')])
-  expect(cluster.zones.problems()).toEqual([])
-  await cluster.close()
-})
+test.each([
+  ['dead', {}],
+  ['unmanaged', { mayHaveRebooted: true }],
+] as const)(
+  'serves the tasks of a node that is %s %j only while their name has no other task',
+  async (state, probed) => {
+    const cluster = new DnsTestCluster()
+    const answers = () => cluster.answers('web.marathon.agentip.dcos.thisdcos.directory')
+    await cluster.receive(2, task({ name: 'web', nodeIp: ip('10.0.0.2') }))
+    const ofDeadNode = answers()
+    cluster.gossip.setState(nodeId(2), state, probed)
+    await settled()
+    expect(answers()).toEqual(ofDeadNode)
+    await cluster.receive(3, task({ name: 'web', nodeIp: ip('10.0.0.3') }))
+    expect(answers()).toEqual([expect.stringContaining('10.0.0.3')])
+    expect(cluster.zones.problems()).toEqual([])
+    expect(cluster.zones.listTaskNames(nodeId(2))).toEqual(['web.marathon'])
+    await cluster.close()
+  },
+)
 
 test('serves the tasks of an unmanaged node until their ports are closed', async () => {
   const cluster = new DnsTestCluster()

@@ -42,3 +42,12 @@ test('the node’s record is updated when its address changes', async () => {
   }
   await node.scope.close()
 })
+
+test.each([true, false])(
+  'replaces its earlier records before its tasks are known only after a reboot: %s',
+  async (hasRebooted) => {
+    const node = new DnsPublishingTestNode(1, { hasRebooted })
+    expect(node.records.snapshot.isComplete).toBe(hasRebooted)
+    await node.scope.close()
+  },
+)

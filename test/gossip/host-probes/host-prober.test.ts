@@ -63,12 +63,14 @@ describe('a host whose daemon is down', () => {
   test('is dead within three seconds of losing power, and unmanaged again when it boots', async () => {
     const cluster = await openCluster()
     await loseDaemon(cluster)
+    expect(cluster.view(1, 3)?.mayHaveRebooted).toBeUndefined()
     cluster.isHostUp = (_, host) => host !== 3
     await cluster.clock.advance(3000)
     expect(verdict(cluster)).toBe('dead dead')
     cluster.isHostUp = () => true
     await cluster.clock.advance(1100)
     expect(verdict(cluster)).toBe('unmanaged shown')
+    expect(cluster.view(1, 3)?.mayHaveRebooted).toBe(true)
   })
 
   test.each([

@@ -106,18 +106,14 @@ test('the example application runs through random events, and nothing grows', {
   for (const event of [...shuffled(random, EVENTS), ...[1, 2, 3].map(upgrade)])
     orders += await observe(lan, event)
 
-  const samples: Resources[][] = []
+  const samples = new Map([1, 2].map((number) => [number, [] as Resources[]]))
   let rounds = 1
   for (; rounds < 3 || performance.now() < endMs; rounds++)
     for (const event of shuffled(random, EVENTS)) {
       orders += await observe(lan, event)
-      samples.push(await Promise.all([1, 2].map((number) => measureResources(lan.host(number)))))
+      for (const [number, list] of samples) list.push(await measureResources(lan.host(number)))
     }
-  for (const at of [0, 1])
-    expectLevel(
-      `host ${at + 1}`,
-      samples.flatMap((sample) => sample[at] ?? []),
-    )
+  for (const [number, list] of samples) expectLevel(`host ${number}`, list)
   // Each deployment of the worker can lose the order that it has taken from the queue.
   const countOrders = () =>
     lan.host(1).sh(`docker exec shop-db-1 psql -Atc 'select count(*) from orders'`).then(Number)

@@ -1,10 +1,11 @@
-/** Waits until the cluster's hosts can start the containers of a Compose project. */
-import { systemClock } from '../../base/clock.ts'
-import { errorMessageOf } from '../../base/errors.ts'
-import type { DockerNetworksView } from '../../discovery/discovery.ts'
-import type { NodeRow, NodesView } from '../../model/cluster-view.ts'
-import { callDaemonApi, type ParsedArgs } from '../command.ts'
-import { withQuery } from '../watch.ts'
+/** Waits until the cluster's hosts can start Docker containers on new networks. */
+import { systemClock } from '../base/clock.ts'
+import { errorMessageOf, NavstarError } from '../base/errors.ts'
+import { formatList } from '../base/text.ts'
+import type { DockerNetworksView } from '../discovery/discovery.ts'
+import type { NodeRow, NodesView } from '../model/cluster-view.ts'
+import { callDaemonApi, type ParsedArgs } from './command.ts'
+import { withQuery } from './watch.ts'
 
 export interface HostState {
   readonly host: string
@@ -41,6 +42,29 @@ export async function waitForHosts(
   return states.sort((left, right) => left.host.localeCompare(right.host))
 }
 
+/** Returns the lines that name the ready and the skipped hosts. */
+export function describeHosts(hosts: readonly HostState[]): readonly string[] {
+  return [
+    ...describeGroups(hosts, 'ready').map((text) => `Ready: ${text}`),
+    ...describeGroups(hosts, 'skipped').map((text) => `Skipped ${text}`),
+  ]
+}
+
+/** @throws NavstarError `NETWORK_NOT_READY` */
+export function assertNonePending(hosts: readonly HostState[]): void {
+  const cause = describeGroups(hosts, 'pending').join('; ')
+  if (cause !== '')
+    throw new NavstarError('NETWORK_NOT_READY', { attempt: 'prepare all hosts', cause })
+}
+
+function describeGroups(hosts: readonly HostState[], state: HostState['state']): string[] {
+  const matching = hosts.filter((each) => each.state === state)
+  return [...Map.groupBy(matching, ({ reason }) => reason)].map(([reason, all]) => {
+    const names = all.map(({ host }) => host)
+    return [formatList(names, 8), reason].filter(Boolean).join(': ')
+  })
+}
+
 async function readHost(
   args: ParsedArgs,
   node: NodeRow,
@@ -55,6 +79,7 @@ async function readHost(
   for (const name of networks) {
     const change = view.changes?.find((each) => each.name === name)
     if (change?.kind === 'keep') continue
+    if (change?.kind === 'skip') return { state: 'skipped', reason: change.reason }
     if (change && 'reason' in change) return { state: 'pending', reason: change.reason }
     const lacking = change?.kind === 'wait' ? 'subnet of' : 'Docker network'
     return { state: 'pending', reason: `it has no ${lacking} ${name}` }
