@@ -157,7 +157,9 @@ export class IngressSync implements Reconcilable<Step> {
 
   /** False on most hosts, which then ignore the changes of links and peers. */
   get isActive(): boolean {
-    return this.#isEntry || this.#table.exists || this.#hasBackends
+    const { rules, routes } = this.#routing
+    const hasRouting = rules.length + routes.length + this.#floatingRoutes.length > 0
+    return this.#isEntry || this.#table.exists || hasRouting || this.#hasBackends
   }
 
   /** The names in the option `publish-links` that no link has. */
