@@ -46,6 +46,7 @@ const RELEASE_FILES = [
   'systemd/cluster/removal',
   'systemd/cluster/soak',
   'systemd/cluster/upgrade',
+  'systemd/guides/dead-host',
   'systemd/guides/guides',
   'systemd/guides/mesos',
   'systemd/package/power-loss',

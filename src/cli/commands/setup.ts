@@ -68,7 +68,7 @@ const FALLBACK_DIRECTORIES: CniDirectories = {
 }
 
 const NO_AGENT =
-  'CNI: skipped, no Mesos agent was found. If there is one, give --config-directory and --binary-directory.'
+  'Mesos: no agent was found. If there is one, give --config-directory and --binary-directory.'
 
 /**
  * Installs the CNI plugin for the Mesos agent. Unless `isWriting`, it only lists the files.

@@ -1,7 +1,8 @@
 /**
  * Runs `examples/shop` under load while random events happen: `SOAK_MINUTES=60 npm run test:release soak`.
- * `SEED` selects their order. Host 1 has the stateful services, the proxy and the clients, and hosts 2 and 3
- * each have a replica of `web`. Only host 3 reboots, so that a leak on the others accumulates.
+ * `SEED` selects their order. Host 1 has the stateful services, the proxy and a client, and hosts 2 and 3
+ * each have a replica of `web`. Orders come from outside, through host 2.
+ * Only host 3 reboots, so that a leak on the others accumulates.
  */
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -23,7 +24,7 @@ import { POLL_OPTIONS } from './poll.ts'
 
 const UP = 'cd /root/shop; docker compose --progress quiet up -d --no-deps'
 const PAGES = { name: 'web.shop.navstar.internal', port: 80, perSecond: 30 }
-const ORDERS = { name: '10.99.0.1', port: 8000, path: '/order', perSecond: 2 }
+const ORDERS = { name: '10.99.0.2', port: 80, path: '/order', perSecond: 2 }
 /** The load and the observation continue for this long after an event, so that its late effects show. */
 const AFTERMATH_MS = 10_000
 /** The example kills a replica, and with it the requests that it has accepted. */
@@ -125,7 +126,8 @@ async function startShop(lan: Lan): Promise<void> {
   const file = parse(await readFile(join(CHECKOUT, 'examples/shop/compose.yaml'), 'utf8'))
   for (const service of Object.values<{ restart: string }>(file.services))
     service.restart = 'always'
-  const { web } = file.services
+  const { proxy, web } = file.services
+  proxy.labels = { VIP_0: '/proxy:80', VIP_0_PUBLISH: '80' }
   web.labels.VIP_0_RETRY = '15s'
   web.healthcheck = { test: 'busybox wget -qO- 127.0.0.1', interval: '2s' }
   web.configs.push({ source: 'index', target: '/www/index.html' })
@@ -137,6 +139,7 @@ async function startShop(lan: Lan): Promise<void> {
   const withUfw = `${USE_UFW}; ${USE_RESOLVED}; ufw allow 62501; ufw allow 64000/udp`
   for (const [at, host] of lan.hosts.entries()) {
     await host.sh(at === 1 ? withUfw : withFirewalld)
+    if (at === 1) await host.write('/etc/navstar/config.yaml', 'publish-ports: [80]\n')
     await host.sh(`dpkg --install '${deb}'; docker tag postgres postgres:alpine`)
     await host.write('/root/shop/compose.yaml', stringify(file))
   }
@@ -166,7 +169,7 @@ async function observe(lan: Lan, { name, loses, run }: SoakEvent): Promise<numbe
   let lateAlarms: readonly string[] = []
   let orders: HttpLoad | undefined
   const pages = await countDuring(lan.host(1), PAGES, async () => {
-    orders = await countDuring(lan.host(1), ORDERS, async () => {
+    orders = await countDuring(lan.router, ORDERS, async () => {
       alarms = await collectAlarms(
         lan,
         run(lan).then(() => waitUntilHealthy(lan)),
