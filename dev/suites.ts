@@ -20,6 +20,9 @@ export interface Suite {
 /** Set by `npm run test:release`, which runs {@link RELEASE_FILES} instead of the other files. */
 export const IS_RELEASE: boolean = process.env['RELEASE_TESTS'] === '1'
 
+/** The duration of the soak test on installed hosts. It always runs at least three rounds of events. */
+export const SOAK_MINUTES: number = Number(process.env['SOAK_MINUTES'] ?? 0)
+
 /** The files that take too long for every change. */
 const RELEASE_FILES = [
   'chaos/chaos',
@@ -29,6 +32,7 @@ const RELEASE_FILES = [
   'e2e/migration',
   'e2e/quoted-commands',
   'e2e/restart',
+  'guest/arm64',
   'guest/dataplanes',
   'guest/ipvs-all',
   'guest/ipvs-ingress',
@@ -40,7 +44,9 @@ const RELEASE_FILES = [
   'systemd/cluster/ingress-encrypted',
   'systemd/cluster/membership',
   'systemd/cluster/removal',
+  'systemd/cluster/soak',
   'systemd/cluster/upgrade',
+  'systemd/guides/dead-host',
   'systemd/guides/guides',
   'systemd/guides/mesos',
   'systemd/package/power-loss',
@@ -61,10 +67,10 @@ export const SUITES: readonly Suite[] = [
       'systemd',
       'nfpm',
       'traefik',
-      ...(IS_RELEASE ? (['mesos', 'nomad'] as const) : []),
+      ...(IS_RELEASE ? (['netfilter', 'mesos', 'nomad'] as const) : []),
       'prometheus',
     ],
-    fileLimitSeconds: IS_RELEASE ? 2500 : 1800,
+    fileLimitSeconds: IS_RELEASE ? 2500 + 60 * SOAK_MINUTES : 1800,
     // Installing a cluster takes two minutes on a slow machine, and more than four next to other suites.
     testLimitSeconds: 600,
     workers: 2,
@@ -78,7 +84,7 @@ export const SUITES: readonly Suite[] = [
   {
     name: 'guest',
     description: 'IPVS, WireGuard and the BPF programs on Debian kernels, in UML and QEMU',
-    tools: ['netfilter', 'guest'],
+    tools: ['netfilter', 'guest', ...(IS_RELEASE ? (['arm64', 'nfpm', 'zig'] as const) : [])],
     fileLimitSeconds: IS_RELEASE ? 3600 : 1200,
     workers: IS_RELEASE ? 2 : 1,
   },
