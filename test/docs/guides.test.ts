@@ -39,7 +39,11 @@ test('reads files, commands of several lines and their output', () => {
     '## Next step\n\n```console\nagent2# c \\\n  d\ne\nlaptop$ cat <<END\nf\nEND\n```',
   ].join('\n\n')
   const blocks = readBlocks('a.md', markdown)
-  expect(blocks.map(({ section }) => section)).toEqual(['a.md#title', 'a.md#title', 'a.md#next-step'])
+  expect(blocks.map(({ section }) => section)).toEqual([
+    'a.md#title',
+    'a.md#title',
+    'a.md#next-step',
+  ])
   expect(blocks.flatMap(toSteps)).toEqual([
     { host: 1, command: 'cat >>/a', input: '# b\n', expected: '' },
     { host: 3, command: 'cat >>/a', input: '# b\n', expected: '' },

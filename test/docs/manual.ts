@@ -19,7 +19,6 @@ const PROMPT = /^(?=(?:host|agent)\d# |laptop\$ )/m
 /** A command continues after a backslash, and to the end of a here-document. */
 const COMMAND = /^[a-z]+(\d?)[#$] ((?:.*\\\n)*(?:.*<<END\n[\s\S]*?\nEND|.*))\n([\s\S]*)/
 const FILE_CAPTION = /`(\S+)` on ((?:(?:host|agent)\d(?:, | and )?)+):$/
-const ANSWER = /(?<=\[y\/N\]) y$/m
 
 export interface Block {
   /** The page below `docs` and the anchor of the block's heading, e.g. `guides/dns.md#asking-why`. */
@@ -91,7 +90,7 @@ export function findMissingLine(expected: string, output: string): string | unde
 }
 
 export interface FollowOptions {
-  /** The working directory; default `/root`. */
+  /** The working directory on the hosts; default `/root`. */
   readonly directory?: string
   /** Texts of the page, and what stands for them on the test bed. */
   readonly replace?: Readonly<Record<string, string>>
@@ -127,17 +126,19 @@ export async function follow(lan: Lan, link: string, options: FollowOptions = {}
     const shown = `host${step.host}# ${step.command}\n${output}\n`
     appendFileSync(transcript, shown)
     expect(exitCode, shown).toBe(/# .*exits with 1/.test(step.command) ? 1 : 0)
-    expect(findMissingLine(step.expected.replace(ANSWER, '…'), output), shown).toBeUndefined()
+    expect(findMissingLine(step.expected, output), shown).toBeUndefined()
     outputs += `${output}\n`
   }
   return outputs
 }
 
 /** The time limit ends a command that waits in vain, so that its output is shown. */
-function run(lan: Lan, { host, command, input, expected }: Step, directory: string) {
-  const isAsked = ANSWER.test(expected)
+async function run(lan: Lan, { host, command, input, expected }: Step, directory: string) {
+  const isAsked = expected.includes('[y/N] y')
   const quoted = `'${command.replaceAll("'", "'\\''")}'`
   const shell = isAsked ? `script -E never -qec ${quoted} /dev/null` : `bash -ec ${quoted}`
-  const script = `cd '${directory}'; HOME=/root NO_COLOR=1 timeout 240 ${shell}`
-  return lan.host(host).try(script, isAsked ? 'y\n' : input)
+  const script = `cd '${host === 0 ? '/' : directory}'; HOME=/root NO_COLOR=1 timeout 240 ${shell}`
+  const { output, exitCode } = await lan.host(host).try(script, isAsked ? 'y\n' : input)
+  // The answer is typed in advance, so the terminal must not echo it.
+  return { output: output.replace('[y/N] ', '$&y\n'), exitCode }
 }

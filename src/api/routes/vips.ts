@@ -146,7 +146,8 @@ function describeVip(
 async function detailsView(components: VipRouteInputs, query: string): Promise<VipDetailsView> {
   const { l4lb, config } = components
   const statuses = findServices(l4lb.balancer, (service) => {
-    const { address, name } = service
+    const { address, name, aliasOf } = service
+    if (aliasOf) return false
     if ([formatEndpoint(service), formatServiceId(service), address, name].includes(query))
       return true
     // A leading part of a VIP's DNS name is enough: `web` and `web.marathon` both match

@@ -10,7 +10,8 @@ test('a new host replaces the host that ran init', async (ctx) => {
   const lan = await Lan.start(4)
   ctx.onTestFinished(() => lan.close())
   const [first, survivor, fresh] = [lan.host(1), lan.host(2), lan.host(4)]
-  const startDatabase = 'docker run -d --network navstar --name db --hostname db -l VIP_0=/db:80 nginx'
+  const startDatabase =
+    'docker run -d --network navstar --name db --hostname db -l VIP_0=/db:80 nginx'
   await lan.createCluster(lan.hosts.slice(0, 3))
   await lan.install([fresh])
   await first.sh(startDatabase)

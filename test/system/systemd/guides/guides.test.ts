@@ -1,12 +1,12 @@
 /**
- * Follows the guides on one cluster of three installed hosts. Each test starts with a healthy cluster
- * without containers. The last tests change the cluster for good, so they depend on their order.
+ * Follows the guides on one cluster of three installed hosts. Most tests start by removing the
+ * containers and options of earlier ones. The tests depend on their order.
  */
-import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
+import { afterAll, beforeEach, expect, test, vi } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
 import { Lan } from '../../../../testbed/lan/lan.ts'
 import { installWireguardGo } from '../../../../testbed/lan/wireguard.ts'
-import { follow, type Step } from '../../../docs/manual.ts'
+import { follow, readBlocks, type Step } from '../../../docs/manual.ts'
 import { requireFeature, TRAEFIK_PROGRAM } from '../../../feature.ts'
 import { POLL_OPTIONS } from '../cluster/poll.ts'
 import { startNomad } from './schedulers.ts'
@@ -44,74 +44,86 @@ beforeEach(async (ctx) => {
 })
 afterAll(() => lan?.close())
 
-describe('on the cluster of the tutorial', () => {
-  beforeEach(async () => {
-    await onAll(RESET)
-    await vi.waitFor(() => sh(1, 'navstar status --cluster'), POLL_OPTIONS)
-  })
+async function reset(): Promise<void> {
+  await onAll(RESET)
+  await vi.waitFor(() => sh(1, 'navstar status --cluster'), POLL_OPTIONS)
+}
 
-  test('Docker', async () => {
-    await follow(lan, 'guides/docker.md')
-    await follow(lan, 'guides/dns.md')
-    await follow(lan, 'guides/ui.md')
-    await follow(lan, 'guides/firewalls.md')
-  })
+test('Docker', async () => {
+  await follow(lan, 'guides/docker.md')
+  await lan.setNames(['192.0.2.80 example.com'])
+  await follow(lan, 'guides/dns.md')
+  await follow(lan, 'guides/ui.md')
+  await follow(lan, 'guides/firewalls.md')
+})
 
-  test('the services file', async () => {
-    await sh(0, 'mkdir /www; echo ok >/www/healthz; systemd-run busybox httpd -f -p 8080 -h /www')
-    await follow(lan, 'guides/services-file.md')
-  })
+test('the services file', async () => {
+  await reset()
+  await sh(0, 'mkdir /www; echo ok >/www/healthz; systemd-run busybox httpd -f -p 8080 -h /www')
+  await follow(lan, 'guides/services-file.md')
+})
 
-  test('container networks', async () => {
-    await follow(lan, 'guides/overlay.md')
-  })
+test('container networks', async () => {
+  await reset()
+  await follow(lan, 'guides/overlay.md')
+})
 
-  test('troubleshooting', async () => {
-    await follow(lan, 'guides/troubleshooting.md')
-  })
+test('troubleshooting', async () => {
+  await reset()
+  await follow(lan, 'guides/troubleshooting.md')
+})
 
-  test('Compose', async () => {
-    const copyOverride = async ({ host, command }: Step) => {
-      const path = '/root/shop/compose.override.yaml'
-      if (host > 1 && command.startsWith('docker compose'))
-        await lan.host(host).write(path, await sh(1, `cat ${path}`))
-    }
-    await sh(1, CREATE_BLOG)
-    await follow(lan, 'guides/compose.md', { directory: '/root/shop', before: copyOverride })
-  })
+test('Compose', async () => {
+  await reset()
+  const copyOverride = async ({ host, command }: Step) => {
+    const path = '/root/shop/compose.override.yaml'
+    if (host > 1 && command.startsWith('docker compose'))
+      await lan.host(host).write(path, await sh(1, `cat ${path}`))
+  }
+  await sh(1, CREATE_BLOG)
+  await follow(lan, 'guides/compose.md', { directory: '/root/shop', before: copyOverride })
+})
 
-  test('discovery', async (ctx) => {
-    await requireFeature(ctx, 'traefik')
-    await sh(1, CREATE_BLOG)
-    await follow(lan, 'guides/discovery.md', WITH_TRAEFIK)
+test('publishing, with the project of the Compose guide', async (ctx) => {
+  await requireFeature(ctx, 'traefik')
+  await follow(lan, 'guides/discovery.md#enable-the-catalog')
+  const labels = readBlocks('guides/publish.md').findLast(({ language }) => language === 'yaml')
+  await lan.host(2).write('/root/shop/labels.yaml', labels?.text ?? '')
+  await sh(2, 'echo COMPOSE_FILE=compose.yaml:compose.override.yaml:labels.yaml >/root/shop/.env')
+  const output = await follow(lan, 'guides/publish.md', {
+    ...WITH_TRAEFIK,
+    directory: '/root/shop',
   })
+  expect(output).not.toContain('no backend is active')
+})
 
-  test('publishing', async (ctx) => {
-    await requireFeature(ctx, 'traefik')
-    await follow(lan, 'guides/discovery.md#enable-the-catalog')
-    await follow(lan, 'guides/publish.md', WITH_TRAEFIK)
-  })
+test('discovery', async (ctx) => {
+  await requireFeature(ctx, 'traefik')
+  await reset()
+  await follow(lan, 'guides/discovery.md', WITH_TRAEFIK)
+})
 
-  test('Nomad', async (ctx) => {
-    await requireFeature(ctx, 'nomad')
-    await startNomad(lan.host(1))
-    await follow(lan, 'guides/nomad.md')
-    await sh(1, 'nomad job stop web')
-  })
+test('Nomad', async (ctx) => {
+  await requireFeature(ctx, 'nomad')
+  await reset()
+  await startNomad(lan.host(1))
+  await follow(lan, 'guides/nomad.md')
+  await sh(1, 'nomad job stop web')
+})
 
-  test('the resolver and Docker’s networks', async () => {
-    await follow(lan, 'guides/resolver.md')
-    await follow(lan, 'guides/cni.md#docker')
-  })
+test('the resolver and Docker’s networks', async () => {
+  await reset()
+  await follow(lan, 'guides/resolver.md')
+  await follow(lan, 'guides/cni.md#docker')
+})
 
-  test('the store', async () => {
-    await follow(lan, 'guides/store.md')
-  })
+test('the store', async () => {
+  await follow(lan, 'guides/store.md')
+})
 
-  test('encryption', async () => {
-    await installWireguardGo(lan)
-    await follow(lan, 'guides/encryption.md')
-  })
+test('encryption', async () => {
+  await installWireguardGo(lan)
+  await follow(lan, 'guides/encryption.md')
 })
 
 test('keys', async () => {
@@ -121,11 +133,12 @@ test('keys', async () => {
 })
 
 test('leaving', async () => {
-  await sh(1, 'docker run -d --network navstar --name web nginx')
+  await sh(1, 'navstar cluster store move host1; docker run -d --network navstar --name web nginx')
   await follow(lan, 'guides/membership.md#take-a-host-out')
 })
 
 test('installation', async () => {
-  await sh(1, 'apt purge --yes navstar')
-  await follow(lan, 'guides/install.md', { directory: lan.folder })
+  await sh(1, 'dpkg --purge navstar')
+  const replace = { 'apt install': 'dpkg --install', ', seeds.example.com': '' }
+  await follow(lan, 'guides/install.md', { directory: lan.folder, replace })
 })
