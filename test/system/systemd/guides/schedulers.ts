@@ -67,6 +67,7 @@ export async function startMesos(host: Machine, cgroup: string): Promise<void> {
   await host.write('/etc/get-agent.json', '{"type": "GET_AGENT"}')
   await host.write('/etc/haproxy/haproxy.cfg', AGENT_PROXY)
   const marathon = join(import.meta.dirname, 'marathon-main.ts')
-  await host.sh(`systemctl start haproxy mesos-agent
+  await host.sh(`mkdir -p /run/cgroup/freezer; mount -t cgroup -o freezer freezer /run/cgroup/freezer
+    systemctl daemon-reload; systemctl start haproxy mesos-agent
     systemd-run --unit marathon '${process.execPath}' '${marathon}' 10.99.0.1:5050`)
 }
