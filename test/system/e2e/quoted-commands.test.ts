@@ -24,9 +24,9 @@ const PEER = '10.99.0.2'
 const CRASH = /UNEXPECTED|^\s+at .*:\d+:\d+|\b(Type|Range|Reference)Error\b|\bundefined\b/m
 /** Prose names these commands without their required flags. Other quotations have the flags. */
 const NEEDS_FLAGS = ['cluster certify', 'networks add', 'networks set']
-/** These need a package, Docker, a Compose project or WireGuard. The systemd suite runs them. */
+/** These need a package, Docker, a guide’s services or WireGuard. The systemd suite runs them. */
 const NEEDS_INSTALLED_HOST =
-  /^(host rollback|compose init|services wait \S+\.shop|init .*--encrypt)/
+  /^(host rollback|compose init|services wait (\S+\.(shop|docker)|.*--backends|api)|init .*--encrypt)/
 
 /** `$1` is the sandbox's directory, and `$2` an empty directory in it. */
 const ISOLATE = `
