@@ -39,6 +39,7 @@ export async function writeTree(
     docs: own('docs'),
     // The manuals link to these pages.
     ...Object.fromEntries(globSync('*.md', { cwd: CHECKOUT }).map((page) => [page, own(page)])),
+    examples: own('examples'),
     monitoring: own('monitoring'),
     LICENSE: own('LICENSE'),
   }
