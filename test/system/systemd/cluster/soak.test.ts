@@ -34,11 +34,12 @@ const MEMORY_GROWTH = 1.15
 
 interface SoakEvent {
   readonly name: string
-  /**
-   * `none`: no request fails, and the status stays green. `replica`: the same, except for accepted requests.
-   * `host`: the status may also report the host. `outage`: clients fail, and the status must be red.
-   */
-  readonly loses: 'none' | 'replica' | 'host' | 'outage'
+  /** The event kills a replica, which may have accepted requests. */
+  readonly killsReplica?: true
+  /** A host, its daemon or its Docker is down for a while, and the status may report that. */
+  readonly mayAlarm?: true
+  /** Clients fail, and the event itself checks that the status is red. */
+  readonly isOutage?: true
   run(lan: Lan): Promise<unknown>
 }
 
@@ -48,17 +49,15 @@ const deploy = (lan: Lan, number: number) =>
 const EVENTS: readonly SoakEvent[] = [
   {
     name: 'deployment of web',
-    loses: 'replica',
+    killsReplica: true,
     run: (lan) => deploy(lan, 2).then(() => deploy(lan, 3)),
   },
   {
     name: 'deployment of worker',
-    loses: 'none',
     run: (lan) => lan.host(1).sh(`${UP} --force-recreate worker`),
   },
   {
     name: 'firewall reloads',
-    loses: 'none',
     run: (lan) =>
       Promise.all(
         lan.hosts.map((host, at) => host.sh(at === 1 ? 'ufw reload' : 'firewall-cmd --reload')),
@@ -66,13 +65,14 @@ const EVENTS: readonly SoakEvent[] = [
   },
   {
     name: 'Docker restart',
-    loses: 'host',
+    killsReplica: true,
+    mayAlarm: true,
     run: (lan) => lan.host(2).sh('systemctl restart docker'),
   },
-  { name: 'reboot', loses: 'host', run: (lan) => lan.host(3).reboot() },
+  { name: 'reboot', killsReplica: true, mayAlarm: true, run: (lan) => lan.host(3).reboot() },
   {
     name: 'closed tunnel port',
-    loses: 'outage',
+    isOutage: true,
     run: async (lan) => {
       await lan.router.sh(`nft 'add table bridge cut
         add chain bridge cut tunnel { type filter hook forward priority 0; }
@@ -89,7 +89,7 @@ const EVENTS: readonly SoakEvent[] = [
 
 const upgrade = (number: number): SoakEvent => ({
   name: `upgrade of host ${number}`,
-  loses: 'none',
+  mayAlarm: true,
   run: (lan) => lan.host(number).sh(`setsid --wait dpkg --install '${lan.deb}'`),
 })
 
@@ -134,7 +134,9 @@ async function startShop(lan: Lan): Promise<void> {
   file.configs.index = { content: 'shop' }
 
   const deb = await makeDeb(lan.folder, '0.9')
-  const withFirewalld = `${USE_FIREWALLD}; systemctl restart docker
+  // By default, firewalld drops all new connections while it reloads.
+  const withFirewalld = `sed -i s/^ReloadPolicy=.*/ReloadPolicy=ACCEPT/ /etc/firewalld/firewalld.conf
+    ${USE_FIREWALLD}; systemctl restart docker
     for flag in '' --permanent; do firewall-cmd $flag --add-port=62501/tcp --add-port=62501/udp --add-port=64000/udp; done`
   const withUfw = `${USE_UFW}; ${USE_RESOLVED}; ufw allow 62501; ufw allow 64000/udp`
   for (const [at, host] of lan.hosts.entries()) {
@@ -164,7 +166,8 @@ async function waitUntilHealthy(lan: Lan): Promise<void> {
 }
 
 /** Runs an event under load, and checks the clients and the status. Returns the number of accepted orders. */
-async function observe(lan: Lan, { name, loses, run }: SoakEvent): Promise<number> {
+async function observe(lan: Lan, event: SoakEvent): Promise<number> {
+  const { name, run, killsReplica, mayAlarm, isOutage } = event
   let alarms: readonly string[] = []
   let lateAlarms: readonly string[] = []
   let orders: HttpLoad | undefined
@@ -179,13 +182,13 @@ async function observe(lan: Lan, { name, loses, run }: SoakEvent): Promise<numbe
   })
   console.log(`${name}: ${JSON.stringify({ pages, orders, alarms })}`)
   expect.soft(lateAlarms, `after the ${name}`).toEqual([])
-  if (loses === 'none' || loses === 'replica') expect.soft(alarms, name).toEqual([])
-  if (loses !== 'outage')
+  if (!mayAlarm && !isOutage) expect.soft(alarms, name).toEqual([])
+  if (!isOutage)
     for (const load of [pages, orders]) {
       expect.soft(load, name).toMatchObject({ failedLookups: 0, failedConnects: 0 })
       expect
         .soft(load?.lostRequests, name)
-        .toBeLessThanOrEqual(loses === 'none' ? 0 : MAX_LOST_REQUESTS)
+        .toBeLessThanOrEqual(killsReplica ? MAX_LOST_REQUESTS : 0)
     }
   return orders?.served ?? 0
 }

@@ -68,6 +68,10 @@ test('container networks', async () => {
   await follow(lan, 'guides/overlay.md')
 })
 
+test('monitoring', async () => {
+  await follow(lan, 'guides/monitoring.md')
+})
+
 test('troubleshooting', async () => {
   await reset()
   await follow(lan, 'guides/troubleshooting.md')
