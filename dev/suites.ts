@@ -20,8 +20,8 @@ export interface Suite {
 /** Set by `npm run test:release`, which runs {@link RELEASE_FILES} instead of the other files. */
 export const IS_RELEASE: boolean = process.env['RELEASE_TESTS'] === '1'
 
-/** The duration of the soak test on installed hosts. It always runs at least three rounds of events. */
-export const SOAK_MINUTES: number = Number(process.env['SOAK_MINUTES'] ?? 0)
+/** The duration of the soak test on installed hosts. Below half an hour, the daemon's heap is still growing. */
+export const SOAK_MINUTES: number = Number(process.env['SOAK_MINUTES'] ?? 30)
 
 /** The files that take too long for every change. */
 const RELEASE_FILES = [

@@ -16,7 +16,7 @@ const COUNT_ON_HOST = `
   echo "routes=$(ip -oneline route show table all | wc -l)"
   echo "routing rules=$(ip rule | wc -l)"
   echo "static neighbours=$(ip neighbour show nud permanent | wc -l)"
-  echo "words of nftables=$(nft --stateless list ruleset | grep -v expires | wc -w)"`
+  echo "words of nftables=$(nft --stateless list ruleset 2>/dev/null | grep -v expires | wc -w)"`
 
 /** Reads the memory and descriptors of both servers, and counts the kernel's objects. */
 export async function measureResources(host: Machine): Promise<Resources> {

@@ -109,7 +109,7 @@ test('the example application runs through random events, and nothing grows', {
 
   const samples = new Map([1, 2].map((number) => [number, [] as Resources[]]))
   let rounds = 1
-  for (; rounds < 3 || performance.now() < endMs; rounds++)
+  for (; performance.now() < endMs; rounds++)
     for (const event of shuffled(random, EVENTS)) {
       orders += await observe(lan, event)
       for (const [number, list] of samples) list.push(await measureResources(lan.host(number)))
@@ -210,15 +210,23 @@ async function collectAlarms(lan: Lan, event: Promise<unknown>): Promise<readonl
   return [...alarms]
 }
 
-/** A leak raises the minimum, so this compares the minimum of the first third with that of the last. */
+/**
+ * A leak raises the minimum of a count from the first third of the samples to the last. The daemon's
+ * memory first grows until V8 starts its full collections, so its peaks in the later thirds are compared.
+ */
 function expectLevel(host: string, samples: readonly Resources[]): void {
   const third = Math.ceil(samples.length / 3)
   for (const name of Object.keys(samples[0] ?? {})) {
     const values = samples.map((sample) => sample[name] ?? Number.NaN)
-    const [early, late] = [Math.min(...values.slice(0, third)), Math.min(...values.slice(-third))]
-    console.log(`${host}, ${name}: ${early} → ${late}, at most ${Math.max(...values)}`)
-    expect
-      .soft(late, `${host}, ${name}: ${values}`)
-      .toBeLessThanOrEqual(name.endsWith('KiB') ? early * MEMORY_GROWTH : early)
+    const [first, middle, last] = [
+      values.slice(0, third),
+      values.slice(third, -third),
+      values.slice(-third),
+    ]
+    const text = `${host}, ${name}: ${values.join(' ')}`
+    console.log(text)
+    if (name.endsWith('KiB'))
+      expect.soft(Math.max(...last), text).toBeLessThanOrEqual(Math.max(...middle) * MEMORY_GROWTH)
+    else expect.soft(Math.min(...last), text).toBeLessThanOrEqual(Math.min(...first))
   }
 }
