@@ -1,4 +1,4 @@
-/** Writes the reference pages and dashboards that are generated from definitions in the code. */
+/** Writes the reference pages, dashboards and the chart that are generated from definitions in the code. */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { renderDashboards } from './dashboards/dashboards.ts'
@@ -11,6 +11,7 @@ import {
   renderProblems,
   renderStateFiles,
 } from './reference-docs.ts'
+import { renderSpeedChart } from './speed-chart.ts'
 
 const reference: string = join(import.meta.dirname, '../docs/reference')
 writeFileSync(join(reference, 'openapi.json'), renderOpenApi())
@@ -19,5 +20,6 @@ writeFileSync(join(reference, 'errors.md'), renderErrors())
 writeFileSync(join(reference, 'problems.md'), renderProblems())
 writeFileSync(join(reference, 'state-files.md'), renderStateFiles())
 writeFileSync(join(reference, 'metrics.md'), renderMetrics(await collectMetrics()))
+writeFileSync(join(reference, '../design/speed.svg'), renderSpeedChart())
 for (const [file, text] of renderDashboards())
   writeFileSync(join(import.meta.dirname, '../monitoring', file), text)

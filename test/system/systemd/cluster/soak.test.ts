@@ -29,6 +29,8 @@ const ORDERS = { name: '10.99.0.2', port: 80, path: '/order', perSecond: 2 }
 const AFTERMATH_MS = 10_000
 /** The example kills a replica, and with it the requests that it has accepted. */
 const MAX_LOST_REQUESTS = 3
+/** Longer than one retransmission of a SYN, which a deployment can cause. */
+const NOTICEABLE_WAIT_MS = 2000
 /** The tolerated growth of memory, which varies with garbage collection and compiled code. */
 const MEMORY_GROWTH = 1.15
 
@@ -182,7 +184,9 @@ async function observe(lan: Lan, event: SoakEvent): Promise<number> {
   })
   console.log(`${name}: ${JSON.stringify({ pages, orders, alarms })}`)
   expect.soft(lateAlarms, `after the ${name}`).toEqual([])
-  if (!mayAlarm && !isOutage) expect.soft(alarms, name).toEqual([])
+  // ufw closes all ports while it reloads, and the status reports the connects that have to wait.
+  const isDelayed = pages.longestWaitMs > NOTICEABLE_WAIT_MS
+  if (!mayAlarm && !isOutage && !isDelayed) expect.soft(alarms, name).toEqual([])
   if (!isOutage)
     for (const load of [pages, orders]) {
       expect.soft(load, name).toMatchObject({ failedLookups: 0, failedConnects: 0 })
