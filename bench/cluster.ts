@@ -23,7 +23,7 @@ const WINDOW_SECONDS = 30
 /** A new cluster republishes some records after a minute. */
 const SETTLE_MS = 70_000
 /** The API paths that the UI's overview page watches. */
-const WATCHED = ['', '/history', '/drains', '/services?sort=requests&limit=8']
+const WATCHED = ['', '/history', '/drains', '/services?sort=attempts&limit=8']
 
 export async function measureCluster(sandbox: BenchSandbox): Promise<Row[]> {
   return [historyRow(), ...(await overviewRows()), ...(await readerRows(sandbox))]

@@ -45,7 +45,7 @@ const BUSIEST_COLUMNS: readonly TableColumn<ServicesView['services'][number]>[] 
 
 /** The landing page: degraded services and their likely causes, then the cluster's traffic. */
 export function OverviewPage({ view }: { view: OverviewView }): VNode {
-  const busiest = useLiveApiResource<ServicesView>('cluster/services?sort=requests&limit=8')
+  const busiest = useLiveApiResource<ServicesView>('cluster/services?sort=attempts&limit=8')
   return (
     <>
       <PageHeading title={view.verdict.headline} command="status --cluster">

@@ -90,7 +90,7 @@ it('is at most 150 KB compressed', () => {
 it('finds a service by keyboard', async () => {
   await visit('')
   await see('All services are healthy')
-  await see('single.marathon:80')
+  await card('Busiest services').getByText('single.marathon:80').waitFor()
   await page.keyboard.press('/')
   await page.getByRole('combobox').fill('sing')
   await expectAccessible()
@@ -221,6 +221,7 @@ it.for([
   await visit(route)
   await see(text)
   await expectAccessible()
+  expect(await page.getByText('could not be understood').count()).toBe(0)
 })
 
 it('shows that another node has nothing left to program', async () => {
