@@ -17,7 +17,6 @@ import { getRouteParameter } from '../state/route.ts'
 const NODE_COLUMNS: readonly TableColumn<NodeRow>[] = [
   {
     title: 'Node',
-    class: 'medium',
     cell: ({ host, isSelf }) => (
       <>
         <NodeLink host={host} /> {isSelf && <span class="tag">this node</span>}
