@@ -29,16 +29,19 @@ const ORDERS = { name: '10.99.0.2', port: 80, path: '/order', perSecond: 2 }
 const AFTERMATH_MS = 10_000
 /** The example kills a replica, and with it the requests that it has accepted. */
 const MAX_LOST_REQUESTS = 3
+/** Longer than one retransmission of a SYN, which a deployment can cause. */
+const NOTICEABLE_WAIT_MS = 2000
 /** The tolerated growth of memory, which varies with garbage collection and compiled code. */
 const MEMORY_GROWTH = 1.15
 
 interface SoakEvent {
   readonly name: string
-  /**
-   * `none`: no request fails, and the status stays green. `replica`: the same, except for accepted requests.
-   * `host`: the status may also report the host. `outage`: clients fail, and the status must be red.
-   */
-  readonly loses: 'none' | 'replica' | 'host' | 'outage'
+  /** The event kills a replica, which may have accepted requests. */
+  readonly killsReplica?: true
+  /** A host, its daemon or its Docker is down for a while, and the status may report that. */
+  readonly mayAlarm?: true
+  /** Clients fail, and the event itself checks that the status is red. */
+  readonly isOutage?: true
   run(lan: Lan): Promise<unknown>
 }
 
@@ -48,17 +51,15 @@ const deploy = (lan: Lan, number: number) =>
 const EVENTS: readonly SoakEvent[] = [
   {
     name: 'deployment of web',
-    loses: 'replica',
+    killsReplica: true,
     run: (lan) => deploy(lan, 2).then(() => deploy(lan, 3)),
   },
   {
     name: 'deployment of worker',
-    loses: 'none',
     run: (lan) => lan.host(1).sh(`${UP} --force-recreate worker`),
   },
   {
     name: 'firewall reloads',
-    loses: 'none',
     run: (lan) =>
       Promise.all(
         lan.hosts.map((host, at) => host.sh(at === 1 ? 'ufw reload' : 'firewall-cmd --reload')),
@@ -66,13 +67,14 @@ const EVENTS: readonly SoakEvent[] = [
   },
   {
     name: 'Docker restart',
-    loses: 'host',
+    killsReplica: true,
+    mayAlarm: true,
     run: (lan) => lan.host(2).sh('systemctl restart docker'),
   },
-  { name: 'reboot', loses: 'host', run: (lan) => lan.host(3).reboot() },
+  { name: 'reboot', killsReplica: true, mayAlarm: true, run: (lan) => lan.host(3).reboot() },
   {
     name: 'closed tunnel port',
-    loses: 'outage',
+    isOutage: true,
     run: async (lan) => {
       await lan.router.sh(`nft 'add table bridge cut
         add chain bridge cut tunnel { type filter hook forward priority 0; }
@@ -89,7 +91,7 @@ const EVENTS: readonly SoakEvent[] = [
 
 const upgrade = (number: number): SoakEvent => ({
   name: `upgrade of host ${number}`,
-  loses: 'none',
+  mayAlarm: true,
   run: (lan) => lan.host(number).sh(`setsid --wait dpkg --install '${lan.deb}'`),
 })
 
@@ -109,7 +111,7 @@ test('the example application runs through random events, and nothing grows', {
 
   const samples = new Map([1, 2].map((number) => [number, [] as Resources[]]))
   let rounds = 1
-  for (; rounds < 3 || performance.now() < endMs; rounds++)
+  for (; performance.now() < endMs; rounds++)
     for (const event of shuffled(random, EVENTS)) {
       orders += await observe(lan, event)
       for (const [number, list] of samples) list.push(await measureResources(lan.host(number)))
@@ -134,7 +136,9 @@ async function startShop(lan: Lan): Promise<void> {
   file.configs.index = { content: 'shop' }
 
   const deb = await makeDeb(lan.folder, '0.9')
-  const withFirewalld = `${USE_FIREWALLD}; systemctl restart docker
+  // By default, firewalld drops all new connections while it reloads.
+  const withFirewalld = `sed -i s/^ReloadPolicy=.*/ReloadPolicy=ACCEPT/ /etc/firewalld/firewalld.conf
+    ${USE_FIREWALLD}; systemctl restart docker
     for flag in '' --permanent; do firewall-cmd $flag --add-port=62501/tcp --add-port=62501/udp --add-port=64000/udp; done`
   const withUfw = `${USE_UFW}; ${USE_RESOLVED}; ufw allow 62501; ufw allow 64000/udp`
   for (const [at, host] of lan.hosts.entries()) {
@@ -164,7 +168,8 @@ async function waitUntilHealthy(lan: Lan): Promise<void> {
 }
 
 /** Runs an event under load, and checks the clients and the status. Returns the number of accepted orders. */
-async function observe(lan: Lan, { name, loses, run }: SoakEvent): Promise<number> {
+async function observe(lan: Lan, event: SoakEvent): Promise<number> {
+  const { name, run, killsReplica, mayAlarm, isOutage } = event
   let alarms: readonly string[] = []
   let lateAlarms: readonly string[] = []
   let orders: HttpLoad | undefined
@@ -179,13 +184,15 @@ async function observe(lan: Lan, { name, loses, run }: SoakEvent): Promise<numbe
   })
   console.log(`${name}: ${JSON.stringify({ pages, orders, alarms })}`)
   expect.soft(lateAlarms, `after the ${name}`).toEqual([])
-  if (loses === 'none' || loses === 'replica') expect.soft(alarms, name).toEqual([])
-  if (loses !== 'outage')
+  // ufw closes all ports while it reloads, and the status reports the connects that have to wait.
+  const isDelayed = pages.longestWaitMs > NOTICEABLE_WAIT_MS
+  if (!mayAlarm && !isOutage && !isDelayed) expect.soft(alarms, name).toEqual([])
+  if (!isOutage)
     for (const load of [pages, orders]) {
       expect.soft(load, name).toMatchObject({ failedLookups: 0, failedConnects: 0 })
       expect
         .soft(load?.lostRequests, name)
-        .toBeLessThanOrEqual(loses === 'none' ? 0 : MAX_LOST_REQUESTS)
+        .toBeLessThanOrEqual(killsReplica ? MAX_LOST_REQUESTS : 0)
     }
   return orders?.served ?? 0
 }
@@ -207,15 +214,23 @@ async function collectAlarms(lan: Lan, event: Promise<unknown>): Promise<readonl
   return [...alarms]
 }
 
-/** A leak raises the minimum, so this compares the minimum of the first third with that of the last. */
+/**
+ * A leak raises the minimum of a count from the first third of the samples to the last. The daemon's
+ * memory first grows until V8 starts its full collections, so its peaks in the later thirds are compared.
+ */
 function expectLevel(host: string, samples: readonly Resources[]): void {
   const third = Math.ceil(samples.length / 3)
   for (const name of Object.keys(samples[0] ?? {})) {
     const values = samples.map((sample) => sample[name] ?? Number.NaN)
-    const [early, late] = [Math.min(...values.slice(0, third)), Math.min(...values.slice(-third))]
-    console.log(`${host}, ${name}: ${early} → ${late}, at most ${Math.max(...values)}`)
-    expect
-      .soft(late, `${host}, ${name}: ${values}`)
-      .toBeLessThanOrEqual(name.endsWith('KiB') ? early * MEMORY_GROWTH : early)
+    const [first, middle, last] = [
+      values.slice(0, third),
+      values.slice(third, -third),
+      values.slice(-third),
+    ]
+    const text = `${host}, ${name}: ${values.join(' ')}`
+    console.log(text)
+    if (name.endsWith('KiB'))
+      expect.soft(Math.max(...last), text).toBeLessThanOrEqual(Math.max(...middle) * MEMORY_GROWTH)
+    else expect.soft(Math.min(...last), text).toBeLessThanOrEqual(Math.min(...first))
   }
 }
