@@ -24,6 +24,7 @@ timeout 60 navstar services wait web
 
 for dataplane in ebpf nftables ipvs; do
   navstar host dataplane switch $dataplane
+  # The guest has no upstream name server, which the other rows report.
+  navstar status | grep "$dataplane: in sync"
   echo "result: $dataplane $(curl -sSm5 web) $(nsenter --net=/run/netns/client curl -sSm5 web)"
-  navstar status
 done
