@@ -36,7 +36,6 @@ const RELEASE_FILES = [
   'guest/dataplanes',
   'guest/ipvs-all',
   'guest/ipvs-ingress',
-  'guest/ipvs-tutorial',
   'guest/migration',
   'guest/wireguard',
   'guest/without-ipv6',
@@ -85,11 +84,7 @@ export const SUITES: readonly Suite[] = [
   {
     name: 'guest',
     description: 'IPVS, WireGuard and the BPF programs on Debian kernels, in UML and QEMU',
-    tools: [
-      'netfilter',
-      'guest',
-      ...(IS_RELEASE ? (['arm64', 'systemd', 'nfpm', 'zig'] as const) : []),
-    ],
+    tools: ['netfilter', 'guest', ...(IS_RELEASE ? (['arm64', 'nfpm', 'zig'] as const) : [])],
     fileLimitSeconds: IS_RELEASE ? 3600 : 1200,
     workers: IS_RELEASE ? 2 : 1,
   },

@@ -29,5 +29,5 @@ export const CNI_PLUGIN_PATH: string = IS_PACKAGED
   ? join(RELEASE_LINK, 'bin/navstar-cni')
   : join(ROOT, 'native/cni/navstar-cni')
 
-/** navstar's version, e.g. `0.2.0` in a source checkout or `0.2.0+412.ge2a6d53` in a package. */
+/** navstar's version, e.g. `0.3.0` in a source checkout or `0.3.0+412.ge2a6d53` in a package. */
 export const VERSION: string = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')).version

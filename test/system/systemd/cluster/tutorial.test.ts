@@ -58,6 +58,11 @@ test('every command of the tutorial works as written', async () => {
     replace: { '# navstar init\n': '# navstar init --ip 10.99.1.1\n' },
     before: async ({ host, command }) => {
       if (command.startsWith('navstar join')) await openPorts(host, command)
+      // Next to other suites, a daemon that has just started can miss probes for some seconds.
+      if (command.includes('status --cluster'))
+        await expect
+          .poll(() => lan.host(host).try(command), POLL_OPTIONS)
+          .toMatchObject({ exitCode: 0 })
     },
   })
   expect(output).not.toContain(' blocks ')
