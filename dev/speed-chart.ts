@@ -3,21 +3,21 @@
 const RATIOS: Readonly<Record<string, Readonly<Record<string, number>>>> = {
   'Docker Swarm’s overlay': {
     'Redis, requests per second': 1.29,
-    'Redis, new connections per second': 1.16,
-    'PostgreSQL, selects per second': 1.21,
-    'nginx, requests per second': 1.3,
+    'Redis, new connections per second': 1.24,
+    'PostgreSQL, selects per second': 1.16,
+    'nginx, requests per second': 1.32,
   },
-  'the host network, without an overlay': { 'Redis, requests per second': 0.9 },
+  'the host network, without an overlay': { 'Redis, requests per second': 0.89 },
   'flannel’s scheme': {
     'requests per CPU second': 1.8,
     'the same without the fast path': 0.79,
   },
   'HAProxy on the entry host': { 'outside connections per CPU second': 1.42 },
   'kube-proxy, with 2,000 services': {
-    'speed of a backend change': 25,
-    'speed of a cold start': 1.75,
-    'services per MiB of memory': 0.84,
-    'idle time per CPU second': 0.03,
+    'speed of a backend change': 16,
+    'speed of a cold start': 1.1,
+    'services per MiB of memory': 0.79,
+    'idle time per CPU second': 0.01,
   },
 }
 

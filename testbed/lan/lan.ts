@@ -8,7 +8,7 @@
  * At each boot, `lan.service` configures a host's network with {@link NETWORK_SCRIPT}.
  */
 
-import { mkdtemp, rename, rm } from 'node:fs/promises'
+import { mkdtemp, rename, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { CHECKOUT } from '../../packaging/tree.ts'
 import { execCommand } from '../../src/base/exec.ts'
@@ -145,6 +145,14 @@ export class Lan {
       'cat >/etc/lan-hosts; systemctl kill --signal=HUP lan-dns',
       `${lines.join('\n')}\n`,
     )
+  }
+
+  /** Saves the hosts' journals as `.build/logs/NAME-hostN.log`, with the times of the monotonic clock. */
+  async saveJournals(name: string): Promise<void> {
+    for (const [at, host] of this.hosts.entries()) {
+      const { output } = await host.try('journalctl --output=short-monotonic')
+      await writeFile(join(CHECKOUT, `.build/logs/${name}-host${at + 1}.log`), output)
+    }
   }
 
   async close(): Promise<void> {

@@ -100,20 +100,23 @@ export class PathProbe {
   }
 
   /**
-   * Disables checksum offload on the VXLAN device and probes the peer through the tunnel again. If
-   * the peer now responds, offload stays disabled and the result is true. Otherwise offload is
-   * enabled again.
+   * Disables checksum offload on the VXLAN device and probes the peer through the tunnel again.
+   * Offload stays disabled only if the peer then responds, and fails again with it: an outage may have
+   * ended meanwhile. Returns true if the tunnel works now.
    */
   async #tryWithoutOffload(address: Ip): Promise<boolean> {
     const { isAnswering, checksumOffload } = this.#deps
     if (!(await checksumOffload(DEVICE))) return false
     await checksumOffload(DEVICE, false)
-    this.#isOffloadBroken = await isAnswering(address)
+    const worksWithout = await isAnswering(address)
+    await checksumOffload(DEVICE, true)
+    this.#isOffloadBroken = worksWithout && !(await isAnswering(address))
     if (this.#isOffloadBroken) {
+      await checksumOffload(DEVICE, false)
       this.#ctx.log.warn('disabled VXLAN checksum offload: NIC produces bad checksums', {
         link: DEVICE,
       })
-    } else await checksumOffload(DEVICE, true)
-    return this.#isOffloadBroken
+    }
+    return worksWithout
   }
 }

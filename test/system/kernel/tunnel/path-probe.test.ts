@@ -65,6 +65,20 @@ describe('the path probe', () => {
     expect(await isOffloaded()).toBe(false)
   })
 
+  test('keeps checksum offload if an outage ends while it is being tried without', async () => {
+    let failures = 2
+    const flaky = new PathProbe(
+      { clock: systemClock, random: systemRandom, log: silentLog },
+      {
+        isAnswering: async (address) => address !== PEERS[1]?.address || failures-- <= 0,
+        peers: () => PEERS.slice(1),
+        checksumOffload: host.checksumOffload,
+      },
+    )
+    await flaky.probeOnce()
+    expect([await isOffloaded(), flaky.unreachable.size]).toEqual([true, 0])
+  })
+
   test('reports a peer as unreachable while a firewall blocks the tunnel', async () => {
     await probe.probeOnce()
     expect(probe.unreachable.size).toBe(0)

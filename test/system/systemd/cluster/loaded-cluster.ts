@@ -13,7 +13,7 @@
  * run on each host and in both overlay containers. They call every VIP by address and by name, and
  * every overlay container directly.
  */
-import { copyFile, writeFile } from 'node:fs/promises'
+import { copyFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect, vi } from 'vitest'
 import { CHECKOUT } from '../../../../packaging/tree.ts'
@@ -101,17 +101,10 @@ export class LoadedCluster {
     expect.soft(describeFailures(failures), step).toEqual([])
   }
 
-  /** Saves the hosts' journals as `.build/logs/NAME-hostN.log`, with the failures' monotonic clock. */
+  /** Saves the hosts' journals under this name, and powers them off. */
   async close(name: string): Promise<void> {
     for (const client of this.#clientProcesses) client.expectExit()
-    try {
-      for (const number of HOSTS) {
-        const { output } = await this.lan.host(number).try('journalctl --output=short-monotonic')
-        await writeFile(join(CHECKOUT, `.build/logs/${name}-host${number}.log`), output)
-      }
-    } finally {
-      await this.lan.close()
-    }
+    await this.lan.saveJournals(name).finally(() => this.lan.close())
   }
 
   async #form(deb: string, dataplane: string): Promise<void> {

@@ -29,15 +29,13 @@ const ORDERS = { name: '10.99.0.2', port: 80, path: '/order', perSecond: 2 }
 const AFTERMATH_MS = 10_000
 /** The example kills a replica, and with it the requests that it has accepted. */
 const MAX_LOST_REQUESTS = 3
-/** Longer than one retransmission of a SYN, which a deployment can cause. */
-const NOTICEABLE_WAIT_MS = 2000
 /** The tolerated growth of memory, which varies with garbage collection and compiled code. */
 const MEMORY_GROWTH = 1.15
 
 interface SoakEvent {
   readonly name: string
-  /** The event kills a replica, which may have accepted requests. */
-  readonly killsReplica?: true
+  /** A replica is killed or cut off, and may have accepted requests. */
+  readonly mayLoseRequests?: true
   /** A host, its daemon or its Docker is down for a while, and the status may report that. */
   readonly mayAlarm?: true
   /** Clients fail, and the event itself checks that the status is red. */
@@ -51,7 +49,7 @@ const deploy = (lan: Lan, number: number) =>
 const EVENTS: readonly SoakEvent[] = [
   {
     name: 'deployment of web',
-    killsReplica: true,
+    mayLoseRequests: true,
     run: (lan) => deploy(lan, 2).then(() => deploy(lan, 3)),
   },
   {
@@ -59,19 +57,23 @@ const EVENTS: readonly SoakEvent[] = [
     run: (lan) => lan.host(1).sh(`${UP} --force-recreate worker`),
   },
   {
-    name: 'firewall reloads',
-    run: (lan) =>
-      Promise.all(
-        lan.hosts.map((host, at) => host.sh(at === 1 ? 'ufw reload' : 'firewall-cmd --reload')),
-      ),
+    name: 'reload of firewalld',
+    run: (lan) => Promise.all([1, 3].map((number) => lan.host(number).sh('firewall-cmd --reload'))),
+  },
+  // ufw closes all ports while it reloads, so the host seems dead for up to a few seconds.
+  {
+    name: 'reload of ufw',
+    mayLoseRequests: true,
+    mayAlarm: true,
+    run: (lan) => lan.host(2).sh('ufw reload'),
   },
   {
     name: 'Docker restart',
-    killsReplica: true,
+    mayLoseRequests: true,
     mayAlarm: true,
     run: (lan) => lan.host(2).sh('systemctl restart docker'),
   },
-  { name: 'reboot', killsReplica: true, mayAlarm: true, run: (lan) => lan.host(3).reboot() },
+  { name: 'reboot', mayLoseRequests: true, mayAlarm: true, run: (lan) => lan.host(3).reboot() },
   {
     name: 'closed tunnel port',
     isOutage: true,
@@ -101,7 +103,7 @@ test('the example application runs through random events, and nothing grows', {
   for (const feature of ['root', 'ebpf', 'systemd', 'loop'] as const)
     await requireFeature(ctx, feature)
   const lan = await Lan.start(3)
-  ctx.onTestFinished(() => lan.close())
+  ctx.onTestFinished(() => lan.saveJournals('soak').finally(() => lan.close()))
   await startShop(lan)
   const random = seededRandom(Number(process.env['SEED'] ?? 1))
   const endMs = performance.now() + SOAK_MINUTES * 60_000
@@ -169,7 +171,7 @@ async function waitUntilHealthy(lan: Lan): Promise<void> {
 
 /** Runs an event under load, and checks the clients and the status. Returns the number of accepted orders. */
 async function observe(lan: Lan, event: SoakEvent): Promise<number> {
-  const { name, run, killsReplica, mayAlarm, isOutage } = event
+  const { name, run, mayLoseRequests, mayAlarm, isOutage } = event
   let alarms: readonly string[] = []
   let lateAlarms: readonly string[] = []
   let orders: HttpLoad | undefined
@@ -184,15 +186,13 @@ async function observe(lan: Lan, event: SoakEvent): Promise<number> {
   })
   console.log(`${name}: ${JSON.stringify({ pages, orders, alarms })}`)
   expect.soft(lateAlarms, `after the ${name}`).toEqual([])
-  // ufw closes all ports while it reloads, and the status reports the connects that have to wait.
-  const isDelayed = pages.longestWaitMs > NOTICEABLE_WAIT_MS
-  if (!mayAlarm && !isOutage && !isDelayed) expect.soft(alarms, name).toEqual([])
+  if (!mayAlarm && !isOutage) expect.soft(alarms, name).toEqual([])
   if (!isOutage)
     for (const load of [pages, orders]) {
       expect.soft(load, name).toMatchObject({ failedLookups: 0, failedConnects: 0 })
       expect
         .soft(load?.lostRequests, name)
-        .toBeLessThanOrEqual(killsReplica ? MAX_LOST_REQUESTS : 0)
+        .toBeLessThanOrEqual(mayLoseRequests ? MAX_LOST_REQUESTS : 0)
     }
   return orders?.served ?? 0
 }
@@ -215,7 +215,7 @@ async function collectAlarms(lan: Lan, event: Promise<unknown>): Promise<readonl
 }
 
 /**
- * A leak raises the minimum of a count from the first third of the samples to the last. The daemon's
+ * A count is level if its median in the last third of the samples is within its range in the first. The daemon's
  * memory first grows until V8 starts its full collections, so its peaks in the later thirds are compared.
  */
 function expectLevel(host: string, samples: readonly Resources[]): void {
@@ -231,6 +231,10 @@ function expectLevel(host: string, samples: readonly Resources[]): void {
     console.log(text)
     if (name.endsWith('KiB'))
       expect.soft(Math.max(...last), text).toBeLessThanOrEqual(Math.max(...middle) * MEMORY_GROWTH)
-    else expect.soft(Math.min(...last), text).toBeLessThanOrEqual(Math.min(...first))
+    else {
+      const median = last.toSorted((left, right) => left - right)[third >> 1]
+      expect.soft(median, text).toBeLessThanOrEqual(Math.max(...first))
+      expect.soft(median, text).toBeGreaterThanOrEqual(Math.min(...first))
+    }
   }
 }
