@@ -104,7 +104,11 @@ export class LoadedCluster {
   /** Saves the hosts' journals under this name, and powers them off. */
   async close(name: string): Promise<void> {
     for (const client of this.#clientProcesses) client.expectExit()
-    await this.lan.saveJournals(name).finally(() => this.lan.close())
+    try {
+      await this.lan.saveJournals(name)
+    } finally {
+      await this.lan.close()
+    }
   }
 
   async #form(deb: string, dataplane: string): Promise<void> {

@@ -103,7 +103,9 @@ test('the example application runs through random events, and nothing grows', {
   for (const feature of ['root', 'ebpf', 'systemd', 'loop'] as const)
     await requireFeature(ctx, feature)
   const lan = await Lan.start(3)
-  ctx.onTestFinished(() => lan.saveJournals('soak').finally(() => lan.close()))
+  // These run in reverse order.
+  ctx.onTestFinished(() => lan.close())
+  ctx.onTestFinished(() => lan.saveJournals('soak'))
   await startShop(lan)
   const random = seededRandom(Number(process.env['SEED'] ?? 1))
   const endMs = performance.now() + SOAK_MINUTES * 60_000
