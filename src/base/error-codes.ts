@@ -134,10 +134,6 @@ export const OVERLAY_ERRORS = {
     summary: 'The network definition is invalid',
     hint: 'Each problem is listed; see navstar networks --help.',
   },
-  NETWORK_NOT_READY: {
-    summary: 'Docker on some hosts does not have a new network yet',
-    hint: 'See `navstar status --cluster`. The network exists, and the hosts keep trying.',
-  },
   NETWORK_IN_USE: {
     summary: 'A network is in use',
     hint: 'Move its containers to another network first; navstar networks show NETWORK lists their nodes. With --yes, the network is removed anyway.',
@@ -149,6 +145,10 @@ export const OVERLAY_ERRORS = {
   NETWORK_NEEDS_IPV6: {
     summary: 'The network has only IPv6 addresses, and this kernel has no IPv6',
     hint: 'Use a network with an IPv4 range, or boot this host without ipv6.disable=1.',
+  },
+  NETWORK_NOT_READY: {
+    summary: 'Docker on some hosts does not have a new network yet',
+    hint: 'See `navstar status --cluster`. The network exists, and the hosts keep trying.',
   },
   NETWORK_UNKNOWN: {
     summary: 'There is no such network',
