@@ -3,7 +3,7 @@
  * Prints each finished attempt as a line of JSON (see `attempt.ts`).
  *
  * Usage: `--url http://11.0.0.1:80/ --per-second 200 --timeout-ms 900`. The timeout covers connect
- * and response.
+ * and response, but not the time in which an overloaded machine does not run this process.
  */
 import { connect } from 'node:net'
 import { clearInterval, clearTimeout, setInterval, setTimeout } from 'node:timers'
@@ -24,6 +24,8 @@ const periodMs = 1000 / Number(values['per-second'])
 const timeoutMs = Number(values['timeout-ms'])
 
 let dueMs = monotonicMs()
+/** The total time by which ticks came more than `MAX_LATE_MS` late. */
+let stalledMs = 0
 const ticker = setInterval(openDue, Math.max(1, periodMs / 2))
 process.stdin.resume()
 process.stdin.once('end', () => clearInterval(ticker))
@@ -34,7 +36,9 @@ process.stdin.once('end', () => clearInterval(ticker))
  */
 function openDue(): void {
   const nowMs = monotonicMs()
-  dueMs = Math.max(dueMs, nowMs - MAX_LATE_MS)
+  const stallMs = Math.max(0, nowMs - MAX_LATE_MS - dueMs)
+  stalledMs += stallMs
+  dueMs += stallMs
   for (; dueMs <= nowMs; dueMs += periodMs) open()
 }
 
@@ -51,7 +55,12 @@ function open(): void {
     const attempt: Attempt = { startedMs, endedMs: monotonicMs(), ...outcome }
     process.stdout.write(`${JSON.stringify(attempt)}\n`)
   }
-  const timer = setTimeout(() => end({ failure: 'TIMEOUT' }), timeoutMs)
+  const expireAfter = (delayMs: number, stalledBeforeMs = stalledMs): NodeJS.Timeout =>
+    setTimeout(() => {
+      if (stalledMs === stalledBeforeMs) end({ failure: 'TIMEOUT' })
+      else timer = expireAfter(stalledMs - stalledBeforeMs)
+    }, delayMs)
+  let timer = expireAfter(timeoutMs)
   socket.once('connect', () => socket.write(`GET / HTTP/1.0\r\nHost: ${hostname}\r\n\r\n`))
   socket.on('data', (chunk) => (answer += chunk.toString()))
   socket.once('error', (error: NodeJS.ErrnoException) => end({ failure: error.code ?? 'ERROR' }))
