@@ -8,6 +8,7 @@ const RATIOS: Readonly<Record<string, Readonly<Record<string, number>>>> = {
     'nginx, requests per second': 1.32,
   },
   'the host network, without an overlay': { 'Redis, requests per second': 0.89 },
+  'hosts with only conntrack': { 'their own requests per CPU second': 0.87 },
   'flannel’s scheme': {
     'requests per CPU second': 1.8,
     'the same without the fast path': 0.79,
@@ -21,9 +22,9 @@ const RATIOS: Readonly<Record<string, Readonly<Record<string, number>>>> = {
   },
 }
 
-const WIDTH = 720
+const WIDTH = 730
 const LINE_HEIGHT = 24
-const BAR_START = 290
+const BAR_START = 300
 /** The length of a bar with the ratio 1, in pixels. */
 const UNIT = 180
 /** Longer bars are cut off. */
