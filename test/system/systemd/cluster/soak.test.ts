@@ -221,6 +221,7 @@ async function collectAlarms(lan: Lan, event: Promise<unknown>): Promise<readonl
  * memory first grows until V8 starts its full collections, so its peaks in the later thirds are compared.
  */
 function expectLevel(host: string, samples: readonly Resources[]): void {
+  expect(samples.length, 'the soak was too short').toBeGreaterThan(2)
   const third = Math.ceil(samples.length / 3)
   for (const name of Object.keys(samples[0] ?? {})) {
     const values = samples.map((sample) => sample[name] ?? Number.NaN)
