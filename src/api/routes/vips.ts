@@ -147,6 +147,7 @@ async function detailsView(components: VipRouteInputs, query: string): Promise<V
   const { l4lb, config } = components
   const statuses = findServices(l4lb.balancer, (service) => {
     const { address, name, aliasOf } = service
+    // A published address repeats its service, and is shown in a section of its own.
     if (aliasOf) return false
     if ([formatEndpoint(service), formatServiceId(service), address, name].includes(query))
       return true

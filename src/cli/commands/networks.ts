@@ -85,7 +85,7 @@ export const networksGroup: CliGroup = {
       summary: 'Add a network',
       description: [
         'Needs --subnet CIDR/SUBNETLENGTH: each node leases subnets of that length from the CIDR.',
-        'Returns when Docker has the network on all hosts.',
+        'Returns when the reachable Docker hosts have the network.',
         '',
         '  navstar networks add web --subnet 10.7.0.0/16/24,fd07::/64/80 --isolated yes',
       ].join('\n'),

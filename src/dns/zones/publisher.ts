@@ -51,7 +51,7 @@ export interface NameSources {
   readonly addressPolicy: TaskAddressPolicy
   /** Returns this node's address, or undefined until it is known. The address can change. */
   readonly nodeIp: () => Ip | undefined
-  /** The records of the previous daemon are then withdrawn at once, even if a task source is slow to start. */
+  /** After a reboot, the previous daemon's records are withdrawn at once, even if a task source is slow to start. */
   readonly hasRebooted?: boolean
   readonly hostName: string
   /** The cluster's domain. If it is set, tasks also claim short names. */

@@ -334,7 +334,7 @@ export class MemberView {
       reports.length > 0 ? reports.some(({ isReachable }) => isReachable) : this.#isStopped(member)
     const own = this.#ownVerdicts.get(member.id)
     if (isUp || own === 'shown') {
-      // One node's outage may have been its own.
+      // All probers that reach the host must have seen the outage: a single one may have been cut off itself.
       const mayHaveRebooted =
         isUp &&
         reports.length > 0 &&

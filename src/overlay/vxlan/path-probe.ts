@@ -1,8 +1,8 @@
 /**
  * Tests the tunnels with real TCP connections. Some NICs compute wrong checksums for packets inside
  * VXLAN, which breaks all traffic except ping. When a peer responds on the underlay but not through
- * the tunnel, the probe retries with checksum offload disabled, and leaves it disabled if that
- * helps.
+ * the tunnel, the probe retries with checksum offload disabled, and leaves it disabled if the
+ * tunnel works only that way.
  */
 
 import type { DaemonContext } from '../../base/context.ts'
