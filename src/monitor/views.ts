@@ -21,6 +21,7 @@ import type {
 import { formatEndpoint, formatServiceId, formatVipOptions } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
 import { toSortKey } from './health/assessment.ts'
+import { isDaemonDown } from './health/root-cause.ts'
 import { TOTAL_ID } from './service-id.ts'
 import { resolveServiceName } from './service-names.ts'
 import { toServiceCalls, toServiceMap } from './traffic/call-graph.ts'
@@ -42,7 +43,7 @@ const DEFAULT_MAP_EDGES = 50
  */
 export async function buildOverview(monitor: ClusterMonitor): Promise<OverviewView> {
   const { peers, inventory, l4lb } = monitor
-  const { services, nodes, causes } = await monitor.assess()
+  const { services, nodes, causes, atMs } = await monitor.assess()
   const unhealthy = services.filter(({ health }) => health !== 'healthy')
   const down = unhealthy.filter(({ health }) => health === 'down').length
   const members = nodes.filter(({ state }) => state !== 'left')
@@ -58,7 +59,7 @@ export async function buildOverview(monitor: ClusterMonitor): Promise<OverviewVi
     nodes: {
       total: members.length,
       unreachable: members.length - alive.length - unmanaged,
-      withProblems: alive.filter(({ problems }) => problems.length > 0).length + unmanaged,
+      withProblems: alive.filter(({ problems }) => problems.length > 0).length + members.filter((node) => isDaemonDown(node, atMs)).length,
     },
     services: { total: services.length, degraded: unhealthy.length - down, down },
     backends: { active: sum('active'), draining: sum('draining'), inactive: sum('inactive') },

@@ -57,6 +57,17 @@ describe('the likely cause', () => {
     })
   })
 
+  it('is a silent daemon only after 2 s, because a busy one misses probes', async () => {
+    const { scene, clock, overview } = open()
+    scene.turn(8, 'unmanaged')
+    expect(await overview()).toMatchObject({ verdict: { state: 'ok' }, causes: [] })
+    clock.leap(2000)
+    expect(await overview()).toMatchObject({
+      verdict: { state: 'warning', headline: '1 node is in trouble' },
+      causes: [{ title: 'The daemon does not respond on host 10.0.0.8' }],
+    })
+  })
+
   it('names the tasks of a dead host, even if they have no VIP', async () => {
     const scene = new Scene(3, new VirtualClock())
     scene.taskNames.set(nodeId(2), ['db.shop', 'queue.shop'])

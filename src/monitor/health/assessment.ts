@@ -39,6 +39,8 @@ const STATE_RANK = { active: 0, draining: 1, inactive: 2 }
 
 /** The health of the whole cluster at one moment. */
 export interface Assessment extends Pick<HealthEvaluator, 'recordsOf' | 'backendsOf'> {
+  /** The wall-clock time of the evaluation. */
+  readonly atMs: number
   /** All services, sorted by health (worst first) and then by namespace and name. */
   readonly services: readonly ServiceRow[]
   /** All nodes, sorted by address, but with unreachable nodes and those with problems first. */
@@ -65,6 +67,7 @@ export async function assessHealth(inputs: AssessmentInputs, nowMs: number): Pro
   })
   if (failing.length > 0) await nextEventLoopTurn()
   return {
+    atMs: nowMs,
     services,
     nodes,
     causes: [

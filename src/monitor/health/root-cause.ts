@@ -44,6 +44,11 @@ export const DEAD_HOST_RETENTION_MS: number = 15 * 60_000
  * health check, since health checks start with a grace period. An unreachable host never counts.
  */
 const DEPLOYMENT_WINDOW_MS = { unanswered: 2 * 60_000, unhealthy: 10 * 60_000, unreachable: 0 }
+/**
+ * A shorter silence of a daemon harms no client, and is not a problem. A daemon that keeps crashing
+ * still is one, because systemd waits this long before each restart.
+ */
+const DAEMON_STALL_MS = 2000
 /** If more than this many hosts are unreachable, they are reported together as one root cause. */
 const MAX_SEPARATE_HOSTS = 3
 
@@ -86,7 +91,7 @@ export async function findRootCauses(facts: CauseInputs): Promise<RootCause[]> {
     services: servicesOf(explained),
   }))
   const others = problemCauses(facts.nodes, false)
-  return [...causes, ...describeUnmanagedHosts(facts.nodes), ...others]
+  return [...causes, ...describeUnmanagedHosts(facts), ...others]
 }
 
 function describePartition({ nodes }: CauseInputs): RootCause {
@@ -312,8 +317,8 @@ function describeReasons(backends: readonly BackendState[]): string[] {
  * Returns a single root cause that lists all hosts that are up but whose navstar daemon does not
  * respond. Returns an empty list if there is no such host.
  */
-function describeUnmanagedHosts(nodes: readonly NodeRow[]): RootCause[] {
-  const unmanaged = nodes.filter(isUnmanaged)
+function describeUnmanagedHosts({ nodes, nowMs }: CauseInputs): RootCause[] {
+  const unmanaged = nodes.filter((node) => isDaemonDown(node, nowMs))
   if (unmanaged.length === 0) return []
   const hosts = unmanaged.map(({ host }) => host)
   return [
@@ -330,6 +335,11 @@ function describeUnmanagedHosts(nodes: readonly NodeRow[]): RootCause[] {
       hosts,
     },
   ]
+}
+
+/** True if the node's host runs, and its daemon has been silent for longer than a busy one would be. */
+export function isDaemonDown(node: NodeRow, nowMs: number): boolean {
+  return isUnmanaged(node) && nowMs - (node.sinceMs ?? -Infinity) >= DAEMON_STALL_MS
 }
 
 const isUnmanaged = ({ state }: NodeRow) => state === 'unmanaged'
