@@ -330,6 +330,11 @@ const CATALOG = {
     hint: 'Check the source if this persists.',
     gossip: 'none',
   },
+  MESOS_RESTART_NEEDED: {
+    part: 'cni',
+    summary: 'The Mesos agent needs a restart',
+    hint: 'Restart that unit once, for example with `systemctl restart mesos-agent`.',
+  },
   MASTER_FAILED: {
     summary: 'The leading Mesos master is not followed',
     hint: 'VIPs do not need it. Check the masters.',

@@ -67,6 +67,7 @@ export function diagnoseBackend(evidence: BackendEvidence): Finding {
     diagnoseClosing(evidence) ??
     diagnoseHost(evidence) ??
     diagnosePath(evidence) ??
+    diagnoseDetachment(evidence) ??
     diagnoseByError(evidence)
   )
 }
@@ -207,6 +208,19 @@ function diagnosePath(evidence: BackendEvidence): Finding | undefined {
     `${name} listens, but a firewall ${node.isSelf ? `on host ${node.host} or in a container` : where} ${verb} the connection.`,
     `Allow ${port} to ${destination.address} for the client.`,
   )
+}
+
+/** The backend's node knows the container's address, but finds it in no network namespace. */
+function diagnoseDetachment(evidence: BackendEvidence): Finding | undefined {
+  const { inspection, destination, node, error } = evidence
+  if (typeof inspection !== 'object' || inspection.listeners !== undefined) return undefined
+  if (node === undefined || node.host === destination.address || error === 'ECONNREFUSED')
+    return undefined
+  return {
+    code: 'detached',
+    message: `${nameBackend(evidence)} has lost its network: no container on that host has the address.`,
+    fix: 'Start the task again. After a restart of Docker, Nomad needs: nomad job restart -reschedule JOB',
+  }
 }
 
 /** The last resort, for a backend whose machine cannot be examined. */

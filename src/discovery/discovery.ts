@@ -58,6 +58,7 @@ export { listMasterIps, parseUrlPort } from './mesos/addresses.ts'
 export { findAgentUrl, readAgentFiles } from './mesos/agent/locate.ts'
 export {
   AGENT_UNITS,
+  cniDropInPath,
   findAgentUnit,
 } from './mesos/agent/work-dir.ts'
 export { forwardHints } from './mesos/hints.ts'

@@ -59,7 +59,9 @@ export async function buildOverview(monitor: ClusterMonitor): Promise<OverviewVi
     nodes: {
       total: members.length,
       unreachable: members.length - alive.length - unmanaged,
-      withProblems: alive.filter(({ problems }) => problems.length > 0).length + members.filter((node) => isDaemonDown(node, atMs)).length,
+      withProblems:
+        alive.filter(({ problems }) => problems.length > 0).length +
+        members.filter((node) => isDaemonDown(node, atMs)).length,
     },
     services: { total: services.length, degraded: unhealthy.length - down, down },
     backends: { active: sum('active'), draining: sum('draining'), inactive: sum('inactive') },

@@ -21,6 +21,7 @@ import { type CniDirectories, installCni, listCniPaths, uninstallCni } from '../
 import type { DaemonConfig } from '../../config/config.ts'
 import {
   AGENT_UNITS,
+  cniDropInPath,
   findAgentUnit,
   readAgentFiles,
   readNomadCniDirectories,
@@ -92,7 +93,7 @@ async function setUpCni(
   const plugin = { executable: CNI_PLUGIN_PATH, format: 'single', options: config.cni } as const
   const installation = { ...directories, ...plugin, networks }
   const missing = missingVariables(configured)
-  const dropIn = unit && missing && dropInPath(unit)
+  const dropIn = unit && missing && cniDropInPath(unit)
   if (isWriting) {
     await recordInstall(directories)
     await installCni(installation)
@@ -154,7 +155,7 @@ function cniUndoSteps(args: ParsedArgs): (() => Promise<readonly string[]>)[] {
         ...(await findAgentDirectories(args)).configured,
       }),
     () => uninstallCni(DEFAULT_CNI_DIRECTORIES),
-    ...AGENT_UNITS.map((unit) => () => removeDropIn(dropInPath(unit))),
+    ...AGENT_UNITS.map((unit) => () => removeDropIn(cniDropInPath(unit))),
     uninstallRecorded,
   ]
   return steps.map((step) => async () => (await step()).map((path) => `removed ${path}`))
@@ -241,10 +242,6 @@ async function uninstallRecorded(): Promise<readonly string[]> {
     removed.push(...(await uninstallCni(directories)))
   await rm(INSTALL_RECORD_PATH)
   return [...removed, INSTALL_RECORD_PATH]
-}
-
-function dropInPath(unit: string): string {
-  return `/etc/systemd/system/${unit}.d/navstar-cni.conf`
 }
 
 async function writeDropIn(path: string, variables: string): Promise<void> {

@@ -5,6 +5,7 @@
  * Tasks are read from the local agent, never from the master. The agent is authoritative for its
  * own tasks, and the load of polling is spread over all agents however large the cluster is.
  */
+import { existsSync } from 'node:fs'
 import { sleepUntilNextPeriod } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { Table } from '../../base/table.ts'
@@ -15,6 +16,7 @@ import { leaderMetrics, masterMetrics } from '../metrics.ts'
 import type { SourcePast } from '../source.ts'
 import { findAgentUrl } from './agent/locate.ts'
 import { AgentPoller } from './agent/poller.ts'
+import { AGENT_UNITS, cniDropInPath, fetchAgentFlag } from './agent/work-dir.ts'
 import { type AgentCaller, MesosClient } from './client.ts'
 import { pollAgentOverlay, pollMasterOverlay } from './dcos-overlay.ts'
 import { detectLeader, formatMasters, LEADER_TIMING } from './master/detector.ts'
@@ -23,7 +25,10 @@ import type { AgentEvent } from './master/events.ts'
 import { type LeaderStatus, LeaderTracker } from './master/leader.ts'
 import { openZnodeReader } from './master/zookeeper.ts'
 
-type MesosContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry' | 'scope'>
+type MesosContext = Pick<
+  DaemonContext,
+  'clock' | 'random' | 'log' | 'registry' | 'scope' | 'health'
+>
 
 /** This node's view of its Mesos agent. */
 export type LocalAgent = AgentPoller
@@ -74,6 +79,7 @@ export function watchAgent(
   }
   if (!isAuto) poller.url = url
   client.onDisconnect(() => poller.onDisconnect())
+  watchCniFlags(ctx, options, poller, call)
   scope.run(async (signal) => {
     // With `--mesos auto`, wait until a Mesos agent appears on this host, and report no tasks until
     // then. Skip the wait if the daemon's previous run saved tasks: an agent is then installed but
@@ -87,6 +93,29 @@ export function watchAgent(
     await poller.run(signal)
   })
   return poller
+}
+
+/** Reports an agent that started before `navstar setup` gave it CNI directories. */
+function watchCniFlags(
+  { health, scope: { signal } }: MesosContext,
+  options: MesosOptions,
+  agent: LocalAgent,
+  call: AgentCaller,
+): void {
+  let isSettled = false
+  health.watch('MESOS_RESTART_NEEDED', async () => {
+    if (isSettled || agent.status.state !== 'current') return false
+    const unit = AGENT_UNITS.find((each) => existsSync(cniDropInPath(each)))
+    if (unit === undefined) return false
+    // An agent that does not show its flags is not asked again.
+    isSettled = await fetchAgentFlag(call, 'network_cni_config_dir', { ...options, signal }).then(
+      Boolean,
+      () => true,
+    )
+    return (
+      !isSettled && `${unit} runs without CNI directories, so its tasks cannot use overlay networks`
+    )
+  })
 }
 
 /** The status of leader detection and of the subscription to the leading master's events. */

@@ -1,6 +1,7 @@
 import { Registry } from 'prom-client'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
+import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { Scope } from '../../../src/base/scope.ts'
@@ -10,13 +11,8 @@ import { discoveryMetrics } from '../../../src/discovery/metrics.ts'
 import { sumMetric } from '../../metrics.ts'
 import { HOST, openMesos } from './simulated-mesos.ts'
 
-const createContext = (scope: Scope, registry = new Registry()) => ({
-  clock: systemClock,
-  random: systemRandom,
-  log: silentLog,
-  registry,
-  scope,
-})
+const createContext = (scope: Scope, registry = new Registry()) =>
+  withHealth({ clock: systemClock, random: systemRandom, log: silentLog, registry, scope })
 
 describe('startMesos', () => {
   test('tracks a task from launch to termination, and stops with its scope', async () => {

@@ -119,20 +119,29 @@ export class WorkDirWatcher implements Closeable {
     return isComplete
   }
 
-  /**
-   * Reads the Mesos agent's `--work_dir` flag through its API.
-   *
-   * **Source:** Apache Mesos `include/mesos/v1/agent/agent.proto` (Response.GetFlags)
-   */
   async #fetchWorkDirectory(signal: AbortSignal): Promise<string> {
-    const response = await this.#call('GET_FLAGS', { signal })
-    const text = await decodeBody(response, this.#options.maxStateBytes)
-    const flags = getObjectsAt(parseResponse(text, 'GET_FLAGS', 'get_flags'), ['flags'])
-    const flag = flags.find((each) => getStringAt(each, ['name']) === 'work_dir')
-    const directory = flag && getStringAt(flag, ['value'])
+    const directory = await fetchAgentFlag(this.#call, 'work_dir', { ...this.#options, signal })
     if (directory?.startsWith('/')) return directory
     throw new Error('the agent’s flags have no absolute work_dir')
   }
+}
+
+/**
+ * Reads a flag of the running Mesos agent, such as `work_dir`. Returns undefined if it is not set.
+ *
+ * **Source:** Apache Mesos `include/mesos/v1/agent/agent.proto` (Response.GetFlags)
+ *
+ * @throws if the agent does not answer, or denies access to its flags
+ */
+export async function fetchAgentFlag(
+  call: AgentCaller,
+  name: string,
+  { signal, maxStateBytes }: { readonly signal: AbortSignal; readonly maxStateBytes: number },
+): Promise<string | undefined> {
+  const text = await decodeBody(await call('GET_FLAGS', { signal }), maxStateBytes)
+  const flags = getObjectsAt(parseResponse(text, 'GET_FLAGS', 'get_flags'), ['flags'])
+  const flag = flags.find((each) => getStringAt(each, ['name']) === name)
+  return flag && getStringAt(flag, ['value'])
 }
 
 /** The agent's id and current executors, which determine the directories to watch. */
@@ -214,6 +223,11 @@ export const AGENT_UNITS: readonly string[] = [
   'dcos-mesos-slave.service',
   'dcos-mesos-slave-public.service',
 ]
+
+/** The drop-in in which `navstar setup` gives CNI directories to the agent's unit. */
+export function cniDropInPath(unit: string): string {
+  return `/etc/systemd/system/${unit}.d/navstar-cni.conf`
+}
 
 /** The systemd unit of the local Mesos agent. */
 export interface AgentUnit {

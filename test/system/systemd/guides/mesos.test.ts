@@ -1,6 +1,6 @@
 /** Follows the guide to Mesos on two installed hosts. Mesos runs on the first, and the client on the second. */
 import { join } from 'node:path'
-import { onTestFinished, test } from 'vitest'
+import { expect, onTestFinished, test } from 'vitest'
 import { Lan } from '../../../../testbed/lan/lan.ts'
 import { removeCgroups } from '../../../../testbed/sandbox/processes.ts'
 import { follow } from '../../../docs/manual.ts'
@@ -23,6 +23,16 @@ test('Mesos', async (ctx) => {
   })
   await startMesos(lan.host(1), cgroup)
   await lan.install()
-  await follow(lan, 'guides/mesos.md', { replace })
+  await follow(lan, 'guides/mesos.md', {
+    replace,
+    before: async ({ command }) => {
+      if (command !== 'systemctl restart mesos-agent') return
+      const status = await lan.host(1).try('navstar status')
+      expect(status).toEqual({
+        exitCode: 1,
+        output: expect.stringContaining('without CNI directories'),
+      })
+    },
+  })
   await follow(lan, 'guides/cni.md#mesos')
 })
