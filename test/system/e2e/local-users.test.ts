@@ -37,7 +37,7 @@ describe('on a cluster', () => {
     await h2.launch({ name: 'forger', network: 'container', addresses: forged, ports })
     await h2.launch({ name: 'taker', ports: [{ port: 8080, vips: [`${neighbour}:80`] }] })
     const vips = await h2.waitFor('/v1/navstar/vips', (text) =>
-      text.includes('VIP_ADDRESS_REFUSED'),
+      ['VIP_ADDRESS_REFUSED', 'BACKEND_ADDRESS_REFUSED'].every((code) => text.includes(code)),
     )
     for (const address of forged) expect(vips).toContain(`use ${address} as the address of forger`)
     for (const host of [h1, h2]) expect(await callWeb(host)).toEqual(['h1-web-1', 'h2-web-1'])
