@@ -70,9 +70,9 @@ async function addTasks({ host }: TestCluster): Promise<string[]> {
   return started.map(({ taskId }) => taskId)
 }
 
-/** The zone has two names per VIP (its own and its port's), plus the apex. */
+/** The zone has the apex, each VIP's name, which outlives its tasks, and a name for each served port. */
 function isServing(count: number): (metrics: string) => boolean {
-  const names = `navstar_dns_zone_names{zone="l4lb.thisdcos.directory"} ${2 * count + 1}`
+  const names = `navstar_dns_zone_names{zone="l4lb.thisdcos.directory"} ${1 + VIPS + count}`
   return (metrics) =>
     metrics.includes(`\nnavstar_l4lb_vips ${count}\n`) && metrics.includes(`\n${names}\n`)
 }
