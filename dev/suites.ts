@@ -7,8 +7,8 @@ export interface Suite {
   readonly name: string
   readonly description: string
   readonly tools: readonly ToolName[]
-  /** Each of its files needs a core of its own, because it asserts on durations. */
-  readonly needsCore?: boolean
+  /** The cores that it needs for itself, because it asserts on durations. Its files run one at a time. */
+  readonly cores?: 1 | 2
   /** The least number of its files that run at a time; default 1. */
   readonly workers?: number
   /** The time after which one of its test files is killed; default 500. */
@@ -26,6 +26,7 @@ export const SOAK_MINUTES: number = Number(process.env['SOAK_MINUTES'] ?? 30)
 /** The files that take too long for every change. */
 const RELEASE_FILES = [
   'chaos/chaos',
+  'chaos/soak',
   'e2e/bad-starts',
   'e2e/leak',
   'e2e/local-users',
@@ -44,7 +45,6 @@ const RELEASE_FILES = [
   'systemd/cluster/ingress-encrypted',
   'systemd/cluster/membership',
   'systemd/cluster/removal',
-  'systemd/cluster/soak',
   'systemd/cluster/upgrade',
   'systemd/guides/dead-host',
   'systemd/guides/guides',
@@ -70,7 +70,7 @@ export const SUITES: readonly Suite[] = [
       ...(IS_RELEASE ? (['netfilter', 'mesos', 'nomad'] as const) : []),
       'prometheus',
     ],
-    fileLimitSeconds: IS_RELEASE ? 2500 + 60 * SOAK_MINUTES : 1800,
+    fileLimitSeconds: IS_RELEASE ? 3000 : 1800,
     // Installing a cluster takes two minutes on a slow machine, and more than four next to other suites.
     testLimitSeconds: 600,
     workers: 2,
@@ -129,9 +129,11 @@ export const SUITES: readonly Suite[] = [
   },
   {
     name: 'chaos',
-    description: 'one fault of each kind under continuous load; any failed request counts',
-    tools: ['netfilter', 'zookeeper'],
-    needsCore: true,
+    description: 'one fault of each kind under continuous load, and the soak of installed hosts',
+    tools: ['netfilter', 'zookeeper', 'systemd', 'nfpm'],
+    fileLimitSeconds: 1800 + 60 * SOAK_MINUTES,
+    testLimitSeconds: 1200,
+    cores: 2,
   },
   {
     name: 'timing',
@@ -139,9 +141,9 @@ export const SUITES: readonly Suite[] = [
     tools: ['netfilter'],
     // The long form of the incidents waits for the cluster to recover after each.
     fileLimitSeconds: process.env['AT_REST'] === '1' ? 1800 : 500,
-    needsCore: true,
+    cores: 1,
   },
-  { name: 'browser', description: 'the UI in Chromium', tools: ['chromium'], needsCore: true },
+  { name: 'browser', description: 'the UI in Chromium', tools: ['chromium'], cores: 1 },
 ]
 
 /** Selected like a suite. It is not part of `npm test` because it compiles every crate again. */

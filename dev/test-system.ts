@@ -89,10 +89,10 @@ async function build(): Promise<boolean> {
 
 /** Waits until enough slots are free, and starts the suite. */
 async function startSuite(selection: Selection): Promise<void> {
-  const { needsCore, workers: least = 1 } = selection.suite
+  const { cores, workers: least = 1 } = selection.suite
   const share = Math.floor((SLOTS - 1) / selections.length)
-  const workers = needsCore ? least : Math.max(share, least)
-  const slots = needsCore ? workers * SLOTS_PER_CORE : workers
+  const workers = cores ? 1 : Math.max(share, least)
+  const slots = cores ? cores * SLOTS_PER_CORE : workers
   const countUsed = () => [...running.values()].reduce((sum, each) => sum + each, 0)
   while (countUsed() + slots > SLOTS) await Promise.race(running.keys())
   const run: Promise<void> = runSuite(selection, workers).finally(() => running.delete(run))
