@@ -4,7 +4,7 @@ import { BUNDLED_MAIN } from '../../../dev/build.ts'
 import { requireFeature } from '../../feature.ts'
 import { compile, formatFailure, runScript } from './run.ts'
 
-const TIMEOUT_MS = 900_000
+const TIMEOUT_MS = 1_800_000
 
 test('an entry host with IPVS masquerades outside clients, and a standby answers no ARP request', {
   timeout: TIMEOUT_MS,

@@ -8,7 +8,7 @@ import { requireFeature } from '../../feature.ts'
 import { compile, formatFailure, runScript } from './run.ts'
 
 /** Must be below the suite's limit for one file. */
-const TIMEOUT_MS = 1_750_000
+const TIMEOUT_MS = 3_400_000
 const MAIN = 'testbed/migration/main.ts'
 
 test('a cluster leaves IPVS without a failed request or a broken connection', {

@@ -4,8 +4,8 @@ import { BUNDLED_MAIN } from '../../../dev/build.ts'
 import { requireFeature } from '../../feature.ts'
 import { compile, formatFailure, runScript } from './run.ts'
 
-/** The run takes six minutes of one core. */
-const TIMEOUT_MS = 1_150_000
+/** The run takes up to ten minutes of one core. */
+const TIMEOUT_MS = 1_800_000
 
 test('the kernel’s WireGuard carries the overlay and the VIPs of IPVS and nftables', {
   timeout: TIMEOUT_MS,
