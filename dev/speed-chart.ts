@@ -2,12 +2,12 @@
 
 const RATIOS: Readonly<Record<string, Readonly<Record<string, number>>>> = {
   'Docker Swarm’s overlay': {
-    'Redis, requests per second': 1.29,
-    'Redis, new connections per second': 1.24,
-    'PostgreSQL, selects per second': 1.16,
-    'nginx, requests per second': 1.32,
+    'Redis, requests per second': 1.18,
+    'Redis, new connections per second': 1.26,
+    'PostgreSQL, selects per second': 1.26,
+    'nginx, requests per second': 1.29,
   },
-  'the host network, without an overlay': { 'Redis, requests per second': 0.89 },
+  'the host network, without an overlay': { 'Redis, requests per second': 0.83 },
   'hosts with only conntrack': { 'their own requests per CPU second': 0.87 },
   'flannel’s scheme': {
     'requests per CPU second': 1.8,
@@ -15,9 +15,9 @@ const RATIOS: Readonly<Record<string, Readonly<Record<string, number>>>> = {
   },
   'HAProxy on the entry host': { 'outside connections per CPU second': 1.42 },
   'kube-proxy, with 2,000 services': {
-    'speed of a backend change': 16,
-    'speed of a cold start': 1.1,
-    'services per MiB of memory': 0.79,
+    'speed of a backend change': 12,
+    'speed of a cold start': 1.18,
+    'services per MiB of memory': 1.02,
     'idle time per CPU second': 0.01,
   },
 }
