@@ -48,7 +48,7 @@ pub const CHECKS_PER_SCAN: u32 = 16;
 const FULL_SCANS_AFTER_OPEN: u32 = 4;
 /// Without a signal of a change, a map is read in full once in as many audits as it has multiples
 /// of this many entries. The average cost of an audit is therefore constant.
-const SCANNED_ENTRIES_PER_AUDIT: usize = 32;
+const SCANNED_ENTRIES_PER_AUDIT: usize = 256;
 /// Reading this many hash buckets takes as long as reading one entry.
 const BUCKETS_PER_ENTRY: usize = 32;
 /// Without a signal of a change, an audit looks up all keys of a map that has at most this many.
