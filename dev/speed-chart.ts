@@ -15,9 +15,9 @@ const RATIOS: Readonly<Record<string, Readonly<Record<string, number>>>> = {
   },
   'HAProxy on the entry host': { 'outside connections per CPU second': 1.42 },
   'kube-proxy, with 2,000 services': {
-    'speed of a backend change': 12,
-    'speed of a cold start': 1.18,
-    'services per MiB of memory': 1.02,
+    'speed of a backend change': 16,
+    'speed of a cold start': 1.1,
+    'services per MiB of memory': 0.79,
     'idle time per CPU second': 0.01,
   },
 }

@@ -333,7 +333,7 @@ const CATALOG = {
   MESOS_RESTART_NEEDED: {
     part: 'cni',
     summary: 'The Mesos agent needs a restart',
-    hint: 'Restart that unit once, for example with `systemctl restart mesos-agent`.',
+    hint: 'Until then, its tasks on overlay networks fail with `Unknown CNI network`.',
   },
   MASTER_FAILED: {
     summary: 'The leading Mesos master is not followed',

@@ -112,9 +112,7 @@ function watchCniFlags(
       Boolean,
       () => true,
     )
-    return (
-      !isSettled && `${unit} runs without CNI directories, so its tasks cannot use overlay networks`
-    )
+    return !isSettled && `the agent runs without CNI directories; run \`systemctl restart ${unit}\``
   })
 }
 

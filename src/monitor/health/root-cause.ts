@@ -45,8 +45,8 @@ export const DEAD_HOST_RETENTION_MS: number = 15 * 60_000
  */
 const DEPLOYMENT_WINDOW_MS = { unanswered: 2 * 60_000, unhealthy: 10 * 60_000, unreachable: 0 }
 /**
- * A shorter silence of a daemon harms no client, and is not a problem. A daemon that keeps crashing
- * still is one, because systemd waits this long before each restart.
+ * A daemon that is silent for less than this is presumably busy. A crashed daemon is silent for
+ * longer, because systemd waits this long before it starts the daemon again.
  */
 const DAEMON_STALL_MS = 2000
 /** If more than this many hosts are unreachable, they are reported together as one root cause. */
