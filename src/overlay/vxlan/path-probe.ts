@@ -5,6 +5,7 @@
  * tunnel works only that way.
  */
 
+import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { runLoop } from '../../base/health.ts'
 import type { Ip } from '../../model/ip.ts'
@@ -24,7 +25,10 @@ interface ProbeDependencies {
 }
 
 const INTERVAL_MS = 30_000
-/** The interval while a problem is reported, so that it ends soon after its cause. */
+/**
+ * The interval while a problem is reported, so that it ends soon after its cause. It is also the delay
+ * after a change of the host's firewall, in which a reload usually completes.
+ */
 const RETRY_MS = 3000
 /** The interval between probe attempts while this node has no peers yet. */
 const FIRST_INTERVAL_MS = 1_000
@@ -39,6 +43,7 @@ export class PathProbe {
   readonly #ctx: ProbeContext
   readonly #deps: ProbeDependencies
   readonly #unreachable = new Set<NodeId>()
+  readonly #firewallChange = new Wakeup()
   #isOffloadBroken = false
 
   constructor(ctx: ProbeContext, deps: ProbeDependencies) {
@@ -53,9 +58,11 @@ export class PathProbe {
 
   start(ctx: Pick<DaemonContext, 'clock' | 'scope' | 'health'>): void {
     let hadPeers = false
-    const pause = (signal: AbortSignal, failures: number) => {
-      const intervalMs = failures + this.#unreachable.size > 0 ? RETRY_MS : INTERVAL_MS
-      return ctx.clock.sleep(hadPeers ? intervalMs : FIRST_INTERVAL_MS, { signal })
+    const limit = { clock: ctx.clock, timeoutMs: INTERVAL_MS - RETRY_MS }
+    const pause = async (signal: AbortSignal, failures: number) => {
+      if (hadPeers && failures + this.#unreachable.size === 0)
+        await this.#firewallChange.wait({ signal, limit })
+      await ctx.clock.sleep(hadPeers ? RETRY_MS : FIRST_INTERVAL_MS, { signal })
     }
     runLoop(ctx, { code: 'HOST_READ_FAILED', subject: 'tunnel probe', pause }, async () => {
       const before = this.#unreachable.size
@@ -63,6 +70,11 @@ export class PathProbe {
       await this.probeOnce()
       if (this.#unreachable.size !== before) ctx.health.notify()
     })
+  }
+
+  /** Advances the next probe, because the change may have closed the tunnel's port. */
+  onFirewallChange(): void {
+    this.#firewallChange.wake()
   }
 
   /** Probes a random peer, and also one peer whose last probe failed. */

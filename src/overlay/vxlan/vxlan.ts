@@ -129,7 +129,12 @@ export async function startVxlan(
   )
   // Test the tunnels only if they are in the daemon's own network namespace, because the test
   // connections are opened from there.
-  if (namespacePath === undefined) probe.start(ctx)
+  if (namespacePath === undefined) {
+    probe.start(ctx)
+    kernel.watchTables(['*'], ({ subject }) => {
+      if (!subject.startsWith('navstar')) probe.onFirewallChange()
+    })
+  }
   metrics.gauges.peers = () => peers.snapshot.rows.size
   metrics.gauges.unreachablePeers = () => probe.unreachable.size
   health.watch('TUNNEL_BLOCKED', () =>
