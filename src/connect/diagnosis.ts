@@ -213,7 +213,7 @@ function diagnosePath(evidence: BackendEvidence): Finding | undefined {
 /** The backend's node knows the container's address, but finds it in no network namespace. */
 function diagnoseDetachment(evidence: BackendEvidence): Finding | undefined {
   const { inspection, destination, node, error } = evidence
-  if (typeof inspection !== 'object' || inspection.listeners !== undefined) return undefined
+  if (typeof inspection !== 'object' || inspection.hasNamespace) return undefined
   if (node === undefined || node.host === destination.address || error === 'ECONNREFUSED')
     return undefined
   return {

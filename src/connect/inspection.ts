@@ -41,7 +41,8 @@ export const destinationSchema = v.object({
 export const inspectionSchema = v.object({
   /** The port inside the task's namespace, which differs from the backend's if it is mapped. */
   port: portSchema,
-  /** The task's sockets. Absent if its namespace was not found. */
+  hasNamespace: v.boolean(),
+  /** The task's sockets. Absent if its namespace was not found or cannot be read. */
   listeners: v.optional(
     v.pipe(
       v.array(v.object({ address: ipSchema, port: portSchema, pendingConnections: v.number() })),
@@ -81,6 +82,7 @@ export async function inspectBackend(
       : undefined
   return {
     port,
+    hasNamespace: namespace !== undefined,
     listeners: listeners?.slice(0, MAX_LISTENERS),
     addresses: mapped !== undefined && own.length > 0 ? own : [address],
     isReachableLocally: result && result.error === undefined,

@@ -4,6 +4,12 @@ import { ip, port } from '../l4lb/records.ts'
 
 it('blames neither the host nor a firewall for a task that has lost its interface', () => {
   const address = ip('10.74.1.2')
+  const inspection = {
+    port: 80,
+    hasNamespace: false,
+    addresses: [address],
+    isReachableLocally: false,
+  }
   const evidence: BackendEvidence = {
     destination: { address, port: port(80), protocol: 'tcp' },
     task: 'web',
@@ -11,11 +17,13 @@ it('blames neither the host nor a firewall for a task that has lost its interfac
     error: 'EHOSTUNREACH',
     hasRoute: true,
     policy: undefined,
-    inspection: { port: 80, addresses: [address], isReachableLocally: false },
+    inspection,
     clientHost: '10.0.0.1',
     isReachableFromHost: undefined,
     isTunnelUp: true,
   }
   expect(diagnoseBackend(evidence).code).toBe('detached')
+  const unreadable = { ...inspection, hasNamespace: true }
+  expect(diagnoseBackend({ ...evidence, inspection: unreadable }).code).toBe('timeout')
   expect(diagnoseBackend({ ...evidence, inspection: undefined }).code).toBe('timeout')
 })

@@ -98,6 +98,7 @@ async function diagnose(
       port: BACKEND.port,
       listeners: [{ address: '0.0.0.0', port: BACKEND.port, pendingConnections: 0 }],
       addresses: [BACKEND.address],
+      hasNamespace: true,
       isReachableLocally: true,
     }),
     probe: async (_namespacePath, probe) => answer(probe),

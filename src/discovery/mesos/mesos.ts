@@ -8,6 +8,7 @@
 import { existsSync } from 'node:fs'
 import { sleepUntilNextPeriod } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
+import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { NodeAllocation } from '../../model/network.ts'
@@ -96,10 +97,10 @@ export function watchAgent(
 }
 
 /** Reports an agent that started before `navstar setup` gave it CNI directories. */
-function watchCniFlags(
-  { health, scope: { signal } }: MesosContext,
+export function watchCniFlags(
+  { health, scope: { signal } }: Pick<MesosContext, 'health' | 'scope'>,
   options: MesosOptions,
-  agent: LocalAgent,
+  agent: Pick<LocalAgent, 'status'>,
   call: AgentCaller,
 ): void {
   let isSettled = false
@@ -107,11 +108,13 @@ function watchCniFlags(
     if (isSettled || agent.status.state !== 'current') return false
     const unit = AGENT_UNITS.find((each) => existsSync(cniDropInPath(each)))
     if (unit === undefined) return false
-    // An agent that does not show its flags is not asked again.
-    isSettled = await fetchAgentFlag(call, 'network_cni_config_dir', { ...options, signal }).then(
-      Boolean,
-      () => true,
-    )
+    try {
+      isSettled = !!(await fetchAgentFlag(call, 'network_cni_config_dir', { ...options, signal }))
+    } catch (error) {
+      // An agent that denies access to its flags is not asked again.
+      isSettled = error instanceof NavstarError && error.code === 'MESOS_FORBIDDEN'
+      return false
+    }
     return !isSettled && `the agent runs without CNI directories; run \`systemctl restart ${unit}\``
   })
 }
