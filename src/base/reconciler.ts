@@ -38,6 +38,11 @@ export interface Reconcilable<Operation> {
    */
   audit(): Promise<boolean>
   /**
+   * True if `audit` compares the kernel with what was written to it. A comparison with the desired state
+   * also fails for a change that is still to be applied, so it does not prove drift.
+   */
+  readonly isAuditConclusive?: boolean
+  /**
    * True if the periodic check for changes by other programs (`audit`) may overlap with writes to
    * the kernel (`apply`). Otherwise, writes wait until the check has finished.
    */
@@ -333,8 +338,9 @@ export class Reconciler<Operation extends Change> {
     if (operations.length > 0 || !this.#isStale) this.#invalidationReason = undefined
     // The kernel also reports this daemon's own writes. If the desired state has changed too, as it
     // does at a first start, the operations are no evidence of another program.
-    const isProven = found === 'audit' || this.#target.hasLostObjects === true
-    const isExplained = (this.#hasDesiredChanged || this.#target.hasNewInputs === true) && !isProven
+    const { isAuditConclusive, hasLostObjects, hasNewInputs } = this.#target
+    const isProven = (found === 'audit' && isAuditConclusive) || hasLostObjects
+    const isExplained = (this.#hasDesiredChanged || hasNewInputs) && !isProven
     this.#hasDesiredChanged = false
     if (found === undefined || operations.length === 0 || isExplained) return
     this.#drifts++

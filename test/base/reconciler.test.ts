@@ -207,6 +207,22 @@ describe('the reconcile loop', () => {
     expect(logged).toContain('"found":"audit"')
   })
 
+  test.for([
+    { isAuditConclusive: true, drifts: 1 },
+    { isAuditConclusive: false, drifts: 0 },
+  ])(
+    'counts $drifts drifts if the desired state changes during a failed audit, conclusive: $isAuditConclusive',
+    async ({ isAuditConclusive, drifts }) => {
+      Object.assign(target, { isAuditConclusive, auditCostMs: 10 })
+      expect(await settle()).toBe('observe, audit')
+      target.kernel.add(2)
+      target.desired = [1]
+      reconciler.wake()
+      expect(await settle(10)).toBe('observe, apply 1')
+      expect(reconciler.status).toMatchObject({ drifts })
+    },
+  )
+
   test('runs rare audits at the longest interval, and audits at once on request or when they stop being rare', async () => {
     target.isAuditRare = true
     await settle()

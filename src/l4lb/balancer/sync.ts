@@ -43,6 +43,7 @@ export interface SyncInputs {
 
 /** Plans and applies the operations that make one dataplane match the desired services. */
 export class ServiceSync implements Reconcilable<DataplaneOperation> {
+  readonly isAuditConclusive = true
   hasLostObjects = false
   readonly #dataplane: SyncInputs['dataplane']
   readonly #services: SyncInputs['services']

@@ -81,6 +81,7 @@ const DRIFT_INTERVAL_MS = 1_000
 const PORT_RANGE_SYSCTL = 'ipv4/ip_local_port_range'
 
 export class FastPathSync implements Reconcilable<FastPathOperation> {
+  readonly isAuditConclusive = true
   /** The number of containers that the fast path serves. */
   containerCount = 0
   /** Called when another program has changed the maps or links. The next audit then fails. */
