@@ -286,10 +286,8 @@ function findBadDeployments(
         ...describeReasons(explained),
         `Tasks: ${formatList(tasks)}.`,
       ],
-      // A new task may also be in an isolated network or behind a firewall, which its log does not show.
-      hint: explained.some(({ fault }) => fault === 'unanswered')
-        ? `Find the cause with \`navstar connect ${service}\`, and add --from with a caller that fails.`
-        : 'Read the logs of these tasks, or roll the deployment back.',
+      // A task may also be isolated, behind a firewall or without a network, which its log does not show.
+      hint: `Read the logs of these tasks. Test their network with \`navstar connect ${service}\`, and add --from with a caller that fails.`,
     } as const
   })
 }
