@@ -16,7 +16,7 @@ import { lookUpAddresses } from '../base/net.ts'
 import { syncRows, Table } from '../base/table.ts'
 import { DCOS_LINKS, type HostLink, mayChangeLinks, readLinks } from '../kernel/host-links.ts'
 import { type NetNamespace, openNamespace } from '../kernel/namespace.ts'
-import { OWN_PROTOCOLS, type RtnetlinkApi } from '../kernel/routes.ts'
+import { OWN_PROTOCOLS, PROTOCOL_KERNEL, type RtnetlinkApi } from '../kernel/routes.ts'
 import type { SysctlApi } from '../kernel/sysctls.ts'
 import {
   type Cidr,
@@ -38,8 +38,6 @@ import type { HostOptions, OwnRange } from './config.ts'
 const SCOPE_UNIVERSE = 0
 const TYPE_UNICAST = 1
 const TYPE_LOCAL = 2
-/** The kernel adds a local route for each address. The addresses are read separately. */
-const PROTOCOL_KERNEL = 2
 /** A route that is shorter than this is an aggregate, which is no evidence of a particular network. */
 const MIN_SPECIFIC_PREFIX_LENGTH = 16
 const MIN_UPDATE_INTERVAL_MS = 500
@@ -66,6 +64,7 @@ async function readLinksAndRoutesInUse(
     .flatMap(({ destination, type, protocol, linkIndex = 0 }): RangeInUse[] => {
       const cidr = parseCidr(destination)
       if (cidr === undefined || own.includes(linkIndex)) return []
+      // The kernel adds a local route for each address. The addresses are read separately.
       if (type === TYPE_LOCAL && protocol !== PROTOCOL_KERNEL)
         return [{ name: 'the destination of a local route', cidr, kind: 'route', isLocal: true }]
       return type === TYPE_UNICAST

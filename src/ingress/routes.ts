@@ -10,6 +10,7 @@
 import { type HostLink, isContainerLink, listSubnets } from '../kernel/host-links.ts'
 import { ENTRY_MARKS, INGRESS_MASK } from '../kernel/marks.ts'
 import type { Route, RouteOperation, RoutingRule } from '../kernel/routes.ts'
+import { SCOPE_LINK } from '../kernel/routes.ts'
 import { formatCidr } from '../model/cidr.ts'
 import type { IpFamily } from '../model/ip.ts'
 import { NODE_ROUTING_TABLE, TUNNEL_LINK, type TunnelPeer } from '../model/network.ts'
@@ -23,7 +24,6 @@ const RETURN_BIT = 0x8000_0000
 const FIRST_TABLE = 4200
 const MAIN_TABLE = 254
 const UNICAST = 1
-const SCOPE_LINK = 253
 /**
  * The marked rules precede those of the host, except for `replies`. That one only has to precede the
  * overlay's, and must leave the routes of a VPN to its clients in force.

@@ -55,6 +55,10 @@ export interface LinkAddress {
   readonly isDeprecated?: boolean
 }
 
+/** `RTPROT_KERNEL`, the protocol of the routes that the kernel adds for an address. */
+export const PROTOCOL_KERNEL = 2
+export const SCOPE_LINK = 253
+
 /** The `RTPROT_…` numbers of navstar's routes: two dataplanes, the overlay, DNS and ingress. */
 export const OWN_PROTOCOLS: readonly number[] = [117, 118, 119, 120, 121]
 

@@ -14,6 +14,7 @@ import {
   formatCidr,
   listUnusedPrefixes,
   MAX_PREFIXES_PER_RANGE,
+  parseCidr,
   type RangeInUse,
   subtractCidrs,
   toHostPrefix,
@@ -133,6 +134,16 @@ export function buildLocalRoutes(node: TunnelConfig): readonly RoutingSpec[] {
     ...translatedAddressRoutes(node),
     ...[...node.networks.values()].flatMap((network) => internalRules(network, node)),
   ].filter((entry) => isSupported(entry, node))
+}
+
+/** Returns this node's overlay addresses, each with the prefix for which the kernel adds a route. */
+export function listConnectedPrefixes(node: TunnelConfig) {
+  return buildLocalRoutes(node).flatMap((spec) => {
+    if (spec.kind !== 'address') return []
+    const prefix = parseCidr(`${spec.address}/${spec.prefixLength}`)
+    if (prefix === undefined || findUsedParts(prefix, node.rangesInUse ?? []).length > 0) return []
+    return { spec, destination: formatCidr(prefix) }
+  })
 }
 
 /**

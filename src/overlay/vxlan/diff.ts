@@ -7,11 +7,11 @@ import type { TableRowDiff } from '../../base/entry-cache.ts'
 import type { NetNamespace } from '../../kernel/namespace.ts'
 import type { KernelEvent } from '../../kernel/operation.ts'
 import type { Link, RoutingRule, VxlanParameters } from '../../kernel/routes.ts'
-import { OWN_PROTOCOLS } from '../../kernel/routes.ts'
+import { OWN_PROTOCOLS, PROTOCOL_KERNEL } from '../../kernel/routes.ts'
 import { cidrContains, parseCidr } from '../../model/cidr.ts'
 import { type Ip, isIpv4 } from '../../model/ip.ts'
 import { LINK_ALIAS, TUNNEL_LINK, WIREGUARD_LINK } from '../../model/network.ts'
-import type { DesiredLink } from './desired-state.ts'
+import { type DesiredLink, listConnectedPrefixes, type TunnelConfig } from './desired-state.ts'
 import {
   computeTunnelMtu,
   ENCRYPTED_TABLE,
@@ -30,6 +30,7 @@ import {
   type RoutingEntry,
   routeToEntry,
   ruleToEntry,
+  specToEntry,
 } from './entries.ts'
 
 /**
@@ -154,6 +155,25 @@ export function toRouteChanges(
   ]
 }
 
+/**
+ * Restores the routes that the kernel added for this node's addresses, after `ip route flush`. Adding
+ * an address again would restore its route too, but removing it first would flush the routes to all peers.
+ */
+export function diffConnectedRoutes(
+  node: TunnelConfig,
+  { entries, links, connectedRoutes }: TunnelSnapshot,
+): readonly TunnelChange[] {
+  return listConnectedPrefixes(node).flatMap(({ spec, destination }) => {
+    const { address, link } = spec
+    const isMissing = connectedRoutes?.has(`${destination} dev ${link}`) === false
+    if (!isMissing || !links.get(link)?.isUp) return []
+    const { key, value } = specToEntry(spec)
+    if (!entries.some((each) => each.key === key && each.value === value)) return []
+    const route = { destination, table: MAIN_ROUTING_TABLE, via: { link, source: address } }
+    return { kind: 'put', entry: specToEntry({ kind: 'route', ...route, isConnected: true }) }
+  })
+}
+
 /** The part of a network namespace's API that the VXLAN reconciler uses. */
 export type VxlanKernelApi = Pick<NetNamespace, 'routes' | 'sysctls' | 'watch' | 'close'>
 
@@ -171,10 +191,10 @@ export interface TunnelSnapshot {
   readonly links: ReadonlyMap<string, ObservedLink>
   readonly entries: readonly RoutingEntry[]
   /**
-   * True if this snapshot includes routes, rules and neighbours, and false if it has only links and
-   * addresses.
+   * The kernel's own routes, as `10.0.0.0/24 dev eth0`. Undefined if this snapshot has only links and
+   * addresses, and no routes, rules or neighbours.
    */
-  readonly isFullDump: boolean
+  readonly connectedRoutes: ReadonlySet<string> | undefined
   /** The link that has the node's IP address. */
   readonly underlay: Link | undefined
   /** The links that tunnel packets use, and the smallest MTU of those links and their routes. */
@@ -269,7 +289,7 @@ export async function readTunnels(
   return {
     links: new Map(links),
     entries: [...found, ...more],
-    isFullDump,
+    connectedRoutes: isFullDump ? await readConnectedRoutes(routes, names) : undefined,
     underlay,
     path,
     rulePriorities,
@@ -336,6 +356,16 @@ async function readTables(
   ]
 }
 
+async function readConnectedRoutes(
+  routes: VxlanKernelApi['routes'],
+  names: ReadonlyMap<number, string>,
+): Promise<ReadonlySet<string>> {
+  const all = await routes.routes(PROTOCOL_KERNEL)
+  return new Set(
+    all.map(({ destination, linkIndex = 0 }) => `${destination} dev ${names.get(linkIndex)}`),
+  )
+}
+
 /** Maps each link's name to its ifindex. */
 export function indexLinks(links: Iterable<Pick<Link, 'name' | 'index'>>): LinkIndexes {
   return new Map([...links].map(({ name, index }) => [name, index]))
@@ -351,6 +381,8 @@ interface ExpectedState {
    * map's values are their expected attributes, formatted as text.
    */
   readonly known: ReadonlyMap<string, string>
+  /** The prefixes for which the kernel has added a route to one of the overlay's links. */
+  readonly connected: ReadonlySet<string>
   readonly indices: LinkIndexes
   /** The names of the link that has the node's IP address, and of the links to the peers. */
   readonly underlay: readonly (string | undefined)[]
@@ -390,7 +422,7 @@ export function findInvalidation(
       // Every link has a link-local address, which comes and goes with it.
       return subject.startsWith('fe80:') ? undefined : 'underlay'
     case 'route':
-      if (isOurRoute(subject, expected)) return 'tables'
+      if (isOurRoute(event, expected)) return 'tables'
       return isRouteToPeer(subject, peerIps) ? 'underlay' : undefined
     case 'rule':
       return isOurRule(subject) ? 'tables' : 'underlay'
@@ -412,7 +444,9 @@ function isOurAddress(prefix: string, { known, indices }: ExpectedState): boolea
   return [...indices.keys()].some((link) => known.has(`address ${address} dev ${link}`))
 }
 
-function isOurRoute(destination: string, { known }: ExpectedState): boolean {
+function isOurRoute(event: KernelEvent, { known, connected }: ExpectedState): boolean {
+  const destination = event.subject
+  if (event.isRemoval && connected.has(destination)) return true
   if (known.has(`local ${destination} table ${LOCAL_ROUTING_TABLE}`)) return true
   const places = TABLES.map((table) => `${destination} table ${table}`)
   return places.some((place) => known.has(`route ${place}`) || known.has(`reject ${place}`))

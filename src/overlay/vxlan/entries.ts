@@ -12,7 +12,8 @@ import type {
   RouteOperation,
   RoutingRule,
 } from '../../kernel/routes.ts'
-import type { Ip } from '../../model/ip.ts'
+import { PROTOCOL_KERNEL, SCOPE_LINK } from '../../kernel/routes.ts'
+import { type Ip, isIpv4 } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 import {
   LOCAL_ROUTING_TABLE,
@@ -45,6 +46,8 @@ export interface RouteSpec {
   readonly table: number
   /** The next hop. Without one, the route is `local` in the local table, and otherwise `unreachable`. */
   readonly via?: { readonly gateway?: Ip; readonly link: string; readonly source?: Ip }
+  /** True for the route that the kernel adds for the prefix of an address. */
+  readonly isConnected?: boolean
 }
 
 /**
@@ -140,6 +143,7 @@ const LOOPBACK_INDEX = 1
 const UNREACHABLE = 7
 /** The metric that the kernel assigns to an IPv6 route without one. */
 const IPV6_METRIC = 1024
+const IPV6_CONNECTED_METRIC = 256
 
 /**
  * Returns the rtnetlink request that adds or deletes an address, route, rule, neighbour or FDB
@@ -173,7 +177,8 @@ export function toNetlinkOperation(
   return { kind, neighbour: { ...neighbour, address: spec.nodeIp, isForwarding: true } }
 }
 
-function toRoute({ destination, table, via }: RouteSpec, indices: LinkIndexes): Route | undefined {
+function toRoute(spec: RouteSpec, indices: LinkIndexes): Route | undefined {
+  const { destination, table, via, isConnected } = spec
   const common = { destination, table, protocol: OVERLAY_PROTOCOL, scope: 0 }
   if (table === LOCAL_ROUTING_TABLE)
     return { ...common, type: LOCAL, scope: SCOPE_HOST, linkIndex: LOOPBACK_INDEX }
@@ -181,6 +186,12 @@ function toRoute({ destination, table, via }: RouteSpec, indices: LinkIndexes): 
   const linkIndex = indices.get(via.link)
   const { gateway, source } = via
   if (linkIndex === undefined) return undefined
+  if (isConnected) {
+    const route = { ...common, type: UNICAST, protocol: PROTOCOL_KERNEL, linkIndex }
+    return source && isIpv4(source)
+      ? { ...route, scope: SCOPE_LINK, preferredSource: source }
+      : { ...route, priority: IPV6_CONNECTED_METRIC }
+  }
   const priority = metricOf(destination, table)
   return {
     ...common,

@@ -24,10 +24,12 @@ import {
   buildPeerRoutes,
   hasSameUnderlayFamily,
   isSendingEncrypted,
+  listConnectedPrefixes,
   type TunnelConfig,
 } from './desired-state.ts'
 import {
   choosePathMtu,
+  diffConnectedRoutes,
   diffLinks,
   findInvalidation,
   formatTunnelChange,
@@ -96,6 +98,7 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
    * last dump and the changes made since.
    */
   #expected = new Map<string, string>()
+  #connected: ReadonlySet<string> = new Set()
   #node: TunnelConfig | undefined
   readonly #dirty = new Set<NodeId>()
 
@@ -142,7 +145,12 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
    */
   classifyEvent(event: KernelEvent): Invalidation | undefined {
     const underlay = [this.#underlay?.name, ...this.#path.links]
-    const expected = { known: this.#expected, indices: this.#indices, underlay }
+    const expected = {
+      known: this.#expected,
+      connected: this.#connected,
+      indices: this.#indices,
+      underlay,
+    }
     return findInvalidation(event, expected, this.#sampledPeers)
   }
 
@@ -219,6 +227,7 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
     const node = this.#thisNode(observation)
     if (node === undefined) return []
     this.#node = node
+    this.#connected = new Set(listConnectedPrefixes(node).map(({ destination }) => destination))
     const { links, found } = this.#planLinks(observation, node)
     this.#entries.loadObserved(separateDuplicates(found))
     this.#expected = new Map()
@@ -236,7 +245,7 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
     const left = toRouteChanges({ puts: [], drops }, this.isComplete)
     const isReplacementHeld = peers.length < planned.length
     if (!this.isComplete && (drops.length > 0 || isReplacementHeld)) this.#hasDeferredChanges = true
-    return [...links, ...left, ...here, ...peers]
+    return [...links, ...left, ...here, ...diffConnectedRoutes(node, observation), ...peers]
   }
 
   /**
@@ -274,6 +283,7 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
     const { links, found } = this.#planLinks(observation, node)
     return (
       links.length === 0 &&
+      diffConnectedRoutes(node, observation).length === 0 &&
       isDeepStrictEqual(node.rulePriorities, this.#node?.rulePriorities) &&
       found.length === this.#expected.size &&
       new Set(found.map(({ key }) => key)).size === found.length &&

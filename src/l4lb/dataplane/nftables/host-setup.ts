@@ -8,6 +8,7 @@
  * VIP that is not DNATed is rejected before it leaves the host. A VIP outside the ranges gets a route
  * only if the host has none to it, because the address's other ports may belong to a real machine.
  */
+
 import { canonicalJson } from '../../../base/table.ts'
 import type {
   NftablesApi,
@@ -19,6 +20,7 @@ import type {
 import type { NftChain } from '../../../kernel/nftables-expr.ts'
 import { diffNftTable, type NftTableDiff, readElements } from '../../../kernel/nftables-table.ts'
 import type { Route, RouteOperation } from '../../../kernel/routes.ts'
+import { SCOPE_LINK } from '../../../kernel/routes.ts'
 import {
   type Cidr,
   cidrContains,
@@ -256,7 +258,6 @@ export const NFTABLES_ROUTE_PROTOCOL = 117
 
 const MAIN_TABLE = 254
 const TYPE_UNICAST = 1
-const SCOPE_LINK = 253
 const SCOPE_UNIVERSE = 0
 
 /** The defects in the VIP routes, and the operations that repair them. */

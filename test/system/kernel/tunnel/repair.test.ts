@@ -30,6 +30,9 @@ const EDITS: readonly (readonly [string, string])[] = [
   ['the device loses its addresses', 'ip address flush dev vtep1024 scope global'],
   ['a foreign address is added', 'ip address add 192.0.2.7/32 dev vtep1024'],
   ['a route is deleted', 'ip route delete 9.10.2.0/24'],
+  ['the routes of the device are flushed', 'ip route flush dev vtep1024'],
+  ['the routes of a bridge are flushed', 'ip route flush dev m-dcos'],
+  ['the IPv6 route of a bridge is deleted', 'ip -6 route delete fd0b:1:0:0:1::/80'],
   ['a route leads elsewhere', 'ip route replace 9.10.2.0/24 via 10.99.0.77'],
   ['an IPv6 route is deleted', 'ip -6 route delete fd0b:1:0:0:2::/80'],
   ['the route to a node is deleted', 'ip route flush table 42'],
@@ -124,6 +127,8 @@ describe('the tunnel', () => {
       port: 'c1',
       addresses: ['9.10.1.2/24', 'fd0b:1:0:0:1::2/80'],
     })
+    // This runs first. The kernel removes the links of a deleted namespace only some time later.
+    ctx.onTestFinished(async () => void (await fabric.on(1, 'ip', 'link', 'delete', 'c1')))
     const gateways = ['9.10.1.1', 'fd0b:1:0:0:1::1']
     const inContainer = (script: string) =>
       execCommand('ip', ['netns', 'exec', namespace, 'bash', '-c', script])
