@@ -164,7 +164,7 @@ const CATALOG = {
   TUNNEL_BLOCKED: {
     part: 'tunnel',
     summary: 'Tunnels to other nodes are broken',
-    hint: 'Let UDP port 64000 pass between the nodes, or 64001 if the cluster is encrypted.',
+    hint: 'Let UDP port 64000 pass between the nodes, or 64001 if the cluster is encrypted. `navstar doctor` checks the firewall of its host.',
     hiddenBy: ['TUNNEL_SYNC_FAILED'],
     dropsTraffic: true,
   },

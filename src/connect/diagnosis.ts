@@ -162,7 +162,7 @@ function diagnoseHost(evidence: BackendEvidence): Finding | undefined {
   return {
     code: 'host-down',
     message: `Host ${node.host} is down or cut off from host ${evidence.clientHost}: ${state}.`,
-    fix: `Check the power and the network of that host: navstar nodes show ${node.host}`,
+    fix: `Check the power and the network of that host (navstar nodes show ${node.host}), and there its firewall: navstar doctor`,
   }
 }
 

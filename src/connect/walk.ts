@@ -104,7 +104,10 @@ async function testService(
 ): Promise<void> {
   const [first, ...others] = service?.served ?? []
   if (service === undefined || first === undefined) return
-  for (const message of walk.cluster.listBypasses(walk.cluster.recordsOf(service.id)))
+  // Docker answers only the containers on its own host.
+  const { self } = walk.inputs
+  const nearby = walk.cluster.recordsOf(service.id).filter(({ node = self }) => node === self)
+  for (const message of walk.client.kind === 'host' ? [] : walk.cluster.listBypasses(nearby))
     walk.report.warn({ code: 'name', message, fix: BYPASS_HINT })
   checkPublication(walk, service.id)
   await testPath(walk, listBackends(walk, service.id, first), first)

@@ -57,7 +57,7 @@ const FAILURE_REPORT_MS = 30_000
 const RECONNECT: BackoffPolicy = { baseMs: 50, maxMs: 5000 }
 
 const HINT =
-  'Existing nodes keep assigning addresses; new nodes, further subnets and network changes wait. Bring the store’s node and its peers back, or run navstar cluster store move NODE.'
+  'Existing nodes keep assigning addresses; new nodes, further subnets and network changes wait. If the store’s node is up, run navstar doctor here and there to check the firewalls. Otherwise bring it and its peers back, or run navstar cluster store move NODE.'
 
 /** A key-value store on one node of the cluster. */
 export class StoreClient implements KeyValueStore {
