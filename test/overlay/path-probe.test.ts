@@ -35,3 +35,28 @@ test.for([
     expect(probe.unreachable).toEqual(new Set([peer.node]))
   },
 )
+
+test('finds a bad NIC that another fault hid at first, and tries less and less often', async () => {
+  const peer = peerOf(2)
+  const tunnel = { isOpen: false, isOffloaded: true, attempts: 0 }
+  const probe = new PathProbe(
+    { clock: new VirtualClock(), random: systemRandom, log: silentLog },
+    {
+      peers: () => [peer],
+      isAnswering: async (address) =>
+        address === peer.nodeIp || (tunnel.isOpen && !tunnel.isOffloaded),
+      checksumOffload: async (_link, change) => {
+        if (change === false) tunnel.attempts++
+        tunnel.isOffloaded = change ?? tunnel.isOffloaded
+        return tunnel.isOffloaded
+      },
+    },
+  )
+  for (let count = 0; count < 15; count++) await probe.probeOnce()
+  expect(tunnel).toMatchObject({ isOffloaded: true, attempts: 4 })
+
+  tunnel.isOpen = true
+  await probe.probeOnce()
+  await probe.probeOnce()
+  expect([tunnel.isOffloaded, probe.unreachable.size]).toEqual([false, 0])
+})

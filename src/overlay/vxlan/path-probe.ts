@@ -44,6 +44,8 @@ export class PathProbe {
   readonly #deps: ProbeDependencies
   readonly #unreachable = new Set<NodeId>()
   readonly #firewallChange = new Wakeup()
+  /** The failed probes since the last time that no peer was unreachable. */
+  #failures = 0
   #isOffloadBroken = false
 
   constructor(ctx: ProbeContext, deps: ProbeDependencies) {
@@ -102,7 +104,11 @@ export class PathProbe {
     // A tunnel failure counts only if the peer responds on the underlay and a second probe through
     // the tunnel also fails. Gossip handles peers that are unreachable on the underlay.
     if (!(await isAnswering(nodeIp)) || (await isAnswering(address))) return
-    if (this.#unreachable.has(node) || (await this.#tryWithoutOffload(address))) return
+    this.#failures = this.#unreachable.size > 0 ? this.#failures + 1 : 1
+    // Another fault, such as a peer that is still starting, can hide a bad NIC from the first attempt.
+    // Each attempt slows the other tunnels, so the interval doubles.
+    const isDue = !this.#unreachable.has(node) || Number.isInteger(Math.log2(this.#failures))
+    if ((isDue && (await this.#tryWithoutOffload(address))) || this.#unreachable.has(node)) return
     this.#unreachable.add(node)
     this.#ctx.log.warn('peer responds on the underlay but not through the VXLAN tunnel', {
       node,
