@@ -80,7 +80,8 @@ export function watchAgent(
   }
   if (!isAuto) poller.url = url
   client.onDisconnect(() => poller.onDisconnect())
-  watchCniFlags(ctx, options, poller, call)
+  const findUnit = () => AGENT_UNITS.find((each) => existsSync(cniDropInPath(each)))
+  watchCniFlags(ctx, options, { agent: poller, call, findUnit })
   scope.run(async (signal) => {
     // With `--mesos auto`, wait until a Mesos agent appears on this host, and report no tasks until
     // then. Skip the wait if the daemon's previous run saved tasks: an agent is then installed but
@@ -96,17 +97,23 @@ export function watchAgent(
   return poller
 }
 
+interface CniFlagSources {
+  readonly agent: Pick<LocalAgent, 'status'>
+  readonly call: AgentCaller
+  /** Returns the agent's systemd unit if it has navstar's drop-in. */
+  readonly findUnit: () => string | undefined
+}
+
 /** Reports an agent that started before `navstar setup` gave it CNI directories. */
 export function watchCniFlags(
   { health, scope: { signal } }: Pick<MesosContext, 'health' | 'scope'>,
   options: MesosOptions,
-  agent: Pick<LocalAgent, 'status'>,
-  call: AgentCaller,
+  { agent, call, findUnit }: CniFlagSources,
 ): void {
   let isSettled = false
   health.watch('MESOS_RESTART_NEEDED', async () => {
     if (isSettled || agent.status.state !== 'current') return false
-    const unit = AGENT_UNITS.find((each) => existsSync(cniDropInPath(each)))
+    const unit = findUnit()
     if (unit === undefined) return false
     try {
       isSettled = !!(await fetchAgentFlag(call, 'network_cni_config_dir', { ...options, signal }))

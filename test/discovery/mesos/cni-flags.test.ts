@@ -8,12 +8,6 @@ import { MESOS_DEFAULTS } from '../../../src/discovery/config.ts'
 import type { AgentCaller } from '../../../src/discovery/mesos/client.ts'
 import { watchCniFlags } from '../../../src/discovery/mesos/mesos.ts'
 
-// The drop-in is below /etc. Any existing file serves in its place.
-vi.mock(import('../../../src/discovery/mesos/agent/work-dir.ts'), async (importOriginal) => ({
-  ...(await importOriginal()),
-  cniDropInPath: () => import.meta.filename,
-}))
-
 const NO_FLAGS = {
   contentType: 'application/json',
   contentEncoding: '',
@@ -29,7 +23,11 @@ test.for([
     .fn<AgentCaller>()
     .mockRejectedValueOnce(new NavstarError(code, { attempt: 'GET_FLAGS' }))
     .mockResolvedValue(NO_FLAGS)
-  watchCniFlags(ctx, MESOS_DEFAULTS, { status: { state: 'current' } }, call)
+  watchCniFlags(ctx, MESOS_DEFAULTS, {
+    agent: { status: { state: 'current' } },
+    call,
+    findUnit: () => 'mesos-agent',
+  })
   expect(await ctx.health.list()).toEqual([])
   expect(await ctx.health.list()).toMatchObject(later)
 })
