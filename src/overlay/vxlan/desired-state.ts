@@ -136,7 +136,10 @@ export function buildLocalRoutes(node: TunnelConfig): readonly RoutingSpec[] {
   ].filter((entry) => isSupported(entry, node))
 }
 
-/** Returns this node's overlay addresses, each with the prefix for which the kernel adds a route. */
+/**
+ * Returns this node's overlay addresses, each with the prefix for which the kernel adds a route. A prefix
+ * that overlaps a range in use is omitted, so that the host's own route to that range is never replaced.
+ */
 export function listConnectedPrefixes(node: TunnelConfig) {
   return buildLocalRoutes(node).flatMap((spec) => {
     if (spec.kind !== 'address') return []

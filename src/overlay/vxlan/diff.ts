@@ -156,8 +156,8 @@ export function toRouteChanges(
 }
 
 /**
- * Restores the routes that the kernel added for this node's addresses, after `ip route flush`. Adding
- * an address again would restore its route too, but removing it first would flush the routes to all peers.
+ * Computes the operations that restore missing connected routes, as after `ip route flush`. Removing and
+ * adding the address would restore its route too, but would also flush the routes to all peers.
  */
 export function diffConnectedRoutes(
   node: TunnelConfig,
@@ -381,7 +381,7 @@ interface ExpectedState {
    * map's values are their expected attributes, formatted as text.
    */
   readonly known: ReadonlyMap<string, string>
-  /** The prefixes for which the kernel has added a route to one of the overlay's links. */
+  /** The prefixes that should have a connected route on one of the overlay's links. */
   readonly connected: ReadonlySet<string>
   readonly indices: LinkIndexes
   /** The names of the link that has the node's IP address, and of the links to the peers. */

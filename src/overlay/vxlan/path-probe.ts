@@ -37,7 +37,8 @@ const { name: DEVICE, port: PORT } = VXLAN_DEVICE
 
 /**
  * Tests the VXLAN tunnel to one random peer every 30 seconds with a TCP connection. This detects
- * blocked tunnels, and NICs whose checksum offload corrupts VXLAN packets.
+ * blocked tunnels, and NICs whose checksum offload corrupts VXLAN packets. A change of the host's
+ * nftables rules also causes a test.
  */
 export class PathProbe {
   readonly #ctx: ProbeContext
@@ -74,7 +75,7 @@ export class PathProbe {
     })
   }
 
-  /** Advances the next probe, because the change may have closed the tunnel's port. */
+  /** Schedules an early probe, because the change may have closed the tunnel's port. */
   onFirewallChange(): void {
     this.#firewallChange.wake()
   }
