@@ -15,6 +15,7 @@ import {
   type HostLink,
   isContainerLink,
   matchContainerLinks,
+  mayChangeLinks,
   readLinks,
   UPLINKS_SET,
 } from '../kernel/host-links.ts'
@@ -86,10 +87,11 @@ export function startConnectionMarks(
   for (const table of [inputs.services, inputs.backends])
     ctx.scope.defer(table.onChange(() => hasFirewall() && loop.wake()))
   let hadFirewall = false
-  kernel.watch(({ kind, subject }) => {
+  kernel.watch((event) => {
+    const { kind, subject } = event
     if (!hasFirewall()) return
     if (kind === 'nftables' || kind === 'chains') loop.invalidate(`${kind} ${subject}`)
-    else if (kind !== 'route' || subject.includes('/0')) loop.refresh()
+    else if (mayChangeLinks(event)) loop.refresh()
   })
   loop.start(ctx.scope)
   return {

@@ -75,8 +75,8 @@ interface FirewallDependencies extends FirewallInputs {
   readonly trackingNeeds?: Table<'udp', boolean>
 }
 
-/** Any table can hold a firewall. Changes to legacy iptables are detected by a periodic check. */
-const WATCHED = ['*'] as const
+const RAW_TABLES = ['ip raw', 'ip6 raw'] as const
+/** Legacy iptables sends no events, so only the audit finds its changes. */
 const AUDIT = { minIntervalMs: 10_000, maxIntervalMs: 10_000, maxShare: 1 } as const
 /** While one firewall keeps failing, the others are repaired only at its retries. */
 const MAX_BACKOFF_MS = 5_000
@@ -100,7 +100,7 @@ export async function startFirewall(
   const { backends, links } = dependencies
   const filter = startClientFilter({ ...ctx, log }, kernel, dependencies)
   const bridgeBackends = watchBridgeBackends(scope, backends, () => {
-    loop.wake()
+    loop.refresh()
     refreshHairpinMode()
   })
   const refreshHairpinMode = startHairpinMode({ ...ctx, log }, kernel, bridgeBackends)
@@ -142,8 +142,9 @@ export async function startFirewall(
     resolvers: resolver.tracked,
     denyingRoles: () => sync.denyingRoles,
   })
-  // Reading the firewalls starts five processes, so changes to navstar's own tables must not cause it.
-  kernel.watchTables(WATCHED, ({ subject }) => subject.startsWith('navstar') || loop.refresh())
+  kernel.watchFirewalls(() => loop.refresh())
+  // Reading the firewalls starts five processes, and only backends on bridges need the raw tables.
+  kernel.watchTables(RAW_TABLES, () => bridgeBackends().length > 0 && loop.refresh())
   loop.start(scope)
   await startFirewalldSync({ ...ctx, log }, kernel, dependencies, filter.guardPolicies)
 }

@@ -37,6 +37,12 @@ const RUNTIME_NAME =
 /** The names of a veth's end inside a container, and of ZeroTier's tap devices. */
 const NIC_NAME = /^((eth|en[ops]|host)\d|zt\w{8}$)/
 
+/**
+ * The veths of Docker and of navstar's CNI plugin. They are always ports of a bridge, which has the role.
+ * Each causes about twenty events, so ignoring them keeps the start of a container cheap.
+ */
+const BRIDGE_PORT_NAME = /^(veth[\da-f]{7}|nv[\da-f]{13})$/
+
 const CONTAINER_LINK_KINDS = ['bridge', 'veth']
 /** The kinds of bridge ports that end on this host. Virtual machines use `tun`. */
 const LOCAL_PORT_KINDS = ['veth', 'tun', 'dummy']
@@ -103,9 +109,10 @@ function roleOf({ name, kind, alias, isLoopback }: Link, isExternal: boolean): H
   return isExternal ? 'uplink' : 'container'
 }
 
-/** @throws NavstarError `KERNEL_READ_FAILED` */
+/** Reads all links except the bridge ports of containers. @throws NavstarError `KERNEL_READ_FAILED` */
 export async function readLinks(routes: RtnetlinkApi, nodeIp?: Ip): Promise<readonly HostLink[]> {
-  const [links, addresses] = [await routes.links(), await routes.addresses()]
+  const links = (await routes.links()).filter(({ name }) => !BRIDGE_PORT_NAME.test(name))
+  const addresses = await routes.addresses()
   const defaultRouteLinks = await routes.defaultRouteLinks()
   return classifyLinks({ links, addresses, defaultRouteLinks }, nodeIp)
 }
@@ -118,7 +125,10 @@ export async function readOwnLinks(nodeIp?: Ip): Promise<readonly HostLink[]> {
 
 /** True if the links must be read again after this event. */
 export function mayChangeLinks({ kind, subject }: KernelEvent): boolean {
-  return kind === 'route' ? subject.includes('/0') : ['link', 'address', 'overflow'].includes(kind)
+  if (kind === 'link') return !BRIDGE_PORT_NAME.test(subject)
+  // Every link has a link-local address, which affects no role.
+  if (kind === 'address') return !subject.startsWith('fe80:')
+  return kind === 'route' ? subject.includes('/0') : kind === 'overflow'
 }
 
 /** True for a global address whose prefix has room for neighbours. */

@@ -54,6 +54,11 @@ export interface NetNamespace {
    * family, as in `ip filter`. The name `*` matches every table.
    */
   watchTables(tables: readonly string[], listener: (event: KernelEvent) => void): void
+  /**
+   * Reports changes to the tables of other programs that can hold a firewall. Docker changes the other
+   * tables of iptables for every container.
+   */
+  watchFirewalls(listener: () => void): void
   /** Watches links and their addresses. */
   watchLinks(listener: (event: KernelEvent) => void): void
   /** Watches links, their addresses and their qdiscs. */
@@ -75,6 +80,8 @@ export interface NetNamespace {
   pollElement(element: NftSetElement, poll: Poll): Promise<() => void>
   close(): void
 }
+
+const NO_FIREWALL = /^(\w+ )?navstar|^ip6? (nat|mangle|raw)$/
 
 interface Poll {
   readonly intervalMs: number
@@ -125,6 +132,10 @@ export async function openNamespace(
     watchTables: (tables, listener) => {
       const options = { routes: false, links: false, addresses: false, nftTables: [...tables] }
       watches.add(native.watch(options, listener))
+    },
+    watchFirewalls: (listener) => {
+      const options = { routes: false, links: false, addresses: false, nftTables: ['*'] }
+      watches.add(native.watch(options, ({ subject }) => NO_FIREWALL.test(subject) || listener()))
     },
     watchLinks: (listener) => {
       const options = { routes: false, links: true, addresses: true, nftTables: [] }

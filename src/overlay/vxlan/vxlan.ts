@@ -131,9 +131,7 @@ export async function startVxlan(
   // connections are opened from there.
   if (namespacePath === undefined) {
     probe.start(ctx)
-    kernel.watchTables(['*'], ({ subject }) => {
-      if (!subject.startsWith('navstar')) probe.onFirewallChange()
-    })
+    kernel.watchFirewalls(() => probe.onFirewallChange())
   }
   metrics.gauges.peers = () => peers.snapshot.rows.size
   metrics.gauges.unreachablePeers = () => probe.unreachable.size

@@ -2,6 +2,7 @@
 //!
 //! **Source:** `include/uapi/linux/rtnetlink.h`
 
+use netlink_packet_route::link::{LinkAttribute, LinkEvent, LinkMessage};
 use netlink_packet_route::route::RouteFlags;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
@@ -109,6 +110,7 @@ pub fn decode_rtnetlink_event(
             Some(Link::decode(&link).name),
             false,
         ),
+        Rtnetlink::NewLink(link) if is_bridge_feature_change(&link) => return Ok(None),
         Rtnetlink::NewLink(link) => (
             KernelChangeKind::Link,
             Some(Link::decode(&link).name),
@@ -167,6 +169,12 @@ pub fn decode_rtnetlink_event(
         subject,
         is_removal,
     }))
+}
+
+/// A bridge announces its offload features whenever a port joins or leaves, even if they are the same.
+fn is_bridge_feature_change(link: &LinkMessage) -> bool {
+    let features = LinkAttribute::Event(LinkEvent::Features);
+    link.attributes.contains(&features) && Link::decode(link).kind.as_deref() == Some("bridge")
 }
 
 fn address_subject(address: Option<Address>) -> Option<String> {

@@ -11,6 +11,7 @@ import { EntryCache } from '../../../base/entry-cache.ts'
 import { type NavstarError, toNavstarError } from '../../../base/errors.ts'
 import { SerialQueue } from '../../../base/state-dir.ts'
 import { forEachYielding } from '../../../base/time-slice.ts'
+import { mayChangeLinks } from '../../../kernel/host-links.ts'
 import type { IpvsApi, IpvsOperation } from '../../../kernel/ipvs.ts'
 import { readRejections } from '../../../kernel/nftables-rejections.ts'
 import { toKernelError } from '../../../kernel/operation.ts'
@@ -240,10 +241,11 @@ export class IpvsDataplane implements Dataplane {
 
   onChange(listener: (change: KernelDrift) => void): void {
     this.#onRangesChange(() => listener({ subject: 'ranges in use', isOwn: false }))
-    this.#kernel.watch(({ kind, subject }) => {
+    this.#kernel.watch((event) => {
+      const { kind, subject } = event
       const isOwn = kind === 'route' && this.#claimed.some((each) => formatCidr(each) === subject)
-      if (kind === 'nftables' || (kind === 'route' && !isOwn && !subject.endsWith('/0'))) return
-      listener({ subject: `${kind} ${subject}`, isOwn })
+      if (isOwn || kind === 'chains' || mayChangeLinks(event))
+        listener({ subject: `${kind} ${subject}`, isOwn })
     })
   }
 

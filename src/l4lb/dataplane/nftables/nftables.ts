@@ -12,6 +12,7 @@ import { EntryCache } from '../../../base/entry-cache.ts'
 import { toNavstarError } from '../../../base/errors.ts'
 import { forEachYielding, writeInBatches } from '../../../base/time-slice.ts'
 import type { ConntrackApi } from '../../../kernel/conntrack.ts'
+import { mayChangeLinks } from '../../../kernel/host-links.ts'
 import type { NetNamespace } from '../../../kernel/namespace.ts'
 import type { NftablesApi, NftOperation } from '../../../kernel/nftables.ts'
 import { readRejections } from '../../../kernel/nftables-rejections.ts'
@@ -282,7 +283,9 @@ export class NftablesDataplane implements Dataplane {
       this.#inspected = undefined
       listener({ subject: 'ranges in use', isOwn: false })
     })
-    this.#kernel.watch(({ kind, subject }) => {
+    this.#kernel.watch((event) => {
+      const { kind, subject } = event
+      if (!OWN_EVENTS.has(kind) && !mayChangeLinks(event)) return
       if (kind === 'route' && !this.#routed.has(subject)) {
         if (!this.#isAffectedByRoute(subject)) return
         this.#inspected = undefined
