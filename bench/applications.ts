@@ -78,7 +78,7 @@ export const measureApplications: Measure = async (_sandbox, { repeats, seconds,
         compare(`${title} per s, ÷ host network`, rates.navstar, rates.host),
       )
     }
-    return [...rows, await measureStart(hostsOf(lan, 'navstar').client, repeats)]
+    return [...rows, ...(await measureStart(lan, repeats))]
   } finally {
     await lan.close()
   }
@@ -127,18 +127,24 @@ async function waitForServer(client: Machine, name: string, port: number): Promi
   throw new Error(`${name} does not accept connections`)
 }
 
-async function measureStart(host: Machine, repeats: number): Promise<Row> {
-  const times = { navstar: [] as number[], bridge: [] as number[] }
+/** The daemon also follows containers on Docker's own bridge, so a host without it is a second baseline. */
+async function measureStart(lan: Lan, repeats: number): Promise<Row[]> {
+  const toSubject = (on: Network, network: string) => ({ on, network, timesMs: [] as number[] })
+  const overlay = toSubject('navstar', 'navstar')
+  const [bridge, bare] = [toSubject('navstar', 'bridge'), toSubject('host', 'bridge')]
   for (let round = 0; round < repeats * CONTAINER_STARTS; round++)
-    for (const [network, samples] of Object.entries(times)) {
+    for (const { on, network, timesMs } of [overlay, bare, bridge]) {
       const startMs = performance.now()
-      await host.sh(`docker run --rm --network ${network} busybox true`)
-      samples.push(performance.now() - startMs)
+      await hostsOf(lan, on).client.sh(`docker run --rm --network ${network} busybox true`)
+      timesMs.push(performance.now() - startMs)
     }
-  return {
-    ...compare('docker run, ms, ÷ Docker’s bridge', times.navstar, times.bridge),
-    target: '≤ 1.1',
-  }
+  return [
+    {
+      ...compare('docker run, ms, ÷ Docker’s bridge', overlay.timesMs, bridge.timesMs),
+      target: '≤ 1.1',
+    },
+    compare('docker run, ms, ÷ a host without navstar', overlay.timesMs, bare.timesMs),
+  ]
 }
 
 function compare(measure: string, values: readonly number[], baselines: readonly number[]): Row {

@@ -34,9 +34,10 @@ export interface Reconcilable<Operation> {
   apply(operations: readonly Operation[]): Promise<readonly NavstarError[]>
   /**
    * Checks cheaply whether another program has changed the kernel state that this component
-   * manages. Returns true if the state is intact, and false if it was changed.
+   * manages. Returns true if the state is intact, and false if it was changed. By default, the
+   * state is intact if `plan` is empty after `observe`.
    */
-  audit(): Promise<boolean>
+  audit?(): Promise<boolean>
   /**
    * True if `audit` compares the kernel with what was written to it. A comparison with the desired state
    * also fails for a change that is still to be applied, so it does not prove drift.
@@ -382,7 +383,8 @@ export class Reconciler<Operation extends Change> {
     const [target, { clock }, { audit }] = [this.#target, this.#ctx, this.#settings]
     const startMs = clock.nowMs()
     try {
-      const isIntact = await target.audit()
+      const isIntact = await (target.audit?.() ??
+        target.observe().then(() => !target.plan().length))
       // A mismatch between the kernel and our cached copy of its state means that another program
       // has changed the kernel. Ignore the mismatch if the cached copy is already known to be
       // outdated.

@@ -160,11 +160,6 @@ class ClientFilterSync implements Reconcilable<NftTableChange> {
     return []
   }
 
-  async audit(): Promise<boolean> {
-    await this.observe()
-    return this.plan().length === 0
-  }
-
   pauseAfterRoundMs({ planMs }: { readonly planMs: number }): number {
     return planMs / MAX_PLANNING_SHARE
   }

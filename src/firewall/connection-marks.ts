@@ -142,11 +142,6 @@ class ConnectionMarkSync implements Reconcilable<NftTableChange> {
     return []
   }
 
-  async audit(): Promise<boolean> {
-    await this.observe()
-    return this.plan().length === 0
-  }
-
   pauseAfterRoundMs({ planMs }: { readonly planMs: number }): number {
     return planMs / MAX_PLANNING_SHARE
   }

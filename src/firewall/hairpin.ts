@@ -74,9 +74,4 @@ class HairpinSync implements Reconcilable<LinkOperation> {
       .filter(({ errno, name }) => errno !== 0 && name !== 'ENODEV')
       .map((outcome) => toKernelError('enable hairpin mode', outcome))
   }
-
-  async audit(): Promise<boolean> {
-    await this.observe()
-    return this.plan().length === 0
-  }
 }

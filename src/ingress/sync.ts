@@ -259,11 +259,6 @@ export class IngressSync implements Reconcilable<Step> {
     return []
   }
 
-  async audit(): Promise<boolean> {
-    await this.observe()
-    return this.plan().length === 0
-  }
-
   pauseAfterRoundMs({ planMs }: { readonly planMs: number }): number {
     return Math.min(planMs / MAX_PLANNING_SHARE, MAX_PAUSE_MS)
   }

@@ -58,7 +58,7 @@ export interface NetNamespace {
    * Reports changes to the tables of other programs that can hold a firewall. Docker changes the other
    * tables of iptables for every container.
    */
-  watchFirewalls(listener: () => void): void
+  watchFirewalls(listener: (event: KernelEvent) => void): void
   /** Watches links and their addresses. */
   watchLinks(listener: (event: KernelEvent) => void): void
   /** Watches links, their addresses and their qdiscs. */
@@ -135,7 +135,9 @@ export async function openNamespace(
     },
     watchFirewalls: (listener) => {
       const options = { routes: false, links: false, addresses: false, nftTables: ['*'] }
-      watches.add(native.watch(options, ({ subject }) => NO_FIREWALL.test(subject) || listener()))
+      watches.add(
+        native.watch(options, (event) => NO_FIREWALL.test(event.subject) || listener(event)),
+      )
     },
     watchLinks: (listener) => {
       const options = { routes: false, links: true, addresses: true, nftTables: [] }

@@ -80,16 +80,25 @@ export class ManagedNftTable implements ObservedNftTable {
   /** A new declaration takes effect with the next read. */
   declaration: NftTableSpec
   readonly #nftables: NftablesApi
+  /** The ruleset's generation and the declaration at the last read, unless a write has followed. */
+  #lastRead: { readonly generation: number; readonly declaration: NftTableSpec } | undefined
 
   constructor(nftables: NftablesApi, declaration: NftTableSpec) {
     this.#nftables = nftables
     this.declaration = declaration
   }
 
-  /** @throws NavstarError `KERNEL_READ_FAILED` */
+  /** Costs one request if the ruleset is unchanged. @throws NavstarError `KERNEL_READ_FAILED` */
   async read(): Promise<void> {
+    const [last, { declaration }] = [this.#lastRead, this]
     this.isStale = false
-    await this.#update(() => observeNftTable(this.#nftables, this.declaration))
+    await this.#update(async () => {
+      const generation = await this.#nftables.generation()
+      const isCurrent = last?.generation === generation && last.declaration === declaration
+      const state = isCurrent ? {} : await observeNftTable(this.#nftables, declaration)
+      this.#lastRead = { generation, declaration }
+      return state
+    })
   }
 
   /** Returns at most one change. If `elements` is undefined, the table is to be deleted. */
@@ -109,7 +118,8 @@ export class ManagedNftTable implements ObservedNftTable {
       })
   }
 
-  async #update(getState: () => Promise<ObservedNftTable>): Promise<void> {
+  async #update(getState: () => Promise<Partial<ObservedNftTable>>): Promise<void> {
+    this.#lastRead = undefined
     try {
       Object.assign(this, await getState())
     } catch (error) {

@@ -46,6 +46,7 @@ test('a host whose last published backend ended long ago removes its return rout
   expect(await network.routes.routes(INGRESS_PROTOCOL)).toHaveLength(1)
   await sync.apply(sync.plan())
   expect(await network.routes.routes(INGRESS_PROTOCOL)).toEqual([])
-  expect(await sync.audit()).toBe(true)
+  await sync.observe()
+  expect(sync.plan()).toEqual([])
   expect(sync.isActive).toBe(false)
 })

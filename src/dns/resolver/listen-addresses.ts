@@ -161,11 +161,6 @@ class AddressSync implements Reconcilable<AddressOperation> {
     return errors.length === 0 && !this.#table.isStale && this.#table.isIntact
   }
 
-  async audit(): Promise<boolean> {
-    await this.observe()
-    return this.plan().length === 0
-  }
-
   /**
    * Removes from `results` the EEXIST errors of route additions. EEXIST means that the DNS listen
    * address already has a route, which works as well as navstar's own.

@@ -140,11 +140,6 @@ class FirewalldSync implements Reconcilable<PolicyRules> {
     return []
   }
 
-  async audit(): Promise<boolean> {
-    await this.observe()
-    return this.plan().length === 0
-  }
-
   pauseAfterRoundMs(): number {
     return this.isRunning ? PAUSE_MS : 0
   }

@@ -138,11 +138,6 @@ export class DeviceSync implements Reconcilable<DeviceChange> {
     return []
   }
 
-  async audit(): Promise<boolean> {
-    await this.observe()
-    return this.plan().length === 0
-  }
-
   pauseAfterRoundMs({ planMs }: { readonly planMs: number }): number {
     return Math.max(MIN_PAUSE_MS, planMs / MAX_BUSY_SHARE)
   }

@@ -128,9 +128,4 @@ export class TableSync implements Reconcilable<TableChange> {
     for (const { table, change } of changes) await table.commit(change)
     return []
   }
-
-  async audit(): Promise<boolean> {
-    await this.observe()
-    return this.plan().length === 0
-  }
 }

@@ -4,6 +4,7 @@
 import { readFile } from 'node:fs/promises'
 import { expect, onTestFinished, test } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
+import { mayChangeLinks, readLinks } from '../../../src/kernel/host-links.ts'
 import { conntrackContract } from '../../contract/conntrack-contract.ts'
 import { nftablesContract } from '../../contract/nftables-contract.ts'
 import { routesContract } from '../../contract/routes-contract.ts'
@@ -35,6 +36,38 @@ test.for(['ingress', 'egress'])(
     expect(await linkPrograms.qdiscs()).toContainEqual([1, 'clsact'])
   },
 )
+
+test('reports changes to firewalls, but not those that every container causes', async (ctx) => {
+  const { watchFirewalls, path } = await freshNamespace(ctx, 'nftables')
+  const subjects: string[] = []
+  watchFirewalls(({ subject }) => subjects.push(subject))
+  const others = ['ip raw', 'ip6 nat', 'inet navstar', 'bridge navstar-ports']
+  await expect
+    .poll(async () => {
+      const script = [...others, 'ip filter'].map(
+        (table) => `add table ${table}\ndelete table ${table}`,
+      )
+      await execCommand('nsenter', [`--net=${path}`, 'nft', '-f', '-'], script.join('\n'))
+      return new Set(subjects)
+    })
+    .toEqual(new Set(['ip filter']))
+})
+
+test('ignores the bridge ports of containers and their events', async (ctx) => {
+  const { watch, routes, path } = await freshNamespace(ctx)
+  const ip = (script: string) =>
+    execCommand('nsenter', [`--net=${path}`, 'ip', '-batch', '-'], script)
+  await ip('link add docker0 address 02:00:00:00:00:01 type bridge\n')
+  const before = await readLinks(routes)
+  const subjects: string[] = []
+  watch((event) => mayChangeLinks(event) && subjects.push(event.subject))
+  await routes.links() // The subscription is active before any later read.
+  await ip('link add veth01234ab master docker0 type veth peer name veth56789cd\n')
+  await ip('address add fe80::1/64 dev veth01234ab nodad\n')
+  expect((await readLinks(routes)).map(({ name }) => name)).toEqual(before.map(({ name }) => name))
+  await ip('route add blackhole default\n')
+  await expect.poll(() => subjects).toEqual(['0.0.0.0/0'])
+})
 
 const OWN = '/proc/sys/net/ipv4/ip_default_ttl'
 

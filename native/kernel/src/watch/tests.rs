@@ -119,6 +119,24 @@ fn reports_external_changes() {
 }
 
 #[test]
+fn reports_no_change_of_a_bridge_when_it_gains_a_port() {
+    in_test_namespace("reports_no_change_of_a_bridge_when_it_gains_a_port", || {
+        // A bridge without an address of its own would take that of its port.
+        run_external("ip link add nsv-br address 02:00:00:00:00:01 type bridge");
+        run_external("ip link add nsv-a type veth peer name nsv-b");
+        let namespace = NamespaceThread::open(None).unwrap();
+        let (watch, received) = start_watch(&namespace, everything(), 64);
+        run_external("ip link set nsv-a master nsv-br");
+        run_external("ip route add blackhole 11.0.0.0/8");
+        let before = wait_for(&received, KernelChangeKind::Route, "11.0.0.0/8", false);
+        assert!(before.iter().any(|event| event.subject == "nsv-a"));
+        assert!(before.iter().all(|event| event.subject != "nsv-br"));
+        watch.close();
+        namespace.close();
+    });
+}
+
+#[test]
 fn ignores_its_own_changes() {
     in_test_namespace("ignores_its_own_changes", || {
         let namespace = NamespaceThread::open(None).unwrap();
