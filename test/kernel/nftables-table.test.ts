@@ -2,7 +2,11 @@ import { expect, test, vi } from 'vitest'
 import { ManagedNftTable, type NftTableSpec } from '../../src/kernel/nftables-table.ts'
 import { FakeNftables } from '../../testbed/fakes/nftables.ts'
 
-const DECLARATION: NftTableSpec = { name: 'own', chains: [], sets: { ports: { keyLength: 2 } } }
+const DECLARATION: NftTableSpec = {
+  name: 'own',
+  chains: [],
+  sets: { ports: { keyLength: 2, keyType: 0 } },
+}
 
 async function createTable() {
   const nftables = new FakeNftables()
