@@ -2,12 +2,12 @@
 
 const RATIOS: Readonly<Record<string, Readonly<Record<string, number>>>> = {
   'Docker Swarm’s overlay': {
-    'Redis, requests per second': 1.18,
-    'Redis, new connections per second': 1.26,
-    'PostgreSQL, selects per second': 1.26,
-    'nginx, requests per second': 1.29,
+    'Redis, requests per second': 1.28,
+    'Redis, new connections per second': 1.28,
+    'PostgreSQL, selects per second': 1.2,
+    'nginx, requests per second': 1.3,
   },
-  'the host network, without an overlay': { 'Redis, requests per second': 0.83 },
+  'the host network, without an overlay': { 'Redis, requests per second': 0.9 },
   'hosts with only conntrack': { 'their own requests per CPU second': 0.87 },
   'flannel’s scheme': {
     'requests per CPU second': 1.8,
@@ -15,10 +15,10 @@ const RATIOS: Readonly<Record<string, Readonly<Record<string, number>>>> = {
   },
   'HAProxy on the entry host': { 'outside connections per CPU second': 1.42 },
   'kube-proxy, with 2,000 services': {
-    'speed of a backend change': 16,
-    'speed of a cold start': 1.1,
-    'services per MiB of memory': 0.79,
-    'idle time per CPU second': 0.01,
+    'speed of a backend change': 18,
+    'speed of a cold start': 1.41,
+    'services per MiB of memory': 0.8,
+    'idle time per CPU second': 0.02,
   },
 }
 
