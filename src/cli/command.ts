@@ -54,7 +54,12 @@ export interface ParsedArgs {
   readonly switches: ReadonlySet<string>
   /** The positional arguments, in order. */
   readonly operands: readonly string[]
+  /** Replaces the default timeout of {@link callDaemonApi}. */
+  readonly apiOptions?: { readonly timeoutMs: number }
 }
+
+/** For a command that changes the host. A daemon that has just reloaded or joined a cluster is busy. */
+export const SETUP_API_OPTIONS = { timeoutMs: 30_000 } as const
 
 interface CliEntryBase {
   /** The words after `navstar`, e.g. `nodes forget`. */
@@ -215,7 +220,11 @@ export async function callDaemonApi<View>(
 ): Promise<View> {
   const address = await loadApiAddress(args)
   const send = async (overrides?: typeof options) => {
-    const view = await fetchApi<View>(address, `/v1/navstar/${path}`, { ...options, ...overrides })
+    const view = await fetchApi<View>(address, `/v1/navstar/${path}`, {
+      ...args.apiOptions,
+      ...options,
+      ...overrides,
+    })
     // A line break in text from a task or a peer would start a forged line of output.
     return args.switches.has('json') ? view : toSingleLines(view)
   }

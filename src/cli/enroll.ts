@@ -44,7 +44,13 @@ import {
   type RangeConflict,
 } from '../model/cidr.ts'
 import { type Ip, isIpv4, isLoopback, parseIp } from '../model/ip.ts'
-import { type CliFlag, CONFIG_FLAGS, callDaemonApi, type ParsedArgs } from './command.ts'
+import {
+  type CliFlag,
+  CONFIG_FLAGS,
+  callDaemonApi,
+  type ParsedArgs,
+  SETUP_API_OPTIONS,
+} from './command.ts'
 import { setupCommand } from './commands/setup.ts'
 import { reconnectContainers } from './commands/setup-docker.ts'
 import { canAsk, requireConsent, YES_FLAG } from './confirm.ts'
@@ -103,7 +109,14 @@ export async function readHostState(
   const args = { values: { config: values['config'] }, switches: new Set<string>(), operands: [] }
   const status = await readStatus(file ? args : { ...args, values: {} })
   const clusterId = config.gossip.clusterId ?? status?.gossip.clusterId
-  return { args, configPath, sources, config, status, clusterId }
+  return {
+    args: { ...args, apiOptions: SETUP_API_OPTIONS },
+    configPath,
+    sources,
+    config,
+    status,
+    clusterId,
+  }
 }
 
 /** An option that the host has set keeps its value, so a flag with another value would have no effect. */

@@ -24,7 +24,7 @@ import {
   readDocker,
   toConflictError,
 } from '../../discovery/discovery.ts'
-import { callDaemonApi, type ParsedArgs, printErrors } from '../command.ts'
+import { callDaemonApi, type ParsedArgs, printErrors, SETUP_API_OPTIONS } from '../command.ts'
 
 /** How long the set-up waits for this node's subnets. */
 const SUBNET_TIMEOUT_MS = 60_000
@@ -45,7 +45,7 @@ export async function setUpDocker(
   const podman = describePodman(docker)
   if (store?.kind === 'mesos') return podman
   // The daemon may take its options from flags.
-  const status = fetchApi<StatusView>(api.listen, '/v1/navstar/status')
+  const status = fetchApi<StatusView>(api.listen, '/v1/navstar/status', SETUP_API_OPTIONS)
   const { overlay } = (await (store ? status : status.catch(() => undefined))) ?? {}
   if (overlay === undefined) return podman
   const { isDockerRunning, changes = [] } = isWriting
