@@ -30,13 +30,16 @@ export async function detectDcosNet(): Promise<string | undefined> {
   // At boot, and for five seconds after each crash, only the unit exists.
   if (await isUnitEnabled()) return `${UNIT} is enabled`
   if (await isRootListening(DCOS_NET_PORTS.api)) {
-    const answers = (path: string) =>
+    const readStatusCode = (path: string) =>
       request(path, DETECTION_TIMEOUT_MS).then(
-        (response) => response.destroy().statusCode === 200,
-        () => false,
+        (response) => response.destroy().statusCode,
+        () => undefined,
       )
-    if (await answers('/v1/navstar/access')) return undefined
-    if (await answers('/v1/vips')) return `it answers on port ${DCOS_NET_PORTS.api}`
+    const access = await readStatusCode('/v1/navstar/access')
+    if (access === 200) return undefined
+    // A busy navstar can miss the first request and answer the second.
+    if (access !== undefined && (await readStatusCode('/v1/vips')) === 200)
+      return `it answers on port ${DCOS_NET_PORTS.api}`
   }
   // Its API may be disabled or hung.
   if (hasVipLink() && (await isRootListening(DCOS_NET_PORTS.gossip)))
