@@ -75,6 +75,10 @@ describe('a daemon', () => {
     const cluster = await open(ctx)
     const [original, copy] = [cluster.host('h1'), cluster.host('h3')]
     const [id, leases] = [await idOf(original), await blocksOf(original)]
+    // Members are saved every 10 s. A copy without them looks like a single node that has moved.
+    await expect
+      .poll(() => readdir(original.statePath), { timeout: 30_000 })
+      .toContain('members.json')
     const isFile = (path: string) => !/\.(sock|draft)$/.test(path)
     await cp(original.statePath, copy.statePath, { recursive: true, filter: isFile })
     const setLink = async (state: 'up' | 'down') =>
