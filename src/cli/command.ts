@@ -58,7 +58,7 @@ export interface ParsedArgs {
   readonly apiOptions?: { readonly timeoutMs: number }
 }
 
-/** For a command that changes the host. A daemon that has just reloaded or joined a cluster is busy. */
+/** For `init`, `join` and `setup`. A daemon that has just reloaded or joined a cluster is busy. */
 export const SETUP_API_OPTIONS = { timeoutMs: 30_000 } as const
 
 interface CliEntryBase {

@@ -38,7 +38,7 @@ const RUNTIME_NAME =
 const NIC_NAME = /^((eth|en[ops]|host)\d|zt\w{8}$)/
 
 /**
- * The veths of Docker and of navstar's CNI plugin. They are always ports of a bridge, which has the role.
+ * The veths of Docker and of navstar's CNI plugin. They are always bridge ports, so rules match their bridge.
  * Each causes about twenty events, so ignoring them keeps the start of a container cheap.
  */
 const BRIDGE_PORT_NAME = /^(veth[\da-f]{7}|nv[\da-f]{13})$/
@@ -109,7 +109,11 @@ function roleOf({ name, kind, alias, isLoopback }: Link, isExternal: boolean): H
   return isExternal ? 'uplink' : 'container'
 }
 
-/** Reads all links except the bridge ports of containers. @throws NavstarError `KERNEL_READ_FAILED` */
+/**
+ * Reads all links except the veths of Docker and `navstar-cni`.
+ *
+ * @throws NavstarError `KERNEL_READ_FAILED`
+ */
 export async function readLinks(routes: RtnetlinkApi, nodeIp?: Ip): Promise<readonly HostLink[]> {
   const links = (await routes.links()).filter(({ name }) => !BRIDGE_PORT_NAME.test(name))
   const addresses = await routes.addresses()

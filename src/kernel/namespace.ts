@@ -55,8 +55,8 @@ export interface NetNamespace {
    */
   watchTables(tables: readonly string[], listener: (event: KernelEvent) => void): void
   /**
-   * Reports changes to the tables of other programs that can hold a firewall. Docker changes the other
-   * tables of iptables for every container.
+   * Reports changes to all nftables tables except navstar's own, and except `nat`, `mangle` and `raw` of
+   * iptables. Docker changes `nat` or `raw` for most containers.
    */
   watchFirewalls(listener: (event: KernelEvent) => void): void
   /** Watches links and their addresses. */
@@ -81,6 +81,7 @@ export interface NetNamespace {
   close(): void
 }
 
+/** The tables that {@link NetNamespace.watchFirewalls} ignores. */
 const NO_FIREWALL = /^(\w+ )?navstar|^ip6? (nat|mangle|raw)$/
 
 interface Poll {

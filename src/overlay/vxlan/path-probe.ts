@@ -38,7 +38,7 @@ const { name: DEVICE, port: PORT } = VXLAN_DEVICE
 /**
  * Tests the VXLAN tunnel to one random peer every 30 seconds with a TCP connection. This detects
  * blocked tunnels, and NICs whose checksum offload corrupts VXLAN packets. A change of the host's
- * nftables rules also causes a test.
+ * firewall also causes a test, unless it is in legacy iptables or in `nat`, `mangle` or `raw`.
  */
 export class PathProbe {
   readonly #ctx: ProbeContext
