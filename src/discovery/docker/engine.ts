@@ -113,6 +113,8 @@ interface Session {
   readonly connection: EngineConnection
   readonly facts: EngineFacts
   readonly inspections: Map<string, Inspection>
+  /** The task keys by container id, until the `die` event. An inspection can show the exit earlier. */
+  readonly taskKeys: Map<string, ReportedTask['key']>
   readonly comparisonWakeup: Wakeup
   /** False until the first comparison has ended. No tasks are reported before that. */
   isLoaded: boolean
@@ -185,8 +187,14 @@ export class EngineMirror {
   async follow(connection: EngineConnection): Promise<never> {
     const facts = await readEngineFacts(connection)
     const events = await watchEvents(connection, this.#ctx.clock.wallMs())
-    const comparisonWakeup = new Wakeup()
-    const session = { connection, facts, inspections: new Map(), comparisonWakeup, isLoaded: false }
+    const session: Session = {
+      connection,
+      facts,
+      inspections: new Map(),
+      taskKeys: new Map(),
+      comparisonWakeup: new Wakeup(),
+      isLoaded: false,
+    }
     this.#session = session
     const read = async (): Promise<never> => {
       for await (const event of events) {
@@ -234,15 +242,12 @@ export class EngineMirror {
     const { ID: id, Attributes } = Actor
     if (['create', 'destroy', 'remove'].includes(Action)) return
     const [known, running] = [this.#containers.get(id), session.inspections.get(id)]
-    const hasDied = ['die', 'died'].includes(Action)
-    if (known === undefined && running === undefined && !hasVipLabels(Attributes)) {
-      if (['start', 'restart'].includes(Action)) this.requestComparison()
-      return
-    }
-    if (hasDied) {
-      this.#reportExit(known, event)
+    if (['die', 'died'].includes(Action)) {
+      this.#reportExit(session, event)
       this.#forget(id)
       if (running) this.#inspect(session, id).signals.clear()
+    } else if (known === undefined && running === undefined && !hasVipLabels(Attributes)) {
+      if (['start', 'restart'].includes(Action)) this.requestComparison()
     } else {
       const { signals } = this.#inspect(session, id)
       if (known) this.#containers.set(id, applyEvent(known, event))
@@ -251,13 +256,14 @@ export class EngineMirror {
     if (known) this.#report(session)
   }
 
-  #reportExit(known: MirroredContainer | undefined, { Actor }: DockerEvent): void {
+  #reportExit({ taskKeys }: Session, { Actor }: DockerEvent): void {
     const { ID, Attributes } = Actor
     // A container can exit before it has been inspected.
     const labelled = hasVipLabels(Attributes)
       ? toContainerKey(Attributes['name'] ?? '', ID)
       : undefined
-    const key = (known && this.#toTask(known)?.key) ?? labelled
+    const key = taskKeys.get(ID) ?? labelled
+    taskKeys.delete(ID)
     const code = Number(Attributes['exitCode'] ?? Attributes['containerExitCode'])
     if (key && code > 0) this.#listeners.onExit({ key, code, atMs: this.#ctx.clock.wallMs() })
   }
@@ -392,10 +398,11 @@ export class EngineMirror {
     })
   }
 
-  #report({ connection: { socketPath: engine, signal }, isLoaded }: Session): void {
+  #report({ connection: { socketPath: engine, signal }, isLoaded, taskKeys }: Session): void {
     if (!isLoaded || signal.aborted) return
     const tasks = [...this.#containers.values()].flatMap((mirrored) => {
       const [task, { process }] = [this.#toTask(mirrored), mirrored]
+      if (task) taskKeys.set(mirrored.container.Id, task.key)
       return task ? { ...task, engine, ...(process && { process }) } : []
     })
     const unreadIds = [...this.#problems.keys()].filter((id) => !this.#containers.has(id))

@@ -60,6 +60,23 @@ test('reports a labelled container that exits before it can be inspected', async
     .toMatchObject([{ key: 'docker/traefik.b00000000000', code: 2 }])
 })
 
+test('reports the exit of a task although an inspection has overtaken the event', async () => {
+  const { source, socketPath, phases, eventually } = open()
+  const engine = await new FakeEngine().listen(socketPath)
+  const Networks = { overlay: { IPAddress: '9.0.0.2' } }
+  const db = runningContainer('db', { Config: {}, NetworkSettings: { Networks } })
+  engine.networks.push({ Id: 'overlay', Name: 'overlay', Driver: 'navstar-cni' })
+  engine.containers = [db]
+  await eventually(phases).toEqual(['db running'])
+  engine.containers = []
+  engine.emit('kill', db, { signal: '9' })
+  await expect.poll(phases, SOON).toEqual([])
+  engine.emit('die', db, { name: 'db', exitCode: '137' })
+  await expect
+    .poll(() => source.exits, SOON)
+    .toMatchObject([{ key: 'docker/db.db0000000000', code: 137 }])
+})
+
 test('a container that has restarted unnoticed stops draining', async () => {
   const { socketPath, phases, eventually } = open()
   const [engine, web] = [await new FakeEngine().listen(socketPath), runningContainer('web')]

@@ -1,14 +1,17 @@
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { openPinnedMap } from '../../../src/kernel/bpf.ts'
+import { openNamespace } from '../../../src/kernel/namespace.ts'
 import { LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
 import { encodeEndpoint, encodeVipKey } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
+import { NftablesDataplane } from '../../../src/l4lb/dataplane/nftables/nftables.ts'
 import type { Service } from '../../../src/model/vip.ts'
 import { listTamperings } from './damage.ts'
 import { addForeign, FOREIGN_PORT, readForeign } from './foreign.ts'
 import { ADDRESSES, BRIDGE } from './network.ts'
-import { ip } from './open-dataplane.ts'
+import { ip, RANGES } from './open-dataplane.ts'
 import { WAIT_TIMEOUT_MS } from './patience.ts'
 import { DATAPLANES, type DataplaneFixture, service, tcp, udp } from './rig.ts'
+import { SILENCE_MS } from './traffic.ts'
 import { useDataplaneFixture } from './use-rig.ts'
 
 const { c1, c2 } = ADDRESSES
@@ -88,6 +91,40 @@ async function expectServed(fixture: DataplaneFixture): Promise<void> {
     }
   }
 }
+
+describe('a new nftables table', () => {
+  const fixture = useDataplaneFixture({ kind: 'nftables' }, async (opened) => {
+    for (const site of ['c1', 'c2'] as const) await opened.serve(site, 8080)
+  })
+
+  it('refuses no client of a VIP between its transactions', async () => {
+    const kernel = await openNamespace(fixture().sandbox.paths.hostNamespace)
+    const { nftables } = kernel
+    const commit = nftables.transaction.bind(nftables)
+    const vips = [tcp('11.4.0.1', 80), udp('11.4.0.1', 80), tcp('fd01:c::401', 80)]
+    const outcomes = new Set<string | undefined>()
+    const transaction: typeof commit = async (operations) => {
+      const results = await commit(operations)
+      for (const client of ['host', 'c2'] as const)
+        for (const vip of vips) {
+          const agent = fixture().at(client)
+          outcomes.add((await agent.visit({ ...vip, timeoutMs: SILENCE_MS })).error)
+        }
+      return results
+    }
+    await fixture().dataplane.close()
+    fixture().adopt(
+      new NftablesDataplane(
+        { ...kernel, nftables: Object.assign(nftables, { transaction }) },
+        { ranges: RANGES, nodeIp: () => ip(ADDRESSES.host[4]) },
+      ),
+    )
+    await fixture().put(...services())
+    expect(outcomes).toContain('ETIMEDOUT')
+    expect(outcomes).not.toContain('ECONNREFUSED')
+    await expectServed(fixture())
+  })
+})
 
 describe('a large BPF map whose value is overwritten through an open descriptor', () => {
   const fixture = useDataplaneFixture({ kind: 'ebpf' }, (opened) => opened.serve('c1', 8080))

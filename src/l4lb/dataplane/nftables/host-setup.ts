@@ -42,6 +42,7 @@ import {
   buildStaticChains,
   DISPATCH_CHAIN,
   NFT_TABLE_NAME,
+  REFUSAL_CHAINS,
 } from './ruleset.ts'
 import { planDispatch, type SlotChainId, toSlotChainId } from './slot-chains.ts'
 import { parseSelector } from './slot-selector.ts'
@@ -54,6 +55,8 @@ export interface NftRepairPlan {
   readonly defects: readonly string[]
   /** The nftables operations that fix all defects. They are applied as one transaction. */
   readonly repairs: readonly NftOperation[]
+  /** The operations that complete the repair once the services have been written. */
+  readonly finalRepairs?: readonly NftOperation[]
   /**
    * The ids of the backend selection chains that are intact in the kernel. Such an nftables chain
    * picks a backend and DNATs to it. It counts as intact only if the rule that jumps to it is
@@ -121,7 +124,8 @@ export function inspectNftTable(
 
 /**
  * Returns the operations that delete navstar's nftables table, if it exists, and create it again
- * from scratch.
+ * from scratch. Until it has its services, the new table drops the packets that it would refuse, so
+ * that clients retransmit them.
  */
 export function planNftTableRecreation(
   table: NftTable | undefined,
@@ -137,6 +141,8 @@ export function planNftTableRecreation(
     }),
   )
   const chains = buildStaticChains(ranges)
+  const isRefusal = ({ name }: NftChain) => REFUSAL_CHAINS.includes(name)
+  const drop: NftExpression = { expr: 'verdict', code: 'drop' }
   return {
     defects: [table ? 'the table must be recreated' : 'the table is missing'],
     repairs: [
@@ -145,8 +151,16 @@ export function planNftTableRecreation(
       ...sets,
       { kind: 'addChain', table: NFT_TABLE_NAME, chain: DISPATCH_CHAIN },
       ...chains.map(addChain),
-      ...chains.flatMap(addRules),
+      ...chains.flatMap((chain) =>
+        addRules(isRefusal(chain) ? { ...chain, rules: [[drop]] } : chain),
+      ),
     ],
+    finalRepairs: chains
+      .filter(isRefusal)
+      .flatMap((chain) => [
+        { kind: 'flushChain', table: NFT_TABLE_NAME, chain: chain.name },
+        ...addRules(chain),
+      ]),
     classes: new Set(),
     sets: new Set(),
   }

@@ -216,11 +216,12 @@ export class NftablesDataplane implements Dataplane {
   async #apply(operations: readonly DataplaneOperation[]): Promise<readonly ApplyOutcome[]> {
     const failures = this.#failures
     const outcomes: ApplyOutcome[] = []
-    for (const operation of operations) {
-      if (operation.kind === 'repair') outcomes.push(await this.#repair(operation))
-    }
+    const repair = operations.find(({ kind }) => kind === 'repair')
+    const started = repair && (await this.#repair(repair))
     const changes = operations.filter(isServiceChange)
-    outcomes.push(...(await this.#applyServices(changes)))
+    const written = await this.#applyServices(changes)
+    if (started) outcomes.push(started.error ? started : await this.#finishRepair(repair))
+    outcomes.push(...written)
     if (changes.some((change) => this.#needsRouteChange(change))) {
       await this.#planRoutes()
       // The next audit finds a route that could not be written, and reports the repair's error.
@@ -406,6 +407,11 @@ export class NftablesDataplane implements Dataplane {
       () => ({ operation }),
       (error: unknown) => ({ operation, error: toNavstarError(error, 'configure conntrack') }),
     )
+  }
+
+  async #finishRepair(operation: DataplaneOperation): Promise<ApplyOutcome> {
+    const failure = await this.#commitStructure(this.#inspection.finalRepairs ?? [])
+    return { operation, ...(failure && { error: toKernelError('repair the table', failure) }) }
   }
 
   async #sweep(operation: DataplaneOperation): Promise<ApplyOutcome> {

@@ -27,7 +27,7 @@
  *
  * A chain that the previous release lacks must not use a set that it lacks. After a rollback, that
  * release deletes unknown sets but keeps unknown chains. If the deletion fails, it recreates the whole
- * table, and refuses connections until it has added the services again.
+ * table, and drops connections until it has added the services again.
  */
 
 import type { NftHook, NftSetSpec } from '../../../kernel/nftables.ts'
@@ -199,6 +199,9 @@ const UNTRANSLATED_CHAIN = 'reject-untranslated'
 const REJECT_CHAIN = 'reject-now'
 
 const CLOSED_PORT_CHAIN = 'closed-port'
+
+/** The chains that refuse packets to a VIP without backends, or to an unused address in a VIP range. */
+export const REFUSAL_CHAINS: readonly string[] = [REJECT_CHAIN, CLOSED_PORT_CHAIN]
 
 const REFUSED_CHAIN = 'refused'
 
