@@ -27,6 +27,7 @@ export function startContained(command: readonly string[]): ContainedProcess {
   const contain = ['--pdeathsig', 'KILL', 'unshare', '--fork', '--pid', '--mount-proc']
   const child = spawn('setpriv', [...contain, '--kill-child', ...command], {
     stdio: ['ignore', 'pipe', 'pipe', 'pipe', 'pipe'],
+    detached: true,
   })
   let written = ''
   for (const stream of [child.stdout, child.stderr]) {
@@ -42,7 +43,9 @@ export function startContained(command: readonly string[]): ContainedProcess {
     console: () => written,
     ended,
     close: async () => {
-      child.kill('SIGKILL')
+      // Just after the fork, --kill-child is not in effect yet, but the process group is.
+      const isRunning = child.exitCode === null && child.signalCode === null
+      if (isRunning && child.pid !== undefined) process.kill(-child.pid, 'SIGKILL')
       await ended
     },
   }

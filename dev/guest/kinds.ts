@@ -24,6 +24,7 @@ const EVERY_KIND: readonly Requirement[] = [
 const REQUIREMENTS: Readonly<Record<GuestKind, readonly Requirement[]>> = {
   uml: [
     { path: '/usr/bin/linux.uml', debianPackage: 'user-mode-linux' },
+    { path: '/usr/bin/cc', debianPackage: 'gcc' },
     { path: '/usr/bin/taskset', debianPackage: 'util-linux' },
     ...EVERY_KIND,
   ],

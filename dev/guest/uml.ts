@@ -1,6 +1,8 @@
 /** User Mode Linux runs a kernel as an ordinary process. It has IPVS but not nf_tables. */
+import { execFile } from 'node:child_process'
 import { readdir, readFile } from 'node:fs/promises'
 import { join } from 'node:path'
+import { promisify } from 'node:util'
 import type { GuestKernel } from './initramfs.ts'
 import type { Machine } from './machine.ts'
 import { countRuns } from './owned-directory.ts'
@@ -24,11 +26,19 @@ export async function umlCommand(machine: Machine): Promise<string[]> {
     // Pin to one CPU: otherwise every guest system call wakes another CPU, which doubles the run
     // time.
     ...['taskset', '-c', String(await chooseCpu())],
+    ...['env', `LD_PRELOAD=${await buildXstateLibrary(machine)}`],
     ...['/usr/bin/linux.uml', `initrd=${machine.initramfs}`, `mem=${machine.memoryMib}M`],
     ...[`uml_dir=${machine.runDirectory}/uml`, 'umid=guest'],
     ...['con=null', 'con0=null,fd:1', 'ssl=null', 'ssl0=null,fd:3', 'ssl1=null,fd:4'],
     ...['quiet', 'loglevel=3', 'panic=-1', 'noreboot'],
   ]
+}
+
+async function buildXstateLibrary({ runDirectory }: Machine): Promise<string> {
+  const source = join(import.meta.dirname, 'xstate.c')
+  const flags = ['-O2', '-shared', '-fPIC', '-Wl,-z,now']
+  await promisify(execFile)('cc', [...flags, '-o', 'xstate.so', source], { cwd: runDirectory })
+  return join(runDirectory, 'xstate.so')
 }
 
 /** Assigns concurrent guests to different CPUs, as long as there are enough. */

@@ -6,6 +6,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { describe, expect, it } from 'vitest'
+import { startContained } from '../../../dev/guest/contained.ts'
 import { GUEST_KINDS } from '../../../dev/guest/kinds.ts'
 import { sweepRunDirectories } from '../../../dev/guest/owned-directory.ts'
 import { collectOutput, firstLine } from '../../../testbed/host/host-process.ts'
@@ -44,6 +45,19 @@ async function processesOf({ pid }: ChildProcess): Promise<string[]> {
 async function expectProcesses(launcher: ChildProcess, expected: boolean): Promise<void> {
   await expect.poll(async () => (await processesOf(launcher)).length > 0, POLLING).toBe(expected)
 }
+
+describe('startContained', () => {
+  it('kills a program at any moment of its start', async (ctx) => {
+    await requireFeature(ctx, 'root')
+    for (let delayMs = 0; delayMs < 6; delayMs += 0.02) {
+      const program = startContained(['sh', '-c', 'sleep 5; echo survived'])
+      // Timers are too coarse to hit the moment after the fork.
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, delayMs)
+      await program.close()
+      expect(program.console()).not.toContain('survived')
+    }
+  })
+})
 
 describe('npm run guest', () => {
   it.for(GUEST_KINDS)(
