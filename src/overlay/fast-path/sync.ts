@@ -302,13 +302,16 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
           ([link, kind]) => link === index && (kind === 'ingress' || kind === 'clsact'),
         ),
       }))
+    // The programs know one next hop per peer, so all flows would move between the hops together.
+    const isMultipath = paths.some(({ linkIndexes }) => linkIndexes.length > 1)
+    const isDirect = hasOffload && nodeLink !== undefined && !isMultipath
     const [first = 32_768, last = 60_999] =
       settings.get(PORT_RANGE_SYSCTL)?.split(/\s+/).map(Number) ?? []
     return {
       links,
       uplinks,
       shapedLinks: new Set(qdiscs.filter(([, kind]) => kind !== 'noqueue').map(([link]) => link)),
-      directNodeIp: hasOffload && nodeLink && nodeIp && isIpv4(nodeIp) ? nodeIp : undefined,
+      directNodeIp: isDirect && nodeIp && isIpv4(nodeIp) ? nodeIp : undefined,
       sourcePorts: { first, last },
     }
   }

@@ -143,6 +143,25 @@ test('single packets with a verified outer checksum are decapsulated directly', 
   await traffic('close', 'flow')
 })
 
+test('the VXLAN device chooses the next hop of a multipath route', async (ctx) => {
+  const { h1, h2, containers, traffic } = await open(ctx)
+  const peer = h2.ip
+  // A change of a link makes the daemon read the routes before its next audit.
+  const changeRoute = (words: string) =>
+    h1.run(['sh', '-ec', `ip route ${words}; ip link set eth0 alias '${words}'`])
+  const isSentDirectly = async () => {
+    const before = await countAccelerated(h1)
+    await traffic('exchange', 'flow', 200, 10)
+    return (await countAccelerated(h1))['sent_directly'] !== before['sent_directly']
+  }
+  await traffic('connect', 'flow', 'tcp', containers.near, containers.far, { port: 7000 })
+  await changeRoute(`add ${peer} nexthop via ${peer} dev eth0 nexthop dev eth0`)
+  await expect.poll(isSentDirectly, POLL).toBe(false)
+  await changeRoute(`del ${peer}`)
+  await expect.poll(isSentDirectly, POLL).toBe(true)
+  await traffic('close', 'flow')
+})
+
 test('translated flows pass conntrack, even with the ports of an earlier direct flow', async (ctx) => {
   const { h1, h2, containers, traffic } = await open(ctx)
   const { near, nearNarrow, far } = containers
