@@ -23,6 +23,7 @@ import { quoteCommand, testbedCommand } from '../../../../testbed/host/host-proc
 import { SupervisedProcess } from '../../../../testbed/host/supervised-process.ts'
 import { type Lan, USE_RESOLVED } from '../../../../testbed/lan/lan.ts'
 import { ENTER_CGROUP } from '../../../../testbed/lan/machine.ts'
+import { monotonicMs } from '../../../../testbed/load/monotonic.ts'
 import { POLL_OPTIONS } from './poll.ts'
 
 export const HOSTS: readonly number[] = [1, 2, 3]
@@ -45,6 +46,8 @@ export class LoadedCluster {
   readonly #clientProcesses: SupervisedProcess[] = []
   /** The address of each overlay container, by the name of its server. */
   readonly #addresses = new Map<string, string>()
+  /** The time on the machine's monotonic clock in which `web` lost its first backends. */
+  #removal = { fromMs: 0, toMs: 0 }
 
   constructor(lan: Lan) {
     this.lan = lan
@@ -80,10 +83,12 @@ export class LoadedCluster {
     return this.lan.host(number).sh(`dpkg-deb --field '${copy}' Version`)
   }
 
-  /** Moves `web` to a new container on each host. The old backends keep their open connections. */
+  /** Moves `web` to a new container on each host. The old backends keep their TCP connections. */
   async replaceWebBackends(): Promise<void> {
     for (const number of HOSTS) await this.#startDockerServer(number, 'new')
+    const fromMs = monotonicMs()
     await this.#setWebBackends('new')
+    this.#removal = { fromMs, toMs: monotonicMs() }
   }
 
   /** Checks that every host is healthy on this dataplane, and that no request has failed since the last call. */
@@ -98,7 +103,9 @@ export class LoadedCluster {
     }
     const failures = await clients.collectFailures()
     console.log(`${step}: ${failures.length} failures; ${clients.requests} requests so far`)
-    expect.soft(describeFailures(failures), step).toEqual([])
+    const others = failures.filter((failure) => !this.#isReplyOfMovedFlow(failure))
+    expect.soft(describeFailures(others), step).toEqual([])
+    expect.soft(failures.length - others.length, step).toBeLessThanOrEqual(HOSTS.length)
   }
 
   /** Saves the hosts' journals under this name, and powers them off. */
@@ -109,6 +116,13 @@ export class LoadedCluster {
     } finally {
       await this.lan.close()
     }
+  }
+
+  /** The UDP flows of a removed backend move at once, and so lose a reply that is under way. */
+  #isReplyOfMovedFlow({ kind, label, cause, startedMs }: HostRequestFailure): boolean {
+    const { fromMs, toMs } = this.#removal
+    const isLost = kind.endsWith('udp') && label === WEB && cause === 'Error: timeout'
+    return isLost && startedMs >= fromMs && startedMs <= toMs
   }
 
   async #form(deb: string, dataplane: string): Promise<void> {
