@@ -1,4 +1,5 @@
 import { beforeEach, describe, expect, it } from 'vitest'
+import { execCommand } from '../../../src/base/exec.ts'
 import type { Service } from '../../../src/model/vip.ts'
 import { requireFeature } from '../../feature.ts'
 import { ADDRESSES } from './network.ts'
@@ -17,6 +18,13 @@ const GROUPS = {
   tcp6: { to: tcp('fd01:c::511', 80), count: 20 },
   udp: { to: udp('11.5.1.1', 80), count: 10 },
 } as const
+
+/**
+ * IPVS keeps the client's port, so a connection stalls if another dataplane has one from the same port to
+ * the same backend (ADR 10). Each client therefore takes new source ports for each dataplane.
+ */
+const PORTS_PER_RANGE = 200
+let nextPort = 40_000
 
 describe.each(['ebpf', 'nftables'] as const)('the ipvs dataplane alternating with %s', (other) => {
   const fixture = useDataplaneFixture({ kind: 'ipvs' }, async (opened) => {
@@ -60,6 +68,9 @@ function services(): Service[] {
 
 async function openFlows(fixture: DataplaneFixture, kind: string): Promise<void> {
   for (const client of CLIENTS) {
+    const range = `net.ipv4.ip_local_port_range=${nextPort} ${nextPort + PORTS_PER_RANGE - 1}`
+    await execCommand('ip', ['netns', 'exec', fixture.sandbox.namespace(client), 'sysctl', range])
+    nextPort += PORTS_PER_RANGE
     for (const [group, { to, count }] of Object.entries(GROUPS)) {
       await fixture.at(client).openMany(`${kind} ${group}`, count, to)
     }
