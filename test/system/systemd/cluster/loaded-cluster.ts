@@ -91,7 +91,10 @@ export class LoadedCluster {
     this.#removal = { fromMs, toMs: monotonicMs() }
   }
 
-  /** Checks that every host is healthy on this dataplane, and that no request has failed since the last call. */
+  /**
+   * Checks that every host is healthy on this dataplane, and that no request has failed since the last
+   * call. Only {@link replaceWebBackends} may lose UDP replies, as many as there are hosts.
+   */
   async expectUndisturbed(step: string, dataplane: string): Promise<void> {
     const { lan, clients } = this
     const wanted = clients.requests + REQUESTS_AFTER_STEP
