@@ -2,6 +2,7 @@
 //! checks that a test leaks none of them and no descriptors.
 
 use std::collections::HashMap;
+use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,10 @@ use navstar_kernel::sys;
 
 /// Serializes the tests, because the whole process moves between cgroups.
 static TEST_LOCK: Mutex<()> = Mutex::new(());
+
+/// A fixture's cgroup and mount point are named with this prefix and the PID of the test process.
+const NAME_PREFIX: &str = "nsv-bpf-";
+const MOUNT_PARENT: &str = "/tmp";
 
 pub const BPF_PROGRAM_NAMES: [&str; 9] = [
     "connect4",
@@ -40,7 +45,8 @@ pub fn with_fixture(test: &str, body: impl FnOnce(&BpfTestFixture) + Send) {
         println!("SKIPPED {test}: needs root and cgroup2");
         return;
     };
-    clear_crashed_runs(&cgroups);
+    remove_orphans(&cgroups);
+    remove_orphans(Path::new(MOUNT_PARENT));
     let before = list_open_descriptors();
     let fixture = BpfTestFixture::new(&cgroups);
     let outcome = run_in_new_network_namespace(|| body(&fixture));
@@ -83,8 +89,8 @@ pub fn run_command(program: &str, arguments: &[&str]) {
 
 impl BpfTestFixture {
     fn new(cgroups: &Path) -> Self {
-        let name = format!("nsv-test-{}", std::process::id());
-        let mount = PathBuf::from(format!("/tmp/{name}"));
+        let name = format!("{NAME_PREFIX}{}", std::process::id());
+        let mount = Path::new(MOUNT_PARENT).join(&name);
         let cgroup = cgroups.join(&name);
         fs::create_dir(&mount).expect("mount point");
         run_command("mount", &["-t", "bpf", "bpf", mount.to_str().unwrap()]);
@@ -176,24 +182,27 @@ impl Drop for BpfTestFixture {
     }
 }
 
-/// Removes the cgroups and mounts that killed test runs left behind.
-fn clear_crashed_runs(cgroups: &Path) {
-    for parent in [cgroups, Path::new("/tmp")] {
-        for entry in fs::read_dir(parent).unwrap().filter_map(Result::ok) {
-            let name = entry.file_name().display().to_string();
-            let Some(pid) = name.strip_prefix("nsv-test-") else {
-                continue;
-            };
-            if Path::new("/proc").join(pid).exists() {
-                continue;
-            }
-            let is_mounted = entry.metadata().unwrap().dev() != fs::metadata(parent).unwrap().dev();
-            if is_mounted && parent != cgroups {
-                run_command("umount", &[entry.path().to_str().unwrap()]);
-            }
-            drop(fs::remove_dir(entry.path()));
+/// Removes the cgroups or mount points that killed test runs left in `parent`. Other tests use the
+/// same parent concurrently, so an entry is removed only if its name identifies an exited owner.
+fn remove_orphans(parent: &Path) {
+    for entry in fs::read_dir(parent).unwrap().filter_map(Result::ok) {
+        let Some(pid) = owner_pid(&entry.file_name()) else {
+            continue;
+        };
+        if Path::new(&format!("/proc/{pid}")).exists() {
+            continue;
         }
+        let is_mounted = entry.metadata().unwrap().dev() != fs::metadata(parent).unwrap().dev();
+        if is_mounted {
+            run_command("umount", &[entry.path().to_str().unwrap()]);
+        }
+        drop(fs::remove_dir(entry.path()));
     }
+}
+
+/// Returns `None` for a name that does not belong to a fixture.
+fn owner_pid(name: &OsStr) -> Option<u32> {
+    name.to_str()?.strip_prefix(NAME_PREFIX)?.parse().ok()
 }
 
 pub fn list_open_descriptors() -> Vec<String> {
@@ -205,4 +214,31 @@ pub fn list_open_descriptors() -> Vec<String> {
         .collect();
     targets.sort();
     targets
+}
+
+#[test]
+fn removes_only_the_fixtures_of_exited_processes() {
+    with_fixture("removes_only_the_fixtures_of_exited_processes", |fixture| {
+        let parent = &fixture.pins;
+        // No process has this PID: the kernel's PID_MAX_LIMIT is 2^22.
+        let exited = u32::MAX;
+        let orphan = parent.join(format!("{NAME_PREFIX}{exited}"));
+        let kept = [
+            format!("{NAME_PREFIX}{}", std::process::id()),
+            format!("{NAME_PREFIX}x2Ab9c"),
+            // The unit tests use this prefix, and their random suffix can consist of digits.
+            format!("nsv-test-{exited}"),
+        ];
+        fs::create_dir_all(&orphan).unwrap();
+        for name in &kept {
+            fs::create_dir(parent.join(name)).unwrap();
+        }
+
+        remove_orphans(parent);
+
+        assert!(!orphan.exists(), "the orphan was kept");
+        for name in &kept {
+            assert!(parent.join(name).exists(), "{name} was removed");
+        }
+    });
 }
