@@ -1,8 +1,9 @@
 import './src/cli/node-version.ts'
 import { defineConfig, type TestProjectInlineConfiguration } from 'vitest/config'
 import { limited } from './dev/limited-worker.ts'
-import { INSIDE_GUEST, SUITES } from './dev/suites.ts'
+import { INSIDE_GUEST, SUITES, UNIT_POLL_OPTIONS } from './dev/suites.ts'
 import { TallyReporter } from './dev/tally-reporter.ts'
+import { COVERAGE_DIRECTORY } from './dev/test-run.ts'
 
 const setupFiles = ['test/setup.ts']
 const runner = './test/fail-on-crash-runner.ts'
@@ -17,8 +18,12 @@ const unit: TestProjectInlineConfiguration = {
     pool: limited({ seconds: 180, mebibytes: 2048 }),
     testTimeout: 120_000,
     hookTimeout: 120_000,
+    expect: { poll: UNIT_POLL_OPTIONS },
     // Files share processes, which saves loading the same modules for each file.
     isolate: false,
+    restoreMocks: true,
+    unstubEnvs: true,
+    unstubGlobals: true,
   },
 }
 
@@ -61,6 +66,11 @@ const config: ReturnType<typeof defineConfig> = defineConfig({
     reporters: ['default', new TallyReporter()],
     // Vitest's default leaves one core unused, which is half of a small machine.
     maxWorkers: '100%',
+    coverage: {
+      include: ['src/**/*.ts'],
+      reporter: ['html', 'json-summary'],
+      reportsDirectory: COVERAGE_DIRECTORY,
+    },
     projects: [
       unit,
       withRealParts('smoke', 'test/smoke', 180),

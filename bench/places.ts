@@ -1,8 +1,7 @@
 /** Sandboxes for benchmarks. The next run finds the objects of a crashed run by their names. */
-import { mkdir, readdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { ensureBpfMount, findCgroupRoot } from '../src/kernel/procfs.ts'
-import { cleanUp } from '../testbed/sandbox/cleanup.ts'
+import { cleanUp, createOwnedDirectory, sweep } from '../testbed/sandbox/cleanup.ts'
 import { buildSandboxLayout, type Sandbox } from '../testbed/sandbox/layout.ts'
 
 const STATE_ROOT = '/run/navstar-bench'
@@ -15,9 +14,9 @@ export async function inSandbox<T>(measure: (sandbox: BenchSandbox) => Promise<T
   const cgroupRoot = await findCgroupRoot()
   if (cgroupRoot === undefined) throw new Error('the benchmarks need cgroup2 mounted')
   await ensureBpfMount()
-  await sweep(cgroupRoot)
+  await sweep(STATE_ROOT, (id) => benchSandboxLayout(id, cgroupRoot))
   const sandbox = benchSandboxLayout(process.pid.toString(36), cgroupRoot)
-  await hold(sandbox)
+  await createOwnedDirectory(sandbox.stateDirectory)
   const interrupted = () => void cleanUp(sandbox).finally(() => process.exit(130))
   for (const signal of SIGNALS) process.once(signal, interrupted)
   try {
@@ -31,24 +30,10 @@ export async function inSandbox<T>(measure: (sandbox: BenchSandbox) => Promise<T
 /** Removes everything in the sandbox, so that the next part of a benchmark can reuse it. */
 export async function resetSandbox(sandbox: BenchSandbox): Promise<void> {
   await cleanUp(sandbox)
-  await hold(sandbox)
-}
-
-async function hold({ stateDirectory }: BenchSandbox): Promise<void> {
-  await mkdir(stateDirectory, { recursive: true })
-  await writeFile(join(stateDirectory, 'pid'), String(process.pid))
+  await createOwnedDirectory(sandbox.stateDirectory)
 }
 
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const
-
-/** Removes the sandboxes of runs whose process has died. */
-async function sweep(cgroupRoot: string): Promise<void> {
-  for (const id of await readdir(STATE_ROOT).catch(() => [])) {
-    const pid = await readFile(join(STATE_ROOT, id, 'pid'), 'utf8').catch(() => '')
-    const commandLine = await readFile(`/proc/${pid}/cmdline`, 'utf8').catch(() => '')
-    if (!commandLine.includes('bench')) await cleanUp(benchSandboxLayout(id, cgroupRoot))
-  }
-}
 
 function benchSandboxLayout(id: string, cgroupRoot: string): BenchSandbox {
   return buildSandboxLayout({

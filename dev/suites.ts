@@ -23,6 +23,9 @@ export const IS_RELEASE: boolean = process.env['RELEASE_TESTS'] === '1'
 /** The duration of the soak test on installed hosts. Below half an hour, the daemon's heap is still growing. */
 export const SOAK_MINUTES: number = Number(process.env['SOAK_MINUTES'] ?? 30)
 
+/** How unit tests wait for a condition, in milliseconds. Only a failing test reaches the timeout. */
+export const UNIT_POLL_OPTIONS = { timeout: 50_000, interval: 5 } as const
+
 /** The files that take too long for every change. */
 const RELEASE_FILES = [
   'chaos/chaos',
@@ -42,7 +45,6 @@ const RELEASE_FILES = [
   'guest/without-ipv6',
   'systemd/cluster/encryption',
   'systemd/cluster/faults',
-  'systemd/cluster/ingress-encrypted',
   'systemd/cluster/membership',
   'systemd/cluster/removal',
   'systemd/cluster/upgrade',

@@ -6,6 +6,9 @@ import type { Step, Steps } from './steps.ts'
 import { IS_RELEASE } from './suites.ts'
 import { skipLines, type Tally, verdictLine } from './tally.ts'
 
+/** Where `npm test -- --coverage` writes its report, relative to the checkout. */
+export const COVERAGE_DIRECTORY = '.build/coverage'
+
 /** Runs `vitest run` with these arguments, and stores the results in the step. */
 export async function runVitest(step: Step, args: readonly string[]): Promise<void> {
   const tallyPath = step.logPath.replace(/\.log$/, '.json')

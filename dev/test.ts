@@ -3,24 +3,34 @@
  * lint, types and the unit tests. Everything else is in `npm run test:system`.
  */
 import '../src/cli/node-version.ts'
-import { globSync } from 'node:fs'
+import { globSync, readFileSync } from 'node:fs'
 import { buildNative, CARGO_FLAGS } from './build.ts'
+import { seed } from './seed.ts'
 import { forwardTermination, Steps } from './steps.ts'
 import { SUITE_NAMES } from './suites.ts'
 import { countCargo } from './tally.ts'
-import { finishRun, runVitest } from './test-run.ts'
+import { COVERAGE_DIRECTORY, finishRun, runVitest } from './test-run.ts'
 
-const USAGE = `Usage: npm test [WORD…]
+const USAGE = `Usage: npm test [WORD…] [-- OPTION…]
 
 With words, runs only the unit and smoke test files whose path contains one of them.
-npm run check leaves out the steps that need Rust or root. See CONTRIBUTING.md.`
+npm run check leaves out the steps that need Rust or root. See CONTRIBUTING.md.
+
+  --coverage  writes the unit tests' coverage to ${COVERAGE_DIRECTORY}/index.html
+  --shuffle   runs the unit test files in a random order, which the variable SEED determines`
+
+/** Vitest's arguments for each option. */
+const UNIT_OPTIONS = new Map([
+  ['--coverage', ['--coverage']],
+  ['--shuffle', ['--sequence.shuffle.files', `--sequence.seed=${seed}`]],
+])
 
 const NATIVE_STEPS = ['native build', 'Rust format', 'Rust tests', 'smoke test']
 
 forwardTermination()
 const steps = new Steps(console.log)
 const args = process.argv.slice(2)
-const words = args.filter((arg) => arg !== '--no-native')
+const words = args.filter((arg) => arg !== '--no-native' && !UNIT_OPTIONS.has(arg))
 const buildUnavailable = args.includes('--no-native')
   ? 'run npm test'
   : process.env['BUILD_UNAVAILABLE'] && `${process.env['BUILD_UNAVAILABLE']}, see above`
@@ -82,7 +92,16 @@ async function checkTypeScript(): Promise<void> {
 }
 
 async function runUnitTests(files: readonly string[]): Promise<void> {
-  await steps.run('unit tests', (step) => runVitest(step, ['--project=unit', ...files]))
+  const options = args.flatMap((arg) => UNIT_OPTIONS.get(arg) ?? [])
+  const hasPassed = await steps.run('unit tests', (step) =>
+    runVitest(step, ['--project=unit', ...files, ...options]),
+  )
+  if (hasPassed && args.includes('--coverage')) printCoverage()
+}
+
+function printCoverage(): void {
+  const { total } = JSON.parse(readFileSync(`${COVERAGE_DIRECTORY}/coverage-summary.json`, 'utf8'))
+  console.log(`coverage: ${total.lines.pct} % of lines, see ${COVERAGE_DIRECTORY}/index.html`)
 }
 
 async function testRust(): Promise<void> {

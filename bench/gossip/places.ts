@@ -1,8 +1,6 @@
-/** Names and cleans up a fleet's kernel objects and files, including those of crashed runs. */
-import { mkdir, readdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { findCgroupRoot } from '../../src/kernel/procfs.ts'
-import { cleanUp } from '../../testbed/sandbox/cleanup.ts'
+import { cleanUp, createOwnedDirectory, sweep } from '../../testbed/sandbox/cleanup.ts'
 import { buildSandboxLayout, type HostSandbox, type Sandbox } from '../../testbed/sandbox/layout.ts'
 
 const STATE_ROOT = '/run/navstar-gossip'
@@ -14,11 +12,10 @@ export type FleetPlaces = Sandbox
 export async function openPlaces(): Promise<FleetPlaces> {
   const cgroupRoot = await findCgroupRoot()
   if (cgroupRoot === undefined) throw new Error('a fleet needs cgroup2 mounted')
-  await sweep(cgroupRoot)
+  await sweep(STATE_ROOT, (id) => placesOf(id, cgroupRoot))
   const places = placesOf(process.pid.toString(36), cgroupRoot)
   await cleanUp(places)
-  await mkdir(places.stateDirectory, { recursive: true })
-  await writeFile(join(places.stateDirectory, 'owner'), (await identityOf(process.pid)) ?? '')
+  await createOwnedDirectory(places.stateDirectory)
   return places
 }
 
@@ -61,24 +58,6 @@ function takeOver(signal: NodeJS.Signals, act: () => Promise<void>): () => void 
 /** Returns the names of one node's objects. Nodes are numbered from 1. */
 export function nodePlaces(places: FleetPlaces, number: number): HostSandbox {
   return places.host(`n${number}`)
-}
-
-async function sweep(cgroupRoot: string): Promise<void> {
-  for (const id of await readdir(STATE_ROOT).catch(() => [])) {
-    const owner = await readFile(join(STATE_ROOT, id, 'owner'), 'utf8').catch(() => '')
-    if (owner === '' || owner !== (await identityOf(Number.parseInt(owner, 10))))
-      await cleanUp(placesOf(id, cgroupRoot))
-  }
-}
-
-/**
- * Returns the pid and start time, since a pid alone may be reused. Returns undefined if the process
- * has exited, even if it is still a zombie. **Source:** proc(5)
- */
-async function identityOf(pid: number): Promise<string | undefined> {
-  const text = await readFile(`/proc/${pid}/stat`, 'utf8').catch(() => '')
-  const fields = text.slice(text.lastIndexOf(')') + 2).split(' ')
-  return text === '' || fields[0] === 'Z' ? undefined : `${pid} ${fields[19]}`
 }
 
 function placesOf(id: string, cgroupRoot: string): FleetPlaces {

@@ -91,7 +91,7 @@ describe('the API token', () => {
     const [, printed] = (await navstar('ui', '--admin-listen', address)).stdout.split('#token=')
     mkdirSync(directory)
     await clock.advance(10_000)
-    await expect.poll(() => tokenIn(tokenPath), { timeout: 10_000 }).toBe(printed)
+    await expect.poll(() => tokenIn(tokenPath)).toBe(printed)
   })
 })
 

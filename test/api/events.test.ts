@@ -6,8 +6,6 @@ import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext } from '../context.ts'
 import { fetchUrl, openUrl, startTestApi } from './api-fixture.ts'
 
-const POLL_OPTIONS = { timeout: 10_000 }
-
 async function serve(resources: ApiRoutes) {
   const clock = new VirtualClock()
   const { address } = await startTestApi(resources, {}, testContext(clock))
@@ -70,7 +68,7 @@ test('256 subscribers share one poll and leave room for a scrape; polling stops 
   expect((await open('/a')).statusCode).toBe(503)
   expect((await fetchUrl(`http://${address}/metrics`)).status).toBe(200)
   for (const reader of readers) reader.destroy()
-  await expect.poll(() => clock.sleeperCount, POLL_OPTIONS).toBe(0)
+  await expect.poll(() => clock.sleeperCount).toBe(0)
 })
 
 test('limits the number of paths per subscriber and in total', async () => {
@@ -98,7 +96,7 @@ test('a slow subscriber skips to the newest response, and a stalled one is disco
   expect(await next()).toEqual({ path: '/a', value: 3 })
   slow.destroy()
   await clock.advance(70_000)
-  await expect.poll(() => clock.sleeperCount, POLL_OPTIONS).toBe(0)
+  await expect.poll(() => clock.sleeperCount).toBe(0)
 })
 
 test('expensive paths share 1 % of a core; neither they nor a hanging path delay a cheap one', async () => {

@@ -18,5 +18,5 @@ test('watches a directory and its subdirectories again after it is replaced by a
   await rename(work, join(root, 'old'))
   await cp(join(root, 'old'), work, { recursive: true })
   await writeFile(join(below, 'boot_id'), '')
-  await expect.poll(() => folders.list(below), { timeout: 10_000 }).toEqual(['boot_id'])
+  await expect.poll(() => folders.list(below)).toEqual(['boot_id'])
 })

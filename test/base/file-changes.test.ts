@@ -16,7 +16,7 @@ test('reports a possible change until the file is two seconds old, and again aft
   ]
   expect([hasChanged(), hasChanged()], 'missing').toEqual([true, false])
   expect([hasAged(), hasAged()], 'young').toEqual([true, true])
-  await expect.poll(hasAged, { timeout: 10_000 }).toBe(false)
+  await expect.poll(hasAged).toBe(false)
   renameSync(join(top, 'new'), join(top, 'folder'))
   expect([hasChanged(), hasChanged()], 'its folder came').toEqual([true, false])
   writeFileSync(path, 'b')

@@ -2,8 +2,9 @@ import { mkdirSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
-import { type Clock, systemClock } from '../../src/base/clock.ts'
+import { type Clock } from '../../src/base/clock.ts'
 import { watchContents } from '../../src/base/files.ts'
+import { tickClock } from '../tick-clock.ts'
 
 function createDirectory(): string {
   const directory = mkdtempSync(join(tmpdir(), 'navstar-contents-'))
@@ -17,11 +18,11 @@ test('a renamed file is read without polling or settling, and an edit in place s
   const path = join(createDirectory(), 'file')
   const whileSettling: (() => void)[] = []
   const clock: Clock = {
-    ...systemClock,
+    ...tickClock,
     after: () => () => undefined,
     sleep: (durationMs, options) => {
       if (durationMs > 100) whileSettling.shift()?.()
-      return systemClock.sleep(durationMs, options)
+      return tickClock.sleep(durationMs, options)
     },
   }
   writeFileSync(path, 'first')
@@ -41,7 +42,7 @@ test('a renamed file is read without polling or settling, and an edit in place s
 
 test('a file in a directory that is created later is found', async ({ signal }) => {
   const directory = join(createDirectory(), 'later')
-  const contents = watchContents(join(directory, 'file'), systemClock, signal)
+  const contents = watchContents(join(directory, 'file'), tickClock, signal)
   expect((await contents.next()).value).toBeUndefined()
   mkdirSync(directory)
   writeFileSync(join(directory, 'file'), 'text')

@@ -1,7 +1,6 @@
 /** Runs connection tests against a scripted network, and checks the cause that each one names. */
 import { decode, encode } from 'dns-packet'
 import { describe, expect, it } from 'vitest'
-import { systemClock } from '../../src/base/clock.ts'
 import type { ClusterState, ConnectInputs } from '../../src/connect/inputs.ts'
 import type { Client } from '../../src/connect/namespaces.ts'
 import { parseTarget } from '../../src/connect/target.ts'
@@ -10,6 +9,7 @@ import type { Probe, ProbeResult } from '../../src/kernel/probe.ts'
 import type { Ip } from '../../src/model/ip.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import type { Service } from '../../src/model/vip.ts'
+import { tickClock } from '../tick-clock.ts'
 
 const ZONE = 'l4lb.test'
 const WEB = `web.docker.${ZONE}`
@@ -72,7 +72,7 @@ async function diagnose(
     backends: [BACKEND],
   }
   const inputs: ConnectInputs = {
-    clock: systemClock,
+    clock: tickClock,
     self: 'one' as NodeId,
     local: {
       nodeIp: () => '10.0.0.1' as Ip,

@@ -122,15 +122,13 @@ export function claimStoreContract(
     })
 
     describe('a watch', () => {
-      const POLL_OPTIONS = { timeout: 10_000, interval: 5 }
-
       check('fires for each change of a direct child, by any client', async (store, other) => {
         let calls = 0
         const end = store.watch('a', () => calls++)
         const heard = async (what: string, change: () => Promise<unknown>) => {
           const before = calls
           expect(await change(), what).toBeTruthy()
-          await expect.poll(() => calls, { ...POLL_OPTIONS, message: what }).toBeGreaterThan(before)
+          await expect.poll(() => calls, { message: what }).toBeGreaterThan(before)
         }
         for (const [who, by] of Object.entries({ other, store })) {
           const path = `a/${who}`
@@ -149,11 +147,11 @@ export function claimStoreContract(
         const end = store.watch('a', () => ended++)
         store.watch('a', () => going++)
         await other.create('a/1', 'x')
-        await expect.poll(() => Math.min(ended, going), POLL_OPTIONS).toBeGreaterThan(0)
+        await expect.poll(() => Math.min(ended, going)).toBeGreaterThan(0)
         end()
         const [endedBefore, goingBefore] = [ended, going]
         await other.create('a/2', 'x')
-        await expect.poll(() => going, POLL_OPTIONS).toBeGreaterThan(goingBefore)
+        await expect.poll(() => going).toBeGreaterThan(goingBefore)
         expect(ended).toBe(endedBefore)
       })
     })

@@ -2,11 +2,11 @@ import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished } from 'vitest'
-import { systemClock } from '../../src/base/clock.ts'
 import { SqliteStore } from '../../src/overlay/store/sqlite.ts'
 import { type RunningNode, RunningNodes } from '../gossip/running-nodes.ts'
 import { MemoryStore, MemoryTree } from '../overlay/memory-store.ts'
 import { startGossipStore } from '../overlay/store/gossip-stores.ts'
+import { tickClock } from '../tick-clock.ts'
 import { claimStoreContract } from './claim-store-contract.ts'
 
 claimStoreContract('the in-memory store', async () => {
@@ -17,7 +17,7 @@ claimStoreContract('the in-memory store', async () => {
 
 claimStoreContract('the SQLite store', async () => {
   const directory = await mkdtemp(join(tmpdir(), 'nsv-claims-'))
-  const options = { path: join(directory, 'state', 'claims.db'), clock: systemClock }
+  const options = { path: join(directory, 'state', 'claims.db'), clock: tickClock }
   const stores = [new SqliteStore(options), new SqliteStore(options)] as const
   const close = async () => {
     for (const store of stores) store.close()
@@ -32,7 +32,7 @@ for (const clients of ['its node and a peer', 'two peers']) {
     onTestFinished(() => nodes.close())
     const start = async (name: string, seed?: RunningNode) => {
       const node = await startGossipStore(nodes, name, seed && { seed })
-      await expect.poll(() => node.store.problems(), { timeout: 10_000, interval: 5 }).toEqual([])
+      await expect.poll(() => node.store.problems()).toEqual([])
       return node
     }
     const holder = await start('holder')

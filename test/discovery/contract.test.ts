@@ -84,8 +84,7 @@ async function start(stateDirectory: string, { flags }: Fixture) {
     environment: {},
   })
   const { tasks } = await startDiscovery(ctx, toDiscoveryOptions(config))
-  const soon = <T>(read: () => T) =>
-    expect.poll(() => clock.advance(200).then(read), { interval: 5, timeout: 10_000 })
+  const soon = <T>(read: () => T) => expect.poll(() => clock.advance(200).then(read))
   const withVips = () =>
     [...tasks.snapshot.rows.values()].filter(({ ports }) =>
       ports.some(({ vips }) => vips.length > 0),

@@ -29,8 +29,7 @@ async function start(directory: string, mesos = 'none', history?: TaskHistory) {
     toDiscoveryOptions(composeConfig({ flags, environment: {} })),
     history && Promise.resolve(history),
   )
-  const soon = <T>(look: () => T) =>
-    expect.poll(() => clock.advance(200).then(look), { interval: 5, timeout: 10_000 })
+  const soon = <T>(look: () => T) => expect.poll(() => clock.advance(200).then(look))
   const names = () => {
     const { rows, isComplete } = node.tasks.snapshot
     return isComplete ? [...rows.values()].map(({ name }) => name).sort() : 'incomplete'

@@ -16,9 +16,10 @@ import {
   redeemJoinToken,
 } from '../../src/gossip/gossip.ts'
 import { port } from '../l4lb/records.ts'
-import { LOOPBACK, type RunningNode, RunningNodes, seedOf, statesSeenBy } from './running-nodes.ts'
+import { LOOPBACK } from '../loopback.ts'
+import { waitFor } from '../wait.ts'
+import { type RunningNode, RunningNodes, seedOf, statesSeenBy } from './running-nodes.ts'
 
-const SOON = { timeout: 50_000, interval: 10 }
 const HOUR_MS = 3_600_000
 
 let nodes: RunningNodes
@@ -119,7 +120,10 @@ describe('a join token', () => {
     }
     const token = await issue()
     const seeds = [{ host: LOOPBACK, port: port(9) }, ...token.seeds]
-    expect(await redeemJoinToken({ ...token, seeds })).toMatchObject({ localAddress: LOOPBACK })
+    expect(await redeemJoinToken({ ...token, seeds })).toMatchObject({
+      localAddress: '127.0.0.1',
+      issuerAddress: LOOPBACK,
+    })
   })
 
   test('survives formatting, and is invalid if it is cut anywhere', async () => {
@@ -148,7 +152,7 @@ describe('a node that no seed answers', () => {
       { ...change, keyFile, seeds: [seedOf(issuer)] },
       () => LOOPBACK,
     )
-    await vi.waitFor(() => expect(gossip.note).toContain(reason), SOON)
+    await waitFor(() => expect(gossip.note).toContain(reason))
   })
 
   test('joins once the name of its seed resolves', async () => {
@@ -159,11 +163,11 @@ describe('a node that no seed answers', () => {
     }
     syncBuiltinESMExports()
     onTestFinished(restore)
-    const seedNames = [{ host: 'localhost', port: port(seedOf(issuer).port) }]
+    const seedNames = [{ host: 'seed.example', port: port(seedOf(issuer).port) }]
     const node = await nodes.start('c', { seedNames }, () => LOOPBACK)
-    await vi.waitFor(() => expect(node.gossip.note).toContain('the name does not resolve'), SOON)
-    restore()
-    await vi.waitFor(() => expect(statesSeenBy(node)).toEqual(['alive', 'alive']), SOON)
-    await vi.waitFor(() => expect(node.gossip.note).toBeUndefined(), SOON)
+    await waitFor(() => expect(node.gossip.note).toContain('the name does not resolve'))
+    lookup.mockResolvedValue([{ address: LOOPBACK, family: 4 }] as never)
+    await waitFor(() => expect(statesSeenBy(node)).toEqual(['alive', 'alive']))
+    await waitFor(() => expect(node.gossip.note).toBeUndefined())
   })
 })

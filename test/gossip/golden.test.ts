@@ -3,7 +3,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { inflateRawSync } from 'node:zlib'
 import * as v from 'valibot'
-import { expect, test, vi } from 'vitest'
+import { expect, test } from 'vitest'
 import { NavstarError } from '../../src/base/errors.ts'
 import { Table } from '../../src/base/table.ts'
 import { parseKeyFile } from '../../src/gossip/identity/keyring.ts'
@@ -15,6 +15,7 @@ import type { Message } from '../../src/gossip/wire/messages.ts'
 import type { Member, NodeId } from '../../src/model/node.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext } from '../context.ts'
+import { waitFor } from '../wait.ts'
 import {
   aliveMessage,
   CLUSTER_ID,
@@ -120,10 +121,10 @@ test('exchanges RPC requests, results and errors as deflated JSON', async () => 
   const request = { kind: 'request', sequence: 1, body: fromHex(golden.rpc.request) } as const
   rpc.define('echo', v.unknown(), (body) => body)
   rpc.receive(PEER, [request])
-  await vi.waitFor(() => expect(lastSent()).toBe(inflate(golden.rpc.value)))
+  await waitFor(() => expect(lastSent()).toBe(inflate(golden.rpc.value)))
   rpc.define('echo', v.unknown(), () => {
     throw new NavstarError('UNEXPECTED', { attempt: 'echo', message: 'failed' })
   })
   rpc.receive(PEER, [request])
-  await vi.waitFor(() => expect(lastSent()).toBe(inflate(golden.rpc.error)))
+  await waitFor(() => expect(lastSent()).toBe(inflate(golden.rpc.error)))
 })

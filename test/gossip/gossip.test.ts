@@ -1,9 +1,10 @@
-import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
+import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { issueNodeCertificate, loadNodeId } from '../../src/gossip/gossip.ts'
 import { type Ip, parseIp } from '../../src/model/ip.ts'
+import { LOOPBACK, SECOND_LOOPBACK, THIRD_LOOPBACK } from '../loopback.ts'
+import { waitFor } from '../wait.ts'
 import {
   fact,
-  LOOPBACK,
   metricOf,
   type RunningNode,
   RunningNodes,
@@ -19,8 +20,6 @@ beforeEach(async () => {
 })
 afterEach(() => nodes.close())
 
-const SOON = { timeout: 50_000, interval: 10 }
-
 describe('nodes on one network', () => {
   test('store the same records soon after a change', async () => {
     const all = await startThree(nodes)
@@ -31,54 +30,51 @@ describe('nodes on one network', () => {
       expected.push(`${gossip.self} name ${value}`)
     }
     for (const node of all) {
-      await vi.waitFor(() => expect(recordsStoredBy(node)).toEqual(expected.sort()), SOON)
+      await waitFor(() => expect(recordsStoredBy(node)).toEqual(expected.sort()))
     }
     const [first, second] = all
     first.own.update([fact('name', 'new'), fact('more', 'x')], true)
-    await vi.waitFor(
-      () => expect(recordsStoredBy(second)).toContain(`${first.gossip.self} name new`),
-      SOON,
-    )
+    await waitFor(() => expect(recordsStoredBy(second)).toContain(`${first.gossip.self} name new`))
     first.own.update([[fact('more', 'x')[0], undefined]], true)
-    await vi.waitFor(() => expect(recordsStoredBy(second).join()).not.toContain('more'), SOON)
+    await waitFor(() => expect(recordsStoredBy(second).join()).not.toContain('more'))
   })
 
   test('apply thousands of records in few table revisions', async () => {
     const [first, second] = await startThree(nodes)
-    await vi.waitFor(() => expect(second.gossip.members.snapshot.rows.size).toBe(3), SOON)
+    await waitFor(() => expect(second.gossip.members.snapshot.rows.size).toBe(3))
     const before = second.gossip.records.snapshot.revision
     first.own.update(
       Array.from({ length: 5000 }, (_, index) => fact(`key ${index}`, 'x'.repeat(100))),
       true,
     )
-    await vi.waitFor(() => expect(recordsStoredBy(second)).toHaveLength(5000), SOON)
+    await waitFor(() => expect(recordsStoredBy(second)).toHaveLength(5000))
     expect(second.gossip.records.snapshot.revision - before).toBeLessThan(500)
   })
 
   test('deliver hints to each other', async () => {
     const [first, second] = await startThree(nodes)
-    await vi.waitFor(() => expect(first.gossip.members.snapshot.rows.size).toBe(3), SOON)
+    await waitFor(() => expect(first.gossip.members.snapshot.rows.size).toBe(3))
     let hints = 0
     const unlisten = second.gossip.onHint(() => hints++)
     first.gossip.hint(second.gossip.self)
-    await vi.waitFor(() => expect(hints).toBe(1), SOON)
+    await waitFor(() => expect(hints).toBe(1))
     unlisten()
     first.gossip.hint(second.gossip.self)
     const hinted = ['navstar_gossip_messages_total', 'hint', 'received'] as const
-    await vi.waitFor(async () => {
+    await waitFor(async () => {
       const metric = await second.registry.getSingleMetric(hinted[0])?.get()
       const found = metric?.values.find(
         ({ labels }) => labels['kind'] === hinted[1] && labels['direction'] === hinted[2],
       )
       expect(found?.value).toBe(2)
-    }, SOON)
+    })
     expect(hints).toBe(1)
   })
 
   test('update their metrics', async () => {
     const [first, second] = await startThree(nodes)
     first.own.update([fact('name', 'x')], true)
-    await vi.waitFor(() => expect(recordsStoredBy(second)).toHaveLength(1), SOON)
+    await waitFor(() => expect(recordsStoredBy(second)).toHaveLength(1))
     for (const name of [
       'navstar_gossip_members',
       'navstar_gossip_records',
@@ -89,10 +85,7 @@ describe('nodes on one network', () => {
       'navstar_gossip_message_bytes_total',
       'navstar_gossip_convergence_lag_seconds',
     ]) {
-      await vi.waitFor(
-        async () => expect(await metricOf(second, name), name).toBeGreaterThan(0),
-        SOON,
-      )
+      await waitFor(async () => expect(await metricOf(second, name), name).toBeGreaterThan(0))
     }
     expect(await metricOf(second, 'navstar_gossip_partitioned')).toBe(0)
   })
@@ -107,7 +100,7 @@ describe('nodes on one network', () => {
       await nodes.start('c', { seeds, clusterId: 'red' }),
     ]
     for (const { gossip } of outsiders) {
-      await vi.waitFor(() => expect(gossip.records.snapshot.isComplete).toBe(true), SOON)
+      await waitFor(() => expect(gossip.records.snapshot.isComplete).toBe(true))
       expect(gossip.members.snapshot.rows.size).toBe(1)
     }
     expect(first.gossip.members.snapshot.rows.size).toBe(1)
@@ -131,11 +124,11 @@ describe('nodes with a CA', () => {
     const seenBy = ({ gossip }: RunningNode) => [...gossip.members.snapshot.rows.keys()].sort()
     // The seed lists a joining node before that node receives the seed's response.
     for (const node of [first, second]) {
-      await vi.waitFor(() => expect(seenBy(node)).toEqual(known), SOON)
+      await waitFor(() => expect(seenBy(node)).toEqual(known))
     }
-    await vi.waitFor(async () => {
+    await waitFor(async () => {
       expect(await metricOf(first, 'navstar_gossip_messages_rejected_total')).toBeGreaterThan(0)
-    }, SOON)
+    })
     for (const node of [first, second]) expect(seenBy(node)).toEqual(known)
     expect(seenBy(outsider)).not.toContain(second.gossip.self)
   })
@@ -145,17 +138,16 @@ describe('a restarted node', () => {
   test('keeps its id, rejoins without seeds and replaces its old records', async () => {
     const [first, second, third] = await startThree(nodes)
     third.own.update([fact('old', 'x'), fact('kept', 'x')], true)
-    await vi.waitFor(() => expect(recordsStoredBy(first)).toHaveLength(2), SOON)
+    await waitFor(() => expect(recordsStoredBy(first)).toHaveLength(2))
     await third.stop()
     const again = await nodes.start('c')
     expect(again.gossip.self).toBe(third.gossip.self)
-    await vi.waitFor(() => expect(again.gossip.members.snapshot.rows.size).toBe(3), SOON)
+    await waitFor(() => expect(again.gossip.members.snapshot.rows.size).toBe(3))
     again.own.update([fact('kept', 'x'), fact('new', 'x')], true)
     const { self } = again.gossip
     for (const node of [first, second]) {
-      await vi.waitFor(
-        () => expect(recordsStoredBy(node)).toEqual([`${self} kept x`, `${self} new x`]),
-        SOON,
+      await waitFor(() =>
+        expect(recordsStoredBy(node)).toEqual([`${self} kept x`, `${self} new x`]),
       )
     }
     const incarnationOf = ({ gossip }: RunningNode) =>
@@ -170,11 +162,11 @@ describe('a standalone node', () => {
   test('is complete immediately, stores its own records and opens no port', async () => {
     const { gossip, own } = await nodes.start('a', ALONE, () => undefined)
     own.update([fact('name', 'x')], true)
-    await vi.waitFor(() => {
+    await waitFor(() => {
       const { isComplete, rows } = gossip.records.snapshot
       expect(isComplete).toBe(true)
       expect([...rows.values()].map(({ key }) => key)).toEqual(['name'])
-    }, SOON)
+    })
     expect([...gossip.members.snapshot.rows.values()]).toMatchObject([{ isSelf: true }])
     expect(gossip.endpoint()).toBeUndefined()
     expect(gossip.isIsolated()).toBe(false)
@@ -191,44 +183,40 @@ describe('a node that does not know its address yet', () => {
     expect(late.gossip.records.snapshot.isComplete).toBe(false)
     address = LOOPBACK
     const { self } = late.gossip
-    await vi.waitFor(() => expect(recordsStoredBy(first)).toEqual([`${self} name late`]), SOON)
+    await waitFor(() => expect(recordsStoredBy(first)).toEqual([`${self} name late`]))
   })
 
   test('reports that, and rebinds when the address changes', async () => {
     const first = await nodes.start('a')
     let address: Ip | undefined
     const node = await nodes.start('b', { seeds: [seedOf(first)] }, () => address)
-    await vi.waitFor(
-      () => expect(node.gossip.note).toContain('waiting for this node’s address'),
-      SOON,
-    )
+    await waitFor(() => expect(node.gossip.note).toContain('waiting for this node’s address'))
     const seen = () => first.gossip.members.snapshot.rows.get(node.gossip.self)
-    for (const next of ['127.0.0.2', '127.0.0.3']) {
+    for (const next of [SECOND_LOOPBACK, THIRD_LOOPBACK]) {
       address = parseIp(next)
-      await vi.waitFor(() => expect(seen()?.endpoint.address).toBe(next), SOON)
+      await waitFor(() => expect(seen()?.endpoint.address).toBe(next))
       expect(node.gossip.note).toBeUndefined()
     }
     first.own.update([fact('name', 'first')], true)
-    await vi.waitFor(() => expect(recordsStoredBy(node)).toEqual(recordsStoredBy(first)), SOON)
+    await waitFor(() => expect(recordsStoredBy(node)).toEqual(recordsStoredBy(first)))
     expect(seen()?.state).toBe('alive')
   })
 
   test('reports that no seed responds', async () => {
     const seeds = [{ address: LOOPBACK, port: 9 }]
     const { gossip } = await nodes.start('a', { seeds }, () => LOOPBACK)
-    await vi.waitFor(
-      () => expect(gossip.note).toMatch(/^no seed answers: 127.0.0.1:9 \(the TCP port is closed/),
-      SOON,
+    await waitFor(() =>
+      expect(gossip.note).toMatch(/^no seed answers: 127[\d.]+:9 \(the TCP port is closed/),
     )
   })
 
   test('waits for its port to be free', async () => {
     const first = await nodes.start('a')
     const late = await nodes.start('b', { listen: seedOf(first) }, () => LOOPBACK)
-    await vi.waitFor(() => expect(late.lines.join('')).toContain('EADDRINUSE'), SOON)
+    await waitFor(() => expect(late.lines.join('')).toContain('EADDRINUSE'))
     expect(late.gossip.endpoint()).toBeUndefined()
     await first.stop()
-    await vi.waitFor(() => expect(late.gossip.endpoint()).toBeDefined(), SOON)
+    await waitFor(() => expect(late.gossip.endpoint()).toBeDefined())
   })
 })
 
@@ -244,5 +232,5 @@ test('the listen address overrides the node IP as the advertised address', async
   const { gossip } = await nodes.start('a', { listen: { address: LOOPBACK, port: 0 } }, () => {
     throw new Error('asked')
   })
-  await vi.waitFor(() => expect(gossip.endpoint()?.address).toBe(LOOPBACK), SOON)
+  await waitFor(() => expect(gossip.endpoint()?.address).toBe(LOOPBACK))
 })

@@ -1,13 +1,14 @@
 /** Removes a node from a cluster of real gossip nodes, and lets it use everything that it still has. */
 import { copyFile, mkdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
+import { afterEach, beforeEach, describe, expect, onTestFinished, test } from 'vitest'
 import { JoinTokenStore, readCurrentKeys, redeemJoinToken } from '../../src/gossip/gossip.ts'
 import { rotatedKeysPathOf } from '../../src/gossip/identity/keyring.ts'
 import { port } from '../l4lb/records.ts'
+import { LOOPBACK } from '../loopback.ts'
+import { waitFor } from '../wait.ts'
 import {
   fact,
-  LOOPBACK,
   type RunningNode,
   RunningNodes,
   recordsStoredBy,
@@ -15,7 +16,6 @@ import {
   startThree,
 } from './running-nodes.ts'
 
-const SOON = { timeout: 50_000, interval: 10 }
 const CONFIRMED = { offline: [], failed: [] }
 
 let nodes: RunningNodes
@@ -30,7 +30,7 @@ const remove = (on: RunningNode, kept: RunningNode[], removed: RunningNode[]) =>
 
 /** Waits until each of the nodes lists exactly these, all alive, and has all their records. */
 function expectCluster(...all: RunningNode[]): Promise<void> {
-  return vi.waitFor(() => {
+  return waitFor(() => {
     for (const { gossip } of all) {
       const members = [...gossip.members.snapshot.rows.values()]
       expect(members.map(({ id, state }) => `${id} ${state}`).sort()).toEqual(
@@ -38,14 +38,13 @@ function expectCluster(...all: RunningNode[]): Promise<void> {
       )
       expect(gossip.records.snapshot.isComplete).toBe(true)
     }
-  }, SOON)
+  })
 }
 
 function expectOutdated({ health }: RunningNode, text: string): Promise<void> {
   const problem = { code: 'KEY_OUTDATED', message: expect.stringContaining(text) }
-  return vi.waitFor(
-    async () => expect(await health.list()).toContainEqual(expect.objectContaining(problem)),
-    SOON,
+  return waitFor(async () =>
+    expect(await health.list()).toContainEqual(expect.objectContaining(problem)),
   )
 }
 
@@ -61,7 +60,7 @@ beforeEach(async () => {
   ;[a, b, thief] = await startThree(nodes)
   thief.own.update([fact('name', 'x')], true)
   await expectCluster(a, b, thief)
-  await vi.waitFor(() => expect([a, b].flatMap(recordsStoredBy)).toHaveLength(2), SOON)
+  await waitFor(() => expect([a, b].flatMap(recordsStoredBy)).toHaveLength(2))
 })
 afterEach(() => nodes.close())
 
@@ -157,14 +156,10 @@ describe('a removed node', () => {
   test('returns under a new identity if an operator gives it the key', async () => {
     await remove(a, [a, b], [thief])
     // It saves its suspicions of the others, which they must refute although they no longer know its key.
-    await vi.waitFor(
-      () => expect(thief.gossip.members.snapshot.rows.get(a.gossip.self)?.state).not.toBe('alive'),
-      SOON,
+    await waitFor(() =>
+      expect(thief.gossip.members.snapshot.rows.get(a.gossip.self)?.state).not.toBe('alive'),
     )
-    await vi.waitFor(
-      () => expect(thief.lines.join().match(/member is suspect/g)).toHaveLength(2),
-      SOON,
-    )
+    await waitFor(() => expect(thief.lines.join().match(/member is suspect/g)).toHaveLength(2))
     await thief.stop()
     const keyFile = join(nodes.directory, 'new.json')
     await copyFile(rotatedKeysPathOf(nodes.options('a').stateDirectory), keyFile)
@@ -177,9 +172,8 @@ describe('a removed node', () => {
 describe('a member that was offline', () => {
   test('is named, and catches up over two rotations', async () => {
     const start = await stop(b, 'b')
-    await vi.waitFor(
-      () => expect(a.gossip.members.snapshot.rows.get(b.gossip.self)?.state).not.toBe('alive'),
-      SOON,
+    await waitFor(() =>
+      expect(a.gossip.members.snapshot.rows.get(b.gossip.self)?.state).not.toBe('alive'),
     )
     expect(await remove(a, [a, b], [thief])).toEqual({ offline: [], failed: [b.gossip.self] })
     await remove(a, [a, b], [])
@@ -188,16 +182,15 @@ describe('a member that was offline', () => {
 
   test('does not introduce a node that it met under the old key', async () => {
     const startB = await stop(b, 'b')
-    await vi.waitFor(
-      () => expect(a.gossip.members.snapshot.rows.get(b.gossip.self)?.state).not.toBe('alive'),
-      SOON,
+    await waitFor(() =>
+      expect(a.gossip.members.snapshot.rows.get(b.gossip.self)?.state).not.toBe('alive'),
     )
     await remove(a, [a, b], [thief])
     const startA = await stop(a, 'a')
     const stale = await startB()
     const disguised = await nodes.start('d', { seeds: [seedOf(stale)] })
     disguised.own.update([fact('name', 'y')], true)
-    await vi.waitFor(() => expect(recordsStoredBy(stale)).toHaveLength(2), SOON)
+    await waitFor(() => expect(recordsStoredBy(stale)).toHaveLength(2))
     a = await startA()
     await expectCluster(a, stale)
     expect([a, stale].flatMap(recordsStoredBy)).toEqual([])
@@ -207,9 +200,8 @@ describe('a member that was offline', () => {
     const before = keyOf(b)
     const start = await stop(b, 'b')
     for (const { gossip } of [a, thief])
-      await vi.waitFor(
-        () => expect(gossip.members.snapshot.rows.get(b.gossip.self)?.state).not.toBe('alive'),
-        SOON,
+      await waitFor(() =>
+        expect(gossip.members.snapshot.rows.get(b.gossip.self)?.state).not.toBe('alive'),
       )
     await Promise.all([remove(a, [a, b], [thief]), remove(thief, [thief, b], [a])])
     const stale = await start()

@@ -1,11 +1,12 @@
 import { deflateRawSync } from 'node:zlib'
 import * as v from 'valibot'
-import { afterEach, beforeEach, expect, test, vi } from 'vitest'
+import { afterEach, beforeEach, expect, test } from 'vitest'
 import type { RpcSender } from '../../src/model/node.ts'
-import { LOOPBACK, type RunningNode, RunningNodes, seedOf, statesSeenBy } from './running-nodes.ts'
+import { LOOPBACK } from '../loopback.ts'
+import { waitFor } from '../wait.ts'
+import { type RunningNode, RunningNodes, seedOf, statesSeenBy } from './running-nodes.ts'
 import { closeAll, identityOf, startTransport } from './transport/running-transport.ts'
 
-const SOON = { timeout: 50_000, interval: 10 }
 const DRAIN = { kind: 'drain', target: 'host' }
 
 let nodes: RunningNodes
@@ -21,7 +22,7 @@ beforeEach(async () => {
   const schema = v.object({ target: v.string() })
   receiver.gossip.rpc.define('drain', schema, (_, from) => senders.push(from), 'logged')
   for (const node of [sender, receiver])
-    await vi.waitFor(() => expect(statesSeenBy(node)).toEqual(['alive', 'alive']), SOON)
+    await waitFor(() => expect(statesSeenBy(node)).toEqual(['alive', 'alive']))
 })
 afterEach(async () => {
   await closeAll()
@@ -60,7 +61,7 @@ test.each(['datagram', 'stream'] as const)(
       const metric = await receiver.registry.getSingleMetric('navstar_gossip_messages_total')?.get()
       return metric?.values.filter(({ labels }) => labels['kind'] === 'request').length
     }
-    await vi.waitFor(async () => expect(await countRequests()).toBe(1), SOON)
+    await waitFor(async () => expect(await countRequests()).toBe(1))
     expect(senders).toEqual([])
   },
 )

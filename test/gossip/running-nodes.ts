@@ -1,10 +1,9 @@
-/** Runs gossip nodes in this process over real sockets on 127.0.0.1, each with its own port. */
+/** Runs gossip nodes in this process over real loopback sockets, each with its own port. */
 
 import { mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Registry } from 'prom-client'
-import { systemClock } from '../../src/base/clock.ts'
 import { type HealthRegistry, withHealth } from '../../src/base/health.ts'
 import { createLog } from '../../src/base/log.ts'
 import { systemRandom } from '../../src/base/random.ts'
@@ -14,10 +13,10 @@ import { Table } from '../../src/base/table.ts'
 import { GOSSIP_DEFAULTS, type GossipOptions } from '../../src/gossip/config.ts'
 import { type Gossip, startGossip } from '../../src/gossip/gossip.ts'
 import { createClusterKey, formatKeyFile } from '../../src/gossip/identity/keyring.ts'
-import { type Ip, parseIp } from '../../src/model/ip.ts'
+import { type Ip } from '../../src/model/ip.ts'
 import { type LocalRecord, type LocalRecordId, localIdOf } from '../../src/model/record.ts'
-
-export const LOOPBACK: Ip = parseIp('127.0.0.1') as Ip
+import { LOOPBACK } from '../loopback.ts'
+import { tickClock } from '../tick-clock.ts'
 
 export interface RunningNode {
   readonly gossip: Gossip
@@ -73,9 +72,9 @@ export class RunningNodes {
     const log = createLog('debug', { write: (line) => void lines.push(line) })
     const scope = new Scope((error) => log.error('failed', { error }))
     const registry = new Registry()
-    const state = new StateWriter({ clock: systemClock, log, scope })
+    const state = new StateWriter({ clock: tickClock, log, scope })
     const ctx = withHealth({
-      clock: systemClock,
+      clock: tickClock,
       random: systemRandom,
       log,
       scope,

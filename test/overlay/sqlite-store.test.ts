@@ -4,12 +4,12 @@ import { rename, rm, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { expect, onTestFinished, test } from 'vitest'
-import { systemClock } from '../../src/base/clock.ts'
 import { SqliteStore } from '../../src/overlay/store/sqlite.ts'
 import { testDirectory } from '../context.ts'
+import { tickClock } from '../tick-clock.ts'
 
 function open(path: string): SqliteStore {
-  const store = new SqliteStore({ path, clock: systemClock })
+  const store = new SqliteStore({ path, clock: tickClock })
   onTestFinished(() => store.close())
   return store
 }
@@ -59,7 +59,7 @@ test('reopens the database after its file is replaced', async () => {
   store.watch('', () => calls++)
   await expect.poll(() => calls).toBeGreaterThan(0)
   const before = calls
-  const next = new SqliteStore({ path: `${path}.next`, clock: systemClock })
+  const next = new SqliteStore({ path: `${path}.next`, clock: tickClock })
   await next.create('a', 'new')
   next.close()
   for (const suffix of ['-wal', '-shm']) await rm(path + suffix)

@@ -52,8 +52,8 @@ export class VirtualClock implements Clock {
     this.#nowMs += durationMs
     const due = [...this.#sleepers].filter((sleeper) => sleeper.dueMs <= this.#nowMs)
     for (const sleeper of due.sort((left, right) => left.dueMs - right.dueMs)) {
-      this.#sleepers.delete(sleeper)
-      sleeper.wake()
+      // An earlier timer may have cancelled this one.
+      if (this.#sleepers.delete(sleeper)) sleeper.wake()
     }
   }
 

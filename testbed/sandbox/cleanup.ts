@@ -8,7 +8,7 @@ import { mkdir, readdir, readFile, rename, rm, writeFile } from 'node:fs/promise
 import { dirname, join } from 'node:path'
 import { execCommand } from '../../src/base/exec.ts'
 import { removeNamespaces } from '../network/ip-command.ts'
-import { type Sandbox, STATE_ROOT, sandboxLayout } from './layout.ts'
+import type { Sandbox } from './layout.ts'
 import { killProcesses, removeCgroups } from './processes.ts'
 
 const OWNER = 'owner'
@@ -33,13 +33,16 @@ async function unmountBelow(directory: string): Promise<void> {
   if (own.length > 0) await execCommand('umount', ['--lazy', ...own])
 }
 
-/** Removes the sandboxes whose owner has died, and returns their ids. */
-export async function sweep(cgroupRoot: string): Promise<string[]> {
+/** Removes the sandboxes below `stateRoot` whose owner has died, and returns their ids. */
+export async function sweep(
+  stateRoot: string,
+  layoutOf: (id: string) => Sandbox,
+): Promise<string[]> {
   const swept: string[] = []
-  for (const id of await list(STATE_ROOT)) {
+  for (const id of await list(stateRoot)) {
     const isHidden = id.startsWith('.')
-    if (isHidden || (await hasOwner(join(STATE_ROOT, id)))) continue
-    await cleanUp(sandboxLayout(id, cgroupRoot))
+    if (isHidden || (await hasOwner(join(stateRoot, id)))) continue
+    await cleanUp(layoutOf(id))
     swept.push(id)
   }
   return swept
@@ -69,11 +72,13 @@ async function hasOwner(stateDirectory: string): Promise<boolean> {
 }
 
 /**
- * Returns a process's start time in clock ticks since boot, or undefined if it does not exist.
+ * Returns a process's start time in clock ticks since boot, or undefined if it has exited.
  *
  * **Source:** proc_pid_stat(5), field 22; the name in field 2 may contain spaces and parentheses
  */
 async function readStartTime(pid: string): Promise<string | undefined> {
   const stat = await readFile(`/proc/${pid}/stat`, 'utf8').catch(() => '')
-  return stat.slice(stat.lastIndexOf(')') + 2).split(' ')[19]
+  const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ')
+  const isZombie = fields[0] === 'Z'
+  return isZombie ? undefined : fields[19]
 }

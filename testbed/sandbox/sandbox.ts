@@ -3,7 +3,7 @@ import { spawn } from 'node:child_process'
 import { ensureBpfMount, findCgroupRoot } from '../../src/kernel/procfs.ts'
 import { testbedCommand } from '../host/host-process.ts'
 import { cleanUp, createOwnedDirectory, sweep } from './cleanup.ts'
-import { type Sandbox, sandboxLayout } from './layout.ts'
+import { type Sandbox, STATE_ROOT, sandboxLayout } from './layout.ts'
 
 export interface OwnedSandbox {
   readonly sandbox: Sandbox
@@ -18,7 +18,7 @@ export async function createSandbox(id: string): Promise<OwnedSandbox> {
   const cgroupRoot = await findCgroupRoot()
   if (cgroupRoot === undefined) throw new Error('the demo needs cgroup2 mounted')
   await ensureBpfMount()
-  const swept = await sweep(cgroupRoot)
+  const swept = await sweep(STATE_ROOT, (other) => sandboxLayout(other, cgroupRoot))
   const sandbox = sandboxLayout(id, cgroupRoot)
   await createOwnedDirectory(sandbox.stateDirectory)
   const [command = '', ...args] = testbedCommand('sandbox/reaper-main.ts', id, cgroupRoot)

@@ -4,7 +4,6 @@ import {
   explainRoutes,
   explainTask,
 } from '../../../src/api/routes/explain-task.ts'
-import { systemClock } from '../../../src/base/clock.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
@@ -14,6 +13,7 @@ import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import type { Member, NodeId } from '../../../src/model/node.ts'
 import { type Task, taskKeyOf } from '../../../src/model/task.ts'
 import { ip, port, RULES, task } from '../../l4lb/records.ts'
+import { tickClock } from '../../tick-clock.ts'
 
 const KEY = taskKeyOf('f1', 'web.1')
 const WEB: Task = task({
@@ -32,7 +32,7 @@ function buildInputs(given: Partial<ExplainInputs> = {}): ExplainInputs {
   backends.replace(
     new Map(buildTaskBackends(WEB, { rules: RULES }).records.map((record) => [record.key, record])),
   )
-  const source = new TaskSource({ clock: systemClock, log: silentLog }, 'mesos', '10.0.0.1:5051')
+  const source = new TaskSource({ clock: tickClock, log: silentLog }, 'mesos', '10.0.0.1:5051')
   source.succeed('current')
   const mesos = {
     skipped: [{ reason: 'protocol', owner: KEY, detail: 'discovery port 53: protocol "sctp"' }],
@@ -121,7 +121,7 @@ test('explains both tasks if two frameworks share an id; a full key selects one'
 })
 
 test('warns that an unreadable source may be running the task', () => {
-  const source = new TaskSource({ clock: systemClock, log: silentLog }, 'mesos', '10.0.0.1:5051')
+  const source = new TaskSource({ clock: tickClock, log: silentLog }, 'mesos', '10.0.0.1:5051')
   const text = (name: string, given: Partial<ExplainInputs> = {}) =>
     formatTasks(name, explainTask(name, buildInputs({ sources: [source], ...given })))
   expect(text('x')).toContain(

@@ -2,7 +2,6 @@
 
 import { beforeEach, describe, expect, test } from 'vitest'
 import { networkRoutes, type OverlayReader } from '../../../src/api/routes/networks.ts'
-import { systemClock } from '../../../src/base/clock.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { HealthRegistry } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
@@ -18,6 +17,7 @@ import {
   tableOfBlocks,
   tableOfNetworks,
 } from '../../overlay/cluster.ts'
+import { tickClock } from '../../tick-clock.ts'
 import { navstar, serveRoutes } from '../run-navstar.ts'
 
 const DCOS = networkOf('dcos', ['9.0.0.0/8 24'])
@@ -74,7 +74,7 @@ function overlay(): OverlayReader {
   }
 }
 
-const health = new HealthRegistry({ clock: systemClock, log: silentLog })
+const health = new HealthRegistry({ clock: tickClock, log: silentLog })
 health.watch('STORE_FAILED', () => problems)
 
 const resourcesOf = (shown: OverlayReader | undefined) =>

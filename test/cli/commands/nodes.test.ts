@@ -3,7 +3,6 @@
 import { describe, expect, test } from 'vitest'
 import type { ApiRoutes } from '../../../src/api/route.ts'
 import { describeGossip, nodeRoutes } from '../../../src/api/routes/nodes.ts'
-import { systemClock } from '../../../src/base/clock.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
@@ -13,6 +12,7 @@ import { RpcEndpoint } from '../../../src/gossip/rpc.ts'
 import { QuotaProblems, RecentEvictions } from '../../../src/gossip/runner.ts'
 import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
 import { ip } from '../../l4lb/records.ts'
+import { tickClock } from '../../tick-clock.ts'
 import { navstar, serveRoutes } from '../run-navstar.ts'
 
 const SELF = 'a'.repeat(32) as NodeId
@@ -36,14 +36,14 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
   records.replace(new Map())
   return {
     rpc: new RpcEndpoint(
-      { clock: systemClock, log: silentLog },
+      { clock: tickClock, log: silentLog },
       { self: SELF, members: new Table(), send: () => undefined },
     ),
     lastRotation: { members: [], removed: [] },
     rotateKey: async () => ({ offline: [], failed: [] }),
-    evictions: new RecentEvictions(systemClock, new Table()),
+    evictions: new RecentEvictions(tickClock, new Table()),
     certificates: new CertificateProblems(
-      { clock: systemClock, log: silentLog },
+      { clock: tickClock, log: silentLog },
       new Table(),
       undefined,
     ),

@@ -10,8 +10,6 @@ import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext } from '../../context.ts'
 import { FakeEngine, runningContainer } from './fake-engine.ts'
 
-const SOON = { timeout: 10_000, interval: 10 }
-
 function open(savedTasks: readonly ContainerTask[] = []) {
   const clock = new VirtualClock()
   const ctx = testContext(clock)
@@ -24,7 +22,7 @@ function open(savedTasks: readonly ContainerTask[] = []) {
     expect.poll(async () => {
       await clock.advance(2000)
       return read()
-    }, SOON)
+    })
   return { source, socketPath, tasks, phases, eventually }
 }
 
@@ -43,10 +41,10 @@ test.for(['die', 'died'])('drains a container from its stop signal until %s', as
   engine.containers = [web]
   await eventually(phases).toEqual(['web running'])
   engine.emit('kill', web, { signal: '15' })
-  await expect.poll(phases, SOON).toEqual(['web killing'])
+  await expect.poll(phases).toEqual(['web killing'])
   engine.containers = []
   engine.emit(action, web)
-  await expect.poll(phases, SOON).toEqual([])
+  await expect.poll(phases).toEqual([])
 })
 
 test('reports a labelled container that exits before it can be inspected', async () => {
@@ -56,7 +54,7 @@ test('reports a labelled container that exits before it can be inspected', async
   engine.emit('die', runningContainer('a', { Config: {} }), { name: 'plain', exitCode: '1' })
   engine.emit('die', runningContainer('b'), { name: 'traefik', exitCode: '2' })
   await expect
-    .poll(() => source.exits, SOON)
+    .poll(() => source.exits)
     .toMatchObject([{ key: 'docker/traefik.b00000000000', code: 2 }])
 })
 
@@ -70,10 +68,10 @@ test('reports the exit of a task although an inspection has overtaken the event'
   await eventually(phases).toEqual(['db running'])
   engine.containers = []
   engine.emit('kill', db, { signal: '9' })
-  await expect.poll(phases, SOON).toEqual([])
+  await expect.poll(phases).toEqual([])
   engine.emit('die', db, { name: 'db', exitCode: '137' })
   await expect
-    .poll(() => source.exits, SOON)
+    .poll(() => source.exits)
     .toMatchObject([{ key: 'docker/db.db0000000000', code: 137 }])
 })
 
@@ -125,7 +123,7 @@ test('a container whose inspection hangs still drains, and delays no other conta
   engine.containers = [stuck, other]
   engine.emit('pause', stuck)
   engine.emit('start', other)
-  await expect.poll(health, { timeout: 8000 }).toEqual(['other healthy', 'stuck unhealthy'])
+  await expect.poll(health).toEqual(['other healthy', 'stuck unhealthy'])
 })
 
 test('keeps the saved task of a running container that cannot be inspected', async () => {

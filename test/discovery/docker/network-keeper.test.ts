@@ -28,5 +28,5 @@ test('a new node that finds a network of navstar restores the marker', async () 
     isNewNode: true,
   })
   const marker = dockerNetworksMarkerPath(ctx.stateDirectory)
-  await expect.poll(() => existsSync(marker), { timeout: 10_000 }).toBe(true)
+  await expect.poll(() => existsSync(marker)).toBe(true)
 })

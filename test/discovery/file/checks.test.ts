@@ -1,13 +1,14 @@
 import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
-import { systemClock } from '../../../src/base/clock.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { http } from '../../../src/base/net.ts'
 import { FileTasks, HealthChecker } from '../../../src/discovery/file/file.ts'
 import type { StaticBackend } from '../../../src/discovery/file/parser.ts'
 import { TaskSource } from '../../../src/discovery/source.ts'
-import { ip, port } from '../../l4lb/records.ts'
+import { port } from '../../l4lb/records.ts'
+import { LOOPBACK } from '../../loopback.ts'
+import { tickClock } from '../../tick-clock.ts'
 
 test('a backend is unhealthy after two failures, a new one after the first', async ({ signal }) => {
   let goodPath = '/a'
@@ -15,7 +16,7 @@ test('a backend is unhealthy after two failures, a new one after the first', asy
     answer.writeHead(url === goodPath ? 200 : 503).end(),
   )
   onTestFinished(() => void server.close())
-  await once(server.listen(0, '127.0.0.1'), 'listening')
+  await once(server.listen(0, LOOPBACK), 'listening')
   const kinds = [
     { kind: 'http', path: '/a' },
     { kind: 'http', path: '/b' },
@@ -28,12 +29,12 @@ test('a backend is unhealthy after two failures, a new one after the first', asy
       vipPort: port(80),
       protocol: 'tcp',
       check,
-      address: ip('127.0.0.1'),
+      address: LOOPBACK,
       port: port((server.address() as AddressInfo).port),
     }),
   )
   const checks = new HealthChecker(silentLog)
-  const source = new TaskSource({ clock: systemClock, log: silentLog }, 'services', 'services.yaml')
+  const source = new TaskSource({ clock: tickClock, log: silentLog }, 'services', 'services.yaml')
   const tasks = new FileTasks(source, checks)
   const entries = backends.map((each) => [each])
   const round = async () => {

@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest'
-import { systemClock } from '../../../src/base/clock.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { FileTasks, HealthChecker } from '../../../src/discovery/file/file.ts'
 import { parseServicesFile, ServicesParser } from '../../../src/discovery/file/parser.ts'
 import { TaskSource } from '../../../src/discovery/source.ts'
+import { tickClock } from '../../tick-clock.ts'
 
 const WEB = 'services:\n  - name: web\n    port: 80\n    backends: [10.0.0.5:8080]\n'
 
@@ -61,7 +61,7 @@ test('an entry may refer to an anchor in another entry', async () => {
 test('an edit changes only its own tasks, and a backend stays while any entry lists it', async ({
   signal,
 }) => {
-  const source = new TaskSource({ clock: systemClock, log: silentLog }, 'services', 'services.yaml')
+  const source = new TaskSource({ clock: tickClock, log: silentLog }, 'services', 'services.yaml')
   const tasks = new FileTasks(source, new HealthChecker(silentLog))
   const parser = new ServicesParser()
   const changed: string[] = []

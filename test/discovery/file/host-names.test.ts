@@ -41,8 +41,7 @@ async function start(backends: string, answers: Answers, stateDirectory = testDi
         .sort(),
     ]
   }
-  const soon = (stepMs = 1000) =>
-    expect.poll(() => clock.advance(stepMs).then(view), { interval: 5, timeout: 10_000 })
+  const soon = (stepMs = 1000) => expect.poll(() => clock.advance(stepMs).then(view))
   return { source, tasks, edit, asked, soon, stop: () => ctx.scope.close() }
 }
 
@@ -122,12 +121,10 @@ test('a service keeps its backends until the name that replaces them has resolve
   source.tasks.onChange(({ snapshot }) => sizes.push(snapshot.rows.size))
   await edit('[new:80]')
   await expect
-    .poll(
-      () =>
-        soon(200)
-          .toBeDefined()
-          .then(() => asked.has('new')),
-      { timeout: 10_000 },
+    .poll(() =>
+      soon(200)
+        .toBeDefined()
+        .then(() => asked.has('new')),
     )
     .toBe(true)
   answer.resolve(['10.0.0.6'])

@@ -1,5 +1,4 @@
 import { expect, test, vi } from 'vitest'
-import { systemClock } from '../../../src/base/clock.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
@@ -7,6 +6,7 @@ import { Scope } from '../../../src/base/scope.ts'
 import { MESOS_DEFAULTS } from '../../../src/discovery/config.ts'
 import type { AgentCaller } from '../../../src/discovery/mesos/client.ts'
 import { watchCniFlags } from '../../../src/discovery/mesos/mesos.ts'
+import { tickClock } from '../../tick-clock.ts'
 
 const NO_FLAGS = {
   contentType: 'application/json',
@@ -18,7 +18,7 @@ test.for([
   { code: 'MESOS_UNREACHABLE', later: [{ code: 'MESOS_RESTART_NEEDED' }] },
   { code: 'MESOS_FORBIDDEN', later: [] },
 ] as const)('asks for the flags again unless access is denied: $code', async ({ code, later }) => {
-  const ctx = withHealth({ clock: systemClock, log: silentLog, scope: new Scope(() => undefined) })
+  const ctx = withHealth({ clock: tickClock, log: silentLog, scope: new Scope(() => undefined) })
   const call = vi
     .fn<AgentCaller>()
     .mockRejectedValueOnce(new NavstarError(code, { attempt: 'GET_FLAGS' }))

@@ -1,6 +1,5 @@
 import { Registry } from 'prom-client'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { systemClock } from '../../../src/base/clock.ts'
 import { withHealth } from '../../../src/base/health.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { systemRandom } from '../../../src/base/random.ts'
@@ -9,10 +8,11 @@ import { MESOS_DEFAULTS, parseMasters } from '../../../src/discovery/config.ts'
 import { watchAgent, watchLeader } from '../../../src/discovery/mesos/mesos.ts'
 import { discoveryMetrics } from '../../../src/discovery/metrics.ts'
 import { sumMetric } from '../../metrics.ts'
+import { tickClock } from '../../tick-clock.ts'
 import { HOST, openMesos } from './simulated-mesos.ts'
 
 const createContext = (scope: Scope, registry = new Registry()) =>
-  withHealth({ clock: systemClock, random: systemRandom, log: silentLog, registry, scope })
+  withHealth({ clock: tickClock, random: systemRandom, log: silentLog, registry, scope })
 
 describe('startMesos', () => {
   test('tracks a task from launch to termination, and stops with its scope', async () => {
@@ -115,7 +115,7 @@ describe('watchLeader', () => {
     discoveryMetrics(registry, {
       masters,
       sources: [],
-      clock: systemClock,
+      clock: tickClock,
     })
     await expect
       .poll(() => masters.status())

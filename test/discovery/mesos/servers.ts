@@ -10,6 +10,7 @@ import {
   type Socket,
 } from 'node:net'
 import { onTestFinished } from 'vitest'
+import { LOOPBACK } from '../../loopback.ts'
 
 /** A running test server. */
 export interface TestServer {
@@ -22,7 +23,7 @@ export interface TestServer {
 /** Serves HTTP, or HTTPS with a `pem` from {@link selfSigned}. The handler runs once the body is read. */
 export async function serveHttp(
   handler: RequestListener,
-  { host = '127.0.0.1', pem }: { readonly host?: string; readonly pem?: string } = {},
+  { host = LOOPBACK, pem }: { readonly host?: string; readonly pem?: string } = {},
 ): Promise<TestServer> {
   const requests: { message: IncomingMessage; body: string }[] = []
   const server = pem === undefined ? createServer() : createHttpsServer({ key: pem, cert: pem })
@@ -46,7 +47,7 @@ export async function serveBytes(
     socket.on('error', () => undefined)
     socket.on('data', (bytes) => handler(socket, bytes.toString()))
   })
-  const at = await listen(server, '127.0.0.1', () => {
+  const at = await listen(server, LOOPBACK, () => {
     for (const socket of sockets) socket.destroy()
   })
   return { ...at, url: `http://${at.host}`, requests: [] }
@@ -64,10 +65,9 @@ async function listen(server: Server, address: string, disconnect: () => void) {
   return { host: `${address}:${(server.address() as AddressInfo).port}`, close }
 }
 
-/** Returns a key and certificate for 127.0.0.1 in one PEM, or undefined without openssl. */
+/** Returns a key and certificate for the loopback addresses in one PEM, or undefined without openssl. */
 export function selfSigned(): string | undefined {
-  const options =
-    'req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=localhost -addext subjectAltName=IP:127.0.0.1 -keyout - -out -'
+  const options = `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=localhost -addext subjectAltName=IP:127.0.0.1,IP:${LOOPBACK} -keyout - -out -`
   try {
     const stdio = ['ignore', 'pipe', 'ignore'] as const
     return execFileSync('openssl', options.split(' '), { encoding: 'utf8', stdio: [...stdio] })

@@ -6,6 +6,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { onTestFinished } from 'vitest'
 import { SimulatedMesos } from '../../../testbed/mesos/mesos.ts'
+import { LOOPBACK } from '../../loopback.ts'
 
 /** The address that the simulated agent reports. */
 export const HOST = '10.0.0.1'
@@ -17,7 +18,7 @@ export async function openMesos(): Promise<{
   readonly masterUrl: string
 }> {
   const mesos = new SimulatedMesos(async (_namespace, addresses) => {
-    const sockets = addresses.map(() => createServer().listen(0, '127.0.0.1'))
+    const sockets = addresses.map(() => createServer().listen(0, LOOPBACK))
     await Promise.all(sockets.map((socket) => once(socket, 'listening')))
     return sockets
   })

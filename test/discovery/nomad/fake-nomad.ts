@@ -4,6 +4,7 @@ import type { ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { onTestFinished } from 'vitest'
 import { http } from '../../../src/base/net.ts'
+import { LOOPBACK } from '../../loopback.ts'
 
 export const STARTED_SECONDS = 1_767_225_600
 export const RUNNING = { State: 'running', StartedAt: '2026-01-01T00:00:00.5Z', Events: [] }
@@ -103,11 +104,11 @@ export async function startFakeNomad(initial: Partial<FakeNomadState> = {}) {
     server.closeAllConnections()
   }
   onTestFinished(stop)
-  await once(server.listen(0, '127.0.0.1'), 'listening')
+  await once(server.listen(0, LOOPBACK), 'listening')
   const update = (changes: Partial<FakeNomadState>) => {
     Object.assign(state, changes)
     index++
     for (const send of blocked.splice(0)) send()
   }
-  return { url: `http://127.0.0.1:${(server.address() as AddressInfo).port}`, update, stop }
+  return { url: `http://${LOOPBACK}:${(server.address() as AddressInfo).port}`, update, stop }
 }

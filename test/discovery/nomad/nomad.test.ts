@@ -22,8 +22,7 @@ async function start(nomad: string, flags: object = {}, stateDirectory = testDir
   const all = { ...others, nomad, 'nomad-token': 'secret', ...flags }
   const config = composeConfig({ flags: all, environment: {} })
   const node = await startDiscovery(ctx, toDiscoveryOptions(config))
-  const soon = <T>(look: () => T) =>
-    expect.poll(() => clock.advance(500).then(look), { interval: 5, timeout: 10_000 })
+  const soon = <T>(look: () => T) => expect.poll(() => clock.advance(500).then(look))
   const built = () =>
     [...node.tasks.snapshot.rows.values()].map((each) => buildTaskBackends(each, { rules: RULES }))
   const backends = () =>

@@ -157,7 +157,7 @@ test('the zones become complete only after all downloaded records have been appl
   await download(cluster)
   expect(count()).toBeLessThan(30)
   cluster.complete()
-  await expect.poll(() => countsWhenComplete, { timeout: 30_000 }).toEqual([30])
+  await expect.poll(() => countsWhenComplete).toEqual([30])
   expect(contentOf(cluster.zones)).toEqual(contentOf(cluster.build()))
   await cluster.close()
 })

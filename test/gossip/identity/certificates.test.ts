@@ -1,13 +1,13 @@
 import { mkdir } from 'node:fs/promises'
-import { afterEach, beforeEach, expect, test, vi } from 'vitest'
+import { afterEach, beforeEach, expect, test } from 'vitest'
 import {
   checkConfiguredCertificate,
   issueNodeCertificate,
   loadNodeId,
 } from '../../../src/gossip/gossip.ts'
+import { waitFor } from '../../wait.ts'
 import { fact, type RunningNode, RunningNodes, recordsStoredBy, seedOf } from '../running-nodes.ts'
 
-const SOON = { timeout: 15_000, interval: 10 }
 const INVALID = { code: 'GOSSIP_CERTIFICATE_INVALID' }
 
 let nodes: RunningNodes
@@ -32,10 +32,10 @@ async function startPeerOfStoppedNode(): Promise<RunningNode> {
   const peer = await nodes.start('peer', await certified('peer', 'old'))
   const node = await nodes.start('a', { seeds: [seedOf(peer)], ...(await certified('a', 'old')) })
   peer.own.update([fact('name', 'x')], true)
-  await vi.waitFor(() => {
+  await waitFor(() => {
     expect(recordsStoredBy(node)).toHaveLength(1)
     expect(node.gossip.records.snapshot.isComplete).toBe(true)
-  }, SOON)
+  })
   await node.stop()
   return peer
 }
@@ -44,21 +44,21 @@ test('saved members stay while their CA is listed, and are removed with it', asy
   const peer = await startPeerOfStoppedNode()
   const [old, next] = [await certified('a', 'old'), await certified('a', 'new')]
   const during = await nodes.start('a', { ...old, caKey: `${next.caKey},${old.caKey}` })
-  await vi.waitFor(() => expect(recordsStoredBy(during)).toHaveLength(1), SOON)
+  await waitFor(() => expect(recordsStoredBy(during)).toHaveLength(1))
   expect(during.gossip.certificates.current).toBeUndefined()
   await during.stop()
 
   const after = await nodes.start('a', next)
-  await vi.waitFor(() => expect(lists(after, after)).toBe(true), SOON)
+  await waitFor(() => expect(lists(after, after)).toBe(true))
   expect([lists(after, peer), recordsStoredBy(after)]).toEqual([false, []])
   // Both sides report the mismatch.
-  await vi.waitFor(() => expect(peer.gossip.certificates.current).toMatchObject(INVALID), SOON)
+  await waitFor(() => expect(peer.gossip.certificates.current).toMatchObject(INVALID))
   expect(after.gossip.certificates.current).toMatchObject(INVALID)
   expect(peer.lines.filter((line) => line.includes('rejected a node whose'))).toHaveLength(1)
   await after.stop()
 
   const again = await nodes.start('a', next)
-  await vi.waitFor(() => expect(lists(again, again)).toBe(true), SOON)
+  await waitFor(() => expect(lists(again, again)).toBe(true))
   expect([lists(again, peer), recordsStoredBy(again)]).toEqual([false, []])
 })
 
@@ -66,7 +66,7 @@ test('a node whose certificate is not from its CA reports that, and keeps its me
   await startPeerOfStoppedNode()
   const wrong = { ...(await certified('a', 'old')), caKey: (await certified('a', 'new')).caKey }
   const node = await nodes.start('a', wrong)
-  await vi.waitFor(() => expect(recordsStoredBy(node)).toHaveLength(1), SOON)
+  await waitFor(() => expect(recordsStoredBy(node)).toHaveLength(1))
   expect(await node.health.list(['CREDENTIALS_UNUSABLE'])).toMatchObject([
     { errorCode: INVALID.code },
   ])

@@ -1,12 +1,10 @@
 import { readFile, stat, utimes, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
-import { systemClock } from '../../../src/base/clock.ts'
 import { ClusterJournal } from '../../../src/gossip/identity/cluster-journal.ts'
 import { testContext } from '../../context.ts'
+import { tickClock } from '../../tick-clock.ts'
 import { fact, RunningNodes, recordsStoredBy, seedOf } from '../running-nodes.ts'
-
-const SOON = { timeout: 10_000 }
 
 let nodes: RunningNodes
 let path: string
@@ -23,13 +21,13 @@ async function runPair(): Promise<string[]> {
   const b = await nodes.start('b', { seeds: [seedOf(a)] })
   a.own.update([fact('x', '1')], true)
   b.own.update([fact('y', '2')], true)
-  await expect.poll(() => recordsStoredBy(a), SOON).toHaveLength(2)
+  await expect.poll(() => recordsStoredBy(a)).toHaveLength(2)
   await Promise.all([a.stop(), b.stop()])
   return recordsStoredBy(a)
 }
 
 async function read(clusterId = 'blue') {
-  const ctx = testContext(systemClock)
+  const ctx = testContext(tickClock)
   const journal = new ClusterJournal(ctx, join(nodes.directory, 'a'), clusterId)
   const entries = [...(await journal.read())]
   return { entries, wasComplete: journal.wasComplete, losses: ctx.state.losses() }
@@ -70,11 +68,11 @@ describe('the cluster journal', () => {
     const sizeBytes = async () => (await stat(path)).size
     for (const letter of 'abcde') {
       a.own.update([fact('x', letter.repeat(600_000))], true)
-      await expect.poll(() => readFile(path, 'latin1'), SOON).toContain(letter.repeat(100))
+      await expect.poll(() => readFile(path, 'latin1')).toContain(letter.repeat(100))
     }
     await a.stop()
     expect(await sizeBytes()).toBeLessThan(2_000_000)
     const restarted = await nodes.start('a')
-    await expect.poll(() => recordsStoredBy(restarted)[0]?.at(-1), SOON).toBe('e')
+    await expect.poll(() => recordsStoredBy(restarted)[0]?.at(-1)).toBe('e')
   })
 })

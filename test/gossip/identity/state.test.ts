@@ -1,6 +1,6 @@
 import { chmod, readdir, readFile, rm, stat, symlink, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { beforeEach, describe, expect, test, vi } from 'vitest'
+import { beforeEach, describe, expect, test } from 'vitest'
 import { createLog } from '../../../src/base/log.ts'
 import { StateWriter } from '../../../src/base/state-dir.ts'
 import { createMessageSigner } from '../../../src/gossip/identity/signer.ts'
@@ -9,6 +9,7 @@ import type { AliveMessage } from '../../../src/gossip/wire/messages.ts'
 import { type Ip, parseIp } from '../../../src/model/ip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testDirectory, testScope } from '../../context.ts'
+import { waitFor } from '../../wait.ts'
 
 let path: string
 let lines: string[]
@@ -78,7 +79,7 @@ describe('the identity', () => {
     expect(warnings.map((line) => JSON.parse(line).name)).toEqual(FILES)
     await rm(disk)
     await clock.advance(10_000)
-    await vi.waitFor(() => expect(state.problems()).toEqual([]))
+    await waitFor(() => expect(state.problems()).toEqual([]))
     expect((await readdir(path)).sort()).toEqual(FILES.toSorted())
     expect((await open()).privateKeyPem).toBe(privateKeyPem)
   })

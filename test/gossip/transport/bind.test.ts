@@ -1,7 +1,8 @@
 import { once } from 'node:events'
 import { type AddressInfo, createServer } from 'node:net'
 import { afterEach, expect, test } from 'vitest'
-import { closeAll, LOOPBACK, startTransport } from './running-transport.ts'
+import { LOOPBACK } from '../../loopback.ts'
+import { closeAll, startTransport } from './running-transport.ts'
 
 afterEach(closeAll)
 

@@ -3,16 +3,16 @@ import { once } from 'node:events'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { afterEach, describe, expect, test } from 'vitest'
-import { systemClock } from '../../../src/base/clock.ts'
 import { KeyRing } from '../../../src/gossip/identity/keyring.ts'
 import { deriveSessionKey, PacketCipher } from '../../../src/gossip/transport/aead.ts'
 import { SendSession } from '../../../src/gossip/transport/handshake.ts'
 import type { Ip } from '../../../src/model/ip.ts'
+import { LOOPBACK } from '../../loopback.ts'
+import { tickClock } from '../../tick-clock.ts'
 import {
   closeAll,
   delta,
   KEY,
-  LOOPBACK,
   nodeId,
   OTHER_KEY,
   ping,
@@ -51,7 +51,7 @@ async function startTapped(): Promise<{
 }
 
 /** Ends the wait for a handshake after one second. */
-const HASTY = { clock: { ...systemClock, nowMs: () => 10 * systemClock.nowMs() } }
+const HASTY = { clock: { ...tickClock, nowMs: () => 10 * tickClock.nowMs() } }
 
 describe('datagrams', () => {
   test('are delivered in both directions, with the sender and its endpoint', async () => {

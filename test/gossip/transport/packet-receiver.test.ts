@@ -12,7 +12,8 @@ import {
 } from '../../../src/gossip/transport/sessions.ts'
 import { type DatagramAction, PacketReceiver } from '../../../src/gossip/transport/udp.ts'
 import type { NodeId } from '../../../src/model/node.ts'
-import { KEY, LOOPBACK, nodeId } from './running-transport.ts'
+import { LOOPBACK } from '../../loopback.ts'
+import { KEY, nodeId } from './running-transport.ts'
 
 const RANDOM = Buffer.alloc(16, 9)
 const SELF = nodeId(1)

@@ -1,5 +1,7 @@
 /** Runs transports on real loopback sockets and records their callbacks. */
-import { type Clock, systemClock } from '../../../src/base/clock.ts'
+
+import { expect } from 'vitest'
+import { type Clock } from '../../../src/base/clock.ts'
 import { type Log, silentLog } from '../../../src/base/log.ts'
 import { seededRandom } from '../../../src/base/random.ts'
 import type { Channel, Recipient } from '../../../src/gossip/engine/effects.ts'
@@ -10,10 +12,11 @@ import { TlsIdentity } from '../../../src/gossip/transport/tls.ts'
 import { GossipTransport } from '../../../src/gossip/transport/transport.ts'
 import type { DeltaMessage, Message, Ping } from '../../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
-import type { Ip } from '../../../src/model/ip.ts'
 import type { NodeId } from '../../../src/model/node.ts'
+import { LOOPBACK } from '../../loopback.ts'
+import { tickClock } from '../../tick-clock.ts'
+import { waitFor } from '../../wait.ts'
 
-export const LOOPBACK = '127.0.0.1' as Ip
 export const KEY: ClusterKey = createClusterKey(Buffer.alloc(32, 1))
 export const OTHER_KEY: ClusterKey = createClusterKey(Buffer.alloc(32, 2))
 
@@ -45,7 +48,7 @@ const open: GossipTransport[] = []
 export async function startTransport(
   node: number,
   {
-    clock = systemClock,
+    clock = tickClock,
     log = silentLog,
     ...choice
   }: Partial<TransportOptions & { clock: Clock; log: Log }> = {},
@@ -131,11 +134,7 @@ export function delta(bytes: number): DeltaMessage {
 
 /** Waits until the condition is true. */
 export async function until(condition: () => boolean, what = 'the condition'): Promise<void> {
-  const deadlineMs = performance.now() + 50_000
-  while (!condition()) {
-    if (performance.now() > deadlineMs) throw new Error(`${what} did not come true`)
-    await new Promise((resolve) => setTimeout(resolve, 5))
-  }
+  await waitFor(() => expect(condition(), what).toBe(true))
 }
 
 function count(counts: Map<string, number>, name: string): void {

@@ -5,12 +5,13 @@ import type { Recipient } from '../../../src/gossip/engine/effects.ts'
 import { KeyRing } from '../../../src/gossip/identity/keyring.ts'
 import { MAX_TCP_HANDSHAKES_PER_ADDRESS } from '../../../src/gossip/transport/tcp-server.ts'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
+import { LOOPBACK } from '../../loopback.ts'
+import { tickClock } from '../../tick-clock.ts'
 import {
   closeAll,
   delta,
   identityOf,
   KEY,
-  LOOPBACK,
   nodeId,
   OTHER_KEY,
   ping,
@@ -27,7 +28,10 @@ afterEach(async () => {
 })
 
 /** A raw TCP client that sends arbitrary bytes. */
-async function connectTo({ address, port }: Endpoint, localAddress = '127.0.0.1'): Promise<Socket> {
+async function connectTo(
+  { address, port }: Endpoint,
+  localAddress: string = LOOPBACK,
+): Promise<Socket> {
   const socket = connect({ port, host: address, localAddress })
   socket.on('error', () => undefined)
   // A socket that is not read never reports the end of the stream.
@@ -143,11 +147,11 @@ describe('a stream', () => {
   test('to a peer that never answers the handshake fails after a second', async () => {
     const left = await startTransport(1)
     const silent = await serve(() => undefined)
-    const startMs = performance.now()
+    const startMs = tickClock.nowMs()
     left.send(silent, 'stream', [ping(1)])
     await until(() => left.unreachable.length === 1)
-    expect(performance.now() - startMs).toBeGreaterThan(900)
-    expect(performance.now() - startMs).toBeLessThan(4000)
+    expect(tickClock.nowMs() - startMs).toBeGreaterThan(900)
+    expect(tickClock.nowMs() - startMs).toBeLessThan(4000)
   })
 
   test('to a peer that never reads drops the oldest frames and reports that once', async () => {

@@ -1,13 +1,14 @@
 import type { Socket } from 'node:dgram'
 import { EventEmitter } from 'node:events'
 import { expect, test } from 'vitest'
-import { systemClock } from '../../../src/base/clock.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { seededRandom } from '../../../src/base/random.ts'
 import { KeyRing } from '../../../src/gossip/identity/keyring.ts'
 import { TransportContext } from '../../../src/gossip/transport/context.ts'
 import { DatagramChannel, MAX_QUEUED_DATAGRAMS } from '../../../src/gossip/transport/udp.ts'
-import { identityOf, KEY, LOOPBACK } from './running-transport.ts'
+import { LOOPBACK } from '../../loopback.ts'
+import { tickClock } from '../../tick-clock.ts'
+import { identityOf, KEY } from './running-transport.ts'
 
 /** A fake socket whose send queue never drains, since a loopback socket is never full. */
 class FullSocket extends EventEmitter {
@@ -41,7 +42,7 @@ test('datagrams beyond the queue of a full socket are dropped and counted', () =
       received: () => undefined,
     },
   }
-  const ctx = { clock: systemClock, random: seededRandom(1), log: silentLog }
+  const ctx = { clock: tickClock, random: seededRandom(1), log: silentLog }
   const context = new TransportContext(ctx, options, listen)
   const channel = new DatagramChannel(socket as unknown as Socket, context)
   const to = { endpoint: { address: LOOPBACK, port: 2 } }

@@ -3,7 +3,7 @@ import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
-import { LOOPBACK } from './running-transport.ts'
+import { LOOPBACK } from '../../loopback.ts'
 
 /** A proxy for one direction. */
 export interface Wiretap<Passed> {

@@ -147,7 +147,7 @@ describe('the backends of the cluster', () => {
     ])
   })
 
-  test('include only a bounded number of VIPs of one peer', { timeout: 60_000 }, () => {
+  test('include only a bounded number of VIPs of one peer', () => {
     const flood = Array.from({ length: 21_000 }, (_, at) => record({ vip: vip(`/flood${at}`) }))
     node.gossip.receiveRecords(other, published(...flood))
     node.gossip.receiveRecords(third, published(there))

@@ -15,6 +15,7 @@ import type { BackendRecord, BackendRecordKey } from '../../../src/model/backend
 import type { NodeId } from '../../../src/model/node.ts'
 import type { ServiceKey } from '../../../src/model/vip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
+import { LOOPBACK } from '../../loopback.ts'
 import { ip, nodeId, port, record } from '../records.ts'
 
 const ENDPOINT = { address: ip('10.0.0.1'), port: port(8080) }
@@ -288,9 +289,9 @@ describe('the health monitor', () => {
 test('a probe returns whether a TCP connection was established', async () => {
   const server = createServer()
   const { promise, resolve } = Promise.withResolvers<void>()
-  server.listen(0, '127.0.0.1', resolve)
+  server.listen(0, LOOPBACK, resolve)
   await promise
-  const at = { address: ip('127.0.0.1'), port: port((server.address() as AddressInfo).port) }
+  const at = { address: LOOPBACK, port: port((server.address() as AddressInfo).port) }
   expect(await probeEndpoint(toEndpointKey('tcp', at))).toBe('accepted')
   const closed = Promise.withResolvers<void>()
   server.close(() => closed.resolve())

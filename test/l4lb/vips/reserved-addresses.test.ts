@@ -1,4 +1,4 @@
-import { expect, test, vi } from 'vitest'
+import { expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
 import { listServers } from '../../../src/config/addresses.ts'
 import { composeConfig } from '../../../src/config/config.ts'
@@ -14,6 +14,7 @@ import { type ClusterRecord, localIdOf, toRecordId } from '../../../src/model/re
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext } from '../../context.ts'
 import { hostLinks } from '../../kernel/links.ts'
+import { waitFor } from '../../wait.ts'
 import { ip, nodeId } from '../records.ts'
 
 test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken while they are theirs', async () => {
@@ -57,7 +58,7 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
       await clock.advance(stepMs)
       check()
     }
-    return vi.waitFor(step, { interval: 10, timeout: 20_000 })
+    return waitFor(step)
   }
   await soon(() =>
     expect(

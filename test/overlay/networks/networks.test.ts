@@ -1,5 +1,4 @@
 import { describe, expect, test, vi } from 'vitest'
-import { systemClock } from '../../../src/base/clock.ts'
 import { seededRandom } from '../../../src/base/random.ts'
 import { Table } from '../../../src/base/table.ts'
 import { createClusterKey, createDeriver } from '../../../src/gossip/identity/keyring.ts'
@@ -12,6 +11,7 @@ import type { CatalogTrust } from '../../../src/overlay/networks/authentication.
 import { type CatalogInputs, NetworkRegistry } from '../../../src/overlay/networks/networks.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
+import { tickClock } from '../../tick-clock.ts'
 import { seenBlockOf } from '../cluster.ts'
 import { MemoryStore, MemoryTree } from '../memory-store.ts'
 
@@ -50,7 +50,7 @@ function secretsOf(keyBytes: readonly number[]) {
 
 async function start(tree: MemoryTree, given: Overrides = {}): Promise<Node> {
   const ctx = {
-    ...testContext(given.clock ?? systemClock),
+    ...testContext(given.clock ?? tickClock),
     random: seededRandom(runs++),
     stateDirectory: given.stateDirectory ?? testDirectory(),
   }
@@ -418,7 +418,7 @@ describe('the stored networks, with a cluster key,', () => {
 
   /** Advances the clock until the condition holds. */
   const advanceUntil = (clock: VirtualClock, condition: () => boolean) =>
-    vi.waitUntil(() => clock.advance(1000).then(condition), { interval: 1, timeout: 10_000 })
+    expect.poll(() => clock.advance(1000).then(condition), { interval: 1 }).toBe(true)
 
   test.each([
     { change: 'an edit', forge: withoutIsolation },

@@ -1,6 +1,6 @@
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
-import { describe, expect, test, vi } from 'vitest'
+import { describe, expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
 import { indexReserved, toReservedRange } from '../../../src/l4lb/l4lb.ts'
 import { AddressPolicy, type ReservedRanges } from '../../../src/l4lb/vips/address-policy.ts'
@@ -19,6 +19,7 @@ import { startPeerTracker } from '../../../src/overlay/peers/peers.ts'
 import { encodeOwner } from '../../../src/overlay/subnets/schema.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext } from '../../context.ts'
+import { waitFor } from '../../wait.ts'
 import { cidr, DCOS, nodeIdOf, peerOf, seenBlockOf, tableOfNetworks } from '../cluster.ts'
 import { MemoryStore, MemoryTree } from '../memory-store.ts'
 
@@ -110,7 +111,7 @@ describe.each(CLAIMS)('a member cannot claim another node’s %s', (_, claim) =>
     await node.arbitrate(storeOfVictim())
     node.publish(3, claim)
     node.publish(2)
-    await vi.waitFor(() => expectNoEffect(node))
+    await waitFor(() => expectNoEffect(node))
   })
 })
 
@@ -137,7 +138,7 @@ test('a contested subnet follows its claim in the store, and keeps its owner acr
   node.publish(2)
   node.publish(3, claim)
   const { stateDirectory } = node.ctx
-  await vi.waitUntil(() => existsSync(join(stateDirectory, 'subnet-owners.json')))
+  await expect.poll(() => existsSync(join(stateDirectory, 'subnet-owners.json'))).toBe(true)
 
   const restarted = observe({ stateDirectory })
   restarted.publish(3, claim)
@@ -146,10 +147,9 @@ test('a contested subnet follows its claim in the store, and keeps its owner acr
   expect(restarted.routed(2)).toEqual(VICTIM)
 
   tree.replace(`subnets/${DCOS.id}/2`, encodeOwner(nodeIdOf(3)), 0)
-  await vi.waitUntil(
-    () => node.clock.advance(1000).then(() => node.routed(3)?.leases.length === 1),
-    { timeout: 10_000 },
-  )
+  await expect
+    .poll(() => node.clock.advance(1000).then(() => node.routed(3)?.leases))
+    .toHaveLength(1)
   expect(node.routed(2)?.leases).toEqual([])
 })
 

@@ -1,10 +1,11 @@
 /** Runs a `ClusterStore` on top of a real gossip node, which uses sockets on the loopback address. */
-import { systemClock } from '../../../src/base/clock.ts'
 import { createLog } from '../../../src/base/log.ts'
 import type { StoreLocation } from '../../../src/overlay/config.ts'
 import { ClusterStore } from '../../../src/overlay/store/cluster-store.ts'
 import { testContext } from '../../context.ts'
 import { type RunningNode, type RunningNodes, seedOf } from '../../gossip/running-nodes.ts'
+import { LOOPBACK } from '../../loopback.ts'
+import { tickClock } from '../../tick-clock.ts'
 
 export interface GossipStoreNode extends RunningNode {
   readonly store: ClusterStore
@@ -22,12 +23,12 @@ interface GossipStoreOptions {
 export async function startGossipStore(
   nodes: RunningNodes,
   name: string,
-  { configured = { kind: 'node', host: '127.0.0.1' }, seed }: GossipStoreOptions = {},
+  { configured = { kind: 'node', host: LOOPBACK }, seed }: GossipStoreOptions = {},
 ): Promise<GossipStoreNode> {
   const node = await nodes.start(name, { seeds: seed === undefined ? [] : [seedOf(seed)] })
   const storeLines: string[] = []
   const log = createLog('debug', { write: (line) => void storeLines.push(line) })
-  const ctx = { ...testContext(systemClock), log }
+  const ctx = { ...testContext(tickClock), log }
   const dependencies = { gossip: node.gossip, isOwnCatalog: () => true }
   const store = ctx.scope.own(new ClusterStore(ctx, configured, dependencies))
   ctx.scope.defer(store.records.onChange(({ snapshot }) => node.own.replace(snapshot.rows)))

@@ -1,16 +1,16 @@
 //! Tests that traffic to a VIP without backends, or to an unknown address in a VIP range, is
 //! refused immediately, with and without `bpf_set_retval`.
-#![allow(
-    clippy::disallowed_methods,
-    reason = "measures how long a refusal takes"
-)]
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::fixture::{BpfTestFixture, with_fixture};
 use super::service::{LoadBalancerBpfMaps, TCP, UDP, read_bpf_stats_counter};
+
+/// Shorter than TCP's initial retransmission timeout of 1 s (RFC 6298, section 2.1), so the first
+/// packet must be refused. The kernel queues the refusal even while this thread is not running.
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(900);
 
 const NO_BACKEND: [&str; 3] = ["11.0.0.1:80", "[fd01:c::1]:80", "[::ffff:11.0.0.1]:80"];
 const NO_VIP: [&str; 3] = ["11.0.0.2:80", "[fd01:c::2]:80", "[::ffff:11.0.0.2]:80"];
@@ -39,21 +39,8 @@ fn udp_for(fixture: &BpfTestFixture, destination: SocketAddr) -> UdpSocket {
         "[::]:0"
     };
     let socket = fixture.in_cgroup(|| UdpSocket::bind(any).unwrap());
+    socket.set_read_timeout(Some(REFUSAL_TIMEOUT)).unwrap();
     socket
-        .set_read_timeout(Some(Duration::from_secs(5)))
-        .unwrap();
-    socket
-}
-
-fn assert_immediate<T>(act: impl FnOnce() -> T) -> T {
-    let start = Instant::now();
-    let result = act();
-    assert!(
-        start.elapsed() < Duration::from_millis(200),
-        "{:?}",
-        start.elapsed()
-    );
-    result
 }
 
 #[test]
@@ -68,7 +55,7 @@ fn refuses_tcp_without_a_backend_immediately() {
             for destination in [NO_BACKEND, NO_VIP].concat() {
                 let destination: SocketAddr = destination.parse().unwrap();
                 let outcome =
-                    fixture.in_cgroup(|| assert_immediate(|| TcpStream::connect(destination)));
+                    fixture.in_cgroup(|| TcpStream::connect_timeout(&destination, REFUSAL_TIMEOUT));
                 assert_eq!(
                     outcome.unwrap_err().kind(),
                     ErrorKind::ConnectionRefused,
@@ -92,9 +79,7 @@ fn refuses_connected_udp_without_a_backend_immediately() {
                     let destination: SocketAddr = destination.parse().unwrap();
                     let socket = udp_for(fixture, destination);
                     socket.connect(destination).unwrap();
-                    let refused = assert_immediate(|| {
-                        socket.send(b"ping").and_then(|_| socket.recv(&mut [0; 4]))
-                    });
+                    let refused = socket.send(b"ping").and_then(|_| socket.recv(&mut [0; 4]));
                     assert_eq!(
                         refused.unwrap_err().kind(),
                         ErrorKind::ConnectionRefused,
@@ -119,7 +104,7 @@ fn refuses_a_datagram_without_a_backend_immediately() {
                 for destination in [NO_BACKEND, NO_VIP].concat() {
                     let destination: SocketAddr = destination.parse().unwrap();
                     let socket = udp_for(fixture, destination);
-                    let outcome = assert_immediate(|| socket.send_to(b"ping", destination));
+                    let outcome = socket.send_to(b"ping", destination);
                     assert_eq!(outcome.unwrap_err().kind(), kind, "{destination}");
                 }
             }

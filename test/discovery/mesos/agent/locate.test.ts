@@ -38,6 +38,6 @@ test('reports no tasks on a host without an agent, and polls an agent that start
   await mesos.launch(HOST, { name: 'web' })
   url = agentUrl
   await clock.advance(3000)
-  await expect.poll(() => node.tasks.snapshot.rows.size, { timeout: 10_000 }).toBe(1)
+  await expect.poll(() => node.tasks.snapshot.rows.size).toBe(1)
   expect(node.url).toBe(agentUrl)
 })

@@ -134,5 +134,5 @@ test('an agent whose work directory shows every change is polled every 10 s', as
     await agent.clock.advance(30_000)
     return agent.waitsMs.slice(-2).map((waitMs) => Math.abs(waitMs - 10_000) <= 1000)
   }
-  await expect.poll(lastWaitsMs, { timeout: 5000 }).toEqual([true, true])
+  await expect.poll(lastWaitsMs).toEqual([true, true])
 })

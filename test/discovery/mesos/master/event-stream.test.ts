@@ -49,7 +49,7 @@ describe('the stream of the leading master', () => {
     void master.stream.raw(`${300 * MIB}\n`)
     for (let count = 0; count < 300; count++) await master.stream.raw(part)
     master.stream.send([taskAddedEvent()])
-    await expect.poll(() => fixture.agentEvents, { timeout: 10_000 }).toEqual(['S1'])
+    await expect.poll(() => fixture.agentEvents).toEqual(['S1'])
     expect(process.memoryUsage().rss - before).toBeLessThan(150 * MIB)
     expect(await skipped()).toBe(0)
   })

@@ -1,6 +1,5 @@
 import { Registry } from 'prom-client'
 import { onTestFinished } from 'vitest'
-import { systemClock } from '../../../../src/base/clock.ts'
 import type { DaemonContext } from '../../../../src/base/context.ts'
 import { silentLog } from '../../../../src/base/log.ts'
 import { systemRandom } from '../../../../src/base/random.ts'
@@ -15,12 +14,13 @@ import { LeaderTracker } from '../../../../src/discovery/mesos/master/leader.ts'
 import { openZnodeReader } from '../../../../src/discovery/mesos/master/zookeeper.ts'
 import { leaderMetrics } from '../../../../src/discovery/metrics.ts'
 import { sumMetric } from '../../../metrics.ts'
+import { tickClock } from '../../../tick-clock.ts'
 
 /** Runs leader detection until the test ends. `text` has the format of `--masters`. */
 export function startLeaderFixture(
   text: string,
   {
-    clock = systemClock,
+    clock = tickClock,
     random = systemRandom,
     ...overrides
   }: Partial<LeaderOptions & Pick<DaemonContext, 'clock' | 'random'>> = {},

@@ -1,5 +1,5 @@
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { type Clock, systemClock } from '../../../../src/base/clock.ts'
+import { type Clock } from '../../../../src/base/clock.ts'
 import {
   openZnodeReader,
   type ZnodeReader,
@@ -8,16 +8,18 @@ import type { HostPort } from '../../../../src/model/endpoint.ts'
 import { ZooKeeperConnection } from '../../../../src/zookeeper/client.ts'
 import type { SessionOptions } from '../../../../src/zookeeper/session.ts'
 import { port } from '../../../l4lb/records.ts'
+import { LOOPBACK } from '../../../loopback.ts'
+import { tickClock } from '../../../tick-clock.ts'
 import { serveBytes, type TestServer } from '../servers.ts'
 
 function serverAt(url: string): HostPort {
-  return { host: '127.0.0.1', port: port(Number(new URL(url).port)) }
+  return { host: LOOPBACK, port: port(Number(new URL(url).port)) }
 }
 
 function openAt(url: string, options: Partial<SessionOptions> = {}): Promise<ZnodeReader> {
   const defaults = {
     server: serverAt(url),
-    clock: systemClock,
+    clock: tickClock,
     sessionTimeoutMs: 300,
     connectTimeoutMs: 300,
     signal: new AbortController().signal,
@@ -131,10 +133,10 @@ test('backs off from a server that ends every session immediately', async () => 
   const { url } = await serveBytes((socket) => void socket.end(welcome()))
   const waitsMs: number[] = []
   const clock: Clock = {
-    ...systemClock,
+    ...tickClock,
     sleep: (durationMs, options) => {
       waitsMs.push(durationMs)
-      return systemClock.sleep(durationMs, options)
+      return tickClock.sleep(durationMs, options)
     },
   }
   const connection = new ZooKeeperConnection({
@@ -147,7 +149,7 @@ test('backs off from a server that ends every session immediately', async () => 
   onTestFinished(() => connection.close())
   // Each session checks its timeout every 50 ms.
   const isBetween = (waitMs: number) => waitMs !== 50
-  await expect.poll(() => waitsMs.filter(isBetween), { interval: 10 }).toEqual([60, 120, 240])
+  await expect.poll(() => waitsMs.filter(isBetween).slice(0, 3)).toEqual([60, 120, 240])
 })
 
 /** Builds a watch notification: xid −1, zxid and error, then type, state and path. */

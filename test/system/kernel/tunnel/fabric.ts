@@ -109,8 +109,9 @@ export async function openFabric(mtu = 1500, names = `${PREFIX}${process.pid}-`)
  */
 export async function removeOrphans(prefix: string): Promise<void> {
   const names = await readdir('/run/netns').catch(() => [])
-  const isOrphan = (name: string) =>
-    name.startsWith(prefix) &&
-    !existsSync(`/proc/${Number.parseInt(name.slice(prefix.length), 10)}`)
+  const isOrphan = (name: string) => {
+    const pid = new RegExp(`^${prefix}(\\d+)-`).exec(name)?.[1]
+    return pid !== undefined && !existsSync(`/proc/${pid}`)
+  }
   await removeNamespaces(names.filter(isOrphan))
 }
