@@ -15,6 +15,12 @@ export const HANGING_READY_CHECK: Fault = [
   '[ "$1" != ready ] || sleep 600; unset',
 ]
 
+/** Prints the distinct versions of the CLI, the running daemon and the running DNS server. */
+export const RUNNING_VERSIONS = `
+  pid() { systemctl show --value --property=MainPID "$1"; }
+  { readlink -f /usr/bin/navstar /proc/$(pid navstar-dns)/exe; cat /proc/$(pid navstar)/cmdline; } |
+    grep -aoP '(?<=/versions/)[^/]+' | sort -u`
+
 /** Writes the unpacked tarball to `FOLDER/VERSION` and returns that path. */
 export async function makeTree(folder: string, version: string, fault?: Fault): Promise<string> {
   const tree = join(folder, version)

@@ -1,8 +1,8 @@
 /**
  * Publishes services on three installed hosts with strict reverse path filters, behind a switch that drops
  * forged sources. Host 1 has no firewall, host 2 has ufw and host 3 has firewalld. Host 2 uses the nftables
- * dataplane and the others eBPF. The tests depend on their order. In `ingress-encrypted.test.ts`, the cluster
- * turns encryption on halfway.
+ * dataplane and the others eBPF. The tests depend on their order. The last ones encrypt the same cluster,
+ * upgrade it and remove a member, each under load.
  */
 import { join } from 'node:path'
 import { afterAll, beforeEach, describe, expect, test } from 'vitest'
@@ -16,6 +16,7 @@ import {
   OUTSIDE_CLIENT,
   startEcho,
 } from '../../../../testbed/lan/outside.ts'
+import { makeDeb, RUNNING_VERSIONS } from '../../../../testbed/lan/releases.ts'
 import { capture, installWireguardGo } from '../../../../testbed/lan/wireguard.ts'
 import { requireFeature } from '../../../feature.ts'
 import { POLL_OPTIONS } from './poll.ts'
@@ -239,100 +240,6 @@ describe('a published port', () => {
   })
 })
 
-if (process.env['ENCRYPT_HALFWAY'] === '1') describe('encryption', describeEncryption)
-
-function describeEncryption(): void {
-  const BETWEEN_HOSTS = 'src net 10.99.0.0/30 and dst net 10.99.0.0/30'
-  const vips = BACKENDS.map(({ name, host, port }) => `${name}${host}.navstar.internal:${port}`)
-  /** Processes and both kinds of containers, with both dataplanes. */
-  const CLIENTS = [
-    [1, ''],
-    [2, ''],
-    [2, 'docker exec mapped'],
-    [2, 'docker exec overlay'],
-    [3, 'docker exec mapped'],
-    [3, 'docker exec overlay'],
-  ] as const
-  const published = [1, 2].flatMap((entry) =>
-    [8022, 8031].map((port) => `10.99.0.${entry}:${port}`),
-  )
-  const curl = (targets: readonly string[]) =>
-    `curl -sSfm4 --fail-early ${targets.map((each) => `${each}/swordfish`).join(' ')} >/dev/null`
-  const askAll = () =>
-    Promise.all(CLIENTS.map(([number, prefix]) => lan.host(number).sh(`${prefix} ${curl(vips)}`)))
-
-  test('is turned on under load without a failed request, once every host has WireGuard', async () => {
-    // ufw's rule for the backend's port does not cover the WireGuard device.
-    await Promise.all([
-      lan
-        .host(2)
-        .sh(
-          'ufw allow 64001/udp; for link in eth0 vtep1024; do ufw allow in on $link to any port 9002; done',
-        ),
-      lan.host(3).sh(`ports='--add-port=64001/udp --add-port=9002/tcp'
-        firewall-cmd $ports; firewall-cmd --permanent $ports`),
-    ])
-    expect(await capture(lan, BETWEEN_HOSTS, askAll)).toContain('swordfish')
-    expect(await read(1, 'navstar init --encrypt')).toContain('apt install wireguard-go')
-    await installWireguardGo(lan, [lan.host(1), lan.host(2)])
-
-    let isDone = false
-    const repeat = async (work: () => Promise<unknown>) => {
-      while (!isDone) await work()
-    }
-    const turnOn = async () => {
-      const init = lan.host(1).sh('navstar init --encrypt')
-      await expect
-        .poll(() => read(2, 'navstar status --cluster'), POLL_OPTIONS)
-        .toMatch(/Failed to set up WireGuard on host.*3/)
-      expect(await read(2, 'navstar status')).toContain('not encrypted yet: waiting for 10.99.0.3')
-      await installWireguardGo(lan, [lan.host(3)])
-      expect(await init).toContain('Traffic between the hosts is encrypted')
-    }
-    await Promise.all([
-      turnOn().finally(() => (isDone = true)),
-      repeat(askAll),
-      repeat(async () => expect(await exchange(URLS)).toEqual(asOutsideClient(URLS))),
-    ])
-    for (const status of await onAll('navstar status'))
-      expect(status).toContain('encrypted by wireguard-go')
-  })
-
-  test('hides every payload from the switch, and carries large transfers of older containers', async () => {
-    // A host that uses a published port is a client like any other, until it reaches the entry host.
-    const seen = await capture(lan, `${BETWEEN_HOSTS} and not portrange 8000-8099`, async () => {
-      await askAll()
-      for (const number of HOSTS) await lan.host(number).sh(curl(published))
-      await lan.host(3).sh(`docker exec overlay ${curl(published)}`)
-      await lan.router.sh(`${FROM_OUTSIDE} ${curl(published)}`)
-    })
-    expect(seen).toContain('.64001 > ')
-    expect(seen).not.toMatch(/swordfish|\.64000: /)
-    const mtus = 'docker exec overlay cat /sys/class/net/eth0/mtu; cat /sys/class/net/vtep1024/mtu'
-    expect(await lan.host(2).sh(mtus)).toBe('1450\n1390')
-    const urls = vips.map((vip) => `http://${vip}`).join(' ')
-    for (const prefix of ['', 'docker exec overlay', 'docker exec mapped'])
-      expect(await lan.host(2).sh(`${prefix} ${EXCHANGE} 1000000 ${urls}`)).not.toMatch(/:"[A-Z]/)
-    expect(await exchange(URLS, 100_000)).toEqual(asOutsideClient(URLS))
-  })
-
-  test('outlives the daemon, and sends no plain text when wireguard-go is gone', async () => {
-    await lan.host(2).sh('systemctl stop navstar')
-    await askAll()
-    await lan.host(2).sh('systemctl kill --signal=KILL navstar-wireguard')
-    const remote = vips.filter((vip) => vip.includes('3.'))
-    const seen = await capture(lan, BETWEEN_HOSTS, async () => {
-      const attempts = ['', 'docker exec overlay', 'docker exec mapped'].flatMap((prefix) =>
-        remote.map((vip) => `${prefix} curl -sm1 ${vip}/swordfish &`),
-      )
-      expect(await read(2, `${attempts.join(' ')} wait`)).toBe('')
-    })
-    expect(seen).not.toMatch(/\.(64000|900\d): /)
-    await lan.host(2).sh('systemctl start navstar')
-    await expect.poll(askAll, POLL_OPTIONS).toBeDefined()
-  })
-}
-
 /** Lists for each floating address the running hosts whose kernel answers for it. */
 async function listHolders(hosts = HOSTS): Promise<number[][]> {
   const routes = await Promise.all(
@@ -343,17 +250,19 @@ async function listHolders(hosts = HOSTS): Promise<number[][]> {
   )
 }
 
+const FLOATING_URLS = [`http://${FLOATING[4]}:8030`, `http://[${FLOATING[6]}]:8030`]
+
+/** Waits until each address has one holder and works, and returns the holder of the first. */
+async function expectOneHolder(among = HOSTS): Promise<number> {
+  const count = async () => (await listHolders(among)).map(({ length }) => length)
+  await expect.poll(count, POLL_OPTIONS).toEqual([1, 1])
+  await expect
+    .poll(() => exchange(FLOATING_URLS), POLL_OPTIONS)
+    .toEqual(asOutsideClient(FLOATING_URLS))
+  return (await listHolders(among))[0]?.[0] ?? 0
+}
+
 describe('a floating address', () => {
-  const urls = [`http://${FLOATING[4]}:8030`, `http://[${FLOATING[6]}]:8030`]
-
-  /** Waits until each address has one holder and works, and returns the holder of the first. */
-  async function expectOneHolder(among = HOSTS): Promise<number> {
-    const count = async () => (await listHolders(among)).map(({ length }) => length)
-    await expect.poll(count, POLL_OPTIONS).toEqual([1, 1])
-    await expect.poll(() => exchange(urls), POLL_OPTIONS).toEqual(asOutsideClient(urls))
-    return (await listHolders(among))[0]?.[0] ?? 0
-  }
-
   test('moves when its holder is drained', async () => {
     const holder = await expectOneHolder()
     await expect
@@ -385,11 +294,158 @@ describe('a floating address', () => {
     await lan.router.sh(`ip address delete ${FLOATING[4]}/32 dev br0`)
     await expectOneHolder()
   })
+})
 
-  test('is removed with the other objects by a reset', async () => {
-    await onAll('systemctl stop navstar; navstar host reset --yes')
-    const leftovers = 'ip rule; ip -6 rule; ip route show table all; ip address; nft list tables'
-    for (const output of await onAll(leftovers))
-      expect(output).not.toMatch(/proto 121|fwmark|ingress|::50\b|navstar-wg|encryption/)
+const BETWEEN_HOSTS = 'src net 10.99.0.0/30 and dst net 10.99.0.0/30'
+const vips = BACKENDS.map(({ name, host, port }) => `${name}${host}.navstar.internal:${port}`)
+/** Processes and both kinds of containers, with both dataplanes. */
+const CLIENTS = [
+  [1, ''],
+  [2, ''],
+  [2, 'docker exec mapped'],
+  [2, 'docker exec overlay'],
+  [3, 'docker exec mapped'],
+  [3, 'docker exec overlay'],
+] as const
+const published = [1, 2].flatMap((entry) => [8022, 8031].map((port) => `10.99.0.${entry}:${port}`))
+const curl = (targets: readonly string[]) =>
+  `curl -sSfm4 --fail-early ${targets.map((each) => `${each}/swordfish`).join(' ')} >/dev/null`
+const askFrom = (hosts: readonly number[]) =>
+  Promise.all(
+    CLIENTS.filter(([number]) => hosts.includes(number)).map(([number, prefix]) =>
+      lan.host(number).sh(`${prefix} ${curl(vips)}`),
+    ),
+  )
+const askAll = () => askFrom(HOSTS)
+
+/** Sends data over one connection to the other host's container until the file `loading` is deleted. */
+async function holdConnection(from: 2 | 3): Promise<void> {
+  const replies = await lan.host(from).sh(`cd /run; touch loading
+    { while [ -e loading ]; do echo; sleep 0.2; done; echo last; } |
+      curl -sSfN -T - -o replies overlay${from === 2 ? 3 : 2}.navstar.internal:9000
+    tail -1 replies; rm replies`)
+  expect(replies).toBe('last')
+}
+
+/** Fails if a request from or through one of these hosts fails during `change`, or an open connection breaks. */
+async function underLoad(hosts: readonly number[], change: () => Promise<void>): Promise<void> {
+  const urls = URLS.filter((url) => hosts.some((number) => url.match(`[.:]${number}]?:`)))
+  let isDone = false
+  const repeat = async (work: () => Promise<unknown>) => {
+    while (!isDone) await work()
+    await work()
+  }
+  const changeOnceConnected = async () => {
+    try {
+      for (const number of [2, 3])
+        await expect.poll(() => lan.host(number).sh('cat /run/replies'), POLL_OPTIONS).not.toBe('')
+      await change()
+    } finally {
+      isDone = true
+      await onAll('rm -f /run/loading')
+    }
+  }
+  await Promise.all([
+    holdConnection(2),
+    holdConnection(3),
+    repeat(() => askFrom(hosts)),
+    repeat(async () => expect(await exchange(urls)).toEqual(asOutsideClient(urls))),
+    changeOnceConnected(),
+  ])
+}
+
+describe('encryption', () => {
+  test('is turned on under load without a failed request, once every host has WireGuard', async () => {
+    // ufw's rule for the backend's port does not cover the WireGuard device.
+    await Promise.all([
+      lan
+        .host(2)
+        .sh(
+          'ufw allow 64001/udp; for link in eth0 vtep1024; do ufw allow in on $link to any port 9002; done',
+        ),
+      lan.host(3).sh(`ports='--add-port=64001/udp --add-port=9002/tcp'
+        firewall-cmd $ports; firewall-cmd --permanent $ports`),
+    ])
+    expect(await capture(lan, BETWEEN_HOSTS, askAll)).toContain('swordfish')
+    expect(await read(1, 'navstar init --encrypt')).toContain('apt install wireguard-go')
+    await installWireguardGo(lan, [lan.host(1), lan.host(2)])
+
+    await underLoad(HOSTS, async () => {
+      const init = lan.host(1).sh('navstar init --encrypt')
+      await expect
+        .poll(() => read(2, 'navstar status --cluster'), POLL_OPTIONS)
+        .toMatch(/Failed to set up WireGuard on host.*3/)
+      expect(await read(2, 'navstar status')).toContain('not encrypted yet: waiting for 10.99.0.3')
+      await installWireguardGo(lan, [lan.host(3)])
+      expect(await init).toContain('Traffic between the hosts is encrypted')
+    })
+    for (const status of await onAll('navstar status'))
+      expect(status).toContain('encrypted by wireguard-go')
   })
+
+  test('hides every payload from the switch, and carries large transfers of older containers', async () => {
+    // A host that uses a published port is a client like any other, until it reaches the entry host.
+    const seen = await capture(lan, `${BETWEEN_HOSTS} and not portrange 8000-8099`, async () => {
+      await askAll()
+      for (const number of HOSTS) await lan.host(number).sh(curl(published))
+      await lan.host(3).sh(`docker exec overlay ${curl(published)}`)
+      await lan.router.sh(`${FROM_OUTSIDE} ${curl(published)}`)
+    })
+    expect(seen).toContain('.64001 > ')
+    expect(seen).not.toMatch(/swordfish|\.64000: /)
+    const mtus = 'docker exec overlay cat /sys/class/net/eth0/mtu; cat /sys/class/net/vtep1024/mtu'
+    expect(await lan.host(2).sh(mtus)).toBe('1450\n1390')
+    const urls = vips.map((vip) => `http://${vip}`).join(' ')
+    for (const prefix of ['', 'docker exec overlay', 'docker exec mapped'])
+      expect(await lan.host(2).sh(`${prefix} ${EXCHANGE} 1000000 ${urls}`)).not.toMatch(/:"[A-Z]/)
+    expect(await exchange(URLS, 100_000)).toEqual(asOutsideClient(URLS))
+    await expectOneHolder()
+  })
+
+  test('outlives the daemon, and sends no plain text when wireguard-go is gone', async () => {
+    await lan.host(2).sh('systemctl stop navstar')
+    await askAll()
+    await lan.host(2).sh('systemctl kill --signal=KILL navstar-wireguard')
+    const remote = vips.filter((vip) => vip.includes('3.'))
+    const seen = await capture(lan, BETWEEN_HOSTS, async () => {
+      const attempts = ['', 'docker exec overlay', 'docker exec mapped'].flatMap((prefix) =>
+        remote.map((vip) => `${prefix} curl -sm1 ${vip}/swordfish &`),
+      )
+      expect(await read(2, `${attempts.join(' ')} wait`)).toBe('')
+    })
+    expect(seen).not.toMatch(/\.(64000|900\d): /)
+    await lan.host(2).sh('systemctl start navstar')
+    await expect.poll(askAll, POLL_OPTIONS).toBeDefined()
+  })
+})
+
+test('an upgrade on either dataplane fails no request and breaks no connection', async () => {
+  const deb = await makeDeb(lan.folder, '2.0')
+  await underLoad(HOSTS, async () => {
+    // The scheduler may share CPU time by session, and all clients are in the test's session.
+    for (const number of [2, 3]) await lan.host(number).sh(`setsid --wait dpkg --install '${deb}'`)
+  })
+  expect(await onAll(RUNNING_VERSIONS)).toEqual(['1.0', '2.0', '2.0'])
+})
+
+test('a removed host that keeps running reaches no container, and no request between the others fails', async () => {
+  const address = await lan
+    .host(2)
+    .sh(`docker inspect --format '{{.NetworkSettings.Networks.dual.IPAddress}}' overlay`)
+  const request = `curl -sSfm2 ${address}:9000`
+  await lan.host(1).sh(request)
+  await underLoad([2, 3], async () => {
+    const output = await lan.host(2).sh('navstar nodes remove host1 --yes')
+    expect(output).toMatch(/store is now at node:\/\/10\.99\.0\.2.*Removed 1 node/s)
+    await expect.poll(() => read(1, 'navstar status'), POLL_OPTIONS).toContain('it was removed')
+  })
+  await expect(lan.host(1).sh(request)).rejects.toThrow(/curl: \((7|28)\)/)
+  await lan.host(3).sh(request)
+})
+
+test('a reset removes the floating addresses, the published ports and encryption', async () => {
+  await onAll('systemctl stop navstar; navstar host reset --yes')
+  const leftovers = 'ip rule; ip -6 rule; ip route show table all; ip address; nft list tables'
+  for (const output of await onAll(leftovers))
+    expect(output).not.toMatch(/proto 121|fwmark|ingress|::50\b|navstar-wg|encryption/)
 })

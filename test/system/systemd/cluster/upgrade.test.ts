@@ -1,17 +1,11 @@
 import { expect, test, vi } from 'vitest'
 import { Lan } from '../../../../testbed/lan/lan.ts'
-import { makeDeb } from '../../../../testbed/lan/releases.ts'
+import { makeDeb, RUNNING_VERSIONS } from '../../../../testbed/lan/releases.ts'
 import { requireFeature } from '../../../feature.ts'
 import { HOSTS, LoadedCluster } from './loaded-cluster.ts'
 import { POLL_OPTIONS } from './poll.ts'
 
 const { PREVIOUS_PACKAGE, NEXT_PACKAGE } = process.env
-
-/** Prints the distinct versions of the CLI, the running daemon and the running DNS server. */
-const RUNNING_VERSIONS = `
-  pid() { systemctl show --value --property=MainPID "$1"; }
-  { readlink -f /usr/bin/navstar /proc/$(pid navstar-dns)/exe; cat /proc/$(pid navstar)/cmdline; } |
-    grep -aoP '(?<=/versions/)[^/]+' | sort -u`
 
 test.for(['ebpf', 'nftables'] as const)(
   'no request fails while the previous release is upgraded and rolled back on %s',
