@@ -34,3 +34,12 @@ test('the invalid records of one node do not hide those of another node', () => 
   expect(guard.problems).toHaveLength(51)
   expect(guard.problems.at(-1)?.message).toContain(nodeId(3))
 })
+
+test('keeps at most 100 errors, and forgets that of a deleted record', () => {
+  const guard = new RecordGuard(() => undefined)
+  for (let node = 1; node <= 120; node++) guard.decode(idOf(node), RECORD, fail)
+  expect(guard.problems).toHaveLength(100)
+  guard.decode(idOf(1), undefined, fail)
+  guard.forget(idOf(2))
+  expect(guard.problems).toHaveLength(98)
+})

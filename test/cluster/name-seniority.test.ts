@@ -8,6 +8,7 @@ import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import type { DaemonContext } from '../../src/base/context.ts'
 import { Table } from '../../src/base/table.ts'
+import { NameSeniority } from '../../src/cluster/name-seniority.ts'
 import { openTaskNameSeniority, publishDnsRecords } from '../../src/dns/zones/publisher.ts'
 import { decodeDnsRecords } from '../../src/dns/zones/records.ts'
 import { maintainZones } from '../../src/dns/zones/zones.ts'
@@ -292,4 +293,58 @@ test('a reservation from the future does not move the address of a VIP', () => {
   claim(1, 'bank.marathon', '11.0.0.8', Number.MAX_SAFE_INTEGER)
   claim(1, 'a.marathon', '11.0.0.7', Number.MAX_SAFE_INTEGER)
   expect(allocator.addressOf('bank.marathon', 4)).toBe('11.0.0.7')
+})
+
+describe('the time of a claim', () => {
+  const [own, other] = [
+    { name: 'db', claimant: 'own' },
+    { name: 'db', claimant: 'other' },
+  ]
+  const create = (wallMs = 1000) => new NameSeniority({ wallMs: () => wallMs })
+  const clusterWith = (times: ReadonlyMap<string, number>) => ({
+    claimantsOf: () => times.keys(),
+    earliestTimesOf: () => times,
+  })
+
+  test('is restored until all tasks are known, and then dropped unless a task uses it', () => {
+    const seniority = create()
+    for (const sinceMs of [5, 9])
+      seniority.restore([
+        { ...own, sinceMs },
+        { ...other, sinceMs },
+      ])
+    seniority.update([], [], false)
+    seniority.update([own], [], true)
+    seniority.restore([{ ...other, sinceMs: 5 }])
+    expect(seniority.list()).toMatchObject([{ ...own, sinceMs: 5 }])
+  })
+
+  test('follows that of a rival whose clock is ahead, once the cluster’s claims are known', async () => {
+    const seniority = create()
+    seniority.update([own], [], true)
+    await Promise.resolve()
+    seniority.compareWith(clusterWith(new Map([['other', 5000]])))
+    await Promise.resolve()
+    expect(seniority.sinceMsOf(own)).toBe(5001)
+  })
+
+  test('stays behind an earlier provisional claim until that is final', async () => {
+    const [rival, seniority] = [create(2000), create()]
+    rival.update([other], [], true)
+    const times = new Map(rival.list().map(({ claimant, sinceMs }) => [claimant, sinceMs]))
+    seniority.compareWith(clusterWith(times))
+    seniority.update([own], [], true)
+    expect(seniority.sinceMsOf(own)).toBeGreaterThan(Math.max(...times.values()))
+    times.set('other', 2000)
+    seniority.review('db')
+    await Promise.resolve()
+    expect(seniority.sinceMsOf(own)).toBe(2001)
+  })
+
+  test('is not delayed by a later provisional claim', () => {
+    const seniority = create()
+    seniority.compareWith(clusterWith(new Map([['other', Number.MAX_SAFE_INTEGER]])))
+    seniority.update([own], [], true)
+    expect(seniority.sinceMsOf(own)).toBe(1000)
+  })
 })

@@ -29,3 +29,12 @@ test('a complete zone is not replaced by one that is still loading', () => {
 test('entries from the configuration are not protected', () => {
   expect(inherit('rule .', '10.0.0.1:53').merge('10.0.0.2:53')).toBe('10.0.0.2:53')
 })
+
+test.for([
+  ['record 5.1.0.9.in-addr.arpa PTR', '5 b'],
+  ['record web.mesos A', '5 a,b'],
+] as const)('%s is no longer protected once it is published as %s', ([key, value]) => {
+  const { entries, merge } = inherit(key, '5 a')
+  entries.isSettled = true
+  expect([merge(value), merge()]).toEqual([value, undefined])
+})

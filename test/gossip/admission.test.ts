@@ -163,7 +163,7 @@ describe('a node that no seed answers', () => {
     }
     syncBuiltinESMExports()
     onTestFinished(restore)
-    const seedNames = [{ host: 'seed.example', port: port(seedOf(issuer).port) }]
+    const seedNames = [{ host: 'localhost', port: port(seedOf(issuer).port) }]
     const node = await nodes.start('c', { seedNames }, () => LOOPBACK)
     await waitFor(() => expect(node.gossip.note).toContain('the name does not resolve'))
     lookup.mockResolvedValue([{ address: LOOPBACK, family: 4 }] as never)

@@ -1,13 +1,25 @@
-import { expect, test } from 'vitest'
+import { describe, expect, test } from 'vitest'
+import { INGRESS_DEFAULTS } from '../../src/ingress/config.ts'
 import { PathTracker } from '../../src/ingress/path-tracker.ts'
-import { type EntryInputs, planEntry } from '../../src/ingress/plan.ts'
+import {
+  describeLocalBackends,
+  type EntryInputs,
+  listLinkAddresses,
+  listOwnPrefixes,
+  planEntry,
+} from '../../src/ingress/plan.ts'
 import type { BackendPath } from '../../src/ingress/records.ts'
 import { type Entry, nameEntries } from '../../src/ingress/view.ts'
 import { ServiceAliases } from '../../src/l4lb/balancer/aliases.ts'
+import { type BackendRecord } from '../../src/model/backend.ts'
+import { formatCidr } from '../../src/model/cidr.ts'
 import type { Mac } from '../../src/model/mac.ts'
 import type { Port } from '../../src/model/port.ts'
+import { type ReportedTask } from '../../src/model/task.ts'
 import { type Service, type ServiceKey, serviceKeyOf } from '../../src/model/vip.ts'
-import { ip, nodeId } from '../l4lb/records.ts'
+import { projectNetwork } from '../dns/project-network.ts'
+import { hostLinks } from '../kernel/links.ts'
+import { ip, nodeId, record, task } from '../l4lb/records.ts'
 
 const PUBLISHED = 'tcp/10.0.0.1/80' as ServiceKey
 const BACKEND = 'tcp/9.0.2.2/80' as ServiceKey
@@ -114,4 +126,52 @@ test('entry hosts that share a host name are named by their addresses', () => {
   const entries = [1, 2, 3].map((n) => ({ node: nodeId(n), nodeIp: ip(`10.0.0.${n}`) }) as Entry)
   const named = nameEntries(entries, (node) => (node === nodeId(1) ? 'edge' : 'localhost'))
   expect(named.map(({ host }) => host)).toEqual(['10.0.0.2', '10.0.0.3', 'edge'])
+})
+
+describe('of a host’s addresses', () => {
+  const links = hostLinks(
+    { name: 'eth0', address: '10.0.0.1/24', isDefault: true },
+    { name: 'eth1', address: 'fe80::1/64' },
+    { name: 'docker0', kind: 'bridge', address: '172.17.0.1/16' },
+    { name: 'vtep1024', kind: 'vxlan', address: '44.128.0.1/20' },
+    { name: 'lo', isLoopback: true, address: '127.0.0.1/8' },
+    { name: 'minuteman', kind: 'dummy', address: '11.0.0.1/32' },
+    { name: 'spartan', kind: 'dummy', address: '198.51.100.1/32' },
+  )
+
+  test('only those of its uplinks publish ports, unless the operator lists links', () => {
+    expect(listLinkAddresses(INGRESS_DEFAULTS, links)).toEqual(['10.0.0.1'])
+    expect(listLinkAddresses({ ...INGRESS_DEFAULTS, links: ['docker0'] }, links)).toEqual([
+      '172.17.0.1',
+    ])
+  })
+
+  test('its own and those of its bridges are not routed to another machine', () => {
+    expect(listOwnPrefixes(links.slice(0, 4)).map(formatCidr)).toEqual([
+      '10.0.0.1/32',
+      '172.17.0.0/16',
+    ])
+  })
+})
+
+test.for<[string, Partial<BackendRecord>, Partial<ReportedTask>, BackendPath | undefined]>([
+  ['10.0.0.1', {}, {}, 'host'],
+  ['10.56.0.2', {}, {}, 'overlay'],
+  ['10.57.0.2', {}, {}, 'internal'],
+  ['192.168.0.2', {}, {}, 'underlay'],
+  ['172.17.0.2', { isHostLocal: true }, {}, undefined],
+  ['10.56.0.2', {}, { primaryAddresses: [] }, 'unrouted'],
+  ['10.56.0.2', { protocol: 'udp' }, { primaryAddresses: [ip('172.17.0.2')] }, 'multihomed'],
+])('a local backend at %s with %o and %o is reported as %s', ([text, fields, taskFields, path]) => {
+  const backend = record({ address: ip(text), ...fields })
+  const { paths, ownPaths } = describeLocalBackends([backend], {
+    tasks: new Map([[backend.taskKey, task({ addresses: [backend.address], ...taskFields })]]),
+    networks: [
+      projectNetwork('shop', '10.56.0.0'),
+      projectNetwork('shop', '10.57.0.0', { isInternal: true }),
+    ],
+    links: [],
+  })
+  expect(paths.get(serviceKeyOf(backend))).toBe(path)
+  expect(ownPaths.get(serviceKeyOf(backend))).toBe(path ?? 'local')
 })

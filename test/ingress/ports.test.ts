@@ -137,3 +137,44 @@ describe('a published port', () => {
     expect([...aliases.update(new Map(), new Map())]).toEqual([[key, undefined]])
   })
 })
+
+test.for<[Partial<PortUse>, readonly Ip[]]>([
+  [{}, [HOST6]],
+  [{ address: '::' as Ip }, []],
+  [{ address: undefined }, []],
+  [{ address: HOST6 }, [HOST]],
+  [{ protocol: 'udp' }, [HOST, HOST6]],
+  [{ port: 81 }, [HOST, HOST6]],
+])('a program of the host with %o leaves port 80 free at %j', ([use, free]) => {
+  const requests = [request('a'), { ...request('a'), address: 'fd01:c::1' as Ip }]
+  const inputs = { addresses: [HOST, HOST6], uses: [{ ...NGINX, ...use }] }
+  const [assignment] = createAssigner().assign(0, requests, inputs)
+  expect([...(assignment?.endpoints.keys() ?? [])]).toEqual(free.map((each) => `tcp/${each}/80`))
+})
+
+describe('a second service', () => {
+  const [a, b] = [request('a'), request('b')]
+
+  test('does not get a port that is served, even if the clock was set back', () => {
+    const { assign } = createAssigner()
+    assign(0, [b])
+    const assignments = assign(1, [a, b], { wallMs: 0, isServed: () => true })
+    expect(assignments.map(({ service, endpoints }) => [service, endpoints.size])).toEqual([
+      ['b:80', 2],
+      ['a:80', 0],
+    ])
+  })
+
+  test('gets the port at once when the first drops its label', () => {
+    const { owner } = createAssigner()
+    expect(owner(0, [b, a])).toBe('a:80')
+    expect(owner(1, [b], { exists: () => true })).toBe('b:80')
+  })
+
+  test('may have the same port for UDP', () => {
+    const [, udp] = createAssigner().assign(0, [a, { ...b, protocol: 'udp' }], {
+      addresses: [HOST],
+    })
+    expect([...(udp?.endpoints.keys() ?? [])]).toEqual([`udp/${HOST}/80`])
+  })
+})

@@ -74,7 +74,8 @@ export class Scene {
     )
     serveDrains(this.monitor, {
       listOwnListedAddresses: () => [],
-      set: async () => {},
+      set: async (target, isDrained) =>
+        this.publishSummary(1, { drains: isDrained ? [{ target, sinceMs: 1 }] : [] }),
     })
   }
 

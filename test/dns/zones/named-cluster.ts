@@ -12,6 +12,7 @@ import { type NameSources, publishDnsRecords } from '../../../src/dns/zones/publ
 import { type DnsZoneOptions, type DnsZones, maintainZones } from '../../../src/dns/zones/zones.ts'
 import { AddressPolicy, type ReservedRanges } from '../../../src/l4lb/vips/address-policy.ts'
 import type { VipDnsName } from '../../../src/model/dns-name.ts'
+import { type Network, type NetworkName } from '../../../src/model/network.ts'
 import type { LocalRecord, LocalRecordId } from '../../../src/model/record.ts'
 import type { Task, TaskKey } from '../../../src/model/task.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
@@ -58,6 +59,7 @@ export class DnsTestCluster {
   readonly node: DnsPublishingTestNode
   readonly gossip: FakeGossip = new FakeGossip(nodeId(1))
   readonly vips: Table<string, VipDnsName> = new Table()
+  readonly networks: Table<NetworkName, Network> = new Table()
   readonly zones: DnsZones
 
   constructor(domain?: string, seniority?: NameSeniority) {
@@ -67,12 +69,12 @@ export class DnsTestCluster {
 
   /** Builds the DNS zones from scratch, from the current gossip records. */
   build(options: Partial<DnsZoneOptions> = {}, seniority?: NameSeniority): DnsZones {
-    const { node, gossip, vips } = this
+    const { node, gossip, vips, networks } = this
     const { clock, scope, records: ownRecords } = node
     return maintainZones(
       withHealth({ clock, log: silentLog, scope }),
       { cnames: [], ...options },
-      { ownRecords, gossip, vips, seniority },
+      { ownRecords, gossip, vips, networks, seniority },
     )
   }
 

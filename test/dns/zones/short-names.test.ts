@@ -1,7 +1,9 @@
 import { beforeEach, expect, test } from 'vitest'
 import { NameSeniority } from '../../../src/cluster/name-seniority.ts'
+import { toSearchEntry } from '../../../src/dns/zones/short-names.ts'
 import { type Task, taskKeyOf } from '../../../src/model/task.ts'
 import { ip, port, task } from '../../l4lb/records.ts'
+import { projectNetwork } from '../project-network.ts'
 import { DnsTestCluster } from './named-cluster.ts'
 
 const DOMAIN = 'navstar.internal'
@@ -88,4 +90,56 @@ test('a VIP without tasks has a short name, and the services file takes one from
   expect(targetsOf('db')).toEqual([vip('db.nomad')])
   serve('db.docker', 'db.services')
   expect(targetsOf('db')).toEqual([vip('db.services')])
+})
+
+test('the VIP of a project has no cluster-wide name, whether it or the project’s network came first', () => {
+  const serve = (name: string) =>
+    cluster.vips.update([[name, { name, addresses: [ip('11.0.0.1')] }]])
+  const network = projectNetwork('shop', '10.56.0.0')
+  serve('db.shop')
+  cluster.networks.update([[network.name, network]])
+  serve('web.shop')
+  expect(['db', 'web', 'db.shop'].flatMap(targetsOf)).toEqual([vip('db.shop')])
+  cluster.networks.replace(new Map())
+  expect(['db', 'web'].flatMap(targetsOf)).toEqual([vip('db.shop'), vip('web.shop')])
+})
+
+test('a tenant cannot pose as the services file with a dot in its VIP’s name', () => {
+  const name = 'db.services.docker'
+  cluster.vips.update([[name, { name, addresses: [ip('11.0.0.1')] }]])
+  expect([targetsOf('db'), targetsOf(name)]).toEqual([[], [vip(name)]])
+})
+
+test.for([
+  ['db.a', 'db.b'],
+  ['db.b', 'db.a'],
+] as const)('%s yields its short name to %s while it is idle', ([idle, live]) => {
+  cluster.vips.update(
+    [idle, live].map((name) => [
+      name,
+      { name, addresses: [ip('11.0.0.1')], ...(name === idle && { isIdle: true as const }) },
+    ]),
+  )
+  expect(targetsOf('db')).toEqual([vip(live)])
+})
+
+test('a literal or invalid VIP label adds no name to a project', async () => {
+  const compose = { names: ['db'], isIsolated: true }
+  await run({ ...taskOf('shop', 'shop-db-1', '10.1.2.3:80', '/portless', '/a/b:80'), compose })
+  expect(
+    cluster
+      .entriesOf(`.shop.${DOMAIN}`)
+      .map(({ key }) => key)
+      .sort(),
+  ).toEqual([`db.shop.${DOMAIN} A`, `tasks.db.shop.${DOMAIN} A`])
+})
+
+test('short names yield to the valid search domains of the host', () => {
+  const { value } = toSearchEntry(DOMAIN, [
+    'corp.example',
+    DOMAIN,
+    'not valid',
+    `${'a.'.repeat(95)}a`,
+  ])
+  expect(value).toBe(`${DOMAIN} search.${DOMAIN} corp.example`)
 })

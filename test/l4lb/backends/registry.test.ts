@@ -1,9 +1,12 @@
 import { beforeEach, describe, expect, test } from 'vitest'
 import { encodeBackends, peerBackendKey } from '../../../src/l4lb/backends/codec.ts'
+import { BackendRegistry } from '../../../src/l4lb/backends/registry.ts'
+import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
 import { MAX_VIPS_PER_NODE } from '../../../src/model/limits.ts'
 import { type LocalRecord, type LocalRecordId, localIdOf } from '../../../src/model/record.ts'
 import { formatEndpoint } from '../../../src/model/vip.ts'
+import { testContext } from '../../context.ts'
 import { ip, nodeId, port, record, vip } from '../records.ts'
 import { FakeNode } from '../vips/cluster-nodes.ts'
 
@@ -169,5 +172,60 @@ describe('the backends of the cluster', () => {
     ])
     node.gossip.receiveRecords(other, published(there))
     expect(node.cluster.problems()).toEqual([])
+  })
+})
+
+describe('a registry', () => {
+  test('is incomplete while the local backends are', () => {
+    node.gossip.records.update([], true)
+    expect(node.cluster.records.snapshot.isComplete).toBe(false)
+  })
+
+  test('ignores the records that this node published before a restart', () => {
+    node.gossip.receiveRecords(node.id, published(record()))
+    expect(shown()).toEqual([])
+  })
+
+  test('starts with the backends that exist already', () => {
+    node.set(record(), true)
+    node.gossip.receiveRecords(other, published(there))
+    const inputs = {
+      localBackends: node.own,
+      gossip: node.gossip,
+      allocator: new VipAllocator(RANGES),
+    }
+    expect(new BackendRegistry(testContext(), inputs).records.snapshot.rows.size).toBe(2)
+  })
+
+  test.for(['closed', 'dead'] as const)(
+    'prefers the verdict %s to a suspicion, and drops a node that left',
+    (verdict) => {
+      node.gossip.receiveRecords(other, published(there))
+      const backendVerdicts = new Map([['tcp/10.0.0.2:8080', verdict]])
+      node.gossip.setState(other, 'suspect', { backendVerdicts })
+      expect(shown()).toEqual([`10.0.0.2:8080 ${verdict}`])
+      node.gossip.setState(other, 'left', { backendVerdicts })
+      expect(shown()).toEqual([])
+    },
+  )
+
+  test.for<Partial<BackendRecord>>([
+    { drainReason: 'killing' },
+    { nodeIp: ip('10.0.0.7') },
+    { options: { drain: 5 } },
+  ])('applies a change of only %o', (change) => {
+    const drained = { ...there, weight: 0 }
+    for (const each of [drained, { ...drained, ...change }])
+      node.gossip.receiveRecords(other, published(each))
+    expect([...node.cluster.records.snapshot.rows.values()]).toMatchObject([change])
+  })
+
+  test('forgets the claim of a peer on a name with its last backend', () => {
+    const claimants = () => node.cluster.peerSetsOfName('web.marathon').map(([first]) => first.node)
+    for (const peer of [other, third]) node.gossip.receiveRecords(peer, published(there))
+    node.gossip.receiveRecords(other, published())
+    expect(claimants()).toEqual([third])
+    node.gossip.receiveRecords(third, published())
+    expect(claimants()).toEqual([])
   })
 })

@@ -200,15 +200,19 @@ test.each([
   expect(left()).toEqual(saved)
 })
 
-test.each([TCP, UDP])(
-  'a suspect backend of %s keeps its connections despite `reset`',
-  async (key) => {
+test.each([
+  ['suspect', TCP],
+  ['suspect', UDP],
+  ['starting', TCP],
+] as const)(
+  'a %s backend of %s keeps its connections despite `reset`',
+  async (drainReason, key) => {
     serve(key, BOTH, { drain: 'reset' })
     await clock.advance(1_000)
     const open = flow(key, FIRST)
     const { backends, ...rest } = web(key, [`${FIRST} x0`, SECOND], { drain: 'reset' })
-    const suspect = backends.map((each) => ({ ...each, drainReason: 'suspect' as const }))
-    follow(servicesOf({ ...rest, backends: suspect }))
+    const avoided = backends.map((each) => ({ ...each, drainReason }))
+    follow(servicesOf({ ...rest, backends: avoided }))
     await clock.advance(10_000)
     expect(left()).toEqual([open])
   },
@@ -263,4 +267,33 @@ test('retries a termination that the kernel rejects', async () => {
   serve(UDP, [])
   await clock.advance(60_000)
   expect(1_000 - refusals, 'for a while').toBe(10)
+})
+
+test('a change to graceful draining cancels the pending terminations', async () => {
+  serve(TCP, [`${FIRST} x0`, SECOND], { drain: 5 })
+  const open = [flow(TCP, FIRST), flow(TCP, '10.0.0.3:8080')]
+  serve(TCP, [`${FIRST} x0`, SECOND])
+  await clock.advance(10_000)
+  expect(left()).toEqual(open)
+})
+
+test('the removal of a draining UDP backend ends its flows before the drain time', async () => {
+  serve(UDP, [`${FIRST} x0`, SECOND], { drain: 60 })
+  await clock.advance(1_000)
+  flow(UDP, FIRST)
+  serve(UDP, [SECOND], { drain: 60 })
+  await clock.advance(100)
+  expect(left()).toEqual([])
+})
+
+test('a backend that returns during the first pass is spared the second', async () => {
+  serve(UDP, BOTH)
+  await clock.advance(1_000)
+  serve(UDP, [SECOND])
+  clock.leap(30)
+  serve(UDP, BOTH)
+  await clock.advance(0)
+  const fresh = flow(UDP, FIRST)
+  await clock.advance(1_000)
+  expect(left()).toEqual([fresh])
 })

@@ -7,13 +7,14 @@ import {
   type ServiceChanges,
 } from '../../../src/l4lb/balancer/desired-state.ts'
 import { AddressPolicy } from '../../../src/l4lb/vips/address-policy.ts'
+import { VipQuarantine } from '../../../src/l4lb/vips/address-quarantine.ts'
 import type { VipRange } from '../../../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
 import type { BackendRecord, BackendRecordKey } from '../../../src/model/backend.ts'
 import { familyOf, type Ip } from '../../../src/model/ip.ts'
 import { taskKeyOf } from '../../../src/model/task.ts'
 import type { Service, ServiceKey, VipOptions } from '../../../src/model/vip.ts'
-import { ip, port, RULES, record, vip } from '../records.ts'
+import { ip, nodeId, port, RULES, record, vip } from '../records.ts'
 
 /** Ranges of three and two addresses, so that names collide and some get no address. */
 const RANGES: readonly VipRange[] = [
@@ -253,3 +254,50 @@ function start(ranges: readonly VipRange[]) {
     change(...given).map((service) => service?.backends[0]?.address)
   return { desired, change, put }
 }
+
+test('a contested name keeps its senior label if the hosts of all labels seem dead', () => {
+  const { desired, put } = start(RANGES)
+  const senior = record({ reachability: 'dead' })
+  const junior = record({ vip: vip('web'), address: ip('10.0.0.2'), reachability: 'dead' })
+  expect(put([senior, junior], [])).toEqual(['10.0.0.1'])
+  expect(desired.isContested('web.marathon')).toBe(true)
+  put([], [junior])
+  expect(desired.isContested('web.marathon')).toBe(false)
+})
+
+test('the backends of dead hosts have no vote on a VIP’s options', () => {
+  const votes = [
+    ...[1, 2].map((each) => record({ port: port(each), options: { drain: 9 } })),
+    record({ port: port(3), options: { drain: 1 } }),
+    ...[4, 5].map((each) =>
+      record({ port: port(each), options: { drain: 1 }, reachability: 'dead' }),
+    ),
+  ]
+  expect(start(RANGES).change(votes, [])[0]?.options).toEqual({ drain: 9 })
+})
+
+test('a backend on a suspect node is marked as such, which protects its connections', () => {
+  const suspect = record({ address: ip('10.0.0.2'), reachability: 'suspect' })
+  expect(start(RANGES).change([record(), suspect], [])[0]?.backends[1]).toMatchObject({
+    weight: 0,
+    drainReason: 'suspect',
+  })
+})
+
+test.for([
+  { owner: 'web.marathon', conflict: undefined, expected: ['11.0.0.1'] },
+  { owner: 'api.marathon', conflict: undefined, expected: undefined },
+  { owner: 'web.marathon', conflict: 'the LAN', expected: undefined },
+])(
+  'an idle VIP resolves only to an address that nothing else uses: %o',
+  ({ owner, conflict, expected }) => {
+    const [name, address, allocator] = ['web.marathon', ip('11.0.0.1'), new VipAllocator(RANGES)]
+    const rules = { refusalOf: () => undefined, rangeConflictOf: () => conflict }
+    const desired = new DesiredState(allocator, rules, 0, new VipQuarantine([[address, owner]]))
+    allocator.claim([
+      { name, family: 4, node: nodeId(2), claim: { address, claimedAtMs: 1, releasedAtMs: 2 } },
+    ])
+    desired.update([], { nodeIp: undefined, moved: [name] })
+    expect(desired.idleAddresses.snapshot.rows.get(name)).toEqual(expected)
+  },
+)

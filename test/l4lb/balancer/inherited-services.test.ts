@@ -70,3 +70,45 @@ describe('a service from before a restart', () => {
     expect(merge(ALONE)).toEqual([])
   })
 })
+
+describe('during the start', () => {
+  test('a backend that a peer adds later is served', () => {
+    const merge = inherit(A)
+    merge(ALONE, [A])
+    expect(merge(ALONE, [A, B])).toEqual([A, B])
+  })
+
+  test('a later change is not undone when the records become complete', () => {
+    const merge = inherit(A)
+    merge(ALONE, [LOCAL])
+    expect(merge(ALONE, [A])).toEqual([A])
+    expect(merge(COMPLETE)).toBe('unchanged')
+    expect(merge(JOINING, [B])).toEqual([B])
+  })
+
+  test('a service that no record mentions is left alone, unless its local task has ended', () => {
+    expect(inherit(CONTAINER)(JOINING)).toBe('unchanged')
+    expect(inherit(CONTAINER)({ ...ALONE, areLocalTasksKnown: false })).toBe('unchanged')
+    expect(inherit(A)(ALONE)).toBe('unchanged')
+    expect(inherit(LOCAL)(ALONE, [LOCAL])).toEqual([LOCAL])
+  })
+
+  test('a service whose only task has ended refuses connections, and is not deleted', () => {
+    const inherited = new InheritedServices([[KEY, service(KEY, LOCAL).backends]], [], () => true)
+    expect(inherited.merge(new Map(), ALONE).get(KEY)).toEqual(service(KEY))
+  })
+
+  test('a service that the kernel has without backends gets the saved ones', () => {
+    const inherited = new InheritedServices([[KEY, []]], [], () => false)
+    expect(inherited.merge(new Map([[KEY, service(KEY, A)]]), ALONE).get(KEY)).toEqual(
+      service(KEY, A),
+    )
+  })
+
+  test('a deleted service keeps its known and unknown backends until the join has settled', () => {
+    const merge = inherit(A, B)
+    merge(JOINING, [A])
+    expect(merge(JOINING, [])).toEqual([A, B])
+    expect(merge(ALONE)).toEqual([B])
+  })
+})

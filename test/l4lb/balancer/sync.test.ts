@@ -13,6 +13,7 @@ import {
 } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { formatService } from '../../../src/l4lb/dataplane/diff.ts'
 import type { Service, ServiceKey } from '../../../src/model/vip.ts'
+import { serviceKeyOf } from '../../../src/model/vip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { service, servicesOf } from '../services.ts'
 
@@ -69,7 +70,9 @@ class TextDataplane {
     ended.push(...members.map(({ key }) => key))
   }
 
-  async terminateStaleFlows(): Promise<void> {}
+  async terminateStaleFlows(scanned: readonly Service[]): Promise<void> {
+    ended.push(...scanned.map(serviceKeyOf))
+  }
   onChange(): void {}
 }
 
@@ -217,4 +220,23 @@ describe('the service sync', () => {
     await target.apply(operations)
     expect(await round()).toEqual([`put ${B_KEY}`])
   })
+})
+
+test('deletes the stale UDP flows of a service that a previous daemon has programmed', async () => {
+  const udp = service('udp/11.0.0.1/53', '10.0.0.1:53')
+  dataplane.kernel.set(serviceKeyOf(udp), formatService(udp))
+  services.replace(servicesOf(udp))
+  await target.observe()
+  expect(target.plan()).toEqual([])
+  await clock.advance(100)
+  expect(ended).toContain(serviceKeyOf(udp))
+})
+
+test('removes each of several services that are withdrawn while the desired set is incomplete', async () => {
+  services.update(servicesOf(A, B), false)
+  expect(target.isServed(A_KEY)).toBe(false)
+  await target.observe()
+  await round()
+  for (const key of [A_KEY, B_KEY]) services.update([[key, undefined]])
+  expect(await round()).toEqual([`remove ${A_KEY}`, `remove ${B_KEY}`])
 })

@@ -1,7 +1,12 @@
 import { describe, expect, test } from 'vitest'
-import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
+import { silentLog } from '../../../src/base/log.ts'
+import { Table } from '../../../src/base/table.ts'
+import { buildTaskBackends, LocalBackends } from '../../../src/l4lb/labels/local-backends.ts'
+import { AddressPolicy, type ReservedRanges } from '../../../src/l4lb/vips/address-policy.ts'
+import { indexReserved, toReservedRange } from '../../../src/l4lb/vips/host-addresses.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
 import type { ReportedPort, ReportedTask, TaskHealth, TaskPhase } from '../../../src/model/task.ts'
+import { type Task, type TaskKey } from '../../../src/model/task.ts'
 import { formatEndpoint } from '../../../src/model/vip.ts'
 import { ip, port, RULES, task } from '../records.ts'
 
@@ -144,3 +149,32 @@ function textOf({ address, port, local }: BackendRecord): string {
   const outside = formatEndpoint({ address, port })
   return local === undefined ? outside : `${outside} local ${formatEndpoint(local)}`
 }
+
+test.for([
+  ['mesos', INNER, ['BACKEND_ADDRESS_REFUSED']],
+  ['mesos', MAPPED, ['BACKEND_ADDRESS_REFUSED']],
+  ['services', INNER, []],
+] as const)(
+  'only the services file may name a loopback backend: %s, %o',
+  ([source, fields, codes]) => {
+    const loopback = task({ source, ...at('127.0.0.1'), ports: [tcp(fields, '/web:80')] })
+    const { records, problems } = buildTaskBackends(loopback, { rules: RULES })
+    expect(problems.map(({ code }) => code)).toEqual(codes)
+    expect(records).toHaveLength(1 - codes.length)
+  },
+)
+
+test('withdraws a backend while its address belongs to a server', () => {
+  const [tasks, web] = [
+    new Table<TaskKey, Task>(),
+    task({ ...DUAL, ports: [tcp(INNER, '/web:80')] }),
+  ]
+  const reserved: ReservedRanges = new Table()
+  const policy = new AddressPolicy({ ranges: [], allowed: [] }, reserved)
+  const { records } = new LocalBackends({ log: silentLog }, {}, { tasks, policy })
+  tasks.update([[web.key, web]])
+  reserved.replace(indexReserved([toReservedRange('a Mesos master', ip('9.0.1.5'))]))
+  expect([...records.snapshot.rows.values()].map(textOf)).toEqual(['[fd00::5]:80'])
+  reserved.replace(new Map())
+  expect(records.snapshot.rows.size).toBe(2)
+})

@@ -1,10 +1,16 @@
 import { expect, test } from 'vitest'
-import { drainReasonOf, selectFamilies } from '../../../src/l4lb/labels/readiness.ts'
+import {
+  dependsOnSockets,
+  drainReasonOf,
+  selectFamilies,
+} from '../../../src/l4lb/labels/readiness.ts'
+import { task } from '../records.ts'
 
 test.for([
   ['mesos', 'healthy', undefined, false, undefined],
   ['mesos', 'healthy', 'open', false, undefined],
   ['nomad', 'healthy', 'closed', false, 'unbound'],
+  ['docker', 'healthy', 'unread', false, 'unbound'],
   ['services', 'healthy', 'stalled', false, 'stalled'],
   ['docker', 'unchecked', 'open', false, 'starting'],
   ['docker', 'unchecked', 'open', true, 'unchecked'],
@@ -26,4 +32,14 @@ test('a dual-stack port has no IPv6 backend until it listens there, unless its c
   expect(selectFamilies({ state: 'open', families: [4] }, undefined)).toEqual([4])
   expect(selectFamilies({ state: 'closed', families: [] }, undefined)).toBeUndefined()
   expect(selectFamilies({ state: undefined, families: [] }, 'unchecked')).toBeUndefined()
+})
+
+test.for([
+  [{}, true],
+  [{ phase: 'killing' }, false],
+  [{ hasHealthCheck: true, health: 'unchecked' }, false],
+  [{ hasHealthCheck: true, health: 'unchecked', source: 'docker' }, true],
+  [{ hasHealthCheck: true, health: 'healthy', source: 'docker' }, false],
+] as const)('sockets decide on the readiness of a task with %o: %s', ([fields, expected]) => {
+  expect(dependsOnSockets(task(fields))).toBe(expected)
 })

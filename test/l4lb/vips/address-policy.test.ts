@@ -1,4 +1,6 @@
-import { describe, expect, test } from 'vitest'
+import { once } from 'node:events'
+import { type AddressInfo, createServer } from 'node:net'
+import { describe, expect, onTestFinished, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
 import { ALL_OPTIONS } from '../../../src/config/options.ts'
 import type { L4lbOptions } from '../../../src/l4lb/config.ts'
@@ -10,7 +12,7 @@ import {
   parseCidr,
 } from '../../../src/model/cidr.ts'
 import { type Ip, ipFromBigint } from '../../../src/model/ip.ts'
-import { ip } from '../records.ts'
+import { ip, port } from '../records.ts'
 
 function cidrs(...texts: readonly string[]) {
   return texts.flatMap((text) => parseCidr(text) ?? [])
@@ -181,4 +183,39 @@ test('the fast test for unusable backend addresses agrees with the table of rang
   expect(
     addresses.filter((address) => isHostDependentAddress(address) !== isListed(address)),
   ).toEqual([])
+})
+
+describe('a port mapping', () => {
+  const policy = new AddressPolicy(
+    { ranges: [], allowed: [], ownPorts: { tcp: [1], udp: [] } },
+    takenBy(TAKEN),
+  )
+  const check = (hostPort: number, hostIp = '0.0.0.0') =>
+    policy.portMappingRefusalOf({
+      protocol: 'tcp',
+      hostPort: port(hostPort),
+      containerPort: port(80),
+      hostIp: ip(hostIp),
+    })
+
+  async function listen(host: string): Promise<number> {
+    const server = createServer().listen(0, host)
+    onTestFinished(() => void server.close())
+    await once(server, 'listening')
+    return (server.address() as AddressInfo).port
+  }
+
+  test('takes neither a port of navstar nor the address of another machine', async () => {
+    expect(await check(1)).toBe('navstar uses that port')
+    expect(await check(2, '10.0.0.8')).toContain('it belongs to node 10.0.0.8')
+    expect([await check(2), await check(2, '127.0.0.1')]).toEqual([undefined, undefined])
+  })
+
+  test('takes no address and port on which a process listens', async () => {
+    const [specific, wildcard] = [await listen('127.0.0.1'), await listen('0.0.0.0')]
+    expect(await check(specific)).toContain('listens on it')
+    expect(await check(specific, '127.0.0.1')).toContain('listens on it')
+    expect(await check(wildcard, '127.0.0.1')).toContain('listens on it')
+    expect(await check(specific, '10.9.9.9')).toBeUndefined()
+  })
 })

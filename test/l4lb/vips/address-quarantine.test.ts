@@ -94,3 +94,21 @@ test('the DNS server supplies the owners of addresses if their file is lost', as
   expect(quarantine.allows(address, 'web.marathon')).toBe(true)
   await ctx.scope.close()
 })
+
+test('a quarantine lasts 7 s, and does not end for an address that its name has taken back', () => {
+  const [early, late, free] = [ip('11.0.0.1'), ip('11.0.0.2'), ip('11.0.0.3')]
+  const quarantine = new VipQuarantine([early, late, free].map((each) => [each, 'web']))
+  quarantine.acquire(early, 'web')
+  quarantine.startPeriods(0)
+  quarantine.acquire(late, 'web')
+  expect([6999, 7000, 60_000].map((nowMs) => quarantine.expire(nowMs))).toEqual([[], [free], []])
+})
+
+test('the owners of addresses survive a restart', async () => {
+  const before = testContext()
+  const quarantine = await openQuarantine(before)
+  quarantine.acquire(ip('11.0.0.1'), 'web')
+  await before.scope.close()
+  const after = await openQuarantine({ ...testContext(), stateDirectory: before.stateDirectory })
+  expect([...after.owners]).toEqual([['11.0.0.1', 'web']])
+})

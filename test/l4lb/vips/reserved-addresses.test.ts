@@ -6,7 +6,7 @@ import { watchMasterAddresses } from '../../../src/dns/dns.ts'
 import { encodePayload } from '../../../src/dns/zones/codec.ts'
 import type { Gossip } from '../../../src/gossip/gossip.ts'
 import type { HostLink } from '../../../src/kernel/host-links.ts'
-import { readReserved } from '../../../src/l4lb/vips/host-addresses.ts'
+import { createLocalAddressTest, readReserved } from '../../../src/l4lb/vips/host-addresses.ts'
 import { watchReserved } from '../../../src/l4lb/vips/reserved-addresses.ts'
 import type { Network, NetworkName } from '../../../src/model/network.ts'
 import type { Member } from '../../../src/model/node.ts'
@@ -39,7 +39,7 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
     links,
     networks,
     masters: watchMasterAddresses(ctx.scope, records),
-    vtepRanges: [],
+    vtepRanges: [{ base: ip('10.61.0.0'), prefixLength: 20 }],
     resolvers: ['10.50.0.2:53'],
     listServers: () => listServers(config, 'http://[fd50::2]:5050'),
   })
@@ -50,16 +50,12 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
 
   const reasons = (...addresses: readonly string[]) =>
     addresses.map((each) => rules.refusalOf(ip(each)))
-  const soon = (check: () => void) => {
-    let leftMs = 9_000 // Stop before the periodic refresh, which would also detect changes.
-    const step = async () => {
-      const stepMs = Math.min(leftMs, 500)
-      leftMs -= stepMs
-      await clock.advance(stepMs)
+  const soon = (check: () => void) =>
+    waitFor(async () => {
+      // Time passes only while both loops sleep, so the periodic refresh is not what detects a change.
+      if (clock.sleeperCount === 2 && clock.nowMs() < 9_500) await clock.advance(250)
       check()
-    }
-    return waitFor(step)
-  }
+    })
   await soon(() =>
     expect(
       reasons('10.50.0.1', 'fd50::1', 'fd50::2', '10.50.0.2', '10.50.0.3', '10.60.1.2'),
@@ -72,6 +68,7 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
       'it belongs to container network web',
     ]),
   )
+  expect(reasons('10.61.0.9')).toEqual(['it belongs to the tunnels between nodes'])
   const addresses = [ip('10.50.0.7'), ip('fd50::7')]
   const report = encodePayload('masters', { kind: 'masters', sinceMs: 1, addresses })
   const id = toRecordId(node, localIdOf(report))
@@ -112,4 +109,31 @@ test('the role of a link, and not its name, decides who may use its subnet', asy
   expect(policy.refusalOf(ip('10.72.0.9'))).toBe('it belongs to the containers on shop')
   const isBackend = (text: string) => !policy.backendRefusalOf(ip(text), ip('10.0.0.1'))
   expect(['10.71.0.8', '10.72.0.8', '10.73.0.8'].filter(isBackend)).toEqual(['10.72.0.8'])
+})
+
+test('the VIPs of dcos-net and the addresses of a link that is down are not reserved', async () => {
+  const links = hostLinks(
+    { name: 'minuteman', kind: 'dummy', address: '10.71.0.1/32' },
+    { name: 'eth1', isUp: false, address: '10.72.0.1/24' },
+    { name: 'eth2', address: '10.73.0.1/24' },
+  )
+  const { policy } = await readReserved({ ranges: [], allowed: [] }, 62501, links)
+  expect(
+    ['10.71.0.1', '10.72.0.1', '10.73.0.1'].filter((each) => policy.refusalOf(ip(each))),
+  ).toEqual(['10.73.0.1'])
+})
+
+test('the host and its containers are local, and its neighbours are not', () => {
+  const isLocal = createLocalAddressTest(
+    hostLinks(
+      { name: 'eth1', address: '10.71.0.1/24' },
+      { name: 'shop', kind: 'bridge', address: '10.72.0.1/24' },
+    ),
+  )
+  const addresses = ['10.71.0.1', '10.71.0.2', '10.72.0.2'].map(ip)
+  expect(addresses.filter((each) => isLocal(each, ip('10.0.0.1')))).toEqual([
+    '10.71.0.1',
+    '10.72.0.2',
+  ])
+  expect(isLocal(ip('10.72.0.2'), ip('10.72.0.1'))).toBe(false)
 })
