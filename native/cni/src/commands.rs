@@ -20,6 +20,9 @@ use crate::failure::{
 use crate::queue;
 use crate::retry::{CNI_COMMAND_RETRY_TIMEOUT, retry_on_transient_error};
 
+#[cfg(test)]
+mod tests;
+
 /// The CNI versions that the daemon supports. Keep in sync with `src/cni/request.ts`.
 const VERSIONS: [&str; 7] = [
     "0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0",

@@ -84,4 +84,19 @@ mod tests {
         assert_eq!(permits.len(), 4);
         assert!(quota.acquire(Ipv4Addr::new(9, 0, 0, 2).into()).is_some());
     }
+
+    #[test]
+    fn a_client_gets_half_of_the_free_slots_and_returns_them() {
+        let quota = PerClientQuota::new(8);
+        let flood = |host| -> Vec<_> {
+            let client = Ipv4Addr::new(9, 0, 0, host).into();
+            (0..8).filter_map(|_| quota.acquire(client)).collect()
+        };
+        let mut first = flood(1);
+        assert_eq!([first.len(), flood(2).len()], [4, 2]);
+        first.truncate(2);
+        assert_eq!(flood(1).len(), 2);
+        first.clear();
+        assert_eq!(flood(1).len(), 4);
+    }
 }

@@ -28,6 +28,9 @@ use crate::resolved_bypass::should_bypass_stub;
 use crate::upstream_lookup::PendingLookup;
 use crate::views::format_names;
 
+#[cfg(test)]
+mod tests;
+
 /// The limits for forwarding queries to upstream DNS servers: the cache size and the number of
 /// concurrent queries.
 const LIMITS: ForwarderLimits = ForwarderLimits {

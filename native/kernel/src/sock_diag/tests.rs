@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 
-use super::cgroup::TerminatedSocketCounts;
+use super::cgroup::{TerminatedSocketCounts, terminate_sockets_in_cgroup};
 use super::client::{
     SocketSelection, WILDCARD_SOCKET_COOKIE, check_socket_destroy_support, list_sockets,
     terminate_sockets,
@@ -193,5 +193,32 @@ fn the_probe_succeeds_for_tcp_and_udp() {
         for transport in [TransportProtocol::Tcp, TransportProtocol::Udp] {
             assert_eq!(check_socket_destroy_support(&mut open(), transport), Ok(()));
         }
+    });
+}
+
+#[test]
+fn searches_the_namespaces_of_nested_cgroups() {
+    in_test_namespace("searches_the_namespaces_of_nested_cgroups", || {
+        let mut netlink = open();
+        let (_socket, cookie) = connected(&mut netlink, "127.0.0.1:9".parse().unwrap());
+        let cgroup = tempfile::TempDir::new().unwrap();
+        let terminate = |new_peer| {
+            let targets = BTreeMap::from([((cookie, peer("127.0.0.1:9")), new_peer)]);
+            terminate_sockets_in_cgroup(
+                cgroup.path(),
+                TransportProtocol::Udp,
+                SocketSelection(targets),
+            )
+        };
+        assert_eq!(terminate(None), Ok(counts(0, 0)), "the cgroup is empty");
+
+        // Only this thread is in the test's namespace. The process before it has exited.
+        let thread = std::fs::read_link("/proc/thread-self").unwrap();
+        let processes = format!("{}\n{}\n", i32::MAX, thread.file_name().unwrap().display());
+        std::fs::create_dir(cgroup.path().join("task")).unwrap();
+        std::fs::write(cgroup.path().join("task/cgroup.procs"), processes).unwrap();
+        let same_peer = Some(peer("127.0.0.1:9"));
+        assert_eq!(terminate(same_peer), Ok(counts(0, 0)));
+        assert_eq!(terminate(None), Ok(counts(0, 1)));
     });
 }

@@ -8,6 +8,8 @@ use crate::fresh_namespace::in_test_namespace;
 use crate::netlink::message::{CREATE, NETLINK_FLAG_EXCLUSIVE};
 use crate::netlink::{AttributeListBuilder, NetlinkProtocol, NetlinkRequest, NetlinkSocket};
 
+mod selection;
+
 /// The message type that creates a conntrack entry (`IPCTNL_MSG_CT_NEW`).
 const NEW: u16 = 1 << 8;
 
@@ -50,6 +52,18 @@ fn insertion(entry: &ConntrackEntry) -> NetlinkRequest {
     tuple::put_full_tuple(&mut body, 1, entry.protocol, &entry.original);
     tuple::put_full_tuple(&mut body, 2, entry.protocol, &entry.reply);
     body.put_u32_be(7, entry.timeout_seconds);
+    body.put_u32_be(3, entry.status); // CTA_STATUS
+    if entry.zone != 0 {
+        body.put_u16_be(18, entry.zone); // CTA_ZONE
+    }
+    if entry.is_over {
+        // CTA_PROTOINFO, CTA_PROTOINFO_TCP and CTA_PROTOINFO_TCP_STATE with TIME_WAIT.
+        body.nest(4, |info| {
+            info.nest(1, |tcp| {
+                tcp.put_u8(1, 7);
+            });
+        });
+    }
     NetlinkRequest::new(NEW, CREATE | NETLINK_FLAG_EXCLUSIVE, &[2, 0, 0, 0], body).unwrap()
 }
 

@@ -1,8 +1,8 @@
 import { sign } from 'node:crypto'
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { generateNodeKeyPair, verifyEd25519 } from '../../../src/gossip/identity/signer.ts'
-import { verifyEd25519InAddon } from '../../../src/kernel/ed25519.ts'
+import { generateNodeKeyPair, verifyEd25519 } from '../../src/gossip/identity/signer.ts'
+import { verifyEd25519InAddon } from '../../src/kernel/ed25519.ts'
 
 const { publicKey, privateKeyPem } = generateNodeKeyPair()
 
