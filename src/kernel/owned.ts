@@ -29,7 +29,10 @@ export interface OwnedObject {
 export type OwnedObjects = AsyncIterable<OwnedObject>
 
 /** Yields the nftables table with this name, if it exists. */
-export async function* findOwnedTable({ nftables }: NetNamespace, table: string): OwnedObjects {
+export async function* findOwnedTable(
+  { nftables }: Pick<NetNamespace, 'nftables'>,
+  table: string,
+): OwnedObjects {
   if (!(await hasNftables(nftables))) return
   const found = await nftables.table(table)
   if (found === undefined) return
@@ -49,7 +52,10 @@ export async function* findOwnedTable({ nftables }: NetNamespace, table: string)
 }
 
 /** Yields the routing rules and routes that carry this protocol number (`RTPROT_…`). */
-export async function* findOwnedRoutes(kernel: NetNamespace, protocol: number): OwnedObjects {
+export async function* findOwnedRoutes(
+  kernel: Pick<NetNamespace, 'routes'>,
+  protocol: number,
+): OwnedObjects {
   for (const rule of await kernel.routes.rules()) {
     if (rule.protocol !== protocol) continue
     const match = rule.destination ? `to ${rule.destination}` : `from ${rule.source ?? 'all'}`
@@ -67,7 +73,7 @@ export async function* findOwnedRoutes(kernel: NetNamespace, protocol: number): 
  * them under `name` and delete them. `operations` are the netlink requests that delete them.
  */
 export function toOwnedObject(
-  { routes }: NetNamespace,
+  { routes }: Pick<NetNamespace, 'routes'>,
   name: string,
   operations: readonly RouteOperation[],
 ): OwnedObject {

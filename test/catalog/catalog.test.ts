@@ -281,3 +281,26 @@ describe('bad input', () => {
     expect(await nodes[0].problems()).toEqual([expect.stringContaining(nodeId(3))])
   })
 })
+
+test('a task that does not run is not listed', async () => {
+  const {
+    nodes: [node],
+    load,
+  } = await openCluster()
+  node.run(labelled({ [RULE]: 'a' }, { phase: 'other' }))
+  expect(await load()).toEqual([])
+  node.run(labelled({ [RULE]: 'a' }))
+  expect(await load()).toHaveLength(1)
+})
+
+test('the routes of a node end as soon as it leaves', async () => {
+  const {
+    nodes: [, peer],
+    load,
+    setState,
+  } = await openCluster()
+  peer.run(labelled({ [RULE]: 'a' }))
+  expect(await load()).toHaveLength(1)
+  setState(2, 'left')
+  expect(await load()).toEqual([])
+})

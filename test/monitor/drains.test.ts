@@ -90,3 +90,22 @@ test('a backend in the services file is drained while the member with its addres
   gossip.receiveRecords(nodeId(2), new Map())
   expect(served.snapshot.rows.get(listed.key)).toEqual(listed)
 })
+
+test('a drain ends with its task, and spares another task on the same port', async () => {
+  const store = new DrainStore(testContext())
+  const [drained, other] = [
+    record(),
+    record({ address: ip('9.0.1.5'), taskKey: taskKeyOf('f', 'other') }),
+  ]
+  const backends = new Table<BackendRecordKey, BackendRecord>()
+  const served = store.apply(backends, () => () => false)
+  const weights = () => [drained, other].map(({ key }) => served.snapshot.rows.get(key)?.weight)
+  backends.update(
+    [drained, other].map((each) => [each.key, each]),
+    true,
+  )
+  await store.set('10.0.0.1:8080', true)
+  expect(weights()).toEqual([0, 1])
+  for (const row of [undefined, drained]) backends.update([[drained.key, row]])
+  expect(weights()).toEqual([1, 1])
+})

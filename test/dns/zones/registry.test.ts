@@ -1,5 +1,7 @@
-import { beforeEach, expect, test } from 'vitest'
-import { ip, nodeId, port, task } from '../../l4lb/records.ts'
+import { beforeEach, expect, onTestFinished, test } from 'vitest'
+import { type ReportedTask } from '../../../src/model/task.ts'
+import { parseTask } from '../../../src/model/vip-binding.ts'
+import { ip, nodeId, port, reportedTask, task } from '../../l4lb/records.ts'
 import { settled } from '../../l4lb/vips/cluster-nodes.ts'
 import { DnsTestCluster } from './named-cluster.ts'
 
@@ -75,5 +77,57 @@ test('a node serves its own tasks whatever its membership', async () => {
   cluster.node.run(task())
   cluster.gossip.setState(nodeId(1), 'left')
   await settled()
+  expect(answers()).toEqual(['10.0.0.1'])
+})
+
+test.for<[string, Partial<ReportedTask>]>([
+  ['from the services file', { source: 'services' }],
+  ['without a name', { isNameless: true }],
+  [
+    'whose port is unreachable',
+    {
+      addresses: [],
+      ports: [{ protocol: 'tcp', port: port(80), vips: [], whyUnreachable: 'no network' }],
+    },
+  ],
+  [
+    'whose port only its host reaches',
+    {
+      addresses: [],
+      ports: [{ protocol: 'tcp', port: port(80), vips: [], localAddresses: [ip('172.17.0.2')] }],
+    },
+  ],
+])('a task %s gets no records', ([, fields]) => {
+  cluster.node.run(task(fields))
+  expect(answers()).toEqual([])
+})
+
+test('a task has names in a shared namespace only while it serves a VIP there', () => {
+  const vipOptions = [{ vip: '/api:80', option: 'FRAMEWORK', value: 'nomad' }]
+  const ports = [
+    { protocol: 'tcp', port: port(80), vips: ['/api:80', '/admin:80'], vipOptions },
+  ] as const
+  const shared = new DnsTestCluster('internal')
+  onTestFinished(() => shared.close())
+  shared.node.run(parseTask(reportedTask({ ports }), ip('10.0.0.1'), ['nomad']))
+  expect(['api', 'admin'].flatMap((name) => shared.answers(`${name}.internal`, 'CNAME'))).toEqual([
+    'api.nomad.l4lb.thisdcos.directory',
+    'admin.marathon.l4lb.thisdcos.directory',
+  ])
+  shared.node.run(task({ ports }))
+  expect(shared.entriesOf('nomad')).toEqual([])
+})
+
+test('the zone mesos is left to an existing Mesos-DNS', () => {
+  const hasZone = (hasMesosDns: boolean) =>
+    cluster.build({ hasMesosDns }).entries.snapshot.rows.has('zone mesos')
+  expect([hasZone(false), hasZone(true)]).toEqual([true, false])
+})
+
+test('a task that ends returns its share of the node’s quota', () => {
+  const vips = Array.from({ length: 255 }, (_, at) => `10.1.2.3:${at + 1}`)
+  const large = task({ ports: [{ protocol: 'tcp', port: port(80), vips }] })
+  for (let round = 0; round < 130; round++) cluster.node.run({ ...large, name: `old${round}` })
+  cluster.node.run(large)
   expect(answers()).toEqual(['10.0.0.1'])
 })

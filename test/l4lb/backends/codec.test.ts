@@ -210,3 +210,8 @@ describe('a backend set', () => {
     expect(own?.value.length).toBeLessThan(1_048_576)
   })
 })
+
+test('decodes no more backends than the peer’s quota has room for', () => {
+  const encoded = encodeBackends([1, 2, 3].map((each) => record({ port: port(each) }))).record
+  expect(encoded && parseBackends({ ...encoded, node: nodeId(2) }, 2).backends).toHaveLength(2)
+})

@@ -1,5 +1,11 @@
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
-import { decodeVipClaim, encodeVipClaim, type VipClaim } from '../../../src/l4lb/vips/allocator.ts'
+import { BackendPublisher } from '../../../src/l4lb/backends/publisher.ts'
+import {
+  decodeVipClaim,
+  encodeVipClaim,
+  VipAllocator,
+  type VipClaim,
+} from '../../../src/l4lb/vips/allocator.ts'
 import type { SavedVipClaims } from '../../../src/l4lb/vips/claims.ts'
 import { openClaimFile } from '../../../src/l4lb/vips/claims.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
@@ -182,3 +188,41 @@ test.for([
     expect(openClaimFile(ctx).status).toBe(status)
   },
 )
+
+test('a backend that only its own host can reach is not published, although its VIP is claimed', async () => {
+  await start()
+  await serve(record({ isHostLocal: true }))
+  expect(toldIds()).toEqual([`${RECORD_KINDS.addressClaim}/4/web.marathon`])
+  expect([...node.saved.keys()]).toEqual(['4/web.marathon'])
+})
+
+test('the records are incomplete while the local backends are, so that peers keep the old ones', async () => {
+  await start()
+  node.gossip.records.update([], true)
+  await settled()
+  expect(node.publisher?.records.snapshot.isComplete).toBe(false)
+  await serve()
+  expect(node.publisher?.records.snapshot.isComplete).toBe(true)
+})
+
+test('a node without its file or a peer publishes its backends at once, and then its earlier claims', async () => {
+  await start()
+  const own = encodeVipClaim('4/web.marathon', { address: ip('11.0.0.77'), claimedAtMs: 1 })
+  node.gossip.receiveRecords(node.id, new Map([[localIdOf(own), own]]))
+  await hearClaims({ '4/api.marathon': { address: ip('11.0.0.78'), claimedAtMs: 1 } })
+  node.own.update([[record().key, record()]], true)
+  const { records } = BackendPublisher.start(
+    testContext(),
+    { addressCoolDownMs: COOL_DOWN_MS },
+    {
+      localBackends: node.own,
+      gossip: Object.assign(node.gossip, { whenJoinSettled: Promise.resolve() }),
+      allocator: new VipAllocator(RANGES),
+      file: { take: () => undefined, saveSoon: () => undefined },
+    },
+  )
+  const [backends] = records.snapshot.rows.values()
+  expect(backends?.kind).toBe(RECORD_KINDS.backends)
+  await settled()
+  expect([...records.snapshot.rows.values()]).toEqual([backends, own])
+})

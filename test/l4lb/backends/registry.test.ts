@@ -4,7 +4,12 @@ import { BackendRegistry } from '../../../src/l4lb/backends/registry.ts'
 import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
 import { MAX_VIPS_PER_NODE } from '../../../src/model/limits.ts'
-import { type LocalRecord, type LocalRecordId, localIdOf } from '../../../src/model/record.ts'
+import {
+  type LocalRecord,
+  type LocalRecordId,
+  localIdOf,
+  toRecordId,
+} from '../../../src/model/record.ts'
 import { formatEndpoint } from '../../../src/model/vip.ts'
 import { testContext } from '../../context.ts'
 import { ip, nodeId, port, record, vip } from '../records.ts'
@@ -157,6 +162,15 @@ describe('the backends of the cluster', () => {
     expect(node.cluster.countPublishedBy(other)).toBe(1.25 * MAX_VIPS_PER_NODE)
     expect(node.cluster.countPublishedBy(third)).toBe(1)
     expect(node.cluster.problems()[0]?.code).toBe('QUOTA_EXCEEDED')
+
+    const drained = published(record({ vip: vip('/flood0'), weight: 0 }))
+    node.gossip.records.update(
+      [...drained].map(([id, each]) => [
+        toRecordId(other, id),
+        { ...each, node: other, version: 2 },
+      ]),
+    )
+    expect(node.cluster.publishedBy(other).filter(({ weight }) => weight === 0)).toHaveLength(1)
   })
 
   test('skip invalid records and report them', () => {

@@ -297,3 +297,14 @@ test('a backend that returns during the first pass is spared the second', async 
   await clock.advance(1_000)
   expect(left()).toEqual([fresh])
 })
+
+test('a UDP flow that began without a backend ends when the first backend arrives', async () => {
+  serve(UDP, [])
+  const untranslated = flow(UDP, '11.0.0.1:80')
+  flow(UDP, SECOND)
+  await clock.advance(1_000)
+  expect(left()).toEqual([untranslated])
+  serve(UDP, [FIRST])
+  await clock.advance(100)
+  expect(left()).toEqual([])
+})

@@ -112,3 +112,8 @@ describe('during the start', () => {
     expect(merge(ALONE)).toEqual([B])
   })
 })
+
+test('after a reboot, a service with only remote backends does not refuse connections during the join', () => {
+  const inherited = new InheritedServices([], [], () => false)
+  expect(inherited.merge(new Map([[KEY, service(KEY, A)]]), JOINING).get(KEY)).toBeUndefined()
+})
