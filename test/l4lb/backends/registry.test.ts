@@ -156,14 +156,16 @@ describe('the backends of the cluster', () => {
   })
 
   test('include only a bounded number of VIPs of one peer', () => {
-    const flood = Array.from({ length: 21_000 }, (_, at) => record({ vip: vip(`/flood${at}`) }))
+    const flood = Array.from({ length: 21_000 }, (_, at) =>
+      record({ vip: vip(`10.1.${at >> 8}.${at & 255}`) }),
+    )
     node.gossip.receiveRecords(other, published(...flood))
     node.gossip.receiveRecords(third, published(there))
     expect(node.cluster.countPublishedBy(other)).toBe(1.25 * MAX_VIPS_PER_NODE)
     expect(node.cluster.countPublishedBy(third)).toBe(1)
     expect(node.cluster.problems()[0]?.code).toBe('QUOTA_EXCEEDED')
 
-    const drained = published(record({ vip: vip('/flood0'), weight: 0 }))
+    const drained = published(record({ vip: vip('10.1.0.0'), weight: 0 }))
     node.gossip.records.update(
       [...drained].map(([id, each]) => [
         toRecordId(other, id),
