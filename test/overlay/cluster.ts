@@ -23,7 +23,7 @@ import {
   subnetCidrsOf,
   subnetKeyOf,
 } from '../../src/model/network.ts'
-import { type NodeId, parseNodeId } from '../../src/model/node.ts'
+import { type Member, type MemberState, type NodeId, parseNodeId } from '../../src/model/node.ts'
 import { Catalog } from '../../src/overlay/networks/registry.ts'
 import type { OverlayPeer } from '../../src/overlay/peers/peer.ts'
 
@@ -121,4 +121,18 @@ export function peerOf(
 export function seenBlockOf(network: Network, index: number, version = 1): NodeSubnet {
   const { isOpen: _, ...seen } = blockOf(network, index, version)
   return seen
+}
+
+/** Builds node `number` as a member at 192.0.2.`number`. Node 0 is the local node. */
+export function memberOf(number: number, state: MemberState = 'alive'): Member {
+  const endpoint = { address: `192.0.2.${number}` as Ip, port: 62501 }
+  const counters = { incarnation: 1, replicatedVersion: 1, knownVersion: 1, recordCount: 1 }
+  return { id: nodeIdOf(number), endpoint, state, isSelf: number === 0, ...counters }
+}
+
+/** Returns a table of these members that is marked complete. */
+export function tableOfMembers(members: readonly Member[]): Table<NodeId, Member> {
+  const table = new Table<NodeId, Member>()
+  table.replace(new Map(members.map((member) => [member.id, member])))
+  return table
 }

@@ -10,14 +10,15 @@ import type { Mac } from '../../../src/model/mac.ts'
 import type { Network, NetworkName } from '../../../src/model/network.ts'
 import { type NodeSubnet, type SubnetKey, subnetKeyOf } from '../../../src/model/network.ts'
 import { toPort } from '../../../src/model/port.ts'
+import { GracePeriod } from '../../../src/overlay/context.ts'
 import { AttachmentDb } from '../../../src/overlay/ipam/allocations.ts'
-import type { DockerAddresses } from '../../../src/overlay/ipam/ipam.ts'
+import type { DockerAddresses, IpamSources } from '../../../src/overlay/ipam/ipam.ts'
 import type { KernelOverlay } from '../../../src/overlay/recovery.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { recordedAddresses } from '../../cni/recorded-addresses.ts'
 import { testContext, testDirectory } from '../../context.ts'
 import { ip } from '../../l4lb/records.ts'
-import { blockOf, DCOS, networkOf, tableOfNetworks } from '../cluster.ts'
+import { blockOf, DCOS, networkOf, peerOf, tableOfNetworks } from '../cluster.ts'
 
 /** Each /29 subnet has five container addresses. */
 const SMALL = networkOf('small', ['10.1.0.0/24 29'])
@@ -327,6 +328,104 @@ describe('after the database is lost', () => {
     service.assertReady(DCOS.name)
   })
 })
+
+describe('a request', () => {
+  test('for a port that the host needs is refused, unless the container already has it', async () => {
+    let refusal: string | undefined
+    const service = startWith({ portMappingRefusalOf: async () => refusal })
+    await service.attach(requestOf('a', { hostPort: 8080 }))
+    refusal = 'a process listens on it'
+    await service.attach(requestOf('a', { hostPort: 8080 }))
+    for (const name of ['a', 'b'])
+      await expect(service.attach(requestOf(name, { hostPort: 22 }))).rejects.toThrow(refusal)
+  })
+
+  test('for the network of a Compose project is refused', async () => {
+    const service = startWith({
+      networks: tableOfNetworks([{ ...DCOS, project: { name: 'shop', names: [] } }]),
+    })
+    await expect(service.attach(requestOf('a'))).rejects.toThrow('serves only Docker')
+    expect(() => service.assertReady(DCOS.name)).toThrow('serves only Docker')
+  })
+
+  test('does not get an address that Docker assigned before the daemon started', async () => {
+    const endpoints = new Table<string, DockerEndpoint>()
+    const endpointOf = (bridge: string, address: string) =>
+      [
+        bridge,
+        {
+          bridge,
+          containerId: bridge,
+          mac: peerOf(1).mac,
+          addresses: [{ address: ip(address), prefixLength: 24 }],
+        },
+      ] as const
+    endpoints.update([endpointOf('m-dcos', '9.0.1.2'), endpointOf('docker0', '9.0.1.3')])
+    const service = startWith({ docker: { endpoints, isEnabled: () => true } })
+    expect((await service.attach(requestOf('a'))).attached[0]?.address).toBe('9.0.1.3')
+  })
+})
+
+describe('the addresses of a container', () => {
+  test('are released with its network, but only once all networks are known', async () => {
+    const networks = tableOfNetworks([DCOS, SMALL])
+    const { service, attachments } = await start(undefined, networks)
+    const [kept, orphan] = [
+      await service.attach(requestOf('a')),
+      await service.attach(smallOf('b')),
+    ]
+    networks.update([[SMALL.name, undefined]], false)
+    expect(service.attachmentsOf(SMALL.name)).toEqual([orphan])
+    networks.update([], true)
+    expect([...attachments.snapshot.rows.values()]).toEqual([kept])
+    expect((await start(undefined, tableOfNetworks([]))).attachments.snapshot.rows.size).toBe(0)
+  })
+
+  test('stay reserved if its network is recreated under the same name', async () => {
+    const networks = tableOfNetworks([SMALL])
+    const { service } = await start(undefined, networks)
+    const { attached } = await service.attach(smallOf('a'))
+    networks.update([[SMALL.name, networkOf('small', ['10.1.0.0/24 29'], 1)]])
+    expect(service.attachmentsOf(SMALL.name)).toMatchObject([{ runtime: 'recovered', attached }])
+  })
+
+  test('stay for 60 s after a restart if its namespace is unmounted', async () => {
+    const namespacePath = join(directory, 'mount point')
+    writeFileSync(namespacePath, '')
+    await (await start()).service.attach(requestOf('a', { namespacePath }))
+    const { attachments } = await start()
+    await clock.advance(59_999)
+    expect(attachments.snapshot.rows.size).toBe(1)
+    await clock.advance(1)
+    expect(attachments.snapshot.rows.size).toBe(0)
+  })
+
+  test('are not reused for 30 s, even across a restart', async () => {
+    const before = (await start()).service
+    for (const name of 'abcde') await before.attach(smallOf(name))
+    await before.detach(smallOf('a'))
+    const { service } = await start()
+    await clock.advance(29_999)
+    expect(() => service.assertReady(SMALL.name)).toThrow('released recently')
+    await clock.advance(1)
+    service.assertReady(SMALL.name)
+  })
+})
+
+test('a grace period starts again when its object was used in between', () => {
+  const grace = new GracePeriod(100)
+  grace.findExpired(['a', 'b'], 0)
+  grace.findExpired(['a'], 50)
+  expect([99, 100, 199].map((nowMs) => grace.findExpired(['a', 'b'], nowMs))).toEqual([
+    [],
+    ['a'],
+    ['a', 'b'],
+  ])
+})
+
+function startWith(sources: Partial<IpamSources>) {
+  return recordedAddresses({ ...testContext(clock), ...sources })
+}
 
 async function start(
   settle: () => Promise<void> = async () => undefined,

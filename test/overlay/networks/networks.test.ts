@@ -1,103 +1,27 @@
 import { describe, expect, test, vi } from 'vitest'
-import { seededRandom } from '../../../src/base/random.ts'
-import { Table } from '../../../src/base/table.ts'
-import { createClusterKey, createDeriver } from '../../../src/gossip/identity/keyring.ts'
 import { parseCidr } from '../../../src/model/cidr.ts'
-import type { Network, NetworkName, NetworkSpec } from '../../../src/model/network.ts'
-import { countSubnets } from '../../../src/model/network.ts'
-import { parseNetwork } from '../../../src/overlay/config.ts'
-import { RepairLog } from '../../../src/overlay/context.ts'
-import type { CatalogTrust } from '../../../src/overlay/networks/authentication.ts'
-import { type CatalogInputs, NetworkRegistry } from '../../../src/overlay/networks/networks.ts'
+import type { Network, NetworkName } from '../../../src/model/network.ts'
+import { toNetworkJson } from '../../../src/overlay/config.ts'
+import {
+  deleteOrphanSubnets,
+  type NetworkRegistry,
+} from '../../../src/overlay/networks/networks.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
-import { testContext, testDirectory } from '../../context.ts'
-import { tickClock } from '../../tick-clock.ts'
-import { seenBlockOf } from '../cluster.ts'
+import { testDirectory } from '../../context.ts'
+import { DCOS, documentOf, seenBlockOf } from '../cluster.ts'
 import { MemoryStore, MemoryTree } from '../memory-store.ts'
-
-interface Node {
-  readonly networks: NetworkRegistry
-  readonly store: MemoryStore
-  readonly repairs: RepairLog
-  stop(): Promise<void>
-}
-
-interface Overrides extends Partial<CatalogInputs> {
-  readonly configured?: readonly NetworkSpec[]
-  readonly stateDirectory?: string
-  readonly clock?: VirtualClock
-}
-
-let runs = 0
-
-/** Returns the view of a connected node that has the keys with these bytes, and uses the first. */
-function trustWith(keyBytes: readonly number[], given: Partial<CatalogTrust> = {}): CatalogTrust {
-  const secrets: CatalogTrust['secrets'] = new Table()
-  secrets.replace(secretsOf(keyBytes))
-  return {
-    secrets,
-    clusterId: 'blue',
-    isMemberListCurrent: () => true,
-    hasOverlayPeers: () => true,
-    ...given,
-  }
-}
-
-function secretsOf(keyBytes: readonly number[]) {
-  const keys = keyBytes.map((byte) => createClusterKey(Buffer.alloc(32, byte)))
-  return new Map(keys.map((key) => [key.id, createDeriver(key)]))
-}
-
-async function start(tree: MemoryTree, given: Overrides = {}): Promise<Node> {
-  const ctx = {
-    ...testContext(given.clock ?? tickClock),
-    random: seededRandom(runs++),
-    stateDirectory: given.stateDirectory ?? testDirectory(),
-  }
-  const store = ctx.scope.own(new MemoryStore(tree))
-  const repairs = new RepairLog(ctx)
-  const networks = await NetworkRegistry.start(ctx, given.configured, {
-    store: given.store ?? store,
-    isStoreEmbedded: given.isStoreEmbedded ?? (() => false),
-    trust: given.trust ?? trustWith([]),
-    reserved: given.reserved ?? (() => []),
-    describeUsers: given.describeUsers ?? (() => []),
-    peerSubnets: given.peerSubnets ?? (() => []),
-    peersLoaded: Promise.resolve(),
-    bridgesInUse: given.bridgesInUse ?? [],
-    repairs,
-  })
-  return { networks, store, repairs, stop: () => ctx.scope.close() }
-}
-
-/** Starts a node and waits until it has read the store. */
-async function startCurrent(tree: MemoryTree, given?: Overrides): Promise<Node> {
-  const node = await start(tree, given)
-  await expect.poll(() => node.networks.table.snapshot.isComplete).toBe(true)
-  return node
-}
-
-function namesOf({ networks }: Node): readonly string[] {
-  return [...networks.table.snapshot.rows.keys()].sort()
-}
-
-function networkOf({ networks }: Node, name: string): Network | undefined {
-  return networks.table.snapshot.rows.get(name as NetworkName)
-}
-
-function definition(json: object): NetworkSpec {
-  const parsed = parseNetwork(json)
-  if (parsed.kind === 'problems') throw new Error(parsed.problems.join())
-  return parsed.definition
-}
-
-function storedIn(tree: MemoryTree): { networks: Record<string, unknown>; former: object } {
-  return JSON.parse(tree.read('networks')?.value ?? '')
-}
-
-function overwrite(tree: MemoryTree, text: string): void {
-  tree.replace('networks', text, tree.read('networks')?.version ?? 0)
-}
+import {
+  definition,
+  type Node,
+  namesOf,
+  networkOf,
+  overwrite,
+  secretsOf,
+  start,
+  startCurrent,
+  storedIn,
+  trustWith,
+} from './registry-node.ts'
 
 const WEB = { name: 'web', subnets: ['10.7.0.0/16/24'] }
 
@@ -252,6 +176,11 @@ describe('a network', () => {
       'NETWORK_EXISTS',
     ],
     ['set', (networks: NetworkRegistry) => networks.set('web', {}), 'NETWORK_UNKNOWN'],
+    [
+      'set',
+      (networks: NetworkRegistry) => networks.set('dcos6', { subnets: ['9.1.0.0/16/24'] }),
+      'NETWORK_INVALID',
+    ],
     ['set', (networks: NetworkRegistry) => networks.set('dcos', { mtu: 1 }), 'NETWORK_INVALID'],
     ['set', (networks: NetworkRegistry) => networks.set('dcos', { colour: 1 }), 'NETWORK_INVALID'],
     [
@@ -337,21 +266,28 @@ describe('a store that has lost changes', () => {
 
   test.each([
     { claimCount: 1, winner: 'returning' },
-    { claimCount: 3, winner: 'stored' },
-  ])('keeps the $winner one of two networks of one name', async ({ claimCount, winner }) => {
-    const stateDirectory = testDirectory()
-    const before = await startCurrent(new MemoryTree(), { stateDirectory })
-    const returning = await before.networks.add(WEB)
-    await before.stop()
-    const tree = new MemoryTree()
-    const stored = { id: '00000000000000ff', subnets: WEB.subnets }
-    tree.create('networks', JSON.stringify({ networks: { web: stored } }))
-    for (let index = 0; index < claimCount; index++)
-      tree.create(`subnets/${stored.id}/${index}`, '{"node":"a"}')
-    const peerSubnets = () => [seenBlockOf(returning, 1)]
-    const node = await startCurrent(tree, { stateDirectory, peerSubnets })
-    expect(networkOf(node, 'web')?.id).toBe(winner === 'stored' ? stored.id : returning.id)
-  })
+    { claimCount: 2, winner: 'stored' },
+    { claimCount: 2, winner: 'returning', hasContainers: true },
+    { claimCount: 3, winner: 'stored', hasContainers: true },
+  ])(
+    'keeps the $winner one of two networks of one name',
+    async ({ claimCount, winner, hasContainers }) => {
+      const stateDirectory = testDirectory()
+      const before = await startCurrent(new MemoryTree(), { stateDirectory })
+      const returning = await before.networks.add(WEB)
+      await before.stop()
+      const tree = new MemoryTree()
+      const stored = { id: '00000000000000ff', subnets: WEB.subnets }
+      tree.create('networks', JSON.stringify({ networks: { web: stored } }))
+      for (let index = 0; index < claimCount; index++)
+        tree.create(`subnets/${stored.id}/${index}`, '{"node":"a"}')
+      const peerSubnets = () => [seenBlockOf(returning, 1), seenBlockOf(DCOS, 1)]
+      const describeUsers = ({ id }: Network) =>
+        hasContainers && id === returning.id ? ['1 container'] : []
+      const node = await startCurrent(tree, { stateDirectory, peerSubnets, describeUsers })
+      expect(networkOf(node, 'web')?.id).toBe(winner === 'stored' ? stored.id : returning.id)
+    },
+  )
 
   test('cannot remove a bridge with containers if no node remembers its network', async () => {
     const { networks } = await start(new MemoryTree(), { bridgesInUse: ['web' as NetworkName] })
@@ -397,6 +333,11 @@ test('an edit preserves fields written by a newer version', async () => {
   })
   expect(tree.read('subnets/00000000000000ff/1')).toBeDefined()
   expect(networks.problems()).toMatchObject([{ message: expect.stringContaining('network new') }])
+  await expect(networks.add({ ...WEB, name: 'new' })).rejects.toMatchObject({
+    code: 'NETWORK_EXISTS',
+  })
+  await networks.remove('new', { isForced: false })
+  expect(networks.problems()).toEqual([])
 })
 
 test('an unparsable network catalog is reported and not overwritten', async () => {
@@ -528,41 +469,108 @@ test('two embedded stores give a configured network the same id, so that they ca
   expect(await createId()).toBe((await createId()) ?? 'missing')
 })
 
-describe('a Compose project', () => {
-  const requestOf = (name: string, ...keys: string[]) => ({
-    name,
-    networks: keys.map((key) => ({ name: `${name}.${key}`, project: { name, names: ['db'] } })),
-  })
+describe('a restarted node', () => {
+  const [DCOS_BRIDGE, WEB_BRIDGE] = ['dcos', 'web'] as [NetworkName, NetworkName]
 
-  test('gets isolated networks for 32 hosts each, until the default range is exhausted', async () => {
-    const { networks } = await start(new MemoryTree())
-    const keys = Array.from({ length: 127 }, (_, at) => `network${at}`)
-    const created = await networks.setProject(requestOf('shop', ...keys))
-    expect(created.filter((each) => each.isIsolated && countSubnets(each) === 32)).toHaveLength(127)
-    await expect(networks.setProject(requestOf('blog', 'front', 'back'))).rejects.toMatchObject({
-      code: 'PROJECT_RANGE_EXHAUSTED',
+  test.for([
+    { when: 'the embedded store is down', isComplete: true },
+    { when: 'ZooKeeper is down', mayBridge: false },
+    { when: 'it has no copy', hasCopy: false, bridgesInUse: [] },
+    { when: 'its copy lacks a network in use', bridgesInUse: [DCOS_BRIDGE, WEB_BRIDGE] },
+    { when: 'the stored catalog is damaged', isReachable: true },
+  ])('treats only a whole copy as complete in an outage: $when', async (given) => {
+    const {
+      isComplete = false,
+      mayBridge = true,
+      hasCopy = true,
+      bridgesInUse = [DCOS_BRIDGE],
+      isReachable = false,
+    } = given
+    const [tree, clock, stateDirectory] = [new MemoryTree(), new VirtualClock(), testDirectory()]
+    if (hasCopy) await (await startCurrent(tree, { stateDirectory })).stop()
+    overwrite(tree, 'scribble')
+    const store = new MemoryStore(tree)
+    store.isReachable = isReachable
+    const { networks } = await start(tree, {
+      clock,
+      stateDirectory,
+      store,
+      bridgesInUse,
+      mayBridgeOutage: () => mayBridge,
     })
-    expect([...networks.table.snapshot.rows.keys()].join()).not.toContain('blog')
-  })
-
-  test('keeps its ranges, an operator’s settings, and the networks that are in use', async () => {
-    const describeUsers = ({ name }: Network) => (name === 'shop.old' ? ['1 container'] : [])
-    const { networks } = await start(new MemoryTree(), { describeUsers })
-    const [first] = await networks.setProject(requestOf('shop', 'default', 'old', 'unused'))
-    await networks.set('shop.default', { mtu: 1300, allow: ['dcos'] })
-    expect(await networks.setProject(requestOf('shop', 'default'))).toMatchObject([
-      { ...first, mtu: 1300, allows: ['dcos'] },
-      { name: 'shop.old' },
+    await clock.advance(0)
+    expect([networks.table.snapshot.isComplete, networks.problems().length]).toEqual([
+      isComplete,
+      1,
     ])
-    await expect(networks.setProject(requestOf('shop'))).rejects.toMatchObject({
-      code: 'NETWORK_IN_USE',
-    })
-    expect(await networks.setProject({ ...requestOf('shop'), isForced: true })).toEqual([])
   })
 
-  test('is refused if its VIPs would have the names of another’s', async () => {
-    const { networks } = await start(new MemoryTree())
-    await networks.setProject(requestOf('my_app', 'default'))
-    await expect(networks.setProject(requestOf('my-app', 'default'))).rejects.toThrow('my_app')
+  test('gives up a lost network with containers only if that is removed by force', async () => {
+    const { networks } = await start(new MemoryTree(), { bridgesInUse: [WEB_BRIDGE] })
+    await expect.poll(() => networks.problems()).toMatchObject([{ code: 'NETWORK_LOST' }])
+    for (const [name, isForced] of [
+      ['web', false],
+      ['other', true],
+    ] as const)
+      await expect(networks.remove(name, { isForced })).rejects.toMatchObject({
+        code: 'NETWORK_UNKNOWN',
+      })
+    await networks.remove('web', { isForced: true })
+    expect(networks.table.snapshot.isComplete).toBe(true)
   })
+})
+
+test.for([undefined, documentOf([DCOS]).text])(
+  'a new node waits for its peers before it trusts an empty or untagged store (%#)',
+  async (text) => {
+    const [tree, clock, peers] = [
+      new MemoryTree(),
+      new VirtualClock(),
+      Promise.withResolvers<void>(),
+    ]
+    if (text !== undefined) tree.create('networks', text)
+    const trust = trustWith([1], { hasOverlayPeers: () => false })
+    const node = await start(tree, { clock, trust, peersLoaded: peers.promise })
+    await clock.advance(60_000)
+    expect(namesOf(node)).toEqual([])
+    peers.resolve()
+    await clock.advance(60_000)
+    expect(namesOf(node)).toContain('dcos')
+  },
+)
+
+test('an added network inherits no id from other subnets or from a removed network', async () => {
+  const subnets = [seenBlockOf(DCOS, 1)]
+  const { networks } = await start(new MemoryTree(), { configured: [], peerSubnets: () => subnets })
+  const addAndRemove = async (json: object) => {
+    const { id, name } = await networks.add({ ...toNetworkJson(DCOS), ...json })
+    await networks.remove(name, { isForced: true })
+    return id === DCOS.id
+  }
+  const inherited: boolean[] = []
+  for (const json of [{ name: 'web' }, { subnets: WEB.subnets }, {}, {}])
+    inherited.push(await addAndRemove(json))
+  expect(inherited).toEqual([false, false, true, false])
+})
+
+test('a catalog is this cluster’s if it has a known network or a valid tag', async () => {
+  const textOf = async (key: number) => {
+    const tree = new MemoryTree()
+    await startCurrent(tree, { trust: trustWith([key]) })
+    return tree.read('networks')?.value ?? ''
+  }
+  const { networks } = await start(new MemoryTree(), { trust: trustWith([1]) })
+  const texts = [documentOf([DCOS, await networks.add(WEB)]).text, await textOf(1), await textOf(2)]
+  expect(texts.map((text) => networks.isOwnCatalog(text))).toEqual([true, true, false])
+})
+
+test('the claims of a network are deleted only if a catalog lacks it and all are released', async () => {
+  const tree = new MemoryTree()
+  for (const pool of [DCOS.id, 'released', 'held']) tree.create(`subnets/${pool}/0`, '{}')
+  tree.create('subnets/held/1', '{"node":"a"}')
+  const sweep = () =>
+    deleteOrphanSubnets(new MemoryStore(tree)).then(() => [...tree.readAll('subnets').keys()])
+  expect(await sweep()).toHaveLength(3)
+  tree.create('networks', documentOf([DCOS]).text)
+  expect(await sweep()).toEqual([DCOS.id, 'held'])
 })

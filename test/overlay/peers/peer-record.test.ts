@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { decodeVtep, encodeVtep } from '../../../src/overlay/peers/peer.ts'
-import { DCOS, nodeIdOf, peerOf, seenBlockOf } from '../cluster.ts'
+import { decodeVtep, describeUsage, encodeVtep } from '../../../src/overlay/peers/peer.ts'
+import { DCOS, networkOf, nodeIdOf, peerOf, seenBlockOf } from '../cluster.ts'
 
 const node = nodeIdOf(3)
 
@@ -41,11 +41,37 @@ describe('the VTEP record', () => {
     ['no address', contentOf({ address: undefined }), 1],
     ['a VTEP address of IPv6 only', contentOf({ address: 'fd01:a::3' }), 1],
     ['a loopback node IP', contentOf({ nodeIp: '127.0.0.1' }), 1],
+    ['a MAC of zeros', contentOf({ mac: '00:00:00:00:00:00' }), 1],
+    [
+      'a second spelling of a public key',
+      contentOf({ encryption: { publicKey: '80'.repeat(32), stage: 'sending' } }),
+      1,
+    ],
     ['a multicast MAC', contentOf({ mac: '01:00:5e:00:00:01' }), 1],
   ])('is rejected with %s', (_, content, schema) => {
     const { peer: found, problem } = read(content, schema)
     expect(found).toBeUndefined()
     expect(problem?.code).toBe('RECORD_INVALID')
+  })
+
+  test.each(['0.0.0.0', '224.0.0.1', '::', '::1', 'ff02::1', 'fe80::1'])(
+    'is rejected with the node IP %s',
+    (nodeIp) => {
+      expect(read(contentOf({ nodeIp })).peer).toBeUndefined()
+    },
+  )
+
+  test('cannot claim a second IPv4 address as its IPv6 address', () => {
+    expect(read(contentOf({ address6: '44.128.0.2' })).peer).not.toHaveProperty('address6')
+  })
+
+  test('is read up to its 4,096th subnet', () => {
+    const leases = new Array(4097).fill({
+      ...seenBlockOf(DCOS, 3),
+      id: DCOS.id,
+      subnets: ['9.0.3.0/24'],
+    })
+    expect(read(contentOf({ leases })).peer?.leases).toHaveLength(4096)
   })
 
   test('is accepted without its invalid subnets', () => {
@@ -72,4 +98,14 @@ describe('the VTEP record', () => {
       }),
     )
   })
+})
+
+test('a network is in use only on the nodes that have containers in it', () => {
+  const usage = { used: 1, leaked: 0, free: 252 }
+  const peers = [peerOf(2), peerOf(3, [], { leases: [{ ...seenBlockOf(DCOS, 3), usage }] })]
+  expect(describeUsage(DCOS, 2, peers)).toEqual([
+    '2 containers on this node',
+    `1 container on node ${node.slice(0, 8)}`,
+  ])
+  expect(describeUsage(networkOf('web', []), 0, peers)).toEqual([])
 })

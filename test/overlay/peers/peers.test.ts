@@ -1,22 +1,25 @@
 import { beforeEach, describe, expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
 import type { Ip } from '../../../src/model/ip.ts'
-import type { Vtep } from '../../../src/model/network.ts'
+import type { NodeAllocation, Vtep } from '../../../src/model/network.ts'
 import { type NodeSubnet, type SubnetKey, subnetKeyOf } from '../../../src/model/network.ts'
 import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
 import {
   type ClusterRecord,
   type GossipRecordId,
   localIdOf,
+  RECORD_KINDS,
   toRecordId,
 } from '../../../src/model/record.ts'
-import type { OverlayPeer } from '../../../src/overlay/peers/peer.ts'
+import type { NodeEncryption, OverlayPeer } from '../../../src/overlay/peers/peer.ts'
 import { decodeVtep, encodeVtep } from '../../../src/overlay/peers/peer.ts'
 import {
+  advertiseAgentVteps,
   exchangeVteps,
   startPeerTracker,
   type VtepGossip,
 } from '../../../src/overlay/peers/peers.ts'
+import type { SubnetUsage } from '../../../src/overlay/subnets/demand.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext } from '../../context.ts'
 import { DCOS, nodeIdOf, peerOf, seenBlockOf } from '../cluster.ts'
@@ -156,6 +159,7 @@ describe('peers', () => {
     setState(2, 'alive')
     leases.update([[subnetKeyOf(seenBlockOf(DCOS, 1)), seenBlockOf(DCOS, 1, 1)]], true)
     vteps.update([[self, peerOf(1)]])
+    setState(1, 'alive')
     publish(peerOf(2, [DCOS], { leases: [seenBlockOf(DCOS, 1, 99), seenBlockOf(DCOS, 2)] }))
     expect(found()).toEqual([peerOf(2)])
     publish(peerOf(2, [DCOS], { address: peerOf(1).address }))
@@ -177,5 +181,157 @@ describe('peers', () => {
     nodeIp = '10.99.0.77' as Ip
     await clock.advance(1000)
     expect(published()).toEqual([peerOf(1, [DCOS], { nodeIp })])
+  })
+
+  test('are removed with their VTEP record, and not by a record of another kind', () => {
+    setState(2, 'alive')
+    publish(peerOf(2))
+    const other = {
+      ...encodeVtep(peerOf(3)),
+      kind: RECORD_KINDS.store,
+      node: nodeIdOf(2),
+      version: 2,
+    }
+    records.update([[toRecordId(other.node, localIdOf(other)), other]])
+    expect(found()).toEqual([peerOf(2)])
+    records.replace(new Map())
+    expect(found()).toEqual([])
+  })
+
+  test('do not conflict for lack of an IPv6 address', () => {
+    for (const number of [2, 3]) {
+      const { address6: _, ...peer } = peerOf(number)
+      setState(number, 'alive')
+      publish(peer)
+    }
+    expect(found()).toHaveLength(2)
+  })
+
+  test('and this node’s record are incomplete until their sources are complete', () => {
+    setState(2, 'alive')
+    vteps.update([[self, peerOf(1)]])
+    const completeness = () =>
+      [peers.peers, peers.records].map(({ snapshot }) => snapshot.isComplete)
+    expect(completeness()).toEqual([false, false])
+    records.update([], true)
+    leases.update([], true)
+    expect(completeness()).toEqual([true, true])
+  })
+
+  /** Starts a tracker on a host whose VXLAN device has the MAC of node `number`. */
+  function trackWithMacOf(number?: number) {
+    const inheritedMac = number === undefined ? undefined : peerOf(number).mac
+    return startPeerTracker(
+      testContext(clock),
+      { self, records, members },
+      { nodeIp: () => nodeIp, inheritedMac },
+    )
+  }
+
+  test('use a subnet if it has containers, and a VTEP address if any subnet has', () => {
+    const [busy, empty] = [
+      { ...seenBlockOf(DCOS, 7), usage: { used: 1, leaked: 0, free: 9 } },
+      seenBlockOf(DCOS, 8),
+    ]
+    const peer = peerOf(2, [], { leases: [busy, empty] })
+    setState(2, 'alive')
+    publish(peer)
+    const tracker = trackWithMacOf()
+    tracker.setOwn(peerOf(1, [], { leases: [busy] }))
+    expect(tracker.advertisersOfSubnet(subnetKeyOf(busy))).toEqual([
+      { node: peer.node, isUsed: true },
+    ])
+    expect(tracker.advertisersOfSubnet(subnetKeyOf(empty))).toMatchObject([{ isUsed: false }])
+    expect(tracker.advertisersOfAddress(peer.address)).toMatchObject([{ isUsed: true }])
+    nodeIp = peer.nodeIp
+    expect(tracker.advertisersOfAddress(peer.address)).toEqual([])
+  })
+
+  test('with another MAC are predecessors only while they are down at this host’s address', () => {
+    const tracker = trackWithMacOf(9)
+    setState(2, 'alive')
+    publish(peerOf(2, [], { nodeIp: peerOf(1).nodeIp }))
+    expect(tracker.isPredecessor(nodeIdOf(2))).toBe(false)
+    setState(2, 'dead')
+    expect([tracker.isPredecessor(nodeIdOf(2)), tracker.inherited]).toEqual([true, undefined])
+    publish(peerOf(2))
+    expect(tracker.isPredecessor(nodeIdOf(2))).toBe(false)
+  })
+
+  test('without a record are predecessors only if this host has their MAC', () => {
+    const tracker = trackWithMacOf(2)
+    expect([2, 3].filter((number) => tracker.isPredecessor(nodeIdOf(number)))).toEqual([2])
+    expect(trackWithMacOf().isPredecessor('a damaged claim' as NodeId)).toBe(false)
+  })
+
+  const advertisedBy = ({ records }: VtepGossip) =>
+    [...records.snapshot.rows.values()].map((record) => decodeVtep({ ...record, node: self }).peer)
+
+  test('keep their routes to this host’s previous id until the new id has a VTEP and an IP', () => {
+    nodeIp = undefined
+    const tracker = trackWithMacOf(2)
+    const own = exchangeVteps(testContext(clock), {
+      gossip: { self, records, members },
+      vteps,
+      ownSubnets: leases,
+      nodeIp: () => nodeIp,
+      tracker,
+    })
+    vteps.update([[self, peerOf(1)]])
+    for (const number of [3, 2]) {
+      setState(number, 'dead')
+      publish(peerOf(number))
+    }
+    expect(advertisedBy(own)).toEqual([{ ...peerOf(2), node: self }])
+    expect(
+      [2, 3].filter((number) => tracker.advertisersOfAddress(peerOf(number).address).length),
+    ).toEqual([3])
+  })
+
+  test('learn at once of this node’s key, its first container and the loss of its last', async () => {
+    const [usage, encryption] = [
+      new Table<SubnetKey, SubnetUsage>(),
+      new Table<NodeId, NodeEncryption>(),
+    ]
+    const subnet = seenBlockOf(DCOS, 1)
+    leases.update([[subnetKeyOf(subnet), subnet]], true)
+    vteps.update([[self, peerOf(1)]])
+    const own = exchangeVteps(testContext(clock), {
+      gossip: { self, records, members },
+      vteps,
+      ownSubnets: leases,
+      nodeIp: () => nodeIp,
+      usage,
+      encryption,
+    })
+    expect(advertisedBy(own)).toEqual([peerOf(1)])
+    const key = { publicKey: '11'.repeat(32), stage: 'sending' } as const
+    encryption.update([[self, key]])
+    expect(advertisedBy(own)).toMatchObject([{ encryption: key }])
+    const advertisedAfter = (used: number) => {
+      usage.update([[subnetKeyOf(subnet), { used, leaked: 0, resting: 0, free: 9 }]])
+      return advertisedBy(own)[0]?.leases[0]?.usage?.used
+    }
+    expect([1, 2].map(advertisedAfter)).toEqual([1, 1])
+    await clock.advance(60_000)
+    expect([2, 0].map(advertisedAfter)).toEqual([2, 0])
+  })
+
+  test('include only the Mesos agents that may be relayed, and no former member', () => {
+    const agentOf = (vtep: OverlayPeer) =>
+      [vtep.nodeIp, { nodeIp: vtep.nodeIp, networks: [DCOS], leases: vtep.leases, vtep }] as const
+    const allAgents = new Table<Ip, NodeAllocation>()
+    allAgents.update([agentOf(peerOf(2)), agentOf(peerOf(3))])
+    publish(peerOf(4))
+    const relay = advertiseAgentVteps(testContext(clock), {
+      gossip: { self, records, members },
+      peers: peers.peers,
+      allAgents,
+      nodeIp: () => nodeIp,
+      mayRelay: ({ mac }) => mac !== peerOf(3).mac,
+    })
+    expect([...relay.peers.snapshot.rows.values()]).toMatchObject([{ nodeIp: peerOf(2).nodeIp }])
+    allAgents.replace(new Map())
+    expect(relay.peers.snapshot.rows.size).toBe(0)
   })
 })

@@ -1,10 +1,8 @@
-import { copyFileSync, existsSync, writeFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { copyFileSync, existsSync, readdirSync, writeFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import { RECORD_KINDS } from '../../../src/model/record.ts'
-import { dumpStore, restoreStore } from '../../../src/overlay/store/copy.ts'
 import { encodeStoreRecord } from '../../../src/overlay/store/placement.ts'
-import { MemoryStore, MemoryTree } from '../memory-store.ts'
 import { type StoreNode, StoreNodes } from './store-nodes.ts'
 
 const UNREACHABLE = { code: 'STORE_UNREACHABLE' }
@@ -37,6 +35,8 @@ describe('a move', () => {
     const { a, b, c, move, expectAllUse } = await startThree()
     const file = a.store.status().holder?.file ?? ''
     expect(existsSync(file)).toBe(true)
+    const unrelated = join(dirname(file), 'addresses.db')
+    writeFileSync(unrelated, '')
     let notifications = 0
     c.store.watch('', () => notifications++)
     expect(await move(c, b)).toEqual({
@@ -46,7 +46,7 @@ describe('a move', () => {
     })
     expect(await a.store.read('vteps/1')).toEqual({ value: 'b', version: 1 })
     expect(notifications).toBeGreaterThan(0)
-    expect(existsSync(file)).toBe(false)
+    expect([existsSync(file), existsSync(unrelated)]).toEqual([false, true])
     await expectAllUse(b, [a, b, c])
     expect(await move(a, b)).toMatchObject({ outcome: 'unchanged' })
   })
@@ -103,18 +103,27 @@ describe('a move', () => {
     await expectAllUse(b, [a, b, c])
   })
 
-  test('to ZooKeeper replaces this cluster’s old data, but not that of another', async () => {
-    const { a } = await startThree()
-    const target = new MemoryStore(new MemoryTree())
-    await target.create('networks', 'old')
-    await target.create('nodes/stale', 'lease')
-    const content = await dumpStore(a.store)
-    const write = (isOwn: boolean) =>
-      restoreStore(target, content, { isOwnCatalog: () => isOwn, currentId: undefined })
-    await expect(write(false)).rejects.toMatchObject({ code: 'STORE_MOVE_FAILED' })
-    expect(await target.read('nodes/stale')).toBeDefined()
-    await write(true)
-    expect([...(await dumpStore(target)).keys()]).toEqual(['vteps', 'vteps/1'])
+  test('is refused while another is in progress, or if the target has no store', async () => {
+    const { a, b, c, move } = await startThree()
+    await Promise.all([move(b, b), expect(move(b, b)).rejects.toThrow('in progress')])
+    a.records.replace(new Map())
+    await expect(move(a, c)).rejects.toThrow('no overlay-store')
+  })
+
+  test('yields to a move that arrives while it copies the store', async () => {
+    const { nodes, a, b, c } = await startThree()
+    const target = { node: c.id, address: c.address }
+    const placement = { id: '0'.repeat(16), moves: 1, generation: 0, target }
+    const serve = a.rpcHandlers.get('store')
+    a.rpcHandlers.set('store', (request, sender) => {
+      b.receive(c.id, encodeStoreRecord({ kind: 'node', location: 'node://c', placement }))
+      return serve?.(request, sender)
+    })
+    await expect(nodes.finish(b.store.move({ node: b.id }))).rejects.toThrow('concurrent move')
+    expect(b.store.status().holder?.id).toBe(c.id)
+    expect(readdirSync(join(nodes.directory, b.id)).filter((name) => name.endsWith('.db'))).toEqual(
+      [],
+    )
   })
 })
 
@@ -153,6 +162,29 @@ describe('the store’s node', () => {
     await nodes.start(a)
     await expectAllUse(a, [a])
     expect((await a.store.read('vteps/1'))?.value).toBe('b')
+  })
+
+  test('keeps serving when most nodes have left the cluster', async () => {
+    const { nodes, a, b, c } = await startThree()
+    for (const node of [b, c]) {
+      node.absentState = 'left'
+      await node.stop()
+    }
+    await nodes.pass(200)
+    expect(await a.store.create('vteps/2', 'a')).toBeDefined()
+  })
+
+  test('is fenced after a restart until its attempt to join has ended', async () => {
+    const nodes = new StoreNodes()
+    const a = await nodes.add(1)
+    await a.stop()
+    const joined = Promise.withResolvers<void>()
+    a.whenJoinSettled = joined.promise
+    await nodes.start(a)
+    expect(a.store.problems()[0]?.message).toContain('fenced')
+    joined.resolve()
+    await nodes.pass(100)
+    expect(a.problemCodes).toEqual([])
   })
 
   test('keeps serving when the other one of two nodes fails', async () => {
@@ -209,6 +241,19 @@ describe('a member with the cluster key', () => {
     await expect(serve(sent, c)).rejects.toThrow('fencing token')
     await serve(open, b)
     await expect(serve(sent, b)).rejects.toThrow('fencing token')
+  })
+
+  test('loses its fencing token when it is removed', async () => {
+    const { nodes, a, b } = await startThree()
+    const sent = nodes.requests.findLast(({ kind }) => kind === 'store')
+    const replay = async () =>
+      sent && a.rpcHandlers.get('store')?.(sent, { node: b.id, address: b.address })
+    await b.stop()
+    await nodes.pass(100)
+    await expect(replay()).resolves.toBeDefined()
+    b.absentState = 'forgotten'
+    await nodes.pass(100)
+    await expect(replay()).rejects.toThrow('fencing token')
   })
 
   test('exhausts only its own quota, and reports that', async () => {

@@ -35,6 +35,9 @@ export class StoreNode {
   readonly rpcHandlers: Map<string, RpcHandler> = new Map()
   /** Nodes reach each other if they are on the same side. */
   side = 0
+  /** The state in which the nodes that cannot reach this one see it. */
+  absentState: 'dead' | 'left' | 'forgotten' = 'dead'
+  whenJoinSettled: Promise<void> = Promise.resolve()
   running: { readonly store: ClusterStore; stop(): Promise<void> } | undefined
 
   constructor(id: NodeId, address: Ip) {
@@ -126,7 +129,8 @@ export class StoreNodes {
       if (!isAlive && !observer.members.snapshot.rows.has(node.id)) continue
       const endpoint = { address: node.address, port: 62501 }
       const counters = { incarnation: 1, replicatedVersion: 1, knownVersion: 1, recordCount: 1 }
-      const state = isAlive ? 'alive' : 'dead'
+      const state = isAlive ? 'alive' : node.absentState
+      if (state === 'forgotten') continue
       members.set(node.id, { id: node.id, endpoint, state, isSelf: node === observer, ...counters })
     }
     syncRows(observer.members, members)
@@ -148,7 +152,7 @@ export class StoreNodes {
       clusterId: this.clusterId,
       members: node.members,
       records: node.records,
-      whenJoinSettled: Promise.resolve(),
+      whenJoinSettled: node.whenJoinSettled,
       rpc: {
         define: (kind, schema, handler) =>
           node.rpcHandlers.set(kind, (request, sender) =>
