@@ -47,8 +47,18 @@ export interface KernelOverlay {
   readonly containers: readonly FoundAttachment[]
 }
 
+type HostKernel = Pick<NetNamespace, 'routes' | 'nftables'>
+
+interface VethInterface {
+  readonly mac: Mac
+  readonly addresses: readonly Ip[]
+}
+
 /** Reads the overlay state of the host's network namespace. @throws `KERNEL_READ_FAILED` */
-export async function observeOverlay(host: NetNamespace): Promise<KernelOverlay> {
+export async function observeOverlay(
+  host: HostKernel,
+  listVeths: () => AsyncIterable<VethInterface> = listContainerVeths,
+): Promise<KernelOverlay> {
   const [links, addresses] = await Promise.all([host.routes.links(), host.routes.addresses()])
   const addressesOf = ({ index }: Link) =>
     addresses.filter(({ linkIndex, scope }) => linkIndex === index && scope === 0)
@@ -60,7 +70,7 @@ export async function observeOverlay(host: NetNamespace): Promise<KernelOverlay>
     return [{ network, subnets: addressesOf(link).map(toSubnet), portCount: ports.length }]
   })
   const hasPorts = bridges.some(({ portCount }) => portCount > 0)
-  const containers = hasPorts ? await findContainers(host, bridges) : []
+  const containers = hasPorts ? await findContainers(host, bridges, listVeths()) : []
   // Ignore the VXLAN device's VTEP if the device's source address does not belong to this host.
   // That happens after a running VM is cloned: the clone inherits the device, but gets a different
   // IP address.
@@ -78,24 +88,23 @@ function toSubnet({ address, prefixLength }: { address: Ip; prefixLength: number
   return { base: ipFromBigint((ipToBigint(address) >> hostBits) << hostBits, family), prefixLength }
 }
 
-/** Searches all network namespaces for veth interfaces with addresses from the bridges' subnets. */
+/** Selects the veth interfaces that have addresses from the bridges' subnets. */
 async function findContainers(
-  host: NetNamespace,
+  host: HostKernel,
   bridges: readonly ObservedBridge[],
+  veths: AsyncIterable<VethInterface>,
 ): Promise<FoundAttachment[]> {
   const mappings = [...(await readPortMappings(host, 4)), ...(await readPortMappings(host, 16))]
   const containers: FoundAttachment[] = []
-  for (const path of await listOtherNamespaces()) {
-    for (const { mac, addresses } of await readVethInterfaces(path)) {
-      for (const { network, subnets } of bridges) {
-        const attached = addresses.flatMap((address) => describeAddress(address, subnets))
-        const own = mappings.filter(({ target }) => addresses.includes(target))
-        const portMappings = restoreWildcardMappings(
-          own.map(({ mapping }) => mapping),
-          attached,
-        )
-        if (attached.length > 0) containers.push({ network, mac, attached, portMappings })
-      }
+  for await (const { mac, addresses } of veths) {
+    for (const { network, subnets } of bridges) {
+      const attached = addresses.flatMap((address) => describeAddress(address, subnets))
+      const own = mappings.filter(({ target }) => addresses.includes(target))
+      const portMappings = restoreWildcardMappings(
+        own.map(({ mapping }) => mapping),
+        attached,
+      )
+      if (attached.length > 0) containers.push({ network, mac, attached, portMappings })
     }
   }
   return containers
@@ -133,6 +142,10 @@ function describeAddress(address: Ip, subnets: readonly Cidr[]): AttachedAddress
   return [{ address, prefixLength: subnet.prefixLength, gateway }]
 }
 
+async function* listContainerVeths(): AsyncIterable<VethInterface> {
+  for (const path of await listOtherNamespaces()) yield* await readVethInterfaces(path)
+}
+
 /** Returns one path for each network namespace that is mounted or has a process, except ours. */
 async function listOtherNamespaces(): Promise<string[]> {
   const mounts = await readFile('/proc/self/mountinfo', 'utf8')
@@ -156,7 +169,7 @@ async function listOtherNamespaces(): Promise<string[]> {
  * be read. The IP address manager (IPAM) still notices the missed container, because its bridge has
  * more ports than known containers.
  */
-async function readVethInterfaces(path: string): Promise<{ mac: Mac; addresses: Ip[] }[]> {
+async function readVethInterfaces(path: string): Promise<VethInterface[]> {
   let namespace: NetNamespace | undefined
   try {
     namespace = await openNamespace(path)
@@ -178,7 +191,7 @@ async function readVethInterfaces(path: string): Promise<{ mac: Mac; addresses: 
  * protocol and port, and a value of container address and port. Each field is padded to 4 bytes.
  */
 async function readPortMappings(
-  { nftables }: NetNamespace,
+  { nftables }: HostKernel,
   addressBytes: 4 | 16,
 ): Promise<{ target: Ip; mapping: PortMapping }[]> {
   const table = POLICY_TABLE

@@ -16,6 +16,7 @@ import { SerialQueue } from '../../base/state-dir.ts'
 import type { Table } from '../../base/table.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { isUsablePrefix } from '../../kernel/procfs.ts'
+import type { Link } from '../../kernel/routes.ts'
 import type { Attachment, AttachmentKey } from '../../model/attachment.ts'
 import type { Cidr } from '../../model/cidr.ts'
 import { toDnsLabel } from '../../model/dns-name.ts'
@@ -62,6 +63,8 @@ export interface KeeperInputs {
   /** True at the node's first start. If Docker then has navstar's networks, the marker was lost. */
   readonly isNewNode: boolean
   readonly attachments: Table<AttachmentKey, Attachment>
+  /** Defaults to reading the links of the process's network namespace. */
+  readonly readLinks?: () => Promise<readonly Link[]>
 }
 
 /** The response of `/v1/navstar/docker/networks`. */
@@ -205,10 +208,9 @@ export class NetworkKeeper {
 
   /** Returns undefined until the networks and this node's subnets have been read. */
   async #plan(engine: EngineSnapshot): Promise<DockerNetworksView['changes']> {
-    const { networks, ownSubnets, attachments } = this.#deps
+    const { networks, ownSubnets, attachments, readLinks = readHostLinks } = this.#deps
     if (!networks.snapshot.isComplete || !ownSubnets.snapshot.isComplete) return undefined
-    const host = await openNamespace()
-    const links = await host.routes.links().finally(() => host.close())
+    const links = await readLinks()
     // A new bridge gets its MTU when it is brought up.
     const mtus = new Map(
       links.flatMap(({ name, mtu, isUp }) => (isUp ? [[name, mtu] as const] : [])),
@@ -240,6 +242,11 @@ export class NetworkKeeper {
     }
     return errors
   }
+}
+
+async function readHostLinks(): Promise<readonly Link[]> {
+  const host = await openNamespace()
+  return host.routes.links().finally(() => host.close())
 }
 
 function isDue({ kind }: NetworkChange): boolean {

@@ -62,6 +62,13 @@ const ENTRY_BYTES = { endpoints: [24, 24], allowed: [16, 1] } as const
 const ENTRY_MAPS = ['endpoints', 'allowed'] as const
 const WRITTEN_MAPS = [...ENTRY_MAPS, 'settings'] as const
 
+type FastPathKernel = Pick<
+  NetNamespace,
+  'routes' | 'linkPrograms' | 'sysctls' | 'conntrack' | 'checksumOffload'
+>
+
+const NATIVE_BPF = { loadBpfObject, watchBpfDrift, areBpfLinksAttached }
+
 type BpfObject = Awaited<ReturnType<typeof loadBpfObject>>
 type BpfMap = ReturnType<BpfObject['map']>
 
@@ -86,7 +93,8 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
   containerCount = 0
   /** Called when another program has changed the maps or links. The next audit then fails. */
   onDrift: (() => void) | undefined
-  readonly #kernel: NetNamespace
+  readonly #kernel: FastPathKernel
+  readonly #bpf: typeof NATIVE_BPF
   readonly #inputs: FastPathInputs
   readonly #directory: string
   readonly #dirtyPeers = new Set<NodeId>()
@@ -107,7 +115,8 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
   #generation = 0
   #settings: string | undefined
 
-  constructor(kernel: NetNamespace, inputs: FastPathInputs, directory: string) {
+  constructor(kernel: FastPathKernel, inputs: FastPathInputs, directory: string, bpf = NATIVE_BPF) {
+    this.#bpf = bpf
     this.#kernel = kernel
     this.#inputs = inputs
     this.#directory = directory
@@ -189,7 +198,7 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
     if (this.#loaded === undefined) return true
     const { currentPins } = this.#loaded
     const pins = [...currentPins].map((pin) => join(this.#directory, pin))
-    const areAttached = await areBpfLinksAttached(pins)
+    const areAttached = await this.#bpf.areBpfLinksAttached(pins)
     if (!areAttached) currentPins.clear()
     if (this.#hasDrifted || !areAttached || !this.#areMapsPinned()) this.#isDumpDue = true
     this.#hasDrifted = false
@@ -224,7 +233,7 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
     if (this.#driftWatch !== undefined) return
     const linkPins = [...currentPins].map((pin) => join(this.#directory, pin))
     const watched = { maps: WRITTEN_MAPS.map((name) => maps[name]), linkPins }
-    const watch = watchBpfDrift(watched, DRIFT_INTERVAL_MS, () => {
+    const watch = this.#bpf.watchBpfDrift(watched, DRIFT_INTERVAL_MS, () => {
       if (watch !== this.#driftWatch) return
       this.#stopDriftWatch()
       this.#hasDrifted = true
@@ -250,7 +259,7 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
 
   async #load(): Promise<LoadedPrograms> {
     const pinDirectory = this.#directory
-    const object = await loadBpfObject({ object: 'overlay', pinDirectory, constants: {} })
+    const object = await this.#bpf.loadBpfObject({ object: 'overlay', pinDirectory, constants: {} })
     const maps = {
       endpoints: object.map('endpoints'),
       allowed: object.map('allowed'),

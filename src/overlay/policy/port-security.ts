@@ -98,16 +98,18 @@ const FORWARD_LLDP = 1 << 0x0e
 
 type PortSecurityOperation = NftTableChange | Extract<LinkOperation, { kind: 'setLink' }>
 
-class PortSecurityReconciler implements Reconcilable<PortSecurityOperation> {
-  readonly bindings = new Table<string, PortBinding>()
-  readonly #kernel: NetNamespace
+type PortSecurityKernel = Pick<NetNamespace, 'nftables' | 'routes'>
+
+export class PortSecurityReconciler implements Reconcilable<PortSecurityOperation> {
+  readonly bindings: Table<string, PortBinding> = new Table()
+  readonly #kernel: PortSecurityKernel
   readonly #attachments: AttachmentTable
   readonly #table: ManagedNftTable
   #links: readonly Link[] = []
   /** The bindings of the ports that `navstar-cni` has not named, by ifindex. */
   #foreignPorts = new Map<number, PortBinding>()
 
-  constructor(kernel: NetNamespace, attachments: AttachmentTable) {
+  constructor(kernel: PortSecurityKernel, attachments: AttachmentTable) {
     this.#kernel = kernel
     this.#attachments = attachments
     this.#table = new ManagedNftTable(kernel.nftables, PORT_SECURITY_TABLE)

@@ -37,6 +37,11 @@ export type PolicyChange =
   | { readonly kind: 'setting'; readonly setting: SysctlDrift }
   | { readonly kind: 'endFlows'; readonly flows: readonly ConntrackFilter[] }
 
+type PolicyKernel = Pick<
+  NetNamespace,
+  'nftables' | 'routes' | 'sysctls' | 'conntrack' | 'pollSettings'
+>
+
 const STRUCTURE = buildPolicyTable()
 
 const SETTINGS_INTERVAL_MS = 600
@@ -57,7 +62,7 @@ const MAX_PAUSE_MS = 3000
  * conntrack entries after a container's port mapping has changed.
  */
 export class PolicySync implements Reconcilable<PolicyChange> {
-  readonly #kernel: NetNamespace
+  readonly #kernel: PolicyKernel
   readonly #inputs: PolicyInputs
   readonly #onSetting: () => void
   readonly #guard: ForwardingGuard
@@ -93,7 +98,7 @@ export class PolicySync implements Reconcilable<PolicyChange> {
   #settled: PolicySnapshot | undefined
 
   /** `onSetting` is called repeatedly while a required sysctl has the wrong value. */
-  constructor(kernel: NetNamespace, inputs: PolicyInputs, onSetting: () => void) {
+  constructor(kernel: PolicyKernel, inputs: PolicyInputs, onSetting: () => void) {
     this.#onSetting = onSetting
     this.#kernel = kernel
     this.#inputs = inputs
