@@ -1,7 +1,8 @@
 import { readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { setImmediate as endOfTurn } from 'node:timers/promises'
-import { describe, expect, test } from 'vitest'
+import { describe, expect, test, vi } from 'vitest'
+import { attachment } from '../overlay/policy/facts.ts'
 import { buildRequestLine, createCniFixture } from './calls.ts'
 
 const NETWORK = { cniVersion: '1.1.0', name: 'dcos', type: 'navstar-cni' }
@@ -28,6 +29,13 @@ test('a DEL waits for an ADD that the runtime abandoned', async () => {
   expect(attachments()).toHaveLength(0)
 })
 
+test('an ADD maps a port only on the requested address of the host', async () => {
+  const { ask, attachments } = await createCniFixture()
+  const portMappings = [{ hostPort: 80, containerPort: 80, hostIP: '127.0.0.1' }]
+  await ask({ verb: 'ADD', configuration: { ...NETWORK, runtimeConfig: { portMappings } } })
+  expect(attachments()).toMatchObject([{ portMappings: [{ hostIp: '127.0.0.1' }] }])
+})
+
 describe('CHECK', () => {
   test('returns the expected interface settings', async () => {
     const { ask } = await createCniFixture()
@@ -45,6 +53,21 @@ describe('CHECK', () => {
     const configuration = { ...NETWORK, prevResult: { ips: [{ address: '9.0.1.200/24' }] } }
     expect((await ask({ verb: 'CHECK', configuration })).error?.code).toBe(7)
   })
+
+  test.for([
+    ['recovered', '9.0.1.2', undefined],
+    ['recovered', '9.0.1.3', 3],
+    ['cni', '9.0.1.2', 3],
+  ] as const)(
+    'accepts a record with another id only if it was recovered and has the address (%s, %s)',
+    async ([runtime, address, code]) => {
+      const { ask, addresses } = await createCniFixture()
+      const other = { ...attachment('other', '9.0.1.2', []), runtime }
+      addresses.attachmentsOf = () => [other]
+      const configuration = { ...NETWORK, prevResult: { ips: [{ address: `${address}/24` }] } }
+      expect((await ask({ verb: 'CHECK', configuration })).error?.code).toBe(code)
+    },
+  )
 })
 
 describe('GC', () => {
@@ -75,9 +98,17 @@ describe('GC', () => {
 
 describe('a failure', () => {
   const mapping = { hostPort: 80, containerPort: 0 }
+  const http = { hostPort: 80, containerPort: 80 }
+  const withMappings = (...portMappings: object[]) => ({
+    ...NETWORK,
+    runtimeConfig: { portMappings },
+  })
   test.for([
     ['a version of the future', 'ADD', { ...NETWORK, cniVersion: '9.0.0' }, 1],
     ['a container id with a slash', 'ADD', NETWORK, 4, 'a/b'],
+    ['a very long container id', 'ADD', NETWORK, 4, 'a'.repeat(1000)],
+    ['a host port 0', 'ADD', withMappings({ ...http, hostPort: 0 }), 7],
+    ['an unknown protocol', 'ADD', withMappings({ ...http, protocol: 'icmp' }), 7],
     ['no JSON', 'ADD', '{', 7],
     ['a network without a name', 'ADD', { type: 'navstar-cni' }, 7],
     ['an unknown network', 'ADD', { ...NETWORK, name: 'other' }, 7],
@@ -107,7 +138,37 @@ describe('a failure', () => {
   })
 })
 
+test.for([
+  { count: 256, length: 1, kind: 'done' },
+  { count: 257, length: 1, kind: 'failed' },
+  { count: 1, length: 4096, kind: 'done' },
+  { count: 1, length: 4097, kind: 'failed' },
+])('an ADD with $count labels of $length characters is $kind', async ({ count, length, kind }) => {
+  const { ask } = await createCniFixture()
+  const labels = Array.from({ length: count }, (_, at) => ({
+    key: `${at}`,
+    value: 'x'.repeat(length),
+  }))
+  const args = { 'org.apache.mesos': { network_info: { name: 'dcos', labels: { labels } } } }
+  expect(await ask({ verb: 'ADD', configuration: { ...NETWORK, args } })).toMatchObject({ kind })
+})
+
 describe('deferred DELs', () => {
+  test('stay queued while they fail, and are not read while the plugin writes them', async () => {
+    const { ask, server, addresses, attachments, queueDirectory } = await createCniFixture()
+    await ask({ verb: 'ADD', configuration: NETWORK })
+    await writeFile(
+      join(queueDirectory, 'a.json'),
+      buildRequestLine({ verb: 'DEL', configuration: NETWORK }),
+    )
+    await writeFile(join(queueDirectory, 'b.draft'), '{')
+    vi.spyOn(addresses, 'detach').mockRejectedValueOnce(new Error('the disk is full'))
+    await server.processDeferredDels()
+    expect(attachments()).toHaveLength(1)
+    await server.processDeferredDels()
+    expect([attachments(), await readdir(queueDirectory)]).toEqual([[], ['b.draft']])
+  })
+
   test('are processed and deleted before an address is allocated', async () => {
     const { ask, server, attachments, queueDirectory } = await createCniFixture()
     await ask({ verb: 'ADD', configuration: NETWORK })

@@ -61,3 +61,23 @@ test('does not overwrite the file of another plugin, even if it delegates to nav
   expect(await uninstallCni(installation)).toEqual([])
   expect(await readFile(path, 'utf8')).toBe(text)
 })
+
+test('uninstalls its conflist, but neither a backup of it nor a malformed file', async () => {
+  const installation = { ...(await places()), format: 'list' } as const
+  const { configDirectory } = installation
+  await installCni(installation)
+  await writeFile(join(configDirectory, 'dcos.bak'), '{"type":"navstar-cni"}')
+  await writeFile(join(configDirectory, 'other.conf'), '{')
+  await uninstallCni(installation)
+  expect((await readdir(configDirectory)).sort()).toEqual(['dcos.bak', 'other.conf'])
+})
+
+test('does not replace the plugin with a link to itself or to a missing file', async () => {
+  const installation = await places()
+  const [binary = ''] = await installCni(installation)
+  for (const executable of [binary, `${binary}.missing`])
+    await expect(installCni({ ...installation, executable })).rejects.toMatchObject({
+      code: 'CNI_INSTALL_FAILED',
+    })
+  expect(await readlink(binary)).toBe(installation.executable)
+})

@@ -1,4 +1,4 @@
-import { expect, test } from 'vitest'
+import { describe, expect, test } from 'vitest'
 import { Table } from '../../src/base/table.ts'
 import type { Route } from '../../src/kernel/routes.ts'
 import { type Cidr, parseCidr, type RangeInUse } from '../../src/model/cidr.ts'
@@ -8,14 +8,24 @@ import type { NodeId } from '../../src/model/node.ts'
 import { OVERLAY_DEFAULTS } from '../../src/overlay/config.ts'
 import type { HostConstraints } from '../../src/overlay/context.ts'
 import type { NodeEncryption, OverlayPeer } from '../../src/overlay/peers/peer.ts'
-import { buildLocalRoutes } from '../../src/overlay/vxlan/desired-state.ts'
+import {
+  buildLocalRoutes,
+  buildPeerRoutes,
+  listConnectedPrefixes,
+  type TunnelConfig,
+} from '../../src/overlay/vxlan/desired-state.ts'
 import { computeTunnelMtu } from '../../src/overlay/vxlan/devices.ts'
 import {
   chooseRulePriorities,
   formatTunnelChange,
   type VxlanKernelApi,
 } from '../../src/overlay/vxlan/diff.ts'
-import { routeToEntry, specToEntry, toNetlinkOperation } from '../../src/overlay/vxlan/entries.ts'
+import {
+  formatRoutingEntry,
+  routeToEntry,
+  specToEntry,
+  toNetlinkOperation,
+} from '../../src/overlay/vxlan/entries.ts'
 import { VxlanSync } from '../../src/overlay/vxlan/sync.ts'
 import { FakeRouteTables } from '../../testbed/fakes/routes.ts'
 import { DCOS, nodeIdOf, peerOf, tableOfBlocks, tableOfNetworks } from './cluster.ts'
@@ -140,4 +150,63 @@ test('adds no route to a peer’s subnet that lies in the subnet of one of the h
   const changes = plan(peerOf(2), peerOf(4)).join('\n')
   expect(changes).toContain('route 9.0.4.0/24')
   expect(changes).not.toContain('route 9.0.2.0/24')
+})
+
+describe('a dual-stack node', () => {
+  const [self, peer] = [peerOf(1), peerOf(2)]
+  const node: TunnelConfig = {
+    networks: new Map([[DCOS.name, DCOS]]),
+    ownSubnets: self.leases,
+    vtep: self,
+    nodeIp: self.nodeIp,
+    ranges: OVERLAY_DEFAULTS,
+    underlay: { mtu: 1500 },
+  }
+  const entriesOf = (here: TunnelConfig, there = peer) =>
+    [...buildLocalRoutes(here), ...buildPeerRoutes(there, here)]
+      .map(specToEntry)
+      .map(formatRoutingEntry)
+
+  test('routes a peer’s subnets into the tunnel, and rejects the rest of the network', () => {
+    expect(entriesOf(node)).toEqual([
+      'address 44.128.0.1 dev vtep1024 length 20',
+      'address fd01:a::1 dev vtep1024 length 64',
+      'address 9.0.1.1 dev m-dcos length 24',
+      'address fd01:b::1:0:0:1 dev m-dcos length 80',
+      'rule from 9.0.0.0/8 lookup 42',
+      'reject 9.0.0.0/8 table 254',
+      'rule from fd01:b::/64 lookup 42',
+      'reject fd01:b::/64 table 254',
+      'rule to 9.0.0.0/8 lookup 254',
+      'rule to fd01:b::/64 lookup 254',
+      'rule to 44.128.0.0/18 lookup 254',
+      'rule to fd01:a::/64 lookup 254',
+      `neighbour 44.128.0.2 dev vtep1024 lladdr ${peer.mac}`,
+      `neighbour fd01:a::2 dev vtep1024 lladdr ${peer.mac}`,
+      `forwarding ${peer.mac} dev vtep1024 dst 10.99.0.2`,
+      'route 9.0.2.0/24 table 254 via 44.128.0.2 dev vtep1024',
+      'route fd01:b:0:0:2::/80 table 254 via fd01:a::2 dev vtep1024',
+      'route 10.99.0.2/32 table 42 via 44.128.0.2 dev vtep1024',
+    ])
+  })
+
+  test('routes only IPv4 if its kernel or the peer has no IPv6', () => {
+    const without = (text: string) => entriesOf(node).filter((entry) => !entry.includes(text))
+    const { address6: _, ...ipv4Peer } = peer
+    expect(entriesOf({ ...node, hasIpv6: false })).toEqual(without('fd01:'))
+    expect(entriesOf(node, ipv4Peer)).toEqual(without('fd01:a::2'))
+  })
+
+  test('neither rejects nor diverts a range that the host uses', () => {
+    const rangesInUse = [
+      { name: 'eth0', kind: 'uplink', cidr: parseCidr('9.0.0.0/9') as Cidr },
+    ] as const
+    const here = { ...node, rangesInUse, rulePriorities: chooseRulePriorities([]) }
+    expect(entriesOf(here).filter((entry) => /(reject|to) 9\./.test(entry))).toEqual([
+      'rule to 9.128.0.0/9 lookup 254',
+    ])
+    expect(listConnectedPrefixes(here).map(({ destination }) => destination)).not.toContain(
+      '9.0.1.0/24',
+    )
+  })
 })

@@ -91,6 +91,28 @@ test('never changes a network that the operator has created', async () => {
   await expect(sync(bridge(['10.200.7.0/24']))).rejects.toThrow('navstar did not create')
 })
 
+test.for([{ Options: {} }, { IPAM: { Driver: 'other' } }])(
+  'does not use an operator’s network of the same name with %j',
+  async (fields) => {
+    const { engine, sync } = await open('28.5.2')
+    await sync(FIRST)
+    engine.networks = engine.networks.map((each) => ({ ...each, ...fields, Labels: {} }))
+    await expect(sync(FIRST)).rejects.toThrow('does not use navstar’s bridge')
+  },
+)
+
+test('keeps the idle network of a project on Docker 20, under any name', async () => {
+  const { engine, read, sync } = await open('20.10.24')
+  const ofProject = { ...FIRST, project: 'shop' }
+  await sync(ofProject)
+  engine.networks = engine.networks
+    .slice(1)
+    .map((each) => ({ ...each, Name: 'renamed', Labels: {} }))
+  expect(planDockerNetworks({ ...(await read()), running: [] }, [ofProject])).toEqual([
+    { kind: 'keep', name: 'renamed' },
+  ])
+})
+
 test.for([
   ['20.10.24', '10.200.1.0/24 fd01::/80', 'create'],
   ['20.10.24', 'fd01::/80', 'skip'],

@@ -257,7 +257,7 @@ describe('a scan of the kernel', () => {
   test('does not close a subnet that was leased after the first scan', () => {
     const host = new Host()
     const later = blockOf(WEB, 1)
-    host.scan(1, [], SUBNET.subnets)
+    host.scan(1, [], [...SUBNET.subnets])
     host.hold(SUBNET, later)
     host.scan(1, [], [...SUBNET.subnets, ...later.subnets])
     expect(host.attach('a')).toContain('10.1.0.10')

@@ -298,6 +298,11 @@ describe('after the database is lost', () => {
     empty: (path) => writeFileSync(path, ''),
     torn: (path) => writeFileSync(path, readFileSync(path).subarray(0, 5000)),
     'zero-filled': (path) => writeFileSync(path, readFileSync(path).fill(0)),
+    'with an unparsable record': (path) => {
+      const file = new DatabaseSync(path)
+      file.exec(`UPDATE attachments SET record = '{'`)
+      file.close()
+    },
     garbage: (path) => writeFileSync(path, readFileSync(path).fill('garbage', 100)),
   }
 

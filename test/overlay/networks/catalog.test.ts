@@ -34,6 +34,17 @@ describe('a repair', () => {
       expect(copies.reduce((stored, own) => repair(stored, own)).networks).toEqual(latest.networks)
   })
 
+  test('prefers the later of two independent changes', () => {
+    const earlier = changed(catalogOf(WEB), { ...WEB, mtu: 1300 }, 1000)
+    const later = changed(catalogOf(WEB), { ...WEB, isIsolated: true }, 2000)
+    expect(repair(earlier, later).networks).toEqual(later.networks)
+  })
+
+  test('replaces a network with its successor, however many nodes still use it', () => {
+    const own = changed(withoutWeb(catalogOf(WEB)), OVERLAPPING, 2000)
+    expect([...repair(catalogOf(WEB), own, false).ids]).toEqual([OVERLAPPING.id])
+  })
+
   test('does not undo a change when the network is created again with the same id', () => {
     const isolated = changed(catalogOf(WEB), { ...WEB, isIsolated: true }, 1000)
     expect(repair(changed(EMPTY, WEB, 9000), isolated).networks).toEqual(isolated.networks)

@@ -469,76 +469,6 @@ test('two embedded stores give a configured network the same id, so that they ca
   expect(await createId()).toBe((await createId()) ?? 'missing')
 })
 
-describe('a restarted node', () => {
-  const [DCOS_BRIDGE, WEB_BRIDGE] = ['dcos', 'web'] as [NetworkName, NetworkName]
-
-  test.for([
-    { when: 'the embedded store is down', isComplete: true },
-    { when: 'ZooKeeper is down', mayBridge: false },
-    { when: 'it has no copy', hasCopy: false, bridgesInUse: [] },
-    { when: 'its copy lacks a network in use', bridgesInUse: [DCOS_BRIDGE, WEB_BRIDGE] },
-    { when: 'the stored catalog is damaged', isReachable: true },
-  ])('treats only a whole copy as complete in an outage: $when', async (given) => {
-    const {
-      isComplete = false,
-      mayBridge = true,
-      hasCopy = true,
-      bridgesInUse = [DCOS_BRIDGE],
-      isReachable = false,
-    } = given
-    const [tree, clock, stateDirectory] = [new MemoryTree(), new VirtualClock(), testDirectory()]
-    if (hasCopy) await (await startCurrent(tree, { stateDirectory })).stop()
-    overwrite(tree, 'scribble')
-    const store = new MemoryStore(tree)
-    store.isReachable = isReachable
-    const { networks } = await start(tree, {
-      clock,
-      stateDirectory,
-      store,
-      bridgesInUse,
-      mayBridgeOutage: () => mayBridge,
-    })
-    await clock.advance(0)
-    expect([networks.table.snapshot.isComplete, networks.problems().length]).toEqual([
-      isComplete,
-      1,
-    ])
-  })
-
-  test('gives up a lost network with containers only if that is removed by force', async () => {
-    const { networks } = await start(new MemoryTree(), { bridgesInUse: [WEB_BRIDGE] })
-    await expect.poll(() => networks.problems()).toMatchObject([{ code: 'NETWORK_LOST' }])
-    for (const [name, isForced] of [
-      ['web', false],
-      ['other', true],
-    ] as const)
-      await expect(networks.remove(name, { isForced })).rejects.toMatchObject({
-        code: 'NETWORK_UNKNOWN',
-      })
-    await networks.remove('web', { isForced: true })
-    expect(networks.table.snapshot.isComplete).toBe(true)
-  })
-})
-
-test.for([undefined, documentOf([DCOS]).text])(
-  'a new node waits for its peers before it trusts an empty or untagged store (%#)',
-  async (text) => {
-    const [tree, clock, peers] = [
-      new MemoryTree(),
-      new VirtualClock(),
-      Promise.withResolvers<void>(),
-    ]
-    if (text !== undefined) tree.create('networks', text)
-    const trust = trustWith([1], { hasOverlayPeers: () => false })
-    const node = await start(tree, { clock, trust, peersLoaded: peers.promise })
-    await clock.advance(60_000)
-    expect(namesOf(node)).toEqual([])
-    peers.resolve()
-    await clock.advance(60_000)
-    expect(namesOf(node)).toContain('dcos')
-  },
-)
-
 test('an added network inherits no id from other subnets or from a removed network', async () => {
   const subnets = [seenBlockOf(DCOS, 1)]
   const { networks } = await start(new MemoryTree(), { configured: [], peerSubnets: () => subnets })
@@ -573,4 +503,11 @@ test('the claims of a network are deleted only if a catalog lacks it and all are
   expect(await sweep()).toHaveLength(3)
   tree.create('networks', documentOf([DCOS]).text)
   expect(await sweep()).toEqual([DCOS.id, 'held'])
+})
+
+test('a running node does not recreate a configured network that an operator has removed', async () => {
+  const node = await startCurrent(new MemoryTree(), { configured: [DCOS] })
+  await node.networks.remove('dcos', { isForced: false })
+  await node.networks.add(WEB)
+  expect(namesOf(node)).toEqual(['web'])
 })

@@ -9,10 +9,10 @@ import { parseNetwork } from '../../../src/overlay/config.ts'
 import { RepairLog } from '../../../src/overlay/context.ts'
 import type { CatalogTrust } from '../../../src/overlay/networks/authentication.ts'
 import { type CatalogInputs, NetworkRegistry } from '../../../src/overlay/networks/networks.ts'
-import { VirtualClock } from '../../../testbed/fakes/clock.ts'
+import type { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
 import { tickClock } from '../../tick-clock.ts'
-import { MemoryStore, MemoryTree } from '../memory-store.ts'
+import { MemoryStore, type MemoryTree } from '../memory-store.ts'
 
 export interface Node {
   readonly networks: NetworkRegistry

@@ -2,10 +2,9 @@
 import type { Attachment, PortMapping } from '../../../src/model/attachment.ts'
 import { deriveVtepMac } from '../../../src/model/mac.ts'
 import type { Network, NetworkName } from '../../../src/model/network.ts'
-import type { NodeId } from '../../../src/model/node.ts'
 import type { PolicySnapshot } from '../../../src/overlay/policy/model.ts'
 import { ip } from '../../l4lb/records.ts'
-import { networkOf } from '../cluster.ts'
+import { networkOf, nodeIdOf } from '../cluster.ts'
 
 /** Returns a snapshot with the single network 9.1.0.0/16, plus the given overrides. */
 export function factsWith(given: Partial<PolicySnapshot> = {}): PolicySnapshot {
@@ -42,7 +41,7 @@ export function attachment(
     interfaceName: 'eth0',
     addresses: [],
     attached: [{ address: ip(address), prefixLength: 24, gateway: ip('9.1.1.1') }],
-    mac: deriveVtepMac('00' as NodeId),
+    mac: deriveVtepMac(nodeIdOf(0)),
     containerId,
     portMappings,
   }

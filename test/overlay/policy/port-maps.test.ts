@@ -36,6 +36,16 @@ test('gives a contested host port to the first container and reports the second'
   expect(problems.map(({ code }) => code)).toEqual(['PORT_TAKEN'])
 })
 
+test('a mapping on all addresses does not take over a port that is mapped on one', () => {
+  const containers = [
+    attachment('a', '9.1.1.2', [mapping('127.0.0.1')]),
+    attachment('b', '9.1.1.3', [mapping()]),
+  ]
+  expect(expandMappings(containers, HOST).maps).toMatchObject([
+    { container: { address: '9.1.1.2' } },
+  ])
+})
+
 test.each([
   ['all addresses if it was on all of them', ['10.0.0.1', '127.0.0.1', '9.1.1.1'], true],
   ['its one address', ['10.0.0.1'], false],

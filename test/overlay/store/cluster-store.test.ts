@@ -110,6 +110,29 @@ describe('a move', () => {
     await expect(move(a, c)).rejects.toThrow('no overlay-store')
   })
 
+  test('ends the old holder’s service, and moves the watches to the new store', async () => {
+    const { nodes, a, b, c, move } = await startThree()
+    const file = a.store.status().holder?.file ?? ''
+    let notifications = 0
+    c.store.watch('vteps', () => notifications++)
+    await move(b, b)
+    expect(c.store.status().holder?.id).toBe(b.id)
+    await nodes.pass(5500)
+    expect(existsSync(file)).toBe(false)
+    notifications = 0
+    await a.store.create('vteps/2', 'a')
+    await nodes.pass(100)
+    expect(notifications).toBe(1)
+  })
+
+  test('to the serving holder unites the nodes that use another store', async () => {
+    const { nodes, a, move } = await startThree()
+    const d = await nodes.add(4, { kind: 'file', path: join(nodes.directory, 'own.db') })
+    await nodes.pass(2500)
+    expect(await move(a, a)).toMatchObject({ outcome: 'copied', pendingNodes: 0 })
+    expect(d.store.status().holder?.id).toBe(a.id)
+  })
+
   test('yields to a move that arrives while it copies the store', async () => {
     const { nodes, a, b, c } = await startThree()
     const target = { node: c.id, address: c.address }

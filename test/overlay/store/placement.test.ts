@@ -93,12 +93,11 @@ describe('a node', () => {
     const clock = new VirtualClock()
     const records = new Table<GossipRecordId, ClusterRecord>()
     const members = tableOfMembers([SELF, ...peers])
-    const directory = new StoreDirectory(testContext(clock), configured, {
-      self: SELF.id,
-      clusterId: 'blue',
-      members,
-      records,
-    })
+    const [ctx, gossip] = [
+      testContext(clock),
+      { self: SELF.id, clusterId: 'blue', members, records },
+    ]
+    const directory = new StoreDirectory(ctx, configured, gossip)
     const origins: string[] = []
     directory.start({
       onPlacement: (isOwn) => origins.push(isOwn ? 'created' : 'adopted'),
@@ -107,7 +106,7 @@ describe('a node', () => {
     await clock.advance(0)
     const receive = (changes: Partial<StorePlacement>) =>
       records.update([rowOf(nodeIdOf(2), encodeStoreRecord(embedded(changes)))], true)
-    return { directory, members, records, origins, receive }
+    return { ctx, gossip, directory, members, records, origins, receive }
   }
 
   test.for<[string, StoreLocation, Partial<StorePlacement>, string[]]>([
@@ -150,6 +149,46 @@ describe('a node', () => {
     receive({ moves: 2 })
     receive({ moves: 1 })
     expect(directory.placement?.moves).toBe(2)
+  })
+
+  test.for([
+    { moves: 0, path: '/claims.db', isKept: true },
+    { moves: 0, path: '/other.db', isKept: false },
+    { moves: 1, path: '/other.db', isKept: true },
+  ])(
+    'keeps its placement after $moves moves and a restart with the option $path: $isKept',
+    async ({ moves, path, isKept }) => {
+      const { ctx, gossip, directory } = await startDirectory(FILE)
+      await directory.announce({ ...AT_PEER, moves })
+      expect(new StoreDirectory(ctx, { kind: 'file', path }, gossip).placement !== undefined).toBe(
+        isKept,
+      )
+    },
+  )
+
+  test('reads a placement only from the one store record of a member', async () => {
+    const { records, origins } = await startDirectory(FILE)
+    const record = encodeStoreRecord(
+      embedded({ moves: 1, target: { zooKeeper: 'zk://zk:2181/navstar' } }),
+    )
+    const otherKinds = Object.values(RECORD_KINDS).filter((kind) => kind !== record.kind)
+    records.update(
+      otherKinds.map((kind) => rowOf(PEER.id, { ...record, kind })),
+      true,
+    )
+    records.update([rowOf(PEER.id, { ...record, key: `${record.kind}/` })])
+    expect(origins).toEqual([])
+    records.update([rowOf(PEER.id, record)])
+    expect(origins).toEqual(['adopted'])
+  })
+
+  test.for([
+    ['127.0.0.1', ['created']],
+    ['127.9.9.9', []],
+  ] as const)('holds the store at %s only if a link has that address', async ([host, expected]) => {
+    const { records, origins } = await startDirectory(nodeAt(host))
+    records.update([], true)
+    expect(origins).toEqual(expected)
   })
 
   test('creates the first placement only after it has read its peers’ records', async () => {

@@ -14,7 +14,7 @@ import type { SubnetUsage } from '../../../src/overlay/subnets/demand.ts'
 import type { PeerClaim } from '../../../src/overlay/subnets/schema.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
-import { cidr, DCOS, documentOf, networkOf, nodeIdOf, tableOfNetworks } from '../cluster.ts'
+import { cidr, DCOS, documentOf, networkOf, nodeIdOf, peerOf, tableOfNetworks } from '../cluster.ts'
 import { MemoryStore, MemoryTree } from '../memory-store.ts'
 
 const HOUR_MS = 3_600_000
@@ -37,6 +37,9 @@ class Machine {
   kernel: KernelOverlay = { bridges: [], containers: [] }
   advertisers: (key: SubnetKey) => readonly PeerClaim[] = () => []
   isStoreEmbedded = false
+  isCloneCheckPending = false
+  /** The VTEP addresses and MACs that another host advertises. */
+  takenByPeer: readonly string[] = []
   predecessor: string | undefined
   repairs: RepairLog | undefined
 
@@ -60,18 +63,24 @@ class Machine {
     this.store.isReachable = isReachable
     const options = { ...OVERLAY_DEFAULTS, leaseMs: this.leaseMs }
     this.repairs = new RepairLog(ctx)
+    const advertisersOfVtep = (key: string) =>
+      this.takenByPeer.includes(key) ? [{ node: nodeIdOf(9), isUsed: true }] : []
     const allocation = new SubnetAllocator(ctx, options, {
       kernel: this.kernel,
       peers: {
         advertisersOfSubnet: (key) => this.advertisers(key),
-        advertisersOfAddress: () => [],
-        advertisersOfMac: () => [],
+        advertisersOfAddress: advertisersOfVtep,
+        advertisersOfMac: advertisersOfVtep,
         isPredecessor: (node) => node === this.predecessor,
         onAdvertisement: () => () => undefined,
       },
       peersLoaded: Promise.resolve(),
       repairs: this.repairs,
-      gossip: { self: nodeIdOf(this.#index), members: new Table(), isCloneCheckPending: false },
+      gossip: {
+        self: nodeIdOf(this.#index),
+        members: new Table(),
+        isCloneCheckPending: this.isCloneCheckPending,
+      },
       store: this.store,
       mayBridgeOutage: () => this.isStoreEmbedded,
       networks: this.networks,
@@ -410,5 +419,118 @@ describe('while the embedded store is down, a node', () => {
     machine.store.isReachable = false
     machine.networks.update([[web.name, web]])
     expect((await machine.start(false)).ownSubnets.snapshot.isComplete).toBe(true)
+  })
+})
+
+describe('a starting node', () => {
+  const VTEP = peerOf(9)
+  const SUBNET: SubnetKey = `${DCOS.id}/7`
+  const bridgeWith = (portCount: number, subnet = '9.0.7.0/24') => ({
+    network: DCOS.name,
+    subnets: [cidr(subnet)],
+    portCount,
+  })
+
+  function machineWith(kernel: Partial<KernelOverlay>) {
+    const [tree, clock] = [new MemoryTree(), new VirtualClock()]
+    const machine = new Machine(0, tree, clock)
+    machine.kernel = { ...machine.kernel, ...kernel }
+    return { tree, clock, machine }
+  }
+
+  test('writes nothing while another host may have its node id', async () => {
+    const { tree, machine } = machineWith({})
+    machine.isCloneCheckPending = true
+    await machine.start()
+    expect([...tree.readAll('').keys()]).toEqual(['networks'])
+  })
+
+  test('releases no subnet and advertises no VTEP while its network is still loading', async () => {
+    const { tree, clock, machine } = machineWith({ bridges: [bridgeWith(0)] })
+    await machine.start()
+    machine.networks.update([[DCOS.name, undefined]], false)
+    const allocation = await machine.start()
+    expect([tree.read(`subnets/${SUBNET}`)?.value, heldBy(allocation).vteps]).toEqual([
+      `{"node":"${nodeIdOf(0)}"}`,
+      [],
+    ])
+    machine.networks.update([], true)
+    await clock.advance(1000)
+    expect(tree.read(`subnets/${SUBNET}`)?.value).toBe('{}')
+  })
+
+  test('advertises its saved VTEP at once if it knows the networks of all its subnets', async () => {
+    const { machine } = machineWith({})
+    const before = heldBy(await machine.start())
+    machine.networks.update([], false)
+    expect(heldBy(await machine.start(false))).toEqual(before)
+  })
+
+  test('reports a network whose subnets are all taken or used by the host, until one is free', async () => {
+    const { tree, clock, machine } = machineWith({})
+    const tiny = networkOf('dcos', ['9.0.0.0/23 24'])
+    machine.networks.update([[tiny.name, tiny]])
+    tree.create(`subnets/${tiny.id}/0`, '{"node":"a"}')
+    machine.rangesInUse.update([['br0', { name: 'br0', kind: 'bridge', cidr: cidr('9.0.1.0/24') }]])
+    const allocation = await machine.start()
+    expect(allocation.problems()).toMatchObject([{ code: 'SUBNETS_EXHAUSTED' }])
+    machine.rangesInUse.replace(new Map())
+    await clock.advance(60_000)
+    expect([heldBy(allocation).leases, allocation.problems()]).toEqual([[`${tiny.id}/1`], []])
+  })
+
+  test('does not return to a subnet that it found in the kernel and has released since', async () => {
+    const { clock, machine } = machineWith({ bridges: [bridgeWith(1)] })
+    const allocation = await machine.start()
+    for (const network of [undefined, DCOS]) {
+      machine.networks.update([[DCOS.name, network]])
+      expect(allocation.ownSubnets.snapshot.isComplete).toBe(true)
+      await clock.advance(1000)
+    }
+    expect(heldBy(allocation).leases).toEqual([expect.not.stringMatching(/\/7$/)])
+  })
+
+  test('advertises its VTEP only together with the subnets in its kernel', async () => {
+    const { clock, machine } = machineWith({ vtep: VTEP, bridges: [bridgeWith(1)] })
+    const allocation = await machine.start(false)
+    const seen: unknown[] = []
+    allocation.vteps.onChange(() => seen.push(heldBy(allocation)))
+    machine.store.isReachable = true
+    await clock.advance(15_000)
+    expect(seen).toEqual([{ leases: [SUBNET], vteps: [VTEP.address] }])
+  })
+
+  test.for<[string, Partial<KernelOverlay>, boolean]>([
+    [
+      'with containers wins',
+      { vtep: VTEP, bridges: [bridgeWith(1), bridgeWith(0, '9.0.8.0/24')] },
+      true,
+    ],
+    ['without containers loses', { vtep: VTEP, bridges: [bridgeWith(0)] }, false],
+    ['on a cloned host loses', { bridges: [bridgeWith(1)] }, false],
+  ])('%s the claims in its kernel against their owner in the store', async ([, kernel, wins]) => {
+    const { tree, machine } = machineWith(kernel)
+    for (const path of [`subnets/${SUBNET}`, 'vteps/9']) tree.create(path, '{"node":"a"}')
+    const { leases, vteps } = heldBy(await machine.start())
+    expect([leases.includes(SUBNET), vteps.includes(VTEP.address)]).toEqual([wins, wins])
+  })
+
+  test('ignores addresses in its kernel that are not part of the address plan', async () => {
+    const bridges = [
+      bridgeWith(1, '9.0.7.0/25'),
+      bridgeWith(1, '10.0.7.0/24'),
+      { ...bridgeWith(1), network: networkOf('gone', []).name },
+    ]
+    const { machine } = machineWith({ vtep: { ...VTEP, address: VTEP.nodeIp }, bridges })
+    expect(heldBy(await machine.start())).toEqual(heldBy(await machineWith({}).machine.start()))
+  })
+
+  test('gives up the VTEP address and MAC in its kernel if another host uses them', async () => {
+    const { tree, machine } = machineWith({ vtep: VTEP, bridges: [bridgeWith(1)] })
+    tree.create('vteps/9', `{"node":"${VTEP.node}"}`)
+    machine.takenByPeer = [VTEP.address, VTEP.mac]
+    const [vtep] = (await machine.start()).vteps.snapshot.rows.values()
+    expect(vtep?.mac).toBe(peerOf(0).mac)
+    expect(vtep?.address).not.toBe(VTEP.address)
   })
 })

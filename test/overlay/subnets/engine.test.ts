@@ -302,16 +302,23 @@ describe('if the store names another owner, a node', () => {
     },
   )
 
-  test('gives up the claims in its kernel if its saved lease is too old', () => {
-    const node = restart(startHolder())
+  test('gives up its VTEP address if its subnet is empty', () => {
+    const node = startHolder(0)
+    write(node.tree, VTEP, THEIRS)
+    node.reconnect()
+    expect(node.lost).toEqual([VTEP])
+  })
+
+  test('gives up its claims if its lease ran out during an outage, although nobody expired it', () => {
+    const node = restart(startHolder(), false)
     reassign(node)
-    editLease(node, {})
-    node.isRefused = (path) => path !== LEASE
+    node.tree.remove(LEASE, node.tree.read(LEASE)?.version ?? 0)
+    node.handle({ kind: 'verify' })
     node.pass(18 * HOUR_MS)
     findInKernel(node)
-    node.isRefused = () => false
-    node.pass(100)
-    expect(ownersIn(node)).toEqual([THEIRS, THEIRS])
+    node.loadPeers()
+    node.settle()
+    expect(node.lost).toEqual(BOTH)
   })
 
   test('does not release the claim on behalf of that owner', () => {
@@ -321,6 +328,35 @@ describe('if the store names another owner, a node', () => {
     node.settle()
     expect([ownersIn(node), node.lost]).toEqual([[THEIRS, OURS], []])
   })
+})
+
+test('a claim that the store has lost is closed until it is written back', () => {
+  const node = startHolder()
+  node.tree.remove(SUBNET, 1)
+  node.handle({ kind: 'verify' })
+  node.respondUntil(() => !node.open.includes(SUBNET), 10)
+  expect(node).toMatchObject({ held: BOTH, open: [VTEP] })
+  node.settle()
+  expect([node.open, ownersIn(node)]).toEqual([BOTH, [OURS, OURS]])
+})
+
+test('an outdated lease does not release a subnet that is in use', () => {
+  const node = startHolder()
+  editLease(node, { frees: new Map([[POOL, [7]]]) })
+  node.reconnect()
+  expect(node.open).toEqual(BOTH)
+})
+
+test('a response to another request confirms nothing', () => {
+  const node = new EngineNode([ROOMY])
+  findInKernel(node)
+  const request = { kind: 'create', path: VTEP, value: OURS } as const
+  node.handle({
+    kind: 'response',
+    request,
+    response: { kind: 'done', claim: { value: OURS, version: 0 } },
+  })
+  expect(node.held).toEqual([])
 })
 
 describe('a starting node', () => {
@@ -489,6 +525,13 @@ describe('during an outage of the embedded store, a node', () => {
     node.settle()
     stopEmbeddedStore(node)
     expect(node.held).toEqual([])
+  })
+
+  test('is settled although a further subnet has to wait', () => {
+    const node = startHolder()
+    stopEmbeddedStore(node)
+    node.setNetworks(ROOMY, FULL)
+    expect(node.engine.isSettled).toBe(true)
   })
 
   test('does not rely on a VTEP address that was never confirmed', () => {

@@ -1,5 +1,5 @@
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { type Clock } from '../../../../src/base/clock.ts'
+import type { Clock } from '../../../../src/base/clock.ts'
 import {
   openZnodeReader,
   type ZnodeReader,
