@@ -123,3 +123,25 @@ test('withholds from Docker the addresses that CNI has assigned', async () => {
     cni0: '9.0.1.130',
   })
 })
+
+test('reports a container of a project that runs outside the project’s isolation', async () => {
+  const { ctx, inputs, compare } = await startKeeper()
+  inputs.networks.update([[DCOS.name, { ...DCOS, project: { name: 'shop', names: [] } }]])
+  const projects = ['shop', 'blog']
+  await compare({
+    networks: projects.map((Name) => ({
+      Id: Name,
+      Name,
+      Driver: 'bridge',
+      Labels: { 'com.docker.compose.project': Name, 'com.docker.compose.network': 'default' },
+    })),
+    running: projects.map((name) => ({
+      Id: name,
+      Names: [`/${name}-db`],
+      NetworkSettings: { Networks: { [name]: {} } },
+    })),
+  })
+  const problems = JSON.stringify(await ctx.health.list())
+  expect(problems).toContain('shop-db is on Docker’s own network')
+  expect(problems).not.toContain('blog')
+})

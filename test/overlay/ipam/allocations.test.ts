@@ -219,7 +219,7 @@ describe('a scan of the kernel', () => {
     const host = new Host()
     host.attach('stopped', { namespacePath: 'gone' })
     host.attach('running')
-    host.scan(2, [foundAt(1), foundAt(2)])
+    expect(host.scan(2, [foundAt(1), foundAt(2)])).toHaveLength(1)
     expect(host.containers).toEqual(['running', RECOVERED])
     host.start()
     expect(host.containers).toEqual(['running', RECOVERED])

@@ -199,6 +199,7 @@ test('a valid subnet does not cover for an invalid one in the same record', () =
   expect(tracker.mayRelay(peerOf(3, [], { leases }))).toBe(false)
   networks.replace(new Map())
   publish(3, { leases })
+  expect(routed(3)?.leases, 'an unknown network cannot be checked').toEqual(leases)
   networks.replace(new Map([[DCOS.name, DCOS]]))
   expect(routed(3)).toEqual(peerOf(3))
 })

@@ -258,6 +258,11 @@ describe('peers', () => {
     expect(tracker.isPredecessor(nodeIdOf(2))).toBe(false)
   })
 
+  test('do not include this node’s own record, which is no predecessor either', () => {
+    publish(peerOf(1))
+    expect([found(), trackWithMacOf(1).inherited]).toEqual([[], undefined])
+  })
+
   test('without a record are predecessors only if this host has their MAC', () => {
     const tracker = trackWithMacOf(2)
     expect([2, 3].filter((number) => tracker.isPredecessor(nodeIdOf(number)))).toEqual([2])

@@ -1,5 +1,5 @@
 import { copyFileSync, existsSync, readdirSync, writeFileSync } from 'node:fs'
-import { dirname, join } from 'node:path'
+import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import { RECORD_KINDS } from '../../../src/model/record.ts'
 import { encodeStoreRecord } from '../../../src/overlay/store/placement.ts'
@@ -32,10 +32,10 @@ async function startThree() {
 
 describe('a move', () => {
   test('copies values with their versions, notifies watchers and deletes the old file', async () => {
-    const { a, b, c, move, expectAllUse } = await startThree()
+    const { nodes, a, b, c, move, expectAllUse } = await startThree()
     const file = a.store.status().holder?.file ?? ''
     expect(existsSync(file)).toBe(true)
-    const unrelated = join(dirname(file), 'addresses.db')
+    const unrelated = join(nodes.directory, b.id, 'addresses.db')
     writeFileSync(unrelated, '')
     let notifications = 0
     c.store.watch('', () => notifications++)
@@ -110,6 +110,13 @@ describe('a move', () => {
     await expect(move(a, c)).rejects.toThrow('no overlay-store')
   })
 
+  test('is refused for a URL that the peers would reject', async () => {
+    const { store } = await new StoreNodes().add(2)
+    await expect(store.move({ zooKeeper: `zk://127.0.0.1:1/${'x'.repeat(1008)}` })).rejects.toThrow(
+      'too long',
+    )
+  })
+
   test('ends the old holder’s service, and moves the watches to the new store', async () => {
     const { nodes, a, b, c, move } = await startThree()
     const file = a.store.status().holder?.file ?? ''
@@ -131,6 +138,21 @@ describe('a move', () => {
     await nodes.pass(2500)
     expect(await move(a, a)).toMatchObject({ outcome: 'copied', pendingNodes: 0 })
     expect(d.store.status().holder?.id).toBe(a.id)
+  })
+
+  test('waits until the target has joined, because it may learn of other moves', async () => {
+    const nodes = new StoreNodes()
+    const a = await nodes.add(1)
+    await a.stop()
+    const joined = Promise.withResolvers<void>()
+    a.whenJoinSettled = joined.promise
+    await nodes.start(a)
+    const moving = a.store.move({ node: a.id })
+    await nodes.pass(100)
+    expect(a.store.status().moves).toBe(0)
+    joined.resolve()
+    await nodes.finish(moving)
+    expect(a.store.status().moves).toBe(1)
   })
 
   test('yields to a move that arrives while it copies the store', async () => {

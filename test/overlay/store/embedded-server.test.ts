@@ -147,3 +147,17 @@ test('watches the root and at most seven other paths', async () => {
   await server.execute({ ...WRITE, path: 'a/1' })
   expect(server.service.changes).toMatchObject({ a: 1, b: 0 })
 })
+
+test('lists 200,000 characters per page, but at least one child', async () => {
+  const { server } = await startServer('new')
+  for (const [path, length] of Object.entries({ a: 99_999, b: 99_999, c: 0, d: 300_000 }))
+    await server.execute({ kind: 'create', path, value: 'x'.repeat(length) })
+  const listAfter = async (after: string) => {
+    const { children = [], hasMore } = await server.execute({ kind: 'list', path: '', after })
+    return [children.map(([name]) => name).join(), hasMore]
+  }
+  expect([await listAfter(''), await listAfter('c')]).toEqual([
+    ['a,b', true],
+    ['d', false],
+  ])
+})
