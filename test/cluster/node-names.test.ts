@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { type NamedNode, resolveNodeName } from '../../src/cluster/node-names.ts'
-import { type NodeId } from '../../src/model/node.ts'
+import type { NodeId } from '../../src/model/node.ts'
 import { ip } from '../l4lb/records.ts'
 
 const NODE: NamedNode = {

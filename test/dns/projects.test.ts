@@ -1,7 +1,7 @@
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import { type CacheEntry } from '../../src/base/entry-cache.ts'
+import type { CacheEntry } from '../../src/base/entry-cache.ts'
 import { Table } from '../../src/base/table.ts'
 import { DNS_DEFAULTS } from '../../src/dns/config.ts'
 import { serveProjects } from '../../src/dns/projects.ts'

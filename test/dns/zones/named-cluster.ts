@@ -12,7 +12,7 @@ import { type NameSources, publishDnsRecords } from '../../../src/dns/zones/publ
 import { type DnsZoneOptions, type DnsZones, maintainZones } from '../../../src/dns/zones/zones.ts'
 import { AddressPolicy, type ReservedRanges } from '../../../src/l4lb/vips/address-policy.ts'
 import type { VipDnsName } from '../../../src/model/dns-name.ts'
-import { type Network, type NetworkName } from '../../../src/model/network.ts'
+import type { Network, NetworkName } from '../../../src/model/network.ts'
 import type { LocalRecord, LocalRecordId } from '../../../src/model/record.ts'
 import type { Task, TaskKey } from '../../../src/model/task.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'

@@ -1,5 +1,5 @@
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
-import { type ReportedTask } from '../../../src/model/task.ts'
+import type { ReportedTask } from '../../../src/model/task.ts'
 import { parseTask } from '../../../src/model/vip-binding.ts'
 import { ip, nodeId, port, reportedTask, task } from '../../l4lb/records.ts'
 import { settled } from '../../l4lb/vips/cluster-nodes.ts'

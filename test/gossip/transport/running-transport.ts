@@ -1,7 +1,7 @@
 /** Runs transports on real loopback sockets and records their callbacks. */
 
 import { expect } from 'vitest'
-import { type Clock } from '../../../src/base/clock.ts'
+import type { Clock } from '../../../src/base/clock.ts'
 import { type Log, silentLog } from '../../../src/base/log.ts'
 import { seededRandom } from '../../../src/base/random.ts'
 import type { Channel, Recipient } from '../../../src/gossip/engine/effects.ts'

@@ -4,12 +4,7 @@ import { Table } from '../../../src/base/table.ts'
 import { ListenWatcher } from '../../../src/l4lb/labels/listen-watcher.ts'
 import { LocalBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
-import {
-  type ReportedPort,
-  type ReportedTask,
-  type Task,
-  type TaskKey,
-} from '../../../src/model/task.ts'
+import type { ReportedPort, ReportedTask, Task, TaskKey } from '../../../src/model/task.ts'
 import { formatEndpoint } from '../../../src/model/vip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { ip, port, RULES, task } from '../records.ts'

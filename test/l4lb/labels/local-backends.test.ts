@@ -5,8 +5,14 @@ import { buildTaskBackends, LocalBackends } from '../../../src/l4lb/labels/local
 import { AddressPolicy, type ReservedRanges } from '../../../src/l4lb/vips/address-policy.ts'
 import { indexReserved, toReservedRange } from '../../../src/l4lb/vips/host-addresses.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
-import type { ReportedPort, ReportedTask, TaskHealth, TaskPhase } from '../../../src/model/task.ts'
-import { type Task, type TaskKey } from '../../../src/model/task.ts'
+import type {
+  ReportedPort,
+  ReportedTask,
+  Task,
+  TaskHealth,
+  TaskKey,
+  TaskPhase,
+} from '../../../src/model/task.ts'
 import { formatEndpoint } from '../../../src/model/vip.ts'
 import { ip, port, RULES, task } from '../records.ts'
 

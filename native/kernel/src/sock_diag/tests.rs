@@ -136,6 +136,7 @@ fn reconnects_udp_sockets_of_known_processes() {
         let [from, to] = [&old, &new].map(|server| server.local_addr().unwrap());
         let (named, cookie) = connected(&mut netlink, from);
         let (other, _) = connected(&mut netlink, from);
+        let _third = connected(&mut netlink, from);
         let [from, new_peer] = [from, to].map(|address| peer(&address.to_string()));
         let mut terminate = |cookie, processes: &[i32]| {
             let mut targets = SocketSelection(BTreeMap::from([((cookie, from), Some(new_peer))]));
@@ -154,7 +155,7 @@ fn reconnects_udp_sockets_of_known_processes() {
             Ok(counts(0, 0)),
             "the owner is unknown"
         );
-        assert_eq!(terminate(WILDCARD_SOCKET_COOKIE, &own), Ok(counts(1, 0)));
+        assert_eq!(terminate(WILDCARD_SOCKET_COOKIE, &own), Ok(counts(2, 0)));
         assert_eq!(other.send(b"x").unwrap(), 1);
         assert_eq!(
             new.recv_from(&mut [0; 8]).unwrap().1,
