@@ -382,7 +382,7 @@ async function readBody(request: IncomingMessage): Promise<unknown> {
   for await (const chunk of request as AsyncIterable<Buffer>) {
     sizeBytes += chunk.length
     if (sizeBytes > MAX_BODY_BYTES)
-      throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt, cause: 'it exceeds 64 KiB' })
+      throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt, cause: 'it exceeds 1 MiB' })
     chunks.push(chunk)
   }
   if (sizeBytes === 0) return undefined

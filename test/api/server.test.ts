@@ -188,3 +188,19 @@ describe('the client', () => {
     stranger.close()
   })
 })
+
+test('a request body may have 1 MiB, and the error names that limit', async () => {
+  const { socketPath } = await startTestApi({ 'POST /a': () => 1 })
+  const post = (sizeBytes: number) =>
+    fetchUrl('http://localhost/a', {
+      socketPath,
+      method: 'POST',
+      headers: { 'content-type': 'application/json' },
+      body: '{}'.padEnd(sizeBytes),
+    })
+  expect((await post(2 ** 20)).status).toBe(200)
+  expect(await post(2 ** 20 + 1)).toMatchObject({
+    status: 400,
+    text: expect.stringContaining('exceeds 1 MiB'),
+  })
+})
