@@ -5,7 +5,9 @@ import { syncBuiltinESMExports } from 'node:module'
 import { type AddressInfo, connect, createServer, type Server } from 'node:net'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
+import { diagnoseSeed } from '../../src/gossip/admission/client.ts'
 import { REQUEST_PREFIX } from '../../src/gossip/admission/protocol.ts'
+import { stateOfToken } from '../../src/gossip/admission/tokens.ts'
 import {
   formatJoinToken,
   issueNodeCertificate,
@@ -19,6 +21,7 @@ import { port } from '../l4lb/records.ts'
 import { LOOPBACK } from '../loopback.ts'
 import { waitFor } from '../wait.ts'
 import { type RunningNode, RunningNodes, seedOf, statesSeenBy } from './running-nodes.ts'
+import { KEY, OTHER_KEY } from './transport/running-transport.ts'
 
 const HOUR_MS = 3_600_000
 
@@ -170,4 +173,68 @@ describe('a node that no seed answers', () => {
     await waitFor(() => expect(statesSeenBy(node)).toEqual(['alive', 'alive']))
     await waitFor(() => expect(node.gossip.note).toBeUndefined())
   })
+})
+
+describe('the issuer', () => {
+  test.each([
+    [{}, 999, 'valid'],
+    [{}, 1000, 'expired'],
+    [{ secret: undefined }, 0, 'revoked'],
+    [{ keyId: OTHER_KEY.id }, 0, 'revoked'],
+  ])('rates a token for one second with %o at %i ms as %s', (fields, nowMs, state) => {
+    const token = { id: '', clusterId: 'blue', secret: 'secret', expiresMs: 1000, keyId: KEY.id }
+    expect(stateOfToken({ ...token, ...fields }, nowMs, KEY.id)).toBe(state)
+  })
+
+  test('deletes a token 30 days after its expiry', async () => {
+    const issueAt = (nowMs: number) =>
+      store.issue({ clusterId: 'blue', seeds: [] }, { nowMs, expiresMs: nowMs, keyId: KEY.id })
+    const { id } = await issueAt(0)
+    await issueAt(30 * 24 * HOUR_MS)
+    expect(await store.revoke(id)).toBe(true)
+    await issueAt(30 * 24 * HOUR_MS + 1)
+    expect(await store.revoke(id)).toBe(false)
+  })
+
+  test('refuses a token that it issued as a member of another cluster', async () => {
+    const terms = { nowMs: 0, expiresMs: Date.now() + HOUR_MS, keyId: KEY.id }
+    const token = await store.issue({ ...(await issue()), clusterId: 'green' }, terms)
+    await expect(redeemJoinToken({ ...token, clusterId: 'blue' })).rejects.toThrow('did not issue')
+  })
+
+  test('answers a request of at most 512 bytes', async () => {
+    const ask = (sizeBytes: number) =>
+      new Promise((resolve) => {
+        const socket = connect(seedOf(issuer).port, LOOPBACK).setEncoding('utf8')
+        socket
+          .on('error', () => undefined)
+          .on('data', resolve)
+          .on('close', () => resolve('closed'))
+        socket.write(`${`${REQUEST_PREFIX}{"cluster":""}`.padEnd(sizeBytes - 1)}\n`)
+      })
+    expect([await ask(512), await ask(513)]).toEqual(['other-cluster\n', 'closed'])
+  })
+
+  test('confirms only its own cluster id and key', async () => {
+    const seed = { host: LOOPBACK, port: port(seedOf(issuer).port) }
+    const diagnose = (clusterId: string, key: number) =>
+      diagnoseSeed(seed, { clusterId, key }, new AbortController().signal)
+    expect(await diagnose('blue', KEY.number)).toContain('it accepts')
+    expect(await diagnose('blue', OTHER_KEY.number)).toContain('does not have')
+    expect(await diagnose('green', KEY.number)).toContain('is not green')
+  })
+})
+
+test('a host that has keys refuses only a token from before its last rotation', async () => {
+  const token = await issue()
+  for (const key of [KEY, OTHER_KEY])
+    expect(await redeemJoinToken(token, { keys: [key] })).toHaveProperty('keys')
+  for (const own of [{ keys: [OTHER_KEY, KEY] }, { keys: [OTHER_KEY], origin: KEY.id }] as const)
+    await expect(redeemJoinToken(token, own)).rejects.toMatchObject({ code: 'JOIN_TOKEN_REVOKED' })
+})
+
+test('a token with a malformed seed is invalid', () => {
+  const parse = (seeds: string) => parseJoinToken(`nvs1/blue/${seeds}/00000000.${'0'.repeat(32)}`)
+  expect(parse('a,b:1').seeds).toHaveLength(2)
+  expect(() => parse('a,b:x')).toThrow('expected nvs1')
 })

@@ -211,3 +211,12 @@ test('a single engine is complete immediately, publishes its records and is not 
   expect(a.engine.isIsolated).toBe(false)
   expect(cluster.sent).toEqual([])
 })
+
+test('two nodes that reach each other only through a third suspect nobody', () => {
+  const { cluster, a, b } = three()
+  cluster.network.split([a], [b])
+  cluster.runFor(2000)
+  expect(new Set(cluster.eventsOf(a, 'probe-relayed', 'suspected'))).toEqual(
+    new Set(['probe-relayed']),
+  )
+})

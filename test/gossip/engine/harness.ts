@@ -28,6 +28,8 @@ export class EngineHarness {
   readonly sent: Sent[] = []
   readonly events: EngineEvent[] = []
   readonly rows: (readonly [GossipRecordId, ClusterRecord | undefined])[] = []
+  /** The members whose host answers probes, whether or not their daemon runs. */
+  readonly runningHosts = new Set<NodeId>()
   completions = 0
   #nowMs = 0
 
@@ -38,6 +40,7 @@ export class EngineHarness {
       incarnation: 1,
       firstVersion,
       seed: 7,
+      isHostUp: (node: NodeId) => this.runningHosts.has(node),
       settings: { ...ENGINE_DEFAULTS, ...settings },
     }
     this.ctx = new EngineContext(options)

@@ -1,12 +1,13 @@
 /** Named test nodes with cheap fake signatures, and builders for their signed messages. */
 import type {
   AliveMessage,
+  EvictionMessage,
   MessageSigner,
   SuspectMessage,
 } from '../../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
 import type { Ip } from '../../../src/model/ip.ts'
-import type { NodeId } from '../../../src/model/node.ts'
+import type { Member, NodeId } from '../../../src/model/node.ts'
 import { createFakeSigner } from '../../sim/fake-signer.ts'
 
 const opened = new Map<string, MessageSigner>()
@@ -63,4 +64,17 @@ export function suspect(reporter: MessageSigner, subject: NodeId, incarnation = 
 /** Builds a node id from its first digits, e.g. `4f`, padded with `filler`. */
 export function idOf(digits: string, filler = '0'): NodeId {
   return digits.padEnd(32, filler) as NodeId
+}
+
+/** Builds the eviction of a named node, signed by another. */
+export function evictionOf(issuer: string, subject: string, incarnation = 1): EvictionMessage {
+  const signer = signerOf(issuer)
+  const unsigned = { kind: 'eviction', subject: nodeOf(subject), incarnation } as const
+  return signer.sign<EvictionMessage>({ ...unsigned, issuer: signer.node })
+}
+
+/** Builds a row of the member table. By default, it describes an alive peer. */
+export function memberOf(id: NodeId, fields: Partial<Member> = {}): Member {
+  const counters = { incarnation: 1, replicatedVersion: 1, knownVersion: 1, recordCount: 1 }
+  return { id, endpoint: endpointOf(1), state: 'alive', isSelf: false, ...counters, ...fields }
 }

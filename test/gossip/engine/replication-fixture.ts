@@ -81,12 +81,14 @@ export const SMALL_CHUNKS: Partial<EngineSettings> = { chunkBytes: 60 }
 
 /** A node that receives the owner's records. */
 export class Receiver {
-  readonly harness: EngineHarness = new EngineHarness('receiver')
-  readonly replicas: ReplicaStore = this.harness.modules.replicas
+  readonly harness: EngineHarness
+  readonly replicas: ReplicaStore
 
   readonly #owner: Owner | undefined
 
-  constructor(owner?: Owner) {
+  constructor(owner?: Owner, settings: Partial<EngineSettings> = {}) {
+    this.harness = new EngineHarness('receiver', settings)
+    this.replicas = this.harness.modules.replicas
     this.#owner = owner
     if (owner !== undefined)
       this.harness.ctx.membership.announce(announce(owner.harness.ctx.signer))

@@ -17,7 +17,7 @@ import { ip, nodeId, port } from '../../l4lb/records.ts'
  * Returns the backends of host `number`: a task on the host's address with a TCP and a UDP port, a
  * UDP container, and a database elsewhere that the services file lists.
  */
-function backendsOn(number: number): readonly ProbedBackend[] {
+export function backendsOn(number: number): readonly ProbedBackend[] {
   const nodeIp = ip(`10.0.0.${number}`)
   const backend = (task: string, protocol: 'tcp' | 'udp', address: string, at: number) => {
     return { protocol, address: ip(address), port: port(at), nodeIp, taskKey: task as TaskKey }

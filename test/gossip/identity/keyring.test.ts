@@ -1,4 +1,4 @@
-import { chmodSync, writeFileSync } from 'node:fs'
+import { chmodSync, mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import {
@@ -6,6 +6,7 @@ import {
   createKeyFile,
   formatKeyFile,
   KeyRing,
+  parseKeyFile,
   readKeyFile,
   rotatedKeysPathOf,
 } from '../../../src/gossip/identity/keyring.ts'
@@ -93,10 +94,43 @@ describe('after a rotation', () => {
     expect(await restart()).toBe(ring.current.id)
   })
 
+  test('a key file from an earlier rotation does not bring back its key', async () => {
+    const { paths, ring, restart } = await rotate()
+    writeFileSync(paths.keyFile, formatKeyFile(ring.file))
+    ring.adopt(ring.next(ROTATION))
+    expect(await restart()).toBe(ring.current.id)
+  })
+
+  test('a key that cannot be written does not count as saved', async () => {
+    const { ctx, ring } = await rotate()
+    expect(ring.isSaved).toBe(true)
+    rmSync(rotatedKeysPathOf(ctx.stateDirectory))
+    mkdirSync(rotatedKeysPathOf(ctx.stateDirectory))
+    ring.adopt(ring.next(ROTATION))
+    expect(ring.isSaved).toBe(false)
+  })
+
   test('the loss of the new key is reported', async () => {
     const { ctx, ring, restart } = await rotate()
     writeFileSync(rotatedKeysPathOf(ctx.stateDirectory), '{')
     expect(await restart()).toBe(ring.file.keys[1]?.id)
     expect(ctx.state.losses()).toMatchObject([{ code: 'STATE_FILE_LOST' }])
   })
+})
+
+test('a later rotation keeps each earlier removal once', () => {
+  const ring = new KeyRing({ keys: [createClusterKey()], ...ROTATION })
+  const { removed } = ring.next({ members: [KEPT], removed: [{ id: REMOVED }, { id: OTHER }] })
+  expect(removed).toEqual([{ id: OTHER }, { id: REMOVED }])
+})
+
+test('a node that joined after the last rotation may send packets, and a removed one may not', () => {
+  const ring = new KeyRing({ keys: [createClusterKey()], ...ROTATION })
+  expect([ring.isRevoked(OTHER), ring.isRevoked(REMOVED)]).toEqual([false, true])
+})
+
+test('a peer’s key file may have 1 MiB', () => {
+  const text = `{"keys":["${SECRET}"]}`.padEnd(2 ** 20)
+  expect(parseKeyFile(text)?.keys).toHaveLength(1)
+  expect(parseKeyFile(`${text} `)).toBeUndefined()
 })

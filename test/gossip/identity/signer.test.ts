@@ -16,6 +16,8 @@ import type {
   SuspectMessage,
   UnsignedMessage,
 } from '../../../src/gossip/wire/messages.ts'
+import { announce } from '../engine/nodes.ts'
+import { realSignerOf } from '../transport/running-transport.ts'
 import { ANY_OF_KINDS } from '../wire/any-message.ts'
 
 const clusterId = 'test'
@@ -191,4 +193,12 @@ test.for([
   expect(() => createMessageSigner(options)).toThrow(
     expect.objectContaining({ code: 'IDENTITY_KEY_INVALID' }),
   )
+})
+
+test('rejects an alive message that carries another key than its signer’s', () => {
+  const signer = realSignerOf(1)
+  const altered = signer.publicKey.map((byte, index) => (index === 31 ? byte ^ 1 : byte))
+  const isValid = (publicKey: Uint8Array) =>
+    signer.isValid(announce({ ...signer, publicKey }), signer.publicKey)
+  expect([signer.publicKey, altered].map(isValid)).toEqual([true, false])
 })

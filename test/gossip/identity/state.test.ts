@@ -202,3 +202,19 @@ function announce(privateKey: string): AliveMessage {
     keyProof: new Uint8Array(0),
   })
 }
+
+test('a missing identity is reported only if the node has gossiped before', async () => {
+  const { counters } = await open()
+  expect(state.losses()).toEqual([])
+  counters.first(NOW)
+  await rm(join(path, 'identity.pem'))
+  await open()
+  expect(state.losses()).toMatchObject([{ code: 'STATE_FILE_LOST' }])
+})
+
+test('an incarnation is not reused after many refutations without a new version', async () => {
+  const { counters } = await open()
+  const { incarnation, version } = counters.first(NOW)
+  counters.reserve({ incarnation: incarnation + 100, version })
+  expect((await open()).counters.first(NOW).incarnation).toBeGreaterThan(incarnation + 100)
+})

@@ -13,6 +13,7 @@ import {
 import { type DatagramAction, PacketReceiver } from '../../../src/gossip/transport/udp.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { LOOPBACK } from '../../loopback.ts'
+import { idOf } from '../engine/nodes.ts'
 import { KEY, nodeId } from './running-transport.ts'
 
 const RANDOM = Buffer.alloc(16, 9)
@@ -168,7 +169,7 @@ describe('a session', () => {
     const session = sessionOf(PEER)
     prove(session)
     for (let count = 0; count < 2 * MAX_UNAUTHENTICATED_SESSIONS; count++)
-      receive(say(sessionOf(nodeId(10 + count)), 'recorded'))
+      receive(say(sessionOf(idOf(`${count}`, 'f')), 'recorded'))
     expect(reception.expire(nowMs)).toBe(MAX_UNAUTHENTICATED_SESSIONS)
     expect(textsOf(receive(say(session, 'a')))).toEqual(['a'])
   })
@@ -195,4 +196,71 @@ describe('a packet', () => {
     const short = sessionOf(PEER).seal('challenge', Buffer.alloc(31), 0)
     expect(textsOf(receive(short))).toBe('junk')
   })
+})
+
+describe('the handshake', () => {
+  test.each([
+    { delayMs: 3999, outcome: ['withheld'] },
+    { delayMs: 4000, outcome: 'replayed' },
+  ])('decides on a packet that was withheld for $delayMs ms before it', ({ delayMs, outcome }) => {
+    const session = sessionOf(PEER)
+    const withheld = say(session, 'withheld')
+    receive(say(session, 'first'))
+    nowMs = delayMs
+    receive(respond(session))
+    expect(textsOf(receive(withheld))).toEqual(outcome)
+  })
+
+  test('delivers neither a truncated response nor a second one as messages', () => {
+    const session = sessionOf(PEER)
+    receive(say(session, 'a'))
+    expect(textsOf(receive(session.seal('response', RANDOM, nowMs)))).toBe('stray')
+    expect(textsOf(receive(respond(session)))).toEqual(['a'])
+    expect(textsOf(receive(respond(session)))).toBe('nothing')
+  })
+
+  test('must end within ten seconds', () => {
+    const session = sessionOf(PEER)
+    receive(say(session, 'a'))
+    nowMs = 10_000
+    expect(textsOf(receive(respond(session)))).toBe('stray')
+  })
+
+  test('is not repeated for a session in use', () => {
+    const session = sessionOf(PEER)
+    prove(session)
+    for (nowMs of [119_999, 239_998]) {
+      reception.expire(nowMs)
+      expect(textsOf(receive(say(session, 'a')))).toEqual(['a'])
+    }
+  })
+
+  test('buffers at most 4 MiB for all senders together', () => {
+    const session = sessionOf(PEER)
+    expect(textsOf(receive(say(session, 'x'.repeat(4 * 2 ** 20))))).toBe('challenge')
+    expect(textsOf(receive(say(sessionOf(PEER), 'x')))).toBe('overflow')
+    receive(respond(session))
+    expect(textsOf(receive(say(sessionOf(PEER), 'x')))).toBe('challenge')
+  })
+})
+
+test('a node keeps only its two most recently used sessions', () => {
+  const busy = sessionOf(PEER)
+  const others = [sessionOf(PEER), sessionOf(PEER), sessionOf(PEER)]
+  prove(busy)
+  for (const session of others) {
+    prove(session)
+    nowMs++
+    expect(receive(say(busy, 'a')).kind).toBe('deliver')
+  }
+  expect(others.map((session) => receive(say(session, 'a')).kind)).toEqual([
+    'challenge',
+    'challenge',
+    'deliver',
+  ])
+})
+
+test('a packet that names no gossip port is dropped', () => {
+  const sealer = new PacketCipher({ clusterId: 'blue', node: PEER, port: 0 })
+  expect(textsOf(receive(say(new SendSession(KEY, sealer, 0), 'a')))).toBe('junk')
 })

@@ -30,3 +30,12 @@ test('accepts a whole window in reverse order', () => {
   for (let counter = 0; counter <= REPLAY_WINDOW_PACKETS; counter++)
     expect(window.take(counter)).toBe(false)
 })
+
+test.each([[[5, 1000, 1030]], [[5, 2000]]])(
+  'accepts a late counter one window above a received one, after %j',
+  (counters) => {
+    const window = new ReplayWindow()
+    for (const counter of counters) window.take(counter)
+    expect(window.take(5 + 1024)).toBe(true)
+  },
+)

@@ -6,11 +6,16 @@ import { type Log, silentLog } from '../../../src/base/log.ts'
 import { seededRandom } from '../../../src/base/random.ts'
 import type { Channel, Recipient } from '../../../src/gossip/engine/effects.ts'
 import { type ClusterKey, createClusterKey, KeyRing } from '../../../src/gossip/identity/keyring.ts'
-import { generateNodeKeyPair } from '../../../src/gossip/identity/signer.ts'
+import { createMessageSigner, generateNodeKeyPair } from '../../../src/gossip/identity/signer.ts'
 import type { TransportOptions } from '../../../src/gossip/transport/context.ts'
 import { TlsIdentity } from '../../../src/gossip/transport/tls.ts'
 import { GossipTransport } from '../../../src/gossip/transport/transport.ts'
-import type { DeltaMessage, Message, Ping } from '../../../src/gossip/wire/messages.ts'
+import type {
+  DeltaMessage,
+  Message,
+  MessageSigner,
+  Ping,
+} from '../../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { LOOPBACK } from '../../loopback.ts'
@@ -101,15 +106,24 @@ export async function closeAll(): Promise<void> {
 
 const privateKeys = new Map<number, string>()
 
-/** Returns an identity whose key depends only on `node`. */
-export function identityOf(node: number, clusterId = 'blue'): TlsIdentity {
+/** Returns an identity key that depends only on `node`. */
+export function privateKeyOf(node: number): string {
   const pem = privateKeys.get(node) ?? generateNodeKeyPair().privateKeyPem
   privateKeys.set(node, pem)
-  return new TlsIdentity(pem, clusterId)
+  return pem
+}
+
+export function identityOf(node: number, clusterId = 'blue'): TlsIdentity {
+  return new TlsIdentity(privateKeyOf(node), clusterId)
+}
+
+/** Returns the node's signer in the cluster `blue`. */
+export function realSignerOf(node: number): MessageSigner {
+  return createMessageSigner({ privateKey: privateKeyOf(node), clusterId: 'blue' })
 }
 
 export function nodeId(node: number): NodeId {
-  return identityOf(node).node
+  return realSignerOf(node).node
 }
 
 export function ping(sequence: number): Ping {

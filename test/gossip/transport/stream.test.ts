@@ -287,3 +287,14 @@ describe('unauthenticated connections', () => {
     )
   })
 })
+
+test('a stream that was opened before a rotation carries no later message to the removed peer', async () => {
+  const keys = new KeyRing({ keys: [KEY] })
+  const [left, right] = [await startTransport(1, { keys }), await startTransport(2)]
+  left.send(right.destination, 'stream', [ping(1)])
+  await until(() => right.sequences().length === 1)
+  keys.adopt(keys.next({ members: [left.node], removed: [{ id: right.node }] }))
+  left.send(right.destination, 'stream', [ping(2)])
+  await until(() => left.unreachable.length + right.sequences().length === 2)
+  expect(right.sequences()).toEqual([1])
+})

@@ -1,6 +1,6 @@
 import type { Socket } from 'node:dgram'
 import { EventEmitter } from 'node:events'
-import { expect, test } from 'vitest'
+import { expect, onTestFinished, test } from 'vitest'
 import { silentLog } from '../../../src/base/log.ts'
 import { seededRandom } from '../../../src/base/random.ts'
 import { KeyRing } from '../../../src/gossip/identity/keyring.ts'
@@ -8,7 +8,15 @@ import { TransportContext } from '../../../src/gossip/transport/context.ts'
 import { DatagramChannel, MAX_QUEUED_DATAGRAMS } from '../../../src/gossip/transport/udp.ts'
 import { LOOPBACK } from '../../loopback.ts'
 import { tickClock } from '../../tick-clock.ts'
-import { identityOf, KEY } from './running-transport.ts'
+import {
+  closeAll,
+  identityOf,
+  KEY,
+  nodeId,
+  ping,
+  startTransport,
+  until,
+} from './running-transport.ts'
 
 /** A fake socket whose send queue never drains, since a loopback socket is never full. */
 class FullSocket extends EventEmitter {
@@ -52,4 +60,13 @@ test('datagrams beyond the queue of a full socket are dropped and counted', () =
   socket.sent.pop()
   channel.send(to, Buffer.alloc(8))
   expect(dropped).toHaveLength(10)
+})
+
+test('a sender completes no handshake with another node at its recipient’s endpoint', async () => {
+  onTestFinished(closeAll)
+  const [left, right] = [await startTransport(1), await startTransport(2)]
+  left.send({ node: nodeId(7), endpoint: right.endpoint }, 'datagram', [ping(1)])
+  left.send(right.destination, 'datagram', [ping(2)])
+  await until(() => right.sequences().includes(2))
+  expect(right.sequences()).toEqual([2])
 })

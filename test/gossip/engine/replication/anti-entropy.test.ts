@@ -3,6 +3,7 @@ import type { AntiEntropy } from '../../../../src/gossip/engine/replication/anti
 import type { Message, MessageKind } from '../../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
 import type { EngineHarness } from '../harness.ts'
+import { overrideGetter } from '../harness.ts'
 import { announce, nodeOf, signerOf, suspect } from '../nodes.ts'
 import { PlumtreeFixture } from '../plumtree-fixture.ts'
 
@@ -220,4 +221,15 @@ describe('anti-entropy', () => {
       expect(opened(side)).toBe(1)
     })
   })
+})
+
+test('a node marks its state as partial until it has joined', () => {
+  const side = new Side([])
+  const compareRows = () => {
+    side.receive({ kind: 'sync-rows', ranges: [], rows: [] })
+    return side.harness.take('sync-end').map(({ message }) => message.isPartial)
+  }
+  expect(compareRows()).toEqual([true])
+  overrideGetter(side.harness.modules.joining, 'isComplete', () => true)
+  for (let round = 0; round < 20; round++) expect(compareRows()).toEqual([undefined])
 })

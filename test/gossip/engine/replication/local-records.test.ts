@@ -1,6 +1,12 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { type LocalRecord, type LocalRecordId, localIdOf } from '../../../../src/model/record.ts'
+import { quotaBytesOf } from '../../../../src/gossip/engine/replication/record-set.ts'
+import {
+  type LocalRecord,
+  type LocalRecordId,
+  localIdOf,
+  RECORD_KINDS,
+} from '../../../../src/model/record.ts'
 import { Owner, Receiver, summarizeReplica } from '../replication-fixture.ts'
 import { change } from './record-sets.ts'
 
@@ -260,4 +266,57 @@ describe('local records', () => {
       },
     )
   })
+})
+
+test.each([
+  { name: 'backends', kind: RECORD_KINDS.backends, sixteenths: 11 },
+  { name: 'host probes', kind: RECORD_KINDS.hostProbe, sixteenths: 12 },
+])('$name may fill $sixteenths/16 of the quota', ({ kind, sixteenths }) => {
+  const recordWith = (key: string) => ({ kind, schema: 1, key, value: new Uint8Array() })
+  const owner = new Owner('owner', {
+    settings: { memberQuotaBytes: 16 * quotaBytesOf(recordWith('a')) },
+  })
+  owner.localRecords.publish(
+    [...'abcdefghijklmnop'].map((key) => [localIdOf({ kind, key }), recordWith(key)]),
+    true,
+  )
+  owner.harness.pass(10)
+  expect(Object.keys(owner.live())).toHaveLength(sixteenths)
+})
+
+test('a withheld record is published once there is room, unless it was deleted meanwhile', () => {
+  const value = 'x'.repeat(50_000)
+  const owner = new Owner('owner', { settings: { memberQuotaBytes: 100_000 } })
+  expect(Object.keys(owner.publish({ a: value, b: value, c: value }).live())).toEqual(['a'])
+  expect(Object.keys(owner.publish({ b: undefined, a: undefined }).live())).toEqual(['c'])
+})
+
+test('a record is withheld if its key is malformed or exceeds 512 bytes, or its value 1 MiB', () => {
+  const [key, value] = ['k'.repeat(512), 'v'.repeat(2 ** 20)]
+  const owner = new Owner('owner').publish({
+    [key]: value,
+    [`${key}k`]: '',
+    '\ud800': '',
+    large: `${value}v`,
+  })
+  expect(Object.keys(owner.live())).toEqual([key])
+})
+
+test('a deleted record can return with an empty value', () => {
+  expect(
+    new Owner('owner').publish({ a: '' }).publish({ a: undefined }).publish({ a: '' }).live(),
+  ).toEqual({ a: '' })
+})
+
+test('a node has published all its records only when every source is loaded and broadcast', () => {
+  expect(new Owner('owner').publish({}).localRecords.hasPublishedAll).toBe(false)
+  const { localRecords, harness } = new Owner('owner').publish({ a: '1' }, false)
+  expect(localRecords).toMatchObject({ isLoading: true, hasPublishedAll: false })
+  localRecords.publish([], true, new Set([RECORD_KINDS.names]))
+  harness.pass(10)
+  expect(localRecords).toMatchObject({ isLoading: true, hasPublishedAll: false })
+  localRecords.publish([], true)
+  expect(localRecords).toMatchObject({ isLoading: false, hasPublishedAll: false })
+  harness.pass(10)
+  expect(localRecords.hasPublishedAll).toBe(true)
 })

@@ -1,4 +1,5 @@
 import { describe, expect, test } from 'vitest'
+import { quotaBytesOf } from '../../../../src/gossip/engine/replication/record-set.ts'
 import {
   ownerOf,
   Receiver,
@@ -6,6 +7,7 @@ import {
   summarizeReplica,
   VALUES,
 } from '../replication-fixture.ts'
+import { recordOf } from './record-sets.ts'
 
 describe('records', () => {
   test('are transferred as deltas, and only the changes are reported', () => {
@@ -142,4 +144,78 @@ describe('records', () => {
       owner.replicas.chunkFor({ node, storedVersion: tombstoneHorizon - 1, isStaged: true })?.from,
     ).toBe(tombstoneHorizon - 1)
   })
+})
+
+describe('a member’s quota', () => {
+  const TWO_RECORDS = { memberQuotaBytes: 2 * quotaBytesOf(recordOf('a', 1, '1')) }
+  const TOO_LARGE = { kind: 'rejected', reason: 'too-large' }
+
+  test('can be filled, and an update beyond it leaves the earlier records in use', () => {
+    const owner = ownerOf({ a: '1', b: '2' })
+    const receiver = new Receiver(owner, TWO_RECORDS)
+    expect(receiver.receive(owner.deltaFrom(0)).kind).toBe('applied')
+    const { version } = owner.localRecords
+    expect(receiver.receive(owner.publish({ b: '22' }).deltaFrom(version))).toEqual(TOO_LARGE)
+    expect(receiver.takeRows()).toEqual({ a: '1', b: '2' })
+  })
+
+  test('ends a transfer at the first chunk that exceeds it', () => {
+    const owner = ownerOf({ a: '1', b: '2', c: '3', d: '4' }, { chunkBytes: 1 })
+    const receiver = new Receiver(owner, TWO_RECORDS)
+    const outcomes = owner.chunksFrom(0).map((chunk) => receiver.receive(chunk).kind)
+    expect(outcomes).toEqual(['staged', 'staged', 'rejected', 'gap'])
+    expect(receiver.replicas.nextRequestFor(owner.node).storedVersion).toBe(0)
+  })
+})
+
+test('a transfer continues only with its next chunk, and not after the member was removed', () => {
+  const owner = ownerOf(VALUES, { chunkBytes: 1 })
+  const receiver = new Receiver(owner)
+  const [first, second, third] = owner.chunksFrom(0)
+  if (!first || !second || !third) throw new Error('too few chunks')
+  expect([first, third, second].map((chunk) => receiver.receive(chunk).kind)).toEqual([
+    'staged',
+    'gap',
+    'staged',
+  ])
+  receiver.replicas.drop(owner.node)
+  expect(receiver.receive(third).kind).toBe('gap')
+})
+
+test('a full transfer in chunks deletes exactly the records that it lacks', () => {
+  const owner = ownerOf(VALUES, SMALL_CHUNKS)
+  const receiver = new Receiver(owner)
+  for (const chunk of owner.chunksFrom(0)) receiver.receive(chunk)
+  receiver.takeRows()
+  owner.publish({ a: undefined }).harness.pass(2 * owner.harness.ctx.settings.retentionMs)
+  for (const chunk of owner.chunksFrom(0)) receiver.receive(chunk)
+  expect(receiver.takeRows()).toStrictEqual({ a: undefined })
+})
+
+test('records that no peer delivers count as given up, which keeps a join incomplete', () => {
+  const owner = ownerOf(VALUES)
+  const { harness } = new Receiver(owner)
+  harness.call(() => harness.modules.missing.note(owner.node, 5, owner.node))
+  harness.pass(10_000)
+  expect(harness.modules.missing).toMatchObject({ size: 0, abandonedCount: 1 })
+})
+
+test('a peer that exceeds a member’s quota is not asked for 30 seconds, but other peers are', () => {
+  const owner = ownerOf(VALUES)
+  const { harness } = new Receiver(owner)
+  const { missing } = harness.modules
+  const peers = harness.addMembers('a', 'b')
+  const offer = () => {
+    for (const peer of peers) harness.call(() => missing.requestNow(owner.node, 5, peer))
+  }
+  const asked = () => harness.take('want').map(({ to }) => to)
+  offer()
+  for (const peer of peers) harness.call(() => missing.backOff(owner.node, peer))
+  expect(asked()).toEqual(peers)
+  harness.pass(29_999)
+  offer()
+  expect([asked(), missing.size, missing.abandonedCount]).toEqual([[], 0, 0])
+  harness.pass(1)
+  offer()
+  expect(asked()).toEqual(peers.slice(0, 1))
 })

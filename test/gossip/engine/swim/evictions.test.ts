@@ -1,13 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import type { EvictionMessage } from '../../../../src/gossip/wire/messages.ts'
-import { announce, nodeOf, signerOf } from '../nodes.ts'
+import { announce, evictionOf, nodeOf, signerOf } from '../nodes.ts'
 import { MembershipFixture, RETENTION_MS } from './membership-fixture.ts'
-
-function evictionOf(issuer: string, subject: string, incarnation = 1): EvictionMessage {
-  const signer = signerOf(issuer)
-  const unsigned = { kind: 'eviction', subject: nodeOf(subject), incarnation } as const
-  return signer.sign<EvictionMessage>({ ...unsigned, issuer: signer.node })
-}
 
 function isEvicted({ modules }: MembershipFixture, name: string): boolean {
   return modules.evictions.isEvicted(nodeOf(name))
@@ -236,4 +230,34 @@ describe('a peer that still lists an evicted node', () => {
     fixture.modules.evictions.expire()
     expect(answersTo(fixture, 1)).toEqual([])
   })
+})
+
+test('a replayed eviction does not remove a member that refuted it and failed later', () => {
+  const fixture = new MembershipFixture('a', 'b')
+  fixture.receive('b', announce(signerOf('b'), { incarnation: 2 }))
+  fixture.kill('b')
+  fixture.receive('a', evictionOf('a', 'b', 1))
+  expect(fixture.stateOf('b')).toBe('dead')
+  fixture.receive('a', evictionOf('a', 'b', 2))
+  expect(fixture.stateOf('b')).toBeUndefined()
+})
+
+test('a refuted eviction is not passed on after the member has been forgotten', () => {
+  const fixture = new MembershipFixture('a', 'b', 'c')
+  const isPassedOn = (name: string) =>
+    fixture.modules.evictions.notifyStalePeer(nodeOf('a'), nodeOf(name), 1)
+  fixture.receive('a', evictionOf('a', 'b'), evictionOf('a', 'c'))
+  expect(isPassedOn('b')).toBe(false)
+  fixture.receive('b', announce(signerOf('b'), { incarnation: 2 }))
+  for (const name of ['b', 'c']) fixture.modules.forget(nodeOf(name))
+  fixture.harness.pass(1)
+  expect(['b', 'c'].map(isPassedOn)).toEqual([false, true])
+})
+
+test('an eviction of a future incarnation requests the member’s state, and probes it unless it is dead', () => {
+  const fixture = new MembershipFixture('a', 'b', 'c')
+  fixture.kill('c')
+  fixture.receive('a', evictionOf('a', 'b', 2), evictionOf('a', 'c', 2))
+  expect(fixture.wanted.map(([, node]) => node)).toEqual(['b', 'c'].map(nodeOf))
+  expect(fixture.probed).toEqual([nodeOf('b')])
 })

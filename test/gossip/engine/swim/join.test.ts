@@ -5,6 +5,7 @@ import type { Endpoint } from '../../../../src/model/endpoint.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
 import { EngineHarness, overrideGetter } from '../harness.ts'
 import { announce, endpointOf, nodeOf, signerOf, suspect } from '../nodes.ts'
+import { change } from '../replication/record-sets.ts'
 
 const SEEDS = [endpointOf(11), endpointOf(12)]
 
@@ -242,3 +243,23 @@ describe('joining', () => {
     expect(joining.welcome().aliveMessages).not.toEqual(aliveMessages)
   })
 })
+
+test.each([
+  { has: 'loaded its records', isLoaded: true, storedVersion: 0 },
+  { has: 'the records of its last run', isLoaded: false, storedVersion: 1 },
+])(
+  'a node that has $has publishes with its first sync, and not before',
+  ({ isLoaded, storedVersion }) => {
+    const { harness, joining } = new Newcomer().start(SEEDS, [
+      announce(signerOf('a'), { endpoint: endpointOf(2) }),
+    ])
+    const { localRecords } = harness.modules
+    harness.ctx.membership.setStoredVersion(nodeOf('self'), storedVersion)
+    localRecords.publish([change('x', '1')], isLoaded)
+    harness.pass(100)
+    expect(localRecords.hasPublished).toBe(false)
+    joining.onSynced(true)
+    harness.pass(100)
+    expect(localRecords.hasPublished).toBe(true)
+  },
+)

@@ -82,3 +82,23 @@ describe('a member request', () => {
     expect(harness.take('alive').map(({ to }) => to)).toEqual(['10.0.0.77:62080'])
   })
 })
+
+test('hosts that check different node ids at the same time are not clones', () => {
+  const { harness, members } = open()
+  for (const number of [70, 71, 70, 71]) {
+    const from = { node: nodeOf(`temporary ${number}`), endpoint: endpointOf(number) }
+    harness.call(() =>
+      members.onCloneQuery({ kind: 'clone-query', node: nodeOf(`${number}`) }, from),
+    )
+  }
+  expect(harness.sent.map(({ message }) => message.kind)).toEqual(Array(4).fill('alive'))
+})
+
+test('a peer is asked for the same member once in 100 ms', () => {
+  const { harness, members } = open()
+  for (const delayMs of [0, 99, 1]) {
+    harness.pass(delayMs)
+    harness.call(() => members.want(nodeOf('a'), nodeOf('x')))
+  }
+  expect(harness.take('want-members').map(({ atMs }) => atMs)).toEqual([0, 100])
+})

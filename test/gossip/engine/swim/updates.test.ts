@@ -1,6 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import type { AliveMessage } from '../../../../src/gossip/wire/messages.ts'
-import { announce, endpointOf, nodeOf, signerOf, suspect } from '../nodes.ts'
+import { EngineHarness } from '../harness.ts'
+import { announce, endpointOf, evictionOf, nodeOf, signerOf, suspect } from '../nodes.ts'
 import { MembershipFixture, RETENTION_MS } from './membership-fixture.ts'
 
 describe('an alive message', () => {
@@ -263,5 +264,88 @@ describe('about this node', () => {
     expect(fixture.harness.sent).toMatchObject([
       { to: nodeOf('b'), message: { kind: 'alive', node: self } },
     ])
+  })
+})
+
+describe('with the default settings, a member whose daemon is dead', () => {
+  const DAY_MS = 86_400_000
+
+  function declareDead() {
+    const harness = new EngineHarness()
+    harness.addMembers('a')
+    const state = () => harness.ctx.membership.stateOf(nodeOf('a'))
+    harness.call(() => harness.modules.updates.suspect(nodeOf('a')))
+    harness.pass(30_000)
+    return { harness, state }
+  }
+
+  test('is forgotten after 24 hours', () => {
+    const { harness, state } = declareDead()
+    harness.pass(DAY_MS - 1)
+    expect(state()).toBe('dead')
+    harness.pass(1)
+    expect(state()).toBeUndefined()
+  })
+
+  test('is kept for as long as its host is up', () => {
+    const { harness, state } = declareDead()
+    harness.runningHosts.add(nodeOf('a'))
+    harness.pass(10 * DAY_MS)
+    expect(state()).toBe('dead')
+    harness.runningHosts.clear()
+    harness.pass(DAY_MS)
+    expect(state()).toBeUndefined()
+  })
+})
+
+test('a member that refuted several reporters gets the full timeout when it is suspected again', () => {
+  const fixture = new MembershipFixture('a', 'b', 'c')
+  fixture.receive('a', suspect(signerOf('a'), nodeOf('b')), suspect(signerOf('c'), nodeOf('b')))
+  fixture.receive('b', announce(signerOf('b'), { incarnation: 2 }))
+  fixture.harness.pass(20_000)
+  fixture.receive('a', suspect(signerOf('a'), nodeOf('b'), 2))
+  fixture.harness.pass(29_999)
+  expect(fixture.stateOf('b')).toBe('suspect')
+})
+
+test('an alive message that another node signed in this node’s name does not raise its incarnation', () => {
+  const fixture = new MembershipFixture('a')
+  fixture.receive('a', { ...announce(signerOf('a'), { incarnation: 9 }), node: nodeOf('self') })
+  fixture.receive('a', announce(signerOf('self'), { incarnation: 5 }))
+  expect(fixture.refuted).toEqual([5])
+})
+
+test.each([
+  { from: 'a', refuted: [1] },
+  { from: 'stranger', refuted: [] },
+])(
+  'a suspicion by an unknown reporter is refuted only if a member holds it: $from',
+  ({ from, refuted }) => {
+    const fixture = new MembershipFixture('a')
+    fixture.receive(from, suspect(signerOf('removed'), nodeOf('self')))
+    expect(fixture.refuted).toEqual(refuted)
+  },
+)
+
+describe('a forgotten node', () => {
+  test('can neither suspect nor evict a member until it has rejoined', () => {
+    const fixture = new MembershipFixture('a', 'b')
+    const accusations = [
+      suspect(signerOf('b'), nodeOf('a')),
+      evictionOf('b', 'a'),
+      evictionOf('b', 'self'),
+    ]
+    fixture.modules.forget(nodeOf('b'))
+    fixture.receive('b', announce(signerOf('b')), ...accusations)
+    expect([fixture.stateOf('a'), fixture.flooded, fixture.refuted]).toEqual(['alive', [], []])
+    fixture.receive('b', announce(signerOf('b'), { incarnation: 2 }), ...accusations)
+    expect([fixture.stateOf('a'), fixture.refuted]).toEqual(['suspect', [1]])
+  })
+
+  test('is not requested from a peer that still suspects it', () => {
+    const fixture = new MembershipFixture('a', 'b')
+    fixture.modules.forget(nodeOf('b'))
+    fixture.receive('a', suspect(signerOf('a'), nodeOf('b')), suspect(signerOf('a'), nodeOf('new')))
+    expect(fixture.wanted).toEqual([[nodeOf('a'), nodeOf('new')]])
   })
 })
