@@ -1,17 +1,21 @@
 import { once } from 'node:events'
 import { mkdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
-import { connect } from 'node:net'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
+import { connect, Socket } from 'node:net'
 import { join } from 'node:path'
 import { buffer } from 'node:stream/consumers'
 import { afterEach, describe, expect, test, vi } from 'vitest'
 import { ensureApiToken } from '../../src/api/auth.ts'
 import { MAX_CONNECTIONS_PER_CLIENT } from '../../src/api/connection-quota.ts'
+import { serveCatalog } from '../../src/api/server.ts'
 import { listSecrets } from '../../src/cli/commands/support-bundle.ts'
 import { composeConfig } from '../../src/config/config.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { navstar } from '../cli/run-navstar.ts'
 import { testContext, testDirectory } from '../context.ts'
 import { selfSigned } from '../discovery/mesos/servers.ts'
+import { LOOPBACK } from '../loopback.ts'
 import { fetchUrl, openUrl, startTestApi } from './api-fixture.ts'
 
 const [token, readToken] = ['the-token-for-writes', 'the-token-for-reads']
@@ -31,6 +35,7 @@ test.for([
   ['http', 'POST /a', { ...bearer(token), host: 'localhost:9', origin: 'http://localhost:9' }, 200],
   ['http', 'POST /a', { ...bearer(token), host: 'localhost:9', origin: 'http://localhost:8' }, 403],
   ['http', 'GET /a', { 'sec-fetch-site': 'cross-site', 'sec-fetch-dest': 'image' }, 403],
+  ['http', 'GET /a', { 'sec-fetch-site': 'same-site', 'sec-fetch-dest': 'image' }, 403],
   ['http', 'GET /a', { 'sec-fetch-site': 'cross-site', 'sec-fetch-dest': 'document' }, 200],
   ['https', 'GET /', {}, 401],
   ['https', 'GET /v1/navstar/events', {}, 401],
@@ -168,4 +173,67 @@ test('unread responses take a bounded amount of memory', async () => {
   for (let count = 0; count < 3; count++) responses.push(await openUrl(`http://${address}/large`))
   const outcomes = await Promise.allSettled(responses.map((response) => buffer(response)))
   expect(outcomes.map(({ status }) => status)).toEqual(['rejected', 'fulfilled', 'fulfilled'])
+})
+
+test.each([
+  [true, 'GET /v1/vips', 200],
+  [false, 'GET /v1/vips', 403],
+  [true, 'POST /v1/vips', 403],
+  [true, 'GET /v1/config', 403],
+  [true, 'GET /v1/vips/../config', 403],
+])(
+  'behind Admin Router (%s), %s for a foreign host gets %i',
+  async (isBehindAdminRouter, line, status) => {
+    const routes = { '/v1/vips': () => 1, 'POST /v1/vips': () => 1, '/v1/config': () => 1 }
+    const { address } = await startTestApi(routes, {
+      token,
+      ...(isBehindAdminRouter && { isBehindAdminRouter }),
+    })
+    const [method, path] = line.split(' ')
+    expect(
+      (await fetchUrl(`http://${address}`, { method, path, headers: { host: 'master.example' } }))
+        .status,
+    ).toBe(status)
+  },
+)
+
+test('the TLS listener needs the token behind Admin Router too, also without a read-only token', async (ctx) => {
+  if (pem === undefined) return ctx.skip('reason: openssl is not installed')
+  const options = {
+    token,
+    isBehindAdminRouter: true,
+    tlsListen: '127.0.0.1:0',
+    certificatePem: pem,
+    keyPem: pem,
+  }
+  const { tlsAddress } = await startTestApi({ '/v1/vips': () => 1 }, options)
+  const read = (sent: string) =>
+    fetchUrl(`https://${tlsAddress}/v1/vips`, { headers: bearer(sent), ca: pem, servername: '' })
+  expect(await read('undefined')).toMatchObject({
+    status: 401,
+    headers: { 'www-authenticate': 'Basic realm="navstar"' },
+  })
+  expect((await read(token)).status).toBe(200)
+})
+
+test('the catalog’s listener limits its connections, in total and per client', async () => {
+  const server = serveCatalog(testContext(), { address: '127.0.0.1:0', token }, {})
+  await once(server, 'listening')
+  const sockets = Array.from({ length: 65 }, () => new Socket())
+  for (const socket of sockets) server.emit('connection', socket)
+  expect(sockets.filter(({ destroyed }) => destroyed)).toHaveLength(1)
+  expect(server.maxConnections).toBe(1024)
+})
+
+test.each([
+  ['another program', {}],
+  ['a tunnel to another host’s daemon', { runId: 'far', namespace: 'far' }],
+])('%s on the API’s port cannot keep the daemon from starting', async (_, answer) => {
+  const clock = new VirtualClock()
+  const squatter = createServer((_request, response) => response.end(JSON.stringify(answer)))
+  await once(squatter.listen(0, LOOPBACK), 'listening')
+  const listen = `${LOOPBACK}:${(squatter.address() as AddressInfo).port}`
+  await startTestApi({}, { listen, token }, testContext(clock)).finally(() => squatter.close())
+  await clock.advance(1000)
+  expect((await fetchUrl(`http://${listen}/healthz`)).text).toContain('isAlive')
 })

@@ -194,6 +194,16 @@ async function cleanUp(host: HostState): Promise<number> {
   const undoCode = await setupCommand.run({ ...args, switches: new Set(['undo']) })
   const isService = await stopDaemon(stateDirectory)
   const resetCode = await reset(config, args, true)
+  await removeClusterFiles(host)
+  if (isService) await execCommand('systemctl', ['start', 'navstar'])
+  else console.log('Start the daemon again for the containers that use it as their resolver.')
+  return Math.max(undoCode, resetCode)
+}
+
+/** Deletes this node's state, and the cluster's options and key file. The daemon must be stopped. */
+export async function removeClusterFiles(host: HostState): Promise<void> {
+  const { config } = host
+  const { stateDirectory } = config.gossip
   const kept = Object.entries(STATE_FILES).flatMap(([name, { isOfHost }]) => (isOfHost ? name : []))
   for (const name of await readdir(stateDirectory).catch(() => [])) {
     const path = join(stateDirectory, name)
@@ -204,9 +214,6 @@ async function cleanUp(host: HostState): Promise<number> {
   const text = await removeOptionsFromFile(await readFile(path, 'utf8'), listMemberOptions(host))
   await replaceFile(path, text, (await stat(path)).mode & 0o777)
   for (const keyFile of listKeyFiles(host)) await rm(keyFile, { force: true })
-  if (isService) await execCommand('systemctl', ['start', 'navstar'])
-  else console.log('Start the daemon again for the containers that use it as their resolver.')
-  return Math.max(undoCode, resetCode)
 }
 
 /** Returns true if the daemon ran as the systemd service. */

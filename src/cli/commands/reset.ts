@@ -73,13 +73,14 @@ export async function reset(
   config: DaemonConfig,
   { switches }: ParsedArgs,
   isWriting: boolean,
+  forEachObject: typeof forEachOwned = forEachOwned,
 ): Promise<number> {
   const scope = new Scope(console.error)
   try {
     if (isWriting) await excludeDaemon(config, scope)
     // Output is printed at the end, so that a closed pipe cannot abort the reset halfway.
     const lines: string[] = []
-    const failures = await forEachOwned(config, async ({ name, remove }) => {
+    const failures = await forEachObject(config, async ({ name, remove }) => {
       if (isWriting) await remove()
       lines.push(`${isWriting ? 'removed' : 'would remove'} ${name}`)
     })

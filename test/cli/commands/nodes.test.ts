@@ -1,6 +1,6 @@
 /** Tests `navstar nodes list` and `navstar nodes forget` together with the API routes that they call. */
 
-import { describe, expect, test } from 'vitest'
+import { describe, expect, test, vi } from 'vitest'
 import type { ApiRoutes } from '../../../src/api/route.ts'
 import { describeGossip, nodeRoutes } from '../../../src/api/routes/nodes.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
@@ -278,4 +278,98 @@ describe('nodes remove', () => {
     const { stderr } = await run(gossipOf(members, { rotateKey }), 'nodes', 'remove', ...words)
     expect(stderr).toContain(text)
   })
+})
+
+describe('the API', () => {
+  const post = async (gossip: Gossip, path: string, body: unknown = {}) =>
+    nodeRoutes(gossip)[`POST /v1/navstar/${path}`]?.(new URLSearchParams(), body)
+
+  test.each([
+    ['excludes this node', { members: ['b'.repeat(32)], removed: [] }],
+    ['has a malformed id', { members: [SELF, 'b'], removed: [] }],
+  ])('refuses a rotation that %s', async (_, body) => {
+    await expect(post(gossipOf([]), 'keys/rotate', body)).rejects.toMatchObject({
+      code: 'ADMIN_REQUEST_INVALID',
+    })
+  })
+
+  test('forgets a node by a prefix only if exactly one id has it', async () => {
+    const gossip = gossipOf([member('bc', 'dead'), member('bd', 'dead')], {
+      forget: (id) => ({ member: member(id, 'dead'), isPending: false }),
+    })
+    const forget = (node: string) => post(gossip, 'nodes/forget', { node })
+    expect(await forget('bdb')).toMatchObject({ id: 'bd'.repeat(16) })
+    await expect(forget('b')).rejects.toThrow('2 ids have this prefix')
+    await expect(forget('c')).rejects.toMatchObject({ code: 'GOSSIP_MEMBER_UNKNOWN' })
+    await expect(forget('')).rejects.toThrow('not a node id')
+  })
+
+  test('passes on an operator’s statements about unknown nodes and about this host', async () => {
+    const entries = ['a tunnel']
+    const unknownPeers = {
+      exist: () => true,
+      describe: () => entries[0],
+      forget: () => entries.pop(),
+    }
+    const gossip = gossipOf([], { unknownPeers, confirmIdentity: vi.fn() })
+    for (const isForgotten of [true, false])
+      expect(await post(gossip, 'nodes/forget-unknown')).toEqual({ isForgotten })
+    await post(gossip, 'confirm-identity')
+    expect(gossip.confirmIdentity).toHaveBeenCalledOnce()
+  })
+})
+
+describe('a removal', () => {
+  const [B, C] = ['b'.repeat(32), 'c'.repeat(32)]
+  const members = [member('b', 'alive'), member('c', 'alive'), member('a', 'alive')]
+
+  test('of several nodes gives the key to none of them', async () => {
+    const rotateKey = vi.fn(gossipOf([]).rotateKey)
+    const { stdout } = await run(
+      gossipOf(members, { rotateKey }),
+      'nodes',
+      'remove',
+      'host-b,host-c',
+      '--yes',
+    )
+    expect(stdout).toMatch(new RegExp(`revoked:.*${B}.*${C}.*new cluster key.*${SELF}`, 's'))
+    expect(rotateKey.mock.calls).toMatchObject([
+      [{ members: [SELF], removed: [{ id: B }, { id: C }] }],
+    ])
+  })
+
+  test('by id is not blocked by a node that uses that id as its host name', async () => {
+    const rotateKey = vi.fn(gossipOf([]).rotateKey)
+    const nodes = members.map((each) => ({ ...each, host: '10.0.0.1', hostname: B }))
+    const routes = {
+      ...nodeRoutes(gossipOf(members, { rotateKey })),
+      '/v1/navstar/cluster/nodes': () => ({ nodes }),
+    }
+    await navstar('nodes', 'remove', B, '--yes', await serveRoutes(routes))
+    expect(rotateKey.mock.calls).toMatchObject([[{ members: [C, SELF], removed: [{ id: B }] }]])
+  })
+
+  test.each([
+    { on: 'the removed node', holder: { id: B }, expected: [{ target: SELF }] },
+    { on: 'another member', holder: { id: C }, expected: [] },
+    { on: 'ZooKeeper', holder: undefined, expected: [] },
+  ])(
+    'rebuilds the store only if it was lost, with the store on $on',
+    async ({ holder, expected }) => {
+      const moves: unknown[] = []
+      const routes: ApiRoutes = {
+        '/v1/navstar/store': () => ({ holder }),
+        'POST /v1/navstar/store/move': (_, body) => moves.push(body),
+      }
+      const { status } = await runWith(
+        routes,
+        gossipOf(members),
+        'nodes',
+        'remove',
+        'host-b',
+        '--yes',
+      )
+      expect([status, moves]).toEqual([0, expected])
+    },
+  )
 })
