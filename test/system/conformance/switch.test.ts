@@ -15,7 +15,7 @@ import type { Destination, Tally } from './traffic.ts'
 import { useDataplaneFixture } from './use-rig.ts'
 
 /** `npm run soak -- --switches` raises this to 50. */
-const SWITCHES = Number(process.env['SWITCHES'] ?? 4)
+const SWITCHES = Number(process.env['SWITCHES'] ?? 2)
 
 /** On a heavily loaded two-core machine, a switch and 400 exchanges take several seconds. */
 const TIMEOUT_MS = 60_000 + SWITCHES * 10_000

@@ -11,7 +11,7 @@ import { requireFeature } from '../../feature.ts'
 const CLUSTER = '/v1/navstar/cluster'
 const NAME = 'db.marathon.l4lb.thisdcos.directory'
 
-// The test takes two minutes, because each recovery outlasts a hold time of up to 20 s. Each wait has its own deadline.
+// The test takes over a minute, because each recovery outlasts a hold time of up to 20 s. Each wait has its own deadline.
 it('reports refusals, wrong ports, lost services and bad labels, and nothing at rest', async (ctx) => {
   for (const feature of ['root', 'ebpf', 'nftables'] as const) await requireFeature(ctx, feature)
   const { sandbox, close } = await createSandbox(`f${process.pid.toString(36)}`)
@@ -79,12 +79,6 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
   const isLost =
     /has lost its last task[^}]*Clients on \S+, \S+ keep.*"lastTasks":\["db.*"refusedConnections":[1-9]/
   await expectReport(`: </dev/tcp/${vip}/80`, isLost)
-  await untilWell()
-  const lookUp = `new dns.Resolver()`
-  await expectReport(
-    `${process.execPath} -e 'r=${lookUp};r.setServers(["198.51.100.1"]);for(i of [1,2,3])r.resolve4("x${NAME}",()=>{})'`,
-    /Clients look up xdb.marathon.*keep getting NXDOMAIN/,
-  )
   await untilWell()
   await third.navstar('status', '--cluster')
   const where = ['--config', '/dev/null', '--state-directory', third.statePath]

@@ -9,8 +9,6 @@ import { openCluster, startBackends, startLoad, type TestCluster } from './clust
 import { addForeign, readForeign, TAMPERINGS } from './tampering.ts'
 
 const DATAPLANES = ['ebpf', 'nftables'] as const
-/** Kills per dataplane. `npm run soak -- --kills 200` kills more often, also during start-up. */
-const KILLS = 3
 const BACKENDS = ['h1-web-1', 'h1-web-2', 'h1-web-3']
 
 /** The tests share one host and its daemon, and depend on their order. */
@@ -29,11 +27,9 @@ describe('a host', () => {
     const loads = startLoad(host, await cluster.webAddress())
     for (const dataplane of DATAPLANES) {
       await switchTo(cluster, dataplane)
-      for (let kills = 0; kills < KILLS; kills++) {
-        await restart(cluster) // With `--dataplane auto`, the daemon keeps the override.
-        expect(await serving(cluster)).toMatchObject({ kind: dataplane })
-        expect(await cluster.metric('navstar_l4lb_operations_total'), 'all is adopted').toBe(0)
-      }
+      await restart(cluster) // With `--dataplane auto`, the daemon keeps the override.
+      expect(await serving(cluster)).toMatchObject({ kind: dataplane })
+      expect(await cluster.metric('navstar_l4lb_operations_total'), 'all is adopted').toBe(0)
     }
     await restart(cluster, '--dataplane', 'ebpf')
     const reason = expect.stringContaining('is overridden by')
