@@ -183,3 +183,15 @@ describe('deferred DELs', () => {
     expect(attachments()).toHaveLength(1)
   })
 })
+
+test.for(['docker', 'recovered'] as const)(
+  'GC keeps an address of the runtime %s',
+  async (runtime) => {
+    const { ask, attachments, addresses } = await createCniFixture()
+    await ask({ verb: 'ADD', configuration: NETWORK })
+    const foreign = attachments().map((each) => ({ ...each, runtime }))
+    vi.spyOn(addresses, 'attachmentsOf').mockReturnValue(foreign)
+    const configuration = { ...NETWORK, 'cni.dev/valid-attachments': [] }
+    expect((await ask({ verb: 'GC', configuration })).released).toEqual([])
+  },
+)

@@ -3,17 +3,24 @@ import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { replaceFile } from '../../src/base/files.ts'
 import { composeConfig, toDiscoveryOptions } from '../../src/config/config.ts'
+import { type DiscoveryOptions } from '../../src/discovery/config.ts'
 import { startDiscovery, type TaskHistory } from '../../src/discovery/discovery.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../context.ts'
 import { task } from '../l4lb/records.ts'
+import { FakeEngine, runningContainer } from './docker/fake-engine.ts'
 import { HOST, openMesos } from './mesos/simulated-mesos.ts'
 
 const DOWN = 'http://127.0.0.1:1'
 const fileOf = (name: string) => `services: [{ name: ${name}, port: 80, backends: [10.0.0.5:80] }]`
 
 /** Starts discovery with all of its files in one directory. */
-async function start(directory: string, mesos = 'none', history?: TaskHistory) {
+async function start(
+  directory: string,
+  mesos = 'none',
+  history?: TaskHistory,
+  overrides: Partial<DiscoveryOptions> = {},
+) {
   const clock = new VirtualClock()
   const ctx = { ...testContext(clock), stateDirectory: directory }
   const flags = {
@@ -26,7 +33,7 @@ async function start(directory: string, mesos = 'none', history?: TaskHistory) {
   }
   const node = await startDiscovery(
     ctx,
-    toDiscoveryOptions(composeConfig({ flags, environment: {} })),
+    { ...toDiscoveryOptions(composeConfig({ flags, environment: {} })), ...overrides },
     history && Promise.resolve(history),
   )
   const soon = <T>(look: () => T) => expect.poll(() => clock.advance(200).then(look))
@@ -112,4 +119,32 @@ test('an absent source counts as empty only once no local backend is unexplained
   isUnexplained = false
   await node.soon(node.names).toEqual([])
   await node.soon(() => node.docker.status.state).toBe('absent')
+})
+
+/** Starts discovery on a host with one container, and waits until every source has responded. */
+async function startWithContainer(directory: string, overrides: Partial<DiscoveryOptions>) {
+  const engine = await new FakeEngine().listen(join(directory, 'docker.sock'))
+  const Labels = { VIP_0: '/web:80', 'traefik.password': 'swordfish', 'prometheus.io/port': '80' }
+  engine.containers = [runningContainer('web', { Config: { Labels } })]
+  const node = await start(directory, 'none', undefined, overrides)
+  await node.soon(() => node.docker.tasks.snapshot.rows.size).toBe(1)
+  await node.soon(() => node.sources.every(({ tasks }) => tasks.snapshot.isComplete)).toBe(true)
+  return node
+}
+
+test('leaves the tasks incomplete while the node has no address', async () => {
+  const flags = { mesos: 'none', 'gossip-listen': '203.0.113.77:0' }
+  const { mesos, nodeIp } = toDiscoveryOptions(composeConfig({ flags, environment: {} }))
+  const unbound = { mesos, nodeIp: { ...nodeIp, configured: undefined, isStandalone: false } }
+  expect((await startWithContainer(testDirectory(), unbound)).names()).toBe('incomplete')
+})
+
+test('neither passes on nor saves a label that the operator has not listed', async () => {
+  const directory = testDirectory()
+  const node = await startWithContainer(directory, { labelPrefixes: ['prometheus.'] })
+  expect([...node.tasks.snapshot.rows.values()].map(({ labels }) => labels)).toEqual([
+    { 'prometheus.io/port': '80' },
+  ])
+  await node.stop()
+  expect(await readFile(join(directory, 'docker-tasks.json'), 'utf8')).not.toContain('swordfish')
 })

@@ -93,3 +93,34 @@ test('leaves the raw table to iptables after iptables-restore has given it an ou
     new Set(['iptables']),
   )
 })
+
+/** Returns a host with iptables. Each round returns the input of `iptables-restore`. */
+function hostWith(rules: string) {
+  return async (isComplete: boolean) => {
+    let script = ''
+    const target = new FirewallSync({
+      nftables: { generation: async () => 1 },
+      inputs: () => ({ isComplete, bridges: ['m-'], vipRanges: [], endpoints: [] }),
+      run: async (command, _, input = '') => {
+        if (!command.startsWith('iptables-nft'))
+          throw Object.assign(new Error(command), { code: 'ENOENT' })
+        script += input
+        return DOCKER.replace('COMMIT', `${rules}COMMIT`)
+      },
+    })
+    await target.observe()
+    await target.apply(target.plan())
+    return script
+  }
+}
+
+test('installs missing accept rules at once, but replaces existing ones only when all inputs are known', async () => {
+  const installed = await hostWith('')(false)
+  const jump = /^-[AI] FORWARD (?:\d+ )?(.*-j NAVSTAR)$/m.exec(installed)?.[1]
+  expect(jump).toBeDefined()
+  const restart = hostWith(
+    `:NAVSTAR - [0:0]\n-A FORWARD ${jump}\n-A NAVSTAR -d 10.1.2.3/32 -j ACCEPT\n`,
+  )
+  expect(await restart(false)).toBe('')
+  expect(await restart(true)).toContain(':NAVSTAR ')
+})

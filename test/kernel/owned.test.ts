@@ -2,7 +2,8 @@ import { expect, test } from 'vitest'
 import { findOwnedRoutes, findOwnedTable, type OwnedObjects } from '../../src/kernel/owned.ts'
 import { FakeNetwork } from '../l4lb/dataplane/fake-nftables.ts'
 
-const [OWN, FOREIGN] = [120, 4]
+/** `ip rule add` leaves the protocol unspecified. */
+const [OWN, FOREIGN, UNSPECIFIED] = [120, 4, 0]
 
 async function removeAll(objects: OwnedObjects): Promise<string[]> {
   const names = []
@@ -15,7 +16,7 @@ async function removeAll(objects: OwnedObjects): Promise<string[]> {
 
 test('a reset removes only the routes and rules with navstar’s protocol number', async () => {
   const kernel = new FakeNetwork()
-  for (const protocol of [OWN, FOREIGN]) {
+  for (const protocol of [OWN, FOREIGN, UNSPECIFIED]) {
     const destination = `11.${protocol}.0.0/16`
     await kernel.routes.applyRoutes([
       {

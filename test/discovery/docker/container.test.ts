@@ -6,6 +6,7 @@ import type {
 } from '../../../src/discovery/docker/api.ts'
 import {
   containerToTask,
+  findComposeProject,
   hasVipLabels,
   isStopSignal,
 } from '../../../src/discovery/docker/container.ts'
@@ -222,3 +223,19 @@ test('a label that only begins with the letters of VIP is not a VIP label', () =
   const keys = ['VIP', 'VIP0', 'vip_web', 'VIPER_URL', 'vipps.team']
   expect(keys.filter((key) => hasVipLabels({ [key]: '/web:80' }))).toEqual(keys.slice(0, 3))
 })
+
+test.for([
+  ['Shop', '1', 'shop'],
+  ['marathon', '1', 'compose-marathon'],
+  ['db.marathon', '1', undefined],
+  ['shop', undefined, undefined],
+] as const)(
+  'the project label %s with the container number %s gives the namespace %s',
+  ([project, number, namespace]) => {
+    const labels = {
+      'com.docker.compose.project': project,
+      ...(number && { 'com.docker.compose.container-number': number }),
+    }
+    expect(findComposeProject(labels)).toBe(namespace)
+  },
+)

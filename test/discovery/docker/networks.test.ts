@@ -120,3 +120,13 @@ test.for([
 ] as const)('Docker %s with subnets %s: %s', async ([version, subnets, expected]) => {
   expect(await (await open(version)).sync(bridge([subnets]))).toBe(expected)
 })
+
+test('does not replace the operator’s network even while it is idle', async () => {
+  const { engine, read, sync } = await open('28.5.2')
+  await sync(FIRST)
+  engine.networks = engine.networks.map((each) => ({ ...each, Labels: {} }))
+  const idle = { ...(await read()), running: [] }
+  expect(planDockerNetworks(idle, [bridge(['10.200.7.0/24'])])).toMatchObject([
+    { kind: 'conflict' },
+  ])
+})

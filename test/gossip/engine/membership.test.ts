@@ -10,6 +10,7 @@ import { announce, endpointOf, evictionOf, nodeOf, signerOf, suspect } from './n
 import { change } from './replication/record-sets.ts'
 import { ownerOf } from './replication-fixture.ts'
 
+const FORMER_KEY_PROOF = new Uint8Array(16).fill(1)
 const RETENTION_MS = 60_000
 const SUSPICION_MS = 30_000
 const OWN_ENDPOINT = endpointOf(1)
@@ -32,7 +33,7 @@ class Node {
     incarnation: 1,
     firstVersion: 1,
     seed: 7,
-    isRevoked: (node) => this.revoked.has(node),
+    isRevoked: (node, keyProof) => this.revoked.has(node) || keyProof?.[0] === FORMER_KEY_PROOF[0],
     settings: {
       ...ENGINE_DEFAULTS,
       retentionMs: RETENTION_MS,
@@ -316,4 +317,9 @@ test('a node joins again after a stall in which it forgot its peers', () => {
   node.nowMs += 2 * RETENTION_MS
   node.handle({ kind: 'tick' }).takeRecipients('join')
   expect(node.pass(2000).takeRecipients('join')).toContainEqual(endpointOf(9))
+})
+
+test('a node that proves only a former key is not admitted', () => {
+  const node = nodeWith('a').receive(alive('b', { keyProof: FORMER_KEY_PROOF }), alive('c'))
+  expect(node.statesOf('b', 'c')).toBe('unknown alive')
 })

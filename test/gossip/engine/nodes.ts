@@ -36,7 +36,8 @@ export function announce(
     incarnation = 1,
     isLeaving = false,
     endpoint = endpointOf(1),
-  }: Partial<Pick<AliveMessage, 'incarnation' | 'isLeaving' | 'endpoint'>> = {},
+    keyProof = signer.keyProof,
+  }: Partial<Pick<AliveMessage, 'incarnation' | 'isLeaving' | 'endpoint' | 'keyProof'>> = {},
 ): AliveMessage {
   return signer.sign<AliveMessage>({
     kind: 'alive',
@@ -47,7 +48,7 @@ export function announce(
     incarnation,
     isLeaving,
     certificate: signer.certificate,
-    keyProof: signer.keyProof,
+    keyProof,
   })
 }
 

@@ -98,3 +98,10 @@ function expectedNames(served: Iterable<Service>): string[] {
   }
   return [...addresses].map(([name, set]) => `${name} ${[...set].sort().join(' ')}`).sort()
 }
+
+test('a name does not resolve to an address in quarantine', () => {
+  serve({ ...WEB, isQuarantined: true })
+  expect(published()).toEqual([])
+  serve(WEB)
+  expect(published()).toEqual(['web.marathon 11.0.0.1'])
+})

@@ -23,12 +23,12 @@ async fn ignores_forged_responses() {
     );
     let attacker = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     attacker.send_to(&forged, question.from).await.unwrap();
-    let mut other_id = forged.clone();
-    other_id[0] ^= 1;
-    server.send(&question, &other_id).await;
-    let mut other_name = forged.clone();
-    other_name[13] = b'x';
-    server.send(&question, &other_name).await;
+    // Both bytes of the id, the opcode, the number of questions, the name, the type and the class.
+    for offset in [0, 1, 2, 5, 13, 26, 28] {
+        let mut mismatched = forged.clone();
+        mismatched[offset] ^= 8;
+        server.send(&question, &mismatched).await;
+    }
     server.send(&question, &question.packet).await;
     server
         .send(
