@@ -13,7 +13,7 @@ import {
 import { formatEndpoint } from '../../../src/model/vip.ts'
 import { testContext } from '../../context.ts'
 import { ip, nodeId, port, record, vip } from '../records.ts'
-import { FakeNode } from '../vips/cluster-nodes.ts'
+import { FakeGossip, FakeNode } from '../vips/cluster-nodes.ts'
 
 const RANGES = [{ first: ip('11.0.0.0'), last: ip('11.0.0.255') }]
 const other = nodeId(2)
@@ -244,4 +244,24 @@ describe('a registry', () => {
     node.gossip.receiveRecords(third, published())
     expect(claimants()).toEqual([])
   })
+})
+
+test('a peer has at most 125,000 backends, and can still update them', () => {
+  const gossip = new FakeGossip(nodeId(1))
+  const registry = new BackendRegistry(testContext(), {
+    localBackends: node.own,
+    gossip,
+    allocator: node.addresses,
+  })
+  const many = Array.from({ length: 12_000 }, (_, at) =>
+    record({ vip: there.vip, port: port(1 + at) }),
+  )
+  const encoded = encodeBackends(many).record ?? expect.unreachable()
+  for (const vipPort of [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 11]) {
+    const own = { ...encoded, key: encoded.key.replace(':80', `:${vipPort}`) }
+    gossip.records.update([
+      [toRecordId(other, localIdOf(own)), { ...own, node: other, version: 1 }],
+    ])
+  }
+  expect(registry.countPublishedBy(other)).toBe(125_000)
 })

@@ -379,9 +379,9 @@ describe('the addresses of a container', () => {
       await service.attach(requestOf('a')),
       await service.attach(smallOf('b')),
     ]
-    networks.update([[SMALL.name, undefined]], false)
+    for (const { name } of [SMALL, DCOS]) networks.update([[name, undefined]], false)
     expect(service.attachmentsOf(SMALL.name)).toEqual([orphan])
-    networks.update([], true)
+    networks.update([[DCOS.name, DCOS]], true)
     expect([...attachments.snapshot.rows.values()]).toEqual([kept])
     expect((await start(undefined, tableOfNetworks([]))).attachments.snapshot.rows.size).toBe(0)
   })

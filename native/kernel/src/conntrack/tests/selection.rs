@@ -85,10 +85,13 @@ fn only_translated_tcp_counts_as_unreplied() {
 fn only_open_tcp_without_nat_is_untracked() {
     with_socket("only_open_tcp_without_nat_is_untracked", |socket| {
         let direct = |port| tcp(port, "11.0.0.1");
+        let mut masqueraded = direct(7);
+        masqueraded.reply.destination = end("10.0.0.1", 7);
         insert(
             socket,
             &[
                 direct(1),
+                masqueraded,
                 tcp(2, "10.0.0.1"),
                 ConntrackEntry {
                     is_over: true,
