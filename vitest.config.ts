@@ -69,6 +69,7 @@ const config: ReturnType<typeof defineConfig> = defineConfig({
     coverage: {
       include: ['src/**/*.ts'],
       reporter: ['html', 'json-summary'],
+      reportOnFailure: true,
       reportsDirectory: COVERAGE_DIRECTORY,
     },
     projects: [

@@ -1,6 +1,7 @@
 /** Probes the host features that tests need. A skipped test names the missing feature. */
 
 import { existsSync } from 'node:fs'
+import { networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import type { TestContext } from 'vitest'
 import { debianKernel } from '../dev/guest/debian-kernel.ts'
@@ -35,6 +36,7 @@ export const FREEZER = '/sys/fs/cgroup/freezer'
 /** A host feature that a test may require. */
 export type Feature =
   | 'root'
+  | 'ipv6'
   | 'ebpf'
   | 'tcx'
   | 'nftables'
@@ -63,6 +65,7 @@ type FeatureProbe = () => Promise<boolean | string>
 
 const PROBES: Readonly<Record<Feature, FeatureProbe>> = {
   root: async () => process.getuid?.() === 0,
+  ipv6: async () => networkInterfaces()['lo']?.some(({ address }) => address === '::1') === true,
   // A host that just booted without systemd has no BPF file system yet.
   ebpf: () =>
     ensureBpfMount().then(

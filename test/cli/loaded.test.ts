@@ -5,7 +5,7 @@ import { testDirectory } from '../context.ts'
 
 /** @param cache the directory of the compile cache */
 function loadedModules(cache: string): string {
-  const env = { ...process.env, NODE_COMPILE_CACHE: cache }
+  const env = { ...process.env, NODE_COMPILE_CACHE: cache, NODE_DISABLE_COMPILE_CACHE: undefined }
   const main = join(import.meta.dirname, 'loaded-main.ts')
   return execFileSync(process.execPath, [main], { encoding: 'utf8', env, stdio: 'pipe' })
 }

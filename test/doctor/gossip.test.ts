@@ -7,6 +7,7 @@ import type { DoctorResult } from '../../src/doctor/check.ts'
 import { checkGossip } from '../../src/doctor/gossip.ts'
 import { createKeyFile } from '../../src/gossip/gossip.ts'
 import { testDirectory } from '../context.ts'
+import { requireFeature } from '../feature.ts'
 
 let directory: string
 let flags: Record<string, string>
@@ -97,7 +98,8 @@ test('fails if the gossip port is in use', async () => {
   }
 })
 
-test('warns if datagrams exceed the MTU', async () => {
+test('warns if datagrams exceed the MTU', async (ctx) => {
+  await requireFeature(ctx, 'ipv6')
   flags['gossip-datagram-bytes'] = '65507'
   flags['gossip-listen'] = '[::1]:0'
   expect(await verdicts()).toEqual({ ...FINE, 'gossip datagrams': 'warn' })

@@ -7,6 +7,7 @@ import { KeyRing } from '../../../src/gossip/identity/keyring.ts'
 import { deriveSessionKey, PacketCipher } from '../../../src/gossip/transport/aead.ts'
 import { SendSession } from '../../../src/gossip/transport/handshake.ts'
 import type { Ip } from '../../../src/model/ip.ts'
+import { requireFeature } from '../../feature.ts'
 import { LOOPBACK } from '../../loopback.ts'
 import { tickClock } from '../../tick-clock.ts'
 import {
@@ -69,7 +70,8 @@ describe('datagrams', () => {
     expect([...left.rejected, ...right.rejected]).toEqual([])
   })
 
-  test('work over IPv6', async () => {
+  test('work over IPv6', async (ctx) => {
+    await requireFeature(ctx, 'ipv6')
     const listen = { address: '::1' as Ip, port: 0 }
     const [left, right] = [await startTransport(1, { listen }), await startTransport(2, { listen })]
     left.send(right.destination, 'datagram', [ping(1)])

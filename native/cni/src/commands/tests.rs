@@ -221,6 +221,10 @@ fn check_fails_on_another_mac_address_or_bridge() {
 
 #[test]
 fn a_container_ignores_the_router_advertisements_of_its_neighbours() {
+    if fs::metadata("/proc/sys/net/ipv6").is_err() {
+        println!("SKIPPED {}: needs ipv6", thread::current().name().unwrap());
+        return;
+    }
     with_fixture(|cni| {
         cni.attach("web");
         sys::enter_network_namespace(cni.container.as_fd()).unwrap();
