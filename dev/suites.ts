@@ -43,6 +43,8 @@ const RELEASE_FILES = [
   'guest/migration',
   'guest/wireguard',
   'guest/without-ipv6',
+  'mesos/guide',
+  'mesos/singularity',
   'systemd/cluster/encryption',
   'systemd/cluster/faults',
   'systemd/cluster/membership',
@@ -50,7 +52,6 @@ const RELEASE_FILES = [
   'systemd/cluster/upgrade',
   'systemd/guides/dead-host',
   'systemd/guides/guides',
-  'systemd/guides/mesos',
   'systemd/package/power-loss',
 ].map((name) => `test/system/${name}.test.ts`)
 
@@ -69,7 +70,7 @@ export const SUITES: readonly Suite[] = [
       'systemd',
       'nfpm',
       'traefik',
-      ...(IS_RELEASE ? (['netfilter', 'mesos', 'nomad'] as const) : []),
+      ...(IS_RELEASE ? (['netfilter', 'nomad'] as const) : []),
       'prometheus',
     ],
     fileLimitSeconds: IS_RELEASE ? 3000 : 1800,
@@ -99,8 +100,19 @@ export const SUITES: readonly Suite[] = [
   {
     name: 'mesos',
     description:
-      'a real Apache Mesos next to the simulated one, and the acceptance matrix of DC/OS',
-    tools: ['netfilter', 'mesos', 'docker', 'cni'],
+      'a real Mesos cluster on installed hosts, the simulator, and the acceptance matrix of DC/OS',
+    tools: [
+      'netfilter',
+      'mesos',
+      'docker',
+      'cni',
+      'zookeeper',
+      'systemd',
+      'nfpm',
+      ...(IS_RELEASE ? (['singularity'] as const) : []),
+    ],
+    fileLimitSeconds: 1200,
+    testLimitSeconds: 600,
   },
   {
     name: 'nomad',

@@ -38,6 +38,7 @@ export type ToolName =
   | 'nomad'
   | 'prometheus'
   | 'shells'
+  | 'singularity'
   | 'systemd'
   | 'traefik'
   | 'zig'
@@ -93,6 +94,11 @@ const TOOLS: Readonly<Record<ToolName, Tool>> = {
   },
   prometheus: { packages: [], recipe: ['test/system/prometheus/install.sh'] },
   shells: { packages: ['tmux', 'zsh', 'fish', 'man-db', 'openssl', 'curl', 'git'] },
+  singularity: {
+    packages: ['maven'],
+    recipe: ['test/system/mesos/install-singularity.sh'],
+    installer: 'micromamba',
+  },
   systemd: {
     packages: ['mmdebstrap', 'musl-tools', 'e2fsprogs', 'tcpdump', 'wireguard-go'],
     recipe: ['testbed/lan/install.sh', 'testbed/lan/ask.c'],

@@ -31,6 +31,7 @@ import type { ReadinessView } from '../../src/api/routes/ready.ts'
 import type { StatusView } from '../../src/api/routes/status-view.ts'
 import type { StoreView } from '../../src/api/routes/store.ts'
 import type { VipDetailsView, VipsView } from '../../src/api/routes/vips.ts'
+import type { CniFilesView } from '../../src/cni/cni.ts'
 import type { DockerNetworksView } from '../../src/discovery/discovery.ts'
 import type { NameExplanation } from '../../src/dns/dns.ts'
 import type { DataplaneKind } from '../../src/l4lb/dataplane/dataplane.ts'
@@ -166,6 +167,8 @@ export interface Operations {
   '/v1/navstar/docker/networks': { answer: DockerNetworksView }
   /** Makes the daemon maintain the Docker networks, and applies the changes that are due. */
   'POST /v1/navstar/docker/networks': { body: object; answer: DockerNetworksView }
+  /** The state of the CNI configurations that navstar maintains for Mesos and Nomad on this host. */
+  '/v1/navstar/cni': { answer: CniFilesView }
   /** The phases of this node and its peers in the migration from dcos-net. */
   '/v1/navstar/migration': { answer: MigrationView }
   /** The differences between navstar and the dcos-net of this host. */

@@ -7,6 +7,7 @@ import type { Clock } from '../base/clock.ts'
 import type { HealthRegistry } from '../base/health.ts'
 import type { StateWriter } from '../base/state-dir.ts'
 import type { Table } from '../base/table.ts'
+import type { CniFileWatcher } from '../cni/cni.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import type { OptionValue } from '../config/load.ts'
 import type { Discovery, NetworkKeeper } from '../discovery/discovery.ts'
@@ -55,6 +56,7 @@ export interface Components {
   readonly topology: OverlayTopology | undefined
   /** Present whenever `overlay` is. */
   readonly dockerNetworks?: NetworkKeeper | undefined
+  readonly cniFiles?: CniFileWatcher | undefined
   /** Absent on a host that never had dcos-net. */
   readonly migration?: RunningMigration | undefined
 }

@@ -69,6 +69,7 @@ function createLocalRoutes(components: Components): ApiRoutes {
     ...nodeRoutes(gossip),
     ...networkRoutes({ gossip, nodeIp, overlay, health }),
     ...dockerRoutes(components),
+    '/v1/navstar/cni': () => components.cniFiles?.describe() ?? { runtimes: [] },
     ...dcosOverlayRoutes({ config, discovery, topology }),
     ...explainRoutes({
       tasks,

@@ -147,7 +147,7 @@ export const OVERLAY_ERRORS = {
     hint: 'Use a network with an IPv4 range, or boot this host without ipv6.disable=1.',
   },
   NETWORK_NOT_READY: {
-    summary: 'Docker on some hosts does not have a new network yet',
+    summary: 'Some hosts do not have a new network yet',
     hint: 'See `navstar status --cluster`. The network exists, and the hosts keep trying.',
   },
   NETWORK_UNKNOWN: {

@@ -7,6 +7,7 @@ import { lookup } from 'node:dns/promises'
 import { once } from 'node:events'
 import { chmod, mkdir, rm } from 'node:fs/promises'
 import { connect, type Server } from 'node:net'
+import { networkInterfaces } from 'node:os'
 import { dirname } from 'node:path'
 import { type Ip, parseIp } from '../model/ip.ts'
 import { raceWithAbort } from './clock.ts'
@@ -18,6 +19,12 @@ export async function lookUpAddresses(host: string): Promise<readonly Ip[]> {
   const timeout = AbortSignal.timeout(LOOKUP_TIMEOUT_MS)
   const found = await raceWithAbort(lookup(host, { all: true }), timeout).catch(() => [])
   return found.flatMap(({ address }) => parseIp(address) ?? [])
+}
+
+/** Returns the addresses of this host's running links, loopback included. */
+export function readOwnAddresses(): ReadonlySet<Ip> {
+  const all = Object.values(networkInterfaces()).flatMap((link) => link ?? [])
+  return new Set(all.flatMap(({ address }) => parseIp(address) ?? []))
 }
 
 export interface TcpProbeTarget {

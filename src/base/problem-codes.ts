@@ -330,10 +330,16 @@ const CATALOG = {
     hint: 'Check the source if this persists.',
     gossip: 'none',
   },
-  MESOS_RESTART_NEEDED: {
+  CNI_FILES_OUTDATED: {
     part: 'cni',
-    summary: 'The Mesos agent needs a restart',
-    hint: 'Until then, its tasks on overlay networks fail with `Unknown CNI network`.',
+    summary: 'Failed to update the CNI configurations of Mesos or Nomad',
+    hint: 'Run `navstar setup --yes`, which writes them or shows the cause.',
+  },
+  AGENT_RESTART_NEEDED: {
+    part: 'cni',
+    summary: 'Mesos or Nomad must load its CNI configurations',
+    hint: 'Until then, new tasks on those networks fail with `Unknown CNI network`, or wait with `missing network`.',
+    hiddenBy: ['CNI_FILES_OUTDATED'],
   },
   MASTER_FAILED: {
     summary: 'The leading Mesos master is not followed',

@@ -82,6 +82,9 @@ const DEFINITIONS = {
       'The age of the claims on published ports is recovered from the other entry hosts. Without one, a contested port goes to the service that sorts first.',
     minIntervalMs: 1000,
   },
+  'scheduler-hosts.json': {
+    ifLost: 'This node publishes no `FRAMEWORK.mesos` until the scheduler’s host name resolves.',
+  },
   'services-hosts.json': {
     ifLost: 'The host names of the services file have no backends until they resolve.',
   },

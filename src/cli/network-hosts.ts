@@ -1,7 +1,8 @@
-/** Waits until the cluster's hosts can start Docker containers on new networks. */
+/** Waits until the cluster's hosts can start containers on new networks. */
 import { systemClock } from '../base/clock.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { formatList } from '../base/text.ts'
+import type { CniFilesView } from '../cni/cni.ts'
 import type { DockerNetworksView } from '../discovery/discovery.ts'
 import type { NodeRow, NodesView } from '../model/cluster-view.ts'
 import { callDaemonApi, type ParsedArgs } from './command.ts'
@@ -15,6 +16,7 @@ export interface HostState {
 }
 
 const TIMEOUT_MS = 60_000
+const NO_DOCKER = 'Docker is not running'
 const POLL_MS = 250
 const CONCURRENCY = 16
 
@@ -22,18 +24,20 @@ const CONCURRENCY = 16
 export async function waitForHosts(
   args: ParsedArgs,
   networks: readonly string[],
+  { isDockerOnly = false } = {},
 ): Promise<readonly HostState[]> {
   const { nodes } = await callDaemonApi<NodesView>(args, 'cluster/nodes')
   const deadlineMs = systemClock.nowMs() + TIMEOUT_MS
   const { signal } = new AbortController()
   const queue = nodes.filter(({ state }) => state !== 'left').values()
   const states: HostState[] = []
+  const read = isDockerOnly ? readDockerState : readHost
   const work = async (): Promise<void> => {
     for (const node of queue) {
-      let found = await readHost(args, node, networks)
+      let found = await read(args, node, networks)
       while (found.state === 'pending' && systemClock.nowMs() < deadlineMs) {
         await systemClock.sleep(POLL_MS, { signal })
-        found = await readHost(args, node, networks)
+        found = await read(args, node, networks)
       }
       states.push({ host: node.hostname ?? node.host, ...found })
     }
@@ -65,7 +69,28 @@ function describeGroups(hosts: readonly HostState[], state: HostState['state']):
   })
 }
 
+/** A host with Mesos or Nomad needs no Docker. */
 async function readHost(
+  args: ParsedArgs,
+  node: NodeRow,
+  networks: readonly string[],
+): Promise<Omit<HostState, 'host'>> {
+  const docker = await readDockerState(args, node, networks)
+  if (node.state !== 'alive' || docker.state === 'pending') return docker
+  const path = withQuery('cni', { node: node.isSelf ? undefined : node.host })
+  const view = await callDaemonApi<CniFilesView>(args, path).catch(errorMessageOf)
+  if (typeof view === 'string') return { state: 'skipped', reason: view }
+  for (const { runtime, names, faults } of view.runtimes) {
+    const missing = networks.find((name) => !names.includes(name))
+    const reason = faults[0] ?? (missing && `${runtime} has no network ${missing}`)
+    if (reason) return { state: 'pending', reason }
+  }
+  const advice = view.runtimes.find((each) => each.advice)?.advice
+  if (advice) return { state: 'skipped', reason: advice }
+  return view.runtimes.length > 0 && docker.reason === NO_DOCKER ? { state: 'ready' } : docker
+}
+
+async function readDockerState(
   args: ParsedArgs,
   node: NodeRow,
   networks: readonly string[],
@@ -74,7 +99,7 @@ async function readHost(
   const path = withQuery('docker/networks', { node: node.isSelf ? undefined : node.host })
   const view = await callDaemonApi<DockerNetworksView>(args, path).catch(errorMessageOf)
   if (typeof view === 'string') return { state: 'skipped', reason: view }
-  if (!view.isDockerRunning) return { state: 'skipped', reason: 'Docker is not running' }
+  if (!view.isDockerRunning) return { state: 'skipped', reason: NO_DOCKER }
   if (!view.isEnabled) return { state: 'skipped', reason: 'run navstar setup --yes there' }
   for (const name of networks) {
     const change = view.changes?.find((each) => each.name === name)

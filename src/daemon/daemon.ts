@@ -176,7 +176,11 @@ function watchClusterAddresses(
 function publishNames(
   ctx: DaemonContext,
   config: DaemonConfig,
-  { discovery: { tasks, nodeIp, mesos, masters, hasRebooted }, gossip, reserved }: BaseComponents,
+  {
+    discovery: { tasks, nodeIp, mesos, masters, schedulers, hasRebooted },
+    gossip,
+    reserved,
+  }: BaseComponents,
 ): OwnNames {
   return publishOwnNames(ctx, gossip, {
     tasks,
@@ -184,6 +188,7 @@ function publishNames(
     hasRebooted,
     hostName: hostname(),
     agentPort: () => parseUrlPort(mesos.url),
+    schedulers: () => schedulers.list(),
     masters: () => masters && listMasterIps(masters),
     addressPolicy: reserved.policy,
     domain: config.dns.domain,
@@ -445,6 +450,7 @@ function toDaemonComponents(
     overlay: networking.overlay,
     topology: networking.topology,
     dockerNetworks: networking.dockerNetworks,
+    cniFiles: networking.cniFiles,
   }
 }
 

@@ -12,7 +12,7 @@ import type { OverlayTopology } from '../api/components.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
-import { startCni } from '../cni/cni.ts'
+import { CniFileWatcher, type CniRuntime, startCni } from '../cni/cni.ts'
 import { parseDnsAddresses } from '../config/addresses.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import {
@@ -39,6 +39,7 @@ import {
 export interface NetworkingInputs {
   readonly gossip: Gossip
   readonly mesos: LocalAgent
+  readonly nomad: CniRuntime
   readonly docker: DockerSource
   /** Tracks the Mesos masters. Undefined if `--masters` is not set. */
   readonly masters: MasterWatcher | undefined
@@ -64,6 +65,7 @@ export interface Networking {
   readonly peers?: Overlay['peers']['peers']
   /** Present whenever `overlay` is. */
   readonly dockerNetworks?: NetworkKeeper
+  readonly cniFiles?: CniFileWatcher
   /** The overlay's gossip records, which the daemon must publish. */
   readonly records: readonly RecordSource[]
 }
@@ -78,7 +80,7 @@ export async function startNetworking(
   config: DaemonConfig,
   dependencies: NetworkingInputs,
 ): Promise<Networking> {
-  const { gossip, nodeIp, tenantPolicy, host, docker } = dependencies
+  const { gossip, nodeIp, tenantPolicy, host, docker, mesos, nomad } = dependencies
   const { store } = config.overlay
   if (dependencies.isStandby && store?.kind !== 'mesos') return { records: [] }
   if (store === undefined || store.kind === 'mesos')
@@ -126,6 +128,10 @@ export async function startNetworking(
     attachments: addresses.attachments,
   })
   await startCni(ctx, config.cni, addresses)
+  const cniFiles = new CniFileWatcher(ctx, config.cni, {
+    networks: overlay.networks.table,
+    runtimes: { mesos, nomad },
+  })
   const others = () => overlay.peers.peers.snapshot.rows.values()
   const topology = {
     networks: overlay.networks.table,
@@ -134,7 +140,7 @@ export async function startNetworking(
     others,
     tunnel: overlay.tunnel,
   }
-  return { overlay, topology, peers: overlay.peers.peers, dockerNetworks, records }
+  return { overlay, topology, peers: overlay.peers.peers, dockerNetworks, cniFiles, records }
 }
 
 /**

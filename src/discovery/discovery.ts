@@ -28,6 +28,7 @@ import { type FileSource, watchServicesFile } from './file/file.ts'
 import { type TaskHistory, TaskRecovery } from './lost-tasks.ts'
 import type { AgentEvent } from './mesos/master/events.ts'
 import { type LocalAgent, type MasterWatcher, watchAgent, watchLeader } from './mesos/mesos.ts'
+import { Schedulers } from './mesos/schedulers.ts'
 import { discoveryMetrics } from './metrics.ts'
 import { watchNodeIp } from './node-ip.ts'
 import { NomadSource } from './nomad/nomad.ts'
@@ -56,11 +57,6 @@ export { checkServicesFile } from './file/file.ts'
 export type { TaskHistory } from './lost-tasks.ts'
 export { listMasterIps, parseUrlPort } from './mesos/addresses.ts'
 export { findAgentUrl, readAgentFiles } from './mesos/agent/locate.ts'
-export {
-  AGENT_UNITS,
-  cniDropInPath,
-  findAgentUnit,
-} from './mesos/agent/work-dir.ts'
 export { forwardHints } from './mesos/hints.ts'
 export type { AgentEvent } from './mesos/master/events.ts'
 export type {
@@ -69,6 +65,12 @@ export type {
   MasterWatcher,
 } from './mesos/mesos.ts'
 export { pollDcosOverlay } from './mesos/mesos.ts'
+export {
+  AGENT_UNITS,
+  cniDropInPath,
+  findAgentUnit,
+  isMesosInstalled,
+} from './mesos/units.ts'
 export { findSourceAddress, runIpDetect } from './node-ip.ts'
 export { readNomadCniDirectories } from './nomad/api.ts'
 export type { SourceStatus, TaskSource } from './source.ts'
@@ -95,6 +97,7 @@ export interface Discovery extends LocalTaskSources {
   readonly records: readonly RecordSource[]
   /** Tracks the leading Mesos master. Undefined if `--masters` is not set. */
   readonly masters: MasterWatcher | undefined
+  readonly schedulers: Pick<Schedulers, 'list'>
   /**
    * Registers a listener for the Mesos master's events about agents. Past events are not replayed.
    */
@@ -116,15 +119,18 @@ export async function startDiscovery(
   const local = await startTaskSources(ctx, options, history)
   const { sources } = local
   const listeners: ((event: AgentEvent) => void)[] = []
-  const masters = watchLeader(ctx, options.mesos, (event) => {
+  const announce = (event: AgentEvent): void => {
     for (const listener of listeners) listener(event)
-  })
+  }
+  const schedulers = new Schedulers(ctx, { tasks: local.mesos.tasks, nodeIp: local.nodeIp })
+  const masters = watchLeader(ctx, options.mesos, announce, () => schedulers.onFrameworkEvent())
+  if (masters) schedulers.followMaster(options.mesos, () => masters.status().stream.leader)
   for (const source of sources) watchSource(ctx.health, source)
   if (masters) watchMasters(ctx.health, masters)
   discoveryMetrics(ctx.registry, { sources, masters, clock: ctx.clock })
   const onAgentEvent: Discovery['onAgentEvent'] = (listener) => void listeners.push(listener)
   const records = [{ kinds: [RECORD_KINDS.facts], records: local.mesos.records }]
-  return { ...local, records, masters, onAgentEvent }
+  return { ...local, records, masters, schedulers, onAgentEvent }
 }
 
 async function startTaskSources(

@@ -8,7 +8,7 @@ import type { Clock } from '../base/clock.ts'
 import type { ErrorCode } from '../base/error-codes.ts'
 import { defineScraped, type ScrapedMetric } from '../base/metrics.ts'
 import type { ReportedTask } from '../model/task.ts'
-import type { SkippedObject } from './mesos/agent/ports.ts'
+import type { SkippedObject } from './mesos/agent/skipped.ts'
 import type { AgentEvent, MasterEventKind } from './mesos/master/events.ts'
 import type { TaskSource } from './source.ts'
 

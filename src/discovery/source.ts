@@ -36,6 +36,8 @@ export class TaskSource {
   readonly tasks: Table<TaskKey, ReportedTask> = new Table()
   /** True once the source has been read successfully. */
   hasResponded = false
+  /** Counts how often the source has become readable, as it does after each of its restarts. */
+  connectCount = 0
   readonly #clock: Clock
   readonly #log: Log
   readonly #configured: string | undefined
@@ -108,6 +110,7 @@ export class TaskSource {
    */
   succeed(state: 'current' | 'absent'): void {
     if (state !== this.#status.state) this.#log.info('task source changed state', { state })
+    if (state === 'current' && this.#status.state !== state) this.connectCount++
     this.#status = { state }
     this.hasResponded ||= state === 'current'
   }

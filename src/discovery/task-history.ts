@@ -101,7 +101,6 @@ export function rebuildTasks(
     const payload = decodeNames(record)
     return payload ? { ...payload, source: sourceOfTaskKey(record.key.replace('task/', '')) } : []
   })
-  const schedulers = payloads.flatMap((each) => (each.kind === 'node' ? each.schedulers : []))
   const unmatched = new Set(backends.filter(({ drainReason }) => drainReason !== 'killing'))
   const named = payloads.flatMap((payload): Task[] => {
     if (payload.kind !== 'task') return []
@@ -122,13 +121,11 @@ export function rebuildTasks(
       })
       return { ...port, vips }
     })
-    const scheduler = schedulers.find((each) => each.namespace === namespace)
     return [
       {
         ...identify(source, `${name}-${suffix}.${namespace}`),
         dnsSuffix: suffix,
         ...(payload.compose && { compose: payload.compose }),
-        ...(scheduler && { mesos: { schedulerIp: scheduler.address } }),
         namespace,
         name,
         health: payload.isUnhealthy ? 'unhealthy' : 'healthy',

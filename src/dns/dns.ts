@@ -64,7 +64,7 @@ import { type DnsServer, sendHostResolvers, superviseDnsServer } from './server/
 import { decodePayload } from './zones/codec.ts'
 import { watchMasterAddresses } from './zones/masters.ts'
 import { openTaskNameSeniority, publishDnsRecords } from './zones/publisher.ts'
-import { decodeDnsRecords, MESOS_ZONE, VIP_DNS_ZONE } from './zones/records.ts'
+import { decodeDnsRecords, VIP_DNS_ZONE } from './zones/records.ts'
 import { type DnsZoneSources, type DnsZones, maintainZones } from './zones/zones.ts'
 
 export type { NameExplanation } from './explain.ts'
@@ -134,7 +134,7 @@ export async function startDns(
   const running = await readBoundListeners(options, ctx.stateDirectory)
   if (options.listen.length > 0)
     await removeForwarding().catch((error) => ctx.log.warn('failed to remove a table', { error }))
-  const { migration, upstreams = [] } = options
+  const { migration } = options
   const listen = await maintainResolverAddresses(ctx, {
     sharesPort: migration ? options.listen.length > 0 : shouldSharePort(options.listen, running),
     migration,
@@ -149,7 +149,6 @@ export async function startDns(
       cnames: options.cnames,
       clusterId,
       domain: options.domain,
-      hasMesosDns: upstreams.some(({ below }) => below === MESOS_ZONE),
     },
     { gossip, ownRecords, vips, networks, seniority },
   )

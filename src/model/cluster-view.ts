@@ -360,6 +360,8 @@ export interface DrainsView {
 
 /** A task, or a container that has an overlay address but belongs to no task. */
 export interface TaskRow {
+  /** `mesos`, `nomad` or `docker`. Absent for a container that no source reports. */
+  readonly source?: string | undefined
   readonly id: string
   readonly name: string
   /** E.g. `marathon`, `docker` or `nomad`. It is `cni` for a container that belongs to no task. */

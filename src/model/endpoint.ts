@@ -86,3 +86,8 @@ export function parseHostName(text: string): string | undefined {
 export function formatHostPort({ host, port }: HostPort): string {
   return host.includes(':') ? `[${host}]:${port}` : `${host}:${port}`
 }
+
+/** Returns the host of a valid URL, unless it is a name. */
+export function parseUrlAddress(url: string): Ip | undefined {
+  return parseIp(new URL(url).hostname.replace(/^\[|\]$/g, ''))
+}

@@ -130,8 +130,8 @@ export interface Task {
     readonly parentId?: string
   }
   readonly mesos?: {
-    /** The address of the framework's scheduler, if the framework reports one. */
-    readonly schedulerIp?: Ip
+    /** The host name or address of the framework's scheduler, if the framework reports one. */
+    readonly schedulerHost?: string
     /** E.g. `0c8a…-S12`. */
     readonly agentId?: string
   }

@@ -1,8 +1,8 @@
 import { mkdir, readdir, readFile, readlink, rm, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import { type InstallOptions, installCni, uninstallCni } from '../../src/cni/cni.ts'
 import { CNI_DEFAULTS } from '../../src/cni/config.ts'
+import { type InstallOptions, installCni, uninstallCni } from '../../src/cni/install.ts'
 import type { NetworkName } from '../../src/model/network.ts'
 import { testDirectory } from '../context.ts'
 

@@ -36,15 +36,15 @@ const START_RESOLVER = `
   ${dnsmasqCommand('lan-dns')} --no-resolv --no-hosts --local=/#/ --addn-hosts=/etc/lan-hosts \\
     --dns-rr=shop.example,6,016100016200${'00000001'.repeat(5)}`
 
-const setUpHost = (number: number) => `
+const setUpHost = (number: number, hasDocker: boolean) => `
   hostname host${number}
   hostname >/etc/hostname
   echo '127.0.1.1 host${number}' >>/etc/hosts
   printf 'search corp.example\\nnameserver 10.99.0.254\\n' >/etc/resolv.conf
   echo 'ip route add default via 10.99.0.254' | tee -a ${NETWORK_SCRIPT} | sh
   cat >/etc/systemd/system/lan.service
-  systemctl --quiet --no-reload enable lan docker
-  systemctl start docker
+  systemctl --quiet --no-reload enable lan
+  ${hasDocker ? 'systemctl --quiet --no-reload enable docker; systemctl start docker' : ''}
   sync --file-system /etc`
 
 /** Makes a host resolve names through systemd-resolved. */
@@ -52,7 +52,7 @@ export const USE_RESOLVED = `
   printf '[Resolve]\\nDNS=10.99.0.254\\nDomains=corp.example\\n' >/etc/systemd/resolved.conf
   systemctl --quiet enable --now systemd-resolved
   ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
-  systemctl restart docker`
+  systemctl try-restart docker`
 
 /** Enables ufw with its default settings, which close navstar's ports. */
 export const USE_UFW = 'ufw --force enable; systemctl --quiet enable ufw'
@@ -76,14 +76,16 @@ export class Lan {
   }
 
   /** Boots the router and the hosts. navstar is not installed yet. */
-  static async start(hostCount: number): Promise<Lan> {
+  static async start(hostCount: number, { hasDocker = true } = {}): Promise<Lan> {
     const lan = new Lan(await mkdtemp(join(CHECKOUT, '.build/lan-')))
     try {
       await rename(await makeDeb(lan.folder, '1.0'), lan.deb)
       for (let number = 0; number <= hostCount; number++) await lan.#addMachine(number)
       await lan.addLink()
       await lan.router.sh(START_RESOLVER)
-      await Promise.all(lan.hosts.map((host, at) => host.sh(setUpHost(at + 1), NETWORK_UNIT)))
+      await Promise.all(
+        lan.hosts.map((host, at) => host.sh(setUpHost(at + 1, hasDocker), NETWORK_UNIT)),
+      )
       return lan
     } catch (error) {
       await lan.close()

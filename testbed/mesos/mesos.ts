@@ -252,6 +252,12 @@ export class SimulatedMesos {
       response.writeHead(307, { location: `//${addressOf(leader.master)}/api/v1` }).end()
     } else if (call === 'SUBSCRIBE') {
       void this.#subscribe(response)
+    } else if (call === 'GET_FRAMEWORKS') {
+      const framework_info = { name: 'marathon', id: { value: FRAMEWORK_ID } }
+      send(response, {
+        type: call,
+        get_frameworks: { frameworks: [{ framework_info, connected: true }] },
+      })
     } else {
       send(response, { type: call, get_version: { version_info: { version: '1.11.0' } } })
     }

@@ -22,6 +22,8 @@ export interface SimulatedTask {
   readonly pod?: string
   /** `host` (the default) uses the agent's network. The other modes use a separate namespace. */
   readonly network?: 'host' | 'bridge' | 'container'
+  /** The CNI network of the mode `container`. Defaults to `dcos`. */
+  readonly networkName?: string
   /** Whether the Docker containerizer runs the task, on Docker's default bridge. */
   readonly isDocker?: boolean
   /** The container's addresses. Defaults to the agent's in `host` mode, and otherwise to none. */
@@ -113,7 +115,10 @@ export function applyStatusUpdate(
   const isRepeat = statuses.at(-1)?.state === state
   const { network: kind = 'host', addresses = kind === 'host' ? [agentIp] : [] } = task
   const ip_addresses = addresses.map((ip_address) => {
-    return { protocol: ip_address.includes(':') ? 'IPv6' : 'IPv4', ip_address }
+    if (!ip_address.includes(':')) return { protocol: 'IPv4', ip_address }
+    // The CNI isolator strips the prefix length only from IPv4 addresses.
+    const suffix = task.isDocker || kind === 'host' ? '' : '/80'
+    return { protocol: 'IPv6', ip_address: ip_address + suffix }
   })
   const [network] = networks(task)
   const status = {
@@ -131,9 +136,10 @@ export function applyStatusUpdate(
 }
 
 /** Builds the requested NetworkInfo messages. Host networking has none. */
-export function networks({ network = 'host', ports = [] }: SimulatedTask): readonly object[] {
+export function networks(task: SimulatedTask): readonly object[] {
+  const { network = 'host', ports = [] } = task
   if (network === 'host') return []
-  return [{ name: networkName(network), port_mappings: portMappings(ports) }]
+  return [{ name: networkNameOf(task), port_mappings: portMappings(ports) }]
 }
 
 function portMappings(ports: readonly SimulatedPort[]): readonly object[] {
@@ -145,12 +151,13 @@ function portMappings(ports: readonly SimulatedPort[]): readonly object[] {
 /**
  * Builds a port as Marathon does: a mapped port has the host port's number and the scope `host`.
  */
-function discoveryPort({ network = 'host' }: SimulatedTask, port: SimulatedPort): object {
+function discoveryPort(task: SimulatedTask, port: SimulatedPort): object {
+  const { network = 'host' } = task
   const { hostPort, protocol = 'tcp', vips = [], labels = {} } = port
   const isMapped = network !== 'host' && hostPort !== undefined
   const scope = isMapped
     ? { 'network-scope': 'host' }
-    : { 'network-scope': 'container', 'network-name': networkName(network) }
+    : { 'network-scope': 'container', 'network-name': networkNameOf(task) }
   return {
     number: isMapped ? hostPort : port.port,
     protocol,
@@ -166,6 +173,6 @@ function labelsMessage(labels: Readonly<Record<string, string>>): object {
   return { labels: Object.entries(labels).map(([key, value]) => ({ key, value })) }
 }
 
-function networkName(network: 'host' | 'bridge' | 'container'): string {
-  return network === 'bridge' ? 'mesos-bridge' : 'dcos'
+function networkNameOf({ network, networkName = 'dcos' }: SimulatedTask): string {
+  return network === 'bridge' ? 'mesos-bridge' : networkName
 }

@@ -5,7 +5,7 @@
 //! | table | key | value |
 //! |---|---|---|
 //! | `listen` | `198.51.100.1:53` | |
-//! | `zone` | `l4lb.thisdcos.directory` | TTL, SOA RDATA in base64, `complete` or `filling` |
+//! | `zone` | `l4lb.thisdcos.directory` | TTL, SOA RDATA in base64, `complete` or `filling`, optionally `shared` |
 //! | `record` | `web.marathon.l4lb.thisdcos.directory A` | TTL, rotated records, trailing records |
 //! | `alias` | `dclb.thisdcos.directory` | `l4lb.thisdcos.directory` |
 //! | `rule` | `corp.example`, `.` | `10.0.0.2:53,[fe80::2%3]:5353`, then `tcp` to rule out UDP |
@@ -168,18 +168,22 @@ fn parse_zone(text: &str) -> Option<AuthoritativeZone> {
         "filling" => false,
         _ => return None,
     };
-    AuthoritativeZone::new(ttl, soa, is_complete)
+    let mut zone = AuthoritativeZone::new(ttl, soa, is_complete)?;
+    zone.is_shared = words.next() == Some("shared");
+    Some(zone)
 }
 
 /// Formats a zone's settings as text for the daemon and the journal file: the TTL, the SOA RDATA in
-/// base64, and whether all of the zone's records have been loaded.
+/// base64, whether all of the zone's records have been loaded, and whether it is shared.
 pub fn format_zone_config(zone: &AuthoritativeZone) -> String {
     let state = if zone.is_complete {
         "complete"
     } else {
         "filling"
     };
-    format!("{} {} {state}", zone.ttl, BASE64_STANDARD.encode(&zone.soa))
+    let sharing = if zone.is_shared { " shared" } else { "" };
+    let soa = BASE64_STANDARD.encode(&zone.soa);
+    format!("{} {soa} {state}{sharing}", zone.ttl)
 }
 
 fn parse_rrset(rtype: u16, text: &str) -> Option<RrSet> {
@@ -241,7 +245,7 @@ const RTYPES: [(&str, u16); 10] = [
     ("SOA", rtype::SOA),
     ("PTR", 12),
     ("MX", 15),
-    ("TXT", 16),
+    ("TXT", rtype::TXT),
     ("AAAA", rtype::AAAA),
     ("SRV", rtype::SRV),
     ("ANY", rtype::ANY),

@@ -24,6 +24,7 @@ pub mod records;
 mod resolved_bypass;
 pub mod rrset;
 pub mod server;
+pub mod shared_zones;
 pub mod short_names;
 pub mod socket_handoff;
 pub mod tcp;

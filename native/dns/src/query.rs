@@ -41,6 +41,8 @@ pub mod rtype {
     pub const CNAME: u16 = 5;
     /// The start of a zone of authority.
     pub const SOA: u16 = 6;
+    /// Text.
+    pub const TXT: u16 = 16;
     /// An IPv6 address.
     pub const AAAA: u16 = 28;
     /// The host and port of a service.

@@ -1,7 +1,7 @@
 //! The in-memory store of local DNS records, zones, aliases and forwarding rules.
 //!
-//! One hash table maps each DNS name to its records. A second maps a domain to its zone, alias or
-//! forwarding rule, and is searched by longest suffix match. The first table also contains the
+//! One hash table maps each DNS name to its records. Two others map a domain to its zone or alias
+//! and to its forwarding rule, and are searched by longest suffix match. The first table also contains the
 //! parent domains of every name. A query for such a parent (an empty non-terminal) thus gets
 //! NOERROR instead of NXDOMAIN.
 
@@ -45,6 +45,8 @@ pub struct AuthoritativeZone {
     /// True once the daemon has sent all of the zone's records. Until then, a query for an unknown
     /// name gets SERVFAIL instead of NXDOMAIN.
     pub is_complete: bool,
+    /// True if the site's DNS may serve the zone too; see [`crate::shared_zones`].
+    pub is_shared: bool,
     /// The zone's SOA serial number. Every change to the zone sets it to `max(Unix time, serial +
     /// 1)`, so that it keeps increasing across restarts.
     serial: u32,
@@ -71,6 +73,7 @@ impl AuthoritativeZone {
             ttl,
             soa,
             is_complete,
+            is_shared: false,
             serial: 0,
             names: 0,
             queries: AtomicU64::new(0),
@@ -119,6 +122,8 @@ pub enum DomainResolutionRule<Upstreams> {
 pub struct LocalDnsRecordStore<Upstreams> {
     names: HashMap<DomainName, DomainNameRecords, RandomState>,
     suffixes: HashMap<DomainName, DomainResolutionRule<Upstreams>, RandomState>,
+    /// Apart from the zones, because a shared zone can have a rule too.
+    rules: HashMap<DomainName, DomainResolutionRule<Upstreams>, RandomState>,
     /// The domains in which single-label names are looked up, if the cluster has a domain.
     pub search_path: Option<SearchPath>,
     /// The networks whose clients see the names of their own Compose project.
@@ -132,6 +137,7 @@ impl<Upstreams> Default for LocalDnsRecordStore<Upstreams> {
         Self {
             names: HashMap::default(),
             suffixes: HashMap::default(),
+            rules: HashMap::default(),
             search_path: None,
             views: Views::default(),
             scopes: BTreeMap::new(),
@@ -158,13 +164,25 @@ impl<Upstreams> LocalDnsRecordStore<Upstreams> {
         &self,
         name: &'a [u8],
     ) -> Option<(&'a [u8], &DomainResolutionRule<Upstreams>)> {
-        iter_name_suffixes(name).find_map(|suffix| Some((suffix, self.suffixes.get(suffix)?)))
+        iter_name_suffixes(name).find_map(|suffix| {
+            let found = self.suffixes.get(suffix).or_else(|| self.rules.get(suffix));
+            Some((suffix, found?))
+        })
+    }
+
+    /// Finds the forwarding rule with the longest suffix match, regardless of zones and aliases.
+    #[must_use]
+    pub fn forwarding_rule(&self, name: &[u8]) -> Option<&Upstreams> {
+        match iter_name_suffixes(name).find_map(|suffix| self.rules.get(suffix))? {
+            DomainResolutionRule::Rule(upstreams) => Some(upstreams),
+            _ => None,
+        }
     }
 
     /// Returns the total number of stored DNS names, zones, domain aliases and forwarding rules.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.names.len() + self.suffixes.len()
+        self.names.len() + self.suffixes.len() + self.rules.len()
     }
 
     /// Iterates over the names that have records, skipping empty non-terminals.
@@ -176,7 +194,7 @@ impl<Upstreams> LocalDnsRecordStore<Upstreams> {
     pub fn suffix_actions(
         &self,
     ) -> impl Iterator<Item = (&DomainName, &DomainResolutionRule<Upstreams>)> {
-        self.suffixes.iter()
+        self.suffixes.iter().chain(&self.rules)
     }
 
     /// Replaces the records of one name and type, or deletes them if `set` is `None`. `now` is the
@@ -198,13 +216,17 @@ impl<Upstreams> LocalDnsRecordStore<Upstreams> {
         self.remove_if_empty(name);
     }
 
-    /// Returns true if exactly this domain is an authoritative zone.
-    #[must_use]
-    pub fn has_zone(&self, name: &DomainName) -> bool {
-        matches!(self.suffixes.get(name), Some(DomainResolutionRule::Zone(_)))
+    /// Sets or removes the forwarding rule of a domain.
+    pub fn set_rule(&mut self, name: DomainName, upstreams: Option<Upstreams>) {
+        match upstreams {
+            Some(upstreams) => self
+                .rules
+                .insert(name, DomainResolutionRule::Rule(upstreams)),
+            None => self.rules.remove(&name),
+        };
     }
 
-    /// Configures a domain as an authoritative zone, an alias or a forwarded domain. `None` removes
+    /// Configures a domain as an authoritative zone or an alias. `None` removes
     /// that configuration. If an existing zone is updated, its statistics are preserved.
     pub fn set_suffix(
         &mut self,
@@ -224,6 +246,7 @@ impl<Upstreams> LocalDnsRecordStore<Upstreams> {
                         ttl: new.ttl,
                         soa: std::mem::take(&mut new.soa),
                         is_complete: new.is_complete,
+                        is_shared: new.is_shared,
                         ..old
                     };
                 }

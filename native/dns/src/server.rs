@@ -148,12 +148,7 @@ impl DnsServer {
 
     fn apply_change(self: &Arc<Self>, change: DnsConfigChange) {
         let now = unix_time_seconds();
-        // A zone and a forwarding rule can replace each other. The daemon removes the old one last,
-        // which must leave the new one in place.
-        let is_zone = |name| self.records().has_zone(name);
         match change {
-            DnsConfigChange::Zone(ref name, None) if !is_zone(name) => {}
-            DnsConfigChange::Rule(ref name, None) if is_zone(name) => {}
             DnsConfigChange::Listen(address, true) => self.listeners.open(address, self),
             DnsConfigChange::Listen(address, false) => self.listeners.close(address),
             DnsConfigChange::Records(name, rtype, set) => {
@@ -172,12 +167,12 @@ impl DnsServer {
             DnsConfigChange::Rule(name, addresses) => {
                 let rule = addresses.map(|(addresses, transport)| {
                     let upstreams = self.forwarder.upstreams(&addresses, transport);
-                    DomainResolutionRule::Rule(ForwardingRule {
+                    ForwardingRule {
                         addresses,
                         upstreams,
-                    })
+                    }
                 });
-                self.records.write().set_suffix(name, rule, now);
+                self.records.write().set_rule(name, rule);
             }
             DnsConfigChange::UpstreamTimeout(timeout) => self.forwarder.set_timeout(timeout),
             DnsConfigChange::Search(path) => self.records.write().search_path = path,
@@ -267,7 +262,7 @@ impl DnsServer {
                 return Immediate::Ready;
             }
         };
-        match PendingLookup::answer_or_defer(records, &query, client, out) {
+        match PendingLookup::answer_or_defer((records, &self.forwarder), &query, client, out) {
             None => Immediate::Ready,
             Some(lookup) => match lookup.forwarded_upstreams() {
                 Some(upstreams)

@@ -18,6 +18,7 @@ use crate::query::{DnsQuery, rtype};
 use crate::records::DomainResolutionRule;
 use crate::rrset::RECORD_HEADER_BYTES;
 use crate::server::{DnsServer, ZoneStore};
+use crate::shared_zones::SharedName;
 use crate::upstream_lookup::{build_query, find_bypass_upstreams};
 
 const ADDRESS_TYPES: [u16; 2] = [rtype::A, rtype::AAAA];
@@ -89,7 +90,7 @@ impl ShortName {
                 Some((_, DomainResolutionRule::Rule(rule))) => Some(Arc::clone(&rule.upstreams)),
                 // One of this server's own names, such as `localhost`, takes precedence too.
                 Some(_) if has_address(records, &rival) => return None,
-                _ => None,
+                _ => SharedName::find(records, rival.wire()).map(|shared| shared.upstreams),
             };
             rivals.extend(upstreams.map(|upstreams| (rival, upstreams)));
         }

@@ -1,5 +1,6 @@
 //! Completes queries that need an upstream. The whole query is forwarded, or the external target of a
-//! local CNAME is merged into the local answer, or a short name is checked against outside names.
+//! local CNAME is merged into the local answer, or a short or shared name is checked against the
+//! site's names.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -8,13 +9,14 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
 use crate::answer::{CnameTargetAnswer, LocalLookup, answer_as, answer_locally};
-use crate::forward::{CacheLookupResult, TracedResponse, UpstreamServerList};
+use crate::forward::{CacheLookupResult, CachingForwarder, TracedResponse, UpstreamServerList};
 use crate::message::DnsResponseBuilder;
 use crate::name::{self, DomainName};
 use crate::query::{self, DNS_HEADER_BYTES, DnsQuery, Rcode, Transport, flag};
 use crate::records::DomainResolutionRule;
 use crate::resolved_bypass::{BYPASS_RULE_SUFFIX, is_container, should_bypass_stub};
 use crate::server::{DnsServer, ForwardingRule, ZoneStore};
+use crate::shared_zones::{SharedName, choose_response};
 use crate::short_names::ShortName;
 
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -27,12 +29,14 @@ pub enum PendingLookup {
     ChaseCname(Arc<UpstreamServerList>, DomainName),
     /// The queried name is a short name, which is answered only if it hides no outside name.
     ShortName(ShortName),
+    /// The queried name is in a zone for which the upstream's records take precedence.
+    SharedName(SharedName),
 }
 
 impl PendingLookup {
     /// Writes the response to `out` and returns `None` if the local records suffice to answer.
     pub fn answer_or_defer(
-        records: &ZoneStore,
+        (records, forwarder): (&ZoneStore, &Arc<CachingForwarder>),
         query: &DnsQuery<'_>,
         client: IpAddr,
         out: &mut Vec<u8>,
@@ -43,11 +47,17 @@ impl PendingLookup {
         }
         let short = ShortName::find(records, query)
             .filter(|short| view.is_some() || !short.is_ambiguous(records));
-        let lookup = match short {
-            Some(short) => Self::ShortName(short),
-            None => Self::from_resolution(answer_locally(records, query, None, out))?,
+        let is_forwarding = view.is_none_or(|view| view.is_forwarding);
+        // Local records do not wait for an upstream that lacked them last time.
+        let shared = SharedName::find(records, query.name()).filter(|shared| {
+            !shared.is_local || is_forwarding && !forwarder.had_no_records(query, &shared.upstreams)
+        });
+        let lookup = match (short, shared) {
+            (Some(short), _) => Self::ShortName(short),
+            (None, Some(shared)) => Self::SharedName(shared),
+            (None, None) => Self::from_resolution(answer_locally(records, query, None, out))?,
         };
-        if view.is_some_and(|view| !view.is_forwarding) {
+        if !is_forwarding {
             // Docker then asks the container's next server.
             let _ = DnsResponseBuilder::start(query, out).finish(Rcode::Refused);
             return None;
@@ -94,7 +104,12 @@ impl DnsServer {
             let lookup = query::parse_query(&packet, Transport::Tcp)
                 .ok()
                 .and_then(|query| {
-                    PendingLookup::answer_or_defer(&records, &query, LOCALHOST, &mut written)
+                    PendingLookup::answer_or_defer(
+                        (&records, &self.forwarder),
+                        &query,
+                        LOCALHOST,
+                        &mut written,
+                    )
                 });
             (decider, lookup)
         };
@@ -122,36 +137,58 @@ impl DnsServer {
         client: IpAddr,
         lookup: &PendingLookup,
     ) -> TracedResponse {
-        let mut local = TracedResponse {
-            answer: Vec::new(),
-            cache: CacheLookupResult::Miss,
-            attempts: Vec::new(),
-        };
         let Ok(query) = query::parse_query(packet, transport) else {
-            return local;
-        };
-        let remaining;
-        let lookup = if let PendingLookup::ShortName(short) = lookup {
-            let name = if self.hides_outside_name(short, client).await {
-                query.name()
-            } else {
-                short.target.wire()
-            };
-            let records = self.records();
-            let resolution = answer_as(&records, (&query, name), None, &mut local.answer);
-            remaining = PendingLookup::from_resolution(resolution);
-            remaining.as_ref()
-        } else {
-            Some(lookup)
+            return untraced(Vec::new());
         };
         match lookup {
-            Some(PendingLookup::Forward(upstreams)) => {
+            PendingLookup::Forward(upstreams) => {
                 self.forward(packet, transport, client, upstreams).await
             }
-            Some(PendingLookup::ChaseCname(upstreams, name)) => {
+            PendingLookup::ChaseCname(upstreams, name) => {
                 self.chase_cname(&query, client, upstreams, name).await
             }
-            Some(PendingLookup::ShortName(_)) | None => local,
+            PendingLookup::ShortName(short) => {
+                let name = if self.hides_outside_name(short, client).await {
+                    query.name()
+                } else {
+                    short.target.wire()
+                };
+                self.resolve_as(&query, name, client).await
+            }
+            PendingLookup::SharedName(shared) => {
+                let site = shared.ask_site(&self.forwarder, &query, client).await;
+                let local = self.resolve_as(&query, query.name(), client).await;
+                match site {
+                    Some(site) => choose_response(site, local.answer),
+                    None => local,
+                }
+            }
+        }
+    }
+
+    /// Answers the query with the records of `name`, from its zone or through its forwarding rule.
+    async fn resolve_as(
+        &self,
+        query: &DnsQuery<'_>,
+        name: &[u8],
+        client: IpAddr,
+    ) -> TracedResponse {
+        let mut answer = Vec::new();
+        let remaining = PendingLookup::from_resolution(answer_as(
+            &self.records(),
+            (query, name),
+            None,
+            &mut answer,
+        ));
+        match remaining {
+            Some(PendingLookup::Forward(upstreams)) => {
+                self.forward(query.packet, query.transport, client, &upstreams)
+                    .await
+            }
+            Some(PendingLookup::ChaseCname(upstreams, target)) => {
+                self.chase_cname(query, client, &upstreams, &target).await
+            }
+            _ => untraced(answer),
         }
     }
 
@@ -204,6 +241,14 @@ impl DnsServer {
 
     fn bypass_upstreams(&self) -> Option<Arc<UpstreamServerList>> {
         find_bypass_upstreams(&self.records())
+    }
+}
+
+const fn untraced(answer: Vec<u8>) -> TracedResponse {
+    TracedResponse {
+        answer,
+        cache: CacheLookupResult::Miss,
+        attempts: Vec::new(),
     }
 }
 

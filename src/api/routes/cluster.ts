@@ -32,6 +32,7 @@ const RELAYED_PATHS = [
   'tasks',
   'dns/query',
   'docker/networks',
+  'cni',
 ].map((name) => `/v1/navstar/${name}`)
 
 /**

@@ -81,7 +81,12 @@ function listLocalTasks(components: LocalTaskInputs): TaskRow[] {
     const services = (backends.get(key) ?? []).map(serviceIdOfBackend)
     const networks = findNetworks(components, addresses)
     const row = { id, name, framework, host, phase, health, addresses, networks }
-    return { ...row, aliases: task.compose?.names, services: [...new Set(services)].sort() }
+    return {
+      ...row,
+      source: task.source,
+      aliases: task.compose?.names,
+      services: [...new Set(services)].sort(),
+    }
   })
   const known = new Set(tasks.flatMap(({ addresses }) => addresses))
   const others = [...(overlay?.addresses.attachments.snapshot.rows.values() ?? [])].filter(
@@ -129,6 +134,7 @@ const peerTasksSchema = v.object({
         id: textSchema,
         name: textSchema,
         aliases: v.optional(textsSchema),
+        source: v.optional(textSchema),
         framework: textSchema,
         phase: v.fallback(v.picklist(['running', 'killing', 'other']), 'other'),
         health: v.fallback(v.picklist(['healthy', 'unhealthy', 'unchecked']), 'unchecked'),

@@ -4,7 +4,7 @@
  */
 import { NavstarError } from '../../base/errors.ts'
 import { CNI_PLUGIN_PATH } from '../../base/paths.ts'
-import { type CniDirectories, installCni, uninstallCni } from '../../cni/cni.ts'
+import { installCni, readTargets, uninstallCni } from '../../cni/cni.ts'
 import { type NetworkName, parseNetworkName } from '../../model/network.ts'
 import {
   type CliFlag,
@@ -12,15 +12,11 @@ import {
   CONFIG_FLAGS,
   JSON_FLAG,
   loadConfig,
+  loadLenientConfig,
   type ParsedArgs,
   printView,
 } from '../command.ts'
-
-/** The default CNI configuration and plugin directories of podman and containerd. */
-export const DEFAULT_CNI_DIRECTORIES: CniDirectories = {
-  configDirectory: '/etc/cni/net.d',
-  binaryDirectory: '/opt/cni/bin',
-}
+import { DEFAULT_CNI_DIRECTORIES, setUpCni } from './setup-cni.ts'
 
 const FLAGS: readonly CliFlag[] = [
   {
@@ -69,7 +65,21 @@ export const cniGroup: CliGroup = {
       ),
       run: (args) => run(args, 'uninstall'),
     },
+    {
+      name: 'host cni sync',
+      summary: 'Update the files that navstar setup gave to Mesos and Nomad',
+      description: 'The package runs this command when the networks change or a runtime starts.',
+      flags: FLAGS.filter(({ name }) => name === 'config'),
+      run: sync,
+    },
   ],
+}
+
+async function sync(args: ParsedArgs): Promise<number> {
+  const { config } = await loadLenientConfig(args)
+  const lines = readTargets() ? await setUpCni(args, config, true) : ['Run navstar setup first.']
+  console.log(lines.join('\n'))
+  return 0
 }
 
 async function run(args: ParsedArgs, verb: 'install' | 'uninstall'): Promise<number> {
@@ -92,7 +102,7 @@ async function run(args: ParsedArgs, verb: 'install' | 'uninstall'): Promise<num
 }
 
 /** Parses a list of network names such as `dcos,dcos6`. @throws NavstarError `USAGE_INVALID` */
-export function parseNetworkNames(text: string): readonly NetworkName[] {
+function parseNetworkNames(text: string): readonly NetworkName[] {
   return text.split(',').map((name) => {
     const network = parseNetworkName(name)
     if (network === undefined) throw invalid(`${JSON.stringify(name)} is not a valid network name`)

@@ -151,6 +151,7 @@ async function init(args: ParsedArgs): Promise<number> {
   const hosts = await waitForHosts(
     args,
     networks.map((each) => each.name),
+    { isDockerOnly: true },
   )
   print(['', ...describeHosts(hosts)])
   assertNonePending(hosts)

@@ -14,7 +14,7 @@ import {
   type OptionTexts,
 } from '../../config/cluster.ts'
 import { composeConfig } from '../../config/config.ts'
-import { findAgentUnit, findSourceAddress } from '../../discovery/discovery.ts'
+import { findSourceAddress, isMesosInstalled } from '../../discovery/discovery.ts'
 import { findHiddenDomain } from '../../dns/dns.ts'
 import { formatSeed } from '../../gossip/gossip.ts'
 import { readRangesInUse } from '../../host/host.ts'
@@ -25,6 +25,7 @@ import type { Port } from '../../model/port.ts'
 import { addDetectedIp, type CliCommand, type ParsedArgs, requireRoot } from '../command.ts'
 import { awaitEncryption, chooseEncryption } from '../encryption.ts'
 import { ENROLL_FLAGS, enroll, type HostState, readHostState, readStatus } from '../enroll.ts'
+import { checkConfiguredAddresses, checkNodeAddress } from '../node-address.ts'
 import { describeJoinCommand, issueToken, parseTokenFlags, TOKEN_FLAGS } from './tokens.ts'
 
 const DEFAULT_DOMAIN = 'navstar.internal'
@@ -36,7 +37,7 @@ export const initCommand: CliCommand = {
   description: [
     'Shows and then applies the changes: a cluster key, the configuration file, the host’s resolver and',
     'the container network “navstar”. Options that the configuration already sets are kept. The cluster',
-    'gets private addresses that this host does not use; next to a Mesos agent it keeps those of DC/OS.',
+    'gets private addresses that this host does not use; next to Mesos it keeps those of DC/OS.',
     'On a member, the command only completes the set-up, applies --encrypt and prints a new token.',
   ].join('\n'),
   flags: [
@@ -75,6 +76,7 @@ async function run(args: ParsedArgs): Promise<number> {
   }
   const isMember = host.clusterId !== undefined
   if (isMember) console.log(`This host is already a member of ${clusterId}, and keeps its options.`)
+  await checkConfiguredAddresses(host, ip)
   const seeds = request.seeds?.map(formatSeed).join()
   const node = isMember ? undefined : await chooseNodeIp(host, ip)
   const options =
@@ -181,6 +183,7 @@ async function chooseNodeIp(
       cause: 'it has no default route',
       hint: `Add --ip with the address at which the other hosts reach this one${others && `: ${others}`}.`,
     })
+  await checkNodeAddress(address)
   if (others !== '')
     console.log(
       `Other hosts will reach this one at ${describe(address)}. To choose another address, repeat the command with --ip: ${others}.\n`,
@@ -211,7 +214,7 @@ async function chooseRanges({ config, status }: HostState, range?: Cidr): Promis
     ) ||
     (config.mesos.agentUrl ?? 'auto') !== 'auto' ||
     config.mesos.masters !== undefined ||
-    (await findAgentUnit()) !== undefined
+    (await isMesosInstalled())
   if (hasMesos && range === undefined) return {}
   const inUse = [...(await readRangesInUse(toHostOptions(config))).snapshot.rows.values()]
   const block = chooseBlock(inUse, range)

@@ -41,6 +41,7 @@ import {
   readNetworks,
   waitFor,
 } from '../enroll.ts'
+import { checkConfiguredAddresses } from '../node-address.ts'
 
 /** This leaves the daemon time to probe its seeds, and so to find the reason for a failure. */
 const GOSSIP_TIMEOUT_MS = 15_000
@@ -81,6 +82,8 @@ async function run(args: ParsedArgs): Promise<number> {
     const cause = `it is a member of ${host.clusterId}`
     throw new NavstarError('JOIN_ALREADY_MEMBER', { attempt: `join ${token.clusterId}`, cause })
   }
+  const { ip } = args.values
+  await checkConfiguredAddresses(host, ip)
   const peers = host.status?.gossip.listen ? await listLivePeers(host.args) : []
   const { keyFile = '', stateDirectory } = host.config.gossip
   const ownKeys = await readCurrentKeys({ keyFile, stateDirectory }).catch(() => undefined)
@@ -95,7 +98,6 @@ async function run(args: ParsedArgs): Promise<number> {
   const reached = peers.length > 0 ? [...peers, admission?.localAddress] : []
   const isConnected = !admission || reached.includes(admission.issuerAddress)
   if (isConnected) console.log(`This host is already a member of ${token.clusterId}.`)
-  const { ip } = args.values
   const seenAddress = parseIp(admission?.seenAddress ?? '')
   const hint = seenAddress === admission?.localAddress ? undefined : `${BEHIND_NAT} ${NAT_HINT}`
   const enrollment = {

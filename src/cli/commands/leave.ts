@@ -16,7 +16,7 @@ import { STATE_FILES } from '../../base/state-files.ts'
 import { removeOptionsFromFile, SHARED_OPTIONS } from '../../config/cluster.ts'
 import { composeConfig } from '../../config/config.ts'
 import { findLockHolder } from '../../daemon/state-lock.ts'
-import type { NodeRow, NodesView } from '../../model/cluster-view.ts'
+import type { NodeRow, NodesView, TaskList } from '../../model/cluster-view.ts'
 import {
   type CliCommand,
   CONFIG_FLAGS,
@@ -47,8 +47,9 @@ export const leaveCommand: CliCommand = {
   description: [
     'Shows the steps and asks. It moves the allocation store if this node has it, drains the node, tells',
     'the other nodes, and removes the cluster’s networks, options, key and state. The daemon then runs',
-    'standalone. Containers keep running without navstar’s networks, and the next init or join',
-    'reconnects them. To restart or upgrade a node, just stop its daemon instead.',
+    'standalone. Containers keep running without navstar’s networks. The next init or join reconnects',
+    'those of Docker, but not the tasks of Mesos and Nomad, which the command lists. To restart or',
+    'upgrade a node, just stop its daemon instead.',
   ].join('\n'),
   flags: [
     YES_FLAG,
@@ -166,13 +167,32 @@ async function describeCleanup(host: HostState): Promise<readonly string[]> {
       hint: 'Nothing was changed. Run navstar leave --announce-only, stop the daemon, and run navstar host reset.',
     })
   const containers = await disconnectContainers(config, false)
+  const tasks = await listConnectedTasks(host)
   return [
+    ...(tasks.length > 0
+      ? [
+          'disconnect these tasks, which have no network until their scheduler replaces them:',
+          ...tasks.map((task) => `    ${task}`),
+        ]
+      : []),
     ...(containers.length > 0 ? [`disconnect these containers: ${containers.join(', ')}`] : []),
     'undo navstar setup, and remove navstar’s kernel objects',
     `remove from ${configPath}: ${names.join(', ')}`,
     ...listKeyFiles(host).map((path) => `delete ${path}`),
     `delete this node’s identity and state in ${config.gossip.stateDirectory}`,
   ]
+}
+
+/** Describes the Mesos and Nomad tasks, and the other CNI containers, that are on overlay networks. */
+async function listConnectedTasks({ args, status }: HostState): Promise<readonly string[]> {
+  if (status === undefined) return []
+  const { tasks } = await callDaemonApi<TaskList>(args, 'tasks?limit=10000')
+  return tasks
+    .filter(({ source, networks }) => source !== 'docker' && networks.length > 0)
+    .map(
+      ({ name, framework, id, networks }) =>
+        `${name} of ${framework} (${id}) on ${networks.join(', ')}`,
+    )
 }
 
 function listMemberOptions({ sources }: HostState): readonly string[] {

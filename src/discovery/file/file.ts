@@ -22,8 +22,8 @@ import {
   type UnresolvedBackend,
 } from '../../model/task.ts'
 import { formatEndpoint } from '../../model/vip.ts'
+import { type BackendHostOptions, HostNames } from '../host-names.ts'
 import { type SourceContext, TaskSource } from '../source.ts'
-import { type BackendHostOptions, HostNames } from './host-names.ts'
 import {
   type ListedEntry,
   parseServicesFile,

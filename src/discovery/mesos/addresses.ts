@@ -1,5 +1,6 @@
 /** The addresses of the local agent and of the masters, for this node's DNS records. */
-import { type Ip, parseIp } from '../../model/ip.ts'
+import { parseUrlAddress } from '../../model/endpoint.ts'
+import type { Ip } from '../../model/ip.ts'
 import { type Port, parsePort } from '../../model/port.ts'
 import type { MasterWatcher } from './mesos.ts'
 
@@ -26,10 +27,6 @@ export function listMasterIps(watcher: MasterWatcher): MasterAddresses | undefin
   const all = [leaderIp, ...masters.map(parseUrlAddress)]
   const addresses = [...new Set(all.filter((address) => address !== undefined))]
   return { kind: 'masters', sinceMs, ...(leaderPort && { leaderPort }), addresses }
-}
-
-function parseUrlAddress(url: string): Ip | undefined {
-  return parseIp(new URL(url).hostname.replace(/^\[|\]$/g, ''))
 }
 
 export function parseUrlPort(url: string | undefined): ReturnType<typeof parsePort> {

@@ -5,10 +5,8 @@
  * Tasks are read from the local agent, never from the master. The agent is authoritative for its
  * own tasks, and the load of polling is spread over all agents however large the cluster is.
  */
-import { existsSync } from 'node:fs'
 import { sleepUntilNextPeriod } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { NodeAllocation } from '../../model/network.ts'
@@ -17,7 +15,6 @@ import { leaderMetrics, masterMetrics } from '../metrics.ts'
 import type { SourcePast } from '../source.ts'
 import { findAgentUrl } from './agent/locate.ts'
 import { AgentPoller } from './agent/poller.ts'
-import { AGENT_UNITS, cniDropInPath, fetchAgentFlag } from './agent/work-dir.ts'
 import { type AgentCaller, MesosClient } from './client.ts'
 import { pollAgentOverlay, pollMasterOverlay } from './dcos-overlay.ts'
 import { detectLeader, formatMasters, LEADER_TIMING } from './master/detector.ts'
@@ -80,8 +77,6 @@ export function watchAgent(
   }
   if (!isAuto) poller.url = url
   client.onDisconnect(() => poller.onDisconnect())
-  const findUnit = () => AGENT_UNITS.find((each) => existsSync(cniDropInPath(each)))
-  watchCniFlags(ctx, options, { agent: poller, call, findUnit })
   scope.run(async (signal) => {
     // With `--mesos auto`, wait until a Mesos agent appears on this host, and report no tasks until
     // then. Skip the wait if the daemon's previous run saved tasks: an agent is then installed but
@@ -95,35 +90,6 @@ export function watchAgent(
     await poller.run(signal)
   })
   return poller
-}
-
-interface CniFlagSources {
-  readonly agent: Pick<LocalAgent, 'status'>
-  readonly call: AgentCaller
-  /** Returns the agent's systemd unit if it has navstar's drop-in. */
-  readonly findUnit: () => string | undefined
-}
-
-/** Reports an agent that started before `navstar setup` gave it CNI directories. */
-export function watchCniFlags(
-  { health, scope: { signal } }: Pick<MesosContext, 'health' | 'scope'>,
-  options: MesosOptions,
-  { agent, call, findUnit }: CniFlagSources,
-): void {
-  let isSettled = false
-  health.watch('MESOS_RESTART_NEEDED', async () => {
-    if (isSettled || agent.status.state !== 'current') return false
-    const unit = findUnit()
-    if (unit === undefined) return false
-    try {
-      isSettled = !!(await fetchAgentFlag(call, 'network_cni_config_dir', { ...options, signal }))
-    } catch (error) {
-      // An agent that denies access to its flags is not asked again.
-      isSettled = error instanceof NavstarError && error.code === 'MESOS_FORBIDDEN'
-      return false
-    }
-    return !isSettled && `the agent runs without CNI directories; run \`systemctl restart ${unit}\``
-  })
 }
 
 /** The status of leader detection and of the subscription to the leading master's events. */
@@ -146,6 +112,7 @@ export function watchLeader(
   { clock, random, log, registry, scope }: MesosContext,
   options: MesosOptions,
   onAgentEvent: (event: AgentEvent) => void,
+  onFrameworkEvent?: () => void,
 ): MasterWatcher | undefined {
   const { masters, credential, caPem, agentUrl } = options
   if (masters === undefined) return undefined
@@ -173,6 +140,7 @@ export function watchLeader(
     leader,
     metrics: masterMetrics(registry),
     onAgentEvent,
+    onFrameworkEvent,
   })
   scope.run((signal) => stream.run(signal))
   return { status: () => ({ leader: leader.status, stream: stream.status }) }

@@ -45,6 +45,9 @@ const MAX_CHECK_PERIOD_MS = 5000
 
 const listSchema = v.array(v.looseObject({ ID: v.string(), ClientStatus: v.string() }))
 const namespacesSchema = v.array(v.object({ Name: v.string() }))
+const nodeSchema = v.object({
+  NodeResources: v.object({ Networks: v.nullish(v.array(v.object({ Mode: v.string() })), []) }),
+})
 const ENDED = ['complete', 'failed', 'lost']
 
 const checksSchema = v.nullable(
@@ -75,6 +78,7 @@ export class NomadSource extends TaskSource {
   readonly #options: NomadOptions
   readonly #history: SourcePast
   #api: NomadApi | undefined
+  #nodePath = ''
   #allocations: readonly Allocation[] = []
   /** The allocations that still exist but cannot be read. Their tasks stay as they are. */
   #unreadable: ReadonlyMap<string, NavstarError> = new Map()
@@ -103,6 +107,18 @@ export class NomadSource extends TaskSource {
   /** The URL of the Nomad client that was last tried, or else the value of the option `nomad`. */
   override get origin(): string {
     return this.#api?.url ?? super.origin
+  }
+
+  /**
+   * Returns true if the servers can place allocations on these CNI networks of the client, which
+   * reads its CNI directory only at a start or a reload.
+   *
+   * @throws NavstarError `NOMAD_FORBIDDEN`, `NOMAD_UNREACHABLE`
+   */
+  async hasCniNetworks(names: readonly string[], signal: AbortSignal): Promise<boolean> {
+    const node = await this.#api?.read(this.#nodePath, nodeSchema, { signal })
+    const modes = node?.value?.NodeResources.Networks.map(({ Mode }) => Mode) ?? []
+    return names.every((name) => modes.includes(`cni/${name}`))
   }
 
   async #followAllocations(signal: AbortSignal): Promise<never> {
@@ -160,7 +176,8 @@ export class NomadSource extends TaskSource {
   }
 
   async #follow(api: NomadApi, nodeId: string, signal: AbortSignal): Promise<never> {
-    const path = `/v1/node/${encodeURIComponent(nodeId)}/allocations`
+    this.#nodePath = `/v1/node/${encodeURIComponent(nodeId)}`
+    const path = `${this.#nodePath}/allocations`
     for (let index = '0'; ; ) {
       const waitMs = index === '0' || this.#unreadable.size > 0 ? RETRY_MS : WAIT_MS
       const query = `?index=${index}&wait=${waitMs}ms`

@@ -18,6 +18,7 @@ import { type Endpoint, isSameEndpoint, parseEndpoint } from '../../model/endpoi
 import { type Ip, isLoopback, isWildcard } from '../../model/ip.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import { DNS_PORT, type DnsOptions } from '../config.ts'
+import { SHARED_ZONES } from '../zones/records.ts'
 import { isResolverAddress } from './listen-addresses.ts'
 
 const HEADER = '# Written by navstar'
@@ -222,6 +223,8 @@ export interface HostResolvers {
    * forward. **Source:** `native/dns/src/resolved_bypass.rs`
    */
   readonly bypassServers?: readonly Nameserver[]
+  /** The servers to which the operator's systemd-resolved routes a shared zone, such as `mesos`. */
+  readonly zoneServers?: ReadonlyMap<string, readonly Nameserver[]>
 }
 
 /**
@@ -247,20 +250,37 @@ export async function readHostResolvers({
     isTcpOnly: findDirectives(original, 'options').flat().includes('use-vc'),
     // navstar-dns can tell the host from its containers only at the well-known addresses.
     ...(hasStub &&
-      own.every(({ address }) => isResolverAddress(address)) && {
-        bypassServers: (await readUnprotectedResolvedUpstreams()).filter((each) => !isOwn(each)),
-      }),
+      own.every(({ address }) => isResolverAddress(address)) &&
+      (await readResolvedServers(isOwn))),
   }
 }
 
-/** Returns the upstreams of systemd-resolved, or none if it uses DNS over TLS or DNSSEC anywhere. */
-async function readUnprotectedResolvedUpstreams(): Promise<readonly Nameserver[]> {
+/** Returns the servers of systemd-resolved, or none if it uses DNS over TLS or DNSSEC anywhere. */
+async function readResolvedServers(
+  isOwn: (server: Endpoint) => boolean,
+): Promise<Pick<HostResolvers, 'bypassServers' | 'zoneServers'>> {
   const links = await Promise.all(
     LINK_STATE_FOLDERS.map((folder) => readFolder(folder, () => true)),
   )
-  if (isResolvedProtected([await readResolvedConfig(), ...links].join('\n'))) return []
-  const upstreams = parseResolvConf(await tryReadText(UPSTREAMS_PATH))
-  return upstreams.slice(0, MAX_NAMESERVERS)
+  const scopes = [await readResolvedConfig(), ...links.flat()]
+  if (scopes.some(isResolvedProtected)) return { bypassServers: [] }
+  const select = (servers: readonly Nameserver[]) =>
+    servers.filter((each) => !isOwn(each)).slice(0, MAX_NAMESERVERS)
+  const routed = (zone: string) => scopes.flatMap((scope) => findRoutedServers(scope, zone))
+  return {
+    bypassServers: select(parseResolvConf(await tryReadText(UPSTREAMS_PATH))),
+    zoneServers: new Map(SHARED_ZONES.map((zone) => [zone, select(routed(zone))])),
+  }
+}
+
+/** Returns the servers in the global or a link's settings of systemd-resolved, if those list the domain. */
+export function findRoutedServers(settings: string, domain: string): readonly Nameserver[] {
+  const listWords = (key: RegExp) =>
+    [...settings.matchAll(key)].flatMap(([, value = '']) => value.split(/[\s"]+/))
+  const domains = listWords(/^\s*(?:ROUTE_)?DOMAINS *=(.*)/gim)
+  if (!domains.some((each) => each.replace(/^~|\.$/g, '') === domain)) return []
+  const servers = listWords(/^\s*(?:DNS|SERVERS) *=(.*)/gm)
+  return servers.flatMap((text) => parseEndpoint(text.replace(/[%#].*/, ''), DNS_PORT) ?? [])
 }
 
 /** Returns true if a setting of systemd-resolved, or of one of its links, enables TLS or DNSSEC. */
@@ -310,13 +330,13 @@ async function readResolvedConfig(): Promise<string> {
   const dropIns = ['/usr/lib', '/run', '/etc'].map((top) =>
     readFolder(`${top}/systemd/resolved.conf.d`, isDropIn),
   )
-  return (await Promise.all([tryReadText(RESOLVED_CONF), ...dropIns])).join('\n')
+  return (await Promise.all([tryReadText(RESOLVED_CONF), ...dropIns])).flat().join('\n')
 }
 
-/** Returns the joined contents of the wanted files in a folder, sorted by name. */
-async function readFolder(folder: string, isWanted: (name: string) => boolean): Promise<string> {
+/** Returns the contents of the wanted files in a folder, sorted by name. */
+async function readFolder(folder: string, isWanted: (name: string) => boolean): Promise<string[]> {
   const names = (await readdir(folder).catch(() => [])).filter(isWanted).sort()
-  return names.map((name) => tryReadTextSync(`${folder}/${name}`)).join('\n')
+  return names.map((name) => tryReadTextSync(`${folder}/${name}`))
 }
 
 /** Returns '' for a missing or unreadable file, which the C library also treats as empty. */

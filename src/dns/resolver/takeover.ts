@@ -112,13 +112,14 @@ export async function takeOver(
     // Plan only now, because systemd-resolved adds navstar's search domain to the original file.
     const changes = await planTakeoverChanges(answering, dns)
     await applyChanges(changes)
-    const { failure, containerSkipReason } = await verifyResolution(answering, names)
+    const { failure, hint, containerSkipReason } = await verifyResolution(answering, names)
     const cause = failure ?? (await findLoopThroughResolved(original, answering))
     const warnings = (await suppressesFallbackServers()) ? [FALLBACK_WARNING] : []
     if (cause !== undefined)
       throw new NavstarError('HOST_RESOLVER_UNVERIFIED', {
         attempt: 'verify the result',
         cause: [cause, ...warnings].join('; '),
+        ...(hint && { hint }),
       })
     const skipReason = (await isDockerdBypassing())
       ? 'Docker’s default bridge bypasses navstar until dockerd restarts'

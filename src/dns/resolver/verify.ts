@@ -21,6 +21,9 @@ const OWN = { name: `ready.${PROBE_ZONE}`, address: '127.0.0.1' } as const
 /** A public name that is reserved for such uses. **Source:** RFC 2606 §3 */
 const PUBLIC_NAME = 'example.com'
 
+/** Every Mesos-DNS has this name. */
+const MESOS_DNS_NAME = 'leader.mesos'
+
 const LOOKUP_TIMEOUT_SECONDS = 3
 
 /** The start of the name of the temporary veth from which a container's lookups are tried. */
@@ -71,15 +74,19 @@ export interface SampleNames {
   readonly missing: readonly string[]
 }
 
-/** Looks up a public name and the host's search domains. */
+/** Looks up a public name, the host's search domains and a name of Mesos-DNS. */
 export async function lookUpSampleNames(resolvConf: string): Promise<SampleNames> {
   const names = [...new Set([PUBLIC_NAME, ...findSearchDomains(resolvConf)])]
-  const [found, answered] = await Promise.all([
+  const [leader, found, answered] = await Promise.all([
+    lookUp(MESOS_DNS_NAME, ['-s', 'dns']),
     Promise.all(names.map((name) => lookUp(name, ['-s', 'dns']))),
     Promise.all(names.map(isAnswered)),
   ])
+  const resolvable = names.filter((_, index) => found[index] !== undefined)
+  // A resolver that answers every name has no Mesos-DNS.
+  const hasMesosDns = leader !== undefined && !(await lookUp('navstar.invalid', ['-s', 'dns']))
   return {
-    resolvable: names.filter((_, index) => found[index] !== undefined),
+    resolvable: hasMesosDns ? [...resolvable, MESOS_DNS_NAME] : resolvable,
     missing: names.filter((_, index) => found[index] === undefined && answered[index]),
   }
 }
@@ -105,6 +112,8 @@ function lookUp(name: string, getentFlags: readonly string[]): Promise<string | 
 export interface ResolutionVerdict {
   /** The lookup that fails. Absent if the verification has passed. */
   readonly failure?: string
+  /** The advice for that failure, if the default does not apply. */
+  readonly hint?: string
   /** The reason why the lookups from a container's position could not be tried. */
   readonly containerSkipReason?: string
 }
@@ -131,7 +140,7 @@ async function tryLookups(
     return { failure: `this host does not resolve ${OWN.name}` }
   for (const name of names) {
     if ((await lookUp(name, ['-s', 'dns'])) === undefined)
-      return { failure: `this host no longer resolves ${name}` }
+      return toFailure('this host no longer resolves', name)
   }
   for (const name of missing) {
     if (!(await isAnswered(name)))
@@ -142,10 +151,16 @@ async function tryLookups(
   try {
     const args = ['--net', 'sh', '-ec', CONTAINER_SCRIPT, 'sh', String(process.pid)]
     const failed = (await execCommand('unshare', [...args, OWN.name, ...names])).trim()
-    return failed === '' ? {} : { failure: `a container does not resolve ${failed}` }
+    return failed === '' ? {} : toFailure('a container does not resolve', failed)
   } catch (error) {
     return { containerSkipReason: errorMessageOf(error).split(': exit ').at(-1) ?? '' }
   }
+}
+
+function toFailure(text: string, name: string): ResolutionVerdict {
+  const hint =
+    'Name your Mesos-DNS in /etc/navstar/config.yaml, as in dns-upstream: [mesos=10.0.0.2:53]. Then run: systemctl reload navstar && navstar setup --yes'
+  return { failure: `${text} ${name}`, ...(name === MESOS_DNS_NAME && { hint }) }
 }
 
 /**

@@ -250,13 +250,17 @@ async function maintainSettings(
       ...options.listen.map((text) => {
         return { table: 'listen', key: formatEndpoint(parseDnsEndpoint(text)), value: '' }
       }),
+      ...(resolvers ? toHostResolverEntries(resolvers).filter(({ value }) => value !== '') : []),
+      ...[...(resolvers?.zoneServers ?? [])].flatMap(([zone, servers]) =>
+        servers.length > 0 ? toRuleEntry(zone, { servers, isTcpOnly: false }) : [],
+      ),
+      // A configured rule replaces one of the above for the same domain.
       ...[...rules].map(([suffix, servers]) =>
         toRuleEntry(suffix, {
           servers: servers.map(({ server }) => parseDnsEndpoint(server)),
           isTcpOnly: false,
         }),
       ),
-      ...(resolvers ? toHostResolverEntries(resolvers).filter(({ value }) => value !== '') : []),
       ...(await readOptionalEntries()),
     ]
     syncRows(settings, new Map(entries.map((entry) => [`${entry.table} ${entry.key}`, entry])))

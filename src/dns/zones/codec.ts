@@ -44,7 +44,7 @@ export interface TaskPayload
    * then the name of each of its VIPs, then its short names. The earliest claim wins a contested name.
    */
   readonly claimTimesMs?: readonly number[]
-  /** The members of `addresses` that may belong to another machine, and so get no PTR record. */
+  /** The members of `addresses` that are outside the overlay, and so get no PTR record. */
   readonly addressesWithoutPtr?: readonly Ip[]
 }
 
@@ -55,7 +55,7 @@ export interface NodeFields {
   readonly hostName: string
   /** The port of the node's Mesos agent. Absent if the node has none. */
   readonly agentPort?: Port
-  /** The scheduler address of each Mesos framework that has tasks on this node. */
+  /** The scheduler address of each Mesos framework that this node knows. */
   readonly schedulers: readonly { readonly address: Ip; readonly namespace: string }[]
 }
 

@@ -1,7 +1,7 @@
 /**
  * Publishes the gossip records from which every node builds the DNS names of this node: one record
  * per running task, one for the node itself, and one for the Mesos masters. Task records are
- * updated on each change. The node's address and the masters have no change events and are polled.
+ * updated on each change. The node's address, the schedulers and the masters are polled.
  */
 
 import { hash } from 'node:crypto'
@@ -37,10 +37,9 @@ import {
 import type { DnsGossip } from './registry.ts'
 import { listDatedTaskClaims } from './task-records.ts'
 
-/** Decides which addresses a task may report as its own. */
+/** Distinguishes navstar's own addresses from those of the site. */
 interface TaskAddressPolicy {
-  /** Returns the reason why a task on the node `nodeIp` may not use an address, or undefined if it may. */
-  backendRefusalOf(address: Ip, nodeIp: Ip): string | undefined
+  isOverlayAddress(address: Ip): boolean
   /** Calls `listener` when the decision for some addresses may have changed. Returns a function that unsubscribes. */
   onChange(listener: (isAffected: (address: Ip) => boolean) => void): () => void
 }
@@ -58,6 +57,8 @@ export interface NameSources {
   readonly domain?: string | undefined
   /** Returns the port of the local Mesos agent, or undefined if there is no agent. */
   readonly agentPort: () => Port | undefined
+  /** Returns the address of each Mesos scheduler that this node knows, in a stable order. */
+  readonly schedulers?: () => NodeFields['schedulers']
   /** Returns the current masters, or undefined if this node does not know them. */
   readonly masters: () => MasterReport | undefined
 }
@@ -138,7 +139,13 @@ export function publishDnsRecords(
   const slots = new RecordKeyPool()
   const split = new NamespaceSplitter()
   const claims = seniority && new TaskNameClaims(seniority, sources.domain)
-  const poll = () => JSON.stringify([sources.nodeIp(), sources.agentPort(), sources.masters()])
+  const poll = () =>
+    JSON.stringify([
+      sources.nodeIp(),
+      sources.agentPort(),
+      sources.schedulers?.(),
+      sources.masters(),
+    ])
   let published = ''
   // Publishes the DNS data of the given tasks by gossip. The same update also carries this node's
   // IP address and the list of Mesos masters. Peers therefore learn this node's address together
@@ -267,21 +274,15 @@ class RecordKeyPool {
 }
 
 function buildNodeSource(sources: NameSources): NodeFields | undefined {
-  const { tasks, hostName } = sources
+  const { hostName } = sources
   const [address, agentPort] = [sources.nodeIp(), sources.agentPort()]
   if (address === undefined) return undefined
-  const schedulers = new Map<string, NodeFields['schedulers'][number]>()
-  for (const { namespace, mesos: { schedulerIp } = {} } of tasks.snapshot.rows.values()) {
-    if (schedulerIp !== undefined)
-      schedulers.set(`${schedulerIp} ${namespace}`, { address: schedulerIp, namespace })
-  }
-  const sorted = [...schedulers].sort(([left], [right]) => (left < right ? -1 : 1))
   return {
     kind: 'node',
     address,
     hostName,
     ...(agentPort && { agentPort }),
-    schedulers: sorted.map(([, scheduler]) => scheduler),
+    schedulers: sources.schedulers?.() ?? [],
   }
 }
 
@@ -289,8 +290,7 @@ function buildNodeSource(sources: NameSources): NodeFields | undefined {
  * Extracts the data for a task's DNS records. Returns undefined if the task is not running or is
  * being killed, and for the entries of the services file, which are backends without a name.
  *
- * An address that the policy refuses gets no PTR record, because it may be another machine's. It
- * stays in the task's own A or AAAA records, so that a macvlan task resolves without `vip-allow`.
+ * Only an overlay address gets a PTR record. The reverse names of all others belong to the site.
  * A loopback or metadata address is left out entirely: it would lead each client to its own host.
  */
 function buildTaskSource(
@@ -312,8 +312,10 @@ function buildTaskSource(
       whyUnreachable === undefined && (hostPort !== undefined || localAddresses === undefined),
   )
   if (addresses.length + ports.length === 0 && all.length > 0) return undefined
-  const refused = addresses.filter((each) => policy.backendRefusalOf(each, nodeIp) !== undefined)
-  const addressesWithoutPtr = refused.filter((each) => !isHostDependentAddress(each))
+  const usable = addresses.filter((each) => each === nodeIp || !isHostDependentAddress(each))
+  const addressesWithoutPtr = usable.filter(
+    (each) => each !== nodeIp && !policy.isOverlayAddress(each),
+  )
   const agent = agentId.slice(agentId.lastIndexOf('-') + 1).toLowerCase()
   return {
     kind: 'task',
@@ -322,9 +324,7 @@ function buildTaskSource(
     namespace,
     name,
     nodeIp,
-    addresses: addresses.filter(
-      (each) => !refused.includes(each) || addressesWithoutPtr.includes(each),
-    ),
+    addresses: usable,
     ...(addressesWithoutPtr.length > 0 && { addressesWithoutPtr }),
     ...(isOwn && task.compose && { compose: task.compose }),
     ports,

@@ -42,7 +42,7 @@ function isValidName(name: string): boolean {
 const RDATA_OFFSET = 12 + 1 + 10
 
 /** Returns a record's RDATA in base64, without the length field. */
-export function encodeRdata<Type extends 'CNAME' | 'NS' | 'SOA' | 'SRV'>(
+export function encodeRdata<Type extends 'CNAME' | 'NS' | 'SOA' | 'SRV' | 'TXT'>(
   type: Type,
   data: Data<Type>,
 ): string {
@@ -416,3 +416,9 @@ export const DCOS_ZONE: string = `dcos.${THISDCOS_DIRECTORY_ZONE}`
 export const THIS_NODE_ZONE: string = `thisnode.${THISDCOS_DIRECTORY_ZONE}`
 /** The zone that Mesos-DNS served in DC/OS. */
 export const MESOS_ZONE = 'mesos'
+/**
+ * The zones that the site's DNS may serve too. Its records there take precedence over navstar's.
+ *
+ * **Source:** `native/dns/src/shared_zones.rs`
+ */
+export const SHARED_ZONES: readonly string[] = [MESOS_ZONE, 'zk', 'localhost']

@@ -278,6 +278,7 @@ const RESERVED_FRAMEWORK_NAMES = /^(|slave|leader|master\d*)$/
 
 /**
  * Returns the DNS records of a node, of its Mesos agent, and of the schedulers of its frameworks.
+ * The node gets no PTR record: a Mesos agent refuses to start if the name of its address changes.
  */
 export function buildNodeNames(
   { address, hostName, agentPort, schedulers }: NodeFields,
@@ -288,9 +289,7 @@ export function buildNodeNames(
   const slave = `slave.${MESOS_ZONE}`
   const records = [
     ...(isSelf ? buildAddressRecords(THIS_NODE_ZONE, [address]) : []),
-    ...(label === ''
-      ? []
-      : [...buildAddressRecords(name, [address]), ...buildPtrRecords(address, name)]),
+    ...(label === '' ? [] : buildAddressRecords(name, [address])),
     ...(agentPort === undefined
       ? []
       : [

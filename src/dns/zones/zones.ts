@@ -33,6 +33,7 @@ import {
   MESOS_ZONE,
   NameArbiter,
   type ResourceRecord,
+  SHARED_ZONES,
   THIS_NODE_ZONE,
   THISDCOS_DIRECTORY_ZONE,
   VIP_DNS_ZONE,
@@ -48,11 +49,6 @@ export interface DnsZoneOptions {
   readonly clusterId?: string | undefined
   /** The cluster's own domain. Without it, there are no short names. */
   readonly domain?: string | undefined
-  /**
-   * True if the domain `mesos` has an upstream. It is then no zone, so the server answers the names
-   * that it has and forwards the others, such as that of a framework without tasks.
-   */
-  readonly hasMesosDns?: boolean
 }
 
 /** The gossip records and VIPs from which the DNS zones are built. */
@@ -82,7 +78,7 @@ export interface DnsZones {
 /** Builds the DNS zones and keeps them up to date until `ctx.scope` closes. */
 export function maintainZones(
   { clock, log, scope, health }: Pick<DaemonContext, 'clock' | 'log' | 'scope' | 'health'>,
-  { cnames, clusterId, domain, hasMesosDns }: DnsZoneOptions,
+  { cnames, clusterId, domain }: DnsZoneOptions,
   { gossip, ownRecords, vips, networks, seniority }: DnsZoneSources,
 ): DnsZones {
   const { self } = gossip
@@ -101,9 +97,7 @@ export function maintainZones(
     collisions = undefined
     duplicates = undefined
     const areVipsKnown = areTasksKnown && vips.snapshot.isComplete
-    const zones = buildZones(areTasksKnown, areVipsKnown, domain).filter(
-      ({ key }) => !hasMesosDns || key !== MESOS_ZONE,
-    )
+    const zones = buildZones(areTasksKnown, areVipsKnown, domain)
     sets.flush([...aliases, ...zones], areVipsKnown)
   }
   let projects = listProjects(networks?.snapshot.rows.values())
@@ -257,7 +251,7 @@ const SOA = encodeRdata('SOA', {
 
 /**
  * Returns the zone definitions for `navstar-dns`. Each has the value `<TTL> <SOA>
- * complete|filling`, where `filling` means that the zone is still being loaded.
+ * complete|filling [shared]`, where `filling` means that the zone is still being loaded.
  */
 export function buildZones(
   isClusterKnown: boolean,
@@ -266,7 +260,7 @@ export function buildZones(
 ): readonly CacheEntry[] {
   const zone = (key: string, isComplete: boolean): CacheEntry => {
     const value = `${DNS_TTL_SECONDS} ${SOA} ${isComplete ? 'complete' : 'filling'}`
-    return { table: 'zone', key, value }
+    return { table: 'zone', key, value: SHARED_ZONES.includes(key) ? `${value} shared` : value }
   }
   return [
     ...FIXED_ZONES.map((key) => zone(key, true)),
@@ -304,7 +298,7 @@ export function areStandaloneAliases(aliases: ReadonlySet<string>): boolean {
   return aliases.size === expected.length && expected.every(({ key }) => aliases.has(key))
 }
 
-/** Returns the domains below which navstar answers every name itself, except `localhost`. */
+/** Returns the domains of navstar's zones and aliases, except `localhost`. */
 export function listServedDomains(clusterId: string | undefined): readonly string[] {
   const aliases = aliasEntries(clusterId).map(({ key }) => key)
   const all = [...FIXED_ZONES, ...CLUSTER_ZONES, ...aliases].filter((each) => each !== 'localhost')
@@ -318,6 +312,11 @@ function fixedRecords(cnames: readonly Cname[]): readonly ResourceRecord[] {
     ...[...FIXED_ZONES, ...CLUSTER_ZONES, VIP_DNS_ZONE].map((zone) => ({
       key: `${zone} NS`,
       data: ns,
+    })),
+    // An upstream that has this record forwards the zone to navstar.
+    ...SHARED_ZONES.map((zone) => ({
+      key: `_navstar.${zone} TXT`,
+      data: encodeRdata('TXT', 'navstar'),
     })),
     ...buildAddressRecords('localhost', ['127.0.0.1' as Ip]),
     ...buildAddressRecords('ready.spartan', ['127.0.0.1' as Ip]),

@@ -9,8 +9,9 @@
  * The policy keeps all three away from the host's loopback, from metadata servers, from the cluster's
  * infrastructure and from the other machines on the host's links.
  */
-import { networkInterfaces } from 'node:os'
+
 import { NavstarError } from '../../base/errors.ts'
+import { readOwnAddresses } from '../../base/net.ts'
 import type { Table } from '../../base/table.ts'
 import { findListeners } from '../../kernel/listeners.ts'
 import { mappingAddressOf, type PortMapping } from '../../model/attachment.ts'
@@ -26,7 +27,7 @@ import {
   type RangeInUse,
   type ReservedRange,
 } from '../../model/cidr.ts'
-import { familyOf, type Ip, ipToBigint, isWildcard, parseIp } from '../../model/ip.ts'
+import { familyOf, type Ip, ipToBigint, isWildcard } from '../../model/ip.ts'
 import type { Protocol } from '../../model/port.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import { type L4lbOptions, VIP_ALLOW_DEFAULTS } from '../config.ts'
@@ -128,7 +129,7 @@ export class AddressPolicy {
       return 'it is a loopback, link-local, multicast or metadata address'
     const owners = this.#ownersOf(address)
     const network = owners.find((range) => isNodeGatewayIn(range, address))
-    if (network !== undefined && !isAddressOfThisHost(address))
+    if (network !== undefined && !readOwnAddresses().has(address))
       return `it is the gateway of another node in ${network.name}`
     const isUplink = ({ use, cidr }: ReservedRange) =>
       use === 'uplink' || (use !== undefined && cidrContains(cidr, nodeIp))
@@ -136,13 +137,23 @@ export class AddressPolicy {
     if (
       owners.length === 0 ||
       owners.some((each) => each.use !== undefined && !isUplink(each)) ||
-      isAddressOfThisHost(address)
+      readOwnAddresses().has(address)
     )
       return undefined
     const server = this.serverAt(address)
     if (server !== undefined) return `it belongs to ${server}`
     const isAllowed = this.#allowedRanges.some((range) => cidrContains(range, address))
     return isAllowed ? undefined : owners[0] && this.#describeLinkRefusal(owners[0], address)
+  }
+
+  /** True if the address is in a range of an overlay network, and no other machine is known to have it. */
+  isOverlayAddress(address: Ip): boolean {
+    const owners = this.#ownersOf(address)
+    const isOfSite = owners.some(({ use }) => use === 'uplink')
+    return (
+      !isOfSite &&
+      owners.some((range) => range.use === 'containers' && !isNodeGatewayIn(range, address))
+    )
   }
 
   /** Returns the server, such as `a Mesos master`, for which an address is reserved, if any. */
@@ -156,7 +167,8 @@ export class AddressPolicy {
     if (this.#options.ownPorts?.[protocol].includes(hostPort)) return 'navstar uses that port'
     const address = mappingAddressOf(mapping)
     // A mapping on a foreign address captures the traffic to it, as a literal VIP does.
-    const refusal = address && !isAddressOfThisHost(address) ? this.refusalOf(address) : undefined
+    const refusal =
+      address && !readOwnAddresses().has(address) ? this.refusalOf(address) : undefined
     if (refusal !== undefined) return `${address} is not an address of this host, and ${refusal}`
     const listener = (await findListeners(protocol, hostPort)).find(
       (each) => address === undefined || each.address === address || isWildcard(each.address),
@@ -251,12 +263,6 @@ function isNodeGatewayIn({ nodePrefixLength }: ReservedRange, address: Ip): bool
   if (nodePrefixLength === undefined) return false
   const hostBits = addressBitsOf(familyOf(address)) - nodePrefixLength
   return BigInt.asUintN(hostBits, ipToBigint(address)) === 1n
-}
-
-function isAddressOfThisHost(address: Ip): boolean {
-  return Object.values(networkInterfaces()).some((link) =>
-    link?.some((each) => parseIp(each.address) === address),
-  )
 }
 
 function isPrivate({ base }: Pick<Cidr, 'base'>): boolean {

@@ -46,6 +46,7 @@ async function openMember({
   const { address } = await startTestApi({
     '/v1/navstar/status': (query) =>
       query.get('node') === 'cut-off' ? fail() : { gossip: { self: 'self', listen: CLOSED_PORT } },
+    '/v1/navstar/tasks': () => ({ tasks: [] }),
     '/v1/navstar/nodes': () => ({ nodes: [] }),
     '/v1/navstar/cluster/nodes': () => ({ nodes }),
     '/v1/navstar/store': () => ({ holder: { id: holder } }),
@@ -74,6 +75,20 @@ beforeEach(() => {
 })
 
 describe('leave', () => {
+  test('lists the Mesos and Nomad tasks on overlay networks before it asks', async () => {
+    const tasks = [
+      { source: 'mesos', name: 'api', networks: ['dcos'] },
+      { source: 'mesos', name: 'on-host', networks: [] },
+      { source: 'nomad', name: 'job', networks: ['db'] },
+      { source: 'docker', name: 'web', networks: ['dcos'] },
+    ].map((task) => ({ ...task, framework: 'f', id: '1' }))
+    const { run } = await openMember({ routes: { '/v1/navstar/tasks': () => ({ tasks }) } })
+    expect((await run('leave')).stdout.match(/\S+ of f .*/g)).toEqual([
+      'api of f (1) on dcos',
+      'job of f (1) on db',
+    ])
+  })
+
   test.each<[string, Setup, string[], string[]]>([
     ['moves the store and drains before it leaves', {}, [], ['move to b', 'drain', 'leave']],
     ['only moves a store that this node holds', { holder: 'b' }, ['--announce-only'], ['leave']],

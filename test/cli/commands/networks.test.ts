@@ -94,6 +94,7 @@ beforeEach(async () => {
     ...resourcesOf(overlay()),
     '/v1/navstar/cluster/tasks': () => ({ tasks: [], total: 0, missing: [] }),
     '/v1/navstar/cluster/nodes': () => ({ nodes: [{ host: 'h1', state: 'alive', isSelf: true }] }),
+    '/v1/navstar/cni': () => ({ runtimes: [] }),
     '/v1/navstar/docker/networks': () => ({
       isDockerRunning: true,
       isEnabled: true,

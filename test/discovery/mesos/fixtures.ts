@@ -1,5 +1,5 @@
-import type { SkippedObject } from '../../../src/discovery/mesos/agent/ports.ts'
-import { tryParseTask } from '../../../src/discovery/mesos/agent/task.ts'
+import type { SkippedObject } from '../../../src/discovery/mesos/agent/skipped.ts'
+import { type TaskContext, tryParseTask } from '../../../src/discovery/mesos/agent/task.ts'
 import type { JsonObject } from '../../../src/discovery/mesos/json.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { ReportedPort, ReportedTask } from '../../../src/model/task.ts'
@@ -42,13 +42,19 @@ export function stateOf(...tasks: readonly unknown[]): string {
 }
 
 /** Parses one ReportedTask message, and returns the task and the skipped objects. */
-export function read(message: unknown): {
+export function read(
+  message: unknown,
+  agent: Partial<TaskContext> = {},
+): {
   task: ReportedTask | undefined
   skipped: readonly SkippedObject[]
 } {
   const skipped: SkippedObject[] = []
   const frameworks = new Map([['f-0001', { name: 'marathon' }]])
-  return { task: tryParseTask(message, { nodeIp: AGENT_IP, frameworks }, skipped), skipped }
+  return {
+    task: tryParseTask(message, { nodeIp: AGENT_IP, frameworks, ...agent }, skipped),
+    skipped,
+  }
 }
 
 /** Formats a task port, e.g. `tcp 80 host 31000 http /web:80`. */

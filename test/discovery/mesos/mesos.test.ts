@@ -9,6 +9,7 @@ import { watchAgent, watchLeader } from '../../../src/discovery/mesos/mesos.ts'
 import { discoveryMetrics } from '../../../src/discovery/metrics.ts'
 import { sumMetric } from '../../metrics.ts'
 import { tickClock } from '../../tick-clock.ts'
+import { AGENT_IP } from './fixtures.ts'
 import { HOST, openMesos } from './simulated-mesos.ts'
 
 const createContext = (scope: Scope, registry = new Registry()) =>
@@ -22,11 +23,11 @@ describe('startMesos', () => {
     const node = watchAgent(createContext(scope), {
       ...MESOS_DEFAULTS,
       agentUrl,
+      agentIp: AGENT_IP,
       pollIntervalMs: 5,
     })
     const rows = () => [...node.tasks.snapshot.rows.values()]
     await expect.poll(() => node.tasks.snapshot.isComplete).toBe(true)
-    expect(node.agentIp()).toBe(HOST)
 
     const { taskId } = await mesos.launch(HOST, {
       name: 'web',

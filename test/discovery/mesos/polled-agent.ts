@@ -7,6 +7,7 @@ import { seededRandom } from '../../../src/base/random.ts'
 import { MESOS_DEFAULTS, type MesosOptions } from '../../../src/discovery/config.ts'
 import { AgentPoller } from '../../../src/discovery/mesos/agent/poller.ts'
 import type { AgentCaller, MesosResponse } from '../../../src/discovery/mesos/client.ts'
+import type { Ip } from '../../../src/model/ip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { AGENT_IP, stateOf } from './fixtures.ts'
 
@@ -85,7 +86,7 @@ export function setUp(options: Partial<MesosOptions> = { agentIp: AGENT_IP }): P
   const poller = new AgentPoller(
     ctx,
     { ...MESOS_DEFAULTS, ...options },
-    { call: (type) => agent.call(type) },
+    { call: (type) => agent.call(type), readAddresses: () => new Set([agent.hostname as Ip]) },
   )
   const abort = new AbortController()
   const start = () => {

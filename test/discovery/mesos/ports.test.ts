@@ -144,8 +144,8 @@ const CASES: readonly (readonly [
     legacy('vip_Port1', 'udp://fd01:c::5:53'),
     ['udp host 31001 fd01:c::5:53'],
   ],
-  ['a task label without scheme is nobody’s', legacy('VIP_PORT0', '/a:80'), []],
-  ['a task label without index is nobody’s', legacy('VIP_PORT', 'tcp://a:1'), []],
+  ['a task label without scheme is skipped', legacy('VIP_PORT0', '/a:80'), [], ['label_value']],
+  ['a task label without index is skipped', legacy('VIP_PORT', 'tcp://a:1'), [], ['label_value']],
   [
     'a task label beyond the ports is skipped',
     legacy('VIP_PORT3', 'tcp://a:1'),

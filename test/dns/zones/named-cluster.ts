@@ -33,10 +33,18 @@ export class DnsPublishingTestNode {
   /** @param number the last octet of the node's address, 10.0.0.x */
   constructor(number: number, overrides: Partial<NameSources> = {}, seniority?: NameSeniority) {
     const { tasks, clock, scope } = this
+    const cidr = { base: ip('9.0.0.0'), prefixLength: 8 }
+    this.reserved.update([
+      ['9.0.0.0/8', { name: 'dcos', cidr, use: 'containers', nodePrefixLength: 24 }],
+    ])
     this.records = publishDnsRecords(
       { clock, scope },
       {
         tasks,
+        schedulers: () =>
+          [...tasks.snapshot.rows.values()].flatMap(({ namespace, mesos }) =>
+            mesos?.schedulerHost ? { namespace, address: ip(mesos.schedulerHost) } : [],
+          ),
         masters: () => this.masters,
         agentPort: () => port(5051),
         nodeIp: () => ip(`10.0.0.${number}`),

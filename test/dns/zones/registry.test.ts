@@ -118,10 +118,13 @@ test('a task has names in a shared namespace only while it serves a VIP there', 
   expect(shared.entriesOf('nomad')).toEqual([])
 })
 
-test('the zone mesos is left to an existing Mesos-DNS', () => {
-  const hasZone = (hasMesosDns: boolean) =>
-    cluster.build({ hasMesosDns }).entries.snapshot.rows.has('zone mesos')
-  expect([hasZone(false), hasZone(true)]).toEqual([true, false])
+test('only the zones that a site may have are shared with it, each with its canary', () => {
+  const { rows } = cluster.zones.entries.snapshot
+  const shared = [...rows.values()]
+    .filter(({ value }) => value.endsWith(' shared'))
+    .map(({ key }) => key)
+  expect(shared.sort()).toEqual(['localhost', 'mesos', 'zk'])
+  expect(shared.filter((zone) => rows.has(`record _navstar.${zone} TXT`))).toEqual(shared)
 })
 
 test('a task that ends returns its share of the node’s quota', () => {

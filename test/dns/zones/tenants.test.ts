@@ -1,5 +1,5 @@
 import { beforeEach, describe, expect, test } from 'vitest'
-import { parseCidr, type ReservedRange } from '../../../src/model/cidr.ts'
+import { parseCidr } from '../../../src/model/cidr.ts'
 import { type ReportedTask, type Task, taskKeyOf } from '../../../src/model/task.ts'
 import { ip, port, task } from '../../l4lb/records.ts'
 import { DnsTestCluster } from './named-cluster.ts'
@@ -31,7 +31,7 @@ describe('a name in mesos', () => {
   const dbOfProd = { name: 'db', namespace: 'prod.marathon' }
   const scheduler = (namespace: string) => ({
     namespace,
-    mesos: { agentId: '0c8a-S1', schedulerIp: ip('10.0.0.9') },
+    mesos: { agentId: '0c8a-S1', schedulerHost: '10.0.0.9' },
   })
 
   test.each<[string, Partial<ReportedTask>, Partial<ReportedTask>]>([
@@ -101,18 +101,14 @@ describe('an address that a task reports', () => {
     },
   )
 
-  test.each<[string, string, Omit<ReservedRange, 'cidr'>]>([
-    ['a master', '10.0.0.200/32', { name: 'a Mesos master' }],
-    ['the uplink', '10.0.0.0/24', { name: 'the subnet of eth0', use: 'uplink' }],
-  ])('has no PTR record while it belongs to %s', (_, range, owner) => {
-    const pointers = () =>
-      ['200.0.0.10', '5.1.0.9'].map((each) => cluster.answers(`${each}.in-addr.arpa`, 'PTR'))
-    const cidr = parseCidr(range)
-    run('10.0.0.200', '9.0.1.5')
-    cluster.node.reserved.update([[range, cidr && { ...owner, cidr }]])
-    expect(pointers()).toEqual([[], [name]])
-    expect(cluster.answers(name).toSorted()).toEqual(['10.0.0.200', '9.0.1.5'])
-    cluster.node.reserved.update([[range, undefined]])
-    expect(pointers()).toEqual([[name], [name]])
+  test('has a PTR record only if it is a container’s address in the overlay', () => {
+    const addresses = ['10.0.0.1', '10.0.0.200', '172.17.0.2', '9.0.1.1', '9.0.1.5', '9.9.0.5']
+    const hasPointer = (address: string) =>
+      cluster.answers(`${address.split('.').reverse().join('.')}.in-addr.arpa`, 'PTR').length > 0
+    run(...addresses)
+    const cidr = parseCidr('9.9.0.0/24')
+    cluster.node.reserved.update([['9.9.0.0/24', cidr && { name: 'eth1', use: 'uplink', cidr }]])
+    expect(addresses.filter(hasPointer)).toEqual(['9.0.1.5'])
+    expect(cluster.answers(name).toSorted()).toEqual(addresses)
   })
 })

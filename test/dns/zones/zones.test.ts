@@ -142,7 +142,7 @@ describe('Mesos-DNS names', () => {
       instance(1, {
         ...overrides,
         ports,
-        mesos: { agentId: '0c8a-S1', schedulerIp: ip('10.0.0.9') },
+        mesos: { agentId: '0c8a-S1', schedulerHost: '10.0.0.9' },
       }),
     )
     await cluster.receive(2)
@@ -153,7 +153,7 @@ describe('Mesos-DNS names', () => {
   test('of masters and agents cannot be taken by a framework', () => {
     for (const namespace of ['slave', 'Leader', 'master', 'master0', '/']) {
       cluster.node.run(
-        instance(1, { namespace, mesos: { agentId: '0c8a-S1', schedulerIp: ip('10.0.0.9') } }),
+        instance(1, { namespace, mesos: { agentId: '0c8a-S1', schedulerHost: '10.0.0.9' } }),
       )
       expect(cluster.entriesOf('.mesos').filter(({ value }) => value.includes('CgAACQ'))).toEqual(
         [],
@@ -202,25 +202,21 @@ describe('VIPs', () => {
 })
 
 describe('addresses', () => {
-  test('resolve in reverse to container and node names', async () => {
+  test('resolve in reverse to containers, but not to nodes', async () => {
     cluster.node.run(instance(1))
     await cluster.receive(2)
     const pointers = ['5.1.0.9', '1.0.0.10', '2.0.0.10'].map((each) =>
       cluster.answers(`${each}.in-addr.arpa`, 'PTR'),
     )
-    expect(pointers.flat()).toEqual([
-      `web.marathon.containerip.${DCOS}`,
-      `worker1.node.${DCOS}`,
-      `worker2.node.${DCOS}`,
-    ])
+    expect(pointers.flat()).toEqual([`web.marathon.containerip.${DCOS}`])
     expect(cluster.answers(`worker2.node.${DCOS}`)).toEqual(['10.0.0.2'])
   })
 
-  test('that containers use on several nodes resolve to the local container', async () => {
-    const addresses = [ip('172.17.0.2')]
+  test('that containers report on several nodes resolve to the local container', async () => {
+    const addresses = [ip('9.0.1.2')]
     await cluster.receive(2, instance(2, { name: 'there', addresses }))
     cluster.node.run(instance(1, { name: 'here', addresses }))
-    const pointer = () => cluster.answers('2.0.17.172.in-addr.arpa', 'PTR')
+    const pointer = () => cluster.answers('2.1.0.9.in-addr.arpa', 'PTR')
     expect(pointer()).toEqual([`here.marathon.containerip.${DCOS}`])
     cluster.node.run()
     expect(pointer()).toEqual([`there.marathon.containerip.${DCOS}`])
@@ -261,7 +257,7 @@ describe('the zones', () => {
   /** Returns the DNS zones that are still being loaded. */
   function filling(): readonly string[] {
     const zones = [...cluster.zones.entries.snapshot.rows.values()]
-    return zones.filter(({ value }) => value.endsWith(' filling')).map(({ key }) => key)
+    return zones.filter(({ value }) => value.includes(' filling')).map(({ key }) => key)
   }
 
   test('stay in state filling until all their sources are complete', () => {

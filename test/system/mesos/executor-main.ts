@@ -20,7 +20,10 @@ interface Event {
 
 interface Task {
   readonly task_id: { readonly value: string }
-  readonly command: { readonly value: string }
+  readonly command: {
+    readonly value: string
+    readonly environment?: { readonly variables?: readonly { name: string; value: string }[] }
+  }
   readonly container?: DockerContainerInfo
 }
 
@@ -56,9 +59,7 @@ async function launch(launched: Task): Promise<void> {
   task = launched
   const { command, container } = launched
   await report({ state: 'TASK_STARTING' })
-  const running = container?.docker
-    ? await runInDocker(container, command.value)
-    : run(command.value)
+  const running = container?.docker ? await runInDocker(container, command.value) : run(command)
   const end = async (): Promise<void> => {
     await running.kill()
     await report({ state: 'TASK_KILLED' })
@@ -69,8 +70,11 @@ async function launch(launched: Task): Promise<void> {
   await report({ state: 'TASK_RUNNING', ...running.status })
 }
 
-function run(command: string): RunningTask {
-  const child = spawn('sh', ['-c', command], { stdio: 'inherit' })
+function run({ value, environment }: Task['command']): RunningTask {
+  const own = Object.fromEntries(
+    environment?.variables?.map((each) => [each.name, each.value]) ?? [],
+  )
+  const child = spawn('sh', ['-c', value], { stdio: 'inherit', env: { ...process.env, ...own } })
   return { status: {}, kill: async () => void child.kill('SIGKILL') }
 }
 

@@ -15,6 +15,7 @@ export interface Id {
 interface Offer {
   readonly id: Id
   readonly agent_id: Id
+  readonly url: { readonly address: { readonly ip: string } }
 }
 
 interface Status {
@@ -22,12 +23,14 @@ interface Status {
   readonly agent_id: Id
   readonly state: string
   readonly healthy?: boolean
+  readonly message?: string
   readonly uuid?: string
 }
 
 interface Event {
   readonly subscribed?: { readonly framework_id: Id }
   readonly offers?: { readonly offers: readonly Offer[] }
+  readonly rescind?: { readonly offer_id: Id }
   readonly update?: { readonly status: Status }
 }
 
@@ -47,16 +50,22 @@ const INFO = {
 
 /** A scheduler that resubscribes whenever its connection is lost. */
 export class Framework {
-  readonly #api: string
+  readonly #masters: readonly string[]
+  readonly #hostname: string | undefined
+  #attempts = 0
   #id: Id | undefined
   #stream = ''
   #offers: Offer[] = []
   readonly #statuses = new Map<string, Status>()
   #isHeard = Promise.withResolvers<void>()
 
-  /** @param master e.g. `10.99.0.1:5050` */
-  constructor(master: string) {
-    this.#api = `http://${master}/api/v1/scheduler`
+  /**
+   * @param masters e.g. `10.99.0.1:5050`; they are tried in turn
+   * @param hostname the name with which the scheduler registers
+   */
+  constructor(masters: readonly string[], hostname?: string) {
+    this.#masters = masters
+    this.#hostname = hostname
     void this.#stay()
   }
 
@@ -65,9 +74,11 @@ export class Framework {
    *
    * @param executor if given, the task is launched as a task group (a pod) with this ExecutorInfo
    */
-  async launch(task: object, executor?: object): Promise<void> {
-    await this.#until(() => this.#offers.length > 0)
-    const offers = this.#offers.splice(0)
+  async launch(agentIp: string, task: object, executor?: object): Promise<void> {
+    const isOfAgent = ({ url }: Offer) => url.address.ip === agentIp
+    await this.#until(() => this.#offers.some(isOfAgent))
+    const offers = this.#offers.filter(isOfAgent)
+    this.#offers = this.#offers.filter((offer) => !isOfAgent(offer))
     const task_infos = [{ ...task, agent_id: offers[0]?.agent_id }]
     const launch_group = {
       executor: { ...executor, framework_id: this.#id },
@@ -89,6 +100,15 @@ export class Framework {
       const status = this.#statuses.get(taskId)
       return status?.state === state && status.healthy === isHealthy
     })
+  }
+
+  /** Waits until a task has started or failed. Returns its current state, with any error message. */
+  async outcomeOf(taskId: string): Promise<string> {
+    await this.#until(
+      () => (this.#statuses.get(taskId)?.state ?? 'TASK_STARTING') !== 'TASK_STARTING',
+    )
+    const { state, message } = this.#statusOf(taskId)
+    return state === 'TASK_RUNNING' ? state : `${state}: ${message}`
   }
 
   /** Makes the task's executor send a status update. */
@@ -126,12 +146,13 @@ export class Framework {
     for (;;) {
       await this.#follow().catch(() => undefined) // The master is not running.
       this.#offers = []
+      this.#attempts++
       await sleep(RETRY_MS)
     }
   }
 
   async #follow(): Promise<void> {
-    const framework_info = { ...INFO, ...(this.#id && { id: this.#id }) }
+    const framework_info = { ...INFO, hostname: this.#hostname, ...(this.#id && { id: this.#id }) }
     const answer = await this.#call('SUBSCRIBE', { subscribe: { framework_info } })
     this.#stream = answer.headers.get('mesos-stream-id') ?? ''
     const decoder = new RecordioDecoder(10_000_000)
@@ -140,8 +161,9 @@ export class Framework {
     }
   }
 
-  #hear({ subscribed, offers, update }: Event): void {
+  #hear({ subscribed, offers, rescind, update }: Event): void {
     this.#id = subscribed?.framework_id ?? this.#id
+    this.#offers = this.#offers.filter(({ id }) => id.value !== rescind?.offer_id.value)
     this.#offers.push(...(offers?.offers ?? []))
     if (update !== undefined) {
       const { task_id, agent_id, uuid } = update.status
@@ -161,7 +183,9 @@ export class Framework {
       ...(type !== 'SUBSCRIBE' && { 'mesos-stream-id': this.#stream }),
     }
     const ids = this.#id && { framework_id: this.#id }
-    const answer = await fetch(this.#api, {
+    const master = this.#masters[this.#attempts % this.#masters.length]
+    const answer = await fetch(`http://${master}/api/v1/scheduler`, {
+      redirect: 'error',
       method: 'POST',
       headers,
       body: JSON.stringify({ type, ...ids, ...body }),

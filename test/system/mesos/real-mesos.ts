@@ -85,7 +85,7 @@ export class RealMesos implements MesosProxy {
     await firstLine(this.#mounts, 'ready')
     await this.startMaster()
     const master = `${ip}:${MASTER_PORT}`
-    this.#framework = new Framework(master)
+    this.#framework = new Framework([master])
     const agent = '127.0.0.1:5051'
     const [socket] = await openSockets(namespacePath, [agent])
     // Master and agent share a port, so the agent's API has a different path.
@@ -129,7 +129,11 @@ export class RealMesos implements MesosProxy {
     const command = { value: task.command ?? `exec ${program ?? 'sleep infinity'}` }
     const container = task.dockerNetwork && { container: buildDockerContainerInfo(task) }
     const info = { ...taskInfo(task), ...container, task_id: { value: taskId }, command }
-    await this.#running.launch(info, task.pod === undefined ? undefined : buildPodExecutor(task))
+    await this.#running.launch(
+      this.#ip,
+      info,
+      task.pod === undefined ? undefined : buildPodExecutor(task),
+    )
     await this.#running.reported(taskId, { state: 'TASK_RUNNING' })
     return { taskId, runningMs: monotonicMs() }
   }

@@ -28,11 +28,7 @@ fn put(records: &mut TestRecords, table: &str, key: &str, value: &str) {
             records.set_suffix(name, to.map(DomainResolutionRule::Alias), 7);
         }
         DnsConfigChange::Rule(name, servers) => {
-            records.set_suffix(
-                name,
-                servers.map(|(servers, _)| DomainResolutionRule::Rule(format!("{servers:?}"))),
-                7,
-            );
+            records.set_rule(name, servers.map(|(servers, _)| format!("{servers:?}")));
         }
         _ => unreachable!(),
     }

@@ -160,6 +160,12 @@ impl CacheableDnsAnswer {
         self.flags & 15 != 0 || self.counts != [0; 3]
     }
 
+    /// Returns true if the answer section is not empty.
+    #[must_use]
+    pub const fn has_records(&self) -> bool {
+        self.counts[0] > 0
+    }
+
     /// Returns the heap memory that the answer uses.
     #[must_use]
     pub fn size_bytes(&self) -> usize {

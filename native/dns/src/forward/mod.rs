@@ -264,6 +264,29 @@ impl CachingForwarder {
         answer
     }
 
+    /// Returns true if the last response to this query, of any age, had no answer records. An
+    /// expired one is refreshed in the background.
+    pub fn had_no_records(
+        self: &Arc<Self>,
+        query: &DnsQuery<'_>,
+        upstreams: &Arc<UpstreamServerList>,
+    ) -> bool {
+        let mut key = Vec::new();
+        DnsCacheKey::write(query, upstreams.id, &mut key);
+        let Some(entry) = self
+            .cache
+            .get(&key)
+            .filter(|entry| !entry.answer.has_records())
+        else {
+            return false;
+        };
+        let now = (self.clock)();
+        if entry.state(now) != CacheFreshness::Fresh && !entry.is_backing_off(now) {
+            self.start_or_join(query, &key, upstreams);
+        }
+        true
+    }
+
     /// Removes a DNS name and all its subdomains from the cache, and returns the number of removed
     /// entries.
     pub fn flush(&self, name: &DomainName) -> usize {

@@ -210,6 +210,14 @@ impl UpstreamServerList {
         matches!(&self.all[..], [only] if only.address.ip() == RESOLVED_STUB)
     }
 
+    /// Returns true if any upstream is the stub listener of systemd-resolved.
+    #[must_use]
+    pub fn has_resolved_stub(&self) -> bool {
+        self.all
+            .iter()
+            .any(|server| server.address.ip() == RESOLVED_STUB)
+    }
+
     /// Returns true if the kernel reports every upstream as unreachable.
     #[must_use]
     pub fn is_unreachable(&self) -> bool {

@@ -9,12 +9,14 @@ use tokio::net::UdpSocket;
 
 use super::{DnsServer, Immediate};
 use crate::control::bind_control_socket;
-use crate::entries::DnsConfigEntry;
+use crate::entries::{DnsConfigEntry, format_rtype};
 use crate::forward::tests::messages::{build_query, build_upstream_response, format_response};
+use crate::forward::{CacheLookupResult, TracedResponse};
 use crate::journal::ConfigSource;
 use crate::listeners::{DnsListeners, SpareUdpSockets};
-use crate::name::DomainName;
-use crate::query::{DNS_HEADER_BYTES, Transport};
+use crate::name::{DomainName, format_domain_name};
+use crate::query::{Transport, parse_query};
+use crate::shared_zones::choose_response;
 use crate::socket_handoff::{InheritedSockets, RestartSocketHandoff};
 
 const ZONE: &str = "5 AAAAAAABAAAAPAAAALQAAVGAAAAAAQ== complete";
@@ -23,6 +25,7 @@ const IN_SHOP: &str = "10.56.0.9";
 
 const CLUSTER_DB: &str = "11.0.0.1";
 const SHOP_DB: &str = "10.56.0.2";
+const AGENT: &str = "10.0.0.1";
 const OUTSIDE: &str = "192.0.2.1";
 
 /// A server on which `db` is the short name of `db.my-app`, and the project `shop` has its own
@@ -38,7 +41,10 @@ impl Fixture {
         let directory = TempDir::new().unwrap();
         let fixture = Self {
             server: start_server(&directory),
-            upstream: start_upstream().await,
+            upstream: start_upstream(|question| {
+                question.contains(".corp.example ").then_some(OUTSIDE)
+            })
+            .await,
             directory,
         };
         fixture.put("rule", ".", &fixture.upstream);
@@ -52,6 +58,16 @@ impl Fixture {
             "10.56.0.0/20",
             "shop.internal forward corp.example db",
         );
+        fixture
+    }
+
+    /// The shared zone `mesos` has the names `web` and `new`.
+    async fn with_site(lookup: impl Fn(&str) -> Option<&'static str> + Send + 'static) -> Self {
+        let fixture = Self::start().await;
+        fixture.put("rule", ".", &start_upstream(lookup).await);
+        fixture.put("zone", "mesos", &format!("{ZONE} shared"));
+        fixture.put_record("web.mesos A", &[10, 0, 0, 1]);
+        fixture.put_record("new.mesos A", &[10, 0, 0, 1]);
         fixture
     }
 
@@ -114,17 +130,22 @@ fn start_server(directory: &TempDir) -> Arc<DnsServer> {
     DnsServer::start(directory.path().join("dns.journal"), listeners).unwrap()
 }
 
-async fn start_upstream() -> String {
+/// `lookup` gets a question such as `web.example A`. It returns the record's data, or a response
+/// code, or `DROP`; `None` means NXDOMAIN.
+async fn start_upstream(lookup: impl Fn(&str) -> Option<&'static str> + Send + 'static) -> String {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         let mut packet = [0; 1500];
         while let Ok((size, client)) = socket.recv_from(&mut packet).await {
-            let name = crate::name::read_lowercase_name(&packet[DNS_HEADER_BYTES..]).unwrap();
-            let answer = if name.to_string().ends_with(".corp.example") {
-                format!("NOERROR: {name}. 60 IN A {OUTSIDE}")
-            } else {
-                "NXDOMAIN".to_owned()
+            let query = parse_query(&packet[..size], Transport::Udp).unwrap();
+            let name = format_domain_name(query.name());
+            let answer = match lookup(&format!("{name} {}", format_rtype(query.rtype))) {
+                None => "NXDOMAIN".to_owned(),
+                Some("DROP") => continue,
+                Some(OUTSIDE) => format!("NOERROR: {name}. 60 IN A {OUTSIDE}"),
+                Some("navstar") => format!("NOERROR: {name}. 5 IN TXT navstar"),
+                Some(rcode) => rcode.to_owned(),
             };
             let response = build_upstream_response(&packet[..size], &answer);
             socket.send_to(&response, client).await.unwrap();
@@ -276,4 +297,106 @@ async fn only_its_owner_can_use_the_control_socket() {
     let path = directory.path().join("dns.sock");
     let _listener = bind_control_socket(&path).unwrap();
     assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+}
+
+fn mesos_dns(question: &str) -> Option<&'static str> {
+    match question {
+        "web.mesos A" | "db.mesos A" => Some(OUTSIDE),
+        "db.mesos AAAA" => Some("NOERROR"),
+        _ => None,
+    }
+}
+
+#[tokio::test]
+async fn a_shared_zone_adds_to_the_answers_of_the_site_and_changes_none() {
+    let mut dns = Fixture::with_site(mesos_dns).await;
+    dns.server = start_server(&dns.directory);
+    let expected = [
+        ("web.mesos. A", OUTSIDE),
+        ("db.mesos. A", OUTSIDE),
+        ("db.mesos. AAAA", "NOERROR"),
+        ("new.mesos. A", AGENT),
+        ("new.mesos. AAAA", "NOERROR"),
+        ("other.mesos. A", "NXDOMAIN"),
+    ];
+    for (question, answer) in expected.iter().chain(&expected) {
+        assert_eq!(dns.ask(HOST, question).await, *answer, "{question}");
+    }
+    dns.put("search", "cluster", "internal search.internal mesos");
+    assert_eq!(dns.ask(HOST, "db. A").await, "NXDOMAIN");
+    dns.put("zone", "mesos", ZONE);
+    assert_eq!(dns.ask(HOST, "web.mesos. A").await, AGENT);
+}
+
+#[tokio::test]
+async fn a_shared_zone_asks_its_own_rule_or_the_upstreams_of_systemd_resolved() {
+    for suffix in ["mesos", "resolved-bypass.navstar.invalid"] {
+        let dns = Fixture::with_site(|_| None).await;
+        dns.put("rule", ".", "127.0.0.53:9");
+        assert_eq!(dns.ask(HOST, "web.mesos. A").await, AGENT);
+        dns.put("rule", suffix, &start_upstream(mesos_dns).await);
+        assert_eq!(dns.ask(HOST, "web.mesos. A").await, OUTSIDE, "{suffix}");
+        assert_eq!(dns.ask(HOST, "new.mesos. A").await, AGENT, "{suffix}");
+    }
+}
+
+#[tokio::test]
+async fn local_records_survive_an_upstream_that_fails_or_invents_addresses() {
+    for answer in ["SERVFAIL", "REFUSED", "NOERROR", "DROP", OUTSIDE] {
+        let dns = Fixture::with_site(move |_| Some(answer)).await;
+        assert_eq!(dns.ask(HOST, "web.mesos. A").await, AGENT, "{answer}");
+    }
+    let wildcard = Fixture::with_site(|question| question.ends_with(".mesos A").then_some(OUTSIDE));
+    assert_eq!(wildcard.await.ask(HOST, "web.mesos. A").await, OUTSIDE);
+}
+
+#[tokio::test]
+async fn an_upstream_that_forwards_the_zone_to_navstar_is_not_asked() {
+    let dns = Fixture::with_site(|question| match question {
+        "_navstar.mesos TXT" => Some("navstar"),
+        _ => mesos_dns(question),
+    })
+    .await;
+    assert_eq!(dns.ask(HOST, "web.mesos. A").await, AGENT);
+    assert_eq!(dns.ask(HOST, "db.mesos. A").await, "NXDOMAIN");
+}
+
+#[tokio::test]
+async fn a_name_that_the_site_lacks_waits_for_it_only_once() {
+    let dns = Fixture::with_site(mesos_dns).await;
+    let is_immediate = || {
+        let (packet, client) = (build_query("new.mesos. A"), HOST.parse().unwrap());
+        let outcome = dns.server.respond(
+            &dns.server.records(),
+            &packet,
+            (client, Transport::Udp),
+            &mut Vec::new(),
+        );
+        matches!(outcome, Immediate::Ready)
+    };
+    assert!(!is_immediate());
+    dns.ask(HOST, "new.mesos. A").await;
+    assert!(is_immediate());
+}
+
+#[tokio::test]
+async fn an_internal_network_sees_only_the_local_records_of_a_shared_zone() {
+    let dns = Fixture::with_site(mesos_dns).await;
+    dns.put("view", "10.56.0.0/20", "shop.internal refuse  db");
+    assert_eq!(dns.ask(IN_SHOP, "web.mesos. A").await, AGENT);
+    assert_eq!(dns.ask(IN_SHOP, "db.mesos. A").await, "REFUSED");
+}
+
+#[test]
+fn an_expired_answer_of_the_site_yields_only_to_local_records() {
+    let respond = |text| build_upstream_response(&build_query("web.mesos. A"), text);
+    let site = respond("NOERROR: web.mesos. 30 IN A 192.0.2.1");
+    let local = respond("NOERROR: web.mesos. 5 IN A 10.0.0.1");
+    let stale = || TracedResponse {
+        answer: site.clone(),
+        cache: CacheLookupResult::Stale,
+        attempts: Vec::new(),
+    };
+    assert_eq!(choose_response(stale(), local.clone()).answer, local);
+    assert_eq!(choose_response(stale(), respond("NXDOMAIN")).answer, site);
 }

@@ -3,16 +3,16 @@
  * from GET_AGENT. The search reads the agent's configuration files and probes only local addresses.
  */
 
-import { lookup } from 'node:dns/promises'
 import { existsSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
-import { networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import { parseEnv } from 'node:util'
 import { NavstarError } from '../../../base/errors.ts'
 import type { Log } from '../../../base/log.ts'
-import { probeTcpPort } from '../../../base/net.ts'
+import { probeTcpPort, readOwnAddresses } from '../../../base/net.ts'
 import { connectTrusted, UntrustedListenerError } from '../../../kernel/listeners.ts'
+import { isHostDependentAddress } from '../../../model/cidr.ts'
+import { parseUrlAddress } from '../../../model/endpoint.ts'
 import { type Ip, isIpv4, isLoopback, parseIp } from '../../../model/ip.ts'
 import { parsePort } from '../../../model/port.ts'
 import { formatEndpoint } from '../../../model/vip.ts'
@@ -50,9 +50,9 @@ export async function findAgentUrl(
 ): Promise<string | undefined> {
   const settings = await readAgentFiles(root, log)
   const port = parsePort(settings['MESOS_PORT'] ?? '') ?? AGENT_PORT
-  const links = Object.values(networkInterfaces()).flatMap((each) => each ?? [])
-  const isOwn = (ip: Ip) => isLoopback(ip) || links.some(({ address }) => address === ip)
-  const localIps = links.filter(({ family }) => family === 'IPv4').map(({ address }) => address)
+  const own = readOwnAddresses()
+  const isOwn = (ip: Ip) => isLoopback(ip) || own.has(ip)
+  const localIps = [...own].filter(isIpv4)
   const texts = new Set([settings['MESOS_IP'], '127.0.0.1', agentIp, ...localIps])
   const candidates = [...texts]
     .flatMap((text) => parseIp(text ?? '') ?? [])
@@ -100,52 +100,27 @@ export async function readAgentFiles(root: string, log: Log): Promise<NodeJS.Dic
   return settings
 }
 
-/** Resolves a host name with the system resolver. The order of the addresses is unspecified. */
-async function lookupHost(hostname: string): Promise<readonly string[]> {
-  return (await lookup(hostname, { all: true })).map(({ address }) => address)
-}
-
 /** The fields of a GET_AGENT response that identify the agent. */
 export interface AgentIdentity {
   /** The Mesos agent id. Undefined until the agent has registered with a master. */
   readonly id: string | undefined
-  /** The libprocess PID, e.g. `slave(1)@10.0.0.1:5051`. Empty if the agent does not report it. */
-  readonly pid: string
   readonly hostname: string
 }
 
 /**
- * Returns the Mesos agent's IP address, taken from its libprocess PID (`slave(1)@10.0.0.1:5051`).
- * If the PID has no address, the agent's host name is resolved instead.
+ * Returns the address to which the Mesos agent is bound, or else the local address that it gives as
+ * its host name, as on DC/OS. A host name is never resolved: Debian maps it to 127.0.1.1, and a cloud
+ * to an address that the host lacks.
  *
- * **Source:** dcos-net `dcos_net_mesos_listener.erl` (handle_agent) resolves the host name
- *
- * @param resolve replaces the system resolver in tests
- * @throws NavstarError MESOS_UNREACHABLE when the name does not resolve
+ * @param url the URL at which the agent has answered
  */
-export async function resolveAgentIp(
-  { pid, hostname }: AgentIdentity,
-  resolve: typeof lookupHost = lookupHost,
-): Promise<Ip> {
-  const literal = parsePidAddress(pid) ?? parseIp(hostname)
-  if (literal !== undefined) return literal
-  const attempt = `resolve the agent’s host name ${hostname}`
-  const hint = 'Set --agent-ip, or make the agent’s registered host name resolve on this host.'
-  let addresses: readonly string[]
-  try {
-    addresses = await resolve(hostname)
-  } catch (cause) {
-    throw new NavstarError('MESOS_UNREACHABLE', { attempt, cause, hint })
-  }
-  const address = pickAddress(addresses.flatMap((entry) => parseIp(entry) ?? []))
-  if (address !== undefined) return address
-  throw new NavstarError('MESOS_UNREACHABLE', { attempt, cause: new Error('no address'), hint })
-}
-
-/** Returns the address in a libprocess PID, unless it is the wildcard address. */
-function parsePidAddress(pid: string): Ip | undefined {
-  const address = parseIp(pid.slice(pid.lastIndexOf('@') + 1, pid.lastIndexOf(':')))
-  return address === '0.0.0.0' ? undefined : address
+export function findAgentIp(
+  url: string | undefined,
+  { hostname }: AgentIdentity,
+  ownAddresses: ReadonlySet<Ip>,
+): Ip | undefined {
+  const candidates = [url === undefined ? undefined : parseUrlAddress(url), parseIp(hostname)]
+  return candidates.find((each) => each && ownAddresses.has(each) && !isHostDependentAddress(each))
 }
 
 /** Parses a GET_AGENT response. @throws NavstarError MESOS_RESPONSE_INVALID */
@@ -154,21 +129,10 @@ export function parseAgentIdentity(text: string): AgentIdentity {
   try {
     return {
       id: getStringAt(agent, ['agent_info', 'id', 'value']),
-      pid: getStringAt(agent, ['pid']) ?? '',
       hostname: requireString(agent, ['agent_info', 'hostname']),
     }
   } catch (error) {
     if (!(error instanceof FieldError)) throw error
     throw new NavstarError('MESOS_RESPONSE_INVALID', { attempt: 'read GET_AGENT', cause: error })
   }
-}
-
-/**
- * Picks one of the addresses to which the Mesos agent's host name resolves. IPv4 is preferred,
- * because port mappings use IPv4. Loopback comes last, because some distributions map the host name
- * to 127.0.1.1.
- */
-function pickAddress(addresses: readonly Ip[]): Ip | undefined {
-  const outside = addresses.filter((address) => !isLoopback(address))
-  return outside.find(isIpv4) ?? outside[0] ?? addresses.find(isIpv4) ?? addresses[0]
 }

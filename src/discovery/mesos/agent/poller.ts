@@ -11,6 +11,7 @@ import { type Clock, Wakeup } from '../../../base/clock.ts'
 import type { DaemonContext } from '../../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../../base/errors.ts'
 import type { Log } from '../../../base/log.ts'
+import { readOwnAddresses } from '../../../base/net.ts'
 import { nextBackoffMs } from '../../../base/random.ts'
 import { Table } from '../../../base/table.ts'
 import type { Ip } from '../../../model/ip.ts'
@@ -21,10 +22,10 @@ import { type AgentPollResult, type MesosMetrics, mesosMetrics } from '../../met
 import { TaskSource } from '../../source.ts'
 import { type AgentCaller, decodeBody } from '../client.ts'
 import { buildAgentRecord } from './agent-ids.ts'
-import { parseAgentIdentity, resolveAgentIp } from './locate.ts'
-import { type SkippedObject, toLogKey } from './ports.ts'
+import { findAgentIp, parseAgentIdentity } from './locate.ts'
+import { type SkippedObject, toLogKey } from './skipped.ts'
 import { parseAgentState, reuseTasks } from './state.ts'
-import { type AgentExecutors, WorkDirWatcher } from './work-dir.ts'
+import { type AgentExecutors, fetchAgentFlag, WorkDirWatcher } from './work-dir.ts'
 
 /**
  * Once the Mesos agent's state has been unchanged for `afterMs`, it is polled only every
@@ -42,6 +43,12 @@ const WATCHED_IDLE_POLLING = { afterMs: 5_000, intervalMs: 10_000 }
  */
 const IDENTIFY_MS = 5_000
 
+interface PollerInputs {
+  readonly call: AgentCaller
+  readonly fallbackTasks?: readonly ReportedTask[] | undefined
+  readonly readAddresses?: typeof readOwnAddresses
+}
+
 type PollerContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry'>
 
 /**
@@ -56,6 +63,7 @@ export class AgentPoller extends TaskSource {
   url: string | undefined
   readonly records: Table<LocalRecordId, LocalRecord> = new Table<LocalRecordId, LocalRecord>()
   readonly #call: AgentCaller
+  readonly #readOwnAddresses: typeof readOwnAddresses
   readonly #ctx: PollerContext
   readonly #options: MesosOptions
   readonly #fallbackTasks: readonly ReportedTask[] | undefined
@@ -84,15 +92,13 @@ export class AgentPoller extends TaskSource {
   constructor(
     ctx: PollerContext,
     options: MesosOptions,
-    {
-      call,
-      fallbackTasks,
-    }: { call: AgentCaller; fallbackTasks?: readonly ReportedTask[] | undefined },
+    { call, fallbackTasks, readAddresses = readOwnAddresses }: PollerInputs,
   ) {
     super(ctx, 'mesos', options.agentUrl)
     const { clock, registry } = ctx
     const log = ctx.log.child('mesos')
     this.#call = call
+    this.#readOwnAddresses = readAddresses
     this.#ctx = { ...ctx, log }
     this.#options = options
     this.#fallbackTasks = fallbackTasks
@@ -106,12 +112,23 @@ export class AgentPoller extends TaskSource {
     })
   }
 
+  /** Returns undefined without an agent, or if it listens on all addresses and has a host name. */
   agentIp(): Ip | undefined {
     return this.#agentIp ?? this.tasks.snapshot.rows.values().next().value?.nodeIp
   }
 
   override get origin(): string {
     return this.url === undefined ? super.origin : new URL(this.url).host
+  }
+
+  /**
+   * Returns true if the running agent has a CNI directory, in which it finds new networks by itself.
+   *
+   * @throws NavstarError as {@link AgentCaller} does
+   */
+  async hasCniNetworks(_names: readonly string[], signal: AbortSignal): Promise<boolean> {
+    const options = { signal, maxStateBytes: this.#options.maxStateBytes }
+    return !!(await fetchAgentFlag(this.#call, 'network_cni_config_dir', options))
   }
 
   pollSoon(): void {
@@ -226,11 +243,13 @@ export class AgentPoller extends TaskSource {
 
   async #read(signal: AbortSignal): Promise<AgentPollResult> {
     const { clock } = this.#ctx
-    const agentIp = await this.#address(signal)
+    await this.#identify(signal)
+    const agentIp = this.#agentIp
     const response = await this.#call('GET_STATE', { signal })
     const digest = `${agentIp} ${this.#agentId} ${response.contentEncoding} ${hash('sha256', response.body)}`
     if (digest === this.#lastDigest) return 'unchanged'
-    const state = parseAgentState(await decodeBody(response, this.#options.maxStateBytes), agentIp)
+    const text = await decodeBody(response, this.#options.maxStateBytes)
+    const state = parseAgentState(text, agentIp, this.#readOwnAddresses())
     signal.throwIfAborted()
     this.#lastChangeMs = clock.nowMs()
     this.#lastDigest = digest
@@ -247,16 +266,14 @@ export class AgentPoller extends TaskSource {
   }
 
   /**
-   * Returns the Mesos agent's IP address, either as configured or as reported by GET_AGENT. A
-   * reported address is refreshed periodically. GET_AGENT also supplies the agent's id, so it is
-   * called at startup and after a failed poll even if the address is configured.
+   * Reads the agent's id and address with GET_AGENT, at startup and after a failed poll. An address
+   * that is not configured is also refreshed periodically.
    */
-  async #address(signal: AbortSignal): Promise<Ip> {
+  async #identify(signal: AbortSignal): Promise<void> {
     const { log, clock } = this.#ctx
-    const known = this.#agentIp
     const nowMs = clock.nowMs()
     const isOld = this.#options.agentIp === undefined && nowMs - this.#identifiedMs >= IDENTIFY_MS
-    if (known !== undefined && !this.#mustIdentify && !isOld) return known
+    if (!this.#mustIdentify && !isOld) return
     this.#mustIdentify = false
     this.#identifiedMs = nowMs
     try {
@@ -264,17 +281,16 @@ export class AgentPoller extends TaskSource {
       const identity = parseAgentIdentity(await decodeBody(response, this.#options.maxStateBytes))
       signal.throwIfAborted()
       this.#setAgentId(identity.id)
-      const agentIp = this.#options.agentIp ?? (await resolveAgentIp(identity))
-      signal.throwIfAborted()
-      this.#agentIp = agentIp
-      return agentIp
+      // The address of a link that is down is not listed, but it remains the agent's.
+      const own = new Set(this.#readOwnAddresses())
+      if (this.#agentIp !== undefined) own.add(this.#agentIp)
+      this.#agentIp = this.#options.agentIp ?? findAgentIp(this.url, identity, own)
     } catch (error) {
       signal.throwIfAborted()
-      if (known === undefined) throw error
+      if (this.#agentIp === undefined && this.#agentId === undefined) throw error
       // A failed GET_AGENT call can be ignored, because Mesos before 1.4 does not support it. If
       // the agent is down, the following GET_STATE call reports the error.
-      log.debug('failed to read mesos agent identity', { agentIp: known, error })
-      return known
+      log.debug('failed to read mesos agent identity', { error })
     }
   }
 

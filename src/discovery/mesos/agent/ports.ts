@@ -1,6 +1,6 @@
 /**
  * Parses the ports of a Mesos task from three places and merges them: container port mappings, VIPs
- * in task labels (the DC/OS 1.7 format) and discovery ports. The label grammar, including its
+ * in task labels and discovery ports. The label grammar, including its
  * quirks, matches dcos-net. An invalid port is skipped and reported, and the task remains usable.
  *
  * **Source:** dcos-net `dcos_net_mesos_listener.erl` (handle_task_ports and below)
@@ -18,6 +18,8 @@ import {
   type JsonObject,
   toJsonObject,
 } from '../json.ts'
+import { type OnInvalidField, quoteForLog } from './skipped.ts'
+import { parseTaskLabels } from './task-labels.ts'
 
 /**
  * Thrown if a port's `network-scope` label is neither `host` nor `container`, or is repeated. All
@@ -26,7 +28,7 @@ import {
 class ScopeError extends Error {}
 
 /**
- * The most definitions that are read from each of the three places. This bounds the parser's work,
+ * The most definitions that are read from the mappings and from DiscoveryInfo. This bounds the parser's work,
  * and is above the number of ports that a task may use.
  */
 const MAX_PARSED_PORTS = 4096
@@ -44,11 +46,12 @@ export function parseTaskPorts(
   try {
     const mappings = findPortMappings(task, networks).slice(0, MAX_PARSED_PORTS)
     const discovered = getArrayAt(task, ['discovery', 'ports', 'ports']).slice(0, MAX_PARSED_PORTS)
-    return mergeTaskPorts([
-      ...mappings.flatMap((entry) => orSkip(entry, parsePortMapping, skip) ?? []),
-      ...parseLegacyVipPorts(task, skip),
-      ...discovered.flatMap((entry) => orSkip(entry, parseDiscoveryPort, skip) ?? []),
-    ])
+    const declared = {
+      mapped: mappings.flatMap((entry) => orSkip(entry, parsePortMapping, skip) ?? []),
+      discovered: discovered.flatMap((entry) => orSkip(entry, parseDiscoveryPort, skip) ?? []),
+    }
+    const labelled = parseTaskLabels(task, declared, skip)
+    return mergeTaskPorts([...declared.mapped, ...labelled, ...declared.discovered])
   } catch (error) {
     if (error instanceof ScopeError) skip('network_scope', error.message)
     else if (error instanceof FieldError) skip('ports_malformed', error.message)
@@ -220,93 +223,4 @@ function comparePorts(left: ReportedPort, right: ReportedPort): number {
   if (left.protocol !== right.protocol) return left.protocol < right.protocol ? -1 : 1
   const byPort = (left.port ?? 0) - (right.port ?? 0)
   return byPort === 0 ? (left.hostPort ?? 0) - (right.hostPort ?? 0) : byPort
-}
-
-const KEY = /^vip_port(\d{1,9})$/i
-const VALUE = /^(tcp|udp):\/\/(.*)$/s
-
-/**
- * Parses VIP labels in the DC/OS 1.7 format. The task label `VIP_PORT0: tcp://1.2.3.4:5000` refers
- * to the first port of the task's `ports` resources. Labels of any other form are ignored, and an
- * index beyond the last port is reported as skipped.
- *
- * **Source:** dcos-net `dcos_net_mesos_listener.erl` (handle_task_port_resources)
- *
- * @throws FieldError when labels or resources are malformed
- */
-function parseLegacyVipPorts(task: JsonObject, skip: OnInvalidField): readonly ReportedPort[] {
-  const labels = getObjectsAt(task, ['labels', 'labels']).slice(0, MAX_PARSED_PORTS)
-  return labels.flatMap(({ key, value }) => {
-    const [, digits] = typeof key === 'string' ? (KEY.exec(key) ?? []) : []
-    const [, scheme, vip] = typeof value === 'string' ? (VALUE.exec(value) ?? []) : []
-    if (digits === undefined || vip === undefined) return []
-    const hostPort = toPort(nthPort(task, Number(digits)))
-    if (hostPort === undefined) {
-      skip('label_index', `task label ${quoteForLog(key)} is beyond the task’s ports`)
-      return []
-    }
-    return [{ protocol: scheme === 'udp' ? 'udp' : 'tcp', hostPort, vips: [vip] }]
-  })
-}
-
-/** Returns the port at `index` within a task's port ranges, without expanding those ranges. */
-function nthPort(task: JsonObject, index: number): number | undefined {
-  let left = index
-  for (const resource of getObjectsAt(task, ['resources'])) {
-    if (getStringAt(resource, ['name']) !== 'ports') continue
-    const scalar = getNumberAt(resource, ['scalar', 'value'])
-    const ranges = getObjectsAt(resource, ['ranges', 'range'])
-    for (const range of scalar === undefined ? ranges : [{ begin: scalar, end: scalar }]) {
-      const begin = getNumberAt(range, ['begin']) ?? 0
-      const size = Math.max(0, (getNumberAt(range, ['end']) ?? -1) - begin + 1)
-      if (left < size) return begin + left
-      left -= size
-    }
-  }
-  return undefined
-}
-
-/**
- * The reason why part of the Mesos agent's state was skipped as invalid. It is a metric label, so
- * the set must stay small.
- */
-type SkipReason =
-  | 'task_malformed'
-  | 'framework_malformed'
-  | 'network_scope'
-  | 'ports_malformed'
-  | 'port_malformed'
-  | 'port_number'
-  | 'protocol'
-  | 'label_value'
-  | 'label_index'
-  | 'address'
-
-/** An invalid task, framework, port or label that was skipped while parsing the agent's state. */
-export interface SkippedObject {
-  readonly reason: SkipReason
-  /** The task or framework that contains the invalid data, e.g. `<framework id>/<task id>`. */
-  readonly owner: string
-  /** A description of the problem, e.g. `discovery port http: protocol "client"`. */
-  readonly detail: string
-  /** A TASK_INVALID error, if a whole task was skipped. */
-  readonly error?: Error
-}
-
-/** Called for each invalid port, label or address that is skipped within one task. */
-export type OnInvalidField = (reason: SkipReason, detail: string) => void
-
-/**
- * Returns a key that identifies an invalid task, port or label across polls, so that it is logged
- * only once.
- */
-export function toLogKey(skipped: SkippedObject): string {
-  return `${skipped.reason} ${skipped.owner} ${skipped.detail}`
-}
-
-/** Formats an untrusted value for a log message: quoted, and truncated to 80 characters. */
-export function quoteForLog(value: unknown): string {
-  if (typeof value === 'object' && value !== null) return Array.isArray(value) ? '[…]' : '{…}'
-  const text = JSON.stringify(value) ?? 'undefined'
-  return text.length > 80 ? `${text.slice(0, 80)}…` : text
 }

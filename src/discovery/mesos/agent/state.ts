@@ -4,7 +4,7 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import { NavstarError } from '../../../base/errors.ts'
-import { type Ip, parseIp } from '../../../model/ip.ts'
+import type { Ip } from '../../../model/ip.ts'
 import type { ReportedPort, ReportedTask, TaskKey, VipOptionLabel } from '../../../model/task.ts'
 import {
   FieldError,
@@ -17,7 +17,7 @@ import {
   requireString,
   toJsonObject,
 } from '../json.ts'
-import type { SkippedObject } from './ports.ts'
+import type { SkippedObject } from './skipped.ts'
 import { type MesosFramework, tryParseTask } from './task.ts'
 
 /** The parsed contents of an agent's GET_STATE response. */
@@ -36,14 +36,18 @@ export interface AgentState {
  *
  * @throws NavstarError MESOS_RESPONSE_INVALID if the text is not a GET_STATE response
  */
-export function parseAgentState(text: string, nodeIp: Ip): AgentState {
+export function parseAgentState(
+  text: string,
+  nodeIp: Ip | undefined,
+  ownAddresses?: ReadonlySet<Ip>,
+): AgentState {
   const state = parseResponse(text, 'GET_STATE', 'get_state')
   const skipped: SkippedObject[] = []
   try {
     const frameworks = parseFrameworks(state, skipped)
     const tasks = new Map<TaskKey, ReportedTask>()
     for (const entry of taskEntries(state)) {
-      const task = tryParseTask(entry, { nodeIp, frameworks }, skipped)
+      const task = tryParseTask(entry, { nodeIp, ownAddresses, frameworks }, skipped)
       if (task !== undefined && !isDeadDuplicate(task, tasks)) tasks.set(task.key, task)
     }
     return { tasks, skipped, executors: parseExecutors(state) }
@@ -92,9 +96,7 @@ function parseFrameworks(
     for (const framework of getObjectsAt(state, ['get_frameworks', list])) {
       try {
         const id = requireString(framework, ['framework_info', 'id', 'value'])
-        const name = requireString(framework, ['framework_info', 'name'])
-        const schedulerIp = parseIp(getStringAt(framework, ['framework_info', 'hostname']) ?? '')
-        frameworks.set(id, { name, ...(schedulerIp && { schedulerIp }) })
+        frameworks.set(id, parseFramework(framework))
       } catch (cause) {
         const detail = cause instanceof Error ? cause.message : String(cause)
         skipped.push({ reason: 'framework_malformed', owner: list, detail })
@@ -102,6 +104,13 @@ function parseFrameworks(
     }
   }
   return frameworks
+}
+
+/** Parses a framework of an agent or a master. @throws FieldError */
+export function parseFramework(framework: JsonObject): MesosFramework {
+  const name = requireString(framework, ['framework_info', 'name'])
+  const schedulerHost = getStringAt(framework, ['framework_info', 'hostname'])
+  return { name, ...(schedulerHost && { schedulerHost }) }
 }
 
 /**
@@ -167,7 +176,7 @@ function isSameTask(left: ReportedTask, right: ReportedTask): boolean {
     left.key === right.key &&
     left.namespace === right.namespace &&
     left.sandbox?.id === right.sandbox?.id &&
-    left.mesos?.schedulerIp === right.mesos?.schedulerIp &&
+    left.mesos?.schedulerHost === right.mesos?.schedulerHost &&
     left.mesos?.agentId === right.mesos?.agentId &&
     left.name === right.name &&
     left.phase === right.phase &&

@@ -8,9 +8,10 @@
  * `dcos_net_mesos_listener.erl` (handle_task_status, handle_task_healthy)
  */
 import { NavstarError } from '../../../base/errors.ts'
-import { type Ip, parseIp } from '../../../model/ip.ts'
+import { type Ip, isLoopback, parseIp } from '../../../model/ip.ts'
 import {
   type ContainerRuntime,
+  type ReportedPort,
   type ReportedTask,
   selectLabels,
   type TaskHealth,
@@ -26,23 +27,19 @@ import {
   requireString,
   toJsonObject,
 } from '../json.ts'
-import {
-  type OnInvalidField,
-  parseTaskPorts,
-  quoteForLog,
-  type SkippedObject,
-  withHostPorts,
-} from './ports.ts'
+import { parseTaskPorts, withHostPorts } from './ports.ts'
+import { type OnInvalidField, quoteForLog, type SkippedObject } from './skipped.ts'
 
 /** The fields of a Mesos framework that are copied into its tasks. */
 export interface MesosFramework {
-  readonly schedulerIp?: Ip
+  readonly schedulerHost?: string
   readonly name: string
 }
 
 /** The agent's address and frameworks, which are needed to parse its tasks. */
 export interface TaskContext {
-  readonly nodeIp: Ip
+  readonly nodeIp: Ip | undefined
+  readonly ownAddresses?: ReadonlySet<Ip> | undefined
   /** The Mesos frameworks that the agent reports, keyed by framework id. */
   readonly frameworks: ReadonlyMap<string, MesosFramework>
 }
@@ -70,11 +67,8 @@ export function tryParseTask(
 }
 
 /** @throws FieldError */
-function parseTask(
-  task: JsonObject,
-  { nodeIp, frameworks }: TaskContext,
-  skipped: SkippedObject[],
-): ReportedTask {
+function parseTask(task: JsonObject, agent: TaskContext, skipped: SkippedObject[]): ReportedTask {
+  const { nodeIp, frameworks } = agent
   const id = requireString(task, ['task_id', 'value'])
   const frameworkId = requireString(task, ['framework_id', 'value'])
   const key = taskKeyOf(frameworkId, id)
@@ -84,7 +78,7 @@ function parseTask(
   const networks = findNetworks(newest)
   const addresses = parseAddresses(networks, skip)
   const ports = parseTaskPorts(task, networks, skip)
-  const { name: namespace = frameworkId, schedulerIp } = frameworks.get(frameworkId) ?? {}
+  const { name: namespace = frameworkId, schedulerHost } = frameworks.get(frameworkId) ?? {}
   const agentId = getStringAt(task, ['agent_id', 'value'])
   const containerId = newest.map(parseContainerId).find(Boolean)
   return {
@@ -94,19 +88,36 @@ function parseTask(
     // This is the framework's id if the agent did not list the framework, for example because our
     // Mesos credentials lack the permission to view frameworks.
     namespace,
-    mesos: { ...(schedulerIp && { schedulerIp }), ...(agentId !== undefined && { agentId }) },
+    mesos: { ...(schedulerHost && { schedulerHost }), ...(agentId !== undefined && { agentId }) },
     ...(containerId && { sandbox: { id: containerId } }),
     name: getStringAt(task, ['discovery', 'name']) ?? getStringAt(task, ['name']) ?? '',
     phase: parsePhase(task),
     health: parseHealth(task, newest),
     ...(getObjectAt(task, ['health_check']) && { hasHealthCheck: true }),
     runtime: parseRuntime(task),
-    nodeIp,
-    addresses,
-    // A task that has the agent's own address uses host networking, and listens on the host ports.
-    ports: addresses.includes(nodeIp) ? withHostPorts(ports) : ports,
+    ...(nodeIp && { nodeIp }),
+    ...locateTask(addresses, ports, agent),
     ...selectLabels(listLabels(task)),
   }
+}
+
+/** A task that has an address of its host uses the host's network, and listens on the host ports. */
+function locateTask(
+  addresses: readonly Ip[],
+  ports: readonly ReportedPort[],
+  { nodeIp, ownAddresses }: TaskContext,
+): Pick<ReportedTask, 'addresses' | 'ports'> {
+  // An agent without `--ip` reports the address of its host name, which is 127.0.1.1 on Debian.
+  // Host ports lead to the node's address instead.
+  if (nodeIp === undefined && addresses.some(isLoopback)) {
+    const mapped = withHostPorts(ports).map((each) => ({
+      ...each,
+      ...(each.port && { hostPort: each.port }),
+    }))
+    return { addresses: [], ports: mapped }
+  }
+  const isOnHost = addresses.some((each) => each === nodeIp || ownAddresses?.has(each))
+  return { addresses, ports: isOnHost ? withHostPorts(ports) : ports }
 }
 
 /** `parseTaskPorts` reports malformed labels, and the task remains usable. */
@@ -173,8 +184,9 @@ function parseAddresses(networks: readonly JsonObject[], skip: OnInvalidField): 
       const text = getStringAt(entry, ['ip_address'])
       if (text === undefined) continue
       // `protocol` is ignored, because Mesos writes the default, IPv4, for IPv6 addresses too.
-      const address = parseIp(text)
-      if (address === undefined) skip('address', quoteForLog(text))
+      // The CNI isolator reports an IPv6 address with its prefix length.
+      const address = parseIp(text.replace(/\/\d{1,3}$/, ''))
+      if (address === undefined) skip('address', `${quoteForLog(text)} is not an IP address`)
       else addresses.add(address)
     }
   }

@@ -1,7 +1,6 @@
 /**
  * Watches the Mesos agent's work directory with inotify, so that task changes are noticed at once
- * and the agent can be polled rarely. This file also reads the agent's systemd unit for `navstar
- * setup`.
+ * and the agent can be polled rarely.
  *
  * The agent creates a sandbox directory for every new executor. It writes later events (status
  * updates, additional tasks and the executor's exit) under `meta/`, but only for frameworks that
@@ -11,13 +10,9 @@
  * **Source:** Apache Mesos `src/slave/paths.hpp`
  */
 
-import { existsSync } from 'node:fs'
-import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { parseEnv } from 'node:util'
 import type { DaemonContext } from '../../../base/context.ts'
 import { errorMessageOf } from '../../../base/errors.ts'
-import { execCommand } from '../../../base/exec.ts'
 import { DirectoryWatcher } from '../../../base/files.ts'
 import type { Closeable } from '../../../base/scope.ts'
 import type { MesosOptions } from '../../config.ts'
@@ -210,72 +205,4 @@ async function visitSandboxes(agentId: string, list: ListFolder): Promise<boolea
 async function visitRun(run: string, list: ListFolder): Promise<void> {
   if ((await list(run)).includes('executor.sentinel')) return
   for (const task of await list(`${run}/tasks`)) await list(`${run}/tasks/${task}`)
-}
-
-/**
- * The names that the Mesos agent's systemd unit has in known distributions.
- *
- * **Source:** mesos-deb-packaging; DC/OS `packages/mesos`
- */
-export const AGENT_UNITS: readonly string[] = [
-  'mesos-agent.service',
-  'mesos-slave.service',
-  'dcos-mesos-slave.service',
-  'dcos-mesos-slave-public.service',
-]
-
-/** The drop-in in which `navstar setup` gives CNI directories to the agent's unit. */
-export function cniDropInPath(unit: string): string {
-  return `/etc/systemd/system/${unit}.d/navstar-cni.conf`
-}
-
-/** The systemd unit of the local Mesos agent. */
-export interface AgentUnit {
-  readonly name: string
-  /**
-   * The Mesos agent's environment variables and command-line flags. Flags are stored as variables,
-   * e.g. `--work_dir` as `MESOS_WORK_DIR`. If the agent is running, the values of its process
-   * override those in the systemd unit.
-   */
-  readonly settings: NodeJS.Dict<string>
-}
-
-/**
- * Finds the Mesos agent's systemd unit and reads the agent's flags from it. A running unit is
- * preferred. The agent's HTTP API is not a safe source for these flags: any local user could bind
- * its port and choose the directories into which root then writes.
- *
- * @throws Error if systemd or one of the unit's files cannot be read
- */
-export async function findAgentUnit(): Promise<AgentUnit | undefined> {
-  if (!existsSync('/run/systemd/system')) return undefined
-  const units = (await execCommand('systemctl', ['show', ...AGENT_UNITS]))
-    .split('\n\n')
-    .filter((text) => /^LoadState=loaded$/m.test(text))
-  const unit = units.find((text) => !/^MainPID=0$/m.test(text)) ?? units[0]
-  if (unit === undefined) return undefined
-  const words = (property: string) =>
-    (unit.match(new RegExp(`(?<=^${property}=).*`, 'gm')) ?? []).flatMap((line) => line.split(' '))
-  const settings = parseSettings(words('Environment'))
-  for (const path of words('EnvironmentFiles').filter((word) => existsSync(word)))
-    Object.assign(settings, parseEnv(await readFile(path, 'utf8')))
-  Object.assign(settings, parseSettings(words('ExecStart')))
-  const [pid] = words('MainPID')
-  for (const file of pid === '0' ? [] : ['environ', 'cmdline']) {
-    const text = await readFile(`/proc/${pid}/${file}`, 'utf8')
-    Object.assign(settings, parseSettings(text.split('\0')))
-  }
-  return { name: words('Id').join(), settings }
-}
-
-/**
- * Parses environment variables (`MESOS_PORT=5051`) and flags (`--port=5051`). Those that contain an
- * unexpanded `$` are skipped.
- */
-function parseSettings(words: readonly string[]): NodeJS.Dict<string> {
-  const pairs = words.flatMap((word) => {
-    const [, name, value] = /^(?:--|MESOS_)(\w+)=([^$]*)$/.exec(word) ?? []
-    return name === undefined ? [] : [[`MESOS_${name.toUpperCase()}`, value]]
-  })
-  return Object.fromEntries(pairs)
 }

@@ -54,6 +54,8 @@ interface StreamDependencies {
    * resubscribing are lost.
    */
   readonly onAgentEvent: (agentEvent: AgentEvent) => void
+  /** Called after each subscription, and when a framework is added, updated or removed. */
+  readonly onFrameworkEvent?: (() => void) | undefined
 }
 
 const BACKOFF: BackoffPolicy = { baseMs: 500, maxMs: 15_000 }
@@ -67,6 +69,7 @@ export class MasterStream {
   readonly #leader: StreamDependencies['leader']
   readonly #metrics: StreamMetrics
   readonly #onAgentEvent: StreamDependencies['onAgentEvent']
+  readonly #onFrameworkEvent: StreamDependencies['onFrameworkEvent']
   readonly #leaderChanged = new Wakeup()
   #status: StreamStatus
   #failures = 0
@@ -75,13 +78,14 @@ export class MasterStream {
   constructor(
     ctx: StreamContext,
     options: StreamOptions,
-    { leader, metrics, onAgentEvent }: StreamDependencies,
+    { leader, metrics, onAgentEvent, onFrameworkEvent }: StreamDependencies,
   ) {
     this.#ctx = ctx
     this.#options = options
     this.#leader = leader
     this.#metrics = metrics
     this.#onAgentEvent = onAgentEvent
+    this.#onFrameworkEvent = onFrameworkEvent
     this.#status = {
       state: 'waiting',
       leader: undefined,
@@ -195,6 +199,7 @@ export class MasterStream {
     const cleared = { staleSinceWallMs: undefined, lastError: undefined, wasCurrent: true }
     this.#status = { ...this.#status, ...cleared, state: 'current' }
     this.#metrics.onSubscribed()
+    this.#onFrameworkEvent?.()
   }
 
   #skip(error: NavstarError, hasSkipped: boolean): void {
@@ -207,6 +212,7 @@ export class MasterStream {
     const { clock } = this.#ctx
     this.#status = { ...this.#status, lastEventWallMs: clock.wallMs() }
     this.#metrics.onEvent(kind)
+    if (kind.startsWith('FRAMEWORK_')) this.#onFrameworkEvent?.()
     if (agentEvent === undefined) return
     // Ignore repeated reports that a Mesos agent was removed. Mesos sends one report for each task
     // of the agent. Ignoring them is safe, because agent ids are never reused.

@@ -1,56 +1,34 @@
 import { describe, expect, test } from 'vitest'
-import { parseAgentIdentity, resolveAgentIp } from '../../../../src/discovery/mesos/agent/locate.ts'
+import { findAgentIp, parseAgentIdentity } from '../../../../src/discovery/mesos/agent/locate.ts'
+import type { Ip } from '../../../../src/model/ip.ts'
 
-const neverAsked = () => Promise.reject(new Error('the resolver was asked'))
+const OWN = new Set(['127.0.0.1', '10.0.0.7', '10.1.0.7', 'fd00::7'] as Ip[])
 
-function agent(hostname: unknown, pid?: string): string {
-  return JSON.stringify({
-    type: 'GET_AGENT',
-    get_agent: { agent_info: { hostname, port: 5051 }, ...(pid === undefined ? {} : { pid }) },
-  })
-}
-
-async function addressIn(text: string, lookup: () => Promise<readonly string[]>): Promise<string> {
-  return await resolveAgentIp(parseAgentIdentity(text), lookup)
+function agent(hostname: unknown): string {
+  return JSON.stringify({ type: 'GET_AGENT', get_agent: { agent_info: { hostname, port: 5051 } } })
 }
 
 describe('the address of an agent', () => {
   test.for([
-    ['a host name that is an address', agent('10.0.0.7'), '10.0.0.7'],
-    ['an IPv6 host name', agent('FD00::7'), 'fd00::7'],
-    ['the pid before the host name', agent('h', 'slave(1)@10.0.0.8:5051'), '10.0.0.8'],
-    ['no wildcard from a pid', agent('10.0.0.7', 'slave(1)@0.0.0.0:5051'), '10.0.0.7'],
-  ] as const)('uses %s without a DNS lookup', async ([, text, expected]) => {
-    expect(await addressIn(text, neverAsked)).toBe(expected)
-  })
-
-  test.for([
-    ['10.0.0.7', ['10.0.0.7']],
-    ['10.0.0.7', ['fd00::7', '10.0.0.7']],
-    ['fd00::7', ['127.0.1.1', '::1', 'fd00::7']],
-    ['127.0.1.1', ['::1', '127.0.1.1']],
-    ['10.0.0.9', ['junk', '10.0.0.9']],
-  ] as const)('is %s of %j', async ([expected, found]) => {
-    expect(await addressIn(agent('agent.example'), async () => found)).toBe(expected)
-  })
-
-  test.for([
-    ['a name that does not resolve', neverAsked],
-    ['a name without addresses', async () => []],
-  ] as const)('%s is MESOS_UNREACHABLE with a hint', async ([, lookup]) => {
-    await expect(addressIn(agent('agent.example'), lookup)).rejects.toMatchObject({
-      code: 'MESOS_UNREACHABLE',
-      hint: expect.stringContaining('--agent-ip'),
-    })
+    ['10.1.0.7', '10.0.0.7', '10.1.0.7'],
+    ['[fd00::7]', 'host1', 'fd00::7'],
+    ['127.0.0.1', '10.0.0.7', '10.0.0.7'],
+    ['127.0.0.1', '203.0.113.7', undefined],
+    ['127.0.0.1', 'localhost', undefined],
+    ['localhost', '127.0.0.1', undefined],
+  ])('that answers at %s and calls itself %s is %s', ([host, hostname, expected]) => {
+    expect(findAgentIp(`http://${host}:5051`, parseAgentIdentity(agent(hostname)), OWN)).toBe(
+      expected,
+    )
   })
 
   test.for([
     ['another answer', '{"type":"GET_STATE","get_state":{}}'],
     ['no host name', '{"type":"GET_AGENT","get_agent":{"agent_info":{}}}'],
     ['a host name that is no text', agent(7)],
-  ] as const)('%s is MESOS_RESPONSE_INVALID', async ([, text]) => {
+  ] as const)('%s is MESOS_RESPONSE_INVALID', ([, text]) => {
     const invalid = { code: 'MESOS_RESPONSE_INVALID' }
-    await expect(addressIn(text, neverAsked)).rejects.toMatchObject(invalid)
+    expect(() => parseAgentIdentity(text)).toThrow(expect.objectContaining(invalid))
   })
 })
 

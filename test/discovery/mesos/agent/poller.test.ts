@@ -171,13 +171,13 @@ describe('the agent’s address', () => {
     await poll()
     const rows = [...poller.tasks.snapshot.rows.values()]
     expect(rows).toMatchObject([{ nodeIp: '10.0.0.2' }])
-    // After a DNS failure, the known address stays in use.
+    // A host name gives no address, so the tasks get the node's.
     agent.state = unreachable()
     await poll()
     agent.state = stateOf(web, api)
     agent.hostname = 'agent.invalid'
     await poll()
-    expect(poller.agentIp()).toBe('10.0.0.2')
+    expect(poller.agentIp()).toBeUndefined()
     expect(poller.tasks.snapshot.rows.size).toBe(2)
   })
 })

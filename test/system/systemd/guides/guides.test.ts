@@ -9,7 +9,7 @@ import { installWireguardGo } from '../../../../testbed/lan/wireguard.ts'
 import { follow, readBlocks, type Step } from '../../../docs/manual.ts'
 import { requireFeature, TRAEFIK_PROGRAM } from '../../../feature.ts'
 import { POLL_OPTIONS } from '../cluster/poll.ts'
-import { startNomad } from './schedulers.ts'
+import { startNomad } from './nomad.ts'
 
 /** There is no registry, so the images that the guides name are made from the hosts' own. */
 const PREPARE = `

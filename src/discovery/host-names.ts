@@ -1,5 +1,5 @@
 /**
- * Resolves the host names in the services file, with the system resolver and at a fixed interval.
+ * Resolves the host names of the services file and of Mesos schedulers, with the system resolver.
  *
  * Only an answer with usable addresses replaces the addresses of a name. After any other outcome,
  * NXDOMAIN included, the last known addresses stay in use and the failure is reported. They are
@@ -7,12 +7,12 @@
  */
 import { lookup } from 'node:dns/promises'
 import * as v from 'valibot'
-import { NavstarError } from '../../base/errors.ts'
-import { parsedString } from '../../base/schema.ts'
-import { openStateFile, type StateFile } from '../../base/state-files.ts'
-import { type Cidr, cidrContains, isHostDependentAddress } from '../../model/cidr.ts'
-import { familyOf, type Ip, type IpFamily, parseIp } from '../../model/ip.ts'
-import type { SourceContext } from '../source.ts'
+import { NavstarError } from '../base/errors.ts'
+import { parsedString } from '../base/schema.ts'
+import { openStateFile, type StateFile, type StateFileName } from '../base/state-files.ts'
+import { type Cidr, cidrContains, isHostDependentAddress } from '../model/cidr.ts'
+import { familyOf, type Ip, type IpFamily, parseIp } from '../model/ip.ts'
+import type { SourceContext } from './source.ts'
 
 const savedSchema = v.array(v.tuple([v.string(), v.array(parsedString(parseIp))]))
 /** Limits the backends that one DNS answer can create. */
@@ -73,7 +73,7 @@ class LookupQueue {
 
 type HostNamesContext = Pick<SourceContext, 'scope' | 'state' | 'stateDirectory'>
 
-/** The addresses of the host names that the services file uses. */
+/** The last known addresses of a set of host names. */
 export class HostNames {
   readonly #file: StateFile<[string, Ip[]][]>
   readonly #options: BackendHostOptions
@@ -87,8 +87,13 @@ export class HostNames {
   #names: ReadonlySet<string> = new Set()
 
   /** @param onChange called when the addresses or the failure of a name have changed */
-  constructor(ctx: HostNamesContext, options: BackendHostOptions, onChange: () => void) {
-    this.#file = openStateFile(ctx, 'services-hosts.json', savedSchema)
+  constructor(
+    ctx: HostNamesContext,
+    options: BackendHostOptions,
+    onChange: () => void,
+    fileName: StateFileName = 'services-hosts.json',
+  ) {
+    this.#file = openStateFile(ctx, fileName, savedSchema)
     this.#addresses = new Map(this.#file.take())
     this.#options = options
     this.#onChange = onChange
