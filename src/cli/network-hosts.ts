@@ -80,10 +80,10 @@ async function readHost(
   const path = withQuery('cni', { node: node.isSelf ? undefined : node.host })
   const view = await callDaemonApi<CniFilesView>(args, path).catch(errorMessageOf)
   if (typeof view === 'string') return { state: 'skipped', reason: view }
-  for (const { runtime, names, faults } of view.runtimes) {
+  for (const { runtime, names, outdated } of view.runtimes) {
     const missing = networks.find((name) => !names.includes(name))
-    const reason = faults[0] ?? (missing && `${runtime} has no network ${missing}`)
-    if (reason) return { state: 'pending', reason }
+    if (missing) return { state: 'pending', reason: `${runtime} has no network ${missing}` }
+    if (outdated.length > 0) return { state: 'pending', reason: `${outdated[0]} is outdated` }
   }
   const advice = view.runtimes.find((each) => each.advice)?.advice
   if (advice) return { state: 'skipped', reason: advice }

@@ -39,8 +39,8 @@ export interface CniFilesView {
     readonly runtime: CniTarget['runtime']
     /** The network names that it gets. */
     readonly names: readonly string[]
-    /** The files that have yet to be written or deleted, and the conflicts with other plugins. */
-    readonly faults: readonly string[]
+    /** The files that have yet to be written or deleted. */
+    readonly outdated: readonly string[]
     /** What the operator must do before the running process can use the files. */
     readonly advice?: string | undefined
   }[]
@@ -88,12 +88,12 @@ export class CniFileWatcher {
   /** @throws NavstarError `CNI_INSTALL_FAILED` */
   async describe(): Promise<CniFilesView> {
     const runtimes = (this.#plan() ?? []).map(async ({ target, plan }) => {
-      const outdated = listOutdatedPaths(plan).map((path) => `${path} is outdated`)
+      const outdated = listOutdatedPaths(plan)
       const needsRestart = outdated.length === 0 && !(await this.#isLoaded(target, plan))
       return {
         runtime: target.runtime,
         names: plan.names,
-        faults: [...outdated, ...plan.conflicts],
+        outdated,
         advice: needsRestart ? describeRestart(target) : undefined,
       }
     })

@@ -84,7 +84,7 @@ export async function lookUpSampleNames(resolvConf: string): Promise<SampleNames
   ])
   const resolvable = names.filter((_, index) => found[index] !== undefined)
   // A resolver that answers every name has no Mesos-DNS.
-  const hasMesosDns = leader !== undefined && !(await lookUp('navstar.invalid', ['-s', 'dns']))
+  const hasMesosDns = leader !== undefined && !(await lookUp('navstar-canary.mesos', ['-s', 'dns']))
   return {
     resolvable: hasMesosDns ? [...resolvable, MESOS_DNS_NAME] : resolvable,
     missing: names.filter((_, index) => found[index] === undefined && answered[index]),

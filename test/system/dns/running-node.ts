@@ -49,18 +49,12 @@ interface RunningDaemon {
   end(): Promise<void>
 }
 
-type ForwardingRules = readonly { readonly server: string; readonly below: string }[]
-
 export interface RunningNode {
   readonly daemon: RunningDaemon
   /**
    * Starts another supervisor on the same state directory, by default on a free port of 127.0.0.1.
    */
-  start(
-    known: Map<string, CacheEntry>,
-    listen?: readonly string[],
-    rules?: ForwardingRules,
-  ): Promise<RunningDaemon>
+  start(known: Map<string, CacheEntry>, listen?: readonly string[]): Promise<RunningDaemon>
   status(): Promise<DnsServerStatus>
   /** The host's resolv.conf, which does not exist at first. */
   readonly resolvConfPath: string
@@ -83,11 +77,7 @@ export async function startNode(
   const directory = testDirectory()
   const resolvConfPath = join(directory, 'resolv.conf')
   const status = () => sendControl<DnsServerStatus>(join(directory, 'dns'), 'status')
-  const start = async (
-    known: Map<string, CacheEntry>,
-    listen = LISTEN,
-    rules: ForwardingRules = [],
-  ) => {
+  const start = async (known: Map<string, CacheEntry>, listen = LISTEN) => {
     const scope = new Scope((error) => {
       throw error
     })
@@ -99,7 +89,7 @@ export async function startNode(
       listen,
       resolvConfPath,
       ...(domain && { domain }),
-      upstreams: [{ server: upstream, below: '.' }, ...rules],
+      upstreams: [{ server: upstream, below: '.' }],
     }
     const ctx = { ...testContext(systemClock), scope, stateDirectory: directory }
     const dns = await superviseDnsServer(ctx, options, { zoneEntries: table })

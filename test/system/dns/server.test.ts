@@ -193,7 +193,7 @@ test('accepts every kind of cluster name and resolves it correctly', async () =>
   expect(await resolver.resolve4(cname.name)).toEqual(['10.0.0.7'])
   expect(await resolver.resolveSrv(`_http._tcp.${vip}`)).toMatchObject([{ name: vip, port: 8080 }])
   expect(await resolver.reverse('fd01:c::1')).toEqual([vip])
-  expect(await resolver.reverse('10.0.0.1')).toEqual(['worker1.node.dcos.thisdcos.directory'])
+  await expect(resolver.reverse('10.0.0.1')).rejects.toThrow('ENOTFOUND')
   await expect(resolver.resolve4('api.marathon.mesos')).rejects.toThrow('ENOTFOUND')
 })
 

@@ -217,7 +217,7 @@ describe('a host', () => {
     expect(written).toContain('systemctl restart mesos-slave')
     expect(await agent('Environment')).toContain('MESOS_NETWORK_CNI_CONFIG_DIR=/etc/navstar/cni')
     expect(await agent('MainPID')).toBe(pid)
-    expect(await on('ls', ['/etc/navstar/cni'])).toBe('dcos.conf\ndcos6.conf\n')
+    expect(await on('ls', ['/etc/navstar/cni'])).toBe('dcos.conf\ndcos6.conf\nmesos-bridge.conf\n')
 
     expect(await navstar('repair')).toBe('')
     await on('cp', ['/etc/resolv.conf.before-navstar', '/etc/resolv.conf'])
@@ -312,7 +312,7 @@ const CONFIGURE =
   'echo overlay-store: /tmp/claims.db | install -D /dev/stdin /etc/navstar/config.yaml'
 
 /**
- * A stub agent: only its unit and flags matter. test/system/mesos/mesos.test.ts uses a real one.
+ * A stub agent: only its unit and flags matter. test/system/mesos/cluster.test.ts uses a real one.
  */
 const AGENT = `
 cat >/etc/systemd/system/mesos-slave.service <<'X'

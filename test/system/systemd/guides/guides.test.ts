@@ -111,7 +111,13 @@ test('Nomad', async (ctx) => {
   await requireFeature(ctx, 'nomad')
   await reset()
   await startNomad(lan.host(1))
+  await vi.waitFor(() => sh(1, 'ls /opt/cni/config/navstar.conflist'), POLL_OPTIONS)
   await follow(lan, 'guides/nomad.md')
+  expect(await sh(2, 'navstar networks add jobs --subnet 10.17.0.0/16/24')).toContain(
+    'systemctl reload nomad',
+  )
+  await sh(1, 'systemctl reload nomad')
+  await vi.waitFor(() => sh(1, 'navstar check cni'), POLL_OPTIONS)
   await sh(1, 'nomad job stop web')
 })
 
