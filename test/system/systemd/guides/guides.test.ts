@@ -112,12 +112,15 @@ test('Nomad', async (ctx) => {
   await reset()
   await startNomad(lan.host(1))
   await vi.waitFor(() => sh(1, 'ls /opt/cni/config/navstar.conflist'), POLL_OPTIONS)
-  await follow(lan, 'guides/nomad.md')
+  const awaitReload = () => vi.waitFor(() => sh(1, 'navstar check cni'), POLL_OPTIONS)
+  await follow(lan, 'guides/nomad.md', {
+    before: async ({ command }) => command === 'navstar status' && awaitReload(),
+  })
   expect(await sh(2, 'navstar networks add jobs --subnet 10.17.0.0/16/24')).toContain(
     'systemctl reload nomad',
   )
   await sh(1, 'systemctl reload nomad')
-  await vi.waitFor(() => sh(1, 'navstar check cni'), POLL_OPTIONS)
+  await awaitReload()
   await sh(1, 'nomad job stop web')
 })
 
