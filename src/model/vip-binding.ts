@@ -203,7 +203,7 @@ function explainInvalidOption(name: string, values: readonly string[]): string {
   if (values.length > 1) return `it is both ${quoted.join(' and ')}`
   const [expected] = VIP_OPTION_SYNTAX.get(name) ?? []
   if (expected === undefined)
-    return `options are ${[...VIP_OPTION_SYNTAX.keys(), 'FRAMEWORK'].join(', ')}`
+    return `${shorten(name)} is unknown; options are ${[...VIP_OPTION_SYNTAX.keys(), 'FRAMEWORK'].join(', ')}`
   return `${quoted} is not ${expected}`
 }
 

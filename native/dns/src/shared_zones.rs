@@ -55,7 +55,8 @@ impl SharedName {
             Arc::clone(&rule.upstreams)
         };
         Some(Self {
-            upstreams,
+            // Without navstar, the C library would ask Mesos-DNS for every lookup.
+            upstreams: upstreams.to_volatile(),
             is_local: records.has_records(name),
             canary: [CANARY_LABEL, origin].concat(),
         })

@@ -171,7 +171,7 @@ async function describeCleanup(host: HostState): Promise<readonly string[]> {
   return [
     ...(tasks.length > 0
       ? [
-          'disconnect these tasks, which have no network until their scheduler replaces them:',
+          'disconnect these tasks for good; stop or move them first:',
           ...tasks.map((task) => `    ${task}`),
         ]
       : []),

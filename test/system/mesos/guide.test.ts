@@ -1,5 +1,6 @@
-/** Follows the guide to Mesos, and installs Mesos after navstar. */
+/** Follows the guide to Mesos, installs Mesos after navstar, and reboots its agents. */
 import { expect, onTestFinished, test } from 'vitest'
+import { USE_RESOLVED } from '../../../testbed/lan/lan.ts'
 import { follow } from '../../docs/manual.ts'
 import { EVENTUALLY, expectVip, lookUp, MesosCluster, ZOOKEEPER_URL } from './mesos-cluster.ts'
 
@@ -60,4 +61,22 @@ test('Mesos that is installed after navstar gets its networks', async (ctx) => {
   await expect
     .poll(() => agent.sh('ls /etc/navstar/cni | xargs'), EVENTUALLY)
     .toBe('dcos.conf mesos-bridge.conf navstar.conf')
+})
+
+test('an agent starts with working names after a reboot, also with systemd-resolved', async (ctx) => {
+  const cluster = await MesosCluster.boot(ctx)
+  onTestFinished(() => cluster.close('mesos-reboot'))
+  const { lan } = cluster
+  const agents = lan.hosts.slice(0, 2)
+  await lan.host(2).sh(USE_RESOLVED)
+  await cluster.startMesos()
+  await lan.createCluster(agents)
+  const lookups = 'getent ahostsv4 ready.spartan. && getent hosts agent1.corp.example'
+  const dropIn = `[Service]\nExecStartPre=sh -c '${lookups}; echo $$? >>/run/lookups'\n`
+  for (const [at, agent] of agents.entries()) {
+    await agent.write('/etc/systemd/system/mesos-agent.service.d/lookups.conf', dropIn)
+    await agent.reboot()
+    await cluster.awaitAgent(at + 1)
+    expect(await agent.sh('cat /run/lookups'), `host${at + 1}`).toBe('0')
+  }
 })

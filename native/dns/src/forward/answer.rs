@@ -56,7 +56,8 @@ pub struct CacheableDnsAnswer {
     pub reason: Option<String>,
     /// Whether the response is NXDOMAIN or NODATA.
     pub is_negative: bool,
-    is_authoritative: bool,
+    /// Whether the upstream set the AA flag.
+    pub is_authoritative: bool,
     flags: u16,
     counts: [u16; 3],
     /// The records after the question section, in wire format.

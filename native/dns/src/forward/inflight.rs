@@ -277,6 +277,8 @@ impl InflightQuery {
             if server.address.ip() == RESOLVED_STUB {
                 answer.seconds = PROVISIONAL_SECONDS;
                 answer.keep_authoritative_flag();
+            } else if servers.is_volatile && answer.is_authoritative {
+                answer.seconds = PROVISIONAL_SECONDS;
             } else if index > 0 {
                 // An earlier upstream may know the name as soon as it has recovered.
                 answer.limit_ttl(if answer.is_negative {

@@ -150,6 +150,7 @@ impl CachingForwarder {
             id: id.finish(),
             transport,
             all: addresses.iter().map(server).collect(),
+            is_volatile: false,
         })
     }
 

@@ -1,5 +1,6 @@
 //! The forwarder's statistics. The field names are part of the control socket's JSON.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use serde::Serialize;
@@ -34,7 +35,11 @@ impl CachingForwarder {
     #[must_use]
     pub fn status(&self) -> DnsForwarderStats {
         let servers = self.upstreams.lock();
-        let mut servers: Vec<_> = servers.values().map(|server| server.status()).collect();
+        // The last answer of a server that no rule uses any more must not hide an outage.
+        let used = servers
+            .values()
+            .filter(|server| Arc::strong_count(server) > 1);
+        let mut servers: Vec<_> = used.map(|server| server.status()).collect();
         servers.sort_by_key(|server| server.address);
         let hits = self
             .hits

@@ -201,9 +201,21 @@ pub struct UpstreamServerList {
     pub transport: Transport,
     /// The servers in order of preference.
     pub(super) all: Vec<Arc<UpstreamServer>>,
+    /// If true, an authoritative answer is cached for a second, whatever its TTL.
+    pub(super) is_volatile: bool,
 }
 
 impl UpstreamServerList {
+    /// Returns the same servers, for names whose changes at the source clients must see at once.
+    #[must_use]
+    pub fn to_volatile(&self) -> Arc<Self> {
+        Arc::new(Self {
+            all: self.all.clone(),
+            is_volatile: true,
+            ..*self
+        })
+    }
+
     /// Returns true if the only upstream is the stub listener of systemd-resolved.
     #[must_use]
     pub fn is_resolved_stub(&self) -> bool {

@@ -400,3 +400,12 @@ fn an_expired_answer_of_the_site_yields_only_to_local_records() {
     assert_eq!(choose_response(stale(), local.clone()).answer, local);
     assert_eq!(choose_response(stale(), respond("NXDOMAIN")).answer, site);
 }
+
+#[tokio::test]
+async fn the_status_omits_an_upstream_that_was_replaced() {
+    let dns = Fixture::start().await;
+    dns.put("rule", ".", "127.0.0.1:9");
+    let servers = dns.server.forwarder.status().servers;
+    let ports: Vec<_> = servers.iter().map(|server| server.address.port()).collect();
+    assert_eq!(ports, [9]);
+}

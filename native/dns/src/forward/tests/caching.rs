@@ -249,3 +249,19 @@ async fn keeps_the_cache_within_its_size_limit() {
         "{status:?}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn asks_the_authority_for_a_volatile_name_again_after_a_second() {
+    let mut fixture = Fixture::with(1).await;
+    fixture.servers = fixture.servers.to_volatile();
+    for (question, head, expected) in [
+        ("a.example. A", "NXDOMAIN aa", CacheLookupResult::Miss),
+        ("b.example. A", "NXDOMAIN", CacheLookupResult::Fresh),
+    ] {
+        fixture
+            .resolve_with(question, &format!("{head}:  / {SOA}"))
+            .await;
+        advance(1000).await;
+        assert_eq!(fixture.cached(question).0, expected, "{head}");
+    }
+}

@@ -51,6 +51,7 @@ pub fn build_upstream_response(question: &[u8], text: &str) -> Vec<u8> {
         .start_answer(&question, rcode)
         .unwrap();
     answer.header_mut().set_ra(!head.contains(" lame"));
+    answer.header_mut().set_aa(head.contains(" aa"));
     answer.header_mut().set_tc(head.contains(" tc"));
     answer.header_mut().set_ad(head.contains(" ad"));
     for record in next() {
