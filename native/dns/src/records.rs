@@ -1,9 +1,9 @@
 //! The in-memory store of local DNS records, zones, aliases and forwarding rules.
 //!
 //! One hash table maps each DNS name to its records. Two others map a domain to its zone or alias
-//! and to its forwarding rule, and are searched by longest suffix match. The first table also contains the
-//! parent domains of every name. A query for such a parent (an empty non-terminal) thus gets
-//! NOERROR instead of NXDOMAIN.
+//! and to its forwarding rule, and are searched by longest suffix match. The first table also
+//! contains the parent domains of every name. A query for such a parent (an empty non-terminal)
+//! thus gets NOERROR instead of NXDOMAIN.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
