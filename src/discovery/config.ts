@@ -109,8 +109,8 @@ export interface MesosOptions {
    */
   readonly agentUrl: string | undefined
   /**
-   * The host address on which the tasks' mapped ports are reachable. By default it comes from the
-   * Mesos agent's GET_AGENT response.
+   * The host address on which the tasks' mapped ports are reachable. The default is the address to
+   * which the Mesos agent is bound.
    */
   readonly agentIp?: Ip
   /**

@@ -7,10 +7,10 @@
 import { execFile } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
-import { networkInterfaces } from 'node:os'
 import { promisify } from 'node:util'
 import { NavstarError } from '../base/errors.ts'
 import { runLoop } from '../base/health.ts'
+import { readOwnAddresses } from '../base/net.ts'
 import { parsedString } from '../base/schema.ts'
 import { openStateFile } from '../base/state-files.ts'
 import type { HostLink } from '../kernel/host-links.ts'
@@ -85,8 +85,8 @@ export async function findSourceAddress({
   listen,
   seeds,
 }: NodeIpOptions['gossip']): Promise<Ip | undefined> {
-  const links = Object.values(networkInterfaces()).flat()
-  const isOwn = (ip: Ip) => links.some((link) => link?.address === ip)
+  const addresses = readOwnAddresses()
+  const isOwn = (ip: Ip) => addresses.has(ip)
   const listed = seeds.map(({ address }) => address).filter((address) => !isLoopback(address))
   const own = listed.filter(isOwn)
   for (const destination of [...listed.filter((ip) => !isOwn(ip)), ...own, ...PROBE_DESTINATIONS]) {

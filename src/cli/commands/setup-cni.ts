@@ -77,8 +77,13 @@ export async function setUpCni(
     return [`CNI: skipped, overlay-store is ${store?.kind ?? 'none'}.`]
   const known = readTargets() ?? []
   const { unit, configured } = await findAgentDirectories(args)
-  const hasAgent = unit !== undefined || Object.keys(configured).length > 0
-  const agent: CniTarget[] = hasAgent
+  // A drop-in must not replace the directories that the operator gave to an earlier run.
+  const hasOwnDirectory = known.some(
+    ({ runtime, configDirectory }) =>
+      runtime === 'mesos' && configDirectory !== FALLBACK_DIRECTORIES.configDirectory,
+  )
+  const isFound = Object.keys(configured).length > 0 || (unit !== undefined && !hasOwnDirectory)
+  const agent: CniTarget[] = isFound
     ? [{ runtime: 'mesos', unit, ...FALLBACK_DIRECTORIES, ...configured }]
     : []
   const all = [...known, ...agent, ...(await findNomadTargets(config, known))]
@@ -89,7 +94,7 @@ export async function setUpCni(
   if (!targets.some(({ runtime }) => runtime === 'mesos')) lines.push(NO_AGENT)
   for (const target of targets) lines.push(...(await updateTarget(target, config, isWriting)))
   // The agent does not start if a directory is missing, so the drop-in comes last.
-  if (hasAgent) lines.push(...(await updateDropIn(unit, missingVariables(configured), isWriting)))
+  if (isFound) lines.push(...(await updateDropIn(unit, missingVariables(configured), isWriting)))
   return lines
 }
 

@@ -105,8 +105,8 @@ export interface MasterWatcher {
 
 /**
  * Finds the leading Mesos master and subscribes to its events until `ctx.scope` closes. navstar
- * uses an event only as a signal to poll the affected Mesos agent early. Returns undefined if no
- * masters are configured.
+ * uses an event only as a signal to poll the affected Mesos agent early, or to read the frameworks
+ * again. Returns undefined if no masters are configured.
  */
 export function watchLeader(
   { clock, random, log, registry, scope }: MesosContext,

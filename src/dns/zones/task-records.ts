@@ -35,8 +35,8 @@ import { buildShortNameClaims, type ShortNameCandidate } from './short-names.ts'
  * Returns the DNS names that a task wants to publish, each with its records. The list is empty if
  * the task's name or its framework's name contains no character that is valid in DNS.
  *
- * @param node breaks ties between PTR records. Containers on different nodes can have the same
- * bridge address, and the node that sorts first wins.
+ * @param node breaks ties between PTR records. Containers on different nodes can report the same
+ * address, and the node that sorts first wins.
  * @param domain the cluster's domain, without which the task gets no short names
  */
 export function buildTaskNames(

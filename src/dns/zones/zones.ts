@@ -181,7 +181,7 @@ function buildClaims(
   const source = view === 'hidden' ? undefined : decodePayload(record)
   switch (source?.kind) {
     case 'task': {
-      // Containers on different nodes can have the same private IP, but only one of them gets the
+      // Containers on different nodes can report the same address, but only one of them gets the
       // PTR record for that IP. The container on the node with the lowest id wins. For a local
       // task, pass an empty node id, which sorts first, so that the local container always wins.
       const claims = buildTaskNames(source, node === self ? '' : node, domain)

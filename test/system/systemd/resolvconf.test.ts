@@ -230,6 +230,11 @@ describe('a host', () => {
     await setup('--undo', '--config=/nonexistent')
     expect(await files()).toEqual(before)
     expect(await setup('--undo')).toBe('Nothing to undo.\n')
+
+    await setup('--yes', '--config-directory=/etc/cni/c', '--binary-directory=/etc/cni/a')
+    expect(await on(NAVSTAR, ['host', 'cni', 'sync'])).toContain('for the Mesos agent')
+    expect(await agent('Environment')).not.toContain('MESOS_NETWORK_CNI')
+    await setup('--undo')
   })
 
   it('keeps its own resolvers if navstar gets no answer where they gave a negative one', async (ctx) => {

@@ -17,8 +17,9 @@ interface DeclaredPorts {
 
 type PortNumbers = Pick<ReportedPort, 'port' | 'hostPort'>
 
-/** Bounds the parser's work. */
+/** These bound the parser's work. */
 const MAX_PARSED_LABELS = 4096
+const MAX_PARSED_PROTOCOLS = 4
 
 /** Keys such as Eureka's `vipAddress` are not meant for navstar. */
 const ANY_KEY = /^vip(?![a-z])/i
@@ -81,7 +82,9 @@ function parseNumberedLabels(
     skip('label_index', `is beyond the task’s ports; request more, or set VIP_${index}_PORT`)
     return []
   }
-  return (protocolText?.split(',') ?? listProtocols(declared, numbers)).flatMap((text) => {
+  return (
+    protocolText?.split(',', MAX_PARSED_PROTOCOLS) ?? listProtocols(declared, numbers)
+  ).flatMap((text) => {
     const protocol = parseProtocol(text.trim().toLowerCase())
     if (protocol === undefined)
       skip('protocol', `has the protocol ${quoteForLog(text)}, not tcp or udp`)
