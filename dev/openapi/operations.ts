@@ -34,8 +34,6 @@ import type { VipDetailsView, VipsView } from '../../src/api/routes/vips.ts'
 import type { CniFilesView } from '../../src/cni/cni.ts'
 import type { DockerNetworksView } from '../../src/discovery/discovery.ts'
 import type { NameExplanation } from '../../src/dns/dns.ts'
-import type { DataplaneKind } from '../../src/l4lb/dataplane/dataplane.ts'
-import type { SwitchResult } from '../../src/l4lb/dataplane/migration.ts'
 import type * as cluster from '../../src/model/cluster-view.ts'
 import type { ConnectReport, ConnectRequest } from '../../src/model/connect-view.ts'
 import type { IngressView } from '../../src/model/ingress.ts'
@@ -123,11 +121,6 @@ export interface Operations {
   '/v1/navstar/vips/show': { query: Named; answer: VipDetailsView }
   /** The active dataplane and the available alternatives. */
   '/v1/navstar/dataplane': { answer: DataplaneView }
-  /** Switches the dataplane. */
-  'POST /v1/navstar/dataplane/switch': {
-    body: { kind: 'auto' | DataplaneKind }
-    answer: SwitchResult
-  }
   /** Resolves a name and explains the answer. */
   '/v1/navstar/dns/query': { query: OfNode & Named & { type?: string }; answer: NameExplanation }
   /** The records of navstar's own zones. */

@@ -13,7 +13,7 @@ import type { Components } from './components.ts'
 import type { ApiRoutes } from './route.ts'
 import { clusterRoutes, relayRoutes, serveRelayed } from './routes/cluster.ts'
 import { connectRoutes } from './routes/connect.ts'
-import { dataplaneRoutes } from './routes/dataplane.ts'
+import { describeDataplane } from './routes/dataplane.ts'
 import { dcosNetRoutes, dcosOverlayRoutes } from './routes/dcos-compat.ts'
 import { dnsRoutes, listOwnRecords } from './routes/dns.ts'
 import { dockerRoutes } from './routes/docker.ts'
@@ -62,7 +62,7 @@ function createLocalRoutes(components: Components): ApiRoutes {
     '/v1/navstar/status': () => describeStatus(components),
     '/v1/navstar/plan': () => planKernel({ config, discovery, l4lb, overlay, dns, zones, health }),
     ...vipRoutes({ clock, config, l4lb, zones }),
-    ...dataplaneRoutes(clock, config, l4lb.dataplaneSwitch),
+    '/v1/navstar/dataplane': () => describeDataplane(l4lb.selection),
     ...dnsRoutes({ dns }),
     '/v1/navstar/dns/records': (query) => listOwnRecords(zones, query.get('q') ?? ''),
     ...taskRoutes({ discovery, l4lb, overlay, topology }),

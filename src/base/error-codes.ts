@@ -245,10 +245,6 @@ export const GENERAL_ERRORS = {
     summary: 'A daemon is running on this host and would restore everything',
     hint: 'Stop it first: systemctl stop navstar navstar-dns.',
   },
-  DATAPLANE_SWITCH_FAILED: {
-    summary: 'The switch to another dataplane failed',
-    hint: 'The previous dataplane stays active. `navstar host dataplane show` shows the unsupported features of each.',
-  },
   DATAPLANE_UNAVAILABLE: {
     summary: 'The dataplane does not work on this host',
     hint: 'The cause lists the missing requirements of each dataplane.',

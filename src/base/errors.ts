@@ -67,3 +67,22 @@ export function errorMessageOf(thrown: unknown): string {
   const isOpaque = thrown.message === 'fetch failed' || thrown.message === ''
   return isOpaque && cause !== undefined ? errorMessageOf(cause) : thrown.message || thrown.name
 }
+
+/**
+ * True if the error or one of its causes has one of the codes: a navstar error code, or an errno name
+ * such as `ENOENT` from Node.js or the addon.
+ */
+export function hasErrorCode(thrown: unknown, ...codes: readonly ExpectedCode[]): boolean {
+  if (typeof thrown !== 'object' || thrown === null) return false
+  const { code, errnoName, cause } = thrown as Record<string, unknown>
+  return codes.some((each) => each === code || each === errnoName) || hasErrorCode(cause, ...codes)
+}
+
+type ExpectedCode = ErrorCode | `E${Uppercase<string>}`
+
+/** Returns a handler for `catch` that turns errors with these codes into undefined, and rethrows all others. */
+export function ignoreError(...codes: readonly ExpectedCode[]): (thrown: unknown) => undefined {
+  return (thrown) => {
+    if (!hasErrorCode(thrown, ...codes)) throw thrown
+  }
+}

@@ -361,8 +361,8 @@ const CATALOG = {
   },
   DATAPLANE_CLEANUP_FAILED: {
     part: 'dataplane',
-    summary: 'Failed to clean up retired dataplane',
-    hint: 'See `navstar host dataplane show`.',
+    summary: 'Failed to remove the previous dataplane',
+    hint: 'It may still send connections to outdated backends. If this persists, reboot the host.',
     kind: 'kernel',
   },
   CLOCK_SKEWED: {

@@ -51,11 +51,6 @@ const DEFINITIONS = {
     isOfBoot: true,
   },
   'counters.json': { ifLost: 'The counters of gossip are derived from the clock.' },
-  'dataplane.json': {
-    ifLost:
-      'The node switches to the configured dataplane. Repeat `navstar host dataplane switch KIND`.',
-    isOfHost: true,
-  },
   'disconnected-containers.json': {
     ifLost: 'The containers that `navstar leave` disconnected need `docker network connect`.',
     isOfHost: true,

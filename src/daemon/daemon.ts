@@ -124,7 +124,16 @@ export async function startDaemon(
   drains.followPeerDrains(gossip)
   const names = publishNames(ctx, config, base)
   const readServedNames = () => readServedVipNames(ctx, config.dns)
-  const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
+  const l4lbInputs = {
+    tasks,
+    gossip,
+    nodeIp,
+    reserved,
+    drains,
+    selection,
+    dataplane: opened,
+    readServedNames,
+  }
   const { networks: { table: networks } = {}, encryption } = networking.overlay ?? {}
   const l4lb = await startL4lb(ctx, config.l4lb, { ...l4lbInputs, links, networks, encryption })
   const catalog = startCatalog(ctx, config.catalog, { tasks, addressPolicy: reserved.policy })
@@ -237,12 +246,11 @@ async function openContext(process: DaemonProcess, stateDirectory: string): Prom
 async function chooseDataplane(ctx: DaemonContext, config: DaemonConfig) {
   const selection = await selectDataplane(config.l4lb, ctx)
   await selection.attachedPrograms.assertReachable(selection, config.l4lb)
-  const { kind, reason, selectionReason, note } = selection.choice
+  const { kind, reason, selectionReason } = selection.choice
   ctx.log.info('dataplane chosen', {
     dataplane: kind,
     reason,
     selectionReason,
-    ...(note && { note }),
   })
   return selection
 }
@@ -397,8 +405,8 @@ async function startHostFirewall(
       port: config.gossip.listen.port,
     },
     routedClients: config.routedClients,
-    usesDnat: () => l4lb.dataplane.kind === 'nftables',
-    usesIpvs: () => l4lb.dataplane.kind === 'ipvs',
+    usesDnat: l4lb.dataplane.kind === 'nftables',
+    usesIpvs: l4lb.dataplane.kind === 'ipvs',
     published: l4lb.aliases,
     entryHosts: ingress.entryHosts,
     resolver: listResolverEndpoints(config.dns),

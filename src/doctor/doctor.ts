@@ -143,8 +143,7 @@ async function checkDataplanes(config: DaemonConfig): Promise<DoctorResult[]> {
 }
 
 async function viewWithoutDaemon({ l4lb, gossip }: DaemonConfig): Promise<DataplaneView> {
-  const { choice, probes } = await selectDataplane(l4lb, gossip)
-  return describeDataplane(l4lb, probes, { choice, retired: [] })
+  return describeDataplane(await selectDataplane(l4lb, gossip))
 }
 
 /**
@@ -155,15 +154,10 @@ function diagnoseDataplane({
   kind,
   state,
   reason,
-  unsupported,
 }: DataplaneView['dataplanes'][number]): DoctorResult {
   const check = `dataplane ${kind}`
   if (state === 'unusable') return warnCheck(check, reason, 'Another dataplane can serve VIPs.')
-  const lack = unsupported.length === 0 ? '' : `; unsupported: ${unsupported.join('; ')}`
-  return passCheck(
-    check,
-    `${state === 'serves' ? 'chosen' : 'works, not chosen'}: ${reason}${lack}`,
-  )
+  return passCheck(check, `${state === 'serves' ? 'chosen' : 'works, not chosen'}: ${reason}`)
 }
 
 /** Compares navstar's address ranges with the host's addresses, routes, resolvers and servers. */

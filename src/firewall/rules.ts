@@ -298,8 +298,8 @@ export interface FirewallInputs extends TrafficSources {
   /** The resolver's endpoints, by whether conntrack sees their packets. */
   readonly resolver: Readonly<Record<'tracked' | 'untracked', readonly ServiceAddress[]>>
   /** Whether this host's own connections to VIPs are translated by conntrack. */
-  readonly usesDnat?: () => boolean
-  readonly usesIpvs?: () => boolean
+  readonly usesDnat?: boolean
+  readonly usesIpvs?: boolean
   /** The other machines that may route to VIPs and containers. If absent, all may. */
   readonly routedClients?: readonly Cidr[] | undefined
 }

@@ -13,7 +13,8 @@ type VipAllowKeyword = (typeof VIP_ALLOW_DEFAULTS)[keyof typeof VIP_ALLOW_DEFAUL
 
 export interface L4lbOptions {
   /**
-   * The dataplane that serves VIPs. `auto` picks the first usable one of ebpf, nftables and ipvs.
+   * The dataplane that serves VIPs. `auto` keeps the one in the kernel, or else picks the first usable
+   * one of ebpf, nftables and ipvs.
    */
   readonly dataplane: 'auto' | DataplaneKind
   /** The cgroup2 directory whose processes the `ebpf` dataplane serves. The default is the root. */

@@ -32,11 +32,15 @@ import { InheritedServices, type IsLocalBackend } from './balancer/inherited-ser
 import { IsolatedBalancer } from './balancer/isolated-namespaces.ts'
 import type { L4lbOptions } from './config.ts'
 import { findL4lbObjects } from './dataplane/cleanup.ts'
-import { describeDataplanes } from './dataplane/features.ts'
-import { DataplaneSwitcher } from './dataplane/migration.ts'
-import { DATAPLANE_ORDER, openDataplane, probeDataplanes } from './dataplane/open.ts'
-import { selectDataplane } from './dataplane/select.ts'
-import { SwitchableDataplane } from './dataplane/switch.ts'
+import type { Dataplane } from './dataplane/dataplane.ts'
+import { openDataplane } from './dataplane/open.ts'
+import {
+  listUsable,
+  removeUnusedDataplanes,
+  type StartupChoice,
+  selectDataplane,
+} from './dataplane/select.ts'
+import { StandbyDataplane } from './dataplane/standby.ts'
 import { FailureReports } from './health/failure-reports.ts'
 import { acceptsTcpConnection } from './health/monitor.ts'
 import { pingUdpHosts } from './health/udp-paths.ts'
@@ -60,14 +64,11 @@ import { watchReserved } from './vips/reserved-addresses.ts'
 
 export type { SyncStatus } from './balancer/balancer.ts'
 export type { BackendStats, DataplaneKind } from './dataplane/dataplane.ts'
-export type { DataplaneSwitcher, SwitchResult } from './dataplane/migration.ts'
-export type { DataplaneChoice } from './dataplane/open.ts'
+export type { StartupChoice } from './dataplane/select.ts'
 export type { PortExplanation } from './labels/local-backends.ts'
 
 export {
   AddressPolicy,
-  DATAPLANE_ORDER,
-  describeDataplanes,
   dryRunBackends,
   dryRunServices,
   explainPort,
@@ -75,7 +76,6 @@ export {
   indexReserved,
   openDataplane,
   parseBackends,
-  probeDataplanes,
   readReserved,
   selectDataplane,
   toReservedRange,
@@ -110,12 +110,12 @@ export interface L4lbInputs {
    * The dataplane to use. The daemon selects it before joining the cluster, so that a host without
    * a usable dataplane fails early.
    */
-  readonly selection: Awaited<ReturnType<typeof selectDataplane>>
+  readonly selection: StartupChoice
   /**
    * The open dataplane, from `openDataplane`. The daemon opens it before it configures overlay
    * networks, so that a failure to load it leaves the host unchanged.
    */
-  readonly opened: Awaited<ReturnType<typeof openDataplane>>
+  readonly dataplane: Dataplane
   readonly networks?: Table<NetworkName, Network> | undefined
   /** The dataplane gets a backend only once `applied` has resolved, so that no connection is too early. */
   readonly encryption?:
@@ -128,7 +128,7 @@ export interface L4lbInputs {
 /** The running load balancer, as the daemon's other components see it. */
 export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names' | 'dataplane'> {
   readonly balancer: RunningBalancer
-  readonly dataplaneSwitch: DataplaneSwitcher
+  readonly selection: Pick<StartupChoice, 'choice' | 'probes'>
   /** The published ports of this host, which the ingress component writes. */
   readonly aliases: Table<ServiceKey, Alias>
   /** The backends of this node's tasks. Backends that an operator has drained have weight 0. */
@@ -170,10 +170,10 @@ export async function startL4lb(
   options: L4lbOptions,
   dependencies: L4lbInputs,
 ): Promise<LoadBalancer> {
-  const { tasks, gossip, nodeIp, reserved, links, drains, selection, opened } = dependencies
+  const { tasks, gossip, nodeIp, reserved, links, drains, selection, dataplane } = dependencies
   const { scope, clock } = ctx
   const { policy } = reserved
-  const inKernel = await InheritedServices.readKernel(opened)
+  const inKernel = await InheritedServices.readKernel(dataplane)
   const quarantine = await openQuarantine(ctx, dependencies.readServedNames)
   const seniority = openVipNameSeniority(ctx, gossip)
   const sockets = new ListenWatcher(clock, new NamespaceListeners())
@@ -197,7 +197,6 @@ export async function startL4lb(
   })
   const problems = () => [taskBackends, registry, publisher].flatMap((each) => each.problems())
 
-  const dataplane = new SwitchableDataplane(opened, clock)
   const failureReports = scope.own(new FailureReports(gossip, ctx.log.child('l4lb')))
   const inherited = new InheritedServices(
     inKernel.splice(0).filter(([key]) => !options.isEntryAddress?.(parseServiceKey(key).address)),
@@ -237,20 +236,20 @@ export async function startL4lb(
 
   const namespaces = scope.own(new IsolatedBalancer(ctx, options, { services, dataplane }))
   scope.run((signal) => namespaces.run(signal))
-  const dataplaneSwitch = new DataplaneSwitcher(ctx, options, {
-    dataplane,
-    selection,
-    nodeIp,
-    balancer,
-  })
-  scope.run((signal) => dataplaneSwitch.run(signal))
+  // The names are complete once all services are known and a round has written them.
+  const isProgrammed = () => names.snapshot.isComplete && !balancer.status().lastError
+  scope.run(() => removeUnusedDataplanes(ctx, options, selection, isProgrammed))
+  const mayHaveTable =
+    options.migration === 'observe' && listUsable(selection.probes).includes('nftables')
+  if (dataplane instanceof StandbyDataplane && mayHaveTable)
+    scope.run(() => dataplane.drainTable(ctx, services))
 
   return {
     balancer,
     services,
     names,
     dataplane,
-    dataplaneSwitch,
+    selection,
     aliases,
     localBackends,
     sockets,

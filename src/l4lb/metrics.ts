@@ -12,7 +12,6 @@ import { defineTrafficMetrics } from './traffic-metrics.ts'
 /** The load balancer's Prometheus counters, gauges and histograms. */
 export interface L4lbMetrics {
   readonly dataplane: Gauge
-  readonly switches: Counter
   readonly observeDuration: Histogram
   readonly applyDuration: Histogram
   readonly planSize: Histogram
@@ -67,18 +66,11 @@ function defineMetrics(registry: Registry): L4lbMetrics {
     labelNames: ['dataplane'],
     registers,
   })
-  const switches = new Counter({
-    name: 'navstar_l4lb_dataplane_switches_total',
-    help: 'Dataplane switches requested while the daemon was running, by dataplane and result: done, failed',
-    labelNames: ['dataplane', 'result'],
-    registers,
-  })
   defineServiceGauges(registry, () => sources)
   const rounds = defineReconcilerMetrics(registry)
   defineTrafficMetrics(registry, () => sources.traffic)
   return {
     dataplane,
-    switches,
     ...rounds,
     ...defineClusterMetrics(registry, () => sources.claims()),
     watch: (source) => {

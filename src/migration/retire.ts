@@ -1,5 +1,5 @@
 /**
- * Retires the dataplane of dcos-net like one of navstar's own (ADR 9): open connections continue, and
+ * Retires the dataplane of dcos-net (ADR 39): open connections continue, and
  * each kernel object is swept once none depends on it. Every pass starts from the kernel's state, so a
  * restart of the daemon loses nothing. The link `minuteman` is deleted last, which marks the end.
  */

@@ -3,13 +3,14 @@
  * Mesos agent, and backends in container namespaces.
  */
 import type { ChildProcess } from 'node:child_process'
-import { closeSync, fstatSync, openSync } from 'node:fs'
+import { closeSync, existsSync, fstatSync, openSync } from 'node:fs'
 import { mkdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { execCommand } from '../../src/base/exec.ts'
 import { findIngressObjects } from '../../src/ingress/ingress.ts'
 import { openNamespace } from '../../src/kernel/namespace.ts'
+import { LAYOUT_VERSION } from '../../src/l4lb/dataplane/ebpf/loader.ts'
 import type { LoadReport } from '../load/load-report.ts'
 import { monotonicMs } from '../load/monotonic.ts'
 import type { StartedTask } from '../mesos/mesos.ts'
@@ -48,11 +49,14 @@ export class ClusterHost {
   /** The task in each container, by container number. */
   readonly #tasks = new Map<number, SimulatedTask>()
   #isPoweredOn = true
+  #dataplane: ClusterHostOptions['dataplane']
+  #daemonFlags: readonly string[] = []
   #daemon: SupervisedProcess | undefined
 
   constructor(demo: Sandbox, options: ClusterHostOptions) {
     this.#demo = demo
     this.#options = options
+    this.#dataplane = options.dataplane
     this.sandbox = demo.host(`h${options.number}`)
     this.addresses = hostAddresses(options.number)
     this.overlay = new HostOverlay(demo, this.sandbox, (task) => this.launch(task))
@@ -143,12 +147,13 @@ export class ClusterHost {
 
   /** Starts the daemon and waits until it runs. */
   async startDaemon(...flags: string[]): Promise<void> {
+    this.#daemonFlags = flags
     const log = openSync(this.logPath, 'a')
     const { size } = fstatSync(log)
     const options = [
       ...['--config', '/dev/null'], // Ignore the real machine's configuration.
       ...['--mesos', 'http://127.0.0.1:5051', '--docker-host', 'none', '--services-file', 'none'],
-      ...['--dataplane', this.#options.dataplane, '--cgroup', this.sandbox.cgroup],
+      ...['--dataplane', this.#dataplane, '--cgroup', this.sandbox.cgroup],
       ...['--bpf-pin-directory', this.sandbox.pinDirectory],
       ...['--state-directory', this.statePath],
     ]
@@ -164,6 +169,20 @@ export class ClusterHost {
     daemon.expectExit()
     child.kill('SIGKILL')
     throw new Error(`${name} did not start: ${await readLog()}`)
+  }
+
+  /**
+   * Changes the option `dataplane`. A running daemon is restarted, and the call waits until only the new
+   * dataplane takes connections.
+   */
+  async setDataplane(dataplane: ClusterHostOptions['dataplane']): Promise<void> {
+    this.#dataplane = dataplane
+    if (this.daemonPid === undefined) return
+    await this.killDaemon('SIGTERM')
+    await this.startDaemon(...this.#daemonFlags)
+    const needsHooks = dataplane === 'auto' || dataplane === 'ebpf'
+    const pins = join(this.sandbox.pinDirectory, LAYOUT_VERSION)
+    await this.waitFor('/v1/navstar/ready', () => needsHooks || !existsSync(pins))
   }
 
   /** Sends a signal that ends the daemon, and waits for it to exit. */

@@ -81,6 +81,12 @@ export class Machine {
     return output
   }
 
+  /** Changes the option `dataplane`, and restarts the daemon. */
+  async setDataplane(dataplane: string): Promise<void> {
+    await this.sh(`sed -i -e '1i dataplane: ${dataplane}' -e '/^dataplane:/d' /etc/navstar/config.yaml
+      systemctl restart navstar`)
+  }
+
   /** Writes a file durably, and creates its directory. */
   async write(path: string, text: string): Promise<void> {
     await this.sh(`mkdir -p "$(dirname '${path}')"; cat >'${path}'; sync '${path}'`, text)

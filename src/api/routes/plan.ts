@@ -28,7 +28,7 @@ type PlanInputs = Pick<
 
 export async function planKernel(components: PlanInputs): Promise<KernelPlan> {
   const { config, discovery, l4lb, overlay, dns, zones, health } = components
-  const { kind, reason } = l4lb.dataplaneSwitch.choice
+  const { kind, reason } = l4lb.selection.choice
   const services = new Map(l4lb.services.snapshot.rows)
   const plan = await dryRunServices(kind, {
     options: config.l4lb,

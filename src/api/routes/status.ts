@@ -15,7 +15,7 @@ export async function describeStatus(components: Components): Promise<StatusView
     components.migration?.status(),
     isNavstarHostResolver(config.dns),
   ])
-  const { kind, reason } = l4lb.dataplaneSwitch.choice
+  const { kind, reason } = l4lb.selection.choice
   const { isInSync, failures, drifts } = l4lb.balancer.status()
   const losses = state.losses()
   const rangeConflicts = components.rangeConflicts?.() ?? []

@@ -1,5 +1,5 @@
 /**
- * `navstar host dataplane show` shows or switches the active dataplane. `navstar host plan` prints the kernel changes
+ * `navstar host dataplane` shows the active dataplane. `navstar host plan` prints the kernel changes
  * that are still pending. It gets them from the running daemon or, if there is none, from a dry run
  * in this process.
  */
@@ -23,78 +23,32 @@ import { readOwnLinks } from '../../kernel/host-links.ts'
 import {
   dryRunBackends,
   readReserved,
-  type SwitchResult,
   selectDataplane,
   watchTaskBackends,
 } from '../../l4lb/l4lb.ts'
 import {
-  CLIENT_FLAGS,
   type CliCommand,
-  type CliGroup,
   CONFIG_FLAGS,
   callDaemonApi,
   JSON_FLAG,
   loadApiAddress,
   loadNodeConfig,
   type ParsedArgs,
-  printView,
   requireRoot,
 } from '../command.ts'
 import { NODE_FLAG, runViewCommand, VIEW_FLAGS, WATCH_FLAG, withQuery } from '../watch.ts'
 
-const showDataplaneCommand: CliCommand = {
-  name: 'host dataplane show',
+export const dataplaneCommand: CliCommand = {
+  name: 'host dataplane',
   summary: 'Show which dataplane serves VIPs and why',
-  description: 'Queries the running daemon, which probes every dataplane.',
+  description:
+    'The daemon chooses it at its start. To change it, drain the host and set the option dataplane.',
   flags: VIEW_FLAGS,
   run: (args) =>
     runViewCommand(args, {
       fetch: () => callDaemonApi<DataplaneView>(args, 'dataplane'),
       format: formatDataplanes,
     }),
-}
-
-export const dataplaneGroup: CliGroup = {
-  name: 'host dataplane',
-  summary: 'Show which dataplane serves VIPs and why, or switch to another one',
-  defaultCommand: showDataplaneCommand,
-  commands: [
-    showDataplaneCommand,
-    {
-      name: 'host dataplane switch',
-      summary: 'Switch to ebpf, nftables or ipvs without interrupting connections',
-      description: [
-        'If the new dataplane fails, the previous one stays active and the command exits with 1. The choice',
-        'persists across restarts as long as --dataplane is auto. KIND auto clears the saved choice and picks',
-        'the first dataplane that works.',
-      ].join('\n'),
-      operands: ['KIND'],
-      flags: CLIENT_FLAGS,
-      run: switchDataplane,
-    },
-  ],
-}
-
-/**
- * The timeout is long because switching dataplanes may program and verify tens of thousands of
- * VIPs.
- */
-const SWITCH_TIMEOUT_MS = 120_000
-
-async function switchDataplane(args: ParsedArgs): Promise<number> {
-  const [kind] = args.operands
-  const options = { body: { kind }, timeoutMs: SWITCH_TIMEOUT_MS }
-  const result = await callDaemonApi<SwitchResult>(args, 'dataplane/switch', options)
-  printView(args, result, formatSwitchResult)
-  return 0
-}
-
-function formatSwitchResult({ kind, before, reason }: SwitchResult): string {
-  const done =
-    kind === before
-      ? `dataplane ${kind} is already active`
-      : `dataplane ${kind} serves now instead of ${before}; open connections continue`
-  return reason === undefined ? done : `${done}\nnote: ${reason}`
 }
 
 function formatDataplanes({ kind, reason, dataplanes }: DataplaneView): string {
@@ -108,19 +62,8 @@ const STATES: Readonly<Record<string, string>> = {
   unusable: 'does not work',
 }
 
-function formatDataplane({
-  kind,
-  state,
-  isRetired,
-  reason,
-  unsupported,
-}: DataplaneView['dataplanes'][number]) {
-  const retired = isRetired ? '; takes no new connections, open ones continue' : ''
-  return [
-    `${kind}: ${STATES[state] ?? state}${retired}`,
-    `  ${reason}`,
-    ...unsupported.map((each) => `  unsupported: ${each}`),
-  ]
+function formatDataplane({ kind, state, reason }: DataplaneView['dataplanes'][number]) {
+  return [`${kind}: ${STATES[state] ?? state}`, `  ${reason}`]
 }
 
 export const planCommand: CliCommand = {

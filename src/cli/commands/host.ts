@@ -2,7 +2,7 @@
 import type { CliGroup } from '../command.ts'
 import { readyCommand } from './check.ts'
 import { cniGroup } from './cni.ts'
-import { dataplaneGroup, planCommand } from './dataplane.ts'
+import { dataplaneCommand, planCommand } from './dataplane.ts'
 import { identityCommand } from './keys.ts'
 import { resetCommand } from './reset.ts'
 import { resolverGroup } from './resolver.ts'
@@ -17,7 +17,7 @@ export function createHostGroup(isPackaged: boolean): CliGroup {
     commands: [
       readyCommand,
       planCommand,
-      dataplaneGroup,
+      dataplaneCommand,
       resolverGroup,
       cniGroup,
       identityCommand,

@@ -379,7 +379,7 @@ function describeNextStep(view: MigrationView): string {
     case 'finished':
       if (behind) return `on ${behind}: navstar migrate finish`
       return isCleanedUp
-        ? 'nothing; systemctl reload navstar selects the configured dataplane'
+        ? 'nothing; the option dataplane applies from the next start, and auto keeps nftables until a reboot'
         : 'nothing'
   }
 }

@@ -69,7 +69,7 @@ export async function startFirewalldSync(
   })
   ctx.health.watch('FIREWALLD_STRICT', () => {
     const usesDnat =
-      inputs.usesDnat?.() || inputs.routedClients?.length || inputs.published?.snapshot.rows.size
+      inputs.usesDnat || inputs.routedClients?.length || inputs.published?.snapshot.rows.size
     return [target.isStrict && Boolean(usesDnat) && 'StrictForwardPorts is on']
   })
   const wake = () => target.isRunning && loop.wake()
@@ -195,7 +195,7 @@ function buildPolicyRules(inputs: FirewallInputs, traffic: Traffic): PolicyRules
       : []),
     // IPVS receives connections on the input hook.
     ...acceptTo(vips, [...containers, ...routedClients]),
-    ...(inputs.usesIpvs?.()
+    ...(inputs.usesIpvs
       ? acceptTo([...(inputs.published?.snapshot.rows.keys() ?? [])].map(parseServiceKey))
       : []),
   ]

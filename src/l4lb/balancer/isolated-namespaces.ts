@@ -24,7 +24,7 @@ import { isPassivePhase } from '../../model/migration.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import type { L4lbOptions } from '../config.ts'
 import type { Dataplane, DataplaneKind } from '../dataplane/dataplane.ts'
-import { DrainingNftables } from '../dataplane/nftables/retire.ts'
+import { retireTable } from '../dataplane/nftables/retire.ts'
 import { openIsolated } from '../dataplane/open.ts'
 import { ServiceSync } from './sync.ts'
 
@@ -59,7 +59,7 @@ export class IsolatedBalancer {
   readonly #log: Log
   /**
    * The container network namespaces in which VIPs are being programmed. Each key combines the
-   * container name, the namespace's inode and the dataplane kind. Each value is a function that
+   * container name and the namespace's inode. Each value is a function that
    * stops updating that namespace.
    */
   readonly #served = new Map<string, () => Promise<void>>()
@@ -120,8 +120,8 @@ export class IsolatedBalancer {
   async #retireTables(): Promise<void> {
     for (const { path } of await listIsolatedNamespaces(this.#options.namespaceDirectory)) {
       try {
-        const table = new DrainingNftables(await openNamespace(path), () => [])
-        await table.retire().finally(() => table.close())
+        const kernel = await openNamespace(path)
+        await retireTable(kernel).finally(() => kernel.close())
       } catch (error) {
         this.#log.warn('failed to retire the table of an isolated namespace', { path, error })
       }
@@ -159,7 +159,7 @@ export class IsolatedBalancer {
     if (kind === undefined) return new Map()
     this.#hasFiles = (await listFiles(options.namespaceDirectory)).length > 0
     const named = await listIsolatedNamespaces(options.namespaceDirectory)
-    return new Map(named.map(({ identity, path }) => [`${identity} ${kind}`, { path, kind }]))
+    return new Map(named.map(({ identity, path }) => [identity, { path, kind }]))
   }
 
   async #serve(identity: string, { path, kind }: DesiredNamespace): Promise<boolean> {

@@ -157,7 +157,7 @@ export class AcceleratedDataplane implements Dataplane {
     return [...hookDefects, ...(await this.#tableQueue.run(() => this.#observeTable()))]
   }
 
-  /** After a switch from nftables, only the table has the services. */
+  /** If the previous daemon used `nftables`, only the table has the services. */
   observedBackends(key: ServiceKey): readonly Backend[] {
     const part = this.#parts().find(({ programmed }) => programmed.has(key))
     return part?.observedBackends?.(key) ?? []

@@ -1,7 +1,7 @@
 /**
  * Conntrack operations for the dataplanes that translate a connection at its first packet, nftables
  * and IPVS: counting connections per backend, deleting stale flows, and finding connection attempts
- * that a backend has not answered. It also prepares conntrack for a switch away from eBPF.
+ * that a backend has not answered. It also prepares conntrack for a table that joins the socket hooks.
  */
 import type { ConntrackApi, ConntrackEntry, ConntrackFilter } from '../../kernel/conntrack.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
@@ -118,8 +118,8 @@ function formatConntrackEndpoint({ address, port }: ConntrackEntry['reply']['sou
 const TIMEOUT_SECONDS = 7_500
 
 /**
- * Inserts conntrack entries for open TCP connections to backends, before a switch from the eBPF
- * dataplane to a NAT-based one. eBPF works without conntrack, so the entries may be missing.
+ * Inserts conntrack entries for open TCP connections to backends, before the `ebpf` dataplane adds
+ * its nftables table. The socket hooks work without conntrack, so the entries may be missing.
  *
  * Without them, NAT could give a new connection the same source port towards the same backend. The
  * backend could not distinguish the two connections, and both would break.

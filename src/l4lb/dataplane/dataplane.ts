@@ -20,10 +20,11 @@ import type {
 /** The kernel mechanisms that can serve VIPs. */
 export type DataplaneKind = 'ebpf' | 'nftables' | 'ipvs'
 
-/** Lists the mechanisms whose kernel state a dataplane manages while it is active. */
-export function listManagedMechanisms(kind: DataplaneKind): readonly DataplaneKind[] {
-  return kind === 'ebpf' ? ['ebpf', 'nftables'] : [kind]
-}
+/**
+ * The dataplanes in order of preference. eBPF is first because it has the lowest cost. IPVS is
+ * last, so `auto` selects it only if no other dataplane works.
+ */
+export const DATAPLANE_ORDER: readonly DataplaneKind[] = ['ebpf', 'nftables', 'ipvs']
 
 /** True if the socket hooks leave a service to the table, for its retries or for the rules of a published port. */
 export function needsNftables({ retry, aliasOf }: Service): boolean {
@@ -218,41 +219,4 @@ export interface Dataplane {
   onTraffic?(listener: () => void): Promise<void>
   /** Releases this process's handles. The kernel keeps balancing traffic. */
   close(): Promise<void>
-}
-
-/**
- * A dataplane (eBPF, nftables or IPVS) that was replaced by another, but whose kernel state remains
- * for its open connections. This happens after `navstar host dataplane switch`, or after the daemon
- * restarts with a different dataplane.
- */
-export interface DrainingDataplane {
-  readonly kind: DataplaneKind
-  /**
-   * Stops the dataplane from taking new connections. Open connections continue. Idempotent.
-   *
-   * @returns true if kernel state remains for {@link DrainingDataplane.sweep} to remove
-   * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`; existing state keeps
-   *   working
-   */
-  retire(): Promise<boolean>
-  /**
-   * Removes the kernel state that this dataplane has left behind since another dataplane replaced
-   * it. State that an open connection is known to need is kept.
-   *
-   * @returns true if everything has been removed
-   * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`
-   */
-  sweep(): Promise<boolean>
-  /**
-   * After a switch of dataplanes, ends the UDP flows that the old dataplane still sends to removed
-   * backends. The new dataplane cannot do this, because it does not see those flows. Once a flow
-   * has ended, the new dataplane picks a backend for the client's next datagram.
-   */
-  handOverStaleFlows?(): Promise<void>
-  /**
-   * True while the kernel state is the only record of an open TCP connection. The connection would
-   * survive {@link DrainingDataplane.sweep}, but drains would no longer count it.
-   */
-  isCountingConnections?(): Promise<boolean>
-  close(): void
 }

@@ -1,5 +1,5 @@
 /**
- * Probes, chooses and opens dataplanes. This is where the three implementations are connected to
+ * Probes and opens dataplanes. This is where the three implementations are connected to
  * the real kernel. Support is detected by trying each mechanism, not from the kernel version.
  */
 import { mkdir } from 'node:fs/promises'
@@ -10,22 +10,17 @@ import { findBpfMount, findCgroupRoot } from '../../kernel/procfs.ts'
 import { readForwarding } from '../../kernel/sysctls.ts'
 import { type Ip, isIpv4 } from '../../model/ip.ts'
 import { isDcosNetExpected, isPassivePhase } from '../../model/migration.ts'
-import type { Service } from '../../model/vip.ts'
 import type { L4lbOptions } from '../config.ts'
 import { AcceleratedDataplane, type AcceleratedHostApi } from './accelerated.ts'
-import { backendFilter, countFlows, trackSockets } from './conntrack.ts'
-import type { Dataplane, DataplaneKind, DrainingDataplane, ServiceBackend } from './dataplane.ts'
+import { trackSockets } from './conntrack.ts'
+import { DATAPLANE_ORDER, type Dataplane, type DataplaneKind } from './dataplane.ts'
 import { EbpfDataplane } from './ebpf/ebpf.ts'
 import { type EbpfLoadOptions, loadEbpf, openEbpfReadOnly, probeEbpf } from './ebpf/loader.ts'
-import { countSocketHookConnections, DrainingEbpf } from './ebpf/retire.ts'
-import { countConnectionsPerBackend } from './ipvs/connections.ts'
-import { listOwnIpvsServices } from './ipvs/entries.ts'
 import { IpvsDataplane } from './ipvs/ipvs.ts'
 import { probeIpvs } from './ipvs/probe.ts'
-import { DrainingIpvs } from './ipvs/retire.ts'
 import { NftablesDataplane, type NftOptions } from './nftables/nftables.ts'
 import { probeNftables } from './nftables/probe.ts'
-import { DrainingNftables } from './nftables/retire.ts'
+import { removeIdleTable } from './nftables/retire.ts'
 import { NFT_TABLE_NAME } from './nftables/ruleset.ts'
 import { StandbyDataplane } from './standby.ts'
 
@@ -103,7 +98,7 @@ export async function openAccelerated(
       const own = await openNamespace(path, undefined, { hasConntrackThread: true })
       return {
         dataplane: new NftablesDataplane(own, options),
-        sweep: (services) => new DrainingNftables(own, () => services).sweep(),
+        sweep: (services) => removeIdleTable(own, services),
       }
     },
     trackOpenConnections: (services) => trackSockets(services, path),
@@ -178,64 +173,6 @@ export async function openReadOnly(
   return openAccelerated(hooks, settings, { isReadOnly: true })
 }
 
-/**
- * The options for draining and removing the previous kernel load balancer after a switch, for
- * example from eBPF to nftables.
- */
-export interface DrainingOptions {
-  readonly options: L4lbOptions
-  /**
-   * Called when another dataplane replaces eBPF, just before the eBPF programs stop balancing new
-   * connections.
-   */
-  readonly beforeDetaching: () => Promise<unknown>
-  /**
-   * Returns the services that the load balancer currently serves. The old dataplane's kernel state
-   * is kept while it still carries a connection to one of these services.
-   */
-  readonly services: () => Iterable<Service>
-}
-
-/** Opens a dataplane that is no longer the active one, to drain and remove its kernel state. */
-export async function openDraining(
-  kind: DataplaneKind,
-  { options, beforeDetaching, services }: DrainingOptions,
-): Promise<DrainingDataplane> {
-  if (kind === 'nftables') return new DrainingNftables(await openNamespace(), services)
-  if (kind === 'ipvs') return new DrainingIpvs(await openNamespace())
-  const paths = { cgroup: await resolveCgroup(options), pinDirectory: options.pinDirectory }
-  return new DrainingEbpf(paths, { beforeDetaching, services })
-}
-
-/**
- * Counts the open TCP connections to each backend while several dataplanes have kernel state.
- *
- * @throws NavstarError `KERNEL_READ_FAILED`
- */
-export async function countConnections(
-  kinds: readonly DataplaneKind[],
-  backends: readonly ServiceBackend[],
-  { pinDirectory }: L4lbOptions,
-): Promise<readonly number[]> {
-  const hooks = kinds.includes('ebpf')
-    ? await countSocketHookConnections(pinDirectory, backends)
-    : []
-  const namespace = await openNamespace()
-  try {
-    const entries = await namespace.conntrack.entries(backends.map(backendFilter))
-    const nat = countFlows(
-      backends,
-      entries.filter(({ isOver }) => !isOver),
-    )
-    const services = kinds.includes('ipvs') ? await listOwnIpvsServices(namespace.ipvs) : []
-    const ipvs = countConnectionsPerBackend(backends, services)
-    // Conntrack also lists the connections of IPVS, so these two counts must not be added.
-    return nat.map((count, index) => (hooks[index] ?? 0) + Math.max(count, ipvs[index] ?? 0))
-  } finally {
-    namespace.close()
-  }
-}
-
 async function resolveCgroup({ cgroup }: L4lbOptions): Promise<string> {
   const root = cgroup ?? (await findCgroupRoot())
   if (root !== undefined) return root
@@ -274,12 +211,6 @@ export interface HostSupport {
  */
 type Probe = () => Promise<string>
 
-/**
- * The dataplanes in order of preference. eBPF is first because it has the lowest cost. IPVS is
- * last, so `auto` selects it only if no other dataplane works.
- */
-export const DATAPLANE_ORDER: readonly DataplaneKind[] = ['ebpf', 'nftables', 'ipvs']
-
 async function probeEach(
   candidates: Readonly<Record<DataplaneKind, Probe>>,
 ): Promise<HostSupport[]> {
@@ -292,68 +223,4 @@ async function probeEach(
     }
   }
   return probes
-}
-
-/** The dataplane that the operator requested, in the configuration or with a runtime switch. */
-export interface DataplaneOverride {
-  /**
-   * The configured dataplane. `auto` selects the one last chosen with `navstar host dataplane switch`,
-   * or else the first usable one.
-   */
-  readonly configured: 'auto' | DataplaneKind
-  /** The dataplane that the operator last chose with `navstar host dataplane switch`, if any. */
-  readonly switched?: DataplaneKind | undefined
-}
-
-/** The chosen dataplane and the reason for the choice. */
-export interface DataplaneChoice extends HostSupport {
-  /** Why this dataplane was chosen, such as `first usable dataplane`. */
-  readonly selectionReason: string
-  /**
-   * Set if the operator selected a different dataplane with `navstar host dataplane switch`. It explains
-   * why that selection was not followed.
-   */
-  readonly note?: string
-}
-
-/**
- * Chooses the configured dataplane. With `auto`, chooses the one saved by
- * `navstar host dataplane switch` if it is usable, and otherwise the first usable dataplane.
- *
- * @throws NavstarError `DATAPLANE_UNAVAILABLE`, with the reason why each candidate is unusable
- */
-export function chooseDataplane(
-  probes: readonly HostSupport[],
-  { configured, switched }: DataplaneOverride,
-): DataplaneChoice {
-  const usable = probes.filter(({ isUsable }) => isUsable)
-  const [first] = usable
-  const overridden = usable.find(({ kind }) => kind === switched)
-  if (configured === 'auto') {
-    if (overridden !== undefined)
-      return { ...overridden, selectionReason: 'selected by navstar host dataplane switch' }
-    if (first === undefined) throw unavailableError(probes, configured)
-    const selectionReason = 'first usable dataplane'
-    const unusable = probes.find(({ kind }) => kind === switched)
-    if (unusable === undefined) return { ...first, selectionReason }
-    const note = `${unusable.kind} was selected by navstar host dataplane switch but does not work: ${unusable.reason}`
-    return { ...first, selectionReason, note }
-  }
-  const forced = usable.find(({ kind }) => kind === configured)
-  const selectionReason = `--dataplane ${configured} is set`
-  if (forced === undefined) {
-    const named = probes.filter(({ kind }) => kind === configured)
-    throw unavailableError(named, configured)
-  }
-  if (switched === undefined || switched === configured) return { ...forced, selectionReason }
-  const note = `navstar host dataplane switch ${switched} is overridden by --dataplane ${configured}`
-  return { ...forced, selectionReason, note }
-}
-
-function unavailableError(probes: readonly HostSupport[], wanted: string): NavstarError {
-  const cause = probes.map(({ kind, reason }) => `${kind}: ${reason}`).join('; ')
-  return new NavstarError('DATAPLANE_UNAVAILABLE', {
-    attempt: `choose a dataplane (${wanted})`,
-    cause,
-  })
 }

@@ -1,8 +1,10 @@
 /**
- * The dataplane of a host on which dcos-net serves the VIPs. It keeps the services in memory and never
- * writes to the kernel, so the rest of the daemon runs unchanged and can be compared with dcos-net.
+ * The dataplane of a host on which dcos-net serves the VIPs. It keeps the services in memory and
+ * programs none, so the rest of the daemon runs unchanged and can be compared with dcos-net.
  */
-import type { TableSnapshot } from '../../base/table.ts'
+import { Wakeup } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
+import type { Table, TableSnapshot } from '../../base/table.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import { backendFilter, countFlows, deleteStaleFlows } from './conntrack.ts'
@@ -15,11 +17,15 @@ import type {
   ServiceBackend,
   ServiceStats,
 } from './dataplane.ts'
+import { removeIdleTable, retireTable } from './nftables/retire.ts'
+import { NFT_TABLE_NAME } from './nftables/ruleset.ts'
+
+const DRAIN_INTERVAL_MS = 60_000
 
 export class StandbyDataplane implements Dataplane {
   /** The dataplane that will serve in the next phase. */
   readonly kind: DataplaneKind
-  readonly isAuditRare = true
+  readonly #udpTermination = new Wakeup()
   readonly #services = new Map<ServiceKey, Service>()
   readonly programmed: ObservedServices = {
     keys: () => this.#services.keys(),
@@ -34,8 +40,6 @@ export class StandbyDataplane implements Dataplane {
   readonly rejections = async () => []
   readonly observe = async () => []
   readonly connectedBackends = async () => []
-  readonly terminateConnections = async () => undefined
-  readonly terminateStaleFlows = async () => undefined
   readonly audit = async () => true
   readonly onChange = () => undefined
   readonly close = async () => undefined
@@ -52,6 +56,27 @@ export class StandbyDataplane implements Dataplane {
     return operations.map((operation) => ({ operation }))
   }
 
+  async terminateConnections(backends: readonly ServiceBackend[]): Promise<void> {
+    if (backends.some(({ key }) => key.startsWith('udp'))) this.#udpTermination.wake()
+  }
+
+  async terminateStaleFlows(services: readonly Service[]): Promise<void> {
+    if (services.some(({ protocol }) => protocol === 'udp')) this.#udpTermination.wake()
+  }
+
+  /**
+   * After `navstar migrate undo`, leaves new connections to dcos-net. Resolves once the last connection
+   * of the nftables table has ended and the table is removed.
+   */
+  async drainTable(
+    { clock, health, scope: { signal } }: DaemonContext,
+    services: Table<ServiceKey, Service>,
+  ): Promise<void> {
+    const step = () => drainOnce(services.snapshot)
+    while (!(await health.attempt('DATAPLANE_CLEANUP_FAILED', step, 'nftables')))
+      await this.#udpTermination.wait({ signal, limit: { clock, timeoutMs: DRAIN_INTERVAL_MS } })
+  }
+
   /** Counts the connections of dcos-net, so that a drain does not look complete. */
   async openConnections(backends: readonly ServiceBackend[]): Promise<readonly number[]> {
     const kernel = await openNamespace()
@@ -64,13 +89,21 @@ export class StandbyDataplane implements Dataplane {
   }
 }
 
-/** Deletes the UDP flows that lead to no current backend, provided that all services are known. */
-export async function deleteStaleUdpFlows({
+/** Returns true if nothing is left. dcos-net does not end the table's UDP flows to removed backends. */
+async function drainOnce({
   rows,
   isComplete,
-}: TableSnapshot<ServiceKey, Service>): Promise<void> {
-  if (!isComplete) return
-  const services = [...rows.values()].filter(({ protocol }) => protocol === 'udp')
+}: TableSnapshot<ServiceKey, Service>): Promise<boolean> {
   const kernel = await openNamespace()
-  await deleteStaleFlows(kernel.conntrack, services).finally(() => kernel.close())
+  try {
+    if ((await kernel.nftables.table(NFT_TABLE_NAME)) !== undefined) {
+      await retireTable(kernel)
+      if (!isComplete) return false
+      const udpServices = [...rows.values()].filter(({ protocol }) => protocol === 'udp')
+      await deleteStaleFlows(kernel.conntrack, udpServices)
+    }
+    return await removeIdleTable(kernel, rows.values())
+  } finally {
+    kernel.close()
+  }
 }

@@ -4,7 +4,7 @@ import { Table } from '../../../src/base/table.ts'
 import { AcceleratedDataplane } from '../../../src/l4lb/dataplane/accelerated.ts'
 import type { Dataplane, KernelDrift } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { bpfMapMatchesVipRanges } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
-import { DrainingNftables } from '../../../src/l4lb/dataplane/nftables/retire.ts'
+import { removeIdleTable } from '../../../src/l4lb/dataplane/nftables/retire.ts'
 import { parseCidr, type RangeInUse } from '../../../src/model/cidr.ts'
 import { FakeBpfMap } from '../../../testbed/fakes/bpf-map.ts'
 import { service, servicesOf } from '../services.ts'
@@ -31,7 +31,7 @@ class FakeHost {
 
   dataplane(): AcceleratedDataplane {
     const { nftables, routes, conntrack } = this.network
-    const kernel = { nftables, routes, conntrack, close: () => undefined }
+    const kernel = { nftables, routes, conntrack }
     return new AcceleratedDataplane(
       this.ebpf.dataplane(this.rangesInUse),
       {
@@ -44,7 +44,7 @@ class FakeHost {
           if (!this.hasNftables) throw new Error('nf_tables is missing')
           return {
             dataplane: this.network.dataplane({ isListening: false }),
-            sweep: (services) => new DrainingNftables(kernel, () => services).sweep(),
+            sweep: (services) => removeIdleTable(kernel, services),
           }
         },
         trackOpenConnections: async () => undefined,

@@ -6,7 +6,6 @@ import {
   listRequiredSysctls,
 } from '../../../src/l4lb/dataplane/ipvs/host-setup.ts'
 import { IpvsDataplane } from '../../../src/l4lb/dataplane/ipvs/ipvs.ts'
-import { DrainingIpvs } from '../../../src/l4lb/dataplane/ipvs/retire.ts'
 import { FakeConntrack } from '../../../testbed/fakes/conntrack.ts'
 import { FakeIpvs } from '../../../testbed/fakes/ipvs.ts'
 import { FakeNftables } from '../../../testbed/fakes/nftables.ts'
@@ -86,12 +85,6 @@ export class FakeIpvsNetwork {
       { ...kernel, watch: () => undefined, close: () => undefined },
       { ranges: RANGES, nodeIp: () => NODE_IP },
     )
-  }
-
-  /** Opens the state that an earlier dataplane left in the kernel. */
-  retired(): DrainingIpvs {
-    const { ipvs, nftables, routes } = this
-    return new DrainingIpvs({ ipvs, nftables, routes, close: () => undefined })
   }
 
   /** Creates third-party services. */

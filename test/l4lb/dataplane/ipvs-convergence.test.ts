@@ -234,37 +234,6 @@ test('restores externally deleted services in the reverse of their dump order', 
   expect(keysOf(await network.ipvs.observe())).toEqual(keysOf(told).reverse())
 })
 
-describe('a retired ipvs dataplane', () => {
-  test('keeps the objects that have connections, and removes them afterwards', async () => {
-    const network = new FakeIpvsNetwork()
-    await network.prepareForeign()
-    const foreign = await network.foreign()
-    await converge(network.dataplane(), servicesOf(WEB, DNS))
-    const [backend] = WEB.backends
-    const key = buildVirtualService(WEB).service.key
-    if (backend) network.ipvs.count(key, backend, { activeConnections: 3 })
-    const retired = network.retired()
-    expect(await retired.retire()).toBe(true)
-    await expectExactly(network.dataplane(), new Map())
-    expect(await retired.sweep()).toBe(false)
-    expect(await network.ownRoutes()).toEqual(BLOCKS)
-    if (backend) network.ipvs.count(key, backend, { activeConnections: 0 })
-    expect(await retired.sweep()).toBe(true)
-    expect(await retired.retire()).toBe(false)
-    expect(await network.ownRoutes()).toEqual([])
-    expect(network.nftables.tableNames).toEqual([])
-    expect(await network.foreign()).toBe(foreign)
-  })
-
-  test('reactivates the objects that it kept', async () => {
-    const network = new FakeIpvsNetwork()
-    await converge(network.dataplane(), servicesOf(WEB, DNS))
-    await network.retired().retire()
-    await converge(network.dataplane(), servicesOf(WEB, DNS))
-    await expectExactly(network.dataplane(), servicesOf(WEB, DNS))
-  })
-})
-
 /** Expects the kernel to hold exactly the desired services. */
 async function expectNothingElse(network: FakeIpvsNetwork, desired: Services): Promise<void> {
   const own = (await network.ipvs.observe()).filter(({ schedulerFlags }) => schedulerFlags & 4)

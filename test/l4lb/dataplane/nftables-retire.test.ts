@@ -1,6 +1,6 @@
 import { beforeEach, describe, expect, test } from 'vitest'
 import type { ConntrackEndpoint } from '../../../src/kernel/conntrack.ts'
-import { DrainingNftables } from '../../../src/l4lb/dataplane/nftables/retire.ts'
+import { removeIdleTable, retireTable } from '../../../src/l4lb/dataplane/nftables/retire.ts'
 import { NFT_TABLE_NAME } from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import { FakeConntrack } from '../../../testbed/fakes/conntrack.ts'
@@ -13,21 +13,21 @@ const WEB6 = service('udp/fd01:c::1/80', 'fd00::1:8080')
 
 let network: FakeNetwork
 let conntrack: FakeConntrack
-let retired: DrainingNftables
+
+const kernel = () => ({ nftables: network.nftables, routes: network.routes, conntrack })
+const retire = () => retireTable(kernel())
+const removeIfIdle = () => removeIdleTable(kernel(), [WEB, WEB6])
 
 beforeEach(async () => {
   network = new FakeNetwork()
   conntrack = new FakeConntrack()
-  const { nftables, routes } = network
-  const kernel = { nftables, routes, conntrack, close: () => undefined }
-  retired = new DrainingNftables(kernel, () => servicesOf(WEB, WEB6).values())
   await network.prepareForeign()
 })
 
 describe('a retired nftables dataplane', () => {
   test('translates and rejects no new connection, but keeps NAT for open ones', async () => {
     await converge(network.dataplane(), servicesOf(WEB, WEB6))
-    expect(await retired.retire()).toBe(true)
+    await retire()
     const { chains = [], rules = [] } = (await network.nftables.table(NFT_TABLE_NAME)) ?? {}
     // The kernel applies NAT only while a NAT chain exists, and tracks only while a rule needs it.
     const names = ['input', 'output', 'postrouting', 'prerouting']
@@ -42,22 +42,23 @@ describe('a retired nftables dataplane', () => {
 
   test('keeps no VIP that a reactivated dataplane could mistake for a service without backends', async () => {
     await converge(network.dataplane(), servicesOf(WEB, WEB6))
-    await retired.retire()
-    // The table needs a repair.
-    await expectExactly(network.dataplane(), new Map()).catch(() => undefined)
+    await retire()
+    const dataplane = network.dataplane()
+    await dataplane.observe()
+    expect([...dataplane.programmed.keys()]).toEqual([])
   })
 
   test('writes nothing when it is retired a second time', async () => {
     await converge(network.dataplane(), servicesOf(WEB))
-    await retired.retire()
+    await retire()
     const generation = await network.nftables.generation()
-    expect(await retired.retire()).toBe(true)
+    await retire()
     expect(await network.nftables.generation()).toBe(generation)
   })
 
-  test('works again after a switch back', async () => {
+  test('works again after a repair', async () => {
     await converge(network.dataplane(), servicesOf(WEB, WEB6))
-    await retired.retire()
+    await retire()
     await converge(network.dataplane(), servicesOf(WEB))
     await expectExactly(network.dataplane(), servicesOf(WEB))
   })
@@ -65,27 +66,26 @@ describe('a retired nftables dataplane', () => {
   test('stays while a connection to one of its VIPs is open, and is then removed completely', async () => {
     const foreign = await network.foreign()
     await converge(network.dataplane(), servicesOf(WEB))
-    await retired.retire()
+    await retire()
     insert(['10.0.0.9', 4000], ['11.0.0.1', 80], ['10.0.0.9', 4000])
-    expect(await retired.sweep()).toBe(false)
+    expect(await removeIfIdle()).toBe(false)
     await conntrack.delete([{ protocol: 'tcp', originalDestination: at('11.0.0.1', 80) }])
-    expect(await retired.sweep()).toBe(true)
+    expect(await removeIfIdle()).toBe(true)
     expect(await network.nftables.table(NFT_TABLE_NAME)).toBeUndefined()
     expect((await network.routes.routes()).filter(({ protocol }) => protocol === 117)).toEqual([])
     expect(await network.foreign()).toBe(foreign)
-    expect(await retired.retire()).toBe(false)
   })
 
   test('stays while conntrack translates the source port of a direct connection to a backend', async () => {
     await converge(network.dataplane(), servicesOf(WEB))
-    await retired.retire()
+    await retire()
     insert(['10.0.0.9', 4000], ['10.0.0.1', 8080], ['10.0.0.9', 4000])
     // A third-party rule masqueraded this connection.
     insert(['10.0.0.9', 4001], ['10.0.0.1', 8080], ['10.0.0.5', 4002])
     insert(['10.0.0.9', 4003], ['10.0.0.2', 8080], ['10.0.0.9', 4004])
-    expect(await retired.sweep()).toBe(false)
+    expect(await removeIfIdle()).toBe(false)
     await conntrack.delete([{ protocol: 'tcp', originalDestination: at('10.0.0.2', 8080) }])
-    expect(await retired.sweep()).toBe(true)
+    expect(await removeIfIdle()).toBe(true)
   })
 })
 

@@ -153,7 +153,6 @@ describe('a daemon', () => {
     await ask('/v1/navstar/networks/add', { name, subnets: ['10.77.0.0/16/24'] })
     await ask('/v1/navstar/networks/set', { name, fields: { mtu: 1300 } })
     await ask('/v1/navstar/networks/remove', { name, isForced: true })
-    await ask('/v1/navstar/dataplane/switch', { kind: 'ebpf' })
     await ask('/v1/navstar/leave', {})
   })
 })

@@ -17,9 +17,9 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
   const { sandbox, close } = await createSandbox(`f${process.pid.toString(36)}`)
   ctx.onTestFinished(close)
   const cluster = await Cluster.open({ sandbox, hosts: 3, backendsPerHost: 0, dataplane: 'auto' })
+  await cluster.host('h2').setDataplane('nftables')
   await cluster.startDaemons()
   const [first, second, third] = [cluster.host('h1'), cluster.host('h2'), cluster.host('h3')]
-  await second.run(navstarCommand('host', 'dataplane', 'switch', 'nftables'))
   const untilWell = () =>
     third.waitFor(CLUSTER, (text) => /"withProblems":0.*"causes":\[\],"degraded":\[\]/.test(text))
   const expectReport = async (command: string, report: RegExp, hosts = [first, second]) => {

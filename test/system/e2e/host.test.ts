@@ -1,7 +1,6 @@
-import { readdir, readFile } from 'node:fs/promises'
+import { readFile } from 'node:fs/promises'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
-import { navstarCommand, spawnOnHost } from '../../../testbed/host/host-process.ts'
 import { isAnswered } from '../../../testbed/load/connection-stream.ts'
 import type { SimulatedTask } from '../../../testbed/mesos/task.ts'
 import { requireFeature } from '../../feature.ts'
@@ -21,33 +20,29 @@ describe('a host', () => {
   }
   afterAll(async () => (await opening?.catch(() => undefined))?.close())
 
-  it('fails no connection while its daemon is killed and its dataplane is switched', async (ctx) => {
-    const cluster = await open(ctx)
-    const { host } = cluster
-    const loads = startLoad(host, await cluster.webAddress())
-    for (const dataplane of DATAPLANES) {
-      await switchTo(cluster, dataplane)
-      await restart(cluster) // With `--dataplane auto`, the daemon keeps the override.
-      expect(await serving(cluster)).toMatchObject({ kind: dataplane })
+  it.for(DATAPLANES)(
+    'keeps %s with the option auto, and fails no connection while its daemon is killed',
+    async (dataplane, ctx) => {
+      const cluster = await open(ctx)
+      const { host } = cluster
+      await serveBy(cluster, dataplane)
+      const loads = startLoad(host, await cluster.webAddress())
+      await host.killDaemon()
+      await host.setDataplane('auto')
+      await host.startDaemon()
+      expect(await serving(cluster)).toMatchObject({
+        kind: dataplane,
+        reason: 'it was already in the kernel',
+      })
       expect(await cluster.metric('navstar_l4lb_operations_total'), 'all is adopted').toBe(0)
-    }
-    await restart(cluster, '--dataplane', 'ebpf')
-    const reason = expect.stringContaining('is overridden by')
-    expect(await serving(cluster)).toMatchObject({ kind: 'ebpf', reason })
-
-    await restart(cluster, '--dataplane', 'nftables')
-    await host.waitFor('/v1/navstar/dataplane', (text) => text.includes('"isRetired":true'))
-    const [version = ''] = await readdir(host.sandbox.pinDirectory)
-    const pins = await readdir(`${host.sandbox.pinDirectory}/${version}`)
-    expect(pins.filter((pin) => /^link-(connect|sendmsg)/.test(pin))).toEqual([])
-
-    for (const load of loads) {
-      await load.stop()
-      const attempts = load.since(0)
-      expect(attempts.filter((attempt) => !isAnswered(attempt))).toEqual([])
-      expect([...new Set(attempts.map(({ backend }) => backend))].sort()).toEqual(BACKENDS)
-    }
-  })
+      for (const load of loads) {
+        await load.stop()
+        const attempts = load.since(0)
+        expect(attempts.filter((attempt) => !isAnswered(attempt))).toEqual([])
+        expect([...new Set(attempts.map(({ backend }) => backend))].sort()).toEqual(BACKENDS)
+      }
+    },
+  )
 
   /**
    * Covers each way in which the daemon detects tampering. The conformance suite covers each kind
@@ -57,7 +52,7 @@ describe('a host', () => {
     it.for(TAMPERINGS[dataplane])('repairs and reports the drift when $name', async (edit, ctx) => {
       const cluster = await open(ctx)
       const { host } = cluster
-      await switchTo(cluster, dataplane)
+      await serveBy(cluster, dataplane)
       const foreign = await readForeign(host)
       const { drifts } = await cluster.sync()
       const logged = await driftLines(cluster)
@@ -98,37 +93,7 @@ describe('a host', () => {
     expect([...new Set(names)]).toEqual(['nested', 'web'])
     expect(await cluster.metric('navstar_mesos_invalid_objects')).toBe(2)
   })
-
-  it('redirects a UDP socket connected by the retired eBPF dataplane when its backend is removed', async (ctx) => {
-    const cluster = await open(ctx)
-    const { host } = cluster
-    const launch = (index: number) =>
-      host.launch({
-        name: 'log',
-        network: 'container',
-        addresses: [host.addresses.container(index).ip],
-        ports: [{ port: 7000, protocol: 'udp', vips: ['11.9.9.9:514'] }],
-      })
-    const hear = (index: number) => host.run([process.execPath, '-e', HEAR_ONE], index)
-    await switchTo(cluster, 'ebpf')
-    const first = await launch(1)
-    await host.waitFor('/v1/navstar/vips', (vips) => vips.includes('11.9.9.9'))
-    await cluster.untilSync(({ isInSync }) => isInSync)
-    const sender = spawnOnHost(host.sandbox, [process.execPath, '-e', KEEP_SENDING])
-    ctx.onTestFinished(() => void sender.kill())
-    expect(await hear(1)).toContain('line')
-    await switchTo(cluster, 'nftables')
-    await launch(2)
-    await cluster.mesos.kill(first.taskId)
-    expect(await hear(2)).toContain('line')
-  })
 })
-
-const HEAR_ONE = `setTimeout(process.exit, 5000)
-dgram.createSocket('udp4', (text) => process.stdout.write(text, () => process.exit())).bind(7000)`
-
-const KEEP_SENDING = `const socket = dgram.createSocket('udp4').on('error', () => {})
-socket.connect(514, '11.9.9.9', () => setInterval(() => socket.send('line'), 50))`
 
 /** Reserved addresses that a VIP label must not take, with their owners. */
 const TAKEN: readonly (readonly [address: string, name: string])[] = [
@@ -173,26 +138,14 @@ async function openHost(): Promise<TestCluster> {
   return cluster
 }
 
-async function restart({ host }: TestCluster, ...flags: string[]): Promise<void> {
-  await host.killDaemon()
-  await host.startDaemon(...flags)
-}
-
-/** Switches to the dataplane unless it is already active. */
-async function switchTo(
+async function serveBy(
   cluster: TestCluster,
   dataplane: (typeof DATAPLANES)[number],
 ): Promise<void> {
-  const { kind } = await serving(cluster)
-  if (kind === dataplane) return
-  const { drifts } = await cluster.sync()
-  const said = await cluster.host.run(navstarCommand('host', 'dataplane', 'switch', dataplane))
-  expect(said).toContain(`dataplane ${dataplane} serves now instead of ${kind}`)
-  expect(await cluster.metric('navstar_l4lb_dataplane_state')).toBe(1)
-  expect(await cluster.metric('navstar_l4lb_dataplane_switches_total')).toBeGreaterThan(0)
+  if ((await serving(cluster)).kind === dataplane) return
+  await cluster.host.setDataplane(dataplane)
   expect(await serving(cluster)).toMatchObject({ kind: dataplane, state: 'serves' })
-  await cluster.untilSync(({ isInSync }) => isInSync)
-  expect((await cluster.sync()).drifts, 'a switch is no drift').toBe(drifts)
+  expect((await cluster.sync()).drifts, 'a change of the option is no drift').toBe(0)
 }
 
 async function serving({

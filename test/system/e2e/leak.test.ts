@@ -4,7 +4,6 @@ import { afterAll, expect, test } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
 import { LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
 import { RETURN_SETS } from '../../../src/l4lb/dataplane/return-path.ts'
-import { navstarCommand } from '../../../testbed/host/host-process.ts'
 import type { SimulatedTask } from '../../../testbed/mesos/task.ts'
 import { requireFeature } from '../../feature.ts'
 import { openCluster, type TestCluster } from './cluster.ts'
@@ -24,7 +23,7 @@ test.for(['ebpf', 'nftables'] as const)(
     cluster ??= await openCluster({ containers: 0, dataplane })
     const { host } = cluster
     if (host.daemonPid === undefined) await host.startDaemon()
-    else await host.run(navstarCommand('host', 'dataplane', 'switch', dataplane))
+    else await host.setDataplane(dataplane)
     await serveAndForget(cluster) // Fills caches and pools.
     await serveAndForget(cluster)
     const before = await resourcesOf(cluster, dataplane)

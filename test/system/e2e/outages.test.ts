@@ -8,7 +8,7 @@ import type {
 } from '../../../src/model/cluster-view.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
-import { firstLine, navstarCommand, spawnOnHost } from '../../../testbed/host/host-process.ts'
+import { firstLine, spawnOnHost } from '../../../testbed/host/host-process.ts'
 import { ConnectionStream } from '../../../testbed/load/connection-stream.ts'
 import { createSandbox, type OwnedSandbox } from '../../../testbed/sandbox/sandbox.ts'
 import { requireFeature } from '../../feature.ts'
@@ -62,16 +62,6 @@ describe('any node of a cluster', () => {
       missing: [],
     })
     await expect.poll(() => ask('/drains'), SOON).toMatchObject(left(2))
-    // Each client switches away from the dataplane that made its connection, and back.
-    for (const [name, dataplane] of [
-      ['h2', 'ebpf'],
-      ['h3', 'nftables'],
-      ['h2', 'nftables'],
-      ['h3', 'ebpf'],
-    ] as const) {
-      await cluster.host(name).run(navstarCommand('host', 'dataplane', 'switch', dataplane))
-      await expect.poll(() => ask('/drains'), SOON).toMatchObject(left(2))
-    }
     for (const holder of holders) holder.kill()
     await expect.poll(() => ask('/drains'), SOON).toMatchObject(left(0))
     expect(await order('h4', false)).toEqual({ drains: [], missing: [] })

@@ -119,6 +119,7 @@ async function useEverything(host: ClusterHost): Promise<void> {
   const config = [
     `state-directory: ${host.statePath}`,
     `bpf-pin-directory: ${host.sandbox.pinDirectory}`,
+    'bpf-namespaces: host', // The isolated container then gets a table.
     `cgroup: ${host.sandbox.cgroup}`,
     `namespace-directory: ${fileOf(host, 'private')}`,
     `cluster-id: blue\ngossip-key-file: ${fileOf(host, 'keys.json')}`,
@@ -131,7 +132,6 @@ async function useEverything(host: ClusterHost): Promise<void> {
   await expect.poll(() => host.run(['ip', 'link']), POLL_OPTIONS).toContain('m-dcos')
   await host.overlay.attach('dcos', ['/web:80'])
   await host.waitFor('/v1/navstar/vips', (text) => text.includes('"served"'))
-  await navstar(host, ['host', 'dataplane', 'switch', 'nftables'])
   await expect.poll(() => host.run(['nft', 'list', 'tables'], 1), POLL_OPTIONS).toContain('navstar')
   await expect.poll(() => host.run(['iptables', '-S']), POLL_OPTIONS).toContain('NAVSTAR')
 }

@@ -1,10 +1,10 @@
 /**
- * `npm run soak -- --kills 200 [--dataplane ebpf|nftables|ipvs] [--switches 50] [--names 100]`
+ * `npm run soak -- --kills 200 [--dataplane ebpf|nftables|ipvs] [--names 100]`
  *
  * First kills the daemon under load for each dataplane, on average after one second and also during
- * start-up. For IPVS, only the dataplane runs, in a guest. Then switches dataplanes `--switches`
- * times with connections open. Finally keeps stopping the daemon and `navstar-dns`, for `--names`
- * seconds each, under DNS load. Exits with 1 if a request failed, a connection broke or a query was
+ * start-up. For IPVS, only the dataplane runs, in a guest. Then
+ * keeps stopping the daemon and `navstar-dns`, for `--names`
+ * seconds each, under DNS load. Exits with 1 if a request failed or a query was
  * lost.
  */
 import '../../../src/cli/node-version.ts'
@@ -21,14 +21,13 @@ const { values } = parseArgs({
   options: {
     kills: { type: 'string', default: '200' },
     dataplane: { type: 'string' },
-    switches: { type: 'string', default: '50' },
     names: { type: 'string', default: '100' },
   },
 })
 if (!['ebpf', 'nftables', 'ipvs', undefined].includes(values.dataplane))
   throw new Error(`there is no dataplane ${values.dataplane}: ebpf, nftables or ipvs`)
-if (![values.kills, values.switches, values.names].every((count) => /^\d+$/.test(count)))
-  throw new Error('--kills, --switches and --names take whole numbers')
+if (![values.kills, values.names].every((count) => /^\d+$/.test(count)))
+  throw new Error('--kills and --names take whole numbers')
 const dataplanes = (['ebpf', 'nftables'] as const).filter(
   (dataplane) => values.kills !== '0' && (values.dataplane ?? dataplane) === dataplane,
 )
@@ -54,8 +53,6 @@ if ((values.dataplane ?? 'ipvs') === 'ipvs' && values.kills !== '0') {
   if (end.kind !== 'exited' || end.code !== 0) process.exitCode = 1
 }
 
-if (values.switches !== '0')
-  runTest({ SWITCHES: values.switches }, ['conformance', 'test/system/conformance/switch.test.ts'])
 for (const name of values.names === '0' ? [] : ['daemon', 'killed server'])
   runTest({ KILL_SECONDS: values.names }, ['dns', 'test/system/dns/kills.test.ts', '-t', name])
 

@@ -11,12 +11,7 @@ import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import { backendAddresses, untilServed } from '../../../testbed/cluster/convergence.ts'
 import { openControl } from '../../../testbed/control/control-socket.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
-import {
-  collectOutput,
-  firstLine,
-  navstarCommand,
-  spawnOnHost,
-} from '../../../testbed/host/host-process.ts'
+import { collectOutput, firstLine, spawnOnHost } from '../../../testbed/host/host-process.ts'
 import { ConnectionStream } from '../../../testbed/load/connection-stream.ts'
 import { createSandbox, type OwnedSandbox } from '../../../testbed/sandbox/sandbox.ts'
 import { requireFeature } from '../../feature.ts'
@@ -140,12 +135,12 @@ describe('a cluster under constant connection load', () => {
 
 async function startCluster({ sandbox }: OwnedSandbox): Promise<Cluster> {
   const cluster = await Cluster.open({ sandbox, hosts: 3, backendsPerHost: 1, dataplane: 'auto' })
+  await cluster.host('h2').setDataplane('nftables')
   await cluster.startDaemons()
   const { running } = cluster
   if ((await untilServed(running, backendAddresses(running), 60_000)) === undefined) {
     throw new Error('the daemons do not serve all backends')
   }
-  await cluster.host('h2').run(navstarCommand('host', 'dataplane', 'switch', 'nftables'))
   return cluster
 }
 

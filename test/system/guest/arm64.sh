@@ -23,7 +23,8 @@ echo "services: [{name: web, port: 80, backends: [$address:80]}]" >/etc/navstar/
 timeout 60 navstar services wait web
 
 for dataplane in ebpf nftables ipvs; do
-  navstar host dataplane switch $dataplane
+  sed -i -e "1i dataplane: $dataplane" -e '/^dataplane:/d' /etc/navstar/config.yaml
+  systemctl restart navstar
   # The guest has no upstream name server, which the other rows report.
   navstar status | grep "$dataplane: in sync"
   echo "result: $dataplane $(curl -sSm5 web) $(nsenter --net=/run/netns/client curl -sSm5 web)"

@@ -3,7 +3,7 @@
  * runs in cheaper environments.
  */
 import assert from 'node:assert/strict'
-import type { DataplaneKind } from '../../../src/l4lb/dataplane/dataplane.ts'
+import { DATAPLANE_ORDER, type DataplaneKind } from '../../../src/l4lb/dataplane/dataplane.ts'
 import type { Service } from '../../../src/model/vip.ts'
 import { inHost } from '../conformance/damage.ts'
 import { ADDRESSES } from '../conformance/network.ts'
@@ -15,9 +15,6 @@ export interface DataplaneCase {
   readonly prove: (rig: DataplaneFixture) => Promise<void>
 }
 
-/** The order in which the dataplanes run. Each takes over from the previous one. */
-export const DATAPLANE_ORDER: readonly DataplaneKind[] = ['ebpf', 'nftables', 'ipvs']
-
 /** The locations of the backends. Both also act as clients. */
 export const BACKENDS = ['c1', 'host'] as const
 
@@ -25,8 +22,6 @@ export const DCOS_NET_CASE = 'the connections of dcos-net’s IPVS services surv
 
 const PORT = 8080
 const EMPTY = { 4: '11.6.0.2', 6: 'fd01:c::602' } as const
-/** A VIP with both backends. */
-const SHARED = tcp('11.6.0.3', 80)
 
 /** One single-backend VIP per location. From c1 to c1, the reply would bypass the NAT. */
 const REACHED = [
@@ -92,11 +87,6 @@ async function expectServed(
   assert.deepEqual({ source: exchange.source, peer: exchange.peer }, { source: vip, peer: vip })
 }
 
-/** Returns a test name such as `a switch from ebpf to nftables breaks no open connection`. */
-export function switchName(turn: number): string {
-  return `a switch from ${DATAPLANE_ORDER[turn - 1]} to ${DATAPLANE_ORDER[turn]} breaks no open connection`
-}
-
 export function caseName(dataplane: DataplaneKind, { name }: DataplaneCase): string {
   return `dataplane ${dataplane} ${name}`
 }
@@ -108,17 +98,11 @@ export function allNames(): readonly string[] {
     ...DATAPLANE_ORDER.flatMap((dataplane) =>
       casesOf(dataplane).map((each) => caseName(dataplane, each)),
     ),
-    ...DATAPLANE_ORDER.slice(1).map((_, index) => switchName(index + 1)),
   ]
 }
 
 export function services(): Service[] {
   return [
-    service(
-      'tcp',
-      [SHARED.address, SHARED.port],
-      BACKENDS.map((site) => [ADDRESSES[site][4], PORT]),
-    ),
     ...([4, 6] as const).map((family) => service('tcp', [EMPTY[family], 80], [])),
     ...REACHED.map(({ to: { transport, address, port }, backend }) =>
       service(
@@ -128,12 +112,6 @@ export function services(): Service[] {
       ),
     ),
   ]
-}
-
-/** Opens a long-lived connection and returns the name of its server. */
-export async function openFlow(rig: DataplaneFixture, flow: string): Promise<string> {
-  await rig.at('host').call({ call: 'open', flow, ...SHARED })
-  return (await rig.at('host').say(flow)).server
 }
 
 function familyOf(address: string): 4 | 6 {

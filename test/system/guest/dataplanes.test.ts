@@ -2,9 +2,10 @@
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
+import { DATAPLANE_ORDER } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { testDirectory } from '../../context.ts'
 import { requireFeature } from '../../feature.ts'
-import { allNames, DATAPLANE_ORDER } from './dataplanes-cases.ts'
+import { allNames } from './dataplanes-cases.ts'
 import { compile, formatFailure, runScript } from './run.ts'
 
 /** With an emulated CPU, all cases take 70 s on an idle machine. */

@@ -27,10 +27,16 @@ test.for([
     minPassed: 150,
   },
   {
-    name: 'routed clients and dataplane switches',
+    name: 'routed clients',
     guest: 'qemu',
-    args: '--project conformance --maxWorkers 1 routed-clients switch-ipvs -t ipvs',
-    minPassed: 4,
+    args: '--project conformance --maxWorkers 1 routed-clients -t ipvs',
+    minPassed: 2,
+  },
+  {
+    name: 'the changes of the dataplane',
+    guest: 'qemu',
+    args: '--project e2e dataplane-change -t ipvs',
+    minPassed: 1,
   },
 ] as const)('$name pass on IPVS', { timeout: TIMEOUT_MS }, async (run, ctx) => {
   await requireFeature(ctx, run.guest)

@@ -27,7 +27,7 @@ it.for(['ebpf', 'nftables'] as const)(
     cluster ??= await openCluster({ containers: 3, dataplane })
     const { host } = cluster
     if (host.daemonPid === undefined) await startBackends(cluster, 3)
-    else await host.run(navstarCommand('host', 'dataplane', 'switch', dataplane))
+    else await host.setDataplane(dataplane)
     const url = `http://${await cluster.webAddress()}/`
     const stream = ConnectionStream.start(host.sandbox, { url, perSecond: 100 })
     expect(await stream.untilStable(500, 20_000)).toBe(true)

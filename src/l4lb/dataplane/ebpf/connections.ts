@@ -257,7 +257,7 @@ const UDP = 17
 /**
  * Returns an object that looks up sockets by backend. Each lookup dumps the BPF maps that it needs.
  */
-export function createSocketLookup(maps: SocketMaps): SocketTracker {
+function createSocketLookup(maps: SocketMaps): SocketTracker {
   const deleteMatching = async (
     map: BpfMap,
     layout: MapLayout,

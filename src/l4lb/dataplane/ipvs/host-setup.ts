@@ -253,7 +253,7 @@ function isBefore(kernelRelease: string, major: number, minor: number): boolean 
 
 /**
  * The route protocol number (`proto` in `ip route`) of the IPVS dataplane's routes. The nftables
- * dataplane uses a different number, because both have routes during a switch.
+ * dataplane uses a different number, because both have routes while one replaces the other.
  */
 export const IPVS_ROUTE_PROTOCOL = 118
 

@@ -64,7 +64,7 @@ const HELPER_SETS: Readonly<Record<string, NftSetSpec>> = {
 /**
  * The netfilter priority of the IPVS dataplane's NAT chains. They must run before port mappings
  * such as Docker's (−100). They must run after navstar's nftables dataplane (−110), because both
- * exist while an operator switches between the two.
+ * exist while one dataplane replaces the other.
  */
 const DNAT_PRIORITY = -109
 const SNAT_PRIORITY = 100

@@ -1,8 +1,8 @@
 /**
- * Drains and removes the nftables dataplane after a switch to another dataplane. Its table stops
- * translating new connections, but open connections keep working.
+ * Takes the nftables table out of service without breaking its open connections. `navstar migrate undo`
+ * retires it, and the `ebpf` dataplane removes it once the host stops forwarding.
  *
- * The NAT base chains stay, each with one harmless rule that reads conntrack state. The kernel
+ * A retired table keeps its NAT base chains, each with one rule that reads conntrack state. The kernel
  * applies NAT to open connections only while a NAT chain exists, and tracks connections only while
  * some rule needs conntrack. The routes to the VIP ranges also stay, for connected sockets.
  *
@@ -12,84 +12,61 @@
 import type { ConntrackApi, ConntrackEntry, ConntrackFilter } from '../../../kernel/conntrack.ts'
 import type { NftablesApi, NftOperation, NftTable } from '../../../kernel/nftables.ts'
 import { assertApplied } from '../../../kernel/operation.ts'
-import type { RouteOperation, RtnetlinkApi } from '../../../kernel/routes.ts'
+import type { RtnetlinkApi } from '../../../kernel/routes.ts'
 import type { Service } from '../../../model/vip.ts'
-import type { DrainingDataplane } from '../dataplane.ts'
 import { planVipRoutes } from './host-setup.ts'
 import { acceptEstablishedRule } from './rules.ts'
 import { NFT_TABLE_NAME } from './ruleset.ts'
 
-/** The kernel operations that are needed to drain and remove the nftables dataplane. */
-export interface NftCleanupApi {
+interface NftCleanupApi {
   readonly nftables: NftablesApi
   readonly routes: RtnetlinkApi
   readonly conntrack: ConntrackApi
-  close(): void
 }
 
 /**
- * Drains and removes navstar's nftables table and routes after eBPF or IPVS has replaced nftables
- * as the dataplane.
+ * Stops the table from translating new connections, if it exists. Idempotent.
+ *
+ * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`
  */
-export class DrainingNftables implements DrainingDataplane {
-  readonly kind = 'nftables'
-  readonly #kernel: NftCleanupApi
-  readonly #services: () => Iterable<Service>
+export async function retireTable({ nftables }: NftCleanupApi): Promise<void> {
+  const table = await nftables.table(NFT_TABLE_NAME)
+  const operations = table ? planRetirement(table) : []
+  if (operations.length > 0)
+    assertApplied('retire the table', await nftables.transaction(operations))
+}
 
-  /**
-   * @param services returns the current load-balanced services. The nftables table is kept for as
-   * long as an open connection to one of them depends on its NAT.
-   */
-  constructor(kernel: NftCleanupApi, services: () => Iterable<Service>) {
-    this.#kernel = kernel
-    this.#services = services
+/**
+ * Removes the table and its routes, unless a connection to one of `services` depends on its NAT.
+ *
+ * @returns true if nothing is left
+ * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`
+ */
+export async function removeIdleTable(
+  { nftables, routes, conntrack }: NftCleanupApi,
+  services: Iterable<Service>,
+): Promise<boolean> {
+  if ((await nftables.table(NFT_TABLE_NAME)) !== undefined) {
+    if (await isNatInUse(conntrack, [...services])) return false
+    const removal: NftOperation = { kind: 'deleteTable', table: NFT_TABLE_NAME }
+    assertApplied('remove the table', await nftables.transaction([removal]))
   }
+  const { operations } = planVipRoutes([], await routes.routes())
+  if (operations.length > 0)
+    assertApplied('remove routes to VIPs', await routes.applyRoutes(operations))
+  return true
+}
 
-  async retire(): Promise<boolean> {
-    const { nftables } = this.#kernel
-    const table = await nftables.table(NFT_TABLE_NAME)
-    if (table === undefined) return (await this.#routes()).length > 0
-    const operations = planRetirement(table)
-    if (operations.length > 0)
-      assertApplied('retire the table', await nftables.transaction(operations))
-    return true
-  }
-
-  async sweep(): Promise<boolean> {
-    const { nftables, routes } = this.#kernel
-    const table = await nftables.table(NFT_TABLE_NAME)
-    if (table !== undefined) {
-      if (await this.#isInUse()) return false
-      const removal: NftOperation = { kind: 'deleteTable', table: NFT_TABLE_NAME }
-      assertApplied('remove the table', await nftables.transaction([removal]))
-    }
-    const stale = await this.#routes()
-    if (stale.length > 0) assertApplied('remove routes to VIPs', await routes.applyRoutes(stale))
-    return true
-  }
-
-  close(): void {
-    this.#kernel.close()
-  }
-
-  /**
-   * Returns true if conntrack has a connection that still depends on this nftables table's NAT.
-   * That applies to every connection to a VIP. It also applies to a direct connection to a backend
-   * if NAT changed its source port to avoid a collision with a VIP connection.
-   */
-  async #isInUse(): Promise<boolean> {
-    const { conntrack } = this.#kernel
-    const services = [...this.#services()]
-    if ((await conntrack.entries(services.map(toFlow))).length > 0) return true
-    const direct = services.flatMap(({ protocol, backends }) =>
-      backends.map(({ address, port }) => toFlow({ protocol, address, port })),
-    )
-    return (await conntrack.entries(direct)).some(hasTranslatedPort)
-  }
-
-  async #routes(): Promise<readonly RouteOperation[]> {
-    return planVipRoutes([], await this.#kernel.routes.routes()).operations
-  }
+/**
+ * Every connection to a VIP depends on NAT. So does a direct connection to a backend if NAT changed
+ * its source port to avoid a collision with a VIP connection.
+ */
+async function isNatInUse(conntrack: ConntrackApi, services: readonly Service[]): Promise<boolean> {
+  if ((await conntrack.entries(services.map(toFlow))).length > 0) return true
+  const direct = services.flatMap(({ protocol, backends }) =>
+    backends.map(({ address, port }) => toFlow({ protocol, address, port })),
+  )
+  return (await conntrack.entries(direct)).some(hasTranslatedPort)
 }
 
 function toFlow({ protocol, address, port }: Omit<Service, 'backends'>): ConntrackFilter {
@@ -132,9 +109,5 @@ function planRetirement({ chains, rules, sets }: NftTable): readonly NftOperatio
   ]
 }
 
-/**
- * The expression types by which a placeholder nftables rule is recognized. After a switch to
- * another dataplane, each NAT chain contains only this rule, which keeps conntrack enabled for
- * connections that are still open.
- */
+/** The expression types of the only rule in each chain of a retired table. */
 const TRACKING: ReadonlySet<string> = new Set(acceptEstablishedRule().map(({ expr }) => expr))

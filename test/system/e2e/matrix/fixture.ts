@@ -4,7 +4,6 @@ import { findCgroupRoot } from '../../../../src/kernel/procfs.ts'
 import type { DataplaneKind } from '../../../../src/l4lb/dataplane/dataplane.ts'
 import { Cluster } from '../../../../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../../../../testbed/host/cluster-host.ts'
-import { navstarCommand } from '../../../../testbed/host/host-process.ts'
 import type { HostSandbox, Sandbox } from '../../../../testbed/sandbox/layout.ts'
 import { createSandbox } from '../../../../testbed/sandbox/sandbox.ts'
 import {
@@ -23,7 +22,7 @@ export const GUEST_NETWORKS = ['bridge', 'container'] as const
 type GuestNetwork = (typeof GUEST_NETWORKS)[number]
 
 export interface MatrixFixture {
-  /** Switches both hosts to the dataplane unless it is already active. */
+  /** Restarts both daemons with the dataplane unless it is already active. */
   serveBy(dataplane: DataplaneKind): Promise<void>
   /** Returns a client outside its host's cgroup, like a virtual machine. */
   guest(place: Cell['place'], network: GuestNetwork): MatrixClient
@@ -50,8 +49,7 @@ export async function openMatrix(dataplane: DataplaneKind): Promise<MatrixFixtur
     return {
       serveBy: async (wanted) => {
         if (serving === wanted) return
-        const command = navstarCommand('host', 'dataplane', 'switch', wanted)
-        await Promise.all(hosts.map((host) => host.run(command)))
+        await Promise.all(hosts.map((host) => host.setDataplane(wanted)))
         serving = wanted
       },
       client: (place, network) => find(`${place}/${network}`),

@@ -24,19 +24,19 @@ const FAULTS = [
   { name: 'restart of the DNS servers', hosts: HOSTS, script: 'systemctl restart navstar-dns' },
 ] as const
 
-test('no request fails during control-plane faults', { timeout: 900_000 }, async (ctx) => {
-  for (const feature of ['root', 'ebpf', 'nftables', 'systemd', 'loop'] as const)
-    await requireFeature(ctx, feature)
-  const cluster = new LoadedCluster(await Lan.start(HOSTS.length))
-  ctx.onTestFinished(() => cluster.close('faults'))
-  const { lan } = cluster
-  await cluster.start(lan.deb, 'auto')
-  for (const dataplane of ['ebpf', 'nftables']) {
-    for (const host of lan.hosts) await host.sh(`navstar host dataplane switch ${dataplane}`)
-    await cluster.expectUndisturbed(`switch to ${dataplane}`, dataplane)
+test.for(['ebpf', 'nftables'] as const)(
+  'no request fails during control-plane faults on %s',
+  { timeout: 900_000 },
+  async (dataplane, ctx) => {
+    for (const feature of ['root', dataplane, 'systemd', 'loop'] as const)
+      await requireFeature(ctx, feature)
+    const cluster = new LoadedCluster(await Lan.start(HOSTS.length))
+    ctx.onTestFinished(() => cluster.close('faults'))
+    const { lan } = cluster
+    await cluster.start(lan.deb, dataplane)
     for (const { name, hosts, script } of FAULTS) {
       await Promise.all(hosts.map((number) => lan.host(number).sh(script)))
-      await cluster.expectUndisturbed(`${name} on ${dataplane}`, dataplane)
+      await cluster.expectUndisturbed(name, dataplane)
     }
-  }
-})
+  },
+)

@@ -139,12 +139,12 @@ describe('host firewalls', () => {
     await expectConnected()
     const readStatus = async () => (await host.try('navstar status')).output
     expect(await readStatus()).not.toContain('StrictForwardPorts')
-    await host.sh('navstar host dataplane switch nftables')
+    await host.setDataplane('nftables')
     await expect.poll(readStatus, POLL_OPTIONS).toContain('StrictForwardPorts is on')
     await host.sh(/sed -i [^`]*--reload/.exec(await readStatus())?.[0] ?? 'false')
     await expectConnected()
     await expect.poll(readStatus, POLL_OPTIONS).not.toContain('StrictForwardPorts')
-    await host.sh('navstar host dataplane switch ebpf')
+    await host.setDataplane('ebpf')
   })
 
   test('may be reloaded while the daemons are down', async () => {
