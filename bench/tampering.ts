@@ -16,8 +16,6 @@ interface Tampering {
 
 const TAMPERINGS: Readonly<Record<DataplaneKind, readonly Tampering[]>> = {
   ebpf: [
-    { what: 'all VIPs deleted', inflict: (sandbox) => emptyMap(sandbox, 'vips') },
-    { what: 'all slots deleted', inflict: (sandbox) => emptyMap(sandbox, 'slots') },
     {
       what: 'a program unpinned',
       inflict: ({ pinDirectory }) => rm(join(pinDirectory, LAYOUT_VERSION, 'link-connect4')),
@@ -52,12 +50,6 @@ export async function measureRepairs(
     times[what] = performance.now() - startMs
   }
   return times
-}
-
-async function emptyMap({ pinDirectory }: DataplaneSandbox, name: string): Promise<void> {
-  const map = await openPinnedMap(join(pinDirectory, LAYOUT_VERSION, name))
-  await map.delete((await map.dump()).keys)
-  map.close()
 }
 
 function nft(command: string): Tampering['inflict'] {

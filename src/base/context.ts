@@ -5,6 +5,8 @@ import type { Log } from './log.ts'
 import type { Random } from './random.ts'
 import type { Scope } from './scope.ts'
 import type { StateWriter } from './state-dir.ts'
+import { pollUntil } from './clock.ts'
+import { type Ip } from '../model/ip.ts'
 
 /**
  * The process-wide facilities, such as the clock and the logger, that every component of the daemon
@@ -28,4 +30,19 @@ export interface DaemonContext {
    * Writes files in the state directory, and retries a failed write, for example on a full disk.
    */
   readonly state: StateWriter
+}
+
+/** Polls the node's underlay address every second and calls the listener when it has changed. */
+export function onNodeIpChange(
+  { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
+  nodeIp: () => Ip | undefined,
+  listener: () => void,
+): void {
+  scope.run(async (signal) => {
+    for (let last = nodeIp(); ; ) {
+      await pollUntil(() => nodeIp() !== last, { clock, periodMs: 1000, signal })
+      last = nodeIp()
+      listener()
+    }
+  })
 }

@@ -7,6 +7,8 @@
  * its rows are compared. After the tables have been read in full, the rows of all objects are
  * compared once.
  */
+import { crc32 } from 'node:zlib'
+import { forEachYielding } from './time-slice.ts'
 
 /**
  * One row of a table that lives outside this process, such as a BPF map or the routing table. The
@@ -206,6 +208,24 @@ export class EntryCache<Key, Value, E extends CacheEntry = CacheEntry> {
     return orphans
   }
 
+  /**
+   * Returns true if a fresh dump has the cached rows, in any order. It compares checksums, so that a large
+   * table neither needs memory nor blocks the event loop. No table may be shared or written meanwhile.
+   */
+  async matches(found: Iterable<CacheEntry>): Promise<boolean> {
+    return (await checksumOf(found)) === (await checksumOf(this.#rows()))
+  }
+
+  *#rows(): Generator<E> {
+    yield* this.#orphans.values()
+    for (const key of this.keys()) yield* this.#rowsAt(key)
+  }
+
+  #rowsAt(key: Key): readonly E[] {
+    const object = this.#programmed.get(key)
+    return this.#observed.get(key) ?? (object === undefined ? [] : this.#entriesOf(object))
+  }
+
   #compare(key: Key, object: Value | undefined): TableRowDiff<E> & { readonly commit: () => void } {
     const old = this.#entriesAt(key)
     const wanted = object === undefined ? [] : this.#entriesOf(object)
@@ -236,11 +256,8 @@ export class EntryCache<Key, Value, E extends CacheEntry = CacheEntry> {
    * load-balanced service.
    */
   #entriesAt(key: Key): ReadonlyMap<string, E> {
-    const found = this.#observed.get(key)
-    const object = this.#programmed.get(key)
-    const entries = found ?? (object === undefined ? [] : this.#entriesOf(object))
     const byKey = new Map<string, E>()
-    for (const entry of entries) byKey.set(entry.key, entry)
+    for (const entry of this.#rowsAt(key)) byKey.set(entry.key, entry)
     return byKey
   }
 
@@ -255,6 +272,14 @@ export class EntryCache<Key, Value, E extends CacheEntry = CacheEntry> {
     if (uses > 0) counts.set(key, uses)
     else counts.delete(key)
   }
+}
+
+async function checksumOf(rows: Iterable<CacheEntry>): Promise<number> {
+  let sum = 0
+  await forEachYielding(rows, ({ key, value }) => {
+    sum += crc32(key + value)
+  })
+  return sum
 }
 
 function without<E extends CacheEntry>(

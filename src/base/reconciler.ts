@@ -1,9 +1,11 @@
 /**
  * The reconcile loop behind every write to the kernel. Each round rereads the actual state if the
  * cached copy may be stale, computes the diff to the desired state, and applies it. A round starts
- * when the desired state changes, when an external change is reported, or when a periodic check (an
- * audit) finds drift. Failed rounds are retried with exponential backoff, and every outcome is
- * reported to the health registry.
+ * when the desired state changes, or when another program may have changed the actual state. Failed
+ * rounds are retried with exponential backoff, and every outcome is reported to the health registry.
+ *
+ * All reconcilers find such drift in the same three ways (ADR 18): the kernel's notifications, a poll
+ * every 10 s of the state that has none, and an audit of everything every five minutes.
  */
 
 import type { Counter } from 'prom-client'
@@ -33,48 +35,20 @@ export interface Reconcilable<Operation> {
   /** Performs the operations and returns the errors of those that failed. */
   apply(operations: readonly Operation[]): Promise<readonly NavstarError[]>
   /**
-   * Checks cheaply whether another program has changed the kernel state that this component
-   * manages. Returns true if the state is intact, and false if it was changed. By default, the
-   * state is intact if `plan` is empty after `observe`.
+   * Returns true if the actual state is intact. By default, it is if `plan` is empty after `observe`.
+   * No round runs meanwhile.
    */
   audit?(): Promise<boolean>
-  /**
-   * True if `audit` compares the kernel with what was written to it. A comparison with the desired state
-   * also fails for a change that is still to be applied, so it does not prove drift.
-   */
-  readonly isAuditConclusive?: boolean
-  /**
-   * True if the periodic check for changes by other programs (`audit`) may overlap with writes to
-   * the kernel (`apply`). Otherwise, writes wait until the check has finished.
-   */
-  readonly isAuditConcurrent?: boolean
-  /**
-   * True if the periodic check for changes by other programs should run as rarely as its schedule
-   * allows. Set this if the kernel sends notifications about such changes anyway.
-   */
-  readonly isAuditRare?: boolean
+  /** Like `audit`, but frequent, and only for state whose changes the kernel does not report. */
+  poll?(): Promise<boolean>
+  /** True if `poll` may overlap with rounds. Otherwise they wait for it. */
+  readonly isPollConcurrent?: boolean
   /**
    * Returns the minimum pause after a successful reconcile round, so that a burst of changes is
    * applied in a few large rounds. `planMs` is the time that `plan` took. The pause ends early if
    * another program's changes need repair, or if {@link Reconciler.waitUntilApplied} is called.
    */
   pauseAfterRoundMs?(round: { readonly planMs: number }): number
-}
-
-/**
- * Controls how often a reconciler checks whether another program has changed the kernel state.
- * Checks normally run every `minIntervalMs`. If they are expensive, the interval grows up to
- * `maxIntervalMs` in order to limit CPU use.
- */
-interface AuditSchedule {
-  readonly minIntervalMs: number
-  readonly maxIntervalMs: number
-  /**
-   * The fraction of time that may be spent on checking for changes by other programs. For example,
-   * with 0.02, a check that takes 100 ms is followed by a pause of 5 seconds, unless
-   * `maxIntervalMs` is shorter.
-   */
-  readonly maxShare: number
 }
 
 /** The state of a reconcile loop, as reported by the API. */
@@ -99,7 +73,6 @@ export interface ReconcileMetrics {
  * The per-component settings of a reconcile loop, such as its backoff, log messages and metrics.
  */
 export interface ReconcilerSettings<Operation> {
-  readonly audit: AuditSchedule
   /** The longest delay before a failed reconcile round is retried. */
   readonly maxBackoffMs: number
   /** The problem that a failed round causes, until a round succeeds. */
@@ -118,6 +91,8 @@ export interface ReconcilerSettings<Operation> {
 }
 
 const FIRST_BACKOFF_MS = 100
+const POLL_INTERVAL_MS = 10_000
+const AUDIT_INTERVAL_MS = 300_000
 
 /** An operation. Its `kind` labels the metric. */
 type Change = object & { readonly kind?: string }
@@ -133,7 +108,6 @@ export function createReconciler<Operation extends Change>(
   return new Reconciler(ctx, target, settings)
 }
 
-const AUDITS_COMPARED = 4
 
 /**
  * Repeatedly reads the actual state of one {@link Reconcilable}, computes the diff to the
@@ -160,12 +134,10 @@ export class Reconciler<Operation extends Change> {
   #invalidationReason: string | undefined
   /** True if the desired state has changed since the last plan. */
   #hasDesiredChanged = false
-  #nextAuditMs = 0
-  #wasAuditRare = false
-  /** The durations of the latest checks for changes by other programs. */
-  #auditsMs: readonly number[] = []
-  /** The check for changes by other programs that is running in the background, if any. */
-  #auditing: Promise<void> | undefined
+  #nextAuditMs: number
+  #nextPollMs: number
+  /** The poll that is running in the background, if any. */
+  #polling: Promise<void> | undefined
   #rounds = 0
   #hasSucceeded = false
   /**
@@ -183,6 +155,8 @@ export class Reconciler<Operation extends Change> {
     this.#ctx = ctx
     this.#target = target
     this.#settings = settings
+    this.#nextAuditMs = ctx.clock.nowMs() + AUDIT_INTERVAL_MS
+    this.#nextPollMs = target.poll ? nextPeriodMs(ctx.clock, POLL_INTERVAL_MS) : Number.POSITIVE_INFINITY
   }
 
   get status(): ReconcileStatus {
@@ -221,7 +195,7 @@ export class Reconciler<Operation extends Change> {
     this.refresh()
   }
 
-  /** Runs the periodic check for changes by other programs now, ahead of its schedule. */
+  /** Runs the audit now, ahead of its schedule. */
   auditSoon(): void {
     this.#nextAuditMs = 0
     this.#wakeup.wake()
@@ -264,7 +238,7 @@ export class Reconciler<Operation extends Change> {
       }
     }
     for (const { reject } of this.#waiting) reject(signal.reason)
-    await this.#auditing
+    await this.#polling
     this.#ctx.health.clear(this.#settings.code, this.#settings.subject)
   }
 
@@ -339,9 +313,8 @@ export class Reconciler<Operation extends Change> {
     if (operations.length > 0 || !this.#isStale) this.#invalidationReason = undefined
     // The kernel also reports this daemon's own writes. If the desired state has changed too, as it
     // does at a first start, the operations are no evidence of another program.
-    const { isAuditConclusive, hasLostObjects, hasNewInputs } = this.#target
-    const isProven = (found === 'audit' && isAuditConclusive) || hasLostObjects
-    const isExplained = (this.#hasDesiredChanged || hasNewInputs) && !isProven
+    const { hasLostObjects, hasNewInputs } = this.#target
+    const isExplained = (this.#hasDesiredChanged || hasNewInputs) && !hasLostObjects
     this.#hasDesiredChanged = false
     if (found === undefined || operations.length === 0 || isExplained) return
     this.#drifts++
@@ -359,48 +332,46 @@ export class Reconciler<Operation extends Change> {
     this.#failures++
   }
 
-  /**
-   * Waits until a reconcile round is requested. Meanwhile, runs the periodic check for changes by
-   * other programs when it is due.
-   */
+  /** Waits until a round is requested, or until an audit or a poll is due and has run. */
   async #waitForWork(signal: AbortSignal): Promise<void> {
-    const [target, { clock }] = [this.#target, this.#ctx]
+    const { clock } = this.#ctx
     if (this.#pauseMs > 0)
       await this.#endOfPause.wait({ signal, limit: { clock, timeoutMs: this.#pauseMs } })
-    if (this.#auditing !== undefined) return this.#wakeup.wait({ signal })
-    if (this.#wasAuditRare && !target.isAuditRare) this.#nextAuditMs = 0
-    const timeoutMs = Math.max(0, this.#nextAuditMs - clock.nowMs())
+    if (this.#polling !== undefined) return this.#wakeup.wait({ signal })
+    const timeoutMs = Math.max(0, Math.min(this.#nextAuditMs, this.#nextPollMs) - clock.nowMs())
     await this.#wakeup.wait({ signal, limit: { clock, timeoutMs } })
-    if (clock.nowMs() < this.#nextAuditMs || this.#isStale) return
-    if (!target.isAuditConcurrent) return this.#audit()
-    this.#auditing = this.#audit().finally(() => {
-      this.#auditing = undefined
+    if (this.#isStale) return
+    if (clock.nowMs() >= this.#nextAuditMs) return this.#audit()
+    if (clock.nowMs() < this.#nextPollMs) return
+    if (!this.#target.isPollConcurrent) return this.#poll()
+    this.#polling = this.#poll().finally(() => {
+      this.#polling = undefined
       this.#wakeup.wake()
     })
   }
 
   async #audit(): Promise<void> {
-    const [target, { clock }, { audit }] = [this.#target, this.#ctx, this.#settings]
-    const startMs = clock.nowMs()
+    const target = this.#target
+    this.#nextAuditMs = this.#ctx.clock.nowMs() + AUDIT_INTERVAL_MS
+    await this.#check('audit', async () => {
+      if (target.audit) return target.audit()
+      await target.observe()
+      return target.plan().length === 0
+    })
+  }
+
+  async #poll(): Promise<void> {
+    await this.#check('poll', async () => (await this.#target.poll?.()) ?? true)
+    this.#nextPollMs = nextPeriodMs(this.#ctx.clock, POLL_INTERVAL_MS)
+  }
+
+  async #check(name: 'audit' | 'poll', isIntact: () => Promise<boolean>): Promise<void> {
     try {
-      const isIntact = await (target.audit?.() ??
-        target.observe().then(() => !target.plan().length))
-      // A mismatch between the kernel and our cached copy of its state means that another program
-      // has changed the kernel. Ignore the mismatch if the cached copy is already known to be
-      // outdated.
-      if (!isIntact && !this.#isStale) this.invalidate('audit')
+      // A mismatch is no evidence of another program if the cached state is known to be outdated.
+      if (!(await isIntact()) && !this.#isStale) this.invalidate(name)
     } catch (error) {
       this.#isStale = true
-      this.#report([toNavstarError(error, 'audit')])
+      this.#report([toNavstarError(error, name)])
     }
-    const costMs = clock.nowMs() - startMs
-    // Schedule the next check for changes by other programs. The more CPU time a check takes, the
-    // longer the pause. That time is estimated from the fastest recent check, because slower checks
-    // include time spent waiting for a busy CPU.
-    this.#auditsMs = [...this.#auditsMs.slice(1 - AUDITS_COMPARED), costMs]
-    const pauseMs = Math.min(audit.maxIntervalMs, Math.min(...this.#auditsMs) / audit.maxShare)
-    this.#wasAuditRare = target.isAuditRare === true
-    const periodMs = this.#wasAuditRare ? audit.maxIntervalMs : audit.minIntervalMs
-    this.#nextAuditMs = pauseMs < periodMs ? nextPeriodMs(clock, periodMs) : clock.nowMs() + pauseMs
   }
 }

@@ -66,6 +66,7 @@ import {
   watchTraffic,
   watchUnusedVipPrefixes,
 } from './rules.ts'
+import { onNodeIpChange } from '../base/context.ts'
 
 export const CLIENTS_TABLE = 'navstar-clients'
 
@@ -74,7 +75,6 @@ type Kernel = Pick<NetNamespace, 'routes' | 'nftables' | 'watch' | 'watchTables'
 const FAMILIES = [4, 6] as const
 /** Before the dataplanes (-110), and before the overlay's filters (-11) and the host's firewall. */
 const PRIORITY = { prerouting: -130, forward: -12 } as const
-const AUDIT = { minIntervalMs: 30_000, maxIntervalMs: 300_000, maxShare: 0.001 } as const
 const MAX_BACKOFF_MS = 30_000
 const MAX_PLANNING_SHARE = 0.1
 
@@ -94,7 +94,6 @@ export function startClientFilter(
     vipPrefixes: () => vipPrefixes(),
   })
   const loop = createReconciler(ctx, target, {
-    audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     code: 'CLIENT_FILTER_SYNC_FAILED',
     driftMessage: 'the filter for other machines was changed externally',
@@ -107,6 +106,7 @@ export function startClientFilter(
   if (rangesInUse) ctx.scope.defer(rangesInUse.onChange(wake))
   kernel.watch((event) => target.isNeeded && mayChangeLinks(event) && loop.refresh())
   kernel.watchTables([CLIENTS_TABLE], ({ kind, subject }) => loop.invalidate(`${kind} ${subject}`))
+  onNodeIpChange(ctx, inputs.nodeIp, () => loop.refresh())
   loop.start(ctx.scope)
   return {
     guardPolicies: async () => {

@@ -47,6 +47,7 @@ import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
 import type { ServiceAddress } from '../model/vip.ts'
 import type { FilterChain } from './host-table.ts'
 import { type TrafficSources, watchUnusedVipPrefixes } from './rules.ts'
+import { onNodeIpChange } from '../base/context.ts'
 
 export const MARKS_TABLE = 'navstar-firewall'
 
@@ -64,7 +65,6 @@ type Kernel = Pick<NetNamespace, 'routes' | 'nftables' | 'watch'>
 
 /** Runs before the dataplane translates VIPs, at -110. */
 const PRIORITY = -120
-const AUDIT = { minIntervalMs: 30_000, maxIntervalMs: 300_000, maxShare: 0.001 } as const
 const MAX_BACKOFF_MS = 30_000
 /** The share of the daemon's time that computing the set may take while backends keep changing. */
 const MAX_PLANNING_SHARE = 0.1
@@ -78,7 +78,6 @@ export function startConnectionMarks(
   const vipPrefixes = watchUnusedVipPrefixes(ctx.scope, inputs, () => loop.refresh())
   const target = new ConnectionMarkSync(kernel, inputs, vipPrefixes)
   const loop = createReconciler(ctx, target, {
-    audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     code: 'MARK_SYNC_FAILED',
     driftMessage: 'the connection marks for the host firewall were changed externally',
@@ -93,6 +92,7 @@ export function startConnectionMarks(
     if (kind === 'nftables' || kind === 'chains') loop.invalidate(`${kind} ${subject}`)
     else if (mayChangeLinks(event)) loop.refresh()
   })
+  onNodeIpChange(ctx, inputs.nodeIp, () => loop.refresh())
   loop.start(ctx.scope)
   return {
     wake: () => {

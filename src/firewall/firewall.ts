@@ -76,8 +76,6 @@ interface FirewallDependencies extends FirewallInputs {
 }
 
 const RAW_TABLES = ['ip raw', 'ip6 raw'] as const
-/** Legacy iptables sends no events, so only the audit finds its changes. */
-const AUDIT = { minIntervalMs: 10_000, maxIntervalMs: 10_000, maxShare: 1 } as const
 /** While one firewall keeps failing, the others are repaired only at its retries. */
 const MAX_BACKOFF_MS = 5_000
 const RULES_REMOVED = 'the accept rules in the host firewall were removed externally'
@@ -131,7 +129,6 @@ export async function startFirewall(
     },
   })
   const loop = createReconciler({ ...ctx, log }, sync, {
-    audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     code: 'FIREWALL_SYNC_FAILED',
   })
@@ -381,7 +378,8 @@ export class FirewallSync implements Reconcilable<Step> {
     return this.#readError ? [this.#readError] : []
   }
 
-  async audit(): Promise<boolean> {
+  /** Legacy iptables sends no events, and those for the tables `nat` and `mangle` are ignored. */
+  async poll(): Promise<boolean> {
     const isSame = this.#generation === (await this.#readGeneration())
     if (!isSame || (await this.#hasLegacyTables())) await this.observe()
     return this.plan().length === 0

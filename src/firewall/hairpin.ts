@@ -16,7 +16,6 @@ import type { Link, LinkAddress, LinkOperation } from '../kernel/routes.ts'
 import { cidrContains, parseCidr } from '../model/cidr.ts'
 import type { ServiceAddress } from '../model/vip.ts'
 
-const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 60_000, maxShare: 1 } as const
 const MAX_BACKOFF_MS = 30_000
 
 /** Starts the loop. Call the returned function when the result of `listBackends` may have changed. */
@@ -26,7 +25,6 @@ export function startHairpinMode(
   listBackends: () => readonly ServiceAddress[],
 ): () => void {
   const loop = createReconciler(ctx, new HairpinSync(kernel, listBackends), {
-    audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     code: 'HAIRPIN_SYNC_FAILED',
   })

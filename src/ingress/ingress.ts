@@ -41,8 +41,6 @@ export interface Ingress {
   describe(nameOf: (node: NodeId) => string | undefined): IngressView
 }
 
-/** The loop below reads the kernel often enough on the hosts that have objects there. */
-const AUDIT = { minIntervalMs: 300_000, maxIntervalMs: 300_000, maxShare: 1 } as const
 const MAX_BACKOFF_MS = 10_000
 /** The kernel does not report new listening sockets, and claims expire. */
 const POLL_MS = 5_000
@@ -76,7 +74,6 @@ export async function startIngress(
   const tracked = { records, requests, backends, floating }
   const sync: IngressSync = new IngressSync(ctx, options, { kernel, tracked }, inputs)
   const loop = createReconciler(ctx, sync, {
-    audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     code: 'INGRESS_SYNC_FAILED',
     driftMessage: 'the rules for published ports were changed externally',

@@ -29,14 +29,6 @@ export interface BpfMap {
    */
   delete(keys: Uint8Array): Promise<readonly number[]>
   dump(): Promise<BpfMapEntries>
-  /**
-   * Returns true if no other process has changed this BPF map since this process last dumped it.
-   * This process's own writes do not count as changes.
-   *
-   * A large map is rarely read in full, so some changes are detected only by a later call.
-   * `native/kernel/src/bpf/audit.rs` describes which ones.
-   */
-  audit(): Promise<boolean>
   close(): void
 }
 
@@ -66,18 +58,6 @@ export function watchRingBuffer(
   wake: () => void,
 ): native.BpfRingBufferWatcher {
   return new (loadAddon().BpfRingBufferWatcher)(pin, delayMs, wake)
-}
-
-/**
- * Audits maps and links every `intervalMs` on the addon's BPF thread, and calls `onDrift` if a map
- * has changed or a link is not attached. Until then, the event loop does not wake up.
- */
-export function watchBpfDrift(
-  { maps, linkPins }: { readonly maps: native.BpfMap[]; readonly linkPins: string[] },
-  intervalMs: number,
-  onDrift: () => void,
-): { close(): void } {
-  return new (loadAddon().BpfDriftWatcher)(maps, linkPins, intervalMs, onDrift)
 }
 
 /**

@@ -51,21 +51,6 @@ export interface HostConstraints {
   readonly trackingNeeds: Table<'udp', boolean>
 }
 
-/** Polls the node's underlay address every second and calls the listener when it has changed. */
-export function onNodeIpChange(
-  { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
-  nodeIp: () => Ip | undefined,
-  listener: () => void,
-): void {
-  scope.run(async (signal) => {
-    for (let last = nodeIp(); ; ) {
-      await pollUntil(() => nodeIp() !== last, { clock, periodMs: 1000, signal })
-      last = nodeIp()
-      listener()
-    }
-  })
-}
-
 /** Identifies the host's current boot, to detect state that was saved before a reboot. */
 export interface BootClock {
   /** The kernel's boot id, e.g. `1bc56cb8-7d6d-4a2e-9974-09f3610e581c`. */

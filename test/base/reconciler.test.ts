@@ -6,12 +6,12 @@ import { type Reconcilable, Reconciler } from '../../src/base/reconciler.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext } from '../context.ts'
 
-const AUDIT = { minIntervalMs: 1000, maxIntervalMs: 10_000, maxShare: 0.02 }
+const POLL_MS = 10_000
+const AUDIT_MS = 300_000
 const BACKOFF = { baseMs: 100, maxMs: 1000 }
 
 const SETTINGS = {
   code: 'TUNNEL_SYNC_FAILED',
-  audit: AUDIT,
   maxBackoffMs: BACKOFF.maxMs,
   driftMessage: 'edited',
 } as const
@@ -27,12 +27,11 @@ class Numbers implements Reconcilable<Addition> {
   readonly kernel = new Set<number>()
   desired: readonly number[] = []
   observeCostMs = 0
-  auditCostMs = 0
+  checkCostMs = 0
   refused: number | undefined
   isUnreadable = false
-  isAuditBroken = false
-  isAuditConcurrent = false
-  isAuditRare = false
+  isCheckBroken = false
+  isPollConcurrent = false
   hasNewInputs = false
   #observed = new Set<number>()
   readonly #clock: VirtualClock
@@ -66,10 +65,13 @@ class Numbers implements Reconcilable<Addition> {
     return [new NavstarError('KERNEL_OPERATION_FAILED', { attempt: `add ${this.refused}` })]
   }
 
-  async audit(): Promise<boolean> {
-    this.calls.push('audit')
-    if (this.isAuditBroken) throw new Error('unreadable')
-    await this.#take(this.auditCostMs)
+  poll = () => this.#check('poll')
+  audit = () => this.#check('audit')
+
+  async #check(name: string): Promise<boolean> {
+    this.calls.push(name)
+    if (this.isCheckBroken) throw new Error('unreadable')
+    await this.#take(this.checkCostMs)
     return this.kernel.size === this.#observed.size
   }
 
@@ -117,22 +119,25 @@ async function settle(durationMs = 0): Promise<string> {
 describe('the reconcile loop', () => {
   test('observes once, then plans against the cached state', async () => {
     target.desired = [1]
-    expect(await settle()).toBe('observe, apply 1, audit')
+    expect(await settle()).toBe('observe, apply 1')
     target.desired = [1, 2]
     reconciler.wake()
     expect(await settle()).toBe('apply 2')
     expect(reconciler.status).toMatchObject({ isInSync: true, failures: 0 })
   })
 
-  test('applies a change during a concurrent audit, and repairs the drift that the audit finds', async () => {
-    Object.assign(target, { isAuditConcurrent: true, auditCostMs: 10 })
-    expect(await settle()).toBe('observe, audit')
+  test.for([
+    { isPollConcurrent: true, during: 'apply 1' },
+    { isPollConcurrent: false, during: '' },
+  ])('applies a change during a poll only if it is concurrent: $isPollConcurrent', async ({ isPollConcurrent, during }) => {
+    Object.assign(target, { isPollConcurrent, checkCostMs: 10 })
+    expect(await settle(POLL_MS)).toBe('observe, poll')
     target.desired = [1]
     reconciler.wake()
-    expect(await settle()).toBe('apply 1')
-    target.kernel.clear()
+    expect(await settle()).toBe(during)
+    target.kernel.add(2).add(3).delete(1)
     expect(await settle(10)).toBe('observe, apply 1')
-    expect(await settle(1000)).toBe('audit')
+    expect(await settle(POLL_MS)).toBe('poll')
   })
 
   test('coalesces wake-ups', async () => {
@@ -197,72 +202,49 @@ describe('the reconcile loop', () => {
     expect(reconciler.status.drifts).toBe(0)
   })
 
-  test('audits at its interval and repairs drift', async () => {
+  test('polls every 10 s and repairs drift', async () => {
     target.desired = [1]
     await settle()
-    expect(await settle(999)).toBe('')
-    expect(await settle(1)).toBe('audit')
+    expect(await settle(POLL_MS - 1)).toBe('')
+    expect(await settle(1)).toBe('poll')
     target.kernel.clear()
-    expect(await settle(1000)).toBe('audit, observe, apply 1')
-    expect(logged).toContain('"found":"audit"')
+    expect(await settle(POLL_MS)).toBe('poll, observe, apply 1')
+    expect(logged).toContain('"found":"poll"')
   })
 
-  test.for([
-    { isAuditConclusive: true, drifts: 1 },
-    { isAuditConclusive: false, drifts: 0 },
-  ])(
-    'counts $drifts drifts if the desired state changes during a failed audit, conclusive: $isAuditConclusive',
-    async ({ isAuditConclusive, drifts }) => {
-      Object.assign(target, { isAuditConclusive, auditCostMs: 10 })
-      expect(await settle()).toBe('observe, audit')
-      target.kernel.add(2)
-      target.desired = [1]
-      reconciler.wake()
-      expect(await settle(10)).toBe('observe, apply 1')
-      expect(reconciler.status).toMatchObject({ drifts })
-    },
-  )
-
-  test('runs rare audits at the longest interval, and audits at once on request or when they stop being rare', async () => {
-    target.isAuditRare = true
+  test('rereads a target without checks of its own every five minutes', async () => {
+    Object.assign(target, { desired: [1], poll: undefined, audit: undefined })
+    reconciler = new Reconciler(testContext(clock), target, SETTINGS)
     await settle()
-    expect(await settle(AUDIT.maxIntervalMs - 1)).toBe('')
-    expect(await settle(1)).toBe('audit')
+    expect(await settle(AUDIT_MS)).toBe('observe')
+    target.kernel.clear()
+    expect(await settle(AUDIT_MS - 1)).toBe('')
+    expect(await settle(1)).toBe('observe, observe, apply 1')
+    expect(reconciler.status.drifts).toBe(1)
+  })
+
+  test('audits on request, also if an audit is running', async () => {
+    target.checkCostMs = 10
+    await settle()
     reconciler.auditSoon()
-    expect(await settle(1)).toBe('audit')
-    target.isAuditRare = false
-    reconciler.wake()
-    expect(await settle(1000)).toBe('audit, audit')
+    expect(await settle()).toBe('audit')
+    reconciler.auditSoon()
+    expect(await settle(20)).toBe('audit')
   })
 
-  test('audits even under continuous wake-ups', async () => {
+  test('polls and audits even under continuous wake-ups', async () => {
     await settle()
-    for (let elapsedMs = 0; elapsedMs < 1000; elapsedMs += 100) {
+    for (let elapsedMs = 0; elapsedMs < AUDIT_MS; elapsedMs += 2000) {
       reconciler.wake()
-      await clock.advance(100)
+      await clock.advance(2000)
     }
-    expect(target.calls.filter((call) => call === 'audit')).toHaveLength(1)
+    expect(target.calls.toSorted()).toEqual(['audit', ...Array(30).fill('poll')])
   })
 
-  test.each([
-    [10, 990], // at the next full second
-    [30, 1500],
-    [100, 5000],
-    [500, 10_000],
-  ])('an audit that takes %i ms is repeated after %i ms', async (costMs, intervalMs) => {
-    target.auditCostMs = costMs
-    await settle(costMs)
-    expect(await settle(intervalMs - 1)).toBe('')
-    expect(await settle(1)).toBe('audit')
-    if (intervalMs < AUDIT.maxIntervalMs) {
-      expect(costMs / (costMs + intervalMs)).toBeLessThanOrEqual(AUDIT.maxShare)
-    }
-  })
-
-  test('reads the kernel after an audit that failed', async () => {
-    target.isAuditBroken = true
-    expect(await settle()).toBe('observe, audit, observe')
-    expect(logged).toContain('(audit): unreadable')
+  test('reads the kernel after a poll that failed', async () => {
+    target.isCheckBroken = true
+    expect(await settle(POLL_MS)).toBe('observe, poll, observe')
+    expect(logged).toContain('(poll): unreadable')
   })
 
   test('backs off on repeated failures, and observes before each attempt', async () => {
@@ -328,7 +310,7 @@ describe('the reconcile loop', () => {
     expect(await settle()).toBe('observe')
     expect(reconciler.status.isInSync).toBe(false)
     target.isUnreadable = false
-    expect(await settle(BACKOFF.baseMs)).toBe('observe, apply 1, audit')
+    expect(await settle(BACKOFF.baseMs)).toBe('observe, apply 1')
   })
 
   test('stops when aborted, both while idle and during backoff', async () => {

@@ -82,57 +82,6 @@ export function bpfMapContract(
       await expect(deletion).rejects.toMatchObject({ code: 'BPF_SHAPE' })
     })
 
-    test('fails an audit before the first dump', async () => {
-      expect(await maps.hash.audit()).toBe(false)
-      await maps.hash.dump()
-      expect(await maps.hash.audit()).toBe(true)
-    })
-
-    test('passes an audit after its own writes, including failed ones', async () => {
-      const { hash } = maps
-      await hash.dump()
-      await hash.update(keys(1, 2, 3), values(1, 2, 3))
-      await hash.update(keys(2), values(8))
-      await hash.delete(keys(3, 9))
-      expect(await hash.audit()).toBe(true)
-      const numbers = Array.from({ length: HASH_SHAPE.maxEntries }, (_, index) => 100 + index)
-      expect(await hash.update(keys(...numbers), values(...numbers))).toContain(E2BIG)
-      expect(await hash.audit()).toBe(true)
-    })
-
-    test.each([
-      ['a changed value', (foreign: BpfMap) => foreign.update(keys(1), values(7))],
-      ['an added entry', (foreign: BpfMap) => foreign.update(keys(5), values(5))],
-      ['a deleted entry', (foreign: BpfMap) => foreign.delete(keys(2))],
-      ['swapped values', (foreign: BpfMap) => foreign.update(keys(1, 2), values(2, 1))],
-    ])('an audit detects %s by another writer until the next dump', async (_, edit) => {
-      const { hash, foreign } = maps
-      await hash.dump()
-      await hash.update(keys(1, 2), values(1, 2))
-      await edit(foreign)
-      expect(await hash.audit()).toBe(false)
-      await hash.dump()
-      expect(await hash.audit()).toBe(true)
-    })
-
-    test('passes an audit again after a third-party change is reverted', async () => {
-      const { hash, foreign } = maps
-      await hash.update(keys(1, 2), values(1, 2))
-      await hash.dump()
-      await foreign.update(keys(1), values(7))
-      await hash.update(keys(1), values(1))
-      expect(await hash.audit()).toBe(true)
-    })
-
-    test('passes an audit after deleting a key that another writer deleted first', async () => {
-      const { hash, foreign } = maps
-      await hash.update(keys(1, 2), values(1, 2))
-      await hash.dump()
-      await foreign.delete(keys(1))
-      expect(await hash.delete(keys(1))).toEqual([ENOENT])
-      expect(await hash.audit()).toBe(true)
-    })
-
     test('an array map always contains all of its entries', async () => {
       const { array } = maps
       const { maxEntries, keySize, valueSize } = ARRAY_SHAPE
@@ -153,7 +102,7 @@ export function bpfMapContract(
       const { hash, foreign } = maps
       hash.close()
       hash.close()
-      for (const call of [hash.dump(), hash.audit(), hash.delete(keys(1))]) {
+      for (const call of [hash.dump(), hash.delete(keys(1))]) {
         await expect(call).rejects.toMatchObject({ code: 'BPF_CLOSED' })
       }
       expect(await foreign.update(keys(1), values(1))).toEqual([])

@@ -44,7 +44,7 @@ test('does not list the backends on a host whose firewall drops nothing', async 
       command === 'nft' ? '{"nftables":[]}' : DOCKER.replace('DROP', 'ACCEPT'),
   })
   await target.observe()
-  expect(await target.audit()).toBe(true)
+  expect(await target.poll()).toBe(true)
 })
 
 const KILLED = new Error('iptables-nft-save: exit 1: ')

@@ -44,9 +44,6 @@ function createHost() {
       for (const name of Object.keys(maps)) writeFileSync(join(directory, name), '')
       return object as unknown as Awaited<ReturnType<typeof loadBpfObject>>
     },
-    watchBpfDrift: vi.fn((_watched: unknown, _intervalMs: number, _onDrift: () => void) => ({
-      close: () => undefined,
-    })),
     areBpfLinksAttached: vi.fn(async () => true),
   }
   const linkPrograms: TcProgramApi = {
@@ -208,13 +205,14 @@ test('undoes another program’s changes to its maps and links', async () => {
   const { maps, bpf, sync } = await configureHost()
   expect(await sync.audit()).toBe(true)
   maps.allowed.put(ONE.id + 'f'.repeat(16), '01')
-  const [, , reportDrift] = bpf.watchBpfDrift.mock.lastCall ?? []
-  reportDrift?.()
   expect(await sync.audit()).toBe(false)
   await runRound(sync)
   expect([[...maps.allowed.entries.keys()], await sync.audit()]).toEqual([[ONE.id + TWO.id], true])
+  maps.settings.put('00000000', '00'.repeat(maps.settings.shape.valueSize))
+  expect([await sync.poll(), await sync.audit()]).toEqual([true, false])
+  await runRound(sync)
   bpf.areBpfLinksAttached.mockResolvedValueOnce(false)
-  expect(await sync.audit()).toBe(false)
+  expect(await sync.poll()).toBe(false)
   expect((await runRound(sync)).filter(({ kind }) => kind === 'attach')).toHaveLength(6)
 })
 

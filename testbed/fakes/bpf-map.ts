@@ -44,7 +44,7 @@ export class FakeBpfContent {
   }
 
   /**
-   * Writes an entry, or deletes it if there is no value, as a third party would: no handle knows.
+   * Writes an entry, or deletes it if there is no value, as a third party would.
    */
   edit(key: Uint8Array, value?: Uint8Array): void {
     if (value === undefined) this.remove(toHex(key))
@@ -70,11 +70,9 @@ export class FakeBpfContent {
   }
 }
 
-/** A handle to a map. It tracks its own reads and writes so that `audit` can detect drift. */
+/** A handle to a map. */
 export class FakeBpfMap implements BpfMap {
   readonly #content: FakeBpfContent
-  /** The last dump plus this handle's later writes. Undefined before the first dump. */
-  #expected: Map<string, string> | undefined
   #isClosed = false
 
   constructor(content: FakeBpfContent) {
@@ -85,22 +83,13 @@ export class FakeBpfMap implements BpfMap {
     const [keyTexts, valueTexts] = [this.#cut(keys, 'keySize'), this.#cut(values, 'valueSize')]
     if (keyTexts.length !== valueTexts.length) throw addonError('BPF_SHAPE')
     return toBatchResult(
-      keyTexts.map((key, index) => {
-        const value = valueTexts[index] ?? ''
-        const errno = this.#content.put(key, value)
-        if (errno === 0) this.#expected?.set(key, value)
-        return errno
-      }),
+      keyTexts.map((key, index) => this.#content.put(key, valueTexts[index] ?? '')),
     )
   }
 
   async delete(keys: Uint8Array): Promise<readonly number[]> {
     return toBatchResult(
-      this.#cut(keys, 'keySize').map((key) => {
-        const errno = this.#content.remove(key)
-        if (errno === 0 || errno === ENOENT) this.#expected?.delete(key)
-        return errno
-      }),
+      this.#cut(keys, 'keySize').map((key) => this.#content.remove(key)),
     )
   }
 
@@ -108,16 +97,7 @@ export class FakeBpfMap implements BpfMap {
     this.#assertOpen()
     const { entries } = this.#content
     this.#content.dumps++
-    this.#expected = new Map(entries)
     return { keys: packHex(entries.keys()), values: packHex(entries.values()) }
-  }
-
-  async audit(): Promise<boolean> {
-    this.#assertOpen()
-    const { entries } = this.#content
-    if (this.#expected?.size !== entries.size) return false
-    for (const [key, value] of entries) if (this.#expected.get(key) !== value) return false
-    return true
   }
 
   close(): void {

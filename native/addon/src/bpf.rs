@@ -109,10 +109,8 @@ impl BpfObject {
         })
     }
 
-    /// Returns a new handle to the BPF map with this name. Each handle keeps its own record of the
-    /// entries that the map should contain, which `BpfMap.audit` uses to detect changes by other
-    /// programs. If the map does not exist, every operation on the handle rejects with code
-    /// `BPF_CLOSED`.
+    /// Returns a new handle to the BPF map with this name. If the map does not exist, every
+    /// operation on the handle rejects with code `BPF_CLOSED`.
     #[napi(catch_unwind)]
     pub fn map(&self, env: &Env, name: String) -> Result<BpfMap> {
         let (object, handle) = (self.handle, BpfHandle::allocate());

@@ -1,18 +1,15 @@
 //! N-API bindings for BPF maps. All operations run on one native thread, in call order.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
+use std::path::Path;
 
-use napi::bindgen_prelude::{ClassInstance, Function, PromiseRaw, ToNapiValue, Uint8Array};
+use napi::bindgen_prelude::{PromiseRaw, ToNapiValue, Uint8Array};
 use napi::{Env, Result};
 use napi_derive::napi;
 use navstar_kernel::bpf::BpfError;
 use navstar_kernel::bpf::map::BpfMapHandle;
-use navstar_kernel::bpf::worker::{BpfHandle, DriftWatch, queue_bpf_job};
+use navstar_kernel::bpf::worker::BpfHandle;
 
 use crate::bpf::{close, run};
-use crate::operation::{AddonError, PromiseSettler, create_coalescing_callback, create_promise};
 
 /// All entries of a map, packed into two buffers.
 #[napi(object)]
@@ -74,8 +71,7 @@ impl BpfMap {
     }
 
     /// Reads all entries of the BPF map. Entries may be missed if the map is modified during the
-    /// read. The result also becomes the baseline that [`BpfMap::audit`] uses to detect changes by
-    /// other programs.
+    /// read.
     ///
     /// Rejects with code `BPF_MAP` or `BPF_CLOSED`.
     #[napi(catch_unwind)]
@@ -85,27 +81,6 @@ impl BpfMap {
                 keys: entries.keys.into(),
                 values: entries.values.into(),
             })
-        })
-    }
-
-    /// Checks whether another program has changed the BPF map. Resolves with true if the map is
-    /// unchanged, meaning that it matches the last dump plus the successful writes through this
-    /// handle. Resolves with false if the map differs or was never dumped.
-    ///
-    /// The check runs only while no other BPF operation is queued. A large map is not read in full
-    /// every time, so some changes are detected only by a later check.
-    ///
-    /// Rejects with code `BPF_MAP` or `BPF_CLOSED`.
-    #[napi(catch_unwind)]
-    pub fn audit<'env>(&self, env: &'env Env) -> Result<PromiseRaw<'env, bool>> {
-        let handle = self.handle;
-        create_promise(env, move |deferred: PromiseSettler<bool>| {
-            let done = move |outcome: std::result::Result<bool, BpfError>| {
-                deferred.settle(outcome.map_err(AddonError::from));
-            };
-            Ok(queue_bpf_job(move |registry| {
-                registry.audit(handle, Box::new(done));
-            })?)
         })
     }
 
@@ -132,51 +107,6 @@ impl BpfMap {
 }
 
 impl Drop for BpfMap {
-    fn drop(&mut self) {
-        close(self.handle);
-    }
-}
-
-/// Audits maps and links periodically on the BPF thread. It does not keep the process alive.
-#[napi]
-pub struct BpfDriftWatcher {
-    handle: BpfHandle,
-}
-
-#[napi]
-impl BpfDriftWatcher {
-    /// Calls `callback` whenever an audit of one of the `maps` fails, or one of the links at
-    /// `linkPins` is not attached. `callback` must not throw, and may be called once after `close`.
-    ///
-    /// Throws with code `BPF_BUSY`.
-    #[napi(constructor, catch_unwind)]
-    pub fn new(
-        env: &Env,
-        maps: Vec<ClassInstance<'_, BpfMap>>,
-        link_pins: Vec<String>,
-        interval_ms: u32,
-        callback: Function<'_, (), ()>,
-    ) -> Result<Self> {
-        let handle = BpfHandle::allocate();
-        let watch = DriftWatch {
-            maps: maps.into_iter().map(|map| map.handle).collect(),
-            link_pins: link_pins.into_iter().map(PathBuf::from).collect(),
-            interval: Duration::from_millis(interval_ms.into()),
-            on_drift: Arc::new(create_coalescing_callback(&callback)?),
-        };
-        queue_bpf_job(move |registry| registry.insert_watch(handle, watch))
-            .map_err(|error| AddonError::from(error).into_error(env))?;
-        Ok(Self { handle })
-    }
-
-    /// Stops the audits. Idempotent.
-    #[napi(catch_unwind)]
-    pub fn close(&self) {
-        close(self.handle);
-    }
-}
-
-impl Drop for BpfDriftWatcher {
     fn drop(&mut self) {
         close(self.handle);
     }

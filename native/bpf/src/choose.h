@@ -148,17 +148,6 @@ static __always_inline enum pick pick(struct bpf_sock_addr *client, struct choic
 }
 
 /*
- * Makes the daemon read and repair all maps. Its frequent audit compares only the number of entries of
- * a large map, and so misses an overwritten value. The added entry has protocol 0 and matches no socket.
- */
-static __always_inline void request_repair(const struct vip *value)
-{
-	struct vip_key marker = {};
-
-	bpf_map_update_elem(&vips, &marker, value, BPF_NOEXIST);
-}
-
-/*
  * Selects a backend for the VIP in `chosen->vip` and stores it in `chosen->backend`. For a datagram
  * from an unconnected UDP socket, `flow` identifies that socket; otherwise it is NULL.
  * `is_existing_flow` is set if the socket keeps the backend of its previous datagrams.
@@ -188,8 +177,6 @@ static __always_inline enum verdict choose(struct bpf_sock_addr *client, const s
 		if (outcome != OUTDATED)
 			break;
 		count(RETRIES);
-		if (attempt == ATTEMPTS - 1)
-			request_repair(&choice.vip);
 	}
 	if (outcome == FULL && pick_below_limit(&choice.vip, chosen))
 		outcome = PICKED;

@@ -44,6 +44,7 @@ import {
   TABLE_NAME,
   withSubstitutePort,
 } from './ruleset.ts'
+import { onNodeIpChange } from '../../base/context.ts'
 
 /**
  * The `rtm_protocol` value that marks the routes for the DNS addresses. navstar's dataplanes and
@@ -250,7 +251,6 @@ export function toAdvertisedAddress(bound: string): string {
   return formatEndpoint({ address: endpoint.address, port: DNS_PORT })
 }
 
-const AUDIT = { minIntervalMs: 10_000, maxIntervalMs: 10_000, maxShare: 1 } as const
 const MAX_BACKOFF_MS = 30_000
 
 /**
@@ -276,7 +276,6 @@ export async function maintainResolverAddresses(
   if (!isRedirected && options.sharesPort && isDcosNetExpected(options.migration)) return []
   const target = new AddressSync(kernel, options, isRedirected)
   const loop = createReconciler({ ...ctx, log }, target, {
-    audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     code: 'DNS_ADDRESS_SYNC_FAILED',
     driftMessage: 'DNS addresses of this host were changed externally',
@@ -285,6 +284,7 @@ export async function maintainResolverAddresses(
     if (isRelevantEvent(event)) loop.invalidate(`${event.kind} ${event.subject}`)
     else if (mayChangeLinks(event)) loop.refresh()
   })
+  if (options.nodeIp) onNodeIpChange(ctx, options.nodeIp, () => loop.refresh())
   loop.start(scope)
   await loop.waitUntilApplied().catch(() => undefined) // The reconciler has logged the error.
   if (!isRedirected) return options.listen

@@ -97,11 +97,6 @@ interface DnsServerDependencies {
 }
 
 /**
- * The configuration of `navstar-dns` is read back and verified once a minute. This is only a safety
- * net, because the server reports every change.
- */
-const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 60_000, maxShare: 1 } as const
-/**
  * The minimum time between two reads of the `navstar-dns` configuration that are triggered by its
  * change notifications.
  */
@@ -140,7 +135,6 @@ export async function superviseDnsServer(
     isService ? rejectAsDown : () => replaceDnsServer(directory, clock),
   )
   const reconciler = createReconciler({ ...ctx, log }, sync, {
-    audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     code: 'DNS_SYNC_FAILED',
     driftMessage: 'navstar-dns was restarted or changed externally',

@@ -82,7 +82,6 @@ export type DesiredDns = readonly DnsConfigTable[]
  * difference.
  */
 export class DnsSync implements Reconcilable<DnsChange> {
-  readonly isAuditConclusive = true
   readonly #directory: string
   readonly #desired: DesiredDns
   readonly #start: (directory: string) => Promise<void>

@@ -43,7 +43,6 @@ const TABLE_NAME = 'firewalld'
 const OWN_RULE = /_navstar-\w+_allow"|"filter_IN_navstar"/
 /** firewalld has this chain only with `StrictForwardPorts=yes`. No policy takes precedence over it. */
 const STRICT_CHAIN = 'filter_FORWARD_dnat'
-const AUDIT = { minIntervalMs: 30_000, maxIntervalMs: 300_000, maxShare: 0.001 } as const
 const MAX_BACKOFF_MS = 30_000
 /** firewalld commits each rule separately, and every commit causes a read of its whole table. */
 const PAUSE_MS = 200
@@ -61,7 +60,6 @@ export async function startFirewalldSync(
     (rules) => beforeWrite().then(() => sendRules(rules, ctx.scope.signal)),
   )
   const loop = createReconciler(ctx, target, {
-    audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     code: 'FIREWALLD_SYNC_FAILED',
     onApplied: () =>

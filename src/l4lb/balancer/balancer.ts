@@ -96,11 +96,6 @@ export interface SyncStatus {
   readonly error?: NavstarError
 }
 
-/**
- * Limits for the periodic check that no other program has changed the load balancer's kernel state.
- * The interval adapts so that checking uses at most 2 % of a core, but never exceeds 10 s.
- */
-const AUDIT = { minIntervalMs: 600, maxIntervalMs: 10_000, maxShare: 0.02 } as const
 const MAX_BACKOFF_MS = 30_000
 /** The minimum interval between two weight increases during slow start. */
 const MIN_SLOW_START_STEP_MS = 250
@@ -452,7 +447,6 @@ function reconcilerSettings(
   metrics: L4lbMetrics,
 ): ReconcilerSettings<DataplaneOperation> {
   return {
-    audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     code: 'DATAPLANE_SYNC_FAILED',
     driftMessage: 'dataplane was changed by another program',

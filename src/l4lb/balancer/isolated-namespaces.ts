@@ -44,11 +44,6 @@ interface DesiredNamespace {
 }
 
 const INTERVAL_MS = 1_000
-/**
- * How often a container's network namespace is checked for changes by other programs. The checks
- * are less frequent than on the host, because a host may have many namespaces.
- */
-const AUDIT = { minIntervalMs: 5_000, maxIntervalMs: 60_000, maxShare: 0.002 } as const
 const MAX_BACKOFF_MS = 30_000
 
 /** Programs the VIPs into each container network namespace that `namespaceDirectory` lists. */
@@ -185,7 +180,6 @@ export class IsolatedBalancer {
     const log = this.#log
     const target = new ServiceSync({ clock, log }, { dataplane, services })
     const reconciler = createReconciler({ clock, random, health, log }, target, {
-      audit: AUDIT,
       maxBackoffMs: MAX_BACKOFF_MS,
       code: 'NAMESPACE_SYNC_FAILED',
       subject: path,

@@ -43,7 +43,6 @@ export interface SyncInputs {
 
 /** Plans and applies the operations that make one dataplane match the desired services. */
 export class ServiceSync implements Reconcilable<DataplaneOperation> {
-  readonly isAuditConclusive = true
   hasLostObjects = false
   readonly #dataplane: SyncInputs['dataplane']
   readonly #services: SyncInputs['services']
@@ -178,20 +177,21 @@ export class ServiceSync implements Reconcilable<DataplaneOperation> {
     return errors
   }
 
-  get isAuditConcurrent(): boolean {
-    return this.#dataplane.isAuditConcurrent === true
+  get isPollConcurrent(): boolean {
+    return this.#dataplane.isPollConcurrent === true
   }
 
-  get isAuditRare(): boolean {
-    return this.#dataplane.isAuditRare === true
+  async poll(): Promise<boolean> {
+    return (await this.#dataplane.poll?.()) !== false || this.#hasNewNodeIp()
   }
 
   async audit(): Promise<boolean> {
-    const isIntact = await this.#dataplane.audit()
-    // The check also fails after this node's IP address has changed, because the routes to VIPs
-    // still contain the old address. Do not report that as a change by another program.
-    // `checkNodeIp` detects this case and schedules an update of the routes.
-    return isIntact || this.#checkNodeIp?.() === true
+    return (await this.#dataplane.audit()) || this.#hasNewNodeIp()
+  }
+
+  /** The routes to VIPs then contain the old address, which is not the work of another program. */
+  #hasNewNodeIp(): boolean {
+    return this.#checkNodeIp?.() === true
   }
 
   /**

@@ -59,22 +59,15 @@ export interface AcceleratedOptions {
 
 /** The table is kept for this long after the last socket that needed it. */
 const COLLISION_RETENTION_MS = 3_600_000
-/** Kernel state that is no longer needed is removed in every eighth audit, about every 5 s. */
-const AUDITS_PER_CLEANUP = 8
-/** The sweep for sockets that never sent a SYN reads a large map, so few audits include it. */
-const AUDITS_PER_CONNECTION_SWEEP = 256
-/** The kernel reports changes to the table, so the table is audited less often than the maps. */
-const AUDITS_PER_TABLE_AUDIT = 16
 
 /** Programs the same services into the socket hooks and, while it is needed, into nftables. */
 export class AcceleratedDataplane implements Dataplane {
   readonly kind = 'ebpf'
-  readonly isAuditConcurrent = true
   readonly programmed: ObservedServices = combineProgrammed(() => this.#parts())
   readonly #hooks: EbpfDataplane
   readonly #host: AcceleratedHostApi
   readonly #options: AcceleratedOptions
-  /** Serializes all work on the table. Unlike the maps, it cannot be audited during a write. */
+  /** Serializes all work on the table. */
   readonly #tableQueue = new SerialQueue()
   #table: NftablesPart | undefined
   /** Set while the table is needed but the kernel cannot provide it. */
@@ -93,9 +86,6 @@ export class AcceleratedDataplane implements Dataplane {
   #hasTableTraffic = false
   #isScanningConntrack = false
   #isClosed = false
-  #audits = 0
-  /** True if an audit has started since the last observation. */
-  #isAudited = false
   #onChange: ((change: KernelDrift) => void) | undefined
   #onTraffic: (() => void) | undefined
 
@@ -107,12 +97,6 @@ export class AcceleratedDataplane implements Dataplane {
 
   get isScanningConntrack(): boolean {
     return this.#isScanningConntrack
-  }
-
-  /** Frequent audits are needed only until the hooks watch themselves and nothing awaits removal. */
-  get isAuditRare(): boolean {
-    const isTableSettled = this.#table === undefined || this.#isTableNeeded()
-    return this.#hooks.isAuditRare && this.#isAudited && isTableSettled
   }
 
   problems(): readonly NavstarError[] {
@@ -152,7 +136,6 @@ export class AcceleratedDataplane implements Dataplane {
   }
 
   async observe(): Promise<readonly string[]> {
-    this.#isAudited = false
     const hookDefects = await this.#observeHooks()
     return [...hookDefects, ...(await this.#tableQueue.run(() => this.#observeTable()))]
   }
@@ -199,18 +182,22 @@ export class AcceleratedDataplane implements Dataplane {
     await this.#inParts((part) => part.terminateStaleFlows(services))
   }
 
-  /** Checks both parts for changes by other programs, and removes state that is no longer needed. */
+  /** Checks the links of the hooks, and removes the table once it is no longer needed. */
+  async poll(): Promise<boolean> {
+    await this.#tableQueue.run(async () => {
+      await this.#exchangeFallThroughState()
+      await this.#attempt('remove unused kernel state', () => this.#cleanUp())
+    })
+    return this.#hooks.poll()
+  }
+
   async audit(): Promise<boolean> {
-    // A rare audit also does the work that frequent audits share between them.
-    const count = this.isAuditRare ? 0 : this.#audits
-    this.#audits++
-    this.#isAudited = true
-    const findings = await Promise.all([
-      this.#hooks.audit(),
-      this.#tableQueue.run(() => this.#auditTable(count)),
-    ])
-    if (!findings[0]) this.#areMapsKnown = false
-    return findings.every(Boolean)
+    await this.#attempt('sweep failed connections', () => this.#hooks.deleteAbandonedConnections())
+    if (!(await this.#hooks.audit())) {
+      this.#areMapsKnown = false
+      return false
+    }
+    return this.#tableQueue.run(() => this.#auditTable())
   }
 
   onChange(listener: (change: KernelDrift) => void): void {
@@ -256,14 +243,14 @@ export class AcceleratedDataplane implements Dataplane {
 
   /**
    * Every new container changes the host's links, which concerns only the table. The maps are then
-   * not dumped again, provided that their audit passes.
+   * not dumped again, provided that the programs are still attached.
    */
   async #observeHooks(): Promise<readonly string[]> {
     const mayBeSkipped =
       this.#hasHostChanged && this.#areMapsKnown && !this.#haveHookSettingsChanged
     this.#hasHostChanged = false
     this.#haveHookSettingsChanged = false
-    if (mayBeSkipped && !this.#defective.has(this.#hooks) && (await this.#hooks.audit())) return []
+    if (mayBeSkipped && !this.#defective.has(this.#hooks) && (await this.#hooks.poll())) return []
     this.#areMapsKnown = false
     const defects = await this.#observePart(this.#hooks)
     this.#areMapsKnown = true
@@ -296,6 +283,8 @@ export class AcceleratedDataplane implements Dataplane {
       const error = new NavstarError('FORWARDED_TRAFFIC_NOT_BALANCED', { attempt, cause })
       if (!this.#tableProblem) this.#options.log.warn('only local sockets are balanced', { error })
       this.#tableProblem = error
+      // The hooks must stop leaving sockets to the table. Without a listener, this is a dry run.
+      if (this.#onChange) this.#inBackground(() => this.#exchangeFallThroughState())
       return
     }
     this.#table = table
@@ -358,16 +347,8 @@ export class AcceleratedDataplane implements Dataplane {
     return outcomes
   }
 
-  async #auditTable(count: number): Promise<boolean> {
-    await this.#exchangeFallThroughState()
-    if (count % AUDITS_PER_CLEANUP === 0)
-      await this.#attempt('remove unused kernel state', () => this.#cleanUp())
-    if (this.#audits % AUDITS_PER_CONNECTION_SWEEP === 0)
-      await this.#attempt('sweep failed connections', () =>
-        this.#hooks.deleteAbandonedConnections(),
-      )
-    if (count % AUDITS_PER_TABLE_AUDIT !== 0) return true
-    // A failed switch to nftables leaves a table behind, which must not serve outdated backends.
+  async #auditTable(): Promise<boolean> {
+    // A saved ruleset may have brought a table back, which must not serve outdated backends.
     if (this.#table === undefined && !this.#tableProblem && (await this.#host.hasTable()))
       this.#notify({ subject: 'nftables table', isOwn: false })
     return this.#table?.dataplane.audit() ?? true
@@ -388,10 +369,8 @@ export class AcceleratedDataplane implements Dataplane {
   }
 
   async #readForwarding(): Promise<void> {
-    const wasAuditRare = this.isAuditRare
     this.#isForwarding = await this.#host.isForwarding()
     this.#requestTableIfNeeded()
-    if (wasAuditRare && !this.isAuditRare) this.#notify({ subject: 'forwarding', isOwn: false })
   }
 
   /** Returns the state of the table that the hooks currently assume. */

@@ -2,8 +2,8 @@
  * The interface that the three dataplanes implement: eBPF, nftables and IPVS.
  *
  * The balancer reconciles a dataplane in three steps. `observe` reads the kernel, `diff.ts`
- * compares the result with the desired services, and `apply` writes the difference. `audit` and
- * `onChange` then detect changes by other programs. The programmed state lives in the kernel, so
+ * compares the result with the desired services, and `apply` writes the difference. `onChange`, `poll`
+ * and `audit` then detect changes by other programs. The programmed state lives in the kernel, so
  * traffic keeps flowing while the daemon is down.
  */
 import type { EntryCache } from '../../base/entry-cache.ts'
@@ -200,16 +200,10 @@ export interface Dataplane {
    * state is still as this daemon programmed it.
    */
   audit(): Promise<boolean>
-  /**
-   * True if `audit`, the check for changes by other programs, may run while `apply` is writing to
-   * the kernel.
-   */
-  readonly isAuditConcurrent?: boolean
-  /**
-   * True if the kernel sends a notification whenever another program changes this dataplane. The
-   * periodic check for such changes (`audit`) can then run less often.
-   */
-  readonly isAuditRare?: boolean
+  /** Like `audit`, but only for BPF links and IPVS, whose changes the kernel does not report. */
+  poll?(): Promise<boolean>
+  /** True if `poll` may run during `apply`. */
+  readonly isPollConcurrent?: boolean
   /** Calls the listener after another program changes kernel state that the dataplane reads. */
   onChange(listener: (change: KernelDrift) => void): void
   /**

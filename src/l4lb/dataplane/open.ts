@@ -23,6 +23,7 @@ import { probeNftables } from './nftables/probe.ts'
 import { removeIdleTable } from './nftables/retire.ts'
 import { NFT_TABLE_NAME } from './nftables/ruleset.ts'
 import { StandbyDataplane } from './standby.ts'
+import { IPVS_TABLE } from './ipvs/nft-rules.ts'
 
 /** The configuration and collaborators for opening a dataplane. */
 export interface OpenOptions {
@@ -30,6 +31,9 @@ export interface OpenOptions {
   readonly nodeIp: () => Ip | undefined
   readonly log?: Log
 }
+
+/** The nftables table whose changes each dataplane watches. */
+const TABLE_NAMES = { nftables: NFT_TABLE_NAME, ipvs: IPVS_TABLE } as const
 
 /** Probes every dataplane and returns the results in order of preference. */
 export async function probeDataplanes(options: L4lbOptions): Promise<HostSupport[]> {
@@ -52,7 +56,7 @@ export async function openDataplane(
   if (isPassivePhase(options.migration)) return new StandbyDataplane(kind)
   const [ranges, { rangesInUse }] = [listClaimedRanges(options), options]
   if (kind !== 'ebpf') {
-    const namespace = await openNamespace(undefined, undefined, { hasConntrackThread: true })
+    const namespace = await openNamespace(undefined, TABLE_NAMES[kind], { hasConntrackThread: true })
     return kind === 'ipvs'
       ? new IpvsDataplane(namespace, {
           ranges,
@@ -128,7 +132,7 @@ export async function openIsolated(
   kind: Exclude<DataplaneKind, 'ebpf'>,
   { ranges, log }: Pick<L4lbOptions, 'ranges'> & { readonly log: Log },
 ): Promise<Dataplane> {
-  const namespace = await openNamespace(path)
+  const namespace = await openNamespace(path, TABLE_NAMES[kind])
   try {
     const addresses = await namespace.routes.addresses()
     const own = addresses.filter(({ scope }) => scope === SCOPE_UNIVERSE)

@@ -16,7 +16,7 @@ import { WIREGUARD_LINK, WIREGUARD_PORT } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import type { OverlayOptions } from '../config.ts'
-import { type OverlayTables, onNodeIpChange } from '../context.ts'
+import { type OverlayTables,  } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import type { PeerGossip } from '../peers/conflicts.ts'
 import {
@@ -29,6 +29,7 @@ import { DeviceSync, type Implementation } from './device.ts'
 import { ENCRYPTION_TABLE } from './ruleset.ts'
 import { followPeer, listLaggards } from './stages.ts'
 import { type BackendTable, TableSync } from './table.ts'
+import { onNodeIpChange } from '../../base/context.ts'
 
 interface EncryptionInputs extends Pick<OverlayTables, 'nodeIp' | 'peers'> {
   readonly gossip: PeerGossip & { readonly clusterId: string | undefined }
@@ -48,7 +49,6 @@ const SAVED_SCHEMA = v.object({
 })
 
 const SETTINGS = {
-  audit: { minIntervalMs: 30_000, maxIntervalMs: 300_000, maxShare: 0.001 },
   maxBackoffMs: 5000,
   code: 'ENCRYPTION_SYNC_FAILED',
 } as const

@@ -14,7 +14,7 @@ import { runKernelWrite } from '../../kernel/operation.ts'
 import type { OwnedObjects } from '../../kernel/owned.ts'
 import { anyPrefixOverlaps } from '../../model/cidr.ts'
 import type { OverlayOptions } from '../config.ts'
-import { type OverlayContext, onNodeIpChange } from '../context.ts'
+import { type OverlayContext,  } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import { PACKET_COUNTERS } from './entries.ts'
 import {
@@ -24,6 +24,7 @@ import {
   removePins,
   SAMPLED_PEERS,
 } from './sync.ts'
+import { onNodeIpChange } from '../../base/context.ts'
 
 export interface FastPathOptions {
   readonly mode: OverlayOptions['fastPath']
@@ -48,8 +49,6 @@ export interface FastPath {
   status(): FastPathStatus
 }
 
-/** The periodic audit only has to find deleted pins, because the target watches the maps and links. */
-const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 60_000, maxShare: 1 } as const
 const MAX_BACKOFF_MS = 60_000
 const LOCAL_ONLY_REASON = 'not to other nodes, because vtep1024 is down or has a qdisc'
 
@@ -89,7 +88,6 @@ export async function startFastPath(
   const directory = join(options.pinDirectory, OVERLAY_PINS)
   const target = scope.own(new FastPathSync(kernel, inputs, directory))
   const loop: Reconciler<FastPathOperation> = createReconciler({ ...ctx, log }, target, {
-    audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     metrics: metrics.fastPath,
     // Repairs are not reported, because every container that ends detaches its programs.
@@ -98,7 +96,6 @@ export async function startFastPath(
       if (operations.some(({ kind }) => kind === 'attach')) loop.wake()
     },
   })
-  target.onDrift = () => loop.auditSoon()
   followInputs(ctx, inputs, { target, loop })
   kernel.watchQdiscsAndLinks(() => loop.refresh())
   loop.start(scope)

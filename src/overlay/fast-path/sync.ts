@@ -13,7 +13,7 @@ import { type CacheEntry, EntryCache } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Reconcilable } from '../../base/reconciler.ts'
 import type { Table } from '../../base/table.ts'
-import { areBpfLinksAttached, loadBpfObject, watchBpfDrift } from '../../kernel/bpf.ts'
+import { areBpfLinksAttached, loadBpfObject } from '../../kernel/bpf.ts'
 import type { NetNamespace } from '../../kernel/namespace.ts'
 import { uint32ToHex } from '../../kernel/nftables-expr.ts'
 import { findUsedParts } from '../../model/cidr.ts'
@@ -67,7 +67,7 @@ type FastPathKernel = Pick<
   'routes' | 'linkPrograms' | 'sysctls' | 'conntrack' | 'checksumOffload'
 >
 
-const NATIVE_BPF = { loadBpfObject, watchBpfDrift, areBpfLinksAttached }
+const NATIVE_BPF = { loadBpfObject, areBpfLinksAttached }
 
 type BpfObject = Awaited<ReturnType<typeof loadBpfObject>>
 type BpfMap = ReturnType<BpfObject['map']>
@@ -83,16 +83,11 @@ interface LoadedPrograms {
 const ATTACHES_PER_ROUND = 8
 /** The number of peers whose routes determine the uplinks. Other links use the VXLAN device. */
 export const SAMPLED_PEERS = 16
-/** The kernel does not report changes to BPF maps and links, so the addon's thread polls them. */
-const DRIFT_INTERVAL_MS = 1_000
 const PORT_RANGE_SYSCTL = 'ipv4/ip_local_port_range'
 
 export class FastPathSync implements Reconcilable<FastPathOperation> {
-  readonly isAuditConclusive = true
   /** The number of containers that the fast path serves. */
   containerCount = 0
-  /** Called when another program has changed the maps or links. The next audit then fails. */
-  onDrift: (() => void) | undefined
   readonly #kernel: FastPathKernel
   readonly #bpf: typeof NATIVE_BPF
   readonly #inputs: FastPathInputs
@@ -104,8 +99,6 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
   /** Undefined if the entries of all peers must be computed again. */
   #scope: AcceleratedNetworks | undefined
   #linkPins = new Set<string>()
-  #driftWatch: { close(): void } | undefined
-  #hasDrifted = false
   #isDumpDue = true
   #isLocalDirty = true
   /** The containers that have entries after the planned operations. */
@@ -177,8 +170,6 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
   async apply(operations: readonly FastPathOperation[]): Promise<readonly NavstarError[]> {
     const loaded = this.#loaded
     if (loaded === undefined) return []
-    if (operations.some(({ kind }) => kind === 'attach' || kind === 'detach'))
-      this.#stopDriftWatch()
     await this.#removeOnFailure(async () => {
       // Deletions come first, because a subnet may move from one peer to another.
       for (const kind of ['delete', 'put'] as const) {
@@ -189,19 +180,26 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
         }
       }
       for (const operation of operations) await this.#applyOne(operation, loaded)
-      this.#startDriftWatch(loaded)
     })
     return []
   }
 
   async audit(): Promise<boolean> {
     if (this.#loaded === undefined) return true
+    const { maps } = this.#loaded
+    const settings = Buffer.from((await maps.settings.dump()).values).toString('hex')
+    const areSettingsIntact = settings === uint32ToHex(this.#generation) + this.#settings
+    if (!areSettingsIntact || !(await this.#entries.matches(await readEntries(maps)))) this.invalidate()
+    return this.poll()
+  }
+
+  async poll(): Promise<boolean> {
+    if (this.#loaded === undefined) return true
     const { currentPins } = this.#loaded
     const pins = [...currentPins].map((pin) => join(this.#directory, pin))
     const areAttached = await this.#bpf.areBpfLinksAttached(pins)
     if (!areAttached) currentPins.clear()
-    if (this.#hasDrifted || !areAttached || !this.#areMapsPinned()) this.#isDumpDue = true
-    this.#hasDrifted = false
+    if (!areAttached || !this.#areMapsPinned()) this.#isDumpDue = true
     return !this.#isDumpDue
   }
 
@@ -217,7 +215,6 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
 
   /** Closes the descriptors. The pinned programs keep forwarding. */
   close(): void {
-    this.#stopDriftWatch()
     for (const map of Object.values(this.#loaded?.maps ?? {})) map.close()
     this.#loaded?.object.close()
     this.#loaded = undefined
@@ -227,24 +224,6 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
 
   #areMapsPinned(): boolean {
     return WRITTEN_MAPS.every((map) => existsSync(join(this.#directory, map)))
-  }
-
-  #startDriftWatch({ maps, currentPins }: LoadedPrograms): void {
-    if (this.#driftWatch !== undefined) return
-    const linkPins = [...currentPins].map((pin) => join(this.#directory, pin))
-    const watched = { maps: WRITTEN_MAPS.map((name) => maps[name]), linkPins }
-    const watch = this.#bpf.watchBpfDrift(watched, DRIFT_INTERVAL_MS, () => {
-      if (watch !== this.#driftWatch) return
-      this.#stopDriftWatch()
-      this.#hasDrifted = true
-      this.onDrift?.()
-    })
-    this.#driftWatch = watch
-  }
-
-  #stopDriftWatch(): void {
-    this.#driftWatch?.close()
-    this.#driftWatch = undefined
   }
 
   async #removeOnFailure(work: () => Promise<void>): Promise<void> {
@@ -274,8 +253,7 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
 
   async #dump(maps: LoadedPrograms['maps']): Promise<void> {
     this.#isDumpDue = false
-    this.#stopDriftWatch()
-    const rows = (await Promise.all(ENTRY_MAPS.map((name) => readRows(maps[name], name)))).flat()
+    const rows = await readEntries(maps)
     this.#entries = createEntryCache()
     this.#entries.loadObserved(
       rows.map((row) => (isPeerEntry(row) ? row : { ...row, owner: 'local' })),
@@ -439,6 +417,10 @@ function toOperations({
     ...drops.map((row) => ({ kind: 'delete', row }) as const),
     ...puts.map((row) => ({ kind: 'put', row }) as const),
   ]
+}
+
+async function readEntries(maps: LoadedPrograms['maps']): Promise<readonly CacheEntry[]> {
+  return (await Promise.all(ENTRY_MAPS.map((name) => readRows(maps[name], name)))).flat()
 }
 
 async function readRows(

@@ -18,11 +18,12 @@ import {
   parseRecordId,
   RECORD_KINDS,
 } from '../../model/record.ts'
-import { type OverlayContext, type OverlayTables, onNodeIpChange } from '../context.ts'
+import { type OverlayContext, type OverlayTables,  } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import type { SubnetUsage } from '../subnets/demand.ts'
 import { type OwnVtep, type PeerGossip, PeerTracker } from './conflicts.ts'
 import { decodeVtep, encodeVtep, type OverlayPeer } from './peer.ts'
+import { onNodeIpChange } from '../../base/context.ts'
 
 interface PeersDependencies extends Omit<OverlayTables, 'networks' | 'peers'> {
   readonly gossip: PeerGossip

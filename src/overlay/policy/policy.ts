@@ -9,13 +9,14 @@ import { mayChangeLinks } from '../../kernel/host-links.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { readRejections } from '../../kernel/nftables-rejections.ts'
 import type { RejectedDestination, Service } from '../../model/vip.ts'
-import { type OverlayContext, onNodeIpChange } from '../context.ts'
+import { type OverlayContext,  } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import { explainPacket, type PacketQuery, type PacketVerdict } from './explain.ts'
 import { FORWARDING_TABLE } from './forwarding.ts'
 import type { PolicyInputs } from './model.ts'
 import { POLICY_TABLE } from './ruleset.ts'
 import { type PolicyChange, PolicySync } from './sync.ts'
+import { onNodeIpChange } from '../../base/context.ts'
 
 /**
  * The running subsystem that maintains the nftables rules for isolation, masquerading and port
@@ -41,11 +42,6 @@ export interface PolicyEnforcer {
   explain(query: PacketQuery, services: Iterable<Service>): PacketVerdict | undefined
 }
 
-/**
- * How often the overlay's nftables rules are checked for changes by other programs. Once a minute
- * is enough, because the kernel also reports such changes through netlink.
- */
-const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 60_000, maxShare: 1 } as const
 const MAX_BACKOFF_MS = 10_000
 
 /**
@@ -71,7 +67,6 @@ export async function enforcePolicy(
     return { mapped: ports.length, refused: problems.length }
   }
   const loop: Reconciler<PolicyChange> = createReconciler({ ...ctx, log }, sync, {
-    audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     metrics: metrics.policy,
     driftMessage: 'overlay nftables rules or sysctls were changed externally',

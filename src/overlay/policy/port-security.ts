@@ -43,8 +43,6 @@ export interface PortSecurity {
   settled(): Promise<void>
 }
 
-/** The kernel reports changes to the table and to links, so the periodic check can be rare. */
-const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 60_000, maxShare: 1 } as const
 const MAX_BACKOFF_MS = 10_000
 
 /**
@@ -66,7 +64,6 @@ export async function startPortSecurity(
   const kernel = scope.own(await openNamespace(namespacePath))
   const target = new PortSecurityReconciler(kernel, attachments)
   const loop = createReconciler({ clock, random, health, log: log.child('policy') }, target, {
-    audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     driftMessage: 'port security rules were changed externally',
     code: 'PORT_SECURITY_SYNC_FAILED',

@@ -10,11 +10,12 @@ import { openNamespace } from '../../kernel/namespace.ts'
 import { anyPrefixOverlaps } from '../../model/cidr.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { VtepRanges } from '../config.ts'
-import { type OverlayContext, type OverlayTables, onNodeIpChange } from '../context.ts'
+import { type OverlayContext, type OverlayTables,  } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import { formatTunnelChange } from './diff.ts'
 import { PathProbe } from './path-probe.ts'
 import { VxlanSync } from './sync.ts'
+import { onNodeIpChange } from '../../base/context.ts'
 
 interface VxlanOptions {
   readonly ranges: VtepRanges
@@ -45,12 +46,6 @@ export interface VxlanTunnels {
   isProgrammed(node: NodeId): boolean
 }
 
-/**
- * How often the tunnels in the kernel are compared with the desired configuration. Every one to ten
- * minutes is enough, because netlink reports changes immediately. The comparison only catches lost
- * notifications.
- */
-const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 600_000, maxShare: 0.001 } as const
 const MAX_BACKOFF_MS = 30_000
 /**
  * The timeout of a tunnel probe. It allows for one SYN retransmission, which TCP sends after a
@@ -75,7 +70,6 @@ export async function startVxlan(
   const metrics = overlayMetrics(ctx.registry)
   const sync = new VxlanSync(kernel, ranges, tables)
   const loop = createReconciler({ ...ctx, log }, sync, {
-    audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
     metrics: metrics.tunnel,
     driftMessage: 'VXLAN tunnels were changed externally',

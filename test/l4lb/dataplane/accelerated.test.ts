@@ -55,11 +55,6 @@ class FakeHost {
   }
 }
 
-/** Runs enough audits to include a clean-up. */
-async function auditRepeatedly(dataplane: Dataplane): Promise<void> {
-  for (let count = 0; count < 8; count++) await dataplane.audit()
-}
-
 describe('the socket hooks in front of nftables', () => {
   testRounds(() => new FakeHost())
 
@@ -77,50 +72,35 @@ describe('the socket hooks in front of nftables', () => {
     await expectExactly(host.network.dataplane(), BOTH)
     host.isForwarding = false
     host.onNetconf()
-    await auditRepeatedly(dataplane)
+    await dataplane.poll()
     expect(host.hasTable).toBe(false)
     expect(await round(dataplane, BOTH)).toEqual([])
   })
 
-  test('audits rarely only while the maps are watched and no table awaits removal', async () => {
+  test('finds a detached program in a poll, and an edited map only in an audit', async () => {
     const host = new FakeHost()
-    const watches = new Set<() => void>()
-    host.ebpf.watchDrift = (_programs, _intervalMs, onDrift) => {
-      watches.add(onDrift)
-      return { close: () => watches.delete(onDrift) }
-    }
-    const dataplane = host.dataplane()
-    const changes: KernelDrift[] = []
-    dataplane.onChange((change) => changes.push(change))
-    await converge(dataplane, BOTH)
-    await auditRepeatedly(dataplane)
-    expect(dataplane.isAuditRare).toBe(true)
-
-    for (const onDrift of watches) onDrift()
-    expect(changes).toEqual([{ subject: 'audit', isOwn: true }])
-    expect([dataplane.isAuditRare, await dataplane.audit()]).toEqual([false, false])
-    await converge(dataplane, BOTH)
-    expect([await dataplane.audit(), dataplane.isAuditRare]).toEqual([true, true])
-
-    host.isForwarding = false
-    host.onNetconf()
-    await expect.poll(() => changes.at(-1)).toMatchObject({ isOwn: false })
-    expect(dataplane.isAuditRare).toBe(false)
-    await dataplane.close()
-    expect(watches.size).toBe(0)
-  })
-
-  test('deletes the entry of a socket that never sent its SYN, also while audits are rare', async () => {
-    const host = new FakeHost()
-    host.ebpf.watchDrift = () => ({ close: () => undefined })
     const dataplane = host.dataplane()
     dataplane.onChange(() => undefined)
     await converge(dataplane, BOTH)
-    await auditRepeatedly(dataplane)
-    expect(dataplane.isAuditRare).toBe(true)
+    host.ebpf.contents.slots.entries.clear()
+    expect([await dataplane.poll(), await dataplane.audit()]).toEqual([true, false])
+    // A change of the host alone would not cause a dump of the maps.
+    host.network.tell({ kind: 'link', subject: 'eth0', isRemoval: false })
+    await converge(dataplane, BOTH)
+    await expectExactly(host.ebpf.dataplane(), BOTH)
+    host.ebpf.attached.delete('connect4')
+    expect(await dataplane.poll()).toBe(false)
+  })
+
+  test('deletes the entry of a socket that has not sent its SYN between two audits', async () => {
+    const host = new FakeHost()
+    const dataplane = host.dataplane()
+    await converge(dataplane, BOTH)
     const { connections } = host.ebpf.contents
     connections.edit(new Uint8Array(8), new Uint8Array(56))
-    for (let count = 0; count < 512; count++) await dataplane.audit()
+    await dataplane.audit()
+    expect(connections.entries.size).toBe(1)
+    await dataplane.audit()
     expect(connections.entries.size).toBe(0)
   })
 
@@ -129,10 +109,10 @@ describe('the socket hooks in front of nftables', () => {
     await converge(host.network.dataplane(), BOTH)
     const dataplane = host.dataplane()
     await round(dataplane, servicesOf(WEB), false)
-    await auditRepeatedly(dataplane)
+    await dataplane.poll()
     await expectExactly(host.network.dataplane(), BOTH)
     await converge(dataplane, BOTH)
-    await auditRepeatedly(dataplane)
+    await dataplane.poll()
     expect(host.hasTable).toBe(false)
   })
 

@@ -68,8 +68,6 @@ export class FakeEbpf {
   readonly destroyed: (SocketDestroyRequest & { readonly protocol: Protocol })[] = []
   /** Attaching this program throws. */
   refusedProgram: string | undefined
-  /** Set this to offer background audits, which the test then triggers. */
-  watchDrift: EbpfKernelApi['watchDrift']
 
   /** @param maxEntries the capacity of the service maps */
   constructor(maxEntries: Partial<Record<MapName, number>> = {}) {
@@ -108,7 +106,6 @@ export class FakeEbpf {
   #kernel(): EbpfKernelApi {
     const open = (name: MapName): BpfMap => new FakeBpfMap(this.contents[name])
     return {
-      ...(this.watchDrift && { watchDrift: this.watchDrift }),
       maps: {
         vips: open('vips'),
         slots: open('slots'),

@@ -33,9 +33,9 @@ describe('the ipvs dataplane on a fake network', () => {
         await converge(dataplane, desired)
         await expectExactly(network.dataplane(), desired)
         await converge(dataplane, desired)
-        await dataplane.audit() // The audit sweeps the leaving objects, which have no connections here.
+        await dataplane.poll() // The audit sweeps the leaving objects, which have no connections here.
         await expectNothingElse(network, desired)
-        expect(await dataplane.audit()).toBe(true)
+        expect(await dataplane.poll()).toBe(true)
         expect(await network.foreign()).toBe(foreign)
       }),
       { numRuns: 20 },
@@ -105,10 +105,10 @@ describe('a removed backend', () => {
     if (gone) network.ipvs.count(key, gone, { activeConnections: 1 })
     await converge(dataplane, servicesOf(without))
     await expectExactly(network.dataplane(), servicesOf(without))
-    expect(await dataplane.audit()).toBe(true)
+    expect(await dataplane.poll()).toBe(true)
     expect(await weights(network.ipvs)).toEqual([1, 0])
     if (gone) network.ipvs.count(key, gone, { activeConnections: 0 })
-    expect(await dataplane.audit()).toBe(true)
+    expect(await dataplane.poll()).toBe(true)
     expect(await weights(network.ipvs)).toEqual([1])
   })
 
@@ -126,7 +126,7 @@ describe('a removed backend', () => {
       })
       expect(failuresOf(await dataplane.apply(operations))).toEqual([])
     }
-    expect(await dataplane.audit()).toBe(true)
+    expect(await dataplane.poll()).toBe(true)
     const [service] = await network.ipvs.observe()
     expect(service?.destinations.map(({ activeConnections }) => activeConnections)).toContain(1)
   })
@@ -162,7 +162,7 @@ describe('a removed backend', () => {
         network.ipvs.observe = observe
         return observe().finally(() => put(change))
       }
-      return dataplane.audit()
+      return dataplane.poll()
     }
     expect(await auditDuring(WEB)).toBe(true)
     expect(await weights(network.ipvs)).toEqual([1, 1])
@@ -192,10 +192,10 @@ describe('a removed backend', () => {
     if (gone) network.ipvs.count(key, gone, { inactiveConnections: 1 })
     await converge(dataplane, new Map())
     await expectExactly(network.dataplane(), new Map())
-    expect(await dataplane.audit()).toBe(true)
+    expect(await dataplane.poll()).toBe(true)
     expect(await network.ipvs.observe()).toHaveLength(1)
     if (gone) network.ipvs.count(key, gone, { inactiveConnections: 0 })
-    expect(await dataplane.audit()).toBe(true)
+    expect(await dataplane.poll()).toBe(true)
     expect(await network.ipvs.observe()).toEqual([])
   })
 })

@@ -103,12 +103,10 @@ test('an audit reads everything after an event', async () => {
   expect(await audits(1)).toBe(1)
 })
 
-test('one of 16 audits detects a route that was deleted without an event', async () => {
+test('an audit detects a route that was deleted without an event', async () => {
   const { network, dataplane } = await repaired()
   const own = (await network.routes.routes()).filter(({ protocol }) => protocol === 117)
   expect(own.length).toBeGreaterThan(0)
   await network.routes.applyRoutes(own.map((route) => ({ kind: 'deleteRoute', route })))
-  const found: boolean[] = []
-  for (let index = 0; index < 16; index++) found.push(await dataplane.audit())
-  expect(found).toContain(false)
+  expect(await dataplane.audit()).toBe(false)
 })

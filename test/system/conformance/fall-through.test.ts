@@ -161,7 +161,7 @@ describe('the ebpf dataplane on a host that does not forward', () => {
       await reconcileWhenAsked()
       expect(await listTables()).toContain('table inet navstar')
       await runAt(fixture(), 'host', `sysctl -qw net.${scope}.forwarding=0`)
-      await expect.poll(() => fixture().dataplane.audit().then(listTables), POLL).toBe('')
+      await expect.poll(() => fixture().dataplane.poll?.().then(listTables), POLL).toBe('')
       expect(await fixture().plan()).toEqual([])
     },
   )

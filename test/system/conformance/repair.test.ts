@@ -129,7 +129,7 @@ describe('a new nftables table', () => {
 describe('a large BPF map whose value is overwritten through an open descriptor', () => {
   const fixture = useDataplaneFixture({ kind: 'ebpf' }, (opened) => opened.serve('c1', 8080))
 
-  it('fails the next audit once a connection is refused because of it', async () => {
+  it('fails the next audit, and is repaired', async () => {
     const backend = [ADDRESSES.c1[4], 8080] as const
     const services = Array.from({ length: 2000 }, (_, index) =>
       service('tcp', ['11.9.0.1', 1000 + index], [backend]),
@@ -139,8 +139,7 @@ describe('a large BPF map whose value is overwritten through an open descriptor'
     const { pinDirectory } = fixture().sandbox
     const slots = await openPinnedMap(`${pinDirectory}/${LAYOUT_VERSION}/slots`)
     onTestFinished(() => slots.close())
-    // Opening the pin causes a few full audits.
-    for (let audit = 0; audit < 6; audit++) expect(await fixture().dataplane.audit()).toBe(true)
+    expect(await fixture().dataplane.audit()).toBe(true)
     const stranger = encodeEndpoint({ ...victim, address: ip('203.0.113.9') })
     await slots.update(Buffer.concat([encodeVipKey(victim), new Uint8Array(4)]), stranger)
 

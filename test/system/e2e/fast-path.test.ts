@@ -146,7 +146,7 @@ test('single packets with a verified outer checksum are decapsulated directly', 
 test('the VXLAN device chooses the next hop of a multipath route', async (ctx) => {
   const { h1, h2, containers, traffic } = await open(ctx)
   const peer = h2.ip
-  // A change of a link makes the daemon read the routes before its next audit.
+  // A change of a link makes the daemon read the routes.
   const changeRoute = (words: string) =>
     h1.run(['sh', '-ec', `ip route ${words}; ip link set eth0 alias '${words}'`])
   const isSentDirectly = async () => {
@@ -324,17 +324,6 @@ test('a new firewall rule stops UDP and new TCP connections, but not an open one
     .toContain('ConnectionRefused')
   await traffic('exchange', 'tcp', 3, 100)
   await h2.run(['nft', 'delete table ip wall'])
-})
-
-test('a deleted map entry is restored without waiting for the periodic audit', async (ctx) => {
-  const { h1 } = await open(ctx)
-  const pin = join(h1.sandbox.pinDirectory, OVERLAY_PINS, 'allowed')
-  const count = await countEntries(pin)
-  // The periodic audit runs once a minute, so it cannot make both repairs.
-  for (let round = 0; round < 2; round++) {
-    await clearMap(pin)
-    await expect.poll(() => countEntries(pin), { ...POLL, timeout: 8_000 }).toBe(count)
-  }
 })
 
 test('a shaped container and a network that opts out return to the kernel path', async (ctx) => {

@@ -12,7 +12,7 @@ export interface Tampering {
 }
 
 /**
- * One edit for each way in which the daemon detects tampering. The conformance suite and the
+ * One edit for each way in which the daemon detects tampering at once or in a poll. The conformance suite and the
  * dataplanes' convergence tests cover the other kinds of tampering.
  */
 export const TAMPERINGS: Readonly<Record<'nftables' | 'ebpf', readonly Tampering[]>> = {
@@ -31,8 +31,10 @@ export const TAMPERINGS: Readonly<Record<'nftables' | 'ebpf', readonly Tampering
     },
   ],
   ebpf: [
-    { name: 'the entries of all VIPs are deleted', make: deleteVips },
-    { name: 'a backend is overwritten in place', make: overwriteSlot },
+    {
+      name: 'its table is deleted',
+      make: ({ host }) => inHost(host, 'nft', 'delete', 'table', 'inet', 'navstar'),
+    },
     {
       name: 'a link is detached',
       make: ({ host }) =>
@@ -89,24 +91,6 @@ function foreignPin({ sandbox }: ClusterHost): string {
 
 function inHost({ sandbox }: ClusterHost, ...command: readonly string[]): Promise<string> {
   return execCommand('ip', ['netns', 'exec', sandbox.namespace, ...command])
-}
-
-async function deleteVips({ host }: TestCluster): Promise<void> {
-  const map = pinned(host, 'vips')
-  const dump = await execCommand('bpftool', ['-j', 'map', 'dump', 'pinned', map])
-  const entries = JSON.parse(dump) as readonly { readonly key: readonly string[] }[]
-  if (entries.length === 0) throw new Error('there is no VIP')
-  const lines = entries.map(({ key }) => `map delete pinned ${map} key ${key.join(' ')}\n`)
-  await execCommand('bpftool', ['batch', 'file', '-'], lines.join(''))
-}
-
-async function overwriteSlot({ host }: TestCluster): Promise<void> {
-  const map = ['pinned', pinned(host, 'slots')]
-  const dump = await execCommand('bpftool', ['-j', 'map', 'dump', ...map])
-  const [slot] = JSON.parse(dump) as readonly Record<'key' | 'value', readonly string[]>[]
-  if (slot === undefined) throw new Error('there is no backend')
-  const value = slot.value.map(() => '1')
-  await execCommand('bpftool', ['map', 'update', ...map, 'key', ...slot.key, 'value', ...value])
 }
 
 function pinned(host: ClusterHost, name: string): string {

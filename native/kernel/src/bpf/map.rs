@@ -1,10 +1,8 @@
 //! Bulk updates, deletions and dumps of a BPF map. Operations use the kernel's batch commands where
-//! available and report an errno for each failed entry. Successful writes are also recorded in
-//! memory, so that changes by other programs can be detected later.
+//! available and report an errno for each failed entry.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::baseline::Baseline;
 use super::sys::MapFd;
 pub use super::sys::MapShape;
 use super::walk::MapIterator;
@@ -37,10 +35,7 @@ pub struct PackedMapEntries {
 pub struct BpfMapHandle {
     pub(super) fd: MapFd,
     name: String,
-    /// The path at which the map was opened.
-    pub(super) pin: Option<PathBuf>,
     pub(super) has_batches: bool,
-    pub(super) baseline: Option<Baseline>,
 }
 
 impl BpfMapHandle {
@@ -53,8 +48,7 @@ impl BpfMapHandle {
         let name = path
             .file_name()
             .map_or_else(String::new, |name| name.display().to_string());
-        let pin = Some(path.to_owned());
-        Self::from_fd(fd, name).map(|map| Self { pin, ..map })
+        Self::from_fd(fd, name)
     }
 
     pub(super) fn from_fd(fd: std::os::fd::OwnedFd, name: String) -> Result<Self, BpfError> {
@@ -66,22 +60,18 @@ impl BpfMapHandle {
         Ok(Self {
             fd,
             name,
-            pin: None,
             has_batches: true,
-            baseline: None,
         })
     }
 
-    /// Opens a second handle to the same BPF map. The new handle does not know the map's content,
-    /// so it cannot check for external changes until `dump` has been called on it.
+    /// Opens a second handle to the same BPF map.
     ///
     /// # Errors
     /// Returns [`BpfError::Map`] if the process has run out of descriptors.
     pub fn try_clone(&self) -> Result<Self, BpfError> {
         let fd = self.fd.as_fd().try_clone_to_owned();
         let fd = fd.map_err(|error| self.failure("open", super::find_errno(&error)))?;
-        let pin = self.pin.clone();
-        Self::from_fd(fd, self.name.clone()).map(|map| Self { pin, ..map })
+        Self::from_fd(fd, self.name.clone())
     }
 
     /// Returns the map's type and sizes.
@@ -135,16 +125,6 @@ impl BpfMapHandle {
             }
         };
         self.in_chunks(count, &mut failures, write);
-        if let Some(baseline) = &mut self.baseline {
-            let entries = keys
-                .chunks_exact(key_size)
-                .zip(values.chunks_exact(value_size));
-            for (index, (key, value)) in entries.enumerate() {
-                if failures.is_done(index) {
-                    baseline.insert(key, value);
-                }
-            }
-        }
         Ok(failures.errnos)
     }
 
@@ -170,13 +150,6 @@ impl BpfMapHandle {
             }
         };
         self.in_chunks(count, &mut failures, delete);
-        if let Some(baseline) = &mut self.baseline {
-            for (index, key) in keys.chunks_exact(key_size).enumerate() {
-                if failures.is_done(index) || failures.is_absent(index) {
-                    baseline.remove(key);
-                }
-            }
-        }
         Ok(failures.errnos)
     }
 
@@ -225,30 +198,18 @@ impl BpfMapHandle {
         }
     }
 
-    /// Reads all entries of the BPF map, and remembers them so that later changes by other programs
-    /// can be detected. The result is complete only if the map is not modified during the dump.
+    /// Reads all entries of the BPF map. The result is complete only if the map is not modified
+    /// during the dump.
     ///
     /// # Errors
     /// Returns [`BpfError::Map`].
     pub fn dump(&mut self) -> Result<PackedMapEntries, BpfError> {
-        let MapShape {
-            key_size,
-            value_size,
-            ..
-        } = self.layout();
         let mut walk = MapIterator::start(self, BATCH_ENTRIES);
         let mut entries = PackedMapEntries::default();
         while let Some((keys, values)) = walk.next(self)? {
             entries.keys.extend_from_slice(keys);
             entries.values.extend_from_slice(values);
         }
-        let count = entries.keys.len().checked_div(key_size).unwrap_or_default();
-        let mut baseline = Baseline::with_capacity(count);
-        let pairs = entries.keys.chunks_exact(key_size);
-        for (key, value) in pairs.zip(entries.values.chunks_exact(value_size)) {
-            baseline.insert(key, value);
-        }
-        self.baseline = Some(baseline);
         Ok(entries)
     }
 }
@@ -276,13 +237,5 @@ impl Failures {
         if let Some(slot) = self.errnos.get_mut(index) {
             *slot = errno.0;
         }
-    }
-
-    fn is_done(&self, index: usize) -> bool {
-        self.errnos.get(index).is_none_or(|errno| *errno == 0)
-    }
-
-    fn is_absent(&self, index: usize) -> bool {
-        self.errnos.get(index) == Some(&libc::ENOENT)
     }
 }

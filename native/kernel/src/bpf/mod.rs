@@ -9,8 +9,6 @@ use thiserror::Error;
 
 use crate::errno::Errno;
 
-pub mod audit;
-mod baseline;
 mod constants;
 pub mod feature;
 pub mod link;

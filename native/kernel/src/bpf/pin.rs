@@ -1,9 +1,7 @@
 //! Opens and validates objects that are pinned on the BPF file system.
 
 use std::fs;
-use std::io::Read;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use super::sys::{self, MapInfo, Plain};
@@ -31,27 +29,9 @@ pub(super) fn open(path: &Path, wanted: &'static str) -> Result<OwnedFd, BpfErro
 /// True if `fd` is a BPF object of the kind `wanted`. The kernel exposes the kind only in `/proc`,
 /// as an `fdinfo` field such as `map_id:`.
 fn is_kind(fd: &OwnedFd, wanted: &str) -> bool {
-    read_fdinfo_number(fd.as_fd(), &format!("{wanted}_id:")).is_some()
-}
-
-/// Reads a numeric field of a descriptor's `fdinfo`, e.g. `memlock:`.
-pub(super) fn read_fdinfo_number(fd: BorrowedFd<'_>, field: &str) -> Option<u64> {
-    // One read returns the whole file, whereas `fs::read_to_string` would make six system calls.
-    let mut buffer = [0; 4096];
-    let mut file = fs::File::open(format!("/proc/self/fdinfo/{}", fd.as_raw_fd())).ok()?;
-    let length = file.read(&mut buffer).ok()?;
-    let fdinfo = String::from_utf8_lossy(buffer.get(..length)?);
-    let text = fdinfo.lines().find_map(|line| line.strip_prefix(field))?;
-    text.trim().parse().ok()
-}
-
-/// Returns true if any process has opened the pin since the previous call. Opening a pin updates
-/// its access time. This function resets that time, because a file system that is mounted with
-/// `relatime` would otherwise update it only once a day.
-///
-/// **Source:** `kernel/bpf/inode.c` (`bpf_obj_do_get`)
-pub(super) fn take_was_opened(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|pin| pin.atime() != 0) && sys::clear_access_time(path).is_ok()
+    let field = format!("{wanted}_id:");
+    fs::read_to_string(format!("/proc/self/fdinfo/{}", fd.as_raw_fd()))
+        .is_ok_and(|fdinfo| fdinfo.lines().any(|line| line.starts_with(&field)))
 }
 
 pub(super) fn failure(operation: &'static str, path: &Path, source: Errno) -> BpfError {

@@ -294,17 +294,6 @@ pub(super) fn is_bpf_file_system(path: &Path) -> Result<bool, Errno> {
     Ok(info.f_type == libc::BPF_FS_MAGIC)
 }
 
-/// Sets a file's access time to the start of 1970.
-pub(super) fn clear_access_time(path: &Path) -> Result<(), Errno> {
-    let path = CString::new(path.as_os_str().as_bytes()).map_err(|_| Errno(libc::EINVAL))?;
-    let times = [0, libc::UTIME_OMIT].map(|tv_nsec| libc::timespec { tv_sec: 0, tv_nsec });
-    // SAFETY: the path ends with NUL, and the kernel reads two timespecs.
-    if unsafe { libc::utimensat(libc::AT_FDCWD, path.as_ptr(), times.as_ptr(), 0) } < 0 {
-        return Err(Errno::last());
-    }
-    Ok(())
-}
-
 /// Lifts the `RLIMIT_MEMLOCK` limit on kernels before 5.11. They count all BPF maps and programs of
 /// the user against it, so systemd's own programs can already exceed a service's default of 64 KiB.
 /// A failure is ignored: if the limit is too low, loading fails later.

@@ -1,6 +1,5 @@
-//! Tests map writes, per-entry errors, and the detection of external changes by audits.
+//! Tests map writes, dumps and per-entry errors.
 
-use navstar_kernel::bpf::audit::{BpfMapDriftCheck, CHECKS_PER_SCAN};
 use navstar_kernel::bpf::map::BpfMapHandle;
 
 use super::fixture::{BpfTestFixture, load_l4lb_with_map_sizes, with_fixture};
@@ -28,24 +27,6 @@ fn open(fixture: &BpfTestFixture, name: &str) -> BpfMapHandle {
         drop(load_l4lb_with_map_sizes(&fixture.pins, true, &[("slots", 150_000)]).unwrap());
     }
     BpfMapHandle::open_pinned(&fixture.pins.join(name)).unwrap()
-}
-
-fn audit(map: &mut BpfMapHandle) -> bool {
-    let mut audit = BpfMapDriftCheck::start(map).expect("was dumped");
-    loop {
-        if let Some(is_same) = audit.step(map).unwrap() {
-            return is_same;
-        }
-    }
-}
-
-fn reports_memory_per_entry() -> bool {
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-    let version: Vec<u32> = release
-        .split(['.', '-'])
-        .map_while(|part| part.parse().ok())
-        .collect();
-    version.as_slice() >= [6, 4].as_slice()
 }
 
 const NO_ERRORS: Vec<i32> = Vec::new();
@@ -93,152 +74,6 @@ fn reports_an_errno_per_failed_entry_and_applies_the_rest() {
             let refused = errnos.iter().filter(|errno| **errno == libc::E2BIG).count();
             let done = errnos.iter().filter(|errno| **errno == 0).count();
             assert_eq!((done, refused), (150_000, 10));
-        },
-    );
-}
-
-#[test]
-fn sparse_map_audits_detect_changes_immediately_and_additions_eventually() {
-    let name = "sparse_map_audits_detect_changes_immediately_and_additions_eventually";
-    with_fixture(name, |fixture| {
-        let mut map = open(fixture, "slots");
-        let mut foreign = map.try_clone().unwrap();
-        map.dump().unwrap();
-        map.update(&slots(0..100), &values(0..100)).unwrap();
-        map.delete(&slot(99)).unwrap();
-        for _ in 0..2 * CHECKS_PER_SCAN {
-            assert!(audit(&mut map));
-        }
-        for _ in 0..CHECKS_PER_SCAN {
-            foreign.update(&slot(5), &values(0..1)).unwrap();
-            assert!(!audit(&mut map), "a changed value");
-            foreign.update(&slot(5), &values(5..6)).unwrap();
-            assert!(audit(&mut map), "the value is restored");
-            foreign.delete(&slot(6)).unwrap();
-            assert!(!audit(&mut map), "a deleted entry");
-            foreign.update(&slot(6), &values(6..7)).unwrap();
-        }
-        foreign.update(&slot(500), &values(0..1)).unwrap();
-        let found = (0..CHECKS_PER_SCAN).filter(|_| !audit(&mut map));
-        assert_eq!(found.count(), 1, "an added entry");
-    });
-}
-
-#[test]
-fn memory_usage_reveals_an_entry_added_to_an_idle_map() {
-    let name = "memory_usage_reveals_an_entry_added_to_an_idle_map";
-    with_fixture(name, |fixture| {
-        let within = if reports_memory_per_entry() {
-            1
-        } else {
-            CHECKS_PER_SCAN
-        };
-        let mut map = open(fixture, "slots");
-        let mut foreign = map.try_clone().unwrap();
-        map.dump().unwrap();
-        map.update(&slots(0..100), &values(0..100)).unwrap();
-        for quiet in [CHECKS_PER_SCAN, CHECKS_PER_SCAN + 3] {
-            assert!((0..quiet).all(|_| audit(&mut map)));
-            foreign.update(&slot(500), &values(0..1)).unwrap();
-            assert!((0..within).any(|_| !audit(&mut map)), "an added entry");
-            foreign.delete(&slot(500)).unwrap();
-        }
-        assert!((0..CHECKS_PER_SCAN).all(|_| audit(&mut map)));
-        foreign.update(&slot(500), &values(0..1)).unwrap();
-        foreign.delete(&slot(6)).unwrap();
-        assert!(!audit(&mut map), "one entry in place of another");
-    });
-}
-
-#[test]
-fn large_map_audits_detect_a_flush_immediately_and_one_deletion_eventually() {
-    let name = "large_map_audits_detect_a_flush_immediately_and_one_deletion_eventually";
-    with_fixture(name, |fixture| {
-        let mut map = open(fixture, "slots");
-        let mut foreign = map.try_clone().unwrap();
-        map.dump().unwrap();
-        map.update(&slots(0..40_000), &values(0..40_000)).unwrap();
-        for _ in 0..CHECKS_PER_SCAN {
-            assert!(audit(&mut map));
-        }
-        foreign.delete(&slot(39_999)).unwrap();
-        let found = (0..CHECKS_PER_SCAN).filter(|_| !audit(&mut map));
-        assert_eq!(found.count(), 1, "a deleted entry");
-        foreign.delete(&slots(0..40_000)).unwrap();
-        assert!(!audit(&mut map), "all deleted");
-    });
-}
-
-#[test]
-fn an_unchanged_map_is_rarely_read_and_every_kind_of_write_is_detected() {
-    let name = "an_unchanged_map_is_rarely_read_and_every_kind_of_write_is_detected";
-    with_fixture(name, |fixture| {
-        let mut map = open(fixture, "slots");
-        let mut foreign = map.try_clone().unwrap();
-        map.dump().unwrap();
-        let count_full_scans = |map: &mut BpfMapHandle| {
-            let is_full = |_: &u32| {
-                let mut check = BpfMapDriftCheck::start(map).unwrap();
-                let is_same = std::iter::repeat_with(|| check.step(map).unwrap())
-                    .flatten()
-                    .next();
-                assert_eq!(is_same, Some(true));
-                check.is_full()
-            };
-            (0..20).filter(is_full).count()
-        };
-        for added in [0..19_000, 19_000..19_500] {
-            map.update(&slots(added.clone()), &values(added)).unwrap();
-            count_full_scans(&mut map);
-        }
-        map.update(&slots(19_500..20_000), &values(19_500..20_000))
-            .unwrap();
-        let full_scans = count_full_scans(&mut map);
-        assert!(
-            full_scans <= 1 || !reports_memory_per_entry(),
-            "{full_scans} full scans"
-        );
-
-        let (key, value) = (slot(19_999), values(19_999..20_000));
-        foreign.delete(&key).unwrap();
-        assert!(!audit(&mut map), "a deleted entry");
-        foreign.update(&key, &value).unwrap();
-        count_full_scans(&mut map);
-        open(fixture, "slots").update(&key, &values(0..1)).unwrap();
-        assert!(!audit(&mut map), "a value written through the pin");
-        foreign.update(&key, &value).unwrap();
-        count_full_scans(&mut map);
-        foreign.update(&key, &values(0..1)).unwrap();
-        assert!(
-            (0..100).any(|_| !audit(&mut map)),
-            "a value written through another handle"
-        );
-    });
-}
-
-#[test]
-fn an_audit_is_not_confused_by_our_writes_between_its_slices() {
-    with_fixture(
-        "an_audit_is_not_confused_by_our_writes_between_its_slices",
-        |fixture| {
-            let mut map = open(fixture, "slots");
-            map.update(&slots(0..20_000), &values(0..20_000)).unwrap();
-            map.dump().unwrap();
-            let mut added = 20_000..;
-            let mut audit_while_writing = |map: &mut BpfMapHandle| {
-                let mut audit = BpfMapDriftCheck::start(map).unwrap();
-                added.find_map(|new| {
-                    let (changed, gone) = (new - 5_000, new - 10_000);
-                    for slot in [new, changed] {
-                        map.update(&slots(slot..slot + 1), &values(0..1)).unwrap();
-                    }
-                    map.delete(&slots(gone..gone + 1)).unwrap();
-                    audit.step(map).unwrap()
-                })
-            };
-            assert_eq!(audit_while_writing(&mut map), Some(true));
-            open(fixture, "slots").delete(&slots(7..8)).unwrap();
-            assert_eq!(audit_while_writing(&mut map), Some(false));
         },
     );
 }

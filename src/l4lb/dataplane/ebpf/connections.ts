@@ -166,7 +166,6 @@ function dumpOnce(map: BpfMap): BpfMap {
     dump: () => (dump ??= map.dump()),
     update: (keys, values) => map.update(keys, values),
     delete: (keys) => map.delete(keys),
-    audit: () => map.audit(),
     close: () => map.close(),
   }
 }

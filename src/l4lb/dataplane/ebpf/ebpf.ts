@@ -34,6 +34,7 @@ import type { SocketKernel, SocketMaps } from './connections.ts'
 import { SocketTerminator } from './connections.ts'
 import {
   deleteBpfMapEntries,
+  dumpBpfEntries,
   findOrphans,
   fromBpfEntries,
   listSupportedAlgorithms,
@@ -63,9 +64,6 @@ export const CGROUP_PROGRAMS = [
   'sock_ops',
 ] as const
 
-/** The maps that only the daemon writes. Any other change to them is drift. */
-export const AUDITED_MAPS = ['vips', 'slots', 'members', 'ranges'] as const
-
 /**
  * The kernel operations that the eBPF dataplane uses to access its BPF maps and to attach its BPF
  * programs to a cgroup.
@@ -83,12 +81,6 @@ export interface EbpfKernelApi extends SocketKernel {
    * `delayMs`. Further connections during that delay cause no additional call.
    */
   watchTraffic?(delayMs: number, wake: () => void): { close(): void }
-  /** Audits the maps and the links of `programs` in the background, and calls `onDrift` for a change. */
-  watchDrift?(
-    programs: readonly string[],
-    intervalMs: number,
-    onDrift: () => void,
-  ): { close(): void }
   /** Checks that the BPF program attached to the cgroup is the version that this daemon loaded. */
   isCurrent(program: string): Promise<boolean>
   /**
@@ -103,7 +95,6 @@ export interface EbpfOptions extends HostRanges {
 }
 
 const TRAFFIC_DELAY_MS = 200
-const DRIFT_INTERVAL_MS = 600
 
 /** The index of each state is its value in the C `enum table_state`. */
 const TABLE_STATES = ['unavailable', 'on request', 'serving'] as const
@@ -112,7 +103,6 @@ export type NftTableState = (typeof TABLE_STATES)[number]
 /** Balances VIP traffic with BPF programs that are attached to a cgroup. */
 export class EbpfDataplane implements Dataplane {
   readonly kind = 'ebpf'
-  readonly isAuditConcurrent = true
   readonly programmed: EntryCache<ServiceKey, Service>
   readonly #kernel: EbpfKernelApi
   readonly #options: HostRanges
@@ -120,11 +110,6 @@ export class EbpfDataplane implements Dataplane {
   #orphans: Awaited<ReturnType<typeof findOrphans>> = []
   #unsubscribe: (() => void) | undefined
   #trafficWatch: { close(): void } | undefined
-  /** Runs from a passed audit until the next drift or observation. */
-  #driftWatch: { close(): void } | undefined
-  /** True if the watch has found a change since the last observation. */
-  #hasDrifted = false
-  #onChange: ((change: KernelDrift) => void) | undefined
 
   constructor(kernel: EbpfKernelApi, options: EbpfOptions) {
     const { log = silentLog } = options
@@ -133,10 +118,6 @@ export class EbpfDataplane implements Dataplane {
     this.#options = options
     this.#connections = new SocketTerminator(kernel, log, (key) => this.programmed.get(key))
     this.programmed = new EntryCache((service) => toBpfEntries(service, features))
-  }
-
-  get isAuditRare(): boolean {
-    return this.#driftWatch !== undefined
   }
 
   unsupported({ protocol, options }: Service): readonly UnsupportedVipOption[] {
@@ -170,8 +151,6 @@ export class EbpfDataplane implements Dataplane {
   }
 
   async observe(): Promise<readonly string[]> {
-    this.#stopDriftWatch()
-    this.#hasDrifted = false
     const found = await readBpfEntries(this.#kernel.maps)
     this.programmed.loadObserved(found)
     this.#orphans = await findOrphans(this.#kernel.maps, found)
@@ -218,40 +197,22 @@ export class EbpfDataplane implements Dataplane {
     return this.#connections.deleteAbandoned()
   }
 
+  poll(): Promise<boolean> {
+    return this.#kernel.areAttached(this.#programs())
+  }
+
   async audit(): Promise<boolean> {
-    // Check all BPF maps concurrently, so that the addon's worker thread and the event loop each
-    // wake up once instead of once per map.
-    const audits = AUDITED_MAPS.map((name) => this.#kernel.maps[name].audit())
-    const findings = await Promise.all([...audits, this.#kernel.areAttached(this.#programs())])
-    const isIntact = findings.every(Boolean) && !this.#hasDrifted
-    if (isIntact) this.#startDriftWatch()
-    return isIntact
-  }
-
-  /** Leaves further audits to the addon's thread, which takes a fraction of the event loop's CPU time. */
-  #startDriftWatch(): void {
-    if (this.#driftWatch !== undefined || this.#onChange === undefined) return
-    const watch = this.#kernel.watchDrift?.(this.#programs(), DRIFT_INTERVAL_MS, () => {
-      if (watch !== this.#driftWatch) return
-      this.#stopDriftWatch()
-      this.#hasDrifted = true
-      this.#onChange?.({ subject: 'audit', isOwn: true })
-    })
-    this.#driftWatch = watch
-  }
-
-  #stopDriftWatch(): void {
-    this.#driftWatch?.close()
-    this.#driftWatch = undefined
+    const { maps } = this.#kernel
+    if (!(await this.poll())) return false
+    if (!bpfMapMatchesVipRanges((await maps.ranges.dump()).values, this.#refusedRanges())) return false
+    return this.programmed.matches(await dumpBpfEntries(maps))
   }
 
   /**
    * Registers a listener for changes of the addresses that the host uses within the VIP ranges.
-   * External writes to BPF maps raise no kernel event, so they are reported only once an audit has
-   * passed and has started the periodic ones.
+   * External writes to BPF maps raise no kernel event, so only the audit finds them.
    */
   onChange(listener: (change: KernelDrift) => void): void {
-    this.#onChange = listener
     let known = this.#refusedRanges()
     this.#unsubscribe = this.#options.rangesInUse?.onChange(() => {
       const before = known
@@ -288,8 +249,6 @@ export class EbpfDataplane implements Dataplane {
   async close(): Promise<void> {
     this.#unsubscribe?.()
     this.#trafficWatch?.close()
-    this.#onChange = undefined
-    this.#stopDriftWatch()
     this.#kernel.close()
   }
 

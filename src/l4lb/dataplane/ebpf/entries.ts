@@ -9,7 +9,7 @@
 
 import type { CacheEntry, OwnedEntry, TableRowDiff } from '../../../base/entry-cache.ts'
 import { writeInBatches } from '../../../base/time-slice.ts'
-import type { BpfMap } from '../../../kernel/bpf.ts'
+import type { BpfMap, BpfMapEntries } from '../../../kernel/bpf.ts'
 import {
   type Algorithm,
   type Backend,
@@ -114,20 +114,26 @@ export async function readBpfEntries(
   maps: ServiceBpfMaps,
 ): Promise<readonly OwnedEntry<ServiceKey>[]> {
   const owners = new Map<string, ServiceKey | undefined>()
-  const found: OwnedEntry<ServiceKey>[] = []
-  for (const table of WRITE_ORDER) {
-    const [keyBytes, valueBytes] = BYTES[table]
-    const dump = await maps[table].dump()
-    const [keys, values] = [toBinaryString(dump.keys), toBinaryString(dump.values)]
-    for (let at = 0; at * keyBytes < keys.length; at++) {
-      const key = keys.slice(at * keyBytes, (at + 1) * keyBytes)
-      const value = values.slice(at * valueBytes, (at + 1) * valueBytes)
-      const vip = key.slice(0, STRUCT_SIZES.vipKey)
-      if (!owners.has(vip)) owners.set(vip, findOwner(vip))
-      found.push({ table, key, value, owner: owners.get(vip) })
-    }
+  return Array.from(await dumpBpfEntries(maps), ({ table, key, value }) => {
+    const vip = key.slice(0, STRUCT_SIZES.vipKey)
+    if (!owners.has(vip)) owners.set(vip, findOwner(vip))
+    return { table, key, value, owner: owners.get(vip) }
+  })
+}
+
+/** Dumps the service maps. The entries are decoded as they are iterated, which works only once. */
+export async function dumpBpfEntries(maps: ServiceBpfMaps): Promise<Iterable<CacheEntry>> {
+  const dumps = WRITE_ORDER.map(async (table) => splitDump(table, await maps[table].dump()))
+  return (await Promise.all(dumps)).values().flatMap((entries) => entries)
+}
+
+function* splitDump(table: (typeof WRITE_ORDER)[number], dump: BpfMapEntries): Generator<CacheEntry> {
+  const [keyBytes, valueBytes] = BYTES[table]
+  const [keys, values] = [toBinaryString(dump.keys), toBinaryString(dump.values)]
+  for (let at = 0; at * keyBytes < keys.length; at++) {
+    const key = keys.slice(at * keyBytes, (at + 1) * keyBytes)
+    yield { table, key, value: values.slice(at * valueBytes, (at + 1) * valueBytes) }
   }
-  return found
 }
 
 /**

@@ -13,13 +13,12 @@ import {
   openPinnedMap,
   probeBpfFeatures,
   readBpfLinkState,
-  watchBpfDrift,
   watchRingBuffer,
 } from '../../../kernel/bpf.ts'
 import { openNamespace } from '../../../kernel/namespace.ts'
 import { canDestroySockets, destroySockets } from '../../../kernel/sockets.ts'
 import { CallerReader } from './callers.ts'
-import { AUDITED_MAPS, CGROUP_PROGRAMS, type EbpfKernelApi, SOCK_OPS_PROGRAM } from './ebpf.ts'
+import { CGROUP_PROGRAMS, type EbpfKernelApi, SOCK_OPS_PROGRAM } from './ebpf.ts'
 import type { EbpfFeatures } from './entries.ts'
 
 /** Where the eBPF dataplane is attached and pinned. */
@@ -42,8 +41,8 @@ export const LAYOUT_VERSION = 'v4'
 
 /**
  * The capacities of the two largest BPF maps. They hold 250,000 backends plus as many replacements,
- * because new entries are written before old ones are deleted. Larger maps would slow the periodic
- * check for external changes, which takes about 5 ms per million hash buckets.
+ * because new entries are written before old ones are deleted. Larger maps would slow each
+ * dump, which takes about 5 ms per million hash buckets.
  */
 const MAP_SIZES = { slots: 524_288, members: 524_288 } as const
 
@@ -98,8 +97,7 @@ export async function loadEbpf(options: EbpfLoadOptions): Promise<EbpfKernelApi>
       maxEntries: MAP_SIZES,
       leftOut: features.tracksConnections ? [] : [SOCK_OPS_PROGRAM],
     })
-    const opened = new Map(MAPS.map((name) => [name, object.map(name)]))
-    const maps = openMaps((name) => opened.get(name) ?? EMPTY_MAP)
+    const maps = openMaps((name) => object.map(name))
     const callerMaps = { callers: object.map('callers'), quotas: object.map('caller_quotas') }
     const callers = new CallerReader(callerMaps, { cgroup, hostNamespace })
     return {
@@ -108,11 +106,6 @@ export async function loadEbpf(options: EbpfLoadOptions): Promise<EbpfKernelApi>
       features,
       destroySockets: (protocol, targets) => destroySockets(cgroup, protocol, targets),
       watchTraffic: (delayMs, wake) => watchRingBuffer(join(directory, 'wakeups'), delayMs, wake),
-      watchDrift: (programs, intervalMs, onDrift) => {
-        const audited = AUDITED_MAPS.flatMap((name) => opened.get(name) ?? [])
-        const linkPins = programs.map((program) => linkPin(directory, program))
-        return watchBpfDrift({ maps: audited, linkPins }, intervalMs, onDrift)
-      },
       attach: (program) =>
         object.attachCgroup({ program, cgroup, linkPin: linkPin(directory, program) }),
       areAttached: (programs) => areAttached(directory, programs),
@@ -218,6 +211,5 @@ const EMPTY_MAP: BpfMap = {
   update: () => Promise.reject(new Error('the dataplane is read-only')),
   delete: () => Promise.reject(new Error('the dataplane is read-only')),
   dump: () => Promise.resolve({ keys: new Uint8Array(), values: new Uint8Array() }),
-  audit: () => Promise.resolve(true),
   close: () => undefined,
 }

@@ -1,7 +1,7 @@
 /**
  * The IPVS dataplane, which balances with the kernel's built-in load balancer in NAT mode.
  *
- * IPVS has no change notifications, so every audit dumps all services. The audit also deletes
+ * IPVS has no change notifications, so every poll dumps all services. The poll also deletes
  * removed services and backends once their last connection has closed. `host-setup.ts` maintains
  * the routes, sysctls and nftables rules that the services depend on.
  */
@@ -73,7 +73,7 @@ import { RefusalDetector, toBackendStats } from './statistics.ts'
 /** Balances VIP traffic with IPVS. Each VIP, port and protocol becomes one IPVS virtual service. */
 export class IpvsDataplane implements Dataplane {
   readonly kind = 'ipvs'
-  readonly isAuditConcurrent = true
+  readonly isPollConcurrent = true
   readonly #kernel: IpvsKernelApi
   readonly #options: IpvsOptions
   readonly programmed: EntryCache<ServiceKey, Service> = new EntryCache(toIpvsEntries)
@@ -226,6 +226,10 @@ export class IpvsDataplane implements Dataplane {
   }
 
   audit(): Promise<boolean> {
+    return this.poll()
+  }
+
+  poll(): Promise<boolean> {
     return this.#dumps.run(async () => {
       await this.#serial.run(async () => this.#cache.beginDump())
       const observed = await listOwnIpvsServices(this.#kernel.ipvs)
@@ -243,8 +247,9 @@ export class IpvsDataplane implements Dataplane {
     this.#onRangesChange(() => listener({ subject: 'ranges in use', isOwn: false }))
     this.#kernel.watch((event) => {
       const { kind, subject } = event
-      const isOwn = kind === 'route' && this.#claimed.some((each) => formatCidr(each) === subject)
-      if (isOwn || kind === 'chains' || mayChangeLinks(event))
+      const isOwnRoute = kind === 'route' && this.#claimed.some((each) => formatCidr(each) === subject)
+      const isOwn = isOwnRoute || kind === 'nftables' || kind === 'chains'
+      if (isOwn || mayChangeLinks(event))
         listener({ subject: `${kind} ${subject}`, isOwn })
     })
   }

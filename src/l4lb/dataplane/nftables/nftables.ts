@@ -103,7 +103,6 @@ export interface NftOptions extends HostRanges {
 /** Balances VIP traffic with DNAT rules in table `inet navstar`. */
 export class NftablesDataplane implements Dataplane {
   readonly kind = 'nftables'
-  readonly isAuditRare = true
   readonly programmed: EntryCache<ServiceKey, Service> = new EntryCache(
     toNftEntries,
     NFT_CACHE_OPTIONS,
@@ -128,13 +127,9 @@ export class NftablesDataplane implements Dataplane {
    * nftables table is recreated. It is reset when all transactions of an `apply` call succeed.
    */
   #failures = 0
-  #isWatching = false
-  /**
-   * The nftables ruleset generation ID and this node's IP at the time when the table and routes
-   * were last found correct. While both are unchanged, the next check can be skipped.
-   */
-  #inspected: { readonly generation: number; readonly nodeIp: Ip | undefined } | undefined
-  #audits = 0
+  #onChange: ((change: KernelDrift) => void) | undefined
+  /** The ruleset's generation when the table was last found correct. Its chains are not reread until it changes. */
+  #intactGeneration: number | undefined
   /** The host's links and routes, and the claimed VIP prefixes, as of the last inspection. */
   #host: HostTopology | undefined
   #claimed: readonly Cidr[] = []
@@ -224,10 +219,11 @@ export class NftablesDataplane implements Dataplane {
     outcomes.push(...written)
     if (changes.some((change) => this.#needsRouteChange(change))) {
       await this.#planRoutes()
-      // The next audit finds a route that could not be written, and reports the repair's error.
-      await this.#kernel.routes.applyRoutes(this.#routePlan.operations)
+      const results = await this.#kernel.routes.applyRoutes(this.#routePlan.operations)
+      // The next round then repairs the routes, or reports why it cannot.
+      if (results.some(({ errno }) => errno !== 0)) this.#onChange?.({ subject: 'routes', isOwn: false })
       this.#routePlan = { defects: [], operations: [] }
-      this.#inspected = undefined
+      this.#intactGeneration = undefined
     }
     for (const operation of operations) {
       if (operation.kind === 'sweep') outcomes.push(await this.#sweep(operation))
@@ -268,20 +264,16 @@ export class NftablesDataplane implements Dataplane {
     await deleteStaleFlows(this.#kernel.conntrack, services)
   }
 
-  /**
-   * Checks whether another program has changed navstar's nftables table or VIP routes. The check is
-   * usually skipped if the ruleset generation ID is unchanged and no kernel event has arrived.
-   */
+  /** The set elements are not dumped, because the kernel reports each change and each lost event. */
   async audit(): Promise<boolean> {
-    const isDue = ++this.#audits % AUDITS_PER_INSPECTION === 0
-    if (isDue || !(await this.#isInspectionCurrent())) await this.#inspect()
+    await this.#inspect()
     return this.#inspection.defects.length === 0 && this.#routePlan.defects.length === 0
   }
 
   onChange(listener: (change: KernelDrift) => void): void {
-    this.#isWatching = true
+    this.#onChange = listener
     this.#unsubscribe = onVipRangeUseChange(this.#options, () => {
-      this.#inspected = undefined
+      this.#intactGeneration = undefined
       listener({ subject: 'ranges in use', isOwn: false })
     })
     this.#kernel.watch((event) => {
@@ -289,10 +281,10 @@ export class NftablesDataplane implements Dataplane {
       if (!OWN_EVENTS.has(kind) && !mayChangeLinks(event)) return
       if (kind === 'route' && !this.#routed.has(subject)) {
         if (!this.#isAffectedByRoute(subject)) return
-        this.#inspected = undefined
+        this.#intactGeneration = undefined
         return listener({ subject: `route ${subject}`, isOwn: false })
       }
-      this.#inspected = undefined
+      this.#intactGeneration = undefined
       if (kind === 'nftables' || kind === 'overflow') this.#areElementsStale = true
       if (kind === 'chains') this.#haveChainsChanged = true
       listener({ subject: `${kind} ${subject}`, isOwn: OWN_EVENTS.has(kind) })
@@ -317,16 +309,10 @@ export class NftablesDataplane implements Dataplane {
     this.#kernel.close()
   }
 
-  async #isInspectionCurrent(): Promise<boolean> {
-    const inspected = this.#inspected
-    if (inspected === undefined || inspected.nodeIp !== this.#options.nodeIp()) return false
-    return inspected.generation === (await this.#kernel.nftables.generation())
-  }
-
   async #inspect(): Promise<void> {
     const { nftables, routes } = this.#kernel
-    const previous = { generation: this.#inspected?.generation, claimed: this.#claimed }
-    this.#inspected = undefined
+    const previous = { generation: this.#intactGeneration, claimed: this.#claimed }
+    this.#intactGeneration = undefined
     const nodeIp = this.#options.nodeIp()
     // Read the nftables generation ID before the table. A change during the read then leaves the
     // saved ID outdated, so the next periodic check reads the table again.
@@ -354,7 +340,7 @@ export class NftablesDataplane implements Dataplane {
     this.#isUnrouted = createUnroutedVipTest(this.#claimed, host)
     await this.#planRoutes()
     const defects = [...this.#inspection.defects, ...this.#routePlan.defects]
-    if (this.#isWatching && defects.length === 0) this.#inspected = { generation, nodeIp }
+    if (this.#onChange && defects.length === 0) this.#intactGeneration = generation
   }
 
   /** Plans the routes to the VIP ranges and to unrouted VIPs, once the node IP is known. */
@@ -472,12 +458,6 @@ export class NftablesDataplane implements Dataplane {
 
 /** The kinds of kernel events that concern navstar's own nftables table, chains and routes. */
 const OWN_EVENTS: ReadonlySet<KernelEvent['kind']> = new Set(['nftables', 'chains', 'route'])
-
-/**
- * Every sixth periodic check for changes by other programs rereads the host's links, routes and
- * settings, even if the kernel has reported no change.
- */
-const AUDITS_PER_INSPECTION = 6
 
 const TRAFFIC_INTERVAL_MS = 250
 
