@@ -4,13 +4,16 @@
 //! container's network namespace after entering it. It still reaches the host's links, because a
 //! netlink socket stays bound to the namespace in which it was opened.
 
+use std::fs::File;
 use std::net::IpAddr;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::path::Path;
 
+use navstar_kernel::errno::Errno;
 use navstar_kernel::netlink::{NetlinkError, NetlinkProtocol, NetlinkSocket};
 use navstar_kernel::route::{self, Address, Mac, Prefix, Route, RtnetlinkOperation};
-use navstar_kernel::{sys, sysctl};
+use navstar_kernel::sysctl;
+use nix::sched::{CloneFlags, setns};
 
 use crate::daemon::InterfaceConfig;
 use crate::failure::{
@@ -36,7 +39,7 @@ pub struct VethPair<'a> {
 /// A netlink socket inside the container's network namespace, and that namespace's file descriptor.
 struct ContainerNamespace {
     socket: NetlinkSocket,
-    namespace: OwnedFd,
+    namespace: File,
 }
 
 /// Opens an rtnetlink socket in the current network namespace. A socket for the host's links must
@@ -185,9 +188,9 @@ fn enter(path: &Path) -> Result<ContainerNamespace, CniError> {
             format_error_chain(error),
         )
     };
-    let namespace = sys::open_path(path).map_err(|error| failed("cannot open", &error))?;
-    sys::enter_network_namespace(namespace.as_fd())
-        .map_err(|error| failed("cannot enter", &error))?;
+    let namespace = File::open(path).map_err(|error| failed("cannot open", &Errno::from(error)))?;
+    setns(&namespace, CloneFlags::CLONE_NEWNET)
+        .map_err(|error| failed("cannot enter", &Errno::from(error)))?;
     let socket = open_rtnetlink_socket()?;
     Ok(ContainerNamespace { socket, namespace })
 }

@@ -25,6 +25,20 @@ impl Errno {
     }
 }
 
+impl From<nix::Error> for Errno {
+    fn from(error: nix::Error) -> Self {
+        Self(error as i32)
+    }
+}
+
+impl From<std::io::Error> for Errno {
+    /// An argument that is rejected before the system call, such as a path with a zero byte, has no
+    /// errno and becomes `EINVAL`.
+    fn from(error: std::io::Error) -> Self {
+        Self(error.raw_os_error().unwrap_or(libc::EINVAL))
+    }
+}
+
 impl std::error::Error for Errno {}
 
 impl fmt::Display for Errno {

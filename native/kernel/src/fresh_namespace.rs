@@ -2,7 +2,8 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use crate::sys;
+use nix::sched::{CloneFlags, unshare};
+use nix::unistd::geteuid;
 
 /// Serializes kernel tests, because the descriptor leak check covers the whole process.
 static TEST_LOCK: Mutex<()> = Mutex::new(());
@@ -10,7 +11,7 @@ static TEST_LOCK: Mutex<()> = Mutex::new(());
 /// Runs `body` on a thread of its own in a new network namespace and checks that no file
 /// descriptor was left open. Threads started by `body` inherit the namespace.
 pub fn in_test_namespace(test: &str, body: impl FnOnce() + Send) {
-    if !sys::is_root() {
+    if !geteuid().is_root() {
         println!("SKIPPED {test}: needs root");
         return;
     }
@@ -18,7 +19,7 @@ pub fn in_test_namespace(test: &str, body: impl FnOnce() + Send) {
     let before = open_descriptors();
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
-            sys::unshare_network().expect("unshare");
+            unshare(CloneFlags::CLONE_NEWNET).expect("unshare");
             body();
         });
         if let Err(panic) = thread.join() {

@@ -4,17 +4,19 @@
 //! A socket stays in the namespace in which it was opened, regardless of the thread that uses it
 //! later. Opening all sockets on this thread means that callers never have to switch namespaces.
 
-use std::os::fd::AsFd;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread;
 
+use nix::sched::{CloneFlags, setns};
+use nix::sys::socket::getsockopt;
 use thiserror::Error;
 
 use crate::errno::Errno;
 use crate::ipvs;
 use crate::netlink::{NetlinkError, NetlinkProtocol, NetlinkSocket};
-use crate::sys;
+use crate::sys::sockopt::NetnsCookie;
 
 /// The maximum number of operations that can wait for a network namespace's worker thread. Further
 /// ones fail with [`NamespaceError::Busy`].
@@ -73,7 +75,7 @@ impl NetlinkSockets {
     /// # Errors
     /// Returns the same errors as [`NetlinkSocket::open`].
     pub fn cookie(&mut self) -> Result<Option<u64>, NetlinkError> {
-        Ok(sys::namespace_cookie(self.route()?.as_fd()).ok())
+        Ok(getsockopt(self.route()?, NetnsCookie).ok())
     }
 
     /// The netfilter socket, through which all our nf_tables changes in this namespace are made.
@@ -200,15 +202,13 @@ impl NamespaceThread {
 }
 
 fn enter(path: &Path) -> Result<(), NamespaceError> {
-    let failed = |operation| {
-        move |source| NamespaceError::Enter {
-            operation,
-            path: path.to_owned(),
-            source,
-        }
+    let failed = |operation, source| NamespaceError::Enter {
+        operation,
+        path: path.to_owned(),
+        source,
     };
-    let fd = sys::open_path(path).map_err(failed("open"))?;
-    sys::enter_network_namespace(fd.as_fd()).map_err(failed("setns"))
+    let file = File::open(path).map_err(|error| failed("open", error.into()))?;
+    setns(file, CloneFlags::CLONE_NEWNET).map_err(|errno| failed("setns", errno.into()))
 }
 
 #[cfg(test)]

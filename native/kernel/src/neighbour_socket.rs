@@ -7,10 +7,10 @@ use std::io::Read;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
 
-use socket2::Socket;
+use socket2::{Domain, SockFilter, Socket, Type};
 
 use crate::errno::Errno;
-use crate::sys::{self, ClassicBpfInstruction};
+use crate::sys;
 
 const ETHERNET_HEADER_BYTES: usize = 14;
 /// Bounds the work of one read while a machine floods the link.
@@ -26,11 +26,11 @@ impl NeighbourSocket {
     /// # Errors
     /// Returns the errno, e.g. `ENODEV`.
     pub fn open(link_index: i32, address: IpAddr) -> Result<Self, Errno> {
-        let fd = sys::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_NONBLOCK, 0)?;
-        sys::attach_filter(fd.as_fd(), &build_filter(address))?;
+        let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), None)?;
+        socket.attach_filter(&build_filter(address))?;
         let ether_type = if address.is_ipv4() { 0x0806 } else { 0x86dd };
-        sys::bind_packet(fd.as_fd(), link_index, ether_type)?;
-        Ok(Self(fd.into()))
+        sys::bind_packet(socket.as_fd(), link_index, ether_type)?;
+        Ok(Self(socket))
     }
 
     /// Sends an Ethernet frame. A frame that the link cannot send is lost, like one on the wire.
@@ -50,7 +50,7 @@ impl NeighbourSocket {
     }
 }
 
-fn build_filter(address: IpAddr) -> Vec<ClassicBpfInstruction> {
+fn build_filter(address: IpAddr) -> Vec<SockFilter> {
     const LOAD_WORD: u16 = 0x20;
     const LOAD_BYTE: u16 = 0x30;
     const JUMP_IF_EQUAL: u16 = 0x15;
@@ -68,10 +68,12 @@ fn build_filter(address: IpAddr) -> Vec<ClassicBpfInstruction> {
     };
     let tests = fields.into_iter().flat_map(|(load, offset, value)| {
         [
-            (load, 0, 0, offset),
-            (JUMP_IF_EQUAL, 1, 0, value),
-            (RETURN, 0, 0, 0),
+            SockFilter::new(load, 0, 0, offset),
+            SockFilter::new(JUMP_IF_EQUAL, 1, 0, value),
+            SockFilter::new(RETURN, 0, 0, 0),
         ]
     });
-    tests.chain([(RETURN, 0, 0, u32::MAX)]).collect()
+    tests
+        .chain([SockFilter::new(RETURN, 0, 0, u32::MAX)])
+        .collect()
 }

@@ -4,6 +4,8 @@
 
 use std::os::fd::AsFd;
 
+use socket2::{Domain, Socket, Type};
+
 use crate::errno::Errno;
 use crate::sys;
 
@@ -29,6 +31,6 @@ pub fn set_tx_checksum_offload(link: &str, is_offloaded: bool) -> Result<(), Err
 }
 
 fn run(link: &str, command: u32, value: u32) -> Result<u32, Errno> {
-    let socket = sys::socket(libc::AF_INET, libc::SOCK_DGRAM, 0)?;
+    let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
     sys::run_ethtool_command(socket.as_fd(), link, command, value)
 }

@@ -1,10 +1,12 @@
 //! Polls kernel state for which there are no notifications. Polling on a native thread costs a
 //! tenth as much as polling from Node. Node's event loop then wakes up only when there is work.
 
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
+
+use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use crate::errno::Errno;
 use crate::namespace::NetlinkSockets;
@@ -13,7 +15,7 @@ use crate::sys;
 /// A polling thread. Dropping the handle stops it.
 #[derive(Debug)]
 pub struct PollingThread {
-    stop: Arc<OwnedFd>,
+    stop: Arc<EventFd>,
 }
 
 impl PollingThread {
@@ -25,7 +27,8 @@ impl PollingThread {
         interval: Duration,
         mut check: impl FnMut(&mut NetlinkSockets) + Send + 'static,
     ) -> Result<Self, Errno> {
-        let stop = Arc::new(sys::create_event_fd()?);
+        let stop =
+            EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK).map(Arc::new)?;
         let stopped = Arc::clone(&stop);
         let body = move || {
             let mut sockets = NetlinkSockets::default();
@@ -47,6 +50,6 @@ impl PollingThread {
 
 impl Drop for PollingThread {
     fn drop(&mut self) {
-        let _ = sys::signal_eventfd(self.stop.as_fd());
+        let _ = self.stop.write(1);
     }
 }

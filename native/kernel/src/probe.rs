@@ -9,14 +9,15 @@
 
 use std::io::{self, Read};
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
+use nix::sys::socket::sockopt::IpMtu;
+use nix::sys::socket::{getsockopt, setsockopt};
 use serde::{Deserialize, Serialize};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::errno::Errno;
-use crate::sys;
+use crate::sys::sockopt::{IpMtuDiscover, Ipv6Mtu, Ipv6MtuDiscover, TcpInfoPrefix};
 
 const MAX_DATAGRAM_BYTES: usize = 65_535;
 const TCP_HEADER_BYTES: u32 = 20;
@@ -121,10 +122,6 @@ fn name_of(error: &io::Error) -> &'static str {
     }
 }
 
-fn to_io_error(errno: Errno) -> io::Error {
-    io::Error::from_raw_os_error(errno.0)
-}
-
 fn ip_header_bytes(address: IpAddr) -> u16 {
     if address.is_ipv4() { 20 } else { 40 }
 }
@@ -138,11 +135,26 @@ fn connect_udp(target: SocketAddr) -> io::Result<Socket> {
 fn select_route(target: SocketAddr) -> io::Result<ProbeResult> {
     let socket = connect_udp(target)?;
     let local = socket.local_addr()?;
+    let path_mtu = match target {
+        SocketAddr::V4(_) => getsockopt(&socket, IpMtu),
+        SocketAddr::V6(_) => getsockopt(&socket, Ipv6Mtu),
+    };
     Ok(ProbeResult {
-        packet_bytes: sys::path_mtu(socket.as_fd(), target.is_ipv4()).ok(),
+        packet_bytes: path_mtu.ok().map(i32::cast_unsigned),
         source: local.as_socket().map(|address| address.ip()),
         ..ProbeResult::default()
     })
+}
+
+/// Returns the payload size of a TCP connection's full segments in bytes, and whether the segments
+/// carry timestamps.
+///
+/// **Source:** `include/uapi/linux/tcp.h` (`struct tcp_info`)
+fn tcp_segment_size(socket: &Socket) -> io::Result<(u32, bool)> {
+    const TCPI_OPT_TIMESTAMPS: u8 = 1;
+    let [_, _, _, _, _, options, .., a, b, c, d] = getsockopt(socket, TcpInfoPrefix)?;
+    let has_timestamps = options & TCPI_OPT_TIMESTAMPS != 0;
+    Ok((u32::from_ne_bytes([a, b, c, d]), has_timestamps))
 }
 
 fn shake_hands(target: SocketAddr, timeout: Duration, hold_ms: u32) -> io::Result<ProbeResult> {
@@ -150,8 +162,7 @@ fn shake_hands(target: SocketAddr, timeout: Duration, hold_ms: u32) -> io::Resul
     let socket = Socket::new(Domain::for_address(target), Type::STREAM, None)?;
     socket.connect_timeout(&target.into(), timeout)?;
     let duration_us = microseconds_since(start);
-    let (segment_bytes, has_timestamps) =
-        sys::tcp_segment_size(socket.as_fd()).map_err(to_io_error)?;
+    let (segment_bytes, has_timestamps) = tcp_segment_size(&socket)?;
     let headers = u32::from(ip_header_bytes(target.ip()))
         + TCP_HEADER_BYTES
         + if has_timestamps {
@@ -206,24 +217,19 @@ fn exchange_datagrams(
 /// **Source:** RFC 792 and RFC 4443 §4
 fn ping(address: IpAddr, packet_bytes: u16, timeout: Duration) -> io::Result<ProbeResult> {
     let target = SocketAddr::new(address, 0);
-    let (protocol, level, discovery, request_type, reply_type) = if address.is_ipv4() {
-        (Protocol::ICMPV4, libc::SOL_IP, libc::IP_MTU_DISCOVER, 8, 0)
+    let (protocol, request_type, reply_type) = if address.is_ipv4() {
+        (Protocol::ICMPV4, 8, 0)
     } else {
-        (
-            Protocol::ICMPV6,
-            libc::SOL_IPV6,
-            libc::IPV6_MTU_DISCOVER,
-            128,
-            129,
-        )
+        (Protocol::ICMPV6, 128, 129)
     };
     let socket = Socket::new(Domain::for_address(target), Type::RAW, Some(protocol))?;
-    sys::set_option(socket.as_fd(), level, discovery, libc::IP_PMTUDISC_DO).map_err(to_io_error)?;
+    match address {
+        IpAddr::V4(_) => setsockopt(&socket, IpMtuDiscover, &libc::IP_PMTUDISC_DO)?,
+        IpAddr::V6(_) => setsockopt(&socket, Ipv6MtuDiscover, &libc::IPV6_PMTUDISC_DO)?,
+    }
     socket.connect(&target.into())?;
     // The cookie makes the identifier and the sequence number unique among concurrent probes.
-    let [.., a, b, c, d] = sys::socket_cookie(socket.as_fd())
-        .map_err(to_io_error)?
-        .to_be_bytes();
+    let [.., a, b, c, d] = socket.cookie()?.to_be_bytes();
     let word = |high, low| u32::from(u16::from_be_bytes([high, low]));
     // The padding is zero and so does not change the checksum. The kernel computes that of ICMPv6.
     let sum = word(request_type, 0) + word(a, b) + word(c, d);

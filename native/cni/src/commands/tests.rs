@@ -3,12 +3,13 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::Command;
 use std::thread;
 
-use navstar_kernel::sys;
+use nix::sched::{CloneFlags, setns, unshare};
+use nix::unistd::geteuid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -30,14 +31,14 @@ struct Fixture {
 }
 
 fn with_fixture(body: impl FnOnce(&mut Fixture) + Send + 'static) {
-    if !sys::is_root() {
+    if !geteuid().is_root() {
         println!("SKIPPED {}: needs root", thread::current().name().unwrap());
         return;
     }
     let in_namespace = thread::spawn(|| {
-        sys::unshare_network().unwrap();
+        unshare(CloneFlags::CLONE_NEWNET).unwrap();
         let container = File::open("/proc/thread-self/ns/net").unwrap();
-        sys::unshare_network().unwrap();
+        unshare(CloneFlags::CLONE_NEWNET).unwrap();
         ip("link add br0 type bridge");
         body(&mut Fixture {
             directory: TempDir::new().unwrap(),
@@ -227,7 +228,7 @@ fn a_container_ignores_the_router_advertisements_of_its_neighbours() {
     }
     with_fixture(|cni| {
         cni.attach("web");
-        sys::enter_network_namespace(cni.container.as_fd()).unwrap();
+        setns(&cni.container, CloneFlags::CLONE_NEWNET).unwrap();
         let setting = fs::read_to_string("/proc/sys/net/ipv6/conf/eth0/accept_ra");
         assert_eq!(setting.unwrap(), "0\n");
     });

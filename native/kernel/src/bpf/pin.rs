@@ -4,6 +4,8 @@ use std::fs;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
+use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
+
 use super::sys::{self, MapInfo, Plain};
 use super::{BpfError, find_errno};
 use crate::errno::Errno;
@@ -48,9 +50,8 @@ pub(super) fn prepare_directory(path: &Path) -> Result<(), BpfError> {
         .ancestors()
         .find(|ancestor| ancestor.exists())
         .unwrap_or(path);
-    let is_bpf =
-        sys::is_bpf_file_system(existing).map_err(|source| failure("statfs", existing, source))?;
-    if !is_bpf {
+    let mounted = statfs(existing).map_err(|errno| failure("statfs", existing, errno.into()))?;
+    if mounted.filesystem_type() != BPF_FS_MAGIC {
         return Err(BpfError::NotBpfFileSystem {
             path: path.to_owned(),
         });

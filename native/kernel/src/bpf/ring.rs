@@ -3,13 +3,14 @@
 //!
 //! **Source:** `Documentation/bpf/ringbuf.rst`
 
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use aya::maps::{Map, MapData, RingBuf};
+use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use super::{BpfError, find_errno, pin};
 use crate::errno::Errno;
@@ -18,7 +19,7 @@ use crate::sys;
 /// A thread that waits for ring buffer records. Dropping the handle stops it.
 #[derive(Debug)]
 pub struct RingBufferWatch {
-    stop: Arc<OwnedFd>,
+    stop: Arc<EventFd>,
 }
 
 impl RingBufferWatch {
@@ -37,7 +38,9 @@ impl RingBufferWatch {
             .and_then(Map::from_map_data)
             .and_then(RingBuf::try_from)
             .map_err(|error| failure(find_errno(&error)))?;
-        let stop = Arc::new(sys::create_event_fd().map_err(failure)?);
+        let stop = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)
+            .map(Arc::new)
+            .map_err(|errno| failure(errno.into()))?;
         let stopped = Arc::clone(&stop);
         let body = move || {
             // `poll` fails only when the kernel is out of memory. Treat that as a harmless spurious
@@ -57,7 +60,7 @@ impl RingBufferWatch {
 
 impl Drop for RingBufferWatch {
     fn drop(&mut self) {
-        let _ = sys::signal_eventfd(self.stop.as_fd());
+        let _ = self.stop.write(1);
     }
 }
 

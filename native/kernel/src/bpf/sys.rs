@@ -11,6 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use aya::util::KernelVersion;
+use nix::sys::resource::{RLIM_INFINITY, Resource, setrlimit};
 
 use crate::errno::Errno;
 
@@ -282,18 +283,6 @@ pub(super) fn update_link(link: BorrowedFd<'_>, program: BorrowedFd<'_>) -> Resu
     unsafe { call(Command::LinkUpdate, &mut request) }.map(drop)
 }
 
-/// Whether `path` lies on a BPF file system.
-pub(super) fn is_bpf_file_system(path: &Path) -> Result<bool, Errno> {
-    let path = CString::new(path.as_os_str().as_bytes()).map_err(|_| Errno(libc::EINVAL))?;
-    // SAFETY: statfs is plain old data, for which all zeroes is a valid value.
-    let mut info: libc::statfs = unsafe { MaybeUninit::zeroed().assume_init() };
-    // SAFETY: the path ends with NUL, and the kernel writes one statfs.
-    if unsafe { libc::statfs(path.as_ptr(), &raw mut info) } < 0 {
-        return Err(Errno::last());
-    }
-    Ok(info.f_type == libc::BPF_FS_MAGIC)
-}
-
 /// Lifts the `RLIMIT_MEMLOCK` limit on kernels before 5.11. They count all BPF maps and programs of
 /// the user against it, so systemd's own programs can already exceed a service's default of 64 KiB.
 /// A failure is ignored: if the limit is too low, loading fails later.
@@ -301,10 +290,5 @@ pub(super) fn remove_memlock_limit() {
     if KernelVersion::current().is_ok_and(|kernel| kernel >= KernelVersion::new(5, 11, 0)) {
         return;
     }
-    let unlimited = libc::rlimit {
-        rlim_cur: libc::RLIM_INFINITY,
-        rlim_max: libc::RLIM_INFINITY,
-    };
-    // SAFETY: the pointer refers to a live `rlimit`, which the kernel only reads.
-    unsafe { libc::setrlimit(libc::RLIMIT_MEMLOCK, &raw const unlimited) };
+    let _ = setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY);
 }

@@ -10,10 +10,7 @@ use crate::route::list_links;
 
 /// The path of the calling thread's namespace.
 fn own_path() -> PathBuf {
-    PathBuf::from(format!(
-        "/proc/self/task/{}/ns/net",
-        sys::current_thread_id()
-    ))
+    PathBuf::from(format!("/proc/self/task/{}/ns/net", nix::unistd::gettid()))
 }
 
 fn threads_named(name: &str) -> usize {

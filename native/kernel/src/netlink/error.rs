@@ -86,7 +86,10 @@ impl NetlinkError {
         }
     }
 
-    pub(crate) fn system(operation: &'static str) -> impl FnOnce(Errno) -> Self {
-        move |source| Self::System { operation, source }
+    pub(crate) fn system<E: Into<Errno>>(operation: &'static str) -> impl FnOnce(E) -> Self {
+        move |source| Self::System {
+            operation,
+            source: source.into(),
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! The netlink protocols that navstar uses.
 
+use nix::sys::socket::SockProtocol;
+
 /// The protocol of a netlink socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetlinkProtocol {
@@ -14,12 +16,12 @@ pub enum NetlinkProtocol {
 }
 
 impl NetlinkProtocol {
-    pub(super) fn number(self) -> i32 {
+    pub(super) fn number(self) -> SockProtocol {
         match self {
-            Self::Route => libc::NETLINK_ROUTE,
-            Self::Netfilter => libc::NETLINK_NETFILTER,
-            Self::Generic => libc::NETLINK_GENERIC,
-            Self::SockDiag => libc::NETLINK_SOCK_DIAG,
+            Self::Route => SockProtocol::NetlinkRoute,
+            Self::Netfilter => SockProtocol::NetlinkNetFilter,
+            Self::Generic => SockProtocol::NetlinkGeneric,
+            Self::SockDiag => SockProtocol::NetlinkSockDiag,
         }
     }
 

@@ -2,9 +2,16 @@
 //! kernel that match its port and sequence number, detects truncated datagrams, and retries
 //! interrupted dumps.
 
+use std::io::IoSliceMut;
 use std::ops::RangeInclusive;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::time::Duration;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+
+use nix::sys::socket::sockopt::{RcvBuf, RcvBufForce, ReceiveTimeout, SndBuf, SndBufForce};
+use nix::sys::socket::{
+    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockType, bind, getsockname, recvmsg, sendto,
+    setsockopt, socket,
+};
+use nix::sys::time::TimeVal;
 
 use super::message::{
     ACK, AckStatus, DUMP, KIND_DONE, MESSAGE_TYPE_ERROR, NETLINK_FLAG_DUMP_INTERRUPTED,
@@ -12,13 +19,15 @@ use super::message::{
 };
 use super::{NetlinkError, NetlinkProtocol};
 use crate::errno::Errno;
-use crate::sys;
+use crate::sys::retry_on_eintr;
+use crate::sys::sockopt::{NetlinkCapAck, NetlinkExtAck, NetlinkStrictCheck};
 
 /// The maximum number of attempts for a dump that concurrent changes interrupt.
 const DUMP_ATTEMPTS: u32 = 16;
 const INITIAL_BUFFER_BYTES: usize = 64 << 10;
 const MAX_BUFFER_BYTES: usize = 16 << 20;
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: TimeVal = TimeVal::new(10, 0);
+const KERNEL_PORT: u32 = 0;
 
 /// The kernel's response to one message of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,31 +61,31 @@ impl NetlinkSocket {
     /// Returns [`NetlinkError::NotSupported`] when the family is missing, else
     /// [`NetlinkError::System`].
     pub fn open(protocol: NetlinkProtocol) -> Result<Self, NetlinkError> {
-        let fd =
-            sys::socket(libc::AF_NETLINK, libc::SOCK_RAW, protocol.number()).map_err(|source| {
-                match source {
-                    Errno(libc::EPROTONOSUPPORT) => NetlinkError::NotSupported {
-                        family: protocol.name(),
-                        source,
-                    },
-                    _ => NetlinkError::System {
-                        operation: "socket",
-                        source,
-                    },
-                }
-            })?;
-        let port = sys::bind_netlink(fd.as_fd()).map_err(NetlinkError::system("bind"))?;
-        sys::set_receive_timeout(fd.as_fd(), RESPONSE_TIMEOUT)
+        let flags = SockFlag::SOCK_CLOEXEC;
+        let opened = socket(
+            AddressFamily::Netlink,
+            SockType::Raw,
+            flags,
+            protocol.number(),
+        );
+        let fd = opened.map_err(|errno| match errno {
+            nix::Error::EPROTONOSUPPORT => NetlinkError::NotSupported {
+                family: protocol.name(),
+                source: errno.into(),
+            },
+            _ => NetlinkError::system("socket")(errno),
+        })?;
+        let port = bind(fd.as_raw_fd(), &NetlinkAddr::new(0, 0))
+            .and_then(|()| getsockname::<NetlinkAddr>(fd.as_raw_fd()))
+            .map_err(NetlinkError::system("bind"))?
+            .pid();
+        setsockopt(&fd, ReceiveTimeout, &RESPONSE_TIMEOUT)
             .map_err(NetlinkError::system("setsockopt SO_RCVTIMEO"))?;
         // Ignore failures: older kernels lack some of these socket options, and then only report
         // less detailed errors.
-        for option in [
-            libc::NETLINK_EXT_ACK,
-            libc::NETLINK_CAP_ACK,
-            libc::NETLINK_GET_STRICT_CHK,
-        ] {
-            let _ = sys::set_option(fd.as_fd(), libc::SOL_NETLINK, option, 1);
-        }
+        let _ = setsockopt(&fd, NetlinkExtAck, &true);
+        let _ = setsockopt(&fd, NetlinkCapAck, &true);
+        let _ = setsockopt(&fd, NetlinkStrictCheck, &true);
         Ok(Self {
             fd,
             port,
@@ -117,7 +126,7 @@ impl NetlinkSocket {
         let sequence = self.send(request, ACK)?;
         let mut responses = Vec::new();
         loop {
-            for message in self.receive_responses(sequence, 0)? {
+            for message in self.receive_responses(sequence)? {
                 if message.kind == MESSAGE_TYPE_ERROR {
                     return decode_ack_status(&message)?
                         .into_result()
@@ -163,7 +172,7 @@ impl NetlinkSocket {
         let mut responses = Vec::new();
         let mut is_interrupted = false;
         loop {
-            for message in self.receive_responses(sequence, 0)? {
+            for message in self.receive_responses(sequence)? {
                 is_interrupted |= message.flags & NETLINK_FLAG_DUMP_INTERRUPTED != 0;
                 if message.kind == MESSAGE_TYPE_ERROR || message.kind == KIND_DONE {
                     let AckStatus { errno, message } = decode_ack_status(&message)?;
@@ -187,7 +196,8 @@ impl NetlinkSocket {
     /// # Errors
     /// Returns [`NetlinkError::System`], e.g. `EMSGSIZE` when the send buffer is too small.
     pub fn send_batch(&mut self, batch: &[u8]) -> Result<(), NetlinkError> {
-        sys::send_to_kernel(self.fd.as_fd(), batch)
+        let kernel = NetlinkAddr::new(KERNEL_PORT, 0);
+        retry_on_eintr(|| sendto(self.fd.as_raw_fd(), batch, &kernel, MsgFlags::empty()))
             .map(drop)
             .map_err(NetlinkError::system("sendto"))
     }
@@ -204,7 +214,7 @@ impl NetlinkSocket {
     ) -> Result<Vec<BatchMessageAck>, NetlinkError> {
         let mut replies = Vec::new();
         loop {
-            let received = match self.receive_datagram(sys::DONT_WAIT) {
+            let received = match self.receive_datagram(MsgFlags::MSG_DONTWAIT) {
                 Err(NetlinkError::TimedOut) => return Ok(replies),
                 outcome => outcome?,
             };
@@ -225,15 +235,19 @@ impl NetlinkSocket {
     ///
     /// # Errors
     /// Returns [`NetlinkError::System`].
-    pub fn set_buffers(&self, send: Option<i32>, receive: Option<i32>) -> Result<(), NetlinkError> {
-        let sizes = [
-            (send, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF),
-            (receive, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF),
-        ];
-        for (size, force, plain) in sizes {
-            let Some(size) = size else { continue };
-            sys::set_option(self.fd.as_fd(), libc::SOL_SOCKET, force, size)
-                .or_else(|_| sys::set_option(self.fd.as_fd(), libc::SOL_SOCKET, plain, size))
+    pub fn set_buffers(
+        &self,
+        send: Option<usize>,
+        receive: Option<usize>,
+    ) -> Result<(), NetlinkError> {
+        if let Some(size) = send {
+            setsockopt(self, SndBufForce, &size)
+                .or_else(|_| setsockopt(self, SndBuf, &size))
+                .map_err(NetlinkError::system("setsockopt buffer size"))?;
+        }
+        if let Some(size) = receive {
+            setsockopt(self, RcvBufForce, &size)
+                .or_else(|_| setsockopt(self, RcvBuf, &size))
                 .map_err(NetlinkError::system("setsockopt buffer size"))?;
         }
         Ok(())
@@ -259,13 +273,9 @@ impl NetlinkSocket {
 
     /// Receives one datagram and returns its messages with this sequence number. Late responses to
     /// earlier requests are discarded.
-    fn receive_responses(
-        &mut self,
-        sequence: u32,
-        flags: i32,
-    ) -> Result<Vec<NetlinkMessage>, NetlinkError> {
+    fn receive_responses(&mut self, sequence: u32) -> Result<Vec<NetlinkMessage>, NetlinkError> {
         let port = self.port;
-        let mut received = self.receive_datagram(flags)?;
+        let mut received = self.receive_datagram(MsgFlags::empty())?;
         received.retain(|message| message.port == port && message.sequence == sequence);
         Ok(received)
     }
@@ -273,28 +283,37 @@ impl NetlinkSocket {
     /// Receives the next datagram. It peeks at the length first and grows the buffer to fit.
     pub(super) fn receive_datagram(
         &mut self,
-        flags: i32,
+        flags: MsgFlags,
     ) -> Result<Vec<NetlinkMessage>, NetlinkError> {
-        let peeked =
-            sys::receive_netlink_datagram(self.fd.as_fd(), &mut [], flags | sys::RECV_PEEK_FLAG)
-                .map_err(receive_error)?;
-        if peeked.length > self.buffer.len() && self.buffer.len() < self.buffer_limit {
-            self.buffer.resize(peeked.length.min(self.buffer_limit), 0);
+        let (length, _) = receive(&self.fd, &mut [], flags | MsgFlags::MSG_PEEK)?;
+        if length > self.buffer.len() && self.buffer.len() < self.buffer_limit {
+            self.buffer.resize(length.min(self.buffer_limit), 0);
         }
-        let datagram = sys::receive_netlink_datagram(self.fd.as_fd(), &mut self.buffer, flags)
-            .map_err(receive_error)?;
-        if datagram.is_truncated {
+        let (length, sender_port) = receive(&self.fd, &mut self.buffer, flags)?;
+        let Some(datagram) = self.buffer.get(..length) else {
             let limit = self.buffer.len();
-            return Err(NetlinkError::Truncated {
-                length: datagram.length,
-                limit,
-            });
-        }
-        if datagram.sender_port != 0 {
+            return Err(NetlinkError::Truncated { length, limit });
+        };
+        if sender_port != Some(KERNEL_PORT) {
             return Ok(Vec::new());
         }
-        split_messages(self.buffer.get(..datagram.length).unwrap_or_default()).collect()
+        split_messages(datagram).collect()
     }
+}
+
+/// Returns a datagram's full length, which may exceed that of the buffer, and its sender's port.
+fn receive(
+    fd: &OwnedFd,
+    buffer: &mut [u8],
+    flags: MsgFlags,
+) -> Result<(usize, Option<u32>), NetlinkError> {
+    let mut buffers = [IoSliceMut::new(buffer)];
+    let flags = flags | MsgFlags::MSG_TRUNC;
+    retry_on_eintr(|| {
+        let received = recvmsg::<NetlinkAddr>(fd.as_raw_fd(), &mut buffers, None, flags)?;
+        Ok((received.bytes, received.address.map(|sender| sender.pid())))
+    })
+    .map_err(receive_error)
 }
 
 fn receive_error(source: Errno) -> NetlinkError {

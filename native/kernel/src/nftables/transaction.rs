@@ -51,14 +51,14 @@ fn exchange(
     let sequences = socket.reserve_sequences(count);
     let first = *sequences.start();
     let bytes = batch.bytes(first, socket.port());
-    let size = |bytes: usize| i32::try_from(bytes.min(MAX_BUFFER_BYTES)).ok();
+    let size = |bytes: usize| bytes.min(MAX_BUFFER_BYTES);
     let send = (bytes.len() > DEFAULT_SEND_BYTES)
         .then_some(bytes.len())
-        .and_then(size);
+        .map(size);
     let errors = batch.messages.len();
     let receive = (errors > DEFAULT_ERROR_CAPACITY)
         .then_some(errors * ERROR_BYTES)
-        .and_then(size);
+        .map(size);
     socket.set_buffers(send, receive)?;
     socket.send_batch(&bytes)?;
     let replies = socket.receive_replies(sequences)?;

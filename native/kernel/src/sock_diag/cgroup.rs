@@ -6,9 +6,10 @@
 use std::collections::HashMap;
 use std::fs;
 use std::io;
-use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::thread;
+
+use nix::sched::{CloneFlags, setns};
 
 use super::client::{self, SocketSelection};
 use super::error::SockDiagError;
@@ -16,7 +17,6 @@ use crate::connection::TransportProtocol;
 use crate::errno::Errno;
 use crate::namespace::NamespaceError;
 use crate::netlink::{NetlinkProtocol, NetlinkSocket};
-use crate::sys;
 
 /// The numbers of sockets that were reconnected and destroyed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -84,18 +84,16 @@ fn terminate_in_namespaces(
 /// Moves this thread into the network namespace at `path`, e.g. `/proc/42/ns/net`. Returns false if
 /// that process has exited.
 fn enter(path: &Path) -> Result<bool, SockDiagError> {
-    let failed = |operation| {
-        move |source| NamespaceError::Enter {
-            operation,
-            path: path.to_owned(),
-            source,
-        }
+    let failed = |operation, source| NamespaceError::Enter {
+        operation,
+        path: path.to_owned(),
+        source,
     };
-    match sys::open_path(path) {
+    match fs::File::open(path).map_err(Errno::from) {
         Err(Errno(libc::ENOENT | libc::ESRCH)) => Ok(false),
-        Err(errno) => Err(failed("open")(errno).into()),
-        Ok(fd) => {
-            sys::enter_network_namespace(fd.as_fd()).map_err(failed("setns"))?;
+        Err(errno) => Err(failed("open", errno).into()),
+        Ok(file) => {
+            setns(file, CloneFlags::CLONE_NEWNET).map_err(|errno| failed("setns", errno.into()))?;
             Ok(true)
         }
     }

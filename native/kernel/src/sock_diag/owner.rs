@@ -8,6 +8,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 
+use socket2::SockRef;
+
 use super::codec::ConnectedSocket;
 use crate::connection::Endpoint;
 use crate::sys;
@@ -62,7 +64,7 @@ pub fn reconnect_other_process_socket(
     let connect = |Endpoint { address, port }| {
         sys::reconnect_socket(fd, socket.family, SocketAddr::new(address, port)).is_ok()
     };
-    if sys::socket_cookie(fd) != Ok(socket.cookie) {
+    if SockRef::from(&fd).cookie().ok() != Some(socket.cookie) {
         return false;
     }
     let is_done = connect(to);

@@ -2,7 +2,8 @@
 //!
 //! **Source:** capabilities(7), capget(2), `include/uapi/linux/capability.h`
 
-use super::check;
+use nix::sys::prctl::set_no_new_privs;
+
 use crate::errno::Errno;
 
 /// The capability to bind ports below 1024.
@@ -20,9 +21,11 @@ pub fn drop_capabilities_except(kept: u8) -> Result<(), Errno> {
     // Shrinking the bounding set fails without CAP_SETPCAP. That is harmless, because
     // `no_new_privs` already stops `execve` from granting capabilities.
     for capability in (0..64).filter(|each| *each != kept) {
-        let _ = prctl(libc::PR_CAPBSET_DROP, capability.into());
+        let (capability, unused): (libc::c_ulong, libc::c_ulong) = (capability.into(), 0);
+        // SAFETY: this option takes only integers, so no memory is accessed.
+        unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability, unused, unused, unused) };
     }
-    prctl(libc::PR_SET_NO_NEW_PRIVS, 1)?;
+    set_no_new_privs()?;
     let mut header = [VERSION, 0];
     let mut words = [[0_u32; 3]; 2];
     // SAFETY: `header` has the layout of `__user_cap_header_struct`, and `words` that of the two
@@ -37,10 +40,4 @@ pub fn drop_capabilities_except(kept: u8) -> Result<(), Errno> {
         return Err(Errno::last());
     }
     Ok(())
-}
-
-fn prctl(option: i32, argument: libc::c_ulong) -> Result<i32, Errno> {
-    let unused: libc::c_ulong = 0;
-    // SAFETY: the options that this file uses take only integers, so no memory is accessed.
-    check(unsafe { libc::prctl(option, argument, unused, unused, unused) })
 }

@@ -4,7 +4,8 @@
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use super::check;
+use nix::errno::Errno as NixErrno;
+
 use crate::errno::Errno;
 
 /// `IFNAMSIZ`, the size of `ifr_name`.
@@ -48,6 +49,6 @@ pub fn run_ethtool_command(
     };
     // SAFETY: `request` has the size of `struct ifreq` and points to a live `ethtool_value`, which
     // is all that single-number commands read or write.
-    check(unsafe { libc::ioctl(fd.as_raw_fd(), libc::SIOCETHTOOL, &raw mut request) })?;
+    NixErrno::result(unsafe { libc::ioctl(fd.as_raw_fd(), libc::SIOCETHTOOL, &raw mut request) })?;
     Ok(argument.value)
 }

@@ -9,21 +9,21 @@ pub mod event;
 mod listener;
 mod transaction;
 
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
+use nix::sys::eventfd::{EfdFlags, EventFd};
 use thiserror::Error;
 
 use crate::errno::Errno;
 use crate::namespace::{NamespaceError, NamespaceThread, NetlinkSockets};
 use crate::netlink::{NetlinkError, NetlinkProtocol, NetlinkSocket};
-use crate::sys;
 pub use event::{KernelChangeEvent, KernelChangeKind};
 use listener::Listener;
 
-const RECEIVE_BUFFER_BYTES: i32 = 1 << 20;
+const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
 const GROUP_LINK: u32 = 1;
 const GROUPS_NETCONF: [u32; 2] = [24, 25];
 const GROUPS_ADDRESS: [u32; 2] = [5, 9];
@@ -86,7 +86,7 @@ pub enum WatchError {
 /// A subscription to kernel events, which ends when it is dropped.
 #[derive(Debug)]
 pub struct KernelChangeWatch {
-    stop: Arc<OwnedFd>,
+    stop: Arc<EventFd>,
     ended: Receiver<()>,
 }
 
@@ -103,7 +103,9 @@ impl KernelChangeWatch {
         options: KernelWatchOptions,
         sink: impl FnMut(KernelChangeEvent) -> Enqueued + Send + 'static,
     ) -> Result<Self, WatchError> {
-        let stop = Arc::new(sys::create_event_fd().map_err(WatchError::System)?);
+        let stop = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)
+            .map(Arc::new)
+            .map_err(|errno| WatchError::System(errno.into()))?;
         let (alive, ended) = sync_channel(1);
         let watch = Self {
             stop: Arc::clone(&stop),
@@ -120,14 +122,14 @@ impl KernelChangeWatch {
 
     /// Stops the listener thread and, unlike `drop`, waits until its sockets are closed.
     pub fn close(self) {
-        let _ = sys::signal_eventfd(self.stop.as_fd());
+        let _ = self.stop.write(1);
         let _ = self.ended.recv();
     }
 }
 
 impl Drop for KernelChangeWatch {
     fn drop(&mut self) {
-        let _ = sys::signal_eventfd(self.stop.as_fd());
+        let _ = self.stop.write(1);
     }
 }
 
@@ -182,7 +184,7 @@ fn open_multicast(
 
 fn spawn(
     mut listener: Listener,
-    stop: Arc<OwnedFd>,
+    stop: Arc<EventFd>,
     mut sink: impl FnMut(KernelChangeEvent) -> Enqueued + Send + 'static,
     alive: SyncSender<()>,
 ) {

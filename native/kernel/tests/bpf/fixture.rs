@@ -10,7 +10,8 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
 use navstar_kernel::bpf::object::{BpfObjectLoadOptions, LoadedBpfObject};
-use navstar_kernel::sys;
+use nix::sched::{CloneFlags, unshare};
+use nix::unistd::geteuid;
 
 /// Serializes the tests, because the whole process moves between cgroups.
 static TEST_LOCK: Mutex<()> = Mutex::new(());
@@ -41,7 +42,7 @@ pub struct BpfTestFixture {
 /// Runs `body` on a thread of its own in a fresh network namespace whose loopback is up.
 pub fn with_fixture(test: &str, body: impl FnOnce(&BpfTestFixture) + Send) {
     let _lock = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    let Some(cgroups) = cgroup_mount().filter(|_| sys::is_root()) else {
+    let Some(cgroups) = cgroup_mount().filter(|_| geteuid().is_root()) else {
         println!("SKIPPED {test}: needs root and cgroup2");
         return;
     };
@@ -71,7 +72,7 @@ pub fn run_in_new_network_namespace<T: Send>(
 ) -> std::thread::Result<T> {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
-            sys::unshare_network().expect("unshare");
+            unshare(CloneFlags::CLONE_NEWNET).expect("unshare");
             run_command("ip", &["link", "set", "lo", "up"]);
             body()
         });
