@@ -6,34 +6,15 @@
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use navstar_kernel::netlink::message::{CREATE, NETLINK_FLAG_EXCLUSIVE};
-use navstar_kernel::netlink::{
-    AttributeListBuilder, NetlinkError, NetlinkRequest, NetlinkSocket, parse_attributes,
+use navstar_kernel::netlink::{NetlinkError, NetlinkMessage, NetlinkSocket};
+use navstar_kernel::route::{Mac, codec};
+use netlink_packet_core::{DecodeError, Emitable, NlasIterator, ParseableParametrized};
+use netlink_packet_route::RouteNetlinkMessage::{self, DelLink, GetLink, NewLink};
+use netlink_packet_route::link::{
+    AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridgePort, InfoData, InfoKind, InfoPortData,
+    InfoPortKind, InfoVeth, LinkAttribute, LinkExtentMask, LinkFlags, LinkHeader, LinkInfo,
+    LinkMessage,
 };
-use navstar_kernel::route::Mac;
-
-const RTM_NEWLINK: u16 = 16;
-const RTM_DELLINK: u16 = 17;
-const RTM_GETLINK: u16 = 18;
-
-const IFLA_ADDRESS: u16 = 1;
-const IFLA_IFNAME: u16 = 3;
-const IFLA_MTU: u16 = 4;
-const IFLA_MASTER: u16 = 10;
-const IFLA_LINKINFO: u16 = 18;
-const IFLA_AF_SPEC: u16 = 26;
-const IFLA_NET_NS_FD: u16 = 28;
-const IFLA_EXT_MASK: u16 = 29;
-const RTEXT_FILTER_SKIP_STATS: u32 = 8;
-
-const IFLA_INFO_KIND: u16 = 1;
-const IFLA_INFO_DATA: u16 = 2;
-const IFLA_INFO_SLAVE_KIND: u16 = 4;
-const IFLA_INFO_SLAVE_DATA: u16 = 5;
-const VETH_INFO_PEER: u16 = 1;
-const IFLA_BRPORT_MODE: u16 = 4;
-const AF_INET6: u16 = 10;
-const IFLA_INET6_ADDR_GEN_MODE: u16 = 8;
-const IN6_ADDR_GEN_MODE_NONE: u8 = 1;
 
 /// A network interface, as reported by rtnetlink.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,19 +47,15 @@ pub fn find_link(
     socket: &mut NetlinkSocket,
     name: &str,
 ) -> Result<Option<NetworkInterface>, NetlinkError> {
-    let mut body = AttributeListBuilder::new();
-    body.put_text(IFLA_IFNAME, name)
-        .put_u32(IFLA_EXT_MASK, RTEXT_FILTER_SKIP_STATS);
-    match socket.request(&NetlinkRequest::new(
-        RTM_GETLINK,
-        0,
-        &header(0, false),
-        body,
-    )?) {
+    let mut link = named_link(name);
+    link.attributes
+        .push(LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats]));
+    match request(socket, &GetLink(link), 0) {
         Ok(answers) => answers
             .first()
             .map(|answer| decode(&answer.payload))
-            .transpose(),
+            .transpose()
+            .map_err(|_| NetlinkError::Malformed { what: "link" }),
         Err(error) if error.errno().0 == libc::ENODEV => Ok(None),
         Err(error) => Err(error),
     }
@@ -91,30 +68,22 @@ pub fn create_veth_pair(
     pair: &VethPairSpec<'_>,
     namespace: BorrowedFd<'_>,
 ) -> Result<(), NetlinkError> {
-    let fd = u32::try_from(namespace.as_raw_fd()).unwrap_or_default();
-    let mut peer = AttributeListBuilder::new();
-    peer.put_text(IFLA_IFNAME, pair.name)
-        .put(IFLA_ADDRESS, &pair.mac.0)
-        .put_u32(IFLA_MTU, pair.bridge.mtu)
-        .put_u32(IFLA_NET_NS_FD, fd);
-    let peer = [header(0, false).as_slice(), &peer.into_bytes()?].concat();
-    let mut body = AttributeListBuilder::new();
-    body.put_text(IFLA_IFNAME, pair.host_name)
-        .put_u32(IFLA_MTU, pair.bridge.mtu)
-        .put_u32(IFLA_MASTER, pair.bridge.index)
-        .nest(IFLA_LINKINFO, |kind| {
-            kind.put_text(IFLA_INFO_KIND, "veth")
-                .nest(IFLA_INFO_DATA, |veth| {
-                    veth.put(VETH_INFO_PEER, &peer);
-                });
-        });
-    change(
-        socket,
-        RTM_NEWLINK,
-        CREATE | NETLINK_FLAG_EXCLUSIVE,
-        &header(0, false),
-        body,
-    )
+    let mut peer = named_link(pair.name);
+    peer.attributes.extend([
+        LinkAttribute::Address(pair.mac.0.to_vec()),
+        LinkAttribute::Mtu(pair.bridge.mtu),
+        LinkAttribute::NetNsFd(namespace.as_raw_fd()),
+    ]);
+    let mut link = named_link(pair.host_name);
+    link.attributes.extend([
+        LinkAttribute::Mtu(pair.bridge.mtu),
+        LinkAttribute::Controller(pair.bridge.index),
+        LinkAttribute::LinkInfo(vec![
+            LinkInfo::Kind(InfoKind::Veth),
+            LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer))),
+        ]),
+    ]);
+    request(socket, &NewLink(link), CREATE | NETLINK_FLAG_EXCLUSIVE).map(drop)
 }
 
 /// Brings a bridge port up in hairpin mode, so that a container can reach itself through a VIP or
@@ -124,85 +93,99 @@ pub fn enable_bridge_port(
     index: u32,
     has_ipv6: bool,
 ) -> Result<(), NetlinkError> {
-    let mut body = AttributeListBuilder::new();
-    body.nest(IFLA_LINKINFO, |kind| {
-        kind.put_text(IFLA_INFO_SLAVE_KIND, "bridge")
-            .nest(IFLA_INFO_SLAVE_DATA, |port| {
-                port.put_u8(IFLA_BRPORT_MODE, 1);
-            });
-    });
+    let mut link = link_up(index);
+    let hairpin = InfoBridgePort::HairpinMode(true);
+    link.attributes.push(LinkAttribute::LinkInfo(vec![
+        LinkInfo::PortKind(InfoPortKind::Bridge),
+        LinkInfo::PortData(InfoPortData::BridgePort(vec![hairpin])),
+    ]));
     if has_ipv6 {
-        body.nest(IFLA_AF_SPEC, |families| {
-            families.nest(AF_INET6, |inet6| {
-                inet6.put_u8(IFLA_INET6_ADDR_GEN_MODE, IN6_ADDR_GEN_MODE_NONE);
-            });
-        });
+        let ipv6 = AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]);
+        link.attributes
+            .push(LinkAttribute::AfSpecUnspec(vec![ipv6]));
     }
-    change(socket, RTM_NEWLINK, 0, &header(index, true), body)
+    request(socket, &NewLink(link), 0).map(drop)
 }
 
 /// Sets `IFF_UP` on a link.
 pub fn set_link_up(socket: &mut NetlinkSocket, index: u32) -> Result<(), NetlinkError> {
-    change(
-        socket,
-        RTM_NEWLINK,
-        0,
-        &header(index, true),
-        AttributeListBuilder::new(),
-    )
+    request(socket, &NewLink(link_up(index)), 0).map(drop)
 }
 
 /// Deletes a link together with its veth peer. Returns false if the link did not exist.
 pub fn delete_link(socket: &mut NetlinkSocket, name: &str) -> Result<bool, NetlinkError> {
-    let mut body = AttributeListBuilder::new();
-    body.put_text(IFLA_IFNAME, name);
-    match change(socket, RTM_DELLINK, 0, &header(0, false), body) {
-        Ok(()) => Ok(true),
+    match request(socket, &DelLink(named_link(name)), 0) {
+        Ok(_) => Ok(true),
         Err(error) if error.errno().0 == libc::ENODEV => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-fn change(
+fn request(
     socket: &mut NetlinkSocket,
-    kind: u16,
+    message: &RouteNetlinkMessage,
     flags: u16,
-    header: &[u8],
-    body: AttributeListBuilder,
-) -> Result<(), NetlinkError> {
-    socket
-        .request(&NetlinkRequest::new(kind, flags, header, body)?)
-        .map(drop)
+) -> Result<Vec<NetlinkMessage>, NetlinkError> {
+    // The runtime chooses the interface name, and the codec does not check an attribute's length.
+    if message.buffer_len() > usize::from(u16::MAX) {
+        return Err(NetlinkError::Malformed { what: "link name" });
+    }
+    socket.request(&codec::encode(message, flags))
 }
 
-/// Encodes a `struct ifinfomsg`: family, type, index, flags and change mask.
-fn header(index: u32, is_up: bool) -> [u8; 16] {
-    let mut bytes = [0; 16];
-    let up = u32::from(is_up).to_ne_bytes(); // IFF_UP is 1
-    bytes[4..8].copy_from_slice(&index.to_ne_bytes());
-    bytes[8..12].copy_from_slice(&up);
-    bytes[12..16].copy_from_slice(&up);
-    bytes
+fn named_link(name: &str) -> LinkMessage {
+    let mut link = LinkMessage::default();
+    link.attributes.push(LinkAttribute::IfName(name.to_owned()));
+    link
 }
 
-fn decode(payload: &[u8]) -> Result<NetworkInterface, NetlinkError> {
-    let malformed = NetlinkError::Malformed { what: "link" };
-    let (header, rest) = payload.split_first_chunk::<16>().ok_or(malformed)?;
-    let [_, _, _, _, a, b, c, d, ..] = *header;
+fn link_up(index: u32) -> LinkMessage {
+    let mut link = LinkMessage::default();
+    link.header.index = index;
+    link.header.flags = LinkFlags::Up;
+    link.header.change_mask = LinkFlags::Up;
+    link
+}
+
+/// Parses only the attributes that the plugin needs. The layout of others varies between kernels,
+/// and one that the codec rejects must not keep containers from starting.
+fn decode(payload: &[u8]) -> Result<NetworkInterface, DecodeError> {
+    let header = LinkHeader::parse(payload)?;
     let mut link = NetworkInterface {
-        index: u32::from_ne_bytes([a, b, c, d]),
+        index: header.index,
         mtu: 0,
         mac: None,
         master: None,
     };
-    for attribute in parse_attributes(rest) {
+    for attribute in NlasIterator::new(payload.get(header.buffer_len()..).unwrap_or_default()) {
         let attribute = attribute?;
-        match attribute.kind {
-            IFLA_MTU => link.mtu = attribute.u32()?,
-            IFLA_ADDRESS => link.mac = Mac::from_slice(attribute.payload),
-            IFLA_MASTER => link.master = Some(attribute.u32()?),
+        if ![libc::IFLA_MTU, libc::IFLA_ADDRESS, libc::IFLA_MASTER].contains(&attribute.kind()) {
+            continue;
+        }
+        match LinkAttribute::parse_with_param(&attribute, header.interface_family)? {
+            LinkAttribute::Mtu(mtu) => link.mtu = mtu,
+            LinkAttribute::Address(bytes) => link.mac = Mac::from_slice(&bytes),
+            LinkAttribute::Controller(index) => link.master = Some(index),
             _ => {}
         }
     }
     Ok(link)
+}
+
+#[cfg(test)]
+mod tests {
+    use netlink_packet_core::{DefaultNla, Parseable};
+
+    use super::*;
+
+    #[test]
+    fn reads_a_link_with_an_attribute_that_the_codec_rejects() {
+        let mut link = link_up(7);
+        let too_short = DefaultNla::new(libc::IFLA_TXQLEN, vec![0]);
+        link.attributes = vec![LinkAttribute::Other(too_short), LinkAttribute::Mtu(1420)];
+        let payload = codec::encode(&NewLink(link), 0).payload;
+        assert!(LinkMessage::parse(payload.as_slice()).is_err());
+        let link = decode(&payload).unwrap();
+        assert_eq!((link.index, link.mtu), (7, 1420));
+    }
 }

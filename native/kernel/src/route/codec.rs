@@ -9,7 +9,8 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use crate::netlink::{NetlinkError, NetlinkMessage, NetlinkRequest};
 
 /// Serializes an rtnetlink message into a request.
-pub(super) fn encode(message: &RouteNetlinkMessage, flags: u16) -> NetlinkRequest {
+#[must_use]
+pub fn encode(message: &RouteNetlinkMessage, flags: u16) -> NetlinkRequest {
     let mut payload = vec![0; NetlinkSerializable::buffer_len(message)];
     message.serialize(&mut payload);
     NetlinkRequest {

@@ -5,7 +5,7 @@
 
 pub mod address;
 pub mod apply;
-pub(crate) mod codec;
+pub mod codec;
 pub mod fib;
 pub mod link;
 pub mod mac;
