@@ -42,7 +42,7 @@ interface UpstreamQuery {
   readonly outcome: string | null
 }
 
-/** The reply of `navstar-dns` to a traced query. **Source:** `native/dns/src/upstream_lookup.rs` */
+/** The reply of `navstar-dns` to a traced query. **Source:** `native/dns/src/resolver.rs` */
 interface ServerTrace extends Pick<NameExplanation, 'cache'> {
   /** The DNS response in Base64. */
   readonly answer: string

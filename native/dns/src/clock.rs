@@ -2,6 +2,9 @@
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+/// Returns the monotonic time. Tests substitute a virtual clock.
+pub type MonotonicClockFn = fn() -> Instant;
+
 /// Returns the wall-clock time in seconds since the Unix epoch.
 #[expect(
     clippy::disallowed_methods,

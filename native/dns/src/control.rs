@@ -134,18 +134,19 @@ async fn answer(
             json!({ "revision": server.revision() })
         }
         Ok(Request::WatchFailures(names)) => {
-            json!({ "failures": server.failed_lookups.watch(&names, WATCH_TIMEOUT).await })
+            let failed_lookups = &server.resolver.failed_lookups;
+            json!({ "failures": failed_lookups.watch(&names, WATCH_TIMEOUT).await })
         }
         Ok(Request::Status) => server.status(),
         Ok(Request::Query { name, rtype }) => match (DomainName::parse(&name), parse_rtype(&rtype))
         {
-            (Some(name), Some(rtype)) => server.explain(&name, rtype).await,
+            (Some(name), Some(rtype)) => server.resolver.explain(&name, rtype).await,
             _ => error_response(&format!(
                 "'{name} {rtype}' is not a valid name and record type"
             )),
         },
         Ok(Request::Flush(name)) => match DomainName::parse(&name) {
-            Some(name) => json!({ "flushed": server.forwarder.flush(&name) }),
+            Some(name) => json!({ "flushed": server.resolver.forwarder.flush(&name) }),
             None => error_response(&format!("'{name}' is not a valid name")),
         },
         Err(error) => error_response(&error.to_string()),

@@ -25,9 +25,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::name::DomainName;
 use crate::query::{Transport, rtype};
-use crate::records::AuthoritativeZone;
+use crate::records::{AuthoritativeZone, SearchPath};
 use crate::rrset::{RECORD_HEADER_BYTES, RrSet};
-use crate::short_names::SearchPath;
 use crate::views::{AddressRange, View, parse_names};
 
 #[cfg(test)]

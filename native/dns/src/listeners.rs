@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use nix::libc::EAFNOSUPPORT;
 use nix::sys::socket::{
-    AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, listen, setsockopt, socket,
-    sockopt,
+    Backlog, SockFlag, SockType, SockaddrStorage, bind, listen, setsockopt, socket, sockopt,
 };
 use parking_lot::Mutex;
 use serde_json::json;
@@ -21,23 +20,21 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
+use crate::address::{family_of, is_local};
 use crate::client_quota::PerClientQuota;
 use crate::clock::unix_time_seconds;
 use crate::log;
-use crate::server::DnsServer;
-use crate::socket_handoff::{InheritedSockets, RestartSocketHandoff, format_socket_fd_name};
-use crate::{tcp, udp};
-
-/// The size of each UDP socket's receive buffer. Queries wait in it while the DNS server restarts,
-/// and it is large enough for one second at 10,000 queries per second.
-const RECEIVE_BUFFER_BYTES: usize = 8 << 20;
+use crate::resolver::Resolver;
+use crate::socket_handoff::{
+    InheritedSockets, RestartSocketHandoff, SpareUdpSockets, TcpUdpListenSockets,
+    format_socket_fd_name,
+};
+use crate::tcp;
+use crate::udp;
 
 /// The maximum number of open TCP connections per address. Further clients wait in the backlog.
 /// One client gets at most half of them, and its further connections are closed at once.
 const MAX_CONNECTIONS: usize = 1000;
-
-/// The number of UDP sockets per address family that are created in advance.
-const SPARE_SOCKETS_PER_FAMILY: usize = 8;
 
 /// The maximum number of attempts to bind when the configured port is 0. The kernel then picks a
 /// free TCP port, but the same port may be taken for UDP.
@@ -57,71 +54,6 @@ pub enum ListenerState {
     Absent(SocketAddr),
     /// Binding failed with this error and will be retried.
     Failed(String),
-}
-
-/// Returns true if the IP address is assigned to this host. The DNS listeners bind with
-/// `IP_FREEBIND`, which succeeds for any address, so a separate test bind is needed.
-pub(crate) fn is_local(mut address: SocketAddr) -> bool {
-    address.set_port(0);
-    UdpSocket::bind(address).is_ok()
-}
-
-/// Unbound UDP sockets with large receive buffers. A buffer above `net.core.rmem_max` requires
-/// `CAP_NET_ADMIN`, so the server creates these sockets before it drops that capability. A standby
-/// process never has the capability, and inherits them instead. Clones share the sockets.
-#[derive(Clone, Default)]
-pub struct SpareUdpSockets(Arc<Mutex<Vec<(AddressFamily, OwnedFd)>>>);
-
-impl SpareUdpSockets {
-    /// Creates the sockets. The result is empty if this process lacks `CAP_NET_ADMIN`.
-    #[must_use]
-    pub fn create() -> Self {
-        let families = [AddressFamily::Inet, AddressFamily::Inet6].repeat(SPARE_SOCKETS_PER_FAMILY);
-        let sockets = families.into_iter().filter_map(|family| {
-            let socket = socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None).ok()?;
-            setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES).ok()?;
-            Some((family, socket))
-        });
-        Self(Arc::new(Mutex::new(sockets.collect())))
-    }
-
-    /// Takes over the inherited sockets that the previous server has not bound.
-    pub fn adopt(&self, inherited: &mut InheritedSockets) {
-        let mut spares = self.0.lock();
-        for (name, socket) in std::mem::take(&mut inherited.udp) {
-            match socket.local_addr() {
-                Ok(address) if address.port() == 0 => {
-                    spares.push((family_of(address), socket.into()));
-                }
-                _ => drop(inherited.udp.insert(name, socket)),
-            }
-        }
-    }
-
-    /// Returns copies of the sockets for a standby process, with names for `LISTEN_FDNAMES`.
-    pub(crate) fn duplicate(&self) -> std::io::Result<Vec<(String, OwnedFd)>> {
-        let spares = self.0.lock();
-        let numbered = spares.iter().enumerate();
-        numbered
-            .map(|(index, (_, socket))| Ok((format!("spare-{index}"), socket.try_clone()?)))
-            .collect()
-    }
-
-    /// Returns a spare socket or, if none is left, a new one with the largest permitted buffer.
-    fn take(&self, family: AddressFamily) -> std::io::Result<OwnedFd> {
-        let mut spares = self.0.lock();
-        if let Some(position) = spares.iter().position(|(each, _)| *each == family) {
-            return Ok(spares.swap_remove(position).1);
-        }
-        let socket = socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
-        setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER_BYTES)?;
-        Ok(socket)
-    }
-
-    /// Keeps a socket that could not be bound for the next attempt.
-    fn put_back(&self, family: AddressFamily, socket: OwnedFd) {
-        self.0.lock().push((family, socket));
-    }
 }
 
 struct Listener {
@@ -177,14 +109,15 @@ impl DnsListeners {
     }
 
     /// Starts listening on `address` in the background, unless a listener for it exists.
-    pub fn open(&self, address: SocketAddr, server: &Arc<DnsServer>) {
+    pub fn open(self: &Arc<Self>, address: SocketAddr, resolver: &Arc<Resolver>) {
         self.open.lock().entry(address).or_insert_with(|| {
             let state = Arc::new(Mutex::new(ListenerState::Starting));
             let inherited = self.inherited.lock().take(address);
             let task = self.runtime.spawn(run_listener(
+                self.clone(),
                 address,
                 inherited,
-                server.clone(),
+                resolver.clone(),
                 state.clone(),
             ));
             Listener { state, task }
@@ -233,32 +166,30 @@ impl DnsListeners {
     }
 }
 
-/// The TCP and UDP sockets of one address.
-pub type TcpUdpListenSockets = (TcpListener, UdpSocket);
-
 /// Serves one address until the task is aborted, binding again with backoff after a failure.
 async fn run_listener(
+    listeners: Arc<DnsListeners>,
     address: SocketAddr,
     mut inherited: Option<TcpUdpListenSockets>,
-    server: Arc<DnsServer>,
+    resolver: Arc<Resolver>,
     state: Arc<Mutex<ListenerState>>,
 ) {
     let mut wait = RETRY_MIN;
     loop {
         let opened = inherited
             .take()
-            .map_or_else(|| open_both(address, &server.listeners.spare_sockets), Ok);
+            .map_or_else(|| open_both(address, &listeners.spare_sockets), Ok);
         let started = opened.and_then(|sockets| {
-            server.listeners.hand_off(address, &sockets);
+            listeners.hand_off(address, &sockets);
             let (tcp, udp) = sockets;
             let bound = udp.local_addr()?;
             *state.lock() = ListenerState::Listening(bound); // Must precede the first response.
-            Ok((bound, tcp, udp::UdpServerThreads::start(udp, &server)?))
+            Ok((bound, tcp, udp::UdpServerThreads::start(udp, &resolver)?))
         });
         match started {
             Ok((bound, tcp, _threads)) => {
                 log::info("listening for DNS queries", json!({ "address": bound }));
-                let error = accept(tcp, &server).await;
+                let error = accept(tcp, &resolver).await;
                 log::warn(
                     "DNS listener failed, will retry",
                     json!({ "address": bound, "error": error.to_string() }),
@@ -284,7 +215,7 @@ async fn run_listener(
     }
 }
 
-async fn accept(listener: TcpListener, server: &Arc<DnsServer>) -> std::io::Error {
+async fn accept(listener: TcpListener, resolver: &Arc<Resolver>) -> std::io::Error {
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let quota = Arc::new(PerClientQuota::new(MAX_CONNECTIONS));
     let listener = match listener
@@ -300,10 +231,12 @@ async fn accept(listener: TcpListener, server: &Arc<DnsServer>) -> std::io::Erro
         };
         match listener.accept().await {
             Ok((stream, client)) => {
-                let (server, quota) = (server.clone(), quota.clone());
+                let (resolver, quota) = (resolver.clone(), quota.clone());
                 tokio::spawn(async move {
                     match quota.acquire(client.ip()) {
-                        Some(_slot) => tcp::serve_tcp_connection(stream, client.ip(), server).await,
+                        Some(_slot) => {
+                            tcp::serve_tcp_connection(stream, client.ip(), resolver).await;
+                        }
                         None => warn_about_quota(client.ip()),
                     }
                     drop(permit);
@@ -347,14 +280,6 @@ fn open_both(
         }
     }
     Err(failure.unwrap_or_else(|| std::io::ErrorKind::AddrInUse.into()))
-}
-
-fn family_of(address: SocketAddr) -> AddressFamily {
-    if address.is_ipv4() {
-        AddressFamily::Inet
-    } else {
-        AddressFamily::Inet6
-    }
 }
 
 fn open(kind: SockType, address: SocketAddr, spares: &SpareUdpSockets) -> std::io::Result<OwnedFd> {

@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use navstar_dns::listeners::{DnsListeners, SpareUdpSockets};
+use navstar_dns::listeners::DnsListeners;
 use navstar_dns::server::DnsServer;
 use navstar_dns::socket_handoff::{
-    InheritedSockets, RestartSocketHandoff, STANDBY_PROCESS_FLAG, wait_for_parent_exit,
+    InheritedSockets, RestartSocketHandoff, STANDBY_PROCESS_FLAG, SpareUdpSockets,
+    wait_for_parent_exit,
 };
 use navstar_dns::{control, log, watchdog};
 use navstar_kernel::sys::{CAP_NET_BIND_SERVICE, drop_capabilities_except};
@@ -151,7 +152,7 @@ fn serve(directory: &Path, is_standby: bool) -> std::io::Result<()> {
         }
         server.listeners.stop().await;
         let answered = async {
-            while server.forwarder.status().open > 0 {
+            while server.resolver.forwarder.status().open > 0 {
                 sleep(Duration::from_millis(10)).await;
             }
         };

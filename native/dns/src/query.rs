@@ -3,6 +3,8 @@
 //!
 //! **Source:** RFC 1035 §4.1, RFC 6891 §6.1
 
+use crate::name::DomainName;
+
 /// The size of the DNS message header.
 pub const DNS_HEADER_BYTES: usize = 12;
 
@@ -269,4 +271,13 @@ pub fn skip_domain_name(packet: &[u8], mut at: usize) -> Option<usize> {
 pub fn read_u16_be(packet: &[u8], at: usize) -> Option<u16> {
     let bytes = packet.get(at..at + 2)?;
     Some(u16::from_be_bytes(bytes.try_into().ok()?))
+}
+
+/// Builds a recursive query for `name` in class IN.
+pub(crate) fn build_query(name: &DomainName, rtype: u16) -> Vec<u8> {
+    let mut packet = vec![0; DNS_HEADER_BYTES];
+    packet.splice(2..6, [flag::RD.to_be_bytes(), [0, 1]].concat());
+    packet.extend(name.wire());
+    packet.extend([rtype.to_be_bytes(), [0, 1]].concat());
+    packet
 }

@@ -7,13 +7,13 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
+use std::fmt;
 use std::sync::atomic::AtomicU64;
 
 use foldhash::fast::RandomState;
 
 use crate::name::{self, DomainName, iter_name_suffixes};
 use crate::rrset::RrSet;
-use crate::short_names::SearchPath;
 use crate::views::Views;
 
 /// The DNS records of one domain name.
@@ -114,6 +114,38 @@ pub enum DomainResolutionRule<Upstreams> {
     Alias(DomainName),
     /// Names under the suffix are forwarded to these upstream servers.
     Rule(Upstreams),
+}
+
+/// The domains that take part in resolving a single-label name.
+#[derive(Debug)]
+pub struct SearchPath {
+    /// The zone that has the short names.
+    pub cluster_domain: DomainName,
+    /// A label in this domain is treated like the bare label.
+    pub search_domain: DomainName,
+    /// The host's own search domains, whose names take precedence.
+    pub host_domains: Vec<DomainName>,
+}
+
+impl SearchPath {
+    /// Parses the domains, separated by spaces and in the order of the fields.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut domains = text.split(' ').map(DomainName::parse);
+        Some(Self {
+            cluster_domain: domains.next()??,
+            search_domain: domains.next()??,
+            host_domains: domains.collect::<Option<_>>()?,
+        })
+    }
+}
+
+impl fmt::Display for SearchPath {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} {}", self.cluster_domain, self.search_domain)?;
+        self.host_domains
+            .iter()
+            .try_for_each(|domain| write!(out, " {domain}"))
+    }
 }
 
 /// The DNS server's local data: records, authoritative zones, domain aliases and per-domain

@@ -14,10 +14,9 @@ use crate::answer::CnameTargetAnswer;
 use crate::clock::monotonic_now;
 use crate::forward::{CacheLookupResult, CachingForwarder, TracedResponse, UpstreamServerList};
 use crate::name::read_lowercase_name;
-use crate::query::{DnsQuery, Transport, flag, parse_query, read_u16_be, rtype};
+use crate::query::{DnsQuery, Transport, build_query, flag, parse_query, read_u16_be, rtype};
 use crate::records::DomainResolutionRule;
-use crate::server::ZoneStore;
-use crate::upstream_lookup::{build_query, find_bypass_upstreams};
+use crate::zone_store::{ZoneStore, find_bypass_upstreams};
 
 /// How long a name with local records waits for the upstreams.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);

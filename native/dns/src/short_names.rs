@@ -5,55 +5,21 @@
 //! hiding an outside name. Instead, this server first asks its upstreams for every name that the
 //! host's search path would produce, and uses the short name only if none of them has an address.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
 
 use crate::answer::CnameTargetAnswer;
-use crate::forward::UpstreamServerList;
+use crate::forward::{CachingForwarder, UpstreamServerList};
 use crate::name::{DomainName, ROOT, iter_name_suffixes, read_lowercase_name};
-use crate::query::{DnsQuery, rtype};
+use crate::query::{DnsQuery, build_query, rtype};
 use crate::records::DomainResolutionRule;
 use crate::rrset::RECORD_HEADER_BYTES;
-use crate::server::{DnsServer, ZoneStore};
 use crate::shared_zones::SharedName;
-use crate::upstream_lookup::{build_query, find_bypass_upstreams};
+use crate::zone_store::{ZoneStore, find_bypass_upstreams};
 
 const ADDRESS_TYPES: [u16; 2] = [rtype::A, rtype::AAAA];
-
-/// The domains that take part in resolving a single-label name.
-#[derive(Debug)]
-pub struct SearchPath {
-    /// The zone that has the short names.
-    cluster_domain: DomainName,
-    /// A label in this domain is treated like the bare label.
-    search_domain: DomainName,
-    /// The host's own search domains, whose names take precedence.
-    host_domains: Vec<DomainName>,
-}
-
-impl SearchPath {
-    /// Parses the domains, separated by spaces and in the order of the fields.
-    pub fn parse(text: &str) -> Option<Self> {
-        let mut domains = text.split(' ').map(DomainName::parse);
-        Some(Self {
-            cluster_domain: domains.next()??,
-            search_domain: domains.next()??,
-            host_domains: domains.collect::<Option<_>>()?,
-        })
-    }
-}
-
-impl fmt::Display for SearchPath {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {}", self.cluster_domain, self.search_domain)?;
-        self.host_domains
-            .iter()
-            .try_for_each(|domain| write!(out, " {domain}"))
-    }
-}
 
 /// A queried label that has records in the cluster's domain.
 pub struct ShortName {
@@ -122,32 +88,19 @@ impl ShortName {
                     || records.has_records(&[label, scope, domain].concat()))
         })
     }
-}
 
-/// Returns the first label of a name in wire format, with its length byte.
-fn first_label(name: &[u8]) -> &[u8] {
-    let label = name
-        .first()
-        .and_then(|size| name.get(..=usize::from(*size)));
-    label.unwrap_or_default()
-}
-
-fn has_address(records: &ZoneStore, name: &DomainName) -> bool {
-    records.node(name.wire()).is_some_and(|node| {
-        let types = [rtype::A, rtype::AAAA, rtype::CNAME];
-        types.iter().any(|each| node.set(*each).is_some())
-    })
-}
-
-impl DnsServer {
     /// Returns true if one of the short name's outside names has an address. While the upstreams are
     /// down, only their cached answers count, so that the cluster's names keep working without delay.
-    pub(crate) async fn hides_outside_name(&self, short: &ShortName, client: IpAddr) -> bool {
+    pub(crate) async fn hides_outside_name(
+        &self,
+        forwarder: &Arc<CachingForwarder>,
+        client: IpAddr,
+    ) -> bool {
         let mut lookups = JoinSet::new();
-        for (name, upstreams) in &short.rivals {
+        for (name, upstreams) in &self.rivals {
             for rtype in ADDRESS_TYPES {
                 let (name, upstreams) = (name.clone(), Arc::clone(upstreams));
-                let forwarder = Arc::clone(&self.forwarder);
+                let forwarder = Arc::clone(forwarder);
                 lookups.spawn(async move {
                     let packet = build_query(&name, rtype);
                     let answer = forwarder
@@ -164,4 +117,19 @@ impl DnsServer {
         }
         false
     }
+}
+
+/// Returns the first label of a name in wire format, with its length byte.
+fn first_label(name: &[u8]) -> &[u8] {
+    let label = name
+        .first()
+        .and_then(|size| name.get(..=usize::from(*size)));
+    label.unwrap_or_default()
+}
+
+fn has_address(records: &ZoneStore, name: &DomainName) -> bool {
+    records.node(name.wire()).is_some_and(|node| {
+        let types = [rtype::A, rtype::AAAA, rtype::CNAME];
+        types.iter().any(|each| node.set(*each).is_some())
+    })
 }

@@ -14,14 +14,16 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 
 use command_fds::{CommandFdExt, FdMapping};
 use listenfd::ListenFd;
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socket, sockopt};
 use parking_lot::Mutex;
 use sd_notify::{NotifyState, notify, notify_with_fds};
 use serde_json::json;
 
-use crate::listeners::{SpareUdpSockets, TcpUdpListenSockets};
+use crate::address::family_of;
 use crate::log;
 
 /// The first file descriptor number of inherited sockets (`SD_LISTEN_FDS_START`).
@@ -30,6 +32,16 @@ const FIRST_FD: i32 = 3;
 /// The command-line flag that runs `navstar-dns` as a standby process. A standby holds copies of
 /// the listening sockets, and becomes the DNS server if the running server dies.
 pub const STANDBY_PROCESS_FLAG: &str = "--standby";
+
+/// The size of each UDP socket's receive buffer. Queries wait in it while the DNS server restarts,
+/// and it is large enough for one second at 10,000 queries per second.
+const RECEIVE_BUFFER_BYTES: usize = 8 << 20;
+
+/// The number of UDP sockets per address family that are created in advance.
+const SPARE_SOCKETS_PER_FAMILY: usize = 8;
+
+/// The TCP and UDP sockets of one address.
+pub type TcpUdpListenSockets = (TcpListener, UdpSocket);
 
 /// Keeps the listening sockets open while the DNS server restarts, by giving copies of them either
 /// to systemd or to a standby child process.
@@ -229,5 +241,63 @@ impl InheritedSockets {
     pub fn take(&mut self, address: SocketAddr) -> Option<TcpUdpListenSockets> {
         let tcp = self.tcp.remove(&format_socket_fd_name("tcp", address));
         tcp.zip(self.udp.remove(&format_socket_fd_name("udp", address)))
+    }
+}
+
+/// Unbound UDP sockets with large receive buffers. A buffer above `net.core.rmem_max` requires
+/// `CAP_NET_ADMIN`, so the server creates these sockets before it drops that capability. A standby
+/// process never has the capability, and inherits them instead. Clones share the sockets.
+#[derive(Clone, Default)]
+pub struct SpareUdpSockets(Arc<Mutex<Vec<(AddressFamily, OwnedFd)>>>);
+
+impl SpareUdpSockets {
+    /// Creates the sockets. The result is empty if this process lacks `CAP_NET_ADMIN`.
+    #[must_use]
+    pub fn create() -> Self {
+        let families = [AddressFamily::Inet, AddressFamily::Inet6].repeat(SPARE_SOCKETS_PER_FAMILY);
+        let sockets = families.into_iter().filter_map(|family| {
+            let socket = socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None).ok()?;
+            setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES).ok()?;
+            Some((family, socket))
+        });
+        Self(Arc::new(Mutex::new(sockets.collect())))
+    }
+
+    /// Takes over the inherited sockets that the previous server has not bound.
+    pub fn adopt(&self, inherited: &mut InheritedSockets) {
+        let mut spares = self.0.lock();
+        for (name, socket) in std::mem::take(&mut inherited.udp) {
+            match socket.local_addr() {
+                Ok(address) if address.port() == 0 => {
+                    spares.push((family_of(address), socket.into()));
+                }
+                _ => drop(inherited.udp.insert(name, socket)),
+            }
+        }
+    }
+
+    /// Returns copies of the sockets for a standby process, with names for `LISTEN_FDNAMES`.
+    fn duplicate(&self) -> std::io::Result<Vec<(String, OwnedFd)>> {
+        let spares = self.0.lock();
+        let numbered = spares.iter().enumerate();
+        numbered
+            .map(|(index, (_, socket))| Ok((format!("spare-{index}"), socket.try_clone()?)))
+            .collect()
+    }
+
+    /// Returns a spare socket or, if none is left, a new one with the largest permitted buffer.
+    pub(crate) fn take(&self, family: AddressFamily) -> std::io::Result<OwnedFd> {
+        let mut spares = self.0.lock();
+        if let Some(position) = spares.iter().position(|(each, _)| *each == family) {
+            return Ok(spares.swap_remove(position).1);
+        }
+        let socket = socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
+        setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER_BYTES)?;
+        Ok(socket)
+    }
+
+    /// Keeps a socket that could not be bound for the next attempt.
+    pub(crate) fn put_back(&self, family: AddressFamily, socket: OwnedFd) {
+        self.0.lock().push((family, socket));
     }
 }

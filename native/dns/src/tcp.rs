@@ -14,7 +14,7 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::timeout;
 
 use crate::query::Transport;
-use crate::server::{DnsServer, Immediate};
+use crate::resolver::{Immediate, Resolver};
 
 /// The connection is closed if a single read or write takes longer than this.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,12 +24,12 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_OUTSTANDING: usize = 16;
 
 /// Serves a connection until the client stops sending and all responses have been written.
-pub async fn serve_tcp_connection(stream: TcpStream, client: IpAddr, server: Arc<DnsServer>) {
+pub async fn serve_tcp_connection(stream: TcpStream, client: IpAddr, resolver: Arc<Resolver>) {
     let _ = stream.set_nodelay(true);
     let (reader, writer) = stream.into_split();
     let (answers, waiting) = channel(MAX_OUTSTANDING);
     tokio::join!(
-        read(reader, client, &server, answers),
+        read(reader, client, &resolver, answers),
         write(writer, waiting)
     );
 }
@@ -37,7 +37,7 @@ pub async fn serve_tcp_connection(stream: TcpStream, client: IpAddr, server: Arc
 async fn read(
     mut reader: OwnedReadHalf,
     client: IpAddr,
-    server: &Arc<DnsServer>,
+    resolver: &Arc<Resolver>,
     answers: Sender<Vec<u8>>,
 ) {
     while let Ok(Ok(size)) = timeout(IDLE_TIMEOUT, reader.read_u16()).await {
@@ -49,24 +49,24 @@ async fn read(
             return;
         };
         let mut out = Vec::new();
-        let response = server.respond(
-            &server.records(),
+        let response = resolver.respond(
+            &resolver.records(),
             &packet,
             (client, Transport::Tcp),
             &mut out,
         );
-        let server = server.clone();
+        let resolver = resolver.clone();
         match response {
             Immediate::Drop => return,
             Immediate::Ready => {
-                server.count(Transport::Tcp, &out);
+                resolver.count(Transport::Tcp, &out);
                 permit.send(out);
             }
             Immediate::Deferred(lookup) => {
                 tokio::spawn(async move {
-                    let found = server.resolve_upstream(&packet, Transport::Tcp, client, &lookup);
+                    let found = resolver.resolve_upstream(&packet, Transport::Tcp, client, &lookup);
                     let answer = found.await.answer;
-                    server.count(Transport::Tcp, &answer);
+                    resolver.count(Transport::Tcp, &answer);
                     permit.send(answer);
                 });
             }

@@ -4,7 +4,7 @@
 //! is handed to the async runtime, which sends the response on the same socket.
 
 use std::io::{IoSlice, IoSliceMut};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, SocketAddrV6, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +24,7 @@ use nix::sys::socket::{
 use tokio::runtime::Handle;
 
 use crate::query::Transport;
-use crate::server::{DnsServer, Immediate};
+use crate::resolver::{Immediate, Resolver};
 
 /// The maximum number of queries per `recvmmsg` call.
 const BATCH_SIZE: usize = 32;
@@ -74,7 +74,7 @@ impl UdpServerThreads {
     ///
     /// # Errors
     /// Fails if a thread or the eventfd cannot be created.
-    pub fn start(socket: UdpSocket, server: &Arc<DnsServer>) -> std::io::Result<Self> {
+    pub fn start(socket: UdpSocket, resolver: &Arc<Resolver>) -> std::io::Result<Self> {
         let socket = Arc::new(socket);
         let shutdown = Arc::new(Shutdown {
             is_requested: AtomicBool::new(false),
@@ -92,10 +92,10 @@ impl UdpServerThreads {
                 Role::Overflow
             };
             let order = (role, threads.last().cloned());
-            let (socket, server, shutdown) = (socket.clone(), server.clone(), shutdown.clone());
+            let (socket, resolver, shutdown) = (socket.clone(), resolver.clone(), shutdown.clone());
             let (runtime, alive) = (Handle::current(), alive.clone());
             let run = move || {
-                serve(&socket, &server, order, &runtime, &shutdown);
+                serve(&socket, &resolver, order, &runtime, &shutdown);
                 drop(alive);
             };
             let thread = std::thread::Builder::new()
@@ -120,16 +120,6 @@ impl Drop for UdpServerThreads {
     }
 }
 
-/// Returns `0.0.0.0:0` or `[::]:0`, matching the address family of `to`. A socket that sends to
-/// `to` binds to this address.
-#[must_use]
-pub fn wildcard_bind_address_for(to: SocketAddr) -> SocketAddr {
-    match to {
-        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
-        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
-    }
-}
-
 /// Several threads read from each UDP socket. The role determines whether a thread runs all the
 /// time or only under load.
 enum Role {
@@ -148,7 +138,7 @@ enum Role {
 /// second than two threads that wake for each query.
 fn serve(
     socket: &Arc<UdpSocket>,
-    server: &Arc<DnsServer>,
+    resolver: &Arc<Resolver>,
     (role, next): (Role, Option<Thread>),
     runtime: &Handle,
     shutdown: &Shutdown,
@@ -173,7 +163,7 @@ fn serve(
         }
         queries.clear();
         receive(socket, &mut headers, &mut buffers, &mut queries);
-        let records = server.records();
+        let records = resolver.records();
         let mut answered = 0;
         for (buffer, (size, client)) in buffers.iter().zip(&queries) {
             let packet = buffer.get(..*size).unwrap_or_default();
@@ -183,21 +173,21 @@ fn serve(
             let Some((out, to)) = answers.get_mut(answered) else {
                 continue;
             };
-            match server.respond(&records, packet, (client.ip(), Transport::Udp), out) {
+            match resolver.respond(&records, packet, (client.ip(), Transport::Udp), out) {
                 Immediate::Ready => {
                     *to = *client;
                     answered += 1;
                 }
                 Immediate::Drop => {}
                 Immediate::Deferred(lookup) => {
-                    let (socket, server, client) = (socket.clone(), server.clone(), *client);
+                    let (socket, resolver, client) = (socket.clone(), resolver.clone(), *client);
                     let packet = packet.to_vec();
                     runtime.spawn(async move {
                         let ip = client.ip();
-                        let found = server.resolve_upstream(&packet, Transport::Udp, ip, &lookup);
+                        let found = resolver.resolve_upstream(&packet, Transport::Udp, ip, &lookup);
                         let answer = found.await.answer;
                         reply(&socket, &answer, &client);
-                        server.count(Transport::Udp, &answer);
+                        resolver.count(Transport::Udp, &answer);
                     });
                 }
             }
@@ -206,7 +196,7 @@ fn serve(
         let answers = answers.get(..answered).unwrap_or_default();
         send(socket, &mut replies, answers);
         for (answer, _) in answers {
-            server.count(Transport::Udp, answer);
+            resolver.count(Transport::Udp, answer);
         }
     }
 }

@@ -9,7 +9,6 @@ use std::fmt;
 use std::net::IpAddr;
 
 use crate::name::{DomainName, ROOT, iter_name_suffixes, read_lowercase_name};
-use crate::records::LocalDnsRecordStore;
 
 /// A prefix such as `10.56.0.0/20`.
 #[derive(Debug, Clone, Copy)]
@@ -86,10 +85,10 @@ impl View {
 
     /// Returns the name in the project's domain for which a queried name stands, if there is one.
     #[must_use]
-    pub fn qualify<T>(&self, records: &LocalDnsRecordStore<T>, name: &[u8]) -> Option<DomainName> {
+    pub fn qualify(&self, name: &[u8], has_records: impl Fn(&[u8]) -> bool) -> Option<DomainName> {
         let is_declared = |name: &[u8]| self.names.iter().any(|each| each.wire() == name);
         let own = self.domain.replace_suffix(name, ROOT)?;
-        if name != ROOT && (records.has_records(own.wire()) || is_declared(name)) {
+        if name != ROOT && (has_records(own.wire()) || is_declared(name)) {
             return Some(own);
         }
         // A resolver reaches its other search domains only if the project's domain lacks the name.
@@ -104,7 +103,7 @@ impl View {
             .find_map(|suffix| {
                 let short = read_lowercase_name(ROOT)?.replace_suffix(name, suffix)?;
                 let own = self.domain.replace_suffix(name, suffix)?;
-                (is_declared(short.wire()) && !records.has_records(own.wire())).then_some(own)
+                (is_declared(short.wire()) && !has_records(own.wire())).then_some(own)
             })
     }
 }

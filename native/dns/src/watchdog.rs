@@ -8,9 +8,9 @@ use sd_notify::{NotifyState, notify, watchdog_enabled};
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
+use crate::address::wildcard_bind_address_for;
 use crate::listeners::{DnsListeners, ListenerState};
 use crate::query::{DNS_HEADER_BYTES, flag};
-use crate::udp::wildcard_bind_address_for;
 
 /// Reports readiness to systemd, then notifies its watchdog each time the server answers a test
 /// query. Returns at once if no watchdog is enabled.

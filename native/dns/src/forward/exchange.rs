@@ -12,16 +12,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use super::MonotonicClockFn;
 use super::answer::{CacheableDnsAnswer, UpstreamResponseKind};
 use super::inflight::InflightQuery;
 use super::question::{ResponseMatch, UpstreamEdns, UpstreamQueryPacket};
-use super::upstream::UpstreamServer;
+use super::upstream::{FIRST_RETRANSMIT_DELAY, UpstreamServer};
+use crate::address::wildcard_bind_address_for;
+use crate::clock::MonotonicClockFn;
 use crate::query::{Rcode, Transport};
-use crate::udp::wildcard_bind_address_for;
-
-/// The delay before the first retransmission.
-pub const FIRST_RETRANSMIT_DELAY: Duration = Duration::from_millis(300);
 
 /// The interval at which an unanswered query is resent to an upstream server, after the first
 /// retransmission. Each retransmission is accompanied by a probe that tests whether the server is

@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -18,6 +18,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use crate::clock::MonotonicClockFn;
 use crate::name::DomainName;
 use crate::query::{self, DnsQuery, Rcode, Transport};
 
@@ -26,6 +27,7 @@ mod cache;
 mod exchange;
 mod inflight;
 mod question;
+mod race;
 mod status;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -40,9 +42,6 @@ use question::ForwardedQuestion;
 pub use status::DnsForwarderStats;
 use upstream::{DEFAULT_UPSTREAM_TIMEOUT, UpstreamServer};
 pub use upstream::{UpstreamQueryOutcome, UpstreamServerList, UpstreamServerStats};
-
-/// Returns the monotonic time. Tests substitute a virtual clock.
-pub type MonotonicClockFn = fn() -> Instant;
 
 /// How long a client waits for the upstreams to refresh an expired cache entry. After that, it
 /// receives the stale answer.
@@ -324,9 +323,8 @@ impl CachingForwarder {
         let (upstreams, sockets) = (Arc::clone(upstreams), Arc::clone(&self.sockets));
         // Query the upstream servers in one Tokio task, and clean up in a second task. The cleanup
         // then removes the question from `inflight_queries` even if the first task panics.
-        let race = self
-            .runtime
-            .spawn(Arc::clone(&inflight).race(upstreams, sockets, self.clock));
+        let race = race::race(Arc::clone(&inflight), upstreams, sockets, self.clock);
+        let race = self.runtime.spawn(race);
         let (forwarder, completing) = (Arc::clone(self), Arc::clone(&inflight));
         self.runtime.spawn(async move {
             let failure =
@@ -387,6 +385,33 @@ impl CachingForwarder {
             answer,
             cache: CacheLookupResult::Miss,
             attempts: Vec::new(),
+        }
+    }
+
+    /// Returns the current statistics.
+    #[must_use]
+    pub fn status(&self) -> DnsForwarderStats {
+        let servers = self.upstreams.lock();
+        // The last answer of a server that no rule uses any more must not hide an outage.
+        let used = servers
+            .values()
+            .filter(|server| Arc::strong_count(server) > 1);
+        let mut servers: Vec<_> = used.map(|server| server.status()).collect();
+        servers.sort_by_key(|server| server.address);
+        let hits = self
+            .hits
+            .each_ref()
+            .map(|count| count.load(Ordering::Relaxed));
+        let [fresh, stale, missed] = hits;
+        DnsForwarderStats {
+            servers,
+            fresh,
+            stale,
+            missed,
+            refused: self.refused.load(Ordering::Relaxed),
+            open: self.inflight_queries.lock().len(),
+            cached_answers: self.cache.answers(),
+            cached_bytes: self.cache.bytes(),
         }
     }
 }

@@ -1,11 +1,8 @@
 //! The forwarder's statistics. The field names are part of the control socket's JSON.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-
 use serde::Serialize;
 
-use super::{CachingForwarder, UpstreamServerStats};
+use super::upstream::UpstreamServerStats;
 
 /// A snapshot of the forwarder's counters and upstreams.
 #[derive(Debug, Clone, Serialize)]
@@ -28,33 +25,4 @@ pub struct DnsForwarderStats {
     pub cached_answers: usize,
     /// The estimated memory use of the cache.
     pub cached_bytes: u64,
-}
-
-impl CachingForwarder {
-    /// Returns the current statistics.
-    #[must_use]
-    pub fn status(&self) -> DnsForwarderStats {
-        let servers = self.upstreams.lock();
-        // The last answer of a server that no rule uses any more must not hide an outage.
-        let used = servers
-            .values()
-            .filter(|server| Arc::strong_count(server) > 1);
-        let mut servers: Vec<_> = used.map(|server| server.status()).collect();
-        servers.sort_by_key(|server| server.address);
-        let hits = self
-            .hits
-            .each_ref()
-            .map(|count| count.load(Ordering::Relaxed));
-        let [fresh, stale, missed] = hits;
-        DnsForwarderStats {
-            servers,
-            fresh,
-            stale,
-            missed,
-            refused: self.refused.load(Ordering::Relaxed),
-            open: self.inflight_queries.lock().len(),
-            cached_answers: self.cache.answers(),
-            cached_bytes: self.cache.bytes(),
-        }
-    }
 }

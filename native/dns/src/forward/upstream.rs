@@ -1,17 +1,22 @@
 //! Tracks the response time of upstream servers, and detects those that are down.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use super::exchange::FIRST_RETRANSMIT_DELAY;
-use super::inflight::RESOLVED_STUB;
-use crate::listeners::is_local;
+use crate::address::is_local;
 use crate::query::Transport;
+
+/// The stub listener of systemd-resolved. Its answers change when a VPN connects, and it has its
+/// own cache.
+pub const RESOLVED_STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
+
+/// The delay before the first retransmission.
+pub const FIRST_RETRANSMIT_DELAY: Duration = Duration::from_millis(300);
 
 /// A failed query counts as a response that took this long.
 const FAILURE_PENALTY: Duration = Duration::from_secs(1);

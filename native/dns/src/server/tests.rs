@@ -7,17 +7,18 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use tempfile::TempDir;
 use tokio::net::UdpSocket;
 
-use super::{DnsServer, Immediate};
+use super::DnsServer;
 use crate::control::bind_control_socket;
 use crate::entries::{DnsConfigEntry, format_rtype};
 use crate::forward::tests::messages::{build_query, build_upstream_response, format_response};
 use crate::forward::{CacheLookupResult, TracedResponse};
 use crate::journal::ConfigSource;
-use crate::listeners::{DnsListeners, SpareUdpSockets};
+use crate::listeners::DnsListeners;
 use crate::name::{DomainName, format_domain_name};
 use crate::query::{Transport, parse_query};
+use crate::resolver::Immediate;
 use crate::shared_zones::choose_response;
-use crate::socket_handoff::{InheritedSockets, RestartSocketHandoff};
+use crate::socket_handoff::{InheritedSockets, RestartSocketHandoff, SpareUdpSockets};
 
 const ZONE: &str = "5 AAAAAAABAAAAPAAAALQAAVGAAAAAAQ== complete";
 const HOST: &str = "127.0.0.1";
@@ -100,14 +101,17 @@ impl Fixture {
     async fn ask(&self, client: &str, question: &str) -> String {
         let (server, client) = (&self.server, client.parse().unwrap());
         let (packet, mut response) = (build_query(question), Vec::new());
-        let outcome = server.respond(
-            &server.records(),
+        let outcome = server.resolver.respond(
+            &server.resolver.records(),
             &packet,
             (client, Transport::Udp),
             &mut response,
         );
         if let Immediate::Deferred(lookup) = outcome {
-            let resolved = server.resolve_upstream(&packet, Transport::Udp, client, &lookup);
+            let resolved =
+                server
+                    .resolver
+                    .resolve_upstream(&packet, Transport::Udp, client, &lookup);
             response = resolved.await.answer;
         }
         let text = format_response(&response);
@@ -366,8 +370,8 @@ async fn a_name_that_the_site_lacks_waits_for_it_only_once() {
     let dns = Fixture::with_site(mesos_dns).await;
     let is_immediate = || {
         let (packet, client) = (build_query("new.mesos. A"), HOST.parse().unwrap());
-        let outcome = dns.server.respond(
-            &dns.server.records(),
+        let outcome = dns.server.resolver.respond(
+            &dns.server.resolver.records(),
             &packet,
             (client, Transport::Udp),
             &mut Vec::new(),
@@ -405,7 +409,7 @@ fn an_expired_answer_of_the_site_yields_only_to_local_records() {
 async fn the_status_omits_an_upstream_that_was_replaced() {
     let dns = Fixture::start().await;
     dns.put("rule", ".", "127.0.0.1:9");
-    let servers = dns.server.forwarder.status().servers;
+    let servers = dns.server.resolver.forwarder.status().servers;
     let ports: Vec<_> = servers.iter().map(|server| server.address.port()).collect();
     assert_eq!(ports, [9]);
 }

@@ -1,25 +1,42 @@
-//! Completes queries that need an upstream. The whole query is forwarded, or the external target of a
-//! local CNAME is merged into the local answer, or a short or shared name is checked against the
-//! site's names.
+//! Answers queries, at once from the local records or the cache where possible.
+//!
+//! Other queries need an upstream. The whole query is forwarded, or the external target of a local
+//! CNAME is merged into the local answer, or a short or shared name is checked against the site's
+//! names.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use parking_lot::{RwLock, RwLockReadGuard};
 use serde_json::{Value, json};
 
 use crate::answer::{CnameTargetAnswer, LocalLookup, answer_as, answer_locally};
-use crate::forward::{CacheLookupResult, CachingForwarder, TracedResponse, UpstreamServerList};
-use crate::message::DnsResponseBuilder;
+use crate::clock::monotonic_now;
+use crate::failed_lookups::FailedLookups;
+use crate::forward::{
+    CacheLookupResult, CachingForwarder, ForwarderLimits, TracedResponse, UpstreamServerList,
+};
+use crate::message::{DnsResponseBuilder, write_error_header};
 use crate::name::{self, DomainName};
-use crate::query::{self, DNS_HEADER_BYTES, DnsQuery, Rcode, Transport, flag};
+use crate::query::{
+    self, DnsQuery, InvalidQueryAction, Rcode, Transport, build_query, read_u16_be,
+};
 use crate::records::DomainResolutionRule;
-use crate::resolved_bypass::{BYPASS_RULE_SUFFIX, is_container, should_bypass_stub};
-use crate::server::{DnsServer, ForwardingRule, ZoneStore};
+use crate::resolved_bypass::{is_container, should_bypass_stub};
 use crate::shared_zones::{SharedName, choose_response};
 use crate::short_names::ShortName;
+use crate::zone_store::{ForwardingRule, ZoneStore, find_bypass_upstreams};
 
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+/// The limits for forwarding queries to upstream DNS servers: the cache size and the number of
+/// concurrent queries.
+const LIMITS: ForwarderLimits = ForwarderLimits {
+    cache_bytes: 32 << 20,
+    max_inflight: 2000,
+};
 
 /// Describes the work left when a query cannot be answered locally.
 pub enum PendingLookup {
@@ -42,7 +59,8 @@ impl PendingLookup {
         out: &mut Vec<u8>,
     ) -> Option<Self> {
         let view = records.views.find(client);
-        if let Some(name) = view.and_then(|view| view.qualify(records, query.name())) {
+        let has_records = |name: &[u8]| records.has_records(name);
+        if let Some(name) = view.and_then(|view| view.qualify(query.name(), has_records)) {
             return Self::from_resolution(answer_as(records, (query, name.wire()), None, out));
         }
         let short = ShortName::find(records, query)
@@ -85,7 +103,103 @@ impl PendingLookup {
     }
 }
 
-impl DnsServer {
+/// The DNS server's query and response counters since the start of the process.
+#[derive(Debug, Default, serde::Serialize)]
+pub struct QueryCounters {
+    /// The number of answered queries per transport (UDP, TCP).
+    pub queries: [AtomicU64; 2],
+    /// The number of responses sent, indexed by DNS response code.
+    pub rcodes: [AtomicU64; 16],
+    /// The number of packets that were dropped because they are not DNS queries.
+    pub ignored: AtomicU64,
+}
+
+/// The result of trying to answer a packet from the local records or the cache.
+pub enum Immediate {
+    /// The response is in the output buffer.
+    Ready,
+    /// The query cannot be answered from local data or the cache. The caller must query the
+    /// upstream servers as described by this value, and respond afterwards.
+    Deferred(PendingLookup),
+    /// The packet gets no response.
+    Drop,
+}
+
+/// The state that answering a query needs. All threads share one instance.
+pub struct Resolver {
+    pub(crate) records: RwLock<ZoneStore>,
+    /// Resolves non-local names through the upstream DNS servers, and caches the answers.
+    pub forwarder: Arc<CachingForwarder>,
+    /// Query statistics, reported in the server's status.
+    pub counts: QueryCounters,
+    /// The failed lookups of the names that the daemon watches.
+    pub failed_lookups: FailedLookups,
+}
+
+impl Resolver {
+    /// Creates a resolver without records or forwarding rules, on the current Tokio runtime.
+    pub(crate) fn new() -> Self {
+        Self {
+            records: RwLock::default(),
+            forwarder: CachingForwarder::new(LIMITS, monotonic_now),
+            counts: QueryCounters::default(),
+            failed_lookups: FailedLookups::default(),
+        }
+    }
+
+    /// Locks the record table for reading. Configuration changes block until the guard is dropped.
+    pub fn records(&self) -> RwLockReadGuard<'_, ZoneStore> {
+        self.records.read()
+    }
+
+    /// Responds to a packet from the local records or the cache, without blocking.
+    pub fn respond(
+        &self,
+        records: &ZoneStore,
+        packet: &[u8],
+        (client, transport): (IpAddr, Transport),
+        out: &mut Vec<u8>,
+    ) -> Immediate {
+        let query = match query::parse_query(packet, transport) {
+            Ok(query) => query,
+            Err(InvalidQueryAction::Drop) => {
+                self.counts.ignored.fetch_add(1, Ordering::Relaxed);
+                return Immediate::Drop;
+            }
+            Err(InvalidQueryAction::Respond(rcode)) => {
+                write_error_header(packet, rcode, out);
+                return Immediate::Ready;
+            }
+        };
+        match PendingLookup::answer_or_defer((records, &self.forwarder), &query, client, out) {
+            None => Immediate::Ready,
+            Some(lookup) => match lookup.forwarded_upstreams() {
+                Some(upstreams)
+                    if self.forwarder.cached(&query, upstreams, out) != CacheLookupResult::Miss
+                        // The deferred lookup decides whether the stub is bypassed.
+                        && !(upstreams.is_resolved_stub()
+                            && should_bypass_stub(&query, out, upstreams.is_unreachable())) =>
+                {
+                    Immediate::Ready
+                }
+                _ => Immediate::Deferred(lookup),
+            },
+        }
+    }
+
+    /// Increments the statistics counters for the transport and the response code of a sent
+    /// response.
+    pub fn count(&self, transport: Transport, answer: &[u8]) {
+        let rcode = usize::from(read_u16_be(answer, 2).unwrap_or(0) & 15);
+        let queries = self.counts.queries.get(transport as usize);
+        for count in queries.into_iter().chain(self.counts.rcodes.get(rcode)) {
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+        if rcode != 0 {
+            self.failed_lookups.count(answer);
+        }
+    }
+
     /// Resolves a DNS name for diagnostics, and returns the response and how it was obtained as
     /// JSON.
     pub async fn explain(&self, name: &DomainName, rtype: u16) -> Value {
@@ -148,7 +262,7 @@ impl DnsServer {
                 self.chase_cname(&query, client, upstreams, name).await
             }
             PendingLookup::ShortName(short) => {
-                let name = if self.hides_outside_name(short, client).await {
+                let name = if short.hides_outside_name(&self.forwarder, client).await {
                     query.name()
                 } else {
                     short.target.wire()
@@ -250,23 +364,4 @@ const fn untraced(answer: Vec<u8>) -> TracedResponse {
         cache: CacheLookupResult::Miss,
         attempts: Vec::new(),
     }
-}
-
-/// Returns the upstreams of systemd-resolved, if queries may go past that service.
-pub(crate) fn find_bypass_upstreams(records: &ZoneStore) -> Option<Arc<UpstreamServerList>> {
-    match records.longest_match(BYPASS_RULE_SUFFIX)? {
-        (suffix, DomainResolutionRule::Rule(rule)) if suffix == BYPASS_RULE_SUFFIX => {
-            Some(Arc::clone(&rule.upstreams))
-        }
-        _ => None,
-    }
-}
-
-/// Builds a recursive query for `name` in class IN.
-pub(crate) fn build_query(name: &DomainName, rtype: u16) -> Vec<u8> {
-    let mut packet = vec![0; DNS_HEADER_BYTES];
-    packet.splice(2..6, [flag::RD.to_be_bytes(), [0, 1]].concat());
-    packet.extend(name.wire());
-    packet.extend([rtype.to_be_bytes(), [0, 1]].concat());
-    packet
 }
