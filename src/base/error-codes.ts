@@ -285,10 +285,6 @@ export const GENERAL_ERRORS = {
     summary: 'The gossip address cannot be bound',
     hint: 'Another process holds the port, or the address is not on this host. Behind 1:1 NAT, set gossip-listen to 0.0.0.0.',
   },
-  GOSSIP_CERTIFICATE_INVALID: {
-    summary: 'A node’s certificate does not match its id or the cluster’s CA',
-    hint: 'Check gossip-ca. Certify the id that navstar host identity prints, install the certificate and reload.',
-  },
   GOSSIP_MEMBER_ALIVE: {
     summary: 'A node that is alive cannot be forgotten',
     hint: 'To remove it for good, move its tasks, and then run `navstar leave` there.',
@@ -311,8 +307,8 @@ export const GENERAL_ERRORS = {
     hint: 'Check the upstreams with `navstar dns show example.com`, and firewalls with `navstar doctor`.',
   },
   IDENTITY_KEY_INVALID: {
-    summary: 'A node key or cluster CA key is not an Ed25519 key',
-    hint: 'Private keys are PEM (PKCS #8); the CA’s public key is base64 of 32 bytes.',
+    summary: 'A node key is not an Ed25519 key',
+    hint: 'Private keys are PEM (PKCS #8).',
   },
   IP_DETECT_FAILED: {
     summary: 'The --ip-detect executable did not return this node’s address',

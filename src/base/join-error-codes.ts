@@ -16,10 +16,6 @@ export const JOIN_ERRORS = {
     summary: 'This host is behind NAT, so other hosts cannot connect to its address',
     hint: NAT_HINT,
   },
-  JOIN_CERTIFICATE_NEEDED: {
-    summary: 'The cluster admits only nodes with a certificate from its CA',
-    hint: 'A token cannot replace the certificate. Copy the configuration and run navstar cluster certify; see docs/guides/keys.md.',
-  },
   JOIN_CLUSTER_MISMATCH: {
     summary: 'The cluster id in the token is wrong',
     hint: NEW_TOKEN_HINT,

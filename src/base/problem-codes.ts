@@ -376,11 +376,6 @@ const CATALOG = {
     summary: 'Gossip records exceed a quota',
     hint: 'Spread the tasks over more nodes.',
   },
-  CREDENTIALS_UNUSABLE: {
-    part: 'gossip',
-    summary: 'A node certificate has a problem',
-    hint: 'Run `navstar doctor`.',
-  },
   MIGRATION_INCOMPLETE: {
     part: 'migration',
     summary: 'The migration from dcos-net is incomplete',

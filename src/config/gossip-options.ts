@@ -47,20 +47,6 @@ export const GOSSIP_OPTIONS: SectionOptions<GossipOptions> = {
     defaultText: `:${GOSSIP_PORT}`,
     parse: parseListen,
   },
-  caKey: {
-    name: 'gossip-ca',
-    placeholder: 'FILE|BASE64,…',
-    help: 'Ed25519 public keys of the cluster’s CAs; if set, only certified nodes are trusted',
-    example: '/etc/navstar/ca',
-    parse: requireNonEmpty,
-  },
-  certificate: {
-    name: 'gossip-certificate',
-    placeholder: 'FILE|BASE64',
-    help: 'This node’s certificate, signed by the cluster’s CA',
-    example: '/etc/navstar/certificate',
-    parse: requireNonEmpty,
-  },
   stateDirectory: STATE_DIRECTORY_OPTION,
   datagramBytes: {
     name: 'gossip-datagram-bytes',
@@ -106,9 +92,6 @@ export const GOSSIP_PREREQUISITES: readonly Prerequisite[] = [
   ['cluster-id', 'gossip-key-file', 'make one with `navstar cluster keys add --file FILE`'],
   ['gossip-key-file', 'cluster-id'],
   ['gossip-seed', 'cluster-id'],
-  ['gossip-ca', 'gossip-certificate', 'peers would reject this node'],
-  ['gossip-certificate', 'gossip-ca'],
-  ['gossip-ca', 'cluster-id'],
 ]
 
 function parseClusterId(text: string): string {

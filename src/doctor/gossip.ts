@@ -6,7 +6,7 @@ import { dirname } from 'node:path'
 import type { GossipView } from '../api/routes/nodes.ts'
 import { errorMessageOf } from '../base/errors.ts'
 import type { DaemonConfig } from '../config/config.ts'
-import { checkConfiguredCertificate, readKeyFile } from '../gossip/gossip.ts'
+import { readKeyFile } from '../gossip/gossip.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import { type Ip, isIpv4, parseIp } from '../model/ip.ts'
 import { formatEndpoint } from '../model/vip.ts'
@@ -35,7 +35,6 @@ export async function checkGossip(
   return [
     await checkKeyFile(keyFile),
     await checkStateDirectory(stateDirectory),
-    ...(config.gossip.caKey === undefined ? [] : [await checkCertificate(config)]),
     await checkPort(config, running?.listen),
     await checkMtu(config),
   ]
@@ -60,15 +59,6 @@ async function checkKeyFile(path: string): Promise<DoctorResult> {
       'Copy the key file from another node. Only the first node of a cluster creates it, with `navstar cluster keys add --file FILE`.'
     return failCheck(check, errorMessageOf(error), hint)
   }
-}
-
-async function checkCertificate({ gossip }: DaemonConfig): Promise<DoctorResult> {
-  const check = 'gossip certificate'
-  const result = await checkConfiguredCertificate(gossip)
-  if (result === 'valid') return passCheck(check, 'valid for this node and gossip-ca')
-  if (result !== 'unchecked') return failCheck(check, result.message, result.hint)
-  const hint = 'Run doctor as root. On a new node, run navstar host identity first.'
-  return warnCheck(check, 'this node’s identity cannot be read', hint)
 }
 
 async function checkStateDirectory(path: string): Promise<DoctorResult> {

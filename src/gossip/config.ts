@@ -22,13 +22,6 @@ export interface GossipOptions {
    * and the addresses of known peers.
    */
   readonly stateDirectory: string
-  /**
-   * The Ed25519 public key of the cluster CA, as base64 or as the path of a file. If it is set,
-   * only nodes with a certificate from this CA are accepted.
-   */
-  readonly caKey?: string
-  /** This node's certificate from the cluster CA, as base64 or as the path of a file. */
-  readonly certificate?: string
   /** The maximum UDP payload in bytes. Larger messages are sent over TCP. */
   readonly datagramBytes: number
   /**

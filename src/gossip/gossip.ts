@@ -21,11 +21,6 @@ import {
 } from './admission/tokens.ts'
 import type { GossipOptions } from './config.ts'
 import {
-  checkConfiguredCertificate,
-  issueNodeCertificate,
-  loadNodeId,
-} from './identity/certificates.ts'
-import {
   createKeyFile,
   parseKeyFile,
   readCurrentKeys,
@@ -34,6 +29,7 @@ import {
   rotationSchema,
 } from './identity/keyring.ts'
 import type { SignatureVerifier } from './identity/signer.ts'
+import { loadNodeId } from './identity/state.ts'
 import { GossipNode, type GossipRuntime, type UnknownPeers } from './node.ts'
 import { PeerStateDetector } from './peer-state.ts'
 import { SeedList } from './seeds.ts'
@@ -42,11 +38,9 @@ export type { Rotation } from './identity/keyring.ts'
 export type { ObservedEviction } from './runner.ts'
 export type { Admission, JoinToken }
 export {
-  checkConfiguredCertificate,
   createKeyFile,
   formatJoinToken,
   formatSeed,
-  issueNodeCertificate,
   JoinTokenStore,
   loadNodeId,
   PeerStateDetector,
@@ -105,8 +99,7 @@ const WATCH_MS = 1000
  * still checking whether its identity was cloned from another host. If `nodeIp` is a function,
  * gossip starts once it returns a bindable address, and rebinds when that changes.
  *
- * @throws NavstarError `GOSSIP_STATE_UNUSABLE`; `CONFIG_INVALID` for a malformed CA key or
- * certificate; `GOSSIP_BIND_FAILED`, with a fixed `nodeIp` only
+ * @throws NavstarError `GOSSIP_STATE_UNUSABLE`; `GOSSIP_BIND_FAILED`, with a fixed `nodeIp` only
  */
 export async function startGossip(
   ctx: GossipRuntime,
@@ -145,7 +138,6 @@ function watchProblems(health: DaemonContext['health'], node: GossipNode): void 
     'GOSSIP_SYNCING',
     () => !node.records.snapshot.isComplete && (node.note ?? 'still syncing'),
   )
-  health.watch('CREDENTIALS_UNUSABLE', () => node.certificates.current)
   health.watch('RECORDS_OVER_QUOTA', () => node.quotaProblems.list())
 }
 

@@ -22,7 +22,6 @@ import type { GossipEngine } from './engine/engine.ts'
 import { HostProber } from './host-probes/host-prober.ts'
 import type { ProbedBackend } from './host-probes/host-watch.ts'
 import { tcpProbes } from './host-probes/probe.ts'
-import { CertificateProblems } from './identity/certificate-problems.ts'
 import { ClusterJournal } from './identity/cluster-journal.ts'
 import { loadIdentity, type NodeIdentity, retryCloneCheck } from './identity/identity.ts'
 import type { Rotation } from './identity/keyring.ts'
@@ -97,7 +96,6 @@ export class GossipNode {
   /** Sends requests to individual members and handles their requests. */
   readonly rpc: RpcEndpoint
   readonly quotaProblems: QuotaProblems
-  readonly certificates: CertificateProblems
   readonly evictions: RecentEvictions
   /** Gives the cluster's credentials to the hosts that present a join token. */
   readonly admission: AdmissionServer
@@ -142,11 +140,8 @@ export class GossipNode {
       isIsolated: () => this.isIsolated(),
       network: tcpProbes,
     })
-    const { certificateError, confirmedCaKeys } = identity
     const { clusterId, stateDirectory } = options
-    this.certificates = new CertificateProblems(ctx, this.#tables.members, certificateError)
-    if (clusterId !== undefined)
-      this.#journal = new ClusterJournal(ctx, stateDirectory, clusterId, confirmedCaKeys)
+    if (clusterId !== undefined) this.#journal = new ClusterJournal(ctx, stateDirectory, clusterId)
     this.rpc = new RpcEndpoint(ctx, {
       self: this.self,
       members: this.members,
@@ -168,7 +163,6 @@ export class GossipNode {
         rpc: this.rpc,
         members: this.members,
         saved: identity.state.members.saved,
-        hasCa: options.caKey !== undefined,
         announce: (to) => this.#running?.transport?.announceKey(to),
       })
     // This node must not join the cluster until a peer has helped it check that no other host uses
@@ -245,9 +239,7 @@ export class GossipNode {
   completeWhenAlone(whenHostHasNoPeerState: Promise<void> | undefined): void {
     this.#mayHaveUnknownPeers = this.clusterId !== undefined && whenHostHasNoPeerState !== undefined
     void this.#joinAttempt.promise.then(async () => {
-      // A node whose CA rejects all its former peers may have the wrong CA, so it keeps their state.
-      const hasRemovedPeers = this.certificates.removedEndpoints.length > 0
-      if (!this.#journal?.wasComplete || hasRemovedPeers) await whenHostHasNoPeerState
+      if (!this.#journal?.wasComplete) await whenHostHasNoPeerState
       const check = (): void => {
         const { rows, isComplete } = this.#tables.members.snapshot
         if (isComplete) stop()
@@ -299,8 +291,7 @@ export class GossipNode {
   /** Replaces the addresses of the seeds. */
   setSeeds(seeds: readonly Endpoint[]): void {
     this.#seeds = seeds
-    const all = [...seeds, ...this.certificates.removedEndpoints]
-    this.#running?.runner.handle({ kind: 'seeds', seeds: all })
+    this.#running?.runner.handle({ kind: 'seeds', seeds })
   }
 
   /**
@@ -497,15 +488,9 @@ export class GossipNode {
     const engine = createEngine(this.#ctx, options, this.#identity, {
       endpoint,
       isHostUp: (node) => this.members.snapshot.rows.get(node)?.state === 'unmanaged',
-      // Entries of the members that a change of the CAs removed are not of unknown origin.
-      hasUnknownPeers: () =>
-        !(hasJournal && removedEndpoints.length > 0) && (this.unknownPeers?.exist() ?? false),
+      hasUnknownPeers: () => this.unknownPeers?.exist() ?? false,
     })
     engine.restore(saved, clock.nowMs())
-    if (this.#journal?.hasCaChanged && this.#identity.confirmedCaKeys.length > 0)
-      this.certificates.onRemoved(engine.removeUncertified())
-    const { removedEndpoints } = this.certificates
-    const seeds = [...this.#seeds, ...removedEndpoints]
     const restoredNodes = new Set(engine.savedNodes())
     const runner = new EngineRunner(clock, {
       engine,
@@ -517,7 +502,7 @@ export class GossipNode {
     const hasJournal = this.#journal?.wasComplete === true
     const mayHaveUnknownPeers = this.#mayHaveUnknownPeers && !hasJournal
     const known = hasJournal ? [] : cached
-    runner.handle({ kind: 'start', seeds, members: known, mayHaveUnknownPeers })
+    runner.handle({ kind: 'start', seeds: this.#seeds, members: known, mayHaveUnknownPeers })
     restoredNodes.delete(this.self)
     this.#journal?.startSaving(engine, restoredNodes)
     publishSources(this.#sources, runner, scope)
@@ -572,7 +557,6 @@ export class GossipNode {
 
   #onEvent(event: EngineEvent): void {
     if (event.kind === 'hinted') for (const listener of this.#hintListeners) listener()
-    if (event.kind === 'uncertified') this.certificates.onRejected(event)
     if (event.kind === 'probe-overdue') this.#hostProber.checkSilentDaemon(event.node)
     if (event.kind === 'probe-relayed') this.#hostProber.checkPath(event.node)
     if (event.kind === 'probe-answered') this.#hostProber.onDirectAck(event.node)

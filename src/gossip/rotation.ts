@@ -33,8 +33,6 @@ interface RotationDependencies {
   readonly members: Table<NodeId, Member>
   /** Some members of the previous run. */
   readonly saved: readonly AliveMessage[]
-  /** With a CA, the cluster key alone does not entitle a peer to replace it. */
-  readonly hasCa: boolean
   readonly announce: (to: Endpoint) => void
 }
 
@@ -248,14 +246,14 @@ export class KeyRotation {
 
   /** Returns undefined unless the answer is from a peer that may give it, and concerns the current key. */
   async #ask(to: Endpoint, signal: AbortSignal): Promise<Reply | undefined> {
-    const { keys, tls: identity, hasCa, members } = this.#deps
+    const { keys, tls: identity, members } = this.#deps
     const key = keys.current
     const reply = await requestKeys(to, { identity, key, from: this.#address }, signal)
     if (reply === undefined || key !== keys.current) return undefined
     const known = { ...reply, address: to.address }
     if (this.#isKnown(reply.node)) return known
     // A stranger may be a member that joined while this node was away.
-    if (typeof reply.answer !== 'string') return hasCa ? { ...known, answer: 'refused' } : known
+    if (typeof reply.answer !== 'string') return known
     return reply.answer === 'refused' && members.snapshot.rows.size <= 1 ? known : undefined
   }
 

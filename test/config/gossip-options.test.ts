@@ -2,7 +2,6 @@ import { expect, test } from 'vitest'
 import { composeConfig } from '../../src/config/config.ts'
 
 const CLUSTER = { 'cluster-id': 'blue', 'gossip-key-file': '/etc/navstar/keys.json' }
-const CA = { 'gossip-ca': '/etc/navstar/ca', 'gossip-certificate': '/etc/navstar/certificate' }
 
 function gossipOf(flags: Record<string, string>) {
   return composeConfig({ environment: {}, flags }).gossip
@@ -19,20 +18,10 @@ test('parses the cluster id, key file and seeds; a seed’s port is optional', (
   })
 })
 
-test('accepts a CA and a certificate', () => {
-  expect(gossipOf({ ...CLUSTER, ...CA })).toMatchObject({
-    caKey: '/etc/navstar/ca',
-    certificate: '/etc/navstar/certificate',
-  })
-})
-
 test.each([
   ['a cluster without keys', { 'cluster-id': 'blue' }, 'cluster-id needs gossip-key-file'],
   ['keys without a cluster', { 'gossip-key-file': '/k' }, 'gossip-key-file needs cluster-id'],
   ['seeds without a cluster', { 'gossip-seed': '10.0.0.1' }, 'gossip-seed needs cluster-id'],
-  ['a CA without a certificate', { ...CLUSTER, 'gossip-ca': 'x' }, 'needs gossip-certificate'],
-  ['a certificate without a CA', { ...CLUSTER, 'gossip-certificate': 'x' }, 'needs gossip-ca'],
-  ['a CA without a cluster', CA, 'gossip-ca needs cluster-id'],
 ])('rejects %s', (_name, flags, sentence) => {
   expect(() => gossipOf(flags)).toThrow(
     expect.objectContaining({

@@ -10,10 +10,8 @@ import { REQUEST_PREFIX } from '../../src/gossip/admission/protocol.ts'
 import { stateOfToken } from '../../src/gossip/admission/tokens.ts'
 import {
   formatJoinToken,
-  issueNodeCertificate,
   type JoinToken,
   JoinTokenStore,
-  loadNodeId,
   parseJoinToken,
   redeemJoinToken,
 } from '../../src/gossip/gossip.ts'
@@ -102,18 +100,6 @@ describe('a join token', () => {
     const token = await issue()
     const refused = redeemJoinToken({ ...token, ...(await change(token)) })
     await expect(refused).rejects.toMatchObject({ code, message: expect.stringMatching(message) })
-  })
-
-  test('does not replace a certificate', async () => {
-    const stateDirectory = join(nodes.directory, 'b')
-    const request = { caKeyFile: join(nodes.directory, 'ca.pem'), clusterId: 'blue' }
-    const { ca, certificate } = await issueNodeCertificate({
-      ...request,
-      node: await loadNodeId(stateDirectory),
-    })
-    const node = await nodes.start('b', { caKey: ca, certificate })
-    const token = await issue(HOUR_MS, node, new JoinTokenStore(stateDirectory))
-    await expect(redeemJoinToken(token)).rejects.toMatchObject({ code: 'JOIN_CERTIFICATE_NEEDED' })
   })
 
   test('works at its second seed, and after malformed requests', async () => {

@@ -2,7 +2,7 @@
  * Fixed samples of every gossip format, encoded by the current code. `golden.json` contains the
  * output of the same samples. Once a version is published, only add entries to that file.
  */
-import { createPrivateKey, createPublicKey } from 'node:crypto'
+import { createPrivateKey } from 'node:crypto'
 import { DigestTree } from '../../src/gossip/engine/replication/digest-tree.ts'
 import { CompactRecord, NodeRecordSet } from '../../src/gossip/engine/replication/record-set.ts'
 import {
@@ -10,18 +10,10 @@ import {
   createDeriver,
   formatKeyFile,
 } from '../../src/gossip/identity/keyring.ts'
-import {
-  createMessageSigner,
-  exportPublicKey,
-  signCertificate,
-} from '../../src/gossip/identity/signer.ts'
+import { createMessageSigner } from '../../src/gossip/identity/signer.ts'
 import { deriveSessionKey, PacketCipher } from '../../src/gossip/transport/aead.ts'
 import { encodeChallenge, encodeChallengeResponse } from '../../src/gossip/transport/handshake.ts'
-import {
-  encodeCertificatePayload,
-  encodeMessages,
-  signedBytes,
-} from '../../src/gossip/wire/codec.ts'
+import { encodeMessages, signedBytes } from '../../src/gossip/wire/codec.ts'
 import type {
   AliveMessage,
   EvictionMessage,
@@ -45,14 +37,11 @@ function fixedKey(byte: number) {
 }
 
 const privateKey = fixedKey(1)
-const caPrivateKey = fixedKey(2)
 const { node } = createMessageSigner({ privateKey, clusterId: CLUSTER_ID })
 export const IDENTITY_PEM = privateKey.export({ format: 'pem', type: 'pkcs8' }) as string
 export const signer = createMessageSigner({
   privateKey,
   clusterId: CLUSTER_ID,
-  caKeys: [exportPublicKey(createPublicKey(caPrivateKey))],
-  certificate: signCertificate({ caPrivateKey, clusterId: CLUSTER_ID, node }),
   proveKey: () => new Uint8Array(16).fill(8),
 })
 
@@ -96,7 +85,6 @@ export const aliveMessage = signer.sign<AliveMessage>({
   endpoint: { address: '10.1.2.3' as Ip, port: 62_501 },
   incarnation: 1_800_000_000,
   isLeaving: false,
-  certificate: signer.certificate,
   keyProof: signer.keyProof,
 })
 const leaving = signer.sign<AliveMessage>({
@@ -107,7 +95,6 @@ const leaving = signer.sign<AliveMessage>({
   endpoint: { address: 'fd00::7' as Ip, port: 9 },
   incarnation: 2 ** 33,
   isLeaving: true,
-  certificate: signer.certificate,
   keyProof: signer.keyProof,
 })
 const suspectMessage = signer.sign<SuspectMessage>({
@@ -195,7 +182,6 @@ export function encodeSamples() {
     node,
     messages: MESSAGE_SAMPLES.map((message) => hex(encodeMessages([message]))),
     signed: SIGNED_SAMPLES.map((message) => hex(signedBytes(message, CLUSTER_ID))),
-    certified: hex(encodeCertificatePayload(node, CLUSTER_ID)),
     packets: packets.map(hex),
     keyFile: formatKeyFile(KEYS),
     secrets: KEYS.keys.map((each) => hex(createDeriver(each).derive(derivation))),

@@ -1,5 +1,4 @@
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
-import { issueNodeCertificate, loadNodeId } from '../../src/gossip/gossip.ts'
 import { type Ip, parseIp } from '../../src/model/ip.ts'
 import { LOOPBACK, SECOND_LOOPBACK, THIRD_LOOPBACK } from '../loopback.ts'
 import { waitFor } from '../wait.ts'
@@ -108,32 +107,6 @@ describe('nodes on one network', () => {
   })
 })
 
-describe('nodes with a CA', () => {
-  test('accept only certified members', async () => {
-    const caKeyFile = `${nodes.directory}/ca.pem`
-    const certified = async (name: string) => {
-      const node = await loadNodeId(nodes.options(name).stateDirectory)
-      const { ca, certificate } = await issueNodeCertificate({ caKeyFile, clusterId: 'blue', node })
-      return { caKey: ca, certificate }
-    }
-    const first = await nodes.start('a', await certified('a'))
-    const seeds = [seedOf(first)]
-    const outsider = await nodes.start('b', { seeds })
-    const second = await nodes.start('c', { seeds, ...(await certified('c')) })
-    const known = [first.gossip.self, second.gossip.self].sort()
-    const seenBy = ({ gossip }: RunningNode) => [...gossip.members.snapshot.rows.keys()].sort()
-    // The seed lists a joining node before that node receives the seed's response.
-    for (const node of [first, second]) {
-      await waitFor(() => expect(seenBy(node)).toEqual(known))
-    }
-    await waitFor(async () => {
-      expect(await metricOf(first, 'navstar_gossip_messages_rejected_total')).toBeGreaterThan(0)
-    })
-    for (const node of [first, second]) expect(seenBy(node)).toEqual(known)
-    expect(seenBy(outsider)).not.toContain(second.gossip.self)
-  })
-})
-
 describe('a restarted node', () => {
   test('keeps its id, rejoins without seeds and replaces its old records', async () => {
     const [first, second, third] = await startThree(nodes)
@@ -222,7 +195,6 @@ describe('a node that does not know its address yet', () => {
 
 test.each([
   ['a key file that is not there', { keyFile: '/nonexistent' }, 'KEYRING_INVALID'],
-  ['an invalid CA key', { caKey: '/nonexistent', certificate: '/nonexistent' }, 'CONFIG_INVALID'],
   ['a state directory that is a file', { stateDirectory: '/dev/null' }, 'GOSSIP_STATE_UNUSABLE'],
 ])('%s is rejected', async (_name, options, code) => {
   await expect(nodes.start('a', options)).rejects.toMatchObject({ code })

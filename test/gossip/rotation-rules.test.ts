@@ -68,7 +68,6 @@ function openNode({ file = FIRST, peers, saved = [], answer = () => true }: Setu
     rpc,
     members,
     saved,
-    hasCa: false,
     announce: (to) => announced.push(to),
   })
   return {

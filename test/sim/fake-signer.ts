@@ -11,7 +11,7 @@ import type {
 } from '../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../src/model/node.ts'
 
-const NO_CERTIFICATE = new Uint8Array(0)
+const NO_KEY_PROOF = new Uint8Array(0)
 
 /** The messages signed in this process. One that is passed by reference needs no hashing. */
 const genuine = new WeakMap<object, Uint8Array>()
@@ -23,8 +23,7 @@ export function createFakeSigner(identity: string): MessageSigner {
   return {
     node,
     publicKey,
-    certificate: NO_CERTIFICATE,
-    keyProof: NO_CERTIFICATE,
+    keyProof: NO_KEY_PROOF,
     sign: <S extends SignedMessage>(unsigned: UnsignedMessage<S>): S => {
       const signature = signatureOf(unsigned, publicKey)
       const signedMessage = { ...unsigned, signature } as S
@@ -77,7 +76,7 @@ function textOf(signedMessage: SignedMessage): string {
         signedMessage.incarnation,
         signedMessage.isLeaving,
       ]
-      return `alive ${fields.join(' ')} ${hexOf(signedMessage.certificate)}`
+      return `alive ${fields.join(' ')}`
     }
     case 'suspect':
       return `suspect ${signedMessage.subject} ${signedMessage.incarnation} ${signedMessage.reporter}`
@@ -86,10 +85,6 @@ function textOf(signedMessage: SignedMessage): string {
     case 'digest':
       return `head ${signedMessage.node} ${signedMessage.version} ${signedMessage.tombstoneHorizon} ${signedMessage.bucketBits}`
   }
-}
-
-function hexOf(bytes: Uint8Array): string {
-  return Buffer.from(bytes).toString('hex')
 }
 
 function areEqual(left: Uint8Array, right: Uint8Array): boolean {

@@ -129,7 +129,6 @@ export class Simulation {
       endpoint: host.endpoint,
       incarnation: firstNumberOf(host, 'incarnation', this.#nowMs),
       isLeaving: false,
-      certificate: signer.certificate,
       keyProof: signer.keyProof,
     })
   }

@@ -10,7 +10,7 @@ import { buildConfigSchema, composeConfig } from '../../config/config.ts'
 import { DEFAULT_CONFIG_PATH, listOptions, type OptionValue } from '../../config/load.ts'
 import { ALL_OPTIONS } from '../../config/options.ts'
 import { checkServicesFile, findAgentUrl, findSourceAddress } from '../../discovery/discovery.ts'
-import { checkConfiguredCertificate, readKeyFile } from '../../gossip/gossip.ts'
+import { readKeyFile } from '../../gossip/gossip.ts'
 import {
   alignColumns,
   type CliFlag,
@@ -115,11 +115,6 @@ async function check(args: ParsedArgs, isOfThisHost: boolean): Promise<number> {
     const { path } = sources.file ?? {}
     if (isOfThisHost && process.getuid?.() === 0 && gossip.keyFile)
       await readKeyFile(gossip.keyFile)
-    const certificate = await checkConfiguredCertificate(gossip)
-    if (certificate instanceof NavstarError) {
-      console.log(`${certificate.message}\n${certificate.hint}`)
-      return 1
-    }
     console.log(path ? `${path}: fine` : `There is no ${DEFAULT_CONFIG_PATH}: defaults apply.`)
     const problems = services === undefined ? undefined : await checkServicesFile(services)
     if (problems !== undefined) console.log(problems.join('\n') || `${services}: fine`)

@@ -36,10 +36,7 @@ const DEFAULT_TIMEOUT = '30'
 const STOP_TIMEOUT_MS = 30_000
 
 /** The options that `init` and `join` write, and those that need a cluster. */
-const MEMBER_OPTIONS = [
-  ...SHARED_OPTIONS,
-  ...['ip', 'gossip-listen', 'gossip-key-file', 'gossip-ca', 'gossip-certificate'],
-]
+const MEMBER_OPTIONS = [...SHARED_OPTIONS, 'ip', 'gossip-listen', 'gossip-key-file']
 
 export const leaveCommand: CliCommand = {
   name: 'leave',

@@ -95,7 +95,6 @@ const REFUSALS = {
   'unknown-token': ['JOIN_TOKEN_INVALID', 'the node there did not issue it'],
   expired: ['JOIN_TOKEN_EXPIRED', undefined],
   revoked: ['JOIN_TOKEN_REVOKED', undefined],
-  'certificate-needed': ['JOIN_CERTIFICATE_NEEDED', undefined],
 } as const
 
 /**
@@ -106,8 +105,7 @@ const REFUSALS = {
  *
  * @param own the keys that this host has already
  * @throws NavstarError `JOIN_SEED_UNREACHABLE` if no seed answers, or else the first refusal:
- * `JOIN_CLUSTER_MISMATCH`, `JOIN_TOKEN_INVALID`, `JOIN_TOKEN_EXPIRED`, `JOIN_TOKEN_REVOKED` or
- * `JOIN_CERTIFICATE_NEEDED`
+ * `JOIN_CLUSTER_MISMATCH`, `JOIN_TOKEN_INVALID`, `JOIN_TOKEN_EXPIRED` or `JOIN_TOKEN_REVOKED`
  */
 export async function redeemJoinToken(token: JoinToken, own?: KeyFile): Promise<Admission> {
   const attempt = `join ${token.clusterId}`

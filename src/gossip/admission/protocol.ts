@@ -33,7 +33,6 @@ export const VERDICTS = [
   'unknown-token',
   'expired',
   'revoked',
-  'certificate-needed',
 ] as const
 
 export type AdmissionVerdict = (typeof VERDICTS)[number]

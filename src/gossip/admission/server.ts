@@ -74,7 +74,7 @@ export class AdmissionServer {
     readonly verdict: AdmissionVerdict
     readonly secret?: string | undefined
   }> {
-    const { clusterId = '', stateDirectory, caKey } = this.#options
+    const { clusterId = '', stateDirectory } = this.#options
     if (cluster !== digestOfClusterId(clusterId)) return { verdict: 'other-cluster' }
     if (id === undefined)
       return { verdict: this.#keys?.current.number === key ? 'ok' : 'unknown-key' }
@@ -82,7 +82,6 @@ export class AdmissionServer {
     if (token?.clusterId !== clusterId) return { verdict: 'unknown-token' }
     const state = stateOfToken(token, this.#ctx.clock.wallMs(), keyId)
     if (state !== 'valid') return { verdict: state }
-    if (caKey !== undefined) return { verdict: 'certificate-needed' }
     return { verdict: 'ok', secret: token.secret }
   }
 

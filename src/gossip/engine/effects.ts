@@ -108,13 +108,6 @@ export type EngineEvent =
   | { readonly kind: 'joined'; readonly node: NodeId }
   | { readonly kind: 'forgotten'; readonly node: NodeId }
   | { readonly kind: 'revoked'; readonly node: NodeId }
-  /** A node's alive message was rejected, because its certificate is not from a cluster CA. */
-  | {
-      readonly kind: 'uncertified'
-      readonly node: NodeId
-      readonly address: string
-      readonly incarnation: number
-    }
   | {
       readonly kind: 'evicted'
       readonly node: NodeId
@@ -166,7 +159,6 @@ export type RejectReason =
   | 'own-record'
   | 'forgotten-node'
   | 'revoked-node'
-  | 'uncertified-node'
   | 'too-large'
 
 /**

@@ -135,20 +135,6 @@ export class GossipEngine {
   }
 
   /**
-   * Removes the restored members that no current CA has certified, together with their records, and
-   * returns their alive messages. Call it between `restore` and the `start` input.
-   */
-  removeUncertified(): readonly AliveMessage[] {
-    const { membership, signer, self, step } = this.#ctx
-    const removed = [...membership.aliveMessages()].filter(
-      (message) => message.node !== self && signer.isUncertified?.(message),
-    )
-    for (const { node } of removed) this.#modules.forget(node, false)
-    step.discardEvents()
-    return removed
-  }
-
-  /**
    * Processes one input and fires all due timers.
    *
    * @param nowMs a monotonic time

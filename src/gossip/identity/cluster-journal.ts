@@ -1,16 +1,3 @@
-/**
- * The file `cluster.journal`, which preserves the member list and the gossip records of all nodes
- * across restarts of the daemon. Each change appends one frame with the affected node's state and
- * its changed records. The file is rewritten once half of it is obsolete.
- *
- * A frame consists of the payload's length (u32), its CRC-32 (u32) and the payload. The first frame
- * names the format and the cluster. Reading stops at the first damaged frame, so a torn write loses
- * only the latest changes.
- *
- * Appends are not synced to disk. The file has to keep up with the entries that the daemon has
- * programmed into the kernel, and a power loss erases those entries too.
- */
-import { hash } from 'node:crypto'
 import { constants } from 'node:fs'
 import { type FileHandle, open, readFile, rename, rm, stat, utimes } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -36,12 +23,6 @@ const COMPLETE_MARKER = Buffer.from('complete')
  * immediately if the last write is older than this.
  */
 const MIN_SAVE_INTERVAL_MS = 100
-/**
- * The entry after the header names the CAs against which the members in the file were verified. It
- * is an empty entry. Its node id is this prefix followed by a
- * hash of the CA keys. A file without that entry was not verified against any CA.
- */
-const CA_ENTRY_PREFIX = '00000000'
 const FAILURE_PAUSE_MS = 10_000
 /**
  * The cluster state is saved to disk in batches of about this many bytes. Other work can run on the
@@ -80,9 +61,6 @@ export class ClusterJournal {
    * that the daemon knew all nodes before it restarted, and that the file was read to its end.
    */
   wasComplete = false
-  /** True if the loaded members were verified against other CAs than the current ones. */
-  hasCaChanged = false
-  readonly #caEntryId: NodeId | undefined
   readonly #ctx: JournalContext
   readonly #path: string
   readonly #header: Buffer
@@ -103,15 +81,7 @@ export class ClusterJournal {
   #isComplete = false
   #hasCompleteMarker = false
 
-  /** @param caKeys the CAs against which all members are verified before they are saved */
-  constructor(
-    ctx: JournalContext,
-    directory: string,
-    clusterId: string,
-    caKeys: readonly Uint8Array[] = [],
-  ) {
-    const digest = hash('sha256', Buffer.concat(caKeys.toSorted(Buffer.compare)), 'hex')
-    if (caKeys.length > 0) this.#caEntryId = `${CA_ENTRY_PREFIX}${digest}`.slice(0, 32) as NodeId
+  constructor(ctx: JournalContext, directory: string, clusterId: string) {
     this.#ctx = ctx
     this.#path = join(directory, JOURNAL_FILE)
     this.#header = toFrame(Buffer.from(`navstar cluster journal 1 ${clusterId}`))
@@ -176,31 +146,18 @@ export class ClusterJournal {
 
   *#decode(bytes: Buffer): Generator<SavedMember> {
     let offset = 0
-    let savedCaEntryId: NodeId | undefined
     for (let payload = readFrame(bytes, 0); payload; payload = readFrame(bytes, offset)) {
       const isHeader = offset === 0
-      const isFirstEntry = offset === this.#header.length
       offset += FRAME_HEADER_BYTES + payload.length
       if (isHeader && !this.#header.equals(bytes.subarray(0, offset))) return
       if (payload.equals(COMPLETE_MARKER)) this.#hasCompleteMarker = true
-      else if (!isHeader) {
-        const entry = decodeNodeState(payload)
-        if (isFirstEntry && isCaEntry(entry)) savedCaEntryId = entry.node
-        else yield this.#account(entry, payload.length)
-      }
+      else if (!isHeader) yield this.#account(decodeNodeState(payload), payload.length)
     }
-    this.#finishReading(offset, bytes.length, savedCaEntryId)
-  }
-
-  /** Decides whether the file, which was read up to `offset`, is complete or needs a rewrite. */
-  #finishReading(offset: number, fileBytes: number, savedCaEntryId: NodeId | undefined): void {
     this.#sizeBytes = offset
-    this.#mustRewrite = offset === 0 || offset < fileBytes
+    this.#mustRewrite = offset === 0 || offset < bytes.length
     this.wasComplete = this.#hasCompleteMarker && !this.#mustRewrite
     if (this.#mustRewrite)
       this.#ctx.state.reportLoss(JOURNAL_FILE, `the file is damaged from byte ${offset} onwards`)
-    this.hasCaChanged = savedCaEntryId !== this.#caEntryId
-    this.#mustRewrite ||= this.hasCaChanged
   }
 
   /**
@@ -247,7 +204,7 @@ export class ClusterJournal {
     for (const node of engine.savedNodes()) this.#changedNodes.add(node)
     try {
       await using file = await open(draftPath, 'w', 0o600)
-      await this.#writeFrames(file, [this.#header, ...caEntryFrames(this.#caEntryId)])
+      await this.#writeFrames(file, [this.#header])
       await this.#writeChanges(file, engine)
       await file.sync()
       await rename(draftPath, this.#path)
@@ -282,16 +239,6 @@ export class ClusterJournal {
     this.#sizeBytes += bytes.length
     await file.appendFile(bytes)
   }
-}
-
-function isCaEntry({ node, messages }: SavedMember): boolean {
-  return messages.length === 0 && node.startsWith(CA_ENTRY_PREFIX)
-}
-
-function caEntryFrames(node: NodeId | undefined): Buffer[] {
-  if (node === undefined) return []
-  const entry = { node, messages: [], isDead: false, removedIncarnation: 0, evictedIncarnation: 0 }
-  return [toFrame(encodeNodeState(entry))]
 }
 
 function toFrame(payload: Uint8Array): Buffer {

@@ -18,7 +18,6 @@ import type { TransportMetrics } from '../transport/context.ts'
 import { TlsIdentity } from '../transport/tls.ts'
 import { GossipTransport } from '../transport/transport.ts'
 import type { MessageSigner } from '../wire/messages.ts'
-import { readGrant, verifyOwnCertificate } from './certificates.ts'
 import { KeyRing } from './keyring.ts'
 import { createMessageSigner, generateNodeKeyPair, type SignatureVerifier } from './signer.ts'
 import { type CounterFile, openStateDirectory, type SavedState } from './state.ts'
@@ -35,13 +34,6 @@ export interface NodeIdentity {
   /** This and `tls` are undefined on a standalone node. */
   readonly keys: KeyRing | undefined
   readonly tls: TlsIdentity | undefined
-  /** Set if none of the configured CAs issued this node's certificate for its id. */
-  readonly certificateError: NavstarError | undefined
-  /**
-   * The CAs against which saved members are verified. The list is empty if this node's own
-   * certificate is invalid, because a mistaken CA must not remove the members.
-   */
-  readonly confirmedCaKeys: readonly Uint8Array[]
   /**
    * True while this host still has to check whether another host uses the same private key, e.g.
    * after a disk was cloned. The check needs a reachable peer.
@@ -59,7 +51,7 @@ export interface NodeIdentity {
 }
 
 /**
- * Loads the node's identity, cluster keys and certificate. If the identity was copied from another
+ * Loads the node's identity and cluster keys. If the identity was copied from another
  * host, a new one is generated.
  *
  * @param address this host's address, or undefined if it is not known yet
@@ -73,24 +65,18 @@ export async function loadIdentity(
   const { clusterId = '', keyFile, stateDirectory } = options
   const state = await openStateDirectory(ctx, stateDirectory, options.clusterId)
   const keys = keyFile ? await KeyRing.load(ctx, { keyFile, stateDirectory }) : undefined
-  const credentials = await readGrant(options)
   const identityWithKey = (privateKey: string): NodeIdentity => {
     const signer = createMessageSigner({
       privateKey,
       clusterId,
       verifySignature,
       proveKey: keys && ((node) => keys.proveKey(node)),
-      ...credentials,
     })
-    const certificateError = verifyOwnCertificate(credentials, signer.node, clusterId)
-    const confirmedCaKeys = certificateError ? [] : (credentials.caKeys ?? [])
     return {
       state,
       keys,
       tls: keys && new TlsIdentity(privateKey, clusterId),
       signer,
-      certificateError,
-      confirmedCaKeys,
       isCloneCheckPending: false,
       checkedAddress: address,
     }
@@ -119,8 +105,7 @@ export async function loadIdentity(
   const original = result.original?.address
   const copied = identity.signer.node
   ctx.log.warn('this host is a clone, generated a new identity', { original, copied, self })
-  const certify = credentials.caKeys ? '; certify it: see navstar cluster certify' : ''
-  const note = `this host was cloned from ${original ?? 'another host'} and now has its own identity${certify}`
+  const note = `this host was cloned from ${original ?? 'another host'} and now has its own identity`
   return { ...identityWithKey(privateKeyPem), note }
 }
 

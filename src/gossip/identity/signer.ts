@@ -17,18 +17,8 @@ import {
 } from 'node:crypto'
 import { NavstarError } from '../../base/errors.ts'
 import type { NodeId } from '../../model/node.ts'
-import {
-  encodeCertificatePayload,
-  PUBLIC_KEY_BYTES,
-  SIGNATURE_BYTES,
-  signedBytes,
-} from '../wire/codec.ts'
-import type {
-  AliveMessage,
-  MessageSigner,
-  SignedMessage,
-  UnsignedMessage,
-} from '../wire/messages.ts'
+import { PUBLIC_KEY_BYTES, SIGNATURE_BYTES, signedBytes } from '../wire/codec.ts'
+import type { MessageSigner, SignedMessage, UnsignedMessage } from '../wire/messages.ts'
 
 /** A node's key pair and the id derived from it. */
 export interface NodeKeyPair {
@@ -43,10 +33,6 @@ export interface SignerOptions {
   /** An Ed25519 key, as PEM (PKCS #8) or as a key object. */
   readonly privateKey: string | KeyObject
   readonly clusterId: string
-  /** This node's certificate, from {@link signCertificate}. */
-  readonly certificate?: Uint8Array
-  /** The CAs' public keys, 32 bytes each. If set, a node needs a certificate from one of them. */
-  readonly caKeys?: readonly Uint8Array[]
   /** Returns the key proof of a node. The default is an empty one. */
   readonly proveKey?: ((node: NodeId) => Uint8Array) | undefined
   /** The default uses `node:crypto`, which needs no native build but is slower. */
@@ -60,13 +46,6 @@ export type SignatureVerifier = (
   publicKey: Uint8Array,
 ) => boolean
 
-export interface CertificateRequest {
-  /** An Ed25519 key, as PEM (PKCS #8) or as a key object. */
-  readonly caPrivateKey: string | KeyObject
-  readonly clusterId: string
-  readonly node: NodeId
-}
-
 const EMPTY = new Uint8Array(0)
 
 /** Generates a key pair from the operating system's random source. */
@@ -78,35 +57,17 @@ export function generateNodeKeyPair(): NodeKeyPair {
 }
 
 /**
- * Creates a node's certificate: the CA's signature over the cluster id and the node id.
- *
- * @returns the certificate, 64 bytes
- * @throws NavstarError `IDENTITY_KEY_INVALID`
- */
-export function signCertificate(request: CertificateRequest): Uint8Array {
-  const key = parsePrivateKey(request.caPrivateKey, 'read the private key of the cluster CA')
-  return signBytes(encodeCertificatePayload(request.node, request.clusterId), key)
-}
-
-/**
  * Creates the object that signs this node's gossip messages and verifies those of its peers.
  *
  * @throws NavstarError `IDENTITY_KEY_INVALID`
  */
 export function createMessageSigner(options: SignerOptions): MessageSigner {
-  const { clusterId, certificate = EMPTY, caKeys = [] } = options
-  const privateKey = parsePrivateKey(options.privateKey, 'read the private key of this node')
+  const { clusterId } = options
+  const privateKey = parsePrivateKey(options.privateKey)
   const publicKey = exportPublicKey(createPublicKey(privateKey))
   const isSigned = options.verifySignature ?? verifyEd25519
-  for (const caKey of caKeys) checkCaKey(caKey)
 
-  function isCertified({ node, certificate: presented }: AliveMessage): boolean {
-    if (caKeys.length === 0) return true
-    const payload = encodeCertificatePayload(node, clusterId)
-    return caKeys.some((caKey) => isSigned(payload, presented, caKey))
-  }
-
-  function isAuthentic(signedMessage: SignedMessage, authorKey: Uint8Array): boolean {
+  function isValid(signedMessage: SignedMessage, authorKey: Uint8Array): boolean {
     try {
       if (deriveNodeId(authorKey) !== authorOf(signedMessage)) return false
       const content = signedBytes(signedMessage, clusterId)
@@ -122,7 +83,6 @@ export function createMessageSigner(options: SignerOptions): MessageSigner {
   return {
     node,
     publicKey,
-    certificate,
     get keyProof() {
       return options.proveKey?.(node) ?? EMPTY
     },
@@ -133,11 +93,7 @@ export function createMessageSigner(options: SignerOptions): MessageSigner {
       )
       return { ...signedMessage, signature } as unknown as S
     },
-    isValid: (signedMessage, authorKey) =>
-      isAuthentic(signedMessage, authorKey) &&
-      (signedMessage.kind !== 'alive' || isCertified(signedMessage)),
-    isUncertified: (message) =>
-      caKeys.length > 0 && isAuthentic(message, message.publicKey) && !isCertified(message),
+    isValid,
   }
 }
 
@@ -167,7 +123,8 @@ function isEqual(one: Uint8Array, other: Uint8Array): boolean {
   return one.length === other.length && one.every((byte, index) => byte === other[index])
 }
 
-function parsePrivateKey(key: string | KeyObject, attempt: string): KeyObject {
+function parsePrivateKey(key: string | KeyObject): KeyObject {
+  const attempt = 'read the private key of this node'
   try {
     const object = key instanceof KeyObject ? key : createPrivateKey(key)
     if (object.type === 'private' && object.asymmetricKeyType === 'ed25519') return object
@@ -175,13 +132,6 @@ function parsePrivateKey(key: string | KeyObject, attempt: string): KeyObject {
     throw new NavstarError('IDENTITY_KEY_INVALID', { attempt, cause })
   }
   throw new NavstarError('IDENTITY_KEY_INVALID', { attempt })
-}
-
-function checkCaKey(bytes: Uint8Array): void {
-  if (bytes.length === PUBLIC_KEY_BYTES) return
-  throw new NavstarError('IDENTITY_KEY_INVALID', {
-    attempt: `read the public key of the cluster CA, ${bytes.length} bytes`,
-  })
 }
 
 /** The DER bytes that precede a raw Ed25519 public key. **Source:** RFC 8410 §4 */

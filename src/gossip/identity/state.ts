@@ -17,13 +17,14 @@ import {
   readOptionalFile,
   replaceFile,
 } from '../../base/files.ts'
-import type { Log } from '../../base/log.ts'
+import { type Log, silentLog } from '../../base/log.ts'
 import { countSchema } from '../../base/schema.ts'
 import { openStateFile, type StateContext, type StateFile } from '../../base/state-files.ts'
+import type { NodeId } from '../../model/node.ts'
 import type { GossipEngine } from '../engine/engine.ts'
 import { decodeMessages, encodeMessages } from '../wire/codec.ts'
 import type { AliveMessage } from '../wire/messages.ts'
-import { generateNodeKeyPair } from './signer.ts'
+import { createMessageSigner, generateNodeKeyPair } from './signer.ts'
 
 /** The gossip state that survives a restart. */
 export interface SavedState {
@@ -73,12 +74,23 @@ export async function openStateDirectory(
   return { privateKeyPem, counters, members, replaceIdentity }
 }
 
+/** Returns the id of the node that owns a state directory, and generates its key if it is missing. */
+export async function loadNodeId(stateDirectory: string): Promise<NodeId> {
+  try {
+    const privateKey = await ensureNodeKey(stateDirectory, silentLog)
+    return createMessageSigner({ privateKey, clusterId: '' }).node
+  } catch (cause) {
+    if (cause instanceof NavstarError) throw cause
+    throw new NavstarError('GOSSIP_STATE_UNUSABLE', { attempt: `use ${stateDirectory}`, cause })
+  }
+}
+
 /**
  * Returns the node's Ed25519 key as PEM, and generates it if the file is missing.
  *
  * @throws a file system error, or NavstarError `GOSSIP_STATE_UNUSABLE`
  */
-export async function ensureNodeKey(directory: string, log: Log): Promise<string> {
+async function ensureNodeKey(directory: string, log: Log): Promise<string> {
   const path = join(directory, IDENTITY_FILE)
   let pem = await readOptionalFile(path)
   if (pem === undefined) {

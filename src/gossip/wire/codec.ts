@@ -67,7 +67,6 @@ const SIGNED: {
     endpoint: to.endpoint(value.endpoint),
     incarnation: to.u53(value.incarnation),
     isLeaving: to.flag(value.isLeaving),
-    certificate: to.bytes16(value.certificate),
     keyProof: to.bytes16(value.keyProof),
   }),
   suspect: (to, value) => ({
@@ -266,17 +265,6 @@ export function signedBytes(
     to.text(clusterId, 0)
     return (SIGNED[kind] as FormatCodec<UnsignedMessage<SignedMessage>>)(to, value)
   }, signedMessage)
-}
-
-/**
- * Returns the bytes that the CA signs for a node: a fixed label, the cluster id and the node id.
- */
-export function encodeCertificatePayload(node: NodeId, clusterId: string): Uint8Array {
-  return encodeLayout((to, value) => {
-    to.text('navstar certificate 1', 0)
-    to.text(clusterId, 0)
-    return to.node(value)
-  }, node)
 }
 
 /** The size of the kind number and body length that precede each message. */

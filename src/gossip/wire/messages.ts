@@ -235,8 +235,6 @@ export interface AliveMessage {
   readonly endpoint: Endpoint
   readonly incarnation: number
   readonly isLeaving: boolean
-  /** The node's certificate from the cluster CA, or empty without a CA. */
-  readonly certificate: Uint8Array
   /** Shows which cluster key the node had when it signed the message. See `KeyRing.isRevoked`. */
   readonly keyProof: Uint8Array
   /** The Ed25519 signature by {@link node} over all other fields. */
@@ -302,20 +300,15 @@ export type UnsignedMessage<S extends SignedMessage> = Omit<S, 'signature'>
 export interface MessageSigner {
   readonly node: NodeId
   readonly publicKey: Uint8Array
-  /** This node's certificate from the cluster CA, or empty without a CA. */
-  readonly certificate: Uint8Array
   /** The value for this node's next alive message. It changes with the cluster key. */
   readonly keyProof: Uint8Array
   sign<S extends SignedMessage>(signedMessage: UnsignedMessage<S>): S
   /**
-   * Verifies the signature. For an alive message it also checks that the node id matches the key
-   * and that the certificate is from the cluster CA.
+   * Verifies the signature. For an alive message it also checks that the node id matches the key.
    *
    * @param publicKey the key of the node that must have signed the message
    */
   isValid(signedMessage: SignedMessage, publicKey: Uint8Array): boolean
-  /** True if the message is correctly signed, but its certificate is not from a cluster CA. */
-  isUncertified?(aliveMessage: AliveMessage): boolean
 }
 
 /**

@@ -58,7 +58,7 @@ test('uses the first address that ip-detect prints, unless ip is set', async () 
 
 test('prints the node id even if the configuration is incomplete', async () => {
   const directory = testDirectory()
-  const path = await writeConfigFile(`state-directory: ${directory}`, 'gossip-ca: /etc/navstar/ca')
+  const path = await writeConfigFile(`state-directory: ${directory}`, 'cluster-id: blue')
   const { status, stdout } = await navstar('host', 'identity', '--config', path)
   expect({ status, stdout }).toEqual({ status: 0, stdout: await loadNodeId(directory) })
   expect(await readdir(directory)).toEqual(['identity.pem'])

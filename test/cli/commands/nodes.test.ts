@@ -7,7 +7,6 @@ import { NavstarError } from '../../../src/base/errors.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import type { Gossip } from '../../../src/gossip/gossip.ts'
-import { CertificateProblems } from '../../../src/gossip/identity/certificate-problems.ts'
 import { RpcEndpoint } from '../../../src/gossip/rpc.ts'
 import { QuotaProblems, RecentEvictions } from '../../../src/gossip/runner.ts'
 import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
@@ -42,11 +41,6 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
     lastRotation: { members: [], removed: [] },
     rotateKey: async () => ({ offline: [], failed: [] }),
     evictions: new RecentEvictions(tickClock, new Table()),
-    certificates: new CertificateProblems(
-      { clock: tickClock, log: silentLog },
-      new Table(),
-      undefined,
-    ),
     quotaProblems: new QuotaProblems(silentLog),
     self: SELF,
     clusterId: 'blue',

@@ -47,7 +47,6 @@ export function announce(
     endpoint,
     incarnation,
     isLeaving,
-    certificate: signer.certificate,
     keyProof,
   })
 }

@@ -5,7 +5,6 @@ import {
   createMessageSigner,
   deriveNodeId,
   generateNodeKeyPair,
-  signCertificate,
 } from '../../../src/gossip/identity/signer.ts'
 import type {
   AliveMessage,
@@ -23,15 +22,10 @@ import { ANY_OF_KINDS } from '../wire/any-message.ts'
 const clusterId = 'test'
 const one = generateNodeKeyPair()
 const other = generateNodeKeyPair()
-const ca = generateNodeKeyPair()
 const signer = createMessageSigner({ privateKey: one.privateKeyPem, clusterId })
 const reader = createMessageSigner({ privateKey: other.privateKeyPem, clusterId })
 
-function aliveMessageOf({
-  node,
-  publicKey,
-  certificate,
-}: MessageSigner): UnsignedMessage<AliveMessage> {
+function aliveMessageOf({ node, publicKey }: MessageSigner): UnsignedMessage<AliveMessage> {
   const endpoint = { address: '10.0.0.1' as never, port: 62501 }
   const incarnation = 5
   return {
@@ -42,7 +36,6 @@ function aliveMessageOf({
     endpoint,
     incarnation,
     isLeaving: false,
-    certificate,
     keyProof: new Uint8Array(16),
   }
 }
@@ -98,7 +91,6 @@ const CHANGED: readonly (readonly [string, SignedMessage])[] = [
   ['port', { ...aliveMessage, endpoint: { ...aliveMessage.endpoint, port: 1 } }],
   ['incarnation', { ...aliveMessage, incarnation: 6 }],
   ['leaving', { ...aliveMessage, isLeaving: true }],
-  ['certificate', { ...aliveMessage, certificate: new Uint8Array(64) }],
   ['subject', { ...suspectMessage, subject: one.node }],
   ['suspected incarnation', { ...suspectMessage, incarnation: 4 }],
   ['reporter', { ...suspectMessage, reporter: other.node }],
@@ -120,44 +112,6 @@ test.for(CHANGED)('rejects a message whose %s was changed', ([, signedMessage]) 
 test('rejects a valid signature if the key does not match the node id', () => {
   const claimed = signer.sign<AliveMessage>({ ...aliveMessageOf(signer), node: other.node })
   expect(reader.isValid(claimed, one.publicKey)).toBe(false)
-})
-
-test('accepts only certified nodes when a CA is set', () => {
-  const certificate = signCertificate({
-    caPrivateKey: ca.privateKeyPem,
-    clusterId,
-    node: one.node,
-  })
-  const caKeys = [ca.publicKey]
-  const strict = createMessageSigner({ privateKey: other.privateKeyPem, clusterId, caKeys })
-  const certified = createMessageSigner({
-    privateKey: one.privateKeyPem,
-    clusterId,
-    caKeys,
-    certificate,
-  })
-  const valid: AliveMessage = certified.sign(aliveMessageOf(certified))
-  expect(strict.isValid(valid, one.publicKey)).toBe(true)
-  expect(strict.isValid(aliveMessage, one.publicKey)).toBe(false)
-  expect(strict.isValid(valid, one.publicKey)).toBe(true)
-  expect(strict.isValid(signedDigest, one.publicKey)).toBe(true)
-})
-
-test.for([
-  ['of another node', ca, clusterId, other.node],
-  ['of another cluster', ca, 'test2', one.node],
-  ['of another CA', other, clusterId, one.node],
-] as const)('rejects a certificate %s', ([, authority, cluster, node]) => {
-  const certificate = signCertificate({
-    caPrivateKey: authority.privateKeyPem,
-    clusterId: cluster,
-    node,
-  })
-  const caKeys = [ca.publicKey]
-  const strict = createMessageSigner({ privateKey: other.privateKeyPem, clusterId, caKeys })
-  const claimant = createMessageSigner({ privateKey: one.privateKeyPem, clusterId, certificate })
-  const claim: AliveMessage = claimant.sign(aliveMessageOf(claimant))
-  expect(strict.isValid(claim, one.publicKey)).toBe(false)
 })
 
 test('rejects junk without throwing', () => {
@@ -188,7 +142,6 @@ test.for([
   ['no PEM', { privateKey: 'x', clusterId }],
   ['a key of another kind', { privateKey: generateKeyPairSync('x25519').privateKey, clusterId }],
   ['a public key', { privateKey: generateKeyPairSync('ed25519').publicKey, clusterId }],
-  ['a short CA key', { privateKey: one.privateKeyPem, clusterId, caKeys: [new Uint8Array(31)] }],
 ] as const)('rejects %s', ([, options]) => {
   expect(() => createMessageSigner(options)).toThrow(
     expect.objectContaining({ code: 'IDENTITY_KEY_INVALID' }),

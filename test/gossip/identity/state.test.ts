@@ -198,7 +198,6 @@ function announce(privateKey: string): AliveMessage {
     endpoint: { address: parseIp('10.0.0.1') as Ip, port: 62_501 },
     incarnation: 7,
     isLeaving: false,
-    certificate: new Uint8Array(0),
     keyProof: new Uint8Array(0),
   })
 }

@@ -35,7 +35,6 @@ const aliveMessage = fc.record({
   incarnation: u53,
   isLeaving: flag,
   keyProof: fc.oneof(bytesOf(0), bytesOf(16)),
-  certificate: fc.oneof(bytesOf(0), bytesOf(64), fc.uint8Array({ maxLength: 9 })),
   signature: bytesOf(64),
 })
 const signedDigest = fc.record({

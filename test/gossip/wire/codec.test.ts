@@ -43,13 +43,12 @@ const ALIVE: AliveMessage = {
   endpoint: { address: '10.0.0.1' as never, port: 0xf425 },
   incarnation: 2 ** 32 + 5,
   isLeaving: true,
-  certificate: new Uint8Array([0xca, 0xfe]),
   keyProof: new Uint8Array([0xbe]),
   signature: new Uint8Array(64).fill(0x22),
 }
 
 const ALIVE_HEX = `01 ${node} ${'11'.repeat(32)} 00000000000000000000ffff0a000001 f425
-     0000000100000005 01 0002cafe 0001 be ${'22'.repeat(64)}`
+     0000000100000005 01 0001 be ${'22'.repeat(64)}`
 
 /** The layouts of `docs/design/gossip.md`, encoded by hand. */
 const GOLDEN: readonly (readonly [Message, string])[] = [
@@ -63,7 +62,7 @@ const GOLDEN: readonly (readonly [Message, string])[] = [
   ],
   [{ kind: 'ping-request', sequence: 9, subject: node }, `03 00000014 00000009 ${node}`],
   [{ kind: 'ping-report', sequence: 9, isAcked: true }, '04 00000005 00000009 01'],
-  [ALIVE, `05 00000093 ${ALIVE_HEX}`],
+  [ALIVE, `05 0000008f ${ALIVE_HEX}`],
   [
     {
       kind: 'suspect',
@@ -130,8 +129,8 @@ const GOLDEN: readonly (readonly [Message, string])[] = [
     },
     `0e 00000029 0002 01ff 00000001 ${node} 0000000000000001 01 0000000000000002`,
   ],
-  [{ kind: 'join', aliveMessage: ALIVE }, `0f 00000093 ${ALIVE_HEX}`],
-  [{ kind: 'welcome', aliveMessages: [ALIVE] }, `10 00000094 01 ${ALIVE_HEX}`],
+  [{ kind: 'join', aliveMessage: ALIVE }, `0f 0000008f ${ALIVE_HEX}`],
+  [{ kind: 'welcome', aliveMessages: [ALIVE] }, `10 00000090 01 ${ALIVE_HEX}`],
   [{ kind: 'sync-end' }, '11 00000000'],
   [{ kind: 'sync-end', isPartial: true }, '11 00000001 01'],
   [{ kind: 'hint' }, '12 00000000'],

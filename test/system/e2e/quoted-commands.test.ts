@@ -23,7 +23,7 @@ const PARALLEL_COMMANDS = 3
 const PEER = '10.99.0.2'
 const CRASH = /UNEXPECTED|^\s+at .*:\d+:\d+|\b(Type|Range|Reference)Error\b|\bundefined\b/m
 /** Prose names these commands without their required flags. Other quotations have the flags. */
-const NEEDS_FLAGS = ['cluster certify', 'networks add', 'networks set']
+const NEEDS_FLAGS = ['networks add', 'networks set']
 /** These need a package, Docker, a guide’s services or WireGuard. The systemd suite runs them. */
 const NEEDS_INSTALLED_HOST =
   /^(host rollback|compose init|services wait (\S+\.(shop|docker)|.*--backends|api)|init .*--encrypt)/
@@ -162,13 +162,11 @@ async function openExample(): Promise<{ host: ClusterHost; values: Values }> {
   const files = join(sandbox.stateDirectory, 'files')
   for (const name of ['files', 'empty', 'cache']) await mkdir(join(sandbox.stateDirectory, name))
   await chown(join(sandbox.stateDirectory, 'cache'), NOBODY, NOBODY)
-  const [created, spare, identity] = await Promise.all([
+  const [created, spare] = await Promise.all([
     run(host, ['cluster', 'tokens', 'create']),
     run(host, ['cluster', 'tokens', 'create']),
-    run(host, ['host', 'identity']),
   ])
   const [token = ''] = /nvs1\/\S+/.exec(created.output) ?? []
-  const nodeId = identity.output.trim()
   const [spareId = ''] = /(?<=tokens revoke )\w+/.exec(spare.output) ?? []
   await writeFile(join(files, 'token'), token)
   await writeFile(join(files, 'config.yaml'), 'zone: rack-7\n')
@@ -197,7 +195,6 @@ async function openExample(): Promise<{ host: ClusterHost; values: Values }> {
     '--ip': host.ip,
     '--mtu': '1300',
     '--allow': 'web',
-    'cluster certify --node': nodeId,
   }
   return { host, values }
 }

@@ -87,7 +87,6 @@ export class LocalMember {
       endpoint: this.#endpoint,
       incarnation,
       isLeaving,
-      certificate: signer.certificate,
       keyProof: signer.keyProof,
     })
   }

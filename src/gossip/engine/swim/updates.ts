@@ -71,7 +71,7 @@ export class MemberUpdates {
     const verdict = membership.classifyAlive(aliveMessage)
     if (verdict === 'known') return
     if (!signer.isValid(aliveMessage, aliveMessage.publicKey)) {
-      this.#rejectInvalid(from, aliveMessage)
+      step.emit({ kind: 'rejected', from, reason: 'bad-signature', message: 'alive' })
       return
     }
     if (verdict === 'forgotten-node') {
@@ -91,16 +91,6 @@ export class MemberUpdates {
     const isDownloaded = before === undefined && from !== node && this.#isCatchingUp()
     if (from !== self && !isDownloaded) this.#broadcaster.flood(aliveMessage, from)
     this.#onTransition(node, before, from)
-  }
-
-  #rejectInvalid(from: NodeId, aliveMessage: AliveMessage): void {
-    const { signer, step } = this.#ctx
-    const isUncertified = signer.isUncertified?.(aliveMessage) === true
-    const reason = isUncertified ? 'uncertified-node' : 'bad-signature'
-    step.emit({ kind: 'rejected', from, reason, message: 'alive' })
-    const { node, endpoint, incarnation } = aliveMessage
-    if (isUncertified)
-      step.emit({ kind: 'uncertified', node, address: endpoint.address, incarnation })
   }
 
   onSuspect(from: NodeId, suspectMessage: SuspectMessage): void {

@@ -140,9 +140,7 @@ test('encryption', async () => {
 })
 
 test('keys', async () => {
-  const id = await sh(2, 'navstar host identity')
-  await follow(lan, 'guides/keys.md', { replace: { '--node ID': `--node ${id}` } })
-  expect(await sh(1, 'cat /root/ca /root/certificate')).toMatch(/^\S+\n\S+$/)
+  await follow(lan, 'guides/keys.md')
 })
 
 test('leaving', async () => {
