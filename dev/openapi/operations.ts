@@ -11,7 +11,6 @@ import type {
   DcosVip,
 } from '../../src/api/routes/dcos-compat.ts'
 import type { DnsRecordsView } from '../../src/api/routes/dns.ts'
-import type { PacketView } from '../../src/api/routes/explain-packet.ts'
 import type { ExplainTaskResponse } from '../../src/api/routes/explain-task.ts'
 import type { HealthView } from '../../src/api/routes/health.ts'
 import type {
@@ -177,11 +176,6 @@ export interface Operations {
   '/v1/navstar/store': { answer: StoreView }
   /** Moves the allocation store to a node or to ZooKeeper, or rebuilds it there if it is lost. */
   'POST /v1/navstar/store/move': { body: { target: string }; answer: MoveResult }
-  /** Explains how a packet would be handled. */
-  '/v1/navstar/explain': {
-    query: { from: string; to: string; port?: number; protocol?: 'tcp' | 'udp' }
-    answer: PacketView
-  }
   /** Explains why a task is or is not a backend. */
   '/v1/navstar/mesos/tasks': { query: { task: string }; answer: ExplainTaskResponse }
   /**

@@ -17,7 +17,6 @@ import { dataplaneRoutes } from './routes/dataplane.ts'
 import { dcosNetRoutes, dcosOverlayRoutes } from './routes/dcos-compat.ts'
 import { dnsRoutes, listOwnRecords } from './routes/dns.ts'
 import { dockerRoutes } from './routes/docker.ts'
-import { packetRoutes } from './routes/explain-packet.ts'
 import { explainRoutes } from './routes/explain-task.ts'
 import { evaluateNodeHealth } from './routes/health.ts'
 import { migrationRoutes } from './routes/migration.ts'
@@ -80,7 +79,6 @@ function createLocalRoutes(components: Components): ApiRoutes {
       sockets: l4lb.sockets,
       backends: l4lb.backends,
     }),
-    ...packetRoutes({ overlay, l4lb }),
     ...dcosNetRoutes({ config, settings, l4lb, dns, zones }),
     ...readyRoutes({ health, topology }),
   }

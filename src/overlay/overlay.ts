@@ -55,6 +55,7 @@ import {
   startPeerTracker,
   type VtepGossip,
 } from './peers/peers.ts'
+import { describeRule } from './policy/explain.ts'
 import { FORWARDING_TABLE } from './policy/forwarding.ts'
 import { enforcePolicy, type PolicyEnforcer } from './policy/policy.ts'
 import { type PortSecurity, startPortSecurity } from './policy/port-security.ts'
@@ -74,9 +75,9 @@ export type { HostConstraints, RepairSummary } from './context.ts'
 export type { EncryptionStatus } from './encryption/encryption.ts'
 export type { FastPathStatus } from './fast-path/fast-path.ts'
 export type { ProjectNetwork, ProjectRequest } from './networks/projects.ts'
-export type { PacketQuery, PacketVerdict } from './policy/explain.ts'
+export type { PacketVerdict } from './policy/explain.ts'
 export type { MoveResult, StoreStatus } from './store/cluster-store.ts'
-export { findFastPathObstacle, findFastPathPins, findWireguard, removeFastPath }
+export { describeRule, findFastPathObstacle, findFastPathPins, findWireguard, removeFastPath }
 
 interface NodeDependencies extends Pick<OverlayTables, 'nodeIp' | 'mayBeBehindNat' | 'host'> {
   readonly gossip: PeerGossip &

@@ -19,11 +19,10 @@ import { cidrContains } from '../../model/cidr.ts'
 import type { ConnectReport, ConnectRequest } from '../../model/connect-view.ts'
 import type { NodeId } from '../../model/node.ts'
 import { askNodes, type ClusterMonitor } from '../../monitor/monitor.ts'
-import type { PacketVerdict } from '../../overlay/overlay.ts'
+import { describeRule, type PacketVerdict } from '../../overlay/overlay.ts'
 import type { Components } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 import { describeIngress } from './cluster.ts'
-import { describeRule } from './explain-packet.ts'
 import { describeJoinProblem } from './nodes.ts'
 import { rankNodesByTask } from './tasks.ts'
 
@@ -130,7 +129,7 @@ function toConnectInputs(components: Components, monitor: ClusterMonitor): Conne
     },
     whyAlone: () => describeLoneNode(gossip),
     checkPolicy: (from, { address, port, protocol }) => {
-      const explanation = overlay?.policy.explain({ from, to: address, port, protocol }, [])
+      const explanation = overlay?.policy.explain({ from, to: address, port, protocol })
       return explanation && toPolicyVerdict(explanation, gossip.self)
     },
     findTunnelEnd: (node) => {
@@ -153,7 +152,7 @@ function describeLoneNode(gossip: Components['gossip']): string | undefined {
 }
 
 function toPolicyVerdict(explanation: PacketVerdict, self: NodeId): PolicyVerdict {
-  const { passes, from, to } = explanation.destinations?.[0] ?? explanation
+  const { passes, from, to } = explanation
   return {
     passes,
     reason: describeRule(explanation),

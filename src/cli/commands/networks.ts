@@ -26,7 +26,6 @@ import { formatMissing, formatProblems, formatSection, formatTable } from '../fo
 import { fetchNetworkName } from '../names.ts'
 import { assertNonePending, describeHosts, waitForHosts } from '../network-hosts.ts'
 import { runViewCommand, VIEW_FLAGS, withQuery } from '../watch.ts'
-import { packetCommand } from './explain.ts'
 
 const DEFINITION_FLAGS: readonly CliFlag[] = [
   {
@@ -115,7 +114,6 @@ export const networksGroup: CliGroup = {
       flags: [YES_FLAG, ...CLIENT_FLAGS],
       run: remove,
     },
-    packetCommand,
   ],
 }
 

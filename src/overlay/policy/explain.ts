@@ -1,27 +1,21 @@
 /**
  * Predicts whether the overlay's nftables rules let a given packet pass, and reports which rule
  * decides. The prediction is computed from the same data as the rules, without querying the kernel.
- * System tests compare it with real packets.
+ * `navstar connect` uses it in its diagnosis, and system tests compare it with real packets.
  */
 
 import { cidrContains } from '../../model/cidr.ts'
-import type { Endpoint } from '../../model/endpoint.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Network } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Protocol } from '../../model/port.ts'
-import type { Service } from '../../model/vip.ts'
 import { isClosed, type PolicySnapshot } from './model.ts'
 
-/**
- * The addresses, port and protocol of a hypothetical packet. An operator supplies them to find out
- * whether the overlay would let the packet pass.
- */
+/** A hypothetical packet. For a connection to a VIP, the destination is one of its backends. */
 export interface PacketQuery {
   readonly from: Ip
   readonly to: Ip
-  /** The packet's destination port. If absent, VIPs and port mappings are not considered. */
-  readonly port?: number
+  readonly port: number
   readonly protocol: Protocol
 }
 
@@ -39,13 +33,6 @@ interface AddressLocation {
   readonly network?: Network
   /** The node on which the address is located. The value `here` means the local node. */
   readonly node?: 'here' | NodeId
-  /**
-   * True if the IP address belongs to this node's bridge for an overlay network, where it serves as
-   * the containers' gateway.
-   */
-  readonly isBridge?: true
-  /** The runtime's id of the container. It is known only for containers on this node. */
-  readonly containerId?: string
 }
 
 /** The rule that decides the outcome of a packet. */
@@ -81,77 +68,39 @@ type Rule =
   /** The destination is a VIP without backends, or an unused address in a VIP range. */
   | 'no-backend'
 
-/** The predicted outcome of a packet. The API returns it as JSON. */
+/** The predicted outcome of a packet. */
 export interface PacketVerdict {
   readonly from: AddressLocation
+  /** For a mapped host port, this is the container behind it. */
   readonly to: AddressLocation
   readonly rule: Rule
   readonly passes: boolean
   /** True if the packet is masqueraded, so that its source becomes an address of the host. */
   readonly isMasqueraded?: true
-  /**
-   * The kind of DNAT that applies to the packet, if any: a VIP, or a container's port mapping. If
-   * set, `destinations` holds the outcome for each backend or container that may receive the
-   * packet. `passes` is then true if the packet can reach at least one of them.
-   */
-  readonly by?: 'vip' | 'port-map'
-  readonly name?: string
-  readonly destinations?: readonly (PacketVerdict & { readonly port: number })[]
 }
 
-/**
- * Predicts the outcome of a packet, including translation by a VIP or a port mapping.
- *
- * @param services all VIPs of the cluster with their backends
- */
-export function explainPacket(
-  facts: PolicySnapshot,
-  services: Iterable<Service>,
-  query: PacketQuery,
-): PacketVerdict {
+/** Predicts the outcome of a packet, including its translation by a port mapping. */
+export function explainPacket(facts: PolicySnapshot, query: PacketQuery): PacketVerdict {
   const { from, to, port, protocol } = query
   const between = evaluate(locate(facts, from), locate(facts, to))
-  if (port === undefined) return between
-  for (const service of services) {
-    if (service.address !== to || service.port !== port || service.protocol !== protocol) continue
-    const backends = service.backends.filter(({ weight }) => weight > 0)
-    const translated = explainTranslated(facts, between, backends)
-    return { ...translated, by: 'vip', ...(service.name !== undefined && { name: service.name }) }
-  }
   const map = facts.ports.find(
     ({ host, ...each }) => each.protocol === protocol && host.address === to && host.port === port,
   )
   if (map !== undefined) {
-    const translated = explainTranslated(facts, between, [map.container], true)
+    const translated = evaluate(between.from, locate(facts, map.container.address), true)
     // A connection to a mapped host port is masqueraded if the client is in the same subnet as the
     // target container (hairpin NAT). Otherwise the reply would go directly to the client and
     // bypass the host's NAT.
     const isNeighbour = facts.ownSubnets
       .flatMap(({ subnets }) => subnets)
       .some((subnet) => [from, map.container.address].every((ip) => cidrContains(subnet, ip)))
-    return { ...translated, by: 'port-map', ...(isNeighbour && { isMasqueraded: true }) }
+    return { ...translated, ...(isNeighbour && { isMasqueraded: true }) }
   }
   const isVip = facts.reserved.some((range) => cidrContains(range, to))
   const { from: source, to: target } = between
-  return isVip && target.kind === 'outside' ? { from: source, to: target, ...NO_BACKEND } : between
-}
-
-const NO_BACKEND = { rule: 'no-backend', passes: false } as const
-
-function explainTranslated(
-  facts: PolicySnapshot,
-  { from, to }: PacketVerdict,
-  endpoints: readonly Endpoint[],
-  isPublished = false,
-): PacketVerdict {
-  const destinations = endpoints.map(({ address, port }) => ({
-    ...evaluate(from, locate(facts, address), isPublished),
-    port,
-  }))
-  const deciding = destinations.find(({ passes }) => passes) ?? destinations[0]
-  const { rule, passes } = deciding ?? NO_BACKEND
-  const isMasqueraded = deciding?.isMasqueraded
-  return { from, to, rule, passes, ...(isMasqueraded && { isMasqueraded }), destinations }
+  return isVip && target.kind === 'outside'
+    ? { from: source, to: target, rule: 'no-backend', passes: false }
+    : between
 }
 
 /**
@@ -194,16 +143,11 @@ function locate(facts: PolicySnapshot, address: Ip): AddressLocation {
     return node === undefined ? { address, kind: 'outside' } : { address, kind: 'node', node }
   }
   const node = findSubnetOwner(facts, address)
-  const attachment = facts.attachments.find(({ attached }) =>
-    attached.some((each) => each.address === address),
-  )
   return {
     address,
     kind: 'container',
     network,
     ...(node && { node }),
-    ...(facts.hostAddresses.includes(address) && { isBridge: true }),
-    ...(attachment && { containerId: attachment.containerId }),
   }
 }
 
@@ -224,4 +168,27 @@ function findSubnetOwner(
   const isIn = ({ subnets }: PolicySnapshot['ownSubnets'][number]) =>
     subnets.some((subnet) => cidrContains(subnet, address))
   return ownSubnets.some(isIn) ? 'here' : peers.find((peer) => peer.leases.some(isIn))?.node
+}
+
+/** Returns the reason for a verdict, such as `both are in network blue`. */
+export function describeRule({ rule, from, to, isMasqueraded }: PacketVerdict): string {
+  const [left, right] = [from.network, to.network]
+  const isolated = [left, right].filter((network) => network?.isIsolated)
+  const names = isolated.map((network) => network?.name).join(' and ')
+  const areIsolated = isolated.length > 1 ? `networks ${names} are` : `network ${names} is`
+  const allowing = left?.allows?.includes(right?.name ?? left.name) ? left : right
+  const other = allowing === left ? right : left
+  const hidden = isMasqueraded ? '; the other end sees an address of the host' : ''
+  const reasons: Readonly<Record<PacketVerdict['rule'], string>> = {
+    'same-network': `both are in network ${left?.name}`,
+    isolated: `${areIsolated} isolated, and neither network allows the other`,
+    'allowed-pair': `network ${allowing?.name} allows ${other?.name}`,
+    open: `neither ${left?.name} nor ${right?.name} is isolated`,
+    node: 'nodes and containers reach each other',
+    masquerade: 'containers reach the outside',
+    internal: 'an internal network does not reach machines outside the cluster',
+    none: 'it concerns no overlay network',
+    'no-backend': 'no VIP there has a backend',
+  }
+  return reasons[rule] + hidden
 }

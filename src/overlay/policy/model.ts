@@ -72,7 +72,6 @@ export interface PolicySnapshot {
   readonly reserved: readonly Cidr[]
   readonly vipRanges?: readonly Cidr[]
   readonly hasFastPath?: boolean
-  readonly attachments: readonly Attachment[]
   readonly ports: readonly HostMapping[]
   /** One error for each port mapping that conflicts with a mapping of another container. */
   readonly problems: readonly NavstarError[]
@@ -126,7 +125,6 @@ export function snapshotPolicy(
     reserved,
     vipRanges,
     hasFastPath,
-    attachments: [...attachments.rows.values()],
     ports: maps,
     problems,
   }

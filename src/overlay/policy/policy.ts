@@ -8,7 +8,7 @@ import { createReconciler, type Reconciler, type ReconcileStatus } from '../../b
 import { mayChangeLinks } from '../../kernel/host-links.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { readRejections } from '../../kernel/nftables-rejections.ts'
-import type { RejectedDestination, Service } from '../../model/vip.ts'
+import type { RejectedDestination } from '../../model/vip.ts'
 import { type OverlayContext, onNodeIpChange } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import { explainPacket, type PacketQuery, type PacketVerdict } from './explain.ts'
@@ -35,10 +35,8 @@ export interface PolicyEnforcer {
   /**
    * Explains whether the overlay's nftables rules would let a packet pass. Returns undefined while
    * the overlay's state is still loading.
-   *
-   * @param services the VIPs with their backends
    */
-  explain(query: PacketQuery, services: Iterable<Service>): PacketVerdict | undefined
+  explain(query: PacketQuery): PacketVerdict | undefined
 }
 
 /**
@@ -137,9 +135,9 @@ export async function enforcePolicy(
         ? readRejections(kernel.nftables, POLICY_TABLE, 'isolation')
         : [],
     applied: () => loop.waitUntilApplied(),
-    explain: (query, services) => {
+    explain: (query) => {
       const { facts } = sync
-      return facts && explainPacket(facts, services, query)
+      return facts && explainPacket(facts, query)
     },
   }
 }

@@ -19,7 +19,6 @@ export function factsWith(given: Partial<PolicySnapshot> = {}): PolicySnapshot {
     uplinks: new Map(),
     otherLinks: [],
     reserved: [],
-    attachments: [],
     ports: [],
     problems: [],
     ...given,

@@ -138,7 +138,6 @@ describe('a daemon', () => {
       '/v1/navstar/connect': 'target=in-dcos',
       '/v1/navstar/vips/show': 'name=in-dcos',
       '/v1/navstar/networks/show': 'name=dcos',
-      '/v1/navstar/explain': `from=9.0.0.2&to=${other.ip}&port=80`,
       '/v1/navstar/mesos/tasks': 'task=web',
     }
     await ask('/v1/navstar/cluster/drains', { target: other.ip, isDrained: true, isForced: true })

@@ -180,8 +180,6 @@ async function openExample(): Promise<{ host: ClusterHost; values: Values }> {
     NETWORK: 'db',
     NAME: 'web.marathon.l4lb.thisdcos.directory',
     'NAME[:PORT]': 'web:80',
-    FROM: '9.0.0.2',
-    'TO[:PORT]': '9.0.1.2:80',
     KIND: 'nftables',
     OPTION: 'dataplane',
     FILE: 'config.yaml',

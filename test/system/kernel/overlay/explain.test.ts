@@ -1,4 +1,4 @@
-/** Checks the predictions of `navstar networks explain` against real packets. */
+/** Checks the predictions that `navstar connect` uses against real packets. */
 import { describe, expect, test } from 'vitest'
 import type { NetworkName } from '../../../../src/model/network.ts'
 import { ip } from '../../conformance/open-dataplane.ts'
@@ -20,7 +20,7 @@ describe('an explanation', () => {
     const question = { from: ip(source), to: ip(address), port, protocol: 'tcp' } as const
     const predicted = fixture()
       .host(from.endsWith('h1') ? 'h1' : 'h2')
-      .policy.explain(question, [])
+      .policy.explain(question)
     const { exchange } = await fixture().at(from).visit(tcp(address, port))
     // A host chooses its source address by route, so only a container's address is compared.
     const isSeen = exchange?.client.address === source || !CONTAINERS.includes(from)
