@@ -73,6 +73,8 @@ interface CliEntryBase {
 /** A noun such as `navstar nodes`, with its verbs. */
 export interface CliGroup extends CliEntryBase {
   readonly commands: readonly CliEntry[]
+  /** Commands that only the package's units and scripts call. No help, completion or suggestion lists them. */
+  readonly hiddenCommands?: readonly CliCommand[]
   /** The command that runs if no verb is given. */
   readonly defaultCommand?: CliCommand
 }

@@ -19,7 +19,7 @@ export function verbOf({ name }: CliEntry): string {
   return name.slice(name.lastIndexOf(' ') + 1)
 }
 
-/** Returns an entry, followed by all entries below it. */
+/** Returns an entry, followed by all visible entries below it. */
 export function flattenEntry(entry: CliEntry): CliEntry[] {
   return 'commands' in entry ? [entry, ...entry.commands.flatMap(flattenEntry)] : [entry]
 }
@@ -35,7 +35,8 @@ export function findCommand(entry: CliEntry, argv: readonly string[]): FoundComm
   const flags = entries.flatMap((each) => ('flags' in each ? each.flags : []))
   const word = tokenize(flags, argv).find((token) => token.kind === 'positional')
   if (word === undefined) return { entry, rest: argv }
-  const child = entry.commands.find((each) => verbOf(each) === word.value)
+  const children = [...entry.commands, ...(entry.hiddenCommands ?? [])]
+  const child = children.find((each) => verbOf(each) === word.value)
   if (child === undefined) throw unknownVerb(entry, word.value)
   return findCommand(child, argv.toSpliced(word.index, 1))
 }

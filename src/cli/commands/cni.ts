@@ -65,6 +65,8 @@ export const cniGroup: CliGroup = {
       ),
       run: (args) => run(args, 'uninstall'),
     },
+  ],
+  hiddenCommands: [
     {
       name: 'host cni sync',
       summary: 'Update the files that navstar setup gave to Mesos and Nomad',
