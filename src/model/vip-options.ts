@@ -6,7 +6,6 @@ import { ALGORITHMS, LOCALITIES, type VipOptions } from './vip.ts'
 const MAX_SECONDS = 7 * 86_400
 /** Linux sends the last SYN of a connect after about a minute. */
 export const MAX_RETRY_SECONDS = 60
-const MAX_CONNECTIONS = 1_000_000
 
 /** Parses one option's trimmed, lower-case value. Returns undefined if the value is invalid. */
 type OptionParser = (value: string) => VipOptions | undefined
@@ -32,13 +31,6 @@ export const VIP_OPTION_SYNTAX: ReadonlyMap<
     ],
   ],
   ['LOCALITY', [LOCALITIES.join(', '), optionParser('locality', oneOf(LOCALITIES))]],
-  [
-    'CONNECTION_LIMIT',
-    [
-      `a number from 1 to ${MAX_CONNECTIONS}`,
-      optionParser('connectionLimit', parseConnectionLimit),
-    ],
-  ],
   [
     'SLOW_START',
     ['a time such as 30s, at most 7d', optionParser('slowStartSeconds', parseSeconds)],
@@ -88,9 +80,4 @@ function parseSeconds(text: string, max = MAX_SECONDS): number | undefined {
   const factor = { '': 1, s: 1, m: 60, h: 3600, d: 86_400 }[unit] ?? 0
   const seconds = Number(digits) * factor
   return seconds >= 1 && seconds <= max ? seconds : undefined
-}
-
-function parseConnectionLimit(text: string): number | undefined {
-  const count = /^\d{1,7}$/.test(text) ? Number(text) : 0
-  return count >= 1 && count <= MAX_CONNECTIONS ? count : undefined
 }

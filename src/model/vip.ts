@@ -221,7 +221,7 @@ export type DrainPolicy = 'graceful' | 'reset' | number
 
 /**
  * The load balancing options of a VIP. The defaults are the `random` algorithm, `graceful`
- * draining, no locality preference and no connection limit.
+ * draining and no locality preference.
  */
 export interface VipOptions {
   readonly algorithm?: Algorithm
@@ -232,8 +232,6 @@ export interface VipOptions {
   readonly affinitySeconds?: number
   readonly drain?: DrainPolicy
   readonly locality?: (typeof LOCALITIES)[number]
-  /** The maximum number of open connections per backend. */
-  readonly connectionLimit?: number
   /** The time over which a new backend ramps up to its full weight. */
   readonly slowStartSeconds?: number
   /** How long a refused TCP connect waits for a backend that accepts it. */
@@ -252,7 +250,6 @@ export const VIP_OPTION_NAMES: readonly VipOptionName[] = [
   'affinitySeconds',
   'drain',
   'locality',
-  'connectionLimit',
   'slowStartSeconds',
   'retrySeconds',
   'standby',

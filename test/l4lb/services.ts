@@ -34,7 +34,6 @@ const anyOptions: fc.Arbitrary<VipOptions> = fc.record(
   {
     algorithm: fc.constantFrom(...ALGORITHMS),
     affinitySeconds: fc.constantFrom(1, 300),
-    connectionLimit: fc.constantFrom(1, 100),
   },
   { requiredKeys: [] },
 )

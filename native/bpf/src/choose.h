@@ -80,8 +80,7 @@ static __always_inline int reuse_flow_backend(const struct flow_key *flow,
 
 /*
  * Implements client affinity (sticky sessions): selects the backend that this client used last
- * time. Returns 0 if the affinity has expired, or if that backend is removed, draining or at its
- * connection limit.
+ * time. Returns 0 if the affinity has expired, or if that backend is removed or draining.
  */
 static __always_inline int reuse_affinity_backend(const struct affinity_key *key,
 						  const struct vip *vip, struct member_key *chosen)
@@ -96,8 +95,6 @@ static __always_inline int reuse_affinity_backend(const struct affinity_key *key
 	const struct member *member = bpf_map_lookup_elem(&members, chosen);
 
 	if (!member || member->weight == 0)
-		return 0;
-	if (vip->connection_limit && is_full(chosen, vip->connection_limit))
 		return 0;
 	previous->seen_ns = now_ns;
 	return 1;
@@ -191,10 +188,8 @@ static __always_inline enum verdict choose(struct bpf_sock_addr *client, const s
 		if (attempt == ATTEMPTS - 1)
 			request_repair(&choice.vip);
 	}
-	if (outcome == FULL && pick_below_limit(&choice.vip, chosen))
-		outcome = PICKED;
 	if (outcome != PICKED) {
-		count(outcome == FULL ? REJECTED_FULL : REJECTED_NO_BACKEND);
+		count(REJECTED_NO_BACKEND);
 		return REFUSE;
 	}
 	if (has_affinity(&choice.vip) && !is_affinity_hit)

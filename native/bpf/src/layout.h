@@ -40,10 +40,9 @@ struct vip {
 	__u32 first_head;	/*  8: first of the slots that list each backend once */
 	__u32 heads;		/* 12: number of those slots */
 	__u32 affinity_seconds; /* 16: client affinity timeout; 0 disables affinity */
-	__u32 connection_limit; /* 20: maximum open connections per backend; 0 is unlimited */
-	__u32 is_for_table;	/* 24: 1 if the nftables table is to serve it */
+	__u32 is_for_table;	/* 20: 1 if the nftables table is to serve it */
 };
-_Static_assert(sizeof(struct vip) == 28, "vips: value");
+_Static_assert(sizeof(struct vip) == 24, "vips: value");
 
 struct slot_key {
 	struct vip_key vip; /*  0 */
@@ -208,8 +207,7 @@ enum counter {
 	REJECTED_NO_BACKEND = 1,
 	REJECTED_NOT_A_VIP = 2,
 	RETRIES = 3,
-	REJECTED_FULL = 4, /* Every backend is at its connection limit. */
-	COUNTER_COUNT = 5,
+	COUNTER_COUNT = 4,
 };
 
 #endif

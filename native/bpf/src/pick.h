@@ -26,8 +26,6 @@ enum pick {
 	 * backend or its entry in the backend selection table.
 	 */
 	OUTDATED,
-	/* The selected backend already has the maximum number of open connections. */
-	FULL,
 };
 
 /*
@@ -35,8 +33,6 @@ enum pick {
  * backends, the algorithm compares a random sample of this size.
  */
 enum { MAX_COMPARED_BACKENDS = 8 };
-/* The maximum number of backends to scan for one that is below its connection limit. */
-enum { MAX_SCANNED_BACKENDS = 64 };
 
 /*
  * Reads one entry of a VIP's backend selection table and copies its backend into `candidate`.
@@ -169,9 +165,9 @@ static __always_inline enum pick pick_p2c_ewma(const struct vip *vip, struct mem
 	return PICKED;
 }
 
-static __always_inline enum pick pick_by_algorithm(struct bpf_sock_addr *client,
-						   const struct vip *vip,
-						   struct member_key *candidate)
+/* Picks a backend for the VIP in `candidate->vip` and stores it in `candidate->backend`. */
+static __always_inline enum pick pick_backend(struct bpf_sock_addr *client, const struct vip *vip,
+					      struct member_key *candidate)
 {
 	struct slot_key key = { .vip = candidate->vip };
 
@@ -190,43 +186,6 @@ static __always_inline enum pick pick_by_algorithm(struct bpf_sock_addr *client,
 		key.slot = bpf_get_prandom_u32() % vip->slots;
 	}
 	return pick_one(&key, candidate);
-}
-
-static __always_inline int is_full(const struct member_key *member, __u32 limit)
-{
-	const struct measure *measure = bpf_map_lookup_elem(&measures, member);
-
-	return measure && measure->active >= limit;
-}
-
-/*
- * Scans for a backend below its connection limit and stores it in `candidate`. Returns 0 if none.
- */
-static __always_inline int pick_below_limit(const struct vip *vip, struct member_key *candidate)
-{
-	struct slot_key key = { .vip = candidate->vip };
-	__u32 start = bpf_get_prandom_u32();
-
-	for (__u32 index = 0; index < MAX_SCANNED_BACKENDS; index++) {
-		if (index >= vip->heads)
-			break;
-		key.slot = vip->first_head + (start + index) % vip->heads;
-		if (read_slot(&key, candidate) && !is_full(candidate, vip->connection_limit))
-			return 1;
-	}
-	return 0;
-}
-
-/* Picks a backend for the VIP in `candidate->vip` and stores it in `candidate->backend`. */
-static __always_inline enum pick pick_backend(struct bpf_sock_addr *client, const struct vip *vip,
-					      struct member_key *candidate)
-{
-	enum pick outcome = pick_by_algorithm(client, vip, candidate);
-
-	if (outcome == PICKED && vip->connection_limit &&
-	    is_full(candidate, vip->connection_limit))
-		return FULL;
-	return outcome;
 }
 
 #endif

@@ -324,7 +324,6 @@ export function peerBackendKey(node: NodeId, ownKey: BackendRecordKey): BackendR
  * | affinity | 4 | seconds |
  * | drain | 4 | 2³²−1 graceful, 2³²−2 reset, otherwise seconds |
  * | locality | 1 | 1 node, 2 zone, 3 none |
- * | connection limit | 4 | |
  * | slow start | 4 | seconds |
  * | retry | 1 | seconds |
  * | standby | 1 | 1 false, 2 true |
@@ -374,7 +373,7 @@ export function decodeLabelSinceMs({ value }: Pick<LocalRecord, 'value'>): numbe
   return readHeader(new FieldReader(value))?.labelSinceMs ?? LAST_RANK_MS
 }
 
-const ENTRY_BYTES = 38
+const ENTRY_BYTES = 34
 /**
  * The maximum number of different option sets in one gossip record of backends. An option set is a
  * backend's VIP options, e.g. `algorithm=maglev drain=30`.
@@ -407,7 +406,6 @@ function writeOptionTable(writer: FieldWriter, entries: SetHeader['options']): v
     writer.u32(options.affinitySeconds ?? 0)
     writer.u32(encodeDrain(options.drain))
     writer.u8(encodeEnum(LOCALITIES, options.locality))
-    writer.u32(options.connectionLimit ?? 0)
     writer.u32(options.slowStartSeconds ?? 0)
     writer.u8(options.retrySeconds ?? 0)
     writer.u8(encodeEnum([false, true], options.standby))
@@ -431,7 +429,7 @@ function readOptionTable(header: FieldReader): SetHeader['options'] {
 }
 
 /**
- * Decodes one set of load balancing options, such as the algorithm and the connection limit.
+ * Decodes one set of load balancing options, such as the algorithm and the affinity.
  * Returns undefined if no option is set.
  */
 function readEntry(entry: FieldReader): VipOptions | undefined {
@@ -439,7 +437,6 @@ function readEntry(entry: FieldReader): VipOptions | undefined {
   const affinitySeconds = entry.u32()
   const drain = decodeDrain(entry.u32())
   const locality = LOCALITIES[entry.u8() - 1]
-  const connectionLimit = entry.u32()
   const slowStartSeconds = entry.u32()
   const retrySeconds = Math.min(entry.u8(), MAX_RETRY_SECONDS)
   const standby = [false, true][entry.u8() - 1]
@@ -449,7 +446,6 @@ function readEntry(entry: FieldReader): VipOptions | undefined {
     ...(affinitySeconds > 0 && { affinitySeconds }),
     ...(drain !== undefined && { drain }),
     ...(locality !== undefined && { locality }),
-    ...(connectionLimit > 0 && { connectionLimit }),
     ...(slowStartSeconds > 0 && { slowStartSeconds }),
     ...(retrySeconds > 0 && { retrySeconds }),
     ...(standby !== undefined && { standby }),

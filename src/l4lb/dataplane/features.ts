@@ -23,7 +23,6 @@ const SAMPLES: Required<Omit<VipOptions, 'algorithm'>> = {
   affinitySeconds: 60,
   drain: 'reset',
   locality: 'node',
-  connectionLimit: 1,
   slowStartSeconds: 1,
   retrySeconds: 1,
   standby: true,
@@ -32,7 +31,7 @@ const SAMPLES: Required<Omit<VipOptions, 'algorithm'>> = {
 
 /** Each dataplane's limitations other than unsupported VIP options, as shown to operators. */
 const OTHER_LIMITATIONS: Readonly<Record<DataplaneKind, readonly string[]>> = {
-  ebpf: ['least-conn, p2c-ewma and connectionLimit for forwarded clients, which nftables serves'],
+  ebpf: ['least-conn and p2c-ewma for forwarded clients, which nftables serves'],
   nftables: [],
   ipvs: [],
 }

@@ -133,8 +133,7 @@ test('a service keeps its backends until the name that replaces them has resolve
 })
 
 test('a service sets the options, framework and label of its VIP', async () => {
-  const keys =
-    'algorithm: maglev, slow-start: 1m, connection-limit: 5, framework: Marathon, label: DB'
+  const keys = 'algorithm: maglev, slow-start: 1m, affinity: 5, framework: Marathon, label: DB'
   const { soon, tasks, edit } = await start(`[10.0.0.5:80], ${keys}`, {})
   await soon().toEqual(['current', '10.0.0.5'])
   const records = () =>
@@ -142,7 +141,7 @@ test('a service sets the options, framework and label of its VIP', async () => {
       (task) => buildTaskBackends(parseTask(task, ip('10.0.0.1')), { rules: RULES }).records,
     )
   expect(records().map((each) => [vipKeyOf(each), each.options])).toEqual([
-    ['tcp/named:DB@Marathon:80', { algorithm: 'maglev', slowStartSeconds: 60, connectionLimit: 5 }],
+    ['tcp/named:DB@Marathon:80', { algorithm: 'maglev', slowStartSeconds: 60, affinitySeconds: 5 }],
   ])
   await edit('[10.0.0.5:80, 10.0.0.6:80], drain: reset')
   await soon().toEqual(['current', '10.0.0.5', '10.0.0.6'])

@@ -34,7 +34,7 @@ const anyIdentity: fc.Arbitrary<VipPort> = fc.record({
 
 const OPTIONS: readonly VipOptions[] = [
   { algorithm: 'random' },
-  { algorithm: 'maglev', drain: 'graceful', locality: 'none', connectionLimit: 1_000_000 },
+  { algorithm: 'maglev', drain: 'graceful', locality: 'none' },
   { affinitySeconds: 604_800, drain: 'reset', slowStartSeconds: 1 },
   { drain: 604_800, locality: 'node', retrySeconds: 60, standby: false },
 ]

@@ -34,7 +34,6 @@ export function vipValue(value: Partial<VipBpfMapValue>): Uint8Array {
     firstHead: 0,
     heads: 0,
     affinitySeconds: 0,
-    connectionLimit: 0,
   } as const
   return encodeVipValue({ ...none, algorithm: 'random', ...value })
 }

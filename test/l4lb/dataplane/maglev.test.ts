@@ -60,7 +60,6 @@ test('the first slots contain each backend once, regardless of input order', () 
     const choosing = {
       algorithm,
       affinitySeconds: 0,
-      connectionLimit: 0,
       drain: 'graceful',
     } as const
     const { slots, value } = buildEbpfSlots(all, choosing)

@@ -4,10 +4,10 @@ import { findUnsupportedOptions } from '../../../src/l4lb/dataplane/unsupported-
 const abilities = { algorithms: ['random', 'rr'], optionNames: ['affinitySeconds'] } as const
 
 test('reports the options that a dataplane does not support', () => {
-  const options = { algorithm: 'maglev', affinitySeconds: 5, connectionLimit: 3 } as const
+  const options = { algorithm: 'maglev', affinitySeconds: 5, retrySeconds: 3 } as const
   expect(findUnsupportedOptions(options, abilities)).toEqual([
     { name: 'algorithm', reason: 'the dataplane supports only random, rr' },
-    { name: 'connectionLimit', reason: 'the dataplane does not support it' },
+    { name: 'retrySeconds', reason: 'the dataplane does not support it' },
   ])
 })
 

@@ -1,6 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import { NavstarError } from '../../../src/base/errors.ts'
-import { parseVipOptionLabels } from '../../../src/model/vip-binding.ts'
+import { bindVips, parseVipOptionLabels } from '../../../src/model/vip-binding.ts'
+import { port } from '../records.ts'
 
 function parse(...labels: readonly (readonly [option: string, value: string])[]) {
   const found = labels.map(([option, value]) => ({ vip: '/web:80', option, value }))
@@ -23,7 +24,6 @@ describe('options of a VIP', () => {
     ['DRAIN', 'reset', { drain: 'reset' }],
     ['DRAIN', '30s', { drain: 30 }],
     ['LOCALITY', 'node', { locality: 'node' }],
-    ['CONNECTION_LIMIT', '1000', { connectionLimit: 1000 }],
     ['SLOW_START', '1h', { slowStartSeconds: 3600 }],
   ])('%s: %s', (option, value, options) => {
     expect(parse([option, value])).toEqual({ options, problems: [] })
@@ -36,8 +36,6 @@ describe('options of a VIP', () => {
     ['AFFINITY', '-1', 'a time such as'],
     ['DRAIN', 'later', 'graceful, reset'],
     ['LOCALITY', '', 'node, zone, none'],
-    ['CONNECTION_LIMIT', '0', 'a number from 1'],
-    ['CONNECTION_LIMIT', '1e3', 'a number from 1'],
     ['COLOUR', 'red', 'options are ALGORITHM'],
     ['CONSTRUCTOR', 'red', 'options are ALGORITHM'],
   ])('%s: %s is reported', (option, value, expected) => {
@@ -52,6 +50,14 @@ describe('options of a VIP', () => {
     const { options, problems } = parse(['DRAIN', '?'], ['ALGORITHM', 'rr'])
     expect(options).toEqual({ algorithm: 'rr' })
     expect(problems).toHaveLength(1)
+  })
+
+  test('an unknown option is reported, and the task keeps its VIP', () => {
+    const vipOptions = [{ vip: '/web:80', option: 'CONNECTION_LIMIT', value: '5' }]
+    const ports = [{ protocol: 'tcp', port: port(8080), vips: ['/web:80'], vipOptions }] as const
+    expect(bindVips({ ports, namespace: 'marathon' })[0]?.vips).toMatchObject([
+      { target: { port: 80 }, faults: [{ code: 'VIP_OPTION_INVALID' }] },
+    ])
   })
 
   test('two different values for one option conflict, but a repeated value does not', () => {

@@ -73,7 +73,6 @@ const PLAIN: VipBpfMapValue = {
   firstHead: 0,
   heads: 0,
   affinitySeconds: 0,
-  connectionLimit: 0,
 }
 
 const EBPF: readonly Tampering[] = [
@@ -81,7 +80,6 @@ const EBPF: readonly Tampering[] = [
     [
       ['has another algorithm', { algorithm: 'rr' }],
       ['has another affinity', { affinitySeconds: 5 }],
-      ['has another limit', { connectionLimit: 5 }],
       ['has heads elsewhere', { firstHead: 1 }],
       ['has fewer heads', { heads: 1 }],
     ] satisfies [string, Partial<VipBpfMapValue>][]

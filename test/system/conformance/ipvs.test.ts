@@ -135,7 +135,7 @@ describe('the ipvs dataplane', () => {
 
   it('reports unsupported options', () => {
     const plain = service('tcp', ['11.8.9.9', 80], all(4))
-    for (const options of [{ algorithm: 'p2c-ewma' }, { connectionLimit: 5 }] as const) {
+    for (const options of [{ algorithm: 'p2c-ewma' }, { retrySeconds: 5 }] as const) {
       expect(fixture().dataplane.unsupported({ ...plain, options })).toHaveLength(1)
     }
   })

@@ -163,7 +163,6 @@ describe('the nftables dataplane', () => {
     { options: { algorithm: 'least-conn' }, name: 'algorithm' },
     { options: { algorithm: 'p2c-ewma' }, name: 'algorithm' },
     { options: { algorithm: 'rr', affinitySeconds: 5 }, name: 'algorithm' },
-    { options: { connectionLimit: 5 }, name: 'connectionLimit' },
   ] as const)('refuses aloud: $options', ({ options, name }) => {
     const served = { ...service('tcp', ['11.8.3.1', 80], all(4)), options }
     expect(

@@ -5,7 +5,7 @@ import type { Service, VipOptions } from '../../../src/model/vip.ts'
 import { ADDRESSES, BRIDGE, UPLINK } from './network.ts'
 import { WAIT_TIMEOUT_MS } from './patience.ts'
 import { type BackendTuple, type DataplaneFixture, service, tcp, udp } from './rig.ts'
-import { AT_ONCE_MS, type Destination, type Tally } from './traffic.ts'
+import type { Destination, Tally } from './traffic.ts'
 import { useDataplaneFixture } from './use-rig.ts'
 
 const SITES = ['c1', 'c2', 'c3'] as const
@@ -105,9 +105,8 @@ describe('the ebpf dataplane', () => {
 
     it('is reported as unsupported for UDP', () => {
       const served = service('udp', ['11.8.9.9', 80], ALL)
-      for (const options of [{ algorithm: 'least-conn' }, { connectionLimit: 2 }] as const) {
-        expect(fixture().dataplane.unsupported({ ...served, options })).toHaveLength(1)
-      }
+      const options = { algorithm: 'least-conn' } as const
+      expect(fixture().dataplane.unsupported({ ...served, options })).toHaveLength(1)
     })
   })
 
@@ -160,7 +159,6 @@ describe('the ebpf dataplane', () => {
       { algorithm: 'p2c-ewma' },
       { algorithm: 'maglev' },
       { algorithm: 'rr', affinitySeconds: 60 },
-      { algorithm: 'least-conn', connectionLimit: 100 },
     ] as const)('fails no connection: %o', async (options) => {
       const one = ALL.slice(0, 1)
       const address = await serve(options, one)
@@ -214,38 +212,6 @@ describe('the ebpf dataplane', () => {
       expect(second).not.toBe(first)
       await put(address, options, ALL)
       expect(await only(fixture(), 'c1', address)).toBe(second)
-    })
-  })
-
-  describe('with a connection limit', () => {
-    it.each(['random', 'rr', 'least-conn', 'p2c-ewma', 'maglev'] as const)(
-      'fills each backend to the limit, then refuses immediately: %s',
-      async (algorithm) => {
-        const address = await serve({ algorithm, connectionLimit: 2 })
-        expect(await serversOfOpen(fixture(), address, 6)).toEqual({
-          'c1:8080': 2,
-          'c2:8080': 2,
-          'c3:8080': 2,
-        })
-        const refused = await fixture().at('c1').visit(tcp(address, 80))
-        expect(refused.error).toBe('ECONNREFUSED')
-        expect(refused.durationMs).toBeLessThan(AT_ONCE_MS)
-        await fixture()
-          .at('host')
-          .call({ call: 'hangUp', flow: `${address} 3` })
-        const visit = async () => (await fixture().at('c1').visit(tcp(address, 80))).error
-        await expect.poll(visit, { interval: 1, timeout: WAIT_TIMEOUT_MS }).toBeUndefined()
-      },
-    )
-
-    it('can be raised and removed while connections are open', async () => {
-      const address = await serve({ connectionLimit: 1 }, [[c3[4], 8080]])
-      await serversOfOpen(fixture(), address, 1)
-      expect((await fixture().at('c1').visit(tcp(address, 80))).error).toBe('ECONNREFUSED')
-      await put(address, { connectionLimit: 2 }, [[c3[4], 8080]])
-      expect((await fixture().at('c1').visit(tcp(address, 80))).error).toBeUndefined()
-      await put(address, {}, [[c3[4], 8080]])
-      expect((await fixture().at('c1').visits(tcp(address, 80), 40)).errors).toEqual({})
     })
   })
 })

@@ -21,8 +21,6 @@ export interface ModelState {
   readonly serviceAt: (address: ServiceAddress) => Service | undefined
   /** Whether the address is inside a VIP range. */
   readonly isInRange: (address: Ip) => boolean
-  /** Returns the number of open connections to a backend. Defaults to none. */
-  readonly openConnections?: (service: Service, backend: Backend) => number
 }
 
 /** The expected handling of an attempt. */
@@ -43,7 +41,7 @@ export function evaluate(attempt: Attempt, state: ModelState): Verdict {
     if (!state.isInRange(attempt.address)) return { kind: 'untouched' }
     return { kind: 'refused', reason: 'the address is of a VIP block, but no VIP' }
   }
-  const takers = service.backends.filter((backend) => canTake(service, backend, state))
+  const takers = service.backends.filter(({ weight }) => weight > 0)
   if (takers.length === 0) return { kind: 'refused', reason: explainRefusal(service) }
   const kept = attempt.kept && takers.find((each) => isSameEndpoint(each, attempt.kept))
   const chosen = kept === undefined ? takers : [kept]
@@ -52,16 +50,9 @@ export function evaluate(attempt: Attempt, state: ModelState): Verdict {
   return { kind: 'balanced', shares: new Map(shares) }
 }
 
-function canTake(service: Service, backend: Backend, { openConnections }: ModelState): boolean {
-  const limit = service.options?.connectionLimit
-  const isFull = limit !== undefined && (openConnections?.(service, backend) ?? 0) >= limit
-  return backend.weight > 0 && !isFull
-}
-
 function explainRefusal({ backends }: Service): string {
   if (backends.length === 0) return 'the VIP has no backend'
-  const isDraining = backends.every(({ weight }) => weight === 0)
-  return isDraining ? 'all its backends drain or are out' : 'all its backends are full'
+  return 'all its backends drain or are out'
 }
 
 function isSameEndpoint(

@@ -252,7 +252,7 @@ fn a_per_cpu_array_has_a_value_for_each_possible_cpu() {
             let cpus = std::fs::read_to_string("/sys/devices/system/cpu/possible").unwrap();
             let last: usize = cpus.trim().rsplit('-').next().unwrap().parse().unwrap();
             assert_eq!(stats.layout().value_size, 8 * (last + 1));
-            assert_eq!(stats.dump().unwrap().values.len(), 5 * 8 * (last + 1));
+            assert_eq!(stats.dump().unwrap().values.len(), 4 * 8 * (last + 1));
         },
     );
 }

@@ -69,7 +69,7 @@ impl LoadBalancerBpfMaps {
             );
         }
         let count = u32::from(backend.is_some());
-        let value = words(&[count, 0, 0, count, 0, 0, 0]);
+        let value = words(&[count, 0, 0, count, 0, 0]);
         assert_no_errors(self.vips.update(&key, &value));
     }
 

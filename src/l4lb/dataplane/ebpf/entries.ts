@@ -324,8 +324,6 @@ interface EffectiveOptions {
   readonly algorithm: Algorithm
   /** How long a client stays with the same backend. 0 disables session affinity. */
   readonly affinitySeconds: number
-  /** The maximum number of open connections per backend. 0 means no limit. */
-  readonly connectionLimit: number
 }
 
 /** A VIP's backend selection table, and the settings that tell the BPF programs how to use it. */
@@ -356,7 +354,6 @@ export function listSupportedVipOptions(
   return [
     'retrySeconds',
     ...(identifiesClients ? (['affinitySeconds'] as const) : []),
-    ...(isTracked ? (['connectionLimit'] as const) : []),
     // The VIP option `drain` terminates connections to removed backends, so those connections must
     // be tracked. For TCP, this requires a kernel that can run the `sock_ops` BPF program.
     ...(canDestroySockets && (isTracked || protocol === 'udp') ? (['drain'] as const) : []),
@@ -364,14 +361,13 @@ export function listSupportedVipOptions(
 }
 
 function resolveOptions({ protocol, options }: Service, features: EbpfFeatures): EffectiveOptions {
-  const { algorithm = 'random', affinitySeconds = 0, connectionLimit = 0 } = options ?? {}
+  const { algorithm = 'random', affinitySeconds = 0 } = options ?? {}
   const supported = listSupportedVipOptions(protocol, features)
   return {
     algorithm: listSupportedAlgorithms(protocol, features).includes(algorithm)
       ? algorithm
       : 'random',
     affinitySeconds: supported.includes('affinitySeconds') ? affinitySeconds : 0,
-    connectionLimit: supported.includes('connectionLimit') ? connectionLimit : 0,
   }
 }
 
@@ -387,12 +383,12 @@ export function buildEbpfSlots(
   backends: readonly Backend[],
   effective: EffectiveOptions,
 ): SlotLayout {
-  const { affinitySeconds, connectionLimit, algorithm } = effective
+  const { affinitySeconds, algorithm } = effective
   // Sort the backends, so that every node builds the same selection table.
   const ordered = backends.toSorted(compareEndpoints)
   const weighted = interleave(buildSlots(ordered))
   const heads = new Set(weighted).size
-  const options = { algorithm, heads, affinitySeconds, connectionLimit }
+  const options = { algorithm, heads, affinitySeconds }
   if (algorithm !== 'maglev') {
     return { slots: weighted, value: { ...options, slots: weighted.length, firstHead: 0 } }
   }

@@ -38,7 +38,7 @@ export interface EbpfLoadOptions extends EbpfPaths {
 }
 
 /** The name of the bpffs subdirectory for navstar's pins. It changes with the BPF map layout. */
-export const LAYOUT_VERSION = 'v4'
+export const LAYOUT_VERSION = 'v5'
 
 /**
  * The capacities of the two largest BPF maps. They hold 250,000 backends plus as many replacements,

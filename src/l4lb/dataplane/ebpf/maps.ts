@@ -17,7 +17,7 @@ import { packUint32s } from '../slots.ts'
 /** The sizes of the structs in `layout.h`, in bytes. */
 export const STRUCT_SIZES = {
   vipKey: 20,
-  vipValue: 28,
+  vipValue: 24,
   slotKey: 24,
   endpoint: 20,
   memberKey: 40,
@@ -50,7 +50,6 @@ export interface VipBpfMapValue {
   readonly firstHead: number
   readonly heads: number
   readonly affinitySeconds: number
-  readonly connectionLimit: number
   /** Leaves the connects to the nftables table, if the host has one. */
   readonly isForNftables?: boolean
 }
@@ -84,9 +83,9 @@ export function decodeVipKey(bytes: Uint8Array, offset: number): ServiceAddress 
 
 /** Encodes a VIP's balancing settings as a value of the BPF map `vips` (`struct vip`). */
 export function encodeVipValue(value: VipBpfMapValue): Uint8Array {
-  const { slots, firstHead, heads, affinitySeconds, connectionLimit } = value
+  const { slots, firstHead, heads, affinitySeconds } = value
   const algorithm = ALGORITHM_NUMBERS.indexOf(value.algorithm)
-  const settings = [affinitySeconds, connectionLimit, Number(value.isForNftables === true)]
+  const settings = [affinitySeconds, Number(value.isForNftables === true)]
   return packUint32s([slots, algorithm, firstHead, heads, ...settings])
 }
 

@@ -343,20 +343,12 @@ function addressOf({ key }: ServiceChange): Ip {
   return parseServiceKey(key).address
 }
 
-/**
- * Why IPVS does not support connection limits: its thresholds also count recently closed
- * connections, so a busy backend would appear to be full.
- */
-const LIMIT_REASON = 'IPVS counts connections for two minutes after they close'
-
 function unsupportedByIpvs(options: VipOptions | undefined): readonly UnsupportedVipOption[] {
   const supported = {
     algorithms: IPVS_ALGORITHMS,
     optionNames: ['affinitySeconds', 'drain'],
   } as const
-  return findUnsupportedOptions(options, supported).map((option) =>
-    option.name === 'connectionLimit' ? { ...option, reason: LIMIT_REASON } : option,
-  )
+  return findUnsupportedOptions(options, supported)
 }
 
 type PlannedChange = IpvsPlan & { readonly operation: ServiceChange }

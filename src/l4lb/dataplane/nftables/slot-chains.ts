@@ -170,7 +170,6 @@ const OPTION_NAMES: readonly VipOptionName[] = ['affinitySeconds', 'drain', 'ret
 /** For each VIP option that nftables cannot implement, the explanation shown to operators. */
 const REASONS: Readonly<Partial<Record<VipOptionName, string>>> = {
   algorithm: 'nf_tables tracks neither open connections nor latency per backend',
-  connectionLimit: 'nf_tables cannot skip a backend that is full',
 }
 
 /**
