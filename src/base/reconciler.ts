@@ -90,7 +90,7 @@ export interface ReconcileStatus {
 
 /** The Prometheus counters of one reconcile loop. */
 export interface ReconcileMetrics {
-  readonly operations: Counter<'kind'>
+  readonly operations?: Counter<'kind'>
   readonly drifts: Counter
   readonly failures: Counter<'code'>
 }
@@ -113,7 +113,6 @@ export interface ReconcilerSettings<Operation> {
    * labelled with each change's `kind` field, such as `put`.
    */
   readonly metrics?: ReconcileMetrics
-  onObserved?(durationMs: number): void
   onApplied?(operations: readonly Operation[], durationMs: number): void
 }
 
@@ -301,10 +300,8 @@ export class Reconciler<Operation extends Change> {
     const [target, { clock }, settings] = [this.#target, this.#ctx, this.#settings]
     try {
       if (this.#isStale) {
-        const startMs = clock.nowMs()
         this.#isStale = false
         await target.observe()
-        settings.onObserved?.(clock.nowMs() - startMs)
       }
       const planStartMs = clock.nowMs()
       const operations = target.plan()
@@ -314,7 +311,7 @@ export class Reconciler<Operation extends Change> {
       if (operations.length > 0) {
         const startMs = clock.nowMs()
         const errors = await target.apply(operations)
-        for (const { kind = '' } of operations) settings.metrics?.operations.inc({ kind })
+        for (const { kind = '' } of operations) settings.metrics?.operations?.inc({ kind })
         settings.onApplied?.(operations, clock.nowMs() - startMs)
         if (errors.length > 0) return errors
       }

@@ -9,7 +9,7 @@ import type { ErrorCode } from '../base/error-codes.ts'
 import { defineScraped, type ScrapedMetric } from '../base/metrics.ts'
 import type { ReportedTask } from '../model/task.ts'
 import type { SkippedObject } from './mesos/agent/skipped.ts'
-import type { AgentEvent, MasterEventKind } from './mesos/master/events.ts'
+import type { MasterEventKind } from './mesos/master/events.ts'
 import type { TaskSource } from './source.ts'
 
 /** The outcome of one poll of the agent, used as a metric label. */
@@ -96,7 +96,7 @@ export interface StreamMetrics {
   readonly onStreamEnd: (reason: ErrorCode | 'superseded') => void
   readonly onEvent: (kind: MasterEventKind) => void
   readonly onSkipped: () => void
-  readonly onAgentEvent: (event: AgentEvent) => void
+  readonly onAgentGone: () => void
 }
 
 /** Registers the metrics of the master's event stream. */
@@ -124,11 +124,6 @@ export function masterMetrics(registry: Registry): StreamMetrics {
     help: 'Master events that were skipped because they were malformed or larger than 1 MiB',
     registers,
   })
-  const hints = new Counter({
-    name: 'navstar_mesos_master_hints_total',
-    help: 'Master events that reported a change on an agent',
-    registers,
-  })
   const gone = new Counter({
     name: 'navstar_mesos_master_agents_gone_total',
     help: 'Agents that the master reported as permanently removed',
@@ -142,19 +137,18 @@ export function masterMetrics(registry: Registry): StreamMetrics {
     },
     onEvent: (kind) => events.inc({ kind }),
     onSkipped: () => malformed.inc(),
-    onAgentEvent: ({ isGone }) => (isGone ? gone : hints).inc(),
+    onAgentGone: () => gone.inc(),
   }
 }
 
 /** Callbacks that update the metrics of leader detection. */
 export interface LeaderMetrics {
-  /** Called when the leading master changes. `leader` is undefined if none is currently elected. */
-  readonly onChange: (leader: string | undefined) => void
+  /** Called when the leading master changes or is lost. */
+  readonly onChange: () => void
   /** Called when ZooKeeper or the list of masters could not be read. */
   readonly onProblem: (code: ErrorCode) => void
   /** Called once for each invalid master znode, when it first appears. */
   readonly onSkipped: (code: ErrorCode) => void
-  readonly onStale: (isStale: boolean) => void
   readonly onSessionLost: () => void
 }
 
@@ -164,16 +158,6 @@ export function leaderMetrics(registry: Registry): LeaderMetrics {
   const changes = new Counter({
     name: 'navstar_mesos_leader_changes_total',
     help: 'Leader changes seen by this node, including the first detection and the loss of a leader',
-    registers,
-  })
-  const elections = new Counter({
-    name: 'navstar_mesos_leader_elections_total',
-    help: 'Elections seen by this node: a different master became the leader',
-    registers,
-  })
-  const stale = new Gauge({
-    name: 'navstar_mesos_leader_stale',
-    help: '1 while leader detection fails after having succeeded before, else 0',
     registers,
   })
   const problems = new Counter({
@@ -194,13 +178,9 @@ export function leaderMetrics(registry: Registry): LeaderMetrics {
     registers,
   })
   return {
-    onChange: (leader) => {
-      changes.inc()
-      if (leader !== undefined) elections.inc()
-    },
+    onChange: () => changes.inc(),
     onProblem: (code) => problems.inc({ code }),
     onSkipped: (code) => skipped.inc({ code }),
-    onStale: (isStale) => stale.set(isStale ? 1 : 0),
     onSessionLost: () => losses.inc(),
   }
 }

@@ -31,8 +31,6 @@ const UNLABELLED_COUNTERS = {
   stalled: 'stalls',
   dead: 'deaths',
   evicted: 'evictions',
-  'sync-opened': 'syncs',
-  'delta-duplicate': 'duplicates',
 } as const
 
 /** Registers the gossip metrics. `source` is omitted when only generating their documentation. */
@@ -100,15 +98,6 @@ function defineGauges(registry: Registry, source?: GossipMetricsSource): void {
     'Records of all nodes that are stored on this node',
     () => records()?.size ?? 0,
   )
-  gauge(
-    'navstar_gossip_record_bytes',
-    'Total size of the values of all records stored on this node',
-    () => {
-      let sizeBytes = 0
-      for (const { value } of records()?.values() ?? []) sizeBytes += value.length
-      return sizeBytes
-    },
-  )
 }
 
 function defineCounts(registry: Registry) {
@@ -123,7 +112,6 @@ function defineCounts(registry: Registry) {
       'Probes sent by kind: direct, indirect (through a relay)',
       'kind',
     ),
-    answered: counter('navstar_gossip_probes_answered_total', 'Probes that were acknowledged'),
     missed: counter(
       'navstar_gossip_probes_missed_total',
       'Probes that failed because no round was acknowledged',
@@ -160,11 +148,6 @@ function defineCounts(registry: Registry) {
       'Age of another node’s record change when it was applied on this node',
       LAG_BUCKETS,
     ),
-    duplicates: counter(
-      'navstar_gossip_deltas_duplicate_total',
-      'Received record changes that were already stored',
-    ),
-    syncs: counter('navstar_gossip_syncs_total', 'Anti-entropy exchanges opened by this node'),
     rejected: counter(
       'navstar_gossip_messages_rejected_total',
       'Messages from peers that the gossip engine rejected, by reason',
@@ -205,7 +188,6 @@ function countEvent(counts: ReturnType<typeof defineCounts>, event: EngineEvent)
       break
     case 'probe-answered':
       counts.rtt.observe(event.rttMs / 1000)
-      counts.answered.inc()
       break
     case 'refuted':
       counts.refutations.inc({ of: 'other' })

@@ -1,6 +1,6 @@
 /**
  * Defines the load balancer's Prometheus metrics. Counters are incremented where the event occurs.
- * Gauges for services, problems and reserved VIP addresses are computed during each scrape, by
+ * Gauges for services and problems are computed during each scrape, by
  * callbacks registered with `watch`.
  */
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client'
@@ -13,14 +13,11 @@ import { defineTrafficMetrics } from './traffic-metrics.ts'
 export interface L4lbMetrics {
   readonly dataplane: Gauge
   readonly switches: Counter
-  readonly observeDuration: Histogram
   readonly applyDuration: Histogram
-  readonly planSize: Histogram
   readonly operations: Counter
   readonly drifts: Counter
   readonly failures: Counter
   readonly recordsRefused: Counter
-  readonly isolation: Gauge
   readonly addressMoves: Counter
   /** Registers the callbacks that supply gauge values on each Prometheus scrape. */
   readonly watch: (sources: Partial<MetricSources>) => void
@@ -35,12 +32,6 @@ interface MetricSources {
   readonly traffic?: CounterSource
   /** Returns the connects so far that had to wait for a backend, by service. */
   readonly retries?: () => Promise<readonly (RejectedDestination & Pick<Service, 'name'>)[]>
-  /**
-   * Counts the IP addresses that this node reserves for named VIPs. An address is `held` if its VIP
-   * has a backend on this node. It is `idle` if the VIP's last backend on this node was recently
-   * removed.
-   */
-  readonly claims: () => { readonly held: number; readonly idle: number }
 }
 
 const DURATION_BUCKETS = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1, 5]
@@ -59,7 +50,6 @@ function defineMetrics(registry: Registry): L4lbMetrics {
   let sources: MetricSources = {
     services: () => [],
     problems: () => [],
-    claims: () => ({ held: 0, idle: 0 }),
   }
   const dataplane = new Gauge({
     name: 'navstar_l4lb_dataplane_state',
@@ -80,14 +70,14 @@ function defineMetrics(registry: Registry): L4lbMetrics {
     dataplane,
     switches,
     ...rounds,
-    ...defineClusterMetrics(registry, () => sources.claims()),
+    ...defineClusterMetrics(registry),
     watch: (source) => {
       sources = { ...sources, ...source }
     },
   }
 }
 
-function defineClusterMetrics(registry: Registry, claims: MetricSources['claims']) {
+function defineClusterMetrics(registry: Registry) {
   const registers = [registry]
   const recordsRefused = new Counter({
     name: 'navstar_l4lb_records_refused_total',
@@ -95,26 +85,12 @@ function defineClusterMetrics(registry: Registry, claims: MetricSources['claims'
     labelNames: ['kind'],
     registers,
   })
-  const isolation = new Gauge({
-    name: 'navstar_l4lb_partitioned',
-    help: '1 while all peers appear unreachable and their backends are therefore kept',
-    registers,
-  })
   const addressMoves = new Counter({
     name: 'navstar_l4lb_address_moves_total',
     help: 'Address changes of named VIPs that have backends on this node',
     registers,
   })
-  new Gauge({
-    name: 'navstar_l4lb_address_claims',
-    help: 'Names that this node claims an address for: held (with backends here), idle (cooling down)',
-    labelNames: ['state'],
-    registers,
-    collect() {
-      for (const [state, count] of Object.entries(claims())) this.set({ state }, count)
-    },
-  })
-  return { recordsRefused, isolation, addressMoves }
+  return { recordsRefused, addressMoves }
 }
 
 function defineServiceGauges(registry: Registry, sources: () => MetricSources): void {
@@ -167,22 +143,10 @@ function defineServiceGauges(registry: Registry, sources: () => MetricSources): 
 function defineReconcilerMetrics(registry: Registry) {
   const registers = [registry]
   return {
-    observeDuration: new Histogram({
-      name: 'navstar_l4lb_observe_duration_seconds',
-      help: 'Duration of reading the services back from the kernel',
-      buckets: DURATION_BUCKETS,
-      registers,
-    }),
     applyDuration: new Histogram({
       name: 'navstar_l4lb_apply_duration_seconds',
       help: 'Duration of applying a plan to the kernel',
       buckets: DURATION_BUCKETS,
-      registers,
-    }),
-    planSize: new Histogram({
-      name: 'navstar_l4lb_plan_operations',
-      help: 'Number of operations in an applied plan',
-      buckets: [1, 10, 100, 1000, 10_000, 100_000],
       registers,
     }),
     operations: new Counter({

@@ -26,7 +26,6 @@ interface GaugeSources {
 export interface OverlayMetrics {
   readonly gauges: GaugeSources
   readonly peerProblems: Counter<'code'>
-  readonly observeSeconds: Histogram
   readonly applySeconds: Histogram
   readonly tunnel: ReconcileMetrics
   readonly policy: ReconcileMetrics
@@ -61,10 +60,6 @@ function defineMetrics(registry: Registry): OverlayMetrics {
       'VTEP records of peers that were ignored wholly or in part, by error code',
       'code',
     ),
-    observeSeconds: seconds(
-      'navstar_overlay_observe_duration_seconds',
-      'Time to read the tunnels from the kernel',
-    ),
     applySeconds: seconds(
       'navstar_overlay_apply_duration_seconds',
       'Time to change the tunnels in the kernel',
@@ -79,11 +74,6 @@ function defineMetrics(registry: Registry): OverlayMetrics {
       failures: counter('failures', 'Failed attempts to program tunnels, by error code', 'code'),
     },
     policy: {
-      operations: counter(
-        'policy_operations',
-        'Changes to the nftables tables of the overlay, sysctl changes and flushes of UDP flows, by kind',
-        'kind',
-      ),
       drifts: counter(
         'policy_drifts',
         'External changes to the nftables table navstar-overlay or a required sysctl that were repaired',
@@ -95,11 +85,6 @@ function defineMetrics(registry: Registry): OverlayMetrics {
       ),
     },
     fastPath: {
-      operations: counter(
-        'fast_path_operations',
-        'Changes to the BPF maps and links of the fast path, by kind',
-        'kind',
-      ),
       drifts: counter('fast_path_drifts', 'External changes to the fast path that were repaired'),
       failures: counter(
         'fast_path_failures',

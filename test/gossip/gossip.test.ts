@@ -77,9 +77,8 @@ describe('nodes on one network', () => {
     for (const name of [
       'navstar_gossip_members',
       'navstar_gossip_records',
-      'navstar_gossip_record_bytes',
       'navstar_gossip_probes_sent_total',
-      'navstar_gossip_probes_answered_total',
+      'navstar_gossip_probe_rtt_seconds',
       'navstar_gossip_messages_total',
       'navstar_gossip_message_bytes_total',
       'navstar_gossip_convergence_lag_seconds',

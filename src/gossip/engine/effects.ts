@@ -120,7 +120,6 @@ export type EngineEvent =
     }
   | { readonly kind: 'self-refuted'; readonly reporter: NodeId; readonly incarnation: number }
   | { readonly kind: 'isolated'; readonly isIsolated: boolean }
-  | { readonly kind: 'sync-opened'; readonly node: NodeId }
   | {
       readonly kind: 'delta-applied'
       readonly node: NodeId
@@ -136,7 +135,6 @@ export type EngineEvent =
   | { readonly kind: 'over-quota'; readonly node: NodeId }
   /** The number of this node's records that it cannot publish has changed. `example` describes one of them. */
   | { readonly kind: 'withheld'; readonly count: number; readonly example: string }
-  | { readonly kind: 'delta-duplicate'; readonly node: NodeId }
   | { readonly kind: 'hinted'; readonly from: NodeId }
   /**
    * The host at `endpoint` started with a copy of this node's private key, e.g. from a cloned disk.

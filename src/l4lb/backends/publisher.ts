@@ -92,7 +92,6 @@ export class BackendPublisher {
         this.#log.warn('VIP address changed', { ...move })
       },
     })
-    metrics.watch({ claims: () => this.#claims.counts })
     this.#unsubscribers = [
       localBackends.onChange(({ keys }) => this.#onBackendsChanged(keys)),
       gossip.records.onChange(({ snapshot }) => {

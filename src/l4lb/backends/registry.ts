@@ -262,7 +262,6 @@ export class BackendRegistry {
   }
 
   #reportIsolation(peers: number): void {
-    this.#metrics.isolation.set(this.#isIsolated ? 1 : 0)
     if (this.#isIsolated) {
       this.#log.warn('no peer daemon responds, probing their hosts', { peers })
     } else this.#log.warn('peer daemons respond again', { peers })

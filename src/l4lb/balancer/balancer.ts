@@ -457,10 +457,8 @@ function reconcilerSettings(
     code: 'DATAPLANE_SYNC_FAILED',
     driftMessage: 'dataplane was changed by another program',
     metrics,
-    onObserved: (durationMs) => metrics.observeDuration.observe(durationMs / 1000),
     onApplied: (operations, durationMs) => {
       metrics.applyDuration.observe(durationMs / 1000)
-      metrics.planSize.observe(operations.length)
       for (const operation of operations) {
         if (operation.kind !== 'repair') continue
         // Every new container link needs such a repair. A change by another program is logged as drift.

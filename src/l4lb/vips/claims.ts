@@ -81,16 +81,6 @@ export class LocalVipClaims {
   }
 
   /**
-   * Counts the IP addresses that this node has reserved for named VIPs. `held` counts the addresses
-   * of VIPs that have a backend on this node. `idle` counts the addresses that stay reserved for a
-   * while after a VIP has lost its last local backend.
-   */
-  get counts(): { readonly held: number; readonly idle: number } {
-    const idle = this.#idle().length
-    return { held: this.#claims.size - idle, idle }
-  }
-
-  /**
    * Restores the IP addresses that this node had reserved for named VIPs before a restart, and
    * passes them to the address allocator.
    */

@@ -80,7 +80,6 @@ export async function startVxlan(
     metrics: metrics.tunnel,
     driftMessage: 'VXLAN tunnels were changed externally',
     code: 'TUNNEL_SYNC_FAILED',
-    onObserved: (durationMs) => metrics.observeSeconds.observe(durationMs / 1000),
     onApplied: ({ length: operations }, durationMs) => {
       metrics.applySeconds.observe(durationMs / 1000)
       log.debug('updated VXLAN tunnels', { operations, durationMs })

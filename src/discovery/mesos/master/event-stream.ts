@@ -217,8 +217,10 @@ export class MasterStream {
     // Ignore repeated reports that a Mesos agent was removed. Mesos sends one report for each task
     // of the agent. Ignoring them is safe, because agent ids are never reused.
     if (agentEvent.isGone && agentEvent.agentId === this.#lastGone) return
-    if (agentEvent.isGone) this.#lastGone = agentEvent.agentId
-    this.#metrics.onAgentEvent(agentEvent)
+    if (agentEvent.isGone) {
+      this.#lastGone = agentEvent.agentId
+      this.#metrics.onAgentGone()
+    }
     this.#onAgentEvent(agentEvent)
   }
 }

@@ -144,11 +144,10 @@ export class LeaderTracker {
     }
     if (wasNotCurrent) {
       this.#log.info('leading master detected', { source: before.source, leader })
-      this.#metrics.onStale(false)
     }
     if (before.leader === leader) return
     if (!wasNotCurrent) this.#log.info('leading master changed', { source: before.source, leader })
-    this.#metrics.onChange(leader)
+    this.#metrics.onChange()
     for (const listener of this.#listeners) listener(leader)
   }
 
@@ -166,7 +165,6 @@ export class LeaderTracker {
       const fields = { source: before.source, error: problem }
       this.#log.warn('failed to detect leading master, keeping last known leader', fields)
     } else this.#log.debug('leader detection is still failing', { error: problem })
-    if (before.state === 'current') this.#metrics.onStale(true)
     this.#metrics.onProblem(problem.code)
   }
 

@@ -99,7 +99,6 @@ export class AntiEntropy {
     this.#nextMs = step.nowMs + this.#ctx.jitter(settings.syncIntervalMs)
     this.#mismatches.delete(peer)
     outbox.bulk(to, { kind: 'sync-open', digests: membership.digests.ranges })
-    step.emit({ kind: 'sync-opened', node: peer })
   }
 
   onOpen(from: NodeId, { digests }: SyncStart): void {

@@ -95,7 +95,6 @@ export class Plumtree {
         else this.#forward(delta, storedVersion, from)
         break
       case 'duplicate':
-        step.emit({ kind: 'delta-duplicate', node: signedDigest.node })
         this.#missing.settle(signedDigest.node, from)
         if (!wasRequested && through === signedDigest.version) this.#prune(from)
         break

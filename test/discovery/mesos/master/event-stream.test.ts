@@ -39,7 +39,6 @@ describe('the stream of the leading master', () => {
       lastEventWallMs: 1.7e12,
     })
     expect(await fixture.counted('events_total')).toBe(3)
-    expect(await fixture.counted('hints_total')).toBe(1)
     expect(await fixture.counted('agents_gone_total')).toBe(1)
   })
 

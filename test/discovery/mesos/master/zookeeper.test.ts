@@ -49,7 +49,6 @@ describe('the leader in ZooKeeper', () => {
     await clock.advance(1)
     expect(seen).toEqual(['10.0.0.5', '10.0.0.7', undefined, '10.0.0.5'])
     expect(await fixture.counted('leader_changes_total')).toBe(4)
-    expect(await fixture.counted('leader_elections_total')).toBe(3)
   })
 
   test('is undefined, without an error, while the path does not exist', async () => {
@@ -158,7 +157,6 @@ describe('when ZooKeeper servers are unreachable', () => {
       leader: 'http://10.0.0.1:5050',
       problem: { code: 'ZOOKEEPER_UNREACHABLE' },
     })
-    expect(await fixture.counted('leader_stale')).toBe(1)
     const code = 'ZOOKEEPER_UNREACHABLE'
     expect(await fixture.counted('leader_problems_total', { code })).toBeGreaterThan(10)
     // Each round tries three servers. At the maximum backoff, a round takes up to 10 s.
@@ -169,7 +167,6 @@ describe('when ZooKeeper servers are unreachable', () => {
     expect(leader.status).toMatchObject({ state: 'current', leader: 'http://10.0.0.9:5050' })
     expect(leader.status).not.toHaveProperty('problem')
     expect(seen).toEqual(['10.0.0.1', '10.0.0.9'])
-    expect(await fixture.counted('leader_stale')).toBe(0)
     expect(await fixture.counted('zookeeper_session_losses_total')).toBe(1)
   })
 
