@@ -172,7 +172,7 @@ export function renderMetrics(metrics: readonly MetricRow[]): string {
   return `# Metrics
 
 \`/metrics\` of the API server (default \`http://127.0.0.1:62080/metrics\`) serves these to Prometheus.
-See [monitoring](../guides/monitoring.md) for dashboards, alerts, native histograms and the metrics of the process.
+See [monitoring](../guides/monitoring.md) for dashboards, alerts, histograms and the metrics of the process.
 
 The metrics that the packaged alerts and dashboards use are marked as stable: they keep their names, labels and meaning, as do the
 [names of dcos-net](#names-of-dcos-net). The others help with diagnosis, and any release may change or remove them.

@@ -33,13 +33,9 @@ export class Queries {
     return `sum by (${by}) (rate(${this.series(counter)}[$__rate_interval]))`
   }
 
-  /** Uses the native histogram, and falls back to the classic one. */
   quantile(share: number, histogram: string, by = ''): string {
-    const rates = [
-      this.rate(histogram, by),
-      this.rate(`${histogram}_bucket`, by ? `le, ${by}` : 'le'),
-    ]
-    return rates.map((rate) => `histogram_quantile(${share}, ${rate})`).join(' or ')
+    const rate = this.rate(`${histogram}_bucket`, by ? `le, ${by}` : 'le')
+    return `histogram_quantile(${share}, ${rate})`
   }
 
   /** The median and the 99th percentile, by legend. */

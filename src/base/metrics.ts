@@ -8,7 +8,7 @@ import { Counter, Gauge, type Registry } from 'prom-client'
  * The labels of a Prometheus series, e.g. `{ state: 'alive' }`. Never mutate such an object,
  * because its encoded form is cached by object identity.
  */
-export type MetricLabels = Readonly<Partial<Record<string, string | number>>>
+type MetricLabels = Readonly<Partial<Record<string, string | number>>>
 
 /**
  * One line of a Prometheus scrape. A histogram has several: its buckets, then its sum and its
@@ -17,17 +17,11 @@ export type MetricLabels = Readonly<Partial<Record<string, string | number>>>
 export interface MetricSample {
   /** For histograms and summaries, the name including `_bucket`, `_sum` or `_count`. */
   readonly metricName?: string | undefined
-  /** The sample's labels. For a histogram, this holds only the bucket bound `le`. */
+  /** The labels of this sample alone, such as a histogram's bucket bound `le`. */
   readonly labels: MetricLabels
-  /** For a histogram sample, all labels except the bucket bound `le`. */
+  /** The labels that several samples have in common. prom-client encodes each such object once. */
   readonly sharedLabels?: MetricLabels
   readonly value: number
-  /**
-   * The buckets of a Prometheus native histogram, whose bounds are powers of two. `counts[0]` is
-   * the number of values up to 2^`lowestPower`, and each further bucket doubles the bound. Only the
-   * histogram's `_count` sample has this field.
-   */
-  readonly native?: { readonly lowestPower: number; readonly counts: readonly number[] }
 }
 
 /** A metric with all its series. */

@@ -33,7 +33,7 @@ export function defineTrafficMetrics(
       const samples: MetricSample[] = []
       for (const { labels, counters } of backends) {
         const value = counters[0] && of(counters[0])
-        if (value !== undefined) samples.push({ labels, value })
+        if (value !== undefined) samples.push({ labels: NO_LABELS, sharedLabels: labels, value })
       }
       return samples
     })
@@ -130,12 +130,6 @@ const BOUNDS = [
   { power: Number.POSITIVE_INFINITY, labels: { le: '+Inf' } },
 ]
 const NO_LABELS = {}
-/**
- * The kernel's histogram buckets are powers of two in microseconds, but Prometheus native
- * histograms need powers of two in seconds. The export approximates 1 µs as 2⁻²⁰ s, which makes
- * each bucket bound 4.6 % too low.
- */
-const MICROSECOND_POWER = -20
 
 function buildHistogram({ labels: sharedLabels, counters }: Series): MetricSample[] {
   const counts: number[] = []
@@ -162,7 +156,6 @@ function buildHistogram({ labels: sharedLabels, counters }: Series): MetricSampl
       labels: NO_LABELS,
       sharedLabels,
       value: upTo(counts.length),
-      native: { lowestPower: MICROSECOND_POWER, counts },
     },
   ]
 }

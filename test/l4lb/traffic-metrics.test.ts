@@ -1,7 +1,7 @@
 import { Registry } from 'prom-client'
 import { describe, expect, test } from 'vitest'
-import { encodeMetrics } from '../../src/api/prometheus/exposition.ts'
-import { collectFamilies } from '../../src/base/metrics.ts'
+import { metricsRoutes } from '../../src/api/prometheus/exposition.ts'
+import type { RawResponse } from '../../src/api/route.ts'
 import type { BackendStats } from '../../src/l4lb/dataplane/dataplane.ts'
 import type { SeriesLimits } from '../../src/l4lb/traffic-metrics.ts'
 import { defineTrafficMetrics } from '../../src/l4lb/traffic-metrics.ts'
@@ -19,7 +19,8 @@ function counted(address: string, counters: Omit<BackendStats, 'address' | 'port
 
 /** Returns the lines of a scrape, without comments. */
 async function scrape(registry: Registry): Promise<readonly string[]> {
-  const text = (await collectFamilies(registry)).map(encodeMetrics).join('')
+  const response = await metricsRoutes(registry)['/metrics']?.(new URLSearchParams(), undefined)
+  const text = String((response as RawResponse).body)
   return text.split('\n').filter((line) => line !== '' && !line.startsWith('#'))
 }
 
@@ -60,7 +61,7 @@ describe('the traffic metrics', () => {
     const lines = await scrape(registryOf(() => [[WEB, backends]]))
     const buckets = lines
       .filter((line) => line.includes('_bucket'))
-      .map((line) => /le="(.*?)"\} (\d+)/.exec(line)?.slice(1).join(' '))
+      .map((line) => /le="(.*?)".*\} (\d+)/.exec(line)?.slice(1).join(' '))
     expect(buckets.slice(0, 3)).toEqual(['0.000064 0', '0.000256 3', '0.001024 3'])
     expect(buckets.slice(-2)).toEqual(['4.194304 3', '+Inf 4'])
     expect(lines.find((line) => line.includes('duration_seconds_count'))).toMatch(/ 4$/)

@@ -43,7 +43,7 @@ async function serveMetrics(): Promise<string> {
 
 type Ask = (query: string) => Promise<{ metric: object; value: number }[]>
 
-async function startPrometheus(target: string, ...flags: string[]): Promise<Ask> {
+async function startPrometheus(target: string): Promise<Ask> {
   const job = {
     job_name: 'navstar',
     scrape_interval: '500ms',
@@ -53,7 +53,6 @@ async function startPrometheus(target: string, ...flags: string[]): Promise<Ask>
     `--config.file=${yamlFile({ scrape_configs: [job] })}`,
     `--storage.tsdb.path=${testDirectory()}`,
     '--web.listen-address=127.0.0.1:0',
-    ...flags,
   ])
   const prometheus = new SupervisedProcess('Prometheus', child)
   onTestFinished(() => prometheus.stop())
@@ -67,44 +66,32 @@ async function startPrometheus(target: string, ...flags: string[]): Promise<Ask>
   }
 }
 
-test('Prometheus reads the same from text and protobuf; native bounds are 4.6 % low', async (ctx) => {
+test('Prometheus reads escaped labels, large counters and histograms', async (ctx) => {
   await requireFeature(ctx, 'prometheus')
   const target = await serveMetrics()
-  const [text, protobuf] = await Promise.all([
-    startPrometheus(target),
-    startPrometheus(target, '--enable-feature=native-histograms'),
-  ])
+  const ask = await startPrometheus(target)
   const quantile = (share: number) =>
     new Queries('job="navstar"')
       .quantile(share, 'l4lb_vip_connect_duration_seconds', 'name')
       .replaceAll('$__rate_interval', '1m')
-  for (const [ask, seconds] of [
-    [text, 0.001024],
-    [protobuf, 2 ** -10],
-  ] as const) {
-    const near = (value: number) => [
-      { metric: { name: ODD_NAME }, value: expect.closeTo(value, 6) },
-    ]
-    await expect.poll(() => ask(quantile(0.749_999)), POLL_OPTIONS).toEqual(near(seconds))
-    expect(await ask(quantile(0.999_999))).toEqual(near(4 * seconds))
-  }
-  const others = '{__name__=~"navstar.*", __name__!~".*(connect_duration.*|_bucket)"}'
-  for (const query of [
-    others,
-    'histogram_quantile(0.5, navstar_cni_call_duration_seconds_bucket)',
-  ]) {
-    const rows = await text(query)
-    expect(rows.length).toBeGreaterThan(1)
-    expect(new Set(await protobuf(query))).toEqual(new Set(rows))
-  }
+  const seconds = 0.001024
+  const near = (value: number) => [{ metric: { name: ODD_NAME }, value: expect.closeTo(value, 6) }]
+  await expect.poll(() => ask(quantile(0.749_999)), POLL_OPTIONS).toEqual(near(seconds))
+  expect(await ask(quantile(0.999_999))).toEqual(near(4 * seconds))
+  expect(await ask('navstar_l4lb_backend_connections_total')).toMatchObject([
+    { metric: { name: ODD_NAME }, value: 2 ** 40 },
+  ])
+  expect(
+    await ask('histogram_quantile(0.5, navstar_cni_call_duration_seconds_bucket)'),
+  ).toHaveLength(2)
   expect(promtool(['check', 'metrics'], (await fetchUrl(`http://${target}/metrics`)).text)).toBe('')
 })
 
-test('a scrape gets text unless it prefers protobuf', async () => {
+test('a scrape gets text even if it prefers protobuf', async () => {
   const url = `http://${await serveMetrics()}/metrics`
   for (const accept of [
     '*/*',
-    'application/vnd.google.protobuf;encoding=delimited;q=0.2,text/plain;q=0.3',
+    'application/vnd.google.protobuf;encoding=delimited;q=0.5,text/plain;q=0.3',
   ]) {
     const { headers } = await fetchUrl(url, { headers: { accept } })
     expect(headers['content-type']).toMatch(/^text\/plain/)
