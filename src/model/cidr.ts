@@ -1,4 +1,10 @@
-/** IPv4 and IPv6 prefixes in CIDR notation, and the special-purpose ranges that IANA defines. */
+/**
+ * IPv4 and IPv6 prefixes in CIDR notation, and the special-purpose ranges that IANA defines.
+ *
+ * Sizes come from `ip-num`. Its range classes take 35 to 400 µs per operation, which is too slow for
+ * functions that run for every backend, peer or container start (ADR 2).
+ */
+import { IPv4Prefix, IPv6Prefix } from 'ip-num'
 import { familyOf, type Ip, type IpFamily, ipFromBigint, ipToBigint, parseIp } from './ip.ts'
 
 /** An address prefix, e.g. `11.0.0.0/8`. */
@@ -19,10 +25,12 @@ export function parseCidr(text: string): Cidr | undefined {
   const ip = parseIp(text.slice(0, slash))
   if (slash < 0 || ip === undefined || !/^\d{1,3}$/.test(text.slice(slash + 1))) return undefined
   const prefixLength = Number(text.slice(slash + 1))
-  const bits = addressBitsOf(familyOf(ip))
-  if (prefixLength > bits) return undefined
-  const hostBits = BigInt(bits - prefixLength)
-  const base = ipFromBigint((ipToBigint(ip) >> hostBits) << hostBits, familyOf(ip))
+  if (prefixLength > addressBitsOf(familyOf(ip))) return undefined
+  const value = ipToBigint(ip)
+  const base = ipFromBigint(
+    value - (value % countAddresses({ base: ip, prefixLength })),
+    familyOf(ip),
+  )
   return { base, prefixLength }
 }
 
@@ -31,10 +39,25 @@ export function formatCidr(cidr: Cidr): string {
   return `${cidr.base}/${cidr.prefixLength}`
 }
 
+/** Returns the size of a prefix, including its network and broadcast addresses. */
+export function countAddresses({ base, prefixLength }: Cidr): bigint {
+  const Prefix = familyOf(base) === 4 ? IPv4Prefix : IPv6Prefix
+  return new Prefix(BigInt(prefixLength)).toRangeSize()
+}
+
+/** Returns the address at an offset from the start of a prefix. It may lie beyond the prefix. */
+export function addressAt({ base }: Cidr, offset: bigint): Ip {
+  return ipFromBigint(ipToBigint(base) + offset, familyOf(base))
+}
+
+/** The inverse of {@link addressAt}. */
+export function offsetOf({ base }: Cidr, ip: Ip): bigint {
+  return ipToBigint(ip) - ipToBigint(base)
+}
+
 /** Returns the highest address of the prefix, which for IPv4 is the broadcast address. */
 export function lastAddressOf(cidr: Cidr): Ip {
-  const hostBits = BigInt(addressBitsOf(familyOf(cidr.base)) - cidr.prefixLength)
-  return ipFromBigint(ipToBigint(cidr.base) + (1n << hostBits) - 1n, familyOf(cidr.base))
+  return addressAt(cidr, countAddresses(cidr) - 1n)
 }
 
 /** Returns true if the prefix contains the address. Different families never match. */
@@ -72,10 +95,8 @@ export function subtractCidrs(range: Cidr, holes: readonly Cidr[]): readonly Cid
   const inside = holes.filter((hole) => cidrsOverlap(hole, range))
   if (inside.length === 0) return [range]
   if (inside.some(({ prefixLength }) => prefixLength <= range.prefixLength)) return []
-  const family = familyOf(range.base)
   const prefixLength = range.prefixLength + 1
-  const halfSize = 1n << BigInt(addressBitsOf(family) - prefixLength)
-  return [range.base, ipFromBigint(ipToBigint(range.base) + halfSize, family)].flatMap((base) =>
+  return [range.base, addressAt(range, countAddresses(range) / 2n)].flatMap((base) =>
     subtractCidrs({ base, prefixLength }, inside),
   )
 }

@@ -4,6 +4,7 @@ import { expect, test } from 'vitest'
 import {
   addressBitsOf,
   cidrContains,
+  countAddresses,
   formatCidr,
   lastAddressOf,
   parseCidr,
@@ -63,4 +64,14 @@ test('containment agrees with Node.js', () => {
       expect(cidrContains(cidr, ip)).toBe(isSameFamily && list.check(ip, name(ip)))
     }),
   )
+})
+
+test.for([
+  ['0.0.0.0/0', 2n ** 32n],
+  ['10.0.0.1/32', 1n],
+  ['::/0', 2n ** 128n],
+  ['fd00::1/128', 1n],
+] as const)('counts the addresses of %s', ([text, count]) => {
+  const prefix = parseCidr(text)
+  expect(prefix && countAddresses(prefix)).toBe(count)
 })

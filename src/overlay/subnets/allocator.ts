@@ -13,8 +13,15 @@ import type { Log } from '../../base/log.ts'
 import { nextBackoffMs, type Random } from '../../base/random.ts'
 import { openStateFile, type StateContext, type StateFile } from '../../base/state-files.ts'
 import { syncRows, Table } from '../../base/table.ts'
-import { addressBitsOf, type Cidr, cidrContains, type RangeInUse } from '../../model/cidr.ts'
-import { familyOf, type Ipv4, type Ipv6, ipFromBigint, ipToBigint } from '../../model/ip.ts'
+import {
+  addressAt,
+  type Cidr,
+  cidrContains,
+  countAddresses,
+  offsetOf,
+  type RangeInUse,
+} from '../../model/cidr.ts'
+import type { Ipv4, Ipv6 } from '../../model/ip.ts'
 import { deriveVtepMac, type Mac } from '../../model/mac.ts'
 import {
   countSubnets,
@@ -413,7 +420,7 @@ function listKernelAllocations(
   })
   const range = widenVtepRange(options)
   if (vtep === undefined || !cidrContains(range, vtep.address)) return subnets
-  const index = Number(ipToBigint(vtep.address) - ipToBigint(range.base))
+  const index = Number(offsetOf(range, vtep.address))
   const isUsed = subnets.some((subnet) => subnet.isUsed)
   return [{ pool: VTEPS_PATH, index, isUsed }, ...subnets]
 }
@@ -421,8 +428,7 @@ function listKernelAllocations(
 function findSubnetIndex(network: Network, { base, prefixLength }: Cidr): number | undefined {
   const range = network.ranges.find(({ cidr }) => cidrContains(cidr, base))
   if (range?.blockLength !== prefixLength) return undefined
-  const hostBits = BigInt(addressBitsOf(familyOf(base)) - prefixLength)
-  const index = Number((ipToBigint(base) - ipToBigint(range.cidr.base)) >> hostBits)
+  const index = Number(offsetOf(range.cidr, base) / countAddresses({ base, prefixLength }))
   return index < countSubnets(network) ? index : undefined
 }
 
@@ -483,8 +489,8 @@ function shiftClock({ lease, held }: SavedLease, byMs: number): SavedLease {
  */
 function buildVtep(mac: Mac, index: number, ranges: VtepRanges): Vtep {
   return {
-    address: addressAt(ranges.vtepRange, index) as Ipv4,
-    address6: addressAt(ranges.vtepRange6, index) as Ipv6,
+    address: addressAt(ranges.vtepRange, BigInt(index)) as Ipv4,
+    address6: addressAt(ranges.vtepRange6, BigInt(index)) as Ipv6,
     mac,
   }
 }
@@ -495,11 +501,7 @@ function buildVtep(mac: Mac, index: number, ranges: VtepRanges): Vtep {
  * first, because older navstar versions and DC/OS nodes have no route to the additional addresses.
  */
 function listVtepIndexes(ranges: VtepRanges): readonly IndexRange[] {
-  const size = 2 ** (32 - ranges.vtepRange.prefixLength)
-  const length = 2 ** (ranges.vtepRange.prefixLength - widenVtepRange(ranges).prefixLength)
+  const size = Number(countAddresses(ranges.vtepRange))
+  const length = Number(countAddresses(widenVtepRange(ranges))) / size
   return Array.from({ length }, (_, part) => ({ first: part * size + 1, count: size - 2 }))
-}
-
-function addressAt({ base }: Cidr, index: number): string {
-  return ipFromBigint(ipToBigint(base) + BigInt(index), familyOf(base))
 }
