@@ -108,13 +108,6 @@ export type EngineEvent =
   | { readonly kind: 'joined'; readonly node: NodeId }
   | { readonly kind: 'forgotten'; readonly node: NodeId }
   | { readonly kind: 'revoked'; readonly node: NodeId }
-  /** A node's alive message was rejected, because its certificate is not from a cluster CA. */
-  | {
-      readonly kind: 'uncertified'
-      readonly node: NodeId
-      readonly address: string
-      readonly incarnation: number
-    }
   | {
       readonly kind: 'evicted'
       readonly node: NodeId
@@ -127,7 +120,6 @@ export type EngineEvent =
     }
   | { readonly kind: 'self-refuted'; readonly reporter: NodeId; readonly incarnation: number }
   | { readonly kind: 'isolated'; readonly isIsolated: boolean }
-  | { readonly kind: 'sync-opened'; readonly node: NodeId }
   | {
       readonly kind: 'delta-applied'
       readonly node: NodeId
@@ -143,7 +135,6 @@ export type EngineEvent =
   | { readonly kind: 'over-quota'; readonly node: NodeId }
   /** The number of this node's records that it cannot publish has changed. `example` describes one of them. */
   | { readonly kind: 'withheld'; readonly count: number; readonly example: string }
-  | { readonly kind: 'delta-duplicate'; readonly node: NodeId }
   | { readonly kind: 'hinted'; readonly from: NodeId }
   /**
    * The host at `endpoint` started with a copy of this node's private key, e.g. from a cloned disk.
@@ -166,7 +157,6 @@ export type RejectReason =
   | 'own-record'
   | 'forgotten-node'
   | 'revoked-node'
-  | 'uncertified-node'
   | 'too-large'
 
 /**
