@@ -128,8 +128,8 @@ export interface Operations {
   'POST /v1/navstar/dns/flush': { body: Named; answer: { flushed: number } }
   /** The cluster's members according to gossip. */
   '/v1/navstar/nodes': { answer: MembersView }
-  /** Forgets the nodes that have entries on this host but are missing from the member list. */
-  'POST /v1/navstar/nodes/forget-unknown': { answer: { isForgotten: boolean } }
+  /** Ends the wait after a loss of state files. `pruned` lists what the node had waited for. */
+  'POST /v1/navstar/prune': { answer: { pruned: readonly string[] } }
   /** Forgets a node that has been permanently removed. */
   'POST /v1/navstar/nodes/forget': { body: { node: string }; answer: ForgetResult }
   /** The id of the cluster key, the members of the last rotation, and the revoked nodes. */

@@ -5,6 +5,7 @@
 
 import type { Clock } from '../base/clock.ts'
 import type { HealthRegistry } from '../base/health.ts'
+import type { LostState } from '../base/lost-state.ts'
 import type { StateWriter } from '../base/state-dir.ts'
 import type { Table } from '../base/table.ts'
 import type { CniFileWatcher } from '../cni/cni.ts'
@@ -35,6 +36,7 @@ export interface Components {
   /** Returns true if an operator has drained this host. */
   readonly isHostDrained?: () => boolean
   readonly discovery: Discovery
+  readonly lostState: LostState
   readonly gossip: Gossip
   readonly ingress: Pick<Ingress, 'describe'>
   readonly l4lb: LoadBalancer

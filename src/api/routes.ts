@@ -61,6 +61,7 @@ function createLocalRoutes(components: Components): ApiRoutes {
     '/v1/navstar/status': () => describeStatus(components),
     '/v1/navstar/plan': () => planKernel({ config, discovery, l4lb, overlay, dns, zones, health }),
     ...vipRoutes({ clock, config, l4lb, zones }),
+    'POST /v1/navstar/prune': () => ({ pruned: components.lostState.release('confirmed') }),
     '/v1/navstar/dataplane': () => describeDataplane(l4lb.selection),
     ...dnsRoutes({ dns }),
     '/v1/navstar/dns/records': (query) => listOwnRecords(zones, query.get('q') ?? ''),

@@ -1,12 +1,12 @@
 import type { Registry } from 'prom-client'
+import type { Ip } from '../model/ip.ts'
 import type { Clock } from './clock.ts'
+import { pollUntil } from './clock.ts'
 import type { HealthRegistry } from './health.ts'
 import type { Log } from './log.ts'
 import type { Random } from './random.ts'
 import type { Scope } from './scope.ts'
 import type { StateWriter } from './state-dir.ts'
-import { pollUntil } from './clock.ts'
-import { type Ip } from '../model/ip.ts'
 
 /**
  * The process-wide facilities, such as the clock and the logger, that every component of the daemon

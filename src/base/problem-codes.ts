@@ -321,6 +321,11 @@ const CATALOG = {
     kind: 'kernel',
     isLogged: true,
   },
+  STATE_LOST: {
+    part: 'state',
+    summary: 'State files are lost, and deletions wait for a task source or a peer',
+    hint: 'Start the source or the other daemons. If their tasks and hosts are gone for good, run `navstar host prune` on this host.',
+  },
   SOURCE_FAILED: {
     summary: 'Tasks cannot be read',
     hint: 'The last known tasks stay in use. Check the source.',
@@ -456,7 +461,7 @@ const CATALOG = {
     summary: 'The records of peers are missing',
     hint: 'If this persists, check that TCP is open on the gossip port.',
     gossip: 'none',
-    hiddenBy: ['NOT_JOINED', 'PARTITIONED'],
+    hiddenBy: ['NOT_JOINED', 'PARTITIONED', 'STATE_LOST'],
   },
   SERVICES_LOADING: {
     part: 'vips',

@@ -107,7 +107,6 @@ export function createReconciler<Operation extends Change>(
   return new Reconciler(ctx, target, settings)
 }
 
-
 /**
  * Repeatedly reads the actual state of one {@link Reconcilable}, computes the diff to the
  * desired state and applies it.
@@ -155,7 +154,9 @@ export class Reconciler<Operation extends Change> {
     this.#target = target
     this.#settings = settings
     this.#nextAuditMs = ctx.clock.nowMs() + AUDIT_INTERVAL_MS
-    this.#nextPollMs = target.poll ? nextPeriodMs(ctx.clock, POLL_INTERVAL_MS) : Number.POSITIVE_INFINITY
+    this.#nextPollMs = target.poll
+      ? nextPeriodMs(ctx.clock, POLL_INTERVAL_MS)
+      : Number.POSITIVE_INFINITY
   }
 
   get status(): ReconcileStatus {

@@ -1,6 +1,6 @@
 /**
  * The JSON files in the state directory. Each is declared once here, and `openStateFile` reads and
- * writes it in an envelope: `{"schema": 1, "boot": "…", "value": …}`. The files are separate, so that
+ * writes it in an envelope: `{"schema": 2, "boot": "…", "value": …}`. The files are separate, so that
  * damage stays local (ADR 45).
  */
 import { hash } from 'node:crypto'
@@ -29,8 +29,7 @@ export interface StateFileSpec {
 }
 
 const TASKS = {
-  ifLost:
-    'The tasks are read from their source again. While it is down, the tasks that the host last published stay in service.',
+  ifLost: 'The tasks are read from their source again. While it is down, the host deletes nothing.',
   isOfBoot: true,
 } as const
 
@@ -108,7 +107,7 @@ export type StateFileName = keyof typeof DEFINITIONS
 export const STATE_FILES: Readonly<Record<StateFileName, StateFileSpec>> = DEFINITIONS
 
 /** Changes only with a format that the previous release cannot read. New fields do not change it. */
-const SCHEMA = 1
+const SCHEMA = 2
 
 const envelopeSchema = v.object({
   schema: v.literal(SCHEMA),
@@ -215,9 +214,9 @@ export function encodeState(name: StateFileName, value: unknown): string {
   return JSON.stringify({ schema: SCHEMA, boot, value })
 }
 
-/** A later schema, or the `counters.json` of the unpublished versions 0.1.0 and 0.2.0. */
+/** Another schema, or the `counters.json` of the unpublished versions 0.1.0 and 0.2.0. */
 const unsupportedSchema = v.union([
-  v.object({ schema: v.pipe(v.number(), v.minValue(SCHEMA + 1)) }),
+  v.object({ schema: v.pipe(v.number(), v.notValue(SCHEMA)) }),
   v.object({ format: v.literal(1), incarnation: v.number() }),
 ])
 

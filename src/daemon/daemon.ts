@@ -14,11 +14,11 @@ import { type ApiServer, bindApiServer } from '../api/server.ts'
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import { HealthRegistry } from '../base/health.ts'
+import { LostState } from '../base/lost-state.ts'
 import { VERSION } from '../base/paths.ts'
 import { StateWriter } from '../base/state-dir.ts'
 import { assertStateSupported } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
-import type { RecordSource } from '../cluster/record-source.ts'
 import { listOwnPorts, listServers, toHostOptions } from '../config/addresses.ts'
 import { digestSharedOptions } from '../config/cluster.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../config/config.ts'
@@ -28,13 +28,10 @@ import {
   forwardHints,
   listMasterIps,
   parseUrlPort,
-  readTaskHistory,
   startDiscovery,
-  type TaskHistory,
 } from '../discovery/discovery.ts'
 import {
   type DnsComponent,
-  decodePayload,
   listResolverEndpoints,
   type OwnNames,
   publishOwnNames,
@@ -44,19 +41,19 @@ import {
   watchMasterAddresses,
 } from '../dns/dns.ts'
 import { startFirewall } from '../firewall/firewall.ts'
-import { type Gossip, PeerStateDetector, startGossip } from '../gossip/gossip.ts'
+import { type Gossip, startGossip } from '../gossip/gossip.ts'
 import { HostWatcher } from '../host/host.ts'
 import { type Ingress, startIngress, watchEntryAddresses } from '../ingress/ingress.ts'
 import { OVERLAY_PINS } from '../kernel/bpf.ts'
 import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
 import { BRIDGE_PREFIXES, readOwnLinks } from '../kernel/host-links.ts'
+import { hasPermanentNeighbours } from '../kernel/procfs.ts'
 import { hasWireguardLink } from '../kernel/wireguard.ts'
 import {
   type DataplaneKind,
   type L4lbInputs,
   type LoadBalancer,
   openDataplane,
-  parseBackends,
   readReserved,
   selectDataplane,
   startL4lb,
@@ -71,6 +68,7 @@ import { type RunningCatalog, startCatalog } from './catalog.ts'
 import { toFailureSources } from './client-failures.ts'
 import { isHeapLarge, releaseStartupGarbage } from './heap-growth.ts'
 import { listPortUses } from './ingress.ts'
+import { listPublishedSources, reportLostState } from './lost-state.ts'
 import { daemonMetrics, healthMetrics, registerProcess } from './metrics.ts'
 import { toMigratingNode } from './migration.ts'
 import type { Networking, NetworkingInputs } from './overlay.ts'
@@ -105,44 +103,86 @@ export async function startDaemon(
   const ctx = await openContext(processContext, configured.gossip.stateDirectory)
   ctx.health.watch('CONFIG_REFUSED', () => loadStatus.refusedConfig?.())
   const { api, hostAddresses, config, selection, migration } = await examineHost(ctx, configured)
-  const [cluster, opened] = await startNode(ctx, config, selection.choice.kind, loadStatus)
-  const { discovery, gossip, peerState } = cluster
+  const hadTunnels = hasOwnTunnels(config)
+  const [{ discovery, gossip, lostState }, dataplane] = await startNode(
+    ctx,
+    config,
+    selection.choice.kind,
+    loadStatus,
+  )
   const { tasks, nodeIp } = discovery
-  const { links, inUse: rangesInUse } = hostAddresses
+
   const reserved = await readReservedAddresses(config, hostAddresses)
-  const host = { rangesInUse, trackingNeeds: new Table<'udp', boolean>() }
+  const addressPolicy = reserved.policy
+  const trackingNeeds = new Table<'udp', boolean>()
   const networking = await loadOverlay(ctx, config, {
-    ...discovery,
+    discovery,
     gossip,
-    tenantPolicy: reserved.policy,
-    host,
+    tenantPolicy: addressPolicy,
+    host: { rangesInUse: hostAddresses.inUse, trackingNeeds },
     isStandby: isDcosNetExpected(config.l4lb.migration),
   })
-  const base = { discovery, gossip, networking, reserved, hostAddresses }
-  watchClusterAddresses(ctx, config, base)
+  watchClusterAddresses(ctx, config, { discovery, gossip, networking, reserved, hostAddresses })
+
   const drains = new DrainStore(ctx)
   drains.followPeerDrains(gossip)
-  const names = publishNames(ctx, config, base)
-  const readServedNames = () => readServedVipNames(ctx, config.dns)
-  const l4lbInputs = {
+  const names = publishNames(ctx, config, { discovery, gossip, reserved })
+  const l4lb = await startL4lb(ctx, config.l4lb, {
     tasks,
     gossip,
     nodeIp,
     reserved,
     drains,
     selection,
-    dataplane: opened,
-    readServedNames,
+    dataplane,
+    links: hostAddresses.links,
+    networks: networking.overlay?.networks.table,
+    encryption: networking.overlay?.encryption,
+    readServedNames: () => readServedVipNames(ctx, config.dns),
+  })
+  const catalog = startCatalog(ctx, config.catalog, { tasks, addressPolicy })
+  const ingress = await publishPorts(ctx, config, { discovery, gossip, networking, l4lb, drains })
+
+  gossip.probeBackendsFrom((node) => l4lb.registry.publishedBy(node))
+  // One call for all publishers: gossip deletes this node's old records of any kind that has none.
+  const publishers = [discovery, networking, drains, names, l4lb, ingress, catalog, migration]
+  gossip.publish(publishers.flatMap((each) => each?.records ?? []))
+  if (!hadTunnels && !l4lb.hadServices) lostState.release('empty-host')
+
+  await startHostFirewall(ctx, config, {
+    discovery,
+    gossip,
+    networking,
+    l4lb,
+    ingress,
+    hostAddresses,
+    trackingNeeds,
+  })
+  const dns = await startResolver(ctx, config, { discovery, gossip, networking, l4lb, names })
+
+  const running: Components = {
+    clock: ctx.clock,
+    state: ctx.state,
+    health: ctx.health,
+    config,
+    settings: loadStatus.settings,
+    lastReloadMs: loadStatus.lastReloadMs,
+    lostState,
+    discovery,
+    gossip,
+    l4lb,
+    ingress,
+    addressPolicy,
+    rangeConflicts: () => hostAddresses.conflicts,
+    isHostDrained: () => drains.isHostDrained,
+    dns,
+    zones: dns.zones,
+    overlay: networking.overlay,
+    topology: networking.topology,
+    dockerNetworks: networking.dockerNetworks,
+    cniFiles: networking.cniFiles,
   }
-  const { networks: { table: networks } = {}, encryption } = networking.overlay ?? {}
-  const l4lb = await startL4lb(ctx, config.l4lb, { ...l4lbInputs, links, networks, encryption })
-  const catalog = startCatalog(ctx, config.catalog, { tasks, addressPolicy: reserved.policy })
-  const ingress = await publishPorts(ctx, config, { ...base, l4lb }, drains)
-  cluster.publish(l4lb, [discovery, networking, drains, names, l4lb, ingress, catalog, migration])
-  await startHostFirewall(ctx, config, { ...base, l4lb, ingress }, host.trackingNeeds)
-  const dns = await startResolver(ctx, config, { ...base, l4lb, ingress }, names)
-  peerState.examineHost(ctx, { gossip, l4lb, dns })
-  const running = toDaemonComponents(ctx, config, loadStatus, { ...base, l4lb, ingress, dns })
+  // The migration compares all other components with dcos-net, so it starts last.
   const components = {
     ...running,
     migration: migration?.start(toMigratingNode(running, configured, migration.hasNftables)),
@@ -150,6 +190,26 @@ export async function startDaemon(
   serveApi(ctx, api, { components, drains, catalog }, loadStatus)
   ctx.log.info('navstar is running', { admin: api.address, dataplane: selection.choice.kind })
   return components
+}
+
+/** The collaborators that the steps of {@link startDaemon} pass to each other by name. */
+interface Started {
+  readonly hostAddresses: HostWatcher
+  readonly discovery: Discovery
+  readonly gossip: Gossip
+  readonly reserved: L4lbInputs['reserved']
+  readonly trackingNeeds: Table<'udp', boolean>
+  readonly networking: Networking
+  readonly drains: DrainStore
+  readonly names: OwnNames
+  readonly l4lb: LoadBalancer
+  readonly ingress: Ingress
+}
+
+/** On DC/OS, the tunnels may be those of dcos-net. */
+function hasOwnTunnels({ overlay, l4lb }: DaemonConfig): boolean {
+  if (overlay.store?.kind === 'mesos' || isDcosNetExpected(l4lb.migration)) return false
+  return hasPermanentNeighbours(/^vtep\d+$/)
 }
 
 function readReservedAddresses(config: DaemonConfig, { links }: HostWatcher) {
@@ -161,7 +221,13 @@ function readReservedAddresses(config: DaemonConfig, { links }: HostWatcher) {
 function watchClusterAddresses(
   ctx: DaemonContext,
   config: DaemonConfig,
-  { discovery, gossip, networking, reserved, hostAddresses }: BaseComponents,
+  {
+    discovery,
+    gossip,
+    networking,
+    reserved,
+    hostAddresses,
+  }: Pick<Started, 'discovery' | 'gossip' | 'networking' | 'reserved' | 'hostAddresses'>,
 ): void {
   const { dns, overlay } = config
   const networks = networking.topology?.networks
@@ -189,7 +255,7 @@ function publishNames(
     discovery: { tasks, nodeIp, mesos, masters, schedulers, hasRebooted },
     gossip,
     reserved,
-  }: BaseComponents,
+  }: Pick<Started, 'discovery' | 'gossip' | 'reserved'>,
 ): OwnNames {
   return publishOwnNames(ctx, gossip, {
     tasks,
@@ -280,49 +346,30 @@ async function startNode(
   return [joined.value, opened.value] as const
 }
 
-/**
- * Starts discovery and gossip. The returned `publish` replaces the records of this node's previous
- * run, from which discovery first rebuilds the lost tasks of a source that is down.
- */
 async function joinCluster(
   ctx: DaemonContext,
   config: DaemonConfig,
   { sharedOptions }: ConfigStatus,
 ) {
-  const peerState = new PeerStateDetector(
-    config.overlay.store?.kind === 'mesos' || isDcosNetExpected(config.l4lb.migration),
-  )
-  const hadTunnels = peerState.countTunnels() > 0
-  const taskHistory = Promise.withResolvers<TaskHistory>()
+  const lostState = new LostState()
+  // Gossip needs the node's address from discovery, which in turn may need the peers' records.
+  let gossip: Gossip | undefined
   const options = { ...toDiscoveryOptions(config), readLinks: readOwnLinks }
-  const discovery = await startDiscovery(ctx, options, taskHistory.promise)
+  const discovery = await startDiscovery(ctx, options, {
+    lostState,
+    listPublishedSources: () => gossip && listPublishedSources(gossip),
+  })
   daemonMetrics(ctx.registry)
-  const gossip = await startGossip(ctx, config.gossip, {
+  gossip = await startGossip(ctx, config.gossip, {
     nodeIp: discovery.nodeIp,
-    whenHostHasNoPeerState: peerState.whenHostHasNoPeerState,
-    unknownPeers: peerState,
+    lostState,
     // Another member's option may have turned encryption on.
     sharedOptions: () => ({ ...sharedOptions, ...(hasWireguardLink() && { encrypt: 'on' }) }),
     verifySignature: verifyEd25519InAddon,
   })
-  peerState.watchMembers(ctx, gossip)
+  reportLostState(ctx, lostState, gossip)
   forwardHints(ctx, discovery, gossip)
-  const publish = (l4lb: LoadBalancer, components: readonly (Publisher | undefined)[]): void => {
-    const hadKernelState = hadTunnels || l4lb.inherited.hadServices
-    const evidence = {
-      decodeBackends: parseBackends,
-      decodeNames: decodePayload,
-      hasUnexplainedLocalBackends: () => l4lb.inherited.hasUnexplainedLocalBackends(),
-    }
-    void readTaskHistory(gossip, evidence, hadKernelState).then(taskHistory.resolve)
-    gossip.probeBackendsFrom((node) => l4lb.registry.publishedBy(node))
-    gossip.publish(components.flatMap((each) => each?.records ?? []))
-  }
-  return { discovery, gossip, peerState, publish }
-}
-
-interface Publisher {
-  readonly records: readonly RecordSource[]
+  return { discovery, gossip, lostState }
 }
 
 /**
@@ -347,21 +394,26 @@ async function loadOverlay(
 async function startResolver(
   ctx: DaemonContext,
   { dns, gossip: { clusterId } }: DaemonConfig,
-  { gossip, l4lb, networking, discovery: { nodeIp, docker } }: Omit<StartedComponents, 'dns'>,
-  { ownRecords, seniority }: OwnNames,
+  {
+    discovery,
+    gossip,
+    networking,
+    l4lb,
+    names,
+  }: Pick<Started, 'discovery' | 'gossip' | 'networking' | 'l4lb' | 'names'>,
 ): Promise<DnsComponent> {
   await l4lb.balancer.applied().catch(() => undefined) // The balancer logs its own failures.
   const { whenJoinSettled } = gossip
   const sources = {
     gossip,
-    ownRecords,
+    ownRecords: names.ownRecords,
     vips: l4lb.names,
     networks: networking.overlay?.networks.table,
-    localNames: docker.localNames,
-    seniority,
+    localNames: discovery.docker.localNames,
+    seniority: names.seniority,
     clusterId,
     whenJoinSettled,
-    nodeIp,
+    nodeIp: discovery.nodeIp,
   }
   if (!isHeapLarge()) return startDns(ctx, dns, sources)
   releaseStartupGarbage()
@@ -371,8 +423,13 @@ async function startResolver(
 function publishPorts(
   ctx: DaemonContext,
   config: DaemonConfig,
-  { discovery, gossip, networking, l4lb }: BaseComponents & { readonly l4lb: LoadBalancer },
-  drains: DrainStore,
+  {
+    discovery,
+    gossip,
+    networking,
+    l4lb,
+    drains,
+  }: Pick<Started, 'discovery' | 'gossip' | 'networking' | 'l4lb' | 'drains'>,
 ): Promise<Ingress> {
   const { topology, peers } = networking
   const vtepRanges = [widenVtepRange(config.overlay), config.overlay.vtepRange6]
@@ -391,9 +448,9 @@ function publishPorts(
 async function startHostFirewall(
   ctx: DaemonContext,
   config: DaemonConfig,
-  { l4lb, ingress, networking, discovery, hostAddresses, gossip }: Omit<StartedComponents, 'dns'>,
-  trackingNeeds: Table<'udp', boolean>,
+  started: Omit<Started, 'reserved' | 'drains' | 'names'>,
 ): Promise<void> {
+  const { discovery, gossip, networking, l4lb, ingress, hostAddresses, trackingNeeds } = started
   if (isPassivePhase(config.l4lb.migration)) return
   const networks = networking.topology?.networks
   await startFirewall(ctx, {
@@ -420,63 +477,17 @@ async function startHostFirewall(
   })
 }
 
-interface StartedComponents {
-  readonly discovery: Discovery
-  readonly gossip: Gossip
-  readonly networking: Networking
-  readonly reserved: L4lbInputs['reserved']
-  readonly l4lb: LoadBalancer
-  readonly ingress: Ingress
-  readonly dns: DnsComponent
-  readonly hostAddresses: HostWatcher
-}
-
-type BaseComponents = Omit<StartedComponents, 'l4lb' | 'ingress' | 'dns'>
-
-/** Collects the running components and the configuration in the form that the API routes read. */
-function toDaemonComponents(
-  { clock, state, health }: DaemonContext,
-  config: DaemonConfig,
-  { settings, lastReloadMs }: ConfigStatus,
-  { discovery, gossip, networking, reserved, l4lb, ingress, dns, hostAddresses }: StartedComponents,
-): Components {
-  return {
-    clock,
-    state,
-    config,
-    settings,
-    health,
-    lastReloadMs,
-    discovery,
-    gossip,
-    l4lb,
-    ingress,
-    addressPolicy: reserved.policy,
-    rangeConflicts: () => hostAddresses.conflicts,
-    dns,
-    zones: dns.zones,
-    overlay: networking.overlay,
-    topology: networking.topology,
-    dockerNetworks: networking.dockerNetworks,
-    cniFiles: networking.cniFiles,
-  }
-}
-
 /** Starts the cluster monitor, and then serves the API routes on the socket that is already bound. */
 function serveApi(
   ctx: DaemonContext,
   api: ApiServer,
   {
-    components: started,
+    components,
     drains,
     catalog,
   }: { components: Components; drains: DrainStore; catalog: RunningCatalog },
   { sharedOptions = {} }: ConfigStatus,
 ): void {
-  const components = {
-    ...started,
-    isHostDrained: () => drains.isHostDrained,
-  }
   const { gossip, l4lb } = components
   watchUdpRefusals(ctx, components)
   const options = digestSharedOptions(sharedOptions)

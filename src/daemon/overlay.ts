@@ -12,21 +12,18 @@ import type { OverlayTopology } from '../api/components.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
-import { CniFileWatcher, type CniRuntime, startCni } from '../cni/cni.ts'
+import { CniFileWatcher, startCni } from '../cni/cni.ts'
 import { parseDnsAddresses } from '../config/addresses.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import {
-  type DockerSource,
+  type Discovery,
   isDockerEnabled,
-  type LocalAgent,
-  type MasterWatcher,
   NetworkKeeper,
   pollDcosOverlay,
 } from '../discovery/discovery.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import type { AddressPolicy } from '../l4lb/l4lb.ts'
 import { toHostPrefix } from '../model/cidr.ts'
-import type { Ip } from '../model/ip.ts'
 import { widenVtepRange } from '../overlay/config.ts'
 import {
   type HostConstraints,
@@ -38,12 +35,7 @@ import {
 
 export interface NetworkingInputs {
   readonly gossip: Gossip
-  readonly mesos: LocalAgent
-  readonly nomad: CniRuntime
-  readonly docker: DockerSource
-  /** Tracks the Mesos masters. Undefined if `--masters` is not set. */
-  readonly masters: MasterWatcher | undefined
-  readonly nodeIp: () => Ip | undefined
+  readonly discovery: Pick<Discovery, 'mesos' | 'nomad' | 'docker' | 'masters' | 'nodeIp'>
   readonly host: HostConstraints
   /** True while dcos-net runs on this host and owns the VXLAN device. */
   readonly isStandby: boolean
@@ -80,7 +72,8 @@ export async function startNetworking(
   config: DaemonConfig,
   dependencies: NetworkingInputs,
 ): Promise<Networking> {
-  const { gossip, nodeIp, tenantPolicy, host, docker, mesos, nomad } = dependencies
+  const { discovery, gossip, tenantPolicy, host } = dependencies
+  const { nodeIp, docker, mesos, nomad } = discovery
   const { store } = config.overlay
   if (dependencies.isStandby && store?.kind !== 'mesos') return { records: [] }
   if (store === undefined || store.kind === 'mesos')
@@ -150,8 +143,9 @@ export async function startNetworking(
 async function startWithDcosModules(
   ctx: DaemonContext,
   config: DaemonConfig,
-  { gossip, mesos, masters, nodeIp, tenantPolicy, host, isStandby }: NetworkingInputs,
+  { discovery, gossip, tenantPolicy, host, isStandby }: NetworkingInputs,
 ): Promise<Networking> {
+  const { mesos, masters, nodeIp } = discovery
   const { own, all } = pollDcosOverlay(ctx, config.mesos, { mesos, masters, nodeIp })
   if (own === undefined) {
     const cause = 'overlay-store mesos requires a Mesos agent or master: set mesos or masters'

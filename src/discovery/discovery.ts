@@ -4,7 +4,7 @@
  *
  * The tasks of Mesos, Nomad and Docker are saved in the state directory. If a source is down when the next
  * daemon starts, the saved tasks stand in for it, so its backends stay in service and the other
- * sources do not have to wait. `lost-tasks.ts` handles the loss of the saved tasks.
+ * sources do not have to wait. If the saved tasks are lost too, the table stays incomplete.
  */
 
 import * as v from 'valibot'
@@ -25,7 +25,6 @@ import type { DiscoveryOptions } from './config.ts'
 import { type DockerSource, watchDocker } from './docker/docker.ts'
 import { withPortTargets } from './docker/published-ports.ts'
 import { type FileSource, watchServicesFile } from './file/file.ts'
-import { type TaskHistory, TaskRecovery } from './lost-tasks.ts'
 import type { AgentEvent } from './mesos/master/events.ts'
 import { type LocalAgent, type MasterWatcher, watchAgent, watchLeader } from './mesos/mesos.ts'
 import { Schedulers } from './mesos/schedulers.ts'
@@ -54,7 +53,6 @@ export {
 } from './docker/networks.ts'
 export { type ResolverUsers, readResolverUsers } from './docker/resolver-users.ts'
 export { checkServicesFile } from './file/file.ts'
-export type { TaskHistory } from './lost-tasks.ts'
 export { listMasterIps, parseUrlPort } from './mesos/addresses.ts'
 export { findAgentUrl, readAgentFiles } from './mesos/agent/locate.ts'
 export { forwardHints } from './mesos/hints.ts'
@@ -71,10 +69,13 @@ export {
   findAgentUnit,
   isMesosInstalled,
 } from './mesos/units.ts'
+
+import { pollUntil } from '../base/clock.ts'
+import type { LostState } from '../base/lost-state.ts'
+
 export { findSourceAddress, runIpDetect } from './node-ip.ts'
 export { readNomadCniDirectories } from './nomad/api.ts'
 export type { SourceStatus, TaskSource } from './source.ts'
-export { readTaskHistory } from './task-history.ts'
 
 /** The tasks that run on this node, and their sources. */
 interface LocalTaskSources {
@@ -104,19 +105,26 @@ export interface Discovery extends LocalTaskSources {
   readonly onAgentEvent: (listener: (event: AgentEvent) => void) => void
 }
 
+export interface LossInputs {
+  readonly lostState: LostState
+  /** Returns the sources whose tasks the cluster lists for this host, or undefined until a peer has answered. */
+  readonly listPublishedSources: () => ReadonlySet<TaskSourceName> | undefined
+}
+
+const LOSS_POLL_MS = 100
+
 /**
  * Starts task discovery from all sources, until `ctx.scope` closes. If
  * `ctx.state` is absent, no state file is written.
  *
- * @param history the evidence of this host's earlier tasks. Without it, a source that cannot be read
- * and has no saved tasks counts as empty.
+ * @param loss if absent, a source that cannot be read and has no saved tasks counts as empty
  */
 export async function startDiscovery(
   ctx: SourceContext,
   options: DiscoveryOptions,
-  history?: Promise<TaskHistory>,
+  loss?: LossInputs,
 ): Promise<Discovery> {
-  const local = await startTaskSources(ctx, options, history)
+  const local = await startTaskSources(ctx, options, loss)
   const { sources } = local
   const listeners: ((event: AgentEvent) => void)[] = []
   const announce = (event: AgentEvent): void => {
@@ -136,17 +144,13 @@ export async function startDiscovery(
 async function startTaskSources(
   ctx: SourceContext,
   options: DiscoveryOptions,
-  history: Promise<TaskHistory> | undefined,
+  loss: LossInputs | undefined,
 ): Promise<LocalTaskSources> {
-  const recovery = new TaskRecovery()
   const files = new Map(
     SAVED_SOURCES.map((name) => [name as TaskSourceName, openSavedTasks(ctx, name)]),
   )
   const hasRebooted = [...files.values()].every(({ file }) => file.status === 'expired')
-  const pastOf = (name: TaskSourceName) => ({
-    savedTasks: files.get(name)?.tasks,
-    isExpected: () => recovery.isExpected(name),
-  })
+  const pastOf = (name: TaskSourceName) => ({ savedTasks: files.get(name)?.tasks })
   let knownIp: Ip | undefined
   const readLinks = async () => options.readLinks?.(knownIp) ?? []
   const mesos = watchAgent(ctx, options.mesos, pastOf('mesos'))
@@ -157,15 +161,17 @@ async function startTaskSources(
   })
   const services = watchServicesFile(ctx, options.servicesFile, { vipRanges: options.vipRanges })
   const sources = [mesos, nomad, docker, services]
-  for (const { name, isEnabled } of sources)
-    if (history && isEnabled && !files.get(name)?.tasks) recovery.suspend(name)
+  const unsaved = sources.filter(({ name, isEnabled }) => isEnabled && !files.get(name)?.tasks)
+  const isLost = loss
+    ? watchLostTasks(loss, { sources, unsaved }, options.nodeIp.isStandalone)
+    : () => false
 
   const tasks = new Table<TaskKey, Task>()
   const listKeys = () => sources.flatMap((source) => [...source.tasks.snapshot.rows.keys()])
   const findTask = (key: TaskKey): Task | undefined => {
     let found: ReportedTask | undefined
     for (const source of sources) found ??= source.tasks.snapshot.rows.get(key)
-    if (found === undefined) return recovery.standInFor(key)
+    if (found === undefined) return undefined
     const nodeIp = found.nodeIp ?? knownIp
     if (nodeIp === undefined || isReportedByNomad(found, nomad)) return undefined
     const task = withPortTargets(found, docker.publishedPorts.snapshot.rows)
@@ -177,9 +183,7 @@ async function startTaskSources(
     knownIp = address
     const isComplete = sources.every(
       ({ name, tasks: { snapshot } }) =>
-        recovery.isDecided(name) &&
-        snapshot.isComplete &&
-        (address !== undefined || snapshot.rows.size === 0),
+        !isLost(name) && snapshot.isComplete && (address !== undefined || snapshot.rows.size === 0),
     )
     tasks.update(
       keys.map((key) => [key, findTask(key)] as const),
@@ -187,7 +191,7 @@ async function startTaskSources(
     )
   }
   const save = ({ name, tasks: { snapshot } }: TaskSource): void => {
-    if (snapshot.isComplete && recovery.isResolved(name))
+    if (snapshot.isComplete && !isLost(name))
       files
         .get(name)
         ?.file.saveSoon(() =>
@@ -207,12 +211,51 @@ async function startTaskSources(
     docker.publishedPorts.onChange(() => merge([mesos, nomad].flatMap(listDockerTasks))),
   )
   merge(listKeys())
-  const onChange = (keys: readonly TaskKey[]) => {
-    merge(keys)
-    for (const source of sources) save(source)
+  for (const source of unsaved.filter(({ name }) => isLost(name))) {
+    ctx.scope.run(async (signal) => {
+      await pollUntil(() => !isLost(source.name), {
+        clock: ctx.clock,
+        periodMs: LOSS_POLL_MS,
+        signal,
+      })
+      merge()
+      save(source)
+    })
   }
-  if (history !== undefined) recovery.start(ctx, sources, { history, onChange })
+  void loss?.lostState.whenReleased.then(() => merge())
   return { tasks, sources, mesos, nomad, docker, services, nodeIp, hasRebooted }
+}
+
+/**
+ * Returns a test for the sources whose tasks are lost. A source that is down looks like one that the host
+ * never had, so the peers' copy of this host's records decides. A standalone host has no such copy, and
+ * assumes that its tasks come from the sources that have any.
+ */
+function watchLostTasks(
+  { lostState, listPublishedSources }: LossInputs,
+  { sources, unsaved }: Record<'sources' | 'unsaved', readonly TaskSource[]>,
+  isStandalone: boolean,
+): (name: TaskSourceName) => boolean {
+  let published: ReadonlySet<TaskSourceName> | undefined
+  const mayHaveHadTasks = ({ name, status }: TaskSource): boolean => {
+    if (isStandalone)
+      return (
+        status.state !== 'absent' || sources.every(({ tasks }) => tasks.snapshot.rows.size === 0)
+      )
+    published ??= listPublishedSources()
+    return published?.has(name) ?? true
+  }
+  const tests = new Map<TaskSourceName, () => boolean>()
+  for (const source of unsaved) {
+    let isMissing = true
+    const update = () => (isMissing &&= source.isUnknown && mayHaveHadTasks(source))
+    tests.set(source.name, lostState.watch(`the tasks of ${source.name}`, update))
+    // A configured Mesos agent has no task list at all until it responds.
+    void lostState.whenReleased.then((reason) => {
+      if (reason === 'confirmed' && !source.tasks.snapshot.isComplete) source.replace([])
+    })
+  }
+  return (name) => tests.get(name)?.() ?? false
 }
 
 /** Labels can hold secrets, so those that the operator has not listed are neither passed on nor saved. */

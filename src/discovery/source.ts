@@ -26,8 +26,6 @@ export type SourceStatus =
 export interface SourcePast {
   /** The tasks that the previous daemon saved, if its file is usable. They apply until the source responds. */
   readonly savedTasks?: readonly ReportedTask[] | undefined
-  /** Returns true if other evidence shows that the source had tasks, so that its absence is a fault. */
-  readonly isExpected?: () => boolean
 }
 
 /** Holds the tasks of one source, and records whether the latest read succeeded. */

@@ -11,6 +11,7 @@
  * link. It therefore exists on such a host even without the option, but leaves the VIPs open.
  */
 import type { DaemonContext } from '../base/context.ts'
+import { onNodeIpChange } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import { createReconciler, type Reconcilable } from '../base/reconciler.ts'
 import {
@@ -66,7 +67,6 @@ import {
   watchTraffic,
   watchUnusedVipPrefixes,
 } from './rules.ts'
-import { onNodeIpChange } from '../base/context.ts'
 
 export const CLIENTS_TABLE = 'navstar-clients'
 

@@ -7,6 +7,7 @@
  * a container link. Its chain has the type `nat`, so it sees only the first packet of a connection.
  */
 import type { DaemonContext } from '../base/context.ts'
+import { onNodeIpChange } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import { createReconciler, type Reconcilable, type Reconciler } from '../base/reconciler.ts'
 import {
@@ -47,7 +48,6 @@ import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
 import type { ServiceAddress } from '../model/vip.ts'
 import type { FilterChain } from './host-table.ts'
 import { type TrafficSources, watchUnusedVipPrefixes } from './rules.ts'
-import { onNodeIpChange } from '../base/context.ts'
 
 export const MARKS_TABLE = 'navstar-firewall'
 

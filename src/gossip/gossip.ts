@@ -7,6 +7,7 @@
 import { pollUntil, sleepUntilNextPeriod } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
+import type { LostState } from '../base/lost-state.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import { type Admission, redeemJoinToken } from './admission/client.ts'
 import {
@@ -30,8 +31,7 @@ import {
 } from './identity/keyring.ts'
 import type { SignatureVerifier } from './identity/signer.ts'
 import { loadNodeId } from './identity/state.ts'
-import { GossipNode, type GossipRuntime, type UnknownPeers } from './node.ts'
-import { PeerStateDetector } from './peer-state.ts'
+import { GossipNode, type GossipRuntime } from './node.ts'
 import { SeedList } from './seeds.ts'
 
 export type { Rotation } from './identity/keyring.ts'
@@ -43,7 +43,6 @@ export {
   formatSeed,
   JoinTokenStore,
   loadNodeId,
-  PeerStateDetector,
   parseJoinToken,
   parseKeyFile,
   parseSeed,
@@ -78,13 +77,8 @@ interface GossipDependencies {
   /** A faster replacement for the Ed25519 verification of `node:crypto`. */
   readonly verifySignature?: SignatureVerifier
   readonly nodeIp: NodeIpSource
-  /**
-   * Resolves once the kernel and the DNS server are known to hold no entries for other nodes. A
-   * node that finds no peer may then conclude that it is alone. See
-   * {@link GossipNode.completeWhenAlone}.
-   */
-  readonly whenHostHasNoPeerState?: Promise<void>
-  readonly unknownPeers?: UnknownPeers
+  /** If absent, the host is assumed to have no entries of other nodes. */
+  readonly lostState?: LostState
   /** The options that a host receives when it joins with a token, by option name. */
   readonly sharedOptions?: () => Readonly<Record<string, string>>
 }
@@ -104,13 +98,7 @@ const WATCH_MS = 1000
 export async function startGossip(
   ctx: GossipRuntime,
   options: GossipOptions,
-  {
-    nodeIp,
-    whenHostHasNoPeerState,
-    unknownPeers,
-    verifySignature,
-    sharedOptions,
-  }: GossipDependencies,
+  { nodeIp, lostState, verifySignature, sharedOptions }: GossipDependencies,
 ): Promise<Gossip> {
   const gossipCtx = { ...ctx, log: ctx.log.child('gossip') }
   const address = chooseAdvertisedAddress(options, nodeIp)
@@ -122,9 +110,8 @@ export async function startGossip(
   if (sharedOptions) node.admission.sharedOptions = sharedOptions
   if (options.seeds.length > 0 || options.seedNames)
     ctx.scope.run((signal) => seeds.maintain(ctx, node, signal))
-  node.unknownPeers = unknownPeers
   if (node.clusterId !== undefined) watchProblems(ctx.health, node)
-  node.completeWhenAlone(whenHostHasNoPeerState)
+  node.completeWhenAlone(lostState)
   if (typeof address === 'function' || node.isCloneCheckPending || !(await node.prepare(address))) {
     ctx.scope.run((signal) => watchAddress(gossipCtx, seeds, { node, currentAddress }, signal))
   } else await node.listen(address)

@@ -9,6 +9,7 @@
 import * as v from 'valibot'
 import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
+import type { LostState } from '../base/lost-state.ts'
 import { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
 import { type Endpoint, isSameEndpoint } from '../model/endpoint.ts'
@@ -22,7 +23,7 @@ import type { GossipEngine } from './engine/engine.ts'
 import { HostProber } from './host-probes/host-prober.ts'
 import type { ProbedBackend } from './host-probes/host-watch.ts'
 import { tcpProbes } from './host-probes/probe.ts'
-import { ClusterJournal } from './identity/cluster-journal.ts'
+import { ClusterJournal, saveStandaloneJournal } from './identity/cluster-journal.ts'
 import { loadIdentity, type NodeIdentity, retryCloneCheck } from './identity/identity.ts'
 import type { Rotation } from './identity/keyring.ts'
 import type { SignatureVerifier } from './identity/signer.ts'
@@ -48,19 +49,6 @@ import { GossipTransport } from './transport/transport.ts'
  * without notice, so call {@link GossipNode.announceStop} or {@link GossipNode.leave} first.
  */
 export type GossipRuntime = Omit<DaemonContext, 'stateDirectory'>
-
-/**
- * Reports whether the kernel or the DNS server has entries of nodes that are missing from the member
- * list, for example because the saved member list was lost.
- */
-export interface UnknownPeers {
-  /** True if there are such entries, or if the host has not been examined yet. */
-  exist(): boolean
-  /** Returns a message for operators that lists the entries, or undefined if there are none. */
-  describe(): string | undefined
-  /** Accepts an operator's statement that the unknown nodes are permanently gone. */
-  forget(): void
-}
 
 /** The gossip protocol engine and the sockets of a node that has started. */
 interface Running {
@@ -91,8 +79,6 @@ export class GossipNode {
   readonly clusterId: string | undefined
   /** The reason why the node has not joined the cluster yet, for operators. */
   joinBlocker: string | undefined
-  /** The traces that this host has of nodes that are missing from the member list. */
-  unknownPeers?: UnknownPeers | undefined
   /** Sends requests to individual members and handles their requests. */
   readonly rpc: RpcEndpoint
   readonly quotaProblems: QuotaProblems
@@ -113,11 +99,8 @@ export class GossipNode {
   readonly #hintListeners = new Set<() => void>()
   readonly #goneListeners = new Set<(agent: string, from: NodeId) => void>()
   readonly #journal: ClusterJournal | undefined
-  /**
-   * True if this node may have had peers before it restarted. If its saved cluster state is also
-   * missing or incomplete, an empty member list does not prove that the node is alone.
-   */
-  #mayHaveUnknownPeers = false
+  /** While this returns true, the host may have entries of nodes that are missing from the member list. */
+  #isStateLost = (): boolean => false
   /** Unlike {@link whenJoinSettled}, this stays pending until the node is on the network. */
   readonly #joinAttempt = Promise.withResolvers<void>()
   #seeds: readonly Endpoint[]
@@ -187,9 +170,7 @@ export class GossipNode {
    * with the same private key.
    */
   get note(): string | undefined {
-    const isComplete = this.records.snapshot.isComplete
-    const waiting = isComplete ? undefined : this.unknownPeers?.describe()
-    return this.joinBlocker ?? this.#identity.note ?? waiting
+    return this.joinBlocker ?? this.#identity.note
   }
 
   /**
@@ -230,16 +211,17 @@ export class GossipNode {
 
   /**
    * Lets a node that finds no peers conclude that it is the only node, and mark its member list and
-   * gossip records as fully loaded. The node concludes this only if its saved member list has no
-   * peers, or if the host has no leftover state of former peers.
-   *
-   * @param whenHostHasNoPeerState resolves once the kernel and the DNS server are known to hold no
-   * entries for other nodes. If undefined, the host is assumed to have no such entries.
+   * gossip records as fully loaded. If its journal is lost, it first waits for `lostState`.
    */
-  completeWhenAlone(whenHostHasNoPeerState: Promise<void> | undefined): void {
-    this.#mayHaveUnknownPeers = this.clusterId !== undefined && whenHostHasNoPeerState !== undefined
+  completeWhenAlone(lostState: LostState | undefined): void {
+    const journal = this.#journal
+    if (lostState !== undefined && journal !== undefined) {
+      const isKnown = () =>
+        journal.wasComplete || journal.wasStandalone || this.records.snapshot.isComplete
+      this.#isStateLost = lostState.watch('a peer that knows all nodes', () => !isKnown())
+    }
     void this.#joinAttempt.promise.then(async () => {
-      if (!this.#journal?.wasComplete) await whenHostHasNoPeerState
+      if (this.#isStateLost()) await lostState?.whenReleased
       const check = (): void => {
         const { rows, isComplete } = this.#tables.members.snapshot
         if (isComplete) stop()
@@ -468,16 +450,12 @@ export class GossipNode {
     return this.#identity.state.counters.seedAddress
   }
 
-  /** The address that this node had before its last move. Entries on this host may still name it. */
-  get formerAddress(): string | undefined {
-    return this.#identity.state.counters.formerAddress
-  }
-
   async #start(address: Ip): Promise<void> {
     const { clock, scope, log } = this.#ctx
     const options = this.#options
     const { members } = this.#identity.state
     const saved = (await this.#journal?.read()) ?? []
+    if (this.clusterId === undefined) await saveStandaloneJournal(this.#ctx, options.stateDirectory)
     const cached = members.saved
     const transport = await this.#openTransport(address).catch((error: unknown) => {
       this.#tables.markSettled() // The local tasks are served while the network is late.
@@ -488,7 +466,7 @@ export class GossipNode {
     const engine = createEngine(this.#ctx, options, this.#identity, {
       endpoint,
       isHostUp: (node) => this.members.snapshot.rows.get(node)?.state === 'unmanaged',
-      hasUnknownPeers: () => this.unknownPeers?.exist() ?? false,
+      hasUnknownPeers: () => this.#isStateLost(),
     })
     engine.restore(saved, clock.nowMs())
     const restoredNodes = new Set(engine.savedNodes())
@@ -500,7 +478,7 @@ export class GossipNode {
     this.#running = { engine, runner, address, transport }
     scope.defer(() => this.#running?.transport?.close())
     const hasJournal = this.#journal?.wasComplete === true
-    const mayHaveUnknownPeers = this.#mayHaveUnknownPeers && !hasJournal
+    const mayHaveUnknownPeers = this.#isStateLost()
     const known = hasJournal ? [] : cached
     runner.handle({ kind: 'start', seeds: this.#seeds, members: known, mayHaveUnknownPeers })
     restoredNodes.delete(this.self)

@@ -51,17 +51,14 @@ export function isUsablePrefix({ base }: Cidr): boolean {
   return isIpv4(base) || kernelHasIpv6()
 }
 
-/** Counts the MAC addresses in the permanent IPv4 neighbour entries of links with a matching name. */
-export function countPermanentNeighbours(linkName: RegExp): number {
+/** True if a link with a matching name has a permanent IPv4 neighbour entry. */
+export function hasPermanentNeighbours(linkName: RegExp): boolean {
   // The columns are the address, hardware type, flags, hardware address, mask and device. The flags
   // 0x6 are ATF_COM and ATF_PERM.
   const rows = readFileSync('/proc/net/arp', 'utf8')
     .split('\n')
     .map((line) => line.split(/ +/))
-  const permanent = rows.filter(
-    ([, , flags, , , link = '']) => flags === '0x6' && linkName.test(link),
-  )
-  return new Set(permanent.map(([, , , mac]) => mac)).size
+  return rows.some(([, , flags, , , link = '']) => flags === '0x6' && linkName.test(link))
 }
 
 /**

@@ -150,8 +150,8 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
   problems(): readonly NavstarError[]
   /** True once all backends are known and all services are programmed. */
   isInSync(): boolean
-  /** Describes the services that an earlier daemon left in the kernel. */
-  readonly inherited: Omit<InheritedServices, 'merge'>
+  /** True if an earlier daemon had left services in the kernel. */
+  readonly hadServices: boolean
   /**
    * True if this node has stopped using a backend because connections to it fail. `backend` has the
    * form `tcp/10.0.0.1:8080`.
@@ -264,7 +264,7 @@ export async function startL4lb(
     ],
     problems,
     isInSync: () => registry.records.snapshot.isComplete && balancer.status().isInSync,
-    inherited,
+    hadServices: inherited.hadServices,
     isEjected: (backend) => balancer.health.ejected.has(backend),
     isAccepting: acceptsTcpConnection,
   }

@@ -144,13 +144,6 @@ export interface Task {
   readonly compose?: ComposeNames
   /** The names of its VIPs that Docker's resolver answers with the container's own address, e.g. `web`. */
   readonly shadowedVips?: readonly string[]
-  /**
-   * The suffix that makes the task's DNS label unique. It is set only on a task that was rebuilt
-   * from gossip records; otherwise the suffix is derived from `id` and `agentId`.
-   */
-  readonly dnsSuffix?: string
-  /** Set on a task that gets no DNS records, such as one that was rebuilt from a backend alone. */
-  readonly isNameless?: true
   readonly phase: TaskPhase
   readonly health: TaskHealth
   readonly hasHealthCheck?: true

@@ -1,5 +1,5 @@
 import { uptime } from 'node:os'
-import { formatWallTime, pollUntil } from '../base/clock.ts'
+import { formatWallTime } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { readBootId } from '../base/state-files.ts'
 import type { Table } from '../base/table.ts'

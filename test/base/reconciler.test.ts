@@ -129,16 +129,19 @@ describe('the reconcile loop', () => {
   test.for([
     { isPollConcurrent: true, during: 'apply 1' },
     { isPollConcurrent: false, during: '' },
-  ])('applies a change during a poll only if it is concurrent: $isPollConcurrent', async ({ isPollConcurrent, during }) => {
-    Object.assign(target, { isPollConcurrent, checkCostMs: 10 })
-    expect(await settle(POLL_MS)).toBe('observe, poll')
-    target.desired = [1]
-    reconciler.wake()
-    expect(await settle()).toBe(during)
-    target.kernel.add(2).add(3).delete(1)
-    expect(await settle(10)).toBe('observe, apply 1')
-    expect(await settle(POLL_MS)).toBe('poll')
-  })
+  ])(
+    'applies a change during a poll only if it is concurrent: $isPollConcurrent',
+    async ({ isPollConcurrent, during }) => {
+      Object.assign(target, { isPollConcurrent, checkCostMs: 10 })
+      expect(await settle(POLL_MS)).toBe('observe, poll')
+      target.desired = [1]
+      reconciler.wake()
+      expect(await settle()).toBe(during)
+      target.kernel.add(2).add(3).delete(1)
+      expect(await settle(10)).toBe('observe, apply 1')
+      expect(await settle(POLL_MS)).toBe('poll')
+    },
+  )
 
   test('coalesces wake-ups', async () => {
     await settle()

@@ -24,7 +24,7 @@ test('the next run reads what was saved, and undefined deletes the file', async 
   const { path, open, file } = setUp('drains.json')
   expect(file.status).toBe('missing')
   await file.save([1])
-  expect(readFileSync(path, 'utf8')).toBe('{"schema":1,"value":[1]}')
+  expect(readFileSync(path, 'utf8')).toBe('{"schema":2,"value":[1]}')
   expect(open().take()).toEqual([1])
   await file.save(undefined)
   expect(existsSync(path)).toBe(false)
@@ -37,7 +37,7 @@ test('an unchanged value is not written again', async () => {
   expect(statSync(path).ino).toBe(ino)
 })
 
-test.for(['', '\0\0', '[1]', '{"schema":1}', '{"schema":1,"value":["secret"]}', '{"secret'])(
+test.for(['', '\0\0', '[1]', '{"schema":2}', '{"schema":2,"value":["secret"]}', '{"secret'])(
   'a file with %j counts as lost, and is not quoted',
   (text) => {
     const { ctx, file } = setUp('drains.json', text)
@@ -50,7 +50,7 @@ test.for(['', '\0\0', '[1]', '{"schema":1}', '{"schema":1,"value":["secret"]}', 
 )
 
 test('a file of an earlier boot is void, but not lost', async () => {
-  const { ctx, file, open } = setUp('mesos-tasks.json', '{"schema":1,"boot":"x","value":[1]}')
+  const { ctx, file, open } = setUp('mesos-tasks.json', '{"schema":2,"boot":"x","value":[1]}')
   expect([file.status, file.take(), ctx.state.losses()]).toEqual(['expired', undefined, []])
   await file.save([2])
   expect(open().take()).toEqual([2])
@@ -85,13 +85,14 @@ test('a failed background write is reported and retried', async () => {
 test('a file of another version in the node’s subdirectory is refused', () => {
   const { stateDirectory } = setUp('drains.json').ctx
   mkdirSync(join(stateDirectory, 'ab12'))
-  writeFileSync(join(stateDirectory, 'ab12/store.json'), '{"schema":2}')
+  writeFileSync(join(stateDirectory, 'ab12/store.json'), '{"schema":3}')
   expect(() => assertStateSupported(stateDirectory)).toThrow('ab12/store.json')
 })
 
 test.for([
   ['counters.json', '{"format":1,"incarnation":1800000064,"version":5}'],
-  ['drains.json', '{"schema":2,"value":{}}'],
+  ['drains.json', '{"schema":1,"value":{}}'],
+  ['drains.json', '{"schema":3,"value":{}}'],
 ] as const)('%s of another version is refused: %s', ([name, text]) => {
   const { ctx } = setUp(name, text)
   expect(() => assertStateSupported(ctx.stateDirectory)).toThrow(

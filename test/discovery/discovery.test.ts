@@ -2,12 +2,13 @@ import { mkdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { replaceFile } from '../../src/base/files.ts'
+import { LostState } from '../../src/base/lost-state.ts'
 import { composeConfig, toDiscoveryOptions } from '../../src/config/config.ts'
 import type { DiscoveryOptions } from '../../src/discovery/config.ts'
-import { startDiscovery, type TaskHistory } from '../../src/discovery/discovery.ts'
+import { type LossInputs, startDiscovery } from '../../src/discovery/discovery.ts'
+import type { TaskSourceName } from '../../src/model/task.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../context.ts'
-import { task } from '../l4lb/records.ts'
 import { FakeEngine, runningContainer } from './docker/fake-engine.ts'
 import { HOST, openMesos } from './mesos/simulated-mesos.ts'
 
@@ -18,7 +19,7 @@ const fileOf = (name: string) => `services: [{ name: ${name}, port: 80, backends
 async function start(
   directory: string,
   mesos = 'none',
-  history?: TaskHistory,
+  loss?: LossInputs,
   overrides: Partial<DiscoveryOptions> = {},
 ) {
   const clock = new VirtualClock()
@@ -34,7 +35,7 @@ async function start(
   const node = await startDiscovery(
     ctx,
     { ...toDiscoveryOptions(composeConfig({ flags, environment: {} })), ...overrides },
-    history && Promise.resolve(history),
+    loss,
   )
   const soon = <T>(look: () => T) => expect.poll(() => clock.advance(200).then(look))
   const names = () => {
@@ -89,36 +90,56 @@ test('leaves the tasks incomplete if a configured agent has never responded', as
   expect(node.names()).toBe('incomplete')
 })
 
-test('published tasks stand in for unreadable sources without saved tasks, until they respond', async () => {
+/** Starts discovery without state files, on a host whose kernel has VIPs. */
+async function startAfterLoss(directory: string, { mesos = 'none', isStandalone = false } = {}) {
+  const lostState = new LostState()
+  const peers: { published?: ReadonlySet<TaskSourceName> } = {}
+  const { nodeIp } = toDiscoveryOptions(composeConfig({ flags: { ip: HOST }, environment: {} }))
+  const loss = { lostState, listPublishedSources: () => peers.published }
+  const node = await start(directory, mesos, loss, { nodeIp: { ...nodeIp, isStandalone } })
+  await node.soon(() => node.sources.every(({ status }) => status.state !== 'searching')).toBe(true)
+  return { ...node, lostState, peers }
+}
+
+test('lost tasks stay unknown, also across a restart, until their source responds', async () => {
+  const directory = testDirectory()
+  await (await startAfterLoss(directory)).stop()
+  const node = await startAfterLoss(directory)
+  node.peers.published = new Set(['docker'])
+  expect([node.names(), node.lostState.list()]).toEqual(['incomplete', ['the tasks of docker']])
+  await new FakeEngine().listen(join(directory, 'docker.sock'))
+  await node.soon(node.names).toEqual([])
+})
+
+test('a silent source counts as empty once the peers list no task of it', async () => {
+  const directory = testDirectory()
+  const node = await startAfterLoss(directory)
+  expect(node.names()).toBe('incomplete')
+  node.peers.published = new Set(['mesos'])
+  await node.soon(node.names).toEqual([])
+  await node.stop()
+  expect((await startAfterLoss(directory)).lostState.list()).toEqual([])
+})
+
+test('an operator can declare that the tasks of all unreadable sources are gone', async () => {
   const directory = testDirectory()
   await mkdir(join(directory, 'etc'))
   await writeFile(join(directory, 'etc/services.yaml'), 'services: 5')
-  const published = [
-    task({ source: 'docker', name: 'app' }),
-    task({ source: 'services', name: 'old' }),
-  ]
-  const node = await start(directory, 'none', {
-    publishedTasks: () => published,
-    hasUnexplainedLocalBackends: () => true,
-  })
-  await node.soon(node.names).toEqual(['app', 'old'])
-  await node.soon(() => node.docker.status.state).toBe('stale')
-  await replaceFile(node.file, fileOf('new'))
-  await node.soon(node.names).toEqual(['app', 'new'])
-  await expect(readFile(join(directory, 'docker-tasks.json'))).rejects.toThrow('ENOENT')
+  const node = await startAfterLoss(directory, { mesos: DOWN })
+  const subjects = ['mesos', 'docker', 'services'].map((name) => `the tasks of ${name}`)
+  expect(node.lostState.release('confirmed')).toEqual(subjects)
+  await node.soon(node.names).toEqual([])
 })
 
-test('an absent source counts as empty only once no local backend is unexplained', async () => {
-  let isUnexplained = true
-  const node = await start(testDirectory(), 'none', {
-    publishedTasks: () => undefined,
-    hasUnexplainedLocalBackends: () => isUnexplained,
-  })
-  await node.soon(() => node.docker.status.state).toBe('stale')
+test('a standalone host waits for an absent source only until another one has tasks', async () => {
+  const directory = testDirectory()
+  await mkdir(join(directory, 'etc'))
+  const node = await startAfterLoss(directory, { isStandalone: true })
   expect(node.names()).toBe('incomplete')
-  isUnexplained = false
+  await replaceFile(node.file, fileOf('web'))
+  await node.soon(node.names).toEqual(['web'])
+  await replaceFile(node.file, 'services: []')
   await node.soon(node.names).toEqual([])
-  await node.soon(() => node.docker.status.state).toBe('absent')
 })
 
 /** Starts discovery on a host with one container, and waits until every source has responded. */

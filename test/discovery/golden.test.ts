@@ -22,7 +22,7 @@ test('publishes the agent id in a fixed format', () => {
 test('reads and writes the saved tasks in a fixed format', async () => {
   const ctx = testContext()
   const bootId = (await readFile('/proc/sys/kernel/random/boot_id', 'utf8')).trim()
-  const saved = `{"schema":1,"boot":"${bootId}","value":[${TASK}]}`
+  const saved = `{"schema":2,"boot":"${bootId}","value":[${TASK}]}`
   const path = join(ctx.stateDirectory, 'mesos-tasks.json')
   await writeFile(path, `${saved}\n`) // The newline disappears when the file is rewritten.
   const flags = {

@@ -2,6 +2,7 @@
 import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
+import { LostState } from '../../src/base/lost-state.ts'
 import { tcpProbes } from '../../src/gossip/host-probes/probe.ts'
 import { createClusterKey, KeyRing } from '../../src/gossip/identity/keyring.ts'
 import { GossipNode } from '../../src/gossip/node.ts'
@@ -25,8 +26,6 @@ import {
 } from './transport/running-transport.ts'
 
 const HOUR_MS = 3_600_000
-/** The host's entries of other nodes never go away. */
-const LEFTOVERS = new Promise<void>(() => undefined)
 const KEEP_SELF = { members: [SELF], removed: [] }
 
 beforeEach(() => {
@@ -44,10 +43,10 @@ async function open(host: LoneHost, address: Ip = LOOPBACK) {
   return { ctx, node: await GossipNode.open(ctx, host.options, address) }
 }
 
-async function start(host = new LoneHost(), whenHostHasNoPeerState?: Promise<void>) {
+async function start(host = new LoneHost(), lostState?: LostState) {
   const { clock } = host
   const { ctx, node } = await open(host)
-  node.completeWhenAlone(whenHostHasNoPeerState)
+  node.completeWhenAlone(lostState)
   node.publish([])
   await node.listen(LOOPBACK)
   await clock.advance(0)
@@ -78,13 +77,13 @@ async function start(host = new LoneHost(), whenHostHasNoPeerState?: Promise<voi
 }
 
 describe('a node that finds no peer', () => {
-  test('is complete, and rotates the key, only once its host has no entries of other nodes', async () => {
-    const cleared = Promise.withResolvers<void>()
-    const { node, clock, isComplete } = await start(new LoneHost(), cleared.promise)
+  test('is complete, and rotates the key, without a journal only once an operator confirms', async () => {
+    const lostState = new LostState()
+    const { node, clock, isComplete } = await start(new LoneHost(), lostState)
     await node.whenJoinSettled
     expect([isComplete(), node.isAlone()]).toEqual([false, false])
     await expect(node.rotateKey(KEEP_SELF)).rejects.toThrow('does not know all members')
-    cleared.resolve()
+    expect(lostState.release('confirmed')).toEqual(['a peer that knows all nodes'])
     await clock.advance(0)
     expect([isComplete(), node.isAlone()]).toEqual([true, true])
     expect(await node.rotateKey(KEEP_SELF)).toEqual({ offline: [], failed: [] })
@@ -95,14 +94,14 @@ describe('a node that finds no peer', () => {
   test.each([
     { run: 'complete', before: undefined, seeds: [] },
     { run: 'complete', before: undefined, seeds: [alive(2).endpoint] },
-    { run: 'incomplete', before: LEFTOVERS, seeds: [] },
+    { run: 'incomplete', before: new LostState(), seeds: [] },
   ])(
     'stays $run after a restart, whatever entries its host has, case %#',
     async ({ run, before, seeds }) => {
       const host = new LoneHost()
       await (await start(host, before)).stop()
       Object.assign(host.options, { seeds })
-      const { clock, isComplete } = await start(host, LEFTOVERS)
+      const { clock, isComplete } = await start(host, new LostState())
       await clock.advance(3000)
       expect(isComplete()).toBe(run === 'complete')
     },
@@ -127,6 +126,15 @@ describe('a node that finds no peer', () => {
     },
   )
 
+  test('is complete in its first cluster, although it ran standalone before', async () => {
+    const host = new LoneHost()
+    const { clusterId } = host.options
+    Object.assign(host.options, { clusterId: undefined })
+    await (await start(host)).stop()
+    Object.assign(host.options, { clusterId })
+    expect((await start(host, new LostState())).isComplete()).toBe(true)
+  })
+
   test('prefers a complete journal to an older member cache', async () => {
     const host = new LoneHost()
     await (await start(host)).stop()
@@ -135,13 +143,13 @@ describe('a node that finds no peer', () => {
   })
 })
 
-test('a peer that is still joining completes a node only if its host has no entries of unknown nodes', async () => {
-  const { node, receive, isComplete } = await start(new LoneHost(), LEFTOVERS)
-  for (const exist of [true, false]) {
-    node.unknownPeers = { exist: () => exist, describe: () => undefined, forget: () => undefined }
-    await receive(2, { kind: 'sync-end', isPartial: true })
-    expect(isComplete()).toBe(!exist)
-  }
+test('only a complete peer completes a node that has lost its journal', async () => {
+  const lostState = new LostState()
+  const { receive, isComplete } = await start(new LoneHost(), lostState)
+  await receive(2, { kind: 'sync-end', isPartial: true })
+  expect(isComplete()).toBe(false)
+  await receive(2, { kind: 'sync-end' })
+  expect([isComplete(), lostState.list()]).toEqual([true, []])
 })
 
 test('a removed node is ignored even if it has the current key', async () => {
@@ -189,7 +197,6 @@ test('a node announces and saves a new address', async () => {
   expect(node.currentMembers()).toMatchObject([{ endpoint: node.endpoint() }])
   expect((await host.openState()).counters).toMatchObject({
     address: SECOND_LOOPBACK,
-    formerAddress: LOOPBACK,
   })
 })
 

@@ -90,6 +90,6 @@ test('address-claims.json keeps its format', async () => {
   const ctx = testContext()
   const value =
     '[["4/web.marathon",{"address":"11.0.0.37","claimedAtMs":1700000000000,"releasedAtMs":1700000001000}]]'
-  writeFileSync(join(ctx.stateDirectory, 'address-claims.json'), `{"schema":1,"value":${value}}`)
+  writeFileSync(join(ctx.stateDirectory, 'address-claims.json'), `{"schema":2,"value":${value}}`)
   expect(openClaimFile(ctx).take()).toEqual([['4/web.marathon', CLAIM]])
 })

@@ -12,7 +12,7 @@ import { localRpc } from '../gossip/local-rpc.ts'
 import { nodeId } from '../l4lb/records.ts'
 
 const DRAINS =
-  '{"schema":1,"value":[["10.0.0.1:8080",{"sinceMs":1000,"keys":["tcp/named:/web@marathon:80/10.0.0.1:8080/f/t"]}],["host",{"sinceMs":1000,"keys":[]}]]}'
+  '{"schema":2,"value":[["10.0.0.1:8080",{"sinceMs":1000,"keys":["tcp/named:/web@marathon:80/10.0.0.1:8080/f/t"]}],["host",{"sinceMs":1000,"keys":[]}]]}'
 const SUMMARY =
   '{"problems":[{"code":"STATE_UNWRITABLE","part":"state","message":"disk full","sinceMs":2000}],"failing":[{"service":"web:80","percent":50,"sinceMs":2000}],"drains":[{"target":"10.0.0.1:8080","sinceMs":1000},{"target":"host","sinceMs":1000}],"hostname":"one","zone":"a","version":"1.0.0","dataplane":"ebpf"}'
 const REQUEST = '{"kind":"survey","topic":"services","subject":"","others":[]}'

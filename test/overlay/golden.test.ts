@@ -83,7 +83,7 @@ test('encodes and decodes the network catalog', () => {
 
 test('reads and writes overlay-claims.json', () => {
   const json =
-    '{"schema":1,"value":{"boot":"b","lease":{"claim":{"value":"{}","version":4},"since":{"nowMs":10,"wallMs":20}},"held":[{"pool":"vteps","index":5,"version":1}]}}'
+    '{"schema":2,"value":{"boot":"b","lease":{"claim":{"value":"{}","version":4},"since":{"nowMs":10,"wallMs":20}},"held":[{"pool":"vteps","index":5,"version":1}]}}'
   const ctx = testContext()
   const path = join(ctx.stateDirectory, 'overlay-claims.json')
   writeFileSync(path, `${json}\n`)

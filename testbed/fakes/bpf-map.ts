@@ -88,9 +88,7 @@ export class FakeBpfMap implements BpfMap {
   }
 
   async delete(keys: Uint8Array): Promise<readonly number[]> {
-    return toBatchResult(
-      this.#cut(keys, 'keySize').map((key) => this.#content.remove(key)),
-    )
+    return toBatchResult(this.#cut(keys, 'keySize').map((key) => this.#content.remove(key)))
   }
 
   async dump(): Promise<BpfMapEntries> {

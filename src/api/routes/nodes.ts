@@ -97,7 +97,6 @@ export function nodeRoutes(gossip: Gossip): ApiRoutes {
       gossip.confirmIdentity()
       return { self: gossip.self }
     },
-    'POST /v1/navstar/nodes/forget-unknown': () => forgetUnknownPeers(gossip),
     'POST /v1/navstar/nodes/forget': (_query, body) => forget(gossip, body),
   }
 }
@@ -172,13 +171,6 @@ function forget(gossip: Gossip, body: unknown): ForgetResult {
   const { member, isPending } = gossip.forget(parseForgetRequest(gossip, body))
   const { id, endpoint } = member
   return { id, address: formatEndpoint(endpoint), state: isPending ? 'pending' : 'forgotten' }
-}
-
-/** Declares that nodes which have entries on this host but are not members will not return. */
-function forgetUnknownPeers({ unknownPeers }: Gossip): { readonly isForgotten: boolean } {
-  const isForgotten = unknownPeers?.describe() !== undefined
-  unknownPeers?.forget()
-  return { isForgotten }
 }
 
 const forgetRequestSchema = v.fallback(v.object({ node: v.optional(v.unknown()) }), {})

@@ -4,6 +4,7 @@ import { readyCommand } from './check.ts'
 import { cniGroup } from './cni.ts'
 import { dataplaneCommand, planCommand } from './dataplane.ts'
 import { identityCommand } from './keys.ts'
+import { pruneCommand } from './prune.ts'
 import { resetCommand } from './reset.ts'
 import { resolverGroup } from './resolver.ts'
 import { rollbackCommand } from './rollback.ts'
@@ -22,6 +23,7 @@ export function createHostGroup(isPackaged: boolean): CliGroup {
       cniGroup,
       identityCommand,
       bundleCommand,
+      pruneCommand,
       resetCommand,
       ...(isPackaged ? [rollbackCommand] : []),
     ],

@@ -76,13 +76,10 @@ export const nodesGroup: CliGroup = {
       description: [
         'A live node cannot be forgotten; a suspect node is forgotten once it is declared dead. A forgotten',
         'node that comes back rejoins; navstar nodes remove locks it out.',
-        '',
-        'With unknown as NODE, it removes the backends, names and tunnels of nodes that are not in the member',
-        'list. Use that only if navstar status reports such nodes and they are permanently gone.',
       ].join('\n'),
       operands: ['NODE'],
       flags: CLIENT_FLAGS,
-      run: (args) => (args.operands[0] === 'unknown' ? forgetUnknown(args) : forget(args)),
+      run: forget,
     },
   ],
 }
@@ -138,16 +135,6 @@ async function forget(args: ParsedArgs): Promise<number> {
   const node = parseNodeId(name) ?? (await fetchNode(args, name, 'lost')).id
   const view = await callDaemonApi<ForgetResult>(args, 'nodes/forget', { body: { node } })
   printView(args, view, forgottenText)
-  return 0
-}
-
-async function forgetUnknown(args: ParsedArgs): Promise<number> {
-  const view = await callDaemonApi<{ isForgotten: boolean }>(args, 'nodes/forget-unknown', {
-    body: {},
-  })
-  printView(args, view, ({ isForgotten }) =>
-    isForgotten ? 'the unknown nodes are forgotten' : 'this host has no entries of unknown nodes',
-  )
   return 0
 }
 

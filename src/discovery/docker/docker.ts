@@ -105,7 +105,6 @@ export function watchDocker(
   dockerHost: string | undefined,
   {
     savedTasks = [],
-    isExpected = () => false,
     readLinks = async () => [],
   }: SourcePast & Partial<Pick<FollowerDependencies, 'readLinks'>> = {},
 ): DockerSource {
@@ -127,16 +126,14 @@ export function watchDocker(
     const connected = engines.filter(({ isConnected }) => isConnected)
     source.connectedSockets = connected.map(({ socketPath }) => socketPath)
     source.hasResponded ||= connected.length > 0
-    const isMissing = connected.length === 0 && isExpected()
     const failed = engines.find(
-      ({ problem, tasks }) =>
-        problem && (!isEngineDown(problem.cause) || tasks.length > 0 || isMissing),
+      ({ problem, tasks }) => problem && (!isEngineDown(problem.cause) || tasks.length > 0),
     )
     if (failed?.problem) source.fail(failed.problem)
     else source.succeed(connected.length > 0 ? 'current' : 'absent')
   }
   for (const engine of engines) {
-    const follower = new EngineFollower(ctx, engine, { source, publish, isExpected, readLinks })
+    const follower = new EngineFollower(ctx, engine, { source, publish, readLinks })
     ctx.scope.run((signal) => follower.run(signal))
   }
   return source
@@ -146,7 +143,6 @@ interface FollowerDependencies {
   readonly source: DockerSource
   /** Merges the states of all engines into the source. */
   readonly publish: () => void
-  readonly isExpected: () => boolean
   readonly readLinks: () => Promise<readonly HostLink[]>
 }
 
@@ -234,7 +230,7 @@ class EngineFollower {
   async #waitForEngine(cause: NodeJS.ErrnoException, signal: AbortSignal): Promise<void> {
     const { clock } = this.#ctx
     const state = this.#state
-    const [startMs, wasExpected] = [clock.nowMs(), this.#deps.isExpected()]
+    const startMs = clock.nowMs()
     const isShuttingDown = () => clock.nowMs() - this.#disconnectedMs < SHUTDOWN_MS
     // A dockerd that times out or returns an error is still running.
     const wasClosed = cause.code === 'ECONNRESET'
@@ -244,7 +240,6 @@ class EngineFollower {
         state.tasks = running
         this.#deps.publish()
       }
-      if (this.#deps.isExpected() !== wasExpected) return true
       if (this.#isDockerdStopped(isShuttingDown() && wasClosed)) return false
       return cause.code !== 'ENOENT' || this.#hasSocket()
     }

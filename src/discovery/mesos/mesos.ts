@@ -45,7 +45,7 @@ const AGENT_SEARCH_INTERVAL_MS = 3000
 export function watchAgent(
   ctx: MesosContext,
   options: MesosOptions,
-  { savedTasks, isExpected, find = findAgentUrl }: AgentDependencies = {},
+  { savedTasks, find = findAgentUrl }: AgentDependencies = {},
 ): LocalAgent {
   const { clock, scope } = ctx
   const log = ctx.log.child('mesos')
@@ -81,7 +81,7 @@ export function watchAgent(
     // With `--mesos auto`, wait until a Mesos agent appears on this host, and report no tasks until
     // then. Skip the wait if the daemon's previous run saved tasks: an agent is then installed but
     // down, and its saved tasks must stay in service.
-    while (isAuto && !(await search()) && fallbackTasks?.length === 0 && !isExpected?.()) {
+    while (isAuto && !(await search()) && fallbackTasks?.length === 0) {
       poller.succeed('absent')
       poller.replace([])
       poller.records.replace(new Map())

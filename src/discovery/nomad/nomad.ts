@@ -76,7 +76,6 @@ interface PolledChecks {
 export class NomadSource extends TaskSource {
   readonly #ctx: NomadContext
   readonly #options: NomadOptions
-  readonly #history: SourcePast
   #api: NomadApi | undefined
   #nodePath = ''
   #allocations: readonly Allocation[] = []
@@ -92,7 +91,6 @@ export class NomadSource extends TaskSource {
     super({ clock, log }, 'nomad', options.url)
     this.#ctx = { clock, scope, log: log.child('nomad') }
     this.#options = options
-    this.#history = history
     if (options.url === undefined) {
       this.disable()
       return
@@ -127,12 +125,9 @@ export class NomadSource extends TaskSource {
       const urls = await listNomadUrls(this.#options)
       const error = await this.#tryUrls(urls, signal)
       if (!this.tasks.snapshot.isComplete) this.replace([])
-      const isExpected = () =>
-        this.#options.url !== 'auto' ||
-        this.tasks.snapshot.rows.size > 0 ||
-        this.#history.isExpected?.()
+      const isExpected = this.#options.url !== 'auto' || this.tasks.snapshot.rows.size > 0
       // A local user who listens on Nomad's port must not be able to make this node unhealthy.
-      const isFault = isExpected() || (error && !(error.cause instanceof UntrustedListenerError))
+      const isFault = isExpected || (error && !(error.cause instanceof UntrustedListenerError))
       if (isFault) {
         const details = { attempt: 'find the Nomad client', cause: 'it is not running' }
         this.#listError = error ?? new NavstarError('NOMAD_UNREACHABLE', details)
@@ -145,7 +140,6 @@ export class NomadSource extends TaskSource {
       const dueMs = clock.nowMs() + (urls.length === 0 ? IDLE_SEARCH_MS : OCCUPIED_SEARCH_MS)
       const isDue = () =>
         clock.nowMs() >= dueMs ||
-        isExpected() ||
         (urls.length === 0 && SIGNS_OF_NOMAD.some((path) => existsSync(path)))
       await pollUntil(isDue, { clock, periodMs: SEARCH_MS, signal })
     }

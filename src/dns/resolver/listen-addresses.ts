@@ -8,6 +8,7 @@
  */
 
 import type { DaemonContext } from '../../base/context.ts'
+import { onNodeIpChange } from '../../base/context.ts'
 import { type CacheEntry, EntryCache } from '../../base/entry-cache.ts'
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
 import { createReconciler, type Reconcilable } from '../../base/reconciler.ts'
@@ -44,7 +45,6 @@ import {
   TABLE_NAME,
   withSubstitutePort,
 } from './ruleset.ts'
-import { onNodeIpChange } from '../../base/context.ts'
 
 /**
  * The `rtm_protocol` value that marks the routes for the DNS addresses. navstar's dataplanes and

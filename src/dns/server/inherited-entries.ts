@@ -45,17 +45,6 @@ export class InheritedEntries {
     return this.#values.keys()
   }
 
-  /** Returns the addresses in the preserved A and AAAA RRsets whose name matches a pattern. */
-  addressesOf(namePattern: RegExp): ReadonlySet<Ip> {
-    const addresses = new Set<Ip>()
-    for (const key of this.#values.keys()) {
-      const [, name = '', type] = key.split(' ')
-      if ((type !== 'A' && type !== 'AAAA') || !namePattern.test(name)) continue
-      for (const address of addressesInRrSet(this.#values.get(key) ?? '')) addresses.add(address)
-    }
-    return addresses
-  }
-
   clear(): void {
     this.#values.clear()
   }

@@ -17,7 +17,6 @@ import { runLoop } from '../../base/health.ts'
 import { createReconciler, type ReconcileStatus } from '../../base/reconciler.ts'
 import { syncRows, Table } from '../../base/table.ts'
 import { type Endpoint, parseEndpoint } from '../../model/endpoint.ts'
-import type { Ip } from '../../model/ip.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import { DNS_PORT, type DnsOptions } from '../config.ts'
 import { flushDnsName, type NameExplanation, traceDnsQuery } from '../explain.ts'
@@ -36,7 +35,6 @@ import {
   tryReadText,
 } from '../resolver/resolv-conf.ts'
 import { findWantedVip, listVipSpellings, toSearchEntry, VIP_ZONES } from '../zones/short-names.ts'
-import { areStandaloneAliases } from '../zones/zones.ts'
 import {
   type DnsListenerStatus,
   type DnsQuestion,
@@ -74,18 +72,6 @@ export interface DnsServer {
     vips: readonly string[],
     signal: AbortSignal,
   ): Promise<ReadonlyMap<string, number>>
-  /**
-   * True if `navstar-dns` still serves DNS records from before this daemon started that are not
-   * among the records that this daemon has generated.
-   */
-  hasUnexplainedRecords(): boolean
-  /** True if the previous daemon that configured `navstar-dns` was in no cluster. */
-  wasStandalone(): boolean
-  /**
-   * Returns the addresses that `navstar-dns` kept from an earlier daemon for matching names. RRsets
-   * that equal this daemon's data are left out.
-   */
-  inheritedAddressesOf(namePattern: RegExp): ReadonlySet<Ip>
 }
 
 interface DnsServerDependencies {
@@ -151,9 +137,6 @@ export async function superviseDnsServer(
   }
   const server: DnsServer = {
     inspect: readHealth,
-    hasUnexplainedRecords: () => sync.hasUnexplainedRecords(),
-    wasStandalone: () => areStandaloneAliases(sync.inheritedAliases),
-    inheritedAddressesOf: (namePattern) => sync.inheritedAddressesOf(namePattern),
     get status() {
       return reconciler.status
     },

@@ -12,7 +12,6 @@ import { NavstarError } from '../../base/errors.ts'
 import { FingerprintSet, PackedMap } from '../../base/packed-map.ts'
 import type { Reconcilable } from '../../base/reconciler.ts'
 import { writeInBatches } from '../../base/time-slice.ts'
-import type { Ip } from '../../model/ip.ts'
 import { type DnsUpdate, sendControl, streamControl } from './client.ts'
 import { InheritedEntries } from './inherited-entries.ts'
 
@@ -98,8 +97,6 @@ export class DnsSync implements Reconcilable<DnsChange> {
   /** True once the daemon has read the entire current configuration from `navstar-dns`. */
   #hasRead = false
   #revision = 0
-  /** The aliases that the server had when this daemon started. */
-  readonly inheritedAliases: Set<string> = new Set()
 
   /** @param start starts `navstar-dns`; it is called if no server answers on the control socket */
   constructor(directory: string, wanted: DesiredDns, start: (directory: string) => Promise<void>) {
@@ -123,22 +120,6 @@ export class DnsSync implements Reconcilable<DnsChange> {
     this.#inherited.isSettled = true
     this.markDirty(this.#inherited.keys())
     this.markDirty(this.#surplus.keys())
-  }
-
-  /**
-   * Returns true if `navstar-dns` still serves an RRset from before the daemon's start that is
-   * missing from the daemon's desired DNS data.
-   */
-  hasUnexplainedRecords(): boolean {
-    for (const key of this.#inherited.keys()) {
-      if (key.startsWith('record ') && this.#desiredEntry(key) === undefined) return true
-    }
-    return false
-  }
-
-  /** Returns the addresses that `navstar-dns` kept from an earlier daemon for matching names. */
-  inheritedAddressesOf(namePattern: RegExp): ReadonlySet<Ip> {
-    return this.#inherited.addressesOf(namePattern)
   }
 
   async observe(): Promise<void> {
@@ -297,7 +278,6 @@ export class DnsSync implements Reconcilable<DnsChange> {
   #compare(served: CacheEntry, matching: FingerprintSet): void {
     const key = `${served.table} ${served.key}`
     const entry = this.#desiredEntry(key)
-    if (!this.#hasRead && served.table === 'alias') this.inheritedAliases.add(served.key)
     if (entry === undefined) this.#surplus.set(key, served.value)
     if (entry?.value === served.value) matching.add(key)
     else if (!this.#hasRead && !this.#isComplete()) this.#inherited.add(key, served.value)

@@ -298,7 +298,7 @@ function buildTaskSource(
   namespace: string,
   policy: TaskAddressPolicy,
 ): TaskPayload | undefined {
-  if (task.phase !== 'running' || task.isNameless || task.source === 'services') return undefined
+  if (task.phase !== 'running' || task.source === 'services') return undefined
   const isOwn = namespace === task.namespace
   if (isOwn && isNamedLikeMovedVip(task)) return undefined
   const { id, mesos: { agentId = '' } = {}, name, nodeIp, addresses, health } = task
@@ -320,7 +320,7 @@ function buildTaskSource(
   return {
     kind: 'task',
     isUnhealthy: health !== 'healthy',
-    suffix: task.dnsSuffix ?? `${mesosDnsHash(id)}-${agent}`,
+    suffix: `${mesosDnsHash(id)}-${agent}`,
     namespace,
     name,
     nodeIp,

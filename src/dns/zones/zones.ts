@@ -292,12 +292,6 @@ function aliasEntries(clusterId: string | undefined): readonly CacheEntry[] {
   return aliases.map(([key, value]) => ({ table: 'alias', key, value }))
 }
 
-/** True if these are exactly the aliases of a node without a cluster id. */
-export function areStandaloneAliases(aliases: ReadonlySet<string>): boolean {
-  const expected = aliasEntries(undefined)
-  return aliases.size === expected.length && expected.every(({ key }) => aliases.has(key))
-}
-
 /** Returns the domains of navstar's zones and aliases, except `localhost`. */
 export function listServedDomains(clusterId: string | undefined): readonly string[] {
   const aliases = aliasEntries(clusterId).map(({ key }) => key)

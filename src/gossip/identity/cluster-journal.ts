@@ -5,6 +5,7 @@ import { crc32 } from 'node:zlib'
 import { encodeLayout, FieldReader, type FormatCodec } from '../../base/bytes.ts'
 import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
+import { replaceFile } from '../../base/files.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { GossipEngine } from '../engine/engine.ts'
 import type { SavedMember } from '../engine/saved-state.ts'
@@ -36,6 +37,8 @@ const MIN_OBSOLETE_BYTES = 1_048_576
  */
 const TOUCH_INTERVAL_MS = 6 * 3_600_000
 
+const STANDALONE_JOURNAL = 'standalone\n'
+
 type JournalContext = Pick<DaemonContext, 'clock' | 'scope' | 'state'>
 type JournalEngine = Pick<GossipEngine, 'exportNode' | 'savedNodes' | 'member'>
 type NodeFields = Omit<SavedMember, 'messages'>
@@ -61,6 +64,8 @@ export class ClusterJournal {
    * that the daemon knew all nodes before it restarted, and that the file was read to its end.
    */
   wasComplete = false
+  /** True if the previous daemon was in no cluster, so that the host has no entries of other nodes. */
+  wasStandalone = false
   readonly #ctx: JournalContext
   readonly #path: string
   readonly #header: Buffer
@@ -96,6 +101,8 @@ export class ClusterJournal {
     const { clock, state } = this.#ctx
     try {
       const [bytes, { mtimeMs }] = await Promise.all([readFile(this.#path), stat(this.#path)])
+      this.wasStandalone = bytes.equals(Buffer.from(STANDALONE_JOURNAL))
+      if (this.wasStandalone) return []
       // Ignore a file that is older than gossip's retention period (24 hours). It may list members
       // that the peers have since removed and forgotten, so no peer could tell this node to remove
       // them.
@@ -239,6 +246,16 @@ export class ClusterJournal {
     this.#sizeBytes += bytes.length
     await file.appendFile(bytes)
   }
+}
+
+/** Lets the next daemon distinguish a host that joins its first cluster from one that has lost its journal. */
+export async function saveStandaloneJournal(
+  { state }: JournalContext,
+  directory: string,
+): Promise<void> {
+  await state.write(JOURNAL_FILE, () =>
+    replaceFile(join(directory, JOURNAL_FILE), STANDALONE_JOURNAL),
+  )
 }
 
 function toFrame(payload: Uint8Array): Buffer {

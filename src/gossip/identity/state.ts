@@ -165,13 +165,11 @@ const countersSchema = v.object({
   incarnation: countSchema,
   version: countSchema,
   address: v.fallback(v.optional(v.string()), undefined),
-  formerAddress: v.fallback(v.optional(v.string()), undefined),
   seedAddress: v.fallback(v.optional(v.string()), undefined),
 })
 
 interface Reserved extends Counters {
   readonly address?: string | undefined
-  readonly formerAddress?: string | undefined
   readonly seedAddress?: string | undefined
 }
 
@@ -224,11 +222,6 @@ export class CounterFile {
     return this.#reserved.address
   }
 
-  /** The address from which this node gossiped before its last move. */
-  get formerAddress(): string | undefined {
-    return this.#reserved.formerAddress
-  }
-
   /** The address at which this node was a seed. After a move, no node is missing if none answers there. */
   get seedAddress(): string | undefined {
     return this.#reserved.seedAddress
@@ -238,8 +231,7 @@ export class CounterFile {
   moveTo(address: string, isSeed = false): void {
     const seedAddress = isSeed ? address : this.seedAddress
     if (address === this.address && seedAddress === this.seedAddress) return
-    const formerAddress = address === this.address ? this.formerAddress : this.address
-    this.#reserved = { ...this.#reserved, address, formerAddress, seedAddress }
+    this.#reserved = { ...this.#reserved, address, seedAddress }
     this.#file.saveSync(this.#reserved)
   }
 

@@ -21,8 +21,8 @@ export type PacketType = 'messages' | 'challenge' | 'response'
 /** The packet types. Each type's index in this list is its number on the wire. */
 const TYPES: readonly PacketType[] = ['messages', 'challenge', 'response']
 
-/** Changes only if nodes can no longer understand each other. Format 1 was never published. */
-const FORMAT_VERSION = 2
+/** Changes only if nodes can no longer understand each other. Formats 1 and 2 were never published. */
+const FORMAT_VERSION = 3
 
 const MAGIC = 0x4e2a
 const KEY_AT = 4

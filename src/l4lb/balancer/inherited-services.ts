@@ -99,19 +99,6 @@ export class InheritedServices {
   }
 
   /**
-   * Returns the backends on other hosts that the kernel still has from before the daemon restarted,
-   * and that no node has published so far.
-   */
-  unexplainedRemoteBackends(): readonly Backend[] {
-    return [...this.#unexplained.values()].flat().filter((each) => !this.#isLocal(each))
-  }
-
-  /** True if the kernel still has a backend on this host that no known task explains. */
-  hasUnexplainedLocalBackends(): boolean {
-    return [...this.#unexplained.values()].some((backends) => backends.some(this.#isLocal))
-  }
-
-  /**
    * Takes changes to the desired services, and returns the changes to program into the kernel. The
    * two differ only during start-up, when the backends that the previous daemon left in the kernel
    * are merged in.

@@ -17,13 +17,13 @@ import { DATAPLANE_ORDER, type Dataplane, type DataplaneKind } from './dataplane
 import { EbpfDataplane } from './ebpf/ebpf.ts'
 import { type EbpfLoadOptions, loadEbpf, openEbpfReadOnly, probeEbpf } from './ebpf/loader.ts'
 import { IpvsDataplane } from './ipvs/ipvs.ts'
+import { IPVS_TABLE } from './ipvs/nft-rules.ts'
 import { probeIpvs } from './ipvs/probe.ts'
 import { NftablesDataplane, type NftOptions } from './nftables/nftables.ts'
 import { probeNftables } from './nftables/probe.ts'
 import { removeIdleTable } from './nftables/retire.ts'
 import { NFT_TABLE_NAME } from './nftables/ruleset.ts'
 import { StandbyDataplane } from './standby.ts'
-import { IPVS_TABLE } from './ipvs/nft-rules.ts'
 
 /** The configuration and collaborators for opening a dataplane. */
 export interface OpenOptions {
@@ -56,7 +56,9 @@ export async function openDataplane(
   if (isPassivePhase(options.migration)) return new StandbyDataplane(kind)
   const [ranges, { rangesInUse }] = [listClaimedRanges(options), options]
   if (kind !== 'ebpf') {
-    const namespace = await openNamespace(undefined, TABLE_NAMES[kind], { hasConntrackThread: true })
+    const namespace = await openNamespace(undefined, TABLE_NAMES[kind], {
+      hasConntrackThread: true,
+    })
     return kind === 'ipvs'
       ? new IpvsDataplane(namespace, {
           ranges,

@@ -6,6 +6,7 @@
 import { createPrivateKey, createPublicKey, randomBytes } from 'node:crypto'
 import * as v from 'valibot'
 import type { DaemonContext } from '../../base/context.ts'
+import { onNodeIpChange } from '../../base/context.ts'
 import { createReconciler } from '../../base/reconciler.ts'
 import { openStateFile } from '../../base/state-files.ts'
 import { Table } from '../../base/table.ts'
@@ -16,7 +17,7 @@ import { WIREGUARD_LINK, WIREGUARD_PORT } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import type { OverlayOptions } from '../config.ts'
-import { type OverlayTables,  } from '../context.ts'
+import type { OverlayTables } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import type { PeerGossip } from '../peers/conflicts.ts'
 import {
@@ -29,7 +30,6 @@ import { DeviceSync, type Implementation } from './device.ts'
 import { ENCRYPTION_TABLE } from './ruleset.ts'
 import { followPeer, listLaggards } from './stages.ts'
 import { type BackendTable, TableSync } from './table.ts'
-import { onNodeIpChange } from '../../base/context.ts'
 
 interface EncryptionInputs extends Pick<OverlayTables, 'nodeIp' | 'peers'> {
   readonly gossip: PeerGossip & { readonly clusterId: string | undefined }

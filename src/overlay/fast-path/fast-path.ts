@@ -6,6 +6,7 @@
 import { existsSync } from 'node:fs'
 import { readdir } from 'node:fs/promises'
 import { join } from 'node:path'
+import { onNodeIpChange } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { createReconciler, type Reconciler } from '../../base/reconciler.ts'
 import { OVERLAY_PINS, probeBpfFeatures } from '../../kernel/bpf.ts'
@@ -14,7 +15,7 @@ import { runKernelWrite } from '../../kernel/operation.ts'
 import type { OwnedObjects } from '../../kernel/owned.ts'
 import { anyPrefixOverlaps } from '../../model/cidr.ts'
 import type { OverlayOptions } from '../config.ts'
-import { type OverlayContext,  } from '../context.ts'
+import type { OverlayContext } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import { PACKET_COUNTERS } from './entries.ts'
 import {
@@ -24,7 +25,6 @@ import {
   removePins,
   SAMPLED_PEERS,
 } from './sync.ts'
-import { onNodeIpChange } from '../../base/context.ts'
 
 export interface FastPathOptions {
   readonly mode: OverlayOptions['fastPath']

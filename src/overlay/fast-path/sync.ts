@@ -189,7 +189,8 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
     const { maps } = this.#loaded
     const settings = Buffer.from((await maps.settings.dump()).values).toString('hex')
     const areSettingsIntact = settings === uint32ToHex(this.#generation) + this.#settings
-    if (!areSettingsIntact || !(await this.#entries.matches(await readEntries(maps)))) this.invalidate()
+    if (!areSettingsIntact || !(await this.#entries.matches(await readEntries(maps))))
+      this.invalidate()
     return this.poll()
   }
 

@@ -5,6 +5,7 @@
 
 import { hash } from 'node:crypto'
 import type { DaemonContext } from '../../base/context.ts'
+import { onNodeIpChange } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
 import { syncRows, Table } from '../../base/table.ts'
 import { RecordGuard } from '../../cluster/foreign-records.ts'
@@ -18,12 +19,11 @@ import {
   parseRecordId,
   RECORD_KINDS,
 } from '../../model/record.ts'
-import { type OverlayContext, type OverlayTables,  } from '../context.ts'
+import type { OverlayContext, OverlayTables } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import type { SubnetUsage } from '../subnets/demand.ts'
 import { type OwnVtep, type PeerGossip, PeerTracker } from './conflicts.ts'
 import { decodeVtep, encodeVtep, type OverlayPeer } from './peer.ts'
-import { onNodeIpChange } from '../../base/context.ts'
 
 interface PeersDependencies extends Omit<OverlayTables, 'networks' | 'peers'> {
   readonly gossip: PeerGossip

@@ -4,6 +4,7 @@
  * it when an input table or the kernel changes.
  */
 
+import { onNodeIpChange } from '../../base/context.ts'
 import { createReconciler, type Reconciler, type ReconcileStatus } from '../../base/reconciler.ts'
 import { mayChangeLinks } from '../../kernel/host-links.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
@@ -16,7 +17,6 @@ import { FORWARDING_TABLE } from './forwarding.ts'
 import type { PolicyInputs } from './model.ts'
 import { POLICY_TABLE } from './ruleset.ts'
 import { type PolicyChange, PolicySync } from './sync.ts'
-import { onNodeIpChange } from '../../base/context.ts'
 
 /**
  * The running subsystem that maintains the nftables rules for isolation, masquerading and port

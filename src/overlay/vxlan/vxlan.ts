@@ -3,6 +3,7 @@
  * the reconciler, wakes it on table changes and netlink events, and starts the path probe.
  */
 
+import { onNodeIpChange } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { isHostReachable } from '../../base/net.ts'
 import { createReconciler, type ReconcileStatus } from '../../base/reconciler.ts'
@@ -10,12 +11,11 @@ import { openNamespace } from '../../kernel/namespace.ts'
 import { anyPrefixOverlaps } from '../../model/cidr.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { VtepRanges } from '../config.ts'
-import { type OverlayContext, type OverlayTables,  } from '../context.ts'
+import type { OverlayContext, OverlayTables } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import { formatTunnelChange } from './diff.ts'
 import { PathProbe } from './path-probe.ts'
 import { VxlanSync } from './sync.ts'
-import { onNodeIpChange } from '../../base/context.ts'
 
 interface VxlanOptions {
   readonly ranges: VtepRanges

@@ -45,7 +45,6 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
     self: SELF,
     clusterId: 'blue',
     note: undefined,
-    formerAddress: undefined,
     joinBlocker: undefined,
     isCloneCheckPending: false,
     whenJoinSettled: Promise.resolve(),
@@ -298,16 +297,8 @@ describe('the API', () => {
     await expect(forget('')).rejects.toThrow('not a node id')
   })
 
-  test('passes on an operator’s statements about unknown nodes and about this host', async () => {
-    const entries = ['a tunnel']
-    const unknownPeers = {
-      exist: () => true,
-      describe: () => entries[0],
-      forget: () => entries.pop(),
-    }
-    const gossip = gossipOf([], { unknownPeers, confirmIdentity: vi.fn() })
-    for (const isForgotten of [true, false])
-      expect(await post(gossip, 'nodes/forget-unknown')).toEqual({ isForgotten })
+  test('the identity can be confirmed without a peer', async () => {
+    const gossip = gossipOf([], { confirmIdentity: vi.fn() })
     await post(gossip, 'confirm-identity')
     expect(gossip.confirmIdentity).toHaveBeenCalledOnce()
   })

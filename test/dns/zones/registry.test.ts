@@ -82,7 +82,6 @@ test('a node serves its own tasks whatever its membership', async () => {
 
 test.for<[string, Partial<ReportedTask>]>([
   ['from the services file', { source: 'services' }],
-  ['without a name', { isNameless: true }],
   [
     'whose port is unreachable',
     {

@@ -89,6 +89,7 @@ describe('a restarted daemon', () => {
         'web.marathon.agentip.dcos.thisdcos.directory',
       ])
       expect(agents).toContain(peer.ip)
+      expect(JSON.stringify(await statusOf(host))).toContain('navstar host prune')
       await startUntilReady(cluster, peer)
       await expect.poll(async () => (await statusOf(host)).gossip.isComplete, SOON).toBe(true)
     },
@@ -136,7 +137,7 @@ describe('a restarted daemon', () => {
 
   it('refuses the state directory of a later version, and leaves it intact', async (ctx) => {
     const { cluster, h1 } = await open(ctx)
-    const [path, text] = [join(h1.statePath, 'drains.json'), '{"schema":2}']
+    const [path, text] = [join(h1.statePath, 'drains.json'), '{"schema":3}']
     await h1.killDaemon()
     await writeFile(path, text)
     const agent = navstarCommand('agent', '--config=/dev/null', '--state-directory', h1.statePath)
@@ -146,9 +147,9 @@ describe('a restarted daemon', () => {
     await startUntilReady(cluster, h1)
   })
 
-  it('keeps the services of an unreadable source whose saved copy is lost', async (ctx) => {
+  it('keeps the services of an unreadable source after a loss of all files, until an operator confirms', async (ctx) => {
     const { cluster, h1, h2 } = await open(ctx)
-    const file = join(h2.statePath, 'services.yaml')
+    const file = `${h2.statePath}.services.yaml`
     const { vips } = JSON.parse(await h2.waitFor('/v1/navstar/vips')) as VipsView
     const backend = vips.find(({ name }) => name?.startsWith('db.'))?.backends[0]?.address
     await writeFile(file, `services: [{ name: static, port: 80, backends: ['${backend}'] }]`)
@@ -158,16 +159,22 @@ describe('a restarted daemon', () => {
     await expect.poll(call, SOON).toEqual(['h2-db-2'])
     await h2.killDaemon()
     await writeFile(file, 'services: 5')
-    await rm(join(h2.statePath, 'last-good-services.yaml'))
-    await startUntilReady(cluster, h2, ['--services-file', file])
-    // A task that starts and ends shows that h2 publishes a complete list of its backends.
+    for (const name of await readdir(h2.statePath))
+      if (name !== 'dns') await rm(join(h2.statePath, name), { recursive: true })
+    await startDaemon(cluster, h2, ['--services-file', file])
+    await h2.waitFor('/v1/navstar/status', (text) =>
+      /waiting for the tasks of services".*navstar host prune/.test(text),
+    )
+    // A task that starts and ends shows that h2 has published all that it knows.
     const taskId = await launch(h2, 6, 'marker')
     await expect.poll(() => addressOf(h1, 'marker'), SOON).toBeDefined()
     await cluster.mesos.kill(taskId)
     await expect.poll(() => addressOf(h1, 'marker'), SOON).toBeUndefined()
-    expect(await call()).toEqual(['h2-db-2'])
-    await writeFile(file, 'services: []')
+    for (const host of [h1, h2])
+      expect(await backendsOf(host, 'static', 'services')).toEqual(['h2-db-2'])
+    expect(await h2.navstar('host', 'prune')).toBe('no longer waiting for the tasks of services\n')
     await expect.poll(() => addressOf(h1, 'static'), SOON).toBeUndefined()
+    await h2.waitFor('/readyz')
   })
 
   it('refuses connections to a contested address, even across a restart', async (ctx) => {
@@ -204,13 +211,21 @@ async function openCluster({ sandbox }: OwnedSandbox): Promise<Cluster> {
   return cluster
 }
 
-async function startUntilReady(
+async function startDaemon(
   cluster: Cluster,
   host: ClusterHost,
   extraFlags: readonly string[] = [],
 ): Promise<void> {
   const flags = [...(host.name === 'h2' ? ['--dataplane', 'nftables'] : []), ...extraFlags]
   await cluster.startDaemon(host, { seedsAll: true, followsMasters: false, flags })
+}
+
+async function startUntilReady(
+  cluster: Cluster,
+  host: ClusterHost,
+  flags?: readonly string[],
+): Promise<void> {
+  await startDaemon(cluster, host, flags)
   await host.waitFor('/readyz')
 }
 

@@ -200,7 +200,7 @@ export class JoinProtocol {
    * list with a peer's (anti-entropy), and received all records that the peer announced.
    *
    * A peer that has just restarted may lack some records itself. In that case, this node must also
-   * have records from every member, and its host must have no entries of any other node.
+   * have records from every member, and must not have lost its own member list.
    */
   check(): void {
     if (this.#isSettled) this.#keepSyncing()

@@ -204,7 +204,8 @@ export class EbpfDataplane implements Dataplane {
   async audit(): Promise<boolean> {
     const { maps } = this.#kernel
     if (!(await this.poll())) return false
-    if (!bpfMapMatchesVipRanges((await maps.ranges.dump()).values, this.#refusedRanges())) return false
+    if (!bpfMapMatchesVipRanges((await maps.ranges.dump()).values, this.#refusedRanges()))
+      return false
     return this.programmed.matches(await dumpBpfEntries(maps))
   }
 

@@ -123,16 +123,20 @@ export async function readBpfEntries(
 
 /** Dumps the service maps. The entries are decoded as they are iterated, which works only once. */
 export async function dumpBpfEntries(maps: ServiceBpfMaps): Promise<Iterable<CacheEntry>> {
-  const dumps = WRITE_ORDER.map(async (table) => splitDump(table, await maps[table].dump()))
-  return (await Promise.all(dumps)).values().flatMap((entries) => entries)
+  const dumps = WRITE_ORDER.map(async (table) => ({ table, dump: await maps[table].dump() }))
+  return splitDumps(await Promise.all(dumps))
 }
 
-function* splitDump(table: (typeof WRITE_ORDER)[number], dump: BpfMapEntries): Generator<CacheEntry> {
-  const [keyBytes, valueBytes] = BYTES[table]
-  const [keys, values] = [toBinaryString(dump.keys), toBinaryString(dump.values)]
-  for (let at = 0; at * keyBytes < keys.length; at++) {
-    const key = keys.slice(at * keyBytes, (at + 1) * keyBytes)
-    yield { table, key, value: values.slice(at * valueBytes, (at + 1) * valueBytes) }
+function* splitDumps(
+  dumps: readonly { table: (typeof WRITE_ORDER)[number]; dump: BpfMapEntries }[],
+): Generator<CacheEntry> {
+  for (const { table, dump } of dumps) {
+    const [keyBytes, valueBytes] = BYTES[table]
+    const [keys, values] = [toBinaryString(dump.keys), toBinaryString(dump.values)]
+    for (let at = 0; at * keyBytes < keys.length; at++) {
+      const key = keys.slice(at * keyBytes, (at + 1) * keyBytes)
+      yield { table, key, value: values.slice(at * valueBytes, (at + 1) * valueBytes) }
+    }
   }
 }
 

@@ -247,10 +247,10 @@ export class IpvsDataplane implements Dataplane {
     this.#onRangesChange(() => listener({ subject: 'ranges in use', isOwn: false }))
     this.#kernel.watch((event) => {
       const { kind, subject } = event
-      const isOwnRoute = kind === 'route' && this.#claimed.some((each) => formatCidr(each) === subject)
+      const isOwnRoute =
+        kind === 'route' && this.#claimed.some((each) => formatCidr(each) === subject)
       const isOwn = isOwnRoute || kind === 'nftables' || kind === 'chains'
-      if (isOwn || mayChangeLinks(event))
-        listener({ subject: `${kind} ${subject}`, isOwn })
+      if (isOwn || mayChangeLinks(event)) listener({ subject: `${kind} ${subject}`, isOwn })
     })
   }
 

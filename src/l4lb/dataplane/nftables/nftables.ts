@@ -221,7 +221,8 @@ export class NftablesDataplane implements Dataplane {
       await this.#planRoutes()
       const results = await this.#kernel.routes.applyRoutes(this.#routePlan.operations)
       // The next round then repairs the routes, or reports why it cannot.
-      if (results.some(({ errno }) => errno !== 0)) this.#onChange?.({ subject: 'routes', isOwn: false })
+      if (results.some(({ errno }) => errno !== 0))
+        this.#onChange?.({ subject: 'routes', isOwn: false })
       this.#routePlan = { defects: [], operations: [] }
       this.#intactGeneration = undefined
     }
