@@ -84,7 +84,7 @@ function buildNodeRecords(index: number, nodeIp: Ip): LocalRecord[] {
   ]
 }
 
-/** Returns a task's backend, its reservation of the VIP's address, and its DNS record. */
+/** Returns a task's backend, its claim of the VIP's address, and its DNS record. */
 function buildTaskRecords(index: number, task: number, nodeIp: Ip): LocalRecord[] {
   const backend = task * nodes + index
   const vip = Math.floor(backend / TASKS_PER_VIP)

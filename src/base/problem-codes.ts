@@ -5,7 +5,7 @@
  */
 import type { RootCause } from '../model/cluster-view.ts'
 
-const CATALOG = {
+const DEFINITIONS = {
   MIGRATION_BLOCKED: {
     part: 'migration',
     summary: 'dcos-net keeps navstar from serving',
@@ -479,7 +479,7 @@ const CATALOG = {
   },
 } as const
 
-export type ProblemCode = keyof typeof CATALOG
+export type ProblemCode = keyof typeof DEFINITIONS
 
 export interface ProblemSpec {
   /** The row of `navstar status` and the operand of `navstar check`. Defaults to the subject. */
@@ -512,9 +512,9 @@ export interface ProblemSpec {
   readonly kind?: RootCause['kind']
 }
 
-export const PROBLEMS: Readonly<Record<ProblemCode, ProblemSpec>> = CATALOG
+export const PROBLEMS: Readonly<Record<ProblemCode, ProblemSpec>> = DEFINITIONS
 
-export const PROBLEM_CODES = Object.keys(CATALOG) as readonly ProblemCode[]
+export const PROBLEM_CODES = Object.keys(DEFINITIONS) as readonly ProblemCode[]
 
 /** Rewrites a hint for a reader on another host. Commands that can ask `node` do so. */
 export function toRemoteHint(hint: string, node: string): string {

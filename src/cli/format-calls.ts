@@ -22,6 +22,7 @@ export function formatCalls({ callers, dependencies }: ServiceReport): string[] 
 
 function formatCells(traffic: CallTraffic): string[] {
   const { isFailing, attemptsPerSecond, failuresPerSecond, attempts } = traffic
-  const state = isFailing ? 'failing' : attemptsPerSecond > 0 ? 'ok' : 'idle'
+  const activity = attemptsPerSecond > 0 ? 'ok' : 'idle'
+  const state = isFailing ? 'failing' : activity
   return [state, ...[attemptsPerSecond, failuresPerSecond, attempts].map(formatNumber)]
 }

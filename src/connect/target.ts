@@ -303,7 +303,8 @@ async function diagnoseUnknownName(
   const labelOf = (text: string) => text.split('.')[0] ?? ''
   const isClose =
     spelling !== undefined && suggestName(labelOf(name), [labelOf(spelling)]) !== undefined
-  const similar = isClose ? spelling : stem !== name && sibling ? `${sibling}.${zone}` : undefined
+  const siblingName = stem !== name && sibling ? `${sibling}.${zone}` : undefined
+  const similar = isClose ? spelling : siblingName
   if (similar !== undefined) {
     const message = `No service is named ${name}. Did you mean ${similar}?`
     return {

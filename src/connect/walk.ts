@@ -318,14 +318,16 @@ function reportAttempts(
 ): void {
   const durationMs = Math.max(...attempts.map(({ durationUs }) => durationUs / 1000))
   const errors = [...new Set(failures.map(({ error = '' }) => describeError(error)))].join(', ')
-  const isSilent = attempts.every((each) => isSilentUdp(vip, each))
-  const outcome = isSilent
-    ? 'no error and no answer; UDP does not confirm delivery'
-    : failures.length > 0
-      ? `${failures.length} of ${formatCount(attempts.length, 'attempt')} failed (${errors})`
-      : `${attempts.length} of ${formatCount(attempts.length, 'attempt')} succeeded`
-  const state = failures.length > 0 ? 'failed' : isSilent ? 'warning' : 'ok'
-  report.step('connect', state, `${formatEndpoint(vip)}: ${outcome}`, durationMs)
+  const total = formatCount(attempts.length, 'attempt')
+  const step = (state: 'failed' | 'warning' | 'ok', outcome: string) =>
+    report.step('connect', state, `${formatEndpoint(vip)}: ${outcome}`, durationMs)
+  if (attempts.every((each) => isSilentUdp(vip, each)))
+    step(
+      failures.length > 0 ? 'failed' : 'warning',
+      'no error and no answer; UDP does not confirm delivery',
+    )
+  else if (failures.length > 0) step('failed', `${failures.length} of ${total} failed (${errors})`)
+  else step('ok', `${attempts.length} of ${total} succeeded`)
 }
 
 async function testBackend(walk: Walk, backend: RoutedBackend): Promise<TestedBackend> {

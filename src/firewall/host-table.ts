@@ -164,7 +164,7 @@ export function planFirewall(
   // nft may also list a table of iptables, but only iptables finds the jumps to these chains.
   if (syntax === 'nft' && ['NAVSTAR-RAW', 'NAVSTAR-SKIP'].includes(ownChain)) return undefined
   const rules = acceptRules
-    .filter((rule) => (rule.family ?? family) === (family ?? rule.family))
+    .filter((rule) => family === undefined || rule.family === undefined || rule.family === family)
     .map((rule) => rule[syntax])
   const positions = rules.length === 0 ? [] : findJumps(table, ownChain)
   const digest = createHash('sha256').update(rules.join('\n')).digest('hex')
@@ -175,12 +175,14 @@ export function planFirewall(
     ),
   )
   const own = table.chains.get(ownChain)
+  const isOwnChainCorrect =
+    positions.length === 0 ? own === undefined : own?.length === rules.length
   const isUpToDate =
     oldJumps.length === positions.length &&
     positions.every(({ chain, index }) =>
       oldJumps.some((a) => a.chain === chain && a.index === index && a.rule.comment === comment),
     ) &&
-    own?.length === (positions.length === 0 ? undefined : rules.length)
+    isOwnChainCorrect
   return isUpToDate
     ? undefined
     : { ownChain, oldJumps, hasOwnChain: own !== undefined, positions, comment, rules }

@@ -21,7 +21,8 @@ export function parseEndpoint(text: string, defaultPort?: number): Endpoint | un
   const bare = parts === null ? parseIp(text) : undefined // Only an IPv6 address is left.
   const address = bare ?? parseIp(parts?.[1] ?? parts?.[2] ?? '')
   const given = bare === undefined ? parts?.[3] : undefined
-  const port = given === undefined ? defaultPort : Number(given) === 0 ? 0 : parsePort(given)
+  const parsePortOrZero = (digits: string) => (Number(digits) === 0 ? 0 : parsePort(digits))
+  const port = given === undefined ? defaultPort : parsePortOrZero(given)
   return address === undefined || port === undefined ? undefined : { address, port }
 }
 

@@ -198,7 +198,8 @@ export function compareEndpoints(
   const isPart = left.address.startsWith(right.address) || right.address.startsWith(left.address)
   const one = isPart ? formatEndpoint(left) : left.address
   const other = isPart ? formatEndpoint(right) : right.address
-  return one === other ? 0 : one < other ? -1 : 1
+  if (one === other) return 0
+  return one < other ? -1 : 1
 }
 
 /** The algorithms that can select the backend for a new connection. */

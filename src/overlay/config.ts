@@ -24,7 +24,7 @@ import {
 import type { ZooKeeperUrl } from '../zookeeper/url.ts'
 
 /**
- * The location of the shared database (SQLite or ZooKeeper) in which nodes reserve subnets and VTEP
+ * The location of the store (SQLite or ZooKeeper) in which nodes reserve subnets and VTEP
  * addresses.
  */
 export type StoreLocation =
@@ -49,7 +49,7 @@ export interface VtepRanges {
 /** The daemon's configuration of overlay networking. */
 export interface OverlayOptions extends VtepRanges {
   /**
-   * The database in which subnets are allocated. With `mesos`, the DC/OS overlay modules allocate
+   * The store in which subnets are allocated. With `mesos`, the DC/OS overlay modules allocate
    * them and navstar only programs tunnels. If absent, overlay networks are disabled on this node.
    */
   readonly store?: StoreLocation | { readonly kind: 'mesos' } | undefined
@@ -108,7 +108,7 @@ export function widenVtepRange({ vtepRange }: Pick<VtepRanges, 'vtepRange'>): Ci
 
 /**
  * The JSON form of an overlay network's definition. It is used in the configuration file, the API
- * and the cluster's shared database.
+ * and the cluster's store.
  */
 export interface NetworkJson {
   readonly name: string

@@ -163,8 +163,8 @@ export async function startOverlay(
     bpf,
   }: OverlayDependencies,
 ): Promise<Overlay> {
-  const isOwnCatalog = (text: string): boolean => registry.isOwnCatalog(text)
-  const store = ctx.scope.own(new ClusterStore(ctx, options.store, { gossip, isOwnCatalog }))
+  const isOwnManifest = (text: string): boolean => registry.isOwnManifest(text)
+  const store = ctx.scope.own(new ClusterStore(ctx, options.store, { gossip, isOwnManifest }))
   const isStoreEmbedded = () => store.location.kind === 'node'
   // A host that is not on the network yet reaches no store, and its addresses can conflict with no peer's.
   const mayBridgeOutage = () =>
@@ -316,7 +316,7 @@ export async function startOverlay(
 
 /**
  * At startup, a node waits up to this long for its peers' gossip records before it reserves a new
- * subnet or VTEP address. After the timeout, it relies on the shared database alone. If gossip
+ * subnet or VTEP address. After the timeout, it relies on the store alone. If gossip
  * later shows that a peer uses the same subnet or address, the conflict is resolved then.
  */
 const PEER_WAIT_MS = 5000

@@ -283,7 +283,7 @@ describe('the senior claimant keeps a name', () => {
   })
 })
 
-test('a reservation from the future does not move the address of a VIP', () => {
+test('a claim from the future does not move the address of a VIP', () => {
   const allocator = new VipAllocator(L4LB_DEFAULTS.ranges.map(cidrToVipRange))
   const claim = (node: number, name: string, address: string, claimedAtMs: number) =>
     allocator.claim([

@@ -21,7 +21,7 @@ import { buildTaskBackends } from '../../src/l4lb/labels/local-backends.ts'
 import { parseTask } from '../../src/model/vip-binding.ts'
 import { decodeSummary } from '../../src/monitor/node-summary.ts'
 import { addPeerCounts } from '../../src/monitor/traffic/counts.ts'
-import { Catalog } from '../../src/overlay/networks/registry.ts'
+import { Manifest } from '../../src/overlay/networks/registry.ts'
 import { decodeVtep } from '../../src/overlay/peers/peer.ts'
 import {
   decodeStoreRecord,
@@ -244,7 +244,7 @@ const TARGETS: readonly (readonly [
     {
       networks: { dcos: { id: NETWORK_ID, subnets: ['9.0.0.0/8/24'], isolated: true, mtu: 1400 } },
     },
-    mayReject((text) => Catalog.parse(text)),
+    mayReject((text) => Manifest.parse(text)),
   ],
   ['lease', { life: 'a', holds: { [NETWORK_ID]: [1] }, frees: {} }, parseLease],
   ['subnet owner', { node: nodeId(1) }, parseOwner],

@@ -24,7 +24,7 @@ import {
   subnetKeyOf,
 } from '../../src/model/network.ts'
 import { type Member, type MemberState, type NodeId, parseNodeId } from '../../src/model/node.ts'
-import { Catalog } from '../../src/overlay/networks/registry.ts'
+import { Manifest } from '../../src/overlay/networks/registry.ts'
 import type { OverlayPeer } from '../../src/overlay/peers/peer.ts'
 
 /** Returns a deterministic node id for an index. */
@@ -61,11 +61,11 @@ export function cidr(text: string): Cidr {
 /** A dual-stack network with the default ranges of DC/OS. */
 export const DCOS: Network = networkOf('dcos', ['9.0.0.0/8 24', 'fd01:b::/64 80'])
 
-/** Builds the network catalog that the store would contain for these networks. */
-export function documentOf(networks: readonly Network[]): Catalog {
+/** Builds the network manifest that the store would contain for these networks. */
+export function documentOf(networks: readonly Network[]): Manifest {
   return networks.reduce(
     (document, network) => document.with(network, network.id),
-    Catalog.parse(undefined),
+    Manifest.parse(undefined),
   )
 }
 

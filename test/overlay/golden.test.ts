@@ -5,14 +5,14 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import { Catalog } from '../../src/overlay/networks/registry.ts'
+import { Manifest } from '../../src/overlay/networks/registry.ts'
 import { decodeVtep, encodeVtep } from '../../src/overlay/peers/peer.ts'
 import { LeaseFile } from '../../src/overlay/subnets/allocator.ts'
 import {
-  CATALOG_PATH,
   encodeLease,
   encodeOwner,
   LEASES_PATH,
+  MANIFEST_PATH,
   parseLease,
   parseOwner,
   RELEASED,
@@ -43,7 +43,7 @@ test('encodes and decodes the WireGuard key in the VTEP record', () => {
 })
 
 test('keeps the paths and claim values of the store', () => {
-  expect([CATALOG_PATH, LEASES_PATH, VTEPS_PATH, RELEASED]).toEqual([
+  expect([MANIFEST_PATH, LEASES_PATH, VTEPS_PATH, RELEASED]).toEqual([
     'networks',
     'nodes',
     'vteps',
@@ -73,12 +73,12 @@ test('encodes and decodes a lease', () => {
   })
 })
 
-test('encodes and decodes the network catalog', () => {
+test('encodes and decodes the network manifest', () => {
   const json =
     '{"networks":{"dcos":{"id":"477051318e2d74b3","subnets":["9.0.0.0/8/24","fd01:b::/64/80"],"mtu":1400,"isolated":true}},"former":{}}'
   const network = { ...DCOS, mtu: 1400, isIsolated: true } as const
   expect(documentOf([network]).text).toBe(json)
-  expect([...Catalog.parse(json).networks.values()]).toEqual([network])
+  expect([...Manifest.parse(json).networks.values()]).toEqual([network])
 })
 
 test('reads and writes overlay-claims.json', () => {

@@ -131,7 +131,8 @@ function describeVip(
   { service, isServed, error }: SyncStatus,
   zone: string,
 ): Omit<VipSummary, 'backends'> {
-  const state = isServed ? 'served' : error === undefined ? 'pending' : 'failed'
+  const unserved = error === undefined ? 'pending' : 'failed'
+  const state = isServed ? 'served' : unserved
   return {
     service: formatServiceId(service),
     ...(service.name !== undefined && { name: `${service.name}.${zone}` }),

@@ -181,15 +181,18 @@ export function formatTasks(query: string, view: ExplainTaskResponse): string {
   return [`unknown task ${query}; see navstar tasks list`, ...staleLines(view)].join('\n')
 }
 
+function sourceLines({ agent, published }: TaskExplanation, view: ExplainTaskResponse): string[] {
+  if (agent !== undefined) return [headLine(agent, view), ...portLines(agent)]
+  if (published.some(({ node }) => node))
+    return ['  it runs on another node, which gave no details']
+  return ['  no source on this node reports it', ...staleLines(view)]
+}
+
 function formatTask(task: TaskExplanation, view: ExplainTaskResponse): string[] {
-  const { key, agent, skipped, published } = task
+  const { key, skipped, published } = task
   return [
     `task ${key}`,
-    ...(agent === undefined
-      ? published.some(({ node }) => node)
-        ? ['  it runs on another node, which gave no details']
-        : ['  no source on this node reports it', ...staleLines(view)]
-      : [headLine(agent, view), ...portLines(agent)]),
+    ...sourceLines(task, view),
     ...skipped.map((detail) => `  ignored: ${detail}`),
     ...(published.length === 0 ? ['  no node publishes a backend'] : published.map(publishedLine)),
   ]

@@ -281,9 +281,10 @@ export function classifyAddresses(
   const isRouted =
     first && !first.network?.Internal && (first === bridge || overlays.includes(first))
   const primary = isRouted ? first.addresses : []
+  const hasOtherInterfaces = interfaces.some((each) => !isRouted || each !== first)
   return {
     project,
-    primaryAddresses: interfaces.length === Number(isRouted === true) ? undefined : primary,
+    primaryAddresses: hasOtherInterfaces ? primary : undefined,
     overlayAddresses: overlays.flatMap(({ addresses }) => addresses),
     aliases: overlays.length > 0 ? overlays.flatMap(({ aliases }) => aliases) : undefined,
     bridgeAddresses: bridge?.addresses ?? [],

@@ -67,7 +67,9 @@ interface Predecessors {
 
 /** True if `node` lies between the second predecessor and this node, in the circular order of ids. */
 function isAfterSecond(node: NodeId, { self, second }: Predecessors): boolean {
-  return second === undefined || (node < self === second < self ? node > second : node < self)
+  if (second === undefined) return true
+  const wrapsAround = second >= self
+  return wrapsAround ? node > second || node < self : node > second && node < self
 }
 
 /**

@@ -109,7 +109,7 @@ export class BackendPublisher {
   }
 
   /**
-   * Restores this node's VIP address reservations from disk, and starts a publisher that runs until
+   * Restores this node's VIP address claims from disk, and starts a publisher that runs until
    * `ctx.scope` closes.
    */
   static start(
@@ -136,7 +136,7 @@ export class BackendPublisher {
     return [...this.#sets.problems]
   }
 
-  /** Publishes changed gossip records and expires unused VIP address reservations until aborted. */
+  /** Publishes changed gossip records and expires unused VIP address claims until aborted. */
   async #run(signal: AbortSignal): Promise<void> {
     void this.#gossip.whenJoinSettled?.then(() => {
       this.#isJoinSettled = true
@@ -189,7 +189,7 @@ export class BackendPublisher {
 
 /**
  * Returns the VIP addresses that this node has reserved, according to the gossip records that it
- * published earlier. They are used if the local file of these reservations has been lost.
+ * published earlier. They are used if the local file of these claims has been lost.
  */
 function findOwnClaims({ self, records }: PublisherInputs['gossip']) {
   return [...records.snapshot.rows.values()].flatMap((record) => {

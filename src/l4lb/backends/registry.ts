@@ -186,7 +186,7 @@ export class BackendRegistry {
   }
 
   /**
-   * Handles changed gossip records. VIP address reservations are applied before backends, so that a
+   * Handles changed gossip records. VIP address claims are applied before backends, so that a
    * named VIP already has its final address when it is first served.
    */
   #onRecordsChanged(ids: Iterable<GossipRecordId>): void {

@@ -208,8 +208,10 @@ function ejectFailing(
 function preferNear(service: Service): Service {
   const { locality = 'none' } = service.options ?? {}
   if (locality === 'none') return service
-  const rankOf = ({ near }: Backend) =>
-    near === undefined ? FAR : near === 'node' || locality === 'zone' ? 0 : 1
+  const rankOf = ({ near }: Backend) => {
+    if (near === undefined) return FAR
+    return near === 'node' || locality === 'zone' ? 0 : 1
+  }
   const active = service.backends.filter(({ weight }) => weight > 0)
   const nearest = Math.min(...active.map(rankOf))
   return nearest === FAR ? service : zeroWeights(service, (each) => rankOf(each) > nearest)

@@ -1,18 +1,18 @@
 /**
  * Allocates IP addresses to named VIPs. Nodes announce the addresses in use by gossip, as
- * timestamped reservations ("claims"). This file also encodes those reservations.
+ * timestamped claims. This file also encodes those claims.
  *
  * A VIP prefers the address to which DC/OS would hash its name (phash2 for IPv4, SHA-1 for IPv6).
  * If that is taken, it gets the next free address, wrapping at the end of the range. The result
- * depends only on the reservations, the VIP names and the range, so all nodes agree:
+ * depends only on the claims, the VIP names and the range, so all nodes agree:
  *
- * First, only the oldest reservation of each VIP counts; a tie goes to the lower node id. Second,
- * if several VIPs reserve one address, the oldest reservation wins; a tie is decided by name.
+ * First, only the oldest claim of each VIP counts; a tie goes to the lower node id. Second,
+ * if several VIPs reserve one address, the oldest claim wins; a tie is decided by name.
  * Third, each remaining VIP takes the first free address from its preferred one onwards. VIPs that
  * lost their reserved address go first, oldest first, and the rest follow alphabetically.
  *
  * A node that reserves a VIP's allocated address, and keeps the timestamp of the VIP's oldest
- * reservation, therefore never changes the address of any VIP.
+ * claim, therefore never changes the address of any VIP.
  *
  * **Source:** dcos-net `apps/dcos_l4lb/src/dcos_l4lb_lashup_vip_listener.erl`
  */
@@ -34,7 +34,7 @@ import {
 
 /**
  * A change in the address that a node reserves for a named VIP. `claim` is undefined if the node
- * has withdrawn its reservation.
+ * has withdrawn its claim.
  */
 export interface VipClaimChange extends VipClaimKey {
   readonly node: NodeId
@@ -95,7 +95,7 @@ export class VipAllocator {
 
   /**
    * Several nodes can reserve an IP address for the same named VIP. Returns the oldest of these
-   * reservations, ignoring any made by the node `except`.
+   * claims, ignoring any made by the node `except`.
    */
   claimOf({ name, family }: VipClaimKey, except?: NodeId): VipClaim | undefined {
     return this.#allocators.get(family)?.claimOf(name, except)
@@ -121,7 +121,7 @@ export class VipAllocator {
     return this.#allocators.get(familyOf(address))?.isNeeded(address) ?? false
   }
 
-  /** Applies changed address reservations, and returns the names of VIPs whose address changed. */
+  /** Applies changed address claims, and returns the names of VIPs whose address changed. */
   claim(changes: Iterable<VipClaimChange>): ReadonlySet<string> {
     const released: string[] = []
     for (const { family, name, node, claim } of changes) {
@@ -156,7 +156,7 @@ export class VipAllocator {
 }
 
 /**
- * One node's reservation of an IP address for a named VIP. The address is stored as its offset from
+ * One node's claim of an IP address for a named VIP. The address is stored as its offset from
  * the start of the VIP address range.
  */
 interface Bid {
@@ -168,7 +168,7 @@ interface Bid {
 
 /**
  * The IP address allocated to a named VIP. `isClaimed` is true if the address comes from a
- * reservation that some node published for this VIP.
+ * claim that some node published for this VIP.
  */
 interface Allocation {
   readonly offset: bigint
@@ -186,7 +186,7 @@ interface Allocation {
  */
 export class FamilyAllocator {
   readonly #space: NumericRange
-  /** For each VIP name, the addresses that nodes have reserved for it, oldest reservation first. */
+  /** For each VIP name, the addresses that nodes have reserved for it, oldest claim first. */
   readonly #bids = new Map<string, readonly Bid[]>()
   readonly #wanted = new Set<string>()
   readonly #allocations = new Map<string, Allocation>()
@@ -229,13 +229,13 @@ export class FamilyAllocator {
   }
 
   /**
-   * Sets or withdraws a node's reservation of an address for a named VIP. It takes effect when
+   * Sets or withdraws a node's claim of an address for a named VIP. It takes effect when
    * {@link settle} is called. An address outside the VIP range is ignored.
    */
   claim(name: string, node: NodeId, claim: VipClaim | undefined): void {
     const before = this.#bids.get(name) ?? []
     const claimed = claim && offsetInRange(claim.address, this.#space)
-    // Nearly all reservations of a name are for one address, so they share one bigint in memory.
+    // Nearly all claims of a name are for one address, so they share one bigint in memory.
     const offset = claimed === before[0]?.offset ? before[0]?.offset : claimed
     const isReleased = claim?.releasedAtMs !== undefined
     const own =
@@ -263,7 +263,7 @@ export class FamilyAllocator {
 
   /**
    * Several nodes can reserve an IP address for the same named VIP. Returns the oldest of these
-   * reservations, ignoring any made by the node `except`.
+   * claims, ignoring any made by the node `except`.
    */
   claimOf(name: string, except?: NodeId): VipClaim | undefined {
     const bid = this.#bids.get(name)?.find(({ node }) => node !== except)
@@ -375,8 +375,8 @@ export class FamilyAllocator {
   }
 
   /**
-   * True if VIP `left` has priority over VIP `right` for an address. The older reservation wins, a
-   * VIP without a reservation comes last, and ties are broken alphabetically.
+   * True if VIP `left` has priority over VIP `right` for an address. The older claim wins, a
+   * VIP without a claim comes last, and ties are broken alphabetically.
    */
   #isBefore(left: string, right: string): boolean {
     const timeOf = (name: string) =>
@@ -398,14 +398,14 @@ const ADDRESS_CLAIM_SCHEMA = 1
 const MAX_NAME_LENGTH = 255
 
 /**
- * A node's reservation of an IP address for a named VIP. The property names are part of the format
+ * A node's claim of an IP address for a named VIP. The property names are part of the format
  * of `address-claims.json`.
  */
 export interface VipClaim {
   readonly address: Ip
   /**
    * When this VIP's address was first reserved by any node, in milliseconds since 1970. If two VIPs
-   * reserve the same address, the older reservation wins.
+   * reserve the same address, the older claim wins.
    */
   readonly claimedAtMs: number
   /** When the node's last backend for this VIP was removed. Absent while it still has a backend. */
@@ -420,7 +420,7 @@ export interface VipClaimKey {
 }
 
 /**
- * Formats the gossip key of a VIP's address reservation as IP version and name: `4/web.marathon`.
+ * Formats the gossip key of a VIP's address claim as IP version and name: `4/web.marathon`.
  */
 export function formatClaimKey({ family, name }: VipClaimKey): string {
   return `${family}/${name}`
@@ -438,8 +438,8 @@ export function parseClaimKey(key: string): VipClaimKey | undefined {
 }
 
 /**
- * Encodes a VIP's address reservation as a gossip record: the address length (1 byte, 4 or 16), the
- * address, the reservation time (8 bytes) and the release time (8 bytes, 0 while in use). Newer
+ * Encodes a VIP's address claim as a gossip record: the address length (1 byte, 4 or 16), the
+ * address, the claim time (8 bytes) and the release time (8 bytes, 0 while in use). Newer
  * versions may append fields.
  *
  * @param key the result of {@link formatClaimKey}
@@ -454,7 +454,7 @@ export function encodeVipClaim(key: string, claim: VipClaim): LocalRecord {
   return { kind, schema: ADDRESS_CLAIM_SCHEMA, key, value: writer.finish() }
 }
 
-/** Decodes a peer's VIP address reservation. Invalid input is reported in `problem`, not thrown. */
+/** Decodes a peer's VIP address claim. Invalid input is reported in `problem`, not thrown. */
 export function decodeVipClaim(record: Pick<ClusterRecord, 'node' | 'key' | 'schema' | 'value'>): {
   readonly claim?: VipClaim
   readonly problem?: NavstarError

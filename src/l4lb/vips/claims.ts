@@ -1,12 +1,12 @@
 /**
- * Maintains this node's address reservations ("claims"). A reservation is a gossip record that
- * assigns an IP address to a named VIP. Reservations are saved to disk, so that VIPs keep their
+ * Maintains this node's address claims. A claim is a gossip record that
+ * assigns an IP address to a named VIP. Claims are saved to disk, so that VIPs keep their
  * addresses even when all nodes restart.
  *
- * A node reserves the address of each named VIP for which it runs a backend. If reservations
- * conflict, the oldest one wins. A node therefore gives its reservation the timestamp of the oldest
+ * A node reserves the address of each named VIP for which it runs a backend. If claims
+ * conflict, the oldest one wins. A node therefore gives its claim the timestamp of the oldest
  * one that it knows for the same VIP. After the node's last backend of the VIP is removed, the
- * reservation remains for a cooldown period.
+ * claim remains for a cooldown period.
  */
 
 import * as v from 'valibot'
@@ -65,7 +65,7 @@ export class LocalVipClaims {
   readonly #useCounts = new Map<ClaimKey, number>()
   /**
    * The named VIPs whose backends or IP address have changed. The next call of {@link flush}
-   * updates this node's address reservation for each of them.
+   * updates this node's address claim for each of them.
    */
   readonly #touched = new Set<ClaimKey>()
 
@@ -108,9 +108,9 @@ export class LocalVipClaims {
   }
 
   /**
-   * Discards or replaces VIP address reservations that were restored from disk but conflict with
-   * those of peers. An outdated reservation could otherwise change the address of a VIP that is in
-   * use. Call it once after start-up, when the peers' reservations have arrived by gossip.
+   * Discards or replaces VIP address claims that were restored from disk but conflict with
+   * those of peers. An outdated claim could otherwise change the address of a VIP that is in
+   * use. Call it once after start-up, when the peers' claims have arrived by gossip.
    */
   deferToPeers(): void {
     const allocator = this.#allocator
@@ -126,7 +126,7 @@ export class LocalVipClaims {
 
   /**
    * Updates the IP addresses that this node reserves for named VIPs. Returns the resulting changes
-   * to the gossip records that announce these reservations.
+   * to the gossip records that announce these claims.
    */
   flush(moment: ReleaseConditions): readonly (readonly [LocalRecordId, LocalRecord | undefined])[] {
     for (const [key] of this.#idle()) this.#touched.add(key)
@@ -159,9 +159,9 @@ export class LocalVipClaims {
       })
     }
     if (before === undefined || !isOwnComplete) return before
-    // This node no longer runs a backend of this VIP. Its reservation of the VIP's IP address
+    // This node no longer runs a backend of this VIP. Its claim of the VIP's IP address
     // normally remains for a cooldown period. If the VIP has moved to another address, release the
-    // reservation immediately instead.
+    // claim immediately instead.
     if (allocated !== before.address) return undefined
     const { releasedAtMs } = before
     if (releasedAtMs === undefined || releasedAtMs > wallMs) {
@@ -171,9 +171,9 @@ export class LocalVipClaims {
   }
 
   /**
-   * Returns the address reservation that this node should publish for a named VIP with local
+   * Returns the address claim that this node should publish for a named VIP with local
    * backends. That is `after`, unless nothing has changed. In that case the existing object
-   * `before` is returned, so that gossip does not send the reservation again.
+   * `before` is returned, so that gossip does not send the claim again.
    */
   #inUse(name: string, before: VipClaim | undefined, after: VipClaim): VipClaim {
     if (before === undefined) return after
@@ -183,7 +183,7 @@ export class LocalVipClaims {
     return isSame && releasedAtMs === undefined ? before : after
   }
 
-  /** Returns this node's address reservations for VIPs that no longer have a local backend. */
+  /** Returns this node's address claims for VIPs that no longer have a local backend. */
   #idle(): readonly (readonly [ClaimKey, VipClaim])[] {
     return [...this.#claims].filter(([, { releasedAtMs }]) => releasedAtMs !== undefined)
   }

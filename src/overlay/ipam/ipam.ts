@@ -160,7 +160,7 @@ export class Ipam implements ContainerIpam {
     await this.#assertPortsAllowed(request)
     // Check again which containers are running, because the requested port or IP address may still
     // be reserved for a stopped container. This affects containers that navstar found by scanning
-    // the kernel: the container runtime cannot release their reservations.
+    // the kernel: the container runtime cannot release their addresses.
     if (request.portMappings.length + request.addresses.length > 0)
       await this.#ctx.health.attempt('HOST_READ_FAILED', () => this.#rereadKernel(), 'containers')
     const attachment = await this.#attachWithRetry(request)

@@ -1,10 +1,10 @@
 /**
  * Watches and edits the cluster's overlay network definitions. All definitions are stored as one
- * JSON value, called the network catalog, in the allocation store (ZooKeeper or SQLite). Updates
+ * JSON value, called the network manifest, in the allocation store (ZooKeeper or SQLite). Updates
  * use compare-and-set.
  *
- * Each node keeps a copy in `networks.json`. It uses that copy while the database is unreachable,
- * even after a restart. If the database is emptied or restored from a backup, the nodes write the
+ * Each node keeps a copy in `networks.json`. It uses that copy while the store is unreachable,
+ * even after a restart. If the store is emptied or restored from a backup, the nodes write the
  * lost changes back from their copies. They do the same if it holds definitions that are not
  * authenticated with the cluster key.
  */
@@ -31,32 +31,32 @@ import {
 import { formatNetworkRange, OVERLAY_DEFAULTS } from '../config.ts'
 import type { RepairLog } from '../context.ts'
 import type { KeyValueStore } from '../store/store.ts'
-import { CATALOG_PATH, RELEASED, SUBNETS_PATH, subnetsPathOf } from '../subnets/schema.ts'
-import { CatalogAuthenticator, type CatalogTrust } from './authentication.ts'
+import { MANIFEST_PATH, RELEASED, SUBNETS_PATH, subnetsPathOf } from '../subnets/schema.ts'
+import { ManifestAuthenticator, type ManifestTrust } from './authentication.ts'
 import { type ProjectRequest, type ProjectSpace, withProject } from './projects.ts'
 import {
   addConfiguredNetworks,
   addNetwork,
-  Catalog,
-  type CatalogRules,
   DEFAULT_NETWORKS,
   findOverlaps,
   getNetwork,
+  Manifest,
+  type ManifestRules,
   requireNetworkSpec,
   updateNetwork,
 } from './registry.ts'
 
 /**
- * The shared database that stores the network definitions, and callbacks that report which address
+ * The store that stores the network definitions, and callbacks that report which address
  * ranges are reserved and which containers use a network.
  */
-export interface CatalogInputs {
+export interface ManifestInputs {
   readonly store: KeyValueStore
   /** Returns true for the embedded store, during whose outages a node works from its own copy. */
   readonly isStoreEmbedded?: () => boolean
   /** Returns true if the saved definitions count as current while the store does not answer. */
   readonly mayBridgeOutage?: () => boolean
-  readonly trust: CatalogTrust
+  readonly trust: ManifestTrust
   /**
    * Returns the address ranges that no overlay network may overlap, such as the VIP range and the
    * host's own subnets. It is called whenever a network is added or changed.
@@ -84,8 +84,8 @@ export class NetworkRegistry {
    */
   readonly table: Table<NetworkName, Network> = new Table()
   readonly #ctx: DaemonContext
-  readonly #deps: CatalogInputs
-  readonly #shared: CatalogReplica
+  readonly #deps: ManifestInputs
+  readonly #shared: ManifestReplica
   /**
    * The daemon's configuration can list overlay networks to create. This field holds one error for
    * each that could not be created, or that already exists in the cluster with different settings.
@@ -97,10 +97,10 @@ export class NetworkRegistry {
    */
   #lost: readonly NetworkName[] = []
 
-  private constructor(ctx: DaemonContext, deps: CatalogInputs) {
+  private constructor(ctx: DaemonContext, deps: ManifestInputs) {
     this.#ctx = ctx
     this.#deps = deps
-    this.#shared = new CatalogReplica(ctx, deps, (document, isCurrent) => {
+    this.#shared = new ManifestReplica(ctx, deps, (document, isCurrent) => {
       // A network may have containers on this host but be missing from the cluster's network
       // definitions. In that case, keep the table of networks marked as still loading, which
       // prevents deletions from the kernel. The network's bridge then stays connected until an
@@ -116,12 +116,12 @@ export class NetworkRegistry {
    * store for changes until shutdown.
    *
    * @param configured the networks to create if they are missing. If undefined, the DC/OS default
-   * networks are created in a new database.
+   * networks are created in a new store.
    */
   static async start(
     ctx: DaemonContext,
     configured: readonly NetworkSpec[] | undefined,
-    deps: CatalogInputs,
+    deps: ManifestInputs,
   ): Promise<NetworkRegistry> {
     const networks = new NetworkRegistry(ctx, deps)
     const shared = networks.#shared
@@ -166,9 +166,9 @@ export class NetworkRegistry {
     ]
   }
 
-  /** Returns true if the text is a catalog that was written with a key of this cluster. */
-  isOwnCatalog(text: string): boolean {
-    return this.#shared.isOwnCatalog(text)
+  /** Returns true if the text is a manifest that was written with a key of this cluster. */
+  isOwnManifest(text: string): boolean {
+    return this.#shared.isOwnManifest(text)
   }
 
   /**
@@ -253,8 +253,8 @@ export class NetworkRegistry {
    * Adds the overlay networks that are listed in the daemon's configuration but missing from the
    * allocation store.
    */
-  #addConfigured(found: Catalog, configured: readonly NetworkSpec[] | undefined): Catalog {
-    // The database looks new, but it may only have lost its data. That is the case if peers already
+  #addConfigured(found: Manifest, configured: readonly NetworkSpec[] | undefined): Manifest {
+    // The store looks new, but it may only have lost its data. That is the case if peers already
     // advertise subnets. Then add only the default networks that a peer still uses, because an
     // operator has removed or redefined the rest.
     const isNewCluster = () => this.#deps.peerSubnets().length === 0
@@ -285,9 +285,9 @@ export class NetworkRegistry {
     return this.#deps.peerSubnets().find(isOfNetwork)?.networkId
   }
 
-  #rules(document: Catalog, isConfigured = false): CatalogRules {
-    // If the database has lost an overlay network and the network is added again, reuse the id that
-    // peers still advertise for it. The nodes' subnet reservations refer to that id, and so stay
+  #rules(document: Manifest, isConfigured = false): ManifestRules {
+    // If the store has lost an overlay network and the network is added again, reuse the id that
+    // peers still advertise for it. The nodes' subnet claims refer to that id, and so stay
     // valid.
     const isDerived = isConfigured && this.#deps.isStoreEmbedded?.() === true
     const newId = (definition: NetworkSpec) => {
@@ -326,14 +326,14 @@ const MAX_ATTEMPTS = 50
  * A function that returns a modified copy of the network definitions, or its argument if nothing
  * changes. It is called again after a compare-and-set conflict.
  */
-export type CatalogUpdater = (document: Catalog) => Catalog
+export type ManifestUpdater = (document: Manifest) => Manifest
 
 /**
  * This node's copy of all network definitions, kept in sync with the shared store and cached on
  * disk.
  */
-export class CatalogReplica {
-  document: Catalog = Catalog.parse(undefined)
+export class ManifestReplica {
+  document: Manifest = Manifest.parse(undefined)
   /**
    * The last error from the shared store. While it is set, this node's copy of the network
    * definitions may be out of date.
@@ -341,12 +341,12 @@ export class CatalogReplica {
   problem: NavstarError | undefined
   readonly #ctx: DaemonContext
   readonly #store: KeyValueStore
-  readonly #deps: CatalogInputs
-  readonly #onChange: (document: Catalog, isCurrent: boolean) => void
-  readonly #file: StateFile<Catalog>
-  readonly #authenticator: CatalogAuthenticator
+  readonly #deps: ManifestInputs
+  readonly #onChange: (document: Manifest, isCurrent: boolean) => void
+  readonly #file: StateFile<Manifest>
+  readonly #authenticator: ManifestAuthenticator
   /**
-   * Serializes requests to the shared database, so that a late response cannot overwrite newer
+   * Serializes requests to the store, so that a late response cannot overwrite newer
    * network definitions.
    */
   readonly #serial = new SerialQueue()
@@ -357,17 +357,17 @@ export class CatalogReplica {
    */
   constructor(
     ctx: DaemonContext,
-    deps: CatalogInputs,
-    onChange: (document: Catalog, isCurrent: boolean) => void,
+    deps: ManifestInputs,
+    onChange: (document: Manifest, isCurrent: boolean) => void,
   ) {
     this.#ctx = ctx
     this.#store = deps.store
     this.#deps = deps
     this.#onChange = onChange
-    this.#authenticator = new CatalogAuthenticator(ctx.clock, deps.trust)
+    this.#authenticator = new ManifestAuthenticator(ctx.clock, deps.trust)
     const schema = v.pipe(
       v.looseObject({}),
-      v.transform((json) => Catalog.parse(JSON.stringify(json))),
+      v.transform((json) => Manifest.parse(JSON.stringify(json))),
     )
     this.#file = openStateFile(ctx, 'networks.json', schema)
   }
@@ -385,10 +385,10 @@ export class CatalogReplica {
    * Rereads the overlay network definitions whenever they change in the allocation store, until
    * the signal aborts.
    *
-   * @param first a function that edits the definitions; it is applied once, as soon as the database
+   * @param first a function that edits the definitions; it is applied once, as soon as the store
    * responds
    */
-  async watch(signal: AbortSignal, first: CatalogUpdater): Promise<void> {
+  async watch(signal: AbortSignal, first: ManifestUpdater): Promise<void> {
     const { clock, random, log } = this.#ctx
     const wakeup = new Wakeup()
     signal.addEventListener(
@@ -415,9 +415,9 @@ export class CatalogReplica {
     }
   }
 
-  /** A standalone node has no key, and recognizes its catalog by the ids of the networks. */
-  isOwnCatalog(text: string): boolean {
-    const stored = Catalog.parse(text)
+  /** A standalone node has no key, and recognizes its manifest by the ids of the networks. */
+  isOwnManifest(text: string): boolean {
+    const stored = Manifest.parse(text)
     const hasKnownNetwork = [...stored.ids].some((id) => this.document.hasRecordOfId(id))
     return hasKnownNetwork || this.#authenticator.isTagged(stored)
   }
@@ -436,15 +436,15 @@ export class CatalogReplica {
 
   /**
    * Reads the network definitions from the allocation store, applies `edit` and writes them back.
-   * Changes that the database has lost are first restored from this node's copy.
+   * Changes that the store has lost are first restored from this node's copy.
    *
    * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`, `NETWORKS_UNREADABLE`,
    *   `NETWORKS_UNAUTHENTICATED`, and any error from `edit`
    */
-  async change(edit: CatalogUpdater): Promise<Catalog> {
+  async change(edit: ManifestUpdater): Promise<Manifest> {
     const document = await this.#serial.run(() => this.#change(edit))
-    // Delete the subnet reservations of removed networks. This reads every reservation in the
-    // database, so only the node that edited the networks does it. If the deletion fails or is
+    // Delete the subnet claims of removed networks. This reads every claim in the
+    // store, so only the node that edited the networks does it. If the deletion fails or is
     // incomplete, `LeaseCollector` retries later.
     await deleteOrphanSubnets(this.#store).catch((error) =>
       this.#ctx.log.warn('failed to delete claims of removed networks, will retry', { error }),
@@ -452,20 +452,20 @@ export class CatalogReplica {
     return document
   }
 
-  async #change(edit: CatalogUpdater): Promise<Catalog> {
+  async #change(edit: ManifestUpdater): Promise<Manifest> {
     const store = this.#store
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
-      const stored = await store.read(CATALOG_PATH)
+      const stored = await store.read(MANIFEST_PATH)
       const parsed = stored && this.#parseStored(stored.value)
-      const found = parsed ?? Catalog.parse(undefined)
+      const found = parsed ?? Manifest.parse(undefined)
       if (found.isNew && this.document.isNew) await this.#deps.peersLoaded
       const current = parsed === undefined ? this.document : await this.#merge(found)
       const edited = edit(current).revisedSince(current, Math.floor(this.#ctx.clock.wallMs()))
       const next = this.#authenticator.withTags(edited)
       const written =
         stored === undefined
-          ? await store.create(CATALOG_PATH, next.text)
-          : next === found || (await store.replace(CATALOG_PATH, next.text, stored.version))
+          ? await store.create(MANIFEST_PATH, next.text)
+          : next === found || (await store.replace(MANIFEST_PATH, next.text, stored.version))
       if (written === undefined) continue
       this.#reportRepair(found, current)
       if (next.text !== this.document.text) this.document = next
@@ -478,15 +478,15 @@ export class CatalogReplica {
   }
 
   /**
-   * Parses the stored catalog. Returns undefined if it is not a JSON object and this node has an
+   * Parses the stored manifest. Returns undefined if it is not a JSON object and this node has an
    * authenticated copy to replace it. A newer version also writes a JSON object, because this
    * version must be able to read it during an upgrade.
    *
    * @throws NavstarError `NETWORKS_UNREADABLE`
    */
-  #parseStored(text: string): Catalog | undefined {
+  #parseStored(text: string): Manifest | undefined {
     try {
-      return Catalog.parse(text)
+      return Manifest.parse(text)
     } catch (error) {
       if (!this.#authenticator.isTagged(this.document)) throw error
       this.#ctx.log.error('overwriting unreadable network definitions', { error })
@@ -499,14 +499,14 @@ export class CatalogReplica {
    *
    * @throws NavstarError `NETWORKS_UNAUTHENTICATED`
    */
-  async #merge(stored: Catalog): Promise<Catalog> {
+  async #merge(stored: Manifest): Promise<Manifest> {
     const { log, clock } = this.#ctx
     const [authenticator, own] = [this.#authenticator, this.document]
     if (authenticator.isAuthentic(stored, own)) {
       if (stored.adoptedMs === own.adoptedMs || !authenticator.isTagged(own))
         return this.#repair(stored)
-      // A node has adopted an unverified catalog although an authenticated copy existed. The
-      // adopted catalog may be forged, so none of it is merged.
+      // A node has adopted an unverified manifest although an authenticated copy existed. The
+      // adopted manifest may be forged, so none of it is merged.
       log.error('discarding network definitions that were adopted without authentication')
       return stored.adoptedMs < own.adoptedMs ? stored : own
     }
@@ -525,7 +525,7 @@ export class CatalogReplica {
    * cached copy. Another node may have created a conflicting network after the loss. Of two
    * conflicting networks, the one that more nodes use is kept.
    */
-  async #repair(stored: Catalog): Promise<Catalog> {
+  async #repair(stored: Manifest): Promise<Manifest> {
     const { peersLoaded, peerSubnets, describeUsers } = this.#deps
     const rivals = new Set<NetworkId>()
     const merged = stored.repairedFrom(this.document, (_, rival) => {
@@ -544,7 +544,7 @@ export class CatalogReplica {
     })
   }
 
-  #reportRepair(stored: Catalog, repaired: Catalog): void {
+  #reportRepair(stored: Manifest, repaired: Manifest): void {
     const names = new Set([...stored.networks.keys(), ...repaired.networks.keys()])
     const changed = [...names].filter(
       (name) => !isDeepStrictEqual(stored.networks.get(name), repaired.networks.get(name)),
@@ -565,13 +565,13 @@ export class CatalogReplica {
  * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`, `NETWORKS_UNREADABLE`
  */
 export async function deleteOrphanSubnets(store: KeyValueStore): Promise<number> {
-  // Read the subnet reservations first and the network definitions second. In the opposite order, a
+  // Read the subnet claims first and the network definitions second. In the opposite order, a
   // network created between the two reads would have subnets but no definition, and would be
   // mistaken for a removed network.
   const pools = await store.readAll(SUBNETS_PATH)
-  const stored = await store.read(CATALOG_PATH)
+  const stored = await store.read(MANIFEST_PATH)
   if (stored === undefined) return 0
-  const document = Catalog.parse(stored.value)
+  const document = Manifest.parse(stored.value)
   const held = new Set<string>()
   for (const [id, { version }] of pools) {
     if (document.ids.has(id)) continue
@@ -581,6 +581,6 @@ export async function deleteOrphanSubnets(store: KeyValueStore): Promise<number>
     else await store.remove(path, version)
   }
   const next = document.withFormer(held)
-  if (next !== document) await store.replace(CATALOG_PATH, next.text, stored.version)
+  if (next !== document) await store.replace(MANIFEST_PATH, next.text, stored.version)
   return held.size
 }

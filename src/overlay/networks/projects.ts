@@ -1,4 +1,4 @@
-/** Edits the catalog so that a Compose project has exactly the networks that it needs (ADR 46). */
+/** Edits the manifest so that a Compose project has exactly the networks that it needs (ADR 46). */
 import { hash } from 'node:crypto'
 import { NavstarError } from '../../base/errors.ts'
 import {
@@ -13,8 +13,8 @@ import { type Network, subnetCidrsOf } from '../../model/network.ts'
 import type { NetworkJson } from '../config.ts'
 import {
   addNetwork,
-  type Catalog,
-  type CatalogRules,
+  type Manifest,
+  type ManifestRules,
   requireNetworkSpec,
   updateNetwork,
 } from './registry.ts'
@@ -40,7 +40,7 @@ export interface ProjectSpace {
   readonly inUse: readonly RangeInUse[]
 }
 
-interface ProjectRules extends CatalogRules {
+interface ProjectRules extends ManifestRules {
   readonly space: ProjectSpace
   /** Returns true if an earlier network of the project must stay. */
   isKept(network: Network): boolean
@@ -55,17 +55,17 @@ const MIN_SUBNETS = 32
  * @throws NavstarError `NETWORK_EXISTS`, `NETWORK_INVALID`, `PROJECT_RANGE_EXHAUSTED`
  */
 export function withProject(
-  catalog: Catalog,
+  manifest: Manifest,
   request: ProjectRequest,
   rules: ProjectRules,
-): Catalog {
-  const all = [...catalog.networks.values()]
+): Manifest {
+  const all = [...manifest.networks.values()]
   assertDistinct(request, all)
   const isWanted = (name: string) => request.networks.some((each) => each.name === name)
   let next = all
     .filter(({ name, project }) => project?.name === request.name && !isWanted(name))
     .filter((network) => !rules.isKept(network))
-    .reduce((left, { name }) => left.without(name), catalog)
+    .reduce((left, { name }) => left.without(name), manifest)
   for (const { ipv6, allow = [], internal = false, ...wanted } of request.networks) {
     const existing = [...next.networks.values()].find(({ name }) => name === wanted.name)
     const [range4] = existing?.ranges ?? []

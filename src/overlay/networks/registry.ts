@@ -1,5 +1,5 @@
 /**
- * Parses and edits the network catalog, a JSON document in the allocation store that defines all
+ * Parses and edits the network manifest, a JSON document in the allocation store that defines all
  * overlay networks. It is a single document so that two nodes cannot create overlapping networks
  * concurrently. It has five fields:
  *
@@ -61,13 +61,13 @@ interface NetworkRevision {
  */
 const MAX_TOMBSTONES = 1000
 /**
- * The highest revision that is taken from an unauthenticated catalog. It is far above any Unix time
+ * The highest revision that is taken from an unauthenticated manifest. It is far above any Unix time
  * in milliseconds, and far enough below 2^53 that later changes can always increment it.
  */
 const MAX_UNAUTHENTICATED_REVISION = 2 ** 48
 
 /** An immutable set of all overlay network definitions. Each edit returns a new instance. */
-export class Catalog {
+export class Manifest {
   readonly #fields: Fields
   readonly networks: ReadonlyMap<NetworkName, Network>
   /**
@@ -105,11 +105,11 @@ export class Catalog {
    *
    * @throws NavstarError `NETWORKS_UNREADABLE`
    */
-  static parse(text: string | undefined): Catalog {
+  static parse(text: string | undefined): Manifest {
     try {
       const fields: unknown = text === undefined ? {} : JSON.parse(text)
       if (asObject(fields) === EMPTY) throw new Error('expected a JSON object')
-      return new Catalog(asObject(fields))
+      return new Manifest(asObject(fields))
     } catch (cause) {
       throw new NavstarError('NETWORKS_UNREADABLE', { attempt: 'read all networks', cause })
     }
@@ -126,7 +126,7 @@ export class Catalog {
 
   /**
    * The text that the tags cover. It omits `former`, which only delays new subnets and which any
-   * node updates without verifying the catalog.
+   * node updates without verifying the manifest.
    */
   get authenticatedText(): string {
     return JSON.stringify({ ...this.#fields, former: undefined, tags: undefined })
@@ -136,21 +136,21 @@ export class Catalog {
     return asObject(this.#fields['tags'])
   }
 
-  withTags(tags: Fields): Catalog {
-    return new Catalog({ ...this.#fields, tags })
+  withTags(tags: Fields): Manifest {
+    return new Manifest({ ...this.#fields, tags })
   }
 
-  /** The time at which a node without a copy adopted this catalog unverified, or 0 if none did. */
+  /** The time at which a node without a copy adopted this manifest unverified, or 0 if none did. */
   get adoptedMs(): number {
     return Math.max(Number(this.#fields['adoptedMs']) || 0, 0)
   }
 
-  withAdoptedMs(adoptedMs: number): Catalog {
-    return new Catalog({ ...this.#fields, adoptedMs: adoptedMs || undefined })
+  withAdoptedMs(adoptedMs: number): Manifest {
+    return new Manifest({ ...this.#fields, adoptedMs: adoptedMs || undefined })
   }
 
   /** Lowers the revisions that are implausibly high. */
-  withBoundedRevisions(): Catalog {
+  withBoundedRevisions(): Manifest {
     const revisions = this.#revisions
     for (const [id, { name, revision }] of revisions) {
       revisions.set(id, {
@@ -162,7 +162,7 @@ export class Catalog {
   }
 
   /** Returns a copy of the network definitions in which the given network is added or replaced. */
-  with(definition: NetworkSpec, id: NetworkId): Catalog {
+  with(definition: NetworkSpec, id: NetworkId): Manifest {
     const { name, ...json } = toNetworkJson(definition)
     const before = asObject(this.#entries[name])
     const kept = Object.entries(before).filter(([key]) => !KNOWN_FIELDS.includes(key))
@@ -177,7 +177,7 @@ export class Catalog {
    * Returns a copy without the named network. The name is also removed from the `allow` lists of
    * the remaining networks.
    */
-  without(name: string): Catalog {
+  without(name: string): Manifest {
     const others = Object.entries(this.#entries).filter(([key]) => key !== name)
     return this.#withNetworks(
       [asObject(this.#entries[name])],
@@ -191,11 +191,11 @@ export class Catalog {
    *
    * @param held the ids of the removed networks in which a node still holds a subnet
    */
-  withFormer(held: ReadonlySet<string>): Catalog {
+  withFormer(held: ReadonlySet<string>): Manifest {
     const former = Object.entries(asObject(this.#fields['former']))
     const left = former.filter(([id]) => held.has(id))
     if (left.length === former.length) return this
-    return new Catalog({ ...this.#fields, former: Object.fromEntries(left) })
+    return new Manifest({ ...this.#fields, former: Object.fromEntries(left) })
   }
 
   /** Returns true if the id belongs to an existing network or has a tombstone. */
@@ -214,7 +214,7 @@ export class Catalog {
    * Returns a copy of this list of overlay networks, with a deletion marker (tombstone) added for
    * the network `name`. It is used to remove a network that is already missing from the list.
    */
-  withTombstone(name: string, id: NetworkId, wallMs: number): Catalog {
+  withTombstone(name: string, id: NetworkId, wallMs: number): Manifest {
     return this.#withRevisions(this.#revisions.set(id, { name, revision: wallMs }))
   }
 
@@ -222,7 +222,7 @@ export class Catalog {
    * Returns a copy of these network definitions with updated revision numbers. Each network that
    * was added, changed or removed since `before` gets a new revision number.
    */
-  revisedSince(before: Catalog, wallMs: number): Catalog {
+  revisedSince(before: Manifest, wallMs: number): Manifest {
     const revisions = this.#revisions
     const [old, now] = [before.#entriesById, this.#entriesById]
     for (const [id, [name]] of [...old, ...now]) {
@@ -238,8 +238,8 @@ export class Catalog {
 
   /**
    * Restores network definitions that the allocation store has lost. This object holds the
-   * definitions from the database, and `own` is a node's cached copy. Returns the merged
-   * definitions, or this object if the database lacks nothing.
+   * definitions from the store, and `own` is a node's cached copy. Returns the merged
+   * definitions, or this object if the store lacks nothing.
    *
    * If either side marks a network as deleted (a tombstone), it stays deleted. Otherwise the
    * definition with the higher revision number is used.
@@ -248,7 +248,7 @@ export class Catalog {
    * overlapping ranges. It returns true to keep the one from `own`. The other network is marked as
    * deleted.
    */
-  repairedFrom(own: Catalog, prefersOwn: (own: Network, stored: Network) => boolean): Catalog {
+  repairedFrom(own: Manifest, prefersOwn: (own: Network, stored: Network) => boolean): Manifest {
     const revisions = this.#revisions
     const [entries, ownEntries] = [this.#entriesById, own.#entriesById]
     for (const [id, change] of own.#revisions) {
@@ -262,7 +262,7 @@ export class Catalog {
     if (isDeepStrictEqual(entries, this.#entriesById)) return this.#withRevisions(revisions)
     const gone = [...this.#entriesById].filter(([id]) => !entries.has(id))
     const former = { ...asObject(own.#fields['former']), ...asObject(this.#fields['former']) }
-    return new Catalog({ ...this.#fields, former })
+    return new Manifest({ ...this.#fields, former })
       .#withNetworks(
         gone.map(([, [, entry]]) => entry),
         Object.fromEntries(entries.values()),
@@ -272,12 +272,12 @@ export class Catalog {
 
   /**
    * Adds a network to `entries` that exists in a node's cached definitions (`own`) but not in the
-   * allocation store. If it conflicts with networks in the database, it replaces them only if
+   * allocation store. If it conflicts with networks in the store, it replaces them only if
    * `prefersOwn` chooses it over each of them.
    */
   #restore(
     entries: Map<string, readonly [name: string, entry: Fields]>,
-    { own, id }: { readonly own: Catalog; readonly id: string },
+    { own, id }: { readonly own: Manifest; readonly id: string },
     prefersOwn: (own: Network, stored: Network) => boolean,
   ): void {
     const entry = own.#entriesById.get(id)
@@ -308,12 +308,12 @@ export class Catalog {
     )
   }
 
-  #withRevisions(revisions: Map<string, NetworkRevision>): Catalog {
+  #withRevisions(revisions: Map<string, NetworkRevision>): Manifest {
     const tombstones = [...revisions].filter(([id]) => !this.ids.has(id))
     tombstones.sort(([a, left], [b, right]) => right.revision - left.revision || (a < b ? -1 : 1))
     for (const [id] of tombstones.slice(MAX_TOMBSTONES)) revisions.delete(id)
     if (isDeepStrictEqual(revisions, this.#revisions)) return this
-    return new Catalog({ ...this.#fields, revisions: Object.fromEntries(revisions) })
+    return new Manifest({ ...this.#fields, revisions: Object.fromEntries(revisions) })
   }
 
   get #entriesById(): Map<string, readonly [name: string, entry: Fields]> {
@@ -327,10 +327,10 @@ export class Catalog {
     return asObject(this.#fields['networks'])
   }
 
-  #withNetworks(gone: readonly Fields[], networks: Fields): Catalog {
+  #withNetworks(gone: readonly Fields[], networks: Fields): Manifest {
     const former = gone.filter(({ id }) => id !== undefined).map(({ id, subnets }) => [id, subnets])
     const all = { ...asObject(this.#fields['former']), ...Object.fromEntries(former) }
-    return new Catalog({ ...this.#fields, networks, former: all })
+    return new Manifest({ ...this.#fields, networks, former: all })
   }
 }
 
@@ -379,7 +379,7 @@ function asObject(value: unknown): Fields {
  * The inputs for adding or changing a network: the address ranges that it must not overlap, and a
  * generator of network ids.
  */
-export interface CatalogRules {
+export interface ManifestRules {
   readonly reserved: readonly ReservedRange[]
   /** Generates the id of a new overlay network. */
   readonly newId: (definition: NetworkSpec) => NetworkId
@@ -404,10 +404,10 @@ export const DEFAULT_NETWORKS: readonly NetworkSpec[] = parseNetworks([
  * @throws NavstarError `NETWORK_INVALID`, `NETWORK_EXISTS`
  */
 export function addNetwork(
-  document: Catalog,
+  document: Manifest,
   definition: NetworkSpec,
-  rules: CatalogRules,
-): Catalog {
+  rules: ManifestRules,
+): Manifest {
   const attempt = `add network ${definition.name}`
   const existing = document.networks.get(definition.name)
   if (existing !== undefined && matchesDefinition(existing, definition)) return document
@@ -431,11 +431,11 @@ export function addNetwork(
  * @param onProblem receives an error for each network that differs or cannot be added
  */
 export function addConfiguredNetworks(
-  document: Catalog,
+  document: Manifest,
   configured: readonly NetworkSpec[],
-  rules: CatalogRules,
+  rules: ManifestRules,
   onProblem: (problem: NavstarError) => void,
-): Catalog {
+): Manifest {
   return configured.reduce((completed, definition) => {
     const attempt = `have network ${definition.name} as configured`
     const existing = completed.networks.get(definition.name)
@@ -463,10 +463,10 @@ export function addConfiguredNetworks(
  * @throws NavstarError `NETWORK_INVALID`, `NETWORK_UNKNOWN`
  */
 export function updateNetwork(
-  document: Catalog,
+  document: Manifest,
   { name, ...fields }: { readonly name: string; readonly [field: string]: unknown },
-  rules: CatalogRules,
-): Catalog {
+  rules: ManifestRules,
+): Manifest {
   const attempt = `change network ${name}`
   const existing = getNetwork(document, name, attempt)
   const merged = Object.entries({ ...toNetworkJson(existing), ...fields })
@@ -482,7 +482,7 @@ export function updateNetwork(
 }
 
 /** Looks up a network by name. @throws NavstarError `NETWORK_UNKNOWN` */
-export function getNetwork(document: Catalog, name: string, attempt: string): Network {
+export function getNetwork(document: Manifest, name: string, attempt: string): Network {
   const network = [...document.networks.values()].find((each) => each.name === name)
   if (network === undefined) throw new NavstarError('NETWORK_UNKNOWN', { attempt })
   return network

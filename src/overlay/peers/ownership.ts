@@ -195,10 +195,9 @@ export class ConflictResolver {
   #rank(resource: string): readonly Candidate[] {
     const candidates = this.holdersOf(resource).flatMap((each) => this.#candidates.get(each) ?? [])
     const owner = this.#owners.get(resource)
-    // Every criterion is a single digit. The sort is stable, so the earlier advertisement wins a tie.
-    const keyOf = (candidate: Candidate) =>
-      Number(listCriteria(candidate, resource, owner).join(''))
-    return candidates.toSorted((left, right) => keyOf(left) - keyOf(right))
+    const ranksOf = (candidate: Candidate) => listCriteria(candidate, resource, owner)
+    // The sort is stable, so the earlier advertisement wins a tie.
+    return candidates.toSorted((left, right) => compareRanks(ranksOf(left), ranksOf(right)))
   }
 
   holdersOf(resource: string): readonly NodeId[] {
@@ -251,6 +250,12 @@ function listCriteria(candidate: Candidate, resource: string, owner: string | un
     return [Number(!isSelf), Number(gossipAddress !== peer.nodeIp), MEMBER_STATES.indexOf(state)]
   const isOwner = peer.node === owner || resource === `MAC ${deriveVtepMac(peer.node)}`
   return [!isSelf, resource === resourceAtNodeIp, !isOwner, state === 'dead'].map(Number)
+}
+
+/** The first criterion that differs decides, and the lower rank wins. */
+function compareRanks(left: readonly number[], right: readonly number[]): number {
+  const differences = left.map((rank, index) => rank - (right[index] ?? 0))
+  return differences.find((difference) => difference !== 0) ?? 0
 }
 
 /** The conflicts between peers, as the store's arbiter sees them. */

@@ -109,7 +109,7 @@ export function exchangeVteps(
         ...(key && { encryption: key }),
       }
     // If this host has a new node id, keep advertising the VTEP and subnets of its old id until the
-    // database confirms them for the new id. Peers then keep their routes even while the database
+    // store confirms them for the new id. Peers then keep their routes even while the store
     // is unreachable.
     const advertised = own ?? set.inherited
     const record = advertised && encodeVtep(advertised)
@@ -124,9 +124,9 @@ export function exchangeVteps(
     publish()
   }
   const hasBecomeUsedOrEmpty = (key: SubnetKey): boolean => {
-    return (
-      (publishedUsage.get(key)?.used ?? 0) > 0 !== (usage.snapshot.rows.get(key)?.used ?? 0) > 0
-    )
+    const wasUsed = (publishedUsage.get(key)?.used ?? 0) > 0
+    const isUsed = (usage.snapshot.rows.get(key)?.used ?? 0) > 0
+    return isUsed !== wasUsed
   }
   scope.defer(vteps.onChange(publish))
   if (encryption) scope.defer(encryption.onChange(publish))

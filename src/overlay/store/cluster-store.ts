@@ -46,8 +46,8 @@ export interface StoreGossip extends DirectoryGossip {
 
 interface ClusterStoreDependencies {
   readonly gossip: StoreGossip
-  /** Returns true if the text is a network catalog that this cluster has written. */
-  readonly isOwnCatalog: (text: string) => boolean
+  /** Returns true if the text is a network manifest that this cluster has written. */
+  readonly isOwnManifest: (text: string) => boolean
 }
 
 /** The store that a node uses, as `navstar cluster store show` shows it. It contains no credentials. */
@@ -437,9 +437,9 @@ export class ClusterStore implements KeyValueStore {
     if (url.length > MAX_STORE_URL_LENGTH) throw toMoveError('the URL is too long')
     return this.#moveTo({ zooKeeper: url }, async (content) => {
       const store = new ZooKeeperStore({ url: parsed.place, clock, random })
-      const { isOwnCatalog } = this.#deps
+      const { isOwnManifest } = this.#deps
       const currentId = this.location.kind === 'zookeeper' ? this.#backend.id : undefined
-      await restoreStore(store, content, { isOwnCatalog, currentId }).finally(() => store.close())
+      await restoreStore(store, content, { isOwnManifest, currentId }).finally(() => store.close())
     })
   }
 

@@ -4,14 +4,14 @@
  * difference back (`docs/design/adr/0021-store-repair.md`).
  */
 import { NavstarError } from '../../base/errors.ts'
-import { CATALOG_PATH, LEASES_PATH, SUBNETS_PATH, VTEPS_PATH } from '../subnets/schema.ts'
+import { LEASES_PATH, MANIFEST_PATH, SUBNETS_PATH, VTEPS_PATH } from '../subnets/schema.ts'
 import { STORE_ID_PATH } from './agreement.ts'
 import type { KeyValueStore, VersionedValue } from './store.ts'
 
 /** The values of a store by path. A parent precedes its children. */
 export type StoreContent = ReadonlyMap<string, VersionedValue>
 
-const COPIED_PATHS: readonly string[] = [CATALOG_PATH, SUBNETS_PATH, VTEPS_PATH, LEASES_PATH]
+const COPIED_PATHS: readonly string[] = [MANIFEST_PATH, SUBNETS_PATH, VTEPS_PATH, LEASES_PATH]
 /** The number of concurrent writes to ZooKeeper. */
 const BATCH = 200
 
@@ -38,7 +38,7 @@ export async function dumpStore(store: KeyValueStore): Promise<StoreContent> {
 
 interface OverwriteGuards {
   /** Returns true if the stored network definitions belong to this cluster. */
-  readonly isOwnCatalog: (text: string) => boolean
+  readonly isOwnManifest: (text: string) => boolean
   /** The id of the store in use, which must not be overwritten. */
   readonly currentId: string | undefined
 }
@@ -53,26 +53,26 @@ interface OverwriteGuards {
 export async function restoreStore(
   store: KeyValueStore,
   content: StoreContent,
-  { isOwnCatalog, currentId }: OverwriteGuards,
+  { isOwnManifest, currentId }: OverwriteGuards,
 ): Promise<void> {
   const existing = await store.readAll('')
   // Only the URL changes, for example its credentials or its list of servers.
   if (currentId !== undefined && existing.get(STORE_ID_PATH)?.value === currentId)
     return assertWritable(store)
-  const catalog = existing.get(CATALOG_PATH)
+  const manifest = existing.get(MANIFEST_PATH)
   const outdated = [...existing].filter(([path]) => COPIED_PATHS.includes(path))
-  if (outdated.length > 0 && (catalog === undefined || !isOwnCatalog(catalog.value))) {
+  if (outdated.length > 0 && (manifest === undefined || !isOwnManifest(manifest.value))) {
     const cause = 'the path holds data that is not known to be this cluster’s; choose an empty path'
     throw new NavstarError('STORE_MOVE_FAILED', { attempt: 'copy the store to ZooKeeper', cause })
   }
-  // The catalog is removed last and written first, so that an interrupted copy can be repeated.
-  const isCatalog = ([path]: readonly [string, unknown]) => path === CATALOG_PATH
-  for (const [path, { version }] of outdated.filter((entry) => !isCatalog(entry)))
+  // The manifest is removed last and written first, so that an interrupted copy can be repeated.
+  const isManifest = ([path]: readonly [string, unknown]) => path === MANIFEST_PATH
+  for (const [path, { version }] of outdated.filter((entry) => !isManifest(entry)))
     await store.remove(path, version)
-  if (catalog !== undefined) await store.remove(CATALOG_PATH, catalog.version)
+  if (manifest !== undefined) await store.remove(MANIFEST_PATH, manifest.version)
   await assertWritable(store)
   const entries = [...content].sort(
-    (left, right) => Number(isCatalog(right)) - Number(isCatalog(left)),
+    (left, right) => Number(isManifest(right)) - Number(isManifest(left)),
   )
   for (let start = 0; start < entries.length; start += BATCH) {
     const batch = entries.slice(start, start + BATCH)

@@ -155,7 +155,8 @@ export class StoreClient implements KeyValueStore {
   #notifyWatchers(hasChanged: (path: string) => boolean): void {
     const { paths } = this.#watches
     const isAvailable = this.#findObstacle() === undefined
-    if (isAvailable === (this.#unavailableSinceMs === undefined)) {
+    const wasAvailable = this.#unavailableSinceMs === undefined
+    if (isAvailable === wasAvailable) {
       if (isAvailable) for (const path of paths.filter(hasChanged)) this.#watches.notify(path)
       return
     }

@@ -1,5 +1,5 @@
 /**
- * The interface of the shared database in which nodes keep network definitions and their
+ * The interface of the store in which nodes keep network definitions and their
  * allocations of subnets and VTEP addresses. It is a small tree of versioned strings, modelled on
  * ZooKeeper. Nodes change it without locks: every write is an atomic compare-and-set.
  */

@@ -187,8 +187,8 @@ export class SubnetAllocator {
     scope.defer(networks.onChange(() => this.#onNetworksChanged()))
     scope.defer(usage.onChange(() => this.#tickSoon()))
     scope.defer(peers.onAdvertisement(() => this.#tickSoon()))
-    // Check this node's reservations against the database whenever this callback fires. It fires at
-    // the start of each database session, and when the stored overlay network definitions are
+    // Check this node's claims against the store whenever this callback fires. It fires at
+    // the start of each store session, and when the stored overlay network definitions are
     // changed or repaired.
     scope.defer(store.watch('', () => this.#handle({ kind: 'verify' })))
     void peersLoaded.then(() => {
@@ -413,7 +413,7 @@ function listKernelAllocations(
     if (network === undefined) return []
     const pool = subnetsPathOf(network.id)
     const indexes = onBridge.flatMap((subnet) => findSubnetIndex(network, subnet) ?? [])
-    // A node with containers in a subnet can win it back from another owner in the database. A
+    // A node with containers in a subnet can win it back from another owner in the store. A
     // cloned VM also finds containers there, so the subnet counts as in use only if the VTEP in the
     // kernel belongs to this host.
     return indexes.map((index) => ({ pool, index, isUsed: portCount > 0 && vtep !== undefined }))

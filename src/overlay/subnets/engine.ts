@@ -3,12 +3,12 @@
  * node in the allocation store. It performs no I/O: it receives events and the time, and returns
  * actions. `docs/design/overlay.md` describes the protocol.
  *
- * Each node has a lease, a database record that it renews periodically and that lists its
- * reservations. A subnet or VTEP address is added to the lease before it is reserved.
+ * Each node has a lease, a store entry that it renews periodically and that lists its
+ * claims. A subnet or VTEP address is added to the lease before it is reserved.
  *
  * Releasing one takes four steps, in this order. The node stops using it, removes it from
  * `overlay-claims.json`, marks it in the lease as being released, and finally clears the
- * reservation.
+ * claim.
  *
  * The store can lose data, so gossip and the kernel serve as second sources. The node never claims
  * a subnet that a peer advertises, rereads its claims in each new session, and writes back those
@@ -30,17 +30,17 @@ import {
   subnetKeyOf,
 } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
-import { Catalog } from '../networks/registry.ts'
+import { Manifest } from '../networks/registry.ts'
 import { areNearlyFull, type SubnetUsage, SurplusTracker, type UsedSubnet } from './demand.ts'
 import { type Claim, Claims, LocalLease } from './lease.ts'
 import {
-  CATALOG_PATH,
   elapsedMsBetween,
   type Instant,
   type KernelClaim,
   LEASES_PATH,
   type LeaseAction,
   type LeaseEvent,
+  MANIFEST_PATH,
   type PeerClaims,
   parseLease,
   parseOwner,
@@ -67,7 +67,7 @@ const MAX_RENEW_MS = 300_000
 const UNREADABLE_MS = 5000
 /**
  * If a peer announces a subnet or VTEP address that this node has reserved, this node rereads its
- * reservations from the allocation store at this interval.
+ * claims from the allocation store at this interval.
  */
 const CONFLICT_CHECK_MS = 5000
 
@@ -242,8 +242,8 @@ export class LeaseEngine {
 
   /**
    * Updates `isProtected` on this node's subnets and VTEP address. The flag means that no other
-   * node can have acquired them legitimately. It is set on each confirmed reservation while this
-   * node's lease is certainly valid. It is cleared on all reservations once the lease may have
+   * node can have acquired them legitimately. It is set on each confirmed claim while this
+   * node's lease is certainly valid. It is cleared on all claims once the lease may have
    * expired.
    */
   #updateProtection(at: Instant): void {
@@ -276,12 +276,12 @@ export class LeaseEngine {
   }
 
   /**
-   * Decides which node keeps a subnet or VTEP address when the database or gossip shows that
+   * Decides which node keeps a subnet or VTEP address when the store or gossip shows that
    * another node also holds it. If only one of the two nodes has containers that use it, that node
-   * keeps it. Otherwise, the owner recorded in the database keeps it.
+   * keeps it. Otherwise, the owner recorded in the store keeps it.
    *
    * An advertisement alone never makes this node release a confirmed claim, because any member can
-   * advertise anything. The node with the containers must take the claim over in the database.
+   * advertise anything. The node with the containers must take the claim over in the store.
    */
   #resolveConflict(claim: Claim, peers: PeerClaims): void {
     const { rival, version, inKernel } = claim
@@ -383,7 +383,7 @@ export class LeaseEngine {
   }
 
   /**
-   * Processes a response from the shared database. The response is ignored unless it belongs to the
+   * Processes a response from the store. The response is ignored unless it belongs to the
    * one request that is currently pending.
    */
   #onResponse(request: StoreRequest, response: StoreResponse): void {
@@ -401,16 +401,16 @@ export class LeaseEngine {
       this.#lease.onResponse(pending, response.claim)
       this.#wasExpired ||= parseLease(response.claim?.value ?? '').isExpired
       if (this.isSuperseded) this.#backoffUntilMs = this.#nowMs + 2 * this.#renewMs
-    } else if (request.path === CATALOG_PATH) this.#checkNetworks(response.claim?.value)
+    } else if (request.path === MANIFEST_PATH) this.#checkNetworks(response.claim?.value)
     else this.#claims.onResponse(request, response.claim, this.#lease.term)
   }
 
   #checkNetworks(networks: string | undefined): void {
     try {
-      this.#claims.checkNetworks(Catalog.parse(networks).ids)
+      this.#claims.checkNetworks(Manifest.parse(networks).ids)
     } catch {
       this.#backoffUntilMs = this.#nowMs + UNREADABLE_MS
-      this.#claims.postpone(CATALOG_PATH)
+      this.#claims.postpone(MANIFEST_PATH)
     }
   }
 
@@ -463,7 +463,7 @@ export class LeaseEngine {
     // in the kernel.
     if (!this.#areNetworksKnown) return []
     for (const claim of this.#claims.all) if (!this.#pools.has(claim.pool)) claim.isToBeFreed = true
-    // A node needs only one VTEP address, but an outdated database record can list a second one.
+    // A node needs only one VTEP address, but an outdated store entry can list a second one.
     // Keep the address that is configured in the kernel, and release the rest.
     const vteps = this.#claims.inPool(VTEPS_PATH)
     const kept = vteps.find(({ inKernel }) => inKernel !== undefined) ?? vteps[0]
@@ -478,7 +478,7 @@ export class LeaseEngine {
       claims.length === 0 || (isSubnetPool(pool.path) && areNearlyFull(this.#used(pool.path)))
     if (!isMissing) {
       // This node needs no further subnet or VTEP address from this pool, so reset the search for a
-      // free one. Wait until the database has confirmed all reservations, though. If one failed
+      // free one. Wait until the store has confirmed all claims, though. If one failed
       // after the reset, the search would retry candidates that are known to be taken.
       if (claims.every(({ version }) => version !== undefined)) pool.rewind()
       return []
@@ -515,8 +515,8 @@ export class LeaseEngine {
 
   #nextRequest(at: Instant): readonly LeaseAction[] {
     if (this.#pending !== undefined || at.nowMs < this.#backoffUntilMs) return []
-    // Recheck this node's lease, subnets and VTEP address against the database. Start only while no
-    // request is in flight, so that a late response from an earlier database session is not
+    // Recheck this node's lease, subnets and VTEP address against the store. Start only while no
+    // request is in flight, so that a late response from an earlier store session is not
     // mistaken for the result of the recheck.
     if (this.#isVerificationDue) {
       this.#isVerificationDue = false
@@ -525,7 +525,7 @@ export class LeaseEngine {
       for (const pool of this.#pools.values()) pool.isRemoved = false
     }
     // Send any pending update of this node's lease first. The lease lists the node's subnets and
-    // VTEP address, and each must appear in that list before it is reserved in the database.
+    // VTEP address, and each must appear in that list before it is reserved in the store.
     const request =
       this.#lease.next(this.#claims.all, at) ?? (this.#peers && this.#claims.next(this.#lease.term))
     if (request === undefined) return []

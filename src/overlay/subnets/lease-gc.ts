@@ -160,7 +160,7 @@ export interface LeaseView {
 }
 
 /**
- * A generator for the database requests that clean up one expired subnet lease. The caller executes
+ * A generator for the store requests that clean up one expired subnet lease. The caller executes
  * each yielded request and passes the response back in. The requests are not a transaction, and the
  * generator stops early if the lease's node returns.
  */
@@ -196,12 +196,12 @@ export class LeaseExpiry {
 
   /**
    * Finds the subnet leases of unreachable nodes that have not been renewed for too long. Returns
-   * the database requests that mark such a lease as expired, or that release its subnets if it is
+   * the store requests that mark such a lease as expired, or that release its subnets if it is
    * already marked. `nowMs` must come from a monotonic clock.
    */
   scan({ leases, isReachable }: LeaseView, nowMs: number): readonly CleanupSteps[] {
     // If this node has not read the subnet leases for several scan intervals, restart the expiry
-    // timer of every lease. The cause may have been a database outage, during which other nodes
+    // timer of every lease. The cause may have been a store outage, during which other nodes
     // could not renew their leases either.
     if (nowMs - this.#lastScanMs > 3 * this.scanIntervalMs) this.#seen.clear()
     this.#lastScanMs = nowMs

@@ -1,21 +1,21 @@
 /**
  * Tracks the subnets and the VTEP address that this node has reserved in the allocation store.
- * Each reservation ("claim" in the code) is a database record with this node's id.
+ * Each claim is a store entry with this node's id.
  *
- * The node also has one lease record, which lists all its reservations and is renewed periodically.
- * Another node may release those reservations only after marking the lease as expired. A modified
- * lease therefore means that reservations may have been lost, and this node confirms each of them
+ * The node also has one lease record, which lists all its claims and is renewed periodically.
+ * Another node may release those claims only after marking the lease as expired. A modified
+ * lease therefore means that claims may have been lost, and this node confirms each of them
  * again. The counter `term` counts these events.
  */
 
 import type { NodeId } from '../../model/node.ts'
 import type { VersionedValue } from '../store/store.ts'
 import {
-  CATALOG_PATH,
   elapsedMsBetween,
   encodeLease,
   encodeOwner,
   type Instant,
+  MANIFEST_PATH,
   type NodeLease,
   type PoolPosition,
   parseLease,
@@ -39,7 +39,7 @@ const NOTHING: LeaseContents = { holds: new Map(), frees: new Map() }
 
 /**
  * Tracks this node's lease, the record in the allocation store that keeps its subnets and VTEP
- * address reserved. It produces the database requests that create and renew the lease.
+ * address reserved. It produces the store requests that create and renew the lease.
  */
 export class LocalLease {
   readonly path: string
@@ -63,7 +63,7 @@ export class LocalLease {
   readonly #renewMs: number
   #known: VersionedValue | 'absent' | 'unknown' = 'unknown'
   /**
-   * A write of this node's lease that failed with an error, but that the database may still have
+   * A write of this node's lease that failed with an error, but that the store may still have
    * applied.
    */
   #uncertainWrite: TimedRequest | undefined
@@ -98,7 +98,7 @@ export class LocalLease {
 
   /**
    * Returns the subnets and VTEP addresses that this node's lease listed when it was loaded from
-   * the database or from disk. The caller resumes using them. Only the first call after a load
+   * the store or from disk. The caller resumes using them. Only the first call after a load
    * returns them; later calls return empty lists.
    */
   takeFound(): LeaseContents {
@@ -108,7 +108,7 @@ export class LocalLease {
   }
 
   /**
-   * Forgets the cached copy of this node's subnet lease. The next database request then reads the
+   * Forgets the cached copy of this node's subnet lease. The next store request then reads the
    * lease, to check that it still exists.
    */
   verify(): void {
@@ -124,7 +124,7 @@ export class LocalLease {
   }
 
   /**
-   * Returns the next database request that reads, creates or renews this node's lease. The lease is
+   * Returns the next store request that reads, creates or renews this node's lease. The lease is
    * a record that lists the node's subnets and VTEP address. Returns undefined if that list already
    * matches `claims` and no renewal is due.
    */
@@ -146,7 +146,7 @@ export class LocalLease {
   }
 
   /**
-   * Handles a failed database request for this node's lease. A failed write may still have been
+   * Handles a failed store request for this node's lease. A failed write may still have been
    * applied, so the lease must be reread.
    */
   onFailure(sent: TimedRequest): void {
@@ -155,7 +155,7 @@ export class LocalLease {
   }
 
   /**
-   * Handles the database's response to a read or write of this node's lease. `stored` is undefined
+   * Handles the store's response to a read or write of this node's lease. `stored` is undefined
    * if the lease does not exist or a compare-and-set failed.
    */
   onResponse({ request, sentAt }: TimedRequest, stored: VersionedValue | undefined): void {
@@ -196,7 +196,7 @@ export class LocalLease {
   #isFromClone(stored: VersionedValue | undefined): boolean {
     if (stored === undefined || isSame(stored, this.#cloneLease)) return false
     // If a cloned host had overwritten this node's lease, the lease's version would have increased.
-    // A lower version means instead that the database was restored from a backup.
+    // A lower version means instead that the store was restored from a backup.
     if (stored.version < (this.confirmed?.claim.version ?? 0)) return false
     const { instanceId, isExpired } = parseLease(stored.value)
     const wasHeldHere = this.confirmed !== undefined || this.#cloneLease !== undefined
@@ -222,7 +222,7 @@ function toLeaseContent(claims: Iterable<Claim>): LeaseContents {
 }
 
 /**
- * Returns true if a database record is the result of the given write request. The record must have
+ * Returns true if a store entry is the result of the given write request. The record must have
  * the value that the request writes, and the version number that the write would produce.
  */
 function isResultOf(request: StoreRequest, stored: VersionedValue): boolean {
@@ -235,12 +235,12 @@ function isSame(left: VersionedValue | undefined, right: VersionedValue | undefi
 }
 
 /**
- * Tracks this node's reservation of one subnet or VTEP address, from the first attempt to acquire
+ * Tracks this node's claim of one subnet or VTEP address, from the first attempt to acquire
  * it until its release.
  *
  * Each subnet and VTEP address has a record in the allocation store. The node confirms its
- * reservation by writing its node id to that record. A peer that is about to release the
- * reservation as expired then fails, because it uses compare-and-set.
+ * claim by writing its node id to that record. A peer that is about to release the
+ * claim as expired then fails, because it uses compare-and-set.
  *
  * After confirming a subnet, the node checks that the overlay network still exists. This keeps a
  * removed network from gaining new subnets.
@@ -263,16 +263,16 @@ export class Claim implements PoolPosition {
   /**
    * True while this node's lease is certain not to have expired, so that no other node can
    * rightfully own this subnet or VTEP address. If the allocation store names another owner
-   * during that time, the database must have lost data.
+   * during that time, the store must have lost data.
    */
   isProtected = false
   /**
-   * True if the database lists another node as the owner of this subnet or VTEP address, and this
+   * True if the store lists another node as the owner of this subnet or VTEP address, and this
    * node's next write will overwrite that entry.
    */
   isTakingOver = false
   /**
-   * True if the database should name this node as the owner of the subnet or VTEP address, but the
+   * True if the store should name this node as the owner of the subnet or VTEP address, but the
    * record is missing or names another node. It becomes false once this node has written the record
    * again.
    */
@@ -283,19 +283,19 @@ export class Claim implements PoolPosition {
    */
   readonly #own: string
   /**
-   * The database keeps one record per subnet or VTEP address, which names its owner. This field is
+   * The store keeps one record per subnet or VTEP address, which names its owner. This field is
    * the last known content of that record. `untried` means that the record has not been accessed
    * yet and is assumed not to exist. `unknown` means that it must be read again.
    */
   #known: VersionedValue | 'absent' | 'untried' | 'unknown' = 'untried'
   /**
-   * Set while this node's reservation of the subnet is written but not yet confirmed. After writing
-   * itself into the database as the owner, the node checks that the subnet's overlay network still
+   * Set while this node's claim of the subnet is written but not yet confirmed. After writing
+   * itself into the store as the owner, the node checks that the subnet's overlay network still
    * exists. If it does, this value moves to `#accepted`.
    */
   #written: { readonly version: number; readonly term: number } | undefined
   /**
-   * Set once the database has confirmed that this node owns the subnet or VTEP address. `version`
+   * Set once the store has confirmed that this node owns the subnet or VTEP address. `version`
    * is the version of the ownership record, for compare-and-set writes. `term` is the value of
    * {@link LocalLease.term} at the time of the write. If that counter has increased
    * since, ownership must be confirmed again.
@@ -310,7 +310,7 @@ export class Claim implements PoolPosition {
   }
 
   /**
-   * The version number of the database record that names this node as the owner of the subnet or
+   * The version number of the store entry that names this node as the owner of the subnet or
    * VTEP address, as of this node's last successful write. Undefined if this node is not the owner
    * yet, or is releasing the subnet or address.
    */
@@ -331,7 +331,7 @@ export class Claim implements PoolPosition {
 
   /**
    * True once this node has released the subnet or VTEP address, or has lost it to another node.
-   * The reservation then needs no further database requests.
+   * The claim then needs no further store requests.
    */
   get isGone(): boolean {
     if (typeof this.#known !== 'object') return this.#known === 'absent' && this.isToBeFreed
@@ -342,8 +342,8 @@ export class Claim implements PoolPosition {
 
   /**
    * The node that the allocation store lists as the owner of this subnet or VTEP address, if it
-   * is not this node. `isOlder` is true if the database record has a lower version than the one
-   * that this node wrote. That proves that the database has reverted to an older state.
+   * is not this node. `isOlder` is true if the store entry has a lower version than the one
+   * that this node wrote. That proves that the store has reverted to an older state.
    */
   get rival(): { readonly node: string; readonly isOlder: boolean } | undefined {
     if (typeof this.#known !== 'object' || this.#known.value === this.#own) return undefined
@@ -353,8 +353,8 @@ export class Claim implements PoolPosition {
   }
 
   /**
-   * Schedules a read of the database, to check that this node still owns the subnet or VTEP
-   * address. The node keeps using the subnet or address unless the database record has changed.
+   * Schedules a read of the store, to check that this node still owns the subnet or VTEP
+   * address. The node keeps using the subnet or address unless the store entry has changed.
    */
   verify(): void {
     if (this.#known !== 'untried') this.#known = 'unknown'
@@ -389,19 +389,19 @@ export class Claim implements PoolPosition {
   }
 
   /**
-   * Called when a database request for this subnet or VTEP address has failed. The request may
-   * still have been applied, so the owner must be read from the database again.
+   * Called when a store request for this subnet or VTEP address has failed. The request may
+   * still have been applied, so the owner must be read from the store again.
    */
   onFailure(): void {
     this.#known = 'unknown'
   }
 
   /**
-   * Handles the database's response to a request that reads, reserves or releases this subnet or
+   * Handles the store's response to a request that reads, reserves or releases this subnet or
    * VTEP address.
    *
    * @param term a counter that increases whenever another host has modified or deleted this node's
-   * lease ({@link LocalLease.term}). It is saved with a successful reservation, which
+   * lease ({@link LocalLease.term}). It is saved with a successful claim, which
    * must be confirmed again if the counter changes.
    */
   onResponse(request: StoreRequest, stored: VersionedValue | undefined, term: number): void {
@@ -420,8 +420,8 @@ export class Claim implements PoolPosition {
   }
 
   /**
-   * Completes the reservation of a subnet by checking that its overlay network still exists.
-   * `networks` holds the ids of all existing networks. If the network is gone, the reservation is
+   * Completes the claim of a subnet by checking that its overlay network still exists.
+   * `networks` holds the ids of all existing networks. If the network is gone, the claim is
    * not confirmed.
    */
   checkNetwork(networks: ReadonlySet<string>): void {
@@ -451,7 +451,7 @@ export class Claims {
   readonly #node: NodeId
   readonly #byPath = new Map<string, Claim>()
   /**
-   * The database paths of the subnets and VTEP addresses whose last request failed. Requests for
+   * The store paths of the subnets and VTEP addresses whose last request failed. Requests for
    * all other paths are sent first, so that one repeated failure cannot block them.
    */
   readonly #postponed = new Set<string>()
@@ -489,7 +489,7 @@ export class Claims {
   }
 
   /**
-   * Restores this node's reservations of subnets and VTEP addresses after a daemon restart. They
+   * Restores this node's claims of subnets and VTEP addresses after a daemon restart. They
    * are taken from the node's lease record in the allocation store.
    */
   adopt({ holds, frees }: LeaseContents): void {
@@ -505,7 +505,7 @@ export class Claims {
   /**
    * Stops tracking the subnets and VTEP addresses that this node no longer owns.
    *
-   * @param pendingPath the database path of the request in flight, if any. The subnet or address at
+   * @param pendingPath the store path of the request in flight, if any. The subnet or address at
    * that path stays tracked, because the request may still succeed.
    * @returns the subnets and addresses that another node took over while this node was still using
    * them
@@ -527,7 +527,7 @@ export class Claims {
   }
 
   /**
-   * Passes a response from the database to the reservation of the subnet or VTEP address that the
+   * Passes a response from the store to the claim of the subnet or VTEP address that the
    * request was for.
    */
   onResponse(request: StoreRequest, stored: VersionedValue | undefined, term: number): void {
@@ -536,7 +536,7 @@ export class Claims {
   }
 
   /**
-   * Moves a failed database request to the back of the queue. `path` identifies the request's
+   * Moves a failed store request to the back of the queue. `path` identifies the request's
    * subnet or VTEP address. The request is retried after the pending requests for all other paths.
    */
   postpone(path: string): void {
@@ -545,7 +545,7 @@ export class Claims {
   }
 
   /**
-   * Returns the next database request that reserves or releases a subnet or VTEP address for this
+   * Returns the next store request that reserves or releases a subnet or VTEP address for this
    * node, or undefined if none is needed. Before calling this, the caller must write all of those
    * subnets and addresses to the node's lease record.
    */
@@ -555,7 +555,7 @@ export class Claims {
     // and found that its network still exists. Send that read first, so that it does not wait
     // behind a long search for a free subnet in another network.
     if (this.all.some(({ needsNetworkCheck: isUnjudged }) => isUnjudged)) {
-      requests.unshift({ kind: 'read', path: CATALOG_PATH })
+      requests.unshift({ kind: 'read', path: MANIFEST_PATH })
     }
     const next = requests.find(({ path }) => !this.#postponed.has(path))
     if (next === undefined) this.#postponed.clear()

@@ -1,6 +1,6 @@
 /**
  * Defines how subnet allocations are stored in the allocation store, and the events and actions
- * of the allocator's state machine. Daemons of different versions share the database, so paths and
+ * of the allocator's state machine. Daemons of different versions share the store, so paths and
  * JSON keys must not change.
  *
  * - `vteps/5` records the owner of VTEP address number 5. `subnets/<network id>/5` records the owner
@@ -20,7 +20,7 @@ import type { KeyValueStore, VersionedValue } from '../store/store.ts'
 import type { SubnetUsage } from './demand.ts'
 
 /** The path, in the allocation store, of the JSON value that defines all overlay networks. */
-export const CATALOG_PATH = 'networks'
+export const MANIFEST_PATH = 'networks'
 /**
  * The path in the allocation store under which each node keeps the lease on its subnets and VTEP
  * address.
@@ -38,14 +38,14 @@ export const SUBNETS_PATH = 'subnets'
 /** The store's root and its children. */
 export const ROOT_PATHS: readonly string[] = [
   '',
-  CATALOG_PATH,
+  MANIFEST_PATH,
   LEASES_PATH,
   VTEPS_PATH,
   SUBNETS_PATH,
 ]
 
 /**
- * Returns the database path `subnets/<network id>`. Each record below that path names the node that
+ * Returns the store path `subnets/<network id>`. Each record below that path names the node that
  * owns one subnet of the overlay network.
  */
 export function subnetsPathOf(network: NetworkId): string {
@@ -95,7 +95,7 @@ export interface NodeLease {
   /**
    * The subnets and VTEP addresses that the node is about to release. If the daemon restarts during
    * the release, this list tells it to finish the release instead of using them again. Writing the
-   * list also changes the lease in the database, so a restarted daemon can see that its copy on
+   * list also changes the lease in the store, so a restarted daemon can see that its copy on
    * disk is outdated.
    */
   readonly frees: IndexesByPool
@@ -337,7 +337,7 @@ export type LeaseEvent =
   | { readonly kind: 'peers'; readonly peers: PeerClaims }
   /**
    * This node must check again that the allocation store still holds its lease and subnets. The
-   * database may have been replaced, for example before a new ZooKeeper session began.
+   * store may have been replaced, for example before a new ZooKeeper session began.
    */
   | { readonly kind: 'verify' }
   /**
@@ -367,19 +367,19 @@ export type LeaseAction =
    */
   | { readonly kind: 'save'; readonly saved: SavedLease | undefined }
   /**
-   * This action sends a request to the shared database. Only one request is in flight at a time.
+   * This action sends a request to the store. Only one request is in flight at a time.
    */
   | { readonly kind: 'request'; readonly request: StoreRequest }
   /** This action reports that a subnet or VTEP address of this node now belongs to another node. */
   | { readonly kind: 'lost'; readonly number: PoolPosition }
   /**
-   * This action reads from the database which subnets of one network, or which VTEP addresses, are
+   * This action reads from the store which subnets of one network, or which VTEP addresses, are
    * reserved. The read is retried until it succeeds, and its result arrives as a `listed` event.
    */
   | { readonly kind: 'list'; readonly pool: string }
   /**
-   * This action reports that the shared database had lost one of this node's subnet or VTEP address
-   * reservations, and that the node has written the reservation back.
+   * This action reports that the store had lost one of this node's subnet or VTEP address
+   * claims, and that the node has written the claim back.
    */
   | { readonly kind: 'repaired'; readonly path: string }
   /** This action reports that all subnets of a network, or all VTEP addresses, are taken. */

@@ -52,7 +52,7 @@ export class ClaimSearch {
   #candidates: Iterator<number, void> | undefined
   /**
    * The indexes of the subnets or VTEP addresses that are already reserved, according to the
-   * database. The value is `unread` before this node asks for that list, and `requested` while it
+   * store. The value is `unread` before this node asks for that list, and `requested` while it
    * awaits the response.
    */
   #taken: ReadonlySet<number> | 'unread' | 'requested' = 'unread'

@@ -340,7 +340,7 @@ test('an edit preserves fields written by a newer version', async () => {
   expect(networks.problems()).toEqual([])
 })
 
-test('an unparsable network catalog is reported and not overwritten', async () => {
+test('an unparsable network manifest is reported and not overwritten', async () => {
   const tree = new MemoryTree()
   tree.create('networks', 'scribble')
   const { networks } = await start(tree)
@@ -483,7 +483,7 @@ test('an added network inherits no id from other subnets or from a removed netwo
   expect(inherited).toEqual([false, false, true, false])
 })
 
-test('a catalog is this cluster’s if it has a known network or a valid tag', async () => {
+test('a manifest is this cluster’s if it has a known network or a valid tag', async () => {
   const textOf = async (key: number) => {
     const tree = new MemoryTree()
     await startCurrent(tree, { trust: trustWith([key]) })
@@ -491,10 +491,10 @@ test('a catalog is this cluster’s if it has a known network or a valid tag', a
   }
   const { networks } = await start(new MemoryTree(), { trust: trustWith([1]) })
   const texts = [documentOf([DCOS, await networks.add(WEB)]).text, await textOf(1), await textOf(2)]
-  expect(texts.map((text) => networks.isOwnCatalog(text))).toEqual([true, true, false])
+  expect(texts.map((text) => networks.isOwnManifest(text))).toEqual([true, true, false])
 })
 
-test('the claims of a network are deleted only if a catalog lacks it and all are released', async () => {
+test('the claims of a network are deleted only if a manifest lacks it and all are released', async () => {
   const tree = new MemoryTree()
   for (const pool of [DCOS.id, 'released', 'held']) tree.create(`subnets/${pool}/0`, '{}')
   tree.create('subnets/held/1', '{"node":"a"}')

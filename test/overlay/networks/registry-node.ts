@@ -7,8 +7,8 @@ import type { Network, NetworkName, NetworkSpec } from '../../../src/model/netwo
 import type { SubkeyDeriver } from '../../../src/model/node.ts'
 import { parseNetwork } from '../../../src/overlay/config.ts'
 import { RepairLog } from '../../../src/overlay/context.ts'
-import type { CatalogTrust } from '../../../src/overlay/networks/authentication.ts'
-import { type CatalogInputs, NetworkRegistry } from '../../../src/overlay/networks/networks.ts'
+import type { ManifestTrust } from '../../../src/overlay/networks/authentication.ts'
+import { type ManifestInputs, NetworkRegistry } from '../../../src/overlay/networks/networks.ts'
 import type { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
 import { tickClock } from '../../tick-clock.ts'
@@ -21,7 +21,7 @@ export interface Node {
   stop(): Promise<void>
 }
 
-interface Overrides extends Partial<CatalogInputs> {
+interface Overrides extends Partial<ManifestInputs> {
   readonly configured?: readonly NetworkSpec[]
   readonly stateDirectory?: string
   readonly clock?: VirtualClock
@@ -32,9 +32,9 @@ let runs = 0
 /** Returns the view of a connected node that has the keys with these bytes, and uses the first. */
 export function trustWith(
   keyBytes: readonly number[],
-  given: Partial<CatalogTrust> = {},
-): CatalogTrust {
-  const secrets: CatalogTrust['secrets'] = new Table()
+  given: Partial<ManifestTrust> = {},
+): ManifestTrust {
+  const secrets: ManifestTrust['secrets'] = new Table()
   secrets.replace(secretsOf(keyBytes))
   return {
     secrets,

@@ -15,7 +15,7 @@ describe('a restarted node', () => {
     { when: 'ZooKeeper is down', mayBridge: false },
     { when: 'it has no copy', hasCopy: false, bridgesInUse: [] },
     { when: 'its copy lacks a network in use', bridgesInUse: [DCOS_BRIDGE, WEB_BRIDGE] },
-    { when: 'the stored catalog is damaged', isReachable: true },
+    { when: 'the stored manifest is damaged', isReachable: true },
   ])('treats only a whole copy as complete in an outage: $when', async (given) => {
     const {
       isComplete = false,
@@ -90,7 +90,7 @@ test('a node waits for its peers before it chooses between two networks of one n
   expect([versionBefore, tree.read('networks')?.version]).toEqual([0, 1])
 })
 
-test('a revision that no change could exceed is lowered when a catalog is adopted or reloaded', async () => {
+test('a revision that no change could exceed is lowered when a manifest is adopted or reloaded', async () => {
   const revisions = { [DCOS.id]: { name: DCOS.name, revision: 2 ** 53 } }
   const [forged, empty, clock, stateDirectory] = [
     new MemoryTree(),
@@ -108,7 +108,7 @@ test('a revision that no change could exceed is lowered when a catalog is adopte
     expect(tree.read('networks')?.value).toContain(`"revision":${2 ** 48}`)
 })
 
-test('the untagged copy of a standalone node does not displace a catalog that the cluster adopted', async () => {
+test('the untagged copy of a standalone node does not displace a manifest that the cluster adopted', async () => {
   const [tree, clock, stateDirectory] = [new MemoryTree(), new VirtualClock(), testDirectory()]
   await (await startCurrent(new MemoryTree(), { stateDirectory, configured: [] })).stop()
   tree.create('networks', documentOf([DCOS]).text)

@@ -18,7 +18,7 @@ function storeOf(values: Record<string, string>): MemoryStore {
 async function copyTo(target: MemoryStore): Promise<void> {
   const content = await dumpStore(storeOf({ id: 'current', ...ALLOCATIONS }))
   await restoreStore(target, content, {
-    isOwnCatalog: (text) => text === 'ours',
+    isOwnManifest: (text) => text === 'ours',
     currentId: 'current',
   })
 }
@@ -32,8 +32,8 @@ test('copies all allocations but not the store’s id, and leaves unrelated data
 
 test.for([{ networks: 'theirs' }, {}])(
   'does not overwrite the claims of another cluster (%o)',
-  async (catalog) => {
-    const target = storeOf({ ...catalog, 'vteps/2': 'vtep' })
+  async (manifest) => {
+    const target = storeOf({ ...manifest, 'vteps/2': 'vtep' })
     await expect(copyTo(target)).rejects.toMatchObject({ code: 'STORE_MOVE_FAILED' })
     expect(await target.read('vteps/2')).toBeDefined()
   },
@@ -51,7 +51,7 @@ test.for([
   },
 )
 
-test('removes the catalog last, so that an interrupted copy can be repeated', async () => {
+test('removes the manifest last, so that an interrupted copy can be repeated', async () => {
   const target = storeOf({ networks: 'ours', 'vteps/2': 'vtep' })
   const remove = vi.spyOn(target, 'remove')
   await copyTo(target)
@@ -64,7 +64,7 @@ test.for(['current', undefined])(
     const target = storeOf({ id: 'current' })
     target.create = () => Promise.reject(new Error('read-only'))
     await expect(
-      restoreStore(target, new Map(), { isOwnCatalog: () => true, currentId }),
+      restoreStore(target, new Map(), { isOwnManifest: () => true, currentId }),
     ).rejects.toThrow('read-only')
   },
 )

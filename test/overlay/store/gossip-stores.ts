@@ -29,7 +29,7 @@ export async function startGossipStore(
   const storeLines: string[] = []
   const log = createLog('debug', { write: (line) => void storeLines.push(line) })
   const ctx = { ...testContext(tickClock), log }
-  const dependencies = { gossip: node.gossip, isOwnCatalog: () => true }
+  const dependencies = { gossip: node.gossip, isOwnManifest: () => true }
   const store = ctx.scope.own(new ClusterStore(ctx, configured, dependencies))
   ctx.scope.defer(store.records.onChange(({ snapshot }) => node.own.replace(snapshot.rows)))
   return { ...node, store, storeLines }

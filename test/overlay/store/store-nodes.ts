@@ -95,7 +95,7 @@ export class StoreNodes {
     const log = createLog('debug', { write: (line) => void this.logLines.push(line) })
     const base = { ...testContext(this.clock), stateDirectory, log }
     const ctx = { ...base, state: new StateWriter(base) }
-    const dependencies = { gossip: this.#gossipOf(node), isOwnCatalog: () => true }
+    const dependencies = { gossip: this.#gossipOf(node), isOwnManifest: () => true }
     const store = ctx.scope.own(new ClusterStore(ctx, configured, dependencies))
     const stop = async () => {
       await ctx.state.write('pending writes', () => undefined)

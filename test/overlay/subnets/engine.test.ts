@@ -478,9 +478,9 @@ describe('while the store lacks the definition of a network, a node', () => {
     expect(node.open).toEqual(BOTH)
   })
 
-  test.for([documentOf([]).text, 'damaged'])('opens no new subnet (%s)', (catalog) => {
+  test.for([documentOf([]).text, 'damaged'])('opens no new subnet (%s)', (manifest) => {
     const node = new EngineNode([ROOMY])
-    write(node.tree, 'networks', catalog)
+    write(node.tree, 'networks', manifest)
     node.setNetworks(ROOMY)
     node.settle()
     expect(node.hasBlockOf(ROOMY)).toBe(false)

@@ -1,6 +1,6 @@
 /** A simulated cluster: hosts, their store, and the networks that operators add and remove. */
 import type { Network } from '../../../src/model/network.ts'
-import { Catalog } from '../../../src/overlay/networks/registry.ts'
+import { Manifest } from '../../../src/overlay/networks/registry.ts'
 import { type PoolPosition, RELEASED } from '../../../src/overlay/subnets/schema.ts'
 import { networkOf, nodeIdOf } from '../../overlay/cluster.ts'
 import type { MemoryTree } from '../../overlay/memory-store.ts'
@@ -11,11 +11,11 @@ const RANGES = { dcos: '10.0.0.0/25 28', web: '10.0.1.0/26 29' } as const
 
 export type SimulatedName = keyof typeof RANGES
 
-/** Owns the simulated time and the network catalog, and drives all hosts. */
+/** Owns the simulated time and the network manifest, and drives all hosts. */
 export class Cluster {
   readonly environment: Environment
   readonly hosts: readonly Host[]
-  #document = Catalog.parse(undefined)
+  #document = Manifest.parse(undefined)
   #generations = 0
   readonly #backups: (() => void)[] = []
   /** True once the store has been restored, after which it is no longer the only authority. */
@@ -69,7 +69,7 @@ export class Cluster {
   }
 
   /**
-   * Restores a backup. This ends every session, so requests in flight fail. The catalog is repaired
+   * Restores a backup. This ends every session, so requests in flight fail. The manifest is repaired
    * at once, because its repair is not part of the allocation engine.
    */
   restoreStore(which: number): void {
@@ -149,7 +149,7 @@ export class Cluster {
     )
   }
 
-  #write(document: Catalog): void {
+  #write(document: Manifest): void {
     const { tree } = this.environment
     this.#document = document
     tree.replace('networks', document.text, tree.read('networks')?.version ?? 0)

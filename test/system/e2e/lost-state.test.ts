@@ -68,15 +68,15 @@ describe('containers on two hosts', () => {
   it('stay connected when a writer without the cluster key removes their network', async (ctx) => {
     const { storePath, expectNoFailure } = await open(ctx)
     using store = new DatabaseSync(storePath, { timeout: 5000 })
-    const catalog = store.prepare(
+    const manifest = store.prepare(
       `SELECT json_extract(value, '$.networks') FROM claims WHERE path = 'networks'`,
     )
-    const before = catalog.get()
+    const before = manifest.get()
     store.exec(
       `UPDATE claims SET value = json_remove(value, '$.networks.dcos'), version = version + 1 WHERE path = 'networks'`,
     )
-    expect(catalog.get()).not.toEqual(before)
-    await expect.poll(() => catalog.get(), SOON).toEqual(before)
+    expect(manifest.get()).not.toEqual(before)
+    await expect.poll(() => manifest.get(), SOON).toEqual(before)
     await expectNoFailure()
   })
 

@@ -182,7 +182,7 @@ describe('a restarted daemon', () => {
     // The simulated Mesos stays connected, so that it can launch tasks on both sides.
     const sides = [['h1'], ['h2']]
     await partitionFabric(sandbox, sides)
-    // Both names hash to the same IPv4 address. The older reservation wins it after the partition.
+    // Both names hash to the same IPv4 address. The older claim wins it after the partition.
     await launch(h1, 5, 's355')
     await expect.poll(() => backendsOf(h1, 's355'), SOON).toEqual(['h1-s355-5'])
     await launch(h2, 5, 's3012')
