@@ -32,7 +32,8 @@ const MAX_COLD_STARTS = 3
 /** kube-proxy delays a change that follows another one within a second. */
 const CHANGE_PAUSE_MS = 1500
 const SETTLE_MS = 90_000
-const WINDOW_SECONDS = 90
+/** The window includes one of the daemon's audits. */
+const WINDOW_SECONDS = 300
 const NAME_SERVER = '198.51.100.1'
 const SLICES = '/apis/discovery.k8s.io/v1/namespaces/default/endpointslices'
 const KUBERNETES = fileURLToPath(new URL('../.build/kubernetes/bin', import.meta.url))

@@ -6,7 +6,7 @@
 
 import { readlinkSync } from 'node:fs'
 import { isErrorCode } from '../base/error-codes.ts'
-import { NavstarError } from '../base/errors.ts'
+import { ignoreError, NavstarError } from '../base/errors.ts'
 import { type HttpResponse, sendRequest } from '../base/http.ts'
 import { readBootId } from '../base/state-files.ts'
 import { toSingleLine } from '../base/text.ts'
@@ -14,6 +14,15 @@ import { connectTrusted, findListeners, UntrustedListenerError } from '../kernel
 import { MIGRATION_PORTS, toMigrationApiAddress } from '../model/migration.ts'
 
 const TIMEOUT_MS = 5_000
+
+/** The errors of a request that finds no running daemon, or one that this user may not read. */
+export const DAEMON_UNAVAILABLE = [
+  'ADMIN_UNREACHABLE',
+  'ADMIN_NOT_FOUND',
+  'ADMIN_TOKEN_NEEDED',
+  'ADMIN_HOST_REFUSED',
+  'NOT_READY',
+] as const
 
 /** The API path at which the CLI looks up the location of the daemon's Unix socket. */
 export const ACCESS_PATH = '/v1/navstar/access'
@@ -74,7 +83,7 @@ export async function tryApiSocket(
   socketPath: string,
 ): Promise<ApiAccess | undefined> {
   const access = await fetchApi<ApiAccess>(address, ACCESS_PATH, { socketPath }).catch(
-    () => undefined,
+    ignoreError(...DAEMON_UNAVAILABLE),
   )
   const isSame =
     [address, toMigrationApiAddress(address)].includes(access?.address ?? '') &&
@@ -98,7 +107,7 @@ export async function findApiSocket(address: string): Promise<ApiAccess | undefi
   const response = fetchApi<ApiAccess>(address, ACCESS_PATH, {
     socketPath,
   })
-  const access = await response.catch(() => undefined)
+  const access = await response.catch(ignoreError(...DAEMON_UNAVAILABLE))
   return access?.runId === runId ? access : undefined
 }
 

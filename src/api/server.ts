@@ -11,7 +11,7 @@ import type { IncomingMessage, Server, ServerResponse } from 'node:http'
 import type { Registry } from 'prom-client'
 import type { DaemonContext } from '../base/context.ts'
 import type { ErrorCode } from '../base/error-codes.ts'
-import { NavstarError, toNavstarError } from '../base/errors.ts'
+import { ignoreError, NavstarError, toNavstarError } from '../base/errors.ts'
 import { runLoop } from '../base/health.ts'
 import type { Log } from '../base/log.ts'
 import { http, listenPrivate } from '../base/net.ts'
@@ -28,7 +28,13 @@ import {
   isDcosNetRead,
   type ListenerKind,
 } from './auth.ts'
-import { ACCESS_PATH, type ApiAccess, fetchApi, identifyNetworkNamespace } from './client.ts'
+import {
+  ACCESS_PATH,
+  type ApiAccess,
+  DAEMON_UNAVAILABLE,
+  fetchApi,
+  identifyNetworkNamespace,
+} from './client.ts'
 import {
   limitConnectionsPerAddress,
   limitConnectionsPerUser,
@@ -174,7 +180,9 @@ function createQuotaLogger({
 
 /** Two daemons in one network namespace would keep undoing each other's changes to the kernel. */
 async function isServedByDaemonOfThisHost(address: string): Promise<boolean> {
-  const access = await fetchApi<ApiAccess>(address, ACCESS_PATH).catch(() => undefined)
+  const access = await fetchApi<ApiAccess>(address, ACCESS_PATH).catch(
+    ignoreError(...DAEMON_UNAVAILABLE),
+  )
   if (access?.runId === undefined) return false
   // The listener may also be an SSH tunnel to the daemon of another host.
   return access.namespace === identifyNetworkNamespace()
@@ -201,7 +209,7 @@ async function listenOrRetry(
   scope.run(async (signal) => {
     while (!server.listening) {
       await clock.sleep(BIND_RETRY_MS, { signal })
-      await listen(server, address).catch(() => undefined) // The first error remains reported.
+      await listen(server, address).catch(ignoreError('ADMIN_BIND_FAILED')) // The first error remains reported.
     }
     health.clear('API_PORT_TAKEN', address)
   })

@@ -7,7 +7,7 @@ import { readFile, stat } from 'node:fs/promises'
 import type { IncomingHttpHeaders } from 'node:http'
 import { extname, join } from 'node:path'
 import { promisify } from 'node:util'
-import { NavstarError } from '../base/errors.ts'
+import { ignoreError, NavstarError } from '../base/errors.ts'
 import { type ApiRoutes, RawResponse } from './route.ts'
 
 const CONTENT_TYPES: Readonly<Record<string, string>> = {
@@ -33,7 +33,7 @@ export function createUiRoutes(directory: string): ApiRoutes {
   const files = new Map<string, UiFile>()
   const serve = async (name: string, headers: IncomingHttpHeaders = {}) => {
     const path = join(directory, name)
-    const status = await stat(path).catch(() => undefined)
+    const status = await stat(path).catch(ignoreError('ENOENT', 'ENOTDIR', 'ENAMETOOLONG'))
     if (!status?.isFile()) return undefined
     const known = files.get(name)
     const file = known?.changedMs === status.ctimeMs ? known : await load(path, status.ctimeMs)

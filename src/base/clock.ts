@@ -128,7 +128,9 @@ export async function withDeadline<T>(
   signal.throwIfAborted()
   const timeout = new AbortController()
   const cancel = clock.after(timeoutMs, () =>
-    timeout.abort(new Error(`no answer within ${timeoutMs} ms`)),
+    timeout.abort(
+      Object.assign(new Error(`no answer within ${timeoutMs} ms`), { code: 'ETIMEDOUT' }),
+    ),
   )
   try {
     return await work(AbortSignal.any([signal, timeout.signal]))

@@ -78,11 +78,24 @@ export function hasErrorCode(thrown: unknown, ...codes: readonly ExpectedCode[])
   return codes.some((each) => each === code || each === errnoName) || hasErrorCode(cause, ...codes)
 }
 
-type ExpectedCode = ErrorCode | `E${Uppercase<string>}`
+type ExpectedCode = ErrorCode | `${'E' | 'BPF_'}${Uppercase<string>}`
 
-/** Returns a handler for `catch` that turns errors with these codes into undefined, and rethrows all others. */
-export function ignoreError(...codes: readonly ExpectedCode[]): (thrown: unknown) => undefined {
+/** Returns a handler for `catch` that replaces errors with these codes by `value`, and rethrows all others. */
+export function fallBack<T>(value: T, ...codes: readonly ExpectedCode[]): (thrown: unknown) => T {
   return (thrown) => {
-    if (!hasErrorCode(thrown, ...codes)) throw thrown
+    if (hasErrorCode(thrown, ...codes)) return value
+    throw thrown
+  }
+}
+
+/** {@link fallBack} to undefined. */
+export function ignoreError(...codes: readonly ExpectedCode[]): (thrown: unknown) => undefined {
+  return fallBack(undefined, ...codes)
+}
+
+/** Returns a handler for `catch` that rethrows every error unless the signal has aborted. */
+export function ignoreAbort(signal: AbortSignal): (thrown: unknown) => void {
+  return (thrown) => {
+    if (!signal.aborted) throw thrown
   }
 }

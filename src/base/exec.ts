@@ -1,9 +1,12 @@
 import { spawn } from 'node:child_process'
 
+/** The command is not installed or permitted, or it ran and failed. A lack of memory is not included. */
+export const COMMAND_FAILED = ['ENOENT', 'EACCES', 'EXIT_STATUS'] as const
+
 /**
  * Runs a command until it exits and returns its standard output.
  *
- * @throws Error with the exit code and standard error, if the exit code is not 0
+ * @throws Error `EXIT_STATUS` with the exit code and standard error, if the exit code is not 0
  */
 export async function execCommand(
   command: string,
@@ -22,7 +25,8 @@ export async function execCommand(
   child.stdin.end(input)
   const code = await promise
   if (code === 0) return output
-  throw new Error(`${[command, ...args].join(' ')}: exit ${code}: ${stderr.trim()}`)
+  const message = `${[command, ...args].join(' ')}: exit ${code}: ${stderr.trim()}`
+  throw Object.assign(new Error(message), { code: 'EXIT_STATUS' })
 }
 
 /** The type of {@link execCommand}. Tests substitute a function that enters a network namespace. */

@@ -16,6 +16,7 @@ import { link, mkdir, open, readdir, readFile, rename, rm } from 'node:fs/promis
 import { basename, dirname } from 'node:path'
 import type * as v from 'valibot'
 import { type Clock, timeToNextPeriodMs, waitForCallback } from './clock.ts'
+import { fallBack } from './errors.ts'
 import { parseJson } from './schema.ts'
 import type { Closeable } from './scope.ts'
 
@@ -109,7 +110,10 @@ export async function readJsonFile<Schema extends v.GenericSchema>(
   path: string,
   schema: Schema,
 ): Promise<v.InferOutput<Schema> | undefined> {
-  return parseJson(schema, await readFile(path).catch(() => ''))
+  return parseJson(
+    schema,
+    await readFile(path).catch(fallBack('', 'ENOENT', 'EACCES', 'EISDIR', 'ENOTDIR')),
+  )
 }
 
 /**

@@ -17,6 +17,7 @@ const LOOKUP_TIMEOUT_MS = 2000
 /** Resolves a name with the host's resolver. The result is empty if that fails or takes two seconds. */
 export async function lookUpAddresses(host: string): Promise<readonly Ip[]> {
   const timeout = AbortSignal.timeout(LOOKUP_TIMEOUT_MS)
+  // A name that does not resolve, for any reason, has no address.
   const found = await raceWithAbort(lookup(host, { all: true }), timeout).catch(() => [])
   return found.flatMap(({ address }) => parseIp(address) ?? [])
 }

@@ -215,6 +215,11 @@ export class Reconciler<Operation extends Change> {
     return waiter.promise
   }
 
+  /** Like {@link waitUntilApplied}, but leaves a failure to the health registry, and never rejects. */
+  async waitForRound(): Promise<void> {
+    await Promise.allSettled([this.waitUntilApplied()])
+  }
+
   /**
    * Runs the reconcile loop in the background until `scope` closes. The first round starts
    * immediately, so subscribe to changes of the desired state before calling this.

@@ -6,9 +6,9 @@
  */
 
 import { existsSync } from 'node:fs'
-import { fetchApi, findApiSocket, tryApiSocket } from '../api/client.ts'
+import { DAEMON_UNAVAILABLE, fetchApi, findApiSocket, tryApiSocket } from '../api/client.ts'
 import { ERROR_CODES } from '../base/error-codes.ts'
-import { NavstarError } from '../base/errors.ts'
+import { ignoreError, NavstarError } from '../base/errors.ts'
 import { escapeControls, toSingleLine, toSingleLines } from '../base/text.ts'
 import {
   API_LISTEN_OPTION,
@@ -235,7 +235,7 @@ export async function callDaemonApi<View>(
   if (options?.body === undefined) return send()
   // Ask the daemon where its socket is. If that fails, fall back to TCP. If the daemon is down,
   // the TCP request then reports the error.
-  const access = await findApiSocket(address).catch(() => undefined)
+  const access = await findApiSocket(address).catch(ignoreError(...DAEMON_UNAVAILABLE))
   return send(access ? { socketPath: access.socketPath } : { token: await loadApiToken(args) })
 }
 

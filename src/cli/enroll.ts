@@ -9,10 +9,11 @@ import { mkdir, realpath, rm, stat } from 'node:fs/promises'
 import { networkInterfaces } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
+import { DAEMON_UNAVAILABLE } from '../api/client.ts'
 import type { NetworkDetails, NetworksView } from '../api/routes/networks.ts'
 import type { StatusView } from '../api/routes/status-view.ts'
 import { systemClock } from '../base/clock.ts'
-import { errorMessageOf, NavstarError } from '../base/errors.ts'
+import { errorMessageOf, fallBack, ignoreError, NavstarError } from '../base/errors.ts'
 import { execCommand } from '../base/exec.ts'
 import { readOptionalFile, replaceFile } from '../base/files.ts'
 import { describeProblem, type Problem } from '../base/health.ts'
@@ -137,7 +138,9 @@ function assertFlagsAgree(sources: ConfigSources, flags: ConfigSources['flags'])
 
 /** Returns the daemon's status, or undefined if it does not answer. */
 export function readStatus(args: ParsedArgs): Promise<StatusView | undefined> {
-  return callDaemonApi<StatusView>(args, 'status').catch(() => undefined)
+  return callDaemonApi<StatusView>(args, 'status').catch(
+    ignoreError(...DAEMON_UNAVAILABLE, 'CONFIG_INVALID'),
+  )
 }
 
 /**
@@ -232,7 +235,7 @@ async function listOutdatedKeyFiles(
   paths: Parameters<typeof readCurrentKeys>[0],
   received: string,
 ): Promise<readonly string[]> {
-  const own = await readCurrentKeys(paths).catch(() => undefined)
+  const own = await readCurrentKeys(paths).catch(ignoreError('KEYRING_INVALID'))
   if (own && parseKeyFile(received)?.keys[0].secret.equals(own.keys[0].secret)) return []
   return [...[rotatedKeysPathOf(paths.stateDirectory)].filter(existsSync), paths.keyFile]
 }
@@ -316,7 +319,7 @@ async function writeFiles({ files, added }: Plan): Promise<() => Promise<void>> 
   const hasSecret = (await formatOptions(added)) !== (await formatOptions(added, true))
   for (const [index, [name, text]] of [...files].entries()) {
     try {
-      const path = await realpath(name).catch(() => name)
+      const path = await realpath(name).catch(fallBack(name, 'ENOENT'))
       const before = await readOptionalFile(path)
       const modeBefore = before === undefined ? undefined : (await stat(path)).mode & 0o777
       // The configuration comes last. It stays readable, so that users can run `navstar status`.

@@ -1,8 +1,8 @@
 /** `navstar config reload` sends SIGHUP to the daemon, and waits for the outcome of the reload. */
-import { fetchApi } from '../api/client.ts'
+import { DAEMON_UNAVAILABLE, fetchApi } from '../api/client.ts'
 import type { StatusView } from '../api/routes/status-view.ts'
 import { systemClock } from '../base/clock.ts'
-import { NavstarError } from '../base/errors.ts'
+import { ignoreError, NavstarError } from '../base/errors.ts'
 import { findLockHolder } from '../daemon/state-lock.ts'
 import { callDaemonApi, loadConfig, type ParsedArgs, requireRoot } from './command.ts'
 
@@ -35,7 +35,7 @@ export async function reloadDaemon(args: ParsedArgs): Promise<number> {
   while (systemClock.nowMs() < deadlineMs) {
     await systemClock.sleep(POLL_MS, { signal: new AbortController().signal })
     // The API does not answer while the daemon restarts its components.
-    const status = await readStatus().catch(() => undefined)
+    const status = await readStatus().catch(ignoreError(...DAEMON_UNAVAILABLE, 'CONFIG_INVALID'))
     if (status === undefined || (status.lastReloadMs ?? 0) < sentMs) continue
     const refusal = status.problems.find(({ code }) => code === 'CONFIG_REFUSED')
     if (refusal !== undefined) {

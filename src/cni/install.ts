@@ -2,7 +2,7 @@
 import { constants, existsSync, lstatSync } from 'node:fs'
 import { access, mkdir, readdir, readFile, rename, rm, symlink } from 'node:fs/promises'
 import { join, resolve } from 'node:path'
-import { NavstarError } from '../base/errors.ts'
+import { fallBack, NavstarError } from '../base/errors.ts'
 import { replaceFile } from '../base/files.ts'
 import type { NetworkName } from '../model/network.ts'
 import { CNI_DEFAULTS, type CniOptions } from './config.ts'
@@ -84,7 +84,7 @@ export async function uninstallCni(directories: CniDirectories): Promise<readonl
   const { configDirectory, binaryDirectory } = directories
   return withInstallError(`uninstall from ${configDirectory} and ${binaryDirectory}`, async () => {
     const removed: string[] = []
-    for (const name of (await readdir(configDirectory).catch(() => [])).sort()) {
+    for (const name of (await readdir(configDirectory).catch(fallBack([], 'ENOENT'))).sort()) {
       const path = join(configDirectory, name)
       if (/\.(conf|conflist)$/.test(name) && (await usesNavstarPlugin(path))) removed.push(path)
     }

@@ -4,7 +4,9 @@
  * answers when no network lies in between.
  */
 import * as v from 'valibot'
+import { ignoreError } from '../base/errors.ts'
 import { listListeners } from '../kernel/listeners.ts'
+import { PROCESS_UNAVAILABLE } from '../kernel/procfs.ts'
 import { isLoopback, parseIp } from '../model/ip.ts'
 import type { Task } from '../model/task.ts'
 import type { ConnectInputs, Destination, LocalWorkloads } from './inputs.ts'
@@ -98,7 +100,7 @@ async function readListeners(
   { port, protocol }: Pick<Destination, 'port' | 'protocol'>,
 ): Promise<Inspection['listeners']> {
   if (path !== undefined && pid === undefined) return [] // No process is left in the namespace.
-  const sockets = await listListeners(protocol, pid).catch(() => undefined)
+  const sockets = await listListeners(protocol, pid).catch(ignoreError(...PROCESS_UNAVAILABLE))
   if (sockets === undefined) return undefined
   const expected = sockets.filter((each) => each.port === port)
   let others = sockets.filter((each) => each.port !== port)

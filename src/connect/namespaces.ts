@@ -7,7 +7,9 @@
  * **Source:** proc_pid_ns(5), proc_pid_net(5)
  */
 import { readdir, readFile, stat } from 'node:fs/promises'
+import { fallBack, ignoreError } from '../base/errors.ts'
 import { openNamespace } from '../kernel/namespace.ts'
+import { PROCESS_UNAVAILABLE } from '../kernel/procfs.ts'
 import type { Link, RtnetlinkApi } from '../kernel/routes.ts'
 import { listProcessesByNamespace } from '../kernel/sockets.ts'
 import { type Ip, isIpv4, parseIp } from '../model/ip.ts'
@@ -135,7 +137,7 @@ async function readMacs(
   path: string | undefined,
   macOf: (routes: RtnetlinkApi, link: Link) => Promise<string | undefined> | string | undefined,
 ): Promise<Set<string>> {
-  const namespace = await openNamespace(path).catch(() => undefined)
+  const namespace = await openNamespace(path).catch(ignoreError(...PROCESS_UNAVAILABLE))
   if (namespace === undefined) return new Set()
   try {
     const links = await namespace.routes.links()
@@ -156,18 +158,19 @@ async function namespaceOf(pid: number): Promise<Namespace | undefined> {
 /** Returns the name of a namespace that has its own configuration files in /etc/netns. */
 export async function findNamespaceName(path = '/proc/self/ns/net'): Promise<string | undefined> {
   const inode = await inodeOf(path)
-  for (const name of await readdir('/etc/netns').catch(() => []))
+  for (const name of await readdir('/etc/netns').catch(fallBack([], 'ENOENT')))
     if (inode !== undefined && inode === (await inodeOf(`/run/netns/${name}`))) return name
   return undefined
 }
 
 async function inodeOf(path: string): Promise<number | undefined> {
-  return (await stat(path).catch(() => undefined))?.ino
+  return (await stat(path).catch(ignoreError(...PROCESS_UNAVAILABLE)))?.ino
 }
 
 /** Returns false if the process has ended. */
 async function hasAddress(pid: number, addresses: readonly Ip[]): Promise<boolean> {
-  const read = (file: string) => readFile(`/proc/${pid}/net/${file}`, 'latin1').catch(() => '')
+  const read = (file: string) =>
+    readFile(`/proc/${pid}/net/${file}`, 'latin1').catch(fallBack('', ...PROCESS_UNAVAILABLE))
   const own: (string | undefined)[] = []
   if (addresses.some(isIpv4)) {
     const routes = (await read('fib_trie')).matchAll(/-- (\S+)\n(?:\s+\/.*\n)*?\s+\/32 host LOCAL/g)

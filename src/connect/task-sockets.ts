@@ -7,6 +7,8 @@
  * **Source:** proc_pid_fd(5), proc_pid_environ(5), cgroups(7)
  */
 import { readdir, readFile, readlink } from 'node:fs/promises'
+import { fallBack } from '../base/errors.ts'
+import { PROCESS_UNAVAILABLE } from '../kernel/procfs.ts'
 import type { Task } from '../model/task.ts'
 
 /** Servers open their listeners early, so only this many descriptors of each process are read. */
@@ -18,11 +20,15 @@ const ID_VARIABLES = /(?<=^|\0)(?:MESOS_SANDBOX|NOMAD_ALLOC_ID)=[^\0]*/g
 export async function listTaskSockets(task: Task): Promise<ReadonlySet<number>> {
   const inodes = new Set<number>()
   for (const pid of await listProcesses(task)) {
-    const descriptors = (await readdir(`/proc/${pid}/fd`).catch(() => [])).map(Number)
+    const descriptors = (
+      await readdir(`/proc/${pid}/fd`).catch(fallBack([], ...PROCESS_UNAVAILABLE))
+    ).map(Number)
     for (const descriptor of descriptors
       .sort((left, right) => left - right)
       .slice(0, MAX_DESCRIPTORS)) {
-      const link = await readlink(`/proc/${pid}/fd/${descriptor}`).catch(() => '')
+      const link = await readlink(`/proc/${pid}/fd/${descriptor}`).catch(
+        fallBack('', ...PROCESS_UNAVAILABLE),
+      )
       if (link.startsWith('socket:[')) inodes.add(Number.parseInt(link.slice(8), 10))
     }
   }
@@ -35,7 +41,8 @@ async function listProcesses(task: Task): Promise<string[]> {
   const found: string[] = []
   for (const pid of (await readdir('/proc')).filter((name) => /^\d+$/.test(name))) {
     // A process may end at any time.
-    const read = (file: string) => readFile(`/proc/${pid}/${file}`, 'latin1').catch(() => '')
+    const read = (file: string) =>
+      readFile(`/proc/${pid}/${file}`, 'latin1').catch(fallBack('', ...PROCESS_UNAVAILABLE))
     const isOfTask =
       (await read('cgroup')).includes(id) ||
       (await read('environ')).match(ID_VARIABLES)?.some((each) => each.includes(id))

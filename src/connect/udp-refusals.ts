@@ -7,7 +7,9 @@
  */
 import { readFile } from 'node:fs/promises'
 import { type Clock, Wakeup } from '../base/clock.ts'
+import { ignoreError } from '../base/errors.ts'
 import { listListeners } from '../kernel/listeners.ts'
+import { PROCESS_UNAVAILABLE } from '../kernel/procfs.ts'
 import type { BackendRecord } from '../model/backend.ts'
 import { type Ip, isIpv4, isLoopback } from '../model/ip.ts'
 import type { LocalWorkloads } from './inputs.ts'
@@ -126,7 +128,7 @@ export class RefusalWatcher {
   /** Returns undefined if no process of the task is known. */
   async #readCounter(watch: Watch): Promise<number | undefined> {
     const read = async () => watch.namespace && readNoPorts(watch.namespace, watch.backend)
-    const total = await read().catch(() => undefined)
+    const total = await read().catch(ignoreError(...PROCESS_UNAVAILABLE))
     const nowMs = this.#clock.nowMs()
     if (total !== undefined) watch.searchPauseMs = 0
     if (total !== undefined || nowMs < watch.nextSearchMs) return total

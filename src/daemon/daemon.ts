@@ -402,7 +402,7 @@ async function startResolver(
     names,
   }: Pick<Started, 'discovery' | 'gossip' | 'networking' | 'l4lb' | 'names'>,
 ): Promise<DnsComponent> {
-  await l4lb.balancer.applied().catch(() => undefined) // The balancer logs its own failures.
+  await l4lb.balancer.waitForRound()
   const { whenJoinSettled } = gossip
   const sources = {
     gossip,

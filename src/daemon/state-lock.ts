@@ -7,7 +7,8 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdir, open, readdir, readFile, readlink, realpath, stat } from 'node:fs/promises'
 import type { DaemonContext } from '../base/context.ts'
-import { NavstarError } from '../base/errors.ts'
+import { fallBack, ignoreError, NavstarError } from '../base/errors.ts'
+import { PROCESS_UNAVAILABLE } from '../kernel/procfs.ts'
 
 /**
  * The exit code of `flock` if the lock is already held.
@@ -51,12 +52,16 @@ export async function lockStateDirectory(
  * **Source:** proc_pid_fdinfo(5)
  */
 export async function findLockHolder(directory: string): Promise<string | undefined> {
-  const path = await realpath(directory).catch(() => directory)
+  const path = await realpath(directory).catch(fallBack(directory, 'ENOENT', 'EACCES'))
   for (const pid of (await readdir('/proc')).filter((name) => /^\d+$/.test(name))) {
-    for (const fd of await readdir(`/proc/${pid}/fd`).catch(() => [])) {
-      const target = await readlink(`/proc/${pid}/fd/${fd}`).catch(() => undefined)
+    for (const fd of await readdir(`/proc/${pid}/fd`).catch(fallBack([], ...PROCESS_UNAVAILABLE))) {
+      const target = await readlink(`/proc/${pid}/fd/${fd}`).catch(
+        ignoreError(...PROCESS_UNAVAILABLE),
+      )
       if (target !== path) continue
-      const details = await readFile(`/proc/${pid}/fdinfo/${fd}`, 'utf8').catch(() => '')
+      const details = await readFile(`/proc/${pid}/fdinfo/${fd}`, 'utf8').catch(
+        fallBack('', ...PROCESS_UNAVAILABLE),
+      )
       // In another mount namespace, the same path can name another directory.
       if (details.includes('lock:') && (await isSameFile(`/proc/${pid}/fd/${fd}`, path))) return pid
     }

@@ -57,7 +57,7 @@ import {
   takeOver,
   undoTakeover,
 } from './resolver/takeover.ts'
-import { type DnsServerStatus, sendControl, streamControl } from './server/client.ts'
+import { type DnsServerStatus, streamControl, tryReadStatus } from './server/client.ts'
 import { addressesInRrSet } from './server/inherited-entries.ts'
 import { findDnsServers } from './server/process.ts'
 import { type DnsServer, sendHostResolvers, superviseDnsServer } from './server/supervisor.ts'
@@ -218,7 +218,7 @@ export async function repairDnsServer(
 
 function readServerStatus(directory: string): Promise<DnsServerStatus | undefined> {
   const signal = AbortSignal.timeout(READ_TIMEOUT_MS)
-  return sendControl<DnsServerStatus>(directory, 'status', signal).catch(() => undefined)
+  return tryReadStatus(directory, signal)
 }
 
 /**

@@ -11,6 +11,7 @@ import { join } from 'node:path'
 import { timeToNextPeriodMs, Wakeup } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import type { CacheEntry } from '../base/entry-cache.ts'
+import { fallBack } from '../base/errors.ts'
 import { readOptionalFile, replaceFile } from '../base/files.ts'
 import { runLoop, summarizeCauses } from '../base/health.ts'
 import { syncRows, Table } from '../base/table.ts'
@@ -142,7 +143,7 @@ async function syncFiles(root: string, files: ReadonlyMap<string, string>, mayRe
     const path = join(root, name)
     if ((await readOptionalFile(path)) !== text) await replaceFile(path, text, 0o644)
   }
-  for (const name of mayRemove ? await readdir(directory).catch(() => []) : [])
+  for (const name of mayRemove ? await readdir(directory).catch(fallBack([], 'ENOENT')) : [])
     if (!files.has(join(PROJECTS_DIRECTORY, name))) await rm(join(directory, name))
 }
 

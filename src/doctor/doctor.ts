@@ -5,11 +5,11 @@
  */
 
 import { readFile } from 'node:fs/promises'
-import { fetchApi } from '../api/client.ts'
+import { DAEMON_UNAVAILABLE, fetchApi } from '../api/client.ts'
 import { type DataplaneView, describeDataplane } from '../api/routes/dataplane.ts'
 import type { StatusView } from '../api/routes/status-view.ts'
 import { systemClock } from '../base/clock.ts'
-import { errorMessageOf, NavstarError } from '../base/errors.ts'
+import { errorMessageOf, fallBack, ignoreError, NavstarError } from '../base/errors.ts'
 import { describeProblem, type Problem } from '../base/health.ts'
 import { readStatus } from '../base/http.ts'
 import { silentLog } from '../base/log.ts'
@@ -130,7 +130,7 @@ async function checkPrivileges(): Promise<DoctorResult[]> {
 async function checkDataplanes(config: DaemonConfig): Promise<DoctorResult[]> {
   const request = fetchApi<DataplaneView>(config.api.listen, '/v1/navstar/dataplane')
   // An unreachable daemon is not an error here, because `checkDaemon` reports it separately.
-  const running = await request.catch(() => undefined)
+  const running = await request.catch(ignoreError(...DAEMON_UNAVAILABLE))
   const view = running ?? (await viewWithoutDaemon(config))
   const chosen = `${view.kind}: ${view.reason}`
   return [
@@ -207,7 +207,9 @@ export async function checkNeighbourTables(
   const needed = nodeCount + SPARE_NEIGHBOURS
   const results = ['ipv4', 'ipv6'].map(async (family) => {
     const check = `${family} neighbour table`
-    const text = await read(`/proc/sys/net/${family}/neigh/default/gc_thresh3`).catch(() => '')
+    const text = await read(`/proc/sys/net/${family}/neigh/default/gc_thresh3`).catch(
+      fallBack('', 'ENOENT'),
+    )
     if (text === '') return passCheck(check, 'no limit is visible in this namespace')
     const limit = Number(text)
     const found = `gc_thresh3 is ${limit}, ${nodeCount} nodes need ${needed}`

@@ -5,7 +5,9 @@
  * The future peers are unknown. A rule for some sources therefore counts if it names the port, or if
  * those sources are on the node's subnet.
  */
-import { execCommand } from '../base/exec.ts'
+
+import { fallBack } from '../base/errors.ts'
+import { COMMAND_FAILED, execCommand } from '../base/exec.ts'
 import { listSubnets, readOwnLinks } from '../kernel/host-links.ts'
 import { type Cidr, cidrsOverlap, parseCidr } from '../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
@@ -81,7 +83,9 @@ export async function findClosedOutgoingPorts(
 
 /** A host without iptables has no ufw. */
 function readIptablesRules(family: IpFamily): Promise<string> {
-  return execCommand(family === 4 ? 'iptables-save' : 'ip6tables-save', []).catch(() => '')
+  return execCommand(family === 4 ? 'iptables-save' : 'ip6tables-save', []).catch(
+    fallBack('', ...COMMAND_FAILED),
+  )
 }
 
 const DIRECTIONS = {

@@ -61,6 +61,10 @@ export {
   type NodePort,
 } from './closed-ports.ts'
 
+import { fallBack, ignoreError } from '../base/errors.ts'
+import { COMMAND_FAILED } from '../base/exec.ts'
+import { NETFILTER_UNSUPPORTED } from '../kernel/operation.ts'
+
 /**
  * The services, backends and overlay networks whose traffic the host's firewall must accept, and
  * the host whose firewall is changed.
@@ -390,7 +394,7 @@ export class FirewallSync implements Reconcilable<Step> {
    * undefined if the kernel lacks nf_tables.
    */
   #readGeneration(): Promise<number | undefined> {
-    return this.#nftables.generation().catch(() => undefined)
+    return this.#nftables.generation().catch(ignoreError(...NETFILTER_UNSUPPORTED))
   }
 
   /**
@@ -403,7 +407,7 @@ export class FirewallSync implements Reconcilable<Step> {
     // Read the /proc file directly when the firewall is in the daemon's own network namespace.
     // Running `cat` is the slower alternative, because spawning a process blocks the event loop.
     const read = (name: string) => (run === runHere ? readFile(name, 'utf8') : run('cat', [name]))
-    const texts = names.map((name) => read(name).catch(() => '')) // Missing unless ip_tables is loaded.
+    const texts = names.map((name) => read(name).catch(fallBack('', ...COMMAND_FAILED))) // Missing unless ip_tables is loaded.
     return (await Promise.all(texts)).some((text) => text !== '')
   }
 }

@@ -5,7 +5,9 @@
  * **Source:** iptables-save(8), iptables-restore(8)
  */
 
+import { ignoreError } from '../base/errors.ts'
 import type { ExecCommand } from '../base/exec.ts'
+import { COMMAND_FAILED } from '../base/exec.ts'
 import type { IpFamily } from '../model/ip.ts'
 import {
   type FirewallRule,
@@ -35,7 +37,7 @@ const COMMANDS = [
 /** Reads the `filter` table of every installed iptables variant, for IPv4 and IPv6. */
 export async function readIptables(run: ExecCommand): Promise<IptablesTable[]> {
   const read = async (command: string, family: IpFamily): Promise<IptablesTable[]> => {
-    const saved = await run(`${command}-save`, []).catch(() => undefined) // The command may not be installed.
+    const saved = await run(`${command}-save`, []).catch(ignoreError(...COMMAND_FAILED))
     if (saved === undefined) return []
     const common = { command, family, syntax: 'iptables' } as const
     const filter = { ...parseTable(saved, 'filter'), name: command, ...common }

@@ -5,7 +5,9 @@
  * **Source:** libnftables-json(5)
  */
 
+import { ignoreError } from '../base/errors.ts'
 import type { ExecCommand } from '../base/exec.ts'
+import { COMMAND_FAILED } from '../base/exec.ts'
 import type { IpFamily } from '../model/ip.ts'
 import { supportsPolicies } from './firewalld/policies.ts'
 import {
@@ -77,7 +79,7 @@ export async function readNftFirewalls(
   }
   const reading = [...families].map(async ([table, family]) => {
     const listing = await run('nft', ['-j', '-t', 'list', 'table', ...table.split(' ')]).catch(
-      () => undefined,
+      ignoreError(...COMMAND_FAILED),
     )
     if (listing === undefined) return []
     return { ...parseTable(listing), name: `table ${table}`, table, family, syntax: 'nft' as const }

@@ -159,6 +159,7 @@ export class KeyRotation {
     if (this.#asked.has(name) || scope.signal.aborted) return
     this.#asked.add(name)
     scope.run(async (signal) => {
+      // The source is not authenticated yet, so no failure of it is a problem of this node.
       const reply = await withDeadline({ clock, timeoutMs: REQUEST_TIMEOUT_MS, signal }, (limit) =>
         this.#ask(source, limit),
       ).catch(() => undefined)

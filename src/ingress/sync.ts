@@ -66,7 +66,7 @@ export interface IngressInputs {
     /** This component is the table's writer. */
     readonly aliases: Table<ServiceKey, Alias>
     readonly dataplane: { readonly kind: string }
-    readonly balancer: { readonly hasStarted: boolean; applied(): Promise<void> }
+    readonly balancer: { readonly hasStarted: boolean; waitForRound(): Promise<void> }
   }
   /** Absent without overlay networks. */
   readonly tunnel?:
@@ -245,7 +245,7 @@ export class IngressSync implements Reconcilable<Step> {
     try {
       const removed = [...aliases.snapshot.rows.keys()].filter((key) => !this.#aliases.has(key))
       aliases.update(removed.map((key) => [key, undefined]))
-      if (removed.length > 0) await balancer.applied().catch(() => undefined) // It reports its own failures.
+      if (removed.length > 0) await balancer.waitForRound()
       for (const step of steps) {
         if (step.kind === 'table') await this.#table.commit(step)
         else if (step.kind === 'sysctl') await sysctls.write(step.name, step.value)

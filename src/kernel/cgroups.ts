@@ -7,9 +7,11 @@
  */
 import { readdirSync, readFileSync, readlinkSync, statSync } from 'node:fs'
 import { join } from 'node:path'
+import { ignoreError } from '../base/errors.ts'
 import { forEachYielding } from '../base/time-slice.ts'
 import type { Ip } from '../model/ip.ts'
 import { openNamespace } from './namespace.ts'
+import { PROCESS_UNAVAILABLE } from './procfs.ts'
 
 const MAX_CGROUPS = 20_000
 const MAX_PROCESSES = 10_000
@@ -52,7 +54,7 @@ export async function listNamespacesOfCgroup(directory: string): Promise<readonl
 export async function describeNamespace(
   path: string,
 ): Promise<{ readonly cookie: bigint; readonly addresses: readonly Ip[] } | undefined> {
-  const namespace = await openNamespace(path).catch(() => undefined)
+  const namespace = await openNamespace(path).catch(ignoreError(...PROCESS_UNAVAILABLE))
   if (namespace === undefined) return undefined
   try {
     const [cookie, addresses] = await Promise.all([

@@ -44,6 +44,7 @@ export class NamespaceListeners {
     const known = new Map<string, readonly Ip[]>()
     const found = new Map<Ip, readonly string[]>()
     for (const path of paths) {
+      // One unreadable namespace must not hide the listeners of the others.
       const own = this.#known.get(path) ?? (await readAddresses(path).catch(() => []))
       known.set(path, own)
       for (const address of own.filter((each) => addresses.has(each)))

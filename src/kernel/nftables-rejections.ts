@@ -6,6 +6,8 @@
  * a minute after its last packet. A full set counts no further destinations, so a port scan could hide
  * an outage. A set that is more than half full is therefore emptied when it has been read.
  */
+
+import { ignoreError } from '../base/errors.ts'
 import { type IpFamily, readIp } from '../model/ip.ts'
 import { protocolFromNumber, toPort } from '../model/port.ts'
 import type { RejectedDestination } from '../model/vip.ts'
@@ -19,6 +21,7 @@ import {
   NFT_FAMILIES,
   type NftRule,
 } from './nftables-expr.ts'
+import { NETFILTER_UNSUPPORTED } from './operation.ts'
 
 const FAMILIES = [4, 6] as const
 const MAX_DESTINATIONS = 4096
@@ -78,8 +81,10 @@ export async function readRejections(
     const keyLength = addressBytes + 8
     const set = `${cause === 'retry' ? 'retried' : 'rejected'}${family}`
     const request = { table, set, keyLength, valueLength: 0 }
-    // The table's reconciler reports and repairs whatever makes this read fail.
-    const found = await nftables.elements(request).catch(() => undefined)
+    // The table's reconciler reports and repairs a missing set.
+    const found = await nftables
+      .elements(request)
+      .catch(ignoreError('ENOENT', ...NETFILTER_UNSUPPORTED))
     if (found === undefined) return []
     const keys = Buffer.from(found.keys)
     if (keys.length / keyLength > MAX_DESTINATIONS / 2)

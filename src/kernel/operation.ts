@@ -85,3 +85,15 @@ export function toKernelError(
   const cause = `${name} (${errno})${message === undefined ? '' : `: ${message}`}`
   return new NavstarError('KERNEL_OPERATION_FAILED', { attempt, cause })
 }
+
+/**
+ * The errors of a kernel that lacks a netfilter subsystem or one of its address families.
+ *
+ * **Source:** `net/netfilter/nfnetlink.c` (EINVAL for an unknown subsystem)
+ */
+export const NETFILTER_UNSUPPORTED = [
+  'EPROTONOSUPPORT',
+  'EINVAL',
+  'EOPNOTSUPP',
+  'EAFNOSUPPORT',
+] as const

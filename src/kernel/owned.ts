@@ -2,9 +2,11 @@
  * Finds the kernel objects that navstar owns, by table name or routing protocol number, without a
  * running daemon. `navstar host reset` removes these objects and the support bundle dumps them.
  */
+
+import { fallBack } from '../base/errors.ts'
 import type { NetNamespace } from './namespace.ts'
 import type { NftablesApi } from './nftables.ts'
-import { assertApplied } from './operation.ts'
+import { assertApplied, NETFILTER_UNSUPPORTED } from './operation.ts'
 import type { RouteOperation } from './routes.ts'
 
 /** A kernel object that navstar owns, or a group of objects of one kind. */
@@ -83,18 +85,6 @@ export function toOwnedObject(
   }
 }
 
-/**
- * Checks whether the kernel supports nftables.
- *
- * **Source:** `net/netfilter/nfnetlink.c` (EINVAL for an unknown subsystem)
- */
-export async function hasNftables(nftables: NftablesApi): Promise<boolean> {
-  try {
-    await nftables.generation()
-    return true
-  } catch (error) {
-    const { cause } = error as { readonly cause?: { readonly errnoName?: string } }
-    if (['EPROTONOSUPPORT', 'EINVAL'].includes(cause?.errnoName ?? '')) return false
-    throw error
-  }
+export function hasNftables(nftables: NftablesApi): Promise<boolean> {
+  return nftables.generation().then(() => true, fallBack(false, ...NETFILTER_UNSUPPORTED))
 }

@@ -46,6 +46,9 @@ export function kernelHasIpv6(): boolean {
   return existsSync('/proc/net/snmp6')
 }
 
+/** The errors of `/proc/PID` and its namespaces if the process has ended, is a zombie, or is not ours to read. */
+export const PROCESS_UNAVAILABLE = ['ENOENT', 'ESRCH', 'EINVAL', 'EACCES', 'EPERM'] as const
+
 /** True if the kernel has the prefix's address family. */
 export function isUsablePrefix({ base }: Cidr): boolean {
   return isIpv4(base) || kernelHasIpv6()

@@ -9,12 +9,13 @@
 import { readlinkSync } from 'node:fs'
 import { readdir } from 'node:fs/promises'
 import type * as native from '../../native/addon/native.d.ts'
-import { NavstarError } from '../base/errors.ts'
+import { ignoreError, NavstarError } from '../base/errors.ts'
 import { forEachYielding } from '../base/time-slice.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Port, Protocol } from '../model/port.ts'
 import type { ConntrackEndpoint, ConntrackTuple } from './conntrack.ts'
 import { loadAddon } from './native.ts'
+import { PROCESS_UNAVAILABLE } from './procfs.ts'
 
 /** The remote address of a connected socket. */
 interface SocketPeer {
@@ -98,7 +99,9 @@ export async function findOpenConnectionsTo(
 async function listOpenConnections(pids: readonly string[]): Promise<ConntrackTuple[]> {
   const { NetworkNamespace } = loadAddon()
   for (const pid of pids) {
-    const namespace = await NetworkNamespace.open(`/proc/${pid}/ns/net`).catch(() => undefined)
+    const namespace = await NetworkNamespace.open(`/proc/${pid}/ns/net`).catch(
+      ignoreError(...PROCESS_UNAVAILABLE),
+    )
     if (namespace === undefined) continue
     try {
       return JSON.parse(await namespace.openConnections())

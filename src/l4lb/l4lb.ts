@@ -150,7 +150,7 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
   problems(): readonly NavstarError[]
   /** True once all backends are known and all services are programmed. */
   isInSync(): boolean
-  /** True if an earlier daemon had left services in the kernel. */
+  /** True if an earlier daemon had left services in the kernel, or if the kernel could not be read. */
   readonly hadServices: boolean
   /**
    * True if this node has stopped using a backend because connections to it fail. `backend` has the
@@ -173,10 +173,12 @@ export async function startL4lb(
   const { tasks, gossip, nodeIp, reserved, links, drains, selection, dataplane } = dependencies
   const { scope, clock } = ctx
   const { policy } = reserved
-  const inKernel = await InheritedServices.readKernel(dataplane)
+  // The balancer repeats a read that fails, and then clears the problem.
+  const defects = await ctx.health.attempt('DATAPLANE_SYNC_FAILED', () => dataplane.observe())
+  const inKernel = InheritedServices.listObserved(dataplane)
   const quarantine = await openQuarantine(ctx, dependencies.readServedNames)
   const seniority = openVipNameSeniority(ctx, gossip)
-  const sockets = new ListenWatcher(clock, new NamespaceListeners())
+  const sockets = new ListenWatcher(clock, new NamespaceListeners(), ctx.log.child('l4lb'))
   const taskBackends = watchTaskBackends(ctx, options, { tasks, policy, sockets })
   // The first records that peers see must already reflect the sockets.
   await sockets.poll()
@@ -264,7 +266,7 @@ export async function startL4lb(
     ],
     problems,
     isInSync: () => registry.records.snapshot.isComplete && balancer.status().isInSync,
-    hadServices: inherited.hadServices,
+    hadServices: inherited.hadServices || defects === undefined,
     isEjected: (backend) => balancer.health.ejected.has(backend),
     isAccepting: acceptsTcpConnection,
   }

@@ -4,7 +4,8 @@ import type { IncomingMessage } from 'node:http'
 import { dirname } from 'node:path'
 import { text } from 'node:stream/consumers'
 import * as v from 'valibot'
-import { execCommand } from '../base/exec.ts'
+import { fallBack } from '../base/errors.ts'
+import { COMMAND_FAILED, execCommand } from '../base/exec.ts'
 import { readOptionalFile, replaceFile } from '../base/files.ts'
 import { openResponse } from '../base/http.ts'
 import { parsedString, parseJson } from '../base/schema.ts'
@@ -153,7 +154,7 @@ function dropInPathOf(unit: string): string {
 export async function stopDcosNet(): Promise<void> {
   for (const [unit, command] of Object.entries(REPLACEMENTS)) {
     const state = await execCommand('systemctl', ['show', '--property=LoadState', unit]).catch(
-      () => '',
+      fallBack('', ...COMMAND_FAILED),
     )
     if (!state.includes('=loaded')) continue
     const lines = [

@@ -3,7 +3,9 @@
  * each kernel object is swept once none depends on it. Every pass starts from the kernel's state, so a
  * restart of the daemon loses nothing. The link `minuteman` is deleted last, which marks the end.
  */
-import { execCommand } from '../base/exec.ts'
+
+import { fallBack } from '../base/errors.ts'
+import { COMMAND_FAILED, execCommand } from '../base/exec.ts'
 import { readOptionalFile } from '../base/files.ts'
 import { DCOS_LINKS } from '../kernel/host-links.ts'
 import {
@@ -214,7 +216,9 @@ function planVipRouteRemoval(route: Route, nodeIp: Ip, inUse: ReadonlySet<Ip>): 
 /** A command that is missing, or a table that the kernel lacks, has no objects to remove. */
 async function removeIptablesRules(): Promise<void> {
   for (const command of ['iptables', 'ip6tables']) {
-    const saved = await execCommand(`${command}-save`, ['-t', 'nat']).catch(() => '')
+    const saved = await execCommand(`${command}-save`, ['-t', 'nat']).catch(
+      fallBack('', ...COMMAND_FAILED),
+    )
     const deletions = saved
       .split('\n')
       .filter((line) => IPTABLES_RULE.test(line))
@@ -226,6 +230,8 @@ async function removeIptablesRules(): Promise<void> {
         `*nat\n${deletions.join('\n')}\nCOMMIT\n`,
       )
   }
-  const sets = (await execCommand('ipset', ['list', '-name']).catch(() => '')).split('\n')
+  const sets = (
+    await execCommand('ipset', ['list', '-name']).catch(fallBack('', ...COMMAND_FAILED))
+  ).split('\n')
   for (const name of IPSETS) if (sets.includes(name)) await execCommand('ipset', ['destroy', name])
 }

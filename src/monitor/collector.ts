@@ -182,6 +182,7 @@ export class ClusterMonitor {
       peers: () => this.#listPeers().reachable,
       hostOf: (node) => this.inventory.hostOf(node),
       askPacketBytes: (node) => this.call(node, { kind: 'packet-size' }),
+      // The loop of the reporter tries again, and reports the error.
       onChange: () => this.reporter.publish().catch(() => this.reporter.refresh()),
     })
     this.peers.rpc.define('packet-size', v.unknown(), () => prober.ownPacketBytes())

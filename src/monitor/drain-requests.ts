@@ -8,7 +8,7 @@
  * each safe could together remove the last backend.
  */
 import * as v from 'valibot'
-import { NavstarError } from '../base/errors.ts'
+import { ignoreError, NavstarError } from '../base/errors.ts'
 import { SerialQueue } from '../base/state-dir.ts'
 import { formatList } from '../base/text.ts'
 import { type BackendRecord, isExternalBackend } from '../model/backend.ts'
@@ -206,7 +206,9 @@ async function excludeOtherMachines(
   if (node === undefined || target !== WHOLE_HOST) return isTarget
   if (!listExternalBackends(monitor).some((each) => isTarget(each) && isUnclear(each)))
     return isTarget
-  const answer = await monitor.call(node, { kind: 'own-addresses' }).catch(() => undefined)
+  const answer = await monitor
+    .call(node, { kind: 'own-addresses' })
+    .catch(ignoreError('NODE_TIMEOUT', 'NOT_READY'))
   if (!Array.isArray(answer)) return isTarget
   const own = new Set<unknown>(answer)
   return (record) => isTarget(record) && (!isUnclear(record) || own.has(record.address))

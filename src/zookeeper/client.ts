@@ -8,7 +8,7 @@
  */
 
 import { type Clock, raceWithAbort, withDeadline } from '../base/clock.ts'
-import { NavstarError } from '../base/errors.ts'
+import { ignoreAbort, NavstarError } from '../base/errors.ts'
 import { type BackoffPolicy, nextBackoffMs, type Random } from '../base/random.ts'
 import type { Closeable } from '../base/scope.ts'
 import type { HostPort } from '../model/endpoint.ts'
@@ -89,7 +89,7 @@ export class ZooKeeperConnection implements Closeable {
     const rotation = new ServerRotation(timing.backoff, random)
     while (!signal.aborted) {
       const wasStable = await this.#runSession(rotation.next(place.servers))
-      await clock.sleep(rotation.waitMs(wasStable), { signal }).catch(() => undefined)
+      await clock.sleep(rotation.waitMs(wasStable), { signal }).catch(ignoreAbort(signal))
     }
   }
 

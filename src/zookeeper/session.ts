@@ -12,7 +12,7 @@
 import type { Socket } from 'node:net'
 import type { ACL, Client, Exception, Stat } from 'node-zookeeper-client'
 import { type Clock, raceWithAbort, withDeadline } from '../base/clock.ts'
-import { NavstarError } from '../base/errors.ts'
+import { ignoreAbort, NavstarError } from '../base/errors.ts'
 import type { Closeable } from '../base/scope.ts'
 import { formatHostPort, type HostPort } from '../model/endpoint.ts'
 
@@ -252,7 +252,7 @@ export class ZooKeeperSession implements Closeable {
     const { clock } = this.#options
     const thirdMs = this.#client.getSessionTimeout() / 3
     while (!this.signal.aborted) {
-      await clock.sleep(thirdMs / 2, { signal: this.signal }).catch(() => undefined)
+      await clock.sleep(thirdMs / 2, { signal: this.signal }).catch(ignoreAbort(this.signal))
       const idleMs = clock.nowMs() - this.#lastReceivedMs
       if (idleMs > 2 * thirdMs) this.#end(new Error(`no data for ${Math.round(idleMs)} ms`))
     }

@@ -5,7 +5,7 @@ import {
   GENERAL_ERRORS,
   OVERLAY_ERRORS,
 } from '../../src/base/error-codes.ts'
-import { errorMessageOf, NavstarError, toNavstarError } from '../../src/base/errors.ts'
+import { errorMessageOf, fallBack, NavstarError, toNavstarError } from '../../src/base/errors.ts'
 import { JOIN_ERRORS } from '../../src/base/join-error-codes.ts'
 
 describe('the error code registry', () => {
@@ -74,4 +74,18 @@ test.for([
   [new RangeError(''), 'RangeError'],
 ] as const)('the message of %s is %s', ([thrown, message]) => {
   expect(errorMessageOf(thrown)).toBe(message)
+})
+
+test('a fallback replaces only the expected errors, also if they are a cause', () => {
+  const handle = fallBack('none', 'ENOENT', 'NOT_READY')
+  const failedRead = (errnoName: string) =>
+    new NavstarError('KERNEL_READ_FAILED', { attempt: 'read', cause: { errnoName } })
+  const expected = [
+    { code: 'ENOENT' },
+    failedRead('ENOENT'),
+    new NavstarError('NOT_READY', { attempt: 'read' }),
+  ]
+  expect(expected.map(handle)).toEqual(['none', 'none', 'none'])
+  expect(() => handle(failedRead('ENOMEM'))).toThrow('(read)')
+  expect(() => handle(new TypeError('a bug'))).toThrow('a bug')
 })

@@ -35,7 +35,7 @@ test('a host whose last published backend ended long ago removes its return rout
         backends: new Table(),
         aliases: new Table(),
         dataplane: { kind: 'nftables' },
-        balancer: { hasStarted: true, applied: async () => undefined },
+        balancer: { hasStarted: true, waitForRound: async () => undefined },
       },
       listPortUses: () => [],
       isDrained: () => false,

@@ -43,7 +43,7 @@ export class FakeNftables implements NftablesApi {
   elements({ table, set, keyLength, valueLength }: NftSetDumpRequest): Promise<PackedElements> {
     return readKernel(`elements of ${table} ${set}`, async () => {
       const found = this.#tables.get(table)?.set(set)
-      if (found === undefined) throw new Error('ENOENT (2)')
+      if (found === undefined) throw Object.assign(new Error('ENOENT (2)'), { errnoName: 'ENOENT' })
       const { spec, elements } = found
       if (spec.keyLength !== keyLength || (spec.valueLength ?? 0) !== valueLength)
         throw new Error('it has other lengths')

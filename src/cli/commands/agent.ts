@@ -10,7 +10,7 @@ import { flushCompileCache } from 'node:module'
 import { isDeepStrictEqual } from 'node:util'
 import type { Components } from '../../api/components.ts'
 import { systemClock } from '../../base/clock.ts'
-import { NavstarError, toNavstarError } from '../../base/errors.ts'
+import { ignoreError, NavstarError, toNavstarError } from '../../base/errors.ts'
 import { createLog, type Log, type LogFormat, type LogLevel, openStderr } from '../../base/log.ts'
 import { VERSION } from '../../base/paths.ts'
 import { systemRandom } from '../../base/random.ts'
@@ -163,7 +163,9 @@ export const agentCommand: CliCommand = {
 async function run(args: ParsedArgs): Promise<number> {
   const hangups = on(process, 'SIGHUP')
   // `ps` would show `MainThread`. Setting `process.title` would erase the command line too.
-  await writeFile('/proc/self/comm', 'navstar').catch(() => undefined)
+  await writeFile('/proc/self/comm', 'navstar').catch(
+    ignoreError('EACCES', 'EROFS', 'EPERM', 'ENOENT'),
+  )
   const loader = new ConfigLoader(
     args,
     openDaemonLog('warn', args.values['log-format'] === 'json' ? 'json' : 'auto'),
@@ -274,7 +276,7 @@ async function feedWatchdog(
 ): Promise<void> {
   for (;;) {
     await clock.sleep(timeoutMs / 4, { signal })
-    await Promise.allSettled([l4lb.balancer.applied()])
+    await l4lb.balancer.waitForRound()
     notifySystemd('WATCHDOG=1')
   }
 }

@@ -208,6 +208,7 @@ async function dnsCheck({ addresses }: StatusView['dns'], dnsName: string): Prom
   const listening = addresses.filter(({ state }) => state === 'listening')
   resolver.setServers(listening.map(({ address }) => address))
   try {
+    // The error of the second query is reported.
     const [address] = await resolver.resolve4(dnsName).catch(() => resolver.resolve6(dnsName))
     return [{ name: 'name', isOk: true, detail: `${dnsName}: ${address}` }]
   } catch (error) {

@@ -8,7 +8,7 @@ import { text as readText } from 'node:stream/consumers'
 import type { MembersView } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import { systemClock } from '../../base/clock.ts'
-import { NavstarError } from '../../base/errors.ts'
+import { ignoreError, NavstarError } from '../../base/errors.ts'
 import { NAT_HINT } from '../../base/join-error-codes.ts'
 import { probeTcpPort } from '../../base/net.ts'
 import { formatCount, formatToBe } from '../../base/text.ts'
@@ -86,7 +86,9 @@ async function run(args: ParsedArgs): Promise<number> {
   await checkConfiguredAddresses(host, ip)
   const peers = host.status?.gossip.listen ? await listLivePeers(host.args) : []
   const { keyFile = '', stateDirectory } = host.config.gossip
-  const ownKeys = await readCurrentKeys({ keyFile, stateDirectory }).catch(() => undefined)
+  const ownKeys = await readCurrentKeys({ keyFile, stateDirectory }).catch(
+    ignoreError('KEYRING_INVALID'),
+  )
   const admission = await redeemJoinToken(token, ownKeys).catch(async (error: unknown) => {
     if (!(error instanceof NavstarError)) throw error
     if (peers.length > 0) return void console.log(`The token was not used: ${error.message}`)

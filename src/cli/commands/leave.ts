@@ -9,8 +9,8 @@ import { readdir, readFile, realpath, rm, stat } from 'node:fs/promises'
 import { dirname, join, resolve } from 'node:path'
 import type { StoreView } from '../../api/routes/store.ts'
 import { pollUntil, systemClock } from '../../base/clock.ts'
-import { errorMessageOf, NavstarError } from '../../base/errors.ts'
-import { execCommand } from '../../base/exec.ts'
+import { errorMessageOf, fallBack, ignoreError, NavstarError } from '../../base/errors.ts'
+import { COMMAND_FAILED, execCommand } from '../../base/exec.ts'
 import { replaceFile } from '../../base/files.ts'
 import { STATE_FILES } from '../../base/state-files.ts'
 import { removeOptionsFromFile, SHARED_OPTIONS } from '../../config/cluster.ts'
@@ -222,7 +222,7 @@ export async function removeClusterFiles(host: HostState): Promise<void> {
   const { config } = host
   const { stateDirectory } = config.gossip
   const kept = Object.entries(STATE_FILES).flatMap(([name, { isOfHost }]) => (isOfHost ? name : []))
-  for (const name of await readdir(stateDirectory).catch(() => [])) {
+  for (const name of await readdir(stateDirectory).catch(fallBack([], 'ENOENT'))) {
     const path = join(stateDirectory, name)
     const isKept = kept.includes(name) || path === config.api.tokenPath
     if (!isKept) await rm(path, { recursive: true, force: true })
@@ -243,7 +243,7 @@ async function stopDaemon(stateDirectory: string): Promise<boolean> {
   )
   // A service without a process may be between two attempts to start.
   if (mainPid === (pid ?? '0'))
-    await execCommand('systemctl', ['stop', 'navstar']).catch(() => undefined)
+    await execCommand('systemctl', ['stop', 'navstar']).catch(ignoreError(...COMMAND_FAILED))
   else if (pid !== undefined) {
     process.kill(Number(pid), 'SIGTERM')
     const poll = { clock: systemClock, periodMs: 100, signal: AbortSignal.timeout(STOP_TIMEOUT_MS) }

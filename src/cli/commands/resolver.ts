@@ -4,7 +4,7 @@
  */
 import { readFile } from 'node:fs/promises'
 import { fetchApi } from '../../api/client.ts'
-import { errorMessageOf } from '../../base/errors.ts'
+import { errorMessageOf, fallBack } from '../../base/errors.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import { type ResolverUsers, readResolverUsers } from '../../discovery/discovery.ts'
 import { RESOLVER_IPS } from '../../dns/config.ts'
@@ -241,7 +241,7 @@ export function keepContainerDns(config: ContainerAdviceConfig): Promise<readonl
   return describeDocker(config, async ({ containers }) => {
     const names: string[] = []
     for (const { name, resolvConfPath } of containers) {
-      const text = await readFile(resolvConfPath, 'utf8').catch(() => '')
+      const text = await readFile(resolvConfPath, 'utf8').catch(fallBack('', 'ENOENT', 'EACCES'))
       // From version 26 on, Docker lists the servers behind its own resolver in a comment.
       const isUnknown = text.includes(DOCKER_EMBEDDED_DNS) && !text.includes('ExtServers')
       if (isUnknown || RESOLVER_IPS.some((address) => text.includes(address))) names.push(name)
@@ -276,7 +276,9 @@ async function findContainersUsingNavstar(
   const own = [...RESOLVER_IPS, ...listen]
   const users = []
   for (const container of containers) {
-    const text = await readFile(container.resolvConfPath, 'utf8').catch(() => '')
+    const text = await readFile(container.resolvConfPath, 'utf8').catch(
+      fallBack('', 'ENOENT', 'EACCES'),
+    )
     const servers = parseResolvConf(text).map(({ address }) => address)
     const isIndirect = servers.every((address) => address === DOCKER_EMBEDDED_DNS)
     const isUser = isIndirect

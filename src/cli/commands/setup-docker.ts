@@ -5,10 +5,10 @@
 import { existsSync } from 'node:fs'
 import { rm } from 'node:fs/promises'
 import * as v from 'valibot'
-import { fetchApi } from '../../api/client.ts'
+import { DAEMON_UNAVAILABLE, fetchApi } from '../../api/client.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import { systemClock } from '../../base/clock.ts'
-import { errorMessageOf, NavstarError, toNavstarError } from '../../base/errors.ts'
+import { errorMessageOf, ignoreError, NavstarError, toNavstarError } from '../../base/errors.ts'
 import { replaceFile } from '../../base/files.ts'
 import { encodeState, openStateFile } from '../../base/state-files.ts'
 import type { DaemonConfig } from '../../config/config.ts'
@@ -46,7 +46,8 @@ export async function setUpDocker(
   if (store?.kind === 'mesos') return podman
   // The daemon may take its options from flags.
   const status = fetchApi<StatusView>(api.listen, '/v1/navstar/status', SETUP_API_OPTIONS)
-  const { overlay } = (await (store ? status : status.catch(() => undefined))) ?? {}
+  const { overlay } =
+    (await (store ? status : status.catch(ignoreError(...DAEMON_UNAVAILABLE)))) ?? {}
   if (overlay === undefined) return podman
   const { isDockerRunning, changes = [] } = isWriting
     ? await enableDocker(args)
@@ -121,12 +122,14 @@ function describeChange(change: NetworkChange, isDone: boolean): string {
  */
 export async function undoDocker(config: DaemonConfig): Promise<readonly string[]> {
   const { docker, api, gossip } = config
-  const status = await fetchApi<StatusView>(api.listen, '/v1/navstar/status').catch(() => undefined)
+  const status = await fetchApi<StatusView>(api.listen, '/v1/navstar/status').catch(
+    ignoreError(...DAEMON_UNAVAILABLE),
+  )
   const marker = dockerNetworksMarkerPath(status?.state.directory ?? gossip.stateDirectory)
   const wasEnabled = existsSync(marker)
   if (wasEnabled) await rm(marker)
   const lines = wasEnabled ? [`removed ${marker}`] : []
-  const engine = docker && (await readDocker(docker).catch(() => undefined))
+  const engine = docker && (await readDocker(docker).catch(ignoreError('DOCKER_UNREACHABLE')))
   if (!engine) {
     const warning =
       'warning: Docker does not answer. If it has navstar’s networks, start it and run: docker network prune --filter label=navstar.managed'
@@ -156,7 +159,7 @@ export async function disconnectContainers(
   { docker, gossip }: DaemonConfig,
   isWriting: boolean,
 ): Promise<readonly string[]> {
-  const engine = docker && (await readDocker(docker).catch(() => undefined))
+  const engine = docker && (await readDocker(docker).catch(ignoreError('DOCKER_UNREACHABLE')))
   const endpoints = engine ? await listOwnEndpoints(engine) : []
   if (engine && isWriting && endpoints.length > 0) {
     const file = openStateFile(gossip, DISCONNECTED_FILE, endpointsSchema)

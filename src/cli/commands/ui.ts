@@ -3,6 +3,7 @@
  * added as the URL fragment, which browsers do not send to the server.
  */
 import { findApiSocket, locateApi } from '../../api/client.ts'
+import { ignoreError } from '../../base/errors.ts'
 import {
   CLIENT_FLAGS,
   type CliCommand,
@@ -26,7 +27,8 @@ export const uiCommand: CliCommand = {
 async function run(args: ParsedArgs): Promise<number> {
   const address = await locateApi(await loadApiAddress(args))
   const token =
-    (await findApiSocket(address))?.token ?? (await loadApiToken(args).catch(() => undefined))
+    (await findApiSocket(address))?.token ??
+    (await loadApiToken(args).catch(ignoreError('CONFIG_INVALID')))
   const fragment = token === undefined ? '' : `#token=${encodeURIComponent(token)}`
   printView(args, { url: `http://${address}/${fragment}` }, ({ url }) => url)
   if (token === undefined) console.error('This address is read-only. For changes: sudo navstar ui')

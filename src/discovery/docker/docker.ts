@@ -62,6 +62,7 @@ export class DockerSource extends TaskSource {
     if (!/^\w[\w.-]*$/.test(name)) return undefined
     for (const socketPath of this.connectedSockets) {
       const connection = { socketPath, signal: AbortSignal.timeout(FIND_TIMEOUT_MS) }
+      // An engine that fails to answer is reported as a task source, and the next one may have the name.
       const found = await inspectContainer(connection, name).catch(() => undefined)
       const process =
         found && isNamed(found) && identifyContainerProcess(found.Id, found.State.Pid ?? 0)

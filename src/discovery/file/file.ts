@@ -10,7 +10,7 @@ import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
 import { raceWithAbort, sleepUntilNextPeriod, Wakeup, withDeadline } from '../../base/clock.ts'
-import { errorMessageOf, NavstarError } from '../../base/errors.ts'
+import { errorMessageOf, ignoreError, NavstarError } from '../../base/errors.ts'
 import { readOptionalFile, replaceFile, watchContents } from '../../base/files.ts'
 import { readStatus } from '../../base/http.ts'
 import type { Log } from '../../base/log.ts'
@@ -79,7 +79,9 @@ export function watchServicesFile(
       const deadline = { clock, timeoutMs: RESOLVE_INTERVAL_MS, signal }
       const names = listHostNames(next.entries)
       const resolving = hosts.add(names)
-      await withDeadline(deadline, (end) => raceWithAbort(resolving, end)).catch(() => undefined)
+      await withDeadline(deadline, (end) => raceWithAbort(resolving, end)).catch(
+        ignoreError('ETIMEDOUT'),
+      )
       hosts.retain(names)
       if (version === undefined)
         source.isCopyMissing = next.isCopyMissing && (next.error ?? hosts.problem()) !== undefined

@@ -192,6 +192,7 @@ export async function readNomadCniDirectories(
 ): Promise<{ readonly configDirectory: string; readonly binaryDirectory: string } | undefined> {
   for (const url of await listNomadUrls(options)) {
     const api = new NomadApi(url, options)
+    // Any program may listen on these ports, and answer anything.
     const facts = await api.identify(AbortSignal.timeout(TIMEOUT_MS)).catch(() => undefined)
     api.close()
     const { CNIConfigDir: configDirectory, CNIPath: paths } = facts?.config.Client ?? {}

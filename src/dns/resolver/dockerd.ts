@@ -9,6 +9,7 @@
  */
 import { existsSync } from 'node:fs'
 import { lstat } from 'node:fs/promises'
+import { ignoreError } from '../../base/errors.ts'
 import { isLoopback } from '../../model/ip.ts'
 import { MARKER_PATH, RESOLVED_DROP_IN_PATH } from './drop-ins.ts'
 import {
@@ -61,5 +62,7 @@ async function readDockerdStartOnResolvedHost(): Promise<number | undefined> {
 
 /** Returns the time at which a file got its name or content, or infinity if it is missing. */
 async function readChangeWallMs(path: string): Promise<number> {
-  return (await lstat(path).catch(() => undefined))?.ctimeMs ?? Number.POSITIVE_INFINITY
+  return (
+    (await lstat(path).catch(ignoreError('ENOENT', 'EACCES')))?.ctimeMs ?? Number.POSITIVE_INFINITY
+  )
 }

@@ -10,7 +10,7 @@
 import type { DaemonContext } from '../../base/context.ts'
 import { onNodeIpChange } from '../../base/context.ts'
 import { type CacheEntry, EntryCache } from '../../base/entry-cache.ts'
-import { type NavstarError, toNavstarError } from '../../base/errors.ts'
+import { ignoreError, type NavstarError, toNavstarError } from '../../base/errors.ts'
 import { createReconciler, type Reconcilable } from '../../base/reconciler.ts'
 import {
   buildUplinkElements,
@@ -20,7 +20,12 @@ import {
 } from '../../kernel/host-links.ts'
 import { type NetNamespace, openNamespace } from '../../kernel/namespace.ts'
 import { ManagedNftTable, type NftTableChange, readElements } from '../../kernel/nftables-table.ts'
-import { assertApplied, type KernelEvent, type KernelOutcome } from '../../kernel/operation.ts'
+import {
+  assertApplied,
+  type KernelEvent,
+  type KernelOutcome,
+  NETFILTER_UNSUPPORTED,
+} from '../../kernel/operation.ts'
 import { findOwnedRoutes, findOwnedTable, type OwnedObjects } from '../../kernel/owned.ts'
 import {
   acceptsLocalRoutes,
@@ -110,7 +115,7 @@ class AddressSync implements Reconcilable<AddressOperation> {
     const { routes } = this.#kernel
     this.#routes = await routes.routes(ROUTE_PROTOCOL)
     this.#links = await readLinks(routes, this.#nodeIp?.())
-    await this.#table.read().catch(() => undefined)
+    await this.#table.read().catch(ignoreError(...NETFILTER_UNSUPPORTED))
   }
 
   plan(): readonly AddressOperation[] {
@@ -286,7 +291,7 @@ export async function maintainResolverAddresses(
   })
   if (options.nodeIp) onNodeIpChange(ctx, options.nodeIp, () => loop.refresh())
   loop.start(scope)
-  await loop.waitUntilApplied().catch(() => undefined) // The reconciler has logged the error.
+  await loop.waitForRound()
   if (!isRedirected) return options.listen
   const listen = options.listen.flatMap((text) => parseEndpoint(text, DNS_PORT) ?? [])
   return listen.map(withSubstitutePort).map(formatEndpoint)

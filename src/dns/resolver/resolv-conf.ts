@@ -12,6 +12,7 @@ import { hash } from 'node:crypto'
 import { Resolver } from 'node:dns/promises'
 import { readdir } from 'node:fs/promises'
 import { hostname } from 'node:os'
+import { fallBack } from '../../base/errors.ts'
 import { tryReadTextSync } from '../../base/files.ts'
 import { findListeners } from '../../kernel/listeners.ts'
 import { type Endpoint, isSameEndpoint, parseEndpoint } from '../../model/endpoint.ts'
@@ -316,6 +317,7 @@ export async function findHiddenDomain(domain: string): Promise<string | undefin
   const hidden = searched.find((each) => `.${each}`.endsWith(`.${domain}`))
   if (hidden !== undefined) return hidden
   const lookup = new Resolver(SOA_LOOKUP_OPTIONS).resolveSoa(domain)
+  // Only an answer shows that the domain exists.
   return lookup.then(() => domain).catch(() => undefined)
 }
 
@@ -335,7 +337,9 @@ async function readResolvedConfig(): Promise<string> {
 
 /** Returns the contents of the wanted files in a folder, sorted by name. */
 async function readFolder(folder: string, isWanted: (name: string) => boolean): Promise<string[]> {
-  const names = (await readdir(folder).catch(() => [])).filter(isWanted).sort()
+  const names = (await readdir(folder).catch(fallBack([], 'ENOENT', 'EACCES', 'ENOTDIR')))
+    .filter(isWanted)
+    .sort()
   return names.map((name) => tryReadTextSync(`${folder}/${name}`))
 }
 
@@ -351,6 +355,6 @@ export async function listHostResolvers({
   readonly resolvConfPath?: string
 }): Promise<readonly Ip[]> {
   const files = [path, getBackupPath(path), UPSTREAMS_PATH]
-  const texts = await Promise.all(files.map((file) => tryReadText(file).catch(() => '')))
+  const texts = await Promise.all(files.map(tryReadText))
   return texts.flatMap(parseResolvConf).map(({ address }) => address)
 }

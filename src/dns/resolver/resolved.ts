@@ -8,7 +8,8 @@
  * **Source:** systemd-resolved.service(8) (Protocols and Routing), resolvectl(1)
  */
 import { systemClock } from '../../base/clock.ts'
-import { execCommand } from '../../base/exec.ts'
+import { ignoreError } from '../../base/errors.ts'
+import { COMMAND_FAILED, execCommand } from '../../base/exec.ts'
 import { findListeners } from '../../kernel/listeners.ts'
 import { type NetNamespace, openNamespace } from '../../kernel/namespace.ts'
 import { assertApplied } from '../../kernel/operation.ts'
@@ -65,7 +66,9 @@ export async function suppressesFallbackServers(): Promise<boolean> {
 async function readResolvedStatus(...links: readonly string[]): Promise<string | undefined> {
   // `resolvectl` would start a stopped systemd-resolved.
   if (!(await isResolvedListening())) return undefined
-  return execCommand('timeout', ['1', 'resolvectl', 'status', ...links]).catch(() => undefined)
+  return execCommand('timeout', ['1', 'resolvectl', 'status', ...links]).catch(
+    ignoreError(...COMMAND_FAILED),
+  )
 }
 
 /**

@@ -10,7 +10,7 @@
 import { existsSync } from 'node:fs'
 import { copyFile, link, lstat, mkdir, open, rename, rm, stat } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
-import { NavstarError } from '../../base/errors.ts'
+import { ignoreError, NavstarError } from '../../base/errors.ts'
 import { execCommand } from '../../base/exec.ts'
 import { replaceFile } from '../../base/files.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
@@ -184,7 +184,7 @@ async function routeOwnDomains(
 
 /** Returns the wall time at which navstar became the host's resolver, or undefined if it is not. */
 export async function readTakeoverWallMs(): Promise<number | undefined> {
-  return (await stat(MARKER_PATH).catch(() => undefined))?.mtimeMs
+  return (await stat(MARKER_PATH).catch(ignoreError('ENOENT', 'EACCES')))?.mtimeMs
 }
 
 /** Returns true if the operator has made navstar the host's resolver. */
@@ -372,6 +372,7 @@ async function backUpResolvConf(): Promise<void> {
   if (!(await exists(RESOLV_CONF_PATH))) return rm(getBackupPath(), { force: true })
   const draft = `${getBackupPath()}.new`
   await rm(draft, { force: true })
+  // If the copy fails too, its error is reported.
   await link(RESOLV_CONF_PATH, draft).catch(() => copyFile(RESOLV_CONF_PATH, draft))
   await rename(draft, getBackupPath())
 }

@@ -8,7 +8,7 @@ import { systemClock } from '../../base/clock.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import { execCommand } from '../../base/exec.ts'
 import { type Ip, isIpv4, isLoopback } from '../../model/ip.ts'
-import { type DnsServerStatus, sendControl } from '../server/client.ts'
+import { tryReadStatus } from '../server/client.ts'
 import { findSearchDomains } from './resolv-conf.ts'
 
 const PROBE = { timeout: 1_000, maxTimeout: 1_000, tries: 3 } as const
@@ -36,6 +36,7 @@ const RETRY = { timeoutMs: 8_000, pauseMs: 250 } as const
 export async function servesNavstarZones(server: Ip): Promise<boolean> {
   const resolver = new Resolver(PROBE)
   resolver.setServers([server])
+  // Any failure means that this is not navstar's resolver.
   const soa = await resolver.resolveSoa(PROBE_ZONE).catch(() => undefined)
   return soa?.nsname === `ns.${PROBE_ZONE}`
 }
@@ -54,8 +55,7 @@ export async function findForeignServer(
     let count = 0
     for (const directory of directories) {
       const signal = AbortSignal.timeout(RETRY.timeoutMs)
-      const request = sendControl<DnsServerStatus>(directory, 'status', signal)
-      count += (await request.catch(() => undefined))?.zones[PROBE_ZONE]?.queries ?? 0
+      count += (await tryReadStatus(directory, signal))?.zones[PROBE_ZONE]?.queries ?? 0
     }
     return count
   }

@@ -153,3 +153,12 @@ export async function* streamControl(
 export function formatOutcome(outcome: string): string {
   return outcome === 'silent' ? 'timeout' : outcome
 }
+
+/** Returns undefined unless the server answers. Each caller treats that as a server that is down. */
+export function tryReadStatus(
+  directory: string,
+  signal?: AbortSignal,
+): Promise<DnsServerStatus | undefined> {
+  // The cause makes no difference here, and the reconciler of the server reports it.
+  return sendControl<DnsServerStatus>(directory, 'status', signal).catch(() => undefined)
+}

@@ -36,7 +36,6 @@ export async function spawnDnsServer(directory: string): Promise<void> {
       throw new Error(`the process exited with code ${code}`)
     })
     await Promise.race([once(server.stdout, 'data'), ended])
-    ended.catch(() => undefined)
     server.stdout.destroy()
     server.unref()
   } catch (cause) {

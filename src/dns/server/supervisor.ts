@@ -40,6 +40,7 @@ import {
   type DnsQuestion,
   type DnsServerStatus,
   sendControl,
+  tryReadStatus,
 } from './client.ts'
 import { rejectAsDown, replaceDnsServer, stopDnsServer } from './process.ts'
 import { type DnsConfigTable, DnsSync } from './sync.ts'
@@ -125,7 +126,7 @@ export async function superviseDnsServer(
     code: 'DNS_SYNC_FAILED',
     driftMessage: 'navstar-dns was restarted or changed externally',
   })
-  const readStatus = () => sendControl<DnsServerStatus>(directory, 'status').catch(() => undefined)
+  const readStatus = () => tryReadStatus(directory)
   const readHealth = async (): Promise<ServerHealth> => {
     const status = await readStatus()
     if (status === undefined) return { addresses: [] }
@@ -186,7 +187,7 @@ export async function superviseDnsServer(
   })
   dnsMetrics(registry, readStatus)
   reconciler.start(scope)
-  await reconciler.waitUntilApplied().catch(() => undefined) // The reconciler has logged the error.
+  await reconciler.waitForRound()
   scope.run(async (signal) => {
     for (;;) {
       await sync.waitForChange(signal)

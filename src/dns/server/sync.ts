@@ -239,9 +239,7 @@ export class DnsSync implements Reconcilable<DnsChange> {
    * passed.
    */
   async waitForChange(signal: AbortSignal): Promise<void> {
-    // Errors are ignored here, because the next read of the configuration reports them. Older
-    // versions of `navstar-dns` reject the `watch` request, so the daemon falls back to polling
-    // them.
+    // Errors are ignored here, because the next read of the configuration reports them.
     await sendControl(this.#directory, { watch: this.#revision }, signal).catch(() => undefined)
   }
 

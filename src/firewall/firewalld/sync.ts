@@ -82,9 +82,9 @@ export async function startFirewalldSync(
     if (table) ctx.scope.defer(table.onChange(wake))
   kernel.watchTables([TABLE_NAME], () => loop.refresh())
   // The first write reloads firewalld. A script's `navstar init` must not overtake it.
-  const first = listPolicyFiles().length === 0 ? loop.waitUntilApplied() : undefined
+  const first = listPolicyFiles().length === 0 ? loop.waitForRound() : undefined
   loop.start(ctx.scope)
-  await first?.catch(() => undefined) // The loop reports the failure.
+  await first
 }
 
 class FirewalldSync implements Reconcilable<PolicyRules> {

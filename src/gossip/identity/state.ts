@@ -125,6 +125,7 @@ function findKeyDefect(pem: string): string | undefined {
  */
 async function setAsideDamagedKey({ state }: KeyContext, directory: string): Promise<void> {
   const path = join(directory, IDENTITY_FILE)
+  // The loss is reported below.
   const pem = await readOptionalFile(path).catch(() => undefined)
   if (pem === undefined && !existsSync(join(directory, COUNTERS_FILE))) return
   const defect = pem === undefined ? 'the file is missing or unreadable' : findKeyDefect(pem)

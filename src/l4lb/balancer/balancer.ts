@@ -301,6 +301,11 @@ export class Balancer {
     return this.#reconciler.waitUntilApplied()
   }
 
+  /** Like {@link applied}, but leaves a failure to the health registry. */
+  waitForRound(): Promise<void> {
+    return this.#reconciler.waitForRound()
+  }
+
   /** Returns a service's status, or undefined if no backend record belongs to the service. */
   statusOf(key: ServiceKey): SyncStatus | undefined {
     const service = this.services.snapshot.rows.get(key)
@@ -367,6 +372,7 @@ export class Balancer {
   }
 
   async #readRetries() {
+    // A scrape must not fail. The monitor reports the same read as `COUNTER_READ_FAILED`.
     const all = await this.dataplane.rejections().catch(() => [])
     const { rows } = this.services.snapshot
     return all.flatMap((each) =>

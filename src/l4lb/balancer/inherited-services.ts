@@ -86,14 +86,10 @@ export class InheritedServices {
       )
   }
 
-  /**
-   * Reads the load-balanced services and their backends from the kernel. Errors are ignored,
-   * because the loop that programs the kernel repeats the read later.
-   */
-  static async readKernel(
-    dataplane: Pick<Dataplane, 'observe' | 'programmed' | 'observedBackends'>,
-  ): Promise<(readonly [ServiceKey, readonly Backend[]])[]> {
-    await dataplane.observe().catch(() => undefined)
+  /** Lists the services and backends that the last `observe` found in the kernel. */
+  static listObserved(
+    dataplane: Pick<Dataplane, 'programmed' | 'observedBackends'>,
+  ): (readonly [ServiceKey, readonly Backend[]])[] {
     const keys = [...dataplane.programmed.keys()]
     return keys.map((key) => [key, dataplane.observedBackends?.(key) ?? []])
   }

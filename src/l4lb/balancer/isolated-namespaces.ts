@@ -15,6 +15,7 @@ import { readdir, readFile, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
+import { fallBack, ignoreAbort } from '../../base/errors.ts'
 import { createChangeDetector } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
 import { createReconciler } from '../../base/reconciler.ts'
@@ -82,7 +83,7 @@ export class IsolatedBalancer {
   async run(signal: AbortSignal): Promise<void> {
     if (this.#options.migration === 'observe') await this.#retireTables()
     if (isPassivePhase(this.#options.migration)) return
-    const { clock } = this.#ctx
+    const { clock, health } = this.#ctx
     const { services } = this.#host
     this.#hasRetries = [...services.snapshot.rows.values()].some(({ retry }) => retry)
     const unsubscribe = services.onChange(({ keys, snapshot }) => {
@@ -96,19 +97,22 @@ export class IsolatedBalancer {
     const isDue = () =>
       this.#served.size > 0 || (this.#kind() !== undefined && (hasChanged() || this.#hasFiles))
     while (!signal.aborted) {
-      const desired = await this.#readDesired()
-      await this.#keepOnly(desired)
-      const failed = new Set<string>()
-      for (const [identity, namespace] of desired) {
-        if (this.#served.has(identity)) continue
-        if (!(await this.#serve(identity, namespace))) failed.add(namespace.path)
-      }
-      for (const path of this.#failed.difference(failed))
-        this.#ctx.health.clear('NAMESPACE_SYNC_FAILED', path)
-      this.#failed = failed
-      // `pollUntil` rejects only when the signal aborts, which also ends the loop.
-      await pollUntil(isDue, { clock, periodMs: INTERVAL_MS, signal }).catch(() => undefined)
+      await health.attempt('NAMESPACE_SYNC_FAILED', () => this.#scan())
+      await pollUntil(isDue, { clock, periodMs: INTERVAL_MS, signal }).catch(ignoreAbort(signal))
     }
+  }
+
+  async #scan(): Promise<void> {
+    const desired = await this.#readDesired()
+    await this.#keepOnly(desired)
+    const failed = new Set<string>()
+    for (const [identity, namespace] of desired) {
+      if (this.#served.has(identity)) continue
+      if (!(await this.#serve(identity, namespace))) failed.add(namespace.path)
+    }
+    for (const path of this.#failed.difference(failed))
+      this.#ctx.health.clear('NAMESPACE_SYNC_FAILED', path)
+    this.#failed = failed
   }
 
   /** Leaves the containers' new connections to dcos-net, if an earlier daemon has served them. */
@@ -152,6 +156,7 @@ export class IsolatedBalancer {
     const options = this.#options
     const kind = this.#kind()
     if (kind === undefined) return new Map()
+    this.#hasFiles = true // A read that fails is repeated.
     this.#hasFiles = (await listFiles(options.namespaceDirectory)).length > 0
     const named = await listIsolatedNamespaces(options.namespaceDirectory)
     return new Map(named.map(({ identity, path }) => [identity, { path, kind }]))
@@ -219,6 +224,6 @@ export async function listIsolatedNamespaces(
 
 async function listFiles(directory: string): Promise<readonly string[]> {
   // The directory of namespace files does not exist until the first isolated container starts.
-  const names = await readdir(directory).catch(() => [])
+  const names = await readdir(directory).catch(fallBack([], 'ENOENT', 'EACCES'))
   return names.filter((name) => !name.startsWith('.'))
 }

@@ -3,9 +3,10 @@
  * the real kernel. Support is detected by trying each mechanism, not from the kernel version.
  */
 import { mkdir } from 'node:fs/promises'
-import { errorMessageOf, NavstarError } from '../../base/errors.ts'
+import { errorMessageOf, fallBack, NavstarError } from '../../base/errors.ts'
 import { type Log, silentLog } from '../../base/log.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
+import { NETFILTER_UNSUPPORTED } from '../../kernel/operation.ts'
 import { findBpfMount, findCgroupRoot } from '../../kernel/procfs.ts'
 import { readForwarding } from '../../kernel/sysctls.ts'
 import { type Ip, isIpv4 } from '../../model/ip.ts'
@@ -97,8 +98,10 @@ export async function openAccelerated(
   const host: AcceleratedHostApi = {
     isForwarding: () => readForwarding(namespace),
     watchForwarding: (listener) => namespace.watchNetconf(listener),
-    // The read fails on a kernel without nf_tables.
-    hasTable: () => namespace.nftables.table(NFT_TABLE_NAME).then(Boolean, () => false),
+    hasTable: () =>
+      namespace.nftables
+        .table(NFT_TABLE_NAME)
+        .then(Boolean, fallBack(false, ...NETFILTER_UNSUPPORTED)),
     openTable: async () => {
       if (!(await host.hasTable())) await probeNftables(path)
       const own = await openNamespace(path, undefined, { hasConntrackThread: true })

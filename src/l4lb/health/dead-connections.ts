@@ -9,6 +9,7 @@
 import type { Clock } from '../../base/clock.ts'
 import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
+import { ignoreAbort } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import type { Table } from '../../base/table.ts'
 import { formatEndpoint, hasSameBackends, type Service, type ServiceKey } from '../../model/vip.ts'
@@ -86,8 +87,7 @@ export class DeadConnectionReaper {
       const timeoutMs = dueMs - clock.nowMs()
       const limit = timeoutMs < Number.POSITIVE_INFINITY && { limit: { clock, timeoutMs } }
       if (this.#removed.size === 0) this.#health.clear('COUNTER_READ_FAILED', 'removed backends')
-      // The wait rejects only when the signal aborts, which also ends the loop.
-      if (timeoutMs > 0) await this.#wakeup.wait({ signal, ...limit }).catch(() => undefined)
+      if (timeoutMs > 0) await this.#wakeup.wait({ signal, ...limit }).catch(ignoreAbort(signal))
       else
         await this.#health.attempt('COUNTER_READ_FAILED', () => this.#check(), 'removed backends')
     }

@@ -9,6 +9,7 @@
  */
 import { type Clock, timeToNextPeriodMs, Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
+import { ignoreAbort } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import { isHostReachable, probeTcpPort } from '../../base/net.ts'
 import type { Table } from '../../base/table.ts'
@@ -139,8 +140,7 @@ export class HealthMonitor {
       await this.#poll()
       if (this.#dataplane.kind === 'ipvs') this.onActivity?.()
       durations = [...durations.slice(1), clock.nowMs() - startMs]
-      // `#pause` rejects only when the signal aborts, which also ends the loop.
-      await this.#pause(Math.min(...durations), signal).catch(() => undefined)
+      await this.#pause(Math.min(...durations), signal).catch(ignoreAbort(signal))
     }
   }
 

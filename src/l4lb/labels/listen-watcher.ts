@@ -3,6 +3,7 @@
  * left alone; from then on, the clients' connections show its health.
  */
 import { type Clock, Wakeup } from '../../base/clock.ts'
+import { type Log, silentLog } from '../../base/log.ts'
 import type { NamespaceListeners } from '../../kernel/namespace-listeners.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, type IpFamily, isIpv4 } from '../../model/ip.ts'
@@ -40,12 +41,18 @@ export class ListenWatcher {
   /** Receives the tasks for which {@link stateOf} has changed. */
   onChange: ((tasks: ReadonlySet<TaskKey>) => void) | undefined
   readonly #clock: Clock
+  readonly #log: Log
   readonly #kernel: Pick<NamespaceListeners, 'locate' | 'read'>
   readonly #watches = new Map<TaskKey, ReadonlyMap<string, Watch>>()
   readonly #pending = new Set<Watch>()
   readonly #wakeup = new Wakeup()
 
-  constructor(clock: Clock, kernel: Pick<NamespaceListeners, 'locate' | 'read'>) {
+  constructor(
+    clock: Clock,
+    kernel: Pick<NamespaceListeners, 'locate' | 'read'>,
+    log: Log = silentLog,
+  ) {
+    this.#log = log
     this.#clock = clock
     this.#kernel = kernel
   }
@@ -100,11 +107,14 @@ export class ListenWatcher {
   async #locate(watches: readonly Watch[]): Promise<void> {
     if (watches.length === 0) return
     const addressesOf = ({ endpoints }: Watch) => endpoints.map(({ address }) => address)
-    const found = await this.#kernel
-      .locate(new Set(watches.flatMap(addressesOf)))
-      .catch(() => new Map<Ip, readonly string[]>())
+    const addresses = new Set(watches.flatMap(addressesOf))
+    const found = await this.#kernel.locate(addresses).catch((error: unknown) => {
+      this.#log.warn('failed to find the namespaces of new tasks, not waiting for their ports', {
+        error,
+      })
+    })
     for (const watch of watches)
-      watch.paths = addressesOf(watch).flatMap((address) => found.get(address) ?? [])
+      watch.paths = addressesOf(watch).flatMap((address) => found?.get(address) ?? [])
   }
 
   async #read(watches: readonly Watch[]): Promise<void> {

@@ -5,6 +5,7 @@
  */
 import { Resolver } from 'node:dns'
 import { readFile } from 'node:fs/promises'
+import { fallBack } from '../../base/errors.ts'
 import { Table } from '../../base/table.ts'
 import { DCOS_LINKS, type HostLink, isContainerLink, listSubnets } from '../../kernel/host-links.ts'
 import type { ReservedRange } from '../../model/cidr.ts'
@@ -131,7 +132,9 @@ export function parseReserved(name: string, text: string): readonly ReservedRang
 async function readGateways(): Promise<readonly Ip[]> {
   // The routing table file in `/proc/net` is missing if the kernel lacks that address family.
   const readRows = async (path: string) =>
-    (await readFile(path, 'utf8').catch(() => '')).split('\n').map((line) => line.split(/\s+/))
+    (await readFile(path, 'utf8').catch(fallBack('', 'ENOENT')))
+      .split('\n')
+      .map((line) => line.split(/\s+/))
   const v4 = (await readRows('/proc/net/route')).slice(1)
   const v6 = await readRows('/proc/net/ipv6_route')
   const routes: readonly (readonly [link: string, gateway: string, IpFamily])[] = [

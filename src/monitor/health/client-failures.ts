@@ -224,6 +224,7 @@ export class FailureWatcher {
       const watched = [...lost.byId].slice(-MAX_WATCHED_SERVICES)
       const names = new Set(watched.flatMap(([, { name }]) => name ?? []))
       poll = new AbortController()
+      // The request ends with an error if it is replaced, or if navstar-dns stops, which is reported.
       const failures = await sources
         .watchFailedLookups([...names], poll.signal)
         .catch(() => undefined)

@@ -7,6 +7,7 @@
  * **Source:** RFC 2923 §2.1
  */
 import type { Clock } from '../../base/clock.ts'
+import { ignoreError } from '../../base/errors.ts'
 import { formatList } from '../../base/text.ts'
 import { type Ping, SMALL_PACKET_BYTES, testPathMtu } from '../../kernel/path-mtu.ts'
 import type { NodeId } from '../../model/node.ts'
@@ -120,7 +121,7 @@ export class MtuProber {
     try {
       if ((await ping(path.packetBytes)) !== 'lost') return undefined
       // Hosts with different MTUs work together, because TCP uses the smaller one.
-      const theirs = await askPacketBytes(node).catch(() => undefined)
+      const theirs = await askPacketBytes(node).catch(ignoreError('NODE_TIMEOUT', 'NOT_READY'))
       const limit = Number.isInteger(theirs) ? Number(theirs) : path.packetBytes
       const bytes = Math.max(SMALL_PACKET_BYTES, Math.min(path.packetBytes, limit))
       return (await testPathMtu(ping, bytes)) === 'black-hole' ? bytes : undefined

@@ -8,7 +8,7 @@
 import { existsSync } from 'node:fs'
 import { rm, writeFile } from 'node:fs/promises'
 import type { DaemonContext } from '../../base/context.ts'
-import { NavstarError } from '../../base/errors.ts'
+import { ignoreError, NavstarError } from '../../base/errors.ts'
 import type { Reconcilable } from '../../base/reconciler.ts'
 import { type NetNamespace, openNamespace } from '../../kernel/namespace.ts'
 import { assertApplied } from '../../kernel/operation.ts'
@@ -150,7 +150,7 @@ export class DeviceSync implements Reconcilable<DeviceChange> {
     if (found !== 'wireguard-go')
       return this.#change({ kind: 'addLink', name: WIREGUARD_LINK, linkKind: 'wireguard' })
     // Without the package, the directory is missing, and the hint below applies.
-    await writeFile(REQUEST_PATH, '').catch(() => undefined)
+    await writeFile(REQUEST_PATH, '').catch(ignoreError('ENOENT'))
     for (let count = 0; count < START.attempts; count++) {
       if (existsSync(SOCKET_PATH) && (await findLink(this.#kernel))) return
       await clock.sleep(START.intervalMs, { signal: scope.signal })

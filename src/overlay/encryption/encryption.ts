@@ -151,7 +151,7 @@ export class Encryption {
   }
 
   #updateTable(): void {
-    this.#tableRound = this.#tableLoop.waitUntilApplied().catch(() => undefined)
+    this.#tableRound = this.#tableLoop.waitForRound()
   }
 
   #follow(nodes: Iterable<NodeId>): void {

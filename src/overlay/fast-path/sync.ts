@@ -10,12 +10,13 @@ import { existsSync } from 'node:fs'
 import { readdir, rm, rmdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { type CacheEntry, EntryCache } from '../../base/entry-cache.ts'
-import { NavstarError } from '../../base/errors.ts'
+import { fallBack, ignoreError, NavstarError } from '../../base/errors.ts'
 import type { Reconcilable } from '../../base/reconciler.ts'
 import type { Table } from '../../base/table.ts'
 import { areBpfLinksAttached, loadBpfObject } from '../../kernel/bpf.ts'
 import type { NetNamespace } from '../../kernel/namespace.ts'
 import { uint32ToHex } from '../../kernel/nftables-expr.ts'
+import { NETFILTER_UNSUPPORTED } from '../../kernel/operation.ts'
 import { findUsedParts } from '../../model/cidr.ts'
 import { familyOf, type Ip, isIpv4 } from '../../model/ip.ts'
 import { allowsFastPath } from '../../model/network.ts'
@@ -206,7 +207,7 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
 
   /** Returns the number of accelerated packets for each entry of {@link PACKET_COUNTERS}. */
   async countPackets(): Promise<readonly number[]> {
-    const dump = await this.#loaded?.maps.counters.dump().catch(() => undefined)
+    const dump = await this.#loaded?.maps.counters.dump().catch(ignoreError('BPF_CLOSED'))
     const perCpu = new BigUint64Array(Uint8Array.from(dump?.values ?? []).buffer)
     const cpus = perCpu.length / PACKET_COUNTERS.length
     return PACKET_COUNTERS.map((_, index) =>
@@ -278,7 +279,9 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
       routes.paths(sample.filter(isIpv4)),
       sysctls.read([PORT_RANGE_SYSCTL]),
       // The offload is off if the NIC corrupts the checksums of tunnelled packets.
-      this.#kernel.checksumOffload(VXLAN_DEVICE.name).catch(() => false),
+      this.#kernel
+        .checksumOffload(VXLAN_DEVICE.name)
+        .catch(fallBack(false, 'ENODEV', 'EOPNOTSUPP')),
     ])
     const nodeLink = addresses.find(({ address }) => address === nodeIp)?.linkIndex
     const used = new Set([nodeLink, ...paths.flatMap(({ linkIndexes }) => linkIndexes)])
@@ -364,7 +367,9 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
     const served = new Set(this.#planned.flatMap(({ addresses }) => addresses))
     const node = { served, ownSubnets: [...this.#inputs.ownSubnets.snapshot.rows.values()] }
     // Without conntrack, the connections stay on the kernel path.
-    const open = await conntrack.direct(added.flatMap(({ addresses }) => addresses)).catch(() => [])
+    const open = await conntrack
+      .direct(added.flatMap(({ addresses }) => addresses))
+      .catch(fallBack([], ...NETFILTER_UNSUPPORTED))
     const connections = open.filter((each) => isAdoptable(each, scope, node))
     if (connections.length === 0) return
     await writeRows(maps.tcpFlows, 'put', connections.map(buildFlowEntry))
@@ -397,7 +402,8 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
 /** Detaches the programs and frees the maps. The two parent directories go too, if they are empty. */
 export async function removePins(directory: string): Promise<void> {
   await rm(directory, { recursive: true, force: true })
-  for (const parent of ['..', '../..']) await rmdir(join(directory, parent)).catch(() => undefined)
+  for (const parent of ['..', '../..'])
+    await rmdir(join(directory, parent)).catch(ignoreError('ENOENT', 'ENOTEMPTY', 'EBUSY', 'EROFS'))
 }
 
 function createEntryCache(): EntryCache<NodeId | 'local', EntryOwner> {

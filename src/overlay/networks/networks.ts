@@ -14,7 +14,7 @@ import { isDeepStrictEqual } from 'node:util'
 import * as v from 'valibot'
 import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { NavstarError, toNavstarError } from '../../base/errors.ts'
+import { ignoreAbort, NavstarError, toNavstarError } from '../../base/errors.ts'
 import { type BackoffPolicy, nextBackoffMs } from '../../base/random.ts'
 import { SerialQueue } from '../../base/state-dir.ts'
 import { openStateFile, type StateFile } from '../../base/state-files.ts'
@@ -411,7 +411,7 @@ export class ManifestReplica {
         if (this.problem.code === 'STORE_UNREACHABLE') this.#useCopyDuringOutage()
       }
       const timeoutMs = failures > 0 ? nextBackoffMs(BACKOFF, failures - 1, random) : AUDIT_MS
-      await wakeup.wait({ signal, limit: { clock, timeoutMs } }).catch(() => undefined)
+      await wakeup.wait({ signal, limit: { clock, timeoutMs } }).catch(ignoreAbort(signal))
     }
   }
 

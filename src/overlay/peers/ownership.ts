@@ -292,6 +292,7 @@ export async function arbitrateByStore(
   let queue: string[] = []
   let idleRounds = 0
   const readOwner = async (resource: string): Promise<void> => {
+    // The network registry reports a store that fails.
     const claim = await store.read(claimPathOf(resource, ranges) ?? '').catch(() => undefined)
     const owner = claim && parseOwner(claim.value)?.slice(0, 32)
     if (owner === undefined || owner === owners.get(resource)) return

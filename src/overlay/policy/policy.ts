@@ -109,7 +109,7 @@ export async function enforcePolicy(
     scope.defer(table.onChange(() => loop.wake()))
   scope.defer(peers.onChange(({ keys }) => void sync.admitNodes(keys)))
   // Waiting for a round ends the pause between rounds. The reconciler logs a failure.
-  onNodeIpChange(ctx, inputs.nodeIp, () => void loop.waitUntilApplied().catch(() => undefined))
+  onNodeIpChange(ctx, inputs.nodeIp, () => void loop.waitForRound())
   kernel.watch((event) => {
     const { kind, subject } = event
     if (kind === 'nftables' || kind === 'chains' || kind === 'overflow') {

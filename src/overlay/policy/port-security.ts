@@ -80,7 +80,7 @@ export async function startPortSecurity(
   return {
     bindings: target.bindings,
     settled: async () => {
-      if (loop.status.failures === 0) await loop.waitUntilApplied().catch(() => undefined)
+      if (loop.status.failures === 0) await loop.waitForRound()
     },
   }
 }

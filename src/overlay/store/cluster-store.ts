@@ -11,7 +11,7 @@ import { join } from 'node:path'
 import * as v from 'valibot'
 import { pollUntil, withDeadline } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { errorMessageOf, NavstarError } from '../../base/errors.ts'
+import { errorMessageOf, ignoreAbort, ignoreError, NavstarError } from '../../base/errors.ts'
 import { syncRows, Table } from '../../base/table.ts'
 import type { Member, NodeId, Rpc } from '../../model/node.ts'
 import { type LocalRecord, type LocalRecordId, localIdOf } from '../../model/record.ts'
@@ -275,7 +275,7 @@ export class ClusterStore implements KeyValueStore {
     scope.run(async (stop) => {
       const signal = AbortSignal.any([stop, backend.closed.signal])
       const options = { replacesId: location.kind === 'file', onId }
-      await followStoreId(this.#ctx, store, options, signal).catch(() => undefined) // It was closed.
+      await followStoreId(this.#ctx, store, options, signal).catch(ignoreAbort(signal))
     })
     return backend
   }
@@ -490,7 +490,7 @@ export class ClusterStore implements KeyValueStore {
       listPending().every(({ state }) => state !== 'alive')
     await withDeadline({ clock, timeoutMs: FOLLOW_TIMEOUT_MS, signal: scope.signal }, (signal) =>
       pollUntil(() => isSuperseded() || isFollowed(), { clock, periodMs: FOLLOW_POLL_MS, signal }),
-    ).catch(() => undefined) // The result counts the nodes that have not followed in time.
+    ).catch(ignoreError('ETIMEDOUT')) // The result counts the nodes that have not followed in time.
     if (isSuperseded()) throw toMoveError(CONCURRENT_MOVE)
     if (directory.placement?.id !== id)
       throw toMoveError('the new placement has not reached this node')

@@ -209,6 +209,7 @@ export class StoreDirectory {
   async #resolve(host: string, signal: AbortSignal): Promise<void> {
     const { clock, random } = this.#ctx
     for (let attempt = 0; this.placement === undefined; attempt++) {
+      // The lookup is repeated, and the store counts as unreachable meanwhile.
       const lookedUp = lookup(host, { all: true }).catch(() => [])
       const found = await raceWithAbort(lookedUp, signal)
       this.#configuredAddresses = found.flatMap(({ address }) => parseIp(address) ?? [])

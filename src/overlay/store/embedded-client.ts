@@ -8,7 +8,7 @@
 import * as v from 'valibot'
 import { raceWithAbort, Wakeup, withDeadline } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
-import { errorMessageOf, NavstarError } from '../../base/errors.ts'
+import { errorMessageOf, ignoreError, NavstarError } from '../../base/errors.ts'
 import { type BackoffPolicy, nextBackoffMs } from '../../base/random.ts'
 import { SerialQueue } from '../../base/state-dir.ts'
 import type { MemberState, NodeId, Rpc } from '../../model/node.ts'
@@ -222,7 +222,7 @@ export class StoreClient implements KeyValueStore {
       if (timeoutMs <= 0) throw new Error(obstacle)
       await withDeadline({ clock, timeoutMs, signal }, (limit) =>
         raceWithAbort(this.#refreshed.promise, limit),
-      ).catch(() => undefined) // The next iteration throws the reason.
+      ).catch(ignoreError('ETIMEDOUT')) // The next iteration throws the reason.
     }
   }
 

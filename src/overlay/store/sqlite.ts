@@ -18,7 +18,7 @@ import { constants, stat } from 'node:fs/promises'
 import { dirname } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { type Clock, timeToNextPeriodMs } from '../../base/clock.ts'
-import { NavstarError } from '../../base/errors.ts'
+import { ignoreError, NavstarError } from '../../base/errors.ts'
 import type { KeyValueStore, VersionedValue } from './store.ts'
 import { getParentPath, StoreListeners } from './store.ts'
 
@@ -331,7 +331,7 @@ function toVersionedValue(row: Readonly<Record<string, unknown>>): VersionedValu
 export async function findFileExposure(path: string): Promise<string | undefined> {
   // The directory counts even with the sticky bit, because SQLite creates its journal there.
   for (const each of [path, dirname(path)]) {
-    const mode = (await stat(each).catch(() => undefined))?.mode ?? 0
+    const mode = (await stat(each).catch(ignoreError('ENOENT', 'EACCES', 'ENOTDIR')))?.mode ?? 0
     if ((mode & constants.S_IWOTH) !== 0) return `anyone on this host can write to ${each}`
   }
   return undefined

@@ -61,7 +61,9 @@ describe('the ipvs dataplane on a fake network', () => {
     const withoutBackends = service('tcp/11.0.0.3/80')
     const services = [API, DNS, withoutBackends]
     await converge(network.dataplane(), servicesOf(...services))
-    const inherited = new Map(await InheritedServices.readKernel(network.dataplane()))
+    const restarted = network.dataplane()
+    await restarted.observe()
+    const inherited = new Map(InheritedServices.listObserved(restarted))
     for (const each of services) {
       const backends = inherited.get(serviceKeyOf(each))
       expect(backends).toHaveLength(each.backends.length)

@@ -8,13 +8,13 @@
 
 import { systemClock } from '../../../base/clock.ts'
 import { EntryCache } from '../../../base/entry-cache.ts'
-import { type NavstarError, toNavstarError } from '../../../base/errors.ts'
+import { ignoreError, type NavstarError, toNavstarError } from '../../../base/errors.ts'
 import { SerialQueue } from '../../../base/state-dir.ts'
 import { forEachYielding } from '../../../base/time-slice.ts'
 import { mayChangeLinks } from '../../../kernel/host-links.ts'
 import type { IpvsApi, IpvsOperation } from '../../../kernel/ipvs.ts'
 import { readRejections } from '../../../kernel/nftables-rejections.ts'
-import { toKernelError } from '../../../kernel/operation.ts'
+import { NETFILTER_UNSUPPORTED, toKernelError } from '../../../kernel/operation.ts'
 import { type Cidr, cidrContains, formatCidr } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
 import type { RejectedDestination } from '../../../model/vip.ts'
@@ -133,7 +133,7 @@ export class IpvsDataplane implements Dataplane {
     if ([...counted.values()].every(isUnused)) return counted
     // Ignore a failed conntrack dump, which some kernels do not support, and report the IPVS
     // counters.
-    const pending = await this.#pending.read().catch(() => undefined)
+    const pending = await this.#pending.read().catch(ignoreError(...NETFILTER_UNSUPPORTED))
     const rows = [...counted].map(([key, backends]) => {
       return [key, addUnanswered(backends, pending?.get(key))] as const
     })
