@@ -72,7 +72,7 @@ export function errorMessageOf(thrown: unknown): string {
  * True if the error or one of its causes has one of the codes: a navstar error code, or an errno name
  * such as `ENOENT` from Node.js or the addon.
  */
-export function hasErrorCode(thrown: unknown, ...codes: readonly ExpectedCode[]): boolean {
+function hasErrorCode(thrown: unknown, ...codes: readonly ExpectedCode[]): boolean {
   if (typeof thrown !== 'object' || thrown === null) return false
   const { code, errnoName, cause } = thrown as Record<string, unknown>
   return codes.some((each) => each === code || each === errnoName) || hasErrorCode(cause, ...codes)

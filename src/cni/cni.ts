@@ -8,7 +8,7 @@ import type { CniOptions } from './config.ts'
 import { CniServer, serveCni } from './server.ts'
 
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
-export { type CniFilesView, CniFileWatcher, type CniRuntime } from './file-watcher.ts'
+export { type CniFilesView, CniFileWatcher } from './file-watcher.ts'
 export { type CniDirectories, installCni, uninstallCni } from './install.ts'
 export {
   applyFilePlan,

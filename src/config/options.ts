@@ -127,7 +127,7 @@ export const GENERAL_OPTIONS: SectionOptions<GeneralOptions> = {
 export const L4LB_OPTIONS: SectionOptions<L4lbOptions> = {
   dataplane: {
     name: 'dataplane',
-    help: 'The dataplane; auto keeps the one in the kernel, or else selects the first that works. A change ends open connections',
+    help: 'The dataplane; auto keeps the one in the kernel, or takes the first that works',
     defaultText: L4LB_DEFAULTS.dataplane,
     ...enumOption(['auto', 'ebpf', 'nftables', 'ipvs'] as const),
   },

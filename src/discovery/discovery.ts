@@ -36,7 +36,6 @@ import type { SourceContext, TaskSource } from './source.ts'
 
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
 export { changeEndpoint } from './docker/api.ts'
-export type { DockerSource } from './docker/docker.ts'
 export {
   type DockerNetworksView,
   dockerNetworksMarkerPath,

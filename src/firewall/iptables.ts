@@ -5,9 +5,7 @@
  * **Source:** iptables-save(8), iptables-restore(8)
  */
 
-import { ignoreError } from '../base/errors.ts'
 import type { ExecCommand } from '../base/exec.ts'
-import { COMMAND_FAILED } from '../base/exec.ts'
 import type { IpFamily } from '../model/ip.ts'
 import {
   type FirewallRule,
@@ -37,7 +35,8 @@ const COMMANDS = [
 /** Reads the `filter` table of every installed iptables variant, for IPv4 and IPv6. */
 export async function readIptables(run: ExecCommand): Promise<IptablesTable[]> {
   const read = async (command: string, family: IpFamily): Promise<IptablesTable[]> => {
-    const saved = await run(`${command}-save`, []).catch(ignoreError(...COMMAND_FAILED))
+    // The caller's `run` reports a failure, and the other firewalls must still be read.
+    const saved = await run(`${command}-save`, []).catch(() => undefined)
     if (saved === undefined) return []
     const common = { command, family, syntax: 'iptables' } as const
     const filter = { ...parseTable(saved, 'filter'), name: command, ...common }

@@ -5,9 +5,7 @@
  * **Source:** libnftables-json(5)
  */
 
-import { ignoreError } from '../base/errors.ts'
 import type { ExecCommand } from '../base/exec.ts'
-import { COMMAND_FAILED } from '../base/exec.ts'
 import type { IpFamily } from '../model/ip.ts'
 import { supportsPolicies } from './firewalld/policies.ts'
 import {
@@ -78,8 +76,9 @@ export async function readNftFirewalls(
       families.set(table, FAMILIES.get(chain.family))
   }
   const reading = [...families].map(async ([table, family]) => {
+    // The caller's `run` reports a failure, and the other firewalls must still be read.
     const listing = await run('nft', ['-j', '-t', 'list', 'table', ...table.split(' ')]).catch(
-      ignoreError(...COMMAND_FAILED),
+      () => undefined,
     )
     if (listing === undefined) return []
     return { ...parseTable(listing), name: `table ${table}`, table, family, syntax: 'nft' as const }

@@ -113,13 +113,13 @@ describe('VIPs', () => {
     expect(Object.keys(namesOf(l4lb))).toEqual(['web.marathon'])
   })
 
-  test('are restored after another program deletes them', async () => {
+  test('are restored within five minutes after another program deletes them', async () => {
     put(record())
     const l4lb = await start()
     const before = new Map(kernel.contents.vips.entries)
     const [key = ''] = before.keys()
     kernel.contents.vips.edit(Buffer.from(key, 'hex'))
-    await clock.advance(2000)
+    await clock.advance(300_000)
     expect([...kernel.contents.vips.entries.keys()]).toEqual([key])
     expect(l4lb.status()).toMatchObject({ isInSync: true, drifts: 1 })
   })

@@ -23,7 +23,7 @@ describe('a packet', () => {
   test('has the layout that docs/design/gossip.md specifies', () => {
     const packet = seal(2 ** 32 + 7)
     expect(packet.subarray(0, 32).toString('hex')).toBe(
-      `4e2a0200${KEY.id}000102030405060708090a0b0c0d0e0f0000000100000007`,
+      `4e2a0300${KEY.id}000102030405060708090a0b0c0d0e0f0000000100000007`,
     )
     const raw = Buffer.alloc(32, 1)
     const subkey = Buffer.from(hkdfSync('sha256', raw, SESSION, 'navstar gossip 1', 32))

@@ -273,7 +273,7 @@ interface RouteInputs {
  * The problems found in the routes of type `local` that deliver VIP traffic to IPVS, and the route
  * changes that fix them.
  */
-export interface LocalRoutePlan {
+interface LocalRoutePlan {
   readonly defects: readonly string[]
   readonly additions: readonly RouteOperation[]
   /**
@@ -321,7 +321,7 @@ function desiredRoutes(prefixes: readonly Cidr[], host: HostTopology): Route[] {
 /**
  * Compares the desired routes with navstar's routes in the kernel. Third-party routes are ignored.
  */
-export function planLocalRouteRepairs(
+function planLocalRouteRepairs(
   desired: readonly Route[],
   observed: readonly Route[],
 ): LocalRoutePlan {

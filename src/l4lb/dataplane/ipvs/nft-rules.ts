@@ -154,7 +154,7 @@ export const LIMITS_WITHOUT_NFT: readonly string[] = [
 ]
 
 /** Reads nftables table `navstar-ipvs`. Returns undefined if it or nftables itself is missing. */
-export async function readIpvsTable(nftables: NftablesApi): Promise<NftTable | undefined> {
+async function readIpvsTable(nftables: NftablesApi): Promise<NftTable | undefined> {
   try {
     return await nftables.table(IPVS_TABLE)
   } catch (error) {
