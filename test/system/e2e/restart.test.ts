@@ -165,15 +165,15 @@ describe('a restarted daemon', () => {
     await h2.waitFor('/v1/navstar/status', (text) =>
       /waiting for the tasks of services".*navstar host prune/.test(text),
     )
-    // A task that starts and ends shows that h2 has published all that it knows.
+    // A new task shows that h2 has published all that it knows.
     const taskId = await launch(h2, 6, 'marker')
     await expect.poll(() => addressOf(h1, 'marker'), SOON).toBeDefined()
     await cluster.mesos.kill(taskId)
-    await expect.poll(() => addressOf(h1, 'marker'), SOON).toBeUndefined()
     for (const host of [h1, h2])
       expect(await backendsOf(host, 'static', 'services')).toEqual(['h2-db-2'])
     expect(await h2.navstar('host', 'prune')).toBe('no longer waiting for the tasks of services\n')
-    await expect.poll(() => addressOf(h1, 'static'), SOON).toBeUndefined()
+    for (const name of ['static', 'marker'])
+      await expect.poll(() => addressOf(h1, name), SOON).toBeUndefined()
     await h2.waitFor('/readyz')
   })
 
