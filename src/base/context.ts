@@ -32,15 +32,16 @@ export interface DaemonContext {
   readonly state: StateWriter
 }
 
-/** Polls the node's underlay address every second and calls the listener when it has changed. */
+/** Polls the node's underlay address and calls the listener when it has changed. */
 export function onNodeIpChange(
   { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
   nodeIp: () => Ip | undefined,
   listener: () => void,
+  periodMs = 1000,
 ): void {
   scope.run(async (signal) => {
     for (let last = nodeIp(); ; ) {
-      await pollUntil(() => nodeIp() !== last, { clock, periodMs: 1000, signal })
+      await pollUntil(() => nodeIp() !== last, { clock, periodMs, signal })
       last = nodeIp()
       listener()
     }

@@ -13,7 +13,7 @@
 import type { DaemonContext } from '../base/context.ts'
 import { onNodeIpChange } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
-import { createReconciler, type Reconcilable } from '../base/reconciler.ts'
+import { createReconciler, POLL_INTERVAL_MS, type Reconcilable } from '../base/reconciler.ts'
 import {
   buildUplinkElements,
   type HostLink,
@@ -106,7 +106,7 @@ export function startClientFilter(
   if (rangesInUse) ctx.scope.defer(rangesInUse.onChange(wake))
   kernel.watch((event) => target.isNeeded && mayChangeLinks(event) && loop.refresh())
   kernel.watchTables([CLIENTS_TABLE], ({ kind, subject }) => loop.invalidate(`${kind} ${subject}`))
-  onNodeIpChange(ctx, inputs.nodeIp, () => loop.refresh())
+  onNodeIpChange(ctx, inputs.nodeIp, () => loop.refresh(), POLL_INTERVAL_MS)
   loop.start(ctx.scope)
   return {
     guardPolicies: async () => {

@@ -9,7 +9,12 @@
 import type { DaemonContext } from '../base/context.ts'
 import { onNodeIpChange } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
-import { createReconciler, type Reconcilable, type Reconciler } from '../base/reconciler.ts'
+import {
+  createReconciler,
+  POLL_INTERVAL_MS,
+  type Reconcilable,
+  type Reconciler,
+} from '../base/reconciler.ts'
 import {
   BRIDGE_PREFIXES,
   buildUplinkElements,
@@ -92,7 +97,7 @@ export function startConnectionMarks(
     if (kind === 'nftables' || kind === 'chains') loop.invalidate(`${kind} ${subject}`)
     else if (mayChangeLinks(event)) loop.refresh()
   })
-  onNodeIpChange(ctx, inputs.nodeIp, () => loop.refresh())
+  onNodeIpChange(ctx, inputs.nodeIp, () => loop.refresh(), POLL_INTERVAL_MS)
   loop.start(ctx.scope)
   return {
     wake: () => {

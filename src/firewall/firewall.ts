@@ -382,6 +382,11 @@ export class FirewallSync implements Reconcilable<Step> {
     return this.#readError ? [this.#readError] : []
   }
 
+  /** Reading the firewalls starts five processes, and the poll already finds every change. */
+  audit(): Promise<boolean> {
+    return this.poll()
+  }
+
   /** Legacy iptables sends no events, and those for the tables `nat` and `mangle` are ignored. */
   async poll(): Promise<boolean> {
     const isSame = this.#generation === (await this.#readGeneration())

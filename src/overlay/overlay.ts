@@ -55,7 +55,6 @@ import {
   startPeerTracker,
   type VtepGossip,
 } from './peers/peers.ts'
-import { describeRule } from './policy/explain.ts'
 import { FORWARDING_TABLE } from './policy/forwarding.ts'
 import { enforcePolicy, type PolicyEnforcer } from './policy/policy.ts'
 import { type PortSecurity, startPortSecurity } from './policy/port-security.ts'
@@ -77,7 +76,7 @@ export type { FastPathStatus } from './fast-path/fast-path.ts'
 export type { ProjectNetwork, ProjectRequest } from './networks/projects.ts'
 export type { PacketVerdict } from './policy/explain.ts'
 export type { MoveResult, StoreStatus } from './store/cluster-store.ts'
-export { describeRule, findFastPathObstacle, findFastPathPins, findWireguard, removeFastPath }
+export { findFastPathObstacle, findFastPathPins, findWireguard, removeFastPath }
 
 interface NodeDependencies extends Pick<OverlayTables, 'nodeIp' | 'mayBeBehindNat' | 'host'> {
   readonly gossip: PeerGossip &

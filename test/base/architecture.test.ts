@@ -84,3 +84,11 @@ describe('the layer check', () => {
     expect(importsOf(text)).toEqual('abcdfgh'.split('').map((name) => `./${name}.ts`))
   })
 })
+
+test('the API imports only types from the overlay, which the daemon loads on demand', () => {
+  const valueImport = /^import \{[^}]*\} from '[./]+overlay\/overlay\.ts'/m
+  const paths = globSync('api/**/*.ts', { cwd: SRC })
+  expect(paths.filter((path) => valueImport.test(readFileSync(join(SRC, path), 'utf8')))).toEqual(
+    [],
+  )
+})

@@ -19,7 +19,7 @@ import { cidrContains } from '../../model/cidr.ts'
 import type { ConnectReport, ConnectRequest } from '../../model/connect-view.ts'
 import type { NodeId } from '../../model/node.ts'
 import { askNodes, type ClusterMonitor } from '../../monitor/monitor.ts'
-import { describeRule, type PacketVerdict } from '../../overlay/overlay.ts'
+import type { PacketVerdict } from '../../overlay/overlay.ts'
 import type { Components } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 import { describeIngress } from './cluster.ts'
@@ -151,11 +151,14 @@ function describeLoneNode(gossip: Components['gossip']): string | undefined {
   return gossip.records.snapshot.isComplete ? undefined : 'it has not finished joining the cluster'
 }
 
-function toPolicyVerdict(explanation: PacketVerdict, self: NodeId): PolicyVerdict {
-  const { passes, from, to } = explanation
+function toPolicyVerdict(
+  explanation: PacketVerdict & { readonly reason: string },
+  self: NodeId,
+): PolicyVerdict {
+  const { passes, reason, from, to } = explanation
   return {
     passes,
-    reason: describeRule(explanation),
+    reason,
     fromNetwork: from.network?.name,
     toNetwork: to.network?.name,
     node: to.node === 'here' ? self : to.node,

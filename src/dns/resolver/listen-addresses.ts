@@ -11,7 +11,7 @@ import type { DaemonContext } from '../../base/context.ts'
 import { onNodeIpChange } from '../../base/context.ts'
 import { type CacheEntry, EntryCache } from '../../base/entry-cache.ts'
 import { ignoreError, type NavstarError, toNavstarError } from '../../base/errors.ts'
-import { createReconciler, type Reconcilable } from '../../base/reconciler.ts'
+import { createReconciler, POLL_INTERVAL_MS, type Reconcilable } from '../../base/reconciler.ts'
 import {
   buildUplinkElements,
   type HostLink,
@@ -289,7 +289,7 @@ export async function maintainResolverAddresses(
     if (isRelevantEvent(event)) loop.invalidate(`${event.kind} ${event.subject}`)
     else if (mayChangeLinks(event)) loop.refresh()
   })
-  if (options.nodeIp) onNodeIpChange(ctx, options.nodeIp, () => loop.refresh())
+  if (options.nodeIp) onNodeIpChange(ctx, options.nodeIp, () => loop.refresh(), POLL_INTERVAL_MS)
   loop.start(scope)
   await loop.waitForRound()
   if (!isRedirected) return options.listen

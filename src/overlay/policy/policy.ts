@@ -12,7 +12,7 @@ import { readRejections } from '../../kernel/nftables-rejections.ts'
 import type { RejectedDestination } from '../../model/vip.ts'
 import type { OverlayContext } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
-import { explainPacket, type PacketQuery, type PacketVerdict } from './explain.ts'
+import { describeRule, explainPacket, type PacketQuery, type PacketVerdict } from './explain.ts'
 import { FORWARDING_TABLE } from './forwarding.ts'
 import type { PolicyInputs } from './model.ts'
 import { POLICY_TABLE } from './ruleset.ts'
@@ -37,7 +37,7 @@ export interface PolicyEnforcer {
    * Explains whether the overlay's nftables rules would let a packet pass. Returns undefined while
    * the overlay's state is still loading.
    */
-  explain(query: PacketQuery): PacketVerdict | undefined
+  explain(query: PacketQuery): (PacketVerdict & { readonly reason: string }) | undefined
 }
 
 const MAX_BACKOFF_MS = 10_000
@@ -132,7 +132,8 @@ export async function enforcePolicy(
     applied: () => loop.waitUntilApplied(),
     explain: (query) => {
       const { facts } = sync
-      return facts && explainPacket(facts, query)
+      const verdict = facts && explainPacket(facts, query)
+      return verdict && { ...verdict, reason: describeRule(verdict) }
     },
   }
 }

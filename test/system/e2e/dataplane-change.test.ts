@@ -1,5 +1,6 @@
 /** Restarts a daemon with other values of the option `dataplane`. The case with IPVS runs in a guest. */
 import { existsSync } from 'node:fs'
+import { readFile } from 'node:fs/promises'
 import { expect, it } from 'vitest'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { requireFeature } from '../../feature.ts'
@@ -13,7 +14,7 @@ const OBJECTS = {
 }
 
 it.for([{ order: ['ebpf', 'nftables', 'ebpf'] }, { order: ['ebpf', 'ipvs', 'nftables'] }] as const)(
-  'each of $order serves and removes its predecessor',
+  'each of $order removes its predecessor, serves, and watches its table',
   { timeout: 900_000 },
   async ({ order }, ctx) => {
     for (const feature of ['root', ...order] as const) await requireFeature(ctx, feature)
@@ -26,6 +27,11 @@ it.for([{ order: ['ebpf', 'nftables', 'ebpf'] }, { order: ['ebpf', 'ipvs', 'nfta
       await host.setDataplane(dataplane)
       await expect.poll(() => listObjects(host), { timeout: 30_000 }).toEqual(OBJECTS[dataplane])
       expect((await host.sendRequests(5, [url])).spread).toEqual({ 'h1-web-1': 5 })
+      // The repair must follow the kernel's notification, and not wait for a poll.
+      const { length } = await readFile(host.logPath, 'utf8')
+      await host.run(['nft', 'flush', 'ruleset'])
+      const readLog = async () => (await readFile(host.logPath, 'utf8')).slice(length)
+      await expect.poll(readLog, { timeout: 30_000 }).toMatch(/"found":"nftables navstar(-ipvs)?"/)
     }
   },
 )
