@@ -68,7 +68,13 @@ export async function serveProjects(
       value: names.join(),
     }))
     const all = [...buildViews(listNetworks(), domain), ...scopes]
-    syncRows(entries, new Map(all.map((entry) => [`${entry.table} ${entry.key}`, entry])))
+    // Without saved networks, the server keeps its views until the store or a peer has answered.
+    const isLoading = networks?.snapshot.isComplete === false && networks.snapshot.rows.size === 0
+    syncRows(
+      entries,
+      new Map(all.map((entry) => [`${entry.table} ${entry.key}`, entry])),
+      !isLoading,
+    )
   }
   const wakeup = new Wakeup()
   publish()

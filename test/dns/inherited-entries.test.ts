@@ -26,6 +26,15 @@ test('a complete zone is not replaced by one that is still loading', () => {
   expect(merge('5 soa filling')).toBe('5 soa complete')
 })
 
+test.for(['record db.internal CNAME', 'view 10.56.0.0/16'])(
+  '%s is kept until another value replaces it',
+  (key) => {
+    const { entries, merge } = inherit(key, '5 a')
+    entries.isSettled = true
+    expect([merge(), merge('5 b'), merge()]).toEqual(['5 a', '5 b', undefined])
+  },
+)
+
 test('entries from the configuration are not protected', () => {
   expect(inherit('rule .', '10.0.0.1:53').merge('10.0.0.2:53')).toBe('10.0.0.2:53')
 })

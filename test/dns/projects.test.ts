@@ -35,6 +35,7 @@ async function serve(...initial: readonly Network[]) {
   return {
     networks,
     localNames,
+    table,
     entries: () => [...table.snapshot.rows.values()].map(({ key, value }) => `${key} ${value}`),
     pathOf: ({ name }: Network) => join(ctx.stateDirectory, projectResolvConfOf(name)),
     whenIdle: () => clock.advance(0).then(() => expect.poll(() => clock.sleeperCount).toBe(1)),
@@ -66,6 +67,14 @@ test('the server learns the names of containers outside the projects', async () 
   const { localNames, entries } = await serve()
   localNames.update([['wiki', ['db', 'web']]])
   expect(entries()).toEqual(['wiki db,web'])
+})
+
+test('the views are incomplete while no network is known', async () => {
+  const { networks, table, whenIdle } = await serve()
+  expect(table.snapshot.isComplete).toBe(false)
+  networks.update([[SHOP.name, SHOP]])
+  await whenIdle()
+  expect(table.snapshot.isComplete).toBe(true)
 })
 
 test('the resolv.conf of a project is deleted only once all networks are known', async () => {

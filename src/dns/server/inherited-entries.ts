@@ -13,11 +13,12 @@ import { PackedMap } from '../../base/packed-map.ts'
 import { type Ip, ipFromBigint } from '../../model/ip.ts'
 
 /**
- * Matches the keys of the DNS server's zones and of its A, AAAA, SRV and PTR records, whose content
- * depends on data from other nodes. All other entries in the server come from the local
- * configuration.
+ * Matches the keys of the DNS server's entries whose content depends on data from other nodes. All
+ * other entries come from this host.
  */
-const CLUSTER_ENTRY = /^zone |^record .* (A|AAAA|SRV|PTR)$/
+const CLUSTER_ENTRY = /^(zone|view) |^record .* (A|AAAA|SRV|PTR|CNAME)$/
+/** Matches the RRsets to which several nodes contribute. A new value replaces any other entry. */
+const SHARED_RRSET = /^record .* (A|AAAA|SRV)$/
 
 /**
  * The zones and RRsets that `navstar-dns` already served when the daemon started, and that differ
@@ -70,9 +71,7 @@ export class InheritedEntries {
     const listed = new Set(desired.value.split(/[ ,]/))
     const [, ...inheritedRecords] = inherited.split(/[ ,]/)
     const unexplained = inheritedRecords.filter((record) => !listed.has(record))
-    // An IP address has only one PTR record. A new PTR record therefore replaces the one that the
-    // DNS server had before the daemon started, instead of being merged with it.
-    if (unexplained.length === 0 || key.endsWith(' PTR')) {
+    if (unexplained.length === 0 || !SHARED_RRSET.test(key)) {
       this.#values.delete(key)
       return desired
     }
