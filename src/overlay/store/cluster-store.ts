@@ -15,6 +15,7 @@ import { errorMessageOf, ignoreAbort, ignoreError, NavstarError } from '../../ba
 import { syncRows, Table } from '../../base/table.ts'
 import type { Member, NodeId, Rpc } from '../../model/node.ts'
 import { type LocalRecord, type LocalRecordId, localIdOf } from '../../model/record.ts'
+import { formatEndpoint } from '../../model/vip.ts'
 import { parseZooKeeperUrl } from '../../zookeeper/url.ts'
 import type { StoreLocation } from '../config.ts'
 import { type DissentingNode, followStoreId, StoreAgreement } from './agreement.ts'
@@ -369,11 +370,16 @@ export class ClusterStore implements KeyValueStore {
     )
   }
 
+  /** Omits a member whose endpoint now belongs to another one, because it can never answer again. */
   #listOverlayPeers(): readonly Member[] {
     const { advertisements } = this.#directory
-    return [...this.#deps.gossip.members.snapshot.rows.values()].filter(
-      ({ id, isSelf, state }) => !isSelf && state !== 'left' && advertisements.has(id),
+    const members = [...this.#deps.gossip.members.snapshot.rows.values()]
+    const running = members.filter(({ state }) => state === 'alive')
+    const taken = new Set(running.map(({ endpoint }) => formatEndpoint(endpoint)))
+    const absent = members.filter(
+      ({ state, endpoint }) => state !== 'left' && !taken.has(formatEndpoint(endpoint)),
     )
+    return [...running, ...absent].filter(({ id, isSelf }) => !isSelf && advertisements.has(id))
   }
 
   #requireServer(): StoreServer {

@@ -232,6 +232,17 @@ describe('the store’s node', () => {
     expect(a.problemCodes).toEqual([])
   })
 
+  test('does not wait for the former identity of a host that has lost its files', async () => {
+    const nodes = new StoreNodes()
+    const [a, b] = [await nodes.add(1), await nodes.add(2)]
+    await expect.poll(() => nodes.pass(100).then(() => b.problemCodes)).toEqual([])
+    for (const node of [a, b]) await node.stop()
+    await nodes.start(a)
+    expect(a.store.problems()[0]?.message).toContain('fenced')
+    await nodes.add(2)
+    expect(a.problemCodes).toEqual([])
+  })
+
   test('keeps serving when the other one of two nodes fails', async () => {
     const nodes = new StoreNodes()
     const [a, b] = [await nodes.add(1), await nodes.add(2)]
