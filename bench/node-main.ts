@@ -115,7 +115,7 @@ async function observeTime(): Promise<number> {
   return durationMs
 }
 
-/** Makes changes at random times, so that some coincide with an audit, as in production. */
+/** Makes changes at random times, so that some coincide with a poll, as in production. */
 async function changeTimes(records: Records): Promise<Record<ChangeKind, number[]>> {
   const times: Record<ChangeKind, number[]> = {
     replace: [],

@@ -324,7 +324,7 @@ const DEFINITIONS = {
   STATE_LOST: {
     part: 'state',
     summary: 'State files are lost, and deletions wait for a task source or a peer',
-    hint: 'Start the source or the other daemons. If their tasks and hosts are gone for good, run `navstar host prune` on this host.',
+    hint: 'Start the source or the other daemons; running daemons find this host within a minute. If their tasks and hosts are gone for good, run `navstar host prune` on this host.',
   },
   SOURCE_FAILED: {
     summary: 'Tasks cannot be read',

@@ -386,20 +386,22 @@ export async function readNetworks(args: ParsedArgs): Promise<readonly NetworkDe
 function awaitReady(args: ParsedArgs): Promise<void> {
   return waitFor('this node to be ready', READY_TIMEOUT_MS, async () => {
     const { problems, overlay, gossip } = await callDaemonApi<StatusView>(args, 'status')
+    const lostState = problems.find(({ code }) => code === 'STATE_LOST')
     // The set-up that follows updates Docker's networks, and reports those that it cannot.
     const blocker = problems.find(
       ({ code, blocks, severity }) =>
         (blocks || severity === 'critical') && code !== 'DOCKER_NETWORK_OUTDATED',
     )
-    // An earlier problem of the same component, such as one of the store, is the likely cause.
-    if (blocker) return problems.find(({ part }) => part === blocker.part)
+    // Lost state or an earlier problem of the same component, such as one of the store, is the likely cause.
+    if (blocker) return lostState ?? problems.find(({ part }) => part === blocker.part)
     if (gossip.listen === undefined) return gossip.reason ?? 'it has no address'
     if (overlay === undefined) return undefined
     const { isComplete } = await callDaemonApi<NetworksView>(args, 'networks')
     const isProgrammed = (await readNetworks(args)).every(({ nodes }) =>
       nodes.some((node) => node.isSelf && node.isProgrammed),
     )
-    return isComplete && isProgrammed ? undefined : (problems[0] ?? 'it has no subnet yet')
+    if (isComplete && isProgrammed) return undefined
+    return lostState ?? problems[0] ?? 'it has no subnet yet'
   })
 }
 
