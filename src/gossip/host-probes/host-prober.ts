@@ -24,7 +24,7 @@ import {
   RECORD_KINDS,
 } from '../../model/record.ts'
 import { HostWatch, type ProbedBackend } from './host-watch.ts'
-import { MemberView, type OwnVerdict, RESTART_GRACE_MS } from './member-view.ts'
+import { MemberView, type OwnVerdict } from './member-view.ts'
 import type { BackendProbeResult, ProbeTransport } from './probe.ts'
 import {
   decodeHostProbeReport,
@@ -69,6 +69,8 @@ const MAX_CONCURRENT_BACKENDS = 64
  * After this node's pings or connections to a host fail, it keeps probing that host for this long.
  */
 const HOLD_MS = 2000
+/** A report on backends that are gone stays published for this long after the host's daemon has returned. */
+const GONE_HOLD_MS = 3000
 /**
  * If this node cannot reach a host for this long, it treats the host as dead, even if other nodes
  * can still reach it.
@@ -227,7 +229,7 @@ export class HostProber {
     const watch = this.#watch(node)
     if (watch === undefined) return
     watch.adoptGone(report.gone)
-    watch.holdUntilMs = this.#ctx.clock.nowMs() + RESTART_GRACE_MS
+    watch.holdUntilMs = this.#ctx.clock.nowMs() + GONE_HOLD_MS
     this.#publish(node, watch.toReport())
   }
 
@@ -318,7 +320,7 @@ export class HostProber {
    */
   #keepsReporting(member: Member, watch: HostWatch): boolean {
     const nowMs = this.#ctx.clock.nowMs()
-    if (watch.gone.size > 0 && watch.isAssigned) watch.holdUntilMs = nowMs + RESTART_GRACE_MS
+    if (watch.gone.size > 0 && watch.isAssigned) watch.holdUntilMs = nowMs + GONE_HOLD_MS
     if (watch.isAssigned) {
       watch.adoptGone(this.#view.goneBackendsOf(member))
       return true

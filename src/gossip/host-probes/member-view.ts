@@ -54,9 +54,10 @@ interface CarriedVerdict extends Pick<HostVerdict, 'visibility' | 'backendVerdic
 /**
  * After a peer's daemon restarts, earlier probe results about its host and backends stay in effect
  * for this long, or until the daemon publishes new gossip records. Its old records are not trusted
- * alone, because they may list tasks that ended while the daemon was down.
+ * alone, because they may list tasks that ended while the daemon was down. The time covers a
+ * start on a busy host, where the first records follow the first gossip message after several seconds.
  */
-export const RESTART_GRACE_MS = 3000
+const RESTART_GRACE_MS = 15_000
 
 /** The two probing nodes whose ids precede that of the node `self`, in circular order. */
 interface Predecessors {

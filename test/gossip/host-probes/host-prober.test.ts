@@ -78,7 +78,7 @@ describe('a host whose daemon is down', () => {
       'has published its records',
       (each: ProbingCluster) => each.setSwim(3, { replicatedVersion: 2 }),
     ],
-    ['has been back for three seconds', (each: ProbingCluster) => each.clock.advance(3000)],
+    ['has been back for 15 seconds', (each: ProbingCluster) => each.clock.advance(15_000)],
   ])('is avoided after a reboot until its daemon %s', async (_, proceed) => {
     const cluster = await openCluster()
     cluster.isHostUp = (_, host) => host !== 3

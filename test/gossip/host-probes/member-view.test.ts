@@ -134,10 +134,10 @@ describe('a daemon that returns', () => {
     ['suspect and not probed yet', 'suspect', [], 'alive shown'],
     ['reachable for one prober', 'dead', [DOWN, UP], 'alive shown'],
     ['up with a failing backend', 'dead', [FAILING], 'alive shown web-suspect'],
-  ])('keeps for three seconds the verdict on a host that was %s', (_, state, reports, verdict) => {
+  ])('keeps for 15 seconds the verdict on a host that was %s', (_, state, reports, verdict) => {
     const observer = new Observer(state, ...reports).set(HOST, { incarnation: 3 })
-    expect(observer.verdict(2999)).toBe(verdict)
-    expect(observer.verdict(3000)).toBe('alive shown')
+    expect(observer.verdict(14_999)).toBe(verdict)
+    expect(observer.verdict(15_000)).toBe('alive shown')
   })
 
   test('is used at once if it has only refuted a suspicion', () => {
