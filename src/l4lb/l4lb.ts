@@ -244,7 +244,7 @@ export async function startL4lb(
   const mayHaveTable =
     options.migration === 'observe' && listUsable(selection.probes).includes('nftables')
   if (dataplane instanceof StandbyDataplane && mayHaveTable)
-    scope.run(() => dataplane.drainTable(ctx, services))
+    await dataplane.drainTable(ctx, services)
 
   return {
     balancer,

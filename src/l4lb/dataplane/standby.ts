@@ -65,16 +65,20 @@ export class StandbyDataplane implements Dataplane {
   }
 
   /**
-   * After `navstar migrate undo`, leaves new connections to dcos-net. Resolves once the last connection
-   * of the nftables table has ended and the table is removed.
+   * After `navstar migrate undo`, leaves new connections to dcos-net before it resolves. The nftables
+   * table is removed in the background, once its last connection has ended.
    */
   async drainTable(
-    { clock, health, scope: { signal } }: DaemonContext,
+    { clock, health, scope }: DaemonContext,
     services: Table<ServiceKey, Service>,
   ): Promise<void> {
-    const step = () => drainOnce(services.snapshot)
-    while (!(await health.attempt('DATAPLANE_CLEANUP_FAILED', step, 'nftables')))
-      await this.#udpTermination.wait({ signal, limit: { clock, timeoutMs: DRAIN_INTERVAL_MS } })
+    const drain = () =>
+      health.attempt('DATAPLANE_CLEANUP_FAILED', () => drainOnce(services.snapshot), 'nftables')
+    if (await drain()) return
+    scope.run(async (signal) => {
+      do await this.#udpTermination.wait({ signal, limit: { clock, timeoutMs: DRAIN_INTERVAL_MS } })
+      while (!(await drain()))
+    })
   }
 
   /** Counts the connections of dcos-net, so that a drain does not look complete. */
