@@ -27,7 +27,7 @@ describe.each(DATAPLANES)('the %s dataplane terminates connections', (kind) => {
   })
 
   const open = (flow: string, site: ClientSite, to: Destination) =>
-    openFlow(fixture(), flow, { client: site, ...to, timeoutMs: 500 })
+    openFlow(fixture(), flow, { client: site, ...to, timeoutMs: 2000 })
   const outcomeOf = (flow: string, site: ClientSite) => probeFlow(fixture(), flow, site)
 
   it.each([

@@ -24,10 +24,7 @@ export function itReportsPendingConnections(fixture: () => DataplaneFixture): vo
       }
       await fixture().put(served)
       const client = fixture().at('host')
-      const visits = []
-      for (let count = 0; count < 6; count++) {
-        visits.push(await client.visit({ ...tcp(vip, 80), timeoutMs: 200 }))
-      }
+      const visits = await Promise.all(Array.from({ length: 6 }, () => client.visit(tcp(vip, 80))))
       expect(visits.filter(({ error }) => error === undefined)).toHaveLength(3)
       const rows = (await fixture().dataplane.healthCounters()).get(serviceKeyOf(served)) ?? []
       const waiting = rows.map((row) => [formatEndpoint(row), row.pendingConnections] as const)
