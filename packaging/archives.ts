@@ -43,8 +43,17 @@ export async function writePackage(
       postremove: script('after-remove'),
     },
     overrides: {
-      deb: { depends: ['libc6 (>= 2.28)', 'libstdc++6', 'systemd'] },
-      rpm: { depends: ['glibc >= 2.28', 'libstdc++', 'systemd', 'util-linux', 'findutils'] },
+      deb: { depends: ['libc6 (>= 2.28)', 'libstdc++6', 'systemd', 'nftables (>= 1.0.2)'] },
+      rpm: {
+        depends: [
+          'glibc >= 2.28',
+          'libstdc++',
+          'systemd',
+          'util-linux',
+          'findutils',
+          'nftables >= 1.0.2',
+        ],
+      },
     },
     deb: { compression },
     rpm: { compression, buildhost: 'navstar' },

@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import type { TestContext } from 'vitest'
 import { debianKernel } from '../dev/guest/debian-kernel.ts'
 import { missingFor } from '../dev/guest/kinds.ts'
+import { fallBack } from '../src/base/errors.ts'
 import { execCommand } from '../src/base/exec.ts'
 import { probeBpfFeatures } from '../src/kernel/bpf.ts'
 import { openNamespace } from '../src/kernel/namespace.ts'
@@ -75,13 +76,10 @@ const PROBES: Readonly<Record<Feature, FeatureProbe>> = {
   tcx: async () => (await probeBpfFeatures()).has('tcx') || 'TCX (Linux 6.6)',
   nftables: async () => {
     const namespace = await openNamespace()
-    const table = 'nsv-feature'
-    const results = await namespace.nftables.transaction([
-      { kind: 'addTable', table },
-      { kind: 'deleteTable', table },
-    ])
-    namespace.close()
-    return results.every(({ errno }) => errno === 0)
+    return namespace.nftables
+      .check('table inet nsv-feature { chain input { type filter hook input priority 0; }; }\n')
+      .then(() => true, fallBack(false, 'NFT_FAILED'))
+      .finally(() => namespace.close())
   },
   ipvs: async () => {
     const namespace = await openNamespace()

@@ -203,6 +203,16 @@ export declare class NetworkNamespace {
    */
   nftTable(table: string): Promise<string>
   /**
+   * Loads a script with `nft`. Resolves with `table` as the script has left it, like `nftTable`.
+   *
+   * Rejects with code `NFT_PROCESS` or `NFT_REJECTED` if nothing has changed.
+   */
+  nftLoad(table: string, script: string): Promise<string>
+  /** Validates a script with `nft --check`. Rejects with code `NFT_PROCESS` or `NFT_REJECTED`. */
+  nftCheck(script: string): Promise<undefined>
+  /** Replaces the table `target` with a copy of `source` that only this handle can change. */
+  nftCopyToOwned(source: string, target: string): Promise<undefined>
+  /**
    * Reads a consistent snapshot of a set's elements. `valueLength` is 0 for a plain set.
    *
    * Rejects with code `NETLINK_MALFORMED` if the set's key or value length differs.

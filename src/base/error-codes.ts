@@ -315,6 +315,11 @@ export const GENERAL_ERRORS = {
     hint: 'Check the errno in the cause. The operation is retried with backoff.',
     effect: 'partial',
   },
+  NFT_FAILED: {
+    summary: 'nft is missing or too old, or it rejected the rules',
+    hint: 'The rules in the kernel stay. navstar needs nft 1.0.2 or later (`nft --version`): `apt install nftables` or `dnf install nftables`.',
+    effect: 'partial',
+  },
   KERNEL_READ_FAILED: {
     summary: 'Kernel state could not be read',
     hint: 'Nothing is changed until it can be read; run `navstar doctor`.',

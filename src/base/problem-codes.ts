@@ -76,6 +76,12 @@ const DEFINITIONS = {
     blocks: 'dataplane',
     kind: 'kernel',
   },
+  NFT_UNAVAILABLE: {
+    part: 'firewall',
+    summary: 'Rules cannot be loaded or repaired',
+    hint: 'Install nft 1.0.2 or later: `apt install nftables` or `dnf install nftables`.',
+    kind: 'kernel',
+  },
   MARK_SYNC_FAILED: {
     part: 'firewall',
     summary: 'Failed to mark connections for the host firewall',

@@ -24,6 +24,7 @@ import { isNavstarHostResolver, readDnsListeners } from '../dns/dns.ts'
 import { findDenyChains } from '../firewall/firewall.ts'
 import { readRangeConflicts } from '../host/host.ts'
 import { loadAddon } from '../kernel/native.ts'
+import { requireNft } from '../kernel/nft-version.ts'
 import { selectDataplane } from '../l4lb/l4lb.ts'
 import { detectDcosNet } from '../migration/migration.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
@@ -54,6 +55,7 @@ type Check = (
 const CHECKS: Readonly<Record<string, Check>> = {
   'native addon': checkAddon,
   privileges: checkPrivileges,
+  nft: async () => [passCheck('nft', (await requireNft()) ?? 'this kernel has no nf_tables')],
   dataplanes: checkDataplanes,
   forwarding: checkForwarding,
   'address ranges': checkRanges,

@@ -16,48 +16,34 @@ import type { NavstarError } from '../base/errors.ts'
 import { createReconciler, POLL_INTERVAL_MS, type Reconcilable } from '../base/reconciler.ts'
 import {
   buildUplinkElements,
+  fromContainerLinks,
   type HostLink,
   isContainerLink,
   listSubnets,
-  matchContainerLinks,
   mayChangeLinks,
   readLinks,
   UPLINKS_SET,
 } from '../kernel/host-links.ts'
-import { SERVICE_MARK, setCtMark } from '../kernel/marks.ts'
+import { MARK_AS_SERVICE } from '../kernel/marks.ts'
 import type { NetNamespace } from '../kernel/namespace.ts'
-import type { NftSetSpec } from '../kernel/nftables.ts'
 import {
-  ACCEPT,
   addressToHex,
-  COUNT_AND_DROP,
-  CT_STATE,
-  CT_STATUS,
-  declareEndpointSet,
   encodeEndpoint,
-  FIRST_REGISTER,
-  filterHook,
-  gotoChain,
-  loadIp,
-  loadServiceKey,
-  lookupInSet,
-  matchAnyCtBit,
-  matchCidr,
-  matchFamily,
-  matchIfname,
-  matchIifPrefix,
-  NFT_FAMILIES,
-  type NftRule,
-} from '../kernel/nftables-expr.ts'
+  encodeInterval,
+  type NftElements,
+  type NftSets,
+  nftSet,
+  setsPerFamily,
+} from '../kernel/nftables-sets.ts'
 import {
   ManagedNftTable,
-  type NftElements,
   type NftTableChange,
   type NftTableSpec,
 } from '../kernel/nftables-table.ts'
+import { matchPrefix, nft, perFamily } from '../kernel/nftables-text.ts'
 import { hasNftables } from '../kernel/owned.ts'
-import { type Cidr, cidrContains, lastAddressOf } from '../model/cidr.ts'
-import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
+import { type Cidr, cidrContains } from '../model/cidr.ts'
+import { familyOf, type Ip } from '../model/ip.ts'
 import { TUNNEL_LINK, WIREGUARD_LINK } from '../model/network.ts'
 import { listPolicyFiles } from './firewalld/policies.ts'
 import {
@@ -73,8 +59,6 @@ export const CLIENTS_TABLE = 'navstar-clients'
 type Kernel = Pick<NetNamespace, 'routes' | 'nftables' | 'watch' | 'watchTables'>
 
 const FAMILIES = [4, 6] as const
-/** Before the dataplanes (-110), and before the overlay's filters (-11) and the host's firewall. */
-const PRIORITY = { prerouting: -130, forward: -12 } as const
 const MAX_BACKOFF_MS = 30_000
 const MAX_PLANNING_SHARE = 0.1
 
@@ -137,7 +121,7 @@ class ClientFilterSync implements Reconcilable<NftTableChange> {
     this.#kernel = kernel
     this.#inputs = inputs
     this.#watched = watched
-    this.#table = new ManagedNftTable(kernel.nftables, declareTable(inputs))
+    this.#table = new ManagedNftTable(kernel.nftables, declareClientFilter(inputs))
   }
 
   get isNeeded(): boolean {
@@ -215,103 +199,68 @@ function toEndpoint(endpoint: Traffic['endpoints'][number]): Key {
 }
 
 function toInterval(range: Cidr): Key {
-  return [range.base, addressToHex(range.base) + addressToHex(lastAddressOf(range))]
+  return [range.base, encodeInterval(range)]
 }
 
-function declareTable({ bridges, routedClients = [] }: FirewallInputs): NftTableSpec {
-  const check = gotoChain('clients')
-  const sets = { uplinks: UPLINKS_SET, ...declareSets(4), ...declareSets(6) }
-  const prerouting = FAMILIES.flatMap((family) => [
-    // An address of the host may lie in a VIP range.
-    [...loadAddress(family, 'destination'), isIn('ranges', family), isNotIn('host', family), check],
-    [...loadEndpoint(family), isIn('vips', family), check],
-    [...loadAddress(family, 'source'), isIn('overlay', family), gotoChain('members-only')],
-  ])
-  const forward = [
-    [...matchAnyCtBit('state', CT_STATE.established | CT_STATE.related), ACCEPT],
-    [...matchAnyCtBit('status', CT_STATUS.destinationNat), ACCEPT],
-    // A peer takes whatever leaves through WireGuard for this node's own traffic.
-    [...matchIfname('oifname', WIREGUARD_LINK), check],
-    ...[...bridges, TUNNEL_LINK].map((prefix) => [...matchOverlayOutput(prefix), check]),
-    ...FAMILIES.flatMap((family) => [
-      [...loadAddress(family, 'destination'), isIn('overlay', family), check],
-      // Members reach a backend on another bridge without the tunnel.
-      [
-        ...loadEndpoint(family),
-        isIn('backends', family),
-        loadIp(family, 'source'),
-        isNotIn('members', family),
-        check,
-      ],
-    ]),
-  ]
-  const members = [
-    ...matchContainerLinks([ACCEPT]),
-    // Only members can send through the VXLAN device; see `src/overlay/policy/tunnel-rules.ts`.
-    [...matchIifPrefix(TUNNEL_LINK), ACCEPT],
-    [...matchIfname('iifname', 'lo'), ACCEPT],
-  ]
-  const clients = [
-    ...members,
-    // The mark takes the connection through the host's firewall.
-    ...routedClients.map((range) => [...matchSource(range), ...setCtMark(SERVICE_MARK), ACCEPT]),
-    COUNT_AND_DROP,
-  ]
-  const natHook = { ...filterHook('prerouting', PRIORITY.prerouting), type: 'nat' } as const
-  return {
-    name: CLIENTS_TABLE,
-    sets,
-    chains: [
-      { name: 'prerouting', hook: natHook, rules: prerouting },
-      { name: 'forward', hook: filterHook('forward', PRIORITY.forward), rules: forward },
-      { name: 'clients', rules: clients },
-      { name: 'members-only', rules: [...members, COUNT_AND_DROP] },
-    ],
-  }
+const SETS: NftSets = {
+  uplinks: UPLINKS_SET,
+  ...setsPerFamily(({ address, endpoint }) => ({
+    ranges: nftSet(address, 'interval'),
+    overlay: nftSet(address, 'interval'),
+    host: nftSet(address),
+    members: nftSet(address),
+    vips: nftSet(endpoint),
+    backends: nftSet(endpoint),
+  })),
 }
 
-function declareSets(family: IpFamily): Record<string, NftSetSpec> {
-  const { addressBytes, addressType } = NFT_FAMILIES[family]
-  const addresses = { keyLength: addressBytes, keyType: addressType }
-  return {
-    [`ranges${family}`]: { ...addresses, isInterval: true },
-    [`overlay${family}`]: { ...addresses, isInterval: true },
-    [`host${family}`]: addresses,
-    [`members${family}`]: addresses,
-    [`vips${family}`]: declareEndpointSet(family),
-    [`backends${family}`]: declareEndpointSet(family),
-  }
-}
+export function declareClientFilter({
+  bridges,
+  routedClients = [],
+}: Pick<FirewallInputs, 'bridges' | 'routedClients'>): NftTableSpec {
+  const chains = nft`
+    # Before the dataplanes (-110). The host may have an address in a VIP range.
+    chain prerouting {
+      type nat hook prerouting priority -130; policy accept;
+      ${perFamily(
+        ({ v, ip, destination }) => nft`
+      ${ip} daddr @ranges${v} ${ip} daddr != @host${v} goto clients
+      ${destination} @vips${v} goto clients
+      ${ip} saddr @overlay${v} goto members-only`,
+      )}
+    }
 
-function isIn(set: string, family: IpFamily) {
-  return lookupInSet(`${set}${family}`)
-}
+    # Before the overlay's filter (-11) and the host's firewall.
+    chain forward {
+      type filter hook forward priority -12; policy accept;
+      ct state established,related accept
+      ct status dnat accept
+      # A peer takes whatever leaves through WireGuard for this node's own traffic.
+      oifname "${WIREGUARD_LINK}" goto clients
+      # By name, so that a new network is closed from its first packet. "m-lan" may be an uplink.
+      ${[...bridges, TUNNEL_LINK].map((prefix) => nft`oifname "${prefix}*" oifname != @uplinks goto clients`)}
+      ${perFamily(({ v, ip }) => nft`${ip} daddr @overlay${v} goto clients`)}
+      # Members reach a backend on another bridge without the tunnel.
+      ${perFamily(({ v, ip, destination }) => nft`${destination} @backends${v} ${ip} saddr != @members${v} goto clients`)}
+    }
 
-function isNotIn(set: string, family: IpFamily) {
-  return { ...isIn(set, family), isInverted: true } as const
-}
+    chain clients {
+      jump accept-members
+      # The option routed-clients. The mark takes a connection through the host's firewall.
+      ${routedClients.map((prefix) => nft`${matchPrefix('saddr', prefix)} ${MARK_AS_SERVICE} accept`)}
+      counter drop
+    }
 
-function loadAddress(family: IpFamily, end: 'source' | 'destination'): NftRule {
-  return [...matchFamily(family), loadIp(family, end)]
-}
+    chain members-only {
+      jump accept-members
+      counter drop
+    }
 
-function loadEndpoint(family: IpFamily): NftRule {
-  return loadServiceKey(family).key
-}
-
-function matchSource(range: Cidr): NftRule {
-  const family = familyOf(range.base)
-  if (range.prefixLength === 0) return matchFamily(family)
-  return [...loadAddress(family, 'source'), ...matchCidr(range)]
-}
-
-/** Matches by name, so that a new network is closed from its first packet. `m-lan` may be an uplink. */
-function matchOverlayOutput(prefix: string): NftRule {
-  const register = FIRST_REGISTER
-  return [
-    { expr: 'meta', key: 'oifname', dreg: register },
-    { expr: 'cmp', op: 'eq', sreg: register, bytes: Buffer.from(prefix).toString('hex') },
-    { expr: 'meta', key: 'oifname', dreg: register },
-    { ...lookupInSet('uplinks'), isInverted: true },
-  ]
+    chain accept-members {
+      ${fromContainerLinks(nft`accept`)}
+      # The table navstar-overlay lets only members send through the VXLAN device.
+      iifname "${TUNNEL_LINK}" accept
+      iifname "lo" accept
+    }`
+  return { name: CLIENTS_TABLE, sets: SETS, chains }
 }

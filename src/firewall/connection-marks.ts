@@ -18,38 +18,33 @@ import {
 import {
   BRIDGE_PREFIXES,
   buildUplinkElements,
+  fromContainerLinks,
   type HostLink,
   isContainerLink,
-  matchContainerLinks,
   mayChangeLinks,
   readLinks,
   UPLINKS_SET,
 } from '../kernel/host-links.ts'
-import { SERVICE_MARK, setCtMark } from '../kernel/marks.ts'
+import { MARK_AS_SERVICE } from '../kernel/marks.ts'
 import type { NetNamespace } from '../kernel/namespace.ts'
-import type { NftOperation, NftSetSpec } from '../kernel/nftables.ts'
+import type { NftOperation } from '../kernel/nftables.ts'
 import {
   addressToHex,
-  declareEndpointSet,
   encodeEndpoint,
-  gotoChain,
-  loadIp,
-  loadServiceKey,
-  lookupInSet,
-  matchCidr,
-  matchFamily,
-  NFT_FAMILIES,
-  type NftRule,
-} from '../kernel/nftables-expr.ts'
+  type NftElements,
+  nftSet,
+  setsPerFamily,
+  toIntervalSets,
+} from '../kernel/nftables-sets.ts'
 import {
   ManagedNftTable,
-  type NftElements,
   type NftTableChange,
   type NftTableSpec,
 } from '../kernel/nftables-table.ts'
+import { nft, perFamily } from '../kernel/nftables-text.ts'
 import { hasNftables } from '../kernel/owned.ts'
 import { type Cidr, cidrContains } from '../model/cidr.ts'
-import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
+import { familyOf, type Ip } from '../model/ip.ts'
 import type { ServiceAddress } from '../model/vip.ts'
 import type { FilterChain } from './host-table.ts'
 import { type TrafficSources, watchUnusedVipPrefixes } from './rules.ts'
@@ -68,8 +63,6 @@ export interface MarkInputs
 
 type Kernel = Pick<NetNamespace, 'routes' | 'nftables' | 'watch'>
 
-/** Runs before the dataplane translates VIPs, at -110. */
-const PRIORITY = -120
 const MAX_BACKOFF_MS = 30_000
 /** The share of the daemon's time that computing the set may take while backends keep changing. */
 const MAX_PLANNING_SHARE = 0.1
@@ -122,13 +115,12 @@ class ConnectionMarkSync implements Reconcilable<NftTableChange> {
     this.#kernel = kernel
     this.#inputs = inputs
     this.#vipPrefixes = vipPrefixes
-    this.#table = new ManagedNftTable(kernel.nftables, declareTable(vipPrefixes()))
+    this.#table = new ManagedNftTable(kernel.nftables, CONNECTION_MARKS)
   }
 
   async observe(): Promise<void> {
     const { routes, nftables } = this.#kernel
     this.#links = await readLinks(routes, this.#inputs.nodeIp())
-    this.#table.declaration = declareTable(this.#vipPrefixes())
     this.#hasNftables ||= await hasNftables(nftables)
     const existed = this.#table.exists
     if (this.#hasNftables) await this.#table.read()
@@ -176,7 +168,7 @@ class ConnectionMarkSync implements Reconcilable<NftTableChange> {
     const inputs = { ...this.#inputs, vipRanges: this.#vipPrefixes() }
     for (const endpoint of listEndpoints(inputs, roles.has('forward') && hasBlockedLink))
       sets.get(`services${familyOf(endpoint.address)}`)?.set(encodeEndpoint(endpoint), '')
-    return sets
+    return new Map([...sets, ...toIntervalSets('ranges', inputs.vipRanges)])
   }
 }
 
@@ -198,42 +190,29 @@ function* listEndpoints(
   }
 }
 
-function declareTable(vipRanges: readonly Cidr[]): NftTableSpec {
-  const toEndpoints = ([4, 6] as const).map((family): NftRule => {
-    const { key } = loadServiceKey(family)
-    return [...key, lookupInSet(`services${family}`), ...setCtMark(SERVICE_MARK)]
-  })
-  const toRanges = vipRanges.map((range): NftRule => {
-    const family = familyOf(range.base)
-    const destination = loadIp(family, 'destination')
-    // An address of the host may lie in a VIP range, and must stay behind the firewall.
-    const isNotHost = [destination, { ...lookupInSet(`host${family}`), isInverted: true }]
-    return [
-      ...matchFamily(family),
-      destination,
-      ...matchCidr(range),
-      ...isNotHost,
-      ...setCtMark(SERVICE_MARK),
-    ]
-  })
-  return {
-    name: MARKS_TABLE,
-    sets: { uplinks: UPLINKS_SET, ...declareSets(4), ...declareSets(6) },
-    chains: [
-      {
-        name: 'prerouting',
-        hook: { type: 'nat', hook: 'prerouting', priority: PRIORITY, policy: 'accept' },
-        rules: matchContainerLinks([gotoChain('from-container')]),
-      },
-      { name: 'from-container', rules: [...toEndpoints, ...toRanges] },
-    ],
-  }
-}
+export const CONNECTION_MARKS: NftTableSpec = {
+  name: MARKS_TABLE,
+  sets: {
+    uplinks: UPLINKS_SET,
+    ...setsPerFamily(({ address, endpoint }) => ({
+      services: nftSet(endpoint),
+      ranges: nftSet(address, 'interval'),
+      host: nftSet(address),
+    })),
+  },
+  chains: nft`
+    # Before the dataplane translates VIPs (-110).
+    chain prerouting {
+      type nat hook prerouting priority -120; policy accept;
+      ${fromContainerLinks(nft`goto from-container`)}
+    }
 
-function declareSets(family: IpFamily): Record<string, NftSetSpec> {
-  const { addressBytes, addressType } = NFT_FAMILIES[family]
-  return {
-    [`services${family}`]: declareEndpointSet(family),
-    [`host${family}`]: { keyLength: addressBytes, keyType: addressType },
-  }
+    # The mark takes a connection through the host's firewall. The host may have an address in a VIP range.
+    chain from-container {
+      ${perFamily(
+        ({ v, ip, destination }) => nft`
+      ${destination} @services${v} ${MARK_AS_SERVICE}
+      ${ip} daddr @ranges${v} ${ip} daddr != @host${v} ${MARK_AS_SERVICE}`,
+      )}
+    }`,
 }

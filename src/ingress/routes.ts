@@ -36,7 +36,7 @@ export interface ReturnRoute {
   readonly number: number
 }
 
-export function returnMarkOf({ number }: ReturnRoute): number {
+export function returnMarkOf({ number }: Pick<ReturnRoute, 'number'>): number {
   return RETURN_BIT + number * 2 ** 24
 }
 

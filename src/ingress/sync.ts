@@ -375,6 +375,7 @@ export class IngressSync implements Reconcilable<Step> {
     const peers =
       entry.tunnelled.length > 0 ? this.#inputs.tunnel?.peers.snapshot.rows.values() : []
     const sets = {
+      returnRoutes: this.#returnRoutes,
       published: [...entry.aliases.keys()].map(parseServiceKey),
       floating,
       routed: entry.routed,
@@ -425,7 +426,11 @@ export class IngressSync implements Reconcilable<Step> {
     const { aliases, backends } = this.#inputs.l4lb
     const guarded = () =>
       [...this.#aliases]
-        .filter(([key]) => hasEndpoint(this.#table.elements, parseServiceKey(key)))
+        .filter(
+          ([key]) =>
+            this.#table.hasChain('published') &&
+            hasEndpoint(this.#table.elements, parseServiceKey(key)),
+        )
         .map(([key, { source }]) => [key, { source }] as const)
     syncRows(
       aliases,

@@ -9,17 +9,8 @@ import { addressBitsOf, type Cidr, parseCidr } from '../model/cidr.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
 import { LINK_ALIAS, OVERLAY_LINK_NAME, WIREGUARD_LINK } from '../model/network.ts'
 import { openNamespace } from './namespace.ts'
-import type { NftExpression, NftSetSpec } from './nftables.ts'
-import {
-  FIRST_REGISTER,
-  IFNAME_BYTES,
-  ifnameToHex,
-  lookupInSet,
-  matchIfname,
-  NFT_DATA_TYPES,
-  type NftRule,
-} from './nftables-expr.ts'
-import type { NftSetContents } from './nftables-table.ts'
+import { ifnameToHex, type NftSetContents, type NftSetSpec, nftSet } from './nftables-sets.ts'
+import { type NftText, nft } from './nftables-text.ts'
 import type { KernelEvent } from './operation.ts'
 import type { Link, LinkAddress, RtnetlinkApi } from './routes.ts'
 
@@ -151,20 +142,12 @@ export function isContainerLink({ role, isExternal }: HostLink): boolean {
   return role !== 'other' && !isExternal
 }
 
-/** The definition of the set `uplinks`, which a table needs for {@link matchContainerLinks}. */
-export const UPLINKS_SET: NftSetSpec = {
-  keyLength: IFNAME_BYTES,
-  keyType: NFT_DATA_TYPES.interfaceName,
-}
+/** The set `uplinks`, which a table needs for {@link fromContainerLinks}. */
+export const UPLINKS_SET: NftSetSpec = nftSet('ifname')
 
-/** Returns one rule per kind of container link. Each continues with the expressions in `rest`. */
-export function matchContainerLinks(rest: readonly NftExpression[]): NftRule[] {
-  return CONTAINER_LINK_KINDS.map((kind) => [
-    ...matchIfname('iifkind', kind),
-    { expr: 'meta', key: 'iifname', dreg: FIRST_REGISTER },
-    { ...lookupInSet('uplinks'), isInverted: true },
-    ...rest,
-  ])
+/** Returns one rule per kind of container link. Each continues with `rest`. */
+export function fromContainerLinks(rest: NftText): readonly NftText[] {
+  return CONTAINER_LINK_KINDS.map((kind) => nft`meta iifkind "${kind}" iifname != @uplinks ${rest}`)
 }
 
 /** Computes the set `uplinks`: the bridges and veths that lead to other machines. */

@@ -1,7 +1,5 @@
 /** The bits of the conntrack mark that navstar uses. Several tables set and test them. */
-import { FIRST_REGISTER, type NftRule, uint32ToHex } from './nftables-expr.ts'
-
-const R0 = FIRST_REGISTER
+import { type NftText, nft } from './nftables-text.ts'
 
 /** Takes a connection to a service through the host's firewall. */
 export const SERVICE_MARK = 0x1000
@@ -21,19 +19,12 @@ export const ENTRY_MARKS = {
   tunnelled: 0x7e00_0000,
 } as const
 
-/** Replaces the bits in `mask` with `bits`. */
-export function setCtMark(bits: number, mask = bits): NftRule {
-  return [...loadCtMark(~mask >>> 0, bits), { expr: 'ctSet', key: 'mark', sreg: R0 }]
+/** Formats a mark or a mask as `nft list` and `ip rule` do. */
+export function formatMark(bits: number): string {
+  return `0x${(bits >>> 0).toString(16).padStart(8, '0')}`
 }
 
-/** Compares the bits in `mask` with `bits`, and leaves them in the first register. */
-export function matchCtMark(op: 'eq' | 'neq', bits: number, mask = INGRESS_MASK): NftRule {
-  return [...loadCtMark(mask, 0), { expr: 'cmp', op, sreg: R0, bytes: uint32ToHex(bits) }]
-}
+export const MARK_AS_SERVICE: NftText = nft`ct mark set ct mark | ${formatMark(SERVICE_MARK)}`
 
-function loadCtMark(mask: number, xor: number): NftRule {
-  return [
-    { expr: 'ct', key: 'mark', dreg: R0 },
-    { expr: 'bitwise', sreg: R0, dreg: R0, mask: uint32ToHex(mask), xor: uint32ToHex(xor) },
-  ]
-}
+/** The ingress byte of a connection's mark. It is 0 unless the connection leads to a published port. */
+export const INGRESS_MARK: NftText = nft`ct mark & ${formatMark(INGRESS_MASK)}`

@@ -7,6 +7,7 @@
  * converts failures into `NavstarError`.
  */
 
+import { NavstarError } from '../base/errors.ts'
 import type { TcProgramApi } from './bpf.ts'
 import type { ConntrackApi } from './conntrack.ts'
 import type { IpvsApi } from './ipvs.ts'
@@ -35,6 +36,13 @@ export interface NetNamespace {
   readonly sysctls: SysctlApi
   readonly wireguard: WireguardApi
   readonly linkPrograms: TcProgramApi
+  /**
+   * Replaces the nftables table `target` with a copy of `source`, which must have no anonymous or interval sets.
+   * Other programs cannot change or flush the copy, and it ends with this handle. Needs Linux 5.12.
+   *
+   * @throws NavstarError `KERNEL_OPERATION_FAILED`
+   */
+  copyToOwnedTable(source: string, target: string): Promise<void>
   /**
    * Returns whether transmit checksum offload is enabled on a link. If `change` is given, sets the
    * offload to that value first.
@@ -116,7 +124,9 @@ export async function openNamespace(
     ? await loadAddon().NetworkNamespace.open(path)
     : native
   return {
-    nftables: wrapNftables(native),
+    nftables: wrapNftables(native, path === undefined ? OWN_RULESET : new Map()),
+    copyToOwnedTable: (source, target) =>
+      change(`copy table ${source}`, () => native.nftCopyToOwned(source, target)),
     routes: wrapRoutes(native),
     ipvs: wrapIpvs(native),
     conntrack: wrapConntrack(conntrackNative),
@@ -217,8 +227,23 @@ async function readJson<T>(object: string, request: () => Promise<string>): Prom
   return JSON.parse(await read(object, request)) as T
 }
 
-function wrapNftables(native: NativeNamespace): NftablesApi {
+/** Shared by all handles of this process's own namespace. */
+const OWN_RULESET: NftablesApi['desired'] = new Map()
+
+/** Returns the tables that this process wants in its own namespace, as a script for `nft -f`. */
+export function formatDesiredRuleset(): string {
+  return [...OWN_RULESET.values()].sort().join('\n')
+}
+
+function wrapNftables(native: NativeNamespace, desired: NftablesApi['desired']): NftablesApi {
+  const fail = (attempt: string) => (cause: unknown) => {
+    throw new NavstarError('NFT_FAILED', { attempt, cause })
+  }
   return {
+    desired,
+    load: (table, script) =>
+      native.nftLoad(table, script).then(JSON.parse, fail(`load table ${table}`)),
+    check: (script) => native.nftCheck(script).catch(fail('check the rules')),
     generation: () => read('the generation of nf_tables', () => native.nftGeneration()),
     table: async (name) =>
       (await readJson(`table ${name}`, () => native.nftTable(name))) ?? undefined,

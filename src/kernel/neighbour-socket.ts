@@ -7,7 +7,7 @@ import { NavstarError } from '../base/errors.ts'
 import { type Ip, isIpv4 } from '../model/ip.ts'
 import type { Mac } from '../model/mac.ts'
 import { loadAddon } from './native.ts'
-import { addressToHex } from './nftables-expr.ts'
+import { addressToHex } from './nftables-sets.ts'
 
 /** This host's end of a link. */
 export interface Attachment {

@@ -11,60 +11,33 @@ import { ignoreError } from '../base/errors.ts'
 import { type IpFamily, readIp } from '../model/ip.ts'
 import { protocolFromNumber, toPort } from '../model/port.ts'
 import type { RejectedDestination } from '../model/vip.ts'
-import type { NftablesApi, NftSetSpec } from './nftables.ts'
+import type { NftablesApi } from './nftables.ts'
 import {
-  concatNftTypes,
-  FIRST_REGISTER,
-  loadServiceKey,
-  matchFamily,
-  NFT_DATA_TYPES,
   NFT_FAMILIES,
-  type NftRule,
-} from './nftables-expr.ts'
+  type NftSetSpec,
+  type NftSets,
+  nftSet,
+  setsPerFamily,
+} from './nftables-sets.ts'
+import { type NftText, nft } from './nftables-text.ts'
 import { NETFILTER_UNSUPPORTED } from './operation.ts'
 
 const FAMILIES = [4, 6] as const
 const MAX_DESTINATIONS = 4096
-const TIMEOUT_MS = 60_000
-const R0 = FIRST_REGISTER
 
-/** Declares a set of counters whose keys are address, protocol and port. */
-export function destinationSetSpec(family: IpFamily): NftSetSpec {
-  const { addressBytes, addressType } = NFT_FAMILIES[family]
-  const keyType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
-  return { keyLength: addressBytes + 8, keyType, isDynamic: true, sizeHint: MAX_DESTINATIONS }
+/** Declares a set of counters that {@link readRejections} can read. */
+export function destinationCounters(endpoint: string): NftSetSpec {
+  return nftSet(endpoint, 'dynamic,timeout', MAX_DESTINATIONS)
 }
 
-/** The sets that a table with counting rules must declare. */
-export const REJECTION_SETS: Readonly<Record<string, NftSetSpec>> = Object.fromEntries(
-  FAMILIES.map((family) => [`rejected${family}`, destinationSetSpec(family)]),
-)
+/** The sets that a table needs for {@link countRejection}. */
+export const REJECTION_SETS: NftSets = setsPerFamily(({ endpoint }) => ({
+  rejected: destinationCounters(endpoint),
+}))
 
-/**
- * Builds a rule that counts a packet under its destination, or under the destination that its
- * connection had before NAT. It has no verdict, because the kernel skips the rest of a rule whose set
- * is full.
- */
-export function rejectionCounterRule(
-  family: IpFamily,
-  destination: 'current' | 'original' = 'current',
-): NftRule {
-  const { addressBytes, originalDaddr } = NFT_FAMILIES[family]
-  const protocol = R0 + addressBytes / 4
-  const key: NftRule =
-    destination === 'current'
-      ? loadServiceKey(family).key
-      : [
-          ...matchFamily(family),
-          { expr: 'ct', key: originalDaddr, direction: 'original', dreg: R0 },
-          { expr: 'meta', key: 'l4proto', dreg: protocol },
-          { expr: 'ct', key: 'protoDst', direction: 'original', dreg: protocol + 1 },
-        ]
-  const set = `rejected${family}`
-  return [
-    ...key,
-    { expr: 'dynset', op: 'update', set, sreg: R0, timeoutMs: TIMEOUT_MS, isCounting: true },
-  ]
+/** The statement must end its rule, because the kernel skips the rest of a rule whose set is full. */
+export function countRejection(v: IpFamily, destination: NftText): NftText {
+  return nft`update @rejected${v} { ${destination} timeout 1m counter }`
 }
 
 /**

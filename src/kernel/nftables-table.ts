@@ -1,91 +1,79 @@
 /**
- * Reconciles an nftables table that a component declares in full: chains, rules and set elements.
+ * Reconciles an nftables table that a component declares in full (ADR 54).
  *
- * {@link observeNftTable} reads the table and {@link diffNftTable} computes one transaction that
- * removes the difference. Set elements are updated individually. Any other difference recreates the
- * whole table, which is atomic because it happens in the same transaction.
+ * A change of elements is one netlink transaction. If the rules differ, missing sets are created and
+ * filled first, and `nft` then replaces all rules atomically. Existing sets keep their elements.
  *
- * The chains of a table can depend on its set elements; see `nftables-specialize.ts`. The transaction
- * that changes those elements then also rewrites the affected chains.
+ * The set `fingerprint` holds a hash of the text and of the kernel's dump right after loading it. Any
+ * process can therefore tell whether the rules are current, without running `nft`.
  */
-
-import { isDeepStrictEqual } from 'node:util'
-import { type CacheEntry, EntryCache } from '../base/entry-cache.ts'
-import { canonicalJson } from '../base/table.ts'
+import { hash } from 'node:crypto'
+import { ignoreError } from '../base/errors.ts'
 import {
   type NftablesApi,
+  type NftObject,
   type NftOperation,
-  type NftSetSpec,
+  type NftSetLayout,
   type NftTable,
+  qualifyTable,
   setKeyBytes,
 } from './nftables.ts'
-import type { NftChain } from './nftables-expr.ts'
-import { specializeNftChains } from './nftables-specialize.ts'
+import { type NftElements, type NftSetContents, type NftSets, nftSet } from './nftables-sets.ts'
+import { formatNft, type NftText, nft } from './nftables-text.ts'
 import { assertApplied } from './operation.ts'
 
-/**
- * The elements of one nftables set or map, from key to value, both in hexadecimal. In a plain set
- * the values are empty. An interval is represented by its start and end keys, concatenated.
- */
-export type NftSetContents = ReadonlyMap<string, string>
-
-/** The desired chains, rules and sets of an nftables table, without set elements. */
+/** A table without its set elements. */
 export interface NftTableSpec {
   readonly name: string
-  readonly chains: readonly NftChain[]
-  readonly sets: Readonly<Record<string, NftSetSpec>>
-  /** The sets for whose elements the chains are simplified. Only {@link diffNftTable} may change them. */
-  readonly specializedSets?: readonly string[]
-  /** Other programs cannot change or flush an owned table, and it ends with its socket. Needs Linux 5.12. */
-  readonly isOwned?: true
+  readonly sets: NftSets
+  /** The sets whose elements the owner reads and writes itself. */
+  readonly unmanagedSets?: readonly string[]
+  readonly chains: NftText
 }
 
-/** The elements of each set, by set name. A set that is not listed is empty. */
-export type NftElements = ReadonlyMap<string, NftSetContents>
-
-/** A table as read from the kernel. */
-export interface ObservedNftTable {
-  readonly exists: boolean
-  /**
-   * True if the table's chains, rules and set types match the desired ones. If false,
-   * `elements` is empty.
-   */
-  readonly isIntact: boolean
-  readonly elements: NftElements
-}
-
-/**
- * The differences between the desired and the actual nftables table, as readable text, and one
- * transaction that removes them.
- */
-export interface NftTableDiff {
+/** A change of a {@link ManagedNftTable}. */
+export interface NftTableChange {
+  readonly kind: 'table'
+  /** The differences that it removes, as text for operators. */
   readonly defects: readonly string[]
   readonly operations: readonly NftOperation[]
-}
-
-/** A transaction of a {@link ManagedNftTable}. */
-export interface NftTableChange extends NftTableDiff {
-  readonly kind: 'table'
   /** The elements that result. Undefined if the table is deleted. */
   readonly elements: NftElements | undefined
 }
 
+const FINGERPRINT = { fingerprint: nftSet('mark') }
+
 /** A table with one owner, and its state as last read from or committed to the kernel. */
-export class ManagedNftTable implements ObservedNftTable {
-  exists = false
+export class ManagedNftTable {
+  /** True if the kernel has exactly the declared sets, chains and rules. */
   isIntact = false
+  /** The declared sets that exist, and that the next change keeps. */
+  sets: ReadonlySet<string> = new Set()
+  /** The elements of those sets, except the dynamic and the unmanaged ones. */
   elements: NftElements = new Map()
   /** True until the first read, and after a failure. The owner sets it on a change by others. */
   isStale = true
   /** A new declaration takes effect with the next read. */
   declaration: NftTableSpec
   readonly #nftables: NftablesApi
+  #text: string
+  #found: NftTable | undefined
   /** The ruleset's generation and the declaration at the last read, unless a write has followed. */
   #lastRead: { readonly generation: number; readonly declaration: NftTableSpec } | undefined
 
   constructor(nftables: NftablesApi, declaration: NftTableSpec) {
     this.#nftables = nftables
     this.declaration = declaration
+    this.#text = formatTable(declaration)
+  }
+
+  get exists(): boolean {
+    return this.#found !== undefined
+  }
+
+  /** True if the kernel has rules in this chain, even if they are outdated. */
+  hasChain(name: string): boolean {
+    return this.#found?.rules.some(({ chain }) => chain === name) === true
   }
 
   /** Costs one request if the ruleset is unchanged. @throws NavstarError `KERNEL_READ_FAILED` */
@@ -94,34 +82,112 @@ export class ManagedNftTable implements ObservedNftTable {
     this.isStale = false
     await this.#update(async () => {
       const generation = await this.#nftables.generation()
-      const isCurrent = last?.generation === generation && last.declaration === declaration
-      const state = isCurrent ? {} : await observeNftTable(this.#nftables, declaration)
+      if (last?.declaration !== declaration) this.#text = formatTable(declaration)
+      if (last?.generation !== generation || last.declaration !== declaration) await this.#dump()
       this.#lastRead = { generation, declaration }
-      return state
     })
   }
 
   /** Returns at most one change. If `elements` is undefined, the table is to be deleted. */
   plan(elements: NftElements | undefined): readonly NftTableChange[] {
-    const diff = diffNftTable(this.declaration, elements, this)
-    return diff.operations.length > 0 ? [{ kind: 'table', ...diff, elements }] : []
+    const { name } = this.declaration
+    if (elements === undefined) {
+      this.#nftables.desired.delete(name)
+      const defects = [`table ${name} is no longer needed`]
+      const operations = [{ kind: 'deleteTable', table: name } as const]
+      return this.exists ? [{ kind: 'table', defects, operations, elements }] : []
+    }
+    this.#nftables.desired.set(name, this.#text)
+    const operations = planElements(this.declaration, this.elements, elements)
+    const defects = this.isIntact
+      ? [...new Set(operations.map(({ set }) => `set ${name} ${set} differs`))]
+      : [`table ${name} ${this.exists ? 'differs from the desired state' : 'is missing'}`]
+    return defects.length > 0 ? [{ kind: 'table', defects, operations, elements }] : []
   }
 
-  /** @throws NavstarError `KERNEL_OPERATION_FAILED` */
+  /** @throws NavstarError `KERNEL_OPERATION_FAILED`, `NFT_FAILED` */
   async commit(...changes: readonly NftTableChange[]): Promise<void> {
     for (const { operations, elements } of changes)
       await this.#update(async () => {
-        const results = await this.#nftables.transaction(operations)
-        assertApplied(`change table ${this.declaration.name}`, results)
-        const exists = elements !== undefined
-        return { exists, isIntact: exists, elements: elements ?? new Map() }
+        const outdated = elements && !this.isIntact ? await this.#createSets() : undefined
+        await this.#send(operations)
+        if (outdated) await this.#replaceRules(outdated)
+        if (elements === undefined) this.#found = undefined
+        this.isIntact = this.exists
+        this.sets = new Set(this.exists ? Object.keys(this.declaration.sets) : [])
+        this.elements = elements ?? new Map()
       })
   }
 
-  async #update(getState: () => Promise<Partial<ObservedNftTable>>): Promise<void> {
+  async #dump(): Promise<void> {
+    const { name, unmanagedSets = [] } = this.declaration
+    const found = await this.#nftables.table(name)
+    const kept = found && isReusable(found, this.declaration) ? found.sets : []
+    const declared = kept.filter((set) => set.name in allSets(this.declaration))
+    const managed = declared.filter((set) => !unmanagedSets.includes(set.name))
+    const sets = Object.fromEntries(managed.map((set) => [set.name, set]))
+    const elements = new Map(await readElements(this.#nftables, { name, sets }))
+    const fingerprints = elements.get('fingerprint')
+    elements.delete('fingerprint')
+    this.#found = found
+    this.isIntact = fingerprints?.has(this.#fingerprint()) === true
+    this.sets = new Set(declared.map((set) => set.name))
+    this.elements = elements
+  }
+
+  async #createSets(): Promise<NftTable> {
+    const { declaration } = this
+    const { name } = declaration
+    if (this.#found && !isReusable(this.#found, declaration)) {
+      await checkTable(this.#nftables, declaration)
+      await this.#send([{ kind: 'deleteTable', table: name }])
+    }
+    const missing = Object.entries(allSets(declaration)).filter(([set]) => !this.sets.has(set))
+    if (this.#found && missing.length === 0) return this.#found
+    return this.#nftables.load(
+      name,
+      formatNft(inTable(name, formatSets(Object.fromEntries(missing)))),
+    )
+  }
+
+  /** Base chains stay hooked if possible, so that every packet sees either the old or the new rules. */
+  async #replaceRules({ chains, sets }: NftTable): Promise<void> {
+    const { declaration } = this
+    const { name } = declaration
+    const table = { text: qualifyTable(name) }
+    const unusedSets = sets.filter((set) => !(set.name in allSets(declaration)))
+    const load = (deletedChains: readonly NftObject[]) => {
+      const script = nft`
+        flush table ${table}
+        ${unusedSets.map(({ handle }) => nft`delete set ${table} handle ${handle}`)}
+        ${deletedChains.map(({ handle }) => nft`delete chain ${table} handle ${handle}`)}
+        ${inTable(name, [declaration.chains])}`
+      return this.#nftables.load(name, formatNft(script))
+    }
+    const unused = chains.filter((chain) => !this.#text.includes(`chain ${chain.name} {`))
+    // The kernel refuses to give an existing chain another type, hook or priority.
+    this.#found = (await load(unused).catch(ignoreError('NFT_FAILED'))) ?? (await load(chains))
+    const set = { table: name, set: 'fingerprint' }
+    const keys = Buffer.from(this.#fingerprint(), 'hex')
+    await this.#send([
+      { kind: 'flushSet', ...set },
+      { kind: 'addElements', ...set, setSpec: FINGERPRINT.fingerprint, keys },
+    ])
+  }
+
+  #fingerprint(): string {
+    return hash('sha256', this.#text + JSON.stringify(this.#found)).slice(0, 8)
+  }
+
+  async #send(operations: readonly NftOperation[]): Promise<void> {
+    const results = await this.#nftables.transaction(operations)
+    assertApplied(`change table ${this.declaration.name}`, results)
+  }
+
+  async #update(work: () => Promise<void>): Promise<void> {
     this.#lastRead = undefined
     try {
-      Object.assign(this, await getState())
+      await work()
     } catch (error) {
       this.isStale = true
       throw error
@@ -129,32 +195,47 @@ export class ManagedNftTable implements ObservedNftTable {
   }
 }
 
-/**
- * Reads an nftables table and compares it with its declaration.
- *
- * @throws NavstarError `KERNEL_READ_FAILED`
- */
-export async function observeNftTable(
-  nftables: NftablesApi,
-  structure: NftTableSpec,
-): Promise<ObservedNftTable> {
-  const table = await nftables.table(structure.name)
-  const damaged = { exists: table !== undefined, isIntact: false, elements: new Map() }
-  if (table === undefined || table.isDormant || !hasSets(table, structure)) return damaged
-  const elements = await readElements(nftables, structure)
-  const isIntact = hasChains(table, selectChains(structure, elements))
-  return isIntact ? { exists: true, isIntact, elements } : damaged
+/** Returns the table as a script for `nft -f`, with its comments and without elements. */
+export function formatTable(table: NftTableSpec): string {
+  return formatNft(inTable(table.name, [...formatSets(allSets(table)), table.chains]))
 }
 
-function selectChains(
-  { chains, sets, specializedSets }: NftTableSpec,
-  elements: NftElements,
-): readonly NftChain[] {
-  if (specializedSets === undefined) return chains
-  const known = Object.entries(sets)
-    .filter(([name]) => specializedSets.includes(name))
-    .map(([name, spec]) => [name, { spec, elements: elements.get(name) ?? new Map() }] as const)
-  return specializeNftChains(chains, new Map(known))
+/** Tests whether `nft` and the kernel accept a table, and changes nothing. @throws NavstarError `NFT_FAILED` */
+export function checkTable(nftables: NftablesApi, table: NftTableSpec): Promise<void> {
+  return nftables.check(formatTable({ ...table, name: `${table.name}-trial` }))
+}
+
+function inTable(name: string, content: readonly NftText[]): NftText {
+  return nft`
+    table ${{ text: qualifyTable(name) }} {
+      ${content}
+    }`
+}
+
+function formatSets(sets: NftSets): readonly NftText[] {
+  return Object.entries(sets).map(
+    ([name, set]) => nft`${set.valueLength ? 'map' : 'set'} ${name} { ${set.declaration} }`,
+  )
+}
+
+function allSets({ sets }: NftTableSpec): NftSets {
+  return { ...FINGERPRINT, ...sets }
+}
+
+/** False if the table must be deleted, because the kernel cannot change it in place. */
+function isReusable(found: NftTable, declaration: NftTableSpec): boolean {
+  const declared = allSets(declaration)
+  const fields = [
+    'keyType',
+    'keyLength',
+    'valueLength',
+    'isInterval',
+    'isDynamic',
+    'hasTimeouts',
+  ] as const
+  const hasLayout = (set: NftTable['sets'][number]) =>
+    fields.every((field) => set[field] === (declared[set.name] ?? set)[field])
+  return !found.isDormant && found.sets.every(hasLayout)
 }
 
 /**
@@ -165,7 +246,7 @@ function selectChains(
  */
 export async function readElements(
   nftables: NftablesApi,
-  structure: Pick<NftTableSpec, 'name' | 'sets'>,
+  structure: { readonly name: string; readonly sets: Readonly<Record<string, NftSetLayout>> },
 ): Promise<NftElements> {
   const elements = new Map<string, NftSetContents>()
   for (const [set, spec] of Object.entries(structure.sets)) {
@@ -178,150 +259,31 @@ export async function readElements(
   return elements
 }
 
-/**
- * Computes the transaction that turns the observed nftables table into the desired one. If `wanted`
- * is undefined, the transaction deletes the table.
- */
-export function diffNftTable(
-  structure: NftTableSpec,
-  wanted: NftElements | undefined,
-  observed: ObservedNftTable,
-): NftTableDiff {
-  const { name } = structure
-  if (wanted === undefined) {
-    if (!observed.exists) return { defects: [], operations: [] }
-    const defects = [`table ${name} is no longer needed`]
-    return { defects, operations: [{ kind: 'deleteTable', table: name }] }
-  }
-  if (!observed.isIntact) {
-    const defect = observed.exists ? 'differs from the desired state' : 'is missing'
-    const operations = planRecreation(structure, wanted, observed.exists)
-    return { defects: [`table ${name} ${defect}`], operations }
-  }
-  const entries = new EntryCache(toEntries)
-  entries.loadObserved(toEntries(observed.elements).map((entry) => ({ ...entry, owner: name })))
-  const { puts, drops } = entries.change(name, wanted)
-  const stale = [...drops, ...puts.flatMap(({ before }) => before ?? [])]
-  const bySet = (all: readonly CacheEntry[]) =>
-    [...Map.groupBy(all, ({ table }) => table)].map(([set, members]) => {
-      return [
-        set,
-        members.map(({ key, value }) => [key.slice(set.length + 1), value] as const),
-      ] as const
-    })
-  return {
-    defects: bySet([...stale, ...puts]).map(
-      ([set, members]) => `set ${name} ${set} differs by ${members.length}`,
-    ),
-    operations: [
-      ...bySet(stale).flatMap((each) => elementOperations('deleteElements', structure, each)),
-      ...bySet(puts).flatMap((each) => elementOperations('addElements', structure, each)),
-      ...planChainChanges(
-        name,
-        selectChains(structure, observed.elements),
-        selectChains(structure, wanted),
-      ),
-    ],
-  }
-}
-
-/** Rewrites the chains that differ. A chain can be deleted only after the rules that refer to it. */
-function planChainChanges(
-  table: string,
-  before: readonly NftChain[],
-  after: readonly NftChain[],
-): NftOperation[] {
-  if (before === after) return []
-  const differing = (chains: readonly NftChain[], others: readonly NftChain[]) =>
-    chains.filter((chain) => !others.some((other) => isDeepStrictEqual(chain, other)))
-  const missing = (chains: readonly NftChain[], others: readonly NftChain[]) =>
-    chains.filter(({ name }) => others.every((other) => other.name !== name))
-  return [
-    ...differing(before, after).map(
-      ({ name: chain }) => ({ kind: 'flushChain', table, chain }) as const,
-    ),
-    ...missing(before, after).map(
-      ({ name: chain }) => ({ kind: 'deleteChain', table, chain }) as const,
-    ),
-    ...missing(after, before).map(
-      ({ name: chain, hook }) =>
-        ({ kind: 'addChain', table, chain, ...(hook && { hook }) }) as const,
-    ),
-    ...differing(after, before).flatMap(({ name: chain, rules }) =>
-      rules.map((expressions) => ({ kind: 'addRule', table, chain, expressions }) as const),
-    ),
-  ]
-}
-
-/** Returns the operations that add these elements. Elements that already exist are no error. */
-export function planAdditions(structure: NftTableSpec, elements: NftElements): NftOperation[] {
-  return [...elements].flatMap(([set, all]) =>
-    elementOperations('addElements', structure, [set, [...all]]),
-  )
-}
-
-function toEntries(elements: NftElements): readonly CacheEntry[] {
-  return [...elements].flatMap(([table, members]) =>
-    [...members].map(([key, value]) => ({ table, key: `${table} ${key}`, value })),
-  )
-}
-
-function hasSets(table: NftTable, { sets }: NftTableSpec): boolean {
-  const hasAll = Object.entries(sets).every(([name, spec]) => {
-    const found = table.sets.find((set) => set.name === name)
-    return found !== undefined && formatSetType(found) === formatSetType(spec)
-  })
-  return hasAll && table.sets.length === Object.keys(sets).length
-}
-
-function hasChains(table: NftTable, chains: readonly NftChain[]): boolean {
-  const found = table.chains.map(({ name, hook }) => ({
-    name,
-    hook,
-    rules: table.rules.filter(({ chain }) => chain === name).map(({ expressions }) => expressions),
-  }))
-  const byName = (left: { name: string }, right: { name: string }) =>
-    left.name < right.name ? -1 : 1
-  return canonicalJson(found.sort(byName)) === canonicalJson([...chains].sort(byName))
-}
-
-function formatSetType(spec: NftSetSpec): string {
-  const { keyLength, valueLength = 0, keyFieldLengths = [] } = spec
-  const kinds = [spec.isMap, spec.isInterval].map(Boolean)
-  return [keyLength, valueLength, ...kinds, ...keyFieldLengths].join(' ')
-}
-
-function planRecreation(
-  structure: NftTableSpec,
-  elements: NftElements,
-  exists: boolean,
-): NftOperation[] {
-  const { name: table, sets, isOwned } = structure
-  return [
-    ...(exists ? [{ kind: 'deleteTable', table } as const] : []),
-    { kind: 'addTable', table, ...(isOwned && { isOwned }) },
-    ...Object.entries(sets).map(
-      ([set, setSpec]) => ({ kind: 'addSet', table, set, setSpec }) as const,
-    ),
-    ...planAdditions(structure, elements),
-    ...planChainChanges(table, [], selectChains(structure, elements)),
-  ]
-}
-
-function elementOperations(
-  kind: 'addElements' | 'deleteElements',
+/** Returns the operations that turn the elements `before` into `after`. */
+export function planElements(
   { name: table, sets }: NftTableSpec,
-  [set, elements]: readonly [string, readonly (readonly [string, string])[]],
-): NftOperation[] {
-  const setSpec = sets[set]
-  if (elements.length === 0 || setSpec === undefined) return []
-  const keys = Buffer.from(elements.map(([key]) => key).join(''), 'hex')
-  if (kind === 'deleteElements' || !setSpec.isMap) return [{ kind, table, set, setSpec, keys }]
-  const values = Buffer.from(elements.map(([, value]) => value).join(''), 'hex')
-  return [{ kind, table, set, setSpec, keys, values }]
+  before: NftElements,
+  after: NftElements,
+): Extract<NftOperation, { readonly keys: Uint8Array }>[] {
+  const steps = [
+    ['deleteElements', before, after],
+    ['addElements', after, before],
+  ] as const
+  return steps.flatMap(([kind, candidates, unchanged]) =>
+    Object.entries(sets).flatMap(([set, setSpec]) => {
+      const others = unchanged.get(set)
+      const changed = [...(candidates.get(set) ?? [])].filter(
+        ([key, value]) => others?.get(key) !== value,
+      )
+      if (changed.length === 0) return []
+      const keys = Buffer.from(changed.map(([key]) => key).join(''), 'hex')
+      const values = Buffer.from(changed.map(([, value]) => value).join(''), 'hex')
+      return { kind, table, set, setSpec, keys, ...(values.length > 0 && { values }) }
+    }),
+  )
 }
 
-function unpack(spec: NftSetSpec, keys: Uint8Array, values: Uint8Array): NftSetContents {
+function unpack(spec: NftSetLayout, keys: Uint8Array, values: Uint8Array): NftSetContents {
   const [keyBytes, valueBytes] = [setKeyBytes(spec), spec.valueLength ?? 0]
   const [keyText, valueText] = [keys, values].map((bytes) => Buffer.from(bytes).toString('hex'))
   return new Map(

@@ -4,8 +4,9 @@
  */
 
 import { fallBack } from '../base/errors.ts'
+import { execCommand } from '../base/exec.ts'
 import type { NetNamespace } from './namespace.ts'
-import type { NftablesApi } from './nftables.ts'
+import { type NftablesApi, qualifyTable } from './nftables.ts'
 import { assertApplied, NETFILTER_UNSUPPORTED } from './operation.ts'
 import type { RouteOperation } from './routes.ts'
 
@@ -38,16 +39,10 @@ export async function* findOwnedTable(
   if (!(await hasNftables(nftables))) return
   const found = await nftables.table(table)
   if (found === undefined) return
-  const name = table.includes(' ') ? `table ${table}` : `table inet ${table}`
+  const name = `table ${qualifyTable(table)}`
   yield {
     name,
-    read: async () => {
-      const sets = found.sets.map(async ({ name: set, keyLength, valueLength = 0 }) => {
-        const request = { table, set, keyLength, valueLength }
-        return { ...request, ...(await nftables.elements(request)) }
-      })
-      return { ...found, sets: await Promise.all(sets) }
-    },
+    read: async () => (await execCommand('nft', [`list ${name}`])).split('\n'),
     remove: async () =>
       assertApplied(`remove ${name}`, await nftables.transaction([{ kind: 'deleteTable', table }])),
   }

@@ -12,24 +12,12 @@
  *
  * **Source:** `net/netfilter/ipvs/ip_vs_nfct.c` (ip_vs_conn_drop_conntrack), `ip_vs_core.c` (ip_vs_in_hook)
  */
-import {
-  addressToHex,
-  CT_STATUS,
-  FIRST_REGISTER,
-  flowSetSpec,
-  loadFlow,
-  loadIp,
-  lookupInSet,
-  matchCtBits,
-  matchFamily,
-  matchProtocol,
-  NFT_FAMILIES,
-  type NftChain,
-  type NftRule,
-} from '../kernel/nftables-expr.ts'
-import type { NftElements, NftTableSpec } from '../kernel/nftables-table.ts'
+
+import { addressToHex, type NftElements, nftSet, setsPerFamily } from '../kernel/nftables-sets.ts'
+import type { NftTableSpec } from '../kernel/nftables-table.ts'
+import { nft, perFamily, setPort } from '../kernel/nftables-text.ts'
 import type { Endpoint } from '../model/endpoint.ts'
-import { familyOf, type IpFamily, ipFromBigint } from '../model/ip.ts'
+import { familyOf, ipFromBigint } from '../model/ip.ts'
 import type { MigrationPhase } from '../model/migration.ts'
 import type { Protocol } from '../model/port.ts'
 
@@ -64,21 +52,40 @@ export function parseIpvsFlows(text: string): readonly IpvsFlow[] {
   })
 }
 
-const FAMILIES = [4, 6] as const
-const R0 = FIRST_REGISTER
-/** After conntrack (-200), and before the nftables dataplane (-110) and IPVS. */
-const PRIORITY = -120
+/** Both rule sets run after conntrack (-200), and before the nftables dataplane (-110) and IPVS. */
+const SERVING = ['prerouting', 'output'].map(
+  (hook) => nft`
+  # Translating the VIP to itself keeps later NAT chains from translating it.
+  chain keep-${hook} {
+    type nat hook ${hook} priority -120; policy accept;
+    ${perFamily(
+      ({ v, ip }) => nft`
+    ${ip} saddr . tcp sport . ${ip} daddr . tcp dport @flows${v} dnat ${ip} to ${ip} daddr`,
+    )}
+  }`,
+)
+
+const HANDOVER = nft`
+  ${Object.entries({ prerouting: 'filter', output: 'route' }).map(
+    ([hook, type]) => nft`
+  chain bypass-${hook} {
+    type ${type} hook ${hook} priority -120; policy accept;
+    ${perFamily(({ v, ip }) => nft`${ip} saddr . th sport . ${ip} daddr . th dport @flows${v} goto to-backend`)}
+  }`,
+  )}
+
+  chain to-backend {
+    # Skips the first packet of a connection, and the connections that navstar translates.
+    ct status & (confirmed | dnat) != confirmed accept
+    ${perFamily(({ ip }) => nft`meta l4proto { tcp, udp } ${ip} daddr set ct reply ${ip} saddr`)}
+    ${setPort('dport', nft`ct reply proto-src`)}
+  }`
 
 export function buildFlowTable(phase: MigrationPhase): NftTableSpec {
-  const chains = (['prerouting', 'output'] as const).map((hook): NftChain => {
-    const perPacket = hook === 'output' ? 'route' : 'filter'
-    const type = phase === 'serve' ? 'nat' : perPacket
-    const rules =
-      phase === 'serve' ? FAMILIES.map(buildKeepRule) : FAMILIES.flatMap(buildBypassRules)
-    return { name: hook, hook: { type, hook, priority: PRIORITY, policy: 'accept' }, rules }
-  })
-  const sets = { flows4: flowSetSpec(4), flows6: flowSetSpec(6) }
-  return { name: FLOW_TABLE, sets, chains }
+  const sets = setsPerFamily(({ address }) => ({
+    flows: nftSet(`${address} . inet_service . ${address} . inet_service`),
+  }))
+  return { name: FLOW_TABLE, sets, chains: nft`${phase === 'serve' ? SERVING : HANDOVER}` }
 }
 
 export function buildFlowElements(flows: readonly IpvsFlow[]): NftElements {
@@ -91,36 +98,4 @@ export function buildFlowElements(flows: readonly IpvsFlow[]): NftElements {
       new Map(all.map(({ client, vip }) => [toHex(client) + toHex(vip), ''])),
     ]),
   )
-}
-
-function matchFlow(family: IpFamily, protocol: '06' | '11'): NftRule {
-  return [
-    ...matchFamily(family),
-    ...matchProtocol(protocol),
-    ...loadFlow(family, ['source', 'destination']),
-    lookupInSet(`flows${family}`),
-  ]
-}
-
-/** Translates the VIP to itself, which keeps later NAT chains from translating it. */
-function buildKeepRule(family: IpFamily): NftRule {
-  return [
-    ...matchFlow(family, '06'),
-    loadIp(family, 'destination'),
-    { expr: 'nat', type: 'dnat', family: NFT_FAMILIES[family].dnat, addressRegister: R0 },
-  ]
-}
-
-/** The rules skip the first packet of a connection, and the connections that navstar translates. */
-function buildBypassRules(family: IpFamily): NftRule[] {
-  const { addressBytes, replySaddr } = NFT_FAMILIES[family]
-  const { confirmed, destinationNat } = CT_STATUS
-  return (['06', '11'] as const).map((protocol) => [
-    ...matchFlow(family, protocol),
-    ...matchCtBits('status', confirmed | destinationNat, confirmed),
-    { expr: 'ct', key: replySaddr, direction: 'reply', dreg: R0 },
-    { expr: 'setdestination', length: addressBytes, sreg: R0 },
-    { expr: 'ct', key: 'protoSrc', direction: 'reply', dreg: R0 },
-    { expr: 'setport', offset: 2, sreg: R0 },
-  ])
 }

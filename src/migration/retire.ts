@@ -19,7 +19,7 @@ import type { NetNamespace } from '../kernel/namespace.ts'
 import { ManagedNftTable } from '../kernel/nftables-table.ts'
 import { assertApplied } from '../kernel/operation.ts'
 import { type Link, OWN_PROTOCOLS, type Route, type RouteOperation } from '../kernel/routes.ts'
-import { type Cidr, cidrContains } from '../model/cidr.ts'
+import { type Cidr, cidrContains, parseCidr, subtractCidrs } from '../model/cidr.ts'
 import { type Ip, isIpv4 } from '../model/ip.ts'
 import { isPassivePhase, type MigrationPhase } from '../model/migration.ts'
 import { buildFlowElements, buildFlowTable, type IpvsFlow, parseIpvsFlows } from './ipvs-flows.ts'
@@ -149,16 +149,20 @@ export class DcosNetDataplane {
 
   /** Plans the removal of the routes and rules of table 42 for which navstar has its own. */
   async #planTunnelDuplicates(): Promise<readonly RouteOperation[]> {
-    const findDuplicates = <T extends { table: number; protocol?: number }>(
-      all: readonly T[],
-      keyOf: (each: T) => unknown,
-    ) => {
+    const split = <T extends { table: number; protocol?: number }>(all: readonly T[]) => {
       const inTable = all.filter(({ table }) => table === NODE_ROUTING_TABLE)
-      const own = new Set(inTable.filter(isOwn).map(keyOf))
-      return inTable.filter((each) => (each.protocol ?? 0) <= PROTOCOL_BOOT && own.has(keyOf(each)))
+      return [inTable.filter(isOwn), inTable.filter(({ protocol = 0 }) => protocol <= PROTOCOL_BOOT)] as const
     }
-    const routes = findDuplicates(await this.#kernel.routes.routes(), (each) => each.destination)
-    const rules = findDuplicates(await this.#kernel.routes.rules(), (each) => each.source)
+    const [ownRoutes, theirRoutes] = split(await this.#kernel.routes.routes())
+    const destinations = new Set(ownRoutes.map(({ destination }) => destination))
+    const routes = theirRoutes.filter(({ destination }) => destinations.has(destination))
+    // One rule of navstar can cover several networks.
+    const [ownRules, theirRules] = split(await this.#kernel.routes.rules())
+    const sources = ownRules.flatMap(({ source = '' }) => parseCidr(source) ?? [])
+    const rules = theirRules.filter(({ source = '' }) => {
+      const prefix = parseCidr(source)
+      return prefix !== undefined && subtractCidrs(prefix, sources).length === 0
+    })
     return [
       ...routes.map((route) => ({ kind: 'deleteRoute', route }) as const),
       ...rules.map((rule) => ({ kind: 'deleteRule', rule }) as const),

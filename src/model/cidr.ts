@@ -90,6 +90,29 @@ export function toHostPrefix(address: Ip): Cidr {
   return { base: address, prefixLength: addressBitsOf(familyOf(address)) }
 }
 
+/** Returns the fewest prefixes that have exactly these addresses, in order (RFC 4632, aggregation). */
+export function aggregateCidrs(prefixes: readonly Cidr[]): readonly Cidr[] {
+  const sorted = prefixes.toSorted(
+    (left, right) =>
+      familyOf(left.base) - familyOf(right.base) ||
+      Number(offsetOf(right, left.base)) ||
+      left.prefixLength - right.prefixLength,
+  )
+  const result: Cidr[] = []
+  for (let prefix of sorted) {
+    let last = result.at(-1)
+    if (last && cidrContains(last, prefix.base)) continue
+    for (; last?.prefixLength === prefix.prefixLength; last = result.at(-1)) {
+      const parent = parseCidr(`${last.base}/${last.prefixLength - 1}`)
+      if (parent === undefined || !cidrContains(parent, prefix.base)) break
+      result.pop()
+      prefix = parent
+    }
+    result.push(prefix)
+  }
+  return result
+}
+
 /** Returns the fewest prefixes that cover `range` without any address of `holes`. */
 export function subtractCidrs(range: Cidr, holes: readonly Cidr[]): readonly Cidr[] {
   const inside = holes.filter((hole) => cidrsOverlap(hole, range))

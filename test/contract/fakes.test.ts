@@ -11,9 +11,10 @@ import { conntrackContract } from './conntrack-contract.ts'
 import { ONE, PREPARATION, set, TWO, WEB } from './ipvs-cases.ts'
 import { ipvsContract } from './ipvs-contract.ts'
 import { nftablesContract } from './nftables-contract.ts'
-import { addPairs, addSet, addTable, deleteKeys, MAP } from './nftables-steps.ts'
+import { addPairs, deleteKeys, TABLE } from './nftables-steps.ts'
 import { routesContract } from './routes-contract.ts'
 import { sysctlsContract } from './sysctls-contract.ts'
+import { SCRIPT } from './nftables-cases.ts'
 
 bpfMapContract('a BPF map in memory', async () => {
   const hash = new FakeBpfContent(HASH_SHAPE)
@@ -57,7 +58,8 @@ test('a full fake set rejects new elements until some are deleted', async () => 
   const nftables = new FakeNftables({ m: 2 })
   const answers = async (...steps: Parameters<FakeNftables['transaction']>[0]) =>
     (await nftables.transaction(steps)).map(({ name }) => name).join(' ')
-  expect(await answers(addTable, addSet('m', MAP), addPairs('m', [1, 1], [2, 2]))).toBe('OK OK OK')
+  await nftables.load(TABLE, SCRIPT)
+  expect(await answers(addPairs('m', [1, 1], [2, 2]))).toBe('OK')
   expect(await answers(addPairs('m', [2, 2]))).toBe('OK')
   expect(await answers(addPairs('m', [3, 3]))).toBe('ENFILE')
   expect(await answers(deleteKeys('m', 1), addPairs('m', [3, 3]))).toBe('OK OK')

@@ -3,7 +3,7 @@
  */
 import { beforeEach, describe, expect, type TestContext, test } from 'vitest'
 import type { NftablesApi, NftOperation } from '../../src/kernel/nftables.ts'
-import { CASES, PREPARATION } from './nftables-cases.ts'
+import { CASES, PREPARATION, SCRIPT } from './nftables-cases.ts'
 import * as nft from './nftables-steps.ts'
 
 /** @param open returns the nf_tables of a new namespace for each test */
@@ -15,6 +15,7 @@ export function nftablesContract(
     let nftables: NftablesApi
     beforeEach(async (ctx) => {
       nftables = await open(ctx)
+      await nftables.load(nft.TABLE, SCRIPT)
       expect(await answersTo(nftables, PREPARATION)).toMatch(/^(OK ?)+$/)
     })
 
@@ -36,29 +37,22 @@ export function nftablesContract(
 
     test('lists a table as it was created', async () => {
       const table = await nftables.table(nft.TABLE)
-      const names = ['a', 'b', 't', 'free', 'base', 'nat']
-      expect(table?.chains.map(({ name }) => name)).toEqual(names)
-      expect(table?.chains.find(({ name }) => name === 'base')?.hook).toEqual(nft.HOOK)
-      expect(table?.chains.find(({ name }) => name === 'a')?.hook).toBeUndefined()
-      expect(table?.rules).toHaveLength(1)
-      expect(table?.rules[0]).toMatchObject({
-        chain: 'a',
-        expressions: [...nft.lookup('m'), nft.goto('b')],
-      })
-      expect(table?.sets).toHaveLength(2)
-      expect(table?.sets.find(({ name }) => name === 'm')).toMatchObject(nft.MAP)
-      expect(table?.sets.find(({ name }) => name === 's')).toMatchObject(nft.SET)
+      expect(table).toMatchObject({ chains: [{ name: 'a' }], rules: [{ chain: 'a' }] })
+      const layouts = [nft.MAP, nft.SET, nft.INTERVALS].map(({ declaration: _, ...rest }) => rest)
+      expect(table?.sets).toMatchObject(layouts)
     })
 
-    test('keeps rules in insertion order', async () => {
-      const rules = ['b', 't', 'a'].map((chain) => nft.addRule('free', nft.goto(chain)))
-      expect(await answersTo(nftables, rules)).toBe('OK OK OK')
-      const listed = (await nftables.table(nft.TABLE))?.rules.filter(
-        ({ chain }) => chain === 'free',
-      )
-      expect(listed?.map(({ expressions }) => expressions)).toEqual(
-        ['b', 't', 'a'].map((chain) => [nft.goto(chain)]),
-      )
+    test('a script replaces rules and deletes by handle, and keeps the other elements', async () => {
+      const table = `inet ${nft.TABLE}`
+      const before = await nftables.table(nft.TABLE)
+      const script = `flush table ${table}
+        delete set ${table} handle ${before?.sets[2]?.handle}
+        table ${table} { chain a { drop; }; }\n`
+      const after = await nftables.load(nft.TABLE, script)
+      expect(after).toMatchObject({ chains: before?.chains, sets: before?.sets.slice(0, 2) })
+      expect(after.rules).toHaveLength(1)
+      expect(after.rules).not.toEqual(before?.rules)
+      expect(await everythingOf(nftables)).toMatchObject({ ...after, elements: { s: ['1'] } })
     })
 
     test('reads elements with their values', async () => {
@@ -125,12 +119,7 @@ async function everythingOf(nftables: NftablesApi): Promise<object> {
       .map((parts) => parts.filter((part) => part !== undefined).join(' '))
       .sort()
   }
-  return {
-    chains: table?.chains.map(({ name, hook }) => ({ name, hook })),
-    rules: table?.rules.map(({ chain, expressions }) => ({ chain, expressions })),
-    sets: table?.sets.map(({ name }) => name),
-    elements,
-  }
+  return { ...table, elements }
 }
 
 function numbersOf(bytes: Uint8Array): number[] {

@@ -1,75 +1,14 @@
 /** Builders for the operations of the nf_tables contract tests. */
-import type { NftExpression, NftHook, NftOperation, NftSetSpec } from '../../src/kernel/nftables.ts'
+import type { NftOperation } from '../../src/kernel/nftables.ts'
+import { type NftSetSpec, nftSet } from '../../src/kernel/nftables-sets.ts'
 
 export const TABLE = 'nsv-contract'
 
-/** The id of nft's 32-bit `mark` data type. */
-const MARK = 19
-
 /** A map and a set of 32-bit numbers. */
-export const MAP: NftSetSpec = {
-  keyLength: 4,
-  keyType: MARK,
-  valueLength: 4,
-  valueType: MARK,
-  isMap: true,
-}
-export const SET: NftSetSpec = { keyLength: 4, keyType: MARK }
-export const DYNAMIC: NftSetSpec = { ...SET, isDynamic: true, sizeHint: 16 }
+export const MAP: NftSetSpec = nftSet('mark : mark')
+export const SET: NftSetSpec = nftSet('mark')
 
-export const HOOK: NftHook = {
-  type: 'filter',
-  hook: 'input',
-  priority: 10,
-  policy: 'accept',
-}
-
-export const addTable: NftOperation = { kind: 'addTable', table: TABLE }
 export const deleteTable: NftOperation = { kind: 'deleteTable', table: TABLE }
-
-export function addChain(chain: string, hook?: NftHook): NftOperation {
-  return { kind: 'addChain', table: TABLE, chain, ...(hook && { hook }) }
-}
-
-export function deleteChain(chain: string): NftOperation {
-  return { kind: 'deleteChain', table: TABLE, chain }
-}
-
-export function flushChain(chain: string): NftOperation {
-  return { kind: 'flushChain', table: TABLE, chain }
-}
-
-export function addRule(chain: string, ...expressions: readonly NftExpression[]): NftOperation {
-  return { kind: 'addRule', table: TABLE, chain, expressions }
-}
-
-export function goto(chain: string): NftExpression {
-  return { expr: 'verdict', code: 'goto', chain }
-}
-
-/** Looks up the packet's mark in a map. */
-export function lookup(set: string): NftExpression[] {
-  return [
-    { expr: 'meta', key: 'mark', dreg: 8 },
-    { expr: 'lookup', set, sreg: 8, dreg: 9 },
-  ]
-}
-
-/** Adds the packet's mark to a set. */
-export function remember(set: string): NftExpression[] {
-  return [
-    { expr: 'meta', key: 'mark', dreg: 8 },
-    { expr: 'dynset', op: 'update', set, sreg: 8, timeoutMs: 1_000, isCounting: true },
-  ]
-}
-
-export function addSet(set: string, setSpec: NftSetSpec): NftOperation {
-  return { kind: 'addSet', table: TABLE, set, setSpec }
-}
-
-export function deleteSet(set: string): NftOperation {
-  return { kind: 'deleteSet', table: TABLE, set }
-}
 
 export function flushSet(set: string): NftOperation {
   return { kind: 'flushSet', table: TABLE, set }
@@ -96,7 +35,7 @@ export function numbers(...values: readonly number[]): Uint8Array {
 }
 
 /** An interval set of IPv4 addresses. */
-export const INTERVALS: NftSetSpec = { keyLength: 4, keyType: 7, isInterval: true }
+export const INTERVALS: NftSetSpec = nftSet('ipv4_addr', 'interval')
 
 /** `[1, 5]` is 0.0.0.1 to 0.0.0.5. */
 export function changeIntervals(

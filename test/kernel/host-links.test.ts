@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { buildUplinkElements, type HostLink } from '../../src/kernel/host-links.ts'
-import { ifnameToHex } from '../../src/kernel/nftables-expr.ts'
+import { ifnameToHex } from '../../src/kernel/nftables-sets.ts'
 import { hostLinks, type LinkSpec } from './links.ts'
 
 const NODE = '10.0.0.1/24'

@@ -1,11 +1,14 @@
 import { expect, test, vi } from 'vitest'
-import { ManagedNftTable, type NftTableSpec } from '../../src/kernel/nftables-table.ts'
+import { nftSet } from '../../src/kernel/nftables-sets.ts'
+import { formatTable, ManagedNftTable, type NftTableSpec } from '../../src/kernel/nftables-table.ts'
+import { nft } from '../../src/kernel/nftables-text.ts'
 import { FakeNftables } from '../../testbed/fakes/nftables.ts'
+import { RULESETS } from './rulesets.ts'
 
 const DECLARATION: NftTableSpec = {
   name: 'own',
-  chains: [],
-  sets: { ports: { keyLength: 2, keyType: 0 } },
+  chains: nft``,
+  sets: { ports: nftSet('inet_service') },
 }
 
 async function createTable() {
@@ -37,3 +40,18 @@ test('compares a table with its new declaration', async () => {
   await table.read()
   expect(table.isIntact).toBe(false)
 })
+
+// After a change of the rules, `npx vitest run --project unit nftables-table --update` rewrites the files.
+test.for(Object.entries(RULESETS))(
+  'the rules of %s are the reviewed ones',
+  async ([name, table]) => {
+    await expect(formatTable(table)).toMatchFileSnapshot(`rulesets/${name}.nft`)
+  },
+)
+
+test.for(['', 'a b', 'a;flush', 'a\n', '"', '$a', '#'])(
+  '%j cannot become part of a rule',
+  (text) => {
+    expect(() => nft`iifname ${[text]} accept`).toThrow('may not be part')
+  },
+)

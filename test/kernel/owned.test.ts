@@ -39,7 +39,8 @@ test('a reset removes only the routes and rules with navstar’s protocol number
 
 test('a reset removes only the named table', async () => {
   const kernel = new FakeNetwork()
-  await kernel.write({ kind: 'addTable', table: 'navstar' }, { kind: 'addTable', table: 'docker' })
+  await kernel.runNft('add table inet navstar')
+  await kernel.prepareForeign()
   expect(await removeAll(findOwnedTable(kernel, 'navstar'))).toEqual(['table inet navstar'])
   expect(await removeAll(findOwnedTable(kernel, 'navstar'))).toEqual([])
   expect(await kernel.nftables.table('docker')).toBeDefined()

@@ -3,6 +3,7 @@ import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import {
   addressBitsOf,
+  aggregateCidrs,
   cidrContains,
   countAddresses,
   formatCidr,
@@ -74,4 +75,14 @@ test.for([
 ] as const)('counts the addresses of %s', ([text, count]) => {
   const prefix = parseCidr(text)
   expect(prefix && countAddresses(prefix)).toBe(count)
+})
+
+test.for([
+  ['10.0.3.0/24 10.0.0.0/23 10.0.2.0/24', '10.0.0.0/22'],
+  ['10.0.1.0/24 10.0.2.0/24', '10.0.1.0/24 10.0.2.0/24'],
+  ['10.0.0.0/24 10.0.0.0/8 10.9.0.0/16', '10.0.0.0/8'],
+  ['fd00::/8 0.0.0.0/8 fc00::/8 100::/8', '0.0.0.0/8 100::/8 fc00::/7'],
+] as const)('aggregates %s to %s', ([texts, expected]) => {
+  const prefixes = texts.split(' ').flatMap((text) => parseCidr(text) ?? [])
+  expect(aggregateCidrs(prefixes).map(formatCidr).join(' ')).toBe(expected)
 })

@@ -29,6 +29,7 @@ import {
 import { VxlanSync } from '../../src/overlay/vxlan/sync.ts'
 import { FakeRouteTables } from '../../testbed/fakes/routes.ts'
 import { DCOS, nodeIdOf, peerOf, tableOfBlocks, tableOfNetworks } from './cluster.ts'
+import { networkOf } from './cluster.ts'
 
 /** Returns a function that sets the peers of a node and lists the resulting kernel changes. */
 async function startPlanning(
@@ -129,11 +130,11 @@ test('makes the node IP local only if it is behind NAT, and recognizes that rout
 })
 
 test.each([
-  [[], 0, [9999, 9999, 9998]],
-  [[10_000], 0, [9999, 9999, 9998]],
-  [[5270, 100], 0, [99, 99, 98]],
-  [[2], 0, [1, 1, undefined]],
-  [[1000], 32_765, [999, 32_765, undefined]],
+  [[], 0, [9999, 9998]],
+  [[10_000], 0, [9999, 9998]],
+  [[5270, 100], 0, [99, 98]],
+  [[2], 0, [1, 1]],
+  [[1000], 32_765, [999, 32_765]],
 ])('host rules at %j and the local rule at %i give the priorities %j', (host, local, expected) => {
   const rules = [
     { family: 4, priority: local, table: 255 } as const,
@@ -173,10 +174,10 @@ describe('a dual-stack node', () => {
       'address fd01:a::1 dev vtep1024 length 64',
       'address 9.0.1.1 dev m-dcos length 24',
       'address fd01:b::1:0:0:1 dev m-dcos length 80',
-      'rule from 9.0.0.0/8 lookup 42',
       'reject 9.0.0.0/8 table 254',
-      'rule from fd01:b::/64 lookup 42',
       'reject fd01:b::/64 table 254',
+      'rule from 9.0.0.0/8 lookup 42',
+      'rule from fd01:b::/64 lookup 42',
       'rule to 9.0.0.0/8 lookup 254',
       'rule to fd01:b::/64 lookup 254',
       'rule to 44.128.0.0/18 lookup 254',
@@ -187,6 +188,15 @@ describe('a dual-stack node', () => {
       'route 9.0.2.0/24 table 254 via 44.128.0.2 dev vtep1024',
       'route fd01:b:0:0:2::/80 table 254 via fd01:a::2 dev vtep1024',
       'route 10.99.0.2/32 table 42 via 44.128.0.2 dev vtep1024',
+    ])
+  })
+
+  test('needs no more rules for 64 adjacent networks than for one', () => {
+    const all = Array.from({ length: 64 }, (_, at) => networkOf(`n${at}`, [`9.7.${4 * at}.0/22 25`]))
+    const networks = new Map(all.map((each) => [each.name, each]))
+    expect(entriesOf({ ...node, networks }).filter((entry) => /^rule \w+ 9/.test(entry))).toEqual([
+      'rule from 9.7.0.0/16 lookup 42',
+      'rule to 9.7.0.0/16 lookup 254',
     ])
   })
 
@@ -203,7 +213,7 @@ describe('a dual-stack node', () => {
     ] as const
     const here = { ...node, rangesInUse, rulePriorities: chooseRulePriorities([]) }
     expect(entriesOf(here).filter((entry) => /(reject|to) 9\./.test(entry))).toEqual([
-      'rule to 9.128.0.0/9 lookup 254',
+      'rule to 9.128.0.0/9 lookup 254 priority 9998',
     ])
     expect(listConnectedPrefixes(here).map(({ destination }) => destination)).not.toContain(
       '9.0.1.0/24',

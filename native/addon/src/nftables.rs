@@ -3,7 +3,8 @@
 use napi::bindgen_prelude::{Float64Array, PromiseRaw, Uint8Array};
 use napi::{Env, Result};
 use napi_derive::napi;
-use navstar_kernel::nftables::{self as kernel, NftOperation, TableChange};
+use navstar_kernel::errno::Errno;
+use navstar_kernel::nftables::{self as kernel, LoadError, NftOperation, TableChange};
 
 use crate::namespace::NetworkNamespace;
 use crate::operation::{
@@ -46,6 +47,40 @@ impl NetworkNamespace {
     ) -> Result<PromiseRaw<'env, String>> {
         self.read(env, move |sockets| {
             Ok(kernel::read_table(sockets.netfilter()?, &table)?)
+        })
+    }
+
+    /// Loads a script with `nft`. Resolves with `table` as the script has left it, like `nftTable`.
+    ///
+    /// Rejects with code `NFT_PROCESS` or `NFT_REJECTED` if nothing has changed.
+    #[napi(catch_unwind)]
+    pub fn nft_load<'env>(
+        &self,
+        env: &'env Env,
+        table: String,
+        script: String,
+    ) -> Result<PromiseRaw<'env, String>> {
+        self.read(env, move |sockets| {
+            Ok(kernel::load_script(sockets, &table, &script)?)
+        })
+    }
+
+    /// Validates a script with `nft --check`. Rejects with code `NFT_PROCESS` or `NFT_REJECTED`.
+    #[napi(catch_unwind)]
+    pub fn nft_check<'env>(&self, env: &'env Env, script: String) -> Result<PromiseRaw<'env, ()>> {
+        self.run(env, move |_| kernel::check_script(&script))
+    }
+
+    /// Replaces the table `target` with a copy of `source` that only this handle can change.
+    #[napi(catch_unwind)]
+    pub fn nft_copy_to_owned<'env>(
+        &self,
+        env: &'env Env,
+        source: String,
+        target: String,
+    ) -> Result<PromiseRaw<'env, ()>> {
+        self.run(env, move |sockets| {
+            kernel::copy_to_owned_table(sockets.netfilter()?, &source, &target)
         })
     }
 
@@ -103,6 +138,18 @@ impl NetworkNamespace {
             let results = kernel::commit_batch(sockets.netfilter()?, &batch)?;
             Ok::<_, AddonError>(collect_rejected_operations(results))
         })
+    }
+}
+
+impl From<LoadError> for AddonError {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::Process(ref cause) => {
+                Self::new("NFT_PROCESS", cause.raw_os_error().map(Errno), &error)
+            }
+            LoadError::Rejected(_) => Self::new("NFT_REJECTED", None, &error),
+            LoadError::Netlink(cause) => cause.into(),
+        }
     }
 }
 

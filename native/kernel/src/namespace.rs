@@ -16,6 +16,7 @@ use thiserror::Error;
 use crate::errno::Errno;
 use crate::ipvs;
 use crate::netlink::{NetlinkError, NetlinkProtocol, NetlinkSocket};
+use crate::nftables::NftProcesses;
 use crate::sys::sockopt::NetnsCookie;
 
 /// The maximum number of operations that can wait for a network namespace's worker thread. Further
@@ -59,6 +60,7 @@ pub struct NetlinkSockets {
     route: Option<NetlinkSocket>,
     netfilter: Option<NetlinkSocket>,
     ipvs: Option<ipvs::IpvsClient>,
+    pub(crate) nft_processes: NftProcesses,
 }
 
 impl NetlinkSockets {

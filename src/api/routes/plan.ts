@@ -5,6 +5,7 @@
  */
 
 import type { UserFacingError } from '../../base/errors.ts'
+import { formatDesiredRuleset } from '../../kernel/namespace.ts'
 import { dryRunServices } from '../../l4lb/l4lb.ts'
 import type { Components } from '../components.ts'
 import { listOverlayErrors } from './networks.ts'
@@ -16,6 +17,8 @@ import { listVipProblems } from './vips.ts'
  */
 export interface KernelPlan {
   readonly dataplane: { readonly kind: string; readonly reason: string }
+  /** The nftables tables as a script for `nft -f`, without set elements. */
+  readonly ruleset: string
   readonly desired: readonly string[]
   readonly operations: readonly string[]
   readonly problems: readonly string[]
@@ -40,6 +43,7 @@ export async function planKernel(components: PlanInputs): Promise<KernelPlan> {
   const operations = [...plan.operations, ...tunnels, ...(await dns.preview())]
   return {
     dataplane: { kind, reason },
+    ruleset: formatDesiredRuleset(),
     ...plan,
     operations,
     problems: problems.map(formatCodedError),

@@ -20,6 +20,7 @@ import { type DaemonConfig, toDiscoveryOptions } from '../../config/config.ts'
 import { startDiscovery } from '../../discovery/discovery.ts'
 import { readRangesInUse } from '../../host/host.ts'
 import { readOwnLinks } from '../../kernel/host-links.ts'
+import { formatDesiredRuleset } from '../../kernel/namespace.ts'
 import {
   dryRunBackends,
   readReserved,
@@ -68,7 +69,7 @@ function formatDataplane({ kind, state, reason }: DataplaneView['dataplanes'][nu
 
 export const planCommand: CliCommand = {
   name: 'host plan',
-  summary: 'Print the desired state, the kernel’s state and pending changes; change nothing',
+  summary: 'Print the nftables rules, the desired services and pending changes; change nothing',
   description: [
     'If a daemon is running, shows its plan, which is normally empty. Otherwise reads the Mesos agent',
     'and the kernel once, without any knowledge of other nodes. Exits with 1 if',
@@ -176,13 +177,14 @@ async function dryRun(
     records: taskBackends.records.snapshot.rows.values(),
   })
   const texts = [...taskBackends.problems(), ...plan.problems].map(formatCodedError)
-  return { dataplane: { kind, reason }, ...plan, problems: texts }
+  return { dataplane: { kind, reason }, ruleset: formatDesiredRuleset(), ...plan, problems: texts }
 }
 
-function formatPlan({ dataplane, desired, operations, problems }: KernelPlan): string {
+function formatPlan({ dataplane, ruleset, desired, operations, problems }: KernelPlan): string {
   return [
     `dataplane ${dataplane.kind}: ${dataplane.reason}`,
     '',
+    ...(ruleset ? [ruleset] : []),
     section('desired', desired),
     section('operations', operations),
     ...(problems.length > 0 ? [section('problems', problems)] : []),

@@ -27,6 +27,7 @@ import { awaitEncryption, chooseEncryption } from '../encryption.ts'
 import { ENROLL_FLAGS, enroll, type HostState, readHostState, readStatus } from '../enroll.ts'
 import { checkConfiguredAddresses, checkNodeAddress } from '../node-address.ts'
 import { describeJoinCommand, issueToken, parseTokenFlags, TOKEN_FLAGS } from './tokens.ts'
+import { requireNft } from '../../kernel/nft-version.ts'
 
 const DEFAULT_DOMAIN = 'navstar.internal'
 const NETWORK_NAME = 'navstar'
@@ -69,6 +70,7 @@ async function run(args: ParsedArgs): Promise<number> {
   const range = parseRange(args.values['range'])
   requireRoot('navstar init')
   const host = await readHostState(args)
+  await requireNft()
   const { 'cluster-id': clusterId = host.clusterId, ip } = args.values
   if (host.clusterId !== undefined && clusterId !== host.clusterId) {
     const cause = `it is a member of ${host.clusterId}`

@@ -42,6 +42,7 @@ import {
   waitFor,
 } from '../enroll.ts'
 import { checkConfiguredAddresses } from '../node-address.ts'
+import { requireNft } from '../../kernel/nft-version.ts'
 
 /** This leaves the daemon time to probe its seeds, and so to find the reason for a failure. */
 const GOSSIP_TIMEOUT_MS = 15_000
@@ -78,6 +79,7 @@ async function run(args: ParsedArgs): Promise<number> {
   const token = parseJoinToken(await readTokenText(args))
   requireRoot('navstar join')
   const host = await readHostState(args)
+  await requireNft()
   if (host.clusterId !== undefined && host.clusterId !== token.clusterId) {
     const cause = `it is a member of ${host.clusterId}`
     throw new NavstarError('JOIN_ALREADY_MEMBER', { attempt: `join ${token.clusterId}`, cause })

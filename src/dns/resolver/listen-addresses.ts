@@ -46,6 +46,7 @@ import {
   buildResolverTable,
   HANDOVER_SETS,
   isReachableFromOtherHosts,
+  RESPONSES_CHAIN,
   SUBSTITUTE_PORT,
   TABLE_NAME,
   withSubstitutePort,
@@ -131,7 +132,7 @@ class AddressSync implements Reconcilable<AddressOperation> {
     ]
     const uplinks = buildUplinkElements(this.#links)
     const elements =
-      this.#table.declaration.chains.length > 0 ? new Map([['uplinks', uplinks]]) : undefined
+      this.#table.declaration.chains.text !== '' ? new Map([['uplinks', uplinks]]) : undefined
     if (this.#takesQueries) elements?.set('taken', ALL_PROTOCOLS)
     // The client filter must exist before the routes make the resolver reachable.
     return [
@@ -160,11 +161,11 @@ class AddressSync implements Reconcilable<AddressOperation> {
     return errors
   }
 
-  /** Makes one attempt to install the nftables table, and returns true if the kernel has it. */
+  /** Makes one attempt to install the nftables table, and returns true if it or an older one redirects port 53. */
   async tryInstallTable(): Promise<boolean> {
     await this.observe()
-    const errors = await this.apply(this.plan().filter(({ kind }) => kind === 'table'))
-    return errors.length === 0 && !this.#table.isStale && this.#table.isIntact
+    await this.apply(this.plan().filter(({ kind }) => kind === 'table'))
+    return this.#table.hasChain(RESPONSES_CHAIN)
   }
 
   /**
@@ -316,7 +317,7 @@ export async function removeResolverAddresses(): Promise<void> {
 
 /**
  * Restores the nftables table of the DNS listen addresses if it is missing, in place of a stopped
- * daemon. An existing table is left as it is.
+ * daemon. Existing rules are left as they are.
  *
  * @param running the listeners of the running server, with the ports that it has bound
  * @returns true if the table was restored
@@ -328,7 +329,10 @@ export async function restoreResolverTable(
 ): Promise<boolean> {
   const kernel = await openNamespace()
   try {
-    for await (const _table of findOwnedTable(kernel, TABLE_NAME)) return false
+    const found = await kernel.nftables
+      .table(TABLE_NAME)
+      .catch(ignoreError(...NETFILTER_UNSUPPORTED))
+    if (found?.rules.length) return false
     const isRedirected = running.some(({ address }) => address !== toAdvertisedAddress(address))
     const target = new AddressSync(kernel, options, isRedirected)
     await target.observe()

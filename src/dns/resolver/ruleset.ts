@@ -17,38 +17,19 @@
  * gets a query, and each TCP connection stays with the server that accepted it.
  */
 
-import { matchContainerLinks, UPLINKS_SET } from '../../kernel/host-links.ts'
+import { fromContainerLinks, UPLINKS_SET } from '../../kernel/host-links.ts'
 import {
-  ACCEPT,
-  COUNT_AND_DROP,
-  FIRST_REGISTER,
-  filterHook,
-  flowSetSpec,
-  gotoChain,
-  loadFlow,
-  loadIp,
-  lookupInSet,
-  matchCidr,
-  matchFamily,
-  matchIfname,
-  matchProtocol,
-  matchRareRange,
-  NFT_DATA_TYPES,
-  type NftChain,
-  type NftRule,
-} from '../../kernel/nftables-expr.ts'
-import type { NftSetContents, NftTableSpec } from '../../kernel/nftables-table.ts'
+  type NftSetContents,
+  type NftSets,
+  nftSet,
+  setsPerFamily,
+} from '../../kernel/nftables-sets.ts'
+import type { NftTableSpec } from '../../kernel/nftables-table.ts'
+import { matchPrefix, type NftText, nft, perFamily, setPort } from '../../kernel/nftables-text.ts'
 import { addressBitsOf, type Cidr } from '../../model/cidr.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, isWildcard } from '../../model/ip.ts'
 import { DNS_PORT, RESOLVER_IPS } from '../config.ts'
-
-/**
- * A netfilter hook priority that runs before connection tracking.
- *
- * **Source:** linux/netfilter_ipv4.h (NF_IP_PRI_RAW)
- */
-const PRIORITY_RAW = -300
 
 /**
  * The prefixes that cover navstar's DNS listen addresses, whose packets bypass connection tracking.
@@ -61,36 +42,9 @@ const UNTRACKED_PREFIXES: readonly Cidr[] = [
 ]
 
 export const TABLE_NAME = 'navstar-dns'
-/** Runs after IPVS (about 100), so that a VIP that leads to the resolver is filtered too. */
-const PRIORITY_AFTER_NAT = 200
 
 /** The port that `navstar-dns` binds in place of 53. It is privileged, so no local user can take it. */
 export const SUBSTITUTE_PORT = 653
-
-const SOURCE_PORT_OFFSET = 0
-const DESTINATION_PORT_OFFSET = 2
-type PortOffset = typeof SOURCE_PORT_OFFSET | typeof DESTINATION_PORT_OFFSET
-
-function portToHex(port: number): string {
-  return port.toString(16).padStart(4, '0')
-}
-
-function matchPort(port: number, offset: PortOffset = DESTINATION_PORT_OFFSET): NftRule {
-  return [
-    { expr: 'payload', base: 'transport', offset, length: 2, dreg: FIRST_REGISTER },
-    { expr: 'cmp', op: 'eq', sreg: FIRST_REGISTER, bytes: portToHex(port) },
-  ]
-}
-
-/** Returns the rules that change a port of TCP and UDP packets. */
-function buildPortRewriteRules(offset: PortOffset, from: number, to: number): NftRule[] {
-  return (['11', '06'] as const).map((protocol) => [
-    ...matchProtocol(protocol),
-    ...matchPort(from, offset),
-    { expr: 'immediate', dreg: FIRST_REGISTER, bytes: portToHex(to) },
-    { expr: 'setport', offset, sreg: FIRST_REGISTER },
-  ])
-}
 
 /** The settings from which the table is built. */
 interface TableSettings {
@@ -118,138 +72,126 @@ export function buildResolverTable(settings: TableSettings): NftTableSpec {
     ? [...listen, ...listen.map(withSubstitutePort)]
     : listen.filter(isReachableFromOtherHosts)
   const chains = [
-    ...(hasWellKnownAddress || isRedirected ? buildRawChains(settings) : []),
-    ...(filtered.length > 0 ? buildClientFilterChains(filtered, settings) : []),
+    ...(hasWellKnownAddress || isRedirected ? [buildRawChains(settings)] : []),
+    ...(filtered.length > 0 ? [buildClientFilter(filtered, settings)] : []),
   ]
   const sets = { uplinks: UPLINKS_SET, ...(isNextToDcosNet && HANDOVER_SETS) }
-  return { name: TABLE_NAME, sets, chains }
+  return { name: TABLE_NAME, sets, chains: nft`${chains}` }
 }
 
 /** `sessions4` and `sessions6` list the TCP connections of `navstar-dns`. */
-export const HANDOVER_SETS: NftTableSpec['sets'] = {
-  taken: { keyLength: 1, keyType: NFT_DATA_TYPES.protocol },
-  sessions4: { ...flowSetSpec(4), isDynamic: true, sizeHint: 262_144 },
-  sessions6: { ...flowSetSpec(6), isDynamic: true, sizeHint: 262_144 },
-}
-/** Exceeds the time after which the server closes an idle connection. */
-const SESSION_TIMEOUT_MS = 60_000
-const TCP_SYN = '02'
-
-/** Returns a rule per IP version that applies `action` to the addresses and ports of a TCP segment. */
-function buildSessionRules(action: (set: string) => NftRule): NftRule[] {
-  return ([4, 6] as const).map((family) => [
-    ...matchFamily(family),
-    ...matchProtocol('06'),
-    ...loadFlow(family, ['source', 'destination']),
-    ...action(`sessions${family}`),
-  ])
+export const HANDOVER_SETS: NftSets = {
+  taken: nftSet('inet_proto'),
+  ...setsPerFamily(({ address }) => ({
+    sessions: nftSet(
+      `${address} . inet_service . ${address} . inet_service`,
+      'dynamic,timeout',
+      262_144,
+    ),
+  })),
 }
 
-/** Returns the rules that leave a packet to dcos-net, unless navstar takes its query or connection. */
-function buildHandoverRules(): NftRule[] {
-  const register = FIRST_REGISTER
-  const isNotTaken: NftRule = [
-    { expr: 'meta', key: 'l4proto', dreg: register },
-    { ...lookupInSet('taken'), isInverted: true },
-  ]
-  const isMidstream: NftRule = [
-    ...matchProtocol('06'),
-    { expr: 'payload', base: 'transport', offset: 13, length: 1, dreg: register },
-    { expr: 'bitwise', sreg: register, dreg: register, mask: TCP_SYN, xor: '00' },
-    { expr: 'cmp', op: 'eq', sreg: register, bytes: '00' },
-  ]
-  return [
-    ...buildSessionRules((set) => [lookupInSet(set), gotoChain('clients')]),
-    ...[isNotTaken, isMidstream].map((match) => [...matchPort(DNS_PORT), ...match, ACCEPT]),
-  ]
+/** The table has this chain if the server must bind {@link SUBSTITUTE_PORT}. */
+export const RESPONSES_CHAIN = 'responses'
+
+function buildRawChains({ listen, isRedirected }: TableSettings): NftText {
+  const notrack = UNTRACKED_PREFIXES.map(
+    (prefix) => nft`
+    ${matchPrefix('saddr', prefix)} notrack
+    ${matchPrefix('daddr', prefix)} notrack`,
+  )
+  const others = listen.filter(
+    ({ address, port }) => port === DNS_PORT && !RESOLVER_IPS.includes(address),
+  )
+  const servers = [...UNTRACKED_PREFIXES, ...others.map(({ address }) => toListenRange(address))]
+  return nft`
+    # Conntrack can drop one of two queries that a client sends from one port at the same time.
+    chain prerouting {
+      type filter hook prerouting priority raw; policy accept;
+      ${notrack}
+    }
+
+    chain output {
+      type filter hook output priority raw; policy accept;
+      ${notrack}
+      ${isRedirected && nft`th sport ${SUBSTITUTE_PORT} goto from-server-port`}
+    }
+
+    ${
+      isRedirected &&
+      nft`
+    chain from-server-port {
+      ${servers.map((prefix) => nft`${matchPrefix('saddr', prefix)} goto ${RESPONSES_CHAIN}`)}
+    }
+
+    chain ${RESPONSES_CHAIN} {
+      ${setPort('sport', DNS_PORT)}
+    }`
+    }`
 }
 
-/** Returns the chains that bypass conntrack, and that restore the source port of responses. */
-function buildRawChains({ listen, isRedirected }: TableSettings): NftChain[] {
-  const fromOtherAddresses = listen
-    .filter(
-      ({ address, port }) => isRedirected && port === DNS_PORT && !RESOLVER_IPS.includes(address),
-    )
-    .map(
-      ({ address }): NftRule => [
-        ...matchPort(SUBSTITUTE_PORT, SOURCE_PORT_OFFSET),
-        ...matchRange('source', toListenRange(address)),
-        gotoChain('responses'),
-      ],
-    )
-  const hooked = (['prerouting', 'output'] as const).map((hook) => ({
-    name: hook,
-    hook: filterHook(hook, PRIORITY_RAW),
-    rules: UNTRACKED_PREFIXES.flatMap((block) =>
-      (['source', 'destination'] as const).map((end): NftRule => {
-        const isResponse = isRedirected && hook === 'output' && end === 'source'
-        const rest = isResponse ? [gotoChain('responses')] : []
-        return [...matchRareRange(end, block), { expr: 'notrack' }, ...rest]
-      }),
-    ).concat(hook === 'output' ? fromOtherAddresses : []),
-  }))
-  const rules = buildPortRewriteRules(SOURCE_PORT_OFFSET, SUBSTITUTE_PORT, DNS_PORT)
-  return isRedirected ? [...hooked, { name: 'responses', rules }] : hooked
-}
+const LEAVE_TO_DCOS_NET = nft`
+  # dcos-net keeps its connections, and gets new queries until navstar takes them.
+  ${perFamily(({ v, ip }) => nft`${ip} saddr . tcp sport . ${ip} daddr . tcp dport @sessions${v} goto clients`)}
+  th dport ${DNS_PORT} meta l4proto != @taken accept
+  tcp dport ${DNS_PORT} tcp flags & syn == 0 accept`
 
-/** Returns the chains that drop queries from all clients except local and allowed ones. */
-function buildClientFilterChains(
+/** The timeout exceeds the time after which the server closes an idle connection. */
+const REMEMBER_SESSION = perFamily(
+  ({ v, ip }) => nft`
+  update @sessions${v} { ${ip} saddr . tcp sport . ${ip} daddr . tcp dport timeout 1m }`,
+)
+
+function buildClientFilter(
   listen: readonly Endpoint[],
   { allowed, catalog, isRedirected, isNextToDcosNet }: TableSettings,
-): NftChain[] {
-  const accept = isRedirected ? gotoChain('queries') : ACCEPT
-  const rewrite = buildPortRewriteRules(DESTINATION_PORT_OFFSET, DNS_PORT, SUBSTITUTE_PORT)
-  const rememberSession = buildSessionRules((set) => [
-    { expr: 'dynset', op: 'update', set, sreg: FIRST_REGISTER, timeoutMs: SESSION_TIMEOUT_MS },
-  ])
-  const queries = isNextToDcosNet ? [...rememberSession, ...rewrite] : rewrite
-  // Every packet to the host passes the base chain, so it compares only the port.
+): NftText {
+  const admit = isRedirected ? nft`goto queries` : nft`accept`
   const ports = [...new Set(listen.map(({ port }) => port))]
-  const toPorts = ports.map((port) => [...matchPort(port), gotoChain('listeners')])
-  const toListeners = listen.flatMap(({ address, port }) => {
-    return (['06', '11'] as const).map((protocol) => [
-      ...matchRange('destination', toListenRange(address)),
-      ...matchProtocol(protocol),
-      ...matchPort(port),
-      gotoChain('clients'),
-    ])
-  })
-  const clients = [
-    [...matchIfname('iifname', 'lo'), accept],
-    ...matchContainerLinks([accept]),
-    ...allowed.map((range) => [...matchRange('source', range), accept]),
-    COUNT_AND_DROP,
-  ]
-  const toCatalog = (catalog ? [catalog] : []).map(({ address, port }) => [
-    ...matchPort(port),
-    ...matchRange('destination', toListenRange(address)),
-    gotoChain('catalog'),
-  ])
-  const localOnly = [
-    [...matchIfname('iifname', 'lo'), ACCEPT],
-    ...matchContainerLinks([ACCEPT]),
-    COUNT_AND_DROP,
-  ]
-  return [
-    {
-      name: 'input',
-      hook: filterHook('input', PRIORITY_AFTER_NAT),
-      rules: [...toPorts, ...toCatalog],
-    },
-    ...(catalog ? [{ name: 'catalog', rules: localOnly }] : []),
-    {
-      name: 'listeners',
-      rules: [...(isNextToDcosNet ? buildHandoverRules() : []), ...toListeners],
-    },
-    { name: 'clients', rules: clients },
-    ...(isRedirected ? [{ name: 'queries', rules: queries }] : []),
-  ]
-}
+  const to = ({ address, port }: Endpoint) =>
+    nft`th dport ${port} ${matchPrefix('daddr', toListenRange(address))}`
+  return nft`
+    # After IPVS (about 100), so that a VIP that leads to the resolver is filtered too.
+    chain input {
+      type filter hook input priority 200; policy accept;
+      ${ports.map((port) => nft`th dport ${port} goto listeners`)}
+      ${catalog && nft`${to(catalog)} goto catalog`}
+    }
 
-function matchRange(end: 'source' | 'destination', range: Cidr): NftRule {
-  const family = familyOf(range.base)
-  if (range.prefixLength === 0) return matchFamily(family)
-  return [...matchFamily(family), loadIp(family, end), ...matchCidr(range)]
+    chain listeners {
+      meta l4proto != { tcp, udp } accept
+      ${isNextToDcosNet && LEAVE_TO_DCOS_NET}
+      ${listen.map((endpoint) => nft`${to(endpoint)} goto clients`)}
+    }
+
+    # This host, its containers and the option dns-allow.
+    chain clients {
+      iifname "lo" ${admit}
+      ${fromContainerLinks(admit)}
+      ${allowed.map((prefix) => nft`${matchPrefix('saddr', prefix)} ${admit}`)}
+      counter drop
+    }
+
+    ${
+      isRedirected &&
+      nft`
+    # The server binds another port, so that other programs can bind port ${DNS_PORT} on all addresses.
+    chain queries {
+      th dport != ${DNS_PORT} accept
+      ${isNextToDcosNet && REMEMBER_SESSION}
+      ${setPort('dport', SUBSTITUTE_PORT)}
+    }`
+    }
+
+    ${
+      catalog &&
+      nft`
+    chain catalog {
+      iifname "lo" accept
+      ${fromContainerLinks(nft`accept`)}
+      counter drop
+    }`
+    }`
 }
 
 function toListenRange(address: Ip): Cidr {

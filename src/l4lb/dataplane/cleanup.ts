@@ -17,8 +17,8 @@ import { DATAPLANE_ORDER, type DataplaneKind } from './dataplane.ts'
 import { listOwnIpvsServices } from './ipvs/entries.ts'
 import { IPVS_ROUTE_PROTOCOL as IPVS_ROUTES } from './ipvs/host-setup.ts'
 import { IPVS_TABLE } from './ipvs/nft-rules.ts'
-import { NFTABLES_ROUTE_PROTOCOL as NFTABLES_ROUTES } from './nftables/host-setup.ts'
 import { NFT_TABLE_NAME } from './nftables/ruleset.ts'
+import { NFTABLES_ROUTE_PROTOCOL as NFTABLES_ROUTES } from './nftables/vip-routes.ts'
 
 /**
  * The BPF maps whose contents go into a support bundle (the diagnostics archive): the VIPs, their

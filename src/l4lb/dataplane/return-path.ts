@@ -18,21 +18,17 @@
  */
 import type { Table } from '../../base/table.ts'
 import { BRIDGE_PREFIXES, type HostLink, listSubnets, readLinks } from '../../kernel/host-links.ts'
-import type { NftExpression, NftSetSpec } from '../../kernel/nftables.ts'
 import {
-  ACCEPT,
   addressToHex,
-  concatNftTypes,
-  FIRST_REGISTER,
-  loadIp,
-  lookupInSet,
-  matchFamily,
-  NFT_DATA_TYPES,
-  NFT_FAMILIES,
-  type NftRule,
-  uint32ToHex,
-} from '../../kernel/nftables-expr.ts'
-import type { NftElements, NftSetContents } from '../../kernel/nftables-table.ts'
+  ifnameToHex,
+  type NftElements,
+  type NftSetContents,
+  type NftSets,
+  nftSet,
+  setsPerFamily,
+  toSetElements,
+} from '../../kernel/nftables-sets.ts'
+import { type NftText, nft, perFamily } from '../../kernel/nftables-text.ts'
 import {
   type LinkAddress,
   OWN_PROTOCOLS,
@@ -47,7 +43,6 @@ import {
 } from '../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../model/ip.ts'
 
-const R0 = FIRST_REGISTER
 const FAMILIES = [4, 6] as const
 const SCOPE_UNIVERSE = 0
 
@@ -96,8 +91,6 @@ export async function readHostTopology(
   return { links, addresses, routes: await kernel.routesExcept(OWN_PROTOCOLS), nodeIp }
 }
 
-const LINK_SET: NftSetSpec = { keyLength: 4, keyType: NFT_DATA_TYPES.interface }
-
 /**
  * The sets of the masquerading rules. They list the links that are exempt, so a link that is created
  * while the daemon is down is masqueraded, which works in any topology.
@@ -107,83 +100,37 @@ const LINK_SET: NftSetSpec = { keyLength: 4, keyType: NFT_DATA_TYPES.interface }
  * - `sources4` has the pairs of source address and outgoing link that need no masquerading.
  * - `snat4` maps a link to the node IP, if the host sends from that address instead of the link's.
  */
-export const RETURN_SETS: Readonly<Record<string, NftSetSpec>> = {
-  hairpin: {
-    keyLength: 8,
-    keyType: concatNftTypes(NFT_DATA_TYPES.interface, NFT_DATA_TYPES.interface),
-  },
-  internal: LINK_SET,
-  routed: LINK_SET,
-  ...Object.fromEntries(
-    FAMILIES.flatMap((family) => {
-      const { addressBytes, addressType } = NFT_FAMILIES[family]
-      const keyType = concatNftTypes(addressType, NFT_DATA_TYPES.interface)
-      const toAddress = { isMap: true, valueLength: addressBytes, valueType: addressType }
-      return [
-        [`sources${family}`, { keyLength: addressBytes + 4, keyType }],
-        [`snat${family}`, { ...LINK_SET, ...toAddress }],
-      ]
-    }),
-  ),
+export const RETURN_SETS: NftSets = {
+  hairpin: nftSet('ifname . ifname'),
+  internal: nftSet('ifname'),
+  routed: nftSet('ifname'),
+  ...setsPerFamily(({ address }) => ({
+    sources: nftSet(`${address} . ifname`),
+    snat: nftSet(`ifname : ${address}`),
+  })),
 }
 
-/** Matches the connections to some VIPs of one IP version. */
-export interface VipFlowMatch {
-  readonly family: IpFamily
-  readonly match: readonly NftExpression[]
-}
+/** A NAT chain on the postrouting hook passes the connections to VIPs to `return-path`. */
+export const RETURN_PATH_CHAIN: NftText = nft`
+  # Masquerades a connection whose replies would otherwise bypass this host.
+  chain return-path {
+    ${perFamily(({ v, ip }) => nft`${ip} saddr . oifname @sources${v} accept`)}
+    jump unrouted-client
+    iifname . oifname @hairpin masquerade
+  }
 
-/** Returns the rules for a NAT chain on the postrouting hook, which sees only first packets. */
-export function buildReturnPathRules(vips: readonly VipFlowMatch[]): NftRule[] {
-  const loadOutputLink = (dreg: number): NftExpression => ({ expr: 'meta', key: 'oif', dreg })
-  const loadInputLink: NftExpression = { expr: 'meta', key: 'iif', dreg: R0 }
-  const needsReturnPath: NftRule = [
-    // Overlay bridges are matched by name, so that a new one never hides its containers' addresses.
-    ...BRIDGE_PREFIXES.overlay.flatMap((prefix): NftExpression[] => [
-      { expr: 'meta', key: 'iifname', dreg: R0 },
-      { expr: 'cmp', op: 'neq', sreg: R0, bytes: Buffer.from(prefix).toString('hex') },
-    ]),
-    loadInputLink,
-    { ...lookupInSet('routed'), isInverted: true },
-    loadOutputLink(R0),
-  ]
-  const isNotInternal = { ...lookupInSet('internal'), isInverted: true }
-  return [
-    ...FAMILIES.map((family) => [
-      ...matchFamily(family),
-      loadIp(family, 'source'),
-      loadOutputLink(R0 + NFT_FAMILIES[family].addressBytes / 4),
-      lookupInSet(`sources${family}`),
-      ACCEPT,
-    ]),
-    ...vips.flatMap(({ family, match }): NftRule[] => [
-      [
-        ...match,
-        ...needsReturnPath,
-        lookupInSet(`snat${family}`, R0),
-        {
-          expr: 'nat',
-          type: 'snat',
-          family: NFT_FAMILIES[family].dnat,
-          addressRegister: R0,
-        },
-      ],
-      [...needsReturnPath, isNotInternal, ...match, { expr: 'masquerade' }],
-      [
-        loadInputLink,
-        loadOutputLink(R0 + 1),
-        lookupInSet('hairpin'),
-        ...match,
-        { expr: 'masquerade' },
-      ],
-    ]),
-  ]
-}
+  chain unrouted-client {
+    # Overlay bridges are matched by name, so that a new one never hides its containers' addresses.
+    ${BRIDGE_PREFIXES.overlay.map((prefix) => nft`iifname "${prefix}*" return`)}
+    iifname @routed return
+    ${perFamily(({ v, ip }) => nft`meta nfproto ipv${v} snat ${ip} to oifname map @snat${v}`)}
+    oifname != @internal masquerade
+  }`
 
 /** Computes the elements of {@link RETURN_SETS}. */
 export function buildReturnPathElements(host: HostTopology): NftElements {
   const external = host.links.filter((link) => !isInternal(link))
-  const toKey = ({ index }: HostLink) => uint32ToHex(index)
+  const toKey = ({ name }: HostLink) => ifnameToHex(name)
   const internal = host.links.filter(isInternal)
   const routed = internal.filter((link) => link.kind === 'veth' && listSubnets(link).length === 0)
   const others = host.links.filter(({ isLoopback }) => !isLoopback)
@@ -204,20 +151,20 @@ function buildSourceElements(
     ({ address, scope }) => familyOf(address) === family && scope === SCOPE_UNIVERSE,
   )
   const node = own.find(({ address }) => address === nodeIp)
-  const sources = external.flatMap(({ index }) =>
+  const sources = external.flatMap(({ index, name }) =>
     own
       .filter((each) => each.linkIndex === index || each === node)
-      .map(({ address }) => addressToHex(address) + uint32ToHex(index)),
+      .map(({ address }) => addressToHex(address) + ifnameToHex(name)),
   )
   // With the node IP on `lo`, the links' own addresses are often not routed beyond the next hop.
   // The host's routes then name the node IP as their source. A multipath route lists no link.
   const linksFromNodeIp = new Set(
     routes.filter((route) => route.preferredSource === nodeIp).map(({ linkIndex }) => linkIndex),
   )
-  const translated = external.flatMap(({ index, role }) => {
+  const translated = external.flatMap(({ index, name, role }) => {
     if (node === undefined || node.linkIndex === index || role === 'overlay') return []
     const isFromNodeIp = linksFromNodeIp.has(index) || linksFromNodeIp.has(undefined)
-    return isFromNodeIp ? [[uint32ToHex(index), addressToHex(node.address)] as const] : []
+    return isFromNodeIp ? [[ifnameToHex(name), addressToHex(node.address)] as const] : []
   })
   return [
     [`sources${family}`, toSetElements(sources)],
@@ -268,8 +215,4 @@ export function findVipSource(
   // The kernel turns an IPv6 route through `lo` into a reject route.
   const via = isOnLoopback && !isExternal(source) ? (ofFamily.find(isExternal) ?? source) : source
   return { address: source.address, linkIndex: via.linkIndex }
-}
-
-function toSetElements(keys: readonly string[]): NftSetContents {
-  return new Map(keys.map((key) => [key, '']))
 }

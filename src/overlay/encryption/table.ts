@@ -5,12 +5,14 @@
  * one outlives the daemon, and the other is owned by it and survives `nft flush ruleset`.
  */
 import type { NavstarError } from '../../base/errors.ts'
+import { fallBack } from '../../base/errors.ts'
 import type { Reconcilable } from '../../base/reconciler.ts'
 import type { Table } from '../../base/table.ts'
 import { listSubnets, readLinks } from '../../kernel/host-links.ts'
 import type { NetNamespace } from '../../kernel/namespace.ts'
-import { addressToHex, encodeEndpoint } from '../../kernel/nftables-expr.ts'
-import { ManagedNftTable, type NftTableChange } from '../../kernel/nftables-table.ts'
+import { addressToHex, encodeEndpoint, type NftElements } from '../../kernel/nftables-sets.ts'
+import { ManagedNftTable, type NftTableChange, planElements } from '../../kernel/nftables-table.ts'
+import { assertApplied, NETFILTER_UNSUPPORTED } from '../../kernel/operation.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import type { OverlayTables } from '../context.ts'
@@ -19,13 +21,9 @@ import { BACKENDS_SET, declareTable, ENCRYPTION_TABLE, NODES_SET } from './rules
 
 export type BackendTable = Table<BackendRecordKey, BackendRecord>
 
-const OWNED = { name: `${ENCRYPTION_TABLE}-owned`, isOwned: true } as const
+const OWNED_TABLE = `${ENCRYPTION_TABLE}-owned`
 
-interface TableChange {
-  readonly kind: 'table'
-  readonly table: ManagedNftTable
-  readonly change: NftTableChange
-}
+type TableChange = NftTableChange | { readonly kind: 'copy' }
 
 interface TableInputs extends Pick<OverlayTables, 'nodeIp' | 'peers'> {
   readonly stage: () => EncryptionStage
@@ -36,7 +34,10 @@ interface TableInputs extends Pick<OverlayTables, 'nodeIp' | 'peers'> {
 export class TableSync implements Reconcilable<TableChange> {
   readonly #kernel: NetNamespace
   readonly #inputs: TableInputs
-  #tables: readonly ManagedNftTable[] | undefined
+  #table: ManagedNftTable | undefined
+  /** The elements of the owned copy. Undefined until it exists. */
+  #copied: NftElements | undefined
+  #copy: 'current' | 'outdated' | 'unsupported' = 'outdated'
   /** The backends at the addresses of their nodes. */
   readonly #backends = new Map<BackendRecordKey, BackendRecord>()
   #hasAllBackends = false
@@ -77,30 +78,24 @@ export class TableSync implements Reconcilable<TableChange> {
     this.#localIp = localIp
     const containerSubnets = links.filter(({ role }) => role === 'container').flatMap(listSubnets)
     const stage = this.#inputs.stage()
-    const { chains, sets } = declareTable({ stage, nodeIp, localIp, containerSubnets })
-    this.#tables ??= await this.#createTables()
-    for (const table of this.#tables) {
-      table.declaration = { ...table.declaration, chains, sets }
-      await table.read()
-    }
-  }
-
-  /** A kernel without owned tables rejects the empty one. */
-  async #createTables(): Promise<readonly ManagedNftTable[]> {
-    const { nftables } = this.#kernel
-    const [outcome] = await nftables.transaction([
-      { kind: 'addTable', table: OWNED.name, isOwned: true },
-    ])
-    return [{ name: ENCRYPTION_TABLE }, ...(outcome?.applied ? [OWNED] : [])].map(
-      (each) => new ManagedNftTable(nftables, { ...each, chains: [], sets: {} }),
-    )
+    const declaration = declareTable({ stage, nodeIp, localIp, containerSubnets })
+    this.#table ??= new ManagedNftTable(this.#kernel.nftables, declaration)
+    this.#table.declaration = declaration
+    await this.#table.read()
+    if (!this.#table.isIntact && this.#copy === 'current') this.#copy = 'outdated'
   }
 
   plan(): readonly TableChange[] {
-    const [nodeIp, tables = []] = [this.#nodeIp, this.#tables]
-    if (nodeIp === undefined) return []
+    const [nodeIp, table] = [this.#nodeIp, this.#table]
+    if (nodeIp === undefined || table === undefined) return []
+    const changes = table.plan(this.#buildElements(nodeIp, table))
+    return changes.length > 0 || this.#copy === 'outdated' ? [...changes, { kind: 'copy' }] : []
+  }
+
+  #buildElements(nodeIp: Ip, table: ManagedNftTable): NftElements {
     const { rows: peers, isComplete } = this.#inputs.peers.snapshot
-    const keep = (set: string) => tables.flatMap(({ elements }) => [...(elements.get(set) ?? [])])
+    const keep = (set: string) =>
+      [table.elements, this.#copied].flatMap((all) => [...(all?.get(set) ?? [])])
     const backends = new Map(this.#hasAllBackends ? [] : keep(BACKENDS_SET))
     const nodes = new Map(isComplete ? [] : keep(NODES_SET))
     const localIp = this.#localIp ?? nodeIp
@@ -115,17 +110,36 @@ export class TableSync implements Reconcilable<TableChange> {
     for (const peer of peers.values())
       if (familyOf(peer.nodeIp) === familyOf(nodeIp) && !peer.hasUnverifiedNodeIp)
         nodes.set(addressToHex(peer.nodeIp), '')
-    const elements = new Map([
+    return new Map([
       [BACKENDS_SET, backends],
       [NODES_SET, nodes],
     ])
-    return tables.flatMap((table) =>
-      table.plan(elements).map((change) => ({ kind: 'table', table, change }) as const),
-    )
   }
 
   async apply(changes: readonly TableChange[]): Promise<readonly NavstarError[]> {
-    for (const { table, change } of changes) await table.commit(change)
+    const table = this.#table
+    if (table === undefined) return []
+    for (const change of changes)
+      await (change.kind === 'table' ? table.commit(change) : this.#updateCopy(table))
     return []
+  }
+
+  async #updateCopy({ declaration, elements }: ManagedNftTable): Promise<void> {
+    if (this.#copy === 'unsupported') return
+    const before = this.#copy === 'current' ? this.#copied : undefined
+    this.#copy = 'outdated'
+    if (before) {
+      const operations = planElements({ ...declaration, name: OWNED_TABLE }, before, elements)
+      assertApplied(
+        `change table ${OWNED_TABLE}`,
+        await this.#kernel.nftables.transaction(operations),
+      )
+      this.#copy = 'current'
+    } else {
+      this.#copy = await this.#kernel
+        .copyToOwnedTable(ENCRYPTION_TABLE, OWNED_TABLE)
+        .then(() => 'current' as const, fallBack('unsupported' as const, ...NETFILTER_UNSUPPORTED))
+    }
+    this.#copied = elements
   }
 }

@@ -7,7 +7,7 @@
  */
 import type { CacheEntry } from '../../base/entry-cache.ts'
 import type { ConntrackTuple } from '../../kernel/conntrack.ts'
-import { addressToHex, uint32ToHex } from '../../kernel/nftables-expr.ts'
+import { addressToHex, uint32ToHex } from '../../kernel/nftables-sets.ts'
 import type { Link } from '../../kernel/routes.ts'
 import { type Cidr, cidrContains, cidrsOverlap, toHostPrefix } from '../../model/cidr.ts'
 import { familyOf, type Ip, isIpv4 } from '../../model/ip.ts'

@@ -7,31 +7,18 @@
  * reboot. Only uplinks count as external. Packets from containers and VPNs cost at most one lookup.
  */
 import type { NetNamespace } from '../../kernel/namespace.ts'
-import type { NftExpression } from '../../kernel/nftables.ts'
 import {
-  ACCEPT,
-  COUNT_AND_DROP,
-  CT_STATE,
-  CT_STATUS,
-  concatNftTypes,
-  FIRST_REGISTER,
-  filterHook,
-  gotoChain,
-  IFNAME_BYTES,
   ifnameToHex,
-  lookupInSet,
-  matchAnyCtBit,
-  matchIfname,
-  NFT_DATA_TYPES,
   NFT_FAMILIES,
-} from '../../kernel/nftables-expr.ts'
+  type NftSetContents,
+  nftSet,
+} from '../../kernel/nftables-sets.ts'
 import {
   ManagedNftTable,
-  type NftSetContents,
   type NftTableChange,
   type NftTableSpec,
-  readElements,
 } from '../../kernel/nftables-table.ts'
+import { nft } from '../../kernel/nftables-text.ts'
 import type { Link } from '../../kernel/routes.ts'
 import type { IpFamily } from '../../model/ip.ts'
 import { VXLAN_DEVICE } from '../vxlan/devices.ts'
@@ -42,55 +29,32 @@ export const FORWARDING_TABLE = 'navstar-forwarding'
 /** The sysctl that enables forwarding for each IP family. */
 export const FORWARDING_SYSCTLS = { 4: 'ipv4/ip_forward', 6: 'ipv6/conf/all/forwarding' } as const
 
-const { interfaceName, family: familyType } = NFT_DATA_TYPES
-const AFTER_NAME = FIRST_REGISTER + IFNAME_BYTES / 4
-
 /** The sets that record the host's state before navstar changed it. */
 const RECORD_SETS = {
   // The IP families for which navstar enabled forwarding.
-  families: { keyLength: 1, keyType: familyType },
+  families: nftSet('nf_proto'),
   // The links on which the operator had enabled forwarding individually.
-  routed: {
-    keyLength: IFNAME_BYTES + 4,
-    keyType: concatNftTypes(interfaceName, familyType),
-  },
+  routed: nftSet('ifname . nf_proto'),
 }
 
-function load(key: string, dreg = FIRST_REGISTER): NftExpression {
-  return { expr: 'meta', key, dreg }
-}
-
-const STRUCTURE: NftTableSpec = {
+export const FORWARDING_GUARD: NftTableSpec = {
   name: FORWARDING_TABLE,
-  sets: {
-    ...RECORD_SETS,
-    external: { keyLength: IFNAME_BYTES, keyType: interfaceName },
-    // With `br_netfilter`, frames that stay on one bridge also pass the forward hook.
-    bridged: {
-      keyLength: 2 * IFNAME_BYTES,
-      keyType: concatNftTypes(interfaceName, interfaceName),
-    },
-  },
-  specializedSets: ['external'],
-  chains: [
-    {
-      name: 'transit',
-      hook: filterHook('forward', -10),
-      rules: [[load('iifname'), lookupInSet('external'), gotoChain('from-external')]],
-    },
-    {
-      name: 'from-external',
-      rules: [
-        [...matchAnyCtBit('state', CT_STATE.established | CT_STATE.related), ACCEPT],
-        [...matchAnyCtBit('status', CT_STATUS.destinationNat), ACCEPT],
-        [load('nfproto'), { ...lookupInSet('families'), isInverted: true }, ACCEPT],
-        [load('iifname'), load('nfproto', AFTER_NAME), lookupInSet('routed'), ACCEPT],
-        [load('iifname'), load('oifname', AFTER_NAME), lookupInSet('bridged'), ACCEPT],
-        [load('oifname'), lookupInSet('external'), ...COUNT_AND_DROP],
-        [...matchIfname('oifname', VXLAN_DEVICE.name), ...COUNT_AND_DROP],
-      ],
-    },
-  ],
+  sets: { ...RECORD_SETS, external: nftSet('ifname'), bridged: nftSet('ifname . ifname') },
+  chains: nft`
+    # navstar enabled forwarding for its containers, which must not make the host a router.
+    chain transit {
+      type filter hook forward priority -10; policy accept;
+      ct state established,related accept
+      iifname != @external accept
+      ct status dnat accept
+      # The host has forwarded these before.
+      meta nfproto != @families accept
+      iifname . meta nfproto @routed accept
+      # With br_netfilter, frames that stay on one bridge also pass this hook.
+      iifname . oifname @bridged accept
+      oifname @external counter drop
+      oifname "${VXLAN_DEVICE.name}" counter drop
+    }`,
 }
 
 /** Records the IP families for which navstar enabled forwarding, and maintains their table. */
@@ -102,7 +66,7 @@ export class ForwardingGuard {
 
   constructor(kernel: Pick<NetNamespace, 'nftables' | 'sysctls'>) {
     this.#kernel = kernel
-    this.#table = new ManagedNftTable(kernel.nftables, STRUCTURE)
+    this.#table = new ManagedNftTable(kernel.nftables, FORWARDING_GUARD)
   }
 
   /** True if the host would not forward this IP family without navstar. */
@@ -112,15 +76,9 @@ export class ForwardingGuard {
 
   /** Reads the table, including the record of an earlier daemon. */
   async readTable(): Promise<void> {
-    const { nftables } = this.#kernel
     await this.#table.read()
-    if (!this.#table.exists) return
-    // A damaged table may still have its record. If not, it is replaced or deleted.
-    const found = await readElements(nftables, { ...STRUCTURE, sets: RECORD_SETS }).catch(
-      () => this.#table.elements,
-    )
     for (const [set, copy] of Object.entries(this.#record))
-      for (const key of found.get(set)?.keys() ?? []) copy.set(key, '')
+      for (const key of this.#table.elements.get(set)?.keys() ?? []) copy.set(key, '')
   }
 
   /** Starts to guard an IP family if its forwarding is disabled. Call it before enabling that. */

@@ -6,7 +6,7 @@
 import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import { buildUplinkElements, type HostLink } from '../../kernel/host-links.ts'
-import type { NftSetContents } from '../../kernel/nftables-table.ts'
+import type { NftSetContents } from '../../kernel/nftables-sets.ts'
 import {
   type Attachment,
   type AttachmentKey,

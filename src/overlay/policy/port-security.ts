@@ -12,11 +12,8 @@ import type { NavstarError } from '../../base/errors.ts'
 import { createReconciler, type Reconcilable } from '../../base/reconciler.ts'
 import { syncRows, Table } from '../../base/table.ts'
 import { type NetNamespace, openNamespace } from '../../kernel/namespace.ts'
-import {
-  ManagedNftTable,
-  type NftElements,
-  type NftTableChange,
-} from '../../kernel/nftables-table.ts'
+import type { NftElements } from '../../kernel/nftables-sets.ts'
+import { ManagedNftTable, type NftTableChange } from '../../kernel/nftables-table.ts'
 import { assertApplied } from '../../kernel/operation.ts'
 import type { Link, LinkOperation } from '../../kernel/routes.ts'
 import { type Attachment, type AttachmentKey, hostVethNameOf } from '../../model/attachment.ts'

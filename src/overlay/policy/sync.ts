@@ -8,14 +8,13 @@ import type { Reconcilable } from '../../base/reconciler.ts'
 import type { ConntrackFilter } from '../../kernel/conntrack.ts'
 import { type HostLink, readLinks } from '../../kernel/host-links.ts'
 import type { NetNamespace } from '../../kernel/namespace.ts'
-import { addressToHex, NFT_FAMILIES } from '../../kernel/nftables-expr.ts'
 import {
-  ManagedNftTable,
+  addressToHex,
+  NFT_FAMILIES,
   type NftElements,
   type NftSetContents,
-  type NftTableChange,
-  planAdditions,
-} from '../../kernel/nftables-table.ts'
+} from '../../kernel/nftables-sets.ts'
+import { ManagedNftTable, type NftTableChange, planElements } from '../../kernel/nftables-table.ts'
 import type { Link, RtnetlinkApi } from '../../kernel/routes.ts'
 import type { SysctlApi } from '../../kernel/sysctls.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
@@ -23,9 +22,10 @@ import { familyOf, type Ip, type IpFamily, readIp } from '../../model/ip.ts'
 import { bridgeNameOf, type Network } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import { VXLAN_DEVICE } from '../vxlan/devices.ts'
+import { buildNodeElements, buildPolicySets } from './elements.ts'
 import { FORWARDING_SYSCTLS, ForwardingGuard } from './forwarding.ts'
 import { type PolicyInputs, type PolicySnapshot, snapshotPolicy } from './model.ts'
-import { buildNodeElements, buildPolicySets, buildPolicyTable } from './ruleset.ts'
+import { OVERLAY_TABLE } from './ruleset.ts'
 
 /**
  * One change to the kernel: an nftables update, a sysctl write or a conntrack flush. The `kind`
@@ -41,8 +41,6 @@ type PolicyKernel = Pick<
   NetNamespace,
   'nftables' | 'routes' | 'sysctls' | 'conntrack' | 'pollSettings'
 >
-
-const STRUCTURE = buildPolicyTable()
 
 const SETTINGS_INTERVAL_MS = 600
 
@@ -102,7 +100,7 @@ export class PolicySync implements Reconcilable<PolicyChange> {
     this.#onSetting = onSetting
     this.#kernel = kernel
     this.#inputs = inputs
-    this.#table = new ManagedNftTable(kernel.nftables, STRUCTURE)
+    this.#table = new ManagedNftTable(kernel.nftables, OVERLAY_TABLE)
     this.#guard = new ForwardingGuard(kernel)
   }
 
@@ -163,7 +161,9 @@ export class PolicySync implements Reconcilable<PolicyChange> {
       ...this.#wrongSettings.map((setting) => ({ kind: 'setting', setting }) as const),
     ]
     if (facts === this.#settled) return settings
-    const programmed = this.#table.isIntact ? this.#table.elements : this.#inheritedNodes
+    const programmed = this.#table.isIntact
+      ? this.#table.elements
+      : new Map([...this.#table.elements, ...this.#inheritedNodes])
     // If there are no overlay networks, the nftables table is deleted, so that the host does not
     // need conntrack.
     const isNeeded = facts.networks.length > 0
@@ -212,7 +212,7 @@ export class PolicySync implements Reconcilable<PolicyChange> {
       const elements = buildNodeElements(this.#nodesToAdmit.splice(0))
       // The next round adds the same elements again, and reports the error if that fails too.
       await this.#kernel.nftables
-        .transaction(planAdditions(STRUCTURE, elements))
+        .transaction(planElements(OVERLAY_TABLE, new Map(), elements))
         .catch(() => undefined)
     }
     this.#isAdmitting = false

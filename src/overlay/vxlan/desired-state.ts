@@ -7,6 +7,7 @@
 import { BlockList } from 'node:net'
 import type { VxlanParameters } from '../../kernel/routes.ts'
 import {
+  aggregateCidrs,
   type Cidr,
   cidrContains,
   cidrsOverlap,
@@ -65,7 +66,6 @@ export interface TunnelConfig {
   readonly rulePriorities?: {
     readonly source: number
     readonly destination: number
-    readonly internal: number | undefined
   }
   /** The addresses that the host needs for other purposes, if they overlap an overlay range. */
   readonly rangesInUse?: readonly RangeInUse[]
@@ -129,10 +129,10 @@ export function buildLocalRoutes(node: TunnelConfig): readonly RoutingSpec[] {
     ...encryptionRules(node),
     ...vtepAddresses(node),
     ...node.ownSubnets.flatMap((subnet) => gatewayAddresses(subnet, node)),
-    ...[...node.networks.values()].flatMap((network) => networkEntries(network, node)),
+    ...unreachableRoutes(node),
+    ...sourceRules(node),
     ...destinationRules(node),
     ...translatedAddressRoutes(node),
-    ...[...node.networks.values()].flatMap((network) => internalRules(network, node)),
   ].filter((entry) => isSupported(entry, node))
 }
 
@@ -208,29 +208,33 @@ function gatewayAddresses(subnet: NodeSubnet, { networks }: TunnelConfig): reado
   })
 }
 
+function listRanges({ networks }: TunnelConfig): readonly Cidr[] {
+  return [...networks.values()].flatMap(({ ranges }) => ranges.map(({ cidr }) => cidr))
+}
+
+/** Returns the routes that keep packets for unallocated subnets from following the default route. */
+function unreachableRoutes(node: TunnelConfig): readonly RoutingSpec[] {
+  return listRanges(node)
+    .flatMap((range) => listUnusedPrefixes(range, node.rangesInUse ?? []))
+    .map((prefix) => ({
+      kind: 'route',
+      destination: formatCidr(prefix),
+      table: MAIN_ROUTING_TABLE,
+    }))
+}
+
 /**
- * Returns an overlay network's `ip rule` and its `unreachable` route. The rule selects a separate
- * routing table for packets from the network's containers, so that they reach node IPs through the
- * tunnel. The route keeps packets for unallocated subnets from following the default route.
+ * Returns the rules with which containers reach node IPs through the tunnel. Every route lookup of the
+ * host walks the rules, so adjacent networks share them.
  */
-function networkEntries(
-  network: Network,
-  { rulePriorities, rangesInUse = [] }: TunnelConfig,
-): readonly RoutingSpec[] {
-  const priority = rulePriorities?.source ?? RULE_PRIORITY
-  return network.ranges.flatMap(({ cidr }): readonly RoutingSpec[] => [
-    {
-      kind: 'rule',
-      family: familyOf(cidr.base),
-      source: formatCidr(cidr),
-      table: NODE_TABLE,
-      priority,
-    },
-    ...listUnusedPrefixes(cidr, rangesInUse).map(
-      (prefix) =>
-        ({ kind: 'route', destination: formatCidr(prefix), table: MAIN_ROUTING_TABLE }) as const,
-    ),
-  ])
+function sourceRules(node: TunnelConfig): readonly RoutingSpec[] {
+  return aggregateCidrs(listRanges(node)).map((prefix) => ({
+    kind: 'rule',
+    family: familyOf(prefix.base),
+    source: formatCidr(prefix),
+    table: NODE_TABLE,
+    priority: node.rulePriorities?.source ?? RULE_PRIORITY,
+  }))
 }
 
 /**
@@ -238,9 +242,9 @@ function networkEntries(
  * host's rule such as `from 10.0.0.1 lookup 100` would send those packets to its default gateway.
  */
 function destinationRules(node: TunnelConfig): readonly RoutingSpec[] {
-  const { networks, ranges, rulePriorities, rangesInUse = [] } = node
+  const { ranges, rulePriorities, rangesInUse = [] } = node
   const priority = rulePriorities?.destination ?? RULE_PRIORITY
-  const containers = [...networks.values()].flatMap((each) => each.ranges.map(({ cidr }) => cidr))
+  const containers = aggregateCidrs(listRanges(node))
   const vteps = containers.length > 0 ? [widenVtepRange(ranges), ranges.vtepRange6] : []
   return [...containers, ...vteps].flatMap((range) => {
     const used = findUsedParts(range, rangesInUse).map(({ cidr }) => cidr)
@@ -253,29 +257,6 @@ function destinationRules(node: TunnelConfig): readonly RoutingSpec[] {
       priority,
     }))
   })
-}
-
-/**
- * Returns the rules that take traffic within a network straight to the main table. They
- * change no route, but save a vain lookup in the table of node IPs. The kernel would make it twice for
- * each forwarded packet, because it also validates the source address.
- */
-function internalRules(
-  network: Network,
-  { rulePriorities, rangesInUse = [] }: TunnelConfig,
-): readonly RoutingSpec[] {
-  const priority = rulePriorities?.internal
-  if (priority === undefined) return []
-  return network.ranges
-    .filter(({ cidr }) => findUsedParts(cidr, rangesInUse).length === 0)
-    .map(({ cidr }) => ({
-      kind: 'rule',
-      family: familyOf(cidr.base),
-      source: formatCidr(cidr),
-      destination: formatCidr(cidr),
-      table: MAIN_ROUTING_TABLE,
-      priority,
-    }))
 }
 
 /**

@@ -206,8 +206,6 @@ export interface TunnelSnapshot {
 export interface RulePriorities {
   readonly source: number
   readonly destination: number
-  /** For traffic within one network. Undefined if no priority is free between `local` and `source`. */
-  readonly internal: number | undefined
 }
 
 const DEFAULT_ROUTING_TABLE = 253
@@ -226,8 +224,8 @@ export function chooseRulePriorities(rules: readonly RoutingRule[]): RulePriorit
   const source = Math.max(0, first - 1)
   const localRules = rules.filter(({ table }) => table === LOCAL_ROUTING_TABLE)
   const local = Math.max(0, ...localRules.map(({ priority }) => priority))
-  const internal = source - 1 > local ? source - 1 : undefined
-  return { source, destination: Math.max(source, local), internal }
+  // Going first saves traffic between containers two vain lookups in the table of node IPs.
+  return { source, destination: source - 1 > local ? source - 1 : Math.max(source, local) }
 }
 
 /** Returns the path of a link's `disable_ipv6` sysctl, relative to `/proc/sys/net`. */

@@ -358,7 +358,10 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
       this.#expected.set(entry.key, entry.value)
       return before.value === entry.value ? [] : [{ kind: 'put', entry: { ...entry, before } }]
     })
-    return [...[...removed.values()].map((entry) => ({ kind: 'remove', entry }) as const), ...kept]
+    const removals = [...removed.values()].map((entry) => ({ kind: 'remove', entry }) as const)
+    // A rule stays until the rule for its new, wider or narrower prefix exists.
+    const rules = removals.filter(({ entry }) => entry.table === 'rule')
+    return [...removals.filter(({ entry }) => entry.table !== 'rule'), ...kept, ...rules]
   }
 
   #change(key: EntryOwnerKey, owner: EntryOwner | undefined): readonly TunnelChange[] {

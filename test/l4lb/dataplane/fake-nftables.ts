@@ -5,9 +5,7 @@
 import type { NftOperation } from '../../../src/kernel/nftables.ts'
 import type { KernelEvent, KernelOutcome } from '../../../src/kernel/operation.ts'
 import { NftablesDataplane } from '../../../src/l4lb/dataplane/nftables/nftables.ts'
-import { slotChainName } from '../../../src/l4lb/dataplane/nftables/rules.ts'
-import { buildSets, NFT_TABLE_NAME } from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
-import type { SlotSelector } from '../../../src/l4lb/dataplane/nftables/slot-selector.ts'
+import { BALANCER_TABLE, NFT_TABLE_NAME } from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
 import { FakeConntrack } from '../../../testbed/fakes/conntrack.ts'
 import { FakeNftables } from '../../../testbed/fakes/nftables.ts'
 import { FakeRouteTables } from '../../../testbed/fakes/routes.ts'
@@ -77,13 +75,15 @@ export class FakeNetwork {
   /** Applies a third-party transaction and notifies the open dataplanes. */
   async write(...operations: readonly NftOperation[]): Promise<readonly KernelOutcome[]> {
     const results = await this.nftables.transaction(operations)
-    const areChains = operations.every(({ kind }) => /Chain$|Rule$/.test(kind))
-    this.tell({
-      kind: areChains ? 'chains' : 'nftables',
-      subject: NFT_TABLE_NAME,
-      isRemoval: false,
-    })
+    this.tell({ kind: 'nftables', subject: NFT_TABLE_NAME, isRemoval: false })
     return results
+  }
+
+  /** Runs a third party's script on our table and notifies the open dataplanes. */
+  async runNft(script: string): Promise<void> {
+    await this.nftables.load(NFT_TABLE_NAME, `${script}\n`)
+    const kind = /\bset /.test(script) ? 'nftables' : 'chains'
+    this.tell({ kind, subject: NFT_TABLE_NAME, isRemoval: false })
   }
 
   /** Sends a change event to the open dataplanes. */
@@ -93,11 +93,7 @@ export class FakeNetwork {
 
   /** Creates a third-party table and route. */
   async prepareForeign(): Promise<void> {
-    await this.nftables.transaction([
-      { kind: 'addTable', table: FOREIGN },
-      { kind: 'addChain', table: FOREIGN, chain: 'services' },
-      { kind: 'addSet', table: FOREIGN, set: 'vips4', setSpec: { keyLength: 4, keyType: 7 } },
-    ])
+    await this.nftables.load(FOREIGN, `table inet ${FOREIGN} { set vips4 { type ipv4_addr; }; }`)
   }
 
   /** Serializes the third-party objects, for comparison. */
@@ -110,28 +106,10 @@ export class FakeNetwork {
     ])
   }
 
-  /**
-   * Follows the dispatch rules for a family and slot selector. Exactly one rule should match, and
-   * lead to a chain that selects among that many slots.
-   */
-  async leadsToSlots(family: 4 | 6, draw: SlotSelector): Promise<boolean> {
-    const rules = (await this.nftables.table(NFT_TABLE_NAME))?.rules ?? []
-    const target = slotChainName(family, draw)
-    const ways = rules.filter(({ chain, expressions }) => {
-      const [last] = expressions.slice(-1)
-      return chain === 'services' && last?.expr === 'verdict' && last.chain === target
-    })
-    const drawn = rules
-      .filter(({ chain }) => chain === target)
-      .flatMap(({ expressions }) => expressions.filter((each) => 'modulus' in each))
-    const isDrawn = drawn.length === 1 && drawn[0]?.modulus === draw.slots
-    return ways.length === 1 && isDrawn
-  }
-
   /** Serializes the elements of the service sets, for comparison. */
   async picture(): Promise<string> {
     const sets: [string, unknown][] = []
-    for (const { name, spec } of buildSets()) {
+    for (const [name, spec] of Object.entries(BALANCER_TABLE.sets)) {
       const { keyLength, valueLength = 0 } = spec
       const request = { table: NFT_TABLE_NAME, set: name, keyLength, valueLength }
       const { keys, values } = await this.nftables.elements(request)

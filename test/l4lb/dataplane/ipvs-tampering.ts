@@ -154,9 +154,8 @@ const lostGuard: Tampering = {
 }
 
 const emptyGuard: Tampering = {
-  name: 'a chain of the table is flushed',
-  inflict: ({ nftables }) =>
-    nftables.transaction([{ kind: 'flushChain', table: 'navstar-ipvs', chain: 'input' }]),
+  name: 'the table is flushed',
+  inflict: ({ nftables }) => nftables.load('navstar-ipvs', 'flush table inet navstar-ipvs'),
 }
 
 const otherLinks: Tampering = {

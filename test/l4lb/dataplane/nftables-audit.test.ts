@@ -1,21 +1,13 @@
 import { expect, test } from 'vitest'
-import type { NftOperation } from '../../../src/kernel/nftables.ts'
 import { addElements } from '../../../src/l4lb/dataplane/nftables/entries.ts'
-import { NFT_TABLE_NAME } from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
-import { RETURN_SETS } from '../../../src/l4lb/dataplane/return-path.ts'
-import { type Protocol, protocolToNumber } from '../../../src/model/port.ts'
+import { NFT_TABLE_NAME, SERVICE_SETS } from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
+import { TCP_ACTIVITY } from '../../../src/l4lb/dataplane/nftables/statistics.ts'
 import { ip, port } from '../records.ts'
 import { servicesOf } from '../services.ts'
 import { FakeNetwork } from './fake-nftables.ts'
 import { converge } from './rounds.ts'
 
-const RULE: NftOperation = {
-  kind: 'addRule',
-  table: NFT_TABLE_NAME,
-  chain: 'services',
-  expressions: [{ expr: 'verdict', code: 'drop' }],
-}
-const FOREIGN: NftOperation = { kind: 'addTable', table: 'docker' }
+const RULE = 'table inet navstar { chain translate { drop; }; }'
 
 async function repaired() {
   const network = new FakeNetwork()
@@ -52,13 +44,13 @@ function setsRead({ nftables }: FakeNetwork): string[] {
 test('no audit dumps the table while nftables is unchanged', async () => {
   const { network, audits } = await repaired()
   expect(await audits(12)).toBe(0)
-  await network.nftables.transaction([FOREIGN])
+  await network.prepareForeign()
   expect(await audits(7)).toBe(1)
 })
 
 test('an audit detects a change that raised no event', async () => {
   const { network, dataplane } = await repaired()
-  await network.nftables.transaction([RULE])
+  await network.nftables.load(NFT_TABLE_NAME, RULE)
   expect(await dataplane.audit()).toBe(false)
   expect(await dataplane.audit(), 'as long as it is there').toBe(false)
 })
@@ -66,10 +58,10 @@ test('an audit detects a change that raised no event', async () => {
 test('repairs changed rules without dumping the set elements', async () => {
   const { network, dataplane } = await repaired()
   const read = setsRead(network)
-  await network.write({ kind: 'flushChain', table: NFT_TABLE_NAME, chain: 'services' }, RULE)
+  await network.runNft(RULE)
   const defects = await dataplane.observe()
-  expect(defects).toEqual(['rules of chain services differ'])
-  expect(read).toEqual(Object.keys(RETURN_SETS))
+  expect(defects).toEqual(['table navstar differs from the desired state'])
+  expect(read.filter((set) => SERVICE_SETS.includes(set))).toEqual([])
   await dataplane.apply([{ kind: 'repair', defects }])
   expect(await dataplane.observe()).toEqual([])
 })
@@ -86,21 +78,11 @@ test('health checks read only one set until a TCP connection starts', async () =
     servicesOf({ protocol: 'tcp', address: ip('11.0.0.1'), port: port(80), backends }),
   )
   const read = setsRead(network)
-  const setsReadAfter = async (protocol: Protocol) => {
-    const keys = Uint8Array.of(protocolToNumber(protocol))
-    await network.nftables.transaction([addElements('begun', { keys })])
-    await dataplane.healthCounters()
-    return read.splice(0)
-  }
-  expect(await setsReadAfter('udp')).toEqual(['begun'])
-  expect(await setsReadAfter('tcp')).toEqual(['begun', 'refused4', 'refused6'])
-})
-
-test('an audit reads everything after an event', async () => {
-  const { network, audits } = await repaired()
-  await audits(1)
-  network.tell({ kind: 'link', subject: 'eth0', isRemoval: false })
-  expect(await audits(1)).toBe(1)
+  await dataplane.healthCounters()
+  expect(read.splice(0)).toEqual(['begun'])
+  await network.nftables.transaction([addElements('begun', { keys: TCP_ACTIVITY.key })])
+  await dataplane.healthCounters()
+  expect(read).toEqual(['begun', 'refused4', 'refused6'])
 })
 
 test('an audit detects a route that was deleted without an event', async () => {

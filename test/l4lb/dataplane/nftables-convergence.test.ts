@@ -1,5 +1,6 @@
 import fc from 'fast-check'
-import { describe, expect, test } from 'vitest'
+import { describe, expect, test, vi } from 'vitest'
+import { NavstarError } from '../../../src/base/errors.ts'
 import type { NftOperation } from '../../../src/kernel/nftables.ts'
 import {
   addElements,
@@ -8,10 +9,8 @@ import {
   encodeVipKey,
 } from '../../../src/l4lb/dataplane/nftables/entries.ts'
 import { NFT_TABLE_NAME } from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
-import { buildNftSlots } from '../../../src/l4lb/dataplane/nftables/slot-chains.ts'
 import { packUint32s } from '../../../src/l4lb/dataplane/slots.ts'
-import { familyOf } from '../../../src/model/ip.ts'
-import { anyServices, type Services, service, servicesOf } from '../services.ts'
+import { anyServices, service, servicesOf } from '../services.ts'
 import { FakeNetwork } from './fake-nftables.ts'
 import { anyTampering } from './nftables-tampering.ts'
 import { converge, expectExactly, failuresOf, round, testRounds } from './rounds.ts'
@@ -34,7 +33,6 @@ describe('the nftables dataplane on a fake network', () => {
         for (const { inflict } of tampering) await inflict(network)
         await converge(isRestarted ? network.dataplane() : dataplane, desired)
         await expectExactly(network.dataplane(), desired)
-        await expectReachable(network, desired)
         expect(await network.foreign()).toBe(foreign)
       }),
       { numRuns: 30 },
@@ -78,23 +76,34 @@ describe('the nftables dataplane on a fake network', () => {
     await expectExactly(network.dataplane(), servicesOf(WEB))
   })
 
-  test('removes services even while the kernel rejects the chains of other services', async () => {
+  test('runs nft for no change of services, nor after a restart', async () => {
+    const network = new FakeNetwork()
+    await converge(network.dataplane(), new Map())
+    const load = vi.spyOn(network.nftables, 'load')
+    await fc.assert(
+      fc.asyncProperty(
+        anyServices,
+        async (services) => void (await converge(network.dataplane(), services)),
+      ),
+      { numRuns: 20 },
+    )
+    expect(load).not.toHaveBeenCalled()
+  })
+
+  test('changes services even while nft rejects the rules', async () => {
     const network = new FakeNetwork()
     const dataplane = network.dataplane()
     await converge(dataplane, servicesOf(API))
-    const transaction = network.nftables.transaction.bind(network.nftables)
-    network.nftables.transaction = (operations) => {
-      const isRefused = operations.some(({ kind }) => kind === 'addChain')
-      const refusal = { applied: false, errno: 95, name: 'EOPNOTSUPP', message: 'hash' }
-      return isRefused ? Promise.resolve([refusal]) : transaction(operations)
-    }
-    const outcomes = await round(
-      dataplane,
-      servicesOf({ ...WEB, options: { algorithm: 'maglev' } }),
+    await network.runNft('table inet navstar { chain mine { counter; }; }')
+    vi.spyOn(network.nftables, 'load').mockRejectedValue(
+      new NavstarError('NFT_FAILED', { attempt: 'load' }),
     )
-    expect(failuresOf(outcomes)).toEqual(['tcp/11.0.0.1/80 KERNEL_OPERATION_FAILED'])
-    network.nftables.transaction = transaction
-    await expectExactly(network.dataplane(), new Map())
+    expect(failuresOf(await round(dataplane, servicesOf(WEB)))).toEqual([
+      expect.stringContaining('NFT_FAILED'),
+    ])
+    const restarted = network.dataplane()
+    await restarted.observe()
+    expect([...restarted.programmed.keys()]).toEqual([...servicesOf(WEB).keys()])
   })
 
   test('dumps again after a write with an unknown result', async () => {
@@ -123,65 +132,16 @@ describe('the nftables dataplane on a fake network', () => {
     [
       'a wrong number of slots',
       [
-        deleteElements('vips4', encodeVipKey(WEB)),
-        addElements('vips4', { keys: encodeVipKey(WEB), values: packUint32s([3]) }),
+        deleteElements('sizes4', encodeVipKey(WEB)),
+        addElements('sizes4', { keys: encodeVipKey(WEB), values: packUint32s([3]) }),
       ],
     ],
-    [
-      'a pair of two links',
-      [addElements('hairpin', { keys: new Uint8Array([9, 0, 0, 0, 8, 0, 0, 0]) })],
-    ],
+    ['a pair of two links', [addElements('hairpin', { keys: new Uint8Array(32).fill(9, 16) })]],
     [
       'a pair of two addresses',
       [addElements('self4', { keys: new Uint8Array([10, 0, 0, 1, 10, 0, 0, 9]) })],
     ],
-    [
-      'a foreign rule before ours',
-      [
-        {
-          kind: 'addRule',
-          table: NFT_TABLE_NAME,
-          chain: 'services',
-          expressions: [{ expr: 'counter' }],
-        },
-      ],
-    ],
-    [
-      'the right number of rules with wrong targets',
-      [
-        { kind: 'flushChain', table: NFT_TABLE_NAME, chain: 'services' },
-        {
-          kind: 'addRule',
-          table: NFT_TABLE_NAME,
-          chain: 'services',
-          expressions: [{ expr: 'counter' }],
-        },
-        {
-          kind: 'addRule',
-          table: NFT_TABLE_NAME,
-          chain: 'services',
-          expressions: [{ expr: 'counter' }],
-        },
-      ],
-    ],
-    [
-      'a flushed chain of slots',
-      [{ kind: 'flushChain', table: NFT_TABLE_NAME, chain: 'slots4-2' }],
-    ],
     ['a deleted table', [{ kind: 'deleteTable', table: NFT_TABLE_NAME }]],
-    [
-      'a table with different set types',
-      [
-        { kind: 'deleteTable', table: NFT_TABLE_NAME },
-        { kind: 'addTable', table: NFT_TABLE_NAME },
-        {
-          kind: 'addSet',
-          table: NFT_TABLE_NAME,
-          set: 'hairpin',
-          setSpec: { keyLength: 4, keyType: 19 },
-        },
-      ],
-    ],
   ]
 
   test.each(REPAIRED)('repairs %s', async (_, operations) => {
@@ -192,7 +152,6 @@ describe('the nftables dataplane on a fake network', () => {
     expect(results.map(({ name }) => name)).toEqual(operations.map(() => 'OK'))
     await converge(dataplane, servicesOf(WEB, API))
     await expectExactly(network.dataplane(), servicesOf(WEB, API))
-    await expectReachable(network, servicesOf(WEB, API))
   })
 
   test('reprograms the services when only the audit detects that the table is gone', async () => {
@@ -223,7 +182,7 @@ describe('an element that the kernel rejects', () => {
     await expectExactly(network.dataplane(), servicesOf(small, API))
   })
 
-  test('does not remove a slot class that other services share', async () => {
+  test('is overwritten in the next round if a third party has added it', async () => {
     const network = new FakeNetwork()
     const dataplane = network.dataplane()
     await converge(dataplane, new Map())
@@ -236,13 +195,3 @@ describe('an element that the kernel rejects', () => {
     await expectExactly(network.dataplane(), servicesOf(WEB, small))
   })
 })
-
-/** Expects every service with slots to be dispatched to the matching slot chain. */
-async function expectReachable(network: FakeNetwork, services: Services): Promise<void> {
-  for (const [key, service] of services) {
-    const { selector: draw } = buildNftSlots(service)
-    if (draw.slots > 0) {
-      expect(await network.leadsToSlots(familyOf(service.address), draw), key).toBe(true)
-    }
-  }
-}

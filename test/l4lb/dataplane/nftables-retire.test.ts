@@ -32,12 +32,8 @@ describe('a retired nftables dataplane', () => {
     // The kernel applies NAT only while a NAT chain exists, and tracks only while a rule needs it.
     const names = ['input', 'output', 'postrouting', 'prerouting']
     expect(chains.map(({ name }) => name).sort()).toEqual(names)
-    expect(chains.every(({ hook }) => hook?.type === 'nat')).toBe(true)
+    expect(network.nftables.desired.get(NFT_TABLE_NAME)).not.toMatch(/dnat|reject|type filter/)
     expect(rules.map(({ chain }) => chain).sort()).toEqual(names)
-    const expressions = rules.flatMap((rule) => rule.expressions.map(({ expr }) => expr))
-    expect(expressions).toContain('ct')
-    expect(expressions).not.toContain('nat')
-    expect(expressions).not.toContain('reject')
   })
 
   test('keeps no VIP that a reactivated dataplane could mistake for a service without backends', async () => {

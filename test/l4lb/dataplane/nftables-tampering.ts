@@ -1,6 +1,6 @@
 /** Simulates external changes to our nftables table, and to links and routes. */
 import fc from 'fast-check'
-import type { NftOperation } from '../../../src/kernel/nftables.ts'
+import { type NftOperation, setKeyBytes } from '../../../src/kernel/nftables.ts'
 import {
   addElements,
   deleteElements,
@@ -8,7 +8,7 @@ import {
   encodeVipKey,
 } from '../../../src/l4lb/dataplane/nftables/entries.ts'
 import {
-  buildSets,
+  BALANCER_TABLE,
   getSetSpec,
   NFT_TABLE_NAME,
 } from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
@@ -24,12 +24,10 @@ export interface Tampering {
   readonly inflict: (network: FakeNetwork) => Promise<unknown>
 }
 
-const SETS = buildSets().map(({ name }) => name)
+const SETS = Object.keys(BALANCER_TABLE.sets)
 const anySet = fc.constantFrom(...SETS)
 const pick = fc.nat(50)
 const number = fc.oneof(fc.integer({ min: 0, max: 6 }), fc.constantFrom(70_000, 0xffff_ffff))
-
-const OTHER_HOOK = { type: 'filter', hook: 'input', priority: 77, policy: 'accept' } as const
 
 function tampering(name: string, inflict: Tampering['inflict']): Tampering {
   return { name, inflict }
@@ -58,8 +56,9 @@ const brokenElement = fc.tuple(anySet, pick, fc.option(fc.nat(255))).map(([set, 
       const { keys } = await network.nftables
         .elements(request)
         .catch(() => ({ keys: new Uint8Array() }))
-      const offset = (index % Math.max(1, keys.length / keyLength)) * keyLength
-      const key = keys.slice(offset, offset + keyLength)
+      const bytes = setKeyBytes(getSetSpec(set))
+      const offset = (index % Math.max(1, keys.length / bytes)) * bytes
+      const key = keys.slice(offset, offset + bytes)
       if (key.length === 0) return
       const values = new Uint8Array(valueLength).fill(fill ?? 0)
       const again =
@@ -70,7 +69,7 @@ const brokenElement = fc.tuple(anySet, pick, fc.option(fc.nat(255))).map(([set, 
 )
 
 const junkCount = fc.tuple(anyService, number).map(([service, count]) => {
-  const set = `vips${familyOf(service.address)}`
+  const set = `sizes${familyOf(service.address)}`
   const elements = { keys: encodeVipKey(service), values: packUint32s([count]) }
   return write(
     `${service.protocol} ${service.address} ${service.port} has ${count} slots`,
@@ -100,69 +99,27 @@ const junkPair = fc
     return write(`${set} has ${left}, ${right}`, addElements(set, { keys }))
   })
 
-type ChainChange = readonly [name: string, (chain: string) => readonly NftOperation[]]
-
-const CHAIN_CHANGES: readonly ChainChange[] = [
-  ['flush', (chain) => [{ kind: 'flushChain', table: NFT_TABLE_NAME, chain }]],
-  [
-    'delete',
-    (chain) => [
-      { kind: 'flushChain', table: NFT_TABLE_NAME, chain },
-      { kind: 'deleteChain', table: NFT_TABLE_NAME, chain },
-    ],
-  ],
-  [
-    'add a rule to',
-    (chain) => [
-      { kind: 'addRule', table: NFT_TABLE_NAME, chain, expressions: [{ expr: 'counter' }] },
-    ],
-  ],
-  [
-    'hang elsewhere',
-    (chain) => [
-      { kind: 'flushChain', table: NFT_TABLE_NAME, chain },
-      { kind: 'deleteChain', table: NFT_TABLE_NAME, chain },
-      { kind: 'addChain', table: NFT_TABLE_NAME, chain, hook: OTHER_HOOK },
-    ],
-  ],
-]
-
 const brokenChain = fc
-  .tuple(fc.constantFrom(...CHAIN_CHANGES), pick)
-  .map(([[name, change], index]) =>
-    tampering(`${name} chain ${index}`, async (network) => {
-      const chains = (await network.nftables.table(NFT_TABLE_NAME))?.chains ?? []
-      const chain = chains[index % Math.max(1, chains.length)]
-      if (chain !== undefined) await network.write(...change(chain.name))
-    }),
+  .constantFrom(
+    'flush table inet navstar',
+    'table inet navstar { chain output { counter; }; }',
+    'table inet navstar { chain mine { counter; }; }',
   )
-
-const extraChain = fc
-  .constantFrom('slots4-9', 'slots6-1', 'slots4-0', 'mine')
-  .map((chain) =>
-    write(
-      `add chain ${chain}`,
-      { kind: 'addChain', table: NFT_TABLE_NAME, chain },
-      { kind: 'addRule', table: NFT_TABLE_NAME, chain, expressions: [{ expr: 'counter' }] },
-    ),
-  )
+  .map((script) => tampering(script, (network) => network.runNft(script)))
 
 /** Deletes sets, which requires deleting all rules first. Some are recreated with another type. */
 const brokenSets = fc
   .tuple(fc.subarray(SETS, { minLength: 1 }), fc.boolean())
   .map(([sets, isReshaped]) =>
     tampering(`${isReshaped ? 'reshape' : 'delete'} ${sets.join(', ')}`, async (network) => {
-      const chains = (await network.nftables.table(NFT_TABLE_NAME))?.chains ?? []
-      const setSpec = { keyLength: 4, keyType: 19 }
-      await network.write(
-        ...chains.map(
-          ({ name }) => ({ kind: 'flushChain', table: NFT_TABLE_NAME, chain: name }) as const,
-        ),
-        ...sets.map((set) => ({ kind: 'deleteSet', table: NFT_TABLE_NAME, set }) as const),
-        ...(isReshaped
-          ? sets.map((set) => ({ kind: 'addSet', table: NFT_TABLE_NAME, set, setSpec }) as const)
-          : []),
-      )
+      const found = (await network.nftables.table(NFT_TABLE_NAME))?.sets ?? []
+      const lines = found
+        .filter(({ name }) => sets.includes(name))
+        .flatMap(({ name, handle }) => [
+          `delete set inet navstar handle ${handle}`,
+          isReshaped ? `table inet navstar { set ${name} { type mark; }; }` : '',
+        ])
+      await network.runNft(['flush table inet navstar', ...lines].join('\n'))
     }),
   )
 
@@ -198,7 +155,6 @@ export const anyTampering: fc.Arbitrary<Tampering> = fc.oneof(
   junkPair,
   brokenChain,
   brokenChain,
-  extraChain,
   brokenSets,
   brokenRoutes,
   otherLinks,

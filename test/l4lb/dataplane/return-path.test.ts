@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { addressToHex, uint32ToHex } from '../../../src/kernel/nftables-expr.ts'
+import { addressToHex, ifnameToHex } from '../../../src/kernel/nftables-sets.ts'
 import { buildReturnPathElements, findVipSource } from '../../../src/l4lb/dataplane/return-path.ts'
 import { hostLinks } from '../../kernel/links.ts'
 import { ip } from '../records.ts'
@@ -35,7 +35,7 @@ const ELEMENTS = buildReturnPathElements({
 })
 
 function listLinksIn(set: string): readonly string[] {
-  return LINKS.filter(({ index }) => ELEMENTS.get(set)?.has(uint32ToHex(index))).map(
+  return LINKS.filter(({ name }) => ELEMENTS.get(set)?.has(ifnameToHex(name))).map(
     ({ name }) => name,
   )
 }
@@ -49,7 +49,7 @@ test('veths count as routed by other nodes, and bridges do not', () => {
 })
 
 test('a node IP on lo is the source on the links whose routes name it', () => {
-  expect(ELEMENTS.get('snat4')).toEqual(new Map([[uint32ToHex(2), addressToHex(NODE_IP)]]))
+  expect(ELEMENTS.get('snat4')).toEqual(new Map([[ifnameToHex('eth0'), addressToHex(NODE_IP)]]))
 })
 
 test('the VTEP is the source for IPv6 VIPs only if an overlay network has IPv6', () => {

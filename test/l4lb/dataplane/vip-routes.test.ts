@@ -4,7 +4,7 @@ import {
   buildVipRangeRoutes,
   createUnroutedVipTest,
   planVipRoutes,
-} from '../../../src/l4lb/dataplane/nftables/host-setup.ts'
+} from '../../../src/l4lb/dataplane/nftables/vip-routes.ts'
 import { FakeRouteTables } from '../../../testbed/fakes/routes.ts'
 import { hostLinks } from '../../kernel/links.ts'
 import { ip } from '../records.ts'

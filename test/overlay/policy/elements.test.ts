@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { buildPolicySets } from '../../../src/overlay/policy/ruleset.ts'
+import { buildPolicySets } from '../../../src/overlay/policy/elements.ts'
 import { ip } from '../../l4lb/records.ts'
 import { peerOf } from '../cluster.ts'
 import { factsWith, network } from './facts.ts'

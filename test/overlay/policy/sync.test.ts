@@ -1,5 +1,5 @@
 import { describe, expect, test, vi } from 'vitest'
-import { ifnameToHex } from '../../../src/kernel/nftables-expr.ts'
+import { ifnameToHex } from '../../../src/kernel/nftables-sets.ts'
 import type { RangeInUse } from '../../../src/model/cidr.ts'
 import type { Network } from '../../../src/model/network.ts'
 import type { Port } from '../../../src/model/port.ts'

@@ -155,8 +155,8 @@ describe('the nftables dataplane', () => {
     )
     await serve('tcp', ['fd01:c::821', { algorithm: 'maglev', drain: 'reset' }])
     const listed = await inHost(fixture(), 'nft', 'list', 'table', 'inet', 'navstar')
-    expect(listed).toContain('numgen inc mod 2')
-    expect(listed).toContain('jhash ip6 saddr mod 64')
+    expect(listed).toMatch(/map round-robin4 \{[^}]*elements/)
+    expect(listed).toMatch(/set by-client6 \{[^}]*fd01:c::821/)
   })
 
   it.each([

@@ -239,7 +239,7 @@ test('a container starts without the daemon, and is bound to its address once th
   await untilAnswer(two, await addressOf('early'), 'early', 'api')
   await one.startDaemon()
   await serve(one, 'late', '--network navstar')
-  const listBound = () => one.run('nft list set bridge navstar-ports addresses4')
+  const listBound = () => one.run('nft list set bridge navstar-ports senders4')
   for (const name of ['db', 'early', 'late'])
     await expect.poll(listBound, SOON).toMatch(new RegExp(`${await addressOf(name)}\\b`))
   await untilAnswer(two, vip('early'), 'early', 'api')

@@ -112,7 +112,8 @@ async function elements(namespace: string): Promise<number> {
       set?: { name: string; elem?: unknown[] }
     }[]
   }
+  const hostSets = [...Object.keys(RETURN_SETS), 'ranges4', 'ranges6', 'fingerprint']
   return nftables.flatMap(({ map, set }) =>
-    ((map ?? set)?.name ?? '') in RETURN_SETS ? [] : (map?.elem ?? set?.elem ?? []),
+    hostSets.includes((map ?? set)?.name ?? '') ? [] : (map?.elem ?? set?.elem ?? []),
   ).length
 }

@@ -70,14 +70,26 @@ interface Fault {
 }
 
 const FAULTS: Partial<Record<ProblemCode, Fault>> = {
-  DATAPLANE_SYNC_FAILED: { cause: 'EPERM', start: () => seize('inet navstar') },
-  POLICY_SYNC_FAILED: { cause: 'EPERM', start: () => seize('inet navstar-overlay') },
-  PORT_SECURITY_SYNC_FAILED: { cause: 'EPERM', start: () => seize('bridge navstar-ports') },
-  DNS_ADDRESS_SYNC_FAILED: { cause: 'EPERM', start: () => seize('inet navstar-dns') },
-  INGRESS_SYNC_FAILED: { cause: 'EPERM', start: () => seize('inet navstar-ingress') },
+  DATAPLANE_SYNC_FAILED: { cause: '(EPERM|not permitted)', start: () => seize('inet navstar') },
+  POLICY_SYNC_FAILED: {
+    cause: '(EPERM|not permitted)',
+    start: () => seize('inet navstar-overlay'),
+  },
+  PORT_SECURITY_SYNC_FAILED: {
+    cause: '(EPERM|not permitted)',
+    start: () => seize('bridge navstar-ports'),
+  },
+  DNS_ADDRESS_SYNC_FAILED: {
+    cause: '(EPERM|not permitted)',
+    start: () => seize('inet navstar-dns'),
+  },
+  INGRESS_SYNC_FAILED: {
+    cause: '(EPERM|not permitted)',
+    start: () => seize('inet navstar-ingress'),
+  },
   FLOATING_SYNC_FAILED: { cause: 'ENOMEM', start: () => inject('neighbours') },
   MARK_SYNC_FAILED: {
-    cause: 'EPERM',
+    cause: '(EPERM|not permitted)',
     start: () =>
       seize('inet navstar-firewall', {
         content: `add table inet other; add ${DENY.replace('wall', 'other')}`,
@@ -90,16 +102,19 @@ const FAULTS: Partial<Record<ProblemCode, Fault>> = {
   },
   // The policies need the client filter, so the daemon never calls this machine's own firewalld.
   FIREWALLD_SYNC_FAILED: {
-    cause: 'EPERM',
+    cause: '(EPERM|not permitted)',
     start: () =>
       seize('inet navstar-clients', {
         content:
           'add table inet firewalld { flags owner; }; add chain inet firewalld filter_FORWARD_POLICIES',
       }),
   },
-  CLIENT_FILTER_SYNC_FAILED: { cause: 'EPERM', start: () => seize('inet navstar-clients') },
+  CLIENT_FILTER_SYNC_FAILED: {
+    cause: '(EPERM|not permitted)',
+    start: () => seize('inet navstar-clients'),
+  },
   NAMESPACE_SYNC_FAILED: {
-    cause: 'EPERM',
+    cause: '(EPERM|not permitted)',
     start: () => {
       const namespace = host.sandbox.container(2)
       seize('inet navstar', { namespace })

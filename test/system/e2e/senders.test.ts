@@ -1,7 +1,7 @@
 /** Tests with whole daemons on two hosts that only nodes can use the tunnels and the resolver. */
 import { expect, onTestFinished, test } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
-import { addressToHex } from '../../../src/kernel/nftables-expr.ts'
+import { addressToHex } from '../../../src/kernel/nftables-sets.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import { addBridgedNamespace } from '../../../testbed/network/bridged-namespace.ts'

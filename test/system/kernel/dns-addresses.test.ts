@@ -63,7 +63,8 @@ test('DNS addresses are local, reachable from the host and its containers, and u
   expect(tracked).toContain('dst=10.1.0.1')
   expect(tracked).not.toMatch(/198\.51\.100\.|fd01:d::/)
 
-  const state = () => shell(host, `${ROUTES}; nft list table inet navstar-dns`)
+  const state = () =>
+    shell(host, `${ROUTES}; nft list table inet navstar-dns | sed '/set fingerprint/,/}/d'`)
   const whole = await state()
   for (const damage of [
     'ip route delete local 198.51.100.2 dev lo table local',

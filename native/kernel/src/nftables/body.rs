@@ -1,10 +1,11 @@
 //! Looks up the attributes of an nf_tables object by type.
 
-use crate::netlink::{Attribute, parse_attributes};
+use super::codes::{expression, rule};
+use crate::netlink::{Attribute, AttributeListBuilder, parse_attributes};
 
 /// The attributes of an nf_tables object. Numbers are big-endian. Lookups stop at the first
 /// attribute with an invalid length.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Hash)]
 pub struct NftObjectAttributes<'a>(&'a [u8]);
 
 /// Length of `struct nfgenmsg`, which precedes the attributes of a message.
@@ -26,10 +27,23 @@ impl<'a> NftObjectAttributes<'a> {
         Self(payload.get(FAMILY_HEADER..).unwrap_or_default())
     }
 
-    /// True if there are no attributes.
+    /// Copies the attributes for a new message, except those of the given types.
     #[must_use]
-    pub const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub fn copy_without(self, omitted: &[u16]) -> AttributeListBuilder {
+        let mut copy = AttributeListBuilder::new();
+        for each in self.attributes().filter(|it| !omitted.contains(&it.kind)) {
+            copy.put(each.kind, each.payload);
+        }
+        copy
+    }
+
+    /// The name and the attributes of each expression of a rule.
+    pub fn expressions(self) -> impl Iterator<Item = (String, Self)> {
+        let list = self.nested(rule::EXPRESSIONS).unwrap_or(Self::EMPTY);
+        list.attributes().map(|item| Self::new(&item)).map(|item| {
+            let data = item.nested(expression::DATA).unwrap_or(Self::EMPTY);
+            (item.text(expression::NAME).unwrap_or_default(), data)
+        })
     }
 
     /// Every attribute in order.

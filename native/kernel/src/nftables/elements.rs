@@ -6,7 +6,6 @@
 
 use super::body::NftObjectAttributes;
 use super::codes::set::ELEMENT_INTERVAL_END;
-use super::encode::put_value;
 use super::operation::{NftSetDefinition, PackedSetElements};
 use crate::netlink::AttributeListBuilder;
 
@@ -15,6 +14,7 @@ use crate::netlink::AttributeListBuilder;
 const LIST_BYTES: usize = 60 << 10;
 const LIST: u16 = 3;
 const ELEMENT: u16 = 1;
+const VALUE: u16 = 1;
 const KEY: u16 = 1;
 const DATA: u16 = 2;
 const FLAGS: u16 = 3;
@@ -60,12 +60,14 @@ pub fn put_key(message: &mut AttributeListBuilder, key: &[u8]) {
     });
 }
 
+fn put_value(target: &mut AttributeListBuilder, kind: u16, bytes: &[u8]) {
+    target.nest(kind, |data| {
+        data.put(VALUE, bytes);
+    });
+}
+
 fn value_length(spec: &NftSetDefinition) -> usize {
-    if spec.is_map {
-        spec.value_length.unwrap_or(0) as usize
-    } else {
-        0
-    }
+    spec.value_length.unwrap_or(0) as usize
 }
 
 fn count(elements: &PackedSetElements, is_addition: bool) -> Result<usize, &'static str> {
@@ -243,6 +245,6 @@ fn packets(element: &NftObjectAttributes<'_>) -> Option<u64> {
 }
 
 fn bytes<'a>(element: &NftObjectAttributes<'a>, kind: u16, length: usize) -> Option<&'a [u8]> {
-    let value = element.nested(kind)?.find(1)?.payload;
+    let value = element.nested(kind)?.find(VALUE)?.payload;
     (value.len() == length).then_some(value)
 }

@@ -2,17 +2,16 @@
 //! ruleset generation is the same before and after it.
 
 use std::collections::HashSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde::Serialize;
 
 use super::batch::build_nftables_request;
 use super::body::NftObjectAttributes;
-use super::codes::{ChainType, HookPoint, Policy, message, set, split_table_family};
-use super::decode;
+use super::codes::{chain, message, rule, set, split_table_family};
 use super::elements::{self, SetElementDump};
-use super::expression::Expression;
 use super::generation::read_ruleset_generation;
-use super::operation::{BaseChainHook, NftSetDefinition};
+use super::operation::NftSetDefinition;
 use crate::errno::Errno;
 use crate::netlink::{AttributeListBuilder, NetlinkError, NetlinkSocket};
 
@@ -28,11 +27,11 @@ pub struct ObservedTable {
     /// True if the table is dormant, which means that its chains see no packets.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_dormant: bool,
-    /// All base and regular chains.
+    /// All named chains.
     pub chains: Vec<ObservedChain>,
     /// All rules. The rules of each chain are in evaluation order.
     pub rules: Vec<ObservedRule>,
-    /// All sets and maps, without their elements.
+    /// All named sets and maps, without their elements.
     pub sets: Vec<ObservedSet>,
 }
 
@@ -42,9 +41,13 @@ pub struct ObservedTable {
 pub struct ObservedChain {
     /// The chain's name.
     pub name: String,
-    /// The hook of a base chain; `None` for a regular chain.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub hook: Option<BaseChainHook>,
+    /// The number by which `nft` can delete it, whatever its name is.
+    pub handle: u64,
+    /// A hash of the type, hook, priority and policy.
+    pub hash: String,
+    /// True if the chain is a block in a rule.
+    #[serde(skip)]
+    is_anonymous: bool,
 }
 
 /// A rule as read from the kernel.
@@ -53,8 +56,11 @@ pub struct ObservedChain {
 pub struct ObservedRule {
     /// The name of the rule's chain.
     pub chain: String,
-    /// The expressions in evaluation order.
-    pub expressions: Vec<Expression>,
+    /// The chain to which the rule jumps.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+    /// A hash of the raw expressions, without the values of counters.
+    pub hash: String,
 }
 
 /// A set or map as read from the kernel, without its elements.
@@ -63,6 +69,11 @@ pub struct ObservedRule {
 pub struct ObservedSet {
     /// The set's name.
     pub name: String,
+    /// The number by which `nft` can delete it, whatever its name is.
+    pub handle: u64,
+    /// True if the set is a literal in a rule.
+    #[serde(skip)]
+    is_anonymous: bool,
     /// The set's definition.
     #[serde(flatten)]
     pub spec: NftSetDefinition,
@@ -80,11 +91,15 @@ pub fn read_table(
         let Some(flags) = read_table_flags(socket, table)? else {
             return Ok(None);
         };
+        let mut chains = dump(socket, message::GETCHAIN, table, decode_chain)?;
+        chains.retain(|each| !each.is_anonymous);
+        let mut sets = dump(socket, message::GETSET, table, decode_set)?;
+        sets.retain(|each| !each.is_anonymous);
         Ok(Some(ObservedTable {
             is_dormant: flags & DORMANT != 0,
-            chains: dump(socket, message::GETCHAIN, table, chain)?,
-            rules: dump(socket, message::GETRULE, table, rule)?,
-            sets: dump(socket, message::GETSET, table, decode_set)?,
+            chains,
+            rules: dump(socket, message::GETRULE, table, decode_rule)?,
+            sets,
         }))
     })
 }
@@ -216,7 +231,7 @@ fn read_table_flags(socket: &mut NetlinkSocket, table: &str) -> Result<Option<u3
 }
 
 /// Dumps one kind of object, filtering out any that the kernel returns for other tables.
-fn dump<T>(
+pub(super) fn dump<T>(
     socket: &mut NetlinkSocket,
     kind: u16,
     table: &str,
@@ -238,60 +253,50 @@ fn dump<T>(
         .collect()
 }
 
-fn chain(body: NftObjectAttributes<'_>) -> Option<ObservedChain> {
+fn decode_chain(body: NftObjectAttributes<'_>) -> Option<ObservedChain> {
     Some(ObservedChain {
-        name: body.text(3)?,
-        hook: body.nested(4).and_then(|nested| hook(&body, &nested)),
+        name: body.text(chain::NAME)?,
+        handle: body.u64(chain::HANDLE)?,
+        hash: hash_of(&[chain::TYPE, chain::HOOK, chain::POLICY].map(|kind| body.nested(kind))),
+        is_anonymous: body.u32(chain::FLAGS).unwrap_or(0) & chain::BINDING != 0,
     })
 }
 
-fn hook(body: &NftObjectAttributes<'_>, nested: &NftObjectAttributes<'_>) -> Option<BaseChainHook> {
-    let r#type = match body.text(7)?.as_str() {
-        "nat" => ChainType::Nat,
-        "filter" => ChainType::Filter,
-        "route" => ChainType::Route,
-        _ => return None,
-    };
-    Some(BaseChainHook {
-        r#type,
-        hook: HookPoint::from_code(nested.u32(1)?)?,
-        priority: nested.u32(2)?.cast_signed(),
-        policy: Policy::from_code(body.u32(5)?)?,
-    })
-}
-
-fn rule(body: NftObjectAttributes<'_>) -> Option<ObservedRule> {
+fn decode_rule(body: NftObjectAttributes<'_>) -> Option<ObservedRule> {
+    let stateless: Vec<_> = body
+        .expressions()
+        .filter(|(name, _)| name != "counter")
+        .collect();
+    let verdict = stateless.last().filter(|(name, _)| name == "immediate");
     Some(ObservedRule {
-        chain: body.text(2)?,
-        expressions: decode::decode_expressions(
-            body.nested(4).unwrap_or(NftObjectAttributes::EMPTY),
-        ),
+        chain: body.text(rule::CHAIN)?,
+        // NFTA_IMMEDIATE_DATA, NFTA_DATA_VERDICT, NFTA_VERDICT_CHAIN
+        target: verdict.and_then(|(_, data)| data.nested(2)?.nested(2)?.text(2)),
+        hash: hash_of(&stateless),
     })
+}
+
+fn hash_of(value: &impl Hash) -> String {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    format!("{:016x}", hasher.finish())
 }
 
 fn decode_set(body: NftObjectAttributes<'_>) -> Option<ObservedSet> {
-    let flags = body.u32(3).unwrap_or(0);
-    let is_map = flags & set::MAP != 0;
+    let flags = body.u32(set::FLAGS).unwrap_or(0);
     // Treat a verdict map as a set without values, because this module cannot represent verdicts.
-    let has_value = is_map && body.u32(6) != Some(set::DATA_VERDICT);
-    let description = body.nested(9).unwrap_or(NftObjectAttributes::EMPTY);
-    let fields = description.nested(2).unwrap_or(NftObjectAttributes::EMPTY);
+    let has_value = flags & set::MAP != 0 && body.u32(6) != Some(set::DATA_VERDICT);
     Some(ObservedSet {
-        name: body.text(2)?,
+        name: body.text(set::NAME)?,
+        handle: body.u64(set::HANDLE)?,
+        is_anonymous: flags & set::ANONYMOUS != 0,
         spec: NftSetDefinition {
             key_length: body.u32(5)?,
             key_type: body.u32(4).unwrap_or(0),
-            key_field_lengths: fields
-                .attributes()
-                .filter_map(|field| NftObjectAttributes::new(&field).u32(1))
-                .collect(),
             value_length: has_value.then(|| body.u32(7)).flatten(),
-            value_type: has_value.then(|| body.u32(6)).flatten(),
-            is_map,
             is_interval: flags & set::INTERVAL != 0,
             is_dynamic: flags & set::EVAL != 0,
-            has_timeouts: flags & (set::TIMEOUT | set::EVAL) == set::TIMEOUT,
-            size_hint: description.u32(1),
+            has_timeouts: flags & set::TIMEOUT != 0,
         },
     })
 }

@@ -1,7 +1,7 @@
 //! Commits a batch and maps the kernel's errors back to the operations that caused them.
 
 use super::batch::EncodedTransaction;
-use crate::netlink::{BatchMessageAck, NetlinkError, NetlinkSocket};
+use crate::netlink::{BatchMessageAck, NetlinkError, NetlinkRequest, NetlinkSocket};
 
 /// The largest batch, in bytes, that is sent without enlarging the socket's send buffer.
 const DEFAULT_SEND_BYTES: usize = 128 << 10;
@@ -41,6 +41,15 @@ pub fn commit_batch(
         }
     }
     Ok(results)
+}
+
+/// Commits messages atomically, and returns the first error.
+pub(super) fn commit_messages(
+    socket: &mut NetlinkSocket,
+    messages: Vec<NetlinkRequest>,
+) -> Result<(), NetlinkError> {
+    let batch = EncodedTransaction::new(1, messages.into_iter().map(|it| (0, it)).collect());
+    commit_batch(socket, &batch)?.into_iter().collect()
 }
 
 fn exchange(

@@ -9,6 +9,7 @@ use super::event::{KernelChangeEvent, KernelChangeKind, coalesce, decode_rtnetli
 use super::transaction::NftChangeCollector;
 use super::{Enqueued, KernelWatchOptions};
 use crate::netlink::{NetlinkError, NetlinkSocket};
+use crate::nftables::NftProcesses;
 use crate::sys;
 
 /// The maximum number of datagrams read from one socket before events are delivered.
@@ -20,6 +21,7 @@ pub(super) struct Listener {
     route: Option<NetlinkSocket>,
     netfilter: Option<NetlinkSocket>,
     options: KernelWatchOptions,
+    own: NftProcesses,
     transaction: NftChangeCollector,
     /// The kinds of kernel objects (e.g. routes) for which change events were dropped. A kind stays
     /// listed until the subscriber has received an overflow event for it.
@@ -31,11 +33,13 @@ impl Listener {
         route: Option<NetlinkSocket>,
         netfilter: Option<NetlinkSocket>,
         options: KernelWatchOptions,
+        own: NftProcesses,
     ) -> Self {
         Self {
             route,
             netfilter,
             options,
+            own,
             transaction: NftChangeCollector::default(),
             lost: Vec::new(),
         }
@@ -103,7 +107,7 @@ impl Listener {
             match socket.receive_notifications() {
                 Ok(messages) if messages.is_empty() => return,
                 Ok(messages) => {
-                    for message in &messages {
+                    for message in messages.iter().filter(|it| !self.own.has_port(it.port)) {
                         let ended = self.transaction.process(message, &self.options.nft_tables);
                         for event in ended {
                             coalesce(events, event);

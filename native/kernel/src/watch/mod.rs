@@ -22,6 +22,7 @@ use crate::namespace::{NamespaceError, NamespaceThread, NetlinkSockets};
 use crate::netlink::{NetlinkError, NetlinkProtocol, NetlinkSocket};
 pub use event::{KernelChangeEvent, KernelChangeKind};
 use listener::Listener;
+use transaction::NftChangeCollector;
 
 const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
 const GROUP_LINK: u32 = 1;
@@ -133,6 +134,26 @@ impl Drop for KernelChangeWatch {
     }
 }
 
+/// Records the nf_tables transactions of other sockets, without a thread.
+pub(crate) struct TableMonitor(NetlinkSocket);
+
+impl TableMonitor {
+    pub(crate) fn start(sockets: &mut NetlinkSockets) -> Result<Self, NetlinkError> {
+        let own = sockets.netfilter()?.port();
+        open_multicast(NetlinkProtocol::Netfilter, own, &[GROUP_NFTABLES]).map(Self)
+    }
+
+    /// Counts those that have changed `table`. After an overflow, the count may be too low.
+    pub(crate) fn count_transactions(mut self, table: &str) -> usize {
+        let (mut collector, tables) = (NftChangeCollector::default(), [table.to_owned()]);
+        std::iter::from_fn(|| self.0.receive_notifications().ok())
+            .take_while(|messages| !messages.is_empty())
+            .flatten()
+            .map(|message| collector.process(&message, &tables).len())
+            .sum()
+    }
+}
+
 fn subscribe(
     sockets: &mut NetlinkSockets,
     options: KernelWatchOptions,
@@ -163,7 +184,12 @@ fn subscribe(
             &[GROUP_NFTABLES],
         )?)
     };
-    Ok(Listener::new(route, netfilter, options))
+    Ok(Listener::new(
+        route,
+        netfilter,
+        options,
+        sockets.nft_processes.clone(),
+    ))
 }
 
 /// Opens a netlink socket that joins these multicast groups. It drops notifications of changes that

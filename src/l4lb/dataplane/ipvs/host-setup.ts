@@ -13,7 +13,7 @@ import type { Clock } from '../../../base/clock.ts'
 import type { ConntrackApi } from '../../../kernel/conntrack.ts'
 import type { IpvsApi } from '../../../kernel/ipvs.ts'
 import type { NftablesApi } from '../../../kernel/nftables.ts'
-import type { NftTableDiff } from '../../../kernel/nftables-table.ts'
+import { ManagedNftTable, type NftTableChange } from '../../../kernel/nftables-table.ts'
 import { assertApplied, type KernelEvent } from '../../../kernel/operation.ts'
 import {
   acceptsLocalRoutes,
@@ -33,7 +33,7 @@ import {
   listClaimedVipPrefixes,
   readHostTopology,
 } from '../return-path.ts'
-import { planIpvsTable, probeIpvsTable } from './nft-rules.ts'
+import { buildHelperElements, IPVS_HELPER_TABLE, probeIpvsTable } from './nft-rules.ts'
 
 /** The kernel interface of the IPVS dataplane. */
 export interface IpvsKernelApi {
@@ -60,18 +60,20 @@ export interface IpvsHostPlan {
   readonly defects: readonly string[]
   readonly settings: SysctlPlan
   readonly routes: LocalRoutePlan
-  readonly helperRules: NftTableDiff
+  readonly helperRules: readonly NftTableChange[]
 }
 
 /** Inspects and repairs the sysctls, local routes and helper rules that IPVS needs. */
 export class IpvsHostSetup {
   readonly #kernel: Omit<IpvsKernelApi, 'conntrack' | 'watch' | 'close'>
   readonly #options: IpvsOptions
+  readonly #table: ManagedNftTable
   #supportsHelperTable: boolean | undefined
 
   constructor(kernel: IpvsKernelApi, options: IpvsOptions) {
     this.#kernel = kernel
     this.#options = options
+    this.#table = new ManagedNftTable(kernel.nftables, IPVS_HELPER_TABLE)
   }
 
   /**
@@ -96,11 +98,12 @@ export class IpvsHostSetup {
             await routes.routes(IPVS_ROUTE_PROTOCOL),
           )
     this.#supportsHelperTable ??= await probeIpvsTable(nftables)
+    if (this.#supportsHelperTable) await this.#table.read()
     const helperRules = this.#supportsHelperTable
-      ? await planIpvsTable(nftables, { ranges, literals, host })
-      : { defects: [], operations: [] }
+      ? this.#table.plan(buildHelperElements({ ranges, literals, host }))
+      : []
     return {
-      defects: [...settings.defects, ...routePlan.defects, ...helperRules.defects],
+      defects: [settings, routePlan, ...helperRules].flatMap(({ defects }) => defects),
       settings,
       routes: routePlan,
       helperRules,
@@ -113,15 +116,10 @@ export class IpvsHostSetup {
    * @throws NavstarError `KERNEL_OPERATION_FAILED`
    */
   async repair({ settings, routes, helperRules }: IpvsHostPlan): Promise<void> {
-    const { ipvs, nftables, sysctls } = this.#kernel
+    const { ipvs, sysctls } = this.#kernel
     await applySysctls(settings, sysctls, ipvs)
     await this.#applyRoutes(routes.additions)
-    if (helperRules.operations.length > 0) {
-      assertApplied(
-        'repair the IPVS helper table',
-        await nftables.transaction(helperRules.operations),
-      )
-    }
+    await this.#table.commit(...helperRules)
     await this.#applyRoutes(routes.removals)
   }
 

@@ -18,7 +18,7 @@ export async function probeIpvs(): Promise<string> {
     if (version === undefined) throw new Error('this kernel has no IPVS (try `modprobe ip_vs`)')
     const description = `IPVS ${version} translates connections in this network namespace`
     if (await probeIpvsTable(namespace.nftables)) return description
-    return `${description}; without nf_tables of family inet ${LIMITS_WITHOUT_NFT.join('; ')}`
+    return `${description}; without nft and nf_tables of family inet ${LIMITS_WITHOUT_NFT.join('; ')}`
   } finally {
     namespace.close()
   }

@@ -8,68 +8,23 @@
  * VIP range can fill only the third.
  */
 import { repeatYielding } from '../../../base/time-slice.ts'
-import type { NftablesApi, NftExpression, NftSetSpec } from '../../../kernel/nftables.ts'
-import {
-  concatNftTypes,
-  FIRST_REGISTER,
-  loadIp,
-  loadServiceKey,
-  NFT_DATA_TYPES,
-  NFT_FAMILIES,
-  type NftRule,
-} from '../../../kernel/nftables-expr.ts'
-import { CALLER_IDLE_MS, type CallerCounters } from '../../../model/caller.ts'
+import type { NftablesApi } from '../../../kernel/nftables.ts'
+import { NFT_FAMILIES, type NftSets, nftSet, setsPerFamily } from '../../../kernel/nftables-sets.ts'
+import type { CallerCounters } from '../../../model/caller.ts'
 import { type IpFamily, readIp } from '../../../model/ip.ts'
 import { protocolFromNumber, toPort } from '../../../model/port.ts'
 import { serviceKeyOf } from '../../../model/vip.ts'
 
-const CALLER_SETS = ['callers', 'callers-failed', 'callers-rejected'] as const
-type CallerSet = (typeof CALLER_SETS)[number]
+const KINDS = ['callers', 'callers-failed', 'callers-rejected'] as const
+type CallerSet = (typeof KINDS)[number]
 
 const MAX_ELEMENTS = 16_384
 
-/** Declares the sets of one family. Their key is `VIP . protocol . port . source address`. */
-export function callerSets(
-  family: IpFamily,
-): { readonly name: string; readonly spec: NftSetSpec }[] {
-  const { addressType } = NFT_FAMILIES[family]
-  const { protocol, port } = NFT_DATA_TYPES
-  const spec = {
-    keyLength: keyBytesOf(family),
-    keyType: concatNftTypes(addressType, protocol, port, addressType),
-    isDynamic: true,
-    sizeHint: MAX_ELEMENTS,
-  }
-  return CALLER_SETS.map((set) => ({ name: `${set}${family}`, spec }))
-}
-
-/**
- * Counts a translated connection. The first registers must hold its VIP, protocol and port. The
- * expressions must end their rule, because a full set skips the rest of it.
- */
-export function countCaller(family: IpFamily, set: CallerSet): NftExpression[] {
-  const key = family === 4 ? 'srcIp' : 'srcIp6'
-  const { next } = loadServiceKey(family)
-  return [{ expr: 'ct', key, direction: 'original', dreg: next }, increment(family, set)]
-}
-
-/** Builds the rule that counts a packet before it is rejected. */
-export function buildRejectedCallerRule(family: IpFamily): NftRule {
-  const { key, next } = loadServiceKey(family)
-  const source = loadIp(family, 'source', next)
-  return [...key, source, increment(family, 'callers-rejected')]
-}
-
-function increment(family: IpFamily, set: CallerSet): NftExpression {
-  return {
-    expr: 'dynset',
-    op: 'update',
-    set: `${set}${family}`,
-    sreg: FIRST_REGISTER,
-    timeoutMs: CALLER_IDLE_MS,
-    isCounting: true,
-  }
-}
+/** The key is `VIP . protocol . port . source address`. */
+export const CALLER_SETS: NftSets = setsPerFamily(({ address, endpoint }) => {
+  const set = nftSet(`${endpoint} . ${address}`, 'dynamic,timeout', MAX_ELEMENTS)
+  return Object.fromEntries(KINDS.map((kind) => [kind, set]))
+})
 
 function keyBytesOf(family: IpFamily): number {
   return 2 * NFT_FAMILIES[family].addressBytes + 8
@@ -100,7 +55,7 @@ export async function readNftCallers(
       if (pair) rows.push({ id: set + bytes.toString('latin1'), ...pair, attempts, failures })
     })
   }
-  await Promise.all(CALLER_SETS.flatMap((kind) => [read(4, kind), read(6, kind)]))
+  await Promise.all(KINDS.flatMap((kind) => [read(4, kind), read(6, kind)]))
   return rows
 }
 

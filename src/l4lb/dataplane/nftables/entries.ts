@@ -13,7 +13,7 @@ import type {
   TableRowDiff,
 } from '../../../base/entry-cache.ts'
 import type { NftablesApi, NftOperation } from '../../../kernel/nftables.ts'
-import { NFT_FAMILIES } from '../../../kernel/nftables-expr.ts'
+import { NFT_FAMILIES } from '../../../kernel/nftables-sets.ts'
 import { familyOf, type IpFamily, readIp, writeIp } from '../../../model/ip.ts'
 import { type Port, protocolFromNumber, protocolToNumber } from '../../../model/port.ts'
 import {
@@ -30,75 +30,50 @@ import {
   uint32ToBinaryString,
 } from '../slots.ts'
 import { toRetryStep } from './retry.ts'
-import { ELEMENT_BYTES, getSetSpec, NFT_TABLE_NAME } from './ruleset.ts'
-import { buildNftSlots, toSlotChainId } from './slot-chains.ts'
-import { encodeSelector } from './slot-selector.ts'
-
-/**
- * The name of a pseudo-set that the daemon uses for bookkeeping and never creates in the kernel.
- * Each service needs an nftables chain that picks a backend and DNATs to it. The elements of this
- * set record which of those chains are needed.
- */
-export const CHAINS_SET = 'classes'
+import { ELEMENT_BYTES, getSetSpec, NFT_TABLE_NAME, SERVICE_SETS } from './ruleset.ts'
+import { buildNftSlots } from './selection.ts'
 
 /** The sets of addresses, which several services can have in common. */
 const SHARED_SETS = ['self4', 'self6', 'served4', 'served6'] as const
 
-/** The nftables sets and maps whose elements are derived from the VIPs and their backends. */
-const SERVICE_SETS = [
-  'vips4',
-  'slots4',
-  'vips6',
-  'slots6',
-  'retry4',
-  'retry6',
-  ...SHARED_SETS,
-] as const
-
-/** The cache needs keys that are unique across sets, and `retry4` has the same keys as `vips4`. */
-const RETRY_SUFFIX = 'r'
-
-/** An element of `retry4` or `retry6`. The value's second byte is its timeout in seconds, or 0. */
-function toRetryEntry(service: Service, vip: string): CacheEntry {
-  const step = toRetryStep(service.options?.retrySeconds ?? 0)
-  const timeoutSeconds = service.retry === 'waiting' ? (service.options?.retrySeconds ?? 0) : 0
-  return {
-    table: `retry${familyOf(service.address)}`,
-    key: vip + RETRY_SUFFIX,
-    value: uint32ToBinaryString(step | (timeoutSeconds << 8)),
-  }
-}
+export const NFT_CACHE_OPTIONS: CacheOptions = { shared: SHARED_SETS }
 
 /**
- * Tells the daemon's cache of nftables set elements how to handle deletions. In the sets listed
- * under `shared`, several services can need the same element, so elements are reference-counted. In
- * the sets listed under `retained`, an element is kept even after the last service that needs it is
- * removed.
+ * Several sets have a VIP as their key, and the cache needs keys that are unique across sets. It gets
+ * those keys with the name of the set appended.
  */
-export const NFT_CACHE_OPTIONS: CacheOptions = {
-  shared: [CHAINS_SET, ...SHARED_SETS],
-  retained: [CHAINS_SET],
+function toCacheKey(set: string, key: string): string {
+  return key.length === ELEMENT_BYTES[familyIn(set)].vipKey ? key + set : key
+}
+
+/** The upper half of a value in `retry4` or `retry6` is the element's timeout in seconds, or 0. */
+function toRetryValue({ options, retry }: Service): number {
+  const seconds = options?.retrySeconds ?? 0
+  return toRetryStep(seconds) | (retry === 'waiting' ? seconds << 16 : 0)
 }
 
 /**
  * Returns the nftables set elements that represent a service: its VIP, its backend selection table
- * and its backends' addresses. One extra entry names the chain that the service needs.
+ * and its backends' addresses.
  *
  * The address sets `self4` and `self6` include backends that take no new connections, because the
  * rules that drop invalid TCP segments must still protect their open connections.
  */
 export function toNftEntries(service: Service): readonly CacheEntry[] {
   const family = familyOf(service.address)
-  const { selector, slots } = buildNftSlots(service)
+  const { size, slots, isByClient, roundRobinCounter } = buildNftSlots(service)
   const vip = toBinaryString(encodeVipKey(service))
-  const entries = [
-    {
-      table: `vips${family}`,
-      key: vip,
-      value: uint32ToBinaryString(encodeSelector(selector)),
-    },
-  ]
-  if (service.retry) entries.push(toRetryEntry(service, vip))
+  const entries: CacheEntry[] = []
+  const addVipTo = (name: string, number?: number) => {
+    const table = `${name}${family}`
+    const value = number === undefined ? '' : uint32ToBinaryString(number)
+    entries.push({ table, key: toCacheKey(table, vip), value })
+  }
+  addVipTo('vips')
+  if (size > 0) addVipTo('sizes', size)
+  if (isByClient) addVipTo('by-client')
+  if (roundRobinCounter !== undefined) addVipTo('round-robin', roundRobinCounter)
+  if (service.retry) addVipTo('retry', toRetryValue(service))
   const { backends } = service
   const endpoints = splitIntoBinaryStrings(
     encodeEndpoints(backends, family),
@@ -106,7 +81,7 @@ export function toNftEntries(service: Service): readonly CacheEntry[] {
   )
   const endpointByBackend = new Map(backends.map((each, at) => [each, endpoints[at] ?? '']))
   const [slotTable, selfTable] = [`slots${family}`, `self${family}`]
-  for (const [slot, backend] of slots.entries()) {
+  for (const [slot, backend] of slots) {
     const key = vip + uint32ToBinaryString(slot)
     entries.push({ table: slotTable, key, value: endpointByBackend.get(backend) ?? '' })
   }
@@ -114,8 +89,6 @@ export function toNftEntries(service: Service): readonly CacheEntry[] {
   for (const address of new Set(endpoints.map((each) => each.slice(0, addressBytes)))) {
     entries.push({ table: selfTable, key: address + address, value: '' })
   }
-  if (slots.length > 0)
-    entries.push({ table: CHAINS_SET, key: toSlotChainId(family, selector), value: '' })
   if (slots.length > 0 && !service.aliasOf)
     entries.push({ table: `served${family}`, key: vip.slice(0, addressBytes), value: '' })
   return entries
@@ -138,11 +111,9 @@ export function fromNftEntries(entries: Iterable<CacheEntry>): Backend[] {
  */
 export async function readNftEntries(
   nftables: NftablesApi,
-  { classes, sets }: { readonly classes: Iterable<string>; readonly sets: ReadonlySet<string> },
+  sets: ReadonlySet<string>,
 ): Promise<readonly OwnedEntry<ServiceKey>[]> {
-  const found = [...classes].map((key): OwnedEntry<ServiceKey> => {
-    return { table: CHAINS_SET, key, value: '' }
-  })
+  const found: OwnedEntry<ServiceKey>[] = []
   for (const set of SERVICE_SETS.filter((each) => sets.has(each))) {
     const { keyLength, valueLength = 0 } = getSetSpec(set)
     const elements = await nftables.elements({ table: NFT_TABLE_NAME, set, keyLength, valueLength })
@@ -154,15 +125,14 @@ export async function readNftEntries(
       const value = values.slice(at * valueLength, (at + 1) * valueLength)
       const vip = key.slice(0, vipKey)
       if (!owners.has(vip)) owners.set(vip, findOwner(set, vip))
-      const suffix = isRetrySet(set) ? RETRY_SUFFIX : ''
-      found.push({ table: set, key: key + suffix, value, owner: owners.get(vip) })
+      found.push({ table: set, key: toCacheKey(set, key), value, owner: owners.get(vip) })
     }
   }
   return found
 }
 
 /** Returns the service to which an nftables set element belongs, unless its set is shared. */
-function findOwner(set: (typeof SERVICE_SETS)[number], vip: string): ServiceKey | undefined {
+function findOwner(set: string, vip: string): ServiceKey | undefined {
   if (SHARED_SETS.some((each) => each === set)) return undefined
   const address = decodeSetKey(binaryStringsToBytes([vip]), 0, familyIn(set))
   return address && serviceKeyOf(address)
@@ -172,7 +142,7 @@ function isRetrySet(set: string): boolean {
   return set.startsWith('retry')
 }
 
-function familyIn(set: (typeof SERVICE_SETS)[number]): IpFamily {
+function familyIn(set: string): IpFamily {
   return set.endsWith('4') ? 4 : 6
 }
 
@@ -180,18 +150,18 @@ function familyIn(set: (typeof SERVICE_SETS)[number]): IpFamily {
  * Converts a diff to nftables set operations. An element with a new value is deleted and re-added.
  */
 export function toSetOperations({ puts, drops }: TableRowDiff): SetOperation[] {
-  const isElement = ({ table }: CacheEntry) => table !== CHAINS_SET && !isRetrySet(table)
+  const isElement = ({ table }: CacheEntry) => !isRetrySet(table)
   const stale = [...drops, ...puts.filter(({ before }) => before !== undefined)].filter(isElement)
   return [
     ...[...drops, ...puts.flatMap(({ before }) => before ?? [])].flatMap(deleteRetryElement),
     ...puts.flatMap(addRetryElement),
     ...[...Map.groupBy(stale, ({ table }) => table)].map(([set, own]) =>
-      deleteElements(set, packKeys(own)),
+      deleteElements(set, packKeys(set, own)),
     ),
     ...[...Map.groupBy(puts.filter(isElement), ({ table }) => table)].map(([set, own]) => {
-      const isMap = getSetSpec(set).isMap === true
+      const isMap = getSetSpec(set).valueLength !== undefined
       return addElements(set, {
-        keys: packKeys(own),
+        keys: packKeys(set, own),
         ...(isMap && { values: binaryStringsToBytes(own.map(({ value }) => value)) }),
       })
     }),
@@ -200,8 +170,8 @@ export function toSetOperations({ puts, drops }: TableRowDiff): SetOperation[] {
 
 function addRetryElement({ table, key, value }: CacheEntry): SetOperation[] {
   if (!isRetrySet(table)) return []
-  const keys = binaryStringsToBytes([key.slice(0, -RETRY_SUFFIX.length)])
-  const timeoutMs = value.charCodeAt(1) * 1000
+  const keys = packKeys(table, [{ key }])
+  const timeoutMs = value.charCodeAt(2) * 1000
   const values = binaryStringsToBytes([value])
   return [addElements(table, { keys, values, ...(timeoutMs > 0 && { timeoutMs }) })]
 }
@@ -211,14 +181,15 @@ function deleteRetryElement(entry: CacheEntry): SetOperation[] {
   return addRetryElement(entry).flatMap((added) => [added, deleteElements(added.set, added.keys)])
 }
 
-function packKeys(entries: readonly CacheEntry[]): Uint8Array {
-  return binaryStringsToBytes(entries.map(({ key }) => key))
+function packKeys(set: string, entries: readonly Pick<CacheEntry, 'key'>[]): Uint8Array {
+  const { keyLength } = getSetSpec(set)
+  return binaryStringsToBytes(entries.map(({ key }) => key.slice(0, keyLength)))
 }
 
 /** A backend's address and port, as stored in the nftables backend selection maps. */
 export type BackendEndpoint = Pick<Backend, 'address' | 'port'>
 
-/** Encodes a VIP's address, protocol and port as a key of the nftables map `vips4` or `vips6`. */
+/** Encodes a VIP's address, protocol and port as a key of the nftables set `vips4` or `vips6`. */
 export function encodeVipKey(service: ServiceAddress): Uint8Array {
   const family = familyOf(service.address)
   const bytes = new Uint8Array(ELEMENT_BYTES[family].vipKey)

@@ -2,21 +2,32 @@
  * The nftables dataplane, which balances with DNAT. It covers kernels and traffic that socket-level
  * BPF cannot. `ruleset.ts` describes the path of a packet through the table.
  *
- * A service change normally only updates set elements, in transactions of bounded size. The kernel
+ * A service change only updates set elements, in transactions of bounded size. The kernel
  * reports external changes, so the elements, which can take seconds to dump, are reread only if
  * they may have changed.
  */
 
-import { isDeepStrictEqual } from 'node:util'
 import { EntryCache } from '../../../base/entry-cache.ts'
 import { toNavstarError } from '../../../base/errors.ts'
-import { forEachYielding, writeInBatches } from '../../../base/time-slice.ts'
+import { writeInBatches } from '../../../base/time-slice.ts'
 import type { ConntrackApi } from '../../../kernel/conntrack.ts'
 import { mayChangeLinks } from '../../../kernel/host-links.ts'
 import type { NetNamespace } from '../../../kernel/namespace.ts'
-import type { NftablesApi, NftOperation } from '../../../kernel/nftables.ts'
+import type { NftablesApi } from '../../../kernel/nftables.ts'
 import { readRejections } from '../../../kernel/nftables-rejections.ts'
-import { type KernelEvent, type KernelOutcome, toKernelError } from '../../../kernel/operation.ts'
+import {
+  NFT_FAMILIES,
+  type NftElements,
+  toIntervalSets,
+  toSetElements,
+} from '../../../kernel/nftables-sets.ts'
+import { ManagedNftTable } from '../../../kernel/nftables-table.ts'
+import {
+  assertApplied,
+  type KernelEvent,
+  type KernelOutcome,
+  toKernelError,
+} from '../../../kernel/operation.ts'
 import type { RtnetlinkApi } from '../../../kernel/routes.ts'
 import type { SysctlApi } from '../../../kernel/sysctls.ts'
 import type { CallerCounters } from '../../../model/caller.ts'
@@ -44,6 +55,7 @@ import {
   type UnsupportedVipOption,
 } from '../dataplane.ts'
 import {
+  buildReturnPathElements,
   type HostRanges,
   type HostTopology,
   listClaimedVipPrefixes,
@@ -52,7 +64,6 @@ import {
 } from '../return-path.ts'
 import { readNftCallers } from './callers.ts'
 import {
-  CHAINS_SET,
   fromNftEntries,
   mergeBySet,
   NFT_CACHE_OPTIONS,
@@ -61,27 +72,16 @@ import {
   toNftEntries,
   toSetOperations,
 } from './entries.ts'
+import { BALANCER_TABLE, NFT_TABLE_NAME, SERVICE_SETS } from './ruleset.ts'
+import { findUnsupportedByNft } from './selection.ts'
+import { NftStatsReader, TCP_ACTIVITY } from './statistics.ts'
 import {
   buildVipRangeRoutes,
   createUnroutedVipTest,
-  inspectNftTable,
-  NFT_SET_NAMES,
   NFTABLES_ROUTE_PROTOCOL,
-  type NftRepairPlan,
-  planNftTableRecreation,
-  planReturnPath,
   planVipRoutes,
   type VipRoutePlan,
-} from './host-setup.ts'
-import { NFT_TABLE_NAME } from './ruleset.ts'
-import {
-  findUnsupportedByNft,
-  isSlotChainId,
-  listSlotChains,
-  type SlotChainId,
-  SlotChains,
-} from './slot-chains.ts'
-import { NftStatsReader, TCP_ACTIVITY } from './statistics.ts'
+} from './vip-routes.ts'
 
 /** The kernel interface of the nftables dataplane. */
 export interface NftKernel {
@@ -109,11 +109,11 @@ export class NftablesDataplane implements Dataplane {
   )
   readonly #kernel: NftKernel
   readonly #options: NftOptions
-  readonly #classes = new SlotChains(
-    (key) => this.programmed.referenceCounts(CHAINS_SET).get(key) ?? 0,
-  )
+  readonly #table: ManagedNftTable
   readonly #reader: NftStatsReader
-  #inspection: NftRepairPlan = inspectNftTable(undefined, [])
+  /** The desired elements that describe the host, and the defects, as of the last inspection. */
+  #hostElements: NftElements = new Map()
+  #defects: readonly string[] = []
   #routePlan: VipRoutePlan = { defects: [], operations: [] }
   /** Whether the cached nftables set elements may be out of date and must be dumped again. */
   #areElementsStale = true
@@ -122,14 +122,7 @@ export class NftablesDataplane implements Dataplane {
    * does not require dumping the set elements again.
    */
   #haveChainsChanged = false
-  /**
-   * The number of recently failed nftables transactions. When it reaches a threshold, navstar's
-   * nftables table is recreated. It is reset when all transactions of an `apply` call succeed.
-   */
-  #failures = 0
   #onChange: ((change: KernelDrift) => void) | undefined
-  /** The ruleset's generation when the table was last found correct. Its chains are not reread until it changes. */
-  #intactGeneration: number | undefined
   /** The host's links and routes, and the claimed VIP prefixes, as of the last inspection. */
   #host: HostTopology | undefined
   #claimed: readonly Cidr[] = []
@@ -141,7 +134,8 @@ export class NftablesDataplane implements Dataplane {
   constructor(kernel: NftKernel, options: NftOptions) {
     this.#kernel = kernel
     this.#options = options
-    this.#reader = new NftStatsReader(kernel, this.programmed, () => this.#inspection.sets)
+    this.#table = new ManagedNftTable(kernel.nftables, BALANCER_TABLE)
+    this.#reader = new NftStatsReader(kernel, this.programmed, () => this.#table.sets)
   }
 
   unsupported({ options }: Service): readonly UnsupportedVipOption[] {
@@ -163,18 +157,17 @@ export class NftablesDataplane implements Dataplane {
   }
 
   callers(): Promise<readonly CallerCounters[]> {
-    return readNftCallers(this.#kernel.nftables, NFT_TABLE_NAME, this.#inspection.sets)
+    return readNftCallers(this.#kernel.nftables, NFT_TABLE_NAME, this.#table.sets)
   }
 
   async observe(): Promise<readonly string[]> {
     await this.#inspect()
-    this.#classes.reset(this.#inspection.classes)
     if (this.#areElementsStale) {
       await this.#readElements()
       if (this.#isUnrouted) await this.#planRoutes()
     }
     this.#haveChainsChanged = false
-    return [...this.#inspection.defects, ...this.#routePlan.defects]
+    return [...this.#defects, ...this.#routePlan.defects]
   }
 
   observedBackends(key: ServiceKey): readonly Backend[] {
@@ -186,7 +179,7 @@ export class NftablesDataplane implements Dataplane {
     // kernel event during the read can then mark them as stale again.
     this.#areElementsStale = false
     try {
-      this.programmed.loadObserved(await readNftEntries(this.#kernel.nftables, this.#inspection))
+      this.programmed.loadObserved(await readNftEntries(this.#kernel.nftables, this.#table.sets))
     } catch (error) {
       this.#areElementsStale = true
       throw error
@@ -209,13 +202,13 @@ export class NftablesDataplane implements Dataplane {
    * may reuse such an element.
    */
   async #apply(operations: readonly DataplaneOperation[]): Promise<readonly ApplyOutcome[]> {
-    const failures = this.#failures
     const outcomes: ApplyOutcome[] = []
     const repair = operations.find(({ kind }) => kind === 'repair')
-    const started = repair && (await this.#repair(repair))
+    const started = repair && (await toOutcome(repair, this.#repair()))
     const changes = operations.filter(isServiceChange)
     const written = await this.#applyServices(changes)
-    if (started) outcomes.push(started.error ? started : await this.#finishRepair(repair))
+    if (started)
+      outcomes.push(started.error ? started : await toOutcome(repair, this.#finishRepair()))
     outcomes.push(...written)
     if (changes.some((change) => this.#needsRouteChange(change))) {
       await this.#planRoutes()
@@ -224,14 +217,11 @@ export class NftablesDataplane implements Dataplane {
       if (results.some(({ errno }) => errno !== 0))
         this.#onChange?.({ subject: 'routes', isOwn: false })
       this.#routePlan = { defects: [], operations: [] }
-      this.#intactGeneration = undefined
     }
     for (const operation of operations) {
-      if (operation.kind === 'sweep') outcomes.push(await this.#sweep(operation))
+      if (operation.kind === 'sweep') outcomes.push(await toOutcome(operation, this.#sweep()))
     }
-    await this.#commitStructure(this.#classes.prune())
     if (outcomes.some(({ error }) => error !== undefined)) this.#areElementsStale = true
-    if (this.#failures === failures) this.#failures = 0
     return outcomes
   }
 
@@ -268,13 +258,12 @@ export class NftablesDataplane implements Dataplane {
   /** The set elements are not dumped, because the kernel reports each change and each lost event. */
   async audit(): Promise<boolean> {
     await this.#inspect()
-    return this.#inspection.defects.length === 0 && this.#routePlan.defects.length === 0
+    return this.#defects.length === 0 && this.#routePlan.defects.length === 0
   }
 
   onChange(listener: (change: KernelDrift) => void): void {
     this.#onChange = listener
     this.#unsubscribe = onVipRangeUseChange(this.#options, () => {
-      this.#intactGeneration = undefined
       listener({ subject: 'ranges in use', isOwn: false })
     })
     this.#kernel.watch((event) => {
@@ -282,10 +271,8 @@ export class NftablesDataplane implements Dataplane {
       if (!OWN_EVENTS.has(kind) && !mayChangeLinks(event)) return
       if (kind === 'route' && !this.#routed.has(subject)) {
         if (!this.#isAffectedByRoute(subject)) return
-        this.#intactGeneration = undefined
         return listener({ subject: `route ${subject}`, isOwn: false })
       }
-      this.#intactGeneration = undefined
       if (kind === 'nftables' || kind === 'overflow') this.#areElementsStale = true
       if (kind === 'chains') this.#haveChainsChanged = true
       listener({ subject: `${kind} ${subject}`, isOwn: OWN_EVENTS.has(kind) })
@@ -311,37 +298,27 @@ export class NftablesDataplane implements Dataplane {
   }
 
   async #inspect(): Promise<void> {
-    const { nftables, routes } = this.#kernel
-    const previous = { generation: this.#intactGeneration, claimed: this.#claimed }
-    this.#intactGeneration = undefined
-    const nodeIp = this.#options.nodeIp()
-    // Read the nftables generation ID before the table. A change during the read then leaves the
-    // saved ID outdated, so the next periodic check reads the table again.
-    const generation = await nftables.generation()
-    const plan =
-      this.#failures < FAILURES_BEFORE_RECREATION ? inspectNftTable : planNftTableRecreation
-    this.#claimed = listClaimedVipPrefixes(this.#options)
-    const isUnchanged = isDeepStrictEqual(previous, { generation, claimed: this.#claimed })
-    const inspection =
-      isUnchanged && plan === inspectNftTable
-        ? this.#inspection
-        : plan(await nftables.table(NFT_TABLE_NAME), this.#claimed)
-    const areElementsUnaffected =
-      this.#haveChainsChanged && inspection.sets.size === NFT_SET_NAMES.size
-    if (inspection.defects.length > 0 && !areElementsUnaffected) this.#areElementsStale = true
-    const host = await readHostTopology(routes, nodeIp)
-    const { defects: linkDefects, operations } = await planReturnPath(nftables, inspection, host)
-    this.#inspection = inspection
-    if (linkDefects.length > 0) this.#addRepairs(operations, linkDefects.join(', '))
-    const isIntact = (each: SlotChainId) => inspection.classes.has(each)
-    if (!this.#neededClasses().every(isIntact)) this.#addRepairs([], 'slot chains are missing')
-    if (await isHalfCloseTimeoutShort(this.#kernel.sysctls))
-      this.#addRepairs([], `net/${HALF_CLOSE_TIMEOUT.name} is below ${HALF_CLOSE_TIMEOUT.value}`)
+    const table = this.#table
+    await table.read()
+    const areElementsUnaffected = this.#haveChainsChanged && this.#hasServiceSets
+    if (!table.isIntact && !areElementsUnaffected) this.#areElementsStale = true
+    const host = await readHostTopology(this.#kernel.routes, this.#options.nodeIp())
     this.#host = host
+    this.#claimed = listClaimedVipPrefixes(this.#options)
     this.#isUnrouted = createUnroutedVipTest(this.#claimed, host)
+    this.#hostElements = new Map([
+      ...buildReturnPathElements(host),
+      ...toIntervalSets('ranges', this.#claimed),
+    ])
+    const defects = table.plan(this.#hostElements).flatMap((change) => change.defects)
+    if (await isHalfCloseTimeoutShort(this.#kernel.sysctls))
+      defects.push(`net/${HALF_CLOSE_TIMEOUT.name} is below ${HALF_CLOSE_TIMEOUT.value}`)
+    this.#defects = defects
     await this.#planRoutes()
-    const defects = [...this.#inspection.defects, ...this.#routePlan.defects]
-    if (this.#onChange && defects.length === 0) this.#intactGeneration = generation
+  }
+
+  get #hasServiceSets(): boolean {
+    return SERVICE_SETS.every((set) => this.#table.sets.has(set))
   }
 
   /** Plans the routes to the VIP ranges and to unrouted VIPs, once the node IP is known. */
@@ -369,58 +346,27 @@ export class NftablesDataplane implements Dataplane {
     return kind === 'remove' || !this.#routed.has(formatCidr(toHostPrefix(address)))
   }
 
-  #neededClasses(): readonly SlotChainId[] {
-    return [...this.programmed.referenceCounts(CHAINS_SET).keys()].filter(isSlotChainId)
-  }
-
-  #addRepairs(repairs: readonly NftOperation[], defect: string): void {
-    this.#inspection = {
-      ...this.#inspection,
-      defects: [...this.#inspection.defects, defect],
-      repairs: [...this.#inspection.repairs, ...repairs],
-    }
-  }
-
-  async #repair(operation: DataplaneOperation): Promise<ApplyOutcome> {
+  async #repair(): Promise<void> {
+    const { routes, sysctls } = this.#kernel
+    const elements = new Map(this.#hostElements)
+    if (!this.#hasServiceSets) elements.set('loading', BOTH_FAMILIES)
+    await this.#table.commit(...this.#table.plan(elements))
     const { operations } = this.#routePlan
-    const repairFailure = await this.#commitStructure(this.#inspection.repairs)
-    if (repairFailure === undefined) this.#inspection = { ...this.#inspection, sets: NFT_SET_NAMES }
-    const tableFailure =
-      repairFailure ?? (await this.#commitStructure(this.#classes.prepare(this.#neededClasses())))
-    const routes = operations.length > 0 ? await this.#kernel.routes.applyRoutes(operations) : []
-    const failure = tableFailure ?? routes.find(({ errno }) => errno !== 0)
-    if (failure) return { operation, error: toKernelError('repair the table', failure) }
-    return raiseHalfCloseTimeout(this.#kernel.sysctls).then(
-      () => ({ operation }),
-      (error: unknown) => ({ operation, error: toNavstarError(error, 'configure conntrack') }),
-    )
+    if (operations.length > 0) assertApplied('route to VIPs', await routes.applyRoutes(operations))
+    await raiseHalfCloseTimeout(sysctls)
   }
 
-  async #finishRepair(operation: DataplaneOperation): Promise<ApplyOutcome> {
-    const failure = await this.#commitStructure(this.#inspection.finalRepairs ?? [])
-    return { operation, ...(failure && { error: toKernelError('repair the table', failure) }) }
+  /** Lets a new table refuse connections, now that it has its services. */
+  #finishRepair(): Promise<void> {
+    return this.#table.commit(...this.#table.plan(this.#hostElements))
   }
 
-  async #sweep(operation: DataplaneOperation): Promise<ApplyOutcome> {
-    const failure = await this.#commitStructure(
-      toSetOperations({ puts: [], drops: this.programmed.takeOrphans() }),
-    )
-    return failure ? { operation, error: toKernelError('sweep the table', failure) } : { operation }
+  async #sweep(): Promise<void> {
+    const operations = toSetOperations({ puts: [], drops: this.programmed.takeOrphans() })
+    assertApplied('sweep the table', await this.#kernel.nftables.transaction(operations))
   }
 
   async #applyServices(operations: readonly ServiceChange[]): Promise<ApplyOutcome[]> {
-    const classes: SlotChainId[] = []
-    await forEachYielding(operations, (each) => {
-      if (each.kind === 'put') classes.push(...listSlotChains(each.service))
-    })
-    const chainFailure = await this.#commitStructure(this.#classes.prepare(classes))
-    if (chainFailure !== undefined) {
-      const error = toKernelError('create slot chains', chainFailure)
-      const removals = operations.filter(({ kind }) => kind === 'remove')
-      const failed = operations.filter(({ kind }) => kind === 'put')
-      const removed = removals.length > 0 ? await this.#applyServices(removals) : []
-      return [...removed, ...failed.map((operation) => ({ operation, error }))]
-    }
     const failures = await commitChanges(this.#kernel.nftables, this.#computeChanges(operations))
     return operations.map((operation, index) => {
       const failure = failures.get(index)
@@ -439,34 +385,24 @@ export class NftablesDataplane implements Dataplane {
       yield { index, operations }
     }
   }
-
-  /**
-   * Commits a transaction that changes chains, rules or sets. After one failure the nftables table
-   * is read again to learn its actual state. After a second failure the table is recreated.
-   *
-   * @returns the failed result, or undefined on success
-   */
-  async #commitStructure(operations: readonly NftOperation[]): Promise<KernelOutcome | undefined> {
-    if (operations.length === 0) return undefined
-    const results = await this.#kernel.nftables.transaction(operations)
-    const failure = results.find(({ errno }) => errno !== 0)
-    if (failure === undefined) return undefined
-    this.#failures++
-    this.#areElementsStale = true
-    return failure
-  }
 }
+
+function toOutcome(operation: DataplaneOperation, work: Promise<void>): Promise<ApplyOutcome> {
+  return work.then(
+    () => ({ operation }),
+    (error: unknown) => ({
+      operation,
+      error: toNavstarError(error, `${operation.kind} the table`),
+    }),
+  )
+}
+
+const BOTH_FAMILIES = toSetElements(Object.values(NFT_FAMILIES).map(({ nfproto }) => nfproto))
 
 /** The kinds of kernel events that concern navstar's own nftables table, chains and routes. */
 const OWN_EVENTS: ReadonlySet<KernelEvent['kind']> = new Set(['nftables', 'chains', 'route'])
 
 const TRAFFIC_INTERVAL_MS = 250
-
-/**
- * The nftables table is recreated after this many failed transactions. A single failure may be just
- * a race with another program's change.
- */
-const FAILURES_BEFORE_RECREATION = 2
 
 /** The changes to nftables set elements for one service. They succeed or fail together. */
 export interface SetChanges {

@@ -6,17 +6,30 @@
  * applies NAT to open connections only while a NAT chain exists, and tracks connections only while
  * some rule needs conntrack. The routes to the VIP ranges also stay, for connected sockets.
  *
- * The sets are flushed. If nftables became active again, it would otherwise mistake the leftover
+ * The sets are deleted. If nftables became active again, it would otherwise mistake the leftover
  * VIPs for services without backends and terminate their flows.
  */
 import type { ConntrackApi, ConntrackEntry, ConntrackFilter } from '../../../kernel/conntrack.ts'
-import type { NftablesApi, NftOperation, NftTable } from '../../../kernel/nftables.ts'
+import type { NftablesApi, NftOperation } from '../../../kernel/nftables.ts'
+import { ManagedNftTable, type NftTableSpec } from '../../../kernel/nftables-table.ts'
+import { nft } from '../../../kernel/nftables-text.ts'
 import { assertApplied } from '../../../kernel/operation.ts'
 import type { RtnetlinkApi } from '../../../kernel/routes.ts'
 import type { Service } from '../../../model/vip.ts'
-import { planVipRoutes } from './host-setup.ts'
-import { acceptEstablishedRule } from './rules.ts'
-import { NFT_TABLE_NAME } from './ruleset.ts'
+import { NAT_HOOKS, NFT_TABLE_NAME } from './ruleset.ts'
+import { planVipRoutes } from './vip-routes.ts'
+
+export const RETIRED_TABLE: NftTableSpec = {
+  name: NFT_TABLE_NAME,
+  sets: {},
+  chains: nft`${Object.entries(NAT_HOOKS).map(
+    ([name, hook]) => nft`
+    chain ${name} {
+      ${hook}
+      ct state established accept
+    }`,
+  )}`,
+}
 
 interface NftCleanupApi {
   readonly nftables: NftablesApi
@@ -27,13 +40,12 @@ interface NftCleanupApi {
 /**
  * Stops the table from translating new connections, if it exists. Idempotent.
  *
- * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`
+ * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`, `NFT_FAILED`
  */
 export async function retireTable({ nftables }: NftCleanupApi): Promise<void> {
-  const table = await nftables.table(NFT_TABLE_NAME)
-  const operations = table ? planRetirement(table) : []
-  if (operations.length > 0)
-    assertApplied('retire the table', await nftables.transaction(operations))
+  const table = new ManagedNftTable(nftables, RETIRED_TABLE)
+  await table.read()
+  if (table.exists) await table.commit(...table.plan(new Map()))
 }
 
 /**
@@ -50,6 +62,7 @@ export async function removeIdleTable(
     if (await isNatInUse(conntrack, [...services])) return false
     const removal: NftOperation = { kind: 'deleteTable', table: NFT_TABLE_NAME }
     assertApplied('remove the table', await nftables.transaction([removal]))
+    nftables.desired.delete(NFT_TABLE_NAME)
   }
   const { operations } = planVipRoutes([], await routes.routes())
   if (operations.length > 0)
@@ -80,34 +93,3 @@ function toFlow({ protocol, address, port }: Omit<Service, 'backends'>): Conntra
 function hasTranslatedPort({ original: { source }, reply }: ConntrackEntry): boolean {
   return reply.destination.address === source.address && reply.destination.port !== source.port
 }
-
-/**
- * Returns the transaction that stops the nftables table from translating new connections. It is
- * empty if that has already been done.
- */
-function planRetirement({ chains, rules, sets }: NftTable): readonly NftOperation[] {
-  const superfluous = chains.filter(({ hook }) => hook?.type !== 'nat')
-  const tracking = chains.filter(({ hook }) => hook?.type === 'nat')
-  const isRetired =
-    superfluous.length === 0 &&
-    rules.length === tracking.length &&
-    rules.every(({ expressions }) => expressions.every(({ expr }) => TRACKING.has(expr)))
-  if (isRetired) return []
-  const expressions = acceptEstablishedRule()
-  return [
-    ...chains.map(
-      ({ name: chain }) => ({ kind: 'flushChain', table: NFT_TABLE_NAME, chain }) as const,
-    ),
-    ...tracking.map(
-      ({ name: chain }) =>
-        ({ kind: 'addRule', table: NFT_TABLE_NAME, chain, expressions }) as const,
-    ),
-    ...superfluous.map(
-      ({ name: chain }) => ({ kind: 'deleteChain', table: NFT_TABLE_NAME, chain }) as const,
-    ),
-    ...sets.map(({ name: set }) => ({ kind: 'flushSet', table: NFT_TABLE_NAME, set }) as const),
-  ]
-}
-
-/** The expression types of the only rule in each chain of a retired table. */
-const TRACKING: ReadonlySet<string> = new Set(acceptEstablishedRule().map(({ expr }) => expr))

@@ -9,7 +9,6 @@ import type { ConntrackApi, ConntrackFilter } from '../../../kernel/conntrack.ts
 import type { NftSetElement } from '../../../kernel/namespace.ts'
 import type { NftablesApi } from '../../../kernel/nftables.ts'
 import { parseEndpoint } from '../../../model/endpoint.ts'
-import { protocolToNumber } from '../../../model/port.ts'
 import { formatEndpoint, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import { addUnanswered, type UnansweredCounts, UnansweredReader } from '../conntrack.ts'
 import type { BackendStats, ServiceStats } from '../dataplane.ts'
@@ -23,7 +22,7 @@ import { getSetSpec, NFT_TABLE_NAME } from './ruleset.ts'
 export const TCP_ACTIVITY: NftSetElement = {
   table: NFT_TABLE_NAME,
   set: 'begun',
-  key: Uint8Array.of(protocolToNumber('tcp')),
+  key: Uint8Array.of(0), // The conntrack direction `original`.
 }
 
 /** Connection counts by service, and then by backend endpoint such as `10.0.0.1:8080`. */
@@ -98,7 +97,7 @@ export class NftStatsReader {
   async #isIdle(): Promise<boolean> {
     if (this.#pending.hasPending || !this.#sets().has('begun')) return false
     const request = { table: NFT_TABLE_NAME, set: 'begun', keyLength: 1, valueLength: 0 }
-    return !(await this.#nftables.elements(request)).keys.includes(protocolToNumber('tcp'))
+    return (await this.#nftables.elements(request)).keys.length === 0
   }
 
   async #read(raw: Omit<RawCounts, 'refused'>): Promise<ServiceStats> {

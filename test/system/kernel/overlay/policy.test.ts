@@ -52,7 +52,7 @@ describe('policy of overlay networks', () => {
         tables.mapPorts('open', isUsed ? mapping('tcp', 7005) : [])
       })
     await use(true)
-    expect(await listChains()).toContain('chain isolate-forward')
+    expect(await listChains()).toContain('chain forward')
     expect(await listChains()).toContain('chain ports-prerouting')
     await use(false)
     expect(await listChains()).not.toMatch(/chain (isolate|ports)-/)
@@ -131,6 +131,7 @@ describe('policy of overlay networks', () => {
       (await nft('list table inet navstar-overlay'))
         // The counters of rejected packets belong to the traffic, not to the desired state.
         .replaceAll(/\s*elements = \{[^}]* counter [^}]*\}/g, '')
+        .replace(/set fingerprint \{[^}]*\}/, '')
         .replace(/\}\s*$/, '')
         .split('\n\n')
         .map((block) => block.trim())

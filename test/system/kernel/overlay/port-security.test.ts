@@ -4,7 +4,7 @@ import { expect, onTestFinished, type TestContext, test } from 'vitest'
 import { systemClock } from '../../../../src/base/clock.ts'
 import { Scope } from '../../../../src/base/scope.ts'
 import { Table } from '../../../../src/base/table.ts'
-import { addressToHex } from '../../../../src/kernel/nftables-expr.ts'
+import { addressToHex } from '../../../../src/kernel/nftables-sets.ts'
 import {
   type Attachment,
   type AttachmentKey,
@@ -42,8 +42,9 @@ const ipv6 = (source: string, nextHeader: string, payload: string) =>
   ethernet(
     `86dd60000000${(payload.length / 2).toString(16).padStart(4, '0')}${nextHeader}ff${source}${ALL_NODES}${payload}`,
   )
+// Linux sends an advertisement from its target address.
 const icmpv6 = (type: string, body: string) =>
-  ipv6(OWN.linkLocal, '3a', `${type}00000000000000${body}`)
+  ipv6(type === '88' ? OWN.ipv6 : OWN.linkLocal, '3a', `${type}00000000000000${body}`)
 
 const FORGED: Readonly<Record<string, string>> = {
   'another MAC': ethernet(ipv4(OWN.ipv4), OTHER.mac),
@@ -154,13 +155,15 @@ test.for(['docker', 'cni', 'recovered'] as const)(
   },
 )
 
-test('a table that a rollback leaves behind does not restrict a container that is created again', async (ctx) => {
-  const { attachment, container, plug, runDaemon, send, onHost } = await openHost(ctx, 'cni')
-  await plug(hostVethNameOf(attachment))
+test('a port that reuses the name of a bound one does not inherit its binding', async (ctx) => {
+  const { container, plug, runDaemon, send, onHost } = await openHost(ctx, 'docker')
+  await plug('veth1234')
   await runDaemon()
-  await onHost('ip', 'link', 'delete', hostVethNameOf(attachment))
+  await onHost('ip', 'link', 'delete', 'veth1234')
   await removeNamespaces([container])
-  await plug(hostVethNameOf(attachment))
+  await plug('veth1234')
+  await ipIn(container, ['link set eth0 address 02:42:00:00:00:99'])
+  await runDaemon()
   expect(await send()).toEqual(Object.keys(ALL))
 })
 

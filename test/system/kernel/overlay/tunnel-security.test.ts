@@ -142,8 +142,8 @@ describe('the VXLAN port', () => {
     ])
     await useUnderlay(family)
     await expect
-      .poll(() => nft('h2', 'list chain inet navstar-overlay from-node-address'))
-      .toContain('iifname "eth1"')
+      .poll(() => nft('h2', 'list set inet navstar-overlay other-links'))
+      .toContain('"eth1"')
     const [from, source] = [`/run/netns/${stranger}`, [THIRD_NODE[family], 9]] as const
     const to = [addressOf('h2', family), VXLAN_PORT] as const
     const probes = { stranger: { from, to, source }, node: { from: at('h1'), to } }

@@ -1,17 +1,19 @@
 //! Tests the encoding of batches and set elements, without the kernel.
 
-use super::{add, add_set, number_map, operation, remove};
+use super::{add, number_map, operation, remove};
 use crate::netlink::message::split_messages;
 use crate::nftables::batch::encode_batch;
 use crate::nftables::body::NftObjectAttributes;
+use crate::nftables::elements;
 use crate::nftables::operation::{NftSetDefinition, TableChange};
-use crate::nftables::{Expression, elements};
 
 #[test]
 fn splits_many_elements_into_messages_of_the_same_operation() {
     let keys: Vec<u8> = (0u32..20_000).flat_map(u32::to_ne_bytes).collect();
     let operations = [
-        add_set("numbers", &number_map()),
+        operation(TableChange::FlushSet {
+            set: "numbers".to_owned(),
+        }),
         add("numbers", &number_map(), &keys, &keys),
         remove("numbers", &number_map(), &keys[..4]),
     ];
@@ -55,7 +57,7 @@ fn keeps_both_ends_of_an_interval() {
     ];
     let fields = NftSetDefinition {
         key_length: 8,
-        key_field_lengths: vec![4, 2],
+        key_type: 7 << 6 | 13,
         ..tree.clone()
     };
     for (spec, keys) in [(tree, &keys[..]), (fields, &keys[..16])] {
@@ -70,17 +72,6 @@ fn keeps_both_ends_of_an_interval() {
             keys
         );
     }
-}
-
-#[test]
-fn rejects_a_rule_that_exceeds_a_netlink_attribute() {
-    let rule = operation(TableChange::AddRule {
-        chain: "c".to_owned(),
-        expressions: vec![Expression::Counter {}; 4_000],
-    });
-    let error =
-        encode_batch(&[operation(TableChange::AddTable { is_owned: false }), rule]).unwrap_err();
-    assert_eq!(error.index, 1);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::*;
 use crate::fresh_namespace::in_test_namespace;
 use crate::netlink::{NetlinkProtocol, NetlinkSocket};
-use crate::nftables::{Expression, commit_batch, encode_batch, read_table};
+use crate::nftables::{commit_batch, encode_batch, read_table};
 
 /// Commits the operations and returns `OK` or the errno's name for each.
 fn commit_all(socket: &mut NetlinkSocket, operations: &[NftOperation]) -> Vec<&'static str> {
@@ -26,32 +26,8 @@ fn run(command: &str) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-#[test]
-fn the_nft_command_prints_elements_readably() {
-    in_test_namespace("the_nft_command_prints_elements_readably", || {
-        let mut socket = NetlinkSocket::open(NetlinkProtocol::Netfilter).unwrap();
-        // A concatenated key type has six bits per field type: IPv4 address (7), protocol (12),
-        // port (13).
-        let spec = NftSetDefinition {
-            key_length: 12,
-            key_type: 0x730d,
-            ..number_map()
-        };
-        let key = [11, 0, 0, 1, 6, 0, 0, 0, 0, 80, 0, 0];
-        let operations = [
-            operation(TableChange::AddTable { is_owned: false }),
-            add_set("vips4", &spec),
-            add("vips4", &spec, &key, &2_u32.to_ne_bytes()),
-        ];
-        assert_eq!(commit_all(&mut socket, &operations), ["OK"; 3]);
-        let printed = run("nft list table inet nsv-test");
-        for expected in [
-            "type ipv4_addr . inet_proto . inet_service : mark",
-            "11.0.0.1 . tcp . 80 : 0x00000002",
-        ] {
-            assert!(printed.contains(expected), "{expected}\n{printed}");
-        }
-    });
+fn create_map() {
+    run("nft add table inet nsv-test ; add map inet nsv-test m { type mark : mark ; }");
 }
 
 #[test]
@@ -69,19 +45,11 @@ fn foreign_tables_are_neither_read_nor_touched() {
             Ok(None),
             "the inet table does not exist"
         );
-        let make = [
-            operation(TableChange::AddTable { is_owned: false }),
-            add_set("numbers", &number_map()),
-        ];
-        assert_eq!(commit_all(&mut socket, &make), ["OK"; 2]);
+        create_map();
         let ours = read_table(&mut socket, "nsv-test").unwrap().unwrap();
         assert_eq!((ours.chains.len(), ours.sets.len()), (0, 1));
         let foreign = read_table(&mut socket, "nsv-foreign").unwrap().unwrap();
-        let name = "limit".to_owned();
-        assert_eq!(
-            foreign.rules[0].expressions[0],
-            Expression::Unknown { name }
-        );
+        assert_eq!(foreign.rules.len(), 1);
         assert_eq!(foreign.sets[0].spec.value_length, None);
         let delete = [operation(TableChange::DeleteTable)];
         assert_eq!(commit_all(&mut socket, &delete), ["OK"]);
@@ -95,17 +63,16 @@ fn many_elements_are_one_operation() {
         let mut socket = NetlinkSocket::open(NetlinkProtocol::Netfilter).unwrap();
         let map = number_map();
         let keys: Vec<u8> = (0u32..20_000).flat_map(u32::to_ne_bytes).collect();
+        create_map();
         let operations = [
-            operation(TableChange::AddTable { is_owned: false }),
-            add_set("m", &map),
             add("m", &map, &[9, 9, 9, 9], &[0; 4]),
             add("m", &map, &keys, &keys),
             remove("m", &map, &keys),
         ];
-        assert_eq!(commit_all(&mut socket, &operations), ["OK"; 5]);
-        // Repeat the creation and the deletion. Creating the set again succeeds. Deleting the keys
+        assert_eq!(commit_all(&mut socket, &operations), ["OK"; 3]);
+        // Adding an element again succeeds. Deleting the keys
         // again fails with `ENOENT`, because they are already gone.
-        let again = [operations[2].clone(), operations[4].clone()];
+        let again = [operations[0].clone(), operations[2].clone()];
         assert_eq!(commit_all(&mut socket, &again), ["OK", "ENOENT"]);
         assert_eq!(commit_all(&mut socket, &[add("m", &map, &[], &[])]), ["OK"]);
     });

@@ -2,7 +2,6 @@
 //! and the effect of our rules on packets in `test/system/conformance`.
 
 mod batches;
-mod expressions;
 mod kernel;
 
 use super::operation::{NftOperation, NftSetDefinition, PackedSetElements, TableChange};
@@ -12,13 +11,6 @@ fn operation(action: TableChange) -> NftOperation {
         table: "nsv-test".to_owned(),
         action,
     }
-}
-
-fn add_set(set: &str, spec: &NftSetDefinition) -> NftOperation {
-    operation(TableChange::AddSet {
-        set: set.to_owned(),
-        set_spec: spec.clone(),
-    })
 }
 
 fn elements(set: &str, spec: &NftSetDefinition, keys: &[u8], values: &[u8]) -> PackedSetElements {
@@ -45,8 +37,6 @@ fn number_map() -> NftSetDefinition {
         key_length: 4,
         key_type: 19,
         value_length: Some(4),
-        value_type: Some(19),
-        is_map: true,
         ..NftSetDefinition::default()
     }
 }
