@@ -3,11 +3,11 @@
  * of a concatenation is padded to four bytes.
  */
 import { type Cidr, lastAddressOf } from '../model/cidr.ts'
+import type { Endpoint } from '../model/endpoint.ts'
 import { familyOf, type Ip, type IpFamily, writeIp } from '../model/ip.ts'
 import { type Protocol, protocolToNumber } from '../model/port.ts'
 import type { NftSetLayout } from './nftables.ts'
 import type { NftText } from './nftables-text.ts'
-import { type Endpoint } from '../model/endpoint.ts'
 
 /** The ID and the size in bytes of nft's data types. **Source:** `nft describe`, `include/datatype.h` */
 const DATA_TYPES: Readonly<Record<string, readonly [id: number, bytes: number]>> = {
@@ -130,7 +130,11 @@ export function addressToHex(address: Ip): string {
 }
 
 /** Encodes `address . inet_proto . inet_service`. */
-export function encodeEndpoint({ address, protocol, port }: Endpoint & { readonly protocol: Protocol }): string {
+export function encodeEndpoint({
+  address,
+  protocol,
+  port,
+}: Endpoint & { readonly protocol: Protocol }): string {
   const protocolHex = protocolToNumber(protocol).toString(16).padStart(2, '0')
   return `${addressToHex(address)}${protocolHex}000000${port.toString(16).padStart(4, '0')}0000`
 }

@@ -151,7 +151,10 @@ export class DcosNetDataplane {
   async #planTunnelDuplicates(): Promise<readonly RouteOperation[]> {
     const split = <T extends { table: number; protocol?: number }>(all: readonly T[]) => {
       const inTable = all.filter(({ table }) => table === NODE_ROUTING_TABLE)
-      return [inTable.filter(isOwn), inTable.filter(({ protocol = 0 }) => protocol <= PROTOCOL_BOOT)] as const
+      return [
+        inTable.filter(isOwn),
+        inTable.filter(({ protocol = 0 }) => protocol <= PROTOCOL_BOOT),
+      ] as const
     }
     const [ownRoutes, theirRoutes] = split(await this.#kernel.routes.routes())
     const destinations = new Set(ownRoutes.map(({ destination }) => destination))

@@ -10,11 +10,11 @@ import { ARRAY_SHAPE, bpfMapContract, HASH_SHAPE } from './bpf-map-contract.ts'
 import { conntrackContract } from './conntrack-contract.ts'
 import { ONE, PREPARATION, set, TWO, WEB } from './ipvs-cases.ts'
 import { ipvsContract } from './ipvs-contract.ts'
+import { SCRIPT } from './nftables-cases.ts'
 import { nftablesContract } from './nftables-contract.ts'
 import { addPairs, deleteKeys, TABLE } from './nftables-steps.ts'
 import { routesContract } from './routes-contract.ts'
 import { sysctlsContract } from './sysctls-contract.ts'
-import { SCRIPT } from './nftables-cases.ts'
 
 bpfMapContract('a BPF map in memory', async () => {
   const hash = new FakeBpfContent(HASH_SHAPE)

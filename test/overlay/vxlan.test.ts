@@ -28,8 +28,7 @@ import {
 } from '../../src/overlay/vxlan/entries.ts'
 import { VxlanSync } from '../../src/overlay/vxlan/sync.ts'
 import { FakeRouteTables } from '../../testbed/fakes/routes.ts'
-import { DCOS, nodeIdOf, peerOf, tableOfBlocks, tableOfNetworks } from './cluster.ts'
-import { networkOf } from './cluster.ts'
+import { DCOS, networkOf, nodeIdOf, peerOf, tableOfBlocks, tableOfNetworks } from './cluster.ts'
 
 /** Returns a function that sets the peers of a node and lists the resulting kernel changes. */
 async function startPlanning(
@@ -192,7 +191,9 @@ describe('a dual-stack node', () => {
   })
 
   test('needs no more rules for 64 adjacent networks than for one', () => {
-    const all = Array.from({ length: 64 }, (_, at) => networkOf(`n${at}`, [`9.7.${4 * at}.0/22 25`]))
+    const all = Array.from({ length: 64 }, (_, at) =>
+      networkOf(`n${at}`, [`9.7.${4 * at}.0/22 25`]),
+    )
     const networks = new Map(all.map((each) => [each.name, each]))
     expect(entriesOf({ ...node, networks }).filter((entry) => /^rule \w+ 9/.test(entry))).toEqual([
       'rule from 9.7.0.0/16 lookup 42',

@@ -29,6 +29,7 @@ import {
   readCurrentKeys,
   redeemJoinToken,
 } from '../../gossip/gossip.ts'
+import { requireNft } from '../../kernel/nft-version.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { parseIp } from '../../model/ip.ts'
 import { type CliCommand, callDaemonApi, type ParsedArgs, requireRoot } from '../command.ts'
@@ -42,7 +43,6 @@ import {
   waitFor,
 } from '../enroll.ts'
 import { checkConfiguredAddresses } from '../node-address.ts'
-import { requireNft } from '../../kernel/nft-version.ts'
 
 /** This leaves the daemon time to probe its seeds, and so to find the reason for a failure. */
 const GOSSIP_TIMEOUT_MS = 15_000

@@ -52,7 +52,8 @@ while last not in arrived:
     frame = listener.recv(9999).hex()
     # The kernel removes a VLAN tag before it delivers the frame.
     arrived += [name for name, sent in probes.items() if frame in (sent, sent[:24] + sent[32:]) and name not in arrived]
-print(json.dumps(arrived))
+# A forged frame that port security corrects arrives early, as a genuine one.
+print(json.dumps([name for name in probes if name in arrived]))
 `
 
 /** Returns the names of the datagrams that arrive at a UDP port in the namespace `receiver`. */
