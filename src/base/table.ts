@@ -205,12 +205,3 @@ export function syncRows<K extends string, V>(
   const gone = [...before.keys()].filter((key) => !rows.has(key))
   table.update([...changed, ...gone.map((key) => [key, undefined] as const)], isComplete)
 }
-
-/** Returns JSON with sorted keys and without null or undefined fields, for comparing values. */
-export function canonicalJson(value: unknown): string {
-  return JSON.stringify(value, (_, field: unknown) => {
-    if (field === null || typeof field !== 'object' || Array.isArray(field)) return field
-    const entries = Object.entries(field).filter(([, item]) => item !== undefined && item !== null)
-    return Object.fromEntries(entries.sort(([left], [right]) => (left < right ? -1 : 1)))
-  })
-}

@@ -3,6 +3,7 @@ import type { ChildProcess } from 'node:child_process'
 import { mkdir, rename, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, beforeEach, expect, test, vi } from 'vitest'
+import { execCommand } from '../../../src/base/exec.ts'
 import { PROBLEM_CODES, PROBLEMS, type ProblemCode } from '../../../src/base/problem-codes.ts'
 import { type DnsServerStatus, sendControl } from '../../../src/dns/server/client.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
@@ -161,6 +162,17 @@ const FAULTS: Partial<Record<ProblemCode, Fault>> = {
     stop: () => sh('ip link delete other'),
   },
 }
+
+test('the plan has every table, and it loads into an empty namespace like their listing', async () => {
+  const { ruleset } = JSON.parse((await host.ask('/v1/navstar/plan')) ?? '')
+  const listing = await sh('nft list ruleset')
+  const tablesOf = (text: string) => text.match(/^table \w+ navstar\S*/gm)?.sort()
+  expect(tablesOf(ruleset)).toEqual(tablesOf(listing))
+  expect(listing).toContain('navstar-ports')
+  expect(listing).not.toContain('invalid type')
+  for (const script of [ruleset, listing])
+    await execCommand('unshare', ['--net', 'sh', '-c', 'cat | nft -f -'], script)
+})
 
 // Encryption cannot be turned off again, so `systemd/cluster/ingress.test.ts` tests its failure.
 test.for(PROBLEM_CODES.filter((code) => /(?<!ENCRYPTION)_SYNC_FAILED$/.test(code)))(

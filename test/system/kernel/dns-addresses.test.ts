@@ -99,3 +99,27 @@ test('the IPv6 address is left out if only other links than lo have IPv6', async
   expect(failures).not.toHaveBeenCalled()
   expect(await shell(ROUTES)).toContain('198.51.100.1')
 })
+
+test('a query without a UDP checksum reaches the substitute port', async (ctx) => {
+  const { path: namespace } = await freshNamespace(ctx, 'nftables')
+  const scope = new Scope((error) => ctx.onTestFailed(() => console.error(error)))
+  onTestFinished(() => scope.close())
+  const context = withHealth({ clock: systemClock, random: systemRandom, log: silentLog, scope })
+  await maintainResolverAddresses(context, {
+    listen: DNS_DEFAULTS.listen,
+    namespace,
+    sharesPort: true,
+  })
+  const script = `
+import socket
+SO_NO_CHECK = 11
+server, client = (socket.socket(type=socket.SOCK_DGRAM) for _ in range(2))
+server.bind(('198.51.100.1', 653))
+server.settimeout(15)
+client.setsockopt(socket.SOL_SOCKET, SO_NO_CHECK, 1)
+client.sendto(b'query', ('198.51.100.1', 53))
+print(server.recv(9).decode())`
+  expect(await execCommand('nsenter', [`--net=${namespace}`, 'python3', '-c', script])).toBe(
+    'query\n',
+  )
+})

@@ -4,6 +4,7 @@ import { writeFile } from 'node:fs/promises'
 import { expect, onTestFinished, type TestContext, test, vi } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
 import { openNamespace } from '../../../src/kernel/namespace.ts'
+import { requireNft } from '../../../src/kernel/nft-version.ts'
 import { qualifyTable } from '../../../src/kernel/nftables.ts'
 import { type NftElements, nftSet, toSetElements } from '../../../src/kernel/nftables-sets.ts'
 import { ManagedNftTable, type NftTableSpec } from '../../../src/kernel/nftables-table.ts'
@@ -125,7 +126,8 @@ test.for(['encryption', 'encryption-ipv6'])(
   async (name, ctx) => {
     const { kernel, sync, run } = await openHost(ctx)
     const table = RULESETS[name] ?? expect.fail()
-    await sync(table)
+    const node = '0a'.repeat(table.sets['nodes']?.keyLength ?? 0)
+    await sync(table, new Map([['nodes', toSetElements([node])]]))
     const list = async (each: string) =>
       (await run(`list table inet ${each}`))
         .split('\n')
@@ -137,3 +139,15 @@ test.for(['encryption', 'encryption-ipv6'])(
     expect(await list('copy')).toEqual(original)
   },
 )
+
+test.for([
+  ['echo nftables v1.0.10', /^1\.0\.10$/],
+  ['echo nftables v0.9.8', /nft 1\.0\.2 or later.*version 0\.9\.8/],
+  ['exit 127', /nft 1\.0\.2 or later.*exit 127/],
+] as const)('checks an nft that runs %s', async ([command, expected], ctx) => {
+  await requireFeature(ctx, 'nftables')
+  const directory = testDirectory()
+  await writeFile(`${directory}/nft`, `#!/bin/sh\n${command}\n`, { mode: 0o755 })
+  vi.stubEnv('PATH', directory)
+  expect(await requireNft().catch(String).finally(vi.unstubAllEnvs)).toMatch(expected)
+})

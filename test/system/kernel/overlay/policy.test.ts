@@ -43,19 +43,20 @@ describe('policy of overlay networks', () => {
     expect((await client.say('blue')).server).toBe('blue-h2')
   })
 
-  test('hooks the chains of isolation and port mappings only while they are used', async () => {
+  test('changes no rule for isolation or port mappings', async () => {
     const inside = `--net=${fixture().places.namespace('h1')}`
-    const listChains = () => execCommand('nsenter', [inside, 'nft', 'list', 'chains', 'inet'])
+    const listRules = () =>
+      execCommand('nsenter', [inside, 'nft', '-ast', 'list table inet navstar-overlay'])
     const use = (isUsed: boolean) =>
       fixture().change((tables) => {
         tables.setNetwork('red', isUsed ? { isIsolated: true } : {})
         tables.mapPorts('open', isUsed ? mapping('tcp', 7005) : [])
       })
     await use(true)
-    expect(await listChains()).toContain('chain forward')
-    expect(await listChains()).toContain('chain ports-prerouting')
+    const rules = await listRules()
+    expect(rules).toContain('chain ports-prerouting')
     await use(false)
-    expect(await listChains()).not.toMatch(/chain (isolate|ports)-/)
+    expect(await listRules()).toBe(rules)
   })
 
   test('a port mapping into an isolated network serves hosts and external clients, but not other networks', async () => {
@@ -138,7 +139,7 @@ describe('policy of overlay networks', () => {
         .sort()
     const wanted = await listOurs()
     const edits = [
-      'flush chain inet navstar-overlay isolate-forward',
+      'flush chain inet navstar-overlay forward',
       'flush set inet navstar-overlay isolated4',
       'delete table inet navstar-overlay',
       'flush ruleset',
