@@ -309,8 +309,9 @@ export class GossipNode {
    * fail, or when it cannot tell whether its traffic arrives, as with UDP.
    */
   report(node: NodeId): void {
-    if (this.members.snapshot.rows.get(node)?.state === 'unmanaged')
-      this.#hostProber.checkPath(node)
+    const state = this.members.snapshot.rows.get(node)?.state
+    if (state === 'alive') this.#hostProber.expectAck(node)
+    if (state === 'unmanaged') this.#hostProber.checkPath(node)
     else this.#running?.runner.handle({ kind: 'report', node })
   }
 

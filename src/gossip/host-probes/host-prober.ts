@@ -69,6 +69,8 @@ const MAX_CONCURRENT_BACKENDS = 64
  * After this node's pings or connections to a host fail, it keeps probing that host for this long.
  */
 const HOLD_MS = 2000
+/** Several ping timeouts of a node that is not overloaded. */
+const ACK_TIMEOUT_MS = 500
 /** A report on backends that are gone stays published for this long after the host's daemon has returned. */
 const GONE_HOLD_MS = 3000
 /**
@@ -99,6 +101,8 @@ export class HostProber {
   readonly #view: MemberView
   readonly #watches = new Map<NodeId, HostWatch>()
   readonly #published = new Map<NodeId, ProbeReport>()
+  /** Cancels the timer of {@link expectAck}. */
+  readonly #expectedAcks = new Map<NodeId, () => void>()
   #probing = 0
   #nextStartMs = 0
   #reviewedMs = Number.NEGATIVE_INFINITY
@@ -118,7 +122,10 @@ export class HostProber {
     ctx.scope.defer(swimMembers.onChange(({ keys }) => onMembersChanged(keys)))
     ctx.scope.defer(records.onChange(({ keys }) => this.#onRecordsChanged(keys)))
     ctx.scope.defer(this.members.onChange(({ before }) => this.#verifyLostHosts(before)))
-    ctx.scope.defer(() => this.#timer?.cancel())
+    ctx.scope.defer(() => {
+      this.#timer?.cancel()
+      for (const cancel of this.#expectedAcks.values()) cancel()
+    })
   }
 
   /**
@@ -146,6 +153,19 @@ export class HostProber {
   }
 
   /**
+   * Checks the path to a node unless its daemon answers soon. Clients cannot wait for SWIM, whose
+   * timeouts are up to nine times longer on a node that is busy or has lost its other peers.
+   */
+  expectAck(node: NodeId): void {
+    if (this.#expectedAcks.has(node)) return
+    const cancel = this.#ctx.clock.after(ACK_TIMEOUT_MS, () => {
+      this.#expectedAcks.delete(node)
+      this.checkPath(node)
+    })
+    this.#expectedAcks.set(node, cancel)
+  }
+
+  /**
    * Probes whether a node's host is still up, and publishes the result by gossip. It is called when
    * the node's daemon has stopped answering pings and is about to be suspected of failure.
    */
@@ -167,6 +187,8 @@ export class HostProber {
 
   /** Notes that a node's daemon has answered a ping from this node, so its host is reachable. */
   onDirectAck(node: NodeId): void {
+    this.#expectedAcks.get(node)?.()
+    this.#expectedAcks.delete(node)
     const watch = this.#watches.get(node)
     if (watch === undefined) return
     watch.recordHostProbe(true, this.#ctx.clock.nowMs())

@@ -328,3 +328,12 @@ test('a host that only one node cannot reach is avoided there, and nothing is pu
   expect(verdict(cluster)).toBe('alive shown')
   expect(cluster.records.snapshot.revision).toBe(revision)
 })
+
+test('a host whose ack is late is avoided without waiting for SWIM', async () => {
+  const cluster = await openCluster()
+  cluster.isHostUp = () => false
+  for (const node of [1, 2]) cluster.prober(node).expectAck(nodeId(3))
+  cluster.prober(2).onDirectAck(nodeId(3))
+  await cluster.clock.advance(1000)
+  expect([verdict(cluster, 1), verdict(cluster, 2)]).toEqual(['alive suspect', 'alive shown'])
+})
