@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
 
 use thiserror::Error;
 
@@ -13,8 +12,8 @@ use crate::namespace::NetlinkSockets;
 use crate::netlink::NetlinkError;
 use crate::watch::TableMonitor;
 
-/// Longer than a notification takes, and shorter than the kernel needs to reuse a process ID.
-const PROCESS_MEMORY: Duration = Duration::from_secs(5);
+/// The notifications of a process can still be queued while the next ones run.
+const REMEMBERED_PROCESSES: usize = 4;
 
 /// A script that was not loaded, or whose result is unknown.
 #[derive(Debug, Error)]
@@ -30,23 +29,22 @@ pub enum LoadError {
     Netlink(#[from] NetlinkError),
 }
 
-/// The `nft` processes that a namespace handle has started recently. Their changes are its own.
+/// The `nft` processes that a namespace handle has started last. Their changes are its own.
 #[derive(Debug, Clone, Default)]
-pub struct NftProcesses(Arc<Mutex<Vec<(u32, Instant)>>>);
+pub struct NftProcesses(Arc<Mutex<Vec<u32>>>);
 
 impl NftProcesses {
     /// True if one of them has this netlink port, which is the ID of its process (netlink(7)).
     #[must_use]
     pub fn has_port(&self, port: u32) -> bool {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.iter()
-            .any(|(pid, start)| *pid == port && start.elapsed() < PROCESS_MEMORY)
+        all.contains(&port)
     }
 
     fn add(&self, pid: u32) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|(_, start)| start.elapsed() < PROCESS_MEMORY);
-        all.push((pid, Instant::now()));
+        all.insert(0, pid);
+        all.truncate(REMEMBERED_PROCESSES);
     }
 }
 

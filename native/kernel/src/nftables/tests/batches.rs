@@ -57,7 +57,7 @@ fn keeps_both_ends_of_an_interval() {
     ];
     let fields = NftSetDefinition {
         key_length: 8,
-        key_type: 7 << 6 | 13,
+        key_type: (7 << 6) + 13,
         ..tree.clone()
     };
     for (spec, keys) in [(tree, &keys[..]), (fields, &keys[..16])] {
