@@ -315,11 +315,6 @@ export const GENERAL_ERRORS = {
     hint: 'Check the errno in the cause. The operation is retried with backoff.',
     effect: 'partial',
   },
-  NFT_FAILED: {
-    summary: 'nft is missing or too old, or it rejected the rules',
-    hint: 'The rules in the kernel stay. navstar needs nft 1.0.2 or later (`nft --version`): `apt install nftables` or `dnf install nftables`.',
-    effect: 'partial',
-  },
   KERNEL_READ_FAILED: {
     summary: 'Kernel state could not be read',
     hint: 'Nothing is changed until it can be read; run `navstar doctor`.',
@@ -387,6 +382,11 @@ export const GENERAL_ERRORS = {
   NATIVE_MISSING: {
     summary: 'The native addon is not built',
     hint: 'Run `npm run build`.',
+  },
+  NFT_FAILED: {
+    summary: 'The program nft is missing or too old, or it rejected the rules',
+    hint: 'The rules in the kernel stay. navstar needs nft 1.0.2 or later (`nft --version`): `apt install nftables` or `dnf install nftables`.',
+    effect: 'partial',
   },
   NODE_CLONED: {
     summary: 'This host is a clone of another host and has the same identity',
