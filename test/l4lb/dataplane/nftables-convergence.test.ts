@@ -90,17 +90,20 @@ describe('the nftables dataplane on a fake network', () => {
     expect(load).not.toHaveBeenCalled()
   })
 
-  test('changes services even while nft rejects the rules', async () => {
+  test('changes services and routes even while nft rejects the rules', async () => {
     const network = new FakeNetwork()
     const dataplane = network.dataplane()
     await converge(dataplane, servicesOf(API))
     await network.runNft('table inet navstar { chain mine { counter; }; }')
+    const routes = await network.routes.routes()
+    network.routes.edit({ routes: routes.filter(({ protocol }) => protocol !== 117) })
     vi.spyOn(network.nftables, 'load').mockRejectedValue(
       new NavstarError('NFT_FAILED', { attempt: 'load' }),
     )
     expect(failuresOf(await round(dataplane, servicesOf(WEB)))).toEqual([
       expect.stringContaining('NFT_FAILED'),
     ])
+    expect(await network.routes.routes()).toEqual(routes)
     const restarted = network.dataplane()
     await restarted.observe()
     expect([...restarted.programmed.keys()]).toEqual([...servicesOf(WEB).keys()])

@@ -350,9 +350,14 @@ export class NftablesDataplane implements Dataplane {
     const { routes, sysctls } = this.#kernel
     const elements = new Map(this.#hostElements)
     if (!this.#hasServiceSets) elements.set('loading', BOTH_FAMILIES)
-    await this.#table.commit(...this.#table.plan(elements))
     const { operations } = this.#routePlan
-    if (operations.length > 0) assertApplied('route to VIPs', await routes.applyRoutes(operations))
+    try {
+      await this.#table.commit(...this.#table.plan(elements))
+    } finally {
+      // If `nft` has failed, the earlier rules still serve, and need their routes.
+      if (operations.length > 0)
+        assertApplied('route to VIPs', await routes.applyRoutes(operations))
+    }
     await raiseHalfCloseTimeout(sysctls)
   }
 
