@@ -24,17 +24,19 @@ export function itReportsPendingConnections(fixture: () => DataplaneFixture): vo
       }
       await fixture().put(served)
       const client = fixture().at('host')
-      const visits = await Promise.all(Array.from({ length: 6 }, () => client.visit(tcp(vip, 80))))
-      expect(visits.filter(({ error }) => error === undefined)).toHaveLength(3)
-      const rows = (await fixture().dataplane.healthCounters()).get(serviceKeyOf(served)) ?? []
-      const waiting = rows.map((row) => [formatEndpoint(row), row.pendingConnections] as const)
+      const visits = Promise.all(Array.from({ length: 6 }, () => client.visit(tcp(vip, 80))))
+      const readPending = async () => {
+        const rows = (await fixture().dataplane.healthCounters()).get(serviceKeyOf(served)) ?? []
+        return new Map(rows.map((row) => [formatEndpoint(row), row.pendingConnections]))
+      }
       const [answering = '', silent = ''] = served.backends.map(formatEndpoint)
-      expect(new Map(waiting)).toEqual(
+      await expect.poll(readPending, { timeout: WAIT_TIMEOUT_MS }).toEqual(
         new Map([
           [answering, 0],
           [silent, 3],
         ]),
       )
+      expect((await visits).filter(({ error }) => error === undefined)).toHaveLength(3)
     },
   )
 }
