@@ -122,7 +122,7 @@ export async function startDaemon(
     discovery,
     gossip,
     tenantPolicy: addressPolicy,
-    host: { rangesInUse: hostAddresses.inUse, trackingNeeds },
+    host: { rangesInUse: hostAddresses.inUse, trackingNeeds, usesIpvs: selection.choice.kind === 'ipvs' },
     isStandby: isDcosNetExpected(config.l4lb.migration),
   })
   watchClusterAddresses(ctx, config, { discovery, gossip, networking, reserved, hostAddresses })

@@ -49,6 +49,7 @@ export interface HostConstraints {
    * ones. The table is incomplete until the firewalls have been read.
    */
   readonly trackingNeeds: Table<'udp', boolean>
+  readonly usesIpvs?: boolean
 }
 
 /** Identifies the host's current boot, to detect state that was saved before a reboot. */

@@ -13,7 +13,7 @@ import { parseCidr } from '../../src/model/cidr.ts'
 import { declareTable as declareEncryption } from '../../src/overlay/encryption/ruleset.ts'
 import { FORWARDING_GUARD } from '../../src/overlay/policy/forwarding.ts'
 import { PORT_SECURITY_TABLE } from '../../src/overlay/policy/port-security-rules.ts'
-import { OVERLAY_TABLE } from '../../src/overlay/policy/ruleset.ts'
+import { buildOverlayTable } from '../../src/overlay/policy/ruleset.ts'
 import { ip } from '../l4lb/records.ts'
 
 const PREFIXES = ['192.0.2.0/24', '2001:db8::/32'].flatMap((text) => parseCidr(text) ?? [])
@@ -23,7 +23,7 @@ export const RULESETS: Readonly<Record<string, NftTableSpec>> = {
   balancer: BALANCER_TABLE,
   'balancer-retired': RETIRED_TABLE,
   ipvs: IPVS_HELPER_TABLE,
-  overlay: OVERLAY_TABLE,
+  overlay: buildOverlayTable({ usesIpvs: true }),
   forwarding: FORWARDING_GUARD,
   ports: PORT_SECURITY_TABLE,
   firewall: CONNECTION_MARKS,

@@ -31,11 +31,7 @@ import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, isWildcard } from '../../model/ip.ts'
 import { DNS_PORT, RESOLVER_IPS } from '../config.ts'
 
-/**
- * The prefixes that cover navstar's DNS listen addresses, whose packets bypass connection tracking.
- * Every packet on the host passes these rules, so they use a cheap prefix match instead of a set
- * lookup.
- */
+/** The prefixes that cover navstar's DNS listen addresses, whose packets bypass connection tracking. */
 const UNTRACKED_PREFIXES: readonly Cidr[] = [
   { base: '198.51.100.0' as Ip, prefixLength: 30 },
   { base: 'fd01:d::c633:6401' as Ip, prefixLength: 128 },
@@ -94,18 +90,18 @@ export const HANDOVER_SETS: NftSets = {
 /** The table has this chain if the server must bind {@link SUBSTITUTE_PORT}. */
 export const RESPONSES_CHAIN = 'responses'
 
-function buildRawChains({ listen, isRedirected }: TableSettings): NftText {
-  const notrack = UNTRACKED_PREFIXES.map(
-    (prefix) => nft`
-    ${matchPrefix('saddr', prefix)} notrack
-    ${matchPrefix('daddr', prefix)} notrack`,
+function buildRawChains({ listen, catalog, isRedirected }: TableSettings): NftText {
+  const endpoints = [...listen, ...listen.map(withSubstitutePort), ...(catalog ? [catalog] : [])]
+  const notrack = [...new Set(endpoints.map(({ port }) => port))].map(
+    (port) => nft`
+    th sport ${port} jump skip-conntrack
+    th dport ${port} jump skip-conntrack`,
   )
   const others = listen.filter(
     ({ address, port }) => port === DNS_PORT && !RESOLVER_IPS.includes(address),
   )
   const servers = [...UNTRACKED_PREFIXES, ...others.map(({ address }) => toListenRange(address))]
   return nft`
-    # Conntrack can drop one of two queries that a client sends from one port at the same time.
     chain prerouting {
       type filter hook prerouting priority raw; policy accept;
       ${notrack}
@@ -115,6 +111,15 @@ function buildRawChains({ listen, isRedirected }: TableSettings): NftText {
       type filter hook output priority raw; policy accept;
       ${notrack}
       ${isRedirected && nft`th sport ${SUBSTITUTE_PORT} goto from-server-port`}
+    }
+
+    # Conntrack can drop one of two queries that a client sends from one port at the same time.
+    chain skip-conntrack {
+      ${UNTRACKED_PREFIXES.map(
+        (prefix) => nft`
+      ${matchPrefix('saddr', prefix)} notrack
+      ${matchPrefix('daddr', prefix)} notrack`,
+      )}
     }
 
     ${

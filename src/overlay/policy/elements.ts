@@ -59,7 +59,7 @@ function buildElements(
   const accelerated = networks.filter(({ network }) => facts.hasFastPath && allowsFastPath(network))
   const toOwnedElements = (selected: readonly NetworkSpan[]) =>
     toSetElements(
-      selected.flatMap(({ cidr }) => excludeHostParts(cidr, facts, programmed)).map(spanHex),
+      mergeAdjacent(selected.flatMap(({ cidr }) => excludeHostParts(cidr, facts, programmed))).map(spanHex),
     )
   const spans = (intervals: readonly Cidr[]) =>
     intervals.filter(({ base }) => isOwn(base)).map(spanOf)
@@ -113,8 +113,13 @@ function excludeHostParts(
   const leases = [...facts.ownSubnets, ...facts.peers.flatMap((peer) => peer.leases)]
   const allocated = leases.flatMap(({ subnets }) => subnets)
   const holes = used.flatMap(({ cidr }) => subtractCidrs(cidr, allocated))
+  return subtractCidrs(range, holes).map(spanOf)
+}
+
+/** A lookup in an interval set takes longer with each element. The spans must not overlap. */
+function mergeAdjacent(disjoint: readonly Span[]): readonly Span[] {
   const spans: Span[] = []
-  for (const { first, last } of subtractCidrs(range, holes).map(spanOf)) {
+  for (const { first, last } of disjoint.toSorted((a, b) => (a.first < b.first ? -1 : 1))) {
     const previous = spans.at(-1)
     if (previous && BigInt(`0x${previous.last}`) + 1n === BigInt(`0x${first}`))
       spans[spans.length - 1] = { first: previous.first, last }

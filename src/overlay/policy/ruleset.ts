@@ -1,6 +1,6 @@
 /**
- * The nftables table `inet navstar-overlay`: isolation, port mappings and masquerading. Its rules are the
- * same on every host, and `elements.ts` fills the sets that they consult. `tunnel-rules.ts` has the chains
+ * The nftables table `inet navstar-overlay`: isolation, port mappings and masquerading. Its rules depend
+ * only on the dataplane, and `elements.ts` fills the sets that they consult. `tunnel-rules.ts` has the chains
  * that authenticate VXLAN packets.
  */
 
@@ -53,16 +53,24 @@ function toOutside({ v, ip }: NftFamily): NftText {
   return nft`${ip} daddr != @networks${v} ${ip} daddr != @tunnels${v} ${ip} daddr != @nodes${v}`
 }
 
-/** Applies `action` to the packets whose destination has no route back to their source. */
-function ifUnroutable(action: NftText): readonly NftText[] {
-  return perFamily((family) => {
-    const { v, ip } = family
-    return nft`
+/** Returns a chain that applies `action` to the packets whose destination has no route back to their source. */
+function ifUnroutable(chain: string, action: NftText): NftText {
+  return nft`
+    chain ${chain} {
+      ${perFamily((family) => {
+        const { v, ip } = family
+        return nft`
       ${ip} saddr @networks${v} ${toOutside(family)} ${action}
-      ${ip} daddr @unverified${v} ${ip} saddr @networks${v} ${action}
-      ${fromContainerLinks(nft`oifname "vtep*" ${ip} saddr != @networks${v} ${action}`)}`
-  })
+      ${ip} daddr @unverified${v} ${ip} saddr @networks${v} ${action}`
+      })}
+      oifname != "vtep*" return
+      ${perFamily(({ v, ip }) => nft`${ip} saddr @networks${v} return`)}
+      ${fromContainerLinks(action)}
+    }`
 }
+
+/** The kernel evaluates a match on `th` inline, and needs a function call to learn the protocol. */
+const TO_VXLAN_PORT = nft`th dport ${VXLAN_DEVICE.port} meta l4proto udp`
 
 /** These see every packet of the host, so they only dispatch. */
 const FILTER_HOOKS = nft`
@@ -73,21 +81,22 @@ const FILTER_HOOKS = nft`
     meta l4proto udp goto udp-arrival
   }
 
-  chain isolate-input {
-    type filter hook input priority -10; policy accept;
-    ${perFamily(({ v, ip }) => nft`${ip} daddr @networks${v} goto check-source${v}`)}
-  }
-
   # After source NAT and IPVS (about 100).
   chain input {
     type filter hook input priority 200; policy accept;
-    udp dport ${VXLAN_DEVICE.port} goto tunnel-sender
+    ${TO_VXLAN_PORT} goto tunnel-sender
+  }
+
+  # A chain of type nat sees only the first packet of a connection.
+  chain to-gateway {
+    type nat hook input priority 98; policy accept;
+    ${perFamily(({ v, ip }) => nft`${ip} daddr @networks${v} goto check-source${v}`)}
   }
 
   chain forward {
     type filter hook forward priority -11; policy accept;
     ct state invalid jump invalid-packet
-    udp dport ${VXLAN_DEVICE.port} jump tunnel-relay
+    ${TO_VXLAN_PORT} jump tunnel-relay
     ${perFamily(
       (family) => nft`
     ${family.ip} daddr @networks${family.v} goto to-container${family.v}
@@ -97,20 +106,23 @@ const FILTER_HOOKS = nft`
 
   chain output-raw {
     type filter hook output priority raw; policy accept;
-    udp dport ${VXLAN_DEVICE.port} goto tunnel-departure
-  }
-
-  chain output {
-    type filter hook output priority -11; policy accept;
-    # Resets skip isolation, which sends them itself.
-    tcp flags rst goto resets
-    udp dport ${VXLAN_DEVICE.port} jump to-tunnel-port
-    ${perFamily(({ v, ip }) => nft`${ip} daddr @networks${v} goto isolate${v}`)}
+    ${TO_VXLAN_PORT} goto tunnel-departure
   }
 
   chain postrouting {
     type filter hook postrouting priority 200; policy accept;
-    udp sport ${VXLAN_DEVICE.port} goto from-tunnel-port
+    th sport ${VXLAN_DEVICE.port} meta l4proto udp goto from-tunnel-port
+    ct state invalid goto resets
+  }`
+
+const IPVS_HOOK = nft`
+  # IPVS relays packets through the output hook instead of the forward hook.
+  chain output {
+    type filter hook output priority -11; policy accept;
+    # Resets skip isolation, which sends them itself.
+    tcp flags rst accept
+    ${TO_VXLAN_PORT} jump to-tunnel-port
+    ${perFamily(({ v, ip }) => nft`${ip} daddr @networks${v} goto isolate${v}`)}
   }`
 
 /** Isolation follows destination NAT. It is stateless, so it also ends established connections. */
@@ -162,7 +174,7 @@ const NAT = nft`
     type nat hook ${hook} priority -105; policy accept;
     ${perFamily(
       ({ v, ip, destination }) => nft`
-    meta l4proto { tcp, udp } dnat ${ip} addr . port to ${destination} map @ports${v}`,
+    ${destination} @mapped${v} meta l4proto { tcp, udp } dnat ${ip} addr . port to ${destination} map @ports${v}`,
     )}
   }`,
   )}
@@ -170,12 +182,15 @@ const NAT = nft`
   # Other machines have no route to containers, and other nodes have none to bridges such as docker0.
   chain masquerading {
     type nat hook postrouting priority 100; policy accept;
-    ${ifUnroutable(nft`masquerade`)}
+    jump masquerade-unroutable
+    ct status & dnat == 0 accept
     ${perFamily(
       ({ v, originalDestination }) => nft`
-    ct status dnat meta l4proto { tcp, udp } ${originalDestination} @mapped${v} goto mapped-port`,
+    meta l4proto { tcp, udp } ${originalDestination} @mapped${v} goto mapped-port`,
     )}
   }
+
+  ${ifUnroutable('masquerade-unroutable', nft`masquerade`)}
 
   # The replies to these clients would bypass this host.
   chain mapped-port {
@@ -185,18 +200,22 @@ const NAT = nft`
 
   # NAT skips invalid packets, such as segments outside the TCP window. They would leak a container's address.
   chain invalid-packet {
-    ${ifUnroutable(nft`counter drop`)}
+    jump drop-unroutable
     ${perFamily(({ v, ip }) => nft`${ip} daddr @accelerated${v} goto unknown-connection`)}
   }
+
+  ${ifUnroutable('drop-unroutable', nft`counter drop`)}
 
   # An invalid reply to a masqueraded connection reaches this host's TCP stack, whose reset would end the
   # container's connection. Unlike the reset of a socket, it has no ACK flag (RFC 9293, section 3.10.7.1).
   chain resets {
-    ct state invalid tcp flags & ack == 0 oifname != "lo" counter drop
+    tcp flags & (rst | ack) == rst meta iif 0 oifname != "lo" counter drop
   }`
 
-export const OVERLAY_TABLE: NftTableSpec = {
-  name: POLICY_TABLE,
-  sets: SETS,
-  chains: nft`${[FILTER_HOOKS, ISOLATION, NAT, TUNNEL_CHAINS, FAST_PATH_CHAINS]}`,
+export function buildOverlayTable({ usesIpvs }: { readonly usesIpvs: boolean }): NftTableSpec {
+  return {
+    name: POLICY_TABLE,
+    sets: SETS,
+    chains: nft`${[FILTER_HOOKS, usesIpvs && IPVS_HOOK, ISOLATION, NAT, TUNNEL_CHAINS, FAST_PATH_CHAINS]}`,
+  }
 }

@@ -25,7 +25,7 @@ import { VXLAN_DEVICE } from '../vxlan/devices.ts'
 import { buildNodeElements, buildPolicySets } from './elements.ts'
 import { FORWARDING_SYSCTLS, ForwardingGuard } from './forwarding.ts'
 import { type PolicyInputs, type PolicySnapshot, snapshotPolicy } from './model.ts'
-import { OVERLAY_TABLE } from './ruleset.ts'
+import { buildOverlayTable } from './ruleset.ts'
 
 /**
  * One change to the kernel: an nftables update, a sysctl write or a conntrack flush. The `kind`
@@ -100,7 +100,8 @@ export class PolicySync implements Reconcilable<PolicyChange> {
     this.#onSetting = onSetting
     this.#kernel = kernel
     this.#inputs = inputs
-    this.#table = new ManagedNftTable(kernel.nftables, OVERLAY_TABLE)
+    const usesIpvs = inputs.host?.usesIpvs ?? false
+    this.#table = new ManagedNftTable(kernel.nftables, buildOverlayTable({ usesIpvs }))
     this.#guard = new ForwardingGuard(kernel)
   }
 
@@ -212,7 +213,7 @@ export class PolicySync implements Reconcilable<PolicyChange> {
       const elements = buildNodeElements(this.#nodesToAdmit.splice(0))
       // The next round adds the same elements again, and reports the error if that fails too.
       await this.#kernel.nftables
-        .transaction(planElements(OVERLAY_TABLE, new Map(), elements))
+        .transaction(planElements(this.#table.declaration, new Map(), elements))
         .catch(() => undefined)
     }
     this.#isAdmitting = false

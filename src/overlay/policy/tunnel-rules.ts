@@ -89,7 +89,7 @@ export const TUNNEL_CHAINS: NftText = nft`
     ${checkSender('nodes')}
   }
 
-  # IPVS relays packets through the output hook instead of the forward hook.
+  # The same for a packet that IPVS relays.
   chain to-tunnel-port {
     ${perFamily(({ v, ip }) => nft`${ip} saddr != @local${v} ${ip} daddr @nodes${v} counter drop`)}
   }

@@ -181,7 +181,7 @@ const FILTERS = nft`
   chain reject-${hook} {
     type filter hook ${hook} priority ${priority}; policy accept;
     ct status & (seen-reply | dying) == seen-reply accept
-    udp dport ${VXLAN_PORT} ct state untracked accept
+    th dport ${VXLAN_PORT} ct state untracked accept
     ct state new,untracked goto reject-untranslated
     # Conntrack deletes a connection whose SYN is answered with a reset.
     ct status dying tcp flags rst goto refused
