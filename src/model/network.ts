@@ -72,12 +72,9 @@ export interface NetworkSpec {
   readonly ranges: readonly NetworkRange[]
   /** The MTU of container interfaces in bytes. Defaults to the largest that the underlay allows. */
   readonly mtu?: number
-  /** Blocks traffic to and from other networks, unless either side lists the other in `allows`. */
+  /** Blocks connections to and from other networks, except as `allows` says. */
   readonly isIsolated?: true
-  /**
-   * Exceptions to isolation: the other networks that may exchange traffic with this one, even if
-   * either network is isolated.
-   */
+  /** The other networks that may open connections to this one, even if either is isolated. */
   readonly allows?: readonly NetworkName[]
   /** Keeps the network's traffic on the kernel path, where the host's own firewall rules see it. */
   readonly avoidsFastPath?: true
@@ -239,3 +236,9 @@ export const NODE_ROUTING_TABLE = 42
 
 /** The least MTU of a link with IPv6, and so of a network. **Source:** RFC 8200 §5 */
 export const MIN_IPV6_MTU = 1280
+
+/** True if isolation lets the containers of `client` open connections to those of `server`. */
+export function mayConnect(client: Network, server: Network): boolean {
+  if (client.name === server.name || (!client.isIsolated && !server.isIsolated)) return true
+  return server.allows?.includes(client.name) === true
+}

@@ -35,7 +35,7 @@ const DEFINITION_FLAGS: readonly CliFlag[] = [
   },
   { name: 'mtu', placeholder: 'BYTES|auto', help: 'The MTU of container interfaces' },
   { name: 'isolated', placeholder: 'yes|no', help: 'Block traffic to and from other networks' },
-  { name: 'allow', placeholder: 'NAME,…', help: 'Exempt these networks from isolation' },
+  { name: 'allow', placeholder: 'NAME,…', help: 'Let these networks connect to this one' },
   {
     name: 'internal',
     placeholder: 'yes|no',
@@ -191,7 +191,7 @@ async function updateAllowed(args: ParsedArgs, name: string): Promise<{ allow?: 
     throw new NavstarError('USAGE_INVALID', {
       attempt: `change network ${name}`,
       cause: `it does not allow ${unknown}`,
-      hint: 'Either network of a pair can allow the other. See navstar networks list.',
+      hint: 'The server’s network allows that of the client. See navstar networks list.',
     })
   return { allow: [...new Set([...allow, ...added]).difference(new Set(removed))] }
 }

@@ -15,6 +15,7 @@ import { bridgeNameOf, type Network, type NodeSubnet } from '../../model/network
 import type { OverlayPeer } from '../peers/peer.ts'
 import type { PortBinding } from '../policy/port-security-rules.ts'
 import { VXLAN_DEVICE } from '../vxlan/devices.ts'
+import { mayConnect } from '../../model/network.ts'
 
 /** The labels of the map `counters`, in the order of `enum counter` in `overlay.bpf.c`. */
 export const PACKET_COUNTERS = [
@@ -204,9 +205,9 @@ export function buildFlowEntry({ source, destination }: ConntrackTuple): CacheEn
   return { table: 'tcp_flows', key, value: '00'.repeat(FLOW_BYTES) }
 }
 
+/** The direction needs no entry, because the programs accelerate only what the kernel has just let pass. */
 function mayCommunicate(left: Network, right: Network): boolean {
-  if (!left.isIsolated && !right.isIsolated) return true
-  return Boolean(left.allows?.includes(right.name) || right.allows?.includes(left.name))
+  return mayConnect(left, right) || mayConnect(right, left)
 }
 
 function toEndpointRow(key: string, value: string): CacheEntry {

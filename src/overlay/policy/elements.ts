@@ -161,15 +161,15 @@ function disjointSpans(networks: readonly Network[], family: IpFamily): NetworkS
 }
 
 /**
- * Returns the pairs of address ranges that may communicate despite isolation: each isolated network
- * with itself, and each network with those in its `allow` list, in both directions.
+ * Returns the ranges of the clients and servers that may connect despite isolation: each isolated network
+ * to itself, and the networks in an `allow` list to the network that has it.
  */
 function allowedPairs(spans: readonly NetworkSpan[]): string[] {
   const byName = new Map(spans.map((span) => [span.network.name, span]))
   return spans.flatMap((span) => {
     const { allows = [], isIsolated } = span.network
     const others = allows.flatMap((name) => byName.get(name) ?? [])
-    const pairs = others.flatMap((other) => [pairHex(span, other), pairHex(other, span)])
+    const pairs = others.map((other) => pairHex(other, span))
     return isIsolated ? [pairHex(span, span), ...pairs] : pairs
   })
 }

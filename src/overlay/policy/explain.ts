@@ -10,6 +10,7 @@ import type { Network } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Protocol } from '../../model/port.ts'
 import { isClosed, type PolicySnapshot } from './model.ts'
+import { mayConnect } from '../../model/network.ts'
 
 /** A hypothetical packet. For a connection to a VIP, the destination is one of its backends. */
 export interface PacketQuery {
@@ -40,13 +41,13 @@ type Rule =
   /** The packet's source and destination are in the same overlay network. */
   | 'same-network'
   /**
-   * The packet is rejected: its source or destination network is isolated, and neither lists the
-   * other in `allow`.
+   * The packet is rejected: its source or destination network is isolated, and the destination
+   * does not allow the source.
    */
   | 'isolated'
   /**
-   * The packet passes: its source or destination network is isolated, but one lists the other in
-   * `allow`.
+   * The packet passes: its source or destination network is isolated, but the destination allows
+   * the source.
    */
   | 'allowed-pair'
   /** The packet passes, because neither its source nor its destination network is isolated. */
@@ -126,8 +127,7 @@ function ruleBetween(from: AddressLocation, to: AddressLocation): Rule {
   if (left !== undefined && right !== undefined) {
     if (left.name === right.name) return 'same-network'
     if (!left.isIsolated && !right.isIsolated) return 'open'
-    const isAllowed = left.allows?.includes(right.name) || right.allows?.includes(left.name)
-    return isAllowed ? 'allowed-pair' : 'isolated'
+    return mayConnect(left, right) ? 'allowed-pair' : 'isolated'
   }
   if (from.kind === 'node' || to.kind === 'node') return 'node'
   if (left?.isInternal) return 'internal'
@@ -176,13 +176,11 @@ export function describeRule({ rule, from, to, isMasqueraded }: PacketVerdict): 
   const isolated = [left, right].filter((network) => network?.isIsolated)
   const names = isolated.map((network) => network?.name).join(' and ')
   const areIsolated = isolated.length > 1 ? `networks ${names} are` : `network ${names} is`
-  const allowing = left?.allows?.includes(right?.name ?? left.name) ? left : right
-  const other = allowing === left ? right : left
   const hidden = isMasqueraded ? '; the other end sees an address of the host' : ''
   const reasons: Readonly<Record<PacketVerdict['rule'], string>> = {
     'same-network': `both are in network ${left?.name}`,
-    isolated: `${areIsolated} isolated, and neither network allows the other`,
-    'allowed-pair': `network ${allowing?.name} allows ${other?.name}`,
+    isolated: `${areIsolated} isolated, and ${right?.name} does not allow ${left?.name}`,
+    'allowed-pair': `network ${right?.name} allows ${left?.name}`,
     open: `neither ${left?.name} nor ${right?.name} is isolated`,
     node: 'nodes and containers reach each other',
     masquerade: 'containers reach the outside',

@@ -26,7 +26,7 @@ const SETS: NftSets = {
     // The networks whose isolation also covers published ports.
     closed: nftSet(address, 'interval'),
     accelerated: nftSet(address, 'interval'),
-    // The pairs of networks that may communicate despite isolation.
+    // The networks of a client and a server that may connect despite isolation.
     allowed: nftSet(`${address} . ${address}`, 'interval'),
     // Each bridge, and the range of its network.
     sources: nftSet(`ifname . ${address}`, 'interval'),
@@ -154,6 +154,7 @@ const ISOLATION = perFamily(
 
   chain judge${v} {
     ${ip} saddr . ${ip} daddr @allowed${v} accept
+    ${ip} daddr . ${ip} saddr @allowed${v} jump accept-replies
     # As on one Docker host, a project's published ports are open to all, and it reaches those of others.
     ct status dnat ct original ${ip} daddr @host${v} ${ip} saddr != @closed${v} ${ip} daddr != @closed${v} accept
     # A service that an entry host publishes is open to all, and replies even from an internal network.
@@ -165,6 +166,14 @@ const ISOLATION = perFamily(
     reject with icmpx type admin-prohibited
   }`,
 )
+
+const REPLIES = nft`
+  # TCP is judged by its flags, because conntrack does not know the connections of the fast path.
+  chain accept-replies {
+    tcp flags & (syn | ack) == syn return
+    meta l4proto tcp accept
+    ct direction reply accept
+  }`
 
 const NAT = nft`
   # Port mappings follow the VIPs (-110), and precede standard destination NAT (-100).
@@ -216,6 +225,6 @@ export function buildOverlayTable({ usesIpvs }: { readonly usesIpvs: boolean }):
   return {
     name: POLICY_TABLE,
     sets: SETS,
-    chains: nft`${[FILTER_HOOKS, usesIpvs && IPVS_HOOK, ISOLATION, NAT, TUNNEL_CHAINS, FAST_PATH_CHAINS]}`,
+    chains: nft`${[FILTER_HOOKS, usesIpvs && IPVS_HOOK, ISOLATION, REPLIES, NAT, TUNNEL_CHAINS, FAST_PATH_CHAINS]}`,
   }
 }

@@ -13,7 +13,7 @@ const FACTS = factsWith({
 })
 
 test.for([
-  ['9.2.1.5', false, 'network two is isolated, and neither network allows the other'],
+  ['9.2.1.5', false, 'network two is isolated, and two does not allow one'],
   ['9.3.1.5', true, 'network three allows one'],
 ] as const)('names the network that decides about a packet to %s', ([to, passes, reason]) => {
   const verdict = explainPacket(FACTS, {

@@ -16,19 +16,16 @@ const WAYS: readonly (Way & { readonly refusal: string })[] = [
   { family: 6, transport: 'udp connected', refusal: 'EACCES' },
 ]
 
-/** Groups of networks that may exchange packets. Networks that share no group are isolated. */
-type Groups = readonly (readonly string[])[]
-
 /**
- * Tries each transport between every pair of containers. Returns the outcomes that contradict the
- * groups.
+ * Tries each transport between every pair of containers, and returns the unexpected outcomes.
+ *
+ * @param open the pairs of different networks that may connect, each as `CLIENT SERVER`
  */
-async function findViolations(fixture: PolicyFixture, groups: Groups): Promise<readonly string[]> {
+async function findViolations(fixture: PolicyFixture, open: readonly string[]): Promise<readonly string[]> {
   const trials = CONTAINERS.flatMap((from) => CONTAINERS.map((to) => ({ from, to })))
   const found = trials.map(async ({ from, to }) => {
-    const isOpen = groups.some((group) =>
-      [from, to].every((site) => group.includes(networkOf(site))),
-    )
+    const [client, server] = [from, to].map(networkOf)
+    const isOpen = client === server || open.includes(`${client} ${server}`)
     const outcomes: string[] = []
     for (const { refusal, ...way } of WAYS) {
       const outcome = seenBy(await fixture.visit(from, to, way))
@@ -44,24 +41,20 @@ async function findViolations(fixture: PolicyFixture, groups: Groups): Promise<r
 describe('networks', () => {
   const fixture = usePolicyFixture()
 
-  test('that are isolated reach only themselves and networks that either side allows', async () => {
+  test('that are isolated reach only themselves and the networks that allow them', async () => {
     await fixture().change((tables) => {
       tables.setNetwork('red', { isIsolated: true })
       tables.setNetwork('blue', { isIsolated: true, allows: ['open' as NetworkName] })
     })
-    expect(await findViolations(fixture(), [['open', 'other'], ['open', 'blue'], ['red']])).toEqual(
+    expect(await findViolations(fixture(), ['open other', 'other open', 'open blue'])).toEqual(
       [],
     )
     await fixture().change((tables) => {
       tables.setNetwork('blue', { isIsolated: true })
       tables.setNetwork('other', { allows: ['red', 'blue'] as NetworkName[] })
     })
-    const groups = [
-      ['open', 'other'],
-      ['other', 'red'],
-      ['other', 'blue'],
-    ]
-    expect(await findViolations(fixture(), groups)).toEqual([])
+    const open = ['open other', 'other open', 'red other', 'blue other']
+    expect(await findViolations(fixture(), open)).toEqual([])
   })
 
   test('that are isolated cannot be entered or left with a spoofed source address', async () => {

@@ -16,12 +16,13 @@ const ENABLE_LABELS = "echo 'catalog-labels: [traefik., prometheus.]' >>/etc/nav
 const ENABLE_LISTENER = `(umask 077; openssl rand -hex 32 >/etc/navstar/catalog-token)
   echo 'catalog-token: /etc/navstar/catalog-token' >>/etc/navstar/config.yaml`
 
-const START_TRAEFIK = `docker run -d --name traefik --network navstar \\
+const START_TRAEFIK = `navstar networks add proxy --subnet 10.9.0.0/16/24 --isolated yes
+  navstar networks set navstar --allow proxy
+  NOMAD_TOKEN=$(cat /etc/navstar/catalog-token) docker run -d --name traefik -e NOMAD_TOKEN --network proxy \\
   -l VIP_0=/traefik:80 -l VIP_0_PUBLISH=80 -l VIP_1=/traefik:443 -l VIP_1_PUBLISH=443 \\
   -v ${TRAEFIK_PROGRAM}:/usr/bin/traefik busybox traefik \\
   --entryPoints.web.address=:80 --entryPoints.websecure.address=:443 \\
   --providers.nomad.endpoint.address=${CATALOG} \\
-  --providers.nomad.endpoint.token=$(cat /etc/navstar/catalog-token) \\
   --providers.nomad.exposedByDefault=false --providers.nomad.refreshInterval=500ms`
 
 const scrapeJob = (name: string, path: string) => `
@@ -146,13 +147,16 @@ export function describeCatalog(getLan: () => Lan): void {
       const inProject = (script: string) => host(1).sh(`cd /root/wiki; ${script}`)
       await host(1).write('/root/wiki/compose.yaml', COMPOSE_FILE)
       await inProject(`navstar compose init --yes; docker compose --progress quiet up -d
-        navstar networks set wiki.default --allow navstar`)
+        navstar networks set wiki.default --allow proxy`)
       const request =
         'curl -skim2 --resolve wiki.example.com:443:10.99.0.2 https://wiki.example.com'
       await expect.poll(() => read(0, request), POLL_OPTIONS).toMatch(/ 200.*set-cookie/is)
+      const toProxy = `curl -sSm2 ${await host(2).sh('docker exec traefik hostname -i')}`
+      await host(1).sh(toProxy)
+      expect(await read(1, `docker exec wiki-web-1 ${toProxy}`)).toContain('(7)')
       await Promise.all([
         inProject('docker rm -f wiki-web-1; navstar compose remove --yes'),
-        host(2).sh('docker rm -f traefik'),
+        host(2).sh('docker rm -f traefik; navstar networks remove proxy --yes'),
         host(3).sh('docker rm -f prometheus routed2'),
       ])
     })
