@@ -161,6 +161,8 @@ export interface Task {
   readonly ports: readonly TaskPort[]
   /** Its labels for Traefik and Prometheus, which can hold secrets. Absent if it has none. */
   readonly labels?: TaskLabels
+  /** The keys of the labels that have no effect, because they come from its image. */
+  readonly ignoredLabels?: readonly string[]
   /** A description of each list of the task that was cut to its limit. Absent if none was. */
   readonly exceededLimits?: readonly string[]
 }

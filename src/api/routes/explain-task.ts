@@ -52,9 +52,7 @@ export interface TaskExplanation {
   readonly key: string
   /** The task's state on this node. Absent if the task does not run here. */
   readonly agent?: LocalTaskView
-  /**
-   * Descriptions of invalid data that the Mesos agent reported for this task. Such data is ignored.
-   */
+  /** Describes what is ignored: invalid data from the Mesos agent, and the labels of an image. */
   readonly skipped: readonly string[]
   readonly published: readonly KnownBackend[]
 }
@@ -151,7 +149,7 @@ function explain(
   return {
     key,
     ...(task && { agent: describeLocalTask(task, { rules, sockets }) }),
-    skipped: skipped.map(({ detail }) => detail),
+    skipped: [...skipped.map(({ detail }) => detail), ...describeIgnoredLabels(task)],
     published: records.map((record) => describePublishedBackend(record, gossip)),
   }
 }
@@ -181,4 +179,10 @@ function describePublishedBackend(
     endpoint: formatEndpoint(endpoint),
     weight,
   }
+}
+
+function describeIgnoredLabels(task: Task | undefined): readonly string[] {
+  if (task?.ignoredLabels === undefined) return []
+  const keys = task.ignoredLabels.map((key) => JSON.stringify(key)).join(', ')
+  return [`the labels ${keys}, because its image has them; set them only on the container`]
 }

@@ -29,6 +29,8 @@ export function isEngineDown(error: unknown): boolean {
 
 const stringsSchema = v.record(v.string(), v.string())
 const optionalText = v.nullish(v.string())
+/** Podman omits the algorithm in some responses. */
+const imageIdSchema = v.optional(v.pipe(v.string(), v.transform((id) => id.replace('sha256:', ''))))
 
 /** A host address and port on which a container port is published. */
 const bindingSchema = v.object({
@@ -56,6 +58,7 @@ const containerSchema = v.object({
   Id: v.string(),
   /** The container's name, with a leading slash, as in `/web-1`. */
   Name: v.string(),
+  Image: imageIdSchema,
   State: v.object({
     Status: v.string(),
     Pid: v.nullish(v.number()),
@@ -85,6 +88,7 @@ const containerSchema = v.object({
 const containerSummarySchema = v.object({
   Id: v.string(),
   Names: v.nullish(v.array(v.string())),
+  ImageID: imageIdSchema,
   State: optionalText,
   /** A text such as `Up 2 hours (healthy)`. */
   Status: optionalText,
@@ -147,7 +151,10 @@ const infoSchema = v.object({ SecurityOptions: v.nullish(v.array(v.string()), []
 
 export type DockerLabels = v.InferOutput<typeof stringsSchema>
 /** The fields of `docker inspect` that discovery uses. */
-export type DockerContainer = v.InferOutput<typeof containerSchema>
+export type DockerContainer = v.InferOutput<typeof containerSchema> & {
+/** The labels of its image that the mirror has removed from `Config`. */
+readonly ignoredLabels?: DockerLabels
+}
 /** A row of `docker ps`. */
 export type ContainerSummary = v.InferOutput<typeof containerSummarySchema>
 export type DockerNetwork = v.InferOutput<typeof networkSchema>
@@ -191,6 +198,13 @@ export function inspectContainer(
   id: string,
 ): Promise<DockerContainer | undefined> {
   return findJson(engine, `/containers/${encodeURIComponent(id)}/json`, containerSchema)
+}
+
+const imageSchema = v.object({ Config: v.nullish(v.object({ Labels: v.nullish(stringsSchema) })) })
+
+/** An image that was deleted under its container has no labels, so that the container keeps its VIPs. */
+export async function readImageLabels(engine: EngineConnection, id: string): Promise<DockerLabels> {
+  return (await findJson(engine, `/images/${id}/json`, imageSchema))?.Config?.Labels ?? {}
 }
 
 export function listNetworks(engine: EngineConnection): Promise<DockerNetwork[]> {

@@ -117,7 +117,9 @@ export function containerToTask(
   const isOneOff = Config.Labels?.[ONE_OFF_LABEL] === 'True' && network.published.size === 0
   const labels = isOneOff ? {} : Config.Labels
   const ports = buildVipPorts(labels, network)
-  if (ports.length + network.overlayAddresses.length === 0) return undefined
+  const isTask = ports.length + network.overlayAddresses.length > 0 || hasVipLabels(container.ignoredLabels)
+  if (!isTask) return undefined
+  const ignoredLabels = Object.keys(container.ignoredLabels ?? {})
   const id = Id.slice(0, 12)
   const parentId = Config.Labels?.[NOMAD_ALLOCATION_LABEL]
   const project = network.project ?? findComposeProject(Config.Labels)
@@ -138,6 +140,7 @@ export function containerToTask(
     namespace: project ?? FRAMEWORK,
     ...(project && { compose }),
     ...(shadowedVips.length > 0 && { shadowedVips }),
+...(ignoredLabels.length > 0 && { ignoredLabels }),
     name,
     runtime: 'docker',
     ...describeAddresses(network),
@@ -152,7 +155,6 @@ export function containerToTask(
 /** Returns the namespace of a Compose project's container or network. A reserved name gets a prefix. */
 export function findComposeProject(labels: DockerLabels | null | undefined): string | undefined {
   const project = labels?.[COMPOSE_PROJECT_LABEL]?.toLowerCase() ?? ''
-  // An image that Compose has built passes the project's label on to `docker run`, but not these.
   const isOfCompose =
     labels?.['com.docker.compose.container-number'] ??
     labels?.[ONE_OFF_LABEL] ??
@@ -212,7 +214,7 @@ function parseContainerVips(
   exposed: Iterable<string> = [],
 ): ReturnType<typeof parseVipLabels> {
   const ports = [...new Set([...exposed].map((port) => Number.parseInt(port, 10)))]
-  // A container inherits the labels of its image, so a key such as `vipps.team` must not count.
+  // A key such as `vipps.team` belongs to other software.
   const pairs = Object.entries(labels ?? {})
     .filter(([key]) => !/^vip[a-z]/i.test(key))
     .flatMap(([key, value]) => {

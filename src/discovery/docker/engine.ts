@@ -50,6 +50,7 @@ import { EndpointMirror } from './endpoints.ts'
 import { LocalNames } from './local-names.ts'
 import { hasProcessEnded, identifyContainerProcess, type ProcessId } from './processes.ts'
 import { listHostPorts, listPublishedPorts, type PortTarget } from './published-ports.ts'
+import { ImageLabelCache } from './image-labels.ts'
 
 /** A container as a task. The extra fields are saved with it, for use while its engine is down. */
 export interface ContainerTask extends ReportedTask {
@@ -131,6 +132,7 @@ export class EngineMirror {
   readonly #readLinks: () => Promise<readonly HostLink[]>
   readonly #listeners: EngineListeners
   readonly #containers = new Map<string, MirroredContainer>()
+  readonly #images = new ImageLabelCache()
   readonly #problems = new Map<string, NavstarError>()
   readonly #endpoints = new EndpointMirror(() => this.#listeners.onEndpoints())
   #networks: ReadonlyMap<string, DockerNetwork> = new Map()
@@ -273,12 +275,13 @@ export class EngineMirror {
     const { connection, facts, inspections } = session
     const summaries = await listContainers(connection)
     const networks = await listNetworks(connection)
-    this.#listed = summaries
+    this.#images.retain(new Set(summaries.map(({ ImageID }) => ImageID)))
+    this.#listed = await this.#withOwnLabels(connection, summaries)
     this.#hostLocalSubnets = listHostLocalSubnets(networks, await this.#readLinks())
     this.#isProxyOff = isProxyOff(networks)
     this.#networks = facts.isRootless ? new Map() : indexNetworks(networks, facts)
-    const known = session.isLoaded ? summaries : await listContainers(connection, true)
-    this.localNames.update({ running: summaries, known }, this.#networks)
+    const known = session.isLoaded ? this.#listed : await this.#withOwnLabels(connection, await listContainers(connection, true))
+    this.localNames.update({ running: this.#listed, known }, this.#networks)
     await this.#endpoints.compare(connection, [...this.#networks.values()], summaries)
     const relevant = selectRelevant(summaries, this.#networks)
     for (const id of new Set([...this.#containers.keys(), ...this.#problems.keys()]))
@@ -295,6 +298,24 @@ export class EngineMirror {
       await this.#inspectBriefly(session, id, fingerprint)
     }
     return networks
+  }
+
+  async #withOwnLabels(connection: EngineConnection, summaries: readonly ContainerSummary[]) {
+    const result: ContainerSummary[] = []
+    for (const summary of summaries) {
+      // One unreadable image must not stop the comparison. If it is a task's, the inspection reports it.
+      const labels = await this.#images.split(connection, summary.ImageID, summary.Labels).catch(() => undefined)
+      result.push({ ...summary, Labels: labels?.own })
+    }
+    return result
+  }
+
+  async #readContainer(connection: EngineConnection, id: string): Promise<DockerContainer | undefined> {
+    const container = await inspectContainer(connection, id)
+    if (container === undefined) return undefined
+    const { Image, Config } = container
+    const { own, ignored } = await this.#images.split(connection, Image, Config.Labels)
+    return { ...container, Config: { ...Config, Labels: own }, ignoredLabels: ignored }
   }
 
   /** The list can lag behind an event, so it removes no task that an inspection confirms. */
@@ -322,7 +343,7 @@ export class EngineMirror {
       let result: DockerContainer | NavstarError | undefined
       do {
         state.isOutdated = false
-        result = await inspectContainer(connection, id).catch((cause: unknown) => {
+        result = await this.#readContainer(connection, id).catch((cause: unknown) => {
           const attempt = `inspect container ${id.slice(0, 12)}`
           return new NavstarError('DOCKER_UNREACHABLE', { attempt, cause })
         })
