@@ -56,6 +56,7 @@ const SETTINGS = {
 const STEP_MS = 1000
 /** Keepalives cause the first handshakes. Afterwards, idle peers exchange nothing. */
 const KEEPALIVE_SECONDS = 5
+const NEW_DEVICE_MS = 10_000
 
 /** Resolves once a node that was encrypted before drops plain text again, or has failed to. */
 export async function startEncryption(
@@ -84,6 +85,7 @@ export class Encryption {
   readonly #tableLoop
   readonly #kernel: NetNamespace
   #stage: EncryptionStage | undefined
+  #recentDevices = 0
   #backends: BackendTable | undefined
   /** The round that applies the latest change of the stage or the backends. */
   #tableRound: Promise<void> | undefined
@@ -118,7 +120,10 @@ export class Encryption {
     this.#deviceLoop = createReconciler(this.#ctx, this.#device, {
       ...SETTINGS,
       subject: 'device',
-      onApplied: (): void => this.#deviceLoop.refresh(),
+      onApplied: (changes): void => {
+if (changes.some(({ kind }) => kind === 'link')) this.#startHandshakes()
+this.#deviceLoop.refresh()
+},
     })
     this.#tableLoop = createReconciler(this.#ctx, this.#table, { ...SETTINGS, subject: 'table' })
     this.#enter(saved?.stage ?? (encrypt === 'on' ? 'preparing' : undefined))
@@ -148,6 +153,17 @@ export class Encryption {
    */
   async applied(): Promise<void> {
     if (this.#tableLoop.status.lastError === undefined) await this.#tableRound
+  }
+
+  /** The peers would otherwise keep using the sessions of the previous device for 15 s. */
+  #startHandshakes(): void {
+    const { clock, scope } = this.#ctx
+    scope.run(async (signal) => {
+      this.#recentDevices++
+      await clock.sleep(NEW_DEVICE_MS, { signal })
+      this.#recentDevices--
+      this.#deviceLoop.wake()
+    })
   }
 
   #updateTable(): void {
@@ -232,7 +248,7 @@ export class Encryption {
     if (encryption === undefined) return []
     const address = this.#inputs.gossip.members.snapshot.rows.get(node)?.endpoint.address ?? nodeIp
     const endpoint = formatEndpoint({ address, port: WIREGUARD_PORT })
-    const keepaliveSeconds = this.#stage === 'preparing' ? KEEPALIVE_SECONDS : 0
+    const keepaliveSeconds = this.#stage === 'preparing' || this.#recentDevices > 0 ? KEEPALIVE_SECONDS : 0
     return [{ publicKey: encryption.publicKey, endpoint, addresses: [nodeIp], keepaliveSeconds }]
   }
 }
