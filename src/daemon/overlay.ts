@@ -11,6 +11,7 @@ import { join } from 'node:path'
 import type { OverlayTopology } from '../api/components.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
+import { replaceFile } from '../base/files.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
 import { CniFileWatcher, startCni } from '../cni/cni.ts'
 import { parseDnsAddresses } from '../config/addresses.ts'
@@ -93,7 +94,13 @@ export async function startNetworking(
     {
       gossip,
       nodeIp,
-      host,
+      host: {
+        ...host,
+        boundary: {
+          routedClients: config.routedClients,
+          save: (script) => saveBoundary(ctx, script),
+        },
+      },
       gossipPort: config.gossip.listen.port,
       // Gossip binds the node's IP unless it has an address of its own.
       mayBeBehindNat: config.gossip.listen.address !== undefined,
@@ -134,6 +141,13 @@ export async function startNetworking(
     tunnel: overlay.tunnel,
   }
   return { overlay, topology, peers: overlay.peers.peers, dockerNetworks, cniFiles, records }
+}
+
+/** **Source:** `packaging/units/navstar-boundary.service` */
+const BOUNDARY_FILE = 'boundary.nft'
+
+function saveBoundary({ state, stateDirectory }: DaemonContext, script: string): void {
+  state.writeSoon(BOUNDARY_FILE, () => replaceFile(join(stateDirectory, BOUNDARY_FILE), script), 0)
 }
 
 /**

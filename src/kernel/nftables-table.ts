@@ -18,7 +18,13 @@ import {
   qualifyTable,
   setKeyBytes,
 } from './nftables.ts'
-import { type NftElements, type NftSetContents, type NftSets, nftSet } from './nftables-sets.ts'
+import {
+  type NftElements,
+  type NftSetContents,
+  type NftSets,
+  nftSet,
+  toSetElements,
+} from './nftables-sets.ts'
 import { formatNft, type NftText, nft } from './nftables-text.ts'
 import { assertApplied } from './operation.ts'
 
@@ -58,6 +64,7 @@ export class ManagedNftTable {
   readonly #nftables: NftablesApi
   #text: string
   #found: NftTable | undefined
+  #fingerprints: NftSetContents | undefined
   /** The ruleset's generation and the declaration at the last read, unless a write has followed. */
   #lastRead: { readonly generation: number; readonly declaration: NftTableSpec } | undefined
 
@@ -74,6 +81,13 @@ export class ManagedNftTable {
   /** True if the kernel has rules in this chain, even if they are outdated. */
   hasChain(name: string): boolean {
     return this.#found?.rules.some(({ chain }) => chain === name) === true
+  }
+
+  /** Changes the desired chains without a new read. The sets must stay the same. */
+  declare(declaration: NftTableSpec): void {
+    this.declaration = declaration
+    this.#text = formatTable(declaration)
+    this.isIntact = this.#fingerprints?.has(this.#fingerprint()) === true
   }
 
   /** Costs one request if the ruleset is unchanged. @throws NavstarError `KERNEL_READ_FAILED` */
@@ -127,10 +141,10 @@ export class ManagedNftTable {
     const managed = declared.filter((set) => !unmanagedSets.includes(set.name))
     const sets = Object.fromEntries(managed.map((set) => [set.name, set]))
     const elements = new Map(await readElements(this.#nftables, { name, sets }))
-    const fingerprints = elements.get('fingerprint')
+    this.#fingerprints = elements.get('fingerprint')
     elements.delete('fingerprint')
     this.#found = found
-    this.isIntact = fingerprints?.has(this.#fingerprint()) === true
+    this.isIntact = this.#fingerprints?.has(this.#fingerprint()) === true
     this.sets = new Set(declared.map((set) => set.name))
     this.elements = elements
   }
@@ -173,6 +187,7 @@ export class ManagedNftTable {
       { kind: 'flushSet', ...set },
       { kind: 'addElements', ...set, setSpec: FINGERPRINT.fingerprint, keys },
     ])
+    this.#fingerprints = toSetElements([this.#fingerprint()])
   }
 
   #fingerprint(): string {

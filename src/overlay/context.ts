@@ -3,7 +3,7 @@ import { formatWallTime } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { readBootId } from '../base/state-files.ts'
 import type { Table } from '../base/table.ts'
-import type { RangeInUse } from '../model/cidr.ts'
+import type { Cidr, RangeInUse } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey, Vtep } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
@@ -50,6 +50,14 @@ export interface HostConstraints {
    */
   readonly trackingNeeds: Table<'udp', boolean>
   readonly usesIpvs?: boolean
+  readonly boundary?: BoundaryInputs
+}
+
+export interface BoundaryInputs {
+  /** Undefined if all machines may route to containers and VIPs. */
+  readonly routedClients: readonly Cidr[] | undefined
+  /** Saves the nft script for the next boot, and reports a failure itself. */
+  save(script: string): void
 }
 
 /** Identifies the host's current boot, to detect state that was saved before a reboot. */

@@ -55,6 +55,7 @@ import {
   startPeerTracker,
   type VtepGossip,
 } from './peers/peers.ts'
+import { BOUNDARY_TABLES } from './policy/boundary-rules.ts'
 import { FORWARDING_TABLE } from './policy/forwarding.ts'
 import { enforcePolicy, type PolicyEnforcer } from './policy/policy.ts'
 import { type PortSecurity, startPortSecurity } from './policy/port-security.ts'
@@ -266,6 +267,7 @@ export async function startOverlay(
     peers: peers.peers,
     nodeIp,
     host: constraints,
+    encryption: encryption.own,
     attachments: ipam.attachments,
     vtepRanges,
     reserved: [...vipRanges, ...listenAddresses],
@@ -477,6 +479,7 @@ export function findOverlayObjects(host: NetNamespace): OwnedObjects[] {
     findOwnedRoutes(host, OVERLAY_PROTOCOL),
     findOwnedTable(host, ENCRYPTION_TABLE),
     findOwnedTable(host, POLICY_TABLE),
+    ...Object.values(BOUNDARY_TABLES).map((name) => findOwnedTable(host, name)),
     findOwnedTable(host, FORWARDING_TABLE),
     findOwnedTable(host, PORT_SECURITY_TABLE.name),
   ]

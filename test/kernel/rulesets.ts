@@ -11,12 +11,20 @@ import { BALANCER_TABLE } from '../../src/l4lb/dataplane/nftables/ruleset.ts'
 import { buildFlowTable } from '../../src/migration/ipvs-flows.ts'
 import { parseCidr } from '../../src/model/cidr.ts'
 import { declareTable as declareEncryption } from '../../src/overlay/encryption/ruleset.ts'
+import { buildBootTable, buildBoundaryTable } from '../../src/overlay/policy/boundary-rules.ts'
 import { FORWARDING_GUARD } from '../../src/overlay/policy/forwarding.ts'
 import { PORT_SECURITY_TABLE } from '../../src/overlay/policy/port-security-rules.ts'
 import { buildOverlayTable } from '../../src/overlay/policy/ruleset.ts'
 import { ip } from '../l4lb/records.ts'
+import { network } from '../overlay/policy/facts.ts'
 
 const PREFIXES = ['192.0.2.0/24', '2001:db8::/32'].flatMap((text) => parseCidr(text) ?? [])
+const OPEN = network('open', '9.1.0.0/16')
+const RANGES = ['9.0.0.0/8', '11.0.0.0/8', ...Array.from({ length: 9 }, (_, at) => `fd0${at}::/64`)]
+const BOUNDARY = {
+  prefixes: RANGES.flatMap((text) => parseCidr(text) ?? []),
+  routedClients: PREFIXES,
+}
 const toServer = (address: string) => ({ address: ip(address), port: 53 })
 
 export const RULESETS: Readonly<Record<string, NftTableSpec>> = {
@@ -24,6 +32,11 @@ export const RULESETS: Readonly<Record<string, NftTableSpec>> = {
   'balancer-retired': RETIRED_TABLE,
   ipvs: IPVS_HELPER_TABLE,
   overlay: buildOverlayTable({ usesIpvs: true }),
+  boundary: buildBoundaryTable(4, BOUNDARY),
+  'boundary-at-boot': buildBootTable(6, BOUNDARY, [
+    OPEN,
+    network('db', '9.2.0.0/16', { isIsolated: true, allows: [OPEN.name] }),
+  ]),
   forwarding: FORWARDING_GUARD,
   ports: PORT_SECURITY_TABLE,
   firewall: CONNECTION_MARKS,

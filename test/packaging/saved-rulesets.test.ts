@@ -1,5 +1,6 @@
 import { globSync, readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
+import { BOUNDARY_TABLES } from '../../src/overlay/policy/boundary-rules.ts'
 
 test('navstar-nftables.service removes every table of navstar, and none of the operator', () => {
   const unit = readFileSync('packaging/units/navstar-nftables.service', 'utf8')
@@ -9,7 +10,11 @@ test('navstar-nftables.service removes every table of navstar, and none of the o
     ([, name]) => name,
   )
   expect(names.length).toBeGreaterThan(7)
-  for (const table of [...names.map((name) => `inet ${name}`), 'bridge navstar-ports'])
+  for (const table of [
+    ...names.map((name) => `inet ${name}`),
+    'bridge navstar-ports',
+    ...Object.values(BOUNDARY_TABLES),
+  ])
     expect(`table ${table} {`).toMatch(pattern)
   expect('table inet navstar-encryption-owned { # progname node').toMatch(pattern)
   expect('table inet navstar-own {').not.toMatch(pattern)

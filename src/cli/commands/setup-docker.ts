@@ -29,6 +29,12 @@ import { callDaemonApi, type ParsedArgs, printErrors, SETUP_API_OPTIONS } from '
 /** How long the set-up waits for this node's subnets. */
 const SUBNET_TIMEOUT_MS = 60_000
 const RETRY_MS = 200
+/** A host on which Docker has ever run has one of these. */
+const DOCKER_DIRECTORIES = [
+  '/var/lib/docker/network',
+  '/etc/docker/daemon.json',
+  '/var/snap/docker',
+]
 
 /**
  * Creates the Docker networks. Without `isWriting`, it only lists the changes.
@@ -120,7 +126,10 @@ function describeChange(change: NetworkChange, isDone: boolean): string {
  * Removes the marker and navstar's Docker networks. A network that cannot be removed causes only a
  * warning, so that it does not stop the removal of the package.
  */
-export async function undoDocker(config: DaemonConfig): Promise<readonly string[]> {
+export async function undoDocker(
+  config: DaemonConfig,
+  mayDisconnect: boolean,
+): Promise<{ readonly lines: readonly string[]; readonly hasNetworks: boolean }> {
   const { docker, api, gossip } = config
   const status = await fetchApi<StatusView>(api.listen, '/v1/navstar/status').catch(
     ignoreError(...DAEMON_UNAVAILABLE),
@@ -133,16 +142,24 @@ export async function undoDocker(config: DaemonConfig): Promise<readonly string[
   if (!engine) {
     const warning =
       'warning: Docker does not answer. If it has navstar’s networks, start it and run: docker network prune --filter label=navstar.managed'
-    return wasEnabled ? [...lines, warning] : lines
+    return {
+      lines: wasEnabled ? [...lines, warning] : lines,
+      hasNetworks: docker !== undefined && DOCKER_DIRECTORIES.some(existsSync),
+    }
   }
-  for (const change of planDockerNetworks(engine, [])) {
-    const line = await applyNetworkChange(engine, change).then(
-      () => describeChange(change, true),
-      (error) => `warning: ${errorMessageOf(error)}. ${toNavstarError(error, 'undo').hint}`,
+  let hasNetworks = false
+  const warn = (error: unknown): void => {
+    hasNetworks = true
+    lines.push(`warning: ${errorMessageOf(error)}. ${toNavstarError(error, 'undo').hint}`)
+  }
+  const names = mayDisconnect ? await disconnectContainers(config, true).catch(warn) : []
+  for (const name of names ?? []) lines.push(`Docker: disconnected container ${name}.`)
+  for (const change of planDockerNetworks(engine, []))
+    await applyNetworkChange(engine, change).then(
+      () => lines.push(describeChange(change, true)),
+      warn,
     )
-    lines.push(line)
-  }
-  return lines
+  return { lines, hasNetworks }
 }
 
 const DISCONNECTED_FILE = 'disconnected-containers.json'

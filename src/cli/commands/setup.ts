@@ -62,6 +62,10 @@ export const setupCommand: CliCommand = {
       help: 'Revert the changes, including those to the resolver and the CNI plugin',
     },
     {
+      name: 'disconnect',
+      help: 'With --undo, disconnect Docker’s containers; exits with 3 if a network remains',
+    },
+    {
       name: 'config-directory',
       placeholder: 'DIRECTORY',
       help: 'The agent’s --network_cni_config_dir, if it is not found',
@@ -77,12 +81,7 @@ export const setupCommand: CliCommand = {
 }
 
 async function runSetup(args: ParsedArgs): Promise<number> {
-  const { switches } = args
-  if (switches.has('undo')) {
-    requireRoot('undo the set-up')
-    const { config } = await loadLenientConfig(args)
-    return runSteps([() => undoResolver(config), ...cniUndoSteps(args), () => undoDocker(config)])
-  }
+  if (args.switches.has('undo')) return undo(args)
   await assertNoDcosNet('navstar setup')
   const config = await loadConfig(args)
   return previewThenApply(args, (isWriting) =>
@@ -92,6 +91,23 @@ async function runSetup(args: ParsedArgs): Promise<number> {
       () => setUpDocker(args, config, isWriting),
     ]),
   )
+}
+
+/** **Source:** `packaging/install` */
+const EXIT_NETWORK_REMAINS = 3
+
+async function undo(args: ParsedArgs): Promise<number> {
+  requireRoot('undo the set-up')
+  const { config } = await loadLenientConfig(args)
+  const mayDisconnect = args.switches.has('disconnect')
+  let hasNetworks = false
+  const removeNetworks = async () => {
+    const result = await undoDocker(config, mayDisconnect)
+    hasNetworks = result.hasNetworks
+    return result.lines
+  }
+  const code = await runSteps([() => undoResolver(config), ...cniUndoSteps(args), removeNetworks])
+  return code === 0 && mayDisconnect && hasNetworks ? EXIT_NETWORK_REMAINS : code
 }
 
 /**

@@ -30,7 +30,12 @@ export function isEngineDown(error: unknown): boolean {
 const stringsSchema = v.record(v.string(), v.string())
 const optionalText = v.nullish(v.string())
 /** Podman omits the algorithm in some responses. */
-const imageIdSchema = v.optional(v.pipe(v.string(), v.transform((id) => id.replace('sha256:', ''))))
+const imageIdSchema = v.optional(
+  v.pipe(
+    v.string(),
+    v.transform((id) => id.replace('sha256:', '')),
+  ),
+)
 
 /** A host address and port on which a container port is published. */
 const bindingSchema = v.object({
@@ -152,8 +157,8 @@ const infoSchema = v.object({ SecurityOptions: v.nullish(v.array(v.string()), []
 export type DockerLabels = v.InferOutput<typeof stringsSchema>
 /** The fields of `docker inspect` that discovery uses. */
 export type DockerContainer = v.InferOutput<typeof containerSchema> & {
-/** The labels of its image that the mirror has removed from `Config`. */
-readonly ignoredLabels?: DockerLabels
+  /** The labels of its image that the mirror has removed from `Config`. */
+  readonly ignoredLabels?: DockerLabels
 }
 /** A row of `docker ps`. */
 export type ContainerSummary = v.InferOutput<typeof containerSummarySchema>

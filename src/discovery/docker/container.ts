@@ -18,7 +18,7 @@ import { type Cidr, cidrContains, isHostDependentAddress } from '../../model/cid
 import { isHostName, toDnsLabel } from '../../model/dns-name.ts'
 import { parsePublishTarget } from '../../model/ingress.ts'
 import { type Ip, isIpv4, isWildcard, parseIp } from '../../model/ip.ts'
-import { MAX_NAMES_PER_TASK } from '../../model/limits.ts'
+import { MAX_NAME_LENGTH, MAX_NAMES_PER_TASK } from '../../model/limits.ts'
 import { OVERLAY_LINK_NAME } from '../../model/network.ts'
 import { type Port, type Protocol, parsePort, parseProtocol } from '../../model/port.ts'
 import {
@@ -117,9 +117,7 @@ export function containerToTask(
   const isOneOff = Config.Labels?.[ONE_OFF_LABEL] === 'True' && network.published.size === 0
   const labels = isOneOff ? {} : Config.Labels
   const ports = buildVipPorts(labels, network)
-  const isTask = ports.length + network.overlayAddresses.length > 0 || hasVipLabels(container.ignoredLabels)
-  if (!isTask) return undefined
-  const ignoredLabels = Object.keys(container.ignoredLabels ?? {})
+  if (!isTask(container, ports, network)) return undefined
   const id = Id.slice(0, 12)
   const parentId = Config.Labels?.[NOMAD_ALLOCATION_LABEL]
   const project = network.project ?? findComposeProject(Config.Labels)
@@ -140,7 +138,7 @@ export function containerToTask(
     namespace: project ?? FRAMEWORK,
     ...(project && { compose }),
     ...(shadowedVips.length > 0 && { shadowedVips }),
-...(ignoredLabels.length > 0 && { ignoredLabels }),
+    ...describeIgnoredLabels(container),
     name,
     runtime: 'docker',
     ...describeAddresses(network),
@@ -150,6 +148,22 @@ export function containerToTask(
     ...selectLabels(Object.entries({ ...labels })),
     sandbox: { id, ...(parentId && { parentId }) },
   }
+}
+
+/** An ignored VIP label counts too, so that `tasks show` can explain it. */
+function isTask(
+  { ignoredLabels }: DockerContainer,
+  ports: readonly ReportedPort[],
+  { overlayAddresses }: ContainerNetwork,
+): boolean {
+  return ports.length + overlayAddresses.length > 0 || hasVipLabels(ignoredLabels)
+}
+
+function describeIgnoredLabels({
+  ignoredLabels = {},
+}: DockerContainer): Pick<ReportedTask, 'ignoredLabels'> {
+  const keys = Object.keys(ignoredLabels).slice(0, MAX_NAMES_PER_TASK)
+  return keys.length > 0 ? { ignoredLabels: keys.map((key) => key.slice(0, MAX_NAME_LENGTH)) } : {}
 }
 
 /** Returns the namespace of a Compose project's container or network. A reserved name gets a prefix. */

@@ -47,10 +47,10 @@ import {
   toContainerKey,
 } from './container.ts'
 import { EndpointMirror } from './endpoints.ts'
+import { ImageLabelCache } from './image-labels.ts'
 import { LocalNames } from './local-names.ts'
 import { hasProcessEnded, identifyContainerProcess, type ProcessId } from './processes.ts'
 import { listHostPorts, listPublishedPorts, type PortTarget } from './published-ports.ts'
-import { ImageLabelCache } from './image-labels.ts'
 
 /** A container as a task. The extra fields are saved with it, for use while its engine is down. */
 export interface ContainerTask extends ReportedTask {
@@ -280,7 +280,9 @@ export class EngineMirror {
     this.#hostLocalSubnets = listHostLocalSubnets(networks, await this.#readLinks())
     this.#isProxyOff = isProxyOff(networks)
     this.#networks = facts.isRootless ? new Map() : indexNetworks(networks, facts)
-    const known = session.isLoaded ? this.#listed : await this.#withOwnLabels(connection, await listContainers(connection, true))
+    const known = session.isLoaded
+      ? this.#listed
+      : await this.#withOwnLabels(connection, await listContainers(connection, true))
     this.localNames.update({ running: this.#listed, known }, this.#networks)
     await this.#endpoints.compare(connection, [...this.#networks.values()], summaries)
     const relevant = selectRelevant(summaries, this.#networks)
@@ -304,13 +306,18 @@ export class EngineMirror {
     const result: ContainerSummary[] = []
     for (const summary of summaries) {
       // One unreadable image must not stop the comparison. If it is a task's, the inspection reports it.
-      const labels = await this.#images.split(connection, summary.ImageID, summary.Labels).catch(() => undefined)
+      const labels = await this.#images
+        .split(connection, summary.ImageID, summary.Labels)
+        .catch(() => undefined)
       result.push({ ...summary, Labels: labels?.own })
     }
     return result
   }
 
-  async #readContainer(connection: EngineConnection, id: string): Promise<DockerContainer | undefined> {
+  async #readContainer(
+    connection: EngineConnection,
+    id: string,
+  ): Promise<DockerContainer | undefined> {
     const container = await inspectContainer(connection, id)
     if (container === undefined) return undefined
     const { Image, Config } = container

@@ -121,9 +121,9 @@ export class Encryption {
       ...SETTINGS,
       subject: 'device',
       onApplied: (changes): void => {
-if (changes.some(({ kind }) => kind === 'link')) this.#startHandshakes()
-this.#deviceLoop.refresh()
-},
+        if (changes.some(({ kind }) => kind === 'link')) this.#startHandshakes()
+        this.#deviceLoop.refresh()
+      },
     })
     this.#tableLoop = createReconciler(this.#ctx, this.#table, { ...SETTINGS, subject: 'table' })
     this.#enter(saved?.stage ?? (encrypt === 'on' ? 'preparing' : undefined))
@@ -248,7 +248,8 @@ this.#deviceLoop.refresh()
     if (encryption === undefined) return []
     const address = this.#inputs.gossip.members.snapshot.rows.get(node)?.endpoint.address ?? nodeIp
     const endpoint = formatEndpoint({ address, port: WIREGUARD_PORT })
-    const keepaliveSeconds = this.#stage === 'preparing' || this.#recentDevices > 0 ? KEEPALIVE_SECONDS : 0
+    const keepaliveSeconds =
+      this.#stage === 'preparing' || this.#recentDevices > 0 ? KEEPALIVE_SECONDS : 0
     return [{ publicKey: encryption.publicKey, endpoint, addresses: [nodeIp], keepaliveSeconds }]
   }
 }

@@ -11,11 +11,10 @@ import { addressToHex, uint32ToHex } from '../../kernel/nftables-sets.ts'
 import type { Link } from '../../kernel/routes.ts'
 import { type Cidr, cidrContains, cidrsOverlap, toHostPrefix } from '../../model/cidr.ts'
 import { familyOf, type Ip, isIpv4 } from '../../model/ip.ts'
-import { bridgeNameOf, type Network, type NodeSubnet } from '../../model/network.ts'
+import { bridgeNameOf, mayConnect, type Network, type NodeSubnet } from '../../model/network.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import type { PortBinding } from '../policy/port-security-rules.ts'
 import { VXLAN_DEVICE } from '../vxlan/devices.ts'
-import { mayConnect } from '../../model/network.ts'
 
 /** The labels of the map `counters`, in the order of `enum counter` in `overlay.bpf.c`. */
 export const PACKET_COUNTERS = [

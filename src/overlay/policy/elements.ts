@@ -59,7 +59,9 @@ function buildElements(
   const accelerated = networks.filter(({ network }) => facts.hasFastPath && allowsFastPath(network))
   const toOwnedElements = (selected: readonly NetworkSpan[]) =>
     toSetElements(
-      mergeAdjacent(selected.flatMap(({ cidr }) => excludeHostParts(cidr, facts, programmed))).map(spanHex),
+      mergeAdjacent(selected.flatMap(({ cidr }) => excludeHostParts(cidr, facts, programmed))).map(
+        spanHex,
+      ),
     )
   const spans = (intervals: readonly Cidr[]) =>
     intervals.filter(({ base }) => isOwn(base)).map(spanOf)

@@ -7,10 +7,10 @@
 import { cidrContains } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Network } from '../../model/network.ts'
+import { mayConnect } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Protocol } from '../../model/port.ts'
 import { isClosed, type PolicySnapshot } from './model.ts'
-import { mayConnect } from '../../model/network.ts'
 
 /** A hypothetical packet. For a connection to a VIP, the destination is one of its backends. */
 export interface PacketQuery {

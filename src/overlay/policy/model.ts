@@ -72,6 +72,7 @@ export interface PolicySnapshot {
   readonly reserved: readonly Cidr[]
   readonly vipRanges?: readonly Cidr[]
   readonly hasFastPath?: boolean
+  readonly isEncrypted?: boolean
   readonly ports: readonly HostMapping[]
   /** One error for each port mapping that conflicts with a mapping of another container. */
   readonly problems: readonly NavstarError[]
@@ -125,6 +126,7 @@ export function snapshotPolicy(
     reserved,
     vipRanges,
     hasFastPath,
+    isEncrypted: Boolean(inputs.encryption?.snapshot.rows.size),
     ports: maps,
     problems,
   }

@@ -12,6 +12,7 @@ import { readRejections } from '../../kernel/nftables-rejections.ts'
 import type { RejectedDestination } from '../../model/vip.ts'
 import type { OverlayContext } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
+import { BOUNDARY_TABLES } from './boundary-rules.ts'
 import { describeRule, explainPacket, type PacketQuery, type PacketVerdict } from './explain.ts'
 import { FORWARDING_TABLE } from './forwarding.ts'
 import type { PolicyInputs } from './model.ts'
@@ -105,8 +106,8 @@ export async function enforcePolicy(
     }
     scope.defer(table.onChange(onChange))
   }
-  for (const table of inputs.host ? [inputs.host.rangesInUse, inputs.host.trackingNeeds] : [])
-    scope.defer(table.onChange(() => loop.wake()))
+  for (const table of [inputs.host?.rangesInUse, inputs.host?.trackingNeeds, inputs.encryption])
+    if (table) scope.defer(table.onChange(() => loop.wake()))
   scope.defer(peers.onChange(({ keys }) => void sync.admitNodes(keys)))
   // Waiting for a round ends the pause between rounds. The reconciler logs a failure.
   onNodeIpChange(ctx, inputs.nodeIp, () => void loop.waitForRound())
@@ -117,7 +118,7 @@ export async function enforcePolicy(
       loop.invalidate(`${kind} ${subject}`)
     } else if (mayChangeLinks(event)) loop.refresh()
   })
-  kernel.watchTables([FORWARDING_TABLE], ({ kind, subject }) => {
+  kernel.watchTables([FORWARDING_TABLE, ...Object.values(BOUNDARY_TABLES)], ({ kind, subject }) => {
     sync.invalidateTable()
     loop.invalidate(`${kind} ${subject}`)
   })

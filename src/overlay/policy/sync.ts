@@ -22,6 +22,7 @@ import { familyOf, type Ip, type IpFamily, readIp } from '../../model/ip.ts'
 import { bridgeNameOf, type Network } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import { VXLAN_DEVICE } from '../vxlan/devices.ts'
+import { type BoundaryChange, BoundarySync } from './boundary.ts'
 import { buildNodeElements, buildPolicySets } from './elements.ts'
 import { FORWARDING_SYSCTLS, ForwardingGuard } from './forwarding.ts'
 import { type PolicyInputs, type PolicySnapshot, snapshotPolicy } from './model.ts'
@@ -33,6 +34,7 @@ import { buildOverlayTable } from './ruleset.ts'
  */
 export type PolicyChange =
   | NftTableChange
+  | BoundaryChange
   | { readonly kind: 'forwarding'; readonly change: NftTableChange }
   | { readonly kind: 'setting'; readonly setting: SysctlDrift }
   | { readonly kind: 'endFlows'; readonly flows: readonly ConntrackFilter[] }
@@ -64,6 +66,7 @@ export class PolicySync implements Reconcilable<PolicyChange> {
   readonly #inputs: PolicyInputs
   readonly #onSetting: () => void
   readonly #guard: ForwardingGuard
+  readonly #boundary: BoundarySync | undefined
   #uplinks: readonly Link[] = []
   #poll: { readonly wanted: string; readonly end: () => void } | undefined
   readonly #table: ManagedNftTable
@@ -103,6 +106,8 @@ export class PolicySync implements Reconcilable<PolicyChange> {
     const usesIpvs = inputs.host?.usesIpvs ?? false
     this.#table = new ManagedNftTable(kernel.nftables, buildOverlayTable({ usesIpvs }))
     this.#guard = new ForwardingGuard(kernel)
+    this.#boundary =
+      inputs.host?.boundary && new BoundarySync(kernel.nftables, inputs.host.boundary)
   }
 
   /**
@@ -117,6 +122,7 @@ export class PolicySync implements Reconcilable<PolicyChange> {
       ...snapshots,
       rangesInUse?.snapshot,
       trackingNeeds?.snapshot,
+      this.#inputs.encryption?.snapshot,
       this.#links,
       this.#inputs.nodeIp(),
     ]
@@ -140,6 +146,7 @@ export class PolicySync implements Reconcilable<PolicyChange> {
       this.#generation = await nftables.generation()
       await this.#guard.readTable()
       await this.#table.read()
+      await this.#boundary?.read()
     }
     const links = await readLinks(routes, this.#inputs.nodeIp())
     const needsInheritedNodes = !this.#table.isIntact && !this.#inputs.peers.snapshot.isComplete
@@ -171,7 +178,11 @@ export class PolicySync implements Reconcilable<PolicyChange> {
     const elements = isNeeded
       ? addStaleFlows(buildPolicySets(facts, programmed), programmed)
       : undefined
-    const changes = this.#table.plan(elements)
+    // The boundary follows, because the table from the boot isolates the networks until it is replaced.
+    const changes = [
+      ...this.#table.plan(elements),
+      ...(this.#boundary?.plan(facts, this.#links ?? []) ?? []),
+    ]
     const flows = staleFlowFilters(elements ?? new Map())
     if (changes.length === 0 && flows.length === 0) this.#settled = facts
     return [
@@ -255,6 +266,10 @@ export class PolicySync implements Reconcilable<PolicyChange> {
     switch (operation.kind) {
       case 'table': {
         await this.#table.commit(operation)
+        return
+      }
+      case 'boundary': {
+        await operation.table.commit(operation.change)
         return
       }
       case 'forwarding': {

@@ -219,6 +219,20 @@ test('Podman is found next to Docker', async () => {
   await expect.poll(() => listVips(two), SOON).not.toContain('pod')
 }, 120_000)
 
+test('the labels of an image grant nothing, and `tasks show` says so', async () => {
+  for (const [host, engine] of [
+    [two, 'docker'],
+    [one, 'podman'],
+  ] as const) {
+    await host.run(`${engine} import -c 'LABEL VIP_0=/stolen:80' /run/image.tar stranger
+      ${engine} run -d --name in-${engine} -p 8084:80 stranger sh -c '${SERVER}'`)
+    const show = () => host.navstar('tasks', 'show', `in-${engine}`).catch(String)
+    await expect.poll(show, SOON).toMatch(/ignored: the labels "VIP_0".*no node publishes/s)
+    expect(await listVips(host)).not.toContain('stolen')
+    await host.run(`${engine} kill in-${engine}`)
+  }
+}, 120_000)
+
 test('a pruned network returns, and its stopped containers can start', async () => {
   const before = await listNetworks(two)
   await two.run('docker stop api; docker network prune -f')
@@ -247,10 +261,12 @@ test('a container starts without the daemon, and is bound to its address once th
   await one.run('docker rm -f early late')
 }, 120_000)
 
-test('the undo removes the network once it is unused', async () => {
+test('the undo removes a network that is in use only with --disconnect', async () => {
   expect(await two.navstar('setup', '--undo')).toContain('it is in use by api')
+  expect(await two.navstar('setup', '--undo', '--disconnect')).toMatch(
+    /disconnected container api.*removed network navstar/s,
+  )
   await two.run('docker rm -f api')
-  expect(await two.navstar('setup', '--undo')).toContain('removed network navstar')
   expect(await listNetworks(two)).toBe('')
   expect(await two.run('ip -br address show m-navstar')).toContain('10.200.')
 }, 120_000)

@@ -2,16 +2,18 @@
 
 /// The netfilter family of a table whose name has no prefix: `NFPROTO_INET`.
 pub const FAMILY_INET: u8 = 1;
-/// `NFPROTO_BRIDGE`.
-const FAMILY_BRIDGE: u8 = 7;
+/// The prefix of a table's name, by family (`NFPROTO_…`).
+pub const FAMILY_PREFIXES: [(u8, &str); 4] =
+    [(2, "ip "), (7, "bridge "), (10, "ip6 "), (FAMILY_INET, "")];
 
 /// Splits a table name such as `bridge filter` into the netfilter family and the kernel's name for
-/// the table. A name without that prefix belongs to the `inet` family.
+/// the table. A name without a prefix belongs to the `inet` family.
 #[must_use]
 pub fn split_table_family(table: &str) -> (u8, &str) {
-    table
-        .strip_prefix("bridge ")
-        .map_or((FAMILY_INET, table), |name| (FAMILY_BRIDGE, name))
+    FAMILY_PREFIXES
+        .iter()
+        .find_map(|(family, prefix)| Some((*family, table.strip_prefix(prefix)?)))
+        .unwrap_or((FAMILY_INET, table))
 }
 
 /// `NFNL_SUBSYS_NFTABLES`, the high byte of every message type below.

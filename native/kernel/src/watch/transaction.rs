@@ -5,15 +5,13 @@
 
 use super::event::{KernelChangeEvent, KernelChangeKind, coalesce};
 use crate::netlink::{NetlinkMessage, parse_attributes};
+use crate::nftables::codes::FAMILY_PREFIXES;
 
 const SUBSYSTEM_NFTABLES: u16 = 10;
 const DELETE_TABLE: u16 = 2;
 /// `NFT_MSG_NEWCHAIN` to `NFT_MSG_DELRULE`, the messages that affect only chains and rules.
 const CHAINS_AND_RULES: std::ops::RangeInclusive<u16> = 3..=8;
 const NEW_GENERATION: u16 = 15;
-/// The prefix for table names in change events, by nftables family (`NFPROTO_…`). For example, the
-/// IPv4 table `filter` is reported as `ip filter`. Tables of family `inet` get no prefix.
-const FAMILIES: [(u8, &str); 4] = [(1, ""), (2, "ip "), (7, "bridge "), (10, "ip6 ")];
 /// The attribute that holds the table's name in every message about a table or its content.
 const ATTRIBUTE_TABLE: u16 = 1;
 
@@ -72,7 +70,9 @@ impl NftChangeCollector {
 
 fn table_name(message: &NetlinkMessage) -> Option<String> {
     let (header, rest) = message.payload.split_first_chunk::<4>()?;
-    let (_, family) = FAMILIES.iter().find(|(number, _)| *number == header[0])?;
+    let (_, family) = FAMILY_PREFIXES
+        .iter()
+        .find(|(number, _)| *number == header[0])?;
     let first = parse_attributes(rest)
         .filter_map(Result::ok)
         .find(|it| it.kind == ATTRIBUTE_TABLE)?;

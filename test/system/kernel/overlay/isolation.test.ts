@@ -21,7 +21,10 @@ const WAYS: readonly (Way & { readonly refusal: string })[] = [
  *
  * @param open the pairs of different networks that may connect, each as `CLIENT SERVER`
  */
-async function findViolations(fixture: PolicyFixture, open: readonly string[]): Promise<readonly string[]> {
+async function findViolations(
+  fixture: PolicyFixture,
+  open: readonly string[],
+): Promise<readonly string[]> {
   const trials = CONTAINERS.flatMap((from) => CONTAINERS.map((to) => ({ from, to })))
   const found = trials.map(async ({ from, to }) => {
     const [client, server] = [from, to].map(networkOf)
@@ -46,9 +49,7 @@ describe('networks', () => {
       tables.setNetwork('red', { isIsolated: true })
       tables.setNetwork('blue', { isIsolated: true, allows: ['open' as NetworkName] })
     })
-    expect(await findViolations(fixture(), ['open other', 'other open', 'open blue'])).toEqual(
-      [],
-    )
+    expect(await findViolations(fixture(), ['open other', 'other open', 'open blue'])).toEqual([])
     await fixture().change((tables) => {
       tables.setNetwork('blue', { isIsolated: true })
       tables.setNetwork('other', { allows: ['red', 'blue'] as NetworkName[] })

@@ -3,7 +3,7 @@
  * ufw and systemd-resolved, and host 3 has firewalld. The other tests use that cluster and a fourth
  * host, and depend on their order.
  */
-import { afterAll, beforeEach, describe, expect, test } from 'vitest'
+import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
 import { Lan, USE_FIREWALLD, USE_RESOLVED, USE_UFW } from '../../../../testbed/lan/lan.ts'
 import type { Machine } from '../../../../testbed/lan/machine.ts'
 import { follow } from '../../../docs/manual.ts'
@@ -336,11 +336,37 @@ test('a host that was moved out of its cluster can create another', async () => 
   )
 })
 
+test('containers stay closed at a boot without the daemon, and after a removal while Docker is down', async () => {
+  const host = lan.host(4)
+  await host.sh(`docker run -d --restart always --network navstar --name kept nginx
+    chmod 644 /etc/navstar/keys.json`)
+  await lan.router.sh('ip route replace default via 10.99.0.4')
+  const expectClosed = async () => {
+    const find = () =>
+      host.sh(
+        'address=$(docker exec kept hostname -i); curl -sSm2 -o /dev/null $address; echo $address',
+      )
+    const request = `curl -sm1 ${await vi.waitFor(find, POLL_OPTIONS)}`
+    expect((await lan.router.try(request)).exitCode).toBe(28)
+    return request
+  }
+  await host.reboot()
+  await expectClosed()
+  await host.sh('systemctl start nftables; systemctl reload nftables; systemctl restart docker')
+  await expectClosed()
+  const removal = await host.sh('systemctl stop docker.socket docker; dpkg --purge navstar')
+  expect(removal).toContain('navstar-leftover.service keeps')
+  await host.reboot()
+  const request = await expectClosed()
+  await host.sh('nft delete table ip navstar-boundary')
+  await lan.router.sh(request)
+})
+
 test('a purged host leaves its cluster, and gets its own resolvers back', async () => {
   const [peer, host] = [lan.host(1), lan.host(3)]
   const listTunnels = () => peer.sh('bridge fdb show dev vtep1024')
   expect(await listTunnels()).toContain('dst 10.99.1.3 ')
-  await host.sh(`docker rm -f web3 site; docker network create plain
+  await host.sh(`docker rm -f web3; docker network create plain
       docker run -d --name outsider --network plain nginx; docker run -d --name bridged nginx
       dpkg --purge navstar`)
   for (const container of ['outsider', 'bridged'])

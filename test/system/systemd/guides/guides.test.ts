@@ -104,6 +104,7 @@ test('publishing, with the project of the Compose guide', async (ctx) => {
 test('discovery', async (ctx) => {
   await requireFeature(ctx, 'traefik')
   await reset()
+  await sh(1, 'navstar networks remove proxy --yes')
   await follow(lan, 'guides/discovery.md', WITH_TRAEFIK)
 })
 

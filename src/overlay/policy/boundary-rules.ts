@@ -1,0 +1,154 @@
+/**
+ * The tables `ip navstar-boundary` and `ip6 navstar-boundary` (ADR 55). They enforce one invariant
+ * without conntrack: the address of a container, VIP or VTEP appears on a link to other machines only in
+ * the traffic of `routed-clients`. This file performs no I/O.
+ */
+import { UPLINKS_SET } from '../../kernel/host-links.ts'
+import type { NftTableSpec } from '../../kernel/nftables-table.ts'
+import { type NftText, nft, nftFamily } from '../../kernel/nftables-text.ts'
+import {
+  aggregateCidrs,
+  type Cidr,
+  cidrsOverlap,
+  findUsedParts,
+  formatCidr,
+  listUnusedPrefixes,
+  subtractCidrs,
+  toHostPrefix,
+} from '../../model/cidr.ts'
+import { familyOf, type IpFamily } from '../../model/ip.ts'
+import { bridgeNameOf, type Network, TUNNEL_LINK, WIREGUARD_LINK } from '../../model/network.ts'
+import type { PolicySnapshot } from './model.ts'
+
+export const BOUNDARY_TABLES = { 4: 'ip navstar-boundary', 6: 'ip6 navstar-boundary' } as const
+
+export interface Boundary {
+  /** The cluster's addresses. Empty if the cluster is open. */
+  readonly prefixes: readonly Cidr[]
+  /** Undefined if all machines may route to containers and VIPs. */
+  readonly routedClients: readonly Cidr[] | undefined
+}
+
+/** Up to this many comparisons take less time than one lookup in a set. */
+const MAX_COMPARISONS = 8
+
+/**
+ * Lists the cluster's ranges without the parts that the host uses itself. A mere route, which any DHCP
+ * server can add, does not exempt the addresses of a member.
+ */
+export function listClusterPrefixes(facts: PolicySnapshot): readonly Cidr[] {
+  const { networks, vtepRanges, vipRanges = [], rangesInUse = [] } = facts
+  const ranges = [...networks.flatMap((each) => each.ranges.map(({ cidr }) => cidr)), ...vtepRanges]
+  const unused = [...ranges, ...vipRanges].flatMap((range) =>
+    listUnusedPrefixes(range, rangesInUse),
+  )
+  const assigned = ranges.flatMap((range) => {
+    const used = findUsedParts(range, rangesInUse)
+    if (used.every(({ kind }) => kind === 'server')) return []
+    const needed = used.filter(({ kind }) => kind !== 'route').map(({ cidr }) => cidr)
+    return listAssignedPrefixes(facts)
+      .filter((prefix) => prefix.prefixLength >= range.prefixLength && cidrsOverlap(prefix, range))
+      .flatMap((prefix) => subtractCidrs(prefix, needed))
+  })
+  return aggregateCidrs([...unused, ...assigned])
+}
+
+function listAssignedPrefixes({ ownSubnets, peers }: PolicySnapshot): readonly Cidr[] {
+  const leases = [...ownSubnets, ...peers.flatMap((peer) => peer.leases)]
+  const vteps = peers.flatMap(({ address, address6 }) => (address6 ? [address, address6] : address))
+  return [...leases.flatMap(({ subnets }) => subnets), ...vteps.map(toHostPrefix)]
+}
+
+/** Returns the table of a running daemon, which knows the bridges and veths that lead to other machines. */
+export function buildBoundaryTable(family: IpFamily, boundary: Boundary): NftTableSpec {
+  const chains = buildChains(family, boundary, (link) =>
+    ['bridge', 'veth'].map(
+      (kind) => nft`meta ${link}kind "${kind}" ${link}name != @uplinks accept`,
+    ),
+  )
+  return { name: BOUNDARY_TABLES[family], sets: { uplinks: UPLINKS_SET }, chains }
+}
+
+/** Returns the table that is in force until the daemon has run. It trusts no link of other software. */
+export function buildBootTable(
+  family: IpFamily,
+  boundary: Boundary,
+  networks: readonly Network[],
+): NftTableSpec {
+  const chains = buildChains(family, boundary, (link) =>
+    networks.map(({ name }) => nft`${link}name "${bridgeNameOf(name)}" accept`),
+  )
+  return {
+    name: BOUNDARY_TABLES[family],
+    sets: {},
+    chains: nft`${[chains, buildIsolation(networks)]}`,
+  }
+}
+
+function buildChains(
+  family: IpFamily,
+  { prefixes, routedClients }: Boundary,
+  acceptContainerLinks: (link: 'iif' | 'oif') => readonly NftText[],
+): NftText {
+  const match = (field: 'saddr' | 'daddr', all: readonly Cidr[], verdict: NftText) => {
+    const { ip } = nftFamily(family)
+    const own = aggregateCidrs(all)
+      .filter(({ base }) => familyOf(base) === family)
+      .map(formatCidr)
+    return own.length > MAX_COMPARISONS
+      ? nft`${ip} ${field} { ${{ text: own.join(', ') }} } ${verdict}`
+      : own.map((prefix) => nft`${ip} ${field} ${prefix} ${verdict}`)
+  }
+  const check = (link: 'iif' | 'oif', otherMachine: 'saddr' | 'daddr') => nft`
+    ${[TUNNEL_LINK, WIREGUARD_LINK, 'lo'].map((name) => nft`${link}name "${name}" accept`)}
+    ${acceptContainerLinks(link)}
+    # The link leads to other machines, and none of them has a cluster address.
+    ${match(otherMachine, prefixes, nft`counter drop`)}
+    # The option routed-clients.
+    ${routedClients && [match(otherMachine, routedClients, nft`accept`), nft`counter drop`]}`
+  return nft`
+    # Before conntrack and all NAT.
+    chain prerouting {
+      type filter hook prerouting priority -320; policy accept;
+      ${match('saddr', prefixes, nft`goto inbound`)}
+      ${match('daddr', prefixes, nft`goto inbound`)}
+    }
+
+    # After all NAT.
+    chain postrouting {
+      type filter hook postrouting priority 300; policy accept;
+      ${match('saddr', prefixes, nft`goto outbound`)}
+      ${match('daddr', prefixes, nft`goto outbound`)}
+    }
+
+    chain inbound {
+      ${check('iif', 'saddr')}
+    }
+
+    chain outbound {
+      ${check('oif', 'daddr')}
+    }`
+}
+
+function buildIsolation(networks: readonly Network[]): NftText {
+  const allowed = networks.flatMap(({ name, allows = [] }) =>
+    [name, ...allows].map(
+      (client) => nft`iifname "${bridgeNameOf(client)}" oifname "${bridgeNameOf(name)}" accept`,
+    ),
+  )
+  const isolated = networks
+    .filter(({ isIsolated }) => isIsolated)
+    .map(({ name }) => bridgeNameOf(name))
+  return nft`
+    # Stands in for the table navstar-overlay. There is no tunnel before the daemon has run.
+    chain forward {
+      type filter hook forward priority -11; policy accept;
+      ct state established,related accept
+      ${allowed}
+      ${isolated.map(
+        (bridge) => nft`
+      iifname "${bridge}" oifname "m-*" counter drop
+      iifname "m-*" oifname "${bridge}" counter drop`,
+      )}
+    }`
+}

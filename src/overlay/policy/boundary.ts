@@ -1,0 +1,67 @@
+/**
+ * Maintains the tables of `boundary-rules.ts`, and the script with which `navstar-boundary.service`
+ * loads them at boot, before the container runtimes start.
+ */
+import { isDeepStrictEqual } from 'node:util'
+import { buildUplinkElements, type HostLink } from '../../kernel/host-links.ts'
+import type { NftablesApi } from '../../kernel/nftables.ts'
+import { formatTable, ManagedNftTable, type NftTableChange } from '../../kernel/nftables-table.ts'
+import type { IpFamily } from '../../model/ip.ts'
+import type { BoundaryInputs } from '../context.ts'
+import {
+  type Boundary,
+  buildBootTable,
+  buildBoundaryTable,
+  listClusterPrefixes,
+} from './boundary-rules.ts'
+import type { PolicySnapshot } from './model.ts'
+
+export interface BoundaryChange {
+  readonly kind: 'boundary'
+  readonly table: ManagedNftTable
+  readonly change: NftTableChange
+}
+
+const OPEN: Boundary = { prefixes: [], routedClients: undefined }
+
+export class BoundarySync {
+  readonly #inputs: BoundaryInputs
+  readonly #tables: ReadonlyMap<IpFamily, ManagedNftTable>
+  #declared: { boundary: Boundary; networks: PolicySnapshot['networks'] } | undefined
+
+  constructor(nftables: NftablesApi, inputs: BoundaryInputs) {
+    this.#inputs = inputs
+    this.#tables = new Map(
+      ([4, 6] as const).map((family) => [
+        family,
+        new ManagedNftTable(nftables, buildBoundaryTable(family, OPEN)),
+      ]),
+    )
+  }
+
+  async read(): Promise<void> {
+    for (const table of this.#tables.values()) await table.read()
+  }
+
+  /** A cluster with neither `routed-clients` nor encryption has no boundary, as on DC/OS. */
+  plan(facts: PolicySnapshot, links: readonly HostLink[]): readonly BoundaryChange[] {
+    const { routedClients } = this.#inputs
+    const isClosed = facts.networks.length > 0 && (routedClients !== undefined || facts.isEncrypted)
+    this.#declare(isClosed ? { prefixes: listClusterPrefixes(facts), routedClients } : OPEN, facts)
+    const uplinks = buildUplinkElements(links.filter(({ role }) => role !== 'overlay'))
+    const elements = isClosed ? new Map([['uplinks', uplinks]]) : undefined
+    return [...this.#tables.values()].flatMap((table) =>
+      table.plan(elements).map((change) => ({ kind: 'boundary', table, change }) as const),
+    )
+  }
+
+  #declare(boundary: Boundary, { networks }: PolicySnapshot): void {
+    if (isDeepStrictEqual(this.#declared, { boundary, networks })) return
+    this.#declared = { boundary, networks }
+    for (const [family, table] of this.#tables) table.declare(buildBoundaryTable(family, boundary))
+    const atBoot = [...this.#tables.keys()].map((family) =>
+      buildBootTable(family, boundary, networks),
+    )
+    this.#inputs.save(atBoot.map(formatTable).join(''))
+  }
+}
