@@ -6,17 +6,14 @@ import { factsWith, network } from './facts.ts'
 
 const NONE = new Map()
 
-test('skips a network whose range overlaps an earlier one', () => {
+test('skips a network whose range overlaps an earlier one, and merges adjacent ranges', () => {
   const networks = [
     network('one', '9.0.0.0/8'),
     network('two', '9.1.0.0/16'),
     network('three', '10.0.0.0/8'),
   ]
   const elements = buildPolicySets(factsWith({ networks }), NONE)
-  expect([...(elements.get('networks4') ?? NONE).keys()]).toEqual([
-    '0900000009ffffff',
-    '0a0000000affffff',
-  ])
+  expect([...(elements.get('networks4') ?? NONE).keys()]).toEqual(['090000000affffff'])
 })
 
 test('removes no node from the kernel until the peers are complete', () => {
@@ -34,7 +31,7 @@ test('the sets grow with networks and allowed pairs, not with pairs of networks'
   )
   const elements = buildPolicySets(factsWith({ networks }), NONE)
   expect(elements.get('allowed4')?.size).toBe(100)
-  expect(elements.get('isolated4')?.size).toBe(100)
+  expect(elements.get('isolated4')?.size).toBe(1)
 })
 
 test('traffic to an unverified node IP is masqueraded, and its tunnel packets are accepted', () => {
