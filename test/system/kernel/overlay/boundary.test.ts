@@ -2,7 +2,7 @@
  * Tests the boundary of host 1. The fixture has no tunnel, so the containers of host 2 stand for a
  * neighbour that forges cluster addresses, and the routes to them for routes from DHCP.
  */
-import { expect, test } from 'vitest'
+import { beforeEach, expect, test } from 'vitest'
 import { execCommand } from '../../../../src/base/exec.ts'
 import { formatTable, type NftTableSpec } from '../../../../src/kernel/nftables-table.ts'
 import { toHostPrefix } from '../../../../src/model/cidr.ts'
@@ -14,7 +14,7 @@ import {
 } from '../../../../src/overlay/policy/boundary-rules.ts'
 import { ip } from '../../../l4lb/records.ts'
 import { usePolicyFixture } from './fixture.ts'
-import { addressOf, NETWORKS, networkNamed, type Site } from './network.ts'
+import { addressOf, HOSTS, NETWORKS, networkNamed, type Site } from './network.ts'
 
 const FAMILIES = [4, 6] as const
 const OPEN = networkNamed('open')
@@ -32,6 +32,15 @@ function run(site: Site, script: string, input?: string): Promise<string> {
     input,
   )
 }
+
+// The fixture's node IPs are IPv4, so its containers would be masqueraded towards the hosts on IPv6.
+beforeEach(async () => {
+  const nodes = HOSTS.map((host) => addressOf(host, 6)).join()
+  for (const host of HOSTS) {
+    await fixture().host(host).scope.close()
+    await run(host, `nft add element inet navstar-overlay nodes6 '{ ${nodes} }'`)
+  }
+})
 
 async function load(table: NftTableSpec): Promise<void> {
   const { name, sets } = table
