@@ -80,6 +80,7 @@ const DEFINITIONS = {
     part: 'firewall',
     summary: 'Rules cannot be loaded or repaired',
     hint: 'Install nft 1.0.2 or later: `apt install nftables` or `dnf install nftables`.',
+    isLogged: true,
     kind: 'kernel',
   },
   MARK_SYNC_FAILED: {

@@ -51,7 +51,8 @@ const DEFINITIONS = {
   },
   'counters.json': { ifLost: 'The counters of gossip are derived from the clock.' },
   'disconnected-containers.json': {
-    ifLost: 'The containers that `navstar leave` disconnected need `docker network connect`.',
+    ifLost:
+      'The containers that `navstar leave` or a removal disconnected need `docker network connect`.',
     isOfHost: true,
   },
   'docker-tasks.json': TASKS,

@@ -53,7 +53,6 @@ import {
   SETUP_API_OPTIONS,
 } from './command.ts'
 import { setupCommand } from './commands/setup.ts'
-import { reconnectContainers } from './commands/setup-docker.ts'
 import { canAsk, requireConsent, YES_FLAG } from './confirm.ts'
 
 export const ENROLL_FLAGS: readonly CliFlag[] = [
@@ -176,8 +175,7 @@ export async function enroll(
     for (const line of await describeClosedPorts(plan.config, host.status?.agentIp))
       console.log(line)
   await enrollment.awaitTunnel?.()
-  const exitCode = await setupCommand.run({ ...host.args, switches: new Set(['yes']) })
-  return Math.max(exitCode, await reconnectContainers(plan.config))
+  return setupCommand.run({ ...host.args, switches: new Set(['yes']) })
 }
 
 interface Plan {

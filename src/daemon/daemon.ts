@@ -16,7 +16,6 @@ import type { NavstarError } from '../base/errors.ts'
 import { HealthRegistry } from '../base/health.ts'
 import { LostState } from '../base/lost-state.ts'
 import { VERSION } from '../base/paths.ts'
-import { AUDIT_INTERVAL_MS, POLL_INTERVAL_MS } from '../base/reconciler.ts'
 import { StateWriter } from '../base/state-dir.ts'
 import { assertStateSupported } from '../base/state-files.ts'
 import { Table } from '../base/table.ts'
@@ -48,7 +47,7 @@ import { type Ingress, startIngress, watchEntryAddresses } from '../ingress/ingr
 import { OVERLAY_PINS } from '../kernel/bpf.ts'
 import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
 import { BRIDGE_PREFIXES, readOwnLinks } from '../kernel/host-links.ts'
-import { requireNft } from '../kernel/nft-version.ts'
+import { createNftCheck } from '../kernel/nft-version.ts'
 import { hasPermanentNeighbours } from '../kernel/procfs.ts'
 import { hasWireguardLink } from '../kernel/wireguard.ts'
 import {
@@ -104,7 +103,8 @@ export async function startDaemon(
 ): Promise<Components> {
   const ctx = await openContext(processContext, configured.gossip.stateDirectory)
   ctx.health.watch('CONFIG_REFUSED', () => loadStatus.refusedConfig?.())
-  ctx.scope.run((signal) => watchNft(ctx, signal))
+  // Loaded rules work without `nft`, so its loss would otherwise show only when they need a repair.
+  ctx.health.watch('NFT_UNAVAILABLE', createNftCheck())
   const { api, hostAddresses, config, selection, migration } = await examineHost(ctx, configured)
   const hadTunnels = hasOwnTunnels(config)
   const [{ discovery, gossip, lostState }, dataplane] = await startNode(
@@ -122,7 +122,11 @@ export async function startDaemon(
     discovery,
     gossip,
     tenantPolicy: addressPolicy,
-    host: { rangesInUse: hostAddresses.inUse, trackingNeeds, usesIpvs: selection.choice.kind === 'ipvs' },
+    host: {
+      rangesInUse: hostAddresses.inUse,
+      trackingNeeds,
+      usesIpvs: selection.choice.kind === 'ipvs',
+    },
     isStandby: isDcosNetExpected(config.l4lb.migration),
   })
   watchClusterAddresses(ctx, config, { discovery, gossip, networking, reserved, hostAddresses })
@@ -293,14 +297,6 @@ async function examineHost(ctx: DaemonContext, configured: DaemonConfig) {
   const migration =
     state && (await Migration.open(ctx, state, { vipRanges: config.l4lb.ranges, hasNftables }))
   return { api, hostAddresses, config, selection, migration }
-}
-
-/** Loaded rules work without `nft`, so its loss would otherwise show only when they need a repair. */
-async function watchNft({ clock, health }: DaemonContext, signal: AbortSignal): Promise<void> {
-  while (!signal.aborted) {
-    const isUsable = await health.attempt('NFT_UNAVAILABLE', () => requireNft().then(() => true))
-    await clock.sleep(isUsable ? AUDIT_INTERVAL_MS : POLL_INTERVAL_MS, { signal })
-  }
 }
 
 /**

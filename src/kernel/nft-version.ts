@@ -1,5 +1,6 @@
 /** Checks the host's `nft`, which loads navstar's rules (ADR 54). */
-import { NavstarError } from '../base/errors.ts'
+import { existsSync, statSync } from 'node:fs'
+import { NavstarError, toNavstarError } from '../base/errors.ts'
 import { execCommand } from '../base/exec.ts'
 import { openNamespace } from './namespace.ts'
 import { hasNftables } from './owned.ts'
@@ -21,6 +22,25 @@ export async function requireNft(): Promise<string | undefined> {
     const { nftables, close } = await openNamespace()
     if (!(await hasNftables(nftables).finally(close))) return undefined
     throw new NavstarError('NFT_FAILED', { attempt: `find nft ${MIN_VERSION} or later`, cause })
+  }
+}
+
+/** Returns a function that gives the error of {@link requireNft}. It runs a working `nft` only if the file has changed. */
+export function createNftCheck(): () => Promise<NavstarError | undefined> {
+  let working: string | undefined
+  return async () => {
+    const paths = (process.env['PATH'] ?? '').split(':').map((directory) => `${directory}/nft`)
+    const files = paths
+      .filter(existsSync)
+      .map((path) => [path, statSync(path).ctimeMs])
+      .join()
+    try {
+      if (files !== working) await requireNft()
+      working = files
+      return undefined
+    } catch (error) {
+      return toNavstarError(error, 'find nft')
+    }
   }
 }
 

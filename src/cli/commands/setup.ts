@@ -25,7 +25,7 @@ import {
   formatFileChange,
 } from './resolver.ts'
 import { cniUndoSteps, setUpCni } from './setup-cni.ts'
-import { setUpDocker, undoDocker } from './setup-docker.ts'
+import { reconnectContainers, setUpDocker, undoDocker } from './setup-docker.ts'
 
 const OPTION_NAMES = [
   'dns-listen',
@@ -84,13 +84,14 @@ async function runSetup(args: ParsedArgs): Promise<number> {
   if (args.switches.has('undo')) return undo(args)
   await assertNoDcosNet('navstar setup')
   const config = await loadConfig(args)
-  return previewThenApply(args, (isWriting) =>
-    runSteps([
+  return previewThenApply(args, async (isWriting) => {
+    const code = await runSteps([
       () => setUpResolver(config, isWriting),
       () => setUpCni(args, config, isWriting),
       () => setUpDocker(args, config, isWriting),
-    ]),
-  )
+    ])
+    return isWriting ? Math.max(code, await reconnectContainers(config)) : code
+  })
 }
 
 /** **Source:** `packaging/install` */

@@ -178,11 +178,12 @@ export class PolicySync implements Reconcilable<PolicyChange> {
     const elements = isNeeded
       ? addStaleFlows(buildPolicySets(facts, programmed), programmed)
       : undefined
-    // The boundary follows, because the table from the boot isolates the networks until it is replaced.
-    const changes = [
-      ...this.#table.plan(elements),
-      ...(this.#boundary?.plan(facts, this.#links ?? []) ?? []),
-    ]
+    // A missing boundary is the most urgent. One from the boot isolates the networks until it is replaced.
+    const { first = [], last = [] } = Object.groupBy(
+      this.#boundary?.plan(facts, this.#links ?? []) ?? [],
+      ({ table }) => (table.exists ? 'last' : 'first'),
+    )
+    const changes = [...first, ...this.#table.plan(elements), ...last]
     const flows = staleFlowFilters(elements ?? new Map())
     if (changes.length === 0 && flows.length === 0) this.#settled = facts
     return [

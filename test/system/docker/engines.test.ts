@@ -266,7 +266,9 @@ test('the undo removes a network that is in use only with --disconnect', async (
   expect(await two.navstar('setup', '--undo', '--disconnect')).toMatch(
     /disconnected container api.*removed network navstar/s,
   )
+  expect(await two.navstar('setup', '--yes')).toContain('api is back on network navstar')
   await two.run('docker rm -f api')
+  expect(await two.navstar('setup', '--undo')).toContain('removed network navstar')
   expect(await listNetworks(two)).toBe('')
   expect(await two.run('ip -br address show m-navstar')).toContain('10.200.')
 }, 120_000)

@@ -4,7 +4,7 @@ import { writeFile } from 'node:fs/promises'
 import { expect, onTestFinished, type TestContext, test, vi } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
 import { openNamespace } from '../../../src/kernel/namespace.ts'
-import { requireNft } from '../../../src/kernel/nft-version.ts'
+import { createNftCheck, requireNft } from '../../../src/kernel/nft-version.ts'
 import { qualifyTable } from '../../../src/kernel/nftables.ts'
 import { type NftElements, nftSet, toSetElements } from '../../../src/kernel/nftables-sets.ts'
 import { ManagedNftTable, type NftTableSpec } from '../../../src/kernel/nftables-table.ts'
@@ -150,4 +150,13 @@ test.for([
   await writeFile(`${directory}/nft`, `#!/bin/sh\n${command}\n`, { mode: 0o755 })
   vi.stubEnv('PATH', directory)
   expect(await requireNft().catch(String).finally(vi.unstubAllEnvs)).toMatch(expected)
+})
+
+test('the daemon’s check notices at once that nft is gone, and that it is back', async (ctx) => {
+  await requireFeature(ctx, 'nftables')
+  const check = createNftCheck()
+  expect(await check()).toBeUndefined()
+  vi.stubEnv('PATH', testDirectory())
+  expect(await check().finally(vi.unstubAllEnvs)).toMatchObject({ code: 'NFT_FAILED' })
+  expect(await check()).toBeUndefined()
 })
