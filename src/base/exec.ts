@@ -1,5 +1,13 @@
 import { spawn } from 'node:child_process'
 
+/** The directories in which systemd looks for a program. */
+export const PROGRAM_DIRECTORIES: readonly string[] = [
+  '/usr/local/sbin',
+  '/usr/local/bin',
+  '/usr/sbin',
+  '/usr/bin',
+]
+
 /** The command is not installed or permitted, or it ran and failed. A lack of memory is not included. */
 export const COMMAND_FAILED = ['ENOENT', 'EACCES', 'EXIT_STATUS'] as const
 

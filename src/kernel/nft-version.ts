@@ -1,11 +1,12 @@
 /** Checks the host's `nft`, which loads navstar's rules (ADR 54). */
 import { existsSync, statSync } from 'node:fs'
 import { NavstarError, toNavstarError } from '../base/errors.ts'
-import { execCommand } from '../base/exec.ts'
+import { execCommand, PROGRAM_DIRECTORIES } from '../base/exec.ts'
 import { openNamespace } from './namespace.ts'
 import { hasNftables } from './owned.ts'
 
 const MIN_VERSION = '1.0.2'
+const NFT_PATHS = PROGRAM_DIRECTORIES.map((directory) => `${directory}/nft`)
 
 /**
  * Returns the version of `nft`, such as `1.0.6`. Returns undefined if it is unusable on a kernel
@@ -26,10 +27,11 @@ export async function requireNft(): Promise<string | undefined> {
 }
 
 /** Returns a function that gives the error of {@link requireNft}. It runs a working `nft` only if the file has changed. */
-export function createNftCheck(): () => Promise<NavstarError | undefined> {
+export function createNftCheck(
+  paths: readonly string[] = NFT_PATHS,
+): () => Promise<NavstarError | undefined> {
   let working: string | undefined
   return async () => {
-    const paths = (process.env['PATH'] ?? '').split(':').map((directory) => `${directory}/nft`)
     const files = paths
       .filter(existsSync)
       .map((path) => [path, statSync(path).ctimeMs])

@@ -9,6 +9,7 @@ import { existsSync } from 'node:fs'
 import { rm, writeFile } from 'node:fs/promises'
 import type { DaemonContext } from '../../base/context.ts'
 import { ignoreError, NavstarError } from '../../base/errors.ts'
+import { PROGRAM_DIRECTORIES } from '../../base/exec.ts'
 import type { Reconcilable } from '../../base/reconciler.ts'
 import { type NetNamespace, openNamespace } from '../../kernel/namespace.ts'
 import { assertApplied } from '../../kernel/operation.ts'
@@ -21,8 +22,6 @@ import { WIREGUARD_LINK, WIREGUARD_PORT } from '../../model/network.ts'
 /** **Source:** `packaging/units/navstar-wireguard.path` */
 const REQUEST_PATH = '/run/navstar/wireguard-go'
 const SOCKET_PATH = `/run/wireguard/${WIREGUARD_LINK}.sock`
-/** The directories in which systemd looks for a program. */
-const PROGRAM_DIRECTORIES = ['/usr/local/sbin', '/usr/local/bin', '/usr/sbin', '/usr/bin']
 const START = { attempts: 100, intervalMs: 50 } as const
 
 /**

@@ -1,6 +1,6 @@
 /** Loads every table with the host's `nft`. To test another version, put it first in `PATH`. */
 
-import { writeFile } from 'node:fs/promises'
+import { rm, writeFile } from 'node:fs/promises'
 import { expect, onTestFinished, type TestContext, test, vi } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
 import { openNamespace } from '../../../src/kernel/namespace.ts'
@@ -154,9 +154,13 @@ test.for([
 
 test('the daemon’s check notices at once that nft is gone, and that it is back', async (ctx) => {
   await requireFeature(ctx, 'nftables')
-  const check = createNftCheck()
-  expect(await check()).toBeUndefined()
-  vi.stubEnv('PATH', testDirectory())
-  expect(await check().finally(vi.unstubAllEnvs)).toMatchObject({ code: 'NFT_FAILED' })
-  expect(await check()).toBeUndefined()
+  const directory = testDirectory()
+  const path = `${directory}/nft`
+  const install = () => writeFile(path, '#!/bin/sh\necho 1.0.6\n', { mode: 0o755 })
+  vi.stubEnv('PATH', directory)
+  onTestFinished(() => void vi.unstubAllEnvs())
+  const check = createNftCheck([path])
+  expect(await install().then(check)).toBeUndefined()
+  expect(await rm(path).then(check)).toMatchObject({ code: 'NFT_FAILED' })
+  expect(await install().then(check)).toBeUndefined()
 })
