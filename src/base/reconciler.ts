@@ -91,7 +91,7 @@ export interface ReconcilerSettings<Operation> {
 
 const FIRST_BACKOFF_MS = 100
 export const POLL_INTERVAL_MS = 10_000
-export const AUDIT_INTERVAL_MS = 300_000
+const AUDIT_INTERVAL_MS = 300_000
 
 /** An operation. Its `kind` labels the metric. */
 type Change = object & { readonly kind?: string }
