@@ -9,7 +9,8 @@ import { DAEMON_UNAVAILABLE, fetchApi } from '../../api/client.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import { systemClock } from '../../base/clock.ts'
 import { errorMessageOf, ignoreError, NavstarError, toNavstarError } from '../../base/errors.ts'
-import { replaceFile } from '../../base/files.ts'
+import { replaceFile, tryReadTextSync } from '../../base/files.ts'
+import { parseJson } from '../../base/schema.ts'
 import { encodeState, openStateFile } from '../../base/state-files.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import { DOCKER_SOCKET, PODMAN_SOCKET } from '../../discovery/config.ts'
@@ -29,12 +30,6 @@ import { callDaemonApi, type ParsedArgs, printErrors, SETUP_API_OPTIONS } from '
 /** How long the set-up waits for this node's subnets. */
 const SUBNET_TIMEOUT_MS = 60_000
 const RETRY_MS = 200
-/** A host on which Docker has ever run has one of these. */
-const DOCKER_DIRECTORIES = [
-  '/var/lib/docker/network',
-  '/etc/docker/daemon.json',
-  '/var/snap/docker',
-]
 
 /**
  * Creates the Docker networks. Without `isWriting`, it only lists the changes.
@@ -144,7 +139,7 @@ export async function undoDocker(
       'warning: Docker does not answer. If it has navstar’s networks, start it and run: docker network prune --filter label=navstar.managed'
     return {
       lines: wasEnabled ? [...lines, warning] : lines,
-      hasNetworks: docker !== undefined && DOCKER_DIRECTORIES.some(existsSync),
+      hasNetworks: docker !== undefined && hasDockerRun(),
     }
   }
   let hasNetworks = false
@@ -160,6 +155,14 @@ export async function undoDocker(
       warn,
     )
   return { lines, hasNetworks }
+}
+
+/** True if Docker has ever run on this host, and so may have stored networks. */
+function hasDockerRun(): boolean {
+  const schema = v.object({ 'data-root': v.string() })
+  const configured = parseJson(schema, tryReadTextSync('/etc/docker/daemon.json'))?.['data-root']
+  const paths = [`${configured ?? '/var/lib/docker'}/network`, '/run/docker', '/var/snap/docker']
+  return paths.some(existsSync)
 }
 
 const DISCONNECTED_FILE = 'disconnected-containers.json'
