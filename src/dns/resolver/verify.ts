@@ -83,8 +83,12 @@ export async function lookUpSampleNames(resolvConf: string): Promise<SampleNames
     Promise.all(names.map(isAnswered)),
   ])
   const resolvable = names.filter((_, index) => found[index] !== undefined)
-  // A resolver that answers every name has no Mesos-DNS.
-  const hasMesosDns = leader !== undefined && !(await lookUp('navstar-canary.mesos', ['-s', 'dns']))
+  // A resolver that answers every name has no Mesos-DNS. The canary alone may also fail by a timeout.
+  const [publicAddress] = found
+  const hasMesosDns =
+    leader !== undefined &&
+    leader !== publicAddress &&
+    !(await lookUp('navstar-canary.mesos', ['-s', 'dns']))
   return {
     resolvable: hasMesosDns ? [...resolvable, MESOS_DNS_NAME] : resolvable,
     missing: names.filter((_, index) => found[index] === undefined && answered[index]),
