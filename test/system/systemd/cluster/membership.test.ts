@@ -126,6 +126,8 @@ test('leave hands the store to a node that it can reach, and join reverts it', a
   const [cutOff, successor] = nodes.flatMap((node: { isSelf: boolean; host: string }) =>
     node.isSelf ? [] : node.host,
   )
+  const findPeerRecords = 'grep -q web2 /var/lib/navstar/cluster.journal'
+  await soon(1, findPeerRecords)
   const rule = `INPUT -s ${cutOff} -p tcp -j DROP`
   await sh(1, `iptables -I ${rule}; touch /var/lib/navstar/unknown-secret`)
   const output = await sh(1, `navstar leave --yes --timeout 1; iptables -D ${rule}`)
@@ -133,8 +135,10 @@ test('leave hands the store to a node that it can reach, and join reverts it', a
   expect(output).toContain(`now at node://${successor}; its data was copied`)
   await soon(2, `navstar nodes list | grep 'host1 .* left'`)
   expect(await sh(1, 'ip link; docker network ls; ls /etc/navstar /var/lib/navstar')).not.toMatch(
-    /vtep|m-navstar|navstar +bridge|keys|secret|journal/,
+    /vtep|m-navstar|navstar +bridge|keys|secret/,
   )
+  // The new daemon starts a journal of its own.
+  expect((await lan.host(1).try(findPeerRecords)).exitCode).not.toBe(0)
   expect(await sh(1, 'cat /etc/resolv.conf')).toContain('nameserver 10.99.0.254')
   expect(await sh(1, 'navstar leave')).toContain('not a member')
 
