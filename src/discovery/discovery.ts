@@ -44,6 +44,7 @@ export {
 } from './docker/network-keeper.ts'
 export {
   applyNetworkChange,
+  isOwn,
   listOwnEndpoints,
   type NetworkChange,
   planDockerNetworks,

@@ -1,5 +1,5 @@
 /**
- * Templates for rules in nft's own syntax (ADR 54). Their parameters are constants and options.
+ * Templates for rules in nft's own syntax (ADR 54). Their parameters are constants, options and ranges.
  * Whatever comes from tasks, labels or peers is a set element, and never passes through text.
  */
 import { type Cidr, formatCidr } from '../model/cidr.ts'

@@ -19,6 +19,7 @@ import {
   changeEndpoint,
   type DockerNetworksView,
   dockerNetworksMarkerPath,
+  isOwn,
   listOwnEndpoints,
   type NetworkChange,
   planDockerNetworks,
@@ -195,6 +196,8 @@ export async function reconnectContainers({ docker, gossip }: DaemonConfig): Pro
   const file = openStateFile(gossip, DISCONNECTED_FILE, endpointsSchema)
   const engine = file.status === 'valid' && docker && (await readDocker(docker))
   if (!engine) return 0
+  // A host that has no networks yet keeps the list for its next join.
+  if (!engine.networks.some(isOwn)) return 0
   const connected = (await listOwnEndpoints(engine)).map(({ network, id }) => network + id)
   const failures: NavstarError[] = []
   for (const endpoint of file.take() ?? []) {

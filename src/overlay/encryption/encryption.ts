@@ -85,6 +85,7 @@ export class Encryption {
   readonly #tableLoop
   readonly #kernel: NetNamespace
   #stage: EncryptionStage | undefined
+  /** The number of devices that were set up within {@link NEW_DEVICE_MS}. */
   #recentDevices = 0
   #backends: BackendTable | undefined
   /** The round that applies the latest change of the stage or the backends. */
