@@ -210,8 +210,6 @@ export declare class NetworkNamespace {
   nftLoad(table: string, script: string): Promise<string>
   /** Validates a script with `nft --check`. Rejects with code `NFT_PROCESS` or `NFT_REJECTED`. */
   nftCheck(script: string): Promise<undefined>
-  /** Replaces the table `target` with a copy of `source` that only this handle can change. */
-  nftCopyToOwned(source: string, target: string): Promise<undefined>
   /**
    * Reads a consistent snapshot of a set's elements. `valueLength` is 0 for a plain set.
    *

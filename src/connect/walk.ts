@@ -42,6 +42,8 @@ const MAX_MTU_TESTS = 8
 
 /** A backend of the service, or the destination itself if it is no VIP. */
 interface Backend {
+  /** The address by which its own node knows it. The destination can be that node's VTEP address. */
+  readonly publishedAddress?: Ip
   readonly destination: Destination
   readonly task?: string
   readonly node: NodeRow | undefined
@@ -201,9 +203,10 @@ function listBackends(walk: Walk, id: string, vip: Service): Backend[] {
     const isUnused = record.weight === 0 || record.reachability !== undefined
     return {
       destination: { address, port, protocol: record.protocol },
+      publishedAddress: record.address,
       task: parseTaskKey(record.taskKey).name,
       node: isExternalBackend(record)
-        ? findNodeAt(walk, address)
+        ? findNodeAt(walk, record.address)
         : nodes.get(record.node ?? inputs.self),
       state,
       ...(isUnused && { whyUnused: reason || 'it takes no new connections' }),
@@ -378,11 +381,15 @@ async function testBackend(walk: Walk, backend: RoutedBackend): Promise<TestedBa
 
 async function inspect(
   inputs: ConnectInputs,
-  { node, destination }: Backend,
+  { node, destination, publishedAddress = destination.address }: Backend,
 ): Promise<BackendEvidence['inspection']> {
   if (node === undefined) return undefined
   try {
-    const answer = await inputs.call(node.id as NodeId, { kind: 'inspect-backend', ...destination })
+    const answer = await inputs.call(node.id as NodeId, {
+      kind: 'inspect-backend',
+      ...destination,
+      address: node.isSelf ? destination.address : publishedAddress,
+    })
     return v.parse(inspectionSchema, answer)
   } catch (error) {
     // Any other error comes from a daemon that runs, but is older or does not know the address.

@@ -144,9 +144,10 @@ export async function startDaemon(
     dataplane,
     links: hostAddresses.links,
     networks: networking.overlay?.networks.table,
-    encryption: networking.overlay?.encryption,
+    tunnelAddresses: networking.overlay?.encryption?.tunnelAddresses,
     readServedNames: () => readServedVipNames(ctx, config.dns),
   })
+  networking.overlay?.encryption?.serveHostPorts(l4lb.backends)
   const catalog = startCatalog(ctx, config.catalog, { tasks, addressPolicy })
   const ingress = await publishPorts(ctx, config, { discovery, gossip, networking, l4lb, drains })
 

@@ -44,7 +44,7 @@ import { matchPrefix, nft, perFamily } from '../kernel/nftables-text.ts'
 import { hasNftables } from '../kernel/owned.ts'
 import { type Cidr, cidrContains } from '../model/cidr.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
-import { TUNNEL_LINK, WIREGUARD_LINK } from '../model/network.ts'
+import { TUNNEL_LINKS } from '../model/network.ts'
 import { listPolicyFiles } from './firewalld/policies.ts'
 import {
   type FirewallInputs,
@@ -235,10 +235,8 @@ export function declareClientFilter({
       type filter hook forward priority -12; policy accept;
       ct state established,related accept
       ct status dnat accept
-      # A peer takes whatever leaves through WireGuard for this node's own traffic.
-      oifname "${WIREGUARD_LINK}" goto clients
       # By name, so that a new network is closed from its first packet. "m-lan" may be an uplink.
-      ${[...bridges, TUNNEL_LINK].map((prefix) => nft`oifname "${prefix}*" oifname != @uplinks goto clients`)}
+      ${[...bridges, ...TUNNEL_LINKS].map((prefix) => nft`oifname "${prefix}*" oifname != @uplinks goto clients`)}
       ${perFamily(({ v, ip }) => nft`${ip} daddr @overlay${v} goto clients`)}
       # Members reach a backend on another bridge without the tunnel.
       ${perFamily(({ v, ip, destination }) => nft`${destination} @backends${v} ${ip} saddr != @members${v} goto clients`)}
@@ -259,7 +257,7 @@ export function declareClientFilter({
     chain accept-members {
       ${fromContainerLinks(nft`accept`)}
       # The table navstar-overlay lets only members send through the VXLAN device.
-      iifname "${TUNNEL_LINK}" accept
+      ${TUNNEL_LINKS.map((link) => nft`iifname "${link}" accept`)}
       iifname "lo" accept
     }`
   return { name: CLIENTS_TABLE, sets: SETS, chains }

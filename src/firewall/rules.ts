@@ -110,11 +110,16 @@ export interface TunnelProbes {
 /** Accepts the probes, because the operator may have opened that port only on the underlay's link. */
 export function buildProbeRules({ vtepRange, port }: TunnelProbes): readonly AcceptRule[] {
   const range = formatCidr(vtepRange)
-  return ['i', 'o'].map((side) => ({
+  const links = [
+    ['i', 'vtep'],
+    ['o', 'vtep'],
+    ['i', WIREGUARD_LINK],
+  ]
+  return links.map(([side, prefix]) => ({
     family: 4,
     ...acceptRule(
-      `-s ${range} -d ${range} -${side} vtep+ -p tcp --dport ${port}`,
-      `${side}ifname "vtep*" ip saddr ${range} ip daddr ${range} tcp dport ${port}`,
+      `-s ${range} -d ${range} -${side} ${prefix}+ -p tcp --dport ${port}`,
+      `${side}ifname "${prefix}*" ip saddr ${range} ip daddr ${range} tcp dport ${port}`,
     ),
   }))
 }
@@ -227,7 +232,7 @@ export function watchBridgeBackends(
 
 /**
  * Builds the firewall rules for the bridges of overlay networks. Every packet from a container is
- * accepted. A packet to a container is accepted if it arrived over VXLAN, belongs to an established
+ * accepted. A packet to a container is accepted if it arrived through a tunnel, belongs to an established
  * connection, or was redirected by DNAT.
  */
 function bridgeRules(prefix: string): AcceptRule[] {
@@ -235,6 +240,7 @@ function bridgeRules(prefix: string): AcceptRule[] {
   return [
     acceptRule(`-i ${prefix}+`, `iifname "${prefix}*"`),
     acceptRule(`-i vtep+ ${to}`, `iifname "vtep*" ${nftTo}`),
+    acceptRule(`-i ${WIREGUARD_LINK} ${to}`, `iifname "${WIREGUARD_LINK}" ${nftTo}`),
     acceptRule(
       `${to} -m conntrack --ctstate RELATED,ESTABLISHED`,
       `${nftTo} ct state established,related`,

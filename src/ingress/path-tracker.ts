@@ -1,4 +1,6 @@
 /** Bridges the gaps in what an entry host knows about its backends' return paths. It performs no I/O. */
+
+import type { Vtep } from '../model/network.ts'
 import type { ServiceKey } from '../model/vip.ts'
 import type { Relation } from './paths.ts'
 import type { BackendPath } from './records.ts'
@@ -6,6 +8,8 @@ import type { BackendPath } from './records.ts'
 export interface KnownBackend {
   readonly path: BackendPath
   readonly relation: Relation
+  /** The VTEP of its host, if this host has a tunnel there. */
+  readonly vtep?: Vtep | undefined
 }
 
 /** What the records and the tunnel peers currently show about a backend. */

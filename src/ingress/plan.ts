@@ -4,12 +4,13 @@ import type { ENTRY_MARKS } from '../kernel/marks.ts'
 import type { BackendRecord } from '../model/backend.ts'
 import { type Cidr, cidrContains, toHostPrefix } from '../model/cidr.ts'
 import type { Alias } from '../model/ingress.ts'
-import { type Ip, isLoopback } from '../model/ip.ts'
+import { type Ip, isIpv4, isLoopback } from '../model/ip.ts'
 import type { Mac } from '../model/mac.ts'
-import type { Network } from '../model/network.ts'
+import type { Network, Vtep } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
 import type { Task, TaskKey } from '../model/task.ts'
 import {
+  type Backend,
   formatEndpoint,
   parseServiceKey,
   type Service,
@@ -101,8 +102,8 @@ export interface EntryInputs {
   readonly services: ReadonlyMap<ServiceKey, Service>
   readonly local: LocalBackends
   readonly hosts: ReadonlyMap<NodeId, BackendsRecord>
-  /** The nodes to which this host has a tunnel that accepts packets for their address. */
-  readonly hasTunnelTo: (node: NodeId) => boolean
+  /** Returns a node's VTEP, if this host has a tunnel that accepts packets for the node's address. */
+  readonly findTunnel: (node: NodeId) => Vtep | undefined
   readonly isIpvs: boolean
   readonly tracker: PathTracker
   readonly nowMs: number
@@ -123,14 +124,16 @@ export function planEntry(inputs: EntryInputs): EntryPlan {
     const backends = [...Map.groupBy(endpoints, ([, source]) => source)].flatMap(
       ([source, own]) => {
         const planned = planBackends(inputs.services.get(source), known, inputs)
-        const admitted = planned.filter(({ route }) => route !== 'excluded').map(formatEndpoint)
+        const admitted = planned.flatMap(({ route, endpoints }) =>
+          route === 'excluded' ? [] : endpoints.map(formatEndpoint),
+        )
         for (const [key] of own) aliases.set(key, { source, admitted })
         return planned
       },
     )
     all.push(...backends)
     const isInternal = backends.length > 0 && backends.every((each) => each.isInternal)
-    const masqueraded = backends.flatMap(({ reason, ...backend }) =>
+    const masqueraded = backends.flatMap(({ reason, endpoints: [backend] }) =>
       reason === undefined ? [] : { backend: formatEndpoint(backend), reason },
     )
     return {
@@ -147,12 +150,13 @@ export function planEntry(inputs: EntryInputs): EntryPlan {
   return {
     aliases,
     claims: claims.slice(0, MAX_RECORD_ITEMS),
-    routed: all.filter(({ route }) => route === 'routed'),
-    tunnelled: all.filter(({ route }) => route === 'tunnelled'),
+    routed: all.flatMap(({ route, endpoints }) => (route === 'routed' ? endpoints : [])),
+    tunnelled: all.flatMap(({ route, endpoints }) => (route === 'tunnelled' ? endpoints : [])),
   }
 }
 
-interface PlannedBackend extends ServiceAddress {
+interface PlannedBackend {
+  readonly endpoints: readonly [ServiceAddress, ...ServiceAddress[]]
   readonly route: keyof typeof ENTRY_MARKS | 'excluded'
   readonly isInternal?: true
   /** Why it is masqueraded. */
@@ -165,45 +169,65 @@ function planBackends(
   { isIpvs }: EntryInputs,
 ): readonly PlannedBackend[] {
   if (service === undefined) return []
-  return service.backends.map(({ address, port }) => {
+  return service.backends.map(({ address, port, published }) => {
     const endpoint = { address, port, protocol: service.protocol }
-    const backend = known.get(serviceKeyOf(endpoint))
-    if (backend === undefined) return { ...endpoint, route: 'excluded' }
+    const backend = known.get(serviceKeyOf({ ...endpoint, ...published }))
+    const endpoints = listEndpoints(endpoint, published, backend)
+    if (backend === undefined) return { endpoints, route: 'excluded' }
     const { path, relation } = backend
-    if (path === 'internal') return { ...endpoint, route: 'excluded', isInternal: true }
-    if (path === 'secondary') return { ...endpoint, route: 'excluded' }
+    if (path === 'internal') return { endpoints, route: 'excluded', isInternal: true }
+    if (path === 'secondary') return { endpoints, route: 'excluded' }
     const reason = isIpvs ? 'the entry host uses IPVS' : whyMasqueraded(path, relation)
-    if (reason !== undefined) return { ...endpoint, route: 'masqueraded', reason }
-    return { ...endpoint, route: path === 'host' && relation !== 'same' ? 'tunnelled' : 'routed' }
+    if (reason !== undefined) return { endpoints, route: 'masqueraded', reason }
+    return { endpoints, route: path === 'host' && relation !== 'same' ? 'tunnelled' : 'routed' }
   })
+}
+
+/** The balancer moves a host port from its node IP to its VTEP address when encryption begins. */
+function listEndpoints(
+  endpoint: ServiceAddress,
+  published: Backend['published'],
+  known: KnownBackend | undefined,
+): PlannedBackend['endpoints'] {
+  const vtep = known?.path === 'host' ? known.vtep : undefined
+  const address = isIpv4(endpoint.address) ? vtep?.address : vtep?.address6
+  return address
+    ? [
+        { ...endpoint, ...published },
+        { ...endpoint, address },
+      ]
+    : [endpoint]
 }
 
 /** Returns a key for each published backend, with the report of its host if there is one. */
 function collectReports(inputs: EntryInputs): ReadonlyMap<ServiceKey, PathReport | undefined> {
-  const { mac, isIpvs, assignments, services, hosts, local, hasTunnelTo } = inputs
+  const { mac, isIpvs, assignments, services, hosts, local, findTunnel } = inputs
   const mayReturn = mac !== undefined && !isIpvs
   const described = [...hosts].map(([node, { returnsTo, paths }]) => {
-    if (mac === undefined || !returnsTo.includes(mac)) return { paths, missing: 'route' } as const
-    return { paths, missing: hasTunnelTo(node) ? undefined : 'tunnel' } as const
+    const vtep = findTunnel(node)
+    if (mac === undefined || !returnsTo.includes(mac))
+      return { paths, vtep, missing: 'route' } as const
+    return { paths, vtep, missing: vtep ? undefined : 'tunnel' } as const
   })
   // Later reports win. The record of a host's former node id has routes, but no tunnel.
   const ordered = ['tunnel', 'route', undefined].flatMap((part) =>
     described.filter(({ missing }) => missing === part),
   )
   const reports = new Map<string, PathReport>()
-  for (const { paths, missing } of ordered) {
+  for (const { paths, vtep, missing } of ordered) {
     const relation = missing ? 'other' : 'returning'
     for (const [key, path] of paths) {
       const mayCome = mayReturn && ['overlay', 'host'].includes(path)
-      reports.set(key, { path, relation, ...(mayCome && missing && { missing }) })
+      reports.set(key, { path, relation, vtep, ...(mayCome && missing && { missing }) })
     }
   }
-  for (const [key, path] of local.ownPaths) reports.set(key, { path, relation: 'same' })
+  for (const [key, path] of [...local.ownPaths, ...local.paths])
+    reports.set(key, { path, relation: 'same' })
   const sources = new Set(assignments.flatMap(({ endpoints }) => [...endpoints.values()]))
   const keys = [...sources]
     .flatMap((source) => services.get(source) ?? [])
     .flatMap(({ backends, protocol }) =>
-      backends.map((each) => serviceKeyOf({ ...each, protocol })),
+      backends.map((each) => serviceKeyOf({ ...each, ...each.published, protocol })),
     )
   return new Map(keys.map((key) => [key, reports.get(key)]))
 }

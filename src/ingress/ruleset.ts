@@ -26,7 +26,7 @@ import type { NftTableSpec } from '../kernel/nftables-table.ts'
 import { clampMss, type NftText, nft, perFamily } from '../kernel/nftables-text.ts'
 import { type Cidr, cidrContains, toHostPrefix } from '../model/cidr.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
-import { TUNNEL_LINK } from '../model/network.ts'
+import { TUNNEL_LINK, TUNNEL_LINKS } from '../model/network.ts'
 import type { ServiceAddress } from '../model/vip.ts'
 import type { IngressOptions } from './config.ts'
 import { type ReturnRoute, returnMarkOf } from './routes.ts'
@@ -135,7 +135,7 @@ function entryChains({ links }: RuleInputs['options']): NftText {
     chain published {
       ${setIngressMark(ENTRY_MARKS.masqueraded)} ${MARK_AS_SERVICE}
       ${fromContainerLinks(nft`accept`)}
-      iifname "${TUNNEL_LINK}" accept
+      ${TUNNEL_LINKS.map((link) => nft`iifname "${link}" accept`)}
       ${links && nft`iifname != @links counter drop`}
       ${perFamily(({ v, ip }) => nft`${ip} saddr @clients${v} accept`)}
       counter drop
@@ -151,7 +151,7 @@ function entryChains({ links }: RuleInputs['options']): NftText {
     # Once the backend is chosen, an outside client keeps its address if the replies will find their way back.
     chain classify {
       ${fromContainerLinks(nft`return`)}
-      iifname "${TUNNEL_LINK}" return
+      ${TUNNEL_LINKS.map((link) => nft`iifname "${link}" return`)}
       ${perFamily(
         ({ v, ip, destination }) => nft`
       ${ip} saddr @ambiguous${v} return

@@ -352,7 +352,7 @@ export class IngressSync implements Reconcilable<Step> {
       services,
       local,
       hosts: this.#isEntry ? records.backends.snapshot.rows : new Map(),
-      hasTunnelTo: (node) => peers?.has(node) === true && !peers.get(node)?.hasUnverifiedNodeIp,
+      findTunnel: (node) => (peers?.get(node)?.hasUnverifiedNodeIp ? undefined : peers?.get(node)),
       isIpvs: l4lb.dataplane.kind === 'ipvs',
       tracker: this.#pathTracker,
       nowMs: clock.nowMs(),

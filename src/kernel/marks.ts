@@ -4,9 +4,6 @@ import { type NftText, nft } from './nftables-text.ts'
 /** Takes a connection to a service through the host's firewall. */
 export const SERVICE_MARK = 0x1000
 
-/** The directions in which this host sends a connection's packets through WireGuard (ADR 51). */
-export const ENCRYPTED_MARKS = { original: 0x0400, reply: 0x0800 } as const
-
 /** The byte that marks a connection to a published port (ADR 48). Routing rules match it too. */
 export const INGRESS_MASK = 0xff00_0000
 
@@ -18,6 +15,9 @@ export const ENTRY_MARKS = {
   /** The same for a backend at another node's address, which must be reached through the tunnel. */
   tunnelled: 0x7e00_0000,
 } as const
+
+/** A connection that keeps an outside client's address has one of these bits, on either host. */
+export const OUTSIDE_CLIENT_BITS = 0x8300_0000
 
 /** Formats a mark or a mask as `nft list` and `ip rule` do. */
 export function formatMark(bits: number): string {

@@ -37,13 +37,6 @@ export interface NetNamespace {
   readonly wireguard: WireguardApi
   readonly linkPrograms: TcProgramApi
   /**
-   * Replaces the nftables table `target` with a copy of `source`, which must have no anonymous or interval sets.
-   * Other programs cannot change or flush the copy, and it ends with this handle. Needs Linux 5.12.
-   *
-   * @throws NavstarError `KERNEL_OPERATION_FAILED`
-   */
-  copyToOwnedTable(source: string, target: string): Promise<void>
-  /**
    * Returns whether transmit checksum offload is enabled on a link. If `change` is given, sets the
    * offload to that value first.
    *
@@ -125,8 +118,6 @@ export async function openNamespace(
     : native
   return {
     nftables: wrapNftables(native, path === undefined ? OWN_RULESET : new Map()),
-    copyToOwnedTable: (source, target) =>
-      change(`copy table ${source}`, () => native.nftCopyToOwned(source, target)),
     routes: wrapRoutes(native),
     ipvs: wrapIpvs(native),
     conntrack: wrapConntrack(conntrackNative),

@@ -138,3 +138,8 @@ export function encodeEndpoint({
   const protocolHex = protocolToNumber(protocol).toString(16).padStart(2, '0')
   return `${addressToHex(address)}${protocolHex}000000${port.toString(16).padStart(4, '0')}0000`
 }
+
+/** Encodes `address . inet_service`. */
+export function encodeAddressAndPort({ address, port }: Endpoint): string {
+  return `${addressToHex(address)}${port.toString(16).padStart(4, '0')}0000`
+}

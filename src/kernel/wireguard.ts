@@ -1,7 +1,7 @@
 /** Reads and changes a WireGuard device, which is either the kernel's or a TUN device of `wireguard-go`. */
 import { existsSync } from 'node:fs'
 import { systemClock } from '../base/clock.ts'
-import type { Ip } from '../model/ip.ts'
+import type { Cidr } from '../model/cidr.ts'
 import { WIREGUARD_LINK } from '../model/network.ts'
 import type { NativeAddon } from './native.ts'
 import { readKernel, runKernelWrite } from './operation.ts'
@@ -18,8 +18,10 @@ export interface WireguardPeer {
   readonly publicKey: string
   /** For example `10.0.0.2:64001` or `[fd00::2]:64001`. */
   readonly endpoint?: string
-  /** The allowed IPs, each of which is a single address. */
-  readonly addresses?: readonly Ip[]
+  /** A change adds them to the present ones. */
+  readonly allowedIps?: readonly Cidr[]
+  /** Only in a change: first removes the present allowed IPs, which interrupts their traffic. */
+  readonly replacesAllowedIps?: boolean
   readonly keepaliveSeconds?: number
   /** Only in a read: a handshake has succeeded at some time. */
   readonly hasHandshake?: boolean

@@ -25,7 +25,7 @@ import type { Task, TaskKey } from '../model/task.ts'
 import { formatEndpoint, parseServiceKey, type ServiceKey } from '../model/vip.ts'
 import { parseBackends } from './backends/codec.ts'
 import { BackendPublisher } from './backends/publisher.ts'
-import { BackendRegistry, type L4lbGossip } from './backends/registry.ts'
+import { BackendRegistry, type L4lbGossip, type TunnelAddresses } from './backends/registry.ts'
 import { type Balancer, startBalancer } from './balancer/balancer.ts'
 import { dryRunBackends, dryRunServices } from './balancer/dry-run.ts'
 import { InheritedServices, type IsLocalBackend } from './balancer/inherited-services.ts'
@@ -117,10 +117,7 @@ export interface L4lbInputs {
    */
   readonly dataplane: Dataplane
   readonly networks?: Table<NetworkName, Network> | undefined
-  /** The dataplane gets a backend only once `applied` has resolved, so that no connection is too early. */
-  readonly encryption?:
-    | { cover(backends: BackendTable): void; applied(): Promise<void> }
-    | undefined
+  readonly tunnelAddresses?: TunnelAddresses | undefined
   /** Reads the VIP name that the DNS server currently gives for each address. */
   readonly readServedNames?: () => Promise<ReadonlyMap<Ip, string>>
 }
@@ -187,7 +184,10 @@ export async function startL4lb(
   const localBackends = drains.apply(taskBackends.records, readLocalAddressTest)
 
   const allocator = new VipAllocator(options.ranges.map(cidrToVipRange))
-  const registry = scope.own(new BackendRegistry(ctx, { localBackends, gossip, allocator }))
+  const { tunnelAddresses } = dependencies
+  const registry = scope.own(
+    new BackendRegistry(ctx, { localBackends, gossip, allocator, tunnelAddresses }),
+  )
   const nameOwners = scope.own(new VipNameOwners({ seniority, localBackends, registry, gossip }))
   const file = openClaimFile(ctx)
   const publisher = BackendPublisher.start(ctx, options, {
@@ -199,7 +199,9 @@ export async function startL4lb(
   })
   const problems = () => [taskBackends, registry, publisher].flatMap((each) => each.problems())
 
-  const failureReports = scope.own(new FailureReports(gossip, ctx.log.child('l4lb')))
+  const failureReports = scope.own(
+    new FailureReports(gossip, ctx.log.child('l4lb'), tunnelAddresses),
+  )
   const inherited = new InheritedServices(
     inKernel.splice(0).filter(([key]) => !options.isEntryAddress?.(parseServiceKey(key).address)),
     [...localBackends.snapshot.rows.values()],
@@ -208,10 +210,7 @@ export async function startL4lb(
   const aliases = new Table<ServiceKey, Alias>()
   aliases.update([], options.isEntryAddress === undefined)
   const ping = (node: NodeId) => gossip.report(node)
-  const { encryption } = dependencies
-  encryption?.cover(registry.records)
   const balancer = startBalancer(ctx, options, {
-    beforeApply: encryption && (() => encryption.applied()),
     dataplane,
     records: registry.records,
     allocator,

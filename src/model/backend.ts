@@ -34,8 +34,8 @@ export interface BackendRecord {
   /** Set if the backend or its host fails probes. Absent while the backend is usable. */
   readonly reachability?: BackendReachability
   /**
-   * The container's own address and port, if the backend is published through a host port mapping.
-   * Clients on the container's own node connect to this address instead of the host port.
+   * Where this node connects instead, if the backend is on a host port: the container's own address for
+   * a local port mapping, or another node's VTEP address in an encrypted cluster. It is never published.
    */
   readonly local?: { readonly address: Ip; readonly port: Port }
   /** Set if only this node can reach the backend. Such a backend is not published to peers. */

@@ -212,7 +212,7 @@ export interface NodeAllocation {
 /** The UDP port of the VXLAN tunnels, which is the same as in DC/OS. */
 export const VXLAN_PORT = 64_000
 
-/** The UDP port of WireGuard, which carries the VXLAN packets of an encrypted cluster. */
+/** The UDP port of WireGuard, which carries the traffic of an encrypted cluster. */
 export const WIREGUARD_PORT = 64_001
 
 export const WIREGUARD_LINK = 'navstar-wg'
@@ -231,7 +231,10 @@ export function allowsFastPath({ avoidsFastPath }: Network): boolean {
 /** The name of the VXLAN device, as in DC/OS. */
 export const TUNNEL_LINK = 'vtep1024'
 
-/** The routing table that leads to the addresses of other nodes through that device, as in DC/OS. */
+/** The links on which only members can send. */
+export const TUNNEL_LINKS: readonly string[] = [TUNNEL_LINK, WIREGUARD_LINK]
+
+/** The routing table that leads to the addresses of other nodes through the VXLAN device, as in DC/OS. */
 export const NODE_ROUTING_TABLE = 42
 
 /** The least MTU of a link with IPv6, and so of a network. **Source:** RFC 8200 §5 */

@@ -102,8 +102,8 @@ export interface Backend {
    */
   readonly near?: 'node' | 'zone'
   /**
-   * The host port that is mapped to this local container. Open connections may lead there:
-   * dcos-net sends local clients to the published port of a Docker container.
+   * The backend's host port, if this node connects elsewhere. Open connections may lead there, if they
+   * come from dcos-net or are older than the encryption.
    */
   readonly published?: { readonly address: Ip; readonly port: Port }
 }

@@ -10,9 +10,9 @@
 
 import * as v from 'valibot'
 import { parsedString } from '../base/schema.ts'
-import { type Cidr, formatCidr, parseCidr } from '../model/cidr.ts'
+import { type Cidr, cidrContains, formatCidr, parseCidr } from '../model/cidr.ts'
 import { isHostName } from '../model/dns-name.ts'
-import { familyOf, type Ipv4, type Ipv6, isIpv4 } from '../model/ip.ts'
+import { familyOf, type Ip, type Ipv4, type Ipv6, isIpv4 } from '../model/ip.ts'
 import {
   MIN_IPV6_MTU,
   type NetworkName,
@@ -20,6 +20,7 @@ import {
   type NetworkSpec,
   type ProjectSettings,
   parseNetworkName,
+  type Vtep,
 } from '../model/network.ts'
 import type { ZooKeeperUrl } from '../zookeeper/url.ts'
 
@@ -285,4 +286,15 @@ function parseProject(value: unknown, problems: string[]): Pick<NetworkSpec, 'pr
 function parseFlag(name: string, value: unknown, problems: string[]): true | undefined {
   if (!v.is(flagSchema, value)) problems.push(`${name}: expected true or false`)
   return value === true ? true : undefined
+}
+
+/** Returns the IPv4 and the IPv6 range in which the VTEP addresses of all nodes lie. */
+export function listVtepRanges(ranges: VtepRanges): readonly Cidr[] {
+  return [widenVtepRange(ranges), ranges.vtepRange6]
+}
+
+/** Lists the addresses of a VTEP, except those that a peer has advertised outside the VTEP ranges. */
+export function listVtepAddresses({ address, address6 }: Vtep, ranges: VtepRanges): readonly Ip[] {
+  const all = address6 ? [address, address6] : [address]
+  return all.filter((each) => listVtepRanges(ranges).some((range) => cidrContains(range, each)))
 }

@@ -250,7 +250,13 @@ export async function startOverlay(
     },
   })
   const portSecurity: PortSecurity = await startPortSecurity(ctx, ipam.attachments)
-  const encryption = await startEncryption(ctx, options, { gossip, nodeIp, peers: tracker.peers })
+  const encryption = await startEncryption(ctx, options, {
+    gossip,
+    nodeIp,
+    networks,
+    vteps,
+    peers: tracker.peers,
+  })
   const peers: VtepGossip = exchangeVteps(ctx, {
     gossip,
     nodeIp,
@@ -295,6 +301,7 @@ export async function startOverlay(
     peers: peers.peers,
     nodeIp,
     host: constraints,
+    encryption: encryption.own,
     bindings: portSecurity.bindings,
   })
   return {

@@ -20,6 +20,7 @@ import { type Service, type ServiceKey, serviceKeyOf } from '../../src/model/vip
 import { projectNetwork } from '../dns/project-network.ts'
 import { hostLinks } from '../kernel/links.ts'
 import { ip, nodeId, record, task } from '../l4lb/records.ts'
+import { peerOf } from '../overlay/cluster.ts'
 
 const PUBLISHED = 'tcp/10.0.0.1/80' as ServiceKey
 const BACKEND = 'tcp/9.0.2.2/80' as ServiceKey
@@ -44,7 +45,7 @@ function routeOf(path: BackendPath, overrides: Partial<EntryInputs> = {}): strin
     services: new Map([[source, SERVICE]]),
     local: { paths: new Map(), ownPaths: new Map(), asymmetricLinks: [] },
     hosts: new Map([[nodeId(2), { returnsTo: [MAC], prefixes: [], paths }]]),
-    hasTunnelTo: () => true,
+    findTunnel: () => peerOf(2),
     isIpvs: false,
     tracker: new PathTracker(),
     nowMs: 0,
@@ -63,7 +64,7 @@ test.each([
   ['internal', {}, /^unused/],
   ['multihomed', {}, /^masqueraded: .*two networks/],
   ['overlay', { isIpvs: true }, /^masqueraded: .*IPVS/],
-  ['overlay', { hasTunnelTo: () => false }, /^masqueraded: .*no tunnel/],
+  ['overlay', { findTunnel: () => undefined }, /^masqueraded: .*no tunnel/],
 ] as const)('a backend with the path %s and %o matches %s', (path, overrides, expected) => {
   expect(routeOf(path, overrides)).toMatch(expected)
 })
@@ -76,7 +77,7 @@ const STATES = {
   'without a route': {
     hosts: new Map([[nodeId(2), { returnsTo: [], prefixes: [], paths: [[BACKEND, 'overlay']] }]]),
   },
-  'without a tunnel': { hasTunnelTo: () => false },
+  'without a tunnel': { findTunnel: () => undefined },
   'without an own tunnel': { mac: undefined },
 } as const satisfies Record<string, Partial<EntryInputs>>
 

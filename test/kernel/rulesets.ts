@@ -62,18 +62,7 @@ export const RULESETS: Readonly<Record<string, NftTableSpec>> = {
     returnRoutes: [{ number: 1 }, { number: 2 }],
     tunnelMtu: 1450,
   }),
-  encryption: declareEncryption({
-    stage: 'enforcing',
-    nodeIp: ip('203.0.113.1'),
-    localIp: ip('10.0.0.1'),
-    containerSubnets: PREFIXES,
-  }),
-  'encryption-ipv6': declareEncryption({
-    stage: 'sending',
-    nodeIp: ip('fd00::1'),
-    localIp: undefined,
-    containerSubnets: [],
-  }),
+  encryption: declareEncryption({ isEnforcing: true, hasIpv6Underlay: true, vtepRanges: PREFIXES }),
   'migration-serve': buildFlowTable('serve'),
   'migration-handover': buildFlowTable('handover'),
 }

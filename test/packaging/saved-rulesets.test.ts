@@ -16,6 +16,5 @@ test('navstar-nftables.service removes every table of navstar, and none of the o
     ...Object.values(BOUNDARY_TABLES),
   ])
     expect(`table ${table} {`).toMatch(pattern)
-  expect('table inet navstar-encryption-owned { # progname node').toMatch(pattern)
   expect('table inet navstar-own {').not.toMatch(pattern)
 })

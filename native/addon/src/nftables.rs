@@ -71,19 +71,6 @@ impl NetworkNamespace {
         self.run(env, move |_| kernel::check_script(&script))
     }
 
-    /// Replaces the table `target` with a copy of `source` that only this handle can change.
-    #[napi(catch_unwind)]
-    pub fn nft_copy_to_owned<'env>(
-        &self,
-        env: &'env Env,
-        source: String,
-        target: String,
-    ) -> Result<PromiseRaw<'env, ()>> {
-        self.run(env, move |sockets| {
-            kernel::copy_to_owned_table(sockets.netfilter()?, &source, &target)
-        })
-    }
-
     /// Reads a consistent snapshot of a set's elements. `valueLength` is 0 for a plain set.
     ///
     /// Rejects with code `NETLINK_MALFORMED` if the set's key or value length differs.

@@ -43,14 +43,26 @@ pub struct Peer {
     pub public_key: [u8; 32],
     /// Where the peer receives encrypted packets.
     pub endpoint: Option<SocketAddr>,
-    /// The peer's allowed IPs, each of which is a single address.
-    pub addresses: Vec<IpAddr>,
+    /// The peer's allowed IPs. A change adds them to the present ones.
+    pub allowed_ips: Vec<Prefix>,
+    /// True if a change first removes the present allowed IPs, which interrupts their traffic.
+    pub replaces_allowed_ips: bool,
     /// The interval of persistent keepalives, or 0.
     pub keepalive_seconds: u16,
     /// True if a handshake has ever succeeded. A change ignores it.
     pub has_handshake: bool,
     /// True if a change removes the peer.
     pub is_removed: bool,
+}
+
+/// A range of addresses.
+#[derive(Debug, Clone, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Prefix {
+    /// The first address.
+    pub base: IpAddr,
+    /// The number of leading bits that all addresses share.
+    pub prefix_length: u8,
 }
 
 /// True if the kernel has `WireGuard`. The kernel loads the module if it can.
@@ -83,10 +95,15 @@ pub fn read_device(name: &str, is_userspace: bool) -> Result<Device, WireguardEr
 }
 
 fn decode_peer(peer: &get::Peer) -> Peer {
+    let to_prefix = |allowed: &get::AllowedIp| Prefix {
+        base: allowed.ipaddr,
+        prefix_length: allowed.cidr_mask,
+    };
     Peer {
         public_key: peer.public_key,
         endpoint: peer.endpoint,
-        addresses: peer.allowed_ips.iter().map(|ip| ip.ipaddr).collect(),
+        allowed_ips: peer.allowed_ips.iter().map(to_prefix).collect(),
+        replaces_allowed_ips: false,
         keepalive_seconds: peer.persistent_keepalive_interval,
         has_handshake: !peer.last_handshake_time.is_zero(),
         is_removed: false,
@@ -126,15 +143,15 @@ fn to_userspace_peer(peer: &Peer) -> xplatform::set::Peer {
     if peer.is_removed {
         return base.remove(true);
     }
-    let to_prefix = |&ipaddr: &IpAddr| xplatform::set::AllowedIp {
-        ipaddr,
-        cidr_mask: if ipaddr.is_ipv4() { 32 } else { 128 },
+    let to_prefix = |prefix: &Prefix| xplatform::set::AllowedIp {
+        ipaddr: prefix.base,
+        cidr_mask: prefix.prefix_length,
     };
     xplatform::set::Peer {
         endpoint: peer.endpoint,
         persistent_keepalive_interval: Some(peer.keepalive_seconds),
-        replace_allowed_ips: Some(true),
-        allowed_ips: peer.addresses.iter().map(to_prefix).collect(),
+        replace_allowed_ips: peer.replaces_allowed_ips.then_some(true),
+        allowed_ips: peer.allowed_ips.iter().map(to_prefix).collect(),
         ..base
     }
 }
@@ -144,9 +161,15 @@ fn to_kernel_peer(peer: &Peer) -> set::Peer<'_> {
     if peer.is_removed {
         return base.flags(vec![set::WgPeerF::RemoveMe]);
     }
-    let prefixes = peer.addresses.iter().map(set::AllowedIp::from_ipaddr);
+    let prefixes = peer.allowed_ips.iter().map(|prefix| set::AllowedIp {
+        ipaddr: &prefix.base,
+        cidr_mask: Some(prefix.prefix_length),
+    });
+    let flag = peer
+        .replaces_allowed_ips
+        .then_some(set::WgPeerF::ReplaceAllowedIps);
     set::Peer {
-        flags: vec![set::WgPeerF::ReplaceAllowedIps],
+        flags: Vec::from_iter(flag),
         endpoint: peer.endpoint.as_ref(),
         persistent_keepalive_interval: Some(peer.keepalive_seconds),
         allowed_ips: prefixes.collect(),

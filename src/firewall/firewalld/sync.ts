@@ -178,6 +178,7 @@ function buildPolicyRules(inputs: FirewallInputs, traffic: Traffic): PolicyRules
     ...acceptTo([...overlay, ...traffic.routedBackends]),
   ]
   const onHost = [...inputs.backends.snapshot.rows.values()].filter(isOwn)
+  const wireguard = links.find(({ name }) => name === WIREGUARD_LINK)
   const input = [
     ...acceptTo(resolver.untracked),
     ...acceptTo(resolver.tracked, subnetsOf(links)),
@@ -187,10 +188,7 @@ function buildPolicyRules(inputs: FirewallInputs, traffic: Traffic): PolicyRules
       inputs,
     ),
     ...(probes ? [acceptProbes(probes)] : []),
-    // A rich rule cannot name a link. The overlay's own rules accept VXLAN only from nodes.
-    ...(links.some(({ name }) => name === WIREGUARD_LINK)
-      ? [`rule port port="${VXLAN_PORT}" protocol="udp" accept`]
-      : []),
+    ...(wireguard ? acceptFromWireguard(wireguard, onHost) : []),
     // IPVS receives connections on the input hook.
     ...acceptTo(vips, [...containers, ...routedClients]),
     ...(inputs.usesIpvs
@@ -232,6 +230,21 @@ function acceptEntryHosts(
       rule.replace(' destination', ` source mac="${mac?.toUpperCase()}"$&`),
     ),
   ])
+}
+
+/** A rich rule cannot name a link. The overlay's own rules restrict VXLAN and the VTEP addresses. */
+function acceptFromWireguard(
+  { addresses }: HostLink,
+  backends: readonly ServiceAddress[],
+): string[] {
+  const atVtep = backends.flatMap((backend) =>
+    addresses
+      .filter(
+        ({ address, scope }) => scope === 0 && familyOf(address) === familyOf(backend.address),
+      )
+      .map(({ address }) => ({ ...backend, address })),
+  )
+  return [`rule port port="${VXLAN_PORT}" protocol="udp" accept`, ...acceptTo(atVtep)]
 }
 
 function acceptProbes({ vtepRange, port }: TunnelProbes): string {

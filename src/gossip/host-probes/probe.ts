@@ -5,7 +5,10 @@
  */
 import { systemClock } from '../../base/clock.ts'
 import { probeTcpPort, UNUSED_TCP_PORT } from '../../base/net.ts'
+import type { BackendRecord } from '../../model/backend.ts'
 import type { Endpoint, TransportEndpoint } from '../../model/endpoint.ts'
+
+type ProbedBackend = TransportEndpoint & Pick<BackendRecord, 'local'>
 
 /**
  * The outcome of probing a backend. `unknown` means that this node could not send the probe, for
@@ -25,14 +28,14 @@ export interface ProbeTransport {
    */
   probeHost(
     gossip: Endpoint,
-    backends: readonly TransportEndpoint[],
+    backends: readonly ProbedBackend[],
     timeoutMs: number,
   ): Promise<boolean | undefined>
   /**
    * Opens a connection to a TCP backend. For a UDP backend, it only checks that the kernel at the
    * backend's address answers a TCP SYN. A datagram would reach the application and could harm it.
    */
-  probeBackend(backend: TransportEndpoint, timeoutMs: number): Promise<BackendProbeResult>
+  probeBackend(backend: ProbedBackend, timeoutMs: number): Promise<BackendProbeResult>
 }
 
 /**
@@ -69,8 +72,8 @@ export const tcpProbes: ProbeTransport = {
   },
 }
 
-function toTcpTarget({ protocol, address, port }: TransportEndpoint) {
-  return { address, port: protocol === 'tcp' ? port : UNUSED_TCP_PORT }
+function toTcpTarget({ protocol, address, port, local }: ProbedBackend) {
+  return { address: local?.address ?? address, port: protocol === 'tcp' ? port : UNUSED_TCP_PORT }
 }
 
 /**

@@ -56,12 +56,16 @@ export interface L4lbGossip {
   readonly whenJoinSettled?: Promise<void>
 }
 
+/** In an encrypted cluster, the address at which this node reaches the ports of each node IP. Otherwise empty. */
+export type TunnelAddresses = Table<Ip, Ip>
+
 export interface RegistryInputs {
   /** The backends of this node's own tasks. They are read directly, without waiting for gossip. */
   readonly localBackends: Table<BackendRecordKey, BackendRecord>
   readonly gossip: L4lbGossip
   /** Assigns IP addresses to named VIPs, taking into account the addresses that peers reserve. */
   readonly allocator: VipAllocator
+  readonly tunnelAddresses?: TunnelAddresses | undefined
 }
 
 /** The number of backends processed before yielding to the event loop. Each takes about 10 µs. */
@@ -82,6 +86,7 @@ export class BackendRegistry {
   readonly #allocator: VipAllocator
   readonly #localBackends: RegistryInputs['localBackends']
   readonly #gossip: L4lbGossip
+  readonly #tunnelAddresses: TunnelAddresses
   readonly #log: Log
   readonly #metrics: L4lbMetrics
   readonly #sets = new RemoteBackendIndex()
@@ -108,24 +113,30 @@ export class BackendRegistry {
   readonly #unsubscribers: readonly (() => void)[]
   readonly #nameListeners = new Set<(names: ReadonlySet<string>) => void>()
   #isIsolated = false
+  /** The overlay can report a change of the tunnels before this class has seen the same records. */
+  #hasAllRecords = false
 
   constructor(
     ctx: Pick<DaemonContext, 'log' | 'registry'>,
-    { localBackends, gossip, allocator }: RegistryInputs,
+    { localBackends, gossip, allocator, tunnelAddresses = new Table() }: RegistryInputs,
   ) {
     this.#allocator = allocator
     this.#localBackends = localBackends
     this.#gossip = gossip
+    this.#tunnelAddresses = tunnelAddresses
     this.#log = ctx.log.child('l4lb')
     this.#guard = RecordGuard.logging(this.#log)
     this.#metrics = l4lbMetrics(ctx.registry)
     this.#onMembersChanged([], new Map())
     this.#onRecordsChanged(gossip.records.snapshot.rows.keys())
-    this.records.update(localBackends.snapshot.rows)
+    this.records.update(
+      [...localBackends.snapshot.rows].map(([key, row]) => [key, this.#route(row)]),
+    )
     this.#unsubscribers = [
       gossip.members.onChange(({ keys, before }) => this.#onMembersChanged(keys, before)),
       gossip.records.onChange(({ keys }) => this.#onRecordsChanged(keys)),
       localBackends.onChange((change) => this.#onLocalChanged(change)),
+      tunnelAddresses.onChange(() => this.#onTunnelsChanged()),
     ]
   }
 
@@ -139,7 +150,7 @@ export class BackendRegistry {
   /** Returns the backends that a node has published, even if the node is dead. */
   publishedBy(node: NodeId): readonly BackendRecord[] {
     if (node === this.#gossip.self) return [...this.#localBackends.snapshot.rows.values()]
-    return [...this.#sets.ofNode(node).values()].flat()
+    return [...this.#sets.ofNode(node).values()].flat().map((each) => this.#route(each))
   }
 
   /** Returns the lists of backends that peers have published for the labels of a VIP's DNS name. */
@@ -180,9 +191,28 @@ export class BackendRegistry {
       const record = snapshot.rows.get(key)
       const vip = (record ?? before.get(key))?.vip
       if (vip !== undefined) this.#catchUpVip(vip)
-      this.#changes.set(key, record)
+      this.#changes.set(key, record && this.#route(record))
     }
     this.#publish()
+  }
+
+  /** The services file of any node can list a backend at the address of another. */
+  #onTunnelsChanged(): void {
+    for (const [key, record] of this.#localBackends.snapshot.rows) {
+      const routed = this.#route(record)
+      if (routed.local?.address !== this.records.snapshot.rows.get(key)?.local?.address)
+        this.#changes.set(key, routed)
+    }
+    this.#backlog.add([...this.#gossip.members.snapshot.rows.keys()])
+    if (this.#changes.size > 0) this.#publish()
+  }
+
+  /** Addresses a backend on another node's host port through the tunnel, if the cluster is encrypted. */
+  #route(backend: BackendRecord): BackendRecord {
+    const address = this.#tunnelAddresses.snapshot.rows.get(backend.address) ?? backend.address
+    return address === backend.address
+      ? backend
+      : { ...backend, local: { address, port: backend.port } }
   }
 
   /**
@@ -207,6 +237,7 @@ export class BackendRegistry {
         claims.push({ ...subject, node: record?.node ?? node, claim: decoded?.claim })
     }
     if (claims.length > 0) this.#allocator.claim(claims)
+    this.#hasAllRecords = gossip.records.snapshot.isComplete
     this.#publish()
     for (const listener of this.#nameListeners) listener(names)
   }
@@ -275,7 +306,10 @@ export class BackendRegistry {
   #reachabilityOf(backend: PeerBackend): BackendReachability | 'hidden' | undefined {
     const member = this.#gossip.members.snapshot.rows.get(backend.node)
     const visibility = visibilityOf(member)
-    if (visibility === 'hidden') return visibility
+    const { rows: tunnels } = this.#tunnelAddresses.snapshot
+    const lacksTunnel =
+      tunnels.size > 0 && backend.address === backend.nodeIp && !tunnels.has(backend.address)
+    if (visibility === 'hidden' || lacksTunnel) return 'hidden'
     const verdict = member?.backendVerdicts?.get(formatTransportEndpoint(backend))
     if (verdict === 'answering') return undefined
     return visibility === 'shown' || verdict === 'closed' || verdict === 'dead'
@@ -291,6 +325,7 @@ export class BackendRegistry {
     return backends.every((backend) => {
       const { key } = backend
       const row = (this.#changes.has(key) ? this.#changes : this.records.snapshot.rows).get(key)
+      if (row && row.local?.address !== this.#route(backend).local?.address) return false
       return (row === undefined ? 'hidden' : row.reachability) === this.#reachabilityOf(backend)
     })
   }
@@ -322,7 +357,11 @@ export class BackendRegistry {
     for (const backend of backends) {
       const reachability = this.#reachabilityOf(backend)
       if (reachability === 'hidden') this.#changes.set(backend.key, undefined)
-      else this.#changes.set(backend.key, reachability ? { reachability, ...backend } : backend)
+      else
+        this.#changes.set(
+          backend.key,
+          this.#route(reachability ? { reachability, ...backend } : backend),
+        )
     }
   }
 
@@ -332,8 +371,7 @@ export class BackendRegistry {
    * balancer would take a VIP for unused and delete it from the kernel.
    */
   #publish(): void {
-    const areInputsComplete =
-      this.#localBackends.snapshot.isComplete && this.#gossip.records.snapshot.isComplete
+    const areInputsComplete = this.#localBackends.snapshot.isComplete && this.#hasAllRecords
     const isComplete =
       areInputsComplete && (this.#backlog.isEmpty || this.records.snapshot.isComplete)
     const changes = [...this.#changes]

@@ -70,8 +70,6 @@ export interface BalancerInputs {
    */
   readonly onRemoteFailure?: (node: NodeId) => void
   readonly failureReports?: Pick<FailureReports, 'reportedByPeers' | 'publish' | 'onChange'>
-  /** Delays each change of the dataplane until it resolves. */
-  readonly beforeApply?: (() => Promise<void>) | undefined
   readonly quarantine?: VipQuarantine
   /** The published ports of this host. The services are incomplete until this table is complete. */
   readonly aliases?: Table<ServiceKey, Alias>
@@ -180,7 +178,6 @@ export class Balancer {
           const isComplete = isAllApplied || this.names.snapshot.isComplete
           this.#namePublisher.publish(keys, { rows: services.snapshot.rows, isComplete })
         },
-        beforeApply: dependencies.beforeApply,
         checkNodeIp: () => this.#checkNodeIp(),
       },
     )

@@ -540,8 +540,8 @@ function buildBackends(
   )
   const backends = records.map((record): Backend => {
     const near = isLocal && proximityOf(record, location)
-    const local = record.nodeIp === location.nodeIp && record.local
-    const { address, port } = local || record
+    const { local } = record
+    const { address, port } = local ?? record
     const { weight, drainReason } = effectiveWeight(record, hasTrustedBackend, lastResortRank)
     // Omit unset optional fields to save memory, because there can be very many backends.
     const backend = { address, port, weight }

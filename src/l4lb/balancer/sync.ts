@@ -28,8 +28,6 @@ export interface SyncInputs {
     | 'close'
   >
   readonly services: Table<ServiceKey, Service>
-  /** Delays each change of the dataplane until it resolves. */
-  readonly beforeApply?: (() => Promise<void>) | undefined
   /** Rereads this node's IP address, and returns true if it has changed. */
   readonly checkNodeIp?: () => boolean
   /**
@@ -47,7 +45,6 @@ export class ServiceSync implements Reconcilable<DataplaneOperation> {
   readonly #dataplane: SyncInputs['dataplane']
   readonly #services: SyncInputs['services']
   readonly #checkNodeIp: SyncInputs['checkNodeIp']
-  readonly #beforeApply: SyncInputs['beforeApply']
   readonly #onServed: SyncInputs['onServed']
   readonly #terminator: ConnectionTerminator
   #defects: readonly string[] = []
@@ -78,12 +75,11 @@ export class ServiceSync implements Reconcilable<DataplaneOperation> {
 
   constructor(
     ctx: Pick<DaemonContext, 'clock' | 'log'>,
-    { dataplane, services, checkNodeIp, beforeApply, onServed }: SyncInputs,
+    { dataplane, services, checkNodeIp, onServed }: SyncInputs,
   ) {
     this.#dataplane = dataplane
     this.#services = services
     this.#checkNodeIp = checkNodeIp
-    this.#beforeApply = beforeApply
     this.#onServed = onServed
     this.#terminator = new ConnectionTerminator(ctx, dataplane)
   }
@@ -160,7 +156,6 @@ export class ServiceSync implements Reconcilable<DataplaneOperation> {
   async #apply(operations: readonly DataplaneOperation[]): Promise<readonly NavstarError[]> {
     const errors: NavstarError[] = []
     const served = [...this.#upToDate]
-    if (this.#beforeApply) await this.#beforeApply()
     for (const { operation, error } of await this.#dataplane.apply(operations)) {
       if (error !== undefined) {
         errors.push(error)

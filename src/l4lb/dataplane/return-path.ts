@@ -98,7 +98,8 @@ export async function readHostTopology(
  * - `hairpin` has a pair of equal input and output interfaces for each link, such as (eth0, eth0).
  * - `internal` has the internal links. `routed` has the veths without a subnet among them.
  * - `sources4` has the pairs of source address and outgoing link that need no masquerading.
- * - `snat4` maps a link to the node IP, if the host sends from that address instead of the link's.
+ * - `snat4` maps a link to the node IP, if the host sends from that address instead of the link's. It maps
+ *   a tunnel to its address, because the kernel ends a masqueraded connection that moves to WireGuard.
  */
 export const RETURN_SETS: NftSets = {
   hairpin: nftSet('ifname . ifname'),
@@ -162,9 +163,12 @@ function buildSourceElements(
     routes.filter((route) => route.preferredSource === nodeIp).map(({ linkIndex }) => linkIndex),
   )
   const translated = external.flatMap(({ index, name, role }) => {
-    if (node === undefined || node.linkIndex === index || role === 'overlay') return []
     const isFromNodeIp = linksFromNodeIp.has(index) || linksFromNodeIp.has(undefined)
-    return isFromNodeIp ? [[ifnameToHex(name), addressToHex(node.address)] as const] : []
+    const source =
+      role === 'overlay'
+        ? own.find(({ linkIndex }) => linkIndex === index)
+        : isFromNodeIp && node?.linkIndex !== index && node
+    return source ? [[ifnameToHex(name), addressToHex(source.address)] as const] : []
   })
   return [
     [`sources${family}`, toSetElements(sources)],

@@ -7,7 +7,8 @@
 import { type Log, silentLog } from '../../base/log.ts'
 import { Table } from '../../base/table.ts'
 import { RecordGuard } from '../../cluster/foreign-records.ts'
-import { parseTransportEndpoint } from '../../model/endpoint.ts'
+import { formatTransportEndpoint, parseTransportEndpoint } from '../../model/endpoint.ts'
+import type { Ip } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
   type GossipRecordId,
@@ -17,7 +18,7 @@ import {
   parseRecordId,
   RECORD_KINDS,
 } from '../../model/record.ts'
-import type { L4lbGossip } from '../backends/registry.ts'
+import type { L4lbGossip, TunnelAddresses } from '../backends/registry.ts'
 import type { EndpointKey } from './outlier-detector.ts'
 
 type Gossip = Pick<L4lbGossip, 'self' | 'records' | 'members'>
@@ -33,12 +34,19 @@ export class FailureReports {
    */
   readonly records: Table<LocalRecordId, LocalRecord> = new Table()
   readonly #gossip: Gossip
+  /** A report names a backend as its node has published it. */
+  readonly #tunnelAddresses: TunnelAddresses
   readonly #guard: RecordGuard
   readonly #reporters = new Map<EndpointKey, Set<NodeId>>()
   readonly #unsubscribe: () => void
   #listener: (() => void) | undefined
 
-  constructor(gossip: Gossip, log: Log = silentLog) {
+  constructor(
+    gossip: Gossip,
+    log: Log = silentLog,
+    tunnelAddresses: TunnelAddresses = new Table(),
+  ) {
+    this.#tunnelAddresses = tunnelAddresses
     this.#guard = RecordGuard.logging(log)
     const { records } = gossip
     this.#gossip = gossip
@@ -54,7 +62,7 @@ export class FailureReports {
     const { rows } = this.#gossip.members.snapshot
     const isAlive = (node: NodeId) => rows.get(node)?.state === 'alive'
     const reported = [...this.#reporters].filter(([, nodes]) => [...nodes].some(isAlive))
-    return new Set(reported.map(([key]) => key))
+    return new Set(reported.map(([key]) => translate(key, this.#tunnelAddresses.snapshot.rows)))
   }
 
   /** Registers a listener, replacing any earlier one, for changes in the peers' failure reports. */
@@ -63,7 +71,10 @@ export class FailureReports {
   }
 
   /** Reports the given backends to peers as failing, and withdraws this node's other reports. */
-  publish(failing: ReadonlySet<EndpointKey>): void {
+  publish(backends: ReadonlySet<EndpointKey>): void {
+    const tunnels = backends.size > 0 ? [...this.#tunnelAddresses.snapshot.rows] : []
+    const nodeIps = new Map(tunnels.map(([nodeIp, address]) => [address, nodeIp]))
+    const failing = new Set([...backends].map((key) => translate(key, nodeIps)))
     const changes = new Map<LocalRecordId, LocalRecord | undefined>()
     const { rows } = this.records.snapshot
     for (const [id, { key }] of rows) {
@@ -101,4 +112,10 @@ export class FailureReports {
       this.#listener?.()
     }
   }
+}
+
+function translate(key: EndpointKey, addresses: ReadonlyMap<Ip, Ip>): EndpointKey {
+  const endpoint = parseTransportEndpoint(key)
+  const address = endpoint && addresses.get(endpoint.address)
+  return address ? (formatTransportEndpoint({ ...endpoint, address }) as EndpointKey) : key
 }

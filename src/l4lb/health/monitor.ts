@@ -284,8 +284,9 @@ export class HealthMonitor {
     const wanted = new Set(endpoints)
     const addresses = new Set(endpoints.map((key) => parseEndpointKey(key)?.address))
     for (const record of this.#records.snapshot.rows.values()) {
-      if (!addresses.has(record.address)) continue
-      const key = toEndpointKey(record.protocol, record)
+      const endpoint = record.local ?? record
+      if (!addresses.has(endpoint.address)) continue
+      const key = toEndpointKey(record.protocol, endpoint)
       if (wanted.has(key) && this.#isWorthProbing(record, key))
         found.set(key, [...(found.get(key) ?? []), record])
     }

@@ -84,7 +84,8 @@ async function findHostsInUse(
   const addresses = new Set(used.filter((each) => each.connections).map((each) => each.address))
   const hosts = new Set<NodeId>()
   for (const record of addresses.size > 0 ? records.snapshot.rows.values() : []) {
-    const { node, protocol, address, reachability } = record
+    const { node, protocol, reachability } = record
+    const { address } = record.local ?? record
     if (node && protocol === 'udp' && !reachability && addresses.has(address)) hosts.add(node)
   }
   return [...hosts]

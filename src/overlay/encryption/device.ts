@@ -14,27 +14,30 @@ import type { Reconcilable } from '../../base/reconciler.ts'
 import { type NetNamespace, openNamespace } from '../../kernel/namespace.ts'
 import { assertApplied } from '../../kernel/operation.ts'
 import { type OwnedObjects, toOwnedObject } from '../../kernel/owned.ts'
-import type { Link, RouteOperation } from '../../kernel/routes.ts'
+import { kernelHasIpv6 } from '../../kernel/procfs.ts'
+import type { Link, LinkAddress, RouteOperation } from '../../kernel/routes.ts'
 import type { WireguardDevice, WireguardPeer } from '../../kernel/wireguard.ts'
-import type { Ipv4 } from '../../model/ip.ts'
-import { WIREGUARD_LINK, WIREGUARD_PORT } from '../../model/network.ts'
+import { addressBitsOf, formatCidr } from '../../model/cidr.ts'
+import { familyOf, type Ip, isIpv4 } from '../../model/ip.ts'
+import {
+  MIN_IPV6_MTU,
+  TUNNEL_LINK,
+  TUNNEL_LINKS,
+  WIREGUARD_LINK,
+  WIREGUARD_PORT,
+} from '../../model/network.ts'
+import { computeWireguardMtu } from '../vxlan/devices.ts'
 
 /** **Source:** `packaging/units/navstar-wireguard.path` */
 const REQUEST_PATH = '/run/navstar/wireguard-go'
 const SOCKET_PATH = `/run/wireguard/${WIREGUARD_LINK}.sock`
 const START = { attempts: 100, intervalMs: 50 } as const
 
-/**
- * The VXLAN device and the clamped MSS make packets fit. The large MTU lets the others pass as well, such
- * as those of connections that are older than the encryption, and the underlay fragments them.
- */
-const MTU = 16_384
-/**
- * Packets from a node IP arrive on this link, although the route to that address uses another. The loose
- * reverse path filter accepts that only on a link with an address. **Source:** RFC 7600 §4.8
- */
-const DUMMY_ADDRESS = { address: '192.0.0.8' as Ipv4, prefixLength: 32, scope: 254 } as const
-const RP_FILTER = `ipv4/conf/${WIREGUARD_LINK}/rp_filter`
+/** A packet can arrive through one tunnel while the route to its sender uses the other, or the underlay. */
+const SYSCTLS = new Map([
+  ...TUNNEL_LINKS.map((link) => [`ipv4/conf/${link}/rp_filter`, '2'] as const),
+  [`ipv6/conf/${WIREGUARD_LINK}/disable_ipv6`, '0'],
+])
 
 export type Implementation = 'the kernel’s WireGuard' | 'wireguard-go'
 
@@ -46,27 +49,32 @@ export async function findWireguard(): Promise<Implementation | undefined> {
   return isInstalled ? 'wireguard-go' : undefined
 }
 
-export interface DesiredDevice {
+export interface DesiredPeers {
   readonly privateKey: string
   readonly peers: readonly WireguardPeer[]
-  /** While this is false, no peer is removed. */
+  /** While this is false, no peer and no allowed IP is removed. */
   readonly hasAllPeers: boolean
+}
+
+interface DesiredDevice extends DesiredPeers {
+  readonly nodeIp: Ip | undefined
+  /** This node's VTEP addresses. The device has them too, so that its packets get them as their source. */
+  readonly addresses: readonly Ip[] | undefined
 }
 
 export type DeviceChange =
   | { readonly kind: 'create' }
-  | { readonly kind: 'link'; readonly link: Link }
+  | { readonly kind: 'sysctl'; readonly name: string; readonly value: string }
+  | { readonly kind: 'link'; readonly operation: RouteOperation }
   | { readonly kind: 'configure'; readonly link: Link; readonly change: WireguardDevice }
 
 /** Returns the settings and the peers that differ, or undefined if none do. */
 export function diffDevice(
-  { privateKey, peers, hasAllPeers }: DesiredDevice,
+  { privateKey, peers, hasAllPeers }: DesiredPeers,
   observed: WireguardDevice,
 ): WireguardDevice | undefined {
-  const describe = ({ endpoint, addresses, keepaliveSeconds }: WireguardPeer) =>
-    [endpoint, addresses, keepaliveSeconds].join()
-  const others = new Map(observed.peers.map((peer) => [peer.publicKey, describe(peer)]))
-  const changed = peers.filter((peer) => others.get(peer.publicKey) !== describe(peer))
+  const others = new Map(observed.peers.map((peer) => [peer.publicKey, peer]))
+  const changed = peers.flatMap((peer) => diffPeer(peer, others.get(peer.publicKey), hasAllPeers))
   for (const { publicKey } of peers) others.delete(publicKey)
   const removed = hasAllPeers ? [...others.keys()] : []
   const change = {
@@ -77,19 +85,36 @@ export function diffDevice(
   return change.privateKey || change.port || change.peers.length > 0 ? change : undefined
 }
 
+function diffPeer(
+  desired: WireguardPeer,
+  observed: WireguardPeer | undefined,
+  mayPrune: boolean,
+): readonly WireguardPeer[] {
+  const wanted = new Set(desired.allowedIps?.map(formatCidr))
+  const present = new Set(observed?.allowedIps?.map(formatCidr))
+  if (mayPrune && !present.isSubsetOf(wanted)) return [{ ...desired, replacesAllowedIps: true }]
+  const isCurrent =
+    desired.endpoint === observed?.endpoint &&
+    desired.keepaliveSeconds === observed?.keepaliveSeconds &&
+    wanted.isSubsetOf(present)
+  return isCurrent ? [] : [desired]
+}
+
 /** The share of the time that a large cluster may spend on reading and comparing all peers. */
 const MAX_BUSY_SHARE = 0.1
 /** Each change causes another read, so a setting that the device does not keep must not cause a busy loop. */
 const MIN_PAUSE_MS = 20
 
 export class DeviceSync implements Reconcilable<DeviceChange> {
-  /** As last read. It is empty while the link is not ready. */
+  /** As last read. It is empty while the link is down. */
   observed: WireguardDevice = { peers: [] }
   readonly #ctx: Pick<DaemonContext, 'clock' | 'scope'>
   readonly #kernel: NetNamespace
   readonly #desired: () => DesiredDevice
   #link: Link | undefined
-  #isLinkReady = false
+  #tunnelMtu = MIN_IPV6_MTU
+  #addresses: readonly LinkAddress[] = []
+  #sysctls: ReadonlyMap<string, string> = new Map()
 
   constructor(
     ctx: Pick<DaemonContext, 'clock' | 'scope'>,
@@ -107,23 +132,51 @@ export class DeviceSync implements Reconcilable<DeviceChange> {
 
   async observe(): Promise<void> {
     const { routes, sysctls, wireguard } = this.#kernel
-    const link = await findLink(this.#kernel)
-    const hasAddress = (await routes.addresses()).some(
-      ({ linkIndex, address }) => linkIndex === link?.index && address === DUMMY_ADDRESS.address,
-    )
-    const isLoose = (await sysctls.read([RP_FILTER])).get(RP_FILTER) === '2'
+    const links = await routes.links()
+    const link = links.find(({ name }) => name === WIREGUARD_LINK)
     this.#link = link
-    this.#isLinkReady = link?.isUp === true && link.mtu === MTU && hasAddress && isLoose
-    this.observed = link && this.#isLinkReady ? await wireguard.read(link) : { peers: [] }
+    this.#tunnelMtu = links.find(({ name }) => name === TUNNEL_LINK)?.mtu ?? MIN_IPV6_MTU
+    this.#addresses = (await routes.addresses()).filter(
+      ({ linkIndex, scope }) => linkIndex === link?.index && scope === 0,
+    )
+    this.#sysctls = await sysctls.read([...SYSCTLS.keys()])
+    this.observed = link?.isUp ? await wireguard.read(link) : { peers: [] }
   }
 
   plan(): readonly DeviceChange[] {
     const link = this.#link
     if (link === undefined) return [{ kind: 'create' }]
-    const change = diffDevice(this.#desired(), this.observed)
+    const desired = this.#desired()
+    const change = diffDevice(desired, this.observed)
+    const sysctls = [...SYSCTLS].filter(
+      ([name, value]) => (this.#sysctls.get(name) ?? value) !== value,
+    )
     return [
       ...(change ? [{ kind: 'configure', link, change } as const] : []),
-      ...(this.#isLinkReady ? [] : [{ kind: 'link', link } as const]),
+      ...sysctls.map(([name, value]) => ({ kind: 'sysctl', name, value }) as const),
+      ...this.#planLink(link, desired).map((operation) => ({ kind: 'link', operation }) as const),
+    ]
+  }
+
+  #planLink(link: Link, desired: DesiredDevice): readonly RouteOperation[] {
+    const present = this.#addresses.map(({ address }) => address)
+    const { nodeIp, addresses = present } = desired
+    const mtu = nodeIp ? computeWireguardMtu(this.#tunnelMtu, nodeIp) : link.mtu
+    const missing = addresses
+      .filter((address) => !present.includes(address) && (isIpv4(address) || kernelHasIpv6()))
+      .map((address) => ({
+        linkIndex: link.index,
+        address,
+        prefixLength: addressBitsOf(familyOf(address)),
+        scope: 0,
+      }))
+    const surplus = this.#addresses.filter(({ address }) => !addresses.includes(address))
+    return [
+      ...missing.map((address) => ({ kind: 'addAddress', address }) as const),
+      ...surplus.map((address) => ({ kind: 'deleteAddress', address }) as const),
+      ...(link.isUp && link.mtu === mtu
+        ? []
+        : [{ kind: 'setLink', index: link.index, mtu, isUp: true } as const]),
     ]
   }
 
@@ -131,7 +184,8 @@ export class DeviceSync implements Reconcilable<DeviceChange> {
   async apply(changes: readonly DeviceChange[]): Promise<readonly NavstarError[]> {
     for (const each of changes) {
       if (each.kind === 'create') await this.#create()
-      else if (each.kind === 'link') await this.#prepare(each.link)
+      else if (each.kind === 'link') await this.#change(each.operation)
+      else if (each.kind === 'sysctl') await this.#kernel.sysctls.write(each.name, each.value)
       else await this.#kernel.wireguard.change(each.link, each.change)
     }
     return []
@@ -159,16 +213,6 @@ export class DeviceSync implements Reconcilable<DeviceChange> {
       cause: 'wireguard-go does not start',
       hint: `See journalctl -u navstar-wireguard. Without the package, run: wireguard-go ${WIREGUARD_LINK}`,
     })
-  }
-
-  async #prepare({ index }: Link): Promise<void> {
-    const { routes, sysctls } = this.#kernel
-    await sysctls.write(RP_FILTER, '2')
-    // The address may exist already. If it is still missing, the next round finds that.
-    await routes.applyRoutes([
-      { kind: 'addAddress', address: { linkIndex: index, ...DUMMY_ADDRESS } },
-    ])
-    await this.#change({ kind: 'setLink', index, mtu: MTU, isUp: true })
   }
 
   async #change(operation: RouteOperation): Promise<void> {

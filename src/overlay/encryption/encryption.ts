@@ -12,11 +12,14 @@ import { openStateFile } from '../../base/state-files.ts'
 import { Table } from '../../base/table.ts'
 import { type NetNamespace, openNamespace } from '../../kernel/namespace.ts'
 import type { WireguardPeer } from '../../kernel/wireguard.ts'
-import { familyOf } from '../../model/ip.ts'
-import { WIREGUARD_LINK, WIREGUARD_PORT } from '../../model/network.ts'
+import type { BackendRecordKey } from '../../model/backend.ts'
+import { toHostPrefix } from '../../model/cidr.ts'
+import { familyOf, type Ip } from '../../model/ip.ts'
+import { TUNNEL_LINKS, type Vtep, WIREGUARD_PORT } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import type { OverlayOptions } from '../config.ts'
+import { listVtepAddresses, listVtepRanges, type VtepRanges } from '../config.ts'
 import type { OverlayTables } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import type { PeerGossip } from '../peers/conflicts.ts'
@@ -26,12 +29,15 @@ import {
   type NodeEncryption,
   type OverlayPeer,
 } from '../peers/peer.ts'
+import { listPeerPrefixes } from '../vxlan/desired-state.ts'
 import { DeviceSync, type Implementation } from './device.ts'
 import { ENCRYPTION_TABLE } from './ruleset.ts'
 import { followPeer, listLaggards } from './stages.ts'
 import { type BackendTable, TableSync } from './table.ts'
 
-interface EncryptionInputs extends Pick<OverlayTables, 'nodeIp' | 'peers'> {
+type EncryptionOptions = Pick<OverlayOptions, 'encrypt'> & VtepRanges
+
+interface EncryptionInputs extends Pick<OverlayTables, 'nodeIp' | 'peers' | 'networks' | 'vteps'> {
   readonly gossip: PeerGossip & { readonly clusterId: string | undefined }
 }
 
@@ -61,21 +67,27 @@ const NEW_DEVICE_MS = 10_000
 /** Resolves once a node that was encrypted before drops plain text again, or has failed to. */
 export async function startEncryption(
   ctx: DaemonContext,
-  options: Pick<OverlayOptions, 'encrypt'>,
+  options: EncryptionOptions,
   inputs: EncryptionInputs,
 ): Promise<Encryption> {
   // The device has a thread of its own, which a hanging `wireguard-go` may block.
   const forDevice = ctx.scope.own(await openNamespace())
   const forTable = ctx.scope.own(await openNamespace())
   const encryption = new Encryption(ctx, options, inputs, { forDevice, forTable })
-  await encryption.applied()
+  await encryption.waitForRules()
   return encryption
 }
 
 export class Encryption {
   /** This node's public key and stage. The table is empty while the node does not encrypt. */
   readonly own: Table<NodeId, NodeEncryption> = new Table()
+  /**
+   * Maps the IP of each node, including this one, to the address at which this node reaches its host
+   * ports. The table is empty until encryption is enforced.
+   */
+  readonly tunnelAddresses: Table<Ip, Ip> = new Table()
   readonly #ctx: DaemonContext
+  readonly #ranges: VtepRanges
   readonly #inputs: EncryptionInputs
   readonly #file
   readonly #privateKey: string
@@ -88,16 +100,15 @@ export class Encryption {
   /** The number of devices that were set up within {@link NEW_DEVICE_MS}. */
   #recentDevices = 0
   #backends: BackendTable | undefined
-  /** The round that applies the latest change of the stage or the backends. */
-  #tableRound: Promise<void> | undefined
 
   constructor(
     ctx: DaemonContext,
-    { encrypt }: Pick<OverlayOptions, 'encrypt'>,
+    options: EncryptionOptions,
     inputs: EncryptionInputs,
     { forDevice, forTable }: Record<'forDevice' | 'forTable', NetNamespace>,
   ) {
-    const { gossip, nodeIp, peers } = inputs
+    const { gossip, nodeIp, peers, networks } = inputs
+    this.#ranges = options
     this.#ctx = { ...ctx, log: ctx.log.child('encryption') }
     this.#inputs = inputs
     this.#kernel = forTable
@@ -108,15 +119,18 @@ export class Encryption {
     this.#device = new DeviceSync(ctx, forDevice, () => ({
       privateKey: this.#privateKey,
       peers: [...peers.snapshot.rows.values()].flatMap((peer) => this.#toDevicePeer(peer)),
-      hasAllPeers: peers.snapshot.isComplete,
+      hasAllPeers: peers.snapshot.isComplete && networks.snapshot.isComplete,
+      nodeIp: nodeIp(),
+      addresses: this.#vtep && listVtepAddresses(this.#vtep, options),
     }))
     this.#table = new TableSync(forTable, {
       nodeIp,
-      peers,
-      stage: () => this.#stage ?? 'preparing',
-      isReserved: ({ node = gossip.self, port, protocol }) =>
-        port === gossip.members.snapshot.rows.get(node)?.endpoint.port ||
-        (protocol === 'udp' && port === WIREGUARD_PORT),
+      tunnelAddress: () => this.#vtep && this.#findTunnelAddress(this.#vtep, nodeIp()),
+      rules: () => ({
+        isEnforcing: this.#stage === 'enforcing',
+        hasIpv6Underlay: nodeIp()?.includes(':') === true,
+        vtepRanges: listVtepRanges(options),
+      }),
     })
     this.#deviceLoop = createReconciler(this.#ctx, this.#device, {
       ...SETTINGS,
@@ -127,9 +141,14 @@ export class Encryption {
       },
     })
     this.#tableLoop = createReconciler(this.#ctx, this.#table, { ...SETTINGS, subject: 'table' })
-    this.#enter(saved?.stage ?? (encrypt === 'on' ? 'preparing' : undefined))
+    this.#enter(saved?.stage ?? (options.encrypt === 'on' ? 'preparing' : undefined))
     this.#follow(peers.snapshot.rows.keys())
-    ctx.scope.defer(peers.onChange(({ keys }) => this.#follow(keys)))
+    ctx.scope.defer(
+      peers.onChange(({ keys, before }) => {
+        this.#follow(keys)
+        this.#mapAddresses(keys, before.values())
+      }),
+    )
     ctx.health.watch('ENCRYPTION_PENDING', () =>
       this.#listLaggards().map((peer) => `not encrypted yet: waiting for ${peer.nodeIp}`),
     )
@@ -142,18 +161,20 @@ export class Encryption {
     return { state: this.#stage === 'enforcing' ? 'on' : 'starting', implementation }
   }
 
-  /** Encrypts the connections to those of the backends that are at the address of a node. */
-  cover(backends: BackendTable): void {
+  /** Serves those of the backends that are at this node's IP at its VTEP address too. */
+  serveHostPorts(backends: BackendTable): void {
     this.#backends = backends
-    if (this.#stage !== undefined) this.#watchBackends(backends)
+    this.#updateBackends()
+    this.#ctx.scope.defer(backends.onChange(({ keys }) => this.#updateBackends(keys)))
   }
 
-  /**
-   * Waits until the backends that are known now are covered. Never rejects, and does not wait while the
-   * rules fail, which is reported as a problem.
-   */
-  async applied(): Promise<void> {
-    if (this.#tableLoop.status.lastError === undefined) await this.#tableRound
+  /** Never rejects, because a failure of the rules is reported as a problem. */
+  async waitForRules(): Promise<void> {
+    if (this.#stage !== undefined) await this.#tableLoop.waitForRound()
+  }
+
+  get #vtep(): Vtep | undefined {
+    return this.#inputs.vteps.snapshot.rows.values().next().value
   }
 
   /** The peers would otherwise keep using the sessions of the previous device for 15 s. */
@@ -167,8 +188,21 @@ export class Encryption {
     })
   }
 
-  #updateTable(): void {
-    this.#tableRound = this.#tableLoop.waitForRound()
+  #findTunnelAddress(vtep: Vtep, nodeIp: Ip | undefined): Ip | undefined {
+    const family = nodeIp && familyOf(nodeIp)
+    return listVtepAddresses(vtep, this.#ranges).find((each) => familyOf(each) === family)
+  }
+
+  #mapAddresses(nodes: Iterable<NodeId>, before: Iterable<OverlayPeer> = []): void {
+    if (this.#stage !== 'enforcing') return
+    const changes = new Map<Ip, Ip | undefined>()
+    for (const { nodeIp } of before) changes.set(nodeIp, undefined)
+    for (const node of nodes) {
+      const peer = this.#inputs.peers.snapshot.rows.get(node)
+      if (peer) changes.set(peer.nodeIp, this.#findTunnelAddress(peer, peer.nodeIp))
+    }
+    const own = this.#inputs.nodeIp()
+    this.tunnelAddresses.update(own ? changes.set(own, own) : changes)
   }
 
   #follow(nodes: Iterable<NodeId>): void {
@@ -176,7 +210,6 @@ export class Encryption {
     for (const node of nodes)
       this.#enter(followPeer(this.#stage, rows.get(node)?.encryption?.stage))
     this.#deviceLoop.wake()
-    this.#tableLoop.wake()
   }
 
   #enter(stage: EncryptionStage | undefined): void {
@@ -189,21 +222,30 @@ export class Encryption {
     if (isFirst) this.#start()
     this.#deviceLoop.wake()
     this.#tableLoop.refresh()
-    this.#updateTable()
+    this.#mapAddresses(this.#inputs.peers.snapshot.rows.keys())
     this.own.replace(new Map([[self, { publicKey: toPublicKey(this.#privateKey), stage }]]))
   }
 
   #start(): void {
     const { clock, scope } = this.#ctx
     const [device, table] = [this.#deviceLoop, this.#tableLoop]
-    if (this.#backends) this.#watchBackends(this.#backends)
+    const { nodeIp, networks, vteps, peers } = this.#inputs
+    const refresh = () => {
+      this.#mapAddresses(peers.snapshot.rows.keys())
+      this.#updateBackends()
+      device.refresh()
+      table.refresh()
+    }
+    this.#updateBackends()
     this.#kernel.watchLinks(({ kind, subject }) => {
-      if (kind !== 'link' || subject === WIREGUARD_LINK) device.refresh()
+      if (kind !== 'link' || TUNNEL_LINKS.includes(subject)) device.refresh()
       if (kind !== 'link' && !subject.startsWith('fe80:')) table.refresh()
     })
     this.#kernel.watchNetconf(() => device.refresh()) // udev sets `rp_filter` on every new link.
     this.#kernel.watchTables([ENCRYPTION_TABLE], () => table.refresh())
-    onNodeIpChange(this.#ctx, this.#inputs.nodeIp, () => table.refresh())
+    onNodeIpChange(this.#ctx, nodeIp, refresh)
+    scope.defer(vteps.onChange(refresh))
+    scope.defer(networks.onChange(() => device.wake()))
     device.start(scope)
     table.start(scope)
     scope.run(async (signal) => {
@@ -218,12 +260,10 @@ export class Encryption {
     })
   }
 
-  #watchBackends(backends: BackendTable): void {
-    const update = (keys: Parameters<TableSync['update']>[1]): void => {
-      if (this.#table.update(backends, keys)) this.#updateTable()
-    }
-    update(backends.snapshot.rows.keys())
-    this.#ctx.scope.defer(backends.onChange(({ keys }) => update(keys)))
+  #updateBackends(keys?: Iterable<BackendRecordKey>): void {
+    const backends = this.#backends
+    if (backends === undefined || this.#stage === undefined) return
+    if (this.#table.update(backends, keys ?? backends.snapshot.rows.keys())) this.#tableLoop.wake()
   }
 
   #isReady(): boolean {
@@ -245,13 +285,16 @@ export class Encryption {
     return listLaggards(stage, running, new Set(connected.map(({ publicKey }) => publicKey)))
   }
 
-  #toDevicePeer({ node, nodeIp, encryption }: OverlayPeer): WireguardPeer[] {
+  #toDevicePeer(peer: OverlayPeer): WireguardPeer[] {
+    const { node, nodeIp, encryption } = peer
     if (encryption === undefined) return []
     const address = this.#inputs.gossip.members.snapshot.rows.get(node)?.endpoint.address ?? nodeIp
     const endpoint = formatEndpoint({ address, port: WIREGUARD_PORT })
     const keepaliveSeconds =
       this.#stage === 'preparing' || this.#recentDevices > 0 ? KEEPALIVE_SECONDS : 0
-    return [{ publicKey: encryption.publicKey, endpoint, addresses: [nodeIp], keepaliveSeconds }]
+    const known = { networks: this.#inputs.networks.snapshot.rows, ranges: this.#ranges }
+    const allowedIps = [toHostPrefix(nodeIp), ...listPeerPrefixes(peer, known)]
+    return [{ publicKey: encryption.publicKey, endpoint, allowedIps, keepaliveSeconds }]
   }
 }
 

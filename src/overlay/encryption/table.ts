@@ -1,145 +1,103 @@
-/**
- * The reconcile target of the table in `ruleset.ts`, and the index of the backends that it lists.
- *
- * Without the table, connections to those backends would pass in plain text. It therefore exists twice:
- * one outlives the daemon, and the other is owned by it and survives `nft flush ruleset`.
- */
+/** The reconcile target of the table in `ruleset.ts`. */
 import type { NavstarError } from '../../base/errors.ts'
-import { fallBack } from '../../base/errors.ts'
 import type { Reconcilable } from '../../base/reconciler.ts'
 import type { Table } from '../../base/table.ts'
-import { listSubnets, readLinks } from '../../kernel/host-links.ts'
+import { type HostLink, readLinks } from '../../kernel/host-links.ts'
 import type { NetNamespace } from '../../kernel/namespace.ts'
-import { addressToHex, encodeEndpoint, type NftElements } from '../../kernel/nftables-sets.ts'
-import { ManagedNftTable, type NftTableChange, planElements } from '../../kernel/nftables-table.ts'
-import { assertApplied, NETFILTER_UNSUPPORTED } from '../../kernel/operation.ts'
+import {
+  addressToHex,
+  encodeAddressAndPort,
+  encodeEndpoint,
+  type NftElements,
+} from '../../kernel/nftables-sets.ts'
+import { ManagedNftTable, type NftTableChange } from '../../kernel/nftables-table.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
-import type { OverlayTables } from '../context.ts'
-import type { EncryptionStage } from '../peers/peer.ts'
-import { BACKENDS_SET, declareTable, ENCRYPTION_TABLE, NODES_SET } from './ruleset.ts'
+import { declareTable, type RuleInputs } from './ruleset.ts'
 
 export type BackendTable = Table<BackendRecordKey, BackendRecord>
 
-const OWNED_TABLE = `${ENCRYPTION_TABLE}-owned`
-
-type TableChange = NftTableChange | { readonly kind: 'copy' }
-
-interface TableInputs extends Pick<OverlayTables, 'nodeIp' | 'peers'> {
-  readonly stage: () => EncryptionStage
-  /** True if the endpoint is one that the tunnel itself needs on the underlay. */
-  readonly isReserved: (backend: BackendRecord) => boolean
+interface TableInputs {
+  readonly nodeIp: () => Ip | undefined
+  /** This node's VTEP address of the same IP version. */
+  readonly tunnelAddress: () => Ip | undefined
+  readonly rules: () => RuleInputs
 }
 
-export class TableSync implements Reconcilable<TableChange> {
+export class TableSync implements Reconcilable<NftTableChange> {
   readonly #kernel: NetNamespace
   readonly #inputs: TableInputs
-  #table: ManagedNftTable | undefined
-  /** The elements of the owned copy. Undefined until it exists. */
-  #copied: NftElements | undefined
-  #copy: 'current' | 'outdated' | 'unsupported' = 'outdated'
-  /** The backends at the addresses of their nodes. */
+  readonly #table: ManagedNftTable
+  /** The backends at this node's address. The services file of another node can list some. */
   readonly #backends = new Map<BackendRecordKey, BackendRecord>()
   #hasAllBackends = false
-  #nodeIp: Ip | undefined
-  #localIp: Ip | undefined
+  #links: readonly HostLink[] = []
 
   constructor(kernel: NetNamespace, inputs: TableInputs) {
     this.#kernel = kernel
     this.#inputs = inputs
+    this.#table = new ManagedNftTable(kernel.nftables, declareTable(inputs.rules()))
   }
 
   /** Takes note of changed backends. Returns true if the table may have to change. */
   update({ snapshot }: BackendTable, keys: Iterable<BackendRecordKey>): boolean {
+    const nodeIp = this.#inputs.nodeIp()
     let isChanged = this.#hasAllBackends !== snapshot.isComplete
     this.#hasAllBackends = snapshot.isComplete
     for (const key of keys) {
       const backend = snapshot.rows.get(key)
-      const isAtNode =
-        backend !== undefined &&
-        backend.address === backend.nodeIp &&
-        !this.#inputs.isReserved(backend)
-      if (isAtNode) this.#backends.set(key, backend)
-      if (isAtNode || this.#backends.delete(key)) isChanged = true
+      const isHere = backend !== undefined && backend.address === nodeIp
+      if (isHere) this.#backends.set(key, backend)
+      if (isHere || this.#backends.delete(key)) isChanged = true
     }
     return isChanged
   }
 
   async observe(): Promise<void> {
-    const nodeIp = this.#inputs.nodeIp()
-    this.#nodeIp = nodeIp
-    if (nodeIp === undefined) return
-    const links = await readLinks(this.#kernel.routes, nodeIp)
-    const isLocal = links.some((link) => link.addresses.some(({ address }) => address === nodeIp))
-    const uplink = links
-      .flatMap(({ role, addresses }) => (role === 'uplink' ? addresses : []))
-      .find(({ address, scope }) => scope === 0 && familyOf(address) === familyOf(nodeIp))
-    const localIp = isLocal ? undefined : uplink?.address
-    this.#localIp = localIp
-    const containerSubnets = links.filter(({ role }) => role === 'container').flatMap(listSubnets)
-    const stage = this.#inputs.stage()
-    const declaration = declareTable({ stage, nodeIp, localIp, containerSubnets })
-    this.#table ??= new ManagedNftTable(this.#kernel.nftables, declaration)
-    this.#table.declaration = declaration
+    this.#links = await readLinks(this.#kernel.routes, this.#inputs.nodeIp())
+    this.#table.declaration = declareTable(this.#inputs.rules())
     await this.#table.read()
-    if (!this.#table.isIntact && this.#copy === 'current') this.#copy = 'outdated'
   }
 
-  plan(): readonly TableChange[] {
-    const [nodeIp, table] = [this.#nodeIp, this.#table]
-    if (nodeIp === undefined || table === undefined) return []
-    const changes = table.plan(this.#buildElements(nodeIp, table))
-    return changes.length > 0 || this.#copy === 'outdated' ? [...changes, { kind: 'copy' }] : []
+  plan(): readonly NftTableChange[] {
+    const [nodeIp, address] = [this.#inputs.nodeIp(), this.#inputs.tunnelAddress()]
+    if (nodeIp === undefined) return []
+    return this.#table.plan(address ? this.#buildElements(nodeIp, address) : this.#table.elements)
   }
 
-  #buildElements(nodeIp: Ip, table: ManagedNftTable): NftElements {
-    const { rows: peers, isComplete } = this.#inputs.peers.snapshot
-    const keep = (set: string) =>
-      [table.elements, this.#copied].flatMap((all) => [...(all?.get(set) ?? [])])
-    const backends = new Map(this.#hasAllBackends ? [] : keep(BACKENDS_SET))
-    const nodes = new Map(isComplete ? [] : keep(NODES_SET))
-    const localIp = this.#localIp ?? nodeIp
-    for (const backend of this.#backends.values()) {
-      const isServer = backend.node && peers.get(backend.node)?.hasUnverifiedNodeIp
-      if (familyOf(backend.address) === familyOf(nodeIp) && !isServer)
-        backends.set(encodeEndpoint(backend), '')
-      if (backend.address === nodeIp)
-        backends.set(encodeEndpoint({ ...backend, address: localIp }), '')
-    }
-    nodes.set(addressToHex(localIp), '')
-    for (const peer of peers.values())
-      if (familyOf(peer.nodeIp) === familyOf(nodeIp) && !peer.hasUnverifiedNodeIp)
-        nodes.set(addressToHex(peer.nodeIp), '')
-    return new Map([
-      [BACKENDS_SET, backends],
-      [NODES_SET, nodes],
-    ])
-  }
-
-  async apply(changes: readonly TableChange[]): Promise<readonly NavstarError[]> {
-    const table = this.#table
-    if (table === undefined) return []
-    for (const change of changes)
-      await (change.kind === 'table' ? table.commit(change) : this.#updateCopy(table))
+  async apply(changes: readonly NftTableChange[]): Promise<readonly NavstarError[]> {
+    await this.#table.commit(...changes)
     return []
   }
 
-  async #updateCopy({ declaration, elements }: ManagedNftTable): Promise<void> {
-    if (this.#copy === 'unsupported') return
-    const before = this.#copy === 'current' ? this.#copied : undefined
-    this.#copy = 'outdated'
-    if (before) {
-      const operations = planElements({ ...declaration, name: OWNED_TABLE }, before, elements)
-      assertApplied(
-        `change table ${OWNED_TABLE}`,
-        await this.#kernel.nftables.transaction(operations),
-      )
-      this.#copy = 'current'
-    } else {
-      this.#copy = await this.#kernel
-        .copyToOwnedTable(ENCRYPTION_TABLE, OWNED_TABLE)
-        .then(() => 'current' as const, fallBack('unsupported' as const, ...NETFILTER_UNSUPPORTED))
+  #buildElements(nodeIp: Ip, tunnelAddress: Ip): NftElements {
+    const v = familyOf(nodeIp)
+    const localIp = findLocalIp(this.#links, nodeIp)
+    const kept = this.#hasAllBackends ? undefined : this.#table.elements
+    const [backends, ports] = [new Map(kept?.get(`backends${v}`)), new Map(kept?.get(`ports${v}`))]
+    for (const backend of this.#backends.values()) {
+      const key = encodeEndpoint({ ...backend, address: tunnelAddress })
+      backends.set(key, '').set(encodeEndpoint(backend), '')
+      if (backend.local || !ports.has(key))
+        ports.set(
+          key,
+          encodeAddressAndPort(backend.local ?? { address: localIp, port: backend.port }),
+        )
     }
-    this.#copied = elements
+    return new Map([
+      [`backends${v}`, backends],
+      [`ports${v}`, ports],
+      [`sources${v}`, new Map([[addressToHex(localIp), addressToHex(tunnelAddress)]])],
+    ])
   }
+}
+
+/** Returns the node IP, or the address into which a 1:1 NAT translates it. */
+function findLocalIp(links: readonly HostLink[], nodeIp: Ip): Ip {
+  if (links.some(({ addresses }) => addresses.some(({ address }) => address === nodeIp)))
+    return nodeIp
+  const uplink = links
+    .flatMap(({ role, addresses }) => (role === 'uplink' ? addresses : []))
+    .find(({ address, scope }) => scope === 0 && familyOf(address) === familyOf(nodeIp))
+  return uplink?.address ?? nodeIp
 }

@@ -36,6 +36,8 @@ export interface FastPathHost {
   readonly links: readonly Link[]
   /** The indexes of the links with a qdisc, which the fast path would bypass. */
   readonly shapedLinks: ReadonlySet<number>
+  /** True if the traffic between nodes is routed over WireGuard, and does not use the VXLAN device. */
+  readonly isEncrypted?: boolean
   /** The links on which tunnel packets are likely to travel. */
   readonly uplinks: readonly { readonly index: number; readonly hasIngressQdisc: boolean }[]
   /** Undefined if the VXLAN device must encapsulate and decapsulate every packet. */
@@ -63,9 +65,13 @@ function findVtep(links: readonly Link[]): Link | undefined {
 }
 
 /** Returns the VXLAN device if the fast path may send packets past it. */
-export function findUsableVtep({ links, shapedLinks }: FastPathHost): Link | undefined {
+export function findUsableVtep({
+  links,
+  shapedLinks,
+  isEncrypted,
+}: FastPathHost): Link | undefined {
   const vtep = findVtep(links)
-  return vtep?.isUp && !shapedLinks.has(vtep.index) ? vtep : undefined
+  return vtep?.isUp && !isEncrypted && !shapedLinks.has(vtep.index) ? vtep : undefined
 }
 
 /** Selects the containers whose veth and bridge are up and do nothing to packets but forward them. */

@@ -108,7 +108,8 @@ export async function startFastPath(
       if (lastError) return { state: 'failed', containers: 0, reason: lastError.message }
       const { containerCount: containers, isLocalOnly } = target
       const skippedContainers = Math.max(0, inputs.bindings.snapshot.rows.size - containers)
-      const limit = isLocalOnly && { reason: LOCAL_ONLY_REASON }
+      const isEncrypted = Boolean(inputs.encryption?.snapshot.rows.size)
+      const limit = isLocalOnly && { reason: isEncrypted ? 'within this host' : LOCAL_ONLY_REASON }
       return { state: 'on', containers, skippedContainers, ...limit }
     },
   }
@@ -116,7 +117,7 @@ export async function startFastPath(
 
 function followInputs(
   ctx: OverlayContext,
-  { networks, ownSubnets, bindings, peers, host, nodeIp }: FastPathInputs,
+  { networks, ownSubnets, bindings, peers, host, nodeIp, encryption }: FastPathInputs,
   { target, loop }: { target: FastPathSync; loop: Reconciler<FastPathOperation> },
 ): void {
   const { scope } = ctx
@@ -126,7 +127,8 @@ function followInputs(
   }
   scope.defer(networks.onChange(compareAll))
   onNodeIpChange(ctx, nodeIp, compareAll)
-  for (const table of [ownSubnets, bindings]) scope.defer(table.onChange(() => loop.refresh()))
+  for (const table of [ownSubnets, bindings, encryption])
+    if (table) scope.defer(table.onChange(() => loop.refresh()))
   const onRangeUse = host?.rangesInUse.onChange(({ keys }) => {
     const ranges = [...networks.snapshot.rows.values()].flatMap((network) => network.ranges)
     const cidrs = ranges.map(({ cidr }) => cidr)

@@ -298,9 +298,11 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
     const isDirect = hasOffload && nodeLink !== undefined && !isMultipath
     const [first = 32_768, last = 60_999] =
       settings.get(PORT_RANGE_SYSCTL)?.split(/\s+/).map(Number) ?? []
+    const [encryption] = this.#inputs.encryption?.snapshot.rows.values() ?? []
     return {
       links,
       uplinks,
+      isEncrypted: encryption?.stage === 'enforcing',
       shapedLinks: new Set(qdiscs.filter(([, kind]) => kind !== 'noqueue').map(([link]) => link)),
       directNodeIp: isDirect && nodeIp && isIpv4(nodeIp) ? nodeIp : undefined,
       sourcePorts: { first, last },
@@ -370,7 +372,9 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
     const open = await conntrack
       .direct(added.flatMap(({ addresses }) => addresses))
       .catch(fallBack([], ...NETFILTER_UNSUPPORTED))
-    const connections = open.filter((each) => isAdoptable(each, scope, node))
+    const connections = open
+      .filter(({ destination }) => !this.isLocalOnly || served.has(destination.address))
+      .filter((each) => isAdoptable(each, scope, node))
     if (connections.length === 0) return
     await writeRows(maps.tcpFlows, 'put', connections.map(buildFlowEntry))
     await conntrack.untrack(connections)

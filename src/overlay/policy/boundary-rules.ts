@@ -17,7 +17,7 @@ import {
   toHostPrefix,
 } from '../../model/cidr.ts'
 import { familyOf, type IpFamily } from '../../model/ip.ts'
-import { bridgeNameOf, type Network, TUNNEL_LINK, WIREGUARD_LINK } from '../../model/network.ts'
+import { bridgeNameOf, type Network, TUNNEL_LINKS } from '../../model/network.ts'
 import type { PolicySnapshot } from './model.ts'
 
 export const BOUNDARY_TABLES = { 4: 'ip navstar-boundary', 6: 'ip6 navstar-boundary' } as const
@@ -100,7 +100,7 @@ function buildChains(
       : own.map((prefix) => nft`${ip} ${field} ${prefix} ${verdict}`)
   }
   const check = (link: 'iif' | 'oif', otherMachine: 'saddr' | 'daddr') => nft`
-    ${[TUNNEL_LINK, WIREGUARD_LINK, 'lo'].map((name) => nft`${link}name "${name}" accept`)}
+    ${[...TUNNEL_LINKS, 'lo'].map((name) => nft`${link}name "${name}" accept`)}
     ${acceptContainerLinks(link)}
     # The link leads to other machines, and none of them has a cluster address.
     ${match(otherMachine, prefixes, nft`counter drop`)}

@@ -21,7 +21,7 @@ import {
 import { nft } from '../../kernel/nftables-text.ts'
 import type { Link } from '../../kernel/routes.ts'
 import type { IpFamily } from '../../model/ip.ts'
-import { VXLAN_DEVICE } from '../vxlan/devices.ts'
+import { TUNNEL_LINKS } from '../../model/network.ts'
 
 /** The name of the nftables table that restricts forwarding between external links. */
 export const FORWARDING_TABLE = 'navstar-forwarding'
@@ -53,7 +53,7 @@ export const FORWARDING_GUARD: NftTableSpec = {
       # With br_netfilter, frames that stay on one bridge also pass this hook.
       iifname . oifname @bridged accept
       oifname @external counter drop
-      oifname "${VXLAN_DEVICE.name}" counter drop
+      ${TUNNEL_LINKS.map((link) => nft`oifname "${link}" counter drop`)}
     }`,
 }
 

@@ -10,6 +10,7 @@ import { countRejection, REJECTION_SETS } from '../../kernel/nftables-rejections
 import { type NftSets, nftSet, setsPerFamily } from '../../kernel/nftables-sets.ts'
 import type { NftTableSpec } from '../../kernel/nftables-table.ts'
 import { type NftFamily, type NftText, nft, perFamily } from '../../kernel/nftables-text.ts'
+import { WIREGUARD_LINK } from '../../model/network.ts'
 import { FAST_PATH_CHAINS } from '../fast-path/conntrack-rules.ts'
 import { VXLAN_DEVICE } from '../vxlan/devices.ts'
 import { TUNNEL_CHAINS, TUNNEL_SETS } from './tunnel-rules.ts'
@@ -63,8 +64,9 @@ function ifUnroutable(chain: string, action: NftText): NftText {
       ${ip} saddr @networks${v} ${toOutside(family)} ${action}
       ${ip} daddr @unverified${v} ${ip} saddr @networks${v} ${action}`
       })}
-      oifname != "vtep*" return
+      oifname != "vtep*" oifname != "${WIREGUARD_LINK}" return
       ${perFamily(({ v, ip }) => nft`${ip} saddr @networks${v} return`)}
+      oifname "${WIREGUARD_LINK}" iif != 0 ${action}
       ${fromContainerLinks(action)}
     }`
 }

@@ -5,6 +5,7 @@
  */
 
 import { BlockList } from 'node:net'
+import { INGRESS_MASK, OUTSIDE_CLIENT_BITS } from '../../kernel/marks.ts'
 import type { VxlanParameters } from '../../kernel/routes.ts'
 import {
   aggregateCidrs,
@@ -31,17 +32,17 @@ import {
   type Vtep,
   WIREGUARD_LINK,
 } from '../../model/network.ts'
-import { type VtepRanges, widenVtepRange } from '../config.ts'
+import { listVtepAddresses, listVtepRanges, type VtepRanges, widenVtepRange } from '../config.ts'
 import type { EncryptionStage, OverlayPeer } from '../peers/peer.ts'
 import {
   computeTunnelMtu,
-  ENCRYPTED_MARK,
-  ENCRYPTED_TABLE,
   LOCAL_ROUTING_TABLE,
   MAIN_ROUTING_TABLE,
   NODE_TABLE,
+  REVERSE_PATH_MARK,
   RULE_PRIORITY,
   VXLAN_DEVICE,
+  WIREGUARD_TABLES,
 } from './devices.ts'
 import type { RouteSpec, RoutingSpec } from './entries.ts'
 
@@ -126,7 +127,8 @@ export function buildLinks(node: TunnelConfig): readonly DesiredLink[] {
  */
 export function buildLocalRoutes(node: TunnelConfig): readonly RoutingSpec[] {
   return [
-    ...encryptionRules(node),
+    ...vxlanEncryptionRules(node),
+    ...wireguardRules(node),
     ...vtepAddresses(node),
     ...node.ownSubnets.flatMap((subnet) => gatewayAddresses(subnet, node)),
     ...unreachableRoutes(node),
@@ -173,26 +175,37 @@ function vtepAddresses({ networks, vtep, ranges }: TunnelConfig): readonly Routi
   })
 }
 
-/**
- * Returns the rules that send VXLAN and marked packets to {@link ENCRYPTED_TABLE}. They precede those of
- * ingress and of the host. The first rule matches only the reverse path check of a packet that is
- * forwarded into WireGuard, whose sender may be another node on the underlay.
- */
-function encryptionRules({ stage, nodeIp }: TunnelConfig): readonly RoutingSpec[] {
+/** Returns the rules that send VXLAN through WireGuard. They precede those of ingress and of the host. */
+function vxlanEncryptionRules({ stage, nodeIp }: TunnelConfig): readonly RoutingSpec[] {
   if (stage === undefined) return []
-  const rule = {
-    kind: 'rule',
-    family: familyOf(nodeIp),
-    table: ENCRYPTED_TABLE,
-    priority: 7,
-  } as const
-  const marked = { ...rule, mark: ENCRYPTED_MARK }
+  const family = familyOf(nodeIp)
+  const rule = { kind: 'rule', family, table: WIREGUARD_TABLES.vxlan, priority: 7 } as const
   return [
-    { ...marked, inputLink: WIREGUARD_LINK, table: MAIN_ROUTING_TABLE, priority: 6 },
-    marked,
+    ...(family === 6 ? [{ ...rule, mark: REVERSE_PATH_MARK }] : []),
     ...(isSendingEncrypted(stage)
       ? [{ ...rule, inputLink: 'lo', udpPort: VXLAN_DEVICE.port }]
       : []),
+  ]
+}
+
+/**
+ * Returns the rules that route cluster addresses over WireGuard without VXLAN. They exclude the marks of
+ * ingress: an outside client's address is no allowed IP, and a node that is a client expects its replies
+ * on the underlay.
+ */
+function wireguardRules(node: TunnelConfig): readonly RoutingSpec[] {
+  if (node.stage !== 'enforcing') return []
+  const rule = { kind: 'rule', priority: 10 } as const
+  const sources = aggregateCidrs([...listRanges(node), ...listVtepRanges(node.ranges)])
+  const family = familyOf(node.nodeIp)
+  const toCluster = { ...rule, markMask: OUTSIDE_CLIENT_BITS, table: WIREGUARD_TABLES.cluster }
+  const toNodes = { ...rule, family, markMask: INGRESS_MASK, table: WIREGUARD_TABLES.nodes }
+  return [
+    { ...toCluster, family: 4 },
+    { ...toCluster, family: 6 },
+    ...sources
+      .filter(({ base }) => familyOf(base) === family)
+      .map((prefix) => ({ ...toNodes, source: formatCidr(prefix) })),
   ]
 }
 
@@ -245,7 +258,7 @@ function destinationRules(node: TunnelConfig): readonly RoutingSpec[] {
   const { ranges, rulePriorities, rangesInUse = [] } = node
   const priority = rulePriorities?.destination ?? RULE_PRIORITY
   const containers = aggregateCidrs(listRanges(node))
-  const vteps = containers.length > 0 ? [widenVtepRange(ranges), ranges.vtepRange6] : []
+  const vteps = containers.length > 0 ? listVtepRanges(ranges) : []
   return [...containers, ...vteps].flatMap((range) => {
     const used = findUsedParts(range, rangesInUse).map(({ cidr }) => cidr)
     const unused = subtractCidrs(range, used)
@@ -275,26 +288,50 @@ export function buildPeerRoutes(peer: OverlayPeer, here: TunnelConfig): readonly
   if (!hasSameUnderlayFamily(peer, here)) return []
   const node = peer.hasUnverifiedNodeIp ? [] : [toHostPrefix(peer.nodeIp)]
   const vtep = needsHostRoute(peer, here) ? [toHostPrefix(peer.address)] : []
+  const subnets = listSubnets(peer, here.networks).filter((each) => !wouldCaptureLink(each, here))
   const tunnel = [
     ...vtepEntries(peer),
-    ...routes(peer, MAIN_ROUTING_TABLE, [...listRoutedSubnets(peer, here), ...vtep]),
+    ...routes(peer, MAIN_ROUTING_TABLE, [...subnets, ...vtep]),
     ...routes(peer, NODE_TABLE, node),
   ]
-  return [...encryptedRoutes(peer, here), ...(here.networks.size > 0 ? tunnel : [])].filter(
+  return [...wireguardRoutes(peer, here), ...(here.networks.size > 0 ? tunnel : [])].filter(
     (entry) => isSupported(entry, here),
   )
 }
 
-/**
- * Returns the route to a peer through WireGuard, and the `unreachable` route that remains if the device
- * is lost. Peers accept only the node IP as a source, which the kernel does not choose behind NAT.
- */
-function encryptedRoutes({ nodeIp }: OverlayPeer, here: TunnelConfig): readonly RouteSpec[] {
+/** Returns the routes to a peer through WireGuard, and the `unreachable` route that outlives the device. */
+function wireguardRoutes(peer: OverlayPeer, here: TunnelConfig): readonly RouteSpec[] {
   if (here.stage === undefined) return []
-  const destination = formatCidr(toHostPrefix(nodeIp))
-  const reject = { kind: 'route', destination, table: ENCRYPTED_TABLE } as const
-  const via = { link: WIREGUARD_LINK, ...(!here.underlay && { source: here.nodeIp }) }
-  return here.isWireguardUp ? [reject, { ...reject, via }] : [reject]
+  const route = (table: number, prefix: Cidr) =>
+    ({ kind: 'route', destination: formatCidr(prefix), table }) as const
+  const node = toHostPrefix(peer.nodeIp)
+  const reject = route(WIREGUARD_TABLES.vxlan, node)
+  if (!here.isWireguardUp) return [reject]
+  const via = { link: WIREGUARD_LINK }
+  const cluster = listPeerPrefixes(peer, here).filter((each) => !overlapsHost(each, here))
+  const routed = [
+    ...cluster.map((prefix) => route(WIREGUARD_TABLES.cluster, prefix)),
+    ...(peer.hasUnverifiedNodeIp ? [] : [route(WIREGUARD_TABLES.nodes, node)]),
+  ]
+  return [
+    reject,
+    // Peers accept VXLAN only from the node IP, which the kernel does not choose behind NAT.
+    { ...reject, via: { ...via, ...(!here.underlay && { source: here.nodeIp }) } },
+    ...routed.map((each) => ({ ...each, via })),
+  ]
+}
+
+/** The main table decides between such a prefix and the host's own link or server. */
+function overlapsHost(prefix: Cidr, { rangesInUse = [] }: TunnelConfig): boolean {
+  return rangesInUse.some(({ kind, cidr }) => kind !== 'route' && cidrsOverlap(cidr, prefix))
+}
+
+/** Lists a peer's subnets and VTEP addresses, as far as they lie within the ranges that this node knows. */
+export function listPeerPrefixes(
+  peer: OverlayPeer,
+  { networks, ranges }: Pick<TunnelConfig, 'networks' | 'ranges'>,
+): readonly Cidr[] {
+  return [...listSubnets(peer, networks), ...listVtepAddresses(peer, ranges).map(toHostPrefix)]
 }
 
 /**
@@ -307,16 +344,11 @@ function needsHostRoute({ address }: OverlayPeer, { vtep, ranges }: TunnelConfig
   return cidrContains(widenVtepRange(ranges), address)
 }
 
-/**
- * Lists the subnets of a peer that get a route. A subnet is skipped if this node does not know its
- * network, or if it lies outside that network's address range. It is also skipped if its route would
- * cut the host off from one of its links.
- */
-function listRoutedSubnets({ leases }: OverlayPeer, here: TunnelConfig): readonly Cidr[] {
+/** Skips a subnet if this node does not know its network, or if it lies outside that network's range. */
+function listSubnets({ leases }: OverlayPeer, networks: TunnelConfig['networks']): readonly Cidr[] {
   return leases.flatMap(({ network: name, networkId, subnets }) => {
-    const network = here.networks.get(name)
-    if (network?.id !== networkId) return []
-    return subnets.filter((subnet) => isWithin(subnet, network) && !wouldCaptureLink(subnet, here))
+    const network = networks.get(name)
+    return network?.id === networkId ? subnets.filter((each) => isWithin(each, network)) : []
   })
 }
 

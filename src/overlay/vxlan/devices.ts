@@ -24,14 +24,24 @@ export const OVERLAY_PROTOCOL = 119
  */
 export const NODE_TABLE: number = NODE_ROUTING_TABLE
 
-/** The routing table that leads to the IP addresses of other nodes through WireGuard, or nowhere. */
-export const ENCRYPTED_TABLE = 43
+/**
+ * The routing tables that lead into WireGuard (ADR 51). A packet that misses the last two takes the VXLAN
+ * device, and therefore reaches the first.
+ */
+export const WIREGUARD_TABLES = {
+  /** For VXLAN packets. It rejects them while the device is missing. */
+  vxlan: 43,
+  /** Has the subnets and VTEP addresses of the peers. */
+  cluster: 44,
+  /** Has their node IPs, for packets from containers and VTEP addresses. */
+  nodes: 45,
+} as const
 
 /**
- * The packet mark that selects that table. All of its bits are compared, and it has none with which
- * Kubernetes or CNI plugins request masquerading.
+ * Selects the table for VXLAN in firewalld's IPv6 reverse path filter, which ignores ports. It has none of
+ * the bits with which Kubernetes or CNI plugins request masquerading.
  */
-export const ENCRYPTED_MARK = 0x1043
+export const REVERSE_PATH_MARK = 0x1043
 
 /** The kernel's main routing table (`RT_TABLE_MAIN`). */
 export const MAIN_ROUTING_TABLE = 254
@@ -71,4 +81,9 @@ export function computeTunnelMtu(
   const [mtu, ipBytes] = [underlayMtu ?? ETHERNET_MTU, IP_BYTES[familyOf(nodeIp)]]
   const payload = mtu - ipBytes - WIREGUARD_BYTES
   return (isEncrypted ? payload - (payload % WIREGUARD_PADDING) : mtu) - ipBytes - VXLAN_BYTES
+}
+
+/** Returns the MTU at which the WireGuard device carries the packets of the VXLAN device unfragmented. */
+export function computeWireguardMtu(tunnelMtu: number, nodeIp: Ip): number {
+  return tunnelMtu + IP_BYTES[familyOf(nodeIp)] + VXLAN_BYTES
 }

@@ -14,13 +14,13 @@ import { LINK_ALIAS, TUNNEL_LINK, WIREGUARD_LINK } from '../../model/network.ts'
 import { type DesiredLink, listConnectedPrefixes, type TunnelConfig } from './desired-state.ts'
 import {
   computeTunnelMtu,
-  ENCRYPTED_TABLE,
   ETHERNET_MTU,
   LOCAL_ROUTING_TABLE,
   MAIN_ROUTING_TABLE,
   NODE_TABLE,
   OVERLAY_PROTOCOL,
   RULE_PRIORITY,
+  WIREGUARD_TABLES,
 } from './devices.ts'
 import {
   addressToEntry,
@@ -397,7 +397,7 @@ interface ExpectedState {
 export type Invalidation = 'tables' | 'links' | 'underlay'
 
 const DEVICES = [TUNNEL_LINK, WIREGUARD_LINK]
-const TABLES = [MAIN_ROUTING_TABLE, NODE_TABLE, ENCRYPTED_TABLE]
+const TABLES = [MAIN_ROUTING_TABLE, NODE_TABLE, ...Object.values(WIREGUARD_TABLES)]
 
 /**
  * Decides whether a netlink event requires rereading the tunnel configuration from the kernel, and

@@ -111,11 +111,13 @@ function toKeyAndValue(spec: RoutingSpec): readonly [key: string, state: string]
     case 'route':
       return describeRoute(spec)
     case 'rule': {
-      const { source, destination, mark, inputLink, udpPort, table, priority } = spec
+      const { source, destination, family, mark, markMask, inputLink, udpPort, table, priority } =
+        spec
       const selectors = [
         source && `from ${source}`,
         destination && `to ${destination}`,
         mark && `fwmark ${mark}`,
+        markMask && `IPv${family} fwmask ${markMask}`,
         inputLink && `iif ${inputLink}`,
         udpPort && `dport ${udpPort}`,
       ]

@@ -15,7 +15,7 @@ import { type Cidr, findUsedParts } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import { LINK_ALIAS, WIREGUARD_LINK } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
-import { type VtepRanges, widenVtepRange } from '../config.ts'
+import { listVtepRanges, type VtepRanges } from '../config.ts'
 import type { OverlayTables } from '../context.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import {
@@ -163,7 +163,7 @@ export class VxlanSync implements Reconcilable<TunnelChange> {
   get ownRanges(): readonly Cidr[] {
     const networks = [...this.#tables.networks.snapshot.rows.values()]
     const containers = networks.flatMap(({ ranges }) => ranges.map(({ cidr }) => cidr))
-    return [widenVtepRange(this.#ranges), this.#ranges.vtepRange6, ...containers]
+    return [...listVtepRanges(this.#ranges), ...containers]
   }
 
   /** The seeds count as peers, so that a node's first containers already get the right MTU. */

@@ -121,25 +121,6 @@ test('a handle is notified of other nft processes, and not of its own', async (c
   await expect.poll(() => subjects, { timeout: 20_000 }).toEqual(['other'])
 })
 
-test.for(['encryption', 'encryption-ipv6'])(
-  'the owned copy of %s survives a flush',
-  async (name, ctx) => {
-    const { kernel, sync, run } = await openHost(ctx)
-    const table = RULESETS[name] ?? expect.fail()
-    const node = '0a'.repeat(table.sets['nodes']?.keyLength ?? 0)
-    await sync(table, new Map([['nodes', toSetElements([node])]]))
-    const list = async (each: string) =>
-      (await run(`list table inet ${each}`))
-        .split('\n')
-        .filter((line) => /^\t\t(?!.*maxseg)/.test(line))
-    const original = await list(table.name)
-    await kernel.copyToOwnedTable(table.name, 'copy')
-    await kernel.copyToOwnedTable(table.name, 'copy')
-    await run('flush ruleset')
-    expect(await list('copy')).toEqual(original)
-  },
-)
-
 test.for([
   ['echo nftables v1.0.10', /^1\.0\.10$/],
   ['echo nftables v0.9.8', /nft 1\.0\.2 or later.*version 0\.9\.8/],

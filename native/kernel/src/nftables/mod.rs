@@ -4,7 +4,6 @@
 pub mod batch;
 mod body;
 pub mod codes;
-mod copy;
 pub mod elements;
 pub mod generation;
 mod load;
@@ -14,7 +13,6 @@ pub mod table;
 pub mod transaction;
 
 pub use batch::encode_batch;
-pub use copy::copy_to_owned_table;
 pub use elements::SetElementDump;
 pub use generation::read_ruleset_generation;
 pub use load::{LoadError, NftProcesses, check_script, load_script};

@@ -17,6 +17,7 @@ import {
   toHostPrefix,
 } from '../../../model/cidr.ts'
 import { familyOf, type Ip } from '../../../model/ip.ts'
+import { TUNNEL_LINK, WIREGUARD_LINK } from '../../../model/network.ts'
 import { findVipSource, type HostTopology } from '../return-path.ts'
 
 /**
@@ -74,6 +75,9 @@ export function createUnroutedVipTest(
  */
 export function buildVipRangeRoutes(ranges: readonly Cidr[], host: HostTopology): Route[] {
   const sources = { 4: findVipSource(4, host), 6: findVipSource(6, host) }
+  // After `nft flush ruleset`, a packet to a VIP follows this route. The VXLAN device takes it nowhere.
+  const isEncrypted = host.links.some(({ name }) => name === WIREGUARD_LINK)
+  const tunnel = host.links.find(({ name, isUp }) => isEncrypted && isUp && name === TUNNEL_LINK)
   return ranges.flatMap((range): Route[] => {
     const family = familyOf(range.base)
     const source = sources[family]
@@ -81,7 +85,7 @@ export function buildVipRangeRoutes(ranges: readonly Cidr[], host: HostTopology)
     return [
       {
         destination: formatCidr(range),
-        linkIndex: source.linkIndex,
+        linkIndex: tunnel?.index ?? source.linkIndex,
         preferredSource: source.address,
         table: MAIN_TABLE,
         protocol: NFTABLES_ROUTE_PROTOCOL,

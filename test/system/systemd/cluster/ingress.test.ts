@@ -402,6 +402,35 @@ describe('encryption', () => {
     await expectOneHolder()
   })
 
+  test('serves a socket and a port mapping that are bound to the node’s address', async () => {
+    for (const number of [2, 3])
+      await lan
+        .host(number)
+        .sh(`run='docker run -d --stop-timeout 0'; serve='busybox httpd -f -h /etc -p'
+        $run --network host -l VIP_0=/socket${number}:9010 $serve 10.99.0.${number}:9010
+        $run -p 10.99.0.${number}:9011:80 -l VIP_0=/bound${number}:80 $serve 80
+        pkill -STOP -f '^[^ ]*docker-proxy .*-host-port 9011'`)
+    for (const [number, prefix] of CLIENTS) {
+      const other = number === 2 ? 3 : 2
+      const urls = `socket${other}.navstar.internal:9010/hosts bound${other}.navstar.internal/hosts`
+      const request = () => lan.host(number).sh(`${prefix} curl -sSfm4 --fail-early ${urls}`)
+      await expect.poll(request, POLL_OPTIONS).toContain('localhost')
+    }
+  })
+
+  test('uses VXLAN only for outside clients', async () => {
+    await lan
+      .host(2)
+      .sh(`nft 'add table inet test; add chain inet test out { type filter hook postrouting priority 0; }
+      add rule inet test out oifname vtep1024 tcp flags syn counter'`)
+    await askAll()
+    expect(await read(2, 'nft list table inet test')).toContain('packets 0 ')
+    await ask('http://10.99.0.2:8030')
+    expect(await read(2, 'nft list table inet test; nft delete table inet test')).toMatch(
+      /packets [1-9]/,
+    )
+  })
+
   test('outlives the daemon, and sends no plain text when wireguard-go is gone', async () => {
     await lan.host(2).sh('systemctl stop navstar')
     await askAll()
@@ -441,6 +470,23 @@ test('a removed host that keeps running reaches no container, and no request bet
   })
   await expect(lan.host(1).sh(request)).rejects.toThrow(/curl: \((7|28)\)/)
   await lan.host(3).sh(request)
+})
+
+test('encryption exposes nothing when the rules are lost while the daemons are stopped', async () => {
+  const addresses = await lan.host(2).sh(`for name in overlay mapped host; do for number in 2 3; do
+    getent ahostsv4 $name$number.navstar.internal | awk 'NR == 1 { printf "%s ", $1 }'; done; done`)
+  const send = `for to in ${addresses}; do for port in 9000 9001 9002; do
+    echo swordfish >/dev/udp/$to/$port; curl -sm1 $to:$port/swordfish & done; done; wait`
+  await onAll('systemctl stop navstar; nft flush ruleset')
+  const seen = await capture(lan, 'not port 62501', () =>
+    Promise.all(
+      CLIENTS.slice(1).map(([number, prefix]) => read(number, `${prefix} bash -c '${send}'`)),
+    ),
+  )
+  expect(seen).toContain('.64001 > ')
+  expect(seen).not.toMatch(/swordfish|\.900\d: /)
+  for (const address of addresses.trim().split(' '))
+    expect(seen).not.toContain(`who-has ${address} `)
 })
 
 test('a reset removes the floating addresses, the published ports and encryption', async () => {
