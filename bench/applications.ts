@@ -117,7 +117,7 @@ async function startServers(lan: Lan): Promise<ReadonlyMap<string, string>> {
 }
 
 /** Returns the server's IPv4 address, so that no workload measures the resolver. */
-async function waitForServer(client: Machine, name: string, port: number): Promise<string> {
+export async function waitForServer(client: Machine, name: string, port: number): Promise<string> {
   for (let attempts = 0; attempts < 60; attempts++) {
     const probe = `curl -4 --silent --max-time 1 -o /dev/null -w '<%{remote_ip}>' http://${name}:${port}`
     const address = /<([\d.]+)>/.exec((await client.try(`docker exec client ${probe}`)).output)?.[1]
@@ -147,7 +147,11 @@ async function measureStart(lan: Lan, repeats: number): Promise<Row[]> {
   ]
 }
 
-function compare(measure: string, values: readonly number[], baselines: readonly number[]): Row {
+export function compare(
+  measure: string,
+  values: readonly number[],
+  baselines: readonly number[],
+): Row {
   return {
     measure,
     subject: 'navstar',

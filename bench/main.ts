@@ -13,6 +13,7 @@ import { measureCni } from './cni.ts'
 import { measureConnect } from './connect.ts'
 import { measureDeploy } from './deploy.ts'
 import { measureDns } from './dns.ts'
+import { measureEncryption } from './encryption.ts'
 import { measureForwarded } from './forward.ts'
 import { measureGossip } from './gossip.ts'
 import { measureIdle } from './idle.ts'
@@ -33,6 +34,7 @@ import { measureUi } from './ui.ts'
 
 const MEASURES: Readonly<Record<string, Measure>> = {
   applications: measureApplications,
+  encryption: measureEncryption,
   connect: measureConnect,
   ipvs: measureIpvs,
   forward: measureForwarded,

@@ -100,7 +100,14 @@ const TOOLS: Readonly<Record<ToolName, Tool>> = {
     installer: 'micromamba',
   },
   systemd: {
-    packages: ['mmdebstrap', 'musl-tools', 'e2fsprogs', 'tcpdump', 'wireguard-go'],
+    packages: [
+      'mmdebstrap',
+      'musl-tools',
+      'e2fsprogs',
+      'tcpdump',
+      'wireguard-go',
+      'wireguard-tools',
+    ],
     recipe: ['testbed/lan/install.sh', 'testbed/lan/ask.c'],
   },
   traefik: {

@@ -57,7 +57,10 @@ function assertDeclinable(isOn: boolean, switches: ParsedArgs['switches']): void
 }
 
 /** @throws NavstarError `JOIN_INCOMPLETE` with the nodes that are not ready */
-export async function awaitEncryption(args: ParsedArgs): Promise<void> {
+export async function awaitEncryption(
+  args: ParsedArgs,
+  { hasTraffic }: { hasTraffic: boolean },
+): Promise<void> {
   await waitFor('encryption', TIMEOUT_MS, async () => {
     const { overlay, problems } = await callDaemonApi<StatusView>(args, 'status')
     const problem = problems.find(({ code }) => code.startsWith('ENCRYPTION_'))
@@ -66,4 +69,8 @@ export async function awaitEncryption(args: ParsedArgs): Promise<void> {
   console.log(
     'Traffic between the hosts is encrypted. They need UDP port 64001 open to each other.',
   )
+  if (hasTraffic)
+    console.log(
+      'Older connections from a host or docker0 through a VIP to a host’s port stay in plain text. Restart such clients.',
+    )
 }

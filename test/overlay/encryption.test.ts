@@ -1,4 +1,6 @@
 import { describe, expect, test } from 'vitest'
+import type { WireguardPeer } from '../../src/kernel/wireguard.ts'
+import { toHostPrefix } from '../../src/model/cidr.ts'
 import type { Ip } from '../../src/model/ip.ts'
 import { diffDevice } from '../../src/overlay/encryption/device.ts'
 import { followPeer, listLaggards } from '../../src/overlay/encryption/stages.ts'
@@ -33,7 +35,7 @@ describe('the WireGuard device', () => {
   const devicePeer = (number: number) => ({
     publicKey: keyOf(number),
     endpoint: `192.0.2.${number}:64001`,
-    addresses: [`10.0.0.${number}` as Ip],
+    allowedIps: [toHostPrefix(`10.0.0.${number}` as Ip)],
     keepaliveSeconds: 0,
   })
   const observed = { privateKey: keyOf(1), port: 64_001, peers: [devicePeer(2), devicePeer(3)] }
@@ -44,6 +46,17 @@ describe('the WireGuard device', () => {
     expect(diffDevice({ ...desired, hasAllPeers: true }, observed)).toEqual({
       peers: [{ publicKey: keyOf(3), isRemoved: true }],
     })
+  })
+
+  test('replaces the allowed IPs of a peer only to remove one, because that drops packets', () => {
+    const { allowedIps } = devicePeer(4)
+    const diff = (peer: WireguardPeer, hasAllPeers: boolean) =>
+      diffDevice({ ...observed, peers: [devicePeer(2), peer], hasAllPeers }, observed)?.peers
+    const grown = { ...devicePeer(3), allowedIps: [...devicePeer(3).allowedIps, ...allowedIps] }
+    const moved = { ...devicePeer(3), allowedIps }
+    expect(diff(grown, true)).toEqual([grown])
+    expect(diff(moved, false)).toEqual([moved])
+    expect(diff(moved, true)).toEqual([{ ...moved, replacesAllowedIps: true }])
   })
 
   test('is changed only where it differs, because a new key or port ends all sessions', () => {

@@ -7,9 +7,10 @@ import { text } from 'node:stream/consumers'
 import type { Lan } from './lan.ts'
 
 export async function installWireguardGo(lan: Lan, hosts = lan.hosts): Promise<void> {
-  const path = join(lan.folder, 'wireguard-go')
-  await copyFile('/usr/bin/wireguard-go', path)
-  await Promise.all(hosts.map((host) => host.sh(`cp '${path}' /usr/bin; sync -f /usr/bin`)))
+  for (const name of ['wg', 'wireguard-go'])
+    await copyFile(`/usr/bin/${name}`, join(lan.folder, name))
+  const script = `cd '${lan.folder}'; cp wg wireguard-go /usr/bin; sync -f /usr/bin`
+  await Promise.all(hosts.map((host) => host.sh(script)))
 }
 
 /**

@@ -96,7 +96,7 @@ async function run(args: ParsedArgs): Promise<number> {
     },
   )
   if (exitCode === undefined) return 0
-  if ('encrypt' in encrypt) await awaitEncryption(host.args)
+  if ('encrypt' in encrypt) await awaitEncryption(host.args, { hasTraffic: isMember })
   const token = await issueToken(host.args, request)
   const outcome =
     exitCode === 0 ? 'is ready' : 'is running; repeat navstar init to finish the set-up'

@@ -2,6 +2,7 @@
 
 import {
   addressToHex,
+  encodeAddressAndPort,
   encodeEndpoint,
   ifnameToHex,
   type NftElements,
@@ -178,12 +179,7 @@ function allowedPairs(spans: readonly NetworkSpan[]): string[] {
 
 function portElement({ protocol, host, container }: HostMapping): [string, string] {
   const key = encodeEndpoint({ ...host, protocol })
-  return [key, addressToHex(container.address) + portHex(container.port)]
-}
-
-/** Encodes a port in network byte order, padded to four bytes. */
-function portHex(port: number): string {
-  return `${port.toString(16).padStart(4, '0')}0000`
+  return [key, encodeAddressAndPort(container)]
 }
 
 function spanHex({ first, last }: Span): string {

@@ -1,8 +1,10 @@
 import { beforeEach, describe, expect, test } from 'vitest'
+import { Table } from '../../../src/base/table.ts'
 import { encodeBackends, peerBackendKey } from '../../../src/l4lb/backends/codec.ts'
 import { BackendRegistry } from '../../../src/l4lb/backends/registry.ts'
 import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
+import type { Ip } from '../../../src/model/ip.ts'
 import { MAX_VIPS_PER_NODE } from '../../../src/model/limits.ts'
 import {
   type LocalRecord,
@@ -264,4 +266,26 @@ test('a peer has at most 125,000 backends, and can still update them', () => {
     ])
   }
   expect(registry.countPublishedBy(other)).toBe(125_000)
+})
+
+test('an encrypted cluster reaches a host port only at the VTEP address of its node', async () => {
+  const tunnelAddresses = new Table<Ip, Ip>()
+  const inputs = {
+    localBackends: node.own,
+    gossip: node.gossip,
+    allocator: new VipAllocator(RANGES),
+  }
+  const registry = new BackendRegistry(testContext(), { ...inputs, tunnelAddresses })
+  const targets = () =>
+    [...registry.records.snapshot.rows.values()]
+      .map((each) => formatEndpoint(each.local ?? each))
+      .sort()
+  node.gossip.receiveRecords(other, published(there))
+  expect(targets()).toEqual(['10.0.0.2:8080'])
+  tunnelAddresses.update([[ip('10.0.0.1'), ip('10.0.0.1')]])
+  expect(targets()).toEqual([])
+  node.set(record({ address: there.address, port: port(5432) }), true)
+  tunnelAddresses.update([[there.address, ip('44.128.0.2')]])
+  expect(targets()).toEqual(['44.128.0.2:5432', '44.128.0.2:8080'])
+  registry.close()
 })

@@ -30,8 +30,6 @@ pub const NETLINK_FLAG_REPLACE: u16 = 0x100;
 pub const NETLINK_FLAG_EXCLUSIVE: u16 = 0x200;
 /// `NLM_F_CREATE`: create the object if it does not exist.
 pub const CREATE: u16 = 0x400;
-/// `NLM_F_APPEND`: add the object at the end of its list.
-pub const APPEND: u16 = 0x800;
 const CAPPED: u16 = 0x100;
 const ACK_ATTRIBUTES: u16 = 0x200;
 const EXTENDED_ACK_TEXT: u16 = 1;

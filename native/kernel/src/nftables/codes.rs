@@ -22,14 +22,11 @@ pub const NFNL_SUBSYS_NFTABLES: u16 = 10;
 /// The nf_tables netlink message types (`NFT_MSG_*` in `enum nf_tables_msg_types`).
 #[allow(missing_docs, reason = "the names are the kernel's own")]
 pub mod message {
-    pub const NEWTABLE: u16 = 0;
     pub const GETTABLE: u16 = 1;
     pub const DELTABLE: u16 = 2;
-    pub const NEWCHAIN: u16 = 3;
     pub const GETCHAIN: u16 = 4;
     pub const NEWRULE: u16 = 6;
     pub const GETRULE: u16 = 7;
-    pub const NEWSET: u16 = 9;
     pub const GETSET: u16 = 10;
     pub const NEWSETELEM: u16 = 12;
     pub const GETSETELEM: u16 = 13;
@@ -42,10 +39,7 @@ pub mod message {
 pub mod set {
     pub const NAME: u16 = 2;
     pub const FLAGS: u16 = 3;
-    pub const ID: u16 = 10;
     pub const HANDLE: u16 = 16;
-    pub const TYPE: u16 = 19;
-    pub const COUNT: u16 = 20;
     pub const ANONYMOUS: u32 = 0x1;
     pub const TIMEOUT: u32 = 0x10;
     pub const INTERVAL: u32 = 0x4;

@@ -70,46 +70,41 @@ test('a reload of nftables lets no packet pass in plain text', async () => {
   // The daemon is paused, because it would restore the tables within a moment.
   const signal = (name: string) => `systemctl kill --kill-whom=main --signal=${name} navstar`
   const seen = await capture(lan, 'ip6', () =>
-    lan.host(1).sh(`${signal('STOP')}; trap '${signal('CONT')}' EXIT
-      nft flush ruleset; curl -sSfm4 [${addressOf(2)}]/swordfish`),
+    lan.host(1).sh(`vip=$(getent ahostsv6 port2.navstar.internal | awk 'NR == 1 { print $1 }')
+      ${signal('STOP')}; trap '${signal('CONT')}' EXIT
+      nft flush ruleset; curl -sSfm4 [$vip]/swordfish`),
   )
   expect(seen).not.toMatch(PLAIN_TEXT)
   await lan.host(1).sh('systemctl restart docker')
   await expect.poll(() => Promise.all([ask(1, 2), ask(2, 1)]), POLL_OPTIONS).toBeDefined()
 })
 
-test('a plain packet with the address of a member or a container does not reach conntrack', async () => {
-  const attempts = [
-    { from: addressOf(2), to: `[${addressOf(1)}]:80` },
-    { from: '172.17.0.9', to: '10.99.0.1:80' },
-    { from: addressOf(2), to: `[${addressOf(1)}]:81` },
-    { from: '172.31.0.9', to: '10.99.0.1:80' },
-  ]
-  const host = lan.host(1)
-  await host.sh(`nft 'add table inet test; add chain inet test in { type filter hook prerouting priority -201; }'
-    for port in 5000 5001 5002 5003; do nft add rule inet test in tcp sport $port counter; done`)
-  for (const [at, { from, to }] of attempts.entries())
-    await lan.router.sh(`ip address add ${from}${from.includes(':') ? '/64 nodad' : ''} dev br0
-      curl -sm1 --interface ${from} --local-port ${5000 + at} ${to} || true
-      ip address flush dev br0 to ${from}`)
-  const listing = await host.sh(
-    'nft list table inet test; nft delete table inet test; ip -6 neigh flush dev eth0',
-  )
-  const arrived = [...listing.matchAll(/packets (\d+)/g)].map(([, count]) => count !== '0')
-  expect(arrived).toEqual([false, false, true, true])
-  await expect.poll(() => ask(1, 2), POLL_OPTIONS).toBeDefined()
+test('connections between the hosts’ own addresses stay on the underlay', async () => {
+  const request = () => lan.host(1).sh(`curl -sSfm4 [${addressOf(2)}]/swordfish`)
+  expect(await capture(lan, 'ip6', request)).toContain('swordfish')
+})
+
+test('a new device starts its handshakes without traffic', async () => {
+  await lan.host(2).sh('systemctl restart navstar-wireguard')
+  const show = (field: string) => read(2, `wg show navstar-wg ${field} | cut -f2`)
+  await expect.poll(() => show('persistent-keepalive'), POLL_OPTIONS).toBe('5')
+  await expect.poll(() => show('latest-handshakes'), POLL_OPTIONS).toMatch(/^[1-9]/)
+  await expect.poll(() => show('persistent-keepalive'), POLL_OPTIONS).toBe('off')
 })
 
 test('another machine cannot enter the tunnel by routing through a member', async () => {
+  const vtep = await lan
+    .host(2)
+    .sh(`ip -6 -br address show navstar-wg scope global | grep -oE 'fd[0-9a-f:]+'`)
   const sent = `nft 'add table inet test; add chain inet test out { type filter hook postrouting priority 0; }
       add rule inet test out oifname navstar-wg tcp sport 5000 counter'`
   await lan.host(1).sh(`sysctl net.ipv6.conf.all.forwarding=1; ${sent}`)
   await lan.router.sh(`ip address add ${addressOf(9)}/64 dev br0 nodad
-    ip route add ${addressOf(2)} via ${addressOf(1)}
-    curl -sm1 --local-port 5000 [${addressOf(2)}] || true; ip route delete ${addressOf(2)}`)
+    ip route add ${vtep} via ${addressOf(1)}
+    curl -sm1 --local-port 5000 [${vtep}] || true; ip route delete ${vtep}`)
   const count = () => lan.host(1).sh('nft list table inet test')
   expect(await count()).toContain('packets 0 ')
-  await lan.host(1).sh(`curl -sSm4 --local-port 5000 [${addressOf(2)}]`)
+  await lan.host(1).sh(`curl -sSm4 --local-port 5000 [${vtep}]`)
   expect(await count()).not.toContain('packets 0 ')
   await lan.host(1).sh('nft delete table inet test')
 })
@@ -142,15 +137,11 @@ test('a host without WireGuard cannot finish its join, and sends no plain text',
 })
 
 test('a host that leaves is no longer a WireGuard peer', async () => {
-  const peers = () =>
-    read(
-      1,
-      `printf 'get=1\\n\\n' | curl -sm1 --unix-socket /run/wireguard/navstar-wg.sock telnet://x`,
-    )
-  expect(await peers()).toContain(`allowed_ip=${addressOf(3)}/128`)
+  const peers = () => read(1, 'wg show navstar-wg allowed-ips')
+  expect(await peers()).toContain(`${addressOf(3)}/128`)
   await lan.host(3).sh('dpkg --remove navstar')
   await expect.poll(peers, POLL_OPTIONS).not.toContain(addressOf(3))
-  expect(await peers()).toContain(`allowed_ip=${addressOf(2)}/128`)
+  expect(await peers()).toContain(`${addressOf(2)}/128`)
 })
 
 test('a host encrypts after a reboot without its option and without any peer’s daemon', async () => {
@@ -170,7 +161,7 @@ test('a host drops plain VXLAN from the address of a member', async () => {
   const count = async () =>
     Number(await read(2, 'cat /sys/class/net/vtep1024/statistics/rx_packets'))
   await lan.host(1).sh(`ping -c1 -W5 ${vtep}; docker stop -t0 web port
-    nft delete table inet navstar-encryption; ip -6 rule delete iif lo ipproto udp dport 64000`)
+    nft delete table inet navstar-encryption; ip -6 rule delete iif lo ipproto udp dport 64000; ip rule delete table 44`)
   await lan.host(2).sh('firewall-cmd --add-port=64000/udp')
   const before = await count()
   expect(
@@ -182,5 +173,5 @@ test('a host drops plain VXLAN from the address of a member', async () => {
 test('removing the package ends wireguard-go', async () => {
   await lan.host(2).sh('dpkg --remove navstar')
   const leftovers = 'pgrep -a wireguard; ip link; ip -6 rule; nft list tables'
-  expect(await read(2, leftovers)).not.toMatch(/wireguard|navstar|lookup 43/)
+  expect(await read(2, leftovers)).not.toMatch(/wireguard|navstar|lookup 4[345]/)
 })
