@@ -66,7 +66,8 @@ function ifUnroutable(chain: string, action: NftText): NftText {
       })}
       oifname != "vtep*" oifname != "${WIREGUARD_LINK}" return
       ${perFamily(({ v, ip }) => nft`${ip} saddr @networks${v} return`)}
-      oifname "${WIREGUARD_LINK}" iif != 0 ${action}
+      # A routed client's address is no allowed IP. An outer VXLAN packet has its device as the input link.
+      oifname "${WIREGUARD_LINK}" iif != 0 iifname != "vtep*" ${action}
       ${fromContainerLinks(action)}
     }`
 }
