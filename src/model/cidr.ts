@@ -138,6 +138,11 @@ export interface RangeInUse {
   readonly isLocal?: boolean
 }
 
+/** True for a route, a netmask or a server, which any neighbour can announce by DHCP or a router advertisement. */
+export function mayComeFromDhcp({ kind }: RangeInUse): boolean {
+  return kind !== 'bridge' && kind !== 'node'
+}
+
 /** An overlap between one of navstar's ranges and addresses that the host uses. */
 export interface RangeConflict {
   readonly message: string

@@ -147,7 +147,7 @@ INLINE bool is_routable(const struct packet *packet, const struct settings *node
 {
 	return is_same_mac(&packet->destination_mac, &node->gateway) &&
 	       packet->size <= packet->to.mtu &&
-	       (packet->to.ifindex ? packet->ttl > 1 : packet->ttl > 2 && packet->size <= node->vtep_mtu);
+	       (packet->to.ifindex ? packet->ttl > 1 : packet->ttl > 2 && packet->size <= node->tunnel_mtu);
 }
 
 /* Sets the next hop's addresses and decrements the TTL. Source: `ip_decrease_ttl` in `net/ip.h` */
@@ -267,7 +267,8 @@ INLINE int route_to_peer(struct __sk_buff *skb, const struct packet *packet,
 		return DROP;
 	skb->tc_index = TAG_SENT | (packet->size < TAG_VALUE ? packet->size : TAG_VALUE);
 	count(SENT_BY_VTEP);
-	return bpf_redirect(node->vtep_ifindex, 0);
+	/* For WireGuard, the kernel removes the Ethernet header. */
+	return bpf_redirect(node->tunnel_ifindex, 0);
 }
 
 /* Runs on the ingress of a container's veth, on the host's side. */
@@ -333,6 +334,27 @@ int from_vtep(struct __sk_buff *skb)
 		}
 	}
 	if (!track(skb, &packet, flow, generation))
+		return KERNEL_PATH;
+	return route_to_container(skb, &packet, node, RECEIVED_BY_VTEP);
+}
+
+/* Runs on the ingress of the WireGuard device, which has checked the source against the allowed IPs. */
+SEC("classifier")
+int from_wireguard(struct __sk_buff *skb)
+{
+	struct settings *node = read_settings();
+	struct packet packet = {};
+	struct flow *flow;
+	__u32 generation;
+
+	skb->tc_index = 0;
+	if (!node || !parse_ip(skb, 0, skb->protocol, &packet))
+		return KERNEL_PATH;
+	generation = node->generation;
+	packet.destination_mac = node->gateway;
+	if (!find_flow(&packet, generation, &flow) || packet.from.ifindex ||
+	    !is_routable(&packet, node) || !track(skb, &packet, flow, generation) ||
+	    bpf_skb_change_head(skb, ETH_HLEN, 0))
 		return KERNEL_PATH;
 	return route_to_container(skb, &packet, node, RECEIVED_BY_VTEP);
 }
@@ -440,18 +462,33 @@ int to_uplink(struct __sk_buff *skb)
 	return (skb->tc_index & TAG_KIND) == TAG_SENT ? learn_path(skb) : KERNEL_PATH;
 }
 
+INLINE void confirm(struct __sk_buff *skb, struct packet *packet)
+{
+	if (packet->protocol == IPPROTO_UDP)
+		confirm_udp_flow(skb, packet);
+	else if (skb->tc_index)
+		confirm_handshake(skb, packet);
+}
+
 /* Runs on the egress of the veths and of the VXLAN device, where the kernel path ends. */
 SEC("classifier")
 int after_kernel(struct __sk_buff *skb)
 {
 	struct packet packet = {};
 
-	if ((skb->tc_index & TAG_KIND) == TAG_SENT || !parse(skb, 0, &packet))
-		return KERNEL_PATH;
-	if (packet.protocol == IPPROTO_UDP)
-		confirm_udp_flow(skb, &packet);
-	else if (skb->tc_index)
-		confirm_handshake(skb, &packet);
+	if ((skb->tc_index & TAG_KIND) != TAG_SENT && parse(skb, 0, &packet))
+		confirm(skb, &packet);
+	return KERNEL_PATH;
+}
+
+/* The same on the egress of the WireGuard device, whose packets have no Ethernet header. */
+SEC("classifier")
+int to_wireguard(struct __sk_buff *skb)
+{
+	struct packet packet = {};
+
+	if ((skb->tc_index & TAG_KIND) != TAG_SENT && parse_ip(skb, 0, skb->protocol, &packet))
+		confirm(skb, &packet);
 	return KERNEL_PATH;
 }
 

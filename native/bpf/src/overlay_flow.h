@@ -44,12 +44,13 @@ struct mac {
 struct settings {
 	/* Changes after every other change by the daemon, so that open flows are checked again. */
 	__u32 generation;
-	__u32 vtep_ifindex;
-	/* Zero if the VXLAN device must encapsulate and decapsulate every packet. */
+	/* The VXLAN device, or the WireGuard device of an encrypted cluster. */
+	__u32 tunnel_ifindex;
+	/* Zero if that device must encapsulate and decapsulate every packet. */
 	__be32 node_ip;
 	/* The MAC address of the VXLAN device and of all bridges. */
 	struct mac gateway;
-	__u16 vtep_mtu;
+	__u16 tunnel_mtu;
 	/* The range of the outer UDP source ports. */
 	__u16 first_port, last_port;
 };
@@ -176,20 +177,19 @@ INLINE bool is_same_mac(const struct mac *left, const struct mac *right)
 		 (left->words[2] ^ right->words[2]));
 }
 
-/* Parses the Ethernet frame at `offset`. Fails for anything but whole TCP and UDP packets. */
-INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
+/* Parses the IP packet at `offset`. Fails for anything but whole TCP and UDP packets. */
+INLINE bool parse_ip(struct __sk_buff *skb, __u32 offset, __be16 ether_type, struct packet *packet)
 {
 	void *end = (void *)(long)skb->data_end;
-	struct ethhdr *ethernet = (void *)(long)skb->data + offset;
-	struct iphdr *ip = (void *)(ethernet + 1);
-	struct ipv6hdr *ip6 = (void *)(ethernet + 1);
-	__u32 length = skb->len - offset - ETH_HLEN, header_bytes;
+	struct iphdr *ip = (void *)(long)skb->data + offset;
+	struct ipv6hdr *ip6 = (void *)ip;
+	__u32 length = skb->len - offset, header_bytes;
 	__u64 source[2] = {}, destination[2] = {};
 	struct udphdr *udp;
 
 	if ((void *)(ip + 1) > end || skb->vlan_present)
 		return false;
-	if (ethernet->h_proto == bpf_htons(ETH_P_IP)) {
+	if (ether_type == bpf_htons(ETH_P_IP)) {
 		if (ip->version != 4 || ip->ihl != 5 || bpf_ntohs(ip->tot_len) != length ||
 		    ip->frag_off & bpf_htons(IPV4_FRAGMENT_BITS))
 			return false;
@@ -201,7 +201,7 @@ INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 		destination[0] = ip->daddr;
 		header_bytes = sizeof(*ip);
 	} else {
-		if (ethernet->h_proto != bpf_htons(ETH_P_IPV6) || (void *)(ip6 + 1) > end ||
+		if (ether_type != bpf_htons(ETH_P_IPV6) || (void *)(ip6 + 1) > end ||
 		    ip6->version != 6 || bpf_ntohs(ip6->payload_len) + sizeof(*ip6) != length)
 			return false;
 		packet->key.ip_version = 6;
@@ -215,8 +215,7 @@ INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 	udp = (void *)ip + header_bytes;
 	if ((void *)(udp + 1) > end)
 		return false;
-	packet->transport_offset = offset + ETH_HLEN + header_bytes;
-	packet->is_encapsulated = offset != 0;
+	packet->transport_offset = offset + header_bytes;
 	if (packet->protocol == IPPROTO_TCP) {
 		struct tcphdr *tcp = (void *)udp;
 
@@ -232,8 +231,6 @@ INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 	packet->ip_start = *(struct ip_start *)ip;
 	packet->payload_bytes = length - header_bytes;
 	packet->size = skb->gso_size ? header_bytes + skb->gso_size : length;
-	packet->destination_mac = *(struct mac *)ethernet->h_dest;
-	packet->source_mac = *(struct mac *)ethernet->h_source;
 	packet->side = source[0] != destination[0] ? source[0] > destination[0] :
 						     source[1] > destination[1];
 	for (int word = 0; word < 2; word++) {
@@ -243,6 +240,19 @@ INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 	packet->key.ports[0] = packet->side ? udp->dest : udp->source;
 	packet->key.ports[1] = packet->side ? udp->source : udp->dest;
 	return true;
+}
+
+/* Parses the Ethernet frame at `offset`. */
+INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
+{
+	struct ethhdr *ethernet = (void *)(long)skb->data + offset;
+
+	if ((void *)(ethernet + 1) > (void *)(long)skb->data_end)
+		return false;
+	packet->is_encapsulated = offset != 0;
+	packet->destination_mac = *(struct mac *)ethernet->h_dest;
+	packet->source_mac = *(struct mac *)ethernet->h_source;
+	return parse_ip(skb, offset + ETH_HLEN, ethernet->h_proto, packet);
 }
 
 INLINE bool find_endpoint(const struct flow_key *flow, int side, struct endpoint *result)

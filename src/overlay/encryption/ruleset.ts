@@ -19,7 +19,9 @@ const SETS = setsPerFamily(({ address, endpoint }) => ({
   backends: nftSet(endpoint),
   // Maps each of them from the VTEP address to its socket or container.
   ports: nftSet(`${endpoint} : ${address} . inet_service`),
-  // Maps the node IP to the VTEP address.
+  // Those with a port mapping, which takes precedence over any socket.
+  mapped: nftSet(endpoint),
+  // Maps the host's own addresses to the VTEP address.
   sources: nftSet(`${address} : ${address}`),
 }))
 
@@ -43,7 +45,7 @@ const HOST_PORT_CHAINS = nft`
 
   chain translate {
     # A UDP socket on all addresses replies from the VTEP address, except to an entry host's outside clients.
-    ct original zone 0 socket wildcard 1 accept
+    ${perFamily(({ v, destination }) => nft`${destination} != @mapped${v} ct original zone 0 socket wildcard 1 accept`)}
     ${perFamily(({ v, ip, destination }) => nft`meta l4proto { tcp, udp } dnat ${ip} addr . port to ${destination} map @ports${v}`)}
   }`
 

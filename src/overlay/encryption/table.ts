@@ -75,19 +75,26 @@ export class TableSync implements Reconcilable<NftTableChange> {
     const localIp = findLocalIp(this.#links, nodeIp)
     const kept = this.#hasAllBackends ? undefined : this.#table.elements
     const [backends, ports] = [new Map(kept?.get(`backends${v}`)), new Map(kept?.get(`ports${v}`))]
+    const mapped = new Map(kept?.get(`mapped${v}`))
     for (const backend of this.#backends.values()) {
       const key = encodeEndpoint({ ...backend, address: tunnelAddress })
       backends.set(key, '').set(encodeEndpoint(backend), '')
+      if (backend.local) mapped.set(key, '')
       if (backend.local || !ports.has(key))
         ports.set(
           key,
           encodeAddressAndPort(backend.local ?? { address: localIp, port: backend.port }),
         )
     }
+    const sources = this.#links
+      .flatMap(({ role, addresses }) => (role === 'overlay' ? [] : addresses))
+      .filter(({ address, scope }) => scope === 0 && familyOf(address) === v)
+      .map(({ address }) => [addressToHex(address), addressToHex(tunnelAddress)] as const)
     return new Map([
+      [`mapped${v}`, mapped],
       [`backends${v}`, backends],
       [`ports${v}`, ports],
-      [`sources${v}`, new Map([[addressToHex(localIp), addressToHex(tunnelAddress)]])],
+      [`sources${v}`, new Map(sources)],
     ])
   }
 }

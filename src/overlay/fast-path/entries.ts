@@ -11,7 +11,13 @@ import { addressToHex, uint32ToHex } from '../../kernel/nftables-sets.ts'
 import type { Link } from '../../kernel/routes.ts'
 import { type Cidr, cidrContains, cidrsOverlap, toHostPrefix } from '../../model/cidr.ts'
 import { familyOf, type Ip, isIpv4 } from '../../model/ip.ts'
-import { bridgeNameOf, mayConnect, type Network, type NodeSubnet } from '../../model/network.ts'
+import {
+  bridgeNameOf,
+  mayConnect,
+  type Network,
+  type NodeSubnet,
+  WIREGUARD_LINK,
+} from '../../model/network.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import type { PortBinding } from '../policy/port-security-rules.ts'
 import { VXLAN_DEVICE } from '../vxlan/devices.ts'
@@ -65,13 +71,18 @@ function findVtep(links: readonly Link[]): Link | undefined {
 }
 
 /** Returns the VXLAN device if the fast path may send packets past it. */
-export function findUsableVtep({
-  links,
-  shapedLinks,
-  isEncrypted,
-}: FastPathHost): Link | undefined {
+function findUsableVtep({ links, shapedLinks }: FastPathHost): Link | undefined {
   const vtep = findVtep(links)
-  return vtep?.isUp && !isEncrypted && !shapedLinks.has(vtep.index) ? vtep : undefined
+  return vtep?.isUp && !shapedLinks.has(vtep.index) ? vtep : undefined
+}
+
+function findWireguard({ links }: FastPathHost): Link | undefined {
+  return links.find(({ name, isUp }) => name === WIREGUARD_LINK && isUp)
+}
+
+/** Returns the device through which the fast path sends to other nodes, if it may. */
+export function findTunnel(host: FastPathHost): Link | undefined {
+  return host.isEncrypted ? findWireguard(host) : findUsableVtep(host)
 }
 
 /** Selects the containers whose veth and bridge are up and do nothing to packets but forward them. */
@@ -116,8 +127,18 @@ export function listContainerHooks({ index: linkIndex }: AcceleratedContainer): 
   ]
 }
 
-/** Returns the programs for the VXLAN device and the uplinks. */
+/** Returns the programs for the tunnel devices and the uplinks. */
 export function listTunnelHooks(host: FastPathHost): readonly Hook[] {
+  const linkIndex = findWireguard(host)?.index
+  if (linkIndex === undefined) return listVxlanHooks(host)
+  return [
+    { program: 'to_wireguard', linkIndex, isEgress: true },
+    { program: 'from_wireguard', linkIndex, isEgress: false },
+    ...listVxlanHooks(host),
+  ]
+}
+
+function listVxlanHooks(host: FastPathHost): readonly Hook[] {
   const vtep = findUsableVtep(host)
   if (vtep === undefined) return []
   const uplinks = host.directNodeIp === undefined ? [] : host.uplinks
@@ -134,11 +155,11 @@ export function listTunnelHooks(host: FastPathHost): readonly Hook[] {
 /** Encodes `struct settings` without its first field, the generation. */
 export function encodeSettings(host: FastPathHost): string {
   const gateway = findVtep(host.links)?.mac ?? '00'.repeat(6)
-  const vtep = findUsableVtep(host)
+  const tunnel = findTunnel(host)
   const { first, last } = host.sourcePorts
-  const sizes = [vtep?.mtu ?? 0, first, last].map(uint16ToHex).join('')
-  const nodeIp = encodeNodeIp(vtep && host.directNodeIp)
-  return uint32ToHex(vtep?.index ?? 0) + nodeIp + gateway.replaceAll(':', '') + sizes
+  const sizes = [tunnel?.mtu ?? 0, first, last].map(uint16ToHex).join('')
+  const nodeIp = encodeNodeIp(tunnel && host.directNodeIp)
+  return uint32ToHex(tunnel?.index ?? 0) + nodeIp + gateway.replaceAll(':', '') + sizes
 }
 
 /** Returns the entries for this node's containers, and for the other networks that they may reach. */

@@ -50,7 +50,7 @@ export interface FastPath {
 }
 
 const MAX_BACKOFF_MS = 60_000
-const LOCAL_ONLY_REASON = 'not to other nodes, because vtep1024 is down or has a qdisc'
+const LOCAL_ONLY_REASON = 'not to other nodes, because the tunnel is down or has a qdisc'
 
 /** Returns the reason why this host does not use the fast path, or undefined if it does. */
 export async function findFastPathObstacle({
@@ -108,8 +108,7 @@ export async function startFastPath(
       if (lastError) return { state: 'failed', containers: 0, reason: lastError.message }
       const { containerCount: containers, isLocalOnly } = target
       const skippedContainers = Math.max(0, inputs.bindings.snapshot.rows.size - containers)
-      const isEncrypted = Boolean(inputs.encryption?.snapshot.rows.size)
-      const limit = isLocalOnly && { reason: isEncrypted ? 'within this host' : LOCAL_ONLY_REASON }
+      const limit = isLocalOnly && { reason: LOCAL_ONLY_REASON }
       return { state: 'on', containers, skippedContainers, ...limit }
     },
   }

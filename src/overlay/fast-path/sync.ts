@@ -32,7 +32,7 @@ import {
   buildPeerEntries,
   encodeSettings,
   type FastPathHost,
-  findUsableVtep,
+  findTunnel,
   type Hook,
   isAdoptable,
   isPeerEntry,
@@ -118,7 +118,7 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
 
   /** True if the VXLAN device is down or has a qdisc, so that only local traffic is accelerated. */
   get isLocalOnly(): boolean {
-    return this.#host !== undefined && findUsableVtep(this.#host) === undefined
+    return this.#host !== undefined && findTunnel(this.#host) === undefined
   }
 
   markDirty(peers: Iterable<NodeId>): void {
@@ -293,16 +293,17 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
           ([link, kind]) => link === index && (kind === 'ingress' || kind === 'clsact'),
         ),
       }))
+    const [encryption] = this.#inputs.encryption?.snapshot.rows.values() ?? []
+    const isEncrypted = encryption?.stage === 'enforcing'
     // The programs know one next hop per peer, so all flows would move between the hops together.
     const isMultipath = paths.some(({ linkIndexes }) => linkIndexes.length > 1)
-    const isDirect = hasOffload && nodeLink !== undefined && !isMultipath
+    const isDirect = hasOffload && nodeLink !== undefined && !isMultipath && !isEncrypted
     const [first = 32_768, last = 60_999] =
       settings.get(PORT_RANGE_SYSCTL)?.split(/\s+/).map(Number) ?? []
-    const [encryption] = this.#inputs.encryption?.snapshot.rows.values() ?? []
     return {
       links,
       uplinks,
-      isEncrypted: encryption?.stage === 'enforcing',
+      isEncrypted,
       shapedLinks: new Set(qdiscs.filter(([, kind]) => kind !== 'noqueue').map(([link]) => link)),
       directNodeIp: isDirect && nodeIp && isIpv4(nodeIp) ? nodeIp : undefined,
       sourcePorts: { first, last },
@@ -372,9 +373,7 @@ export class FastPathSync implements Reconcilable<FastPathOperation> {
     const open = await conntrack
       .direct(added.flatMap(({ addresses }) => addresses))
       .catch(fallBack([], ...NETFILTER_UNSUPPORTED))
-    const connections = open
-      .filter(({ destination }) => !this.isLocalOnly || served.has(destination.address))
-      .filter((each) => isAdoptable(each, scope, node))
+    const connections = open.filter((each) => isAdoptable(each, scope, node))
     if (connections.length === 0) return
     await writeRows(maps.tcpFlows, 'put', connections.map(buildFlowEntry))
     await conntrack.untrack(connections)

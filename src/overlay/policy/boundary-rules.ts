@@ -4,6 +4,7 @@
  * the traffic of `routed-clients`. This file performs no I/O.
  */
 import { UPLINKS_SET } from '../../kernel/host-links.ts'
+import { nftSet } from '../../kernel/nftables-sets.ts'
 import type { NftTableSpec } from '../../kernel/nftables-table.ts'
 import { type NftText, nft, nftFamily } from '../../kernel/nftables-text.ts'
 import {
@@ -13,11 +14,14 @@ import {
   findUsedParts,
   formatCidr,
   listUnusedPrefixes,
+  mayComeFromDhcp,
+  type RangeInUse,
   subtractCidrs,
   toHostPrefix,
 } from '../../model/cidr.ts'
 import { familyOf, type IpFamily } from '../../model/ip.ts'
 import { bridgeNameOf, type Network, TUNNEL_LINKS } from '../../model/network.ts'
+import type { OverlayPeer } from '../peers/peer.ts'
 import type { PolicySnapshot } from './model.ts'
 
 export const BOUNDARY_TABLES = { 4: 'ip navstar-boundary', 6: 'ip6 navstar-boundary' } as const
@@ -33,40 +37,63 @@ export interface Boundary {
 const MAX_COMPARISONS = 8
 
 /**
- * Lists the cluster's ranges without the parts that the host uses itself. A mere route, which any DHCP
- * server can add, does not exempt the addresses of a member.
+ * Lists the cluster's ranges without the parts that the host uses itself. Nothing that DHCP can announce
+ * exempts this host's containers, or any member of an encrypted cluster. A mere route exempts no member,
+ * and no VIP of an encrypted cluster.
  */
 export function listClusterPrefixes(facts: PolicySnapshot): readonly Cidr[] {
-  const { networks, vtepRanges, vipRanges = [], rangesInUse = [] } = facts
+  const { networks, vtepRanges, vipRanges = [], rangesInUse = [], ownSubnets, peers } = facts
   const ranges = [...networks.flatMap((each) => each.ranges.map(({ cidr }) => cidr)), ...vtepRanges]
-  const unused = [...ranges, ...vipRanges].flatMap((range) =>
-    listUnusedPrefixes(range, rangesInUse),
+  const besideVips = rangesInUse.filter(
+    ({ kind, isLocal }) => !facts.isEncrypted || kind !== 'route' || isLocal,
   )
+  const unused = [
+    ...ranges.flatMap((range) => listUnusedPrefixes(range, rangesInUse)),
+    ...vipRanges.flatMap((range) => listUnusedPrefixes(range, besideVips)),
+  ]
   const assigned = ranges.flatMap((range) => {
     const used = findUsedParts(range, rangesInUse)
-    if (used.every(({ kind }) => kind === 'server')) return []
-    const needed = used.filter(({ kind }) => kind !== 'route').map(({ cidr }) => cidr)
-    return listAssignedPrefixes(facts)
-      .filter((prefix) => prefix.prefixLength >= range.prefixLength && cidrsOverlap(prefix, range))
-      .flatMap((prefix) => subtractCidrs(prefix, needed))
+    if (used.length === 0) return []
+    const without = (prefixes: readonly Cidr[], exempt: readonly RangeInUse[]) =>
+      prefixes
+        .filter(
+          (prefix) => prefix.prefixLength >= range.prefixLength && cidrsOverlap(prefix, range),
+        )
+        .flatMap((prefix) =>
+          subtractCidrs(
+            prefix,
+            exempt.map(({ cidr }) => cidr),
+          ),
+        )
+    const trusted = used.filter((each) => !mayComeFromDhcp(each))
+    const needed = facts.isEncrypted ? trusted : used.filter(({ kind }) => kind !== 'route')
+    return [
+      ...without(
+        ownSubnets.flatMap(({ subnets }) => subnets),
+        trusted,
+      ),
+      ...without(peers.flatMap(listAdvertisedPrefixes), needed),
+    ]
   })
   return aggregateCidrs([...unused, ...assigned])
 }
 
-function listAssignedPrefixes({ ownSubnets, peers }: PolicySnapshot): readonly Cidr[] {
-  const leases = [...ownSubnets, ...peers.flatMap((peer) => peer.leases)]
-  const vteps = peers.flatMap(({ address, address6 }) => (address6 ? [address, address6] : address))
+function listAdvertisedPrefixes({ leases, address, address6 }: OverlayPeer): readonly Cidr[] {
+  const vteps = address6 ? [address, address6] : [address]
   return [...leases.flatMap(({ subnets }) => subnets), ...vteps.map(toHostPrefix)]
 }
 
 /** Returns the table of a running daemon, which knows the bridges and veths that lead to other machines. */
 export function buildBoundaryTable(family: IpFamily, boundary: Boundary): NftTableSpec {
-  const chains = buildChains(family, boundary, (link) =>
-    ['bridge', 'veth'].map(
+  const chains = buildChains(family, boundary, (link, otherMachine) => [
+    ...['bridge', 'veth'].map(
       (kind) => nft`meta ${link}kind "${kind}" ${link}name != @uplinks accept`,
     ),
-  )
-  return { name: BOUNDARY_TABLES[family], sets: { uplinks: UPLINKS_SET }, chains }
+    nft`# The nodes of an encrypted cluster are never routed clients.`,
+    nft`${nftFamily(family).ip} ${otherMachine} @nodes counter drop`,
+  ])
+  const sets = { uplinks: UPLINKS_SET, nodes: nftSet(`ipv${family}_addr`) }
+  return { name: BOUNDARY_TABLES[family], sets, chains }
 }
 
 /** Returns the table that is in force until the daemon has run. It trusts no link of other software. */
@@ -88,7 +115,7 @@ export function buildBootTable(
 function buildChains(
   family: IpFamily,
   { prefixes, routedClients }: Boundary,
-  acceptContainerLinks: (link: 'iif' | 'oif') => readonly NftText[],
+  firstRules: (link: 'iif' | 'oif', otherMachine: 'saddr' | 'daddr') => readonly NftText[],
 ): NftText {
   const match = (field: 'saddr' | 'daddr', all: readonly Cidr[], verdict: NftText) => {
     const { ip } = nftFamily(family)
@@ -101,7 +128,7 @@ function buildChains(
   }
   const check = (link: 'iif' | 'oif', otherMachine: 'saddr' | 'daddr') => nft`
     ${[...TUNNEL_LINKS, 'lo'].map((name) => nft`${link}name "${name}" accept`)}
-    ${acceptContainerLinks(link)}
+    ${firstRules(link, otherMachine)}
     # The link leads to other machines, and none of them has a cluster address.
     ${match(otherMachine, prefixes, nft`counter drop`)}
     # The option routed-clients.

@@ -5,8 +5,10 @@
 import { isDeepStrictEqual } from 'node:util'
 import { buildUplinkElements, type HostLink } from '../../kernel/host-links.ts'
 import type { NftablesApi } from '../../kernel/nftables.ts'
+import { addressToHex, toSetElements } from '../../kernel/nftables-sets.ts'
 import { formatTable, ManagedNftTable, type NftTableChange } from '../../kernel/nftables-table.ts'
 import type { IpFamily } from '../../model/ip.ts'
+import { familyOf } from '../../model/ip.ts'
 import type { BoundaryInputs } from '../context.ts'
 import {
   type Boundary,
@@ -27,7 +29,7 @@ const OPEN: Boundary = { prefixes: [], routedClients: undefined }
 export class BoundarySync {
   readonly #inputs: BoundaryInputs
   readonly #tables: ReadonlyMap<IpFamily, ManagedNftTable>
-  #declared: { boundary: Boundary; networks: PolicySnapshot['networks'] } | undefined
+  #declared: readonly unknown[] = []
 
   constructor(nftables: NftablesApi, inputs: BoundaryInputs) {
     this.#inputs = inputs
@@ -49,19 +51,28 @@ export class BoundarySync {
     const isClosed = facts.networks.length > 0 && (routedClients !== undefined || facts.isEncrypted)
     this.#declare(isClosed ? { prefixes: listClusterPrefixes(facts), routedClients } : OPEN, facts)
     const uplinks = buildUplinkElements(links.filter(({ role }) => role !== 'overlay'))
-    const elements = isClosed ? new Map([['uplinks', uplinks]]) : undefined
-    return [...this.#tables.values()].flatMap((table) =>
-      table.plan(elements).map((change) => ({ kind: 'boundary', table, change }) as const),
-    )
+    const nodes = facts.isEncrypted && routedClients?.length !== 0 ? facts.peers : []
+    return [...this.#tables].flatMap(([family, table]) => {
+      const addresses = nodes.flatMap(({ nodeIp }) =>
+        familyOf(nodeIp) === family ? addressToHex(nodeIp) : [],
+      )
+      const elements = new Map([
+        ['uplinks', uplinks],
+        ['nodes', toSetElements(addresses)],
+      ])
+      return table
+        .plan(isClosed ? elements : undefined)
+        .map((change) => ({ kind: 'boundary', table, change }) as const)
+    })
   }
 
-  #declare(boundary: Boundary, { networks }: PolicySnapshot): void {
-    if (isDeepStrictEqual(this.#declared, { boundary, networks })) return
-    this.#declared = { boundary, networks }
+  #declare(boundary: Boundary, { networks, isEncrypted }: PolicySnapshot): void {
+    if (isDeepStrictEqual(this.#declared, [boundary, networks, isEncrypted])) return
+    this.#declared = [boundary, networks, isEncrypted]
     for (const [family, table] of this.#tables) table.declare(buildBoundaryTable(family, boundary))
-    const atBoot = [...this.#tables.keys()].map((family) =>
-      buildBootTable(family, boundary, networks),
-    )
+    // The script cannot tell routed clients from nodes.
+    const saved = isEncrypted ? { ...boundary, routedClients: [] } : boundary
+    const atBoot = [...this.#tables.keys()].map((family) => buildBootTable(family, saved, networks))
     this.#inputs.save(atBoot.map(formatTable).join(''))
   }
 }

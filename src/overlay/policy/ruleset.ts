@@ -66,8 +66,8 @@ function ifUnroutable(chain: string, action: NftText): NftText {
       })}
       oifname != "vtep*" oifname != "${WIREGUARD_LINK}" return
       ${perFamily(({ v, ip }) => nft`${ip} saddr @networks${v} return`)}
-      # A routed client's address is no allowed IP. An outer VXLAN packet has its device as the input link.
-      oifname "${WIREGUARD_LINK}" iif != 0 iifname != "vtep*" ${action}
+      # A routed client's address is no allowed IP.
+      ${perFamily(({ v, ip }) => nft`oifname "${WIREGUARD_LINK}" iif != 0 ${ip} daddr @networks${v} ${action}`)}
       ${fromContainerLinks(action)}
     }`
 }

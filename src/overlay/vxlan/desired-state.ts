@@ -16,6 +16,7 @@ import {
   formatCidr,
   listUnusedPrefixes,
   MAX_PREFIXES_PER_RANGE,
+  mayComeFromDhcp,
   parseCidr,
   type RangeInUse,
   subtractCidrs,
@@ -36,6 +37,7 @@ import { listVtepAddresses, listVtepRanges, type VtepRanges, widenVtepRange } fr
 import type { EncryptionStage, OverlayPeer } from '../peers/peer.ts'
 import {
   computeTunnelMtu,
+  computeWireguardMtu,
   LOCAL_ROUTING_TABLE,
   MAIN_ROUTING_TABLE,
   NODE_TABLE,
@@ -99,21 +101,23 @@ export function buildLinks(node: TunnelConfig): readonly DesiredLink[] {
   const { networks, ownSubnets, vtep, nodeIp, underlay, stage } = node
   if (networks.size === 0) return []
   const leasedNetworks = new Set(ownSubnets.map(({ networkId }) => networkId))
+  const vxlanMtu = computeTunnelMtu(
+    node.pathMtu ?? underlay?.mtu,
+    nodeIp,
+    isSendingEncrypted(stage),
+  )
+  const routedMtu = isSendingEncrypted(stage) ? computeWireguardMtu(vxlanMtu, nodeIp) : vxlanMtu
   // Linux removes IPv6 from a link whose MTU is too small. A link with IPv6 addresses therefore keeps
   // the minimum, and the underlay fragments its largest packets (RFC 8200 §5).
-  const mtuOf = (hasIpv6: boolean) =>
-    Math.max(
-      computeTunnelMtu(node.pathMtu ?? underlay?.mtu, nodeIp, isSendingEncrypted(stage)),
-      hasIpv6 ? MIN_IPV6_MTU : 0,
-    )
+  const withIpv6 = (mtu: number) => Math.max(mtu, MIN_IPV6_MTU)
   const { name, vni, port } = VXLAN_DEVICE
   const vxlan = { vni, port, ...(underlay && { local: nodeIp }), isLearning: false }
-  const tunnelMtu = Math.min(mtuOf(true), node.maxTunnelMtu ?? Number.POSITIVE_INFINITY)
+  const tunnelMtu = Math.min(withIpv6(vxlanMtu), node.maxTunnelMtu ?? Number.POSITIVE_INFINITY)
   const bridges = [...networks.values()]
     .filter(({ id }) => leasedNetworks.has(id))
     .map((network): DesiredLink => {
       const hasIpv6 = network.ranges.some(({ cidr }) => !isIpv4(cidr.base))
-      const maxMtu = mtuOf(hasIpv6)
+      const maxMtu = hasIpv6 ? withIpv6(routedMtu) : routedMtu
       const mtu = Math.min(network.mtu ?? maxMtu, maxMtu)
       // Without a fixed MAC, the gateway's MAC would change as ports join and leave the bridge.
       return { name: bridgeNameOf(network.name), kind: 'bridge', mac: vtep.mac, mtu }
@@ -321,9 +325,9 @@ function wireguardRoutes(peer: OverlayPeer, here: TunnelConfig): readonly RouteS
   ]
 }
 
-/** The main table decides between such a prefix and the host's own link or server. */
+/** The main table decides between such a prefix and the host's own bridge or seed. */
 function overlapsHost(prefix: Cidr, { rangesInUse = [] }: TunnelConfig): boolean {
-  return rangesInUse.some(({ kind, cidr }) => kind !== 'route' && cidrsOverlap(cidr, prefix))
+  return rangesInUse.some((used) => !mayComeFromDhcp(used) && cidrsOverlap(used.cidr, prefix))
 }
 
 /** Lists a peer's subnets and VTEP addresses, as far as they lie within the ranges that this node knows. */

@@ -478,10 +478,12 @@ test('encryption exposes nothing when the rules are lost while the daemons are s
   const send = `for to in ${addresses}; do for port in 9000 9001 9002; do
     echo swordfish >/dev/udp/$to/$port; curl -sm1 $to:$port/swordfish & done; done; wait`
   await onAll('systemctl stop navstar; nft flush ruleset')
+  const enter = (name: string) => `nsenter -n -t $(docker inspect -f {{.State.Pid}} ${name})`
+  const script = ['', enter('overlay'), enter('mapped')].map(
+    (prefix) => `${prefix} bash -c '${send}'`,
+  )
   const seen = await capture(lan, 'not port 62501', () =>
-    Promise.all(
-      CLIENTS.slice(1).map(([number, prefix]) => read(number, `${prefix} bash -c '${send}'`)),
-    ),
+    Promise.all([2, 3].map((number) => lan.host(number).sh(script.join('; ')))),
   )
   expect(seen).toContain('.64001 > ')
   expect(seen).not.toMatch(/swordfish|\.900\d: /)
