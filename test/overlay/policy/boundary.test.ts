@@ -32,7 +32,7 @@ test.for([
 ] as const)('the %s %s exempts %s only without encryption', ([kind, prefix, address]) => {
   const facts = factsWith({
     networks: [NETWORK],
-    peers: [peerOf(2, [blockOf(NETWORK, 2)])],
+    peers: [peerOf(2, [NETWORK])],
     vipRanges: [cidr('11.0.0.0/8')],
     rangesInUse: [{ name: kind, kind, cidr: cidr(prefix) }],
   })
