@@ -47,6 +47,7 @@ const RELEASE_FILES = [
   'mesos/singularity',
   'systemd/cluster/encryption',
   'systemd/cluster/faults',
+  'systemd/cluster/half-open',
   'systemd/cluster/membership',
   'systemd/cluster/removal',
   'systemd/cluster/upgrade',

@@ -278,11 +278,17 @@ export declare class NetworkNamespace {
    */
   checksumOffload(link: string, change?: boolean | undefined | null): Promise<boolean>
   /**
-   * Resolves with the open TCP connections as JSON, each from the local socket to its peer.
+   * Resolves with the open TCP connections that have been idle for this long, as JSON.
    *
    * Rejects with code `SOCK_DIAG_NOT_SUPPORTED`, `NETLINK_…` or `NAMESPACE_…`.
    */
-  openConnections(): Promise<string>
+  openConnections(minIdleMs: number): Promise<string>
+  /**
+   * Aborts the TCP connections with the socket cookies in a JSON list, and resolves with their number.
+   *
+   * Rejects with code `SOCK_DIAG_NOT_SUPPORTED`, `NETLINK_…` or `NAMESPACE_…`.
+   */
+  abortConnections(cookies: string): Promise<number>
   /**
    * Resolves with the addresses and ports of the TCP listeners as JSON.
    *

@@ -78,7 +78,7 @@ function hasErrorCode(thrown: unknown, ...codes: readonly ExpectedCode[]): boole
   return codes.some((each) => each === code || each === errnoName) || hasErrorCode(cause, ...codes)
 }
 
-type ExpectedCode = ErrorCode | `${'E' | 'BPF_'}${Uppercase<string>}`
+type ExpectedCode = ErrorCode | `${'E' | 'BPF_' | 'SOCK_DIAG_'}${Uppercase<string>}`
 
 /** Returns a handler for `catch` that replaces errors with these codes by `value`, and rethrows all others. */
 export function fallBack<T>(value: T, ...codes: readonly ExpectedCode[]): (thrown: unknown) => T {

@@ -28,6 +28,9 @@ export function readOwnAddresses(): ReadonlySet<Ip> {
   return new Set(all.flatMap(({ address }) => parseIp(address) ?? []))
 }
 
+/** A probe waits this long before it counts as failed: a round trip of a second, after one lost SYN. */
+export const LATE_ANSWER_MS = 2200
+
 export interface TcpProbeTarget {
   readonly address: string
   readonly port: number

@@ -416,6 +416,27 @@ const DEFINITIONS = {
     hint: 'Compare the hosts with `navstar config show`, correct the option, and run `systemctl reload navstar`.',
     gossip: 'sampled',
   },
+  CONNTRACK_FULL: {
+    part: 'dataplane',
+    summary: 'The conntrack table is nearly full',
+    hint: 'The kernel drops new connections once it is full. Find their source with `conntrack -L`, or raise `net.netfilter.nf_conntrack_max` with sysctl.',
+    kind: 'kernel',
+    dropsTraffic: true,
+    isLogged: true,
+  },
+  CONNECTION_CHECK_FAILED: {
+    part: 'dataplane',
+    summary: 'Failed to find or end the connections to lost peers',
+    hint: 'Their programs may keep waiting. The daemon retries. Run `navstar doctor`.',
+    kind: 'kernel',
+  },
+  FLOATING_ADDRESS_CONFLICT: {
+    part: 'ingress',
+    summary: 'A floating address has two holders',
+    hint: 'They do not hear each other’s ARP or NDP. Check that they share a link, and that the switch does not isolate their ports.',
+    gossip: 'sampled',
+    isLogged: true,
+  },
   FLOATING_ADDRESS_UNUSABLE: {
     part: 'ingress',
     summary: 'This host cannot hold a floating address',

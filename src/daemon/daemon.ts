@@ -70,9 +70,10 @@ import { toFailureSources } from './client-failures.ts'
 import { isHeapLarge, releaseStartupGarbage } from './heap-growth.ts'
 import { listPortUses } from './ingress.ts'
 import { listPublishedSources, reportLostState } from './lost-state.ts'
-import { daemonMetrics, healthMetrics, registerProcess } from './metrics.ts'
+import { daemonMetrics, describeFullConntrack, healthMetrics, registerProcess } from './metrics.ts'
 import { toMigratingNode } from './migration.ts'
 import type { Networking, NetworkingInputs } from './overlay.ts'
+import { reapConnections } from './reaper.ts'
 import { lockStateDirectory } from './state-lock.ts'
 import { watchUdpRefusals } from './udp-refusals.ts'
 
@@ -105,6 +106,7 @@ export async function startDaemon(
   ctx.health.watch('CONFIG_REFUSED', () => loadStatus.refusedConfig?.())
   // Loaded rules work without `nft`, so its loss would otherwise show only when they need a repair.
   ctx.health.watch('NFT_UNAVAILABLE', createNftCheck())
+  ctx.health.watch('CONNTRACK_FULL', describeFullConntrack)
   const { api, hostAddresses, config, selection, migration } = await examineHost(ctx, configured)
   const hadTunnels = hasOwnTunnels(config)
   const [{ discovery, gossip, lostState }, dataplane] = await startNode(
@@ -150,10 +152,21 @@ export async function startDaemon(
   networking.overlay?.encryption?.serveHostPorts(l4lb.backends)
   const catalog = startCatalog(ctx, config.catalog, { tasks, addressPolicy })
   const ingress = await publishPorts(ctx, config, { discovery, gossip, networking, l4lb, drains })
+  const reaper = reapConnections(ctx, config, { gossip, networking, l4lb })
 
   gossip.probeBackendsFrom((node) => l4lb.registry.publishedBy(node))
   // One call for all publishers: gossip deletes this node's old records of any kind that has none.
-  const publishers = [discovery, networking, drains, names, l4lb, ingress, catalog, migration]
+  const publishers = [
+    discovery,
+    networking,
+    drains,
+    names,
+    l4lb,
+    ingress,
+    catalog,
+    reaper,
+    migration,
+  ]
   gossip.publish(publishers.flatMap((each) => each?.records ?? []))
   if (!hadTunnels && !l4lb.hadServices) lostState.release('empty-host')
 

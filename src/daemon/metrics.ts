@@ -48,6 +48,14 @@ const CONNTRACK_METRICS: Readonly<Record<string, ScrapedMetric<ConntrackUsage>>>
   },
 }
 
+/** Returns a cause for `CONNTRACK_FULL`. It has no count, because each change of its text is gossiped. */
+export async function describeFullConntrack(): Promise<string | undefined> {
+  const { count = 0, max = 0 } = (await readConntrackUsage()) ?? {}
+  return max > 0 && count >= 0.9 * max
+    ? `over 90 % of the ${max} conntrack entries are in use`
+    : undefined
+}
+
 /** Returns undefined if the kernel has not loaded conntrack. */
 function readConntrackUsage(): Promise<ConntrackUsage | undefined> {
   const read = async (name: string) =>

@@ -538,7 +538,7 @@ export class GossipNode {
     if (event.kind === 'hinted') for (const listener of this.#hintListeners) listener()
     if (event.kind === 'probe-overdue') this.#hostProber.checkSilentDaemon(event.node)
     if (event.kind === 'probe-relayed') this.#hostProber.checkPath(event.node)
-    if (event.kind === 'probe-answered') this.#hostProber.onDirectAck(event.node)
+    if (event.kind === 'probe-answered') this.#hostProber.onDirectAck(event.node, event.rttMs)
     this.#metrics.onEvent(event)
     this.quotaProblems.onEvent(event)
     if (event.kind === 'cloned') this.#reportClone(event.endpoint)

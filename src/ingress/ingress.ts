@@ -22,6 +22,7 @@ import {
 import type { EntrySource, IngressView } from '../model/ingress.ts'
 import type { Ip } from '../model/ip.ts'
 import type { NodeId } from '../model/node.ts'
+import { visibilityOf } from '../model/node.ts'
 import { RECORD_KINDS } from '../model/record.ts'
 import { formatServiceId, type VipOptions } from '../model/vip.ts'
 import type { IngressOptions } from './config.ts'
@@ -182,18 +183,28 @@ function startFloating(
   const { kernel, records, inputs, listServed } = parts
   const { self, members } = inputs.gossip
   const isAlive = (node: NodeId) => members.snapshot.rows.get(node)?.state === 'alive'
+  let counts: { all: number; reachable: number } | undefined
+  ctx.scope.defer(
+    members.onChange(() => {
+      counts = undefined
+    }),
+  )
   return new FloatingAddresses(ctx, kernel, {
     addresses,
     links,
     status: {
       isReady: () => inputs.l4lb.balancer.hasStarted && listServed().length > 0,
       isDrained: inputs.isDrained,
-      isInMinority: () => {
-        const all = [...members.snapshot.rows.values()].filter(({ state }) => state !== 'left')
-        return (
-          2 * all.filter(({ state }) => state === 'alive' || state === 'unmanaged').length <
-          all.length
-        )
+      countPeers: () => {
+        const peers = () =>
+          [...members.snapshot.rows.values()].filter(
+            ({ state, isSelf }) => state !== 'left' && !isSelf,
+          )
+        counts ??= {
+          all: peers().length,
+          reachable: peers().filter((each) => visibilityOf(each) === 'shown').length,
+        }
+        return counts
       },
     },
     listCandidates: (address) =>
@@ -206,6 +217,8 @@ function startFloating(
           isEligible: isEligible && isUsable && isAlive(node),
           isEarlier: node < self,
           isHolder: state === 'held' && isAlive(node),
+          hasReleased: state !== 'held' && isAlive(node),
+          isDead: members.snapshot.rows.get(node)?.state === 'dead',
         }
       }),
   })
@@ -235,6 +248,23 @@ function watchFloating(
       .filter(({ address, holder }) => holder === undefined && !isAnswered(address))
       .map(({ address }) => `no host holds the floating address ${address}`),
   )
+  const contested = lasting(() => {
+    const holders = listEntries().flatMap(({ state, nodeIp, record }) =>
+      record.floating.flatMap((each) =>
+        state === 'alive' && each.state === 'held' ? { ...each, nodeIp } : [],
+      ),
+    )
+    return [...Map.groupBy(holders, ({ address }) => address)]
+      .filter(([, own]) => own.length > 1)
+      .map(
+        ([address, own]) =>
+          `${own
+            .map(({ nodeIp }) => nodeIp)
+            .sort()
+            .join(' and ')} hold ${address}`,
+      )
+  })
+  health.watch('FLOATING_ADDRESS_CONFLICT', contested)
   health.watch('FLOATING_ADDRESS_UNUSABLE', unusable)
   health.watch('FLOATING_ADDRESS_VACANT', vacant)
 }

@@ -104,7 +104,6 @@ export interface EntryInputs {
   readonly hosts: ReadonlyMap<NodeId, BackendsRecord>
   /** Returns a node's VTEP, if this host has a tunnel that accepts packets for the node's address. */
   readonly findTunnel: (node: NodeId) => Vtep | undefined
-  readonly isIpvs: boolean
   readonly tracker: PathTracker
   readonly nowMs: number
 }
@@ -123,7 +122,7 @@ export function planEntry(inputs: EntryInputs): EntryPlan {
   const claims = inputs.assignments.map(({ service, target, sinceMs, endpoints, refusal }) => {
     const backends = [...Map.groupBy(endpoints, ([, source]) => source)].flatMap(
       ([source, own]) => {
-        const planned = planBackends(inputs.services.get(source), known, inputs)
+        const planned = planBackends(inputs.services.get(source), known)
         const admitted = planned.flatMap(({ route, endpoints }) =>
           route === 'excluded' ? [] : endpoints.map(formatEndpoint),
         )
@@ -166,7 +165,6 @@ interface PlannedBackend {
 function planBackends(
   service: Service | undefined,
   known: ReadonlyMap<ServiceKey, KnownBackend>,
-  { isIpvs }: EntryInputs,
 ): readonly PlannedBackend[] {
   if (service === undefined) return []
   return service.backends.map(({ address, port, published }) => {
@@ -177,7 +175,7 @@ function planBackends(
     const { path, relation } = backend
     if (path === 'internal') return { endpoints, route: 'excluded', isInternal: true }
     if (path === 'secondary') return { endpoints, route: 'excluded' }
-    const reason = isIpvs ? 'the entry host uses IPVS' : whyMasqueraded(path, relation)
+    const reason = whyMasqueraded(path, relation)
     if (reason !== undefined) return { endpoints, route: 'masqueraded', reason }
     return { endpoints, route: path === 'host' && relation !== 'same' ? 'tunnelled' : 'routed' }
   })
@@ -201,8 +199,8 @@ function listEndpoints(
 
 /** Returns a key for each published backend, with the report of its host if there is one. */
 function collectReports(inputs: EntryInputs): ReadonlyMap<ServiceKey, PathReport | undefined> {
-  const { mac, isIpvs, assignments, services, hosts, local, findTunnel } = inputs
-  const mayReturn = mac !== undefined && !isIpvs
+  const { mac, assignments, services, hosts, local, findTunnel } = inputs
+  const mayReturn = mac !== undefined
   const described = [...hosts].map(([node, { returnsTo, paths }]) => {
     const vtep = findTunnel(node)
     if (mac === undefined || !returnsTo.includes(mac))

@@ -109,6 +109,8 @@ export function declareTable({ options, returnRoutes, tunnelMtu }: RuleInputs): 
 
     chain output {
       type route hook output priority -140; policy accept;
+      # IPVS chooses the backend on the input hook, and relays the packet through this one.
+      ${isEntry && nft`ct status & confirmed == 0 ${IS_MASQUERADED} jump classify`}
       ${INGRESS_MARK} != 0 meta mark set ${INGRESS_MARK}
     }
 

@@ -65,7 +65,6 @@ export interface IngressInputs {
     readonly backends: Table<BackendRecordKey, BackendRecord>
     /** This component is the table's writer. */
     readonly aliases: Table<ServiceKey, Alias>
-    readonly dataplane: { readonly kind: string }
     readonly balancer: { readonly hasStarted: boolean; waitForRound(): Promise<void> }
   }
   /** Absent without overlay networks. */
@@ -353,7 +352,6 @@ export class IngressSync implements Reconcilable<Step> {
       local,
       hosts: this.#isEntry ? records.backends.snapshot.rows : new Map(),
       findTunnel: (node) => (peers?.get(node)?.hasUnverifiedNodeIp ? undefined : peers?.get(node)),
-      isIpvs: l4lb.dataplane.kind === 'ipvs',
       tracker: this.#pathTracker,
       nowMs: clock.nowMs(),
     })

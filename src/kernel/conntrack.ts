@@ -105,3 +105,8 @@ export function matchesFilter(entry: ConntrackEntry, flow: ConntrackFilter): boo
 function isSameEndpoint(left: ConntrackEndpoint, right: ConntrackEndpoint): boolean {
   return left.address === right.address && left.port === right.port
 }
+
+/** Formats a tuple as a key. */
+export function formatTuple({ source, destination }: ConntrackTuple): string {
+  return `${source.address} ${source.port} ${destination.address} ${destination.port}`
+}

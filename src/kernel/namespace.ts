@@ -21,6 +21,7 @@ import {
   toOutcomes,
 } from './operation.ts'
 import type { RtnetlinkApi } from './routes.ts'
+import { abortSockets } from './sockets.ts'
 import type { SysctlApi } from './sysctls.ts'
 import { type WireguardApi, wrapWireguard } from './wireguard.ts'
 
@@ -36,6 +37,7 @@ export interface NetNamespace {
   readonly sysctls: SysctlApi
   readonly wireguard: WireguardApi
   readonly linkPrograms: TcProgramApi
+  readonly abortSockets: typeof abortSockets
   /**
    * Returns whether transmit checksum offload is enabled on a link. If `change` is given, sets the
    * offload to that value first.
@@ -118,6 +120,7 @@ export async function openNamespace(
     : native
   return {
     nftables: wrapNftables(native, path === undefined ? OWN_RULESET : new Map()),
+    abortSockets,
     routes: wrapRoutes(native),
     ipvs: wrapIpvs(native),
     conntrack: wrapConntrack(conntrackNative),

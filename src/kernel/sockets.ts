@@ -7,14 +7,16 @@
  */
 
 import { readlinkSync } from 'node:fs'
-import { readdir } from 'node:fs/promises'
+import { glob, readdir, readFile } from 'node:fs/promises'
 import type * as native from '../../native/addon/native.d.ts'
-import { ignoreError, NavstarError } from '../base/errors.ts'
+import { ignoreError } from '../base/errors.ts'
 import { forEachYielding } from '../base/time-slice.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Port, Protocol } from '../model/port.ts'
-import type { ConntrackEndpoint, ConntrackTuple } from './conntrack.ts'
+import type { ConntrackTuple } from './conntrack.ts'
+import { formatTuple } from './conntrack.ts'
 import { loadAddon } from './native.ts'
+import { readKernel, runKernelWrite } from './operation.ts'
 import { PROCESS_UNAVAILABLE } from './procfs.ts'
 
 /** The remote address of a connected socket. */
@@ -72,47 +74,92 @@ export async function canDestroySockets(): Promise<boolean> {
     )
 }
 
+/** An open TCP connection, from the local socket to its peer. */
+export interface OpenConnection extends ConntrackTuple {
+  readonly cookie: number
+  /** The time since the last segment from the peer. */
+  readonly idleMs: number
+  /** The processes in the socket's network namespace. */
+  readonly pids: readonly string[]
+}
+
 /**
- * Lists the open TCP connections to these endpoints in every network namespace that has a process.
- * Each tuple is in the direction from client to server. The list is empty on a kernel without
- * sock_diag.
+ * Lists the open TCP connections in every network namespace that has a process. The list is empty on a
+ * kernel without sock_diag. `/proc/net/tcp` has the same data, but a busy host takes seconds to print it.
  *
- * `/proc/net/tcp` has the same data, but a busy host takes many seconds to print it, mostly for
- * sockets in TIME_WAIT.
- *
+ * @param filter.cgroup a cgroup2 directory; only the namespaces of its processes are searched
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
-export async function findOpenConnectionsTo(
-  endpoints: Iterable<ConntrackEndpoint>,
-): Promise<readonly ConntrackTuple[]> {
-  const keyOf = ({ address, port }: ConntrackEndpoint) => `${address} ${port}`
-  const wanted = new Set(Array.from(endpoints, keyOf))
-  const connections: ConntrackTuple[] = []
+export async function listOpenConnections({
+  cgroup,
+  minIdleMs = 0,
+}: {
+  readonly cgroup?: string | undefined
+  readonly minIdleMs?: number
+} = {}): Promise<readonly OpenConnection[]> {
+  const members = cgroup === undefined ? undefined : await listCgroupProcesses(cgroup)
+  const connections: OpenConnection[] = []
   for (const pids of await listProcessesByNamespace()) {
-    for (const connection of await listOpenConnections(pids))
-      if (wanted.has(keyOf(connection.destination))) connections.push(connection)
+    if (members && !pids.some((pid) => members.has(pid))) continue
+    const json = await readKernel('open connections', () =>
+      inNamespaceOf(pids, (namespace) => namespace.openConnections(minIdleMs)),
+    )
+    for (const connection of JSON.parse(json ?? '[]')) connections.push({ ...connection, pids })
   }
   return connections
 }
 
-/** Lists the connections in the namespace of the first of `pids` that is still running. */
-async function listOpenConnections(pids: readonly string[]): Promise<ConntrackTuple[]> {
-  const { NetworkNamespace } = loadAddon()
-  for (const pid of pids) {
-    const namespace = await NetworkNamespace.open(`/proc/${pid}/ns/net`).catch(
-      ignoreError(...PROCESS_UNAVAILABLE),
-    )
-    if (namespace === undefined) continue
-    try {
-      return JSON.parse(await namespace.openConnections())
-    } catch (cause) {
-      if ((cause as NodeJS.ErrnoException).code === 'SOCK_DIAG_NOT_SUPPORTED') return []
-      throw new NavstarError('KERNEL_READ_FAILED', { attempt: 'list open connections', cause })
-    } finally {
-      namespace.close()
-    }
+/**
+ * Closes sockets like `ss --kill`, so that their programs get `ECONNABORTED`. Returns their number, which
+ * is 0 on a kernel without `CONFIG_INET_DIAG_DESTROY`.
+ *
+ * @throws NavstarError `KERNEL_OPERATION_FAILED`
+ */
+export async function abortConnections(connections: readonly OpenConnection[]): Promise<number> {
+  let count = 0
+  for (const [pids, own] of Map.groupBy(connections, (each) => each.pids)) {
+    const cookies = JSON.stringify(own.map(({ cookie }) => cookie))
+    const abort = () => inNamespaceOf(pids, (namespace) => namespace.abortConnections(cookies))
+    count += (await runKernelWrite('abort connections', abort)) ?? 0
   }
-  return []
+  return count
+}
+
+/** Like {@link abortConnections}, for the sockets with these tuples in any network namespace. */
+export async function abortSockets(tuples: readonly ConntrackTuple[]): Promise<void> {
+  const keys = new Set(tuples.map(formatTuple))
+  await abortConnections(
+    (await listOpenConnections()).filter((each) => keys.has(formatTuple(each))),
+  )
+}
+
+/** Returns undefined if all of `pids` have exited, or if the kernel lacks the operation. */
+async function inNamespaceOf<T>(
+  pids: readonly string[],
+  work: (namespace: native.NetworkNamespace) => Promise<T>,
+): Promise<T | undefined> {
+  for (const pid of pids) {
+    const namespace = await loadAddon()
+      .NetworkNamespace.open(`/proc/${pid}/ns/net`)
+      .catch(ignoreError(...PROCESS_UNAVAILABLE))
+    if (namespace)
+      return work(namespace)
+        .catch(ignoreError('SOCK_DIAG_NOT_SUPPORTED'))
+        .finally(() => namespace.close())
+  }
+  return undefined
+}
+
+async function listCgroupProcesses(cgroup: string): Promise<ReadonlySet<string>> {
+  const pids = new Set<string>()
+  for await (const path of glob('**/cgroup.procs', { cwd: cgroup })) {
+    // The cgroup may have ended, and a threaded one has no list of processes.
+    const text = await readFile(`${cgroup}/${path}`, 'utf8').catch(
+      ignoreError('ENOENT', 'ENODEV', 'ENOTSUP'),
+    )
+    for (const pid of text?.split('\n') ?? []) pids.add(pid)
+  }
+  return pids
 }
 
 /** Returns the PIDs of all processes, grouped by network namespace. */

@@ -266,7 +266,7 @@ export async function startL4lb(
     problems,
     isInSync: () => registry.records.snapshot.isComplete && balancer.status().isInSync,
     hadServices: inherited.hadServices || defects === undefined,
-    isEjected: (backend) => balancer.health.ejected.has(backend),
+    isEjected: (backend) => balancer.health.hasFailed(backend),
     isAccepting: acceptsTcpConnection,
   }
 }

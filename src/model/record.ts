@@ -62,6 +62,8 @@ export const RECORD_KINDS = {
   ingress: 14,
   /** The routes for Traefik and the targets for Prometheus of a node's tasks. The key is empty. */
   catalog: 15,
+  /** The node's boot, and the addresses of its latest containers that have ended. The key is empty. */
+  departures: 16,
 } as const
 
 /** A key-value record that this node publishes to all other nodes by gossip. */

@@ -68,6 +68,7 @@ import { ZooKeeperStore } from './store/zookeeper.ts'
 import { SubnetAllocator } from './subnets/allocator.ts'
 import type { SubnetUsage } from './subnets/demand.ts'
 import { ROOT_PATHS } from './subnets/schema.ts'
+import { listPeerPrefixes } from './vxlan/desired-state.ts'
 import { OVERLAY_PROTOCOL } from './vxlan/devices.ts'
 import { startVxlan, type VxlanTunnels } from './vxlan/vxlan.ts'
 
@@ -77,7 +78,7 @@ export type { FastPathStatus } from './fast-path/fast-path.ts'
 export type { ProjectNetwork, ProjectRequest } from './networks/projects.ts'
 export type { PacketVerdict } from './policy/explain.ts'
 export type { MoveResult, StoreStatus } from './store/cluster-store.ts'
-export { findFastPathObstacle, findFastPathPins, findWireguard, removeFastPath }
+export { findFastPathObstacle, findFastPathPins, findWireguard, listPeerPrefixes, removeFastPath }
 
 interface NodeDependencies extends Pick<OverlayTables, 'nodeIp' | 'mayBeBehindNat' | 'host'> {
   readonly gossip: PeerGossip &
@@ -135,6 +136,8 @@ export interface Overlay {
   readonly encryption: Encryption
   readonly policy: PolicyEnforcer
   readonly fastPath: FastPath
+  /** The containers on this host's bridges, by the name of their port. */
+  readonly containers: PortSecurity['bindings']
   readonly records: readonly RecordSource[]
   readonly repairs: RepairLog
 }
@@ -314,6 +317,7 @@ export async function startOverlay(
     encryption,
     policy,
     fastPath,
+    containers: portSecurity.bindings,
     repairs,
     records: [
       { kinds: [RECORD_KINDS.vtep], records: peers.records },

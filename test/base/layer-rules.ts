@@ -20,6 +20,7 @@ const LAYERS: Readonly<Record<string, number>> = {
   connect: 3,
   migration: 3,
   catalog: 3,
+  reaper: 3,
   config: 4,
   api: 5,
   daemon: 6,

@@ -18,6 +18,10 @@ class Host {
   isDrained = false
   isMember = true
   dropsProbes = false
+  /** A firewall drops its IP packets, but not ARP. */
+  isFirewalled = false
+  hasGateway = true
+  hearsGateway = false
   packets = 0
 
   answers(address: Ip): boolean {
@@ -40,6 +44,10 @@ function createLink(count: number, addresses = [ADDRESS]) {
     if (kind === 'take') host.held.add(address)
     if (action.kind === 'announce' && action.to === undefined) router.next = host
     host.packets++
+    if (kind === 'probe-gateway') host.hearsGateway = host.hasGateway
+    else deliver(host, action)
+  }
+  const deliver = (host: Host, { kind, address }: Action) => {
     for (const each of hosts.filter((other) => other !== host && other.segment === host.segment)) {
       if (kind !== 'probe') send(host, each, address)
       else if (each.answers(address)) {
@@ -50,6 +58,8 @@ function createLink(count: number, addresses = [ADDRESS]) {
   }
   const tick = (host: Host) => {
     const others = hosts.filter((each) => each !== host)
+    const reaches = (each: Host) =>
+      each.segment === host.segment && !each.isFirewalled && !host.isFirewalled
     const candidates = others
       .filter(({ isMember }) => isMember)
       .map((each) => ({
@@ -57,6 +67,8 @@ function createLink(count: number, addresses = [ADDRESS]) {
         isEligible: each.hasDaemon && !each.isDrained,
         isEarlier: each.mac < host.mac,
         isHolder: each.hasDaemon && each.held.size > 0,
+        hasReleased: each.hasDaemon && each.held.size === 0,
+        isDead: !reaches(each),
       }))
     const received = host.inbox.splice(0)
     const observations = addresses.map((address) => ({
@@ -65,12 +77,14 @@ function createLink(count: number, addresses = [ADDRESS]) {
       isHeld: host.held.has(address),
       senders: received.filter((each) => each.address === address).map(({ sender }) => sender),
       candidates,
+      hearsGateway: host.hearsGateway,
     }))
+    host.hearsGateway = false
     const status = {
       // An address is served only while it is not foreign.
       isReady: () => observations.some((each) => host.engine.stateOf(each) !== 'foreign'),
       isDrained: () => host.isDrained,
-      isInMinority: () => false,
+      countPeers: () => ({ all: others.length, reachable: others.filter(reaches).length }),
     }
     for (const action of host.engine.tick(observations, status)) perform(host, action)
   }
@@ -93,12 +107,12 @@ describe('a floating address', () => {
   })
 
   test.for([0, 100, 200, 300, 400, 500])(
-    'moves with its siblings within 800 ms of a power loss at +%i ms',
+    'moves with its siblings within 3 s of a power loss at +%i ms',
     (offsetMs) => {
       const { hosts, run, holders } = createLink(3, ADDRESSES)
       run(5000 + offsetMs)
       Object.assign(hosts[0], { hasDaemon: false, held: new Set() })
-      run(800)
+      run(3000)
       expect(ADDRESSES.map(holders)).toEqual([[1], [1], [1]])
     },
   )
@@ -110,8 +124,31 @@ describe('a floating address', () => {
     hosts[0].dropsProbes = true
     run(3000, () => expect(holders(address)).toEqual([0]))
     Object.assign(hosts[0], { hasDaemon: false, held: new Set() })
-    run(800)
+    run(3000)
     expect(holders(address)).toEqual([1])
+  })
+
+  test.for([
+    ['the standby loses its link', 2, 1, { segment: 1, hasGateway: false }, 60_000],
+    ['the standby reaches only the gateway', 3, 1, { segment: 1 }, 20_000],
+    ['the holder pauses', 3, 0, { segment: 1, hasDaemon: false }, 2000],
+    ['two hosts lose each other', 2, 0, { isFirewalled: true }, 60_000],
+  ] as const)('stays while %s', ([, count, index, fault, durationMs]) => {
+    const { hosts, run, holders } = createLink(count, ADDRESSES)
+    const check = () => expect(ADDRESSES.map(holders)).toEqual([[0], [0], [0]])
+    run(5000)
+    Object.assign(hosts[index], fault)
+    run(durationMs, check)
+    Object.assign(hosts[index], { segment: 0, hasGateway: true, hasDaemon: true })
+    run(5000, check)
+  })
+
+  test('leaves a holder that reaches no peer, and is never without one', () => {
+    const { hosts, run, holders } = createLink(3)
+    run(5000)
+    hosts[0].isFirewalled = true
+    run(3000, () => expect(holders()).not.toEqual([]))
+    run(60_000, () => expect(holders()).toEqual([1]))
   })
 
   test('stays with a holder whose daemon has stopped', () => {
@@ -165,7 +202,7 @@ describe('a floating address', () => {
     const { hosts, run, holders } = createLink(2)
     run(5000)
     hosts[0].isDrained = true
-    run(1000)
+    run(1200)
     expect(holders()).toEqual([1])
     hosts[1].isDrained = true
     run(10_000, () => expect(holders()).toEqual([1]))
@@ -197,6 +234,7 @@ describe('a floating address', () => {
     run(10_000)
     for (let second = 0; second < 30; second++) {
       for (const host of hosts) host.packets = 0
+      hosts[0].dropsProbes = second % 10 < 2
       run(1000)
       expect(Math.max(...hosts.map(({ packets }) => packets))).toBeLessThan(15)
     }

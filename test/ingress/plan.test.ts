@@ -46,7 +46,6 @@ function routeOf(path: BackendPath, overrides: Partial<EntryInputs> = {}): strin
     local: { paths: new Map(), ownPaths: new Map(), asymmetricLinks: [] },
     hosts: new Map([[nodeId(2), { returnsTo: [MAC], prefixes: [], paths }]]),
     findTunnel: () => peerOf(2),
-    isIpvs: false,
     tracker: new PathTracker(),
     nowMs: 0,
     ...overrides,
@@ -63,7 +62,6 @@ test.each([
   ['secondary', {}, /^unused/],
   ['internal', {}, /^unused/],
   ['multihomed', {}, /^masqueraded: .*two networks/],
-  ['overlay', { isIpvs: true }, /^masqueraded: .*IPVS/],
   ['overlay', { findTunnel: () => undefined }, /^masqueraded: .*no tunnel/],
 ] as const)('a backend with the path %s and %o matches %s', (path, overrides, expected) => {
   expect(routeOf(path, overrides)).toMatch(expected)

@@ -34,7 +34,6 @@ test('a host whose last published backend ended long ago removes its return rout
         localBackends: new Table(),
         backends: new Table(),
         aliases: new Table(),
-        dataplane: { kind: 'nftables' },
         balancer: { hasStarted: true, waitForRound: async () => undefined },
       },
       listPortUses: () => [],

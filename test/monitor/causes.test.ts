@@ -122,16 +122,12 @@ describe('the likely cause', () => {
     expect(await titles()).toEqual(['All 3 failing backends are on host 10.0.0.8'])
   })
 
-  it('is a deployment whose tasks fail, not their only client', async () => {
+  it('is not a deployment whose tasks merely leave connects unanswered', async () => {
     const { scene, clock, overview } = open()
-    const sinceMs = clock.wallMs()
     const fresh = scene.launch('web', [2, 5, 8])
     clock.leap(20_000)
     for (const backend of fresh) scene.reportFailure(backend, [1])
-    expect((await overview()).causes).toMatchObject([{ kind: 'deployment', sinceMs }])
-    expect((await overview()).causes[0]?.evidence[0]).toBe(
-      'Failing: 3 of 3 new backends, 0 of 9 older.',
-    )
+    expect((await overview()).causes.map(({ kind }) => kind)).not.toContain('deployment')
   })
 
   it.each([1, 2])('is a blocked tunnel on host %i, not the deployment behind it', async (host) => {

@@ -11,10 +11,12 @@ import type { Random } from '../../src/base/random.ts'
 import type { Cluster } from '../cluster/cluster.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
 import { monotonicMs } from '../load/monotonic.ts'
+import { withDelay } from '../network/delay.ts'
 import { setPortState } from '../network/fabric.ts'
 import { below, between, oneOf, shuffled } from '../random.ts'
 import type { Sandbox } from '../sandbox/layout.ts'
 import type { HostRequestFailure } from './clients.ts'
+import { expectRelease, expectSurvival } from './held-connections.ts'
 import { FLOATING_ADDRESSES, formatHolders, isEntryHost, listHolders } from './ingress.ts'
 import type { ChaosStore, StoreDamage } from './store.ts'
 import type { ChaosWorkload } from './workload.ts'
@@ -48,7 +50,9 @@ const LONG_MS = 7000
 /** A generous limit for the time until clients stop using an unreachable backend. */
 const FAILOVER_MS = 4000
 /** The same until a floating address has one holder again. */
-const TAKEOVER_MS = 2500
+const TAKEOVER_MS = 4500
+/** Open connections must outlive a fault of this length. */
+const MAX_SHORT_FAULT_MS = 20_000
 const BLOCK_GOSSIP = 'meta l4proto { tcp, udp } th dport 62501 drop'
 
 /** All kinds of faults, by the name that `--only` accepts. */
@@ -177,6 +181,36 @@ export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<In
     return cutBetween(target, hosts.slice(0, 1), hosts.slice(1, 2))
   },
 
+  /** Like a virtual machine during a snapshot: neither its processes nor its kernel answer. */
+  'host-pause': (target) =>
+    impairHost(target, async (host) => {
+      const freezer = join(host.sandbox.cgroup, 'cgroup.freeze')
+      await writeFile(freezer, '1')
+      await withSilentPort(target.sandbox, host, () =>
+        sleep(between(target.random, LONG_MS, MAX_SHORT_FAULT_MS)),
+      )
+      await writeFile(freezer, '0')
+    }),
+
+  'slow-link': (target) =>
+    impairHost(target, ({ name }) =>
+      withDelay(target.sandbox, name, between(target.random, 300, 1000), () => sleep(2 * LONG_MS)),
+    ),
+
+  /** The host stays off until the clients that wait for it have been told. */
+  async 'long-power-loss'(target) {
+    const [client, server] = shuffled(target.random, target.cluster.hosts) as [
+      ClusterHost,
+      ClusterHost,
+    ]
+    let offMs = 0
+    await expectRelease({ workload: target.workload, client, server }, () => {
+      offMs = monotonicMs()
+      return server.powerOff()
+    })
+    return restorePower(target, server, offMs)
+  },
+
   /** A task dies while its host has no daemon, and an unrelated program takes its port. */
   async 'port-taken-over'({ cluster, random, workload, startDaemon }) {
     const host = oneOf(random, cluster.hosts)
@@ -218,13 +252,8 @@ export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<In
     const isSilent = oneOf(random, [true, false])
     const wait = () => Promise.all([sleep(LONG_MS), awaitOneHolder(others)]).then(() => undefined)
     const cutMs = monotonicMs()
-    if (isSilent) {
-      const chains = Object.entries({ prerouting: 'iifname', postrouting: 'oifname' }).map(
-        ([hook, port]) =>
-          `chain ${hook} { type filter hook ${hook} priority 0; ${port} ${host.name} drop; }`,
-      )
-      await withNftTable([sandbox.fabric], { family: 'bridge', chains }, wait)
-    } else {
+    if (isSilent) await withSilentPort(sandbox, host, wait)
+    else {
       await setPortState(sandbox, host.name, 'down')
       await wait()
       await setPortState(sandbox, host.name, 'up')
@@ -275,10 +304,58 @@ async function losePower(target: FaultTarget, host: ClusterHost): Promise<Inject
     sleep(between(target.random, 1000, LONG_MS)),
     awaitOneHolder(target.cluster.running),
   ])
+  return restorePower(target, host, offMs)
+}
+
+async function restorePower(
+  target: FaultTarget,
+  host: ClusterHost,
+  offMs: number,
+): Promise<InjectedFault> {
   await host.powerOn()
   await target.startDaemon(host)
   await target.startWorkload(host)
   return { details: host.name, ...excusePowerLoss(host, offMs) }
+}
+
+/** Impairs a host that is no entry host. Requests with a timeout may fail, but no held connection. */
+async function impairHost(
+  { cluster, random, workload }: FaultTarget,
+  impair: (host: ClusterHost) => Promise<void>,
+): Promise<InjectedFault> {
+  const server = oneOf(
+    random,
+    cluster.hosts.filter((each) => !isEntryHost(each)),
+  )
+  const client = oneOf(
+    random,
+    cluster.hosts.filter((each) => each !== server),
+  )
+  const [startMs, endMs] = await expectSurvival({ workload, client, server }, async () => {
+    const beginMs = monotonicMs()
+    await impair(server)
+    return [beginMs, monotonicMs()] as const
+  })
+  const { excuses, excusesOutside } = excusePowerLoss(server, startMs)
+  const isInFlight = (failure: HostRequestFailure) => isDuring(failure, endMs, endMs)
+  return {
+    details: server.name,
+    excuses: (failure) => excuses(failure) || isInFlight(failure),
+    excusesOutside: (failure) => excusesOutside(failure) || isInFlight(failure),
+  }
+}
+
+/** The switch drops all frames of a host, whose link keeps its carrier. */
+function withSilentPort(
+  sandbox: Sandbox,
+  { name }: ClusterHost,
+  work: () => Promise<void>,
+): Promise<void> {
+  const chains = Object.entries({ prerouting: 'iifname', postrouting: 'oifname' }).map(
+    ([hook, port]) =>
+      `chain ${hook} { type filter hook ${hook} priority 0; ${port} ${name} drop; }`,
+  )
+  return withNftTable([sandbox.fabric], { family: 'bridge', chains }, work)
 }
 
 async function pickHolder({ cluster, random }: FaultTarget): Promise<ClusterHost> {
@@ -300,8 +377,18 @@ async function awaitOneHolder(
   }
 }
 
+function cutBetween(
+  target: FaultTarget,
+  left: readonly ClusterHost[],
+  right: readonly ClusterHost[],
+): Promise<InjectedFault> {
+  const { random, workload } = target
+  const ends = { workload, client: oneOf(random, left), server: oneOf(random, right) }
+  return expectSurvival(ends, () => dropBetween(target, left, right))
+}
+
 /** Drops all packets between two groups of hosts. The router still reaches both. */
-async function cutBetween(
+async function dropBetween(
   { cluster, sandbox }: FaultTarget,
   left: readonly ClusterHost[],
   right: readonly ClusterHost[],

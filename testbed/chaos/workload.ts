@@ -171,6 +171,21 @@ export class ChaosWorkload {
     return { calls: [...calls, ...containers], lookups: [...vipNames, ...taskNames] }
   }
 
+  /** Returns the clients' namespaces, and addresses that lead to `server` directly, by its own VIP, and often by `shop`. */
+  describePaths(client: ClusterHost, server: ClusterHost) {
+    const vipOf = (service: string) =>
+      `${[...this.#vipOwners].find(([address, owner]) => owner === service && !address.includes(':'))?.[0]}:${VIP_PORT}`
+    const direct = `${this.#containers.get(server)?.address}:${PORTS.overlay}`
+    return {
+      namespaces: [client.sandbox.namespace, `${this.#containers.get(client)?.namespace}`],
+      targets: [
+        direct,
+        vipOf(`db-${server.name}`),
+        ...Array.from({ length: 20 }, () => vipOf('shop')),
+      ],
+    }
+  }
+
   async #launch(
     host: ClusterHost,
     kind: ServerKind,

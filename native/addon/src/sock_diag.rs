@@ -18,12 +18,12 @@ use navstar_kernel::errno::Errno;
 use navstar_kernel::namespace::NamespaceError;
 use navstar_kernel::netlink::{NetlinkProtocol, NetlinkSocket};
 use navstar_kernel::sock_diag::{
-    SockDiagError, SocketSelection, check_socket_destroy_support, list_listeners,
-    list_open_connections, terminate_sockets_in_cgroup,
+    SockDiagError, SocketSelection, abort_connections, check_socket_destroy_support,
+    list_listeners, list_open_connections, terminate_sockets_in_cgroup,
 };
 
 use crate::namespace::NetworkNamespace;
-use crate::operation::{AddonError, create_promise, to_netlink_error_code};
+use crate::operation::{AddonError, create_promise, parse_json_argument, to_netlink_error_code};
 
 /// The remote address and port of a connected socket.
 #[napi(object, object_to_js = false)]
@@ -124,14 +124,36 @@ pub fn try_destroying_sockets(env: &Env) -> Result<PromiseRaw<'_, ()>> {
 /// The methods of `NetworkNamespace` that list sockets.
 #[napi]
 impl NetworkNamespace {
-    /// Resolves with the open TCP connections as JSON, each from the local socket to its peer.
+    /// Resolves with the open TCP connections that have been idle for this long, as JSON.
     ///
     /// Rejects with code `SOCK_DIAG_NOT_SUPPORTED`, `NETLINK_…` or `NAMESPACE_…`.
     #[napi(catch_unwind)]
-    pub fn open_connections<'env>(&self, env: &'env Env) -> Result<PromiseRaw<'env, String>> {
-        self.read(env, |_| {
+    pub fn open_connections<'env>(
+        &self,
+        env: &'env Env,
+        min_idle_ms: u32,
+    ) -> Result<PromiseRaw<'env, String>> {
+        self.read(env, move |_| {
             let mut netlink = NetlinkSocket::open(NetlinkProtocol::SockDiag)?;
-            Ok(list_open_connections(&mut netlink)?)
+            Ok(list_open_connections(&mut netlink, min_idle_ms)?)
+        })
+    }
+
+    /// Aborts the TCP connections with the socket cookies in a JSON list, and resolves with their number.
+    ///
+    /// Rejects with code `SOCK_DIAG_NOT_SUPPORTED`, `NETLINK_…` or `NAMESPACE_…`.
+    #[napi(catch_unwind)]
+    pub fn abort_connections<'env>(
+        &self,
+        env: &'env Env,
+        cookies: String,
+    ) -> Result<PromiseRaw<'env, u32>> {
+        self.run(env, move |_| {
+            let mut netlink = NetlinkSocket::open(NetlinkProtocol::SockDiag)?;
+            Ok::<_, AddonError>(abort_connections(
+                &mut netlink,
+                &parse_json_argument(&cookies)?,
+            )?)
         })
     }
 

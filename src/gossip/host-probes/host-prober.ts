@@ -9,6 +9,7 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import type { DaemonContext } from '../../base/context.ts'
+import { LATE_ANSWER_MS } from '../../base/net.ts'
 import { Table } from '../../base/table.ts'
 import { RecordGuard } from '../../cluster/foreign-records.ts'
 import { isExternalBackend } from '../../model/backend.ts'
@@ -103,6 +104,8 @@ export class HostProber {
   readonly #published = new Map<NodeId, ProbeReport>()
   /** Cancels the timer of {@link expectAck}. */
   readonly #expectedAcks = new Map<NodeId, () => void>()
+  /** The round trip of the last ping to each node. */
+  readonly #rttsMs = new Map<NodeId, number>()
   #probing = 0
   #nextStartMs = 0
   #reviewedMs = Number.NEGATIVE_INFINITY
@@ -116,7 +119,10 @@ export class HostProber {
     this.#view = new MemberView(swimMembers, isIsolated)
     this.#announce({})
     const onMembersChanged = (nodes: Iterable<NodeId>) => {
-      for (const node of nodes) this.#view.touch(node)
+      for (const node of nodes) {
+        this.#view.touch(node)
+        if (!swimMembers.snapshot.rows.has(node)) this.#rttsMs.delete(node)
+      }
       this.#onPeersChanged()
     }
     ctx.scope.defer(swimMembers.onChange(({ keys }) => onMembersChanged(keys)))
@@ -186,7 +192,8 @@ export class HostProber {
   }
 
   /** Notes that a node's daemon has answered a ping from this node, so its host is reachable. */
-  onDirectAck(node: NodeId): void {
+  onDirectAck(node: NodeId, rttMs = 0): void {
+    this.#rttsMs.set(node, rttMs)
     this.#expectedAcks.get(node)?.()
     this.#expectedAcks.delete(node)
     const watch = this.#watches.get(node)
@@ -404,7 +411,7 @@ export class HostProber {
     watch.dueMs = Number.POSITIVE_INFINITY
     watch.isUrgent = false
     this.#probing++
-    const timeoutMs = computeProbeTimeoutMs(member, isFirst)
+    const timeoutMs = computeProbeTimeoutMs(this.#rttsMs.get(node), isFirst)
     const onHost = backends.filter((each) => !isExternalBackend(each))
     const isAnswered = await network.probeHost(member.endpoint, onHost, timeoutMs)
     if (isAnswered === false) watch.recordHostProbe(false, clock.nowMs())
@@ -439,7 +446,7 @@ export class HostProber {
     backends: readonly ProbedBackend[],
   ): Promise<void> {
     const { network, swimMembers } = this.#dependencies
-    const timeoutMs = computeProbeTimeoutMs(member, false)
+    const timeoutMs = computeProbeTimeoutMs(this.#rttsMs.get(member.id), false)
     // A closed port is not probed again, and keeps the result `unknown`.
     const results = new Map<ProbedBackend, BackendProbeResult>(
       backends.map((each) => [each, 'unknown']),
@@ -470,8 +477,11 @@ function judgeOwnProbes(watch: HostWatch, nowMs: number): OwnVerdict | undefined
   return nowMs - watch.unreachableSinceMs >= LOCALLY_DEAD_MS ? 'dead' : 'suspect'
 }
 
-function computeProbeTimeoutMs({ rttMs = 0 }: Member, isFirstProbe: boolean): number {
-  return Math.max(isFirstProbe ? FIRST_TIMEOUT_MS : TIMEOUT_MS, 3 * rttMs)
+function computeProbeTimeoutMs(rttMs: number | undefined, isFirstProbe: boolean): number {
+  return Math.max(
+    isFirstProbe ? FIRST_TIMEOUT_MS : TIMEOUT_MS,
+    Math.min(3 * (rttMs ?? 0), LATE_ANSWER_MS),
+  )
 }
 
 /**

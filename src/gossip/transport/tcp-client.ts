@@ -14,7 +14,7 @@ import { destinationKey } from './handshake.ts'
 import { HELLO_BYTES, identifyPeer } from './tls.ts'
 
 /** The timeout for each of three steps: the TCP handshake, the TLS handshake and the peer's hello. */
-const CONNECT_TIMEOUT_MS = 1000
+const CONNECT_TIMEOUT_MS = 1500
 
 /** A connection without outgoing data for this long is closed. */
 const IDLE_MS = 30_000

@@ -18,9 +18,10 @@ import {
 } from '../../kernel/neighbour-socket.ts'
 import { assertApplied } from '../../kernel/operation.ts'
 import type { Route, RouteOperation } from '../../kernel/routes.ts'
+import { OWN_PROTOCOLS } from '../../kernel/routes.ts'
 import { cidrContains, formatCidr, toHostPrefix } from '../../model/cidr.ts'
 import type { FloatingState } from '../../model/ingress.ts'
-import { familyOf, type Ip, isIpv4 } from '../../model/ip.ts'
+import { familyOf, type Ip, isIpv4, parseIp } from '../../model/ip.ts'
 import { linkLocalOf, type Mac } from '../../model/mac.ts'
 import { INGRESS_PROTOCOL } from '../routes.ts'
 import { type Action, type Candidate, FloatingEngine, type HostStatus, TICK_MS } from './engine.ts'
@@ -60,6 +61,8 @@ export function planRelease(route: Route, links: readonly HostLink[]): RouteOper
 interface Site {
   readonly link: Attachment
   readonly socket: NeighbourSocket
+  /** The next hop of the link's default route. */
+  readonly gateway: { readonly address: Ip; readonly socket: NeighbourSocket } | undefined
   readonly needsAddress: boolean
 }
 
@@ -85,7 +88,7 @@ export class FloatingAddresses {
       if (isOwn || mayChangeLinks(event)) this.#ticksUntilRead = 0
     })
     ctx.scope.defer(() => {
-      for (const { socket } of this.#sites.values()) socket.close()
+      for (const site of this.#sites.values()) closeSite(site)
     })
     const pause = (signal: AbortSignal) => ctx.clock.sleep(TICK_MS, { signal })
     runLoop(ctx, { code: 'FLOATING_SYNC_FAILED', pause }, () => this.#tick())
@@ -100,7 +103,8 @@ export class FloatingAddresses {
   async #tick(): Promise<void> {
     if (this.#ticksUntilRead-- <= 0) await this.#read()
     const { macs } = this
-    const observations = [...this.#sites].map(([address, { link, socket }]) => ({
+    const observations = [...this.#sites].map(([address, { link, socket, gateway }]) => ({
+      hearsGateway: gateway?.socket.readSenders().length !== 0,
       address,
       mac: link.mac,
       isHeld: this.#routeOf(address) !== undefined,
@@ -137,6 +141,7 @@ export class FloatingAddresses {
     const [site, route] = [this.#sites.get(address), this.#routeOf(address)]
     if (site === undefined) return
     if (kind === 'probe') return site.socket.probe(action.to)
+    if (kind === 'probe-gateway') return site.gateway?.socket.probe()
     if (kind === 'announce') return site.socket.announce(action.to)
     await this.#apply(route ? planRelease(route, this.#links) : planTake(address, site))
     if (kind === 'take') site.socket.announce()
@@ -154,28 +159,37 @@ export class FloatingAddresses {
       this.#links = await readLinks(this.#kernel.routes)
       const routes = await this.#kernel.routes.routes(INGRESS_PROTOCOL)
       this.#routes = routes.filter(({ type }) => type === LOCAL_ROUTE_TYPE)
-      for (const address of this.#inputs.addresses) await this.#updateSite(address)
+      const defaults = (await this.#kernel.routes.routesExcept(OWN_PROTOCOLS)).filter(
+        ({ destination }) => destination.endsWith('/0'),
+      )
+      for (const address of this.#inputs.addresses) await this.#updateSite(address, defaults)
     } catch (error) {
       this.#ticksUntilRead = 0
       throw error
     }
   }
 
-  async #updateSite(address: Ip): Promise<void> {
+  async #updateSite(address: Ip, defaultRoutes: readonly Route[]): Promise<void> {
     const [route, isOnLink] = [this.#routeOf(address), this.#findLinkWith(address) !== undefined]
     const admitting = this.#links.filter(({ name }) => this.#inputs.links?.includes(name) ?? true)
     const found = isOnLink && !route ? undefined : findAttachment(address, admitting)
     const before = this.#sites.get(address)
-    const isSame = isDeepStrictEqual(before?.link, found?.link)
-    if (!isSame) this.#sites.delete(address)
-    if (!isSame) before?.socket.close()
+    const gateway = findGateway(address, found?.link, defaultRoutes)
+    if (
+      before &&
+      !isDeepStrictEqual([before.link, before.gateway?.address], [found?.link, gateway])
+    ) {
+      this.#sites.delete(address)
+      closeSite(before)
+    }
     const names = ['all', found?.name ?? 'all'].map((each) => `ipv4/conf/${each}/arp_ignore`)
     const settings = [...(await this.#kernel.sysctls.read(names)).values()]
     const needsAddress = !isIpv4(address) || settings.some((each) => each !== '0')
-    if (found) {
-      const socket = isSame && before ? before.socket : openNeighbourSocket(found.link, address)
-      this.#sites.set(address, { link: found.link, socket, needsAddress })
-    }
+    if (found)
+      this.#sites.set(address, {
+        ...(this.#sites.get(address) ?? openSite(found.link, address, gateway)),
+        needsAddress,
+      })
     // Another candidate may have taken over an address for which this host has stopped answering.
     if (route && (route.linkIndex !== found?.link.index || (needsAddress && !isOnLink))) {
       this.#routes = this.#routes.filter((each) => each !== route)
@@ -190,6 +204,35 @@ export class FloatingAddresses {
   #findLinkWith(address: Ip): HostLink | undefined {
     return this.#links.find(({ addresses }) => addresses.some((each) => each.address === address))
   }
+}
+
+function findGateway(
+  address: Ip,
+  link: Attachment | undefined,
+  defaultRoutes: readonly Route[],
+): Ip | undefined {
+  return defaultRoutes
+    .flatMap(({ linkIndex, gateway = '' }) =>
+      linkIndex === link?.index ? (parseIp(gateway) ?? []) : [],
+    )
+    .find((each) => familyOf(each) === familyOf(address))
+}
+
+function openSite(
+  link: Attachment,
+  address: Ip,
+  gateway: Ip | undefined,
+): Omit<Site, 'needsAddress'> {
+  return {
+    link,
+    socket: openNeighbourSocket(link, address),
+    gateway: gateway && { address: gateway, socket: openNeighbourSocket(link, gateway) },
+  }
+}
+
+function closeSite({ socket, gateway }: Site): void {
+  socket.close()
+  gateway?.socket.close()
 }
 
 function findAttachment(address: Ip, links: readonly HostLink[]) {

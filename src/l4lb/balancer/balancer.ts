@@ -29,9 +29,8 @@ import { formatEndpoint, type Service, type ServiceKey, serviceKeyOf } from '../
 import { type BackendChanges, toBackendRecordChanges } from '../backends/registry.ts'
 import type { L4lbOptions } from '../config.ts'
 import type { Dataplane, DataplaneOperation } from '../dataplane/dataplane.ts'
-import { DeadConnectionReaper } from '../health/dead-connections.ts'
 import type { FailureReports } from '../health/failure-reports.ts'
-import { HealthMonitor, isBackendHostReachable } from '../health/monitor.ts'
+import { HealthMonitor } from '../health/monitor.ts'
 import type { Ejection } from '../health/outlier-detector.ts'
 import { type L4lbMetrics, l4lbMetrics } from '../metrics.ts'
 import type { AddressPolicy } from '../vips/address-policy.ts'
@@ -98,24 +97,14 @@ const MAX_BACKOFF_MS = 30_000
 /** The minimum interval between two weight increases during slow start. */
 const MIN_SLOW_START_STEP_MS = 250
 
-/** Starts the balancer, and a task that terminates connections to removed, unreachable backends. */
+/** Runs a balancer until the scope closes. */
 export function startBalancer(
   ctx: BalancerContext,
   options: BalancerOptions,
   dependencies: BalancerInputs,
 ): Balancer {
-  const { scope, clock, health } = ctx
-  const balancer = scope.own(new Balancer(ctx, options, dependencies))
-  scope.run((signal) => balancer.run(signal))
-  const { services, dataplane } = balancer
-  const log = ctx.log.child('l4lb')
-  const reaper = scope.own(
-    new DeadConnectionReaper(
-      { clock, log, health },
-      { services, dataplane, isReachable: isBackendHostReachable },
-    ),
-  )
-  scope.run((signal) => reaper.run(signal))
+  const balancer = ctx.scope.own(new Balancer(ctx, options, dependencies))
+  ctx.scope.run((signal) => balancer.run(signal))
   return balancer
 }
 
@@ -193,8 +182,7 @@ export class Balancer {
         records,
         failureReports,
         onRemoteFailure,
-        onChange: (failing, refusing) =>
-          this.#publish(this.#weights.setFailing(failing, clock.nowMs(), refusing)),
+        onChange: (ejected) => this.#publish(this.#weights.setFailing(ejected, clock.nowMs())),
       },
     )
     this.#unsubscribers = [
@@ -242,6 +230,7 @@ export class Balancer {
   get health(): {
     readonly ejected: ReadonlyMap<string, Ejection>
     readonly isCutOff: boolean
+    hasFailed(backend: string): boolean
   } {
     return this.#health.detector
   }

@@ -17,10 +17,10 @@ import {
   type ServiceKey,
 } from '../../model/vip.ts'
 import {
-  type EndpointKey,
   type OutlierDetector,
   parseEndpointKey,
   toEndpointKey,
+  type Verdicts,
 } from '../health/outlier-detector.ts'
 import type { ServiceChanges } from './desired-state.ts'
 
@@ -35,10 +35,7 @@ export interface WeightedService {
    * as `desired`.
    */
   readonly weighted: Service
-  /**
-   * True if more than half of the service's active backends fail. The failing backends then keep
-   * getting connections, because the rest would be overloaded.
-   */
+  /** True if ejected backends keep getting connections, because the service has too few others. */
   readonly isInPanicMode: boolean
   readonly transitionsMs: ActivationTimes
 }
@@ -48,8 +45,7 @@ export class WeightCalculator {
   readonly #services = new Map<ServiceKey, WeightedService>()
   /** The services that have a backend in slow start. */
   readonly #inSlowStart = new Set<ServiceKey>()
-  #failing: ReadonlySet<EndpointKey> = new Set()
-  #refusing: ReadonlySet<EndpointKey> = new Set()
+  #ejected: Verdicts = new Map()
   #isInitialSyncDone = false
 
   get(key: ServiceKey): WeightedService | undefined {
@@ -76,21 +72,11 @@ export class WeightCalculator {
     return weighted
   }
 
-  /**
-   * Replaces the set of ejected backends, and returns the services whose weights change.
-   *
-   * @param refusing those that have refused their last probe
-   */
-  setFailing(
-    failing: ReadonlySet<EndpointKey>,
-    nowMs: number,
-    refusing: ReadonlySet<EndpointKey> = new Set(),
-  ): ServiceChanges {
-    const changed = failing
-      .symmetricDifference(this.#failing)
-      .union(refusing.symmetricDifference(this.#refusing))
-    this.#failing = failing
-    this.#refusing = refusing
+  /** Replaces the ejected backends, and returns the services whose weights change. */
+  setFailing(ejected: Verdicts, nowMs: number): ServiceChanges {
+    const keys = [...ejected.keys(), ...this.#ejected.keys()]
+    const changed = new Set(keys.filter((key) => ejected.get(key) !== this.#ejected.get(key)))
+    this.#ejected = ejected
     if (changed.size === 0) return new Map()
     const addresses = new Set([...changed].map((key) => parseEndpointKey(key)?.address))
     const isTouched = ({ protocol, backends }: Service) =>
@@ -136,11 +122,7 @@ export class WeightCalculator {
   }
 
   #calculate(key: ServiceKey, desired: Service, nowMs: number): Service {
-    const isFailing = (backend: Backend) =>
-      this.#failing.size > 0 && this.#failing.has(toEndpointKey(desired.protocol, backend))
-    const isRefusing = (backend: Backend) =>
-      this.#refusing.has(toEndpointKey(desired.protocol, backend))
-    const { service: healthy, isInPanicMode } = ejectFailing(desired, isFailing, isRefusing)
+    const { service: healthy, isInPanicMode } = ejectFailing(desired, this.#ejected)
     const near = preferNear(healthy)
     const transitionsMs = this.#updateTransitionTimes(key, near, nowMs)
     const weighted = applySlowStart(near, transitionsMs, nowMs)
@@ -168,36 +150,29 @@ export class WeightCalculator {
 const NO_TRANSITIONS: ActivationTimes = []
 
 /**
- * If more than this fraction of a service's active backends fail, the failing backends keep
- * receiving connections. Otherwise the few remaining backends would be overloaded.
- */
-const PANIC_THRESHOLD = 0.5
-
-/**
- * Sets the weight of failing backends to 0, unless more than half of the active backends fail. The
- * fault is then more likely in the network or on this node, and the few remaining backends would be
- * overloaded by all of the traffic. A refusal proves that the path works, so a refusing backend is
- * ejected whenever another one may accept.
+ * Gives weight 0 to all but the most promising backends, however few those are. A mere suspicion ejects
+ * at most half of them, because it is also the first sign of overload, which must not cascade.
  */
 function ejectFailing(
   service: Service,
-  isFailing: (backend: Backend) => boolean,
-  isRefusing: (backend: Backend) => boolean,
+  ejected: Verdicts,
 ): { readonly service: Service; readonly isInPanicMode: boolean } {
+  if (ejected.size === 0) return { service, isInPanicMode: false }
   const active = service.backends.filter(({ weight }) => weight > 0)
-  const failing = new Set(active.filter(isFailing))
-  if (failing.size === 0) return { service, isInPanicMode: false }
-  if (failing.size > active.length * PANIC_THRESHOLD) {
-    const refusing = [...failing].filter(isRefusing)
-    if (refusing.length === 0 || refusing.length === active.length)
-      return { service, isInPanicMode: true }
-    return ejectFailing(
-      zeroWeights(service, (each) => refusing.includes(each)),
-      isFailing,
-      isRefusing,
-    )
+  const {
+    healthy = [],
+    suspected = [],
+    unanswered = [],
+  } = Object.groupBy(
+    active,
+    (backend) => ejected.get(toEndpointKey(service.protocol, backend)) ?? 'healthy',
+  )
+  const working = suspected.length > healthy.length ? [...healthy, ...suspected] : healthy
+  const kept = new Set([working, unanswered, active].find(({ length }) => length > 0))
+  return {
+    service: kept.size < active.length ? zeroWeights(service, (each) => !kept.has(each)) : service,
+    isInPanicMode: kept.size > healthy.length,
   }
-  return { service: zeroWeights(service, (each) => failing.has(each)), isInPanicMode: false }
 }
 
 /**

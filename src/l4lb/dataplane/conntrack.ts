@@ -4,8 +4,8 @@
  * that a backend has not answered. It also prepares conntrack for a table that joins the socket hooks.
  */
 import type { ConntrackApi, ConntrackEntry, ConntrackFilter } from '../../kernel/conntrack.ts'
-import { openNamespace } from '../../kernel/namespace.ts'
-import { findOpenConnectionsTo } from '../../kernel/sockets.ts'
+import { type NetNamespace, openNamespace } from '../../kernel/namespace.ts'
+import { listOpenConnections } from '../../kernel/sockets.ts'
 import type { SysctlApi } from '../../kernel/sysctls.ts'
 import { toPort } from '../../model/port.ts'
 import {
@@ -17,6 +17,7 @@ import {
   serviceKeyOf,
 } from '../../model/vip.ts'
 import type { BackendStats, ServiceBackend } from './dataplane.ts'
+import type { BackendCounts } from './handshakes.ts'
 
 /**
  * Conntrack forgets a half-closed connection after 60 s by default, and a later answer is then not
@@ -44,6 +45,27 @@ export async function raiseHalfCloseTimeout(sysctls: SysctlApi): Promise<void> {
 export function backendFilter({ key, backend }: ServiceBackend): ConntrackFilter {
   const { protocol, address, port } = parseServiceKey(key)
   return { protocol, originalDestination: { address, port }, replySource: backend }
+}
+
+/**
+ * Closes the local sockets whose TCP connections conntrack has translated to these backends. A client
+ * that only waits would not notice the loss of its entry.
+ *
+ * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`
+ */
+export async function abortClients(
+  {
+    conntrack,
+    abortSockets,
+  }: { readonly conntrack: Pick<ConntrackApi, 'entries'> } & Partial<
+    Pick<NetNamespace, 'abortSockets'>
+  >,
+  backends: readonly ServiceBackend[],
+): Promise<void> {
+  const filters = backends.map(backendFilter).filter(({ protocol }) => protocol === 'tcp')
+  const entries = filters.length > 0 ? await conntrack.entries(filters) : []
+  const open = entries.flatMap(({ isOver, original }) => (isOver ? [] : original))
+  if (open.length > 0) await abortSockets?.(open)
 }
 
 /** Counts the conntrack entries that lead to each backend, in the order of `backends`. */
@@ -129,12 +151,14 @@ const TIMEOUT_SECONDS = 7_500
  * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`
  */
 export async function trackSockets(services: Iterable<Service>, path?: string): Promise<number> {
-  const endpoints = new Map(
+  const endpoints = new Set(
     [...services]
       .filter(({ protocol }) => protocol === 'tcp')
-      .flatMap(({ backends }) => backends.map((each) => [formatEndpoint(each), each] as const)),
+      .flatMap(({ backends }) => backends.map(formatEndpoint)),
   )
-  const connections = await findOpenConnectionsTo(endpoints.values())
+  const connections = (await listOpenConnections())
+    .filter(({ destination }) => endpoints.has(formatEndpoint(destination)))
+    .map(({ source, destination }) => ({ source, destination }))
   if (connections.length === 0) return 0
   const namespace = await openNamespace(path)
   try {
@@ -145,19 +169,14 @@ export async function trackSockets(services: Iterable<Service>, path?: string): 
 }
 
 /**
- * The number of DNATed TCP connections that have not seen a reply yet, by service and by backend
- * endpoint, such as `10.0.0.1:8080`.
- */
-export type UnansweredCounts = ReadonlyMap<ServiceKey, ReadonlyMap<string, number>>
-
-/**
  * A poll skips the expensive conntrack dump if the number of conntrack entries is unchanged. Every
  * eighth such poll dumps the table anyway, in case entries were replaced.
  */
 const READS_PER_FORCED_DUMP = 8
 
 /**
- * Finds the TCP connections in conntrack that have not seen a reply yet.
+ * Finds the TCP connections in conntrack that have not seen a reply yet. IPVS needs this only on a
+ * host without nftables.
  *
  * Dumping conntrack takes milliseconds, because the kernel walks its whole table. Most dumps are
  * therefore skipped while the table's size is unchanged and the previous dump found no unanswered
@@ -165,7 +184,7 @@ const READS_PER_FORCED_DUMP = 8
  */
 export class UnansweredReader {
   readonly #conntrack: Pick<ConntrackApi, 'count' | 'unanswered'>
-  #pending: UnansweredCounts = new Map()
+  #pending: BackendCounts = new Map()
   #count: number | undefined
   #reads = 0
 
@@ -173,17 +192,12 @@ export class UnansweredReader {
     this.#conntrack = conntrack
   }
 
-  /** True if the last read of conntrack found a TCP connection that had not seen a reply. */
-  get hasPending(): boolean {
-    return this.#pending.size > 0
-  }
-
   /**
    * Counts unanswered TCP connections per backend.
    *
    * @throws NavstarError `KERNEL_READ_FAILED`
    */
-  async read(): Promise<UnansweredCounts> {
+  async read(): Promise<BackendCounts> {
     const count = await this.#conntrack.count()
     const isQuiet = count !== undefined && count === this.#count && this.#pending.size === 0
     if (isQuiet && ++this.#reads % READS_PER_FORCED_DUMP !== 0) return this.#pending
@@ -193,7 +207,7 @@ export class UnansweredReader {
   }
 }
 
-function countPending(entries: readonly ConntrackEntry[]): UnansweredCounts {
+function countPending(entries: readonly ConntrackEntry[]): BackendCounts {
   const all = new Map<ServiceKey, Map<string, number>>()
   for (const { protocol, original, reply } of entries) {
     const { address } = original.destination

@@ -185,8 +185,8 @@ export interface Dataplane {
    */
   openConnections(backends: readonly ServiceBackend[]): Promise<readonly number[]>
   /**
-   * Terminates the connections to these backends. The client and the backend, if still running, get
-   * a socket error either immediately or when they next send.
+   * Terminates the connections to these backends. A local client gets a socket error at once, and
+   * one on another machine when it next sends.
    */
   terminateConnections(backends: readonly ServiceBackend[]): Promise<void>
   /**

@@ -11,12 +11,12 @@ import { type Clock, timeToNextPeriodMs, Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { ignoreAbort } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
-import { isHostReachable, probeTcpPort } from '../../base/net.ts'
+import { LATE_ANSWER_MS, probeTcpPort } from '../../base/net.ts'
 import type { Table } from '../../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
-import { type Backend, formatEndpoint, parseServiceKey } from '../../model/vip.ts'
+import { formatEndpoint, parseServiceKey } from '../../model/vip.ts'
 import type { BackendStats, Dataplane, ServiceStats } from '../dataplane/dataplane.ts'
 import type { FailureReports } from './failure-reports.ts'
 import {
@@ -24,11 +24,11 @@ import {
   type HealthCounters,
   isHandshakeOverdue,
   OutlierDetector,
+  type ProbeResult,
   parseEndpointKey,
   toEndpointKey,
+  type Verdicts,
 } from './outlier-detector.ts'
-
-export type ProbeResult = 'accepted' | 'refused' | 'unanswered'
 
 export interface HealthInputs {
   readonly dataplane: Pick<
@@ -46,11 +46,8 @@ export interface HealthInputs {
     | undefined
   /** The default opens a TCP connection. */
   readonly probe?: (key: EndpointKey) => Promise<ProbeResult>
-  /**
-   * Called whenever health checks take a backend out of rotation or put it back. The arguments list
-   * all backends that are currently out of rotation, and those of them that refuse connections.
-   */
-  readonly onChange: (failing: ReadonlySet<EndpointKey>, refusing: ReadonlySet<EndpointKey>) => void
+  /** Receives all ejected backends whenever they or their verdicts change. */
+  readonly onChange: (ejected: Verdicts) => void
   /** Called when a backend on a peer fails health checks, because the whole peer may be down. */
   readonly onRemoteFailure?: ((node: NodeId) => void) | undefined
 }
@@ -168,7 +165,9 @@ export class HealthMonitor {
       const { counters, pending, refusing } = sumByBackend(await this.#dataplane.healthCounters())
       this.#isInUse = (key) => counters.has(key) || pending.has(key) || refusing.has(key)
       for (const key of this.detector.recordUnanswered(pending, refusing)) void this.#probeOne(key)
-      const out = this.detector.observe(counters, clock.nowMs())
+      const failing = this.detector.observe(counters, clock.nowMs())
+      const out = failing.filter((key) => this.detector.ejected.has(key))
+      for (const key of failing) if (!this.detector.ejected.has(key)) void this.#probeOne(key)
       if (out.length > 0) this.#onEjected(out)
       else if (this.detector.ejected.size !== before) this.#notify()
       this.#intervalMs = this.#intervalAfter(counters, pending.size + refusing.size > 0)
@@ -217,34 +216,32 @@ export class HealthMonitor {
     return isIdle ? IDLE_INTERVAL_MS : INTERVAL_MS
   }
 
+  /** An overdue answer ejects the backend on suspicion. Only a failed probe is logged and reported. */
   async #probeOne(key: EndpointKey): Promise<void> {
     if (this.#probing.has(key)) return
     this.#probing.add(key)
+    const [clock, { detector }] = [this.#clock, this]
+    const startMs = clock.nowMs()
+    const cancel = clock.after(detector.patienceMs(key), () => {
+      if (detector.suspect(key, clock.nowMs())) this.#onEjected([key])
+    })
     // A local error, such as running out of sockets, must not change the backend's state.
-    const result = await this.#probeEndpoint(key).catch(() =>
-      this.detector.ejected.has(key) ? 'unanswered' : 'accepted',
-    )
+    const result = await this.#probeEndpoint(key).catch(() => undefined)
+    cancel()
     this.#probing.delete(key)
-    const isRefusal = result === 'refused'
-    const hasChanged = (this.detector.ejected.get(key)?.isRefusal ?? false) !== isRefusal
-    const transition = this.detector.recordProbe(
-      key,
-      result === 'accepted',
-      this.#clock.nowMs(),
-      isRefusal,
-    )
-    if (transition === 'out') this.#onEjected([key])
-    else if (hasChanged && transition === undefined) this.#notify()
-    if (transition !== 'back') return
-    this.#log.warn('backend recovered', { backend: key })
-    this.#notify()
+    if (result === undefined) return
+    const before = detector.ejected.get(key)?.verdict
+    detector.recordProbe(key, result, clock.nowMs(), clock.nowMs() - startMs)
+    const { verdict, reason = '' } = detector.ejected.get(key) ?? {}
+    if (verdict === before) return
+    const wasFailed = before !== undefined && before !== 'suspected'
+    if (verdict && !wasFailed) this.#log.warn('backend ejected', { backend: key, reason })
+    if (!verdict && wasFailed) this.#log.warn('backend recovered', { backend: key })
+    if (before === undefined) this.#onEjected([key])
+    else this.#notify()
   }
 
   #onEjected(out: readonly EndpointKey[]): void {
-    for (const key of out) {
-      const { reason = '' } = this.detector.ejected.get(key) ?? {}
-      this.#log.warn('backend ejected', { backend: key, reason })
-    }
     this.#notify()
     const locallyFailed = out.filter((key) => this.detector.hasLocalEvidence(key))
     // When a backend fails, ask gossip to check whether the backend's node is down. Skip backends
@@ -268,9 +265,7 @@ export class HealthMonitor {
   }
 
   #notify(): void {
-    const { ejected } = this.detector
-    const refusing = [...ejected.keys()].filter((key) => ejected.get(key)?.isRefusal)
-    this.#onChange(new Set(ejected.keys()), new Set(refusing))
+    this.#onChange(new Map([...this.detector.ejected].map(([key, { verdict }]) => [key, verdict])))
   }
 
   /**
@@ -340,32 +335,16 @@ function sumOf(counts: readonly number[]): number {
   return counts.reduce((total, count) => total + count, 0)
 }
 
-/** The probe timeout. A healthy backend on the same network responds in about 1 ms. */
-const TIMEOUT_MS = 300
-
-/**
- * The timeout for probing a removed backend. It allows for one SYN retransmission, because wrongly
- * declaring the backend unreachable would terminate working connections.
- */
-const REACH_TIMEOUT_MS = 1_500
-
 /** Tries a TCP connection to the backend. UDP backends always pass. */
 export async function probeEndpoint(key: EndpointKey): Promise<ProbeResult> {
   const endpoint = parseEndpointKey(key)
   if (endpoint === undefined || !key.startsWith('tcp/')) return 'accepted'
-  const result = await probeTcpPort(endpoint, TIMEOUT_MS)
+  const result = await probeTcpPort(endpoint, LATE_ANSWER_MS)
   if (result === 'connected') return 'accepted'
   return result === 'ECONNREFUSED' ? 'refused' : 'unanswered'
 }
 
-/** Opens and closes a TCP connection. Returns true if it was established within 300 ms. */
+/** Opens and closes a TCP connection. Returns true if it was established. */
 export async function acceptsTcpConnection(endpoint: Endpoint): Promise<boolean> {
-  return (await probeTcpPort(endpoint, TIMEOUT_MS)) === 'connected'
-}
-
-/** Returns true on any response to a TCP connection attempt, including a refusal. */
-export function isBackendHostReachable(
-  backend: Pick<Backend, 'address' | 'port'>,
-): Promise<boolean> {
-  return isHostReachable(backend, REACH_TIMEOUT_MS)
+  return (await probeTcpPort(endpoint, LATE_ANSWER_MS)) === 'connected'
 }

@@ -4,7 +4,7 @@
  *
  * If the dataplane counts successes and failures, a backend is ejected when most recent connections
  * fail or when it suddenly stops responding. Otherwise a pending or refused connection triggers a
- * probe, and a failed probe ejects the backend. An ejected backend receives only probes, and the
+ * probe, and an overdue probe ejects the backend. An ejected backend receives only probes, and the
  * first successful probe restores it.
  */
 import type { Brand } from '../../model/brand.ts'
@@ -27,6 +27,13 @@ export function parseEndpointKey(key: EndpointKey): Endpoint | undefined {
   return parseEndpoint(key.slice(key.indexOf('/') + 1))
 }
 
+export type ProbeResult = 'accepted' | 'refused' | 'unanswered'
+
+/** The result of an ejected backend's last probe. It is `suspected` until a probe has failed. */
+export type Verdict = 'suspected' | 'unanswered' | 'refused'
+
+export type Verdicts = ReadonlyMap<EndpointKey, Verdict>
+
 /** Details on why and since when a failing backend gets no new connections from this node. */
 export interface Ejection {
   readonly sinceMs: number
@@ -35,8 +42,7 @@ export interface Ejection {
   /** The number of health probes that have failed since this node stopped using the backend. */
   readonly probes: number
   readonly nextProbeMs: number
-  /** Set if the last probe was refused, which shows that the path to the backend works. */
-  readonly isRefusal?: true
+  readonly verdict: Verdict
 }
 
 /** The minimum number of recent connection failures for which a backend is ejected. */
@@ -49,6 +55,9 @@ const FAILURE_THRESHOLD_IF_REPORTED = 1
  * coincidence.
  */
 const MAX_COINCIDENTAL_EJECTIONS = 2
+/** A backend on the same network answers in about 1 ms. */
+const MIN_PATIENCE_MS = 300
+const MAX_SLOW_BACKENDS = 10_000
 const FIRST_PROBE_MS = 250
 const MAX_PROBE_INTERVAL_MS = 2_000
 
@@ -74,6 +83,8 @@ export class OutlierDetector {
    * and a test connection then failed too.
    */
   readonly #failedLocally = new Set<EndpointKey>()
+  /** The duration of the last successful probe, for the backends for which it was long. */
+  readonly #latenciesMs = new Map<EndpointKey, number>()
   #refusing: ReadonlySet<EndpointKey> = new Set()
   #reported: ReadonlySet<EndpointKey> = new Set()
 
@@ -88,7 +99,9 @@ export class OutlierDetector {
 
   /** True if most backends that this node uses are failing, which suggests a fault on this node. */
   get isCutOff(): boolean {
-    const { length } = this.#localEjections().filter((key) => !this.#ejected.get(key)?.isRefusal)
+    const { length } = this.#localEjections().filter(
+      (key) => this.#ejected.get(key)?.verdict !== 'refused',
+    )
     const inUse = Math.max(this.#histories.size, this.backendsInUse)
     return length > MAX_COINCIDENTAL_EJECTIONS && length > inUse / 2
   }
@@ -103,7 +116,26 @@ export class OutlierDetector {
   }
 
   #localEjections(): readonly EndpointKey[] {
-    return [...this.#ejected.keys()].filter((key) => this.hasLocalEvidence(key))
+    return [...this.#ejected.keys()].filter(
+      (key) => this.hasFailed(key) && this.hasLocalEvidence(key),
+    )
+  }
+
+  /** True if the backend is ejected, and a probe has confirmed that. */
+  hasFailed(key: EndpointKey): boolean {
+    return (this.#ejected.get(key)?.verdict ?? 'suspected') !== 'suspected'
+  }
+
+  /** Returns the time after which a probe of this backend is overdue. */
+  patienceMs(key: EndpointKey): number {
+    return Math.max(MIN_PATIENCE_MS, 2 * (this.#latenciesMs.get(key) ?? 0))
+  }
+
+  /** Ejects a backend whose probe is overdue. Returns false if it is ejected already. */
+  suspect(key: EndpointKey, nowMs: number): boolean {
+    if (this.#ejected.has(key)) return false
+    this.#eject(key, this.#explainFailedProbe(key), nowMs)
+    return true
   }
 
   /**
@@ -146,49 +178,41 @@ export class OutlierDetector {
     return [...suspects].filter((key) => !this.#ejected.has(key))
   }
 
-  /**
-   * Records whether a backend answered a health probe. Returns `out` if this result takes the
-   * backend out of load balancing, and `back` if it puts the backend back in.
-   */
-  recordProbe(
-    key: EndpointKey,
-    isAnswered: boolean,
-    nowMs: number,
-    isRefusal = false,
-  ): 'out' | 'back' | undefined {
+  /** Records the result of a probe that took `durationMs`. A late answer restores the backend too. */
+  recordProbe(key: EndpointKey, result: ProbeResult, nowMs: number, durationMs = 0): void {
     const ejection = this.#ejected.get(key)
-    if (isAnswered) {
-      const pending = this.#pending.get(key) ?? 0
-      if (pending > 0) this.#hungBefore.set(key, pending)
-      if (ejection === undefined) return undefined
-      this.#ejected.delete(key)
-      this.#failedLocally.delete(key)
-      const history = this.#histories.get(key)
-      if (history !== undefined) this.#histories.set(key, resetHistory(history))
-      return 'back'
+    if (result === 'accepted') this.#recordAnswer(key, durationMs)
+    else if (ejection === undefined) this.#eject(key, this.#explainFailedProbe(key), nowMs, result)
+    else {
+      const probes = ejection.probes + 1
+      const intervalMs = Math.min(FIRST_PROBE_MS * 2 ** probes, MAX_PROBE_INTERVAL_MS)
+      this.#ejected.set(key, {
+        ...ejection,
+        probes,
+        nextProbeMs: nowMs - durationMs + intervalMs,
+        verdict: result,
+      })
     }
-    if (ejection === undefined) {
-      this.#eject(key, this.#explainFailedProbe(key), nowMs, isRefusal)
-      return 'out'
-    }
-    const probes = ejection.probes + 1
-    const intervalMs = Math.min(FIRST_PROBE_MS * 2 ** probes, MAX_PROBE_INTERVAL_MS)
-    const { sinceMs, reason } = ejection
-    const nextProbeMs = nowMs + intervalMs
-    this.#ejected.set(key, {
-      sinceMs,
-      reason,
-      probes,
-      nextProbeMs,
-      ...(isRefusal && { isRefusal }),
-    })
-    return undefined
+  }
+
+  #recordAnswer(key: EndpointKey, durationMs: number): void {
+    const pending = this.#pending.get(key) ?? 0
+    if (pending > 0) this.#hungBefore.set(key, pending)
+    if (this.#latenciesMs.size >= MAX_SLOW_BACKENDS) this.#latenciesMs.clear()
+    // The probe that ends an outage has waited for a retransmission, and says nothing about the path.
+    if (2 * durationMs > MIN_PATIENCE_MS && !this.hasFailed(key))
+      this.#latenciesMs.set(key, durationMs)
+    else this.#latenciesMs.delete(key)
+    this.#ejected.delete(key)
+    this.#failedLocally.delete(key)
+    const history = this.#histories.get(key)
+    if (history !== undefined) this.#histories.set(key, resetHistory(history))
   }
 
   /**
-   * Records the current connection counters of all backends. Returns the backends that must now be
-   * taken out of rotation because their connections fail. Backends missing from `all` are
-   * forgotten.
+   * Records the current connection counters of all backends, and returns those whose connections have
+   * begun to fail. They are ejected, except those that are known to be slow, which the caller must probe.
+   * Backends missing from `all` are forgotten.
    */
   observe(all: ReadonlyMap<EndpointKey, HealthCounters>, nowMs: number): readonly EndpointKey[] {
     for (const key of this.#histories.keys()) if (!all.has(key)) this.forget(key)
@@ -199,9 +223,10 @@ export class OutlierDetector {
         ? updateHistory(before, counters, nowMs)
         : startHistory(counters, nowMs)
       this.#histories.set(key, history)
+      if (wasPrompt(before?.counters, counters)) this.#latenciesMs.delete(key)
       const needed = this.#reported.has(key) ? FAILURE_THRESHOLD_IF_REPORTED : FAILURE_THRESHOLD
       if (this.#ejected.has(key) || !isFailing(history, needed)) continue
-      this.#eject(key, explainFailures(history), nowMs)
+      if (!this.#latenciesMs.has(key)) this.#eject(key, explainFailures(history), nowMs)
       failing.push(key)
     }
     return failing
@@ -215,6 +240,7 @@ export class OutlierDetector {
 
   forget(key: EndpointKey): void {
     this.#histories.delete(key)
+    this.#latenciesMs.delete(key)
     this.#ejected.delete(key)
     this.#failedLocally.delete(key)
   }
@@ -228,21 +254,20 @@ export class OutlierDetector {
     return this.#refusing.has(key) ? 'it refuses connections' : 'it does not answer this node'
   }
 
-  #eject(key: EndpointKey, reason: string, nowMs: number, isRefusal = false): void {
+  #eject(key: EndpointKey, reason: string, nowMs: number, verdict: Verdict = 'suspected'): void {
     const nextProbeMs = nowMs + FIRST_PROBE_MS
-    this.#ejected.set(key, {
-      sinceMs: nowMs,
-      reason,
-      probes: 0,
-      nextProbeMs,
-      ...(isRefusal && { isRefusal }),
-    })
+    this.#ejected.set(key, { sinceMs: nowMs, reason, probes: 0, nextProbeMs, verdict })
   }
 
   /** True if this node has itself seen the backend fail, rather than only a peer reporting it. */
   hasLocalEvidence(key: EndpointKey): boolean {
     return this.#histories.has(key) || this.#failedLocally.has(key)
   }
+}
+
+/** True if connects have started and succeeded between two reads, so that the path is not slow. */
+function wasPrompt(before: HealthCounters | undefined, now: HealthCounters): boolean {
+  return before?.pending === 0 && now.pending === 0 && now.connections > before.connections
 }
 
 function explainFailures({

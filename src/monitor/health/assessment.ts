@@ -206,7 +206,8 @@ class HealthEvaluator {
     const reason = describeDrainReason(record)
     if (drainReason === 'unhealthy' || drainReason === 'stalled')
       return { state: 'inactive', reason, fault: 'unhealthy' }
-    return { state: 'draining', reason, isLastResort: isUsableLastResort(record) }
+    const isStarting = drainReason === 'unchecked' || drainReason === 'unbound'
+    return { state: 'draining', reason, isLastResort: isUsableLastResort(record), isStarting }
   }
 
   /**

@@ -39,11 +39,10 @@ export interface CauseInputs {
  */
 export const DEAD_HOST_RETENTION_MS: number = 15 * 60_000
 /**
- * A backend that fails within this time after it was added points to a bad deployment. The time
- * depends on the kind of failure: 2 minutes if clients cannot connect, and 10 minutes for a failed
- * health check, since health checks start with a grace period. An unreachable host never counts.
+ * A backend that its own node finds unhealthy within this time after it was added points to a bad
+ * deployment. Failed connects do not, because a fault of the network looks the same.
  */
-const DEPLOYMENT_WINDOW_MS = { unanswered: 2 * 60_000, unhealthy: 10 * 60_000, unreachable: 0 }
+const DEPLOYMENT_WINDOW_MS = 10 * 60_000
 /**
  * A daemon that is silent for less than this is presumably busy. A crashed daemon is silent for
  * longer, because systemd waits this long before it starts the daemon again.
@@ -265,8 +264,8 @@ function findBadDeployments(
   const byService = Map.groupBy(backends, ({ service }) => service)
   return [...Map.groupBy(failing, ({ service }) => service)].flatMap(([service, bad]) => {
     const explained = bad.filter(
-      ({ addedMs, sinceMs = 0, fault = 'unreachable' }) =>
-        addedMs !== undefined && sinceMs - addedMs < DEPLOYMENT_WINDOW_MS[fault],
+      ({ addedMs, sinceMs = 0, fault }) =>
+        fault === 'unhealthy' && addedMs !== undefined && sinceMs - addedMs < DEPLOYMENT_WINDOW_MS,
     )
     const sinceMs = Math.min(...explained.map(({ addedMs = 0 }) => addedMs))
     const all = byService.get(service) ?? []

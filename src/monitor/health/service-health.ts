@@ -22,6 +22,8 @@ export interface BackendState extends Omit<BackendRow, 'traffic'> {
    * True if the backend accepts new connections, but gets them only if its service has no active backend.
    */
   readonly isLastResort?: boolean
+  /** True until its port listens or its health check has a result. */
+  readonly isStarting?: boolean
   /** When the backend was added. Absent if that was before this daemon started. */
   readonly addedMs?: number | undefined
 }
@@ -45,6 +47,8 @@ export function evaluateServiceHealth(
   const backends = { active: 0, draining: 0, inactive: 0 }
   for (const state of listTaskStates(all)) backends[state]++
   const total = backends.active + backends.draining + backends.inactive
+  if (reports.length === 0 && all.every(({ isStarting }) => isStarting))
+    return { id, backends, health: 'healthy', reason: 'it is starting, and has no clients yet' }
   if (backends.active === 0 && !all.some(({ isLastResort }) => isLastResort)) {
     const reasons = [...new Set(all.map(({ reason }) => reason))].slice(0, 2).join('; ')
     const waiting = reports.filter(({ isWaiting }) => isWaiting)

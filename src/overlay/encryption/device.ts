@@ -33,8 +33,10 @@ const REQUEST_PATH = '/run/navstar/wireguard-go'
 const SOCKET_PATH = `/run/wireguard/${WIREGUARD_LINK}.sock`
 const START = { attempts: 100, intervalMs: 50 } as const
 
-/** A packet can arrive through one tunnel while the route to its sender uses the other, or the underlay. */
 const SYSCTLS = new Map([
+  // An ICMP error quotes decrypted payload. With the VTEP address as its source, it returns through WireGuard.
+  ['ipv4/icmp_errors_use_inbound_ifaddr', '1'],
+  // A packet can arrive through one tunnel while the route to its sender uses the other, or the underlay.
   ...TUNNEL_LINKS.map((link) => [`ipv4/conf/${link}/rp_filter`, '2'] as const),
   [`ipv6/conf/${WIREGUARD_LINK}/disable_ipv6`, '0'],
 ])

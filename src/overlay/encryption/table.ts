@@ -2,6 +2,7 @@
 import type { NavstarError } from '../../base/errors.ts'
 import type { Reconcilable } from '../../base/reconciler.ts'
 import type { Table } from '../../base/table.ts'
+import type { ConntrackFilter } from '../../kernel/conntrack.ts'
 import { type HostLink, readLinks } from '../../kernel/host-links.ts'
 import type { NetNamespace } from '../../kernel/namespace.ts'
 import {
@@ -66,8 +67,25 @@ export class TableSync implements Reconcilable<NftTableChange> {
   }
 
   async apply(changes: readonly NftTableChange[]): Promise<readonly NavstarError[]> {
+    const before = this.#table.elements
     await this.#table.commit(...changes)
+    const flows = this.#listChangedFlows(before)
+    if (flows.length > 0) await this.#kernel.conntrack.delete(flows)
     return []
+  }
+
+  /** A UDP flow would keep its first translation, or its lack of one, for as long as its client sends. */
+  #listChangedFlows(before: NftElements): readonly ConntrackFilter[] {
+    const address = this.#inputs.tunnelAddress()
+    if (address === undefined) return []
+    const [old, current] = [before, this.#table.elements].map((all) =>
+      all.get(`ports${familyOf(address)}`),
+    )
+    return [...this.#backends.values()].flatMap(({ protocol, port }) => {
+      const key = encodeEndpoint({ address, protocol, port })
+      const isChanged = protocol === 'udp' && old?.get(key) !== current?.get(key)
+      return isChanged ? { protocol, originalDestination: { address, port } } : []
+    })
   }
 
   #buildElements(nodeIp: Ip, tunnelAddress: Ip): NftElements {

@@ -22,6 +22,7 @@ import {
 import { familyOf, type IpFamily } from '../../model/ip.ts'
 import { bridgeNameOf, type Network, TUNNEL_LINKS } from '../../model/network.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
+import { OVERLAY_PROTOCOL, REJECT_METRIC } from '../vxlan/devices.ts'
 import type { PolicySnapshot } from './model.ts'
 
 export const BOUNDARY_TABLES = { 4: 'ip navstar-boundary', 6: 'ip6 navstar-boundary' } as const
@@ -93,7 +94,11 @@ export function buildBoundaryTable(family: IpFamily, boundary: Boundary): NftTab
     nft`${nftFamily(family).ip} ${otherMachine} @nodes counter drop`,
   ])
   const sets = { uplinks: UPLINKS_SET, nodes: nftSet(`ipv${family}_addr`) }
-  return { name: BOUNDARY_TABLES[family], sets, chains }
+  return {
+    name: BOUNDARY_TABLES[family],
+    sets,
+    chains: family === 6 ? nft`${[chains, buildErrorFilter(boundary)]}` : chains,
+  }
 }
 
 /** Returns the table that is in force until the daemon has run. It trusts no link of other software. */
@@ -155,6 +160,27 @@ function buildChains(
     chain outbound {
       ${check('oif', 'daddr')}
     }`
+}
+
+/** IPv6 has no setting that gives an error the address of the link on which its cause arrived. */
+function buildErrorFilter({ prefixes }: Boundary): NftText {
+  const own = prefixes.filter(({ base }) => familyOf(base) === 6).map(formatCidr)
+  return nft`
+    # An ICMP error to a node of an encrypted cluster may quote decrypted payload.
+    chain output {
+      type filter hook output priority 300; policy accept;
+      ip6 nexthdr != icmpv6 accept
+      ip6 daddr != @nodes accept
+      ${['saddr', 'daddr'].map((field) => own.map((prefix) => nft`ct state related ct original ip6 ${field} ${prefix} goto outbound`))}
+    }`
+}
+
+/** Returns comments with commands for `ip -batch`. Without nftables, the routes keep the prefixes off the uplink. */
+export function formatBootRoutes({ prefixes }: Boundary): string {
+  const attributes = `proto ${OVERLAY_PROTOCOL} metric ${REJECT_METRIC}`
+  return prefixes
+    .map((each) => `# ip route replace unreachable ${formatCidr(each)} ${attributes}\n`)
+    .join('')
 }
 
 function buildIsolation(networks: readonly Network[]): NftText {

@@ -14,6 +14,7 @@ import {
   type Boundary,
   buildBootTable,
   buildBoundaryTable,
+  formatBootRoutes,
   listClusterPrefixes,
 } from './boundary-rules.ts'
 import type { PolicySnapshot } from './model.ts'
@@ -51,7 +52,7 @@ export class BoundarySync {
     const isClosed = facts.networks.length > 0 && (routedClients !== undefined || facts.isEncrypted)
     this.#declare(isClosed ? { prefixes: listClusterPrefixes(facts), routedClients } : OPEN, facts)
     const uplinks = buildUplinkElements(links.filter(({ role }) => role !== 'overlay'))
-    const nodes = facts.isEncrypted && routedClients?.length !== 0 ? facts.peers : []
+    const nodes = facts.isEncrypted ? facts.peers : []
     return [...this.#tables].flatMap(([family, table]) => {
       const addresses = nodes.flatMap(({ nodeIp }) =>
         familyOf(nodeIp) === family ? addressToHex(nodeIp) : [],
@@ -73,6 +74,8 @@ export class BoundarySync {
     // The script cannot tell routed clients from nodes.
     const saved = isEncrypted ? { ...boundary, routedClients: [] } : boundary
     const atBoot = [...this.#tables.keys()].map((family) => buildBootTable(family, saved, networks))
-    this.#inputs.save(atBoot.map(formatTable).join(''))
+    this.#inputs.save(
+      atBoot.map(formatTable).join('') + (isEncrypted ? formatBootRoutes(boundary) : ''),
+    )
   }
 }

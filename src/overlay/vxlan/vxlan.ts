@@ -5,7 +5,7 @@
 
 import { onNodeIpChange } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { isHostReachable } from '../../base/net.ts'
+import { isHostReachable, LATE_ANSWER_MS } from '../../base/net.ts'
 import { createReconciler, type ReconcileStatus } from '../../base/reconciler.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { anyPrefixOverlaps } from '../../model/cidr.ts'
@@ -47,11 +47,6 @@ export interface VxlanTunnels {
 }
 
 const MAX_BACKOFF_MS = 30_000
-/**
- * The timeout of a tunnel probe. It allows for one SYN retransmission, which TCP sends after a
- * second.
- */
-const PROBE_TIMEOUT_MS = 1_500
 
 /**
  * Starts maintaining the VXLAN tunnels. They stay in the kernel when the daemon stops.
@@ -116,7 +111,7 @@ export async function startVxlan(
     { clock, random, log },
     {
       peers: () => [...peers.snapshot.rows.values()].filter(({ node }) => sync.isReachable(node)),
-      isAnswering: (address) => isHostReachable({ address, port: probePort }, PROBE_TIMEOUT_MS),
+      isAnswering: (address) => isHostReachable({ address, port: probePort }, LATE_ANSWER_MS),
       checksumOffload: kernel.checksumOffload,
     },
   )

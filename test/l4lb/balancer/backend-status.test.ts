@@ -21,7 +21,13 @@ function draining({ backends, ...rest }: Service, reasons: Backend['drainReason'
 }
 
 function ejectionOf(sinceMs: number): Ejection {
-  return { sinceMs, reason: '3 of the last 3 connections got no answer', probes: 0, nextProbeMs: 0 }
+  return {
+    sinceMs,
+    reason: '3 of the last 3 connections got no answer',
+    probes: 0,
+    nextProbeMs: 0,
+    verdict: 'unanswered',
+  }
 }
 
 test('each backend has a state, a reason and a share', () => {

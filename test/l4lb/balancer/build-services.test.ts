@@ -79,7 +79,6 @@ describe('desired services', () => {
       address: ip('10.0.0.2'),
       nodeIp: ip('10.0.0.2'),
       port: port(31000),
-      local,
     })
     expect(desired(here, there)).toEqual({
       'tcp/11.0.0.37/80': ['10.0.0.2:31000 x1', '9.0.1.5:80 x1'],

@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { beforeEach, describe, expect, test } from 'vitest'
 import { WeightCalculator } from '../../../src/l4lb/balancer/weights.ts'
-import { toEndpointKey } from '../../../src/l4lb/health/outlier-detector.ts'
+import { toEndpointKey, type Verdict } from '../../../src/l4lb/health/outlier-detector.ts'
 import type { VipOptions } from '../../../src/model/vip.ts'
 import { type Backend, type Service, serviceKeyOf } from '../../../src/model/vip.ts'
 import { ip, port } from '../records.ts'
@@ -39,7 +39,9 @@ function weightsIn(changes: ReturnType<WeightCalculator['tick']>): number[] | un
 }
 
 function fail(...indexes: readonly number[]) {
-  return new Set(indexes.map((index) => toEndpointKey('tcp', backend(index, [1]))))
+  return new Map(
+    indexes.map((index) => [toEndpointKey('tcp', backend(index, [1])), 'suspected' as const]),
+  )
 }
 
 test('without options and failures a service stays the same object', () => {
@@ -62,18 +64,36 @@ describe('health', () => {
     expect(calculator.setFailing(fail(), 3).size).toBe(0)
   })
 
-  test('ejects no backend when most fail, and reports panic mode', () => {
+  test('ejects no backend when most are only suspected, and reports panic mode', () => {
     give(serviceWith([[1], [1], [1]]))
     calculator.setFailing(fail(0), 1)
     expect(weightsIn(calculator.setFailing(fail(0, 1), 2))).toEqual([1, 1, 1])
     expect(calculator.get(KEY)?.isInPanicMode).toBe(true)
   })
 
-  test('ejects backends that refuse even if most do, unless all do', () => {
-    give(serviceWith([[1], [1], [1]]))
-    expect(weightsIn(calculator.setFailing(fail(0, 1), 1, fail(0, 1)))).toEqual([0, 0, 1])
-    expect(weightsIn(calculator.setFailing(fail(0, 1, 2), 2, fail(0)))).toEqual([0, 1, 1])
-    expect(weightsIn(calculator.setFailing(fail(0, 1, 2), 3, fail(0, 1, 2)))).toEqual([1, 1, 1])
+  test.for<[Verdict[], number[]]>([
+    [
+      ['unanswered', 'unanswered'],
+      [0, 0, 1],
+    ],
+    [
+      ['refused', 'unanswered', 'suspected'],
+      [0, 0, 1],
+    ],
+    [
+      ['refused', 'unanswered', 'unanswered'],
+      [0, 1, 1],
+    ],
+    [
+      ['refused', 'refused', 'refused'],
+      [1, 1, 1],
+    ],
+  ])('gives three backends with the verdicts %j the weights %j', ([verdicts, weights]) => {
+    calculator.setFailing(
+      new Map(verdicts.map((each, at) => [toEndpointKey('tcp', backend(at, [1])), each])),
+      0,
+    )
+    expect(give(serviceWith([[1], [1], [1]]))).toEqual(weights)
   })
 
   test('does not count draining backends towards the panic threshold', () => {

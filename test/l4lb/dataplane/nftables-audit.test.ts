@@ -82,7 +82,7 @@ test('health checks read only one set until a TCP connection starts', async () =
   expect(read.splice(0)).toEqual(['begun'])
   await network.nftables.transaction([addElements('begun', { keys: TCP_ACTIVITY.key })])
   await dataplane.healthCounters()
-  expect(read).toEqual(['begun', 'refused4', 'refused6'])
+  expect(read).toEqual(['begun', 'answers4', 'answers6', 'syns4', 'syns6', 'refused4', 'refused6'])
 })
 
 test('an audit detects a route that was deleted without an event', async () => {

@@ -24,6 +24,7 @@ const KEY = toEndpointKey('tcp', ENDPOINT)
 let clock: VirtualClock
 let health: HealthMonitor
 let ended: AbortController
+let latencyMs: number
 let running: Promise<void> | undefined
 let statistics: ServiceStats
 let totals: ServiceStats
@@ -63,6 +64,7 @@ beforeEach(() => {
   records.replace(new Map(backends.map((each) => [each.key, each])))
   ended = new AbortController()
   running = undefined
+  latencyMs = 0
   health = new HealthMonitor(withHealth({ clock, log: silentLog }), {
     dataplane: {
       get kind() {
@@ -83,6 +85,7 @@ beforeEach(() => {
     },
     probe: async () => {
       probes++
+      if (latencyMs > 0) await clock.sleep(latencyMs, ended)
       return isAnswering ? 'accepted' : 'unanswered'
     },
     failureReports: {
@@ -93,7 +96,9 @@ beforeEach(() => {
       },
     },
     records,
-    onChange: (failing) => seen.push([...failing]),
+    onChange: (ejected) => {
+      if (seen.at(-1)?.join() !== [...ejected.keys()].join()) seen.push([...ejected.keys()])
+    },
     onRemoteFailure: (node) => suspects.push(node),
   })
   return () => {
@@ -117,6 +122,19 @@ function pass(ms: number): Promise<void> {
 }
 
 describe('the health monitor', () => {
+  test('avoids a slow backend once, takes its late answer, and reports nothing', async () => {
+    ;[kind, isAnswering, latencyMs] = ['nftables', true, 1000]
+    for (let pendingConnections = 1; pendingConnections < 20; pendingConnections++) {
+      statistics = new Map([
+        ['tcp/11.0.0.1/80' as ServiceKey, [{ ...ENDPOINT, pendingConnections }]],
+      ])
+      await pass(500)
+    }
+    expect(probes).toBeGreaterThan(3)
+    expect(seen).toEqual([[KEY], []])
+    expect(published.flat()).toEqual([])
+  })
+
   test('ejects a failing backend, reports it to peers, probes it and restores it', async () => {
     count({})
     await pass(300)

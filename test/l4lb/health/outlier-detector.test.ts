@@ -42,7 +42,11 @@ function tick(...changes: readonly Partial<HealthCounters>[]): readonly Endpoint
 
 test.for([false, true])('refusals do not show that this node is cut off: %s', (isRefusal) => {
   for (const number of [1, 2, 3])
-    detector.recordProbe(`tcp/10.1.0.${number}:80` as EndpointKey, false, nowMs, isRefusal)
+    detector.recordProbe(
+      `tcp/10.1.0.${number}:80` as EndpointKey,
+      isRefusal ? 'refused' : 'unanswered',
+      nowMs,
+    )
   expect(detector.isCutOff).toBe(!isRefusal)
 })
 
@@ -75,8 +79,8 @@ describe('a backend is ejected', () => {
 
   test('when a peer reports it and a probe fails', () => {
     expect(detector.setPeerReports(new Set([WEB, OTHER]))).toEqual([WEB, OTHER])
-    expect(detector.recordProbe(WEB, false, nowMs)).toBe('out')
-    expect(detector.recordProbe(OTHER, true, nowMs)).toBeUndefined()
+    detector.recordProbe(WEB, 'unanswered', nowMs)
+    detector.recordProbe(OTHER, 'accepted', nowMs)
     expect([...detector.ejected.keys()]).toEqual([WEB])
     expect(detector.setPeerReports(new Set([WEB, OTHER]))).toEqual([])
   })
@@ -121,29 +125,31 @@ describe('an ejected backend', () => {
       nowMs = nextProbeMs
       expect(detector.dueProbes(nowMs - 1)).toEqual([])
       expect(detector.dueProbes(nowMs)).toEqual([WEB])
-      expect(detector.recordProbe(WEB, false, nowMs)).toBeUndefined()
+      detector.recordProbe(WEB, 'unanswered', nowMs)
     }
     expect(gaps).toEqual([250, 500, 1_000, 2_000, 2_000, 2_000])
   })
 
   test('is restored by the first successful probe, with an empty history', () => {
-    expect(detector.recordProbe(WEB, true, nowMs)).toBe('back')
+    detector.recordProbe(WEB, 'accepted', nowMs)
     expect(detector.ejected.size).toBe(0)
     tick({ failures: 2 })
     expect(detector.ejected.size).toBe(0)
-    expect(detector.recordProbe(WEB, true, nowMs)).toBeUndefined()
+    detector.recordProbe(WEB, 'accepted', nowMs)
   })
 
   test('stays restored while old connections wait for a retransmission', () => {
     tick({ pending: 9 })
-    expect(detector.recordProbe(WEB, true, nowMs)).toBe('back')
+    detector.recordProbe(WEB, 'accepted', nowMs)
     for (let turn = 0; turn < 20; turn++) expect(tick({ pending: 9 })).toEqual([])
     expect(tick({ pending: 4 })).toEqual([])
     expect(tick({ pending: 7 }, {})).toEqual([])
     expect(tick({ pending: 7 }, {})).toEqual([WEB])
   })
 
-  test('is reported to peers, unless most backends are ejected', () => {
+  test('is reported to peers after a failed probe, unless most backends are ejected', () => {
+    expect([...detector.locallyFailed()]).toEqual([])
+    detector.recordProbe(WEB, 'unanswered', nowMs)
     expect([...detector.locallyFailed()]).toEqual([WEB])
     const few = new Map(counters)
     for (const last of [3, 4]) {
@@ -156,13 +162,14 @@ describe('an ejected backend', () => {
     )
     detector.observe(failing, nowMs + TICK_MS)
     expect(detector.ejected.size).toBe(4)
+    for (const key of few.keys()) detector.recordProbe(key, 'unanswered', nowMs)
     expect([...detector.locallyFailed()]).toEqual([])
   })
 
   test('without local evidence is not reported, and is restored when the peer withdraws its report', () => {
     const unused = toEndpointKey('tcp', { address: ip('10.0.0.9'), port: port(80) })
     detector.setPeerReports(new Set([unused]))
-    detector.recordProbe(unused, false, nowMs)
+    for (const key of [WEB, unused]) detector.recordProbe(key, 'unanswered', nowMs)
     expect([...detector.ejected.keys()]).toEqual([WEB, unused])
     expect([...detector.locallyFailed()]).toEqual([WEB])
     detector.setPeerReports(new Set())
@@ -197,7 +204,7 @@ test.each([
   ({ refusing, reason }) => {
     const health = new OutlierDetector()
     health.recordUnanswered(new Map(), refusing)
-    expect(health.recordProbe(WEB, false, 0)).toBe('out')
+    health.recordProbe(WEB, 'unanswered', 0)
     expect(health.ejected.get(WEB)?.reason).toBe(reason)
   },
 )

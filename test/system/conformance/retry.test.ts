@@ -2,7 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import type { Service } from '../../../src/model/vip.ts'
 import { ADDRESSES } from './network.ts'
-import { type BackendTuple, service, tcp } from './rig.ts'
+import { type BackendTuple, DATAPLANES, service, tcp } from './rig.ts'
 import { useDataplaneFixture } from './use-rig.ts'
 
 const VIPS = { 4: '11.0.0.1', 6: 'fd01:c::1' } as const
@@ -13,8 +13,8 @@ const CLIENTS = [
   { host: 6, c2: 4 },
 ] as const
 
-describe.each([{ kind: 'ebpf' }, { kind: 'nftables' }] as const)('retries on $kind', (variant) => {
-  const fixture = useDataplaneFixture(variant, (opened) => opened.serve('remote', OPEN))
+describe.each(DATAPLANES)('retries on %s', (kind) => {
+  const fixture = useDataplaneFixture({ kind }, (opened) => opened.serve('remote', OPEN))
   let port = 80
 
   const put = (retry: 'ready' | 'waiting', retrySeconds: number, backendPort?: number) =>
@@ -64,6 +64,7 @@ describe.each([{ kind: 'ebpf' }, { kind: 'nftables' }] as const)('retries on $ki
     await put('ready', 2, CLOSED)
     expect(await connect(CLIENTS[0])).toEqual(REFUSED)
     expect(await countWaiting()).toBe(2)
+    if (kind === 'ipvs') return // It counts each SYN as a connection, and no failures.
     const statistics = await fixture().dataplane.statistics()
     const used = [...statistics].flatMap(([key, rows]) => (key.endsWith(`/${port}`) ? rows : []))
     expect(used).toMatchObject(Array(2).fill({ connections: 1, failures: 1 }))
@@ -75,7 +76,8 @@ describe.each([{ kind: 'ebpf' }, { kind: 'nftables' }] as const)('retries on $ki
     expect(await connect(CLIENTS[0])).toEqual(REFUSED)
     const waited = await countWaiting()
     expect(await connect(CLIENTS[1])).toEqual(REFUSED)
-    expect(await countWaiting()).toBe(waited)
+    // With IPVS, the daemon ends the service's wait, and the kernel only that of each connect.
+    expect(await countWaiting()).toBe(kind === 'ipvs' ? waited + 2 : waited)
     await put('ready', 2, OPEN)
     expect(await connect(CLIENTS[0])).toEqual(SERVED)
     await fixture().restart()

@@ -33,6 +33,12 @@ test.for([
     minPassed: 2,
   },
   {
+    name: 'retries and unanswered connects',
+    guest: 'qemu',
+    args: "--project conformance --maxWorkers 1 conformance/retry conformance/ipvs -t 'retries on ipvs|pending'",
+    minPassed: 5,
+  },
+  {
     name: 'the changes of the dataplane',
     guest: 'qemu',
     args: '--project e2e dataplane-change -t ipvs',

@@ -51,9 +51,9 @@ async function checkRequests(): Promise<void> {
   )
   const client = spawnOnHost(outside, testbedCommand('load/exchange-main.ts', '3000', ...urls))
   const seen: Record<string, string> = JSON.parse(await collectOutput(client))
-  const own = await ip(holder, '-o -4 address')
+  const own = await execCommand('ip', ['-n', outside.namespace, '-o', '-4', 'address'])
   const others = urls.filter((url) => !own.includes(` ${seen[url]}/`))
-  assert.deepEqual(others, [], `the backends must see the entry host: ${JSON.stringify(seen)}`)
+  assert.deepEqual(others, [], `the backends must see the client: ${JSON.stringify(seen)}`)
 }
 
 async function checkArp(): Promise<void> {
@@ -84,10 +84,6 @@ for (const network of ['container', 'host'] as const) {
 }
 await eventually(checkRequests)
 await checkArp()
-assert.match(
-  await standby.navstar('services', 'show', 'container.marathon:80'),
-  /is masqueraded: the entry host uses IPVS/,
-)
 console.log('published')
 
 for (const host of cluster.hosts) await host.killDaemon()

@@ -6,7 +6,7 @@ import { compile, formatFailure, runScript } from './run.ts'
 
 const TIMEOUT_MS = 1_800_000
 
-test('an entry host with IPVS masquerades outside clients, and a standby answers no ARP request', {
+test('an entry host with IPVS keeps the address of outside clients, and a standby answers no ARP request', {
   timeout: TIMEOUT_MS,
 }, async (ctx) => {
   await requireFeature(ctx, 'qemu')

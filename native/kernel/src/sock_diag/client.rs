@@ -1,6 +1,8 @@
 //! Lists, reconnects and destroys sockets within the namespace of one netlink socket.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
 
 use super::cgroup::TerminatedSocketCounts;
 use super::codec::{self, AddressFamily, ConnectedSocket};
@@ -48,21 +50,58 @@ fn list_in_states(
     Ok(found)
 }
 
-/// Lists the open TCP connections, each from the local socket to its peer.
+/// An open TCP connection.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OpenConnection {
+    /// From the local socket to its peer.
+    #[serde(flatten)]
+    pub tuple: ConnectionTuple,
+    /// The socket's cookie.
+    pub cookie: u64,
+    /// The time since the last segment from the peer.
+    pub idle_ms: u32,
+}
+
+/// Lists the open TCP connections that have received nothing for at least `min_idle_ms`.
 ///
 /// # Errors
 /// Returns [`SockDiagError::NotSupported`] or [`SockDiagError::Netlink`].
 pub fn list_open_connections(
     netlink: &mut NetlinkSocket,
-) -> Result<Vec<ConnectionTuple>, SockDiagError> {
+    min_idle_ms: u32,
+) -> Result<Vec<OpenConnection>, SockDiagError> {
     let sockets = list_sockets(netlink, TransportProtocol::Tcp)?;
     let open = sockets.into_iter().filter(ConnectedSocket::is_open);
     Ok(open
-        .map(|socket| ConnectionTuple {
-            source: socket.local,
-            destination: socket.peer,
+        .filter(|socket| socket.idle_ms >= min_idle_ms)
+        .map(|socket| OpenConnection {
+            tuple: ConnectionTuple {
+                source: socket.local,
+                destination: socket.peer,
+            },
+            cookie: socket.cookie,
+            idle_ms: socket.idle_ms,
         })
         .collect())
+}
+
+/// Destroys the TCP sockets with these cookies, and returns their number. A socket whose peer has
+/// closed it is skipped, because its program has no reason to wait.
+///
+/// # Errors
+/// Returns [`SockDiagError::NotSupported`] or [`SockDiagError::Netlink`].
+pub fn abort_connections(
+    netlink: &mut NetlinkSocket,
+    cookies: &BTreeSet<u64>,
+) -> Result<u32, SockDiagError> {
+    let mut count = 0;
+    for socket in list_sockets(netlink, TransportProtocol::Tcp)? {
+        if cookies.contains(&socket.cookie) && socket.expects_data() {
+            count += u32::from(destroy(netlink, TransportProtocol::Tcp, &socket)?);
+        }
+    }
+    Ok(count)
 }
 
 /// The sockets to destroy or reconnect. A key identifies a socket by its cookie and its current
@@ -167,6 +206,7 @@ pub fn check_socket_destroy_support(
         state: 0,
         local: nowhere,
         peer: nowhere,
+        idle_ms: 0,
     };
     list_sockets(netlink, transport)?;
     match netlink.request(&codec::build_destroy_request(transport, &nonexistent)) {

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use crate::connection::{Endpoint, TransportProtocol};
-use crate::netlink::NetlinkRequest;
+use crate::netlink::{NetlinkRequest, parse_attributes};
 
 /// The netlink message type that lists sockets (`SOCK_DIAG_BY_FAMILY`).
 pub const LIST_SOCKETS_MESSAGE_TYPE: u16 = 20;
@@ -16,6 +16,12 @@ const REQUEST_ID: usize = 8;
 const RESPONSE_ID: usize = 4;
 const ID_LENGTH: usize = 48;
 const RESPONSE_INODE: usize = 68;
+const RESPONSE_LENGTH: usize = 72;
+/// The attribute `INET_DIAG_INFO`, which has `struct tcp_info`, and the bit that requests it.
+const INFO: u16 = 2;
+const REQUEST_INFO: u8 = 1 << (INFO - 1);
+/// The offsets of `tcpi_last_data_recv` and `tcpi_last_ack_recv`.
+const LAST_RECEIVED: [usize; 2] = [52, 56];
 
 /// A bit mask of the TCP states (`include/net/tcp_states.h`) in which a socket is connecting,
 /// connected or closing.
@@ -61,6 +67,8 @@ pub struct ConnectedSocket {
     pub local: Endpoint,
     /// The remote endpoint. V4-mapped addresses are converted to IPv4.
     pub peer: Endpoint,
+    /// The time since a TCP socket received its last segment, in milliseconds. Otherwise 0.
+    pub idle_ms: u32,
 }
 
 impl ConnectedSocket {
@@ -69,6 +77,12 @@ impl ConnectedSocket {
     #[must_use]
     pub const fn is_open(&self) -> bool {
         matches!(self.state, 1 | 4 | 5 | 8)
+    }
+
+    /// True for an open connection whose peer has not sent its FIN.
+    #[must_use]
+    pub const fn expects_data(&self) -> bool {
+        matches!(self.state, 1 | 4 | 5)
     }
 }
 
@@ -79,7 +93,7 @@ pub fn build_list_request(
     family: AddressFamily,
     states: u32,
 ) -> NetlinkRequest {
-    let mut payload = vec![family as u8, transport.number(), 0, 0];
+    let mut payload = vec![family as u8, transport.number(), REQUEST_INFO, 0];
     payload.extend(states.to_ne_bytes());
     payload.resize(REQUEST_LENGTH, 0);
     NetlinkRequest {
@@ -127,7 +141,15 @@ pub fn decode_socket(payload: &[u8]) -> Option<ConnectedSocket> {
         state: *payload.get(1)?,
         local: decode_endpoint(family, id.get(4..20)?, id.get(0..2)?)?,
         peer: decode_endpoint(family, id.get(20..36)?, id.get(2..4)?)?,
+        idle_ms: decode_idle_ms(payload).unwrap_or(0),
     })
+}
+
+fn decode_idle_ms(payload: &[u8]) -> Option<u32> {
+    let mut attributes = parse_attributes(payload.get(RESPONSE_LENGTH..)?).map_while(Result::ok);
+    let info = attributes.find(|attribute| attribute.kind == INFO)?.payload;
+    let [data, ack] = LAST_RECEIVED.map(|offset| info.get(offset..)?.first_chunk().copied());
+    Some(u32::from_ne_bytes(data?).min(u32::from_ne_bytes(ack?)))
 }
 
 fn decode_endpoint(family: u8, address: &[u8], port: &[u8]) -> Option<Endpoint> {

@@ -16,7 +16,8 @@ mod owner;
 
 pub use cgroup::{TerminatedSocketCounts, terminate_sockets_in_cgroup};
 pub use client::{
-    SocketSelection, check_socket_destroy_support, list_listeners, list_open_connections,
+    SocketSelection, abort_connections, check_socket_destroy_support, list_listeners,
+    list_open_connections,
 };
 pub use error::SockDiagError;
 

@@ -41,7 +41,7 @@ fn a_dump_request_selects_connected_sockets() {
     assert_eq!(request.payload.len(), 56);
     assert_eq!(
         request.payload.get(..8),
-        Some(&[10, 17, 0, 0, 2, 0, 0, 0][..])
+        Some(&[10, 17, 2, 0, 2, 0, 0, 0][..])
     );
     assert_eq!(
         build_list_request(

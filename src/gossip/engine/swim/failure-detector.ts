@@ -50,6 +50,8 @@ interface RttEstimate {
 
 const RTT_WEIGHT = 1 / 8
 const ROUND_RTTS = 3
+/** An ack that is later than this comes from a daemon that has paused, and not over a slow path. */
+const MAX_RTT_MS = 1500
 /**
  * The maximum number of times that the wait for a ping's ack is restarted because this process was
  * paused. The limit does not apply if the pause delayed the timeout itself: the wait is then always
@@ -76,6 +78,8 @@ export class FailureDetector {
   readonly #probes = new Map<NodeId, Probe>()
   readonly #open = new Map<number, PendingPing>()
   readonly #rtts = new Map<NodeId, RttEstimate>()
+  /** The first ping of the last failed probe of each node. Its ack shows a path that has become slow. */
+  readonly #missed = new Map<NodeId, { readonly sequence: number; readonly sentMs: number }>()
   #sequence: number
 
   constructor(ctx: EngineContext, { health, links, isIdle, onProbeFailed }: ProberDependencies) {
@@ -109,6 +113,7 @@ export class FailureDetector {
   drop(node: NodeId): void {
     this.#end(this.#probes.get(node))
     this.#rtts.delete(node)
+    this.#missed.delete(node)
   }
 
   /** Starts checking with pings whether a node is alive, unless such a check is in progress. */
@@ -136,6 +141,7 @@ export class FailureDetector {
   }
 
   onAck(from: NodeId, { sequence }: SwimPingAck): void {
+    this.#onLateAck(from, sequence)
     const open = this.#open.get(sequence)
     if (open === undefined || open.node !== from || !open.isDirect) return
     const rttMs = Math.max(0, this.#ctx.step.nowMs - open.sentMs)
@@ -223,6 +229,7 @@ export class FailureDetector {
     }
     if (probe.usedRelays && !probe.hasRelayReport) this.#health.worsen(this.#ctx.step.nowMs)
     this.#ctx.step.emit({ kind: 'probe-missed', node: probe.node })
+    this.#awaitLateAck(probe)
     this.#end(probe)
     this.#onProbeFailed(probe.node)
   }
@@ -231,6 +238,22 @@ export class FailureDetector {
    * Stops probing a node because it has answered a ping. Any earlier pings of this probe that went
    * unanswered are counted as packet loss, unless the node was suspect or dead.
    */
+  #awaitLateAck({ node, sequences: [sequence = -1] }: Probe): void {
+    const [ping, earlier] = [this.#open.get(sequence), this.#missed.get(node)]
+    if (earlier && this.#ctx.step.nowMs - earlier.sentMs < MAX_RTT_MS) return
+    if (ping) this.#missed.set(node, { sequence, sentMs: ping.sentMs })
+  }
+
+  #onLateAck(node: NodeId, sequence: number): void {
+    const missed = this.#missed.get(node)
+    if (missed?.sequence !== sequence) return
+    this.#missed.delete(node)
+    const rttMs = this.#ctx.step.nowMs - missed.sentMs
+    if (rttMs > MAX_RTT_MS) return
+    this.#rtts.set(node, addRttSample(undefined, rttMs))
+    this.#ctx.step.emit({ kind: 'probe-answered', node, rttMs })
+  }
+
   #succeed(probe: Probe): void {
     if (this.#probes.get(probe.node) !== probe) return
     const wasSuspected = this.#ctx.membership.suspicionOf(probe.node) !== undefined

@@ -12,6 +12,7 @@ import { release } from 'node:os'
 import type { Clock } from '../../../base/clock.ts'
 import type { ConntrackApi } from '../../../kernel/conntrack.ts'
 import type { IpvsApi } from '../../../kernel/ipvs.ts'
+import type { NetNamespace } from '../../../kernel/namespace.ts'
 import type { NftablesApi } from '../../../kernel/nftables.ts'
 import { ManagedNftTable, type NftTableChange } from '../../../kernel/nftables-table.ts'
 import { assertApplied, type KernelEvent } from '../../../kernel/operation.ts'
@@ -25,6 +26,7 @@ import {
 import type { SysctlApi } from '../../../kernel/sysctls.ts'
 import { type Cidr, cidrContains, formatCidr, toHostPrefix } from '../../../model/cidr.ts'
 import { familyOf, type Ip } from '../../../model/ip.ts'
+import type { Service, ServiceKey } from '../../../model/vip.ts'
 import { HALF_CLOSE_TIMEOUT, isHalfCloseTimeoutShort } from '../conntrack.ts'
 import {
   findVipSource,
@@ -33,7 +35,12 @@ import {
   listClaimedVipPrefixes,
   readHostTopology,
 } from '../return-path.ts'
-import { buildHelperElements, IPVS_HELPER_TABLE, probeIpvsTable } from './nft-rules.ts'
+import {
+  buildHelperElements,
+  buildRetryElements,
+  IPVS_HELPER_TABLE,
+  probeIpvsTable,
+} from './nft-rules.ts'
 
 /** The kernel interface of the IPVS dataplane. */
 export interface IpvsKernelApi {
@@ -41,6 +48,7 @@ export interface IpvsKernelApi {
   readonly routes: RtnetlinkApi
   readonly nftables: NftablesApi
   readonly sysctls: SysctlApi
+  readonly abortSockets?: NetNamespace['abortSockets']
   readonly conntrack: Pick<ConntrackApi, 'count' | 'unanswered' | 'entries' | 'delete'>
   /** Reports external changes to routes, addresses and links. */
   watch(listener: (event: KernelEvent) => void): void
@@ -76,13 +84,25 @@ export class IpvsHostSetup {
     this.#table = new ManagedNftTable(kernel.nftables, IPVS_HELPER_TABLE)
   }
 
+  /** The sets of the helper table. Empty on a host without nftables. */
+  get sets(): ReadonlySet<string> {
+    return this.#table.sets
+  }
+
+  get lacksNftables(): boolean {
+    return this.#supportsHelperTable === false
+  }
+
   /**
    * Compares the host's sysctls, routes and nftables rules with those that IPVS needs for these
    * VIPs.
    *
    * @throws NavstarError `KERNEL_READ_FAILED`
    */
-  async plan(vips: ReadonlySet<Ip>): Promise<IpvsHostPlan> {
+  async plan(
+    vips: ReadonlySet<Ip>,
+    services: ReadonlyMap<ServiceKey, Service | undefined> = new Map(),
+  ): Promise<IpvsHostPlan> {
     const { ipvs, routes, nftables, sysctls } = this.#kernel
     const ranges = listClaimedVipPrefixes(this.#options)
     const settings = await planSysctls(sysctls, ipvs)
@@ -100,7 +120,14 @@ export class IpvsHostSetup {
     this.#supportsHelperTable ??= await probeIpvsTable(nftables)
     if (this.#supportsHelperTable) await this.#table.read()
     const helperRules = this.#supportsHelperTable
-      ? this.#table.plan(buildHelperElements({ ranges, literals, host }))
+      ? this.#table.plan(
+          buildHelperElements({
+            ranges,
+            literals,
+            host,
+            retries: buildRetryElements(services, this.#table.elements),
+          }),
+        )
       : []
     return {
       defects: [settings, routePlan, ...helperRules].flatMap(({ defects }) => defects),

@@ -18,14 +18,8 @@ import { NETFILTER_UNSUPPORTED, toKernelError } from '../../../kernel/operation.
 import { type Cidr, cidrContains, formatCidr } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
 import type { RejectedDestination } from '../../../model/vip.ts'
-import {
-  type Backend,
-  parseServiceKey,
-  type Service,
-  type ServiceKey,
-  type VipOptions,
-} from '../../../model/vip.ts'
-import { addUnanswered, deleteStaleFlows, UnansweredReader } from '../conntrack.ts'
+import { type Backend, parseServiceKey, type Service, type ServiceKey } from '../../../model/vip.ts'
+import { abortClients, addUnanswered, deleteStaleFlows, UnansweredReader } from '../conntrack.ts'
 import {
   type ApplyOutcome,
   type BackendStats,
@@ -38,6 +32,7 @@ import {
   type ServiceStats,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
+import { HandshakeReader } from '../nftables/statistics.ts'
 import { listClaimedVipPrefixes, onVipRangeUseChange } from '../return-path.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
 import {
@@ -81,6 +76,7 @@ export class IpvsDataplane implements Dataplane {
   /** Ensures that only one full dump of the IPVS services runs at a time. */
   readonly #dumps = new SerialQueue()
   readonly #hostSetup: IpvsHostSetup
+  readonly #handshakes: HandshakeReader
   readonly #pending: UnansweredReader
   readonly #refusals = new RefusalDetector()
   readonly #cache = new ServiceCache()
@@ -107,19 +103,26 @@ export class IpvsDataplane implements Dataplane {
       this.#claimed = listClaimedVipPrefixes(options)
       this.#literals.clear()
     })
+    this.#handshakes = new HandshakeReader(kernel.nftables, IPVS_TABLE, () => this.#hostSetup.sets)
     this.#pending = new UnansweredReader(kernel.conntrack)
   }
 
   unsupported({ options }: Service): readonly UnsupportedVipOption[] {
-    return unsupportedByIpvs(options)
+    const retry = this.#hostSetup.lacksNftables ? [] : (['retrySeconds'] as const)
+    return findUnsupportedOptions(options, {
+      algorithms: IPVS_ALGORITHMS,
+      optionNames: ['affinitySeconds', 'drain', ...retry],
+    })
   }
 
   async statistics(): Promise<ServiceStats> {
     return this.#withPending(toBackendStats(await this.#kernel.ipvs.observe()))
   }
 
-  rejections(): Promise<readonly RejectedDestination[]> {
-    return readRejections(this.#kernel.nftables, IPVS_TABLE, 'no-backend')
+  async rejections(): Promise<readonly RejectedDestination[]> {
+    const read = (cause: 'no-backend' | 'retry') =>
+      readRejections(this.#kernel.nftables, IPVS_TABLE, cause)
+    return [...(await read('no-backend')), ...(await read('retry'))]
   }
 
   async healthCounters(): Promise<ServiceStats> {
@@ -133,7 +136,8 @@ export class IpvsDataplane implements Dataplane {
     if ([...counted.values()].every(isUnused)) return counted
     // Ignore a failed conntrack dump, which some kernels do not support, and report the IPVS
     // counters.
-    const pending = await this.#pending.read().catch(ignoreError(...NETFILTER_UNSUPPORTED))
+    const reader = this.#hostSetup.lacksNftables ? this.#pending : this.#handshakes
+    const pending = await reader.read().catch(ignoreError(...NETFILTER_UNSUPPORTED))
     const rows = [...counted].map(([key, backends]) => {
       return [key, addUnanswered(backends, pending?.get(key))] as const
     })
@@ -181,10 +185,15 @@ export class IpvsDataplane implements Dataplane {
     for (const operation of changes.filter(isBlocked)) {
       outcomes.push({ operation, ...(setupError && { error: setupError }) })
     }
+    const changesRetries = changes.some(
+      (each) =>
+        retryTimeOf(this.programmed.get(each.key)) !==
+        retryTimeOf('service' in each ? each.service : undefined),
+    )
     outcomes.push(...(await this.#applyServices(changes.filter((each) => !isBlocked(each)))))
     // Ignore a failed route update. The next periodic check of the kernel's state finds and fixes
     // it.
-    if (literal.size > 0) await this.#repairHost()
+    if (literal.size > 0 || changesRetries) await this.#repairHost()
     return outcomes
   }
 
@@ -204,6 +213,7 @@ export class IpvsDataplane implements Dataplane {
   terminateConnections(backends: readonly ServiceBackend[]): Promise<void> {
     return this.#serial.run(async () => {
       const { clock = systemClock } = this.#options
+      await abortClients(this.#kernel, backends).catch(ignoreError(...NETFILTER_UNSUPPORTED))
       const draining = backends.flatMap((each) => planReadd(each, this.programmed.get(each.key)))
       try {
         await this.#applyDeletions(backends.map(planDestinationDeletion))
@@ -285,7 +295,10 @@ export class IpvsDataplane implements Dataplane {
   #inspect(arriving: readonly Ip[] = []): Promise<IpvsHostPlan> {
     const all = [...this.#cache.keys].map((key) => parseServiceKey(key).address)
     const literal = all.filter((address) => this.#isLiteral(address))
-    return this.#hostSetup.plan(new Set([...literal, ...arriving]))
+    const services = new Map(
+      [...this.programmed.keys()].map((key) => [key, this.programmed.get(key)]),
+    )
+    return this.#hostSetup.plan(new Set([...literal, ...arriving]), services)
   }
 
   /**
@@ -348,12 +361,8 @@ function addressOf({ key }: ServiceChange): Ip {
   return parseServiceKey(key).address
 }
 
-function unsupportedByIpvs(options: VipOptions | undefined): readonly UnsupportedVipOption[] {
-  const supported = {
-    algorithms: IPVS_ALGORITHMS,
-    optionNames: ['affinitySeconds', 'drain'],
-  } as const
-  return findUnsupportedOptions(options, supported)
+function retryTimeOf(service: Service | undefined): number | undefined {
+  return service?.retry && service.options?.retrySeconds
 }
 
 type PlannedChange = IpvsPlan & { readonly operation: ServiceChange }

@@ -1,26 +1,32 @@
 /**
- * The nftables helper rules of the IPVS dataplane, in table `inet navstar-ipvs`. They solve three
- * problems that IPVS does not handle itself.
+ * The nftables helper rules of the IPVS dataplane, in table `inet navstar-ipvs`. They add what IPVS lacks:
+ * masquerading, refusals, retries and the counters of handshakes.
  *
  * **Source:** `net/netfilter/ipvs/ip_vs_core.c` (`ip_vs_ops4`: priorities 98 and 99 on input),
  * `net/netfilter/nf_nat_core.c` (`nf_nat_inet_fn`: the first translation counts)
  */
 
 import { fallBack, ignoreError } from '../../../base/errors.ts'
+import { INGRESS_MARK } from '../../../kernel/marks.ts'
 import type { NftablesApi } from '../../../kernel/nftables.ts'
 import { countRejection, REJECTION_SETS } from '../../../kernel/nftables-rejections.ts'
 import {
   addressToHex,
+  encodeEndpoint,
   type NftElements,
   nftSet,
   setsPerFamily,
   toIntervalSets,
   toSetElements,
+  uint32ToHex,
 } from '../../../kernel/nftables-sets.ts'
 import { checkTable, type NftTableSpec } from '../../../kernel/nftables-table.ts'
 import { type NftText, nft, perFamily } from '../../../kernel/nftables-text.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip } from '../../../model/ip.ts'
+import { parseServiceKey, type Service, type ServiceKey } from '../../../model/vip.ts'
+import { countHandshake, HANDSHAKE_SETS } from '../handshake-rules.ts'
+import { RETRY_CHAINS, RETRY_SETS, toRetryStep } from '../nftables/retry.ts'
 import {
   buildReturnPathElements,
   type HostTopology,
@@ -41,6 +47,8 @@ function ifToVip(verdict: NftText): readonly NftText[] {
   )
 }
 
+const TO_HANDSHAKE = nft`ct status & assured == 0 goto handshake`
+
 export const IPVS_HELPER_TABLE: NftTableSpec = {
   name: IPVS_TABLE,
   sets: {
@@ -49,6 +57,8 @@ export const IPVS_HELPER_TABLE: NftTableSpec = {
       ranges: nftSet(address, 'interval'),
       vips: nftSet(address),
     })),
+    ...HANDSHAKE_SETS,
+    ...RETRY_SETS,
     ...RETURN_SETS,
     ...REJECTION_SETS,
   },
@@ -82,9 +92,48 @@ export const IPVS_HELPER_TABLE: NftTableSpec = {
     chain input {
       type filter hook input priority 110; policy accept;
       ${ifToVip(nft`goto no-service`)}
+      ${TO_HANDSHAKE}
     }
 
+    # These follow IPVS (100 on forward), which must see a refusal before a rule drops it. It then schedules the
+    # repeated SYN again, because of conn_reuse_mode.
+    ${['forward', 'output'].map(
+      (hook) => nft`
+    chain ${hook}-handshakes {
+      type filter hook ${hook} priority 110; policy accept;
+      ${TO_HANDSHAKE}
+    }`,
+    )}
+
+    chain handshake {
+      ct state related goto retry-icmp
+      ${perFamily(
+        ({ v, ip }) => nft`
+      ct original ${ip} daddr @ranges${v} goto to-service
+      ct original ${ip} daddr @vips${v} goto to-service`,
+      )}
+      ${INGRESS_MARK} != 0 goto to-service
+    }
+
+    chain to-service {
+      ct status & confirmed == 0 goto count-syn
+      # The answer of a local backend to a local client passes two hooks.
+      ct direction reply tcp flags & (syn | rst) != 0 iif != 1 jump count-answer
+      ct status dying tcp flags & (rst | ack) == rst | ack goto retry
+    }
+
+    chain count-syn {
+      ${countHandshake('syns')}
+    }
+
+    chain count-answer {
+      ${countHandshake('answers')}
+    }
+
+    ${RETRY_CHAINS}
+
     chain no-service {
+      tcp flags & (syn | ack) == syn jump retry
       ${perFamily(
         ({ v, originalDestination }) => nft`
       meta l4proto { tcp, udp } ${countRejection(v, originalDestination)}`,
@@ -103,6 +152,8 @@ export interface IpvsRuleInputs {
   /** The VIPs with an explicitly configured address that lies outside the VIP ranges. */
   readonly literals: readonly Ip[]
   readonly host: HostTopology
+  /** The elements of `retry4` and `retry6`. */
+  readonly retries?: NftElements
 }
 
 /** The IPVS limitations that are shown to operators if the kernel cannot run the nftables rules. */
@@ -121,12 +172,40 @@ export async function probeIpvsTable(nftables: NftablesApi): Promise<boolean> {
   return checkTable(nftables, IPVS_HELPER_TABLE).then(() => true, fallBack(false, 'NFT_FAILED'))
 }
 
-export function buildHelperElements({ ranges, literals, host }: IpvsRuleInputs): NftElements {
+export function buildHelperElements({
+  ranges,
+  literals,
+  host,
+  retries = new Map(),
+}: IpvsRuleInputs): NftElements {
   const literal = (family: 4 | 6) => literals.filter((address) => familyOf(address) === family)
   return new Map([
+    ...retries,
     ...buildReturnPathElements(host),
     ...toIntervalSets('ranges', ranges),
     ['vips4', toSetElements(literal(4).map(addressToHex))],
     ['vips6', toSetElements(literal(6).map(addressToHex))],
   ])
+}
+
+/**
+ * Returns the elements of `retry4` and `retry6`.
+ *
+ * @param services has undefined for a service in the kernel that the daemon has not loaded yet, whose element stays
+ */
+export function buildRetryElements(
+  services: Iterable<readonly [ServiceKey, Service | undefined]>,
+  present: NftElements,
+): NftElements {
+  const elements = new Map(['retry4', 'retry6'].map((set) => [set, new Map<string, string>()]))
+  for (const [serviceKey, service] of services) {
+    if (service && !service.retry) continue
+    const vip = parseServiceKey(serviceKey)
+    const [set, key] = [`retry${familyOf(vip.address)}`, encodeEndpoint(vip)]
+    const value = service
+      ? uint32ToHex(toRetryStep(service.options?.retrySeconds ?? 0))
+      : present.get(set)?.get(key)
+    if (value !== undefined) elements.get(set)?.set(key, value)
+  }
+  return elements
 }

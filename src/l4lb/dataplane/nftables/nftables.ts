@@ -36,6 +36,7 @@ import type { Ip } from '../../../model/ip.ts'
 import type { RejectedDestination } from '../../../model/vip.ts'
 import { type Backend, parseServiceKey, type Service, type ServiceKey } from '../../../model/vip.ts'
 import {
+  abortClients,
   backendFilter,
   countFlows,
   deleteStaleFlows,
@@ -91,6 +92,7 @@ export interface NftKernel {
   readonly sysctls: SysctlApi
   /** Reports external changes to our table, and to routes, addresses and links. */
   watch(listener: (event: KernelEvent) => void): void
+  readonly abortSockets?: NetNamespace['abortSockets']
   readonly pollElement?: NetNamespace['pollElement']
   close(): void
 }
@@ -244,10 +246,11 @@ export class NftablesDataplane implements Dataplane {
   }
 
   /**
-   * Deletes the conntrack entries of the connections to these backends. The next packet of such a
-   * connection is balanced again, and for TCP the new backend answers it with a reset.
+   * Closes the local sockets, and deletes the conntrack entries. The next packet of a client on another
+   * machine is balanced again, and for TCP the new backend answers it with a reset.
    */
   async terminateConnections(backends: readonly ServiceBackend[]): Promise<void> {
+    await abortClients(this.#kernel, backends)
     await this.#kernel.conntrack.delete(backends.map(backendFilter))
   }
 

@@ -29,7 +29,7 @@ const CONNECT = nft`ct original proto-src . meta priority`
 
 export const RETRY_CHAINS: NftText = nft`
   chain retry-icmp {
-    ${perFamily(({ icmp }) => nft`ct status dnat ct protocol tcp ${icmp} type destination-unreachable goto retry`)}
+    ${perFamily(({ icmp }) => nft`ct protocol tcp ${icmp} type destination-unreachable goto retry`)}
   }
 
   # Drops a refusal if its connect may wait, so that the client repeats its SYN. Otherwise it returns.

@@ -16,6 +16,7 @@ import type { NftTableSpec } from '../../../kernel/nftables-table.ts'
 import { type NftFamily, type NftText, nft, perFamily } from '../../../kernel/nftables-text.ts'
 import { CALLER_IDLE_MS } from '../../../model/caller.ts'
 import { TUNNEL_LINK, VXLAN_PORT } from '../../../model/network.ts'
+import { countHandshake, HANDSHAKE_SETS, vipAndBackend } from '../handshake-rules.ts'
 import { RETURN_PATH_CHAIN, RETURN_SETS } from '../return-path.ts'
 import { CALLER_SETS } from './callers.ts'
 import { RETRY_CHAINS, RETRY_SETS } from './retry.ts'
@@ -52,6 +53,7 @@ const SETS: NftSets = {
   // Has both IP versions until a new table has its services.
   loading: nftSet('nf_proto'),
   ...SELECTION_SETS,
+  ...HANDSHAKE_SETS,
   ...RETRY_SETS,
   ...CALLER_SETS,
   ...RETURN_SETS,
@@ -78,10 +80,6 @@ export const NAT_HOOKS: Readonly<
 
 const NOTE_ACTIVITY = nft`update @begun { ct direction timeout 5s }`
 const COUNT_CALLER = nft`timeout ${CALLER_IDLE_MS / 1000}s counter`
-
-function vipAndBackend({ ip, originalDestination }: NftFamily): NftText {
-  return nft`${originalDestination} . ct reply ${ip} saddr . ct reply proto-src`
-}
 
 function vipAndClient({ ip, originalDestination }: NftFamily): NftText {
   return nft`${originalDestination} . ct original ${ip} saddr`
@@ -163,6 +161,7 @@ const SOURCE_NAT = nft`
   }
 
   chain count-connection {
+    ${countHandshake('syns')}
     # The repeated SYN of a refused connect is no new connection.
     jump load-sequence
     tcp sport . meta priority @syns-refused meta priority set 0 return
@@ -180,8 +179,9 @@ const FILTERS = nft`
     ([hook, priority]) => nft`
   chain reject-${hook} {
     type filter hook ${hook} priority ${priority}; policy accept;
-    ct status & (seen-reply | dying) == seen-reply accept
+    ct status & (assured | dying) == assured accept
     th dport ${VXLAN_PORT} ct state untracked accept
+    ct status & (seen-reply | dying) == seen-reply goto replied
     ct state new,untracked goto reject-untranslated
     # Conntrack deletes a connection whose SYN is answered with a reset.
     ct status dying tcp flags rst goto refused
@@ -189,6 +189,15 @@ const FILTERS = nft`
     ct state related goto retry-icmp
   }`,
   )}
+
+  chain replied {
+    # The answer of a local backend to a local client passes two hooks.
+    ct status dnat tcp flags & (syn | ack) == syn | ack iif != 1 goto count-answer
+  }
+
+  chain count-answer {
+    ${countHandshake('answers')}
+  }
 
   chain reject-untranslated {
     ${ifUntranslated(nft`goto no-backend`)}
@@ -218,6 +227,7 @@ const FILTERS = nft`
   }
 
   chain refused-by-backend {
+    jump count-answer
     ${perFamily(
       (family) => nft`
     meta l4proto tcp update @refused${family.v} { ${vipAndBackend(family)} timeout 1s }`,

@@ -1,17 +1,20 @@
 /**
- * Reads per-backend statistics for the nftables dataplane. Totals and refusals come from dynamic
- * sets that our rules fill, and pending connections come from conntrack. This file also deletes
- * unanswered connection attempts to inactive backends, which needs the same conntrack dump.
+ * Reads per-backend statistics for the nftables dataplane. They come from dynamic sets that our
+ * rules fill. This file also deletes the unanswered connection attempts to inactive backends.
  */
+
+import { systemClock } from '../../../base/clock.ts'
 import type { EntryCache } from '../../../base/entry-cache.ts'
+import { SerialQueue } from '../../../base/state-dir.ts'
 import { repeatYielding } from '../../../base/time-slice.ts'
 import type { ConntrackApi, ConntrackFilter } from '../../../kernel/conntrack.ts'
 import type { NftSetElement } from '../../../kernel/namespace.ts'
 import type { NftablesApi } from '../../../kernel/nftables.ts'
 import { parseEndpoint } from '../../../model/endpoint.ts'
 import { formatEndpoint, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
-import { addUnanswered, type UnansweredCounts, UnansweredReader } from '../conntrack.ts'
+import { addUnanswered } from '../conntrack.ts'
 import type { BackendStats, ServiceStats } from '../dataplane.ts'
+import { type BackendCounts, HandshakeTracker } from '../handshakes.ts'
 import { decodeCounterKey, decodeSetKey } from './entries.ts'
 import { getSetSpec, NFT_TABLE_NAME } from './ruleset.ts'
 
@@ -25,25 +28,22 @@ export const TCP_ACTIVITY: NftSetElement = {
   key: Uint8Array.of(0), // The conntrack direction `original`.
 }
 
-/** Connection counts by service, and then by backend endpoint such as `10.0.0.1:8080`. */
-type Counts = ReadonlyMap<ServiceKey, ReadonlyMap<string, number>>
-
 /** The raw counts from which backend statistics are built. */
 interface RawCounts {
-  readonly pending: UnansweredCounts
+  readonly pending: BackendCounts
   /** The backends that refused a connection in the last second. */
-  readonly refused: Counts
+  readonly refused: BackendCounts
   /**
    * Per-backend totals of connections that were started (`connected`), refused (`failed`), or
    * deleted from conntrack for lack of a reply (`swept`). Absent when only health is checked.
    */
-  readonly counted?: Readonly<Record<'connected' | 'failed' | 'swept', Counts>>
+  readonly counted?: Readonly<Record<'connected' | 'failed' | 'swept', BackendCounts>>
 }
 
-/** Builds backend statistics from the table's dynamic sets and from conntrack. */
+/** Builds backend statistics from the table's dynamic sets. */
 export class NftStatsReader {
   readonly #nftables: NftablesApi
-  readonly #pending: UnansweredReader
+  readonly #handshakes: HandshakeReader
   readonly #sweep: UnansweredCleaner
   readonly #programmed: EntryCache<ServiceKey, Service>
   readonly #sets: () => ReadonlySet<string>
@@ -55,7 +55,7 @@ export class NftStatsReader {
     sets: () => ReadonlySet<string>,
   ) {
     this.#nftables = kernel.nftables
-    this.#pending = new UnansweredReader(kernel.conntrack)
+    this.#handshakes = new HandshakeReader(kernel.nftables, NFT_TABLE_NAME, sets)
     this.#sweep = new UnansweredCleaner(kernel.conntrack, (key) => programmed.get(key))
     this.#programmed = programmed
     this.#sets = sets
@@ -74,8 +74,7 @@ export class NftStatsReader {
       this.#isIdle(),
     ])
     const counted = { connected, failed, swept: this.#sweep.swept }
-    // A conntrack dump walks the hash table of the whole machine, which an idle host is spared.
-    const pending = isIdle ? new Map() : await this.#pending.read()
+    const pending = isIdle ? new Map() : await this.#handshakes.read()
     return this.#read({ pending, counted })
   }
 
@@ -88,14 +87,15 @@ export class NftStatsReader {
    */
   async healthCounters(): Promise<ServiceStats> {
     if (await this.#isIdle()) return new Map()
-    const pending = await this.#pending.read()
-    await this.#sweep.update(pending)
+    const pending = await this.#handshakes.read()
+    for (const { key, endpoint } of await this.#sweep.update(pending))
+      this.#handshakes.tracker.clear(key, endpoint)
     return this.#read({ pending })
   }
 
   /** True if no TCP connection to a VIP has started recently or is still waiting for a reply. */
   async #isIdle(): Promise<boolean> {
-    if (this.#pending.hasPending || !this.#sets().has('begun')) return false
+    if (this.#handshakes.tracker.pending.size > 0 || !this.#sets().has('begun')) return false
     const request = { table: NFT_TABLE_NAME, set: 'begun', keyLength: 1, valueLength: 0 }
     return (await this.#nftables.elements(request)).keys.length === 0
   }
@@ -106,6 +106,26 @@ export class NftStatsReader {
   }
 }
 
+/** Reads the counters of `handshake-rules.ts` from a table. */
+export class HandshakeReader {
+  readonly tracker: HandshakeTracker = new HandshakeTracker()
+  /** The tracker needs the counters in the order in which they were read. */
+  readonly #reads = new SerialQueue()
+  readonly #readSet: (kind: 'syns' | 'answers') => Promise<BackendCounts>
+
+  constructor(nftables: NftablesApi, table: string, sets: () => ReadonlySet<string>) {
+    this.#readSet = (kind) => readCounts(nftables, kind, sets(), table)
+  }
+
+  /** Returns each backend's unanswered connects. @throws NavstarError `KERNEL_READ_FAILED` */
+  read(): Promise<BackendCounts> {
+    return this.#reads.run(async () => {
+      const answers = await this.#readSet('answers')
+      return this.tracker.update(await this.#readSet('syns'), answers, systemClock.nowMs())
+    })
+  }
+}
+
 /**
  * Dumps a dynamic set for both address families. A missing set counts as empty.
  *
@@ -113,15 +133,16 @@ export class NftStatsReader {
  */
 async function readCounts(
   nftables: NftablesApi,
-  kind: 'refused' | 'failed' | 'connected',
+  kind: 'refused' | 'failed' | 'connected' | 'syns' | 'answers',
   sets: ReadonlySet<string>,
-): Promise<Counts> {
+  table = NFT_TABLE_NAME,
+): Promise<BackendCounts> {
   const raw = new Map<ServiceKey, Map<string, number>>()
   for (const family of [4, 6] as const) {
     const set = `${kind}${family}`
     if (!sets.has(set)) continue
     const { keyLength } = getSetSpec(set)
-    const found = await nftables.elements({ table: NFT_TABLE_NAME, set, keyLength, valueLength: 0 })
+    const found = await nftables.elements({ table, set, keyLength, valueLength: 0 })
     await repeatYielding(found.keys.length / keyLength, (at) => {
       const vip = decodeSetKey(found.keys, at * keyLength, family)
       if (vip === undefined) return
@@ -190,7 +211,7 @@ export class UnansweredCleaner {
   readonly #conntrack: Pick<ConntrackApi, 'deleteUnanswered'>
   readonly #serviceAt: (key: ServiceKey) => Service | undefined
   /**
-   * The unanswered connections found in the previous conntrack dump. Only those seen in two dumps
+   * The unanswered connections found in the previous read. Only those seen in two reads
    * in a row are deleted, because a recent SYN may still get a reply.
    */
   #found = new Map<string, Unanswered>()
@@ -208,7 +229,7 @@ export class UnansweredCleaner {
    * The number of conntrack entries that this class has deleted, per backend. Each was an
    * unanswered connection attempt to a backend that no longer gets new connections.
    */
-  get swept(): UnansweredCounts {
+  get swept(): BackendCounts {
     return this.#swept
   }
 
@@ -217,9 +238,10 @@ export class UnansweredCleaner {
    * connections. A recent SYN may still get a reply, so a backend's entries are deleted only if it
    * also had unanswered connections in the previous call.
    *
+   * @returns the deleted groups
    * @throws NavstarError `KERNEL_OPERATION_FAILED`
    */
-  async update(pending: UnansweredCounts): Promise<void> {
+  async update(pending: BackendCounts): Promise<readonly Unanswered[]> {
     const before = this.#found
     this.#found = new Map()
     const due: Unanswered[] = []
@@ -228,16 +250,17 @@ export class UnansweredCleaner {
       if (before.has(name)) due.push(each)
       else this.#found.set(name, each)
     }
-    if (due.length === 0) return
+    if (due.length === 0) return due
     await this.#conntrack.deleteUnanswered(due.map(({ flow }) => flow))
     for (const { key, endpoint, count } of due) {
       const counts = this.#swept.get(key) ?? new Map<string, number>()
       this.#swept.set(key, counts.set(endpoint, (counts.get(endpoint) ?? 0) + count))
     }
     this.#dropRemovedBackends()
+    return due
   }
 
-  *#findInactive(pending: UnansweredCounts): Generator<Unanswered> {
+  *#findInactive(pending: BackendCounts): Generator<Unanswered> {
     for (const [key, counts] of pending) {
       const service = this.#serviceAt(key)
       // If the destination is not one of navstar's VIPs, a third-party rule DNATed this connection.
