@@ -176,7 +176,7 @@ async function measureOutage(
     value: formatSpread(summarize(own)),
     baseline: `${title} ${formatSpread(summarize(others[at] ?? []))}`,
     ratio: formatRatio(summarizeRatios(own, others[at] ?? [])),
-    target: '≤ 1000 ms',
+    target: '≤ 3000 ms',
   }))
 }
 

@@ -44,14 +44,21 @@ const MAX_PAUSE_MS = 25_000
 /** A paused virtual machine or a drifting clock makes a long uptime too short to be evidence. */
 const MAX_UPTIME_MS = 3_600_000
 
+interface Removal {
+  /** Is called after a pause. Returns none if the node has not been removed after all. */
+  readonly prefixes: () => readonly Cidr[]
+  /** False for a connection that needs no tunnel, because the removed host may still be running. */
+  readonly affects: (connection: IdleConnection) => boolean
+}
+
 /** What has happened on a node since its connections were last checked. */
 interface Doubt {
   readonly node: NodeId
   readonly atMs: number
   /** The containers that have ended. Absent if all of the node's addresses are in doubt. */
   readonly addresses?: ReadonlySet<Ip>
-  /** Set if the node has lost these prefixes. Otherwise the node is asked. */
-  readonly lostPrefixes?: () => readonly Cidr[]
+  /** Set if the node has lost its tunnel. */
+  readonly removal?: Removal
 }
 
 type Context = Pick<DaemonContext, 'clock' | 'log' | 'health' | 'scope'>
@@ -85,9 +92,8 @@ export class HalfOpenConnections {
     )
   }
 
-  /** Reports that a node has lost its tunnel. `lostPrefixes` is called after a pause, and may return none. */
-  onTunnelLost(node: NodeId, lostPrefixes: () => readonly Cidr[]): void {
-    this.#add({ node, lostPrefixes })
+  onTunnelLost(node: NodeId, removal: Removal): void {
+    this.#add({ node, removal })
   }
 
   #add(doubt: Omit<Doubt, 'atMs'>): void {
@@ -113,9 +119,9 @@ export class HalfOpenConnections {
 
   /** A node that is silent is asked once it is alive again. */
   #listCheckable(): readonly Doubt[] {
-    return [...this.#doubts].filter(({ node, lostPrefixes }) => {
+    return [...this.#doubts].filter(({ node, removal }) => {
       const state = this.#inputs.members.snapshot.rows.get(node)?.state ?? 'left'
-      return lostPrefixes !== undefined || state === 'alive' || state === 'left'
+      return removal !== undefined || state === 'alive' || state === 'left'
     })
   }
 
@@ -137,7 +143,9 @@ export class HalfOpenConnections {
       const halfOpen = [...deadlines].flatMap(([peer, departedMs]) =>
         (byPeer.get(peer) ?? []).filter(({ idleMs }) => listedMs - idleMs < departedMs),
       )
-      const connections = await this.#inputs.abort(halfOpen)
+      const connections = await this.#inputs.abort(
+        halfOpen.filter((each) => doubts.every(({ removal }) => removal?.affects(each) ?? true)),
+      )
       if (connections > 0)
         this.#ctx.log.info('aborted half-open connections', { node, connections })
       for (const doubt of doubts) this.#doubts.delete(doubt)
@@ -154,8 +162,8 @@ export class HalfOpenConnections {
     doubts: readonly Doubt[],
     peers: AddressIndex,
   ): Promise<ReadonlyMap<Ip, number> | undefined> {
-    const lost = doubts.flatMap(({ lostPrefixes, atMs }) =>
-      peers.within(lostPrefixes?.() ?? []).map((peer) => [peer, atMs + SETTLE_MS] as const),
+    const lost = doubts.flatMap(({ removal, atMs }) =>
+      peers.within(removal?.prefixes() ?? []).map((peer) => [peer, atMs + SETTLE_MS] as const),
     )
     if (lost.length > 0) return new Map(lost)
     const askedMs = this.#ctx.clock.nowMs()

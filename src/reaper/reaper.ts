@@ -20,8 +20,7 @@ import { type Cidr, toHostPrefix } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
 import { isLoopback } from '../model/ip.ts'
 import type { TunnelPeer } from '../model/network.ts'
-import type { NodeId, Rpc } from '../model/node.ts'
-import { visibilityOf } from '../model/node.ts'
+import type { Member, NodeId, Rpc } from '../model/node.ts'
 import { RECORD_KINDS } from '../model/record.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { AGES_SCHEMA, DepartureLog } from './departures.ts'
@@ -95,20 +94,35 @@ export function startReaper<
   const unsubscribe = tunnels?.peers.onChange(({ before, snapshot }) => {
     for (const [node, peer] of before) {
       if (snapshot.rows.has(node)) continue
-      halfOpen.onTunnelLost(node, () => {
-        // A host that has lost its state returns under another node id, with the same containers.
-        const isRemoved =
-          visibilityOf(members.snapshot.rows.get(node)) === 'hidden' &&
-          [...members.snapshot.rows.values()].every(
-            (each) => each.state === 'left' || each.endpoint.address !== peer.nodeIp,
-          ) &&
-          [...tunnels.peers.snapshot.rows.values()].every(({ nodeIp }) => nodeIp !== peer.nodeIp)
-        return isRemoved ? tunnels.prefixesOf(peer) : []
+      halfOpen.onTunnelLost(node, {
+        prefixes: () =>
+          isRemoved(peer, members.snapshot.rows, tunnels.peers.snapshot.rows)
+            ? [toHostPrefix(peer.nodeIp), ...tunnels.prefixesOf(peer)]
+            : [],
+        affects: ({ source, peer: address }) =>
+          address !== peer.nodeIp ||
+          [...(containers?.snapshot.rows.values() ?? [])].some(({ addresses }) =>
+            addresses.includes(source.address),
+          ),
       })
     }
   })
   if (unsubscribe) ctx.scope.defer(unsubscribe)
   return { records: [{ kinds: [RECORD_KINDS.departures], records: departures.records }] }
+}
+
+/** A host that has lost its state returns under another node id, with the same containers. */
+function isRemoved(
+  { node, nodeIp }: TunnelPeer,
+  members: ReadonlyMap<NodeId, Member>,
+  peers: ReadonlyMap<NodeId, TunnelPeer>,
+): boolean {
+  const isPresent = ({ id, state, endpoint }: Member) =>
+    state !== 'left' && (id === node || endpoint.address === nodeIp)
+  return (
+    ![...members.values()].some(isPresent) &&
+    [...peers.values()].every((each) => each.nodeIp !== nodeIp)
+  )
 }
 
 /** With nftables and IPVS, only conntrack knows the backend of a connection to a VIP. */

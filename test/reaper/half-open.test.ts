@@ -93,6 +93,7 @@ test('a node is asked only about a container to which a connection is left', asy
 test('a removed node loses its connections without being asked', async () => {
   const { reaper, peer, connect, survivors } = await start()
   await connect(1, '9.0.2.5')
-  reaper.onTunnelLost(PEER, () => [SUBNET])
-  expect([await survivors(), peer.requests]).toEqual([[], 0])
+  await connect(2, '9.0.2.6')
+  reaper.onTunnelLost(PEER, { prefixes: () => [SUBNET], affects: ({ cookie }) => cookie === 1 })
+  expect([await survivors(), peer.requests]).toEqual([[2], 0])
 })

@@ -21,8 +21,8 @@ test('the verifier accepts the programs of the overlay’s fast path', async (ct
   await requireFeature(ctx, 'root')
   await requireFeature(ctx, 'ebpf')
   const pinDirectory = '/sys/fs/bpf/nsv-guest/overlay'
-  // Unlike x86-64 and arm64, User Mode Linux forbids the unaligned reads of a tunnel's inner header.
-  const leftOut = ['from_uplink']
+  // Unlike x86-64 and arm64, User Mode Linux forbids the unaligned reads of an IP header that arrives through a tunnel.
+  const leftOut = ['from_uplink', 'from_wireguard', 'to_wireguard']
   const object = await loadBpfObject({ object: 'overlay', pinDirectory, constants: {}, leftOut })
   expect(await object.programId('from_container')).toBeGreaterThan(0)
   object.close()

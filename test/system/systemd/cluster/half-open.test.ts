@@ -10,11 +10,12 @@ const PLACES = ['', 'docker exec overlay', 'docker exec bridged']
 let lan: Lan
 
 beforeEach(async (ctx) => {
-  for (const feature of ['root', 'ebpf', 'systemd', 'loop'] as const) await requireFeature(ctx, feature)
+  for (const feature of ['root', 'ebpf', 'systemd', 'loop'] as const)
+    await requireFeature(ctx, feature)
   if (lan !== undefined) return
   lan = await Lan.start(3)
   await lan.createCluster()
-  await lan.host(2).sh('echo "dataplane: nftables" >>/etc/navstar/config.yaml; systemctl restart navstar')
+  await lan.host(2).setDataplane('nftables')
   await onClients(`docker run -d --name overlay --network navstar busybox sleep infinity
     docker run -d --name bridged busybox sleep infinity`)
   await lan.host(3).sh(`run='docker run -d --restart always'
@@ -23,30 +24,43 @@ beforeEach(async (ctx) => {
 })
 afterAll(() => lan?.close())
 
-const onClients = (script: string) => Promise.all(CLIENT_HOSTS.map((number) => lan.host(number).sh(script)))
+const onClients = (script: string) =>
+  Promise.all(CLIENT_HOSTS.map((number) => lan.host(number).sh(script)))
 const countWaiting = () => onClients('pgrep -cx redis-cli || true')
 const countBlocked = async (name: string) =>
-  /blocked_clients:(\d+)/.exec(await lan.host(3).sh(`docker exec ${name} redis-cli info clients`))?.[1]
+  /blocked_clients:(\d+)/.exec(
+    await lan.host(3).sh(`docker exec ${name} redis-cli info clients`),
+  )?.[1]
 
 /** Starts nine clients on each host. Three of them call the container by its own address. */
 async function startClients(): Promise<void> {
   await onClients('pkill -x redis-cli || true')
   const names = ['queue', 'mapped'].map((name) => `${name}.navstar.internal`)
   for (const name of names)
-    await expect.poll(() => onClients(`timeout 3 redis-cli -h ${name} ping`), POLL_OPTIONS).toEqual(['PONG', 'PONG'])
-  const address = await lan.host(3).sh('docker inspect -f {{.NetworkSettings.Networks.navstar.IPAddress}} queue')
+    await expect
+      .poll(() => onClients(`timeout 3 redis-cli -h ${name} ping`), POLL_OPTIONS)
+      .toEqual(['PONG', 'PONG'])
+  const address = await lan
+    .host(3)
+    .sh('docker inspect -f {{.NetworkSettings.Networks.navstar.IPAddress}} queue')
   const commands = PLACES.flatMap((place) =>
-    [...names, address].map((target) => `systemd-run --collect ${place} redis-cli -h ${target} blpop jobs 0`),
+    [...names, address].map(
+      (target) => `systemd-run --collect ${place} redis-cli -h ${target} blpop jobs 0`,
+    ),
   )
   await onClients(commands.join('\n'))
-  await expect.poll(() => Promise.all(['queue', 'mapped'].map(countBlocked)), POLL_OPTIONS).toEqual(['12', '6'])
+  await expect
+    .poll(() => Promise.all(['queue', 'mapped'].map(countBlocked)), POLL_OPTIONS)
+    .toEqual(['12', '6'])
 }
 
 test('waiting clients outlive restarts of the daemons, and learn that their server has rebooted', async () => {
   await startClients()
   for (const number of [1, 2, 3]) await lan.host(number).sh('systemctl restart navstar')
   await lan.host(3).powerOff()
-  await expect.poll(() => lan.host(1).sh('navstar nodes list || true'), POLL_OPTIONS).toContain('dead')
+  await expect
+    .poll(() => lan.host(1).sh('navstar nodes list || true'), POLL_OPTIONS)
+    .toContain('dead')
   expect(await countWaiting()).toEqual(['9', '9'])
   await lan.host(3).boot()
   await expect.poll(countWaiting, POLL_OPTIONS).toEqual(['0', '0'])
@@ -55,7 +69,9 @@ test('waiting clients outlive restarts of the daemons, and learn that their serv
 test('a server learns that a client’s container is gone, and that a client’s host was removed', async () => {
   await startClients()
   await lan.host(1).sh('docker network disconnect navstar overlay')
-  await expect.poll(() => Promise.all(['queue', 'mapped'].map(countBlocked)), POLL_OPTIONS).toEqual(['10', '5'])
+  await expect
+    .poll(() => Promise.all(['queue', 'mapped'].map(countBlocked)), POLL_OPTIONS)
+    .toEqual(['10', '5'])
   await lan.host(2).powerOff()
   await lan.host(1).sh('navstar nodes remove host2 --yes')
   await expect.poll(() => countBlocked('queue'), POLL_OPTIONS).toBe('4')
