@@ -149,16 +149,6 @@ export function hasActiveBackend(service: Service | undefined): boolean {
   return service?.backends.some(({ weight }) => weight > 0) === true
 }
 
-/** Returns true if both services have the same backend endpoints, regardless of their weights. */
-export function hasSameBackends({ backends }: Service, { backends: right }: Service): boolean {
-  return (
-    backends.length === right.length &&
-    backends.every(
-      ({ address, port }, at) => right[at]?.address === address && right[at].port === port,
-    )
-  )
-}
-
 /** Identifies a service as `<protocol>/<address>/<port>`, e.g. `tcp/11.0.0.37/80`. */
 export type ServiceKey = Brand<string, 'ServiceKey'>
 
