@@ -272,12 +272,6 @@ const DEFINITIONS = {
     hint: 'See `navstar services list`.',
     gossip: 'sampled',
   },
-  SERVICE_DUPLICATED: {
-    part: 'vips',
-    summary: 'A Compose service has separate data on several hosts',
-    hint: 'Its clients reach either copy. Remove the one that `docker compose up` started without `--no-deps`. If the copies are intended, give the service a VIP label.',
-    gossip: 'sampled',
-  },
   STORE_FAILED: {
     part: 'overlay',
     summary: 'The allocation store has a problem',
@@ -301,6 +295,11 @@ const DEFINITIONS = {
     part: 'overlay',
     summary: 'A container does not reach the other hosts of its Compose project',
     hint: 'Repeat `navstar compose init`, copy the generated file to this host, and start the service again with it.',
+  },
+  COMPOSE_OVERRIDE_OUTDATED: {
+    part: 'overlay',
+    summary: 'An edit of a Compose file has no effect yet',
+    hint: 'Repeat `navstar compose init`, copy the generated file to each host, and run `docker compose up -d`.',
   },
   DOCKER_NETWORK_OUTDATED: {
     part: 'overlay',
@@ -455,6 +454,12 @@ const DEFINITIONS = {
     part: 'ingress',
     summary: 'A link in the option publish-links does not exist',
     hint: 'No port is published on it. `ip -brief link` lists the links.',
+    delayMs: 10_000,
+  },
+  PORT_NOT_OFFERED: {
+    part: 'ingress',
+    summary: 'A service asks for a published port that no host offers',
+    hint: 'Add the port to publish-ports on the hosts that outside clients connect to. See `navstar services show`.',
     delayMs: 10_000,
   },
   PORT_TAKEN: {

@@ -30,12 +30,21 @@ function formatError({ code, message }: YAMLError): string {
   return `invalid YAML (${code}); put values with special characters in single quotes`
 }
 
-/** Parses YAML or JSON. Syntax errors are returned in the result, not thrown. */
-export async function parseYaml(text: string, path: string): Promise<YamlFile> {
+/**
+ * Parses YAML or JSON. Syntax errors are returned in the result, not thrown.
+ *
+ * @param options.merge resolves the key `<<` of YAML 1.1
+ */
+export async function parseYaml(
+  text: string,
+  path: string,
+  options: { readonly merge?: boolean } = {},
+): Promise<YamlFile> {
   // The `yaml` library is imported only when there is a file to parse, which saves memory.
   const { isNode, LineCounter, parseDocument } = await import('yaml')
   const lines = new LineCounter()
   const document = parseDocument(text, {
+    ...options,
     lineCounter: lines,
     prettyErrors: false,
     logLevel: 'error',

@@ -40,7 +40,7 @@ const MIN_ID_PREFIX_LENGTH = 8
 /** At most this many namespaces with the same address are opened. */
 const MAX_CANDIDATES = 64
 
-/** Finds a task or container by its id, its name or one of its addresses. Running tasks come first. */
+/** Finds a task or container by its id, its name, its service or one of its addresses. Running tasks come first. */
 export async function findClient(local: LocalWorkloads, name: string): Promise<Client | undefined> {
   const address = parseIp(name)
   const isNamed = (id: string) =>
@@ -49,7 +49,7 @@ export async function findClient(local: LocalWorkloads, name: string): Promise<C
     (task) =>
       task.source !== 'services' &&
       (isNamed(task.id) ||
-        [task.key, task.name, `${task.name}.${task.namespace}`].includes(name) ||
+        listNames(task).includes(name) ||
         listOwnAddresses(task).some((each) => each === address)),
   )
   const running = tasks.filter(({ phase }) => phase !== 'other')
@@ -70,6 +70,15 @@ export async function findClient(local: LocalWorkloads, name: string): Promise<C
   const addresses = attachment.attached.map((each) => each.address)
   const namespace = await findNamespaceWithAddress(local, addresses)
   return { kind: 'container', name: attachment.containerId, namespace }
+}
+
+/** Lists a task's own names and those of its services, with and without the namespace. */
+function listNames({ key, name, namespace, compose, ports }: Task): readonly string[] {
+  const own = [name, ...(compose?.names ?? [])].flatMap((each) => [each, `${each}.${namespace}`])
+  const vips = ports
+    .flatMap((port) => port.vips)
+    .flatMap(({ target }) => (target?.vip.kind === 'named' ? target.vip.name : []))
+  return [key, ...own, ...vips]
 }
 
 /** Returns the addresses that a task has in a namespace of its own. */

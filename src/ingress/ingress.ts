@@ -7,7 +7,7 @@
  * of published backends change their kernel.
  */
 import type { DaemonContext } from '../base/context.ts'
-import { runLoop } from '../base/health.ts'
+import { runLoop, summarizeCauses } from '../base/health.ts'
 import { createReconciler } from '../base/reconciler.ts'
 import type { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
@@ -32,7 +32,13 @@ import { IngressRecords } from './records.ts'
 import { INGRESS_PROTOCOL } from './routes.ts'
 import { INGRESS_TABLE } from './ruleset.ts'
 import { type IngressInputs, IngressSync } from './sync.ts'
-import { describeFloating, describeIngress, type Entry, nameEntries } from './view.ts'
+import {
+  describeFloating,
+  describeIngress,
+  type Entry,
+  findUnofferedPorts,
+  nameEntries,
+} from './view.ts'
 
 export interface Ingress {
   readonly records: readonly RecordSource[]
@@ -118,20 +124,31 @@ export async function startIngress(
     })
     return nameEntries(all, nameOf)
   }
+  const listRequests = () =>
+    new Map(
+      [...requests.values()].map((each) => [formatServiceId(each), each.options?.publish ?? '']),
+    )
   health.watch('PUBLISH_LINK_MISSING', () =>
     sync.missingLinks.map((name) => `there is no link ${name}`),
   )
   health.watch('PORT_TAKEN', () => sync.conflicts)
+  // The hosts of the backends report it, because the label is theirs.
+  health.watch('PORT_NOT_OFFERED', () => {
+    if (backends.size === 0 || !l4lb.balancer.hasStarted) return undefined
+    const targets = new Set([...backends.values()].map((each) => each.options?.publish))
+    const own = [...listRequests()].filter(([, target]) => targets.has(target))
+    return summarizeCauses(
+      findUnofferedPorts(
+        listEntries(() => undefined),
+        own,
+      ),
+    )
+  })
   watchFloating(ctx, floating, () => (l4lb.balancer.hasStarted ? listEntries(() => undefined) : []))
   return {
     records: [{ kinds: [RECORD_KINDS.ingress], records: records.own }],
     entryHosts: sync.entryHosts,
-    describe: (nameOf) => {
-      const asked = [...requests.values()].map(
-        (each) => [formatServiceId(each), each.options?.publish ?? ''] as const,
-      )
-      return describeIngress(listEntries(nameOf), new Map(asked))
-    },
+    describe: (nameOf) => describeIngress(listEntries(nameOf), listRequests()),
   }
 }
 

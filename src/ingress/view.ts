@@ -60,6 +60,18 @@ export function describeIngress(
   }
 }
 
+/** Describes the requests whose port is in no entry host's `publish-ports`. */
+export function findUnofferedPorts(
+  entries: readonly { readonly record: Pick<EntryRecord, 'ports'> }[],
+  requests: readonly (readonly [service: string, target: string])[],
+): readonly string[] {
+  return requests.flatMap(([service, target]) => {
+    const port = parsePublishTarget(target)?.port ?? 0
+    const isOffered = entries.some(({ record }) => isInRanges(record.ports, port))
+    return isOffered ? [] : `${service} asks for port ${port}`
+  })
+}
+
 function describePublication(entry: Entry, service: string, target: string): Publication {
   const { host, state, record } = entry
   const refuse = (refusal: string) => ({

@@ -190,15 +190,10 @@ export function selectLabels(
 export interface ComposeNames {
   /** Its service, aliases, host name and container name, in lower case and otherwise verbatim. */
   readonly names: readonly string[]
-  /** True on a network of `navstar compose init`. The container then has no cluster-wide short name. */
+  /** True on a network of `navstar compose init`. Only its `shared` names are then cluster-wide. */
   readonly isIsolated: boolean
-  /** Its service, if it is isolated and has a volume but no VIP. A copy on another host has other data. */
-  readonly statefulService?: string
-}
-
-/** True for a path such as Docker's socket, which a container mounts for its host and not for data. */
-export function isSystemPath(path: string): boolean {
-  return /^\/(var\/run|run|etc|dev|proc|sys)(\/|$)/.test(path)
+  /** Its names and addresses on an `external` overlay network, where other projects may call it. */
+  readonly shared?: { readonly names: readonly string[]; readonly addresses: readonly Ip[] }
 }
 
 /** The namespaces that navstar and the usual frameworks use. A Compose project must not join their VIPs. */

@@ -122,3 +122,39 @@ test('each key that cannot span hosts is named, and no other', () => {
     'volumes,web,cron share uploads',
   ])
 })
+
+test('a service requires only the dependencies that must share its host', () => {
+  const healthy = { condition: 'service_healthy', required: true }
+  const app = {
+    network_mode: 'service:vpn',
+    profiles: ['tools'],
+    depends_on: { db: healthy, vpn: healthy },
+  }
+  const project = projectOf({ db: on('default'), vpn: on('default'), app })
+  const { services } = parse(formatOverride(project, HOST), { logLevel: 'error' })
+  expect(services.app).toEqual({
+    profiles: ['app', 'tools'],
+    depends_on: { db: { ...healthy, required: false } },
+  })
+})
+
+test('dropped network keys are named, and so is a profile that starts a dependency', () => {
+  const services = {
+    db: { networks: { back: { priority: 1 } }, profiles: ['all'] },
+    app: { ...on('front'), profiles: ['all'], depends_on: { db: {} } },
+  }
+  const networks = {
+    front: { name: 'shop_front', ipam: {} },
+    back: {
+      name: 'shop_back',
+      ipam: { config: [{ subnet: '192.168.203.0/24' }] },
+      enable_ipv4: false,
+    },
+  }
+  expect(listObstacles(projectOf(services, networks)).map((text) => text.split(':')[0])).toEqual([
+    'networks.back.ipam',
+    'networks.back.enable_ipv4',
+    'services.db.networks.back.priority',
+    'services.app.profiles',
+  ])
+})

@@ -3,13 +3,14 @@
  * It starts no containers.
  */
 import { constants } from 'node:fs'
-import { access, rm } from 'node:fs/promises'
-import { dirname } from 'node:path'
+import { access, readFile, rm } from 'node:fs/promises'
+import { basename, dirname, join } from 'node:path'
 import type { NetworksView, NetworkView, ProjectView } from '../../api/routes/networks.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { readOptionalFile, replaceFile } from '../../base/files.ts'
 import { escapeControls, formatCount, formatList } from '../../base/text.ts'
+import { formatInputLine } from '../../discovery/docker/compose-files.ts'
 import { RESOLVER_IPS } from '../../dns/config.ts'
 import { toDnsLabel } from '../../model/dns-name.ts'
 import { RESERVED_NAMESPACES } from '../../model/task.ts'
@@ -48,6 +49,12 @@ const FILE_FLAGS: readonly CliFlag[] = [
     help: 'The project, as for docker compose',
   },
   {
+    name: 'env-file',
+    placeholder: 'FILE',
+    isRepeatable: true,
+    help: 'A file of variables, as for docker compose; can be repeated',
+  },
+  {
     name: 'output',
     placeholder: 'FILE',
     help: 'The generated file',
@@ -78,9 +85,10 @@ export const composeGroup: CliGroup = {
       description: [
         'Run it next to compose.yaml, and again after you change the services or their networks. It shows the',
         'changes, names the keys that cannot span hosts, and returns when the reachable hosts are ready.',
-        'Copy both files to each host, and start each service where you want it:',
+        'Copy both files to each host, and list the services that it runs:',
         '',
-        '  docker compose up -d --no-deps web',
+        '  echo COMPOSE_PROFILES=web,proxy >>.env',
+        '  docker compose up -d',
       ].join('\n'),
       flags: FLAGS,
       run: init,
@@ -102,10 +110,10 @@ export const composeGroup: CliGroup = {
 
 async function readProject({ values }: ParsedArgs) {
   const files = await findProjectFiles(values['file']?.split('\n') ?? [], values['output'])
-  return {
-    files,
-    project: await readComposeProject(files.inputs, { name: values['project-name'] }),
-  }
+  const flags = ['project-name', 'env-file'].flatMap(
+    (name) => values[name]?.split('\n').flatMap((value) => [`--${name}`, value]) ?? [],
+  )
+  return { files, flags, project: await readComposeProject(files.inputs, { flags }) }
 }
 
 async function fetchProjectNetworks(
@@ -125,15 +133,18 @@ function print(lines: readonly string[]): void {
 }
 
 async function init(args: ParsedArgs): Promise<number> {
-  const { files, project } = await readProject(args)
+  const { files, flags, project } = await readProject(args)
   const { name } = project
   const networks = planNetworks(project)
   assertUsable(project, networks)
+  const { state } = await fetchMemberStatus(args)
   const { resolver, domain } = await readResolver(args)
-  const { state } = await callDaemonApi<StatusView>(args, 'status')
-  const text = formatOverride(project, { resolver, stateDirectory: state.directory })
+  const inputs = await Promise.all(
+    files.inputs.map(async (path) => formatInputLine(basename(path), await readFile(path, 'utf8'))),
+  )
+  const text = formatOverride(project, { resolver, stateDirectory: state.directory }, inputs)
   const before = await readOutput(files)
-  await readComposeProject(files.inputs, { name, extra: text })
+  await readComposeProject(files.inputs, { flags, extra: text })
   const changes = [
     ...describeChanges(project, networks, await fetchProjectNetworks(args, name)),
     ...(text === before ? [] : [`${before === undefined ? 'write' : 'replace'} ${files.output}`]),
@@ -155,7 +166,7 @@ async function init(args: ParsedArgs): Promise<number> {
   )
   print(['', ...describeHosts(hosts)])
   assertNonePending(hosts)
-  print(describeNextSteps(project, { files, domain, isNamed: 'project-name' in args.values }))
+  print(describeNextSteps(project, { files, domain, flags }))
   return 0
 }
 
@@ -178,6 +189,18 @@ function assertUsable({ name }: ComposeProject, networks: readonly ProjectNetwor
         'each of its services has a network_mode, or only networks that are external or no bridges',
       hint: 'Remove `external: true` or `network_mode` for the services that should reach each other across hosts.',
     })
+}
+
+/** @throws NavstarError `ADMIN_UNREACHABLE`, as on a developer's machine */
+function fetchMemberStatus(args: ParsedArgs): Promise<StatusView> {
+  return callDaemonApi<StatusView>(args, 'status').catch((error: unknown) => {
+    if (!(error instanceof NavstarError) || error.code !== 'ADMIN_UNREACHABLE') throw error
+    throw new NavstarError('ADMIN_UNREACHABLE', {
+      attempt: 'create the project’s networks',
+      cause: 'this machine is in no cluster, or its daemon is stopped',
+      hint: 'Run the command on a host of the cluster. If this is one, see systemctl status navstar.',
+    })
+  })
 }
 
 /** @throws NavstarError `CONFIG_INVALID` if the host serves no cluster domain */
@@ -251,36 +274,21 @@ function describeChanges(
 
 function describeNextSteps(
   { name, services }: ComposeProject,
-  { files, domain, isNamed }: { files: ProjectFiles; domain: string; isNamed: boolean },
+  { files, domain, flags }: { files: ProjectFiles; domain: string; flags: readonly string[] },
 ): readonly string[] {
   const paths = [...files.inputs, files.output]
-  const flags = files.isDefault ? [] : paths.map((path) => `-f ${path}`)
-  const compose = ['docker compose', ...(isNamed ? [`-p ${name}`] : []), ...flags].join(' ')
-  const names = sortByDependencies(services)
-  const hasDependencies = Object.values(services).some(
-    ({ depends_on }) => Object.keys(depends_on).length > 0,
-  )
+  const fileFlags = files.isDefault ? [] : paths.map((path) => `-f ${path}`)
+  const names = Object.keys(services).filter((each) => services[each]?.profiles.length === 0)
+  const variables = flags.includes('--env-file')
+    ? flags.at(-1)
+    : join(dirname(paths[0] ?? ''), '.env')
   return [
     '',
-    `Copy ${paths.join(' and ')} to each host, and start each service where you want it:`,
-    ...names.map((service) => `  ${compose} up -d --no-deps ${service}`),
-    ...(hasDependencies
-      ? ['Without --no-deps, Compose also starts a second copy of each dependency on that host.']
-      : []),
+    `Copy ${paths.join(' and ')} to each host. There, keep the services that it should run in this list:`,
+    `  echo COMPOSE_PROFILES=${names} >>${variables}`,
+    `  ${['docker compose', ...flags, ...fileFlags].join(' ')} up -d`,
     `Hosts reach a service as SERVICE.${name}.${domain}. The project must be called ${name} on every host.`,
   ]
-}
-
-function sortByDependencies(services: ComposeProject['services']): readonly string[] {
-  const sorted = new Set<string>()
-  // Compose has rejected any cycle.
-  const visit = (name: string): void => {
-    if (sorted.has(name) || services[name] === undefined) return
-    for (const dependency of Object.keys(services[name].depends_on)) visit(dependency)
-    sorted.add(name)
-  }
-  for (const name of Object.keys(services)) visit(name)
-  return [...sorted]
 }
 
 async function remove(args: ParsedArgs): Promise<number> {

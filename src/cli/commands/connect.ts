@@ -30,7 +30,7 @@ export const connectCommand: CliCommand = {
     {
       name: 'from',
       placeholder: 'CLIENT',
-      help: 'Connect from this task, container or node, anywhere in the cluster; needs root or the API token',
+      help: 'Connect from this service, task, container or node, anywhere in the cluster; needs root or the API token',
       defaultText: 'this host',
     },
     ...CLIENT_FLAGS,

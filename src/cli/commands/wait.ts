@@ -25,7 +25,7 @@ export const waitCommand: CliCommand = {
     'NAME is a VIP, a container or a service of a Compose project, such as db.shop. A VIP may have a port.',
     'The command returns once an instance runs on any host and has passed its health check, if it has one.',
     '',
-    '  timeout 600 navstar services wait db.shop && docker compose up -d --no-deps web',
+    '  timeout 600 navstar services wait db.shop && docker compose up -d web',
   ].join('\n'),
   operands: ['NAME'],
   flags: [

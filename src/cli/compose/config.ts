@@ -30,7 +30,8 @@ const serviceSchema = v.object({
   dns: texts,
   dns_search: texts,
   dns_opt: texts,
-  depends_on: v.optional(v.record(v.string(), v.unknown()), {}),
+  depends_on: v.optional(v.record(v.string(), v.looseObject({})), {}),
+  profiles: texts,
   volumes_from: texts,
   volumes: v.optional(
     v.array(
@@ -45,7 +46,7 @@ const serviceSchema = v.object({
   ),
 })
 
-const networkSchema = v.object({
+const networkSchema = v.looseObject({
   name: optionalText,
   driver: optionalText,
   driver_opts: v.optional(v.record(v.string(), v.unknown()), {}),
@@ -72,16 +73,16 @@ export function parseComposeProject(json: unknown): ComposeProject {
 /**
  * Runs `docker compose config` with all profiles.
  *
+ * @param flags further options of `docker compose`
  * @param extra the text of one more file, which is merged last
  * @throws NavstarError `PROJECT_INVALID`
  */
 export async function readComposeProject(
   inputs: readonly string[],
-  { name, extra }: { readonly name?: string | undefined; readonly extra?: string },
+  { flags, extra }: { readonly flags: readonly string[]; readonly extra?: string },
 ): Promise<ComposeProject> {
   const files = [...inputs, ...(extra === undefined ? [] : ['-'])].flatMap((path) => ['-f', path])
-  const project = name === undefined ? [] : ['-p', name]
-  const args = [...files, ...project, '--profile', '*', 'config', '--format', 'json']
+  const args = [...files, ...flags, '--profile', '*', 'config', '--format', 'json']
   const isPlugin = await execCommand('docker', ['compose', 'version']).then(
     () => true,
     () => false,

@@ -1,9 +1,22 @@
 /** Finds the keys of a Compose file that work only on one host, and gives advice for each. */
 import { formatList } from '../../base/text.ts'
-import { isSystemPath } from '../../model/task.ts'
 import type { ComposeProject, ComposeService } from './config.ts'
 import { RESOLV_CONF } from './override.ts'
 import { isManaged, listServiceNames } from './plan.ts'
+
+/** A container mounts such a path, e.g. Docker's socket, for its host and not for data. */
+const SYSTEM_PATH = /^\/(var\/run|run|etc|dev|proc|sys)(\/|$)/
+/** The keys that are kept, or have advice of their own. All others are reported as dropped. */
+const NETWORK_KEYS = [
+  'name',
+  'driver',
+  'driver_opts',
+  'external',
+  'internal',
+  'enable_ipv6',
+  'attachable',
+]
+const ENDPOINT_KEYS = ['aliases', 'mac_address', 'ipv4_address', 'ipv6_address']
 
 /** Returns one sentence with advice for each key. */
 export function listObstacles(project: ComposeProject): readonly string[] {
@@ -14,6 +27,8 @@ export function listObstacles(project: ComposeProject): readonly string[] {
     ...listSharedVolumes(project),
     ...listNetworkObstacles(project),
     ...listDriverOptions(project),
+    ...listDroppedKeys(project),
+    ...listSharedProfiles(project),
     ...listSharedNames(project),
     ...listSharedLinks(project),
   ]
@@ -22,7 +37,9 @@ export function listObstacles(project: ComposeProject): readonly string[] {
 function listServiceObstacles(project: ComposeProject, service: ComposeService): readonly string[] {
   const namespaces = (['network_mode', 'pid', 'ipc'] as const).flatMap((key) => {
     const other = /^(?:service|container):(.+)/.exec(service[key] ?? '')?.[1]
-    return other ? `${key}: it shares a namespace with ${other}. Start both on the same host.` : []
+    return other
+      ? `${key}: it shares a namespace with ${other}. List both in COMPOSE_PROFILES of one host.`
+      : []
   })
   const addresses = Object.entries(service.networks).flatMap(([network, endpoint]) =>
     (['ipv4_address', 'ipv6_address'] as const)
@@ -38,7 +55,8 @@ function listServiceObstacles(project: ComposeProject, service: ComposeService):
     ...addresses,
     ...listCircularChecks(service),
     ...service.volumes_from.map(
-      (other) => `volumes_from: it uses the volumes of ${other}. Start both on the same host.`,
+      (other) =>
+        `volumes_from: it uses the volumes of ${other}. List both in COMPOSE_PROFILES of one host.`,
     ),
     ...(hasResolvConf
       ? [
@@ -76,6 +94,42 @@ function listDriverOptions(project: ComposeProject): readonly string[] {
   )
 }
 
+function listDroppedKeys(project: ComposeProject): readonly string[] {
+  const describe = (
+    path: string,
+    networks: Record<string, object | null>,
+    known: readonly string[],
+  ) =>
+    Object.entries(networks).flatMap(([network, settings]) =>
+      Object.entries(isManaged(project, network) ? { ...settings } : {})
+        .filter(([key, value]) => !known.includes(key) && JSON.stringify(value) !== '{}')
+        .map(([key]) => {
+          const advice =
+            key === 'ipam' ? ' `navstar compose list` shows the subnets that apply instead.' : ''
+          return `${path}.${network}.${key}: it is dropped.${advice}`
+        }),
+    )
+  return [
+    ...describe('networks', project.networks, NETWORK_KEYS),
+    ...Object.entries(project.services).flatMap(([name, { networks }]) =>
+      describe(`services.${name}.networks`, networks, ENDPOINT_KEYS),
+    ),
+  ]
+}
+
+/** Compose activates all profiles of a service that a command names. */
+function listSharedProfiles({ services }: ComposeProject): readonly string[] {
+  const profilesOf = (name: string) => [name, ...(services[name]?.profiles ?? [])]
+  return Object.entries(services).flatMap(([name, { depends_on }]) =>
+    Object.keys(depends_on)
+      .filter((other) => profilesOf(other).some((profile) => profilesOf(name).includes(profile)))
+      .map(
+        (other) =>
+          `services.${name}.profiles: it shares one with ${other}, so Compose starts ${other} wherever it starts ${name}. Keep both on one host, or remove that profile from ${other}.`,
+      ),
+  )
+}
+
 /** The alias of a link applies to one client in Docker, but to the whole project here. */
 function listSharedLinks({ services }: ComposeProject): readonly string[] {
   const links = new Set(Object.values(services).flatMap((service) => service.links))
@@ -91,7 +145,7 @@ function listSharedLinks({ services }: ComposeProject): readonly string[] {
 function listSharedVolumes({ services }: ComposeProject): readonly string[] {
   const mounts = Object.entries(services).flatMap(([name, { volumes }]) =>
     volumes.flatMap(({ type, source, read_only }) => {
-      const isData = type === 'volume' || (type === 'bind' && !isSystemPath(source ?? ''))
+      const isData = type === 'volume' || (type === 'bind' && !SYSTEM_PATH.test(source ?? ''))
       return source && isData ? { name, source, isWritten: type === 'volume' || !read_only } : []
     }),
   )

@@ -5,7 +5,13 @@
 import { hash } from 'node:crypto'
 import { projectResolvConfOf } from '../../model/network.ts'
 import type { ComposeProject, ComposeService } from './config.ts'
-import { groupServices, isManaged, listAliases, type ServiceGroup } from './plan.ts'
+import {
+  groupServices,
+  isManaged,
+  listAliases,
+  listLocalDependencies,
+  type ServiceGroup,
+} from './plan.ts'
 
 const HEADER = '# Written by navstar compose init. Copy it to each host, and do not edit it.'
 // biome-ignore lint/suspicious/noTemplateCurlyInString: Compose interpolates it
@@ -35,13 +41,24 @@ function withHeader(body: string): string {
 /** JSON is valid YAML, and quotes every name safely. */
 const quote = JSON.stringify
 
-export function formatOverride(project: ComposeProject, host: HostFacts): string {
+/** @param comments lines that precede the content */
+export function formatOverride(
+  project: ComposeProject,
+  host: HostFacts,
+  comments: readonly string[] = [],
+): string {
   const groups = groupServices(project)
   const lines = [
+    ...comments,
     'services:',
-    ...groups.flatMap((group) =>
-      group.services.flatMap((name) => formatService(project, name, group, host)),
-    ),
+    ...Object.entries(project.services).flatMap(([name, service]) => {
+      const group = groups.find(({ services }) => services.includes(name))
+      return [
+        `  ${quote(name)}:`,
+        ...formatPlacement(name, service),
+        ...(group ? formatNetworking(project, name, group, host) : []),
+      ]
+    }),
     'networks:',
     ...groups.flatMap(({ key }) => [
       `  navstar.${key}:`,
@@ -52,7 +69,23 @@ export function formatOverride(project: ComposeProject, host: HostFacts): string
   return withHeader(`${lines.join('\n')}\n`)
 }
 
-function formatService(
+/**
+ * A service starts only where it is named, as an argument or as a profile. Compose skips an optional
+ * dependency whose profile is not active, and otherwise still waits for it.
+ */
+function formatPlacement(name: string, service: ComposeService): readonly string[] {
+  const local = listLocalDependencies(service)
+  const remote = Object.entries(service.depends_on).filter(([other]) => !local.includes(other))
+  return [
+    `    profiles: !override ${quote([...new Set([name, ...service.profiles])])}`,
+    ...(remote.length > 0 ? ['    depends_on:'] : []),
+    ...remote.map(
+      ([other, keys]) => `      ${quote(other)}: ${quote({ ...keys, required: false })}`,
+    ),
+  ]
+}
+
+function formatNetworking(
   project: ComposeProject,
   name: string,
   group: ServiceGroup,
@@ -74,7 +107,6 @@ function formatService(
   const dropDefaults = (_: string, value: unknown) =>
     Array.isArray(value) && value.length === 0 ? undefined : value
   return [
-    `  ${quote(name)}:`,
     '    networks: !override',
     `      navstar.${group.key}: ${quote({ aliases, mac_address }, dropDefaults)}`,
     ...endpoints

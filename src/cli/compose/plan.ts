@@ -72,6 +72,15 @@ export function listAliases(project: ComposeProject, name: string): readonly str
   return [...new Set([...own, ...linked])]
 }
 
+/** Lists the services whose namespaces or volumes a service uses, and which must run on its host. */
+export function listLocalDependencies(service: ComposeService): readonly string[] {
+  const { network_mode, pid, ipc, volumes_from } = service
+  const owners = [network_mode, pid, ipc].flatMap(
+    (mode) => /^service:(.+)/.exec(mode ?? '')?.[1] ?? [],
+  )
+  return [...owners, ...volumes_from.map((source) => source.replace(/:r[ow]$/, ''))]
+}
+
 /** Lists the names that lead to a service, in lower case. */
 export function listServiceNames(project: ComposeProject, name: string): readonly string[] {
   const { container_name = '', hostname = '' } = project.services[name] ?? {}

@@ -80,9 +80,6 @@ const containerSchema = v.object({
     StopSignal: v.nullish(v.union([v.string(), v.pipe(v.number(), v.transform(String))])),
   }),
   HostConfig: v.object({ NetworkMode: optionalText }),
-  Mounts: v.nullish(
-    v.array(v.object({ Type: optionalText, Source: optionalText, RW: v.nullish(v.boolean()) })),
-  ),
   NetworkSettings: v.object({
     /** Keyed by container port, such as `80/tcp`. Null means exposed but not published. */
     Ports: v.nullish(v.record(v.string(), v.nullable(v.array(bindingSchema)))),

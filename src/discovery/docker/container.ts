@@ -22,7 +22,7 @@ import { MAX_NAME_LENGTH, MAX_NAMES_PER_TASK } from '../../model/limits.ts'
 import { OVERLAY_LINK_NAME } from '../../model/network.ts'
 import { type Port, type Protocol, parsePort, parseProtocol } from '../../model/port.ts'
 import {
-  isSystemPath,
+  type ComposeNames,
   RESERVED_NAMESPACES,
   type ReportedPort,
   type ReportedTask,
@@ -122,12 +122,10 @@ export function containerToTask(
   const parentId = Config.Labels?.[NOMAD_ALLOCATION_LABEL]
   const project = network.project ?? findComposeProject(Config.Labels)
   const isIsolated = network.project !== undefined
-  const statefulService =
-    isIsolated && !isOneOff && ports.length === 0 && findStatefulService(container)
   const compose = {
-    names: listNames(container, network),
+    names: listNames(container, network.aliases),
     isIsolated,
-    ...(statefulService && { statefulService }),
+    ...describeSharedNetwork(container, network),
   }
   const name = Name.replace(/^\//, '')
   const shadowedVips = isIsolated ? [] : listShadowedVips(container, ports)
@@ -189,19 +187,28 @@ function listShadowedVips(
   return [...own].filter((name) => names.includes(name))
 }
 
-function findStatefulService({ Config, Mounts }: DockerContainer): string | undefined {
-  const hasData = Mounts?.some(
-    ({ Type, Source, RW }) =>
-      RW && (Type === 'volume' || (Type === 'bind' && !isSystemPath(Source ?? ''))),
-  )
-  return hasData ? Config.Labels?.[COMPOSE_SERVICE_LABEL] : undefined
+/** A container's id and host name would only fill the cluster's short names. */
+function describeSharedNetwork(
+  { Id, Name, HostConfig }: DockerContainer,
+  { shared }: ContainerNetwork,
+): Pick<ComposeNames, 'shared'> {
+  if (shared === undefined || networkOwnerOf(HostConfig.NetworkMode)) return {}
+  const aliases = shared.aliases.filter((alias) => alias !== Id.slice(0, 12))
+  const names = toHostNames([Name.replace(/^\//, ''), ...aliases])
+  return { shared: { names, addresses: shared.addresses } }
 }
 
 /** Lists the names under which Docker's resolver knows a container on its overlay networks. */
-function listNames(container: DockerContainer, { aliases }: ContainerNetwork): readonly string[] {
+function listNames(
+  container: DockerContainer,
+  aliases: ContainerNetwork['aliases'],
+): readonly string[] {
   const { Id, Name, Config, HostConfig } = container
   if (aliases === undefined || networkOwnerOf(HostConfig.NetworkMode)) return []
-  const all = [...aliases, Config.Hostname ?? '', Name.replace(/^\//, ''), Id.slice(0, 12)]
+  return toHostNames([...aliases, Config.Hostname ?? '', Name.replace(/^\//, ''), Id.slice(0, 12)])
+}
+
+function toHostNames(all: readonly string[]): readonly string[] {
   const names = new Set(all.filter(isHostName).map((name) => name.toLowerCase()))
   return [...names].slice(0, MAX_NAMES_PER_TASK)
 }
@@ -247,6 +254,10 @@ interface ContainerNetwork {
   readonly overlayAddresses: readonly Ip[]
   /** Its aliases on the same networks. Undefined if it has no overlay address. */
   readonly aliases: readonly string[] | undefined
+  /** Its interface on an overlay network that belongs to no project. */
+  readonly shared:
+    | { readonly addresses: readonly Ip[]; readonly aliases: readonly string[] }
+    | undefined
   /** The addresses on one bridge of this host that is not an overlay bridge. */
   readonly bridgeAddresses: readonly Ip[]
   /**
@@ -268,6 +279,7 @@ export function classifyAddresses(
   | 'project'
   | 'overlayAddresses'
   | 'aliases'
+  | 'shared'
   | 'bridgeAddresses'
   | 'mappedAddresses'
   | 'primaryAddresses'
@@ -303,6 +315,7 @@ export function classifyAddresses(
     primaryAddresses: hasOtherInterfaces ? primary : undefined,
     overlayAddresses: overlays.flatMap(({ addresses }) => addresses),
     aliases: overlays.length > 0 ? overlays.flatMap(({ aliases }) => aliases) : undefined,
+    shared: all.find((each) => !projectOf(each)),
     bridgeAddresses: bridge?.addresses ?? [],
     mappedAddresses: needsProxy && !isProxyOff ? [] : (mapped?.addresses ?? []),
   }

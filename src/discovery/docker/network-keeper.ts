@@ -11,7 +11,7 @@ import { Wakeup } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
 import { replaceFile } from '../../base/files.ts'
-import { summarizeCauses } from '../../base/health.ts'
+import { runLoop, summarizeCauses } from '../../base/health.ts'
 import { SerialQueue } from '../../base/state-dir.ts'
 import type { Table } from '../../base/table.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
@@ -29,6 +29,7 @@ import {
   type SubnetKey,
 } from '../../model/network.ts'
 import { type DockerNetwork, listNetworks } from './api.ts'
+import { OverrideChecker } from './compose-files.ts'
 import { findComposeProject } from './container.ts'
 import { routeOverlay } from './container-routes.ts'
 import type { DockerSource } from './docker.ts'
@@ -77,6 +78,7 @@ export interface DockerNetworksView {
 }
 
 const MIN_CHANGE_INTERVAL_MS = 1000
+const OVERRIDE_POLL_MS = 10_000
 
 type KeeperContext = Pick<DaemonContext, 'clock' | 'log' | 'health' | 'scope' | 'stateDirectory'>
 
@@ -109,6 +111,7 @@ export class NetworkKeeper {
       () => !this.#latest?.connection.signal.aborted && this.#problems,
     )
     ctx.health.watch('CONTAINER_OUTSIDE_PROJECT', () => summarizeCauses(this.#findStrays()))
+    this.#watchOverrides()
     scope.run(async (signal) => {
       for (;;) {
         await wakeup.wait({ signal })
@@ -137,6 +140,21 @@ export class NetworkKeeper {
       const [error] = engine ? await this.#apply(engine, changes ?? []) : []
       if (error) throw error
       return this.#toView(engine, changes)
+    })
+  }
+
+  /** This has a loop of its own, because a project may be on a file server that hangs. */
+  #watchOverrides(): void {
+    const checker = new OverrideChecker()
+    const code = 'COMPOSE_OVERRIDE_OUTDATED'
+    let edits: readonly string[] = []
+    this.#ctx.health.watch(code, () => summarizeCauses(edits))
+    runLoop(this.#ctx, { code, subject: 'files', pause: OVERRIDE_POLL_MS }, async () => {
+      const prepared = listProjects(this.#deps.networks.snapshot.rows.values())
+      const containers = (this.#latest?.running ?? []).filter(({ Labels }) =>
+        prepared.has(toDnsLabel(findComposeProject(Labels) ?? '')),
+      )
+      edits = await checker.findEdits(containers)
     })
   }
 

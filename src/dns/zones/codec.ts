@@ -11,7 +11,7 @@
  * | task name | scheduler count (1), then address list and framework name of each | |
  * | address list, agent first | | |
  * | port count (1), then each port | | |
- * | with the flag Compose: name count (1), each name, stateful service or '' | | |
+ * | with the flag Compose: name count (1), each name; the same and an address list for its shared network | | |
  * | time count (1), then each time (8) | | |
  * | address list with the addresses that get no PTR record; absent if empty | | |
  *
@@ -136,7 +136,8 @@ function writeTask(writer: FieldWriter, task: TaskPayload): void {
   })
   if (compose) {
     writeList(writer, compose.names, (name) => writer.shortText(name))
-    writer.shortText(compose.statefulService ?? '')
+    writeList(writer, compose.shared?.names ?? [], (name) => writer.shortText(name))
+    writeAddresses(writer, compose.shared?.addresses ?? [])
   }
   const { claimTimesMs, addressesWithoutPtr } = task
   if (claimTimesMs || addressesWithoutPtr)
@@ -229,13 +230,14 @@ function readTask(reader: FieldReader): TaskPayload | undefined {
 }
 
 function readCompose(reader: FieldReader, flags: number): ComposeNames {
-  const names = readList(reader, () => reader.shortText())
-  const statefulService = reader.shortText()
-  return {
-    names: names.filter(isHostName).slice(0, MAX_NAMES_PER_TASK),
-    isIsolated: (flags & ISOLATED) !== 0,
-    ...(isHostName(statefulService) && { statefulService }),
-  }
+  const readNames = () =>
+    readList(reader, () => reader.shortText())
+      .filter(isHostName)
+      .slice(0, MAX_NAMES_PER_TASK)
+  const names = readNames()
+  const shared = { names: readNames(), addresses: readAddresses(reader) }
+  const isIsolated = (flags & ISOLATED) !== 0
+  return { names, isIsolated, ...(shared.addresses.length > 0 && { shared }) }
 }
 
 function readPort(reader: FieldReader): ReportedPort | undefined {

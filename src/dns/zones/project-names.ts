@@ -1,12 +1,12 @@
 /** The names of containers in the domain of their Compose project, `NAME.PROJECT.<domain>` (ADR 46). */
 
-import { formatList } from '../../base/text.ts'
 import { isHostName, toDnsLabel, toDnsName } from '../../model/dns-name.ts'
 import { splitVipLabel } from '../../model/vip-label.ts'
 import type { TaskPayload } from './codec.ts'
 import {
   buildAddressRecords,
   buildCnameRecords,
+  DCOS_ZONE,
   type DnsNameClaim,
   VIP_DNS_ZONE,
 } from './records.ts'
@@ -16,7 +16,7 @@ import {
  * and any other to the container. As in Swarm, `tasks.NAME` always lists the containers.
  */
 export function buildProjectClaims(
-  { compose, namespace, nodeIp, addresses, ports }: TaskPayload,
+  { compose, namespace, addresses, ports }: TaskPayload,
   domain: string,
 ): readonly DnsNameClaim[] {
   if (compose === undefined || !isHostName(namespace)) return []
@@ -36,21 +36,27 @@ export function buildProjectClaims(
     const records = [...own, ...buildAddressRecords(`tasks.${full}`, addresses)]
     return { subject: `project ${name}.${namespace}`, claimant: '', records }
   })
-  if (compose.statefulService === undefined) return names
-  // This claim has no records. It only makes the arbiter list the hosts of the service.
-  const subject = `${STATEFUL_PREFIX}${compose.statefulService}.${namespace}`
-  return [...names, { subject, claimant: nodeIp, records: [] }]
+  const shared = (compose.shared?.names ?? []).map((name) => ({
+    subject: `shared ${name}.${namespace}`,
+    claimant: '',
+    records: buildAddressRecords(sharedNameOf(name, namespace), compose.shared?.addresses ?? []),
+  }))
+  return [...names, ...shared]
 }
 
-const STATEFUL_PREFIX = 'stateful '
+/** Returns the name that lists a service's addresses on a network that it shares with other projects. */
+export function sharedNameOf(name: string, project: string): string {
+  return `${name}.${toDnsLabel(project)}.shared.${DCOS_ZONE}`
+}
 
-/** Describes each service that has data of its own on several hosts, among the contested claims. */
-export function describeDuplicates(
-  conflicts: Iterable<readonly [string, readonly string[]]>,
-): readonly string[] {
-  return [...conflicts].flatMap(([subject, hosts]) =>
-    subject.startsWith(STATEFUL_PREFIX) && hosts.length > 1
-      ? `${subject.slice(STATEFUL_PREFIX.length)} has a volume and no VIP, but runs on ${formatList(hosts)}`
-      : [],
-  )
+/**
+ * Returns a name that leads to this container only, which is that of its id. The container's name is not
+ * unique, because Compose numbers the replicas of each host from 1.
+ */
+export function findReplicaName(
+  { compose, namespace }: TaskPayload,
+  domain: string,
+): string | undefined {
+  const id = compose?.names.findLast((name) => /^[\da-f]{12}$/.test(name))
+  return id && isHostName(namespace) ? `${id}.${namespace}.${domain}` : undefined
 }

@@ -318,7 +318,8 @@ function countItems(payload: DnsPayload | undefined): number {
   if (payload === undefined) return 0
   if (payload.kind !== 'task') return 1
   const { addresses, ports, compose } = payload
-  const names = 1 + (compose?.names.length ?? 0) * Math.max(addresses.length, 1)
+  const shared = compose?.shared ? compose.shared.names.length * compose.shared.addresses.length : 0
+  const names = 1 + shared + (compose?.names.length ?? 0) * Math.max(addresses.length, 1)
   return ports.reduce((sum, { vips }) => sum + 1 + vips.length, names + addresses.length)
 }
 

@@ -8,7 +8,7 @@
  */
 
 import { type DatedNameClaim, LAST_RANK_MS } from '../../cluster/name-seniority.ts'
-import { toDnsLabel, toDnsName } from '../../model/dns-name.ts'
+import { isHostName, toDnsLabel, toDnsName } from '../../model/dns-name.ts'
 import { familyOf } from '../../model/ip.ts'
 import { MAX_LABELS_PER_NAME } from '../../model/limits.ts'
 import type { NodeId } from '../../model/node.ts'
@@ -16,7 +16,7 @@ import type { Port } from '../../model/port.ts'
 import type { ReportedPort } from '../../model/task.ts'
 import { splitVipLabel } from '../../model/vip-label.ts'
 import type { MasterReport, NodeFields, TaskPayload } from './codec.ts'
-import { buildProjectClaims } from './project-names.ts'
+import { buildProjectClaims, findReplicaName, sharedNameOf } from './project-names.ts'
 import {
   buildAddressRecords,
   buildPtrRecords,
@@ -58,9 +58,14 @@ export function buildTaskNames(
   const vips = buildVipClaims(task)
   const timesMs = claimTimesMs.slice(1 + vips.length)
   const shortNames =
-    domain === undefined || task.compose?.isIsolated
+    domain === undefined
       ? []
-      : buildShortNameClaims(listShortNames(task, own, vips), domain, timesMs)
+      : buildShortNameClaims(
+          [...listShortNames(task, own, vips), ...listSharedNames(task)],
+          domain,
+          timesMs,
+        )
+  const reverseName = (domain && findReplicaName(task, domain)) || containerName(own)
   return [
     {
       subject: `task ${own}`,
@@ -74,7 +79,7 @@ export function buildTaskNames(
     ...containers.map((address) => ({
       subject: toReverseName(address),
       claimant: node,
-      records: buildPtrRecords(address, containerName(own)),
+      records: buildPtrRecords(address, reverseName),
     })),
   ]
 }
@@ -92,6 +97,7 @@ function listShortNames(
   own: string,
   vips: readonly DnsNameClaim[],
 ): readonly ShortNameCandidate[] {
+  if (compose?.isIsolated) return []
   // Docker reports only overlay addresses, which every host reaches even if a port is published too.
   const ownZone =
     (compose || namespace === 'docker') && addresses.length > 0 ? 'containerip' : 'autoip'
@@ -106,6 +112,15 @@ function listShortNames(
     const [label = '', framework = '', ...more] = name.split('.')
     return more.length > 0 ? [] : { kind, label, framework, target: `${name}.${zone}` }
   })
+}
+
+/** On one host, Docker answers these names for every container on the same network. */
+function listSharedNames({ compose, namespace }: TaskPayload): readonly ShortNameCandidate[] {
+  const names = isHostName(namespace) ? (compose?.shared?.names ?? []) : []
+  const framework = toDnsLabel(namespace)
+  return names
+    .filter((label) => !label.includes('.'))
+    .map((label) => ({ kind: 'task', label, framework, target: sharedNameOf(label, namespace) }))
 }
 
 function containerName(own: string): string {

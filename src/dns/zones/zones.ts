@@ -23,7 +23,6 @@ import type { NodeId } from '../../model/node.ts'
 import type { Cname } from '../config.ts'
 import type { DnsConfigTable } from '../server/sync.ts'
 import { decodePayload } from './codec.ts'
-import { describeDuplicates } from './project-names.ts'
 import {
   buildAddressRecords,
   buildPtrRecords,
@@ -92,10 +91,8 @@ export function maintainZones(
   let areTasksKnown = false
   /** The search visits every name, so its result is kept until the zones change. */
   let collisions: readonly NavstarError[] | undefined
-  let duplicates: readonly string[] | undefined
   const publish = (): void => {
     collisions = undefined
-    duplicates = undefined
     const areVipsKnown = areTasksKnown && vips.snapshot.isComplete
     const zones = buildZones(areTasksKnown, areVipsKnown, domain)
     sets.flush([...aliases, ...zones], areVipsKnown)
@@ -136,10 +133,6 @@ export function maintainZones(
         .sort(),
     ),
   )
-  health.watch('SERVICE_DUPLICATED', () => {
-    duplicates ??= describeDuplicates(claims.conflicts())
-    return summarizeCauses(duplicates)
-  })
   return { entries: sets, problems, listTaskNames: (node) => registry.listTaskNames(node) }
 }
 

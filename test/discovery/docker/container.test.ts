@@ -200,7 +200,11 @@ test('a container of Compose belongs to its project, and has Docker’s names th
   expect(toTask('shop', { ...shared, ...own })).toMatchObject({
     namespace: 'shop',
     addresses: ['10.56.0.2'],
-    compose: { names: ['events_db', 'node1', 'web-1', 'a'.repeat(12)], isIsolated: true },
+    compose: {
+      names: ['events_db', 'node1', 'web-1', 'a'.repeat(12)],
+      isIsolated: true,
+      shared: { names: ['web-1', 'public'], addresses: ['9.0.1.2'] },
+    },
   })
   expect(toTask('blog', shared)).toMatchObject({
     namespace: 'blog',

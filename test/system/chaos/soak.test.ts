@@ -22,7 +22,7 @@ import { shuffled } from '../../../testbed/random.ts'
 import { requireFeature } from '../../feature.ts'
 import { POLL_OPTIONS } from '../systemd/cluster/poll.ts'
 
-const UP = 'cd /root/shop; docker compose --progress quiet up -d --no-deps'
+const UP = 'cd /root/shop; docker compose --progress quiet up -d'
 const PAGES = { name: 'web.shop.navstar.internal', port: 80, perSecond: 30 }
 const ORDERS = { name: '10.99.0.2', port: 80, path: '/order', perSecond: 2 }
 /** The load and the observation continue for this long after an event, so that its late effects show. */

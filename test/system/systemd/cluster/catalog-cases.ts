@@ -21,7 +21,7 @@ const START_TRAEFIK = `navstar networks add proxy --subnet 10.9.0.0/16/24 --isol
   NOMAD_TOKEN=$(cat /etc/navstar/catalog-token) docker run -d --name traefik -e NOMAD_TOKEN --network proxy \\
   -l VIP_0=/traefik:80 -l VIP_0_PUBLISH=80 -l VIP_1=/traefik:443 -l VIP_1_PUBLISH=443 \\
   -v ${TRAEFIK_PROGRAM}:/usr/bin/traefik busybox traefik \\
-  --entryPoints.web.address=:80 --entryPoints.websecure.address=:443 \\
+  --entryPoints.web.address=:80 --entryPoints.websecure.address=:443 --serversTransport.maxIdleConnsPerHost=-1 \\
   --providers.nomad.endpoint.address=${CATALOG} \\
   --providers.nomad.exposedByDefault=false --providers.nomad.refreshInterval=500ms`
 
@@ -146,7 +146,7 @@ export function describeCatalog(getLan: () => Lan): void {
     test('serve a Compose project with HTTPS and sticky sessions, once its network is allowed', async () => {
       const inProject = (script: string) => host(1).sh(`cd /root/wiki; ${script}`)
       await host(1).write('/root/wiki/compose.yaml', COMPOSE_FILE)
-      await inProject(`navstar compose init --yes; docker compose --progress quiet up -d
+      await inProject(`navstar compose init --yes; docker compose --progress quiet up -d web
         navstar networks set wiki.default --allow proxy`)
       const request =
         'curl -skim2 --resolve wiki.example.com:443:10.99.0.2 https://wiki.example.com'

@@ -12,8 +12,8 @@ import { POLL_OPTIONS } from './poll.ts'
 const MEMBERS = [1, 2, 3]
 /** The services of each project on hosts 1, 2 and 3. Every call but one crosses hosts. */
 const PLACEMENT = {
-  shop: ['proxy worker', 'web db', 'queue web'],
-  staging: ['proxy db', 'queue worker', 'web'],
+  shop: ['proxy,worker', 'web,db', 'queue,web'],
+  staging: ['proxy,db', 'queue,worker', 'web'],
 } as const
 const PORTS = { shop: 8000, staging: 8001 } as const
 type Project = keyof typeof PLACEMENT
@@ -69,18 +69,19 @@ export function describeCompose(getLan: () => Lan): void {
     test('runs as two projects across three hosts, without edits', async () => {
       const init = (flags: string) => host(1).sh(`cd /root/shop; navstar compose init ${flags}`)
       expect(await init('--yes')).toMatch(
-        /Ready: host1, host2, host3.*--no-deps queue.*--no-deps web/s,
+        /Ready: host1, host2, host3.*COMPOSE_PROFILES=db,proxy,queue,web,worker/s,
       )
       expect(await init('')).toContain('up to date')
       const override = await host(1).sh('cat /root/shop/compose.override.yaml')
       for (const number of [2, 3])
         await host(number).write('/root/shop/compose.override.yaml', override)
-      const early = await host(2).try(`${compose('staging')} up -d --no-deps queue`)
+      const early = await host(2).try(`${compose('staging')} up -d queue`)
       expect(early.output).toContain('staging.back declared as external')
       await init('--yes -p staging')
       for (const project of ['shop', 'staging'] as const)
         await onMembers(
-          (number) => `${compose(project)} up -d --no-deps ${PLACEMENT[project][number - 1]}`,
+          (number) =>
+            `export COMPOSE_PROFILES=${PLACEMENT[project][number - 1]}; ${compose(project)} up -d`,
         )
       await host(3).sh(
         'timeout 60 navstar services wait db.shop; timeout 60 navstar services wait web.staging',
@@ -93,7 +94,7 @@ export function describeCompose(getLan: () => Lan): void {
       const vip = await host(1).sh('ask-glibc web.shop.navstar.internal')
       expect(replicas).not.toContain(vip)
       const db = await addressOf(2, 'shop-db-1')
-      expect(await host(1).sh('navstar connect db.shop:5432')).toContain(db)
+      expect(await host(1).sh('navstar connect db.shop:5432 --from web.shop')).toContain(db)
       for (const ask of ['ask-glibc', 'ask-musl']) {
         const script = `${ask} web; ${ask} db; ${ask} shop-db-1; ${ask} tasks.web | sort`
         for (const number of [2, 3])
@@ -174,7 +175,7 @@ export function describeCompose(getLan: () => Lan): void {
 
     test('is reported if a service was started without the generated file', async () => {
       const readStatus = async () => (await host(1).try('navstar status')).output
-      await host(1).sh(`${compose('shop')} -f compose.yaml up -d --no-deps queue`)
+      await host(1).sh(`${compose('shop')} -f compose.yaml up -d queue`)
       await expect
         .poll(readStatus, POLL_OPTIONS)
         .toContain('shop-queue-1 is on Docker’s own network')
@@ -200,12 +201,47 @@ export function describeCompose(getLan: () => Lan): void {
       await getLan().setNames([])
     })
 
-    test('is reported if a forgotten --no-deps starts a second database', async () => {
-      const readStatus = async () => (await host(1).try('navstar status')).output
-      await host(3).sh(`${compose('shop')} up -d db`)
-      await expect.poll(readStatus, POLL_OPTIONS).toContain('db.shop has a volume and no VIP')
-      await host(3).sh('docker rm -f shop-db-1')
-      await expect.poll(readStatus, POLL_OPTIONS).not.toContain('db.shop')
+    test('starts no second database for a service that depends on it', async () => {
+      await host(1).sh(
+        `${compose('shop')} up -d worker; ${compose('shop')} run --rm -T worker true`,
+      )
+      const list = "docker ps -a -f name=^shop- --format '{{.Names}}' | sort"
+      expect(await host(1).sh(list)).toBe('shop-proxy-1\nshop-worker-1')
+    })
+
+    test('gives each replica a reverse name that leads back to it', async () => {
+      for (const number of [2, 3]) {
+        const address = await addressOf(number, 'shop-web-1')
+        const [, name] = (await host(1).sh(`getent hosts ${address}`)).split(/\s+/)
+        expect(await inside(1, 'shop-proxy-1', `ask-glibc ${name}`)).toBe(address)
+      }
+    })
+
+    test('shares names over an external network, and an edit without effect is reported', async () => {
+      const start = (number: number, name: string) =>
+        host(number).sh(
+          `mkdir /root/${name}; cd /root/${name}; cat >compose.yaml; echo NAME=${name}-front >vars
+          navstar compose init --yes --env-file vars; docker compose --progress quiet --env-file vars up -d app`,
+          `services: {app: {image: nginx, hostname: ${name}, container_name: $NAME, networks: [default, navstar]}}
+networks: {navstar: {external: true}}`,
+        )
+      await Promise.all([start(1, 'news'), start(2, 'edge')])
+      await host(1).sh("sed -i 's/default, navstar/default/' /root/news/compose.yaml")
+      for (const [number, client] of [
+        [2, 'edge-front'],
+        [3, 'site'],
+      ] as const)
+        await expect
+          .poll(() => inside(number, client, 'curl -sm3 news-front'), POLL_OPTIONS)
+          .toBe('news')
+      await expect
+        .poll(async () => (await host(1).try('navstar status')).output, POLL_OPTIONS)
+        .toContain('/root/news/compose.yaml has changed')
+      await Promise.all(
+        ['news', 'edge'].map((name, at) =>
+          host(at + 1).sh(`docker rm -f ${name}-front; navstar compose remove --yes ${name}`),
+        ),
+      )
     })
 
     test('that does not use navstar reaches no other `db` either, and that is reported', async () => {

@@ -93,7 +93,7 @@ test('publishing, with the project of the Compose guide', async (ctx) => {
   await follow(lan, 'guides/discovery.md#enable-the-catalog')
   const labels = readBlocks('guides/publish.md').findLast(({ language }) => language === 'yaml')
   await lan.host(2).write('/root/shop/labels.yaml', labels?.text ?? '')
-  await sh(2, 'echo COMPOSE_FILE=compose.yaml:compose.override.yaml:labels.yaml >/root/shop/.env')
+  await sh(2, 'echo COMPOSE_FILE=compose.yaml:compose.override.yaml:labels.yaml >>/root/shop/.env')
   const output = await follow(lan, 'guides/publish.md', {
     ...WITH_TRAEFIK,
     directory: '/root/shop',
