@@ -5,7 +5,7 @@ import { requireFeature } from '../../../feature.ts'
 import { POLL_OPTIONS } from './poll.ts'
 
 const CLIENT_HOSTS = [1, 2]
-const PLACES = ['', 'docker exec overlay', 'docker exec bridged']
+const PLACES = ['docker exec hosted', 'docker exec overlay', 'docker exec bridged']
 
 let lan: Lan
 
@@ -17,6 +17,7 @@ beforeEach(async (ctx) => {
   await lan.createCluster()
   await lan.host(2).setDataplane('nftables')
   await onClients(`docker run -d --name overlay --network navstar busybox sleep infinity
+    docker run -d --name hosted --network host busybox sleep infinity
     docker run -d --name bridged busybox sleep infinity`)
   await lan.host(3).sh(`run='docker run -d --restart always'
     $run --name queue --network navstar -l VIP_0=/queue:6379 redis
@@ -38,7 +39,7 @@ async function startClients(): Promise<void> {
   const names = ['queue', 'mapped'].map((name) => `${name}.navstar.internal`)
   for (const name of names)
     await expect
-      .poll(() => onClients(`timeout 3 redis-cli -h ${name} ping`), POLL_OPTIONS)
+      .poll(() => onClients(`docker exec hosted timeout 3 redis-cli -h ${name} ping`), POLL_OPTIONS)
       .toEqual(['PONG', 'PONG'])
   const address = await lan
     .host(3)
