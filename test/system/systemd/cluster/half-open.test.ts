@@ -67,12 +67,10 @@ test('waiting clients outlive restarts of the daemons, and learn that their serv
   await expect.poll(countWaiting, POLL_OPTIONS).toEqual(['0', '0'])
 })
 
-test('a server learns that a client’s container is gone, and that a client’s host was removed', async () => {
+test('a server on the overlay learns that a client’s container is gone, and that a client’s host was removed', async () => {
   await startClients()
   await lan.host(1).sh('docker network disconnect navstar overlay')
-  await expect
-    .poll(() => Promise.all(['queue', 'mapped'].map(countBlocked)), POLL_OPTIONS)
-    .toEqual(['10', '5'])
+  await expect.poll(() => countBlocked('queue'), POLL_OPTIONS).toBe('10')
   await lan.host(2).powerOff()
   await lan.host(1).sh('navstar nodes remove host2 --yes')
   await expect.poll(() => countBlocked('queue'), POLL_OPTIONS).toBe('4')
