@@ -442,7 +442,8 @@ describe('encryption', () => {
       )
       expect(await read(2, `${attempts.join(' ')} wait`)).toBe('')
     })
-    expect(seen).not.toMatch(/\.(64000|900\d): /)
+    // The other daemons probe the ports of a silent host, with handshakes that carry no data.
+    expect(seen).not.toMatch(/swordfish|\.64000: |IP6? (?!10\.99\.0\.[13]\.)\S+ > \S+\.900\d: /)
     await lan.host(2).sh('systemctl start navstar')
     await expect.poll(askAll, POLL_OPTIONS).toBeDefined()
   })
