@@ -120,11 +120,15 @@ class ChaosRun {
       const [startMs, time] = [monotonicMs(), new Date().toISOString().slice(11, 23)]
       this.lastFault = `fault ${this.faults + 1} (${kind})`
       const health = new HealthObserver(target.cluster)
-      const fault = await inject(target).finally(() => health.stop())
-      this.lastFault = `fault ${++this.faults} (${kind}: ${fault.details})`
-      const failed = await this.#verify(target, fault, { startMs, health, holders })
-      const seconds = ((monotonicMs() - startMs) / 1000).toFixed(1)
-      print(`${time} ${this.lastFault}: ${seconds} s, ${failed}`)
+      try {
+        const fault = await inject(target)
+        this.lastFault = `fault ${++this.faults} (${kind}: ${fault.details})`
+        const failed = await this.#verify(target, fault, { startMs, health, holders })
+        const seconds = ((monotonicMs() - startMs) / 1000).toFixed(1)
+        print(`${time} ${this.lastFault}: ${seconds} s, ${failed}`)
+      } finally {
+        health.stop()
+      }
     }
   }
 

@@ -35,7 +35,8 @@ export class HealthObserver {
       this.#reportedMs.some((atMs) => atMs >= startMs && atMs <= startMs + REPORT_WITHIN_MS)
     return [...byPath].flatMap(([path, own]) => {
       const isSilent = listOutageStarts(own).some((startMs) => !isReported(startMs))
-      return isSilent ? `${path} failed for 5 s while every node reported health` : []
+      const causes = [...new Set(own.map(({ kind, cause }) => `${kind}: ${cause}`))].join(', ')
+      return isSilent ? `${path} failed for 5 s while every node reported health (${causes})` : []
     })
   }
 

@@ -113,9 +113,10 @@ export class WeightCalculator {
       const before = this.#services.get(key)
       if (before === undefined) continue
       const weighted = this.#calculate(key, before.desired, nowMs)
-      const isSame = weighted.backends.every(
-        ({ weight }, at) => before.weighted.backends[at]?.weight === weight,
-      )
+      const isSame = weighted.backends.every(({ weight, drainReason }, at) => {
+        const earlier = before.weighted.backends[at]
+        return earlier?.weight === weight && earlier.drainReason === drainReason
+      })
       if (!isSame) changes.set(key, weighted)
     }
     return changes
@@ -169,8 +170,12 @@ function ejectFailing(
   )
   const working = suspected.length > healthy.length ? [...healthy, ...suspected] : healthy
   const kept = new Set([working, unanswered, active].find(({ length }) => length > 0))
+  // Without this reason, the option `drain` would end the connections of a backend that is only slow.
+  const eject = (backend: Backend): Backend =>
+    suspected.includes(backend) ? { ...backend, weight: 0, drainReason: 'suspect' } : { ...backend, weight: 0 }
+  const backends = service.backends.map((each) => (kept.has(each) || each.weight === 0 ? each : eject(each)))
   return {
-    service: kept.size < active.length ? zeroWeights(service, (each) => !kept.has(each)) : service,
+    service: kept.size < active.length ? { ...service, backends } : service,
     isInPanicMode: kept.size > healthy.length,
   }
 }

@@ -64,6 +64,14 @@ describe('health', () => {
     expect(calculator.setFailing(fail(), 3).size).toBe(0)
   })
 
+  test('starts no drain until a probe has confirmed a suspicion', () => {
+    give(serviceWith([[1], [1]]))
+    const eject = (verdict: Verdict) =>
+      calculator.setFailing(new Map([[toEndpointKey('tcp', backend(0, [1])), verdict]]), 1).get(KEY)?.backends[0]
+    expect(eject('suspected')).toMatchObject({ weight: 0, drainReason: 'suspect' })
+    expect(eject('unanswered')).toEqual(backend(0, [0]))
+  })
+
   test('ejects no backend when most are only suspected, and reports panic mode', () => {
     give(serviceWith([[1], [1], [1]]))
     calculator.setFailing(fail(0), 1)
