@@ -433,6 +433,8 @@ const DEFINITIONS = {
     part: 'ingress',
     summary: 'A floating address has two holders',
     hint: 'They do not hear each other’s ARP or NDP. Check that they share a link, and that the switch does not isolate their ports.',
+    // A holder that has rebooted is alive for a moment with its old record.
+    delayMs: 10_000,
     gossip: 'sampled',
     isLogged: true,
   },

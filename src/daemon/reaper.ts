@@ -25,6 +25,13 @@ export function reapConnections(
             ranges: config.overlay,
           }),
       },
+    // In an encrypted cluster, peers reach a host port at the VTEP address.
+    listHostPorts: () => {
+      const vtep = topology?.vteps.snapshot.rows.get(gossip.self)?.address
+      return [...l4lb.localBackends.snapshot.rows.values()].flatMap((backend) =>
+        vtep ? [backend, { address: vtep, port: backend.port }] : backend,
+      )
+    },
     containers: overlay?.containers,
     cgroup: config.l4lb.cgroup,
   })

@@ -18,12 +18,8 @@ import {
   parseRecordId,
   RECORD_KINDS,
 } from '../model/record.ts'
+import type { TrackedConnection } from './connections.ts'
 import { type DepartureAges, decodeNotice } from './departures.ts'
-
-/** A local socket, with the address that it reaches after the translation of a VIP. */
-export interface IdleConnection extends OpenConnection {
-  readonly peer: Ip
-}
 
 export interface HalfOpenInputs {
   readonly records: Table<GossipRecordId, ClusterRecord>
@@ -32,7 +28,7 @@ export interface HalfOpenInputs {
   readonly prefixesOf: (node: NodeId) => readonly Cidr[]
   /** Resolves to undefined if the node does not answer. */
   readonly ask: (node: NodeId) => Promise<DepartureAges | undefined>
-  readonly listIdle: (minIdleMs: number) => Promise<readonly IdleConnection[]>
+  readonly listIdle: (minIdleMs: number) => Promise<readonly TrackedConnection[]>
   readonly abort: (connections: readonly OpenConnection[]) => Promise<number>
 }
 
@@ -48,7 +44,7 @@ interface Removal {
   /** Is called after a pause. Returns none if the node has not been removed after all. */
   readonly prefixes: () => readonly Cidr[]
   /** False for a connection that needs no tunnel, because the removed host may still be running. */
-  readonly affects: (connection: IdleConnection) => boolean
+  readonly affects: (connection: TrackedConnection) => boolean
 }
 
 /** What has happened on a node since its connections were last checked. */
@@ -130,7 +126,10 @@ export class HalfOpenConnections {
     const startMs = clock.nowMs()
     const due = this.#listCheckable().filter(({ atMs }) => startMs - atMs >= SETTLE_MS / 2)
     if (due.length === 0) return
-    const byPeer = Map.groupBy(await this.#inputs.listIdle(SETTLE_MS / 2), ({ peer }) => peer)
+    const byPeer = Map.groupBy(
+      await this.#inputs.listIdle(SETTLE_MS / 2),
+      ({ inbound }) => inbound.source.address,
+    )
     const listedMs = clock.nowMs()
     this.#pauseMs = Math.min(
       MAX_PAUSE_MS,

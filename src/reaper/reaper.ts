@@ -1,30 +1,26 @@
 /**
  * Ends the TCP connections on which a local program would otherwise wait forever (ADR 56). Suspicion only
  * steers new connections. Open ones end on evidence (`half-open.ts`), or after a long silence of one of
- * several backends (`silent-backends.ts`).
+ * several backends (`silent-backends.ts`), whose host learns of it later (`resets.ts`).
  */
 import { readFileSync } from 'node:fs'
 import { uptime } from 'node:os'
 import * as v from 'valibot'
 import type { DaemonContext } from '../base/context.ts'
-import { fallBack } from '../base/errors.ts'
 import { isHostReachable, LATE_ANSWER_MS } from '../base/net.ts'
 import { readBootId } from '../base/state-files.ts'
 import type { Table } from '../base/table.ts'
 import type { RecordSource } from '../cluster/record-source.ts'
-import { formatTuple } from '../kernel/conntrack.ts'
-import { openNamespace } from '../kernel/namespace.ts'
-import { NETFILTER_UNSUPPORTED } from '../kernel/operation.ts'
-import { abortConnections, listOpenConnections, type OpenConnection } from '../kernel/sockets.ts'
+import { abortConnections, listOpenConnections } from '../kernel/sockets.ts'
 import { type Cidr, toHostPrefix } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
-import { isLoopback } from '../model/ip.ts'
 import type { TunnelPeer } from '../model/network.ts'
 import type { Member, NodeId, Rpc } from '../model/node.ts'
 import { RECORD_KINDS } from '../model/record.ts'
-import { formatEndpoint } from '../model/vip.ts'
+import { resolveNat } from './connections.ts'
 import { AGES_SCHEMA, DepartureLog } from './departures.ts'
-import { HalfOpenConnections, type HalfOpenInputs, type IdleConnection } from './half-open.ts'
+import { HalfOpenConnections, type HalfOpenInputs } from './half-open.ts'
+import { ResetRelay } from './resets.ts'
 import { type SilenceInputs, SilentBackends } from './silent-backends.ts'
 
 export interface ReaperInputs<Peer, Container> {
@@ -43,6 +39,8 @@ export interface ReaperInputs<Peer, Container> {
     | undefined
   /** The containers on this host's overlay bridges, by the name of their port. */
   readonly containers?: Table<string, Container> | undefined
+  /** Lists the addresses at which other hosts reach this host's backends. */
+  readonly listHostPorts: () => Parameters<typeof resolveNat>[1]
   /** A cgroup2 directory. If it is set, only the network namespaces of its processes are searched. */
   readonly cgroup?: string | undefined
 }
@@ -55,30 +53,35 @@ export function startReaper<
   Container extends { readonly addresses: readonly Ip[] },
 >(
   daemon: DaemonContext,
-  { gossip, l4lb, tunnels, containers, cgroup }: ReaperInputs<Peer, Container>,
+  { gossip, l4lb, tunnels, containers, cgroup, listHostPorts }: ReaperInputs<Peer, Container>,
 ): { readonly records: readonly RecordSource[] } {
   const ctx = { ...daemon, log: daemon.log.child('reaper') }
   const { self, members, records, rpc } = gossip
   const departures = new DepartureLog(ctx.clock, { id: readBootId(), uptimeMs: readUptimeMs })
   if (containers) ctx.scope.defer(departures.follow(containers))
   rpc.define('departures', v.object({}), () => departures.ages())
+  const prefixesOf = (node: NodeId): readonly Cidr[] => {
+    const [member, peer] = [members.snapshot.rows.get(node), tunnels?.peers.snapshot.rows.get(node)]
+    const host = member && member.state !== 'left' ? [toHostPrefix(member.endpoint.address)] : []
+    return [...host, ...((peer && tunnels?.prefixesOf(peer)) ?? [])]
+  }
+  const listIdle = async (minIdleMs: number) =>
+    resolveNat(await listOpenConnections({ cgroup, minIdleMs }), listHostPorts())
+  const sockets = { members, prefixesOf, listIdle, abort: abortConnections }
+  const resets = new ResetRelay(ctx, { ...sockets, rpc })
   new SilentBackends(ctx, {
     ...l4lb,
     members,
     isReachable: (backend) => isHostReachable(backend, LATE_ANSWER_MS),
+    relayResets: (peer, terminate) => resets.relay(peer, terminate),
   })
   const halfOpen = new HalfOpenConnections(ctx, {
+    ...sockets,
     records,
-    members,
-    prefixesOf: (node) => {
-      if (node === self) return departures.ages().ended.map(([address]) => toHostPrefix(address))
-      const [member, peer] = [
-        members.snapshot.rows.get(node),
-        tunnels?.peers.snapshot.rows.get(node),
-      ]
-      const host = member?.state === 'alive' ? [toHostPrefix(member.endpoint.address)] : []
-      return [...host, ...((peer && tunnels?.prefixesOf(peer)) ?? [])]
-    },
+    prefixesOf: (node) =>
+      node === self
+        ? departures.ages().ended.map(([address]) => toHostPrefix(address))
+        : prefixesOf(node),
     ask: async (node) => {
       if (node === self) return departures.ages()
       // Gossip reports a node that does not answer.
@@ -88,8 +91,6 @@ export function startReaper<
       const result = v.safeParse(AGES_SCHEMA, answer)
       return result.success ? result.output : undefined
     },
-    listIdle: async (minIdleMs) => resolveVips(await listOpenConnections({ cgroup, minIdleMs })),
-    abort: abortConnections,
   })
   const unsubscribe = tunnels?.peers.onChange(({ before, snapshot }) => {
     for (const [node, peer] of before) {
@@ -99,8 +100,8 @@ export function startReaper<
           isRemoved(peer, members.snapshot.rows, tunnels.peers.snapshot.rows)
             ? [toHostPrefix(peer.nodeIp), ...tunnels.prefixesOf(peer)]
             : [],
-        affects: ({ source, peer: address }) =>
-          address !== peer.nodeIp ||
+        affects: ({ source, inbound }) =>
+          inbound.source.address !== peer.nodeIp ||
           [...(containers?.snapshot.rows.values() ?? [])].some(({ addresses }) =>
             addresses.includes(source.address),
           ),
@@ -123,32 +124,6 @@ function isRemoved(
     ![...members.values()].some(isPresent) &&
     [...peers.values()].every((each) => each.nodeIp !== nodeIp)
   )
-}
-
-/** With nftables and IPVS, only conntrack knows the backend of a connection to a VIP. */
-async function resolveVips(
-  connections: readonly OpenConnection[],
-): Promise<readonly IdleConnection[]> {
-  const remote = connections.filter(({ destination }) => !isLoopback(destination.address))
-  if (remote.length === 0) return []
-  const destinations = new Map(
-    remote.map(({ destination }) => [formatEndpoint(destination), destination]),
-  )
-  const filters = [...destinations.values()].map(
-    (originalDestination) => ({ protocol: 'tcp', originalDestination }) as const,
-  )
-  const host = await openNamespace()
-  const entries = await host.conntrack
-    .entries(filters)
-    .catch(fallBack([], ...NETFILTER_UNSUPPORTED))
-    .finally(() => host.close())
-  const backends = new Map(
-    entries.map(({ original, reply }) => [formatTuple(original), reply.source.address]),
-  )
-  return remote.map((each) => ({
-    ...each,
-    peer: backends.get(formatTuple(each)) ?? each.destination.address,
-  }))
 }
 
 /** Counts from the start of process 1, because a system container has the kernel's uptime. **Source:** proc_pid_stat(5) */

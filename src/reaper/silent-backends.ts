@@ -7,6 +7,7 @@ import type { DaemonContext } from '../base/context.ts'
 import { runLoop } from '../base/health.ts'
 import type { Table } from '../base/table.ts'
 import { type BackendRecord, type BackendRecordKey, isExternalBackend } from '../model/backend.ts'
+import type { Ip } from '../model/ip.ts'
 import { type Member, type NodeId, visibilityOf } from '../model/node.ts'
 import {
   type Backend,
@@ -31,6 +32,8 @@ export interface SilenceInputs {
   }
   /** Resolves to true on any response from the endpoint, including a refused connection. */
   readonly isReachable: (endpoint: ServiceBackend['backend']) => Promise<boolean>
+  /** Runs `terminate`, and tells the peer's host once that answers again. */
+  readonly relayResets: (peer: Ip, terminate: () => Promise<void>) => Promise<void>
 }
 
 /** Longer than the pause of a virtual machine or the convergence of a network. */
@@ -133,7 +136,8 @@ export class SilentBackends {
       return remainingMs <= 0 && this.#candidates.get(nameOf(each)) === each
     })
     if (dead.length === 0) return
-    await this.#inputs.dataplane.terminateConnections(dead)
+    const { dataplane, relayResets } = this.#inputs
+    await relayResets(backend.address, () => dataplane.terminateConnections(dead))
     for (const each of dead) this.#candidates.delete(nameOf(each))
     const fields = { address: backend.address, backends: dead.length }
     this.#ctx.log.warn('terminated connections to unreachable backends', fields)

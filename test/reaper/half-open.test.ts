@@ -42,7 +42,7 @@ async function start() {
         const end = { address, port: 80 }
         return {
           cookie,
-          peer: address,
+          inbound: { source: end, destination: end },
           idleMs: clock.nowMs() - receivedMs,
           source: end,
           destination: end,

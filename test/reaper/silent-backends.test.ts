@@ -50,6 +50,7 @@ beforeEach(async () => {
         for (const text of textsOf(members)) connected.delete(text)
       },
     },
+    relayResets: (_, terminate) => terminate(),
     isReachable: async ({ address }) => {
       asked.push(address)
       return present.has(address)

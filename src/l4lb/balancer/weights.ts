@@ -172,8 +172,12 @@ function ejectFailing(
   const kept = new Set([working, unanswered, active].find(({ length }) => length > 0))
   // Without this reason, the option `drain` would end the connections of a backend that is only slow.
   const eject = (backend: Backend): Backend =>
-    suspected.includes(backend) ? { ...backend, weight: 0, drainReason: 'suspect' } : { ...backend, weight: 0 }
-  const backends = service.backends.map((each) => (kept.has(each) || each.weight === 0 ? each : eject(each)))
+    suspected.includes(backend)
+      ? { ...backend, weight: 0, drainReason: 'suspect' }
+      : { ...backend, weight: 0 }
+  const backends = service.backends.map((each) =>
+    kept.has(each) || each.weight === 0 ? each : eject(each),
+  )
   return {
     service: kept.size < active.length ? { ...service, backends } : service,
     isInPanicMode: kept.size > healthy.length,

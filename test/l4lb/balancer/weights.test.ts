@@ -67,7 +67,8 @@ describe('health', () => {
   test('starts no drain until a probe has confirmed a suspicion', () => {
     give(serviceWith([[1], [1]]))
     const eject = (verdict: Verdict) =>
-      calculator.setFailing(new Map([[toEndpointKey('tcp', backend(0, [1])), verdict]]), 1).get(KEY)?.backends[0]
+      calculator.setFailing(new Map([[toEndpointKey('tcp', backend(0, [1])), verdict]]), 1).get(KEY)
+        ?.backends[0]
     expect(eject('suspected')).toMatchObject({ weight: 0, drainReason: 'suspect' })
     expect(eject('unanswered')).toEqual(backend(0, [0]))
   })

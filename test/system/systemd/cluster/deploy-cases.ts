@@ -27,7 +27,10 @@ export function describeDeployments(getLan: () => Lan): void {
         await expect.poll(() => read(1, 'curl -s scaled'), POLL_OPTIONS).toBe('second')
       })
       expect(counts).toMatchObject({ ...NO_FAILURES, lostRequests: 0 })
-      expect(await read(1, 'navstar services list')).not.toContain('scaled.docker:443')
+      // The daemon caches its assessment of the cluster for a moment.
+      await expect
+        .poll(() => read(1, 'navstar services list'), { timeout: 10_000 })
+        .not.toContain('scaled.docker:443')
     })
 
     test('keeps the name of a service without backends, and refuses its connections', async () => {

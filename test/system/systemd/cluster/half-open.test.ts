@@ -67,10 +67,30 @@ test('waiting clients outlive restarts of the daemons, and learn that their serv
   await expect.poll(countWaiting, POLL_OPTIONS).toEqual(['0', '0'])
 })
 
-test('a server on the overlay learns that a client’s container is gone, and that a client’s host was removed', async () => {
+test('a server that was cut off learns which of its clients have gone to another backend', async () => {
+  await startClients()
+  await lan
+    .host(1)
+    .sh(
+      'docker run -d --name spare --network navstar -l VIP_0=/queue:6379 -l VIP_1=/mapped:6379 redis',
+    )
+  await lan.router.sh(`nft 'add table bridge cut; add chain bridge cut forward { type filter hook forward priority 0; }
+    add rule bridge cut forward iifname port0-3 drop; add rule bridge cut forward oifname port0-3 drop'`)
+  await expect.poll(countWaiting, POLL_OPTIONS).toEqual(['3', '3'])
+  await lan.router.sh('nft delete table bridge cut')
+  await lan.host(1).sh('docker rm -f spare')
+  await expect
+    .poll(() => Promise.all(['queue', 'mapped'].map(countBlocked)), POLL_OPTIONS)
+    .toEqual(['6', '0'])
+  expect(await countWaiting()).toEqual(['3', '3'])
+})
+
+test('a server learns that a client’s container is gone, and that a client’s host was removed', async () => {
   await startClients()
   await lan.host(1).sh('docker network disconnect navstar overlay')
-  await expect.poll(() => countBlocked('queue'), POLL_OPTIONS).toBe('10')
+  await expect
+    .poll(() => Promise.all(['queue', 'mapped'].map(countBlocked)), POLL_OPTIONS)
+    .toEqual(['10', '5'])
   await lan.host(2).powerOff()
   await lan.host(1).sh('navstar nodes remove host2 --yes')
   await expect.poll(() => countBlocked('queue'), POLL_OPTIONS).toBe('4')
