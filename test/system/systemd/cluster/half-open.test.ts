@@ -6,6 +6,8 @@ import { POLL_OPTIONS } from './poll.ts'
 
 const CLIENT_HOSTS = [1, 2]
 const PLACES = ['docker exec hosted', 'docker exec overlay', 'docker exec bridged']
+/** redis-cli would free itself, because it turns on TCP keepalives. */
+const WAIT_FOR_JOB = 'echo blpop jobs 0; read reply'
 
 let lan: Lan
 
@@ -27,7 +29,7 @@ afterAll(() => lan?.close())
 
 const onClients = (script: string) =>
   Promise.all(CLIENT_HOSTS.map((number) => lan.host(number).sh(script)))
-const countWaiting = () => onClients('pgrep -cx redis-cli || true')
+const countWaiting = () => onClients("pgrep -cf '^sh -c echo blpop' || true")
 const countBlocked = async (name: string) =>
   /blocked_clients:(\d+)/.exec(
     await lan.host(3).sh(`docker exec ${name} redis-cli info clients`),
@@ -35,7 +37,7 @@ const countBlocked = async (name: string) =>
 
 /** Starts nine clients on each host. Three of them call the container by its own address. */
 async function startClients(): Promise<void> {
-  await onClients('pkill -x redis-cli || true')
+  await onClients("pkill -f '^sh -c echo blpop' || true")
   const names = ['queue', 'mapped'].map((name) => `${name}.navstar.internal`)
   for (const name of names)
     await expect
@@ -46,7 +48,7 @@ async function startClients(): Promise<void> {
     .sh('docker inspect -f {{.NetworkSettings.Networks.navstar.IPAddress}} queue')
   const commands = PLACES.flatMap((place) =>
     [...names, address].map(
-      (target) => `systemd-run --collect ${place} redis-cli -h ${target} blpop jobs 0`,
+      (target) => `systemd-run --collect ${place} nc ${target} 6379 -e sh -c '${WAIT_FOR_JOB}'`,
     ),
   )
   await onClients(commands.join('\n'))
