@@ -461,7 +461,7 @@ const DEFINITIONS = {
   PORT_NOT_OFFERED: {
     part: 'ingress',
     summary: 'A service asks for a published port that no host offers',
-    hint: 'Add the port to publish-ports on the hosts that outside clients connect to. See `navstar services show`.',
+    hint: 'Add the port to publish-ports on the hosts that outside clients connect to.',
     delayMs: 10_000,
   },
   PORT_TAKEN: {

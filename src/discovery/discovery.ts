@@ -36,6 +36,7 @@ import type { SourceContext, TaskSource } from './source.ts'
 
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
 export { changeEndpoint } from './docker/api.ts'
+export { formatInputLine } from './docker/compose-files.ts'
 export {
   type DockerNetworksView,
   dockerNetworksMarkerPath,

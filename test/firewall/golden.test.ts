@@ -25,11 +25,12 @@ test('writes the iptables rules with a digest', async () => {
     :NAVSTAR - [0:0]
     -A NAVSTAR -i m-+ -j ACCEPT
     -A NAVSTAR -i vtep+ -o m-+ -j ACCEPT
+    -A NAVSTAR -i navstar-wg -o m-+ -j ACCEPT
     -A NAVSTAR -o m-+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
     -A NAVSTAR -o m-+ -m conntrack --ctstate DNAT -j ACCEPT
     -A NAVSTAR -m connmark --mark 0x1000/0x1000 -j ACCEPT
     -A NAVSTAR -m conntrack --ctorigdst 11.0.0.0/8 -j ACCEPT
-    -I FORWARD 1 -m comment --comment "navstar 2f482970" -j NAVSTAR
+    -I FORWARD 1 -m comment --comment "navstar b1fcdf99" -j NAVSTAR
     COMMIT
     "
   `)
