@@ -252,18 +252,12 @@ export class UnansweredCleaner {
     }
     if (due.length === 0) return due
     await this.#conntrack.deleteUnanswered(due.map(({ flow }) => flow))
-    for (const { key, endpoint, count } of due.filter((each) => !this.#isSuspect(each))) {
+    for (const { key, endpoint, count } of due) {
       const counts = this.#swept.get(key) ?? new Map<string, number>()
       this.#swept.set(key, counts.set(endpoint, (counts.get(endpoint) ?? 0) + count))
     }
     this.#dropRemovedBackends()
     return due
-  }
-
-  /** Such a backend may only be slow, so its connects do not count as failed. */
-  #isSuspect({ key, endpoint }: Unanswered): boolean {
-    const backend = this.#serviceAt(key)?.backends.find((each) => formatEndpoint(each) === endpoint)
-    return backend?.drainReason === 'suspect'
   }
 
   *#findInactive(pending: BackendCounts): Generator<Unanswered> {
