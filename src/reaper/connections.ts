@@ -1,4 +1,4 @@
-/** Lists the sockets of this host and its containers, as the host of their peer sees them. */
+/** Finds the tuple that a local socket's connection has between the hosts. */
 import { fallBack } from '../base/errors.ts'
 import { type ConntrackTuple, formatTuple } from '../kernel/conntrack.ts'
 import { openNamespace } from '../kernel/namespace.ts'

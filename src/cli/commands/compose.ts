@@ -87,7 +87,7 @@ export const composeGroup: CliGroup = {
         'changes, names the keys that cannot span hosts, and returns when the reachable hosts are ready.',
         'Copy both files to each host, and list the services that it runs:',
         '',
-        '  echo COMPOSE_PROFILES=web,proxy >>.env',
+        "  printf '\\nCOMPOSE_PROFILES=web,proxy\\n' >>.env",
         '  docker compose up -d',
       ].join('\n'),
       flags: FLAGS,
@@ -285,7 +285,8 @@ function describeNextSteps(
   return [
     '',
     `Copy ${paths.join(' and ')} to each host. There, keep the services that it should run in this list:`,
-    `  echo COMPOSE_PROFILES=${names} >>${variables}`,
+    // The file may lack its last line break.
+    `  printf '\\nCOMPOSE_PROFILES=${names}\\n' >>${variables}`,
     `  ${['docker compose', ...flags, ...fileFlags].join(' ')} up -d`,
     `Hosts reach a service as SERVICE.${name}.${domain}. The project must be called ${name} on every host.`,
   ]

@@ -170,7 +170,7 @@ function ejectFailing(
   )
   const working = suspected.length > healthy.length ? [...healthy, ...suspected] : healthy
   const kept = new Set([working, unanswered, active].find(({ length }) => length > 0))
-  // Without this reason, the option `drain` would end the connections of a backend that is only slow.
+  // The option `drain` spares the connections of a `suspect` backend, which may only be slow.
   const eject = (backend: Backend): Backend =>
     suspected.includes(backend)
       ? { ...backend, weight: 0, drainReason: 'suspect' }
